@@ -165,7 +165,7 @@ class _Cli(click.Group):
             # Python decodes arguments that are not UTF-8 to surrogates. They are valid in file names only.
             if not any("\udc80" <= each <= "\udcff" for each in error.object):
                 raise
-            raise click.UsageError(f"{escaped(error.object[:60])} is not valid UTF-8") from error
+            raise click.UsageError(f"the argument {escaped(error.object[:60])} is not valid UTF-8") from error
         except KeyboardInterrupt:
             ctx.exit(Exit.INTERRUPTED)
         except OSError as error:

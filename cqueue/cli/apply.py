@@ -104,7 +104,7 @@ def _ask(client: Client, request: Request[Any]) -> Any:
         return client.run(request)
     except Refused as error:
         if error.code == "not_found":
-            error.detail = "this command needs a node of version 0.7 or later"
+            error.detail = "the node is too old: this command needs a node of version 0.7 or later"
         raise
 
 
@@ -128,9 +128,9 @@ def _ask(client: Client, request: Request[Any]) -> Any:
 )
 @clusters_option
 def apply(nodes: NodeOptions, file: str, *, dry_run: bool, prune: bool) -> None:
-    """Give queues, shared limits, quotas and schedules the settings that FILE (- for stdin) declares.
+    """Apply the settings in FILE (- for stdin) to queues, shared limits, quotas and schedules.
 
-    A setting that a table leaves out gets its default. Nothing is changed if the file has a mistake.
+    A setting that is omitted from a TOML table is reset to its default. Nothing is changed if the file has an error.
     """
     try:
         with click.open_file(file, "rb") as opened:
@@ -279,7 +279,7 @@ def _warn_of_lost_retention(queue: str, stored: dict[str, Any], declared: dict[s
     for setting in ("retention_seconds", "retention_jobs"):
         if setting in stored and setting not in declared:
             output.words(
-                f"warning: {dotted(('queues', queue))}: the file omits {setting}, which resets it from "
+                f"warning: {dotted(('queues', queue))}: the file omits {setting}, so this setting is reset from "
                 f"{stored[setting]} to the default. If the default is lower, older finished jobs are deleted."
             )
 

@@ -56,7 +56,7 @@ def backup(file: str, nodes: NodeOptions, *, stale: bool) -> None:
     path = "/cluster/backup?consistency=stale" if stale else "/cluster/backup"
     with administer(nodes) as client, _target(file) as write, closing(client.download(path, ANSWER_S_MAX)) as parts:
         index, size = _receive(parts, write)
-    output.words(f"{file}: the state at index {index}, {size:,} bytes")
+    output.words(f"{file}: backed up the state at index {index}, {size:,} bytes")
 
 
 def _receive(parts: Iterator[bytes], write: Callable[[bytes], object]) -> tuple[int, int]:
@@ -118,7 +118,7 @@ def _target(file: str) -> Iterator[Callable[[bytes], object]]:
 )
 @click.argument("file")
 @click.option("--data-dir", required=True, metavar="DIR", help="Data directory to prepare; created if missing.")
-@click.option("--force", is_flag=True, help="Move existing data in DIR into DIR/set-aside-N, and replace it.")
+@click.option("--force", is_flag=True, help="Restore even if DIR has data, which is moved to DIR/set-aside-N.")
 def restore(file: str, data_dir: str, *, force: bool) -> None:
     """Prepare a data directory from the backup FILE (- for stdin).
 

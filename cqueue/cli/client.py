@@ -134,7 +134,7 @@ def _options_for(*options: Decorator) -> Decorator:
 
 
 json_option: Final = click.option(
-    "--json", "as_json", is_flag=True, help="Print the JSON of the response; if it is a list, one item per line."
+    "--json", "as_json", is_flag=True, help="Print the response as JSON; a list is printed one item per line."
 )
 node_option: Final = _options_for(*_NODE)
 """Adds `--node` and the token and TLS options. No option takes the token itself: process lists show arguments."""
@@ -150,7 +150,7 @@ read_options: Final = _options_for(
         "freshness",
         is_flag=True,
         callback=lambda _ctx, _param, stale: {"consistency": "stale"} if stale else {},
-        help="Read the state of one node, which may be out of date.",
+        help="Read from the node's local state, which may be out of date.",
     ),
     *(*_NODE, _RETRY, _CLUSTER, json_option),
 )
@@ -184,7 +184,7 @@ def token_and_file(file: str | None) -> tuple[str | None, str | None]:
     elif not token:
         return None, None
     if not is_token(token):
-        raise click.BadParameter("the file does not contain a valid token", param_hint=where)
+        raise click.BadParameter("not a valid token", param_hint=where)
     return token, str(path.absolute()) if path is not None and path.is_file() else None
 
 
@@ -417,12 +417,12 @@ def _why_no_tls(why: str) -> str | None:
     reason, message = found.groups() if (found := _TLS_ERROR.search(why)) else ("", "")
     if reason == "CERTIFICATE_VERIFY_FAILED":
         hint = f"; {_CA_HINT}" if _UNKNOWN_CA.search(message) else ""
-        return f"its certificate cannot be trusted: {message}{hint}"
+        return f"the node's certificate cannot be trusted: {message}{hint}"
     if reason in _NO_TLS:
         return f"the server does not use TLS; {_NO_TLS_HINT}"
     if "ALERT" in reason:
         words = reason.lower().replace("_", " ")
-        return f"it refused the TLS handshake: {words}; a node with --tls-client-ca requires --cert FILE and --key FILE"
+        return f"the node refused the TLS handshake: {words}; if it runs with --tls-client-ca, pass --cert and --key"
     return None
 
 

@@ -28,13 +28,19 @@ _STATES: Final = {"self": "this node"}
 _DIGESTS: Final = {
     "equal": "equal",
     "differs": "DIFFERS",
-    "busy": "no digest: busy with another comparison, or the computation failed",
+    "busy": "no digest of its state: the member is busy with another comparison, or failed to compute the digest",
     "silent": "did not respond in time",
 }
 _RESULTS: Final = {
     "equal": ("all members hold the same state", Exit.DONE),
-    "differ": ("the members' states DIFFER; a member that differs from a majority now stops serving", Exit.REFUSED),
-    "incomplete": ("no states differ, but some members did not report; see `cqueue cluster status`", Exit.UNAVAILABLE),
+    "differ": (
+        "the members' states DIFFER; any member whose state differs from the majority's now refuses requests",
+        Exit.REFUSED,
+    ),
+    "incomplete": (
+        "the reported states are equal, but some members did not report; see `cqueue cluster status`",
+        Exit.UNAVAILABLE,
+    ),
 }
 """For each result of `cqueue cluster verify`: the sentence to print, and the exit code."""
 _WARNING: Final = """\
@@ -44,7 +50,7 @@ This makes {members} the whole cluster, and drops all other members.
  - Nodes that are added later keep a backup of their old data in their data directory.
 {log}
 Of all nodes that still have data, use the one with the most recent log: the highest term, then the highest index.
-If a term is in the millions because its node was bootstrapped by mistake, compare only the indexes."""
+A bootstrap raises a node's term into the millions. If a node was bootstrapped by mistake, compare only the indexes."""
 _LOG: Final = "The log of {} goes up to index {}, of term {}."
 
 
@@ -92,7 +98,7 @@ def status(nodes: NodeOptions, *, as_json: bool) -> None:
             output.echo(f"{member.id}  {role}  {state}  {member.version or ''}".rstrip())
         output.words(
             f"term {view.term}, committed up to {view.commit_index}, applied up to {view.applied_index}, {view.mode}, "
-            f"level {view.level} of {view.level_max}"
+            f"feature level {view.level} of {view.level_max}"
         )
         for warning in _warnings(view):
             output.words(warning)
@@ -181,7 +187,7 @@ def _order(nodes: NodeOptions, call: Request[Members], done: str = "", *, as_jso
 @number_option("--wait", "Seconds to wait for the nodes.", 30.0, 0, 600)
 @json_option
 def verify(nodes: NodeOptions, wait: float, *, as_json: bool) -> None:
-    """Compare the state of all members at the same log index, while they serve.
+    """Compare the state of all members at the same log index, without downtime.
 
     The exit code is 0 if the states are equal, 1 if they differ, and 69 if a member did not report in time.
     """
@@ -199,11 +205,11 @@ def verify(nodes: NodeOptions, wait: float, *, as_json: bool) -> None:
     examples=[
         (
             "cqueue cluster bootstrap --force --node http://10.0.0.4:3000",
-            "make the remaining node a cluster of its own",
+            "turn the surviving node into a single-node cluster",
         ),
         (
             "cqueue cluster bootstrap --force --node http://10.0.0.4:3000,http://10.0.0.5:3000",
-            "continue with the node that has more data, and add the other node to it",
+            "rebuild the cluster from two surviving nodes, keeping the more recent data",
         ),
     ],
     ends=(*COMMON, Exit.DATA),
@@ -216,8 +222,8 @@ def verify(nodes: NodeOptions, wait: float, *, as_json: bool) -> None:
     callback=lambda ctx, param, value: [
         _address(ctx, param, item.strip()) for item in (value or "").split(",") if item.strip()
     ],
-    help="Members of the new cluster; by default, only this node. With --data-dir, a single address becomes the "
-    "node's new address.",
+    help="Members of the new cluster; by default, only this node. With --data-dir, pass a single address to change "
+    "the node's address.",
 )
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @node_option
@@ -231,7 +237,9 @@ def bootstrap(
     that still run, separated by commas: the one with the most recent log is chosen, and the others are added to it.
     """
     if not force:
-        raise click.UsageError("data that only the other nodes had will be lost: add --force if they are gone for good")
+        raise click.UsageError(
+            "a bootstrap discards data that only the other nodes had: add --force if those nodes are permanently lost"
+        )
     found = _in_directory(Path(data_dir), members, yes=yes) if data_dir else _in_nodes(nodes, members, yes=yes)
     if as_json:
         _print(msgspec.json.encode(found))
@@ -242,11 +250,13 @@ def bootstrap(
 @cluster.command(
     cls=Command,
     examples=[
-        ("cqueue cluster rejoin --data-dir /var/lib/cqueue", "repair the member on this machine, at its restart")
+        ("cqueue cluster rejoin --data-dir /var/lib/cqueue", "make the local member replace its data at its next start")
     ],
     ends=(Exit.DONE, Exit.USAGE, Exit.DATA),
 )
-@click.option("--data-dir", required=True, metavar="DIR", help="Data directory of the member, which may be running.")
+@click.option(
+    "--data-dir", required=True, metavar="DIR", help="Data directory of the member; the member need not be stopped."
+)
 def rejoin(data_dir: str) -> None:
     """Make a member fetch the data of the other members at its next start.
 
@@ -279,7 +289,10 @@ def _in_directory(directory: Path, members: list[str], *, yes: bool) -> Members:
         raise click.UsageError(
             f"{directory} does not belong to a cluster member: pass the node's --raft-addr in --members"
         )
-    output.words("If the other members have a leader, this splits the cluster: use `cqueue cluster rejoin` instead.")
+    output.words(
+        "If the other members have a leader, a bootstrap splits the cluster in two. In that case, use `cqueue cluster "
+        "rejoin` instead."
+    )
     _confirm(found.node, wanted, _LOG.format(found.node, found.last_index, found.last_term), yes=yes)
     return Members(tuple(forced_bootstrap.force(directory, wanted).members), None)
 
@@ -292,13 +305,16 @@ def _in_nodes(nodes: NodeOptions, members: list[str], *, yes: bool) -> Members:
         with administer(alone) as client:
             view = client.cluster()
         if view.leader is not None and len(nodes.urls) > 1:
-            raise Refused(f"the cluster of {view.node} has a leader, {view.leader}: add and remove members instead")
+            raise Refused(
+                f"the cluster of {view.node} has a leader, {view.leader}, so it needs no bootstrap: add and remove "
+                "members instead"
+            )
         found[view.node] = view, alone
     origins = {view.origin for view, _ in found.values() if "cluster-" in view.origin}
     if len(origins) > 1:
         raise Refused(
-            f"the data of these nodes has different origins ({', '.join(sorted(origins))}): specify only nodes with "
-            "the same origin"
+            f"these nodes hold data of different clusters (origins: {', '.join(sorted(origins))}): specify only "
+            "nodes with the same origin"
         )
     first, *others = sorted(found, key=lambda node: (found[node][0].last_term, found[node][0].last_index), reverse=True)
     log = "\n".join(_LOG.format(node, found[node][0].last_index, found[node][0].last_term) for node in (first, *others))

@@ -31,10 +31,10 @@ class Exit(IntEnum):
         return made
 
     DONE = 0, "done"
-    REFUSED = 1, "refused, and retrying will not help; with several jobs, at least one was refused"
+    REFUSED = 1, "the request was refused (for at least one job, if there are several); retrying will not help"
     USAGE = 2, "wrong usage, or an invalid setting: no request was sent"
-    PORT = 3, "an address or port that cannot be used"
-    DATA = 4, "a data directory that cannot be used"
+    PORT = 3, "the address or port cannot be used"
+    DATA = 4, "the data directory cannot be used"
     DIFFERENT = 5, "with --dry-run: the file and the cluster differ"
     NOTHING = 66, "there was no job"
     UNAVAILABLE = (

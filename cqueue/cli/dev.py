@@ -26,7 +26,7 @@ _UNITS_S: Final = {"s": 1, "m": 60, "h": 3_600, "d": 86_400}
 )
 @number_option("--nodes", "Number of nodes.", 3, 1, 9, metavar="N")
 @log_level_option("warning")
-@click.option("--demo/--no-demo", default=True, help="Enqueue and process example jobs, and count lost ones.")
+@click.option("--demo/--no-demo", default=True, help="Enqueue and process example jobs, and check that none is lost.")
 @click.pass_context
 def dev(ctx: click.Context, port: int, addr: str, nodes: int, log_level: str, *, demo: bool) -> None:
     """Run a local cluster for development, in memory.

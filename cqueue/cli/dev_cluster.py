@@ -231,7 +231,7 @@ class _Terminal:
         level = _LEVEL.match(line)
         if elected:
             self._leader = each
-            self._say(each, f"is the leader now, term {elected[1]}; kill -9 {each.pid} kills it")
+            self._say(each, f"is the leader now, term {elected[1]}; to test a failover, run kill -9 {each.pid}")
         elif level is None or _LEVELS.index(level[1]) >= self._log_level:
             self._say(each, line)
 

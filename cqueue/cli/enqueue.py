@@ -49,7 +49,7 @@ def _separator(_ctx: click.Context, param: click.Parameter, typed: str | None) -
         ),
         (
             "cqueue enqueue --unique-key report-2026-01 --max-attempts 3",
-            "enqueue a job without a payload, unless one with this key exists",
+            "enqueue a job without a payload, unless a job with this unique key exists",
         ),
         ("cqueue enqueue --type publish --depends-on 17,18", "enqueue a job that waits until two others are concluded"),
         ("cqueue enqueue --file jobs.ndjson", "enqueue a job for each line of a file"),
@@ -65,7 +65,9 @@ def _separator(_ctx: click.Context, param: click.Parameter, typed: str | None) -
 @click.option("--text", is_flag=True, help="Treat each PAYLOAD as text, not JSON.")
 @field_options(JobOptions, *_FIRST, *_OTHERS)
 @click.option(
-    "--idempotency-key", metavar="KEY", help="Key that makes it safe to repeat the command: jobs are added once."
+    "--idempotency-key",
+    metavar="KEY",
+    help="Key that makes retries safe: repeating the command with the same key adds no duplicates.",
 )
 @click.option(
     "--file", metavar="FILE", help="Add the jobs in FILE (- for stdin): NDJSON, a JSON array, CSV, TSV or .xlsx."
@@ -85,7 +87,7 @@ def _separator(_ctx: click.Context, param: click.Parameter, typed: str | None) -
     "--separator",
     metavar="CHARACTER",
     callback=_separator,
-    help="Column separator of FILE, or tab; by default, detected in the header.",
+    help="Column separator of FILE: a character, or the word tab; by default, detected from the header.",
 )
 @click.option(
     "--header-line",
@@ -94,16 +96,19 @@ def _separator(_ctx: click.Context, param: click.Parameter, typed: str | None) -
     help="Line of FILE with the column names; by default, the first.",
 )
 @click.option("--sheet", metavar="NAME", help="Sheet of a workbook; by default, the only one that is not empty.")
-@click.option("--json-cells", is_flag=True, help="Decode cells of FILE that are valid JSON, such as 12 or true.")
+@click.option(
+    "--json-cells", is_flag=True, help="Read cells of FILE such as 12 or true as JSON values instead of strings."
+)
 @click.option(
     "--state",
     metavar="FILE",
-    help="File that records the progress of --file; by default, FILE.state, and none for stdin.",
+    help="File that records the progress of --file; by default, FILE.state (no file when reading stdin).",
 )
 @click.option(
     "--in-doubt",
     type=click.Choice(["add", "skip"]),
-    help="What to do with lines that may already have been added, when --file resumes more than ten minutes later.",
+    help="Whether to add or skip lines that may already be enqueued, when an interrupted --file run is resumed after "
+    "more than ten minutes.",
 )
 @nodes_option
 @json_option
@@ -128,11 +133,11 @@ def enqueue(  # noqa: PLR0917 - click passes them by name
     """Enqueue jobs and print their ids.
 
     Adds a job for each PAYLOAD, a JSON value (- reads one from stdin); without PAYLOAD, one job with the payload
-    null. Several jobs are added as a whole or not at all.
+    null. Several jobs are added atomically.
 
     With --file, adds the jobs of a file in batches and prints the count. An option such as --queue applies to lines
-    that lack that field; a table that has a column for the same field is refused. To resume after an interruption, run
-    the same command again: no job is added twice. See docs/reference/cli.md for details.
+    that lack that field, and cannot be combined with a table column for that field. To resume after an interruption,
+    run the same command again: no job is added twice. See docs/reference/cli.md for details.
     """
     given: Any = {name: value for name, value in options.items() if value not in (None, {}, [])}
     if file is not None:

@@ -229,7 +229,10 @@ class _Run:
         try:
             self.state = msgspec.json.decode(self._where.read_bytes(), type=State)
         except (OSError, msgspec.DecodeError) as error:
-            raise Unusable(f"{self._where}: not a state file: {error}", exit_code=Exit.USAGE) from error
+            raise Unusable(
+                f"{self._where}: not a state file (the progress file of `cqueue enqueue --file`): {error}",
+                exit_code=Exit.USAGE,
+            ) from error
         state = self.state
         self._lines.skip(state.line, state.offset)
         if not state.lines:
@@ -247,8 +250,8 @@ class _Run:
             self._done(part)
         else:
             raise OutcomeUnknown(
-                f"lines {self._of(part)} were sent too long ago to detect duplicates: check whether their jobs "
-                "exist, then use --in-doubt skip if they do, or --in-doubt add if they do not"
+                f"lines {self._of(part)} may already be enqueued, and were sent too long ago to detect duplicates: "
+                "check whether their jobs exist, then use --in-doubt skip if they do, or --in-doubt add if they do not"
             )
 
     def step(self) -> bool:

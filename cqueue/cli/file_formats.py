@@ -115,7 +115,7 @@ def read(name: str, file: BinaryIO, how: Reading, options: Collection[str] = ())
     text = head[: len(head) // 4 * 4].decode(encoding, "replace").lstrip("\ufeff" + _BLANK)
     other = next((what for mark, what in _OTHER_FILES.items() if head.lstrip().startswith(mark)), None)
     if other is not None:
-        raise Refused(f"{name}: is {other}")
+        raise Refused(f"{name}: the file is {other}")
     form = _form_of(name, kind, text, how)
     if form == "lines" and encoding == "utf-8" and (b"\n" in head or b"\r" not in head):
         return Records(source, "line")
@@ -147,7 +147,8 @@ def _form_of(name: str, kind: str, text: str, how: Reading) -> Literal["table", 
         return "table"
     if text and not how.as_payload:
         raise Refused(
-            f"{name}: neither JSON nor a table with several columns: for a single-column table, set --separator ,"
+            f"{name}: the file is neither JSON nor a table with several columns; for a single-column table, set "
+            "--separator ','"
         )
     return "lines"
 
@@ -211,7 +212,7 @@ class _Values:
             except (ValueError, RecursionError) as error:
                 if len(self._buffer) - self.at < ITEM_CHARS_MAX and self._read_more():
                     continue
-                raise ValueError(getattr(error, "msg", "it is nested too deeply")) from error
+                raise ValueError(getattr(error, "msg", "the JSON is nested too deeply")) from error
             # A number at the end of the buffer may go on in the next chunk.
             if end < len(self._buffer) or not self._read_more():
                 value, self.at = self._buffer[self.at : end], end
@@ -306,7 +307,7 @@ def _check_single(where: str, cells: list[str], option: str) -> None:
     if other is not None:
         raise Refused(
             f"{where}: this line contains the separator {other[0]!r}, but the header has only one column: set "
-            f"{option} if this line is the header, or --separator , if the table has a single column"
+            f"{option} if this line is the header, or --separator ',' if the table has a single column"
         )
 
 

@@ -38,7 +38,10 @@ class QueueName(_TextType):
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:  # noqa: ARG002 - required by click
         """Warn of a comma, which is valid in a name, but is usually meant to separate several names."""
         if "," in value:
-            click.echo(f"warning: {value!r} is treated as a single name; pass several names separately", err=True)
+            click.echo(
+                f"warning: {value!r} contains a comma, but is treated as a single name; pass several names separately",
+                err=True,
+            )
         return value
 
     def shell_complete(
@@ -83,7 +86,7 @@ queues_option: Final = click.option(
     show_default=True,
     metavar="NAME[/WEIGHT]",
     callback=parse_queues,
-    help="Queue to take jobs from; repeatable, in order of preference or with weights.",
+    help="Queue to take jobs from. Repeat for several queues, in order of preference or as NAME/WEIGHT.",
 )
 """The repeatable `--queue` option, which names the queues to take jobs from."""
 
@@ -188,7 +191,10 @@ _FILTERS: Final[Mapping[str, Decorator]] = {
         "--failure", metavar="ID", help="Only jobs whose last error is in this failure group (see `cqueue failures`)."
     ),
     "dead_letter_source": click.option(
-        "--dead-letter-source", type=QUEUE, metavar="NAME", help="Only dead letters of this queue."
+        "--dead-letter-source",
+        type=QUEUE,
+        metavar="NAME",
+        help="Only jobs that were moved from this queue to a dead-letter queue.",
     ),
     "waiting_for": click.option(
         "--waiting-for", metavar="NAME", help="Only jobs that are sleeping or waiting in the step with this name."
@@ -198,14 +204,18 @@ _FILTERS: Final[Mapping[str, Decorator]] = {
     "limit_key": click.option("--limit-key", metavar="KEY", help="Only jobs with this limit key."),
     "order_key": click.option("--order-key", metavar="KEY", help="Only jobs with this order key."),
     "shared_limit": click.option("--shared-limit", metavar="NAME", help="Only jobs with this shared limit."),
-    "asleep": click.option("--asleep", is_flag=True, help="Only jobs that sleep, or wait for an answer."),
+    "asleep": click.option(
+        "--asleep", is_flag=True, help="Only jobs that are sleeping, or waiting for an answer (a signal)."
+    ),
     "parent_failed": click.option(
-        "--parent-failed", is_flag=True, help="Only blocked jobs that wait for a job which has failed."
+        "--parent-failed", is_flag=True, help="Only jobs that are blocked by a failed dependency."
     ),
     "parent_id": click.option(
         "--parent-id", type=click.IntRange(1), metavar="ID", help="Only the children of this job."
     ),
-    "gather": click.option("--gather", metavar="NAME", help="With --parent-id: only the children of this step."),
+    "gather": click.option(
+        "--gather", metavar="NAME", help="With --parent-id: only the child jobs that this step enqueued."
+    ),
     "died_from": click.option(
         "--died-from",
         metavar="TIME",

@@ -68,10 +68,12 @@ def _json_option(name: str, text: str) -> Decorator:
 @tag_option
 @click.option("--count", type=int, metavar="N", help="Take up to N jobs, 1,000 at most.")
 @_seconds_option("--wait", type=click.FloatRange(0, WAIT_S_MAX), help="How long to wait for a job if there is none.")
-@_seconds_option("--lease-seconds", type=int, help="Length of the lease; by default, that of the job.")
+@_seconds_option("--lease-seconds", type=int, help="Length of the lease; by default, the job's own setting.")
 @click.option("--consumer", metavar="NAME", help="Name of the consumer, recorded in the job.")
 @click.option(
-    "--idempotency-key", metavar="KEY", help="Key that makes it safe to repeat the command: it returns the same jobs."
+    "--idempotency-key",
+    metavar="KEY",
+    help="Key that makes retries safe: repeating the command with the same key returns the same jobs.",
 )
 @output.header_option
 @nodes_option
@@ -162,14 +164,21 @@ def _print_other_jobs(outcomes: Sequence[Job | Outcome | Swept]) -> None:
     if cancelled := sum([each.cancelled_dependents for each in outcomes]):
         output.words(f"dependents cancelled as well: {cancelled:,}")
     if repeated := sum([each.repeated_answers for each in outcomes]):
-        output.words(f"repeated answers ignored: {repeated:,}; to answer the second wait for NAME, use NAME#2")
+        output.words(
+            f"repeated answers ignored: {repeated:,}; if a job waits for the step NAME a second time, answer NAME#2"
+        )
     if skipped := sum([each.skipped_children for each in outcomes]):
         output.words(f"failed children skipped because their clean-up has started: {skipped:,}")
-        output.words("to run them anyway, find them with `cqueue list --parent-id`, and redrive them with --force")
+        output.words(
+            "to run those children anyway, find them with `cqueue list --parent-id`, and redrive them with --force"
+        )
 
 
 _used_option: Final = click.option(
-    "--used", type=int, metavar="COST", help="Actual cost of the job, which replaces the estimate."
+    "--used",
+    type=int,
+    metavar="COST",
+    help="Actual cost of the job; cost limits count it instead of the job's estimated cost.",
 )
 conclude = _for_held(
     "conclude",
@@ -217,10 +226,19 @@ release = _for_held(
         click.option(
             "--wait-for",
             metavar="STEP",
-            help="Wait until this step is answered, or until the delay (by default a year) ends.",
+            help="Make the job wait for `cqueue answer` to this step, at most for the delay (by default a year).",
         ),
-        _seconds_option("--pause-seconds", help="The job was throttled: pause its limit for this long."),
-        click.option("--pause-queue", is_flag=True, default=None, help="Pause the job's whole queue instead."),
+        _seconds_option(
+            "--pause-seconds",
+            help="Report that the job was throttled (as by a 429): pause its limit key, shared limit or else its "
+            "queue for this long.",
+        ),
+        click.option(
+            "--pause-queue",
+            is_flag=True,
+            default=None,
+            help="With --pause-seconds: pause the job's whole queue, not only its limit.",
+        ),
         _used_option,
     ],
 )
@@ -233,7 +251,9 @@ extend = _for_held(
     ("cqueue extend 17:3 --lease-seconds 600", "hold a job for ten minutes from now"),
     options=[
         _seconds_option(
-            "--lease-seconds", type=int, help="Length of the lease from now; by default, as in the dequeue."
+            "--lease-seconds",
+            type=int,
+            help="New length of the lease, from now; by default, the length that was set at the dequeue.",
         )
     ],
 )
@@ -243,8 +263,8 @@ end_lease = _for_held(
 
     Use - to read IDs from stdin. The attempt counts; the job returns to its queue, or is DEAD after its last attempt.
     """,
-    ("cqueue end-lease 17:3", "let another consumer have a job now"),
-    ("cqueue end-lease 17:3 --in-seconds 10", "hold a job for another ten seconds only"),
+    ("cqueue end-lease 17:3", "end a lease now, so that another consumer can take the job"),
+    ("cqueue end-lease 17:3 --in-seconds 10", "end the lease of a job in ten seconds"),
     options=[_seconds_option("--in-seconds", help="Time until the lease ends.  [default: 0]")],
 )
 
@@ -254,7 +274,7 @@ end_lease = _for_held(
     examples=[
         ("cqueue answer 17 approval true", "answer a job that waits for the step `approval`"),
         ("cqueue answer 17 comment --text 'looks good'", "answer with a string"),
-        ("cqueue answer --queue orders --unique-key order-4711 paid true", "answer the job that holds this key"),
+        ("cqueue answer --queue orders --unique-key order-4711 paid true", "answer the job that has this unique key"),
         ("cqueue answer --waiting-for stock stock true", "answer all jobs that wait for the step `stock`"),
     ],
 )
@@ -275,13 +295,14 @@ def answer(
     is_text: bool,
     as_json: bool,
 ) -> None:
-    """Send VALUE to a job that waits, now or later, for the step NAME.
+    """Send a job the answer (signal) VALUE for its step NAME.
 
-    VALUE is a JSON value (- reads one from stdin). `cqueue show` prints for which step a job waits. With options such
-    as --unique-key instead of an ID, this prints how many jobs were answered, and fails if no job matches.
+    VALUE is a JSON value (- reads one from stdin). If the job is not waiting for the step yet, the answer is stored.
+    `cqueue show` prints the step that a job is waiting for. With options such as --unique-key instead of an ID, this
+    command prints how many jobs were answered, and fails if no job matches.
     """
     if len(ids) + bool(which) != 1:
-        raise click.UsageError("select one job by ID, or jobs with options such as --unique-key")
+        raise click.UsageError("specify either one job ID, or filter options such as --unique-key")
     fields = {"name": name, "value": typed_value(value, "VALUE", text=is_text)}
     with connect(nodes) as client:
         if ids:
@@ -340,10 +361,10 @@ def _change(
     It asks for confirmation, except for a single id.
     """
     if bool(ids) == bool(which):
-        raise click.UsageError("select jobs by ID, or with options such as --queue")
+        raise click.UsageError("select jobs by ID, or with options such as --queue, but not both")
     if which and verb == "redrive" and fields.pop("force"):
         raise click.UsageError(
-            "--force requires job IDs: with a filter, it could rerun any job whose work a clean-up has undone"
+            "--force requires job IDs, not a filter: it reruns even jobs whose work a clean-up has undone"
         )
     if len(ids) > 1:
         output.sure(f"{verb} {len(ids):,} jobs?", yes=yes)
@@ -379,7 +400,7 @@ def _count(client: Client, wanted: dict[str, Any], default: dict[str, Any]) -> i
 
 _SKIPPED: Final = {
     "asleep": "to change jobs that sleep or wait for an answer, select them by ID or with --waiting-for",
-    "needed_by_parent": "to purge children that their parent still needs, select them by ID, or purge the parent",
+    "needed_by_parent": "to purge child jobs that their parent job still needs, select them by ID, or purge the parent",
 }
 """Advice for the jobs that a filter leaves alone on purpose, by the code of their refusal. They are no failure."""
 
@@ -447,7 +468,7 @@ update = _for_selected(
             multiple=True,
             metavar="NAME:VALUE",
             callback=tags,
-            help="Tag that replaces all current tags; repeatable.",
+            help="Replace the job's tags with this tag; repeat to set several.",
         ),
         click.option("--no-tags", is_flag=True, help="Remove all tags."),
         _json_option("--backoff", "New backoff, a JSON object; see docs/reference/api/jobs.md#backoff."),
@@ -476,16 +497,23 @@ redrive = _for_selected(
     """Restart jobs that ended without success, and reset their attempt count.
 
     Dead letters return to their queue. Select jobs by ID (- reads IDs from stdin) or with options; with options, prints
-    how many jobs matched. Without --status, these are the dead jobs and the dead letters.
+    how many jobs matched. Without --status, only dead jobs and dead letters match.
     """,
     ("cqueue redrive 17", "start a dead, cancelled or expired job again"),
     ("cqueue redrive 17 --from-step ship", "start a job again from one of its steps"),
     ("cqueue redrive --queue mail --yes", "retry all dead jobs of a queue, and its dead letters"),
     ("cqueue redrive --queue mail --status CANCELLED", "start all cancelled jobs of a queue again"),
-    ("cqueue list --status DEAD --type receipt --all | cqueue redrive --yes -", "retry the jobs of a list"),
+    (
+        "cqueue list --status DEAD --type receipt --all | cqueue redrive --yes -",
+        "retry the jobs that `cqueue list` prints",
+    ),
     options=[
         _from_step_option,
-        click.option("--force", is_flag=True, help="Restart jobs even if their clean-up has started; requires IDs."),
+        click.option(
+            "--force",
+            is_flag=True,
+            help="Restart jobs even if their clean-up (compensation) has started; requires IDs.",
+        ),
     ],
 )
 purge = _for_selected(
@@ -502,7 +530,9 @@ purge = _for_selected(
     ("cqueue purge --queue mail --force", "delete all jobs of a queue, including those in progress"),
     options=[
         click.option(
-            "--force", is_flag=True, help="Also delete jobs that are in progress, or that a clean-up still needs."
+            "--force",
+            is_flag=True,
+            help="Also delete jobs that are in progress, or that a clean-up (compensation) still needs.",
         )
     ],
 )

@@ -56,7 +56,7 @@ COLUMNS: Final = ("queue", "waiting", "in progress", "dead", "oldest", "in/s", "
 def queues(nodes: NodeOptions, names: tuple[str, ...], freshness: Any, *, as_json: bool) -> None:
     """List all queues, or show the named ones with their settings.
 
-    On a terminal, queues in trouble come first; otherwise they are sorted by name.
+    On a terminal, queues with problems come first; otherwise queues are sorted by name.
     Rates are per second, over the last one to two minutes. The age is that of the oldest QUEUED job.
     """
     if names:
@@ -128,7 +128,7 @@ def pause(nodes: NodeOptions, names: tuple[str, ...], *, as_json: bool) -> None:
 def resume(nodes: NodeOptions, names: tuple[str, ...], *, as_json: bool) -> None:
     """Resume paused queues.
 
-    This also ends the pauses that throttled jobs have caused, for the queues and for their limit keys.
+    This also ends automatic pauses of the queues and their limit keys, which start when a job is throttled.
     """
     _change_each(nodes, names, calls.resume_queue, as_json=as_json)
 
@@ -167,7 +167,10 @@ def _warn_if_empty(client: Client, queue: Queue) -> None:
             'cqueue configure mail \'dead_letter_queue="mail-dead"\' \'labels={"team": "ada"}\'',
             "move jobs that run out of attempts to a dead-letter queue, and set a label",
         ),
-        ("cqueue configure mail 'fairness_weights={\"ada\": 3}'", "give a fairness key three jobs per turn"),
+        (
+            "cqueue configure mail 'fairness_weights={\"ada\": 3}'",
+            "give the fairness key `ada` three times the default share of deliveries",
+        ),
     ],
 )
 @click.argument("name", type=QUEUE, metavar="QUEUE")
@@ -198,7 +201,7 @@ _SECRET_BYTES: Final = 32
             "send the jobs of a queue to a URL; save the new signing secret",
         ),
         ("cqueue push mail --concurrency 2 --timeout 60", "send two jobs at a time, with a timeout of a minute"),
-        ("cqueue push mail --off", "stop sending; consumers can take the jobs"),
+        ("cqueue push mail --off", "stop pushing jobs to the URL; consumers can dequeue them"),
     ],
 )
 @click.argument("queue", type=QUEUE)
@@ -207,7 +210,7 @@ _SECRET_BYTES: Final = 32
     "--secret-file",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
     metavar="FILE",
-    help="File with the signing secret, whsec_…; by default, a new URL gets a new secret, which is printed.",
+    help="File with the signing secret (whsec_…). Without this option, setting a URL creates and prints a new secret.",
 )
 @click.option(
     "--concurrency",
@@ -254,7 +257,7 @@ def push(
         output.line({"queue": queue, "push_secret": secret if is_new else None})
     elif is_new:
         output.echo(secret)
-        output.words("this secret is not shown again: give it to the receiver")
+        output.words("this signing secret is not shown again: configure it in the webhook's receiver")
 
 
 _LIMIT_COLUMNS: Final = ("limit", "in use", "at most", "rate/s", "burst", "waits until")
@@ -288,20 +291,22 @@ def set_limit(nodes: NodeOptions, name: str, *, as_json: bool, **settings: Any) 
     ask_each(nodes, [calls.set_limit(name, **given)], _limit_record_of, as_json=as_json)
 
 
-@limit.command("list", cls=Command, examples=[("cqueue limit list", "list all limits and their units in use")])
+@limit.command("list", cls=Command, examples=[("cqueue limit list", "list all shared limits and their current usage")])
 @output.header_option
 @read_options
 def list_limits(nodes: NodeOptions, freshness: Any, *, as_json: bool) -> None:
     """List all shared limits.
 
-    The list includes limits that jobs refer to but that are not set. Such a limit does not hold back any job.
+    The list includes limits that jobs name but that were never created. Such a limit has no effect.
     """
     raw, found = all_items(nodes, calls.list_limits, "limits", **freshness)
     rows = ([value for _, value in _limit_record_of(each)][: len(_LIMIT_COLUMNS)] for each in found)
     output.table(_LIMIT_COLUMNS, rows, wide="limit", json=raw if as_json else None)
 
 
-@limit.command("show", cls=Command, examples=[("cqueue limit show payment-api", "show a limit and its units in use")])
+@limit.command(
+    "show", cls=Command, examples=[("cqueue limit show payment-api", "show a shared limit and its current usage")]
+)
 @names_argument
 @read_options
 def show_limits(nodes: NodeOptions, names: tuple[str, ...], freshness: Any, *, as_json: bool) -> None:
@@ -309,11 +314,15 @@ def show_limits(nodes: NodeOptions, names: tuple[str, ...], freshness: Any, *, a
     ask_each(nodes, [calls.get_limit(name, **freshness) for name in names], _limit_record_of, as_json=as_json)
 
 
-@limit.command("resume", cls=Command, examples=[("cqueue limit resume payment-api", "end the pause after a 429")])
+@limit.command(
+    "resume",
+    cls=Command,
+    examples=[("cqueue limit resume payment-api", "resume a limit that was paused after a job got a 429")],
+)
 @names_argument
 @change_options
 def resume_limits(nodes: NodeOptions, names: tuple[str, ...], *, as_json: bool) -> None:
-    """End the pauses that throttled jobs have caused."""
+    """Resume limits that were paused because a job was throttled."""
     ask_each(nodes, [calls.resume_limit(name) for name in names], _limit_record_of, as_json=as_json)
 
 

@@ -58,7 +58,7 @@ def set_quota(nodes: NodeOptions, pattern: str, max_bytes: int, *, as_json: bool
             output.words(f"warning: {warning}")
 
 
-@quota.command("list", cls=Command, examples=[("cqueue quota list", "list all quotas and their use")])
+@quota.command("list", cls=Command, examples=[("cqueue quota list", "list all quotas and their usage")])
 @output.header_option
 @read_options
 def list_quotas(nodes: NodeOptions, freshness: Any, *, as_json: bool) -> None:

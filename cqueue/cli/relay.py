@@ -37,7 +37,10 @@ COUNT_S: Final = 5.0
     examples=[
         ("cqueue relay --print-schema | psql shop", "create the tables, with CQUEUE_DATABASE=postgresql:///shop"),
         ("cqueue relay", "enqueue the jobs that programs insert into the outbox table"),
-        ("cqueue relay --database-file /run/secrets/db --metrics 0.0.0.0:9100", "read the URL from a file"),
+        (
+            "cqueue relay --database-file /run/secrets/db --metrics 0.0.0.0:9100",
+            "read the database URL from a file, and serve metrics",
+        ),
     ],
 )
 @click.option(
@@ -60,7 +63,7 @@ def relay(
     print_schema: bool,
     until_empty: bool,
 ) -> None:
-    """Move jobs from the table cqueue_outbox of a database to the queue, each once, until Ctrl-C or SIGTERM.
+    """Enqueue each row of the database table cqueue_outbox exactly once, until Ctrl-C or SIGTERM.
 
     Programs insert jobs into that table in the same transaction as their other changes. The URL of the database begins
     with postgresql:// or sqlite://, as in sqlite:///orders.db, or sqlite:////var/lib/orders.db.
@@ -101,7 +104,7 @@ def _run(
         except errors as error:
             why = " ".join(str(error).split())
             if kind.is_missing(error):
-                hint = "cqueue relay --print-schema prints the tables to create"
+                hint = "create the tables with the SQL that `cqueue relay --print-schema` prints"
                 raise Unusable(f"the database has no outbox: {why}; {hint}") from error
             log.warning("database_failed", error=why)
         except (Unavailable, OutcomeUnknown) as error:

@@ -31,7 +31,7 @@ def _settings_options(command: Callable[..., Any]) -> Callable[..., Any]:
     return click.option(
         "--config",
         metavar="FILE",
-        help=f"TOML file with settings; options and variables override it.  [{ENV_PREFIX}CONFIG]",
+        help=f"TOML file with settings; options and environment variables override it.  [{ENV_PREFIX}CONFIG]",
     )(command)
 
 
@@ -53,8 +53,8 @@ def serve(**flags: Any) -> None:
 
     def announce(url: str) -> None:
         about = {
-            "memory": "in memory: a restart loses every job; --data-dir keeps them",
-            "replicated-memory": "in the memory of all nodes: survives the loss of a minority",
+            "memory": "in memory: a restart loses every job; set --data-dir to keep jobs on disk",
+            "replicated-memory": "in the memory of all nodes: jobs survive the loss of a minority of the nodes",
             "durable": f"in {settings.data_dir}, fsync {settings.fsync}",
         }[settings.mode]
         where = f"node {settings.node_id} of {len(settings.peers) + 1}" if settings.is_cluster else "single node"

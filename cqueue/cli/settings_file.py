@@ -166,7 +166,10 @@ def _job_of(path: Path, job: dict[str, Any]) -> dict[str, Any]:
         return job | ({"payload": Raw(_json_of(job["payload"]).encode())} if "payload" in job else {})
     text = job.pop("payload_json")
     if "payload" in job or not isinstance(text, str):
-        raise Mistake((*path, "payload_json"), "expected a string containing JSON; cannot be combined with `payload`")
+        raise Mistake(
+            (*path, "payload_json"),
+            "payload_json must be a string containing JSON, and cannot be combined with `payload`",
+        )
     try:
         return job | {"payload": parse_json(text.encode(), msgspec.json.Decoder(Raw).decode)}
     except UnreadableText as error:
@@ -181,4 +184,4 @@ def _check_json(path: Path, value: Any) -> None:
     try:
         _json_of(value)
     except (TypeError, ValueError) as error:
-        raise Mistake(path, "dates, times, nan and inf cannot be sent: put the value in quotes") from error
+        raise Mistake(path, "dates, times, nan and inf are not valid in JSON: put the value in quotes") from error

@@ -244,12 +244,14 @@ def _why(found: Explanation, job: Job | None) -> str:
     named = {"job": job, "type": kind, "limit": limit, "refusal": found.refusal}
     reasons = [_REASONS.get(name, name).format(*values, **named) for name in names]
     if found.held_by:
-        reasons.append(f"the limit is held by job{'s' * (len(found.held_by) > 1)} {', '.join(map(str, found.held_by))}")
+        reasons.append(
+            f"the limit is used up by job{'s' * (len(found.held_by) > 1)} {', '.join(map(str, found.held_by))}"
+        )
     if found.ahead and "behind" not in names:
         reasons.append(f"{found.ahead} ahead of it")
     if found.children is not None:
         reasons.append(f"children: {found.children}")
-    reasons += [f"the queue {name} of its children is paused" for name in found.paused_queues]
+    reasons += [f"its child jobs are in the paused queue {name}" for name in found.paused_queues]
     if found.unset_limit:
         reasons.append(f"its shared limit {found.unset_limit} does not exist, and so has no effect")
     return "; ".join(reasons)
@@ -261,7 +263,7 @@ _REASONS: Final = {
     "rate_limit": "its queue {job.queue} has reached its rate limit",
     "key_in_progress_limit": "its limit key {job.limit_key} has reached its limit of jobs in progress",
     "key_rate_limit": "its limit key {job.limit_key} has reached its rate limit",
-    "shared_in_progress_limit": "its shared limit {job.shared_limit} has too few free units",
+    "shared_in_progress_limit": "its shared limit {job.shared_limit} has too little free capacity for this job",
     "shared_rate_limit": "its shared limit {job.shared_limit} has reached its rate limit",
     "cost_limit": "its queue {job.queue} has reached its cost limit",
     "key_cost_limit": "its limit key {job.limit_key} has reached its cost limit",
@@ -269,15 +271,16 @@ _REASONS: Final = {
     "throttled": "the queue {job.queue} is paused because a job was throttled",
     "key_throttled": "its limit key {job.limit_key} is paused because a job was throttled",
     "shared_throttled": "its shared limit {job.shared_limit} is paused because a job was throttled",
-    "throttled_again": "it was throttled several times in a row, and is backing off; `cqueue resume` ends the wait",
-    "spawn_refused": "the jobs that it tried to enqueue were refused: {refusal}",
-    "other_turn": "the next free capacity of {limit} is reserved for a consumer of other jobs",
-    "cleanup_waits": "it is a clean-up, and starts when the children of the failed job have ended",
-    "step_errors": "it has stored step errors, so it is delivered only to workers of version 0.6 or later",
+    "throttled_again": "the job was throttled several times in a row and backs off; `cqueue resume` ends the wait",
+    "spawn_refused": "the jobs that this job tried to enqueue were refused: {refusal}",
+    "other_turn": "the next free slot of the limit on {limit} is reserved for a consumer that waits for other jobs",
+    "cleanup_waits": "the job is a clean-up (compensation), and waits for the children of the failed job to end",
+    "step_errors": "the job has stored step errors, which only workers of version 0.6 or later can read",
     "next": "it is next in line, and waits for a consumer that takes type {type} from queue {job.queue}",
     "behind": "it waits for a consumer that takes type {type} from queue {job.queue}, with {0} ahead of it",
     "no_consumer": (
-        "no consumer has taken a job from queue {job.queue} for a minute: it waits for one that takes type {type}"
+        "no consumer has taken a job from queue {job.queue} for a minute: the job waits for a consumer that takes "
+        "type {type}"
     ),
     "blocked": "it waits for {1}",
     "order": "jobs with its order key {job.order_key} run one at a time: {2} is ahead of it",
@@ -285,7 +288,7 @@ _REASONS: Final = {
     "queue_paused": "its queue is paused",
     "expires_first": "it will expire before it can run",
     "delayed": "it is delayed",
-    "asleep": "it waits for an answer, or sleeps",
+    "asleep": "the job is sleeping, or waits for an answer (a signal)",
     "children": "it waits for its children",
     "backing_off": "an attempt failed; the job is waiting for its retry",
     "held": "a consumer holds it",
@@ -334,10 +337,10 @@ _FEWER: Final[Mapping[str, Sequence[str]]] = {
     cls=Command,
     examples=[
         ("cqueue events --queue mail", "follow the changes in a queue from now on"),
-        ("cqueue events --after 0.0 --job 17 --json", "print the stored changes of a job, then follow it"),
+        ("cqueue events --after 0.0 --job 17 --json", "print the past changes of a job, then follow new ones"),
     ],
 )
-@click.option("--after", metavar="PLACE", help="Start after this event; 0.0 starts with the oldest stored one.")
+@click.option("--after", metavar="PLACE", help="Start after this event; 0.0 starts with the oldest stored event.")
 @queue_option
 @types_option
 @status_option("status", "Only changes to this status")

@@ -29,8 +29,8 @@ _SEEDS_PER_TASK = 8
 @click.command(
     cls=Command,
     examples=[
-        ("cqueue simulate --seed 1-500", "run 500 seeds"),
-        ("cqueue simulate --seed 17 --story", "show the events of a seed"),
+        ("cqueue simulate --seed 1-500", "run 500 simulations, one for each seed"),
+        ("cqueue simulate --seed 17 --story", "show the events of the simulation with seed 17"),
     ],
     ends=LOCAL,
 )
@@ -45,9 +45,13 @@ _SEEDS_PER_TASK = 8
     metavar="NAME,...",
     help="Kinds of faults to inject; all, none, or a list.",
 )
-@click.option("--scenario", metavar="NAME", help="Run this scenario instead of random faults; all runs every scenario.")
-@click.option("--without", metavar="FIX", help="Switch off a fix, to check that the simulator detects the bug.")
-@click.option("--safety-only", is_flag=True, help="Skip the check that no job starves, which saves time.")
+@click.option(
+    "--scenario", metavar="NAME", help="Run this scenario instead of random faults; `all` runs every scenario."
+)
+@click.option(
+    "--without", metavar="FIX", help="Disable the named bug fix, to check that the simulator detects the bug."
+)
+@click.option("--safety-only", is_flag=True, help="Skip the check for starved jobs, to save time.")
 @number_option("--jobs", "Number of processes; 0 uses one per core.", 0, 0, 256)
 @click.option("--story", "trace", is_flag=True, help="Print the events of every run, not only of the first failed one.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")

@@ -38,7 +38,9 @@ def status(nodes: NodeOptions, freshness: Any, *, check: bool, as_json: bool) ->
     with connect(nodes) as client:
         body, found = client.run(with_body(queries.status(**freshness)))
     if not found.summary:
-        output.words("the node runs a version before 0.8, which misses some problems, such as a member that is down")
+        output.words(
+            "the node runs a version before 0.8, so it does not report some problems, such as a member that is down"
+        )
         found = with_problems(found, problems_in(found, datetime.now(UTC)))
     if as_json:
         output.line(body)
@@ -133,7 +135,7 @@ def _seconds(times: Times | None) -> tuple[float | None, float | None]:
 @click.command(
     cls=Command,
     examples=[
-        ("cqueue failures", "show the most recent errors, each once"),
+        ("cqueue failures", "show the most recent errors, with similar errors grouped"),
         ("cqueue failures --queue mail --frequent", "show the most frequent errors of a queue"),
     ],
 )
@@ -222,7 +224,7 @@ def _print(groups: Sequence[Failure], limit: int, cluster: str | None, queue: st
 @output.header_option
 @read_options
 def consumers(nodes: NodeOptions, freshness: Any, *, as_json: bool) -> None:
-    """List consumers: those that have held a job for the longest time first, then those that wait for one."""
+    """List consumers that hold jobs, longest-held first, then consumers that wait for a job."""
     with connect(nodes) as client:
         body, found = client.run(with_body(queries.consumers(**freshness)))
     now = datetime.now(UTC)

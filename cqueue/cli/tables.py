@@ -157,8 +157,8 @@ def _fields_in(where: str, names: list[str], options: Collection[str]) -> list[s
     data = next((name for name in names if name and name not in _FIELDS), None)
     if "payload" in fields and data is not None:
         raise Refused(
-            f"{where}: the column 'payload' is the whole payload, so the column {data!r} cannot be included: remove "
-            "one of the two, or set --as-payload to take all columns as data"
+            f"{where}: the column 'payload' already sets the whole payload, so the column {data!r} cannot be added to "
+            "it: remove one of the two columns, or set --as-payload to take all columns as data"
         )
     return fields
 

@@ -41,7 +41,10 @@ def _hosts(_ctx: click.Context, _param: click.Parameter, values: tuple[str, ...]
                 raise click.BadParameter(f"{host!r} is neither a host name nor an IP address")
         name = re.sub(r"[^A-Za-z0-9.-]", "_", hosts[0]) if hosts else _CA
         if name == _CA or name in found:
-            raise click.BadParameter(f"{value!r} contains no host, or would overwrite the files of another certificate")
+            raise click.BadParameter(
+                f"{value!r} does not begin with a unique host: the first host names the certificate's files, and must "
+                "not be `ca`"
+            )
         found[name] = hosts
     return found
 
@@ -64,7 +67,7 @@ def _hosts(_ctx: click.Context, _param: click.Parameter, values: tuple[str, ...]
     show_default=True,
     callback=_hosts,
     metavar="HOST,...",
-    help="Host names and addresses of a certificate; repeatable, for more certificates.",
+    help="Host names and IP addresses for one certificate; repeat to create several certificates.",
 )
 @click.option("--force", is_flag=True, help="Replace existing files.")
 def dev_ca(directory: Path, certificates: dict[str, list[str]], *, force: bool) -> None:

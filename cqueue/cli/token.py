@@ -54,7 +54,8 @@ def new(
 ) -> None:
     """Create a token and print it.
 
-    The tokens file has only its hash, so the token cannot be shown again. Running nodes reload the file on SIGHUP.
+    The tokens file stores only the token's hash, so the token cannot be shown again. Running nodes reload the file
+    on SIGHUP.
     """
     expires = None if days is None else datetime.now(UTC).replace(microsecond=0) + timedelta(days=days)
     patterns = [pattern.strip() for given in queues for pattern in given.split(",")]
@@ -79,7 +80,7 @@ def new(
 @click.argument("file")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def check(file: str, *, as_json: bool) -> None:
-    """Check the tokens FILE as a node does, and list its tokens.
+    """Validate the tokens file FILE, and list its tokens.
 
     The exit code is 0 if nodes accept the file, and 2 if not.
     """

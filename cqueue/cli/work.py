@@ -33,7 +33,10 @@ if TYPE_CHECKING:
             "cqueue work --queue images --concurrency 4 --until-empty -- convert.py",
             "process a queue until it is empty, four jobs at a time",
         ),
-        ("cqueue work --queue urgent/5 --queue mail/1 -- ./send.sh", "take five urgent jobs for each mail"),
+        (
+            "cqueue work --queue urgent/5 --queue mail/1 -- ./send.sh",
+            "take five jobs from `urgent` for each job from `mail`",
+        ),
     ],
     ends=(Exit.DONE, Exit.REFUSED, Exit.USAGE, Exit.UNAVAILABLE, Exit.UNKNOWN),
 )
@@ -56,7 +59,7 @@ if TYPE_CHECKING:
 @click.option(
     "--until-empty",
     is_flag=True,
-    help="Exit when no job is ready, but wait for jobs that are only held back by a limit.",
+    help="Exit when no job is ready. Jobs that only wait for a rate or concurrency limit count as ready.",
 )
 @log_level_option("info")
 @nodes_option

@@ -68,7 +68,10 @@ def _shared_options(command: Function) -> Function:
     examples=[
         ("cqueue worker shop.tasks:app", "run the tasks of `app` in the module shop.tasks"),
         ("cqueue worker shop.tasks:app --reload", "run the tasks, and restart when a source file changes"),
-        ("cqueue worker shop.tasks:app --queue billing --processes 4", "take one queue only, in four processes"),
+        (
+            "cqueue worker shop.tasks:app --queue billing --processes 4",
+            "run only the jobs of one queue, in four processes",
+        ),
     ],
     ends=(Exit.DONE, Exit.REFUSED, Exit.USAGE, Exit.INTERRUPTED),
 )
@@ -96,7 +99,7 @@ def worker(target: str, *, no_schedules: bool, until_empty: bool, reload: bool, 
     """Run the tasks of a Python module, until Ctrl-C or SIGTERM.
 
     NAME is an App or a Worker in MODULE, which is imported from the current folder or from the installed packages. An
-    option or its variable overrides what the code has set.
+    option or its environment variable overrides the setting in the code.
     """
     from cqueue.tasks.app_worker import AppWorker  # noqa: PLC0415 - only this command loads the worker
     from cqueue.worker import reloader  # noqa: PLC0415
@@ -185,7 +188,11 @@ def _showing_traceback(module: str) -> Iterator[None]:
         shown.stack[:] = [frame for frame in shown.stack if not frame.filename.startswith(own)]
         click.echo("".join(shown.format()), err=True, nl=False)
         is_early = type(error).__name__ == "AppRegistryNotReady"
-        hint = ": create App(django=True) in a module that imports no models, and name that module" if is_early else ""
+        hint = (
+            ": create App(django=True) in a module that imports no models, and pass that module to `cqueue worker`"
+            if is_early
+            else ""
+        )
         raise Unusable(f"{module} cannot be imported{hint}", exit_code=Exit.REFUSED) from None
 
 

@@ -44,7 +44,10 @@ def check(files: TlsFiles, now: datetime, uses: Iterable[x509.ObjectIdentifier])
         raise files.wrong(KEY, f"is not the key of the certificate in {files.cert}")
     missing = [use for use in uses if not _is_for_use(own, use)]
     if missing:
-        raise files.wrong(CERT, f"is not valid for {' and '.join(use._name for use in missing)}: see extendedKeyUsage")
+        raise files.wrong(
+            CERT,
+            f"is not valid for {' and '.join(use._name for use in missing)}: check the certificate's extendedKeyUsage",
+        )
     return Chain(own, between, authorities)
 
 

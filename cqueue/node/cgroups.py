@@ -70,7 +70,7 @@ def unknown_memory() -> str | None:
     """Explain why this process may have a memory limit that it cannot read; None if all limits can be read."""
     found = list(memory_limits())
     if any(free_bytes is None for _, free_bytes in found):
-        return "the control group has a memory limit, but does not show how much of it is in use"
+        return "the node's cgroup has a memory limit, but does not show how much of it is in use"
     if found:
         return None
     # In version 2 the real root has no `memory.max`, so that file is the top of a container's own view.
@@ -78,7 +78,7 @@ def unknown_memory() -> str | None:
         return "the container has no memory limit of its own, and cannot see the limit of the enclosing task or pod"
     is_in_group = _group_of("memory") != "/" or _group_of("") != "/"
     if is_in_group and not any((MOUNTS / name).exists() for name in ("cgroup.controllers", "memory")):
-        return f"the limits of the control group are not in {MOUNTS}"
+        return f"the memory limit of the node's cgroup cannot be found in {MOUNTS}"
     return None
 
 

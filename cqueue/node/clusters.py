@@ -105,7 +105,7 @@ def _faults(file: _File) -> Iterator[str]:
     nodes: dict[str, str] = {}
     for name, cluster in file.clusters.items():
         if numbers.setdefault(cluster.number, name) != name:
-            yield f"{numbers[cluster.number]} and {name} have the same number {cluster.number}"
+            yield f"the clusters {numbers[cluster.number]} and {name} have the same number {cluster.number}"
         for node in cluster.nodes:
             if not is_origin(node) or not node.startswith(("http://", "https://")):
                 yield f"{name}: {node!r} is not a node URL: write it as https://node1.example:3000, without a path"

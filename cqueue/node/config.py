@@ -74,7 +74,7 @@ class Settings:
     log_level: str = _setting("info", "Minimum severity of log messages.", choices=LOG_LEVELS)
     log_format: str = _setting(
         "auto",
-        "Format of log lines: console, json, or auto: console in a terminal, otherwise json.",
+        "Format of log lines: console, json or auto (console in a terminal, otherwise json).",
         choices=LOG_FORMATS,
         see="reference/operations.md#the-log",
     )
@@ -84,8 +84,8 @@ class Settings:
     )
     clusters: str = _setting(
         "",
-        "TOML file that lists the clusters of a multi-cluster setup and their queues; identical on every node; "
-        "requires --cluster.",
+        "TOML file that assigns queues to the clusters of a multi-cluster setup. It must be the same on every "
+        "node, and requires --cluster.",
         metavar="FILE",
         see="reference/clusters.md",
     )
@@ -233,14 +233,14 @@ class Settings:
     )
     read_timeout_s: int = _setting(
         10,
-        "Seconds a client may take to send a request's headers, and again for its body; the body's timeout grows "
-        "as data arrives.",
+        "Seconds a client may take to send a request's headers, and again for its body; the body's timeout is extended "
+        "while data arrives.",
         low=1,
         high=300,
     )
     keepalive_timeout_s: int = _setting(
         75,
-        "Seconds a connection may be idle between two requests; a reverse proxy needs a shorter idle timeout.",
+        "Seconds a connection may be idle between two requests; set a shorter idle timeout in any reverse proxy.",
         low=1,
         high=86_400,
     )
@@ -427,7 +427,10 @@ _FORMS: Final[Mapping[str, tuple[Callable[[str], bool], str]]] = {
         lambda text: is_origin(text) and text.startswith(("http://", "https://")),
         f"is not a valid node URL, such as https://node1.example:3000: {_PLAIN_ORIGIN}",
     ),
-    "push_hosts": (is_host, "is not a host, *.example.com, *, address or network such as 10.0.0.0/8"),
+    "push_hosts": (
+        is_host,
+        "is not a host name, a wildcard (*.example.com or *), an IP address or a network such as 10.0.0.0/8",
+    ),
     "trusted_proxies": (_is_network, "is neither an address nor a network such as 10.0.0.0/8"),
 }
 """For each setting with a fixed format: the function that checks one value, and the message if the check fails."""
@@ -444,7 +447,7 @@ def _check(settings: Settings) -> Settings:
     if len(set(settings.peers)) != len(settings.peers) or settings.raft_addr in settings.peers:
         raise _wrong("--peers: contains a duplicate, or this node's own address; list each of the other nodes once")
     if settings.heartbeat_ms * 3 >= settings.election_ms_min or settings.election_ms_min >= settings.election_ms_max:
-        raise _wrong("--election-ms-min must be above three heartbeats and below --election-ms-max")
+        raise _wrong("--election-ms-min must be more than three times --heartbeat-ms, and less than --election-ms-max")
     _check_tls(settings)
     _check_together(settings, ("clusters", "cluster"), "a multi-cluster setup requires both --clusters and --cluster")
     _check_together(
@@ -456,7 +459,9 @@ def _check(settings: Settings) -> Settings:
 def _with_secrets(settings: Settings) -> Settings:
     secret, fallback = _secret(settings, "cluster_secret"), _secret(settings, "cluster_secret_fallback")
     if (fallback or settings.cluster_secret_fallback_file) and len(fallback) < SECRET_CHARS_MIN:
-        raise _wrong(f"--cluster-secret-fallback: a secret needs at least {SECRET_CHARS_MIN} characters")
+        raise _wrong(
+            f"--cluster-secret-fallback: the secret is too short; it needs at least {SECRET_CHARS_MIN} characters"
+        )
     if settings.is_cluster:
         if not settings.raft_addr:
             raise _wrong(
@@ -465,8 +470,8 @@ def _with_secrets(settings: Settings) -> Settings:
         if len(secret) < SECRET_CHARS_MIN:
             raise Unusable(
                 f"a cluster needs a secret of at least {SECRET_CHARS_MIN} characters, the same on every node: "
-                "copy the file from a running member or, for a new cluster, make one with `openssl rand -hex 32`. "
-                "Then name the file in --cluster-secret-file",
+                "copy the secret file from a running member or, for a new cluster, make one with `openssl rand "
+                "-hex 32`. Then pass the file's path in --cluster-secret-file",
                 # The file may still be being written.
                 exit_code=EXIT_NOT_YET if settings.cluster_secret_file else EXIT_CONFIG,
             )

@@ -111,7 +111,7 @@ def why_no_cron(rule: Rule, now_ms: int) -> str | None:
     except UnreadableRule as error:
         return f"invalid cron expression: {error}"
     if first_ms is None or (_EPOCH + first_ms * _MS).year > (_EPOCH + now_ms * _MS).year + YEARS_MAX:
-        return f"the expression matches no time in the next {YEARS_MAX} years"
+        return f"the cron expression matches no time in the next {YEARS_MAX} years"
     return None
 
 

@@ -68,7 +68,7 @@ METRICS: Final[dict[str, Metric]] = {
     "cqueue_jobs_concluded_total": _of_queues("counter", "Jobs that were concluded."),
     "cqueue_jobs_failed_total": _of_queues("counter", "Attempts that consumers reported as failed."),
     "cqueue_jobs_retried_total": _of_queues("counter", "Attempts that ended without success and will be retried."),
-    "cqueue_jobs_dead_total": _of_queues("counter", "Jobs that died."),
+    "cqueue_jobs_dead_total": _of_queues("counter", "Jobs that became DEAD."),
     "cqueue_leases_expired_total": _of_queues("counter", "Attempts whose lease expired."),
     "cqueue_queue_oldest_job_age_seconds": _of_queues("gauge", "Waiting time of the oldest ready job, or 0."),
     "cqueue_queue_runnable_jobs": _of_queues(
@@ -86,7 +86,7 @@ METRICS: Final[dict[str, Metric]] = {
     "cqueue_queue_depth_allowed": _of_queues("gauge", "The `max_depth` of the queue, if it has one."),
     "cqueue_queue_paused": _of_queues("gauge", "Whether the queue is paused: 1 or 0."),
     "cqueue_queue_push_failing": _of_queues(
-        "gauge", "Whether the push target of the queue is failing, has asked for a pause or is not allowed: 1 or 0."
+        "gauge", "1 if the queue's webhook is failing, has asked for a pause or is not in --push-hosts; otherwise 0."
     ),
     "cqueue_schedules": Metric(
         "gauge", "Number of schedules.", ("state",), of="queue", known=(("active",), ("paused",))
@@ -117,7 +117,7 @@ METRICS: Final[dict[str, Metric]] = {
         "Run time of concluded jobs: as their consumer reported it, or else the time since the last delivery."
     ),
     "cqueue_job_consumer_wait_seconds": _of_jobs(
-        "Time that concluded jobs were held without running, if their consumer reported the run time."
+        "Time that concluded jobs were leased but not running; only for jobs whose consumer reported the run time."
     ),
     "cqueue_consumers_waiting": Metric(
         "gauge", "Consumers that wait for a job.", ("transport",), known=(("http",), ("websocket",))
@@ -141,14 +141,19 @@ METRICS: Final[dict[str, Metric]] = {
     "cqueue_raft_commit_seconds": Metric(
         "histogram", "Time from the proposal of a batch until it is applied.", bounds=SHORT_S
     ),
-    "cqueue_raft_batch_operations": Metric("histogram", "Operations in a batch.", bounds=OPERATIONS),
+    "cqueue_raft_batch_operations": Metric(
+        "histogram", "Number of operations in each batch that the node proposes to Raft.", bounds=OPERATIONS
+    ),
     "cqueue_journal_sync_seconds": Metric("histogram", "Duration of a journal transaction.", bounds=SHORT_S),
     "cqueue_disk_free_bytes": Metric("gauge", "Free space of the file system with the data directory.", known=()),
     "cqueue_disk_size_bytes": Metric("gauge", "Size of the file system with the data directory.", known=()),
     "cqueue_node_excluded": Metric(
         "gauge", "Whether the node refuses requests because its data differs from the majority's: 1 or 0."
     ),
-    "cqueue_members_differing": Metric("gauge", "Members whose data differs from this node's in origin or state."),
+    "cqueue_members_differing": Metric(
+        "gauge",
+        "Members whose data differs from this node's: it has diverged, or comes from another cluster or backup.",
+    ),
     "cqueue_disk_required_bytes": Metric(
         "gauge", "Free space needed for new jobs: the reserve plus the size of the next snapshot.", known=()
     ),
@@ -173,7 +178,10 @@ METRICS: Final[dict[str, Metric]] = {
         known=(),
     ),
     "cqueue_problems": Metric(
-        "gauge", "How many problems with this code `cqueue status` lists at this node.", ("code", "severity"), known=()
+        "gauge",
+        "Number of problems that `cqueue status` reports for this node, by problem code.",
+        ("code", "severity"),
+        known=(),
     ),
     "cqueue_reload_failed": Metric("gauge", "Whether the last reload of certificates, tokens and keys failed: 1 or 0."),
     "cqueue_snapshot_seconds": Metric(

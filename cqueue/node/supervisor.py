@@ -178,7 +178,7 @@ def _needs_restart(settings: Settings, read_again: Callable[[], Settings]) -> bo
     try:
         changed = [name for name, value in asdict(read_again()).items() if value != getattr(settings, name)]
     except Unusable as error:
-        why = f"the current settings would prevent the node from starting: {error.detail}"
+        why = f"the changed settings are invalid, and would prevent a restart of the node: {error.detail}"
     else:
         why = f"a reload cannot change {', '.join(changed)}: restart the node" if changed else ""
     if why:
@@ -292,7 +292,10 @@ def _listen_for_workers() -> Iterator[tuple[socket.socket, str]]:
         try:
             path = stack.enter_context(sockets.bound_privately(listener))
         except OSError as error:
-            raise Unusable(f"TMPDIR: a writable directory is needed: {error.strerror}") from error
+            raise Unusable(
+                f"TMPDIR: cannot create a socket in the temporary directory: {error.strerror}; set TMPDIR to a "
+                "writable directory"
+            ) from error
         listener.listen(_BACKLOG)
         yield listener, path
 

@@ -183,7 +183,7 @@ def decode_members(data: bytes) -> Configuration | None:
     try:
         return _decode(data) if data else None
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-        raise UnreadableEntry(f"unreadable members: {error}") from error
+        raise UnreadableEntry(f"the stored list of cluster members cannot be decoded: {error}") from error
 
 
 def majority(count: int) -> int:

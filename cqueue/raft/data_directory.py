@@ -69,7 +69,7 @@ _CAUSES: Final = {
     "node again: nothing is lost",
     errno.EFBIG: "a file reached the file size limit of this process. Raise the limit (ulimit -f, or LimitFSIZE of "
     "systemd) and start the node again: nothing is lost",
-    errno.EROFS: "the file system is read-only. Unless it was mounted that way, the kernel has detected disk "
+    errno.EROFS: "the file system is read-only. If you did not mount it read-only, the kernel has detected disk "
     "errors: check dmesg",
     errno.EIO: "the disk has an I/O error: check dmesg. If the disk is failing, move the directory to another disk",
     errno.EMFILE: "this process has too many open files. Raise the limit: ulimit -n, or LimitNOFILE of systemd",

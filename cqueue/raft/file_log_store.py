@@ -331,7 +331,9 @@ class FileStore(Store):
             if self._lock is not None:
                 self._lock.renew()
         except Unusable as error:
-            raise OSError(errno.EEXIST, f"{directory} was deleted, and another node uses it now") from error
+            raise OSError(
+                errno.EEXIST, f"{directory} was deleted while this node ran, and another node uses that path now"
+            ) from error
         for segment in self._segments:
             segment.restore()
         sqlite_journal.bar_earlier_versions(directory)

@@ -30,8 +30,8 @@ from cqueue.raft.snapshots import EncodeState, FileSnapshots, Snapshots
 log = logs.of(__name__)
 
 ADD_AGAIN: Final = (
-    "If the cluster has the right data, set the data of that node aside with `cqueue cluster rejoin --data-dir DIR` on "
-    "its machine, restart it, and add it again"
+    "To replace that node's data with this cluster's, run `cqueue cluster rejoin --data-dir DIR` on "
+    "its machine, restart the node, and add it again"
 )
 
 
@@ -69,8 +69,8 @@ def force(directory: Path, members: list[str]) -> NodeData:
         if store.meta.node not in members:
             if len(members) > 1:
                 raise Unusable(
-                    f"--members: {directory} is the directory of {store.meta.node}, which is not listed. If its "
-                    "address has changed, specify only the new address"
+                    f"--members: {directory} is the directory of {store.meta.node}, which is not listed in --members. "
+                    "If that node's address has changed, specify only the new address"
                 )
             store.meta.node = members[0]
         node = store.meta.node
@@ -148,8 +148,8 @@ class Histories(Elections):
             return True
         kept = message["commit_index"]
         if self.commit_index - kept > kept:
-            lengths = f"its log has {self.commit_index} entries, and the cluster's log has {kept}"
-            self._refuse(node, f"would have to discard more data than the cluster has: {lengths}. {ADD_AGAIN}")
+            lengths = f"the node's log has {self.commit_index} entries, and the cluster's log only {kept}"
+            self._refuse(node, f"would lose more data by joining than the cluster has: {lengths}. {ADD_AGAIN}")
             return True
         self._accept_leader(node, message)
         return False
@@ -173,7 +173,7 @@ class Histories(Elections):
         if not self._is_between_histories:
             if not self._journal.may_forget:
                 raise damaged(
-                    f"the log differs from that of {node.id} at index {index}, which is committed: one of the two "
+                    f"this node's log differs from that of {node.id} at the committed index {index}: one of the two "
                     "nodes holds the data of another cluster, or has lost data. Keep this node's data, which may "
                     "contain acknowledged jobs that the others lack"
                 )
@@ -192,7 +192,10 @@ class Histories(Elections):
             try:
                 why = self._snapshots.keep_replaced(applied_index, applied_term, self._state)
             except OSError as error:
-                why = f"holds the data of another cluster, and cannot keep a backup of it: {error.strerror}"
+                why = (
+                    "holds the data of another cluster, and cannot back that data up before replacing it: "
+                    f"{error.strerror}"
+                )
             if why is not None:
                 self._refuse(leader, why)
                 return False

@@ -393,7 +393,7 @@ class Membership(LogReplication):
             return None
         return (
             f"{peer.id} only supports up to feature level {reads}, but the cluster is at level {level}: upgrade the "
-            "node; it was not added"
+            "node, and add it again"
         )
 
     # -- changes, on the leader ----------------------------------------------------------------
@@ -420,7 +420,7 @@ class Membership(LogReplication):
         elif order.verb != ADD and node is not None and node not in members:
             done(Failure("not_found", f"{node} is not a member of the cluster; the members are {', '.join(members)}"))
         elif order.verb != ADD and len(members) == 1:
-            done(Failure("last_member", f"{me} is the only member"))
+            done(Failure("last_member", f"{me} is the only member, so it cannot be removed or transfer its leadership"))
         elif self._change is not None:
             change = self._change.order
             under_way = f"another change is in progress: {change.verb} {change.node or 'leadership'}"
@@ -494,7 +494,9 @@ class Membership(LogReplication):
             to = change.order.node if change.order.verb == TRANSFER else None
             if change.until_s <= now_s:
                 who = f"{to} did not" if to else "no other member could"
-                self._end_change(Failure("not_caught_up", f"{who} take over within {self._timing.election_s_max:g} s"))
+                self._end_change(
+                    Failure("not_caught_up", f"{who} take over as leader within {self._timing.election_s_max:g} s")
+                )
             else:
                 self._hand_over(to)
         elif change.catch_up is None or change.catch_up.is_over:
@@ -534,8 +536,9 @@ class Membership(LogReplication):
             self._end_change(
                 Failure(
                     "no_majority",
-                    "the change could stop the cluster, because some of the resulting members "
-                    f"({', '.join(configuration.members)}) are not running: {who}. Start them, or remove them first",
+                    "the membership change could leave the cluster without a majority, because some of the resulting "
+                    f"members ({', '.join(configuration.members)}) are not running: {who}. Start them, or remove "
+                    "them first",
                 )
             )
 
@@ -571,10 +574,10 @@ class Membership(LogReplication):
             )
         else:
             why = (
-                f"{node} did not respond within {seconds}: it has to run with --raft-addr {node}, with the "
+                f"{node} did not respond within {seconds}. Check that it runs with --raft-addr {node}, with the "
                 "members as its --peers, with the cluster's secret, and without the data of another cluster"
             )
-        return Failure("not_caught_up", f"{why}; it was not added")
+        return Failure("not_caught_up", f"{why}; the node was not added")
 
     def _on_next_node_idx(self, node: Peer, message: Message) -> bool:
         change = self._change
@@ -592,7 +595,7 @@ class Membership(LogReplication):
     def _on_other_history(self, node: Peer, message: Message) -> bool:
         """Fail the addition of a node that refuses this leader's log because it belongs to another cluster."""
         if self._change is not None and node in self._change.joining:
-            self._end_change(Failure("not_caught_up", f"{message['why']}; it was not added"))
+            self._end_change(Failure("not_caught_up", f"{message['why']}; the node was not added"))
         return False
 
     # -- handing leadership over ---------------------------------------------------------------
@@ -631,10 +634,12 @@ class Membership(LogReplication):
     def _why_not_forced(self, members: list[str]) -> Failure | None:
         if self._leader is not None:
             return Failure(
-                "leader_known", f"{self._leader.id} is the leader of this cluster: add and remove members instead"
+                "leader_known",
+                f"{self._leader.id} is the leader of this cluster, so no bootstrap is needed: add and remove "
+                "members instead",
             )
         if self._me.id not in members:
-            return Failure("not_found", f"this node, {self._me.id}, is not among the new members")
+            return Failure("not_found", f"this node, {self._me.id}, is not among the new members: add it to --members")
         return None
 
     def bootstrap(self, members: list[str]) -> Failure | None:

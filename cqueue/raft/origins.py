@@ -196,8 +196,9 @@ class Origins(Outages):
                         f"docs/how-to/recover-a-cluster.md#a-member-has-other-data. Otherwise {self.repair}"
                     )
                 return (
-                    f"this node refuses all requests because its data has the origin {self.origin_name}, but the "
-                    f"data of the majority ({', '.join(sorted(sharing))}) has the origin {name}. {advice}"
+                    "this node refuses all requests because its data comes from another cluster or backup: it has the "
+                    f"origin {self.origin_name}, but the data of the majority ({', '.join(sorted(sharing))}) has the "
+                    f"origin {name}. {advice}"
                 )
         return None
 
@@ -208,8 +209,8 @@ class Origins(Outages):
         if claim is None or peer in self._connected:
             return super()._why_not_added(peer)
         return (
-            f"the data of {peer.id} has the origin {claim}, but the data of this cluster has the origin "
-            f"{self.origin_name}. {ADD_AGAIN}; it was not added"
+            f"{peer.id} was not added, because its data comes from another cluster or backup: it has the origin "
+            f"{claim}, but this cluster has the origin {self.origin_name}. {ADD_AGAIN}"
         )
 
     def _why_not_forced(self, members: list[str]) -> Failure | None:
@@ -220,7 +221,7 @@ class Origins(Outages):
             if failure is None and (term, index) > (own_term, self.last_index):
                 failure = Failure(
                     "more_data_elsewhere",
-                    f"{peer.id} has data that this node lacks, and that a bootstrap here would discard: its log "
+                    f"{peer.id} has newer data, which a bootstrap of this node would discard: its log "
                     f"goes up to index {index} of term {term}, and this node's up to index {self.last_index} of "
                     f"term {self.last_term}. Pass the HTTP address of that member in --node instead",
                 )

@@ -291,8 +291,8 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
             return
         if first is None or first > max(kept, 1):
             raise damaged(
-                f"the journal begins at {first or 'nothing'} and the snapshot ends at {kept or 'nothing'}: the entries "
-                "between them are missing"
+                f"log entries are missing between the snapshot (last index: {kept or 'none'}) and the journal "
+                f"(first index: {first or 'none'})"
             )
         if restored is not None:
             held = self.entry_at(kept)

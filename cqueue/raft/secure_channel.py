@@ -208,7 +208,9 @@ class Link:
         try:
             message = _decode(self._opener.decrypt(_COUNT.pack(0, self._open_count), body, None))
         except InvalidTag as error:
-            raise LinkRefused("a frame was modified, replayed or lost") from error
+            raise LinkRefused(
+                "a frame failed authentication: it was modified or replayed, or an earlier frame was lost"
+            ) from error
         except (msgspec.MsgspecError, ValueError, TypeError, RecursionError) as error:
             raise LinkRefused(f"a frame does not contain a valid message: {error}") from error
         if not isinstance(message, dict):

@@ -240,7 +240,7 @@ class Check:
             raise UnreadableImage(f"not a snapshot ({self.bytes} bytes)")
         magic, index, term, length = _FIELDS.unpack_from(self._header)
         if magic != MAGIC:
-            raise UnreadableImage("another format")
+            raise UnreadableImage("not a snapshot, or a snapshot in another format")
         if self.bytes < HEADER_BYTES + length:
             raise UnreadableImage(f"the file is truncated after {self.bytes} of {HEADER_BYTES + length} bytes")
         if self._digest.digest() != self._header[_FIELDS.size :]:

@@ -105,12 +105,12 @@ def _read(path: Path, db: sqlite3.Connection) -> Earlier:
     """Read the term, the vote and all entries from the database, and verify their checksums and completeness."""
     row = db.execute("SELECT crc, value FROM meta").fetchone()
     if row is None:
-        raise damaged_file(path, "its record of term and vote is missing")
+        raise damaged_file(path, "its record of the Raft term and vote is missing")
     if row[0] != zlib.crc32(row[1]):
-        raise damaged_file(path, "its record of term and vote fails its checksum")
+        raise damaged_file(path, "its record of the Raft term and vote fails its checksum")
     kept_format = msgspec.json.decode(row[1])["format"]
     if kept_format != FORMAT:
-        raise damaged_file(path, f"format {kept_format}, this version reads {FORMAT}")
+        raise damaged_file(path, f"unsupported format {kept_format}, this version reads format {FORMAT}")
     meta = msgspec.json.decode(row[1], type=_Meta)
     entries: list[Entry] = []
     for index, term, crc, command in db.execute("SELECT idx, term, crc, command FROM entry ORDER BY idx"):
@@ -135,8 +135,8 @@ def check_room(directory: Path, earlier: Earlier) -> None:
     if free < needed:
         raise Unusable(
             f"{directory / SQLITE_JOURNAL}: cannot be converted to the current format: the conversion needs "
-            f"{needed:,} bytes, and {free:,} are free. Free up disk space and start the node again. Until then, the "
-            "earlier version can use it",
+            f"{needed:,} bytes, and {free:,} are free. Free up disk space and start the node again. Until then, you "
+            "can still run the earlier version of cqueue",
             exit_code=EXIT_DATA,
         )
 

@@ -83,7 +83,8 @@ class Certificates:
             raise files.wrong(CERT, f"is not signed by the CA in {files.ca}")
         if not is_for(own, self._host):
             raise files.wrong(
-                CERT, f"is not valid for {self._host!r}, this node's host in --raft-addr: see subjectAltName"
+                CERT,
+                f"is not valid for {self._host!r}, this node's host in --raft-addr: check its subjectAltName",
             )
         acceptor, connector = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         for context in (acceptor, connector):

@@ -415,7 +415,7 @@ class Connection:
 
     def _hung_up(self, reason: str) -> None:
         if self.link.connect_to is not None and not self.link.is_open:
-            reason += " before it authenticated; its log may say why"
+            reason += " before it authenticated; the peer's log may say why"
         self.close(reason)
 
     def _queue(self, plain: bytes) -> None:

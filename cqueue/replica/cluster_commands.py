@@ -136,7 +136,7 @@ def _why_origins_differ(consensus: Consensus) -> str | None:
     if consensus.leader_id is None and consensus.other_origins and not consensus.recovering:
         others = ", ".join(f"{node_id} has {origin}" for node_id, origin in sorted(consensus.other_origins.items()))
         return (
-            "no leader is known, and the data of the members has different origins: this node has "
+            "no leader is known, and the members hold data of different origins (clusters or backups): this node has "
             f"{consensus.origin_name}, and {others}. Start the members that are down. If all of them are running, "
             "see docs/how-to/recover-a-cluster.md#a-member-has-other-data"
         )
@@ -150,11 +150,11 @@ def _why_no_majority(consensus: Consensus) -> str:
     if consensus.is_majority_without_data:
         return _why_without_data(consensus)
     if consensus.recovering:
-        return "this node started without its data, or is new, and waits for the members to bring it up to date"
+        return "this node is new or started without its data, and is waiting to catch up from the other members"
     if consensus.leader_id is None and not any(is_linked for _, is_linked in consensus.peer_states):
         return (
-            "no other member can be reached: they may be down or have a different cluster secret, or this node was "
-            "removed"
+            "no other member can be reached: check that the other members are running and have the same cluster "
+            "secret, and that this node was not removed"
         )
     if consensus.leader_id is None:
         return "no leader is known: an election is in progress, or a majority of the nodes is unreachable"
@@ -166,8 +166,8 @@ def _why_without_data(consensus: Consensus) -> str:
     if consensus.leader_id is not None:
         return f"too few members are up to date; these are still catching up: {behind}"
     why = (
-        f"too few members have their data; these started with missing or outdated data: {behind}. Start the other "
-        "members"
+        "too few members have their data to elect a leader; these members started with missing or outdated data: "
+        f"{behind}. Start the other members"
     )
     if consensus.recovering or consensus.last_index == 1:
         return f"{why}. If that does not help, see docs/how-to/recover-a-cluster.md"
@@ -217,7 +217,9 @@ class AdminCommands:
         order: Order = request.body
         if self._consensus.is_single:
             self._answer(
-                request, ipc.REFUSED, Failure("no_cluster", "this node runs alone: it was started without --peers")
+                request,
+                ipc.REFUSED,
+                Failure("no_cluster", "this node is not part of a cluster: it was started without --peers"),
             )
         elif order.verb == BOOTSTRAP:
             failure = self._consensus.bootstrap(order.members or [self._consensus.node_id])
@@ -294,7 +296,10 @@ class AdminCommands:
             self._answer(
                 opened.request,
                 ipc.UNKNOWN,
-                Failure("outcome_unknown", "the leader did not confirm the change in time: see GET /cluster"),
+                Failure(
+                    "outcome_unknown",
+                    "the leader did not confirm the change in time: check with GET /cluster whether it took effect",
+                ),
             )
 
     def _answer(self, request: Request, outcome: int, body: Failure | Ordered) -> None:
@@ -367,10 +372,12 @@ class ConsistencyCheck:
         """Start a comparison, unless another one is running or the members run different versions."""
         failure = None
         if self.open is not None:
-            failure = Failure("busy", "this node is already comparing digests", 1)
+            failure = Failure("busy", "this node is already comparing the members' states: try again later", 1)
         elif self._consensus.is_mixed:
             failure = Failure(
-                "not_upgraded", "the members run different versions, which may encode the same state differently", 5
+                "not_upgraded",
+                "the members run different versions, so their states cannot be compared: finish the upgrade first",
+                5,
             )
         if failure is not None:
             request.answer(ipc.UNAVAILABLE, index, ipc.encode(failure))
@@ -418,7 +425,11 @@ class ConsistencyCheck:
                 if has_majority and member.state == "differs":
                     self._exclude(member.id, comparison.number)
         else:
-            nothing = Failure("no_leader", "the log entry that starts the comparison was not committed in time", 1)
+            nothing = Failure(
+                "no_leader",
+                "the comparison of the members' states could not start: its log entry was not committed in time",
+                1,
+            )
             comparison.request.answer(ipc.UNAVAILABLE, index, ipc.encode(nothing))
 
     def _exclude(self, node_id: str, number: int) -> None:

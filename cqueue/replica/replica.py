@@ -212,7 +212,7 @@ class Replica:
         self._active_s, self._why_unfit = now_s, None
         if now_s < self._thawed_s + _THAW_S:
             self._why_unfit = (
-                "this node was frozen for minutes, and briefly refuses requests because they may be outdated"
+                "this node was frozen for minutes, and briefly refuses requests because they may be outdated: try again"
             )
         elif consensus.is_behind_disk and consensus.lacks_committed:
             self._why_unfit = cluster_commands.why_no_leader(consensus)  # it gets no more entries
@@ -233,7 +233,9 @@ class Replica:
             return Failure("not_upgraded", too_new, 5)
         if self.machine.state.next_id < self._host_checks.bounds.first_id and adds_jobs(operation):
             return Failure(
-                "not_ready", "the cluster cannot assign job ids yet: all members must run this version first", 1
+                "not_ready",
+                "the cluster cannot assign job ids yet: upgrade all members to this node's version first",
+                1,
             )
         return self._host_checks.why_no_room(operation, self.machine)
 

@@ -26,7 +26,7 @@ _VERBS: Final = frozenset((ipc.ADD, ipc.REMOVE, ipc.TRANSFER, ipc.BOOTSTRAP))
 _decode_query: Final = msgspec.msgpack.Decoder(Query).decode
 
 _NOT_REACHED: Final = ipc.encode(
-    Failure("index_not_reached", "this node has not applied the log up to that index yet", 1)
+    Failure("index_not_reached", "this node has not applied the log up to the requested index yet", 1)
 )
 
 
@@ -91,7 +91,7 @@ def _path(body: bytes) -> str:
 def _order(body: bytes) -> ipc.Order:
     order = ipc.decode_order(body)
     if order.verb not in _VERBS or (order.node is None and order.verb in {ipc.ADD, ipc.REMOVE}):
-        raise ValueError(f"invalid order {order.verb!r}")
+        raise ValueError(f"invalid cluster command {order.verb!r}")
     # Only a new member needs a valid address; removing an unknown node fails because it is no member.
     new = [*order.members, *([order.node or ""] if order.verb == ipc.ADD else [])]
     if order.wait_ms < 0 or not all(map(is_address, new)):

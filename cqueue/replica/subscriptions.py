@@ -106,7 +106,7 @@ class Subscriptions:
             if subscription.request.done or (has_news and self._search(subscription, feed, index)):
                 continue
             if subscription.after[0] > index and now_s - subscription.begun_s >= AHEAD_S_MAX and self._is_current():
-                self._refuse_place(subscription, feed, index, "has not reached")
+                self._refuse_place(subscription, feed, index, "has not reached the event position")
             elif subscription.until_s <= now_s:
                 self._answer(subscription, [], index)
             else:
@@ -122,7 +122,7 @@ class Subscriptions:
         """Search the feed for new changes; True if the request was answered."""
         # A position ahead of this node's log is not an error yet: the node may still reach it.
         if subscription.after < feed.since:
-            self._refuse_place(subscription, feed, index, "no longer has the changes after")
+            self._refuse_place(subscription, feed, index, "no longer has the events after position")
             return True
         found, subscription.after = feed.look(subscription.wanted, subscription.after)
         if found or subscription.after < feed.last:
@@ -135,7 +135,9 @@ class Subscriptions:
 
     def _refuse_place(self, subscription: _Subscription, feed: Feed, index: int, why: str) -> None:
         """Refuse a position: the changes after it are gone, or it is from another log (before a restart or restore)."""
-        detail = f"this node {why} {_text(subscription.after)}; it has the changes after {_text(feed.since)}"
+        detail = (
+            f"this node {why} {_text(subscription.after)}; the node's stored events start after {_text(feed.since)}"
+        )
         self._refuse(subscription.request, index, Failure("events_gone", detail))
 
     def _refuse(self, request: Request, index: int, failure: Failure) -> None:

@@ -46,7 +46,9 @@ _WAITS_MAX: Final = 2_000
 """Maximum number of waiting (consumer, queue) pairs that a node reports to other nodes."""
 
 _TOO_MANY: Final = ipc.encode(
-    Failure("too_many_waiting", "too many requests are waiting on this node: see --waiting-max", 5)
+    Failure(
+        "too_many_waiting", "too many requests are waiting on this node: try again later, or raise --waiting-max", 5
+    )
 )
 
 
