@@ -155,7 +155,7 @@ class AsyncStream(StreamOperations):
         link = self._links.get()
         if not self._is_closed:
             if not self._is_opened:
-                raise RuntimeError("open the stream with `async with` first")
+                raise RuntimeError("the stream is not open: open the stream with `async with` first")
             link.start()
         return link
 

@@ -191,7 +191,7 @@ class Batches:
                 if self._has_added_nothing(batch, reply, node):
                     self._halve(batch, call)
                     return
-                reply = Lost("it refused a request that another node may have applied")
+                reply = Lost("this node refused a retry, but another node may have applied the original request")
         batch.reply = call.reply = reply
 
     def end(self, call: Call | None = None) -> None:

@@ -46,7 +46,7 @@ class TokenFile:
         with open(self._path, "rb", buffering=0) as file:  # noqa: PTH123 - as above
             token = to_text(file.read()).strip()
         if not is_token(token):
-            raise ValueError("its content is not a token")
+            raise ValueError("the file does not contain a valid token")
         return token
 
 

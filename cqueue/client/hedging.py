@@ -26,7 +26,7 @@ CHECK_EVERY_S: Final = 2.0
 COPIES_MAX: Final = 10
 REQUESTS_PER_COPY: Final = 10
 """A process may send `COPIES_MAX` copies at once, and earns another one with this many requests."""
-PASSED_OVER: Final = NotSent("it is unresponsive or not ready, while another node is ready")
+PASSED_OVER: Final = NotSent("the node was skipped because it is unresponsive or not ready")
 """The outcome of a check that has failed."""
 
 _OK: Final = range(200, 300)
@@ -98,7 +98,7 @@ class Race:
             self._open_copies += 1
             return request._replace(node=self._untried.pop(0), watch=None)
         if self._own is not None:
-            self.outcome = Lost("another node has not responded to a copy of the request")
+            self.outcome = Lost("the request was also sent to a second node, which has not responded")
         elif self._others and watch.mode != "check":
             kind = request.node, watch.delay_s
             if now_s >= shared.checked_s.get(kind, -inf) + CHECK_EVERY_S:

@@ -119,7 +119,9 @@ def check_classes(plain: Any, kind: Any) -> None:
                 parts += () if hasattr(each, "model_fields") else get_type_hints(each).values()
         kinds.extend(part for part in parts if part not in kinds)
     if named:
-        raise ValueError(f"the parameter's annotation does not name the class {min(named)}")
+        raise ValueError(
+            f"the argument contains a {min(named)}, but the parameter's annotation does not name the class"
+        )
 
 
 def without_classes(plain: Any) -> Any:
@@ -138,7 +140,13 @@ def _class_named(name: str) -> Any:
             import_module(module)
     kind = class_in_module(name)
     if kind is None or getattr(kind, "__pydantic_custom_init__", False):
-        raise ValueError(f"{name} must be a top-level class of an imported module, without a custom `__init__`")
+        raise ValueError(
+            f"cannot restore an object from JSON: {name} must be a top-level class of an imported module, without a"
+            " custom `__init__`"
+        )
     if not _is_agent_record(kind) and (hasattr(kind, "__post_init__") or hasattr(kind, "__attrs_attrs__")):
-        raise ValueError(f"{name} cannot be stored by its name, because its constructor may run code")
+        raise ValueError(
+            f"objects of the class {name} cannot be stored, because restoring them may run code (`__post_init__` or"
+            " attrs); use a plain dataclass"
+        )
     return kind

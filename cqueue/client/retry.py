@@ -97,7 +97,12 @@ def failure_of(status: int, headers: Mapping[str, str], body: bytes) -> CqueueEr
         problem = _read(body)
     except msgspec.DecodeError:
         request_id = headers.get("x-request-id")
-        problem = _Problem(f"responded with status {status}, unlike a cqueue node", f"{FOREIGN}{status}", request_id)
+        problem = _Problem(
+            f"the server responded with status {status}, but not in cqueue's error format; check the address and any"
+            " proxy",
+            f"{FOREIGN}{status}",
+            request_id,
+        )
     detail, code, request_id = problem.detail, problem.code, problem.request_id
     retry_after = headers.get("retry-after")
     is_foreign = code.startswith(FOREIGN)
@@ -289,7 +294,7 @@ class RetryPolicy:
         if not 0 < timeout_s <= TIMEOUT_S_MAX:
             raise ValueError(f"timeout_s: expected more than 0 and at most {TIMEOUT_S_MAX:.0f}")
         if answer_s <= 0:
-            raise ValueError("answer_s: expected more than 0")
+            raise ValueError("answer_s: expected more than 0 seconds")
         self.index = 0
         self.headers = {} if token is None else {_AUTHORIZATION: f"Bearer {token}"}
         self._token_file = None if token_file is None else TokenFile(token_file, token)

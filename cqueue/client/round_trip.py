@@ -110,7 +110,10 @@ def _check_arrival(
     kind = without_parameters(type(arrived))
     if isinstance(sent, kind) and (names := _field_names(arrived)):
         if (keeps_classes or is_api_model(kind)) and without_parameters(type(sent)) is not kind:
-            raise Changed(f"{path} would arrive as a {type(arrived).__name__} instead of a {type(sent).__name__}")
+            raise Changed(
+                f"after conversion to JSON and back, {path} would arrive as a {type(arrived).__name__} instead of a"
+                f" {type(sent).__name__}"
+            )
         for name in names:
             check(getattr(sent, name, None), getattr(arrived, name, None), f"{path}.{name}")
     elif isinstance(sent, Mapping) and isinstance(arrived, Mapping) and sent.keys() == arrived.keys():
@@ -120,7 +123,10 @@ def _check_arrival(
         for at, each in enumerate(sent):
             check(each, arrived[at], f"{path}[{at}]")
     elif not _may_differ(sent, arrived, may_convert=may_convert) and sent != arrived:
-        raise Changed(f"{path} would arrive as {reprlib.repr(arrived)} instead of {reprlib.repr(sent)}")
+        raise Changed(
+            f"after conversion to JSON and back, {path} would arrive as {reprlib.repr(arrived)} instead of"
+            f" {reprlib.repr(sent)}"
+        )
 
 
 def _may_differ(sent: Any, arrived: Any, *, may_convert: bool) -> bool:

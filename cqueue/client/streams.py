@@ -352,7 +352,7 @@ class StreamProtocol:
         elif self._until_s is None:
             self._until_s = self.policy.deadline_s()
         elif self.policy.is_over(self._until_s):
-            self.failure = Unavailable(f"no node accepts a stream: {error.detail}", code=error.code)
+            self.failure = Unavailable(f"cannot open a stream to any node: {error.detail}", code=error.code)
         else:
             self.policy.warn(error, self._until_s - self.policy.timeout_s)
         self._drop_open_messages(error.detail)
@@ -514,6 +514,6 @@ class EventReader:
         elif self._until_s is None:
             self._until_s = self._policy.deadline_s()
         elif self._policy.is_over(self._until_s):
-            raise Unavailable(f"no node sends events: {error.detail}", code=error.code)
+            raise Unavailable(f"cannot receive events from any node: {error.detail}", code=error.code)
         else:
             self._policy.warn(error, self._until_s - self._policy.timeout_s)

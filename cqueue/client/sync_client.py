@@ -175,7 +175,7 @@ class Stream(StreamOperations):
         link = self._links.get()
         if not self._is_closed:
             if not self._is_opened:
-                raise RuntimeError("open the stream in a `with` statement first")
+                raise RuntimeError("the stream is not open: open the stream in a `with` statement first")
             link.start()
         return link
 

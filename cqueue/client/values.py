@@ -232,7 +232,10 @@ def _for_msgspec(kind: Any) -> Any:  # noqa: PLR0911 - one for each kind of type
         origin, parts = get_origin(kind), get_args(kind)
         if origin in {Union, UnionType}:
             if bytes in parts and str in parts:
-                raise TypeError("bytes and str are ambiguous in JSON, where bytes are Base64 strings") from None
+                raise TypeError(
+                    "a union of bytes and str is ambiguous, because both are strings in JSON; use only one of the two"
+                    " types"
+                ) from None
             return _OwnType("Union", (), {"convert": partial(_one_of, parts)})
         if origin is Literal:  # with members of an enum
             return _OwnType("Literal", (), {"convert": partial(_literal_of, parts)})
@@ -273,7 +276,9 @@ def _one_of(members: tuple[Any, ...], value: Any) -> Any:
     whole = [each for each in fitting if msgspec.json.decode(encode(each)) == value]
     classes = sorted({type(each).__name__ for each in whole if not isinstance(each, dict)})
     if isinstance(value, dict) and len(classes) > 1:
-        raise ValueError(f"{' and '.join(classes)} have the same JSON: tell them apart by a field with a `Literal`")
+        raise ValueError(
+            f"{' and '.join(classes)} have the same JSON: add a `Literal` field to each class to tell them apart"
+        )
     return (whole or fitting)[0]
 
 

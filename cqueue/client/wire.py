@@ -74,7 +74,9 @@ def encode_request(request: Send, address: Address) -> bytes:
     own = "".join([f"{name}: {value}\r\n" for name, value in headers.items()])
     if own.count("\n") != len(headers) or own.count("\r") != len(headers):
         name = next(name for name, value in headers.items() if "\n" in value or "\r" in value)
-        raise ValueError(f"the header {name} contains a line break: check the token, the consumer and the key")
+        raise ValueError(
+            f"the header {name} contains a line break: check the token, the consumer name and the idempotency key"
+        )
     if body is not None or method not in _WITHOUT_BODY:
         own += f"Content-Length: {len(body or b'')}\r\n"
     login = "" if "Authorization" in headers else address.login
@@ -157,7 +159,7 @@ class Responses:
     def on_message_begin(self) -> None:
         """Reject a second response to one request, which would be mistaken for the response to the next request."""
         if self.is_over:
-            raise ValueError("data arrived without a request")
+            raise ValueError("the server sent a second response to one request")
 
     def on_headers_complete(self) -> None:
         """Record the status and headers, unless they belong to an interim response such as 103 Early Hints."""

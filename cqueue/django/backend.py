@@ -298,7 +298,7 @@ def _find(result_id: str) -> Request[Any]:
         return queries.get(int(result_id))
     cursor, dot, _ = result_id.partition(".")
     if not dot:
-        raise tasks.NoTask(f"{result_id!r} is not the id of a result")
+        raise tasks.NoTask(f"{result_id!r} is not a valid task result id")
     return _search(result_id, cursor or None)
 
 
@@ -337,7 +337,7 @@ def _job_in(found: Job | Page | list[str]) -> Job:
     if isinstance(found, Job):
         return found
     if isinstance(found, list) or not found.jobs:
-        raise tasks.NoTask("no job has this tag")
+        raise tasks.NoTask("no job has this task result id")
     return found.jobs[0]
 
 
@@ -382,12 +382,16 @@ def _check(backend: Backend) -> Iterator[checks.CheckMessage]:
             yield checks.Error(f"{place}: {name} names {database!r}, which is not in DATABASES.", id="cqueue.E003")
     for name in sorted(map(backend.job_queue, backend.queues or ("default",))):
         if not _is_queue(name):
-            hint = f"A name has 1 to {QUEUE_CHARS_MAX} printable characters without /, and does not start with $."
+            hint = f"A queue name has 1 to {QUEUE_CHARS_MAX} printable characters without /, and does not start with $."
             yield checks.Error(f"{place}: {name!r} cannot be the name of a queue.", hint, id="cqueue.E004")
     if not apps.is_installed("cqueue.django"):
         hint = "Add 'cqueue.django' to INSTALLED_APPS."
         kind = checks.Error if options.get(OUTBOX) else checks.Warning
-        yield kind(f"{place}: manage.py has no command to run its tasks.", hint, id="cqueue.W001")
+        yield kind(
+            f"{place}: the command `manage.py cqueue_worker`, which runs the tasks, is not installed.",
+            hint,
+            id="cqueue.W001",
+        )
 
 
 def _is_queue(name: str) -> bool:

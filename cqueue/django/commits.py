@@ -72,7 +72,9 @@ def hold(unsent: Unsent, rows: Iterable[bytes] | None, alias: str) -> bool:
         try:
             _outbox().store(rows, alias, None)
         except SynchronousOnlyOperation:
-            raise SynchronousOnlyOperation("the outbox needs a query: in async code, await enqueue_async") from None
+            raise SynchronousOnlyOperation(
+                "writing to the outbox is a blocking database query: in async code, await enqueue_async instead"
+            ) from None
         blocks = [block for block in connection.atomic_blocks if not block._from_testcase]
         unsent.why_no_id = f"its transaction is open or was rolled back, or {NOT_RELAYED}" if blocks else NOT_RELAYED
         unsent.may_be_committed = lambda: not blocks or blocks[0] not in connection.atomic_blocks

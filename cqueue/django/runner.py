@@ -187,7 +187,7 @@ class TaskRunner:
         else:
             waited_s = (datetime.now(UTC) - since).total_seconds()
             if waited_s >= UNKNOWN_S_MAX:
-                return Dead(f"{why} (no worker has known this task for {UNKNOWN_S_MAX / 3600:g} h)")
+                return Dead(f"{why} (gave up after waiting {UNKNOWN_S_MAX / 3600:g} h for a worker that has this task)")
         now_s = time.monotonic()
         self._given_back_s = max(self._given_back_s + 1 / GIVEN_BACK_PER_S_MAX, now_s)
         in_seconds = max(waited_s / 60, GIVEN_BACK_S_MIN, self._given_back_s - now_s)

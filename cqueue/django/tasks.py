@@ -70,7 +70,7 @@ def job_options(**options: Unpack[RunOptions]) -> Callable[[T], T]:
 
     def add(task: T) -> T:
         if not isinstance(task, base.Task):
-            raise TypeError("job_options takes a task: write it above @task")
+            raise TypeError("@job_options was applied to something that is not a task: write it above @task")
         if type(task) is base.Task:
             # It was defined for another backend, and may still be enqueued on this one.
             task = Task(**{each.name: getattr(task, each.name) for each in fields(task)})
@@ -161,7 +161,7 @@ def result_of(job: Job, attempts: Sequence[Change], backend: Any) -> Any:
     """
     payload = {} if job.payload is None else job.payload
     if not isinstance(payload, dict):
-        raise NoTask(f"the payload of job {job.id} has no args and kwargs")
+        raise NoTask(f"the payload of job {job.id} is not a JSON object with args and kwargs")
     result = new_result(_task_of(job, backend), payload.get("args", []), payload.get("kwargs", {}), backend.alias)
     update(
         result,

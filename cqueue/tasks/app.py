@@ -149,7 +149,9 @@ class App(Producer):
         if function is None:
             return partial(self.task, **options)
         if not callable(function) or isgeneratorfunction(function) or isasyncgenfunction(function):
-            raise TypeError(f"expected a function without `yield`, but got {function!r}; to name a task, use name=")
+            raise TypeError(
+                f"@app.task expected a function without `yield`, but got {function!r}; to name a task, use name="
+            )
         name = options.get("name") or function.__name__
         if (other := self.tasks.get(name)) is not None:
             places = " and ".join(f"{each.__module__}.{each.__qualname__}" for each in (other.function, function))
@@ -169,7 +171,7 @@ class App(Producer):
     def lifespan(self, lifespan: L) -> L:
         """Register a function that opens and closes resources in each worker process; see `Worker.lifespan`."""
         if self._lifespan is not None:
-            raise ValueError("a lifespan is already registered")
+            raise ValueError("a lifespan is already registered: combine the two lifespan functions into one")
         self._lifespan = lifespan
         return lifespan
 
@@ -207,5 +209,5 @@ def _checked(options: dict[str, Any]) -> tuple[float | None, tuple[type[Exceptio
     if options.keys() & {"batch", "wait_s"} and not (type(batch) is int and 1 <= batch <= BATCH_MAX):
         raise ValueError(f"batch: expected a whole number from 1 to {BATCH_MAX:,}")
     if not 0 <= wait_s <= WAIT_S_MAX:
-        raise ValueError(f"wait_s: expected 0 to {WAIT_S_MAX:,}")
+        raise ValueError(f"wait_s: expected 0 to {WAIT_S_MAX:,} seconds")
     return time_limit_of(options.get("timeout_s")), final, batch, wait_s

@@ -107,7 +107,7 @@ class AppWorker(Worker):
         with client, suppress(CqueueError):
             types = [task.name for task in self._tasks]
             for app, queue, kind in find_rivals(client, self._name, self.settings["queues"], types):
-                remedy = "the apps run each other's tasks: give each app its own queue, as in App(queue=...)"
+                remedy = "two apps run each other's tasks: give each app its own queue, as in App(queue=...)"
                 log.error("other_app_takes_tasks", app=app, queue=queue, type=kind, remedy=remedy)
 
     def _set_schedules(self, stop: threading.Event, *, waits_for_room: bool) -> bool:

@@ -135,7 +135,7 @@ class Handle(Generic[T_co]):
 
     def _warn_in_job(self, timeout_s: Seconds | None) -> None:
         if timeout_s != 0 and import_module("cqueue.tasks.contexts").is_in_job():  # that module imports this one
-            hint = "waiting tasks can occupy every slot of the workers; use context().gather"
+            hint = "tasks that block on another task's result can deadlock the workers; use context().gather instead"
             logs.warn_once(log, "result_awaited_in_task", type=self.task.name, hint=hint)
 
     async def _id_async(self) -> int:

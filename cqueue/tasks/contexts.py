@@ -65,8 +65,8 @@ class TypedSteps(StepMethods):
 def _encode_result(kind: Any, result: Any) -> bytes:
     if kind is Parameter.empty and not needs_no_type(result):
         raise ValueError(
-            f"its function has no return annotation, and its {type(result).__name__} is not plain JSON: name the type"
-            " with `step_as`"
+            f"the step's function has no return annotation, and returned a {type(result).__name__}, which is not plain"
+            " JSON: add an annotation, or name the type with `step_as`"
         )
     return encode_checked(
         result, decoder_of(Any if kind is Parameter.empty else kind), "the result", keeps_classes=True
@@ -81,7 +81,10 @@ def _result_type_of(name: str, function: Callable[..., Any]) -> Any:
     """
     kind = result_type(function, f"the step {name}")
     if get_origin(kind) is Handle:
-        raise Dead(f"the step {name} would return a handle, which cannot be stored: use `enqueue_next` or `gather`")
+        raise Dead(
+            f"the step {name} would return a job handle, which cannot be stored: to enqueue jobs from a task, use"
+            " `enqueue_next` or `gather`"
+        )
     return kind
 
 
@@ -123,7 +126,8 @@ class TaskContext(TypedSteps, Context):
                 return call.task.signature().decode_result(encode(outcome))
             except msgspec.ValidationError as error:
                 raise Dead(
-                    f"the result of {call.task.name}() in the step {name} does not fit its type: {error}"
+                    f"the result of {call.task.name}() in the step {name} does not match the task's return annotation:"
+                    f" {error}"
                 ) from None
 
         def asked_for(position: int, payload: Any) -> Any:
@@ -214,5 +218,6 @@ def context() -> TaskContext:
         return current.get()
     except LookupError:
         raise RuntimeError(
-            "no task is running here: call context() in the function of a task, and pass the result on to threads"
+            "no task is running in this thread: call context() in the task's function, and pass the context to any"
+            " thread that needs it"
         ) from None

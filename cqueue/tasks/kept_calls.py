@@ -44,9 +44,9 @@ class KeptCalls:
             for call in calls:
                 size = sum(CALL_BYTES + len(encode(job.get("payload"))) for job in call.jobs)
                 if self._bytes + size > BYTES_MAX:
-                    _give_up(call, f"the process already keeps {BYTES_MAX >> 20} MiB of calls")
+                    _give_up(call, f"the buffer for unsent task calls is full ({BYTES_MAX >> 20} MiB)")
                 else:
-                    call.why_no_id = "no node has responded, so the process keeps it until a node is back"
+                    call.why_no_id = "no node has responded, so the call is buffered until a node is back"
                     self._calls[call] = time.monotonic() + self._keep_s, size
                     self._bytes += size
             if self._calls and not self.is_sending:
@@ -96,7 +96,7 @@ class KeptCalls:
 def kept_calls(keep_s: float) -> PerProcess[KeptCalls] | None:
     """The store for the option `keep_unsent_s`, or None for 0. Raises `ValueError` if the time is out of range."""
     if not 0 <= keep_s <= KEEP_S_MAX:
-        raise ValueError(f"keep_unsent_s: expected 0 to {KEEP_S_MAX}")
+        raise ValueError(f"keep_unsent_s: expected 0 to {KEEP_S_MAX} seconds")
     return PerProcess(lambda: KeptCalls(keep_s)) if keep_s else None
 
 

@@ -163,9 +163,12 @@ def _rows_of(calls: list[OutboxJob], key: str | None) -> Iterator[bytes]:
     """Yield the JSON of each job for the outbox. Raises `ValueError` for what a relay could not keep."""
     jobs = [with_parent_ids(call.fields) for call in calls]
     if key is not None:
-        raise ValueError("key: a row of the outbox has no idempotency key; use unique_key")
+        raise ValueError("key: jobs sent through the outbox cannot have an idempotency key; use unique_key instead")
     if any(isinstance(parent, Mapping) for job in jobs for parent in job.get("depends_on", ())):
-        raise ValueError("depends_on: a row of the outbox can depend only on existing jobs, not on positions")
+        raise ValueError(
+            "depends_on: a job sent through the outbox can depend only on existing jobs, not on other jobs of the same"
+            " request"
+        )
     yield from map(encode_fields, jobs)
 
 
@@ -191,7 +194,9 @@ class Block:
 
     def __enter__(self) -> None:
         if self._waiting is not None:
-            raise RuntimeError("this block is already open: call `collect` for each `with`")
+            raise RuntimeError(
+                "this `collect()` block is already open: call `collect()` again for each `with` statement"
+            )
         self._owner, self._outer, self._waiting = (os.getpid(), inside.get()), self._current.get(), []
         self._current.set(self)
 

@@ -155,7 +155,10 @@ def _outbox_bind(session: Session) -> Any:
     with suppress(UnboundExecutionError):
         return session.get_bind(clause=_OUTBOX.insert())
     if len(set(binds.values())) != 1:
-        raise ValueError('name the database of the outbox in the session\'s binds: {table("cqueue_outbox"): engine}')
+        raise ValueError(
+            "cannot tell which database has the outbox table: add the table to the session's binds:"
+            ' {table("cqueue_outbox"): engine}'
+        )
     return next(iter(binds.values()))
 
 
@@ -223,7 +226,9 @@ class _Calls:
             return
         if self._calls and transaction not in self._has_committed:
             types = sorted({job["type"] for call in self._calls for job in call.unsent.jobs})
-            log.warning("calls_dropped", types=types, why="their session was closed without a commit")
+            log.warning(
+                "calls_dropped", types=types, why="the database session of these task calls was closed without a commit"
+            )
         due = []
         for call in self._calls:
             call.unsent.why_no_id = "its transaction was rolled back"
@@ -232,7 +237,7 @@ class _Calls:
             if self._stands(call.inserted_in):
                 call.unsent.may_be_committed, call.unsent.why_no_id = lambda: True, NOT_RELAYED
             else:  # also a call that another asyncio task has made during the commit, too late for the outbox
-                call.unsent.why_no_id = "it is being sent"
+                call.unsent.why_no_id = "the call is still being sent"
                 due.append(call.unsent)
         self._calls, self._deferred, self._has_committed = [], [], {}
         if due and _is_async(session):

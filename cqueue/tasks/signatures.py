@@ -66,7 +66,9 @@ class Signature:
         self._signature = self._signature.replace(parameters=parameters)
         self._required = frozenset(each.name for each in parameters if each.default is _EMPTY) - {self._rest}
         if is_batch and (len(parameters) != 1 or self._rest):
-            raise TypeError(f"{name}(): a batch function takes one parameter, the list of its calls")
+            raise TypeError(
+                f"{name}(): a batch function must have exactly one parameter, which receives the batch as a list"
+            )
         what, kind = f"{name}(): the result", result_type(function, name)
         self.decode_result = _decoder(_batch_result_of(kind, what) if is_batch else kind, what)
 
@@ -89,7 +91,10 @@ class Signature:
     def payload_of_schedule(self, arguments: Mapping[str, Any]) -> dict[str, Raw]:
         """Encode the option `arguments` as the payload of a schedule's jobs. It raises the errors of `payload_of`."""
         if not self._is_decorated and (missing := self._required - arguments.keys()):
-            raise TypeError(f"{self._name}(): a schedule needs a default for {min(missing)}, or a value in arguments=")
+            raise TypeError(
+                f"{self._name}(): the scheduled task has no value for its parameter {min(missing)}: give the parameter"
+                " a default, or a value in arguments="
+            )
         return self.payload_of((), arguments)
 
     def _bind(self, count: int, /, *keywords: str) -> dict[str, int]:
@@ -113,7 +118,9 @@ class Signature:
         """
         if type(payload) is not dict:
             if payload is not None:
-                raise Dead(f"{self._name}(): expected a payload that is an object with the arguments by name")
+                raise Dead(
+                    f"{self._name}(): the job's payload must be a JSON object that maps parameter names to values"
+                )
             payload = {}
         if not payload.keys() >= self._required and not self._is_decorated:
             raise Dead(f"{self._name}(): the payload lacks the argument {min(self._required - payload.keys())}")
@@ -150,7 +157,7 @@ class Signature:
             return self._decoders[self._rest]
 
     def _unfit(self, name: str, why: object) -> str:
-        return f"{self._name}(): the argument {name} does not fit: {why}"
+        return f"{self._name}(): the argument {name} does not fit the signature: {why}"
 
 
 def result_type(function: Callable[..., Any], name: str) -> Any:
@@ -186,8 +193,8 @@ def _resolve(annotation: Any, function: Callable[..., Any], what: str) -> Any:
         holder = SimpleNamespace(__annotations__={"it": annotation})
         return get_type_hints(holder, names, generics, include_extras=True)["it"]
     except NameError as error:
-        hint = "define or import it at the top level of the module, and not under `TYPE_CHECKING`"
-        raise TypeError(f"{what} has an annotation that is needed at run time, but {error}: {hint}") from None
+        hint = "define or import that name at the top level of the module, and not under `TYPE_CHECKING`"
+        raise TypeError(f"{what} has an annotation that cannot be resolved at run time ({error}): {hint}") from None
 
 
 def _decoder(kind: Any, what: str) -> Decode:
@@ -217,7 +224,7 @@ def _item_of(kind: Any, what: str) -> Any:
     if kind is _EMPTY or kind is list:
         return _EMPTY
     if get_origin(kind) not in {list, Sequence, MutableSequence}:
-        raise TypeError(f"{what} of a batch has to be a list, such as `list[Order]`")
+        raise TypeError(f"{what} of a batch function must be annotated as a list, such as `list[Order]`")
     return get_args(kind)[0]
 
 

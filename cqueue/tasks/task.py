@@ -58,12 +58,14 @@ _OURS: Final = {
 }
 """Our names for the options of Celery, and for others that are easily mixed up."""
 _NO_OPTIONS: Final = {
-    "bind": "`context().job` is the running job",
-    "base": "code around tasks goes into `@app.middleware`",
+    "bind": "use `context().job` to get the running job",
+    "base": "use `@app.middleware` to run code before and after tasks",
     "rate_limit": "set rate_per_second for the queue, or give the task a shared_limit",
     **dict.fromkeys(("acks_late", "reject_on_worker_lost"), "a job always runs again if its worker dies"),
-    **dict.fromkeys(("ignore_result", "track_started"), "a job always has its status and its result"),
-    **dict.fromkeys(("serializer", "pydantic"), "arguments are converted by their annotations"),
+    **dict.fromkeys(("ignore_result", "track_started"), "cqueue always stores a job's status and result"),
+    **dict.fromkeys(
+        ("serializer", "pydantic"), "arguments are always sent as JSON, and decoded according to their type annotations"
+    ),
 }
 """What replaces those options of Celery that have no counterpart."""
 
@@ -82,13 +84,16 @@ def _cleanup_options(cleanup: object, given: Mapping[str, Any]) -> dict[str, Any
     if cleanup is None or isinstance(cleanup, str):
         return {}
     if not isinstance(cleanup, BaseTask) or cleanup.running.batch:
-        raise TypeError(f"on_failure: expected a task that gets a FailedJob, or the name of one, but got {cleanup!r}")
+        raise TypeError(
+            "on_failure: expected a task that takes a FailedJob argument, or the name of such a task, but got"
+            f" {cleanup!r}"
+        )
     try:
         inspect.signature(cleanup.function).bind(None)
     except TypeError:
         raise TypeError(f"on_failure: {cleanup.name}() has to take one argument, the FailedJob") from None
     if own := sorted(cleanup.options.keys() - {"queue", *_CLEANUP_RETRIES.values()}):
-        why = "a clean-up takes the place of the failed job, and has only its own max_attempts and backoff"
+        why = "a clean-up task can set only max_attempts and backoff"
         raise TypeError(f"on_failure: {cleanup.name}() cannot have the option {own[0]}, because {why}")
     retries = {option: given.get(option) or cleanup.options.get(own) for option, own in _CLEANUP_RETRIES.items()}
     return without_none({"on_failure": cleanup.name, **retries})
@@ -184,7 +189,10 @@ class BaseTask(Generic[P, T]):
         if key := self.options.get("unique_key"):
             (names := _tasks_with_key(str(self.options.get("queue")), str(key))).add(self.name)
             if len(names) > 1:
-                hint = "a call of one task counts as a duplicate of the other; put the task's name into the key"
+                hint = (
+                    "these tasks use the same unique_key, so a call of one task counts as a duplicate of a call of the"
+                    " other; put the task's name into the key"
+                )
                 logs.warn_once(log, "unique_key_shared", tasks=", ".join(sorted(names)), hint=hint)
         return self.app.with_context({**self.options, "type": self.name, "payload": payload})
 
@@ -272,7 +280,7 @@ def _then(returned: Any, check: Callable[[Any], Any]) -> Any:
 class _BatchTaskContext(BatchContext, TaskContext):
     @property
     def job(self) -> Job:
-        raise RuntimeError("a batch has several jobs: use context().jobs")
+        raise RuntimeError("context().job is not available in a batch task, which has several jobs: use context().jobs")
 
     @property
     def jobs(self) -> Sequence[Job]:

@@ -27,7 +27,7 @@ JOBS_MAX: Final = 10_000
 BYTES_MAX: Final = 1_000_000
 """The most jobs and bytes that are combined into one request. Source: docs/reference/api/jobs.md#put-jobsenqueue."""
 NOT_RELAYED: Final = (
-    "no relay has sent it from the outbox. Check that a relay is running, and whether it has set the row aside with an"
+    "no relay has sent the call from the outbox. Check that a relay is running, and whether the call's row has an"
     " error in the table cqueue_outbox"
 )
 _FULL: Final = "queue_full"
@@ -73,7 +73,8 @@ class Unsent:
     on_sent: Callable[[], None] | None = None
     added: list[Enqueued] | None = None
     why_no_id: str = (
-        "it is waiting for the end of its block or transaction, or was dropped by a rollback or an exception"
+        "it is waiting for the end of its `collect()` block or transaction, or was dropped by a rollback or an"
+        " exception"
     )
     kept: Kept | None = None
     request_key: str | None = None
@@ -129,7 +130,7 @@ def _requests(  # noqa: C901 - a branch for each outcome of a request
         sender, jobs = group[0].sender, [job for unsent in group for job in unsent.jobs]
         queues = {(sender, job.get("queue")) for job in jobs}
         if queues <= given_up:
-            _lose(group, "an earlier call for its queue could not be sent")
+            _lose(group, "the call was dropped because an earlier call for the same queue could not be sent")
             left_out += len(jobs)
             continue
         kept = group[0].kept
@@ -155,7 +156,7 @@ def _requests(  # noqa: C901 - a branch for each outcome of a request
                 break
             kept.add(group)
         else:
-            _lose(group, f"sending it failed: {outcome}")
+            _lose(group, f"sending the call failed: {outcome}")
             errors.append(outcome)
             if not isinstance(outcome, Refused):
                 given_up |= queues

@@ -61,10 +61,10 @@ class BatchContext(Context):
 
     def enqueue_next(self, jobs: Any) -> None:  # noqa: ARG002 - as in `Context`
         """Raise `Dead`: next jobs are added with the result of a single job, so a batch cannot have any."""
-        raise Dead("next jobs are added with the result of one job, so a batch function cannot use them")
+        raise Dead("a batch function cannot call `enqueue_next`: use a handler that takes one job at a time")
 
     def _own_steps(self) -> Any:
-        raise Dead("steps and waits belong to one job, so a batch function cannot use them")
+        raise Dead("a batch function cannot use steps or waits: use a handler that takes one job at a time")
 
 
 class _Batch:
@@ -200,7 +200,9 @@ def _outcomes_of(returned: Any, count: int) -> Sequence[Any]:
     if isinstance(returned, list | tuple) and len(returned) == count:
         return returned
     got = f"{len(returned)} results" if isinstance(returned, list | tuple) else f"a {type(returned).__name__}"
-    raise Dead(f"the function of a batch of {count} returned {got}: expected None, or a list with one result for each")
+    raise Dead(
+        f"the batch function returned {got} for {count} jobs: expected None, or a list with one result for each job"
+    )
 
 
 def _copy_of(error: BaseException) -> BaseException:

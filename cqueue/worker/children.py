@@ -180,7 +180,7 @@ def encoded(news: Iterable[NewJob], count_max: int) -> list[bytes]:
     """
     listed = list(news)
     if len(listed) > count_max:
-        raise Dead(f"expected up to {count_max:,} new jobs, but got {len(listed):,}")
+        raise Dead(f"too many jobs to enqueue: expected up to {count_max:,} new jobs, but got {len(listed):,}")
     try:
         return [encode_fields(new) for new in listed]
     except Exception as error:  # encoding runs code of the payload
@@ -229,8 +229,9 @@ def check_same(name: str, news: NewChildren, children: Sequence[Child]) -> None:
         )
         if has_moved or not is_same:
             raise Dead(
-                f"the child at position {at} of the step {name} now differs in type or payload from job {child_id}:"
-                " let an earlier step make the list, or redrive the job from this step"
+                f"the list of child jobs of the step {name} has changed on replay: the child at position {at} now"
+                f" differs in type or payload from job {child_id}. Build the list in an earlier step, or redrive the"
+                " job from this step"
             )
 
 
@@ -266,7 +267,9 @@ def outcomes_of(name: str, children: Sequence[Child], failed: FailedPositions | 
         if at in reasons:
             outcomes.append(ChildFailed(child.id, at, child.job, reasons[at]))
         elif child.job is None or not child.has_result:
-            raise Dead(f"job {child.id}, a child of the step {name}, has no result: redrive the job from this step")
+            raise Dead(
+                f"job {child.id}, a child of the step {name}, has no result: redrive the parent job from this step"
+            )
         else:
             outcomes.append(child.job.result)
     return outcomes
@@ -297,7 +300,9 @@ async def gather(  # noqa: PLR0917 - `partial` fills them in
     failed = (await steps.step(_part_name(name, "gathered"), check, None, caller)).error
     with steps.flow.guarded(name):
         if failed is not None and not isinstance(failed, FailedPositions):
-            raise Dead(f"a worker in another language has stored which children of the step {name} have failed")
+            raise Dead(
+                f"cannot replay the step {name}: its failed children were recorded by a worker in another language"
+            )
         outcomes = news.convert(outcomes_of(name, children, failed))
     if failed is None:
         return Returned(outcomes)
@@ -324,8 +329,8 @@ async def _children(
     is_begun = length_name(name, len(jobs)) in lengths if lengths else added % REPORT_JOBS_MAX == 0
     if added > len(jobs) or (added < len(jobs) and (position is not None or (added and not is_begun))):
         raise Dead(
-            f"the step {name} has {added:,} children, but the handler now passes {len(jobs):,}: let an earlier step"
-            " make the list"
+            f"the step {name} has {added:,} children, but the handler now passes {len(jobs):,} on replay. Build the"
+            " list of child jobs in an earlier step, so that it cannot change"
         )
     if not jobs:
         return []

@@ -105,7 +105,7 @@ class NoWorker:
 
     def gather_children(self, _slot: int, _job: Job | None, _wanted: Gathering) -> NoReturn:
         """Raise `Dead`, because child jobs need a queue and a worker."""
-        raise Dead("children need a queue and a worker: in a test, run the job with `run_due`")
+        raise Dead("child jobs cannot run without a queue and a worker: in a test, run the job with `run_due`")
 
     def read_parents(self, _job: Job | None) -> Future[list[Job]]:
         """Return the parent jobs from the test's function `read_parents`, or no parents if it has given none."""

@@ -52,7 +52,7 @@ class Undelivered(Exception):
 
     def __init__(self, decision: Decision, error: Exception) -> None:
         self.decision, self.code, self.is_blocked = decision, code_of(error), is_unclear(error)
-        how = "blocked for a whole lease, probably by a proxy" if self.is_blocked else "refused"
+        how = "blocked for the whole lease duration, probably by a proxy" if self.is_blocked else "refused"
         hint = " (see the nodes' setting --body-bytes-max)" if self.code == "body_too_large" else ""
         super().__init__(f"{how}: {error}{hint}")
 

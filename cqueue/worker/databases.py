@@ -163,7 +163,7 @@ def _why_no_wait(blocks_before: int) -> str | None:
     if _atomic_blocks() <= blocks_before:
         return None
     return (
-        "a wait leaves the task by an exception, so transaction.atomic would roll back what stored steps have written. "
+        "the task is inside a transaction, and on a wait, transaction.atomic would roll back what its steps wrote. "
         "Open the transaction within each step, and redrive the job from the first step of this transaction"
     )
 

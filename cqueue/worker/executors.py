@@ -461,7 +461,9 @@ def _ending_with(result: Any, attempt: Attempt) -> AttemptOutcome:
         return RELEASED
     entry, job = attempt.entry, attempt.job
     if attempt.context.firm_reason == "timed_out" and not entry.interrupt and not (entry.batching or entry).is_async:
-        remedy = "its result is discarded; to stop it at its limit, set interrupt=True or --interrupt"
+        remedy = (
+            "the late result is discarded; to stop the handler at its time limit, set interrupt=True or --interrupt"
+        )
         log.warning("handler_finished_late", id=job.id, type=job.type, timeout_s=entry.timeout_s, remedy=remedy)
     ending = outcomes.concluded(result)
     if ending.verb == "fail":

@@ -165,7 +165,7 @@ class LeaseKeeper:
         error = "the worker's process ended while this job ran"
         each = {}
         if len(leases) > 1:
-            error += ", beside others"
+            error += ", along with other jobs"
             apart_s = min(APART_S, APART_S_MAX / len(leases))
             each = {lease: {"retry_in_seconds": number * apart_s} for number, lease in enumerate(leases, 1)}
         self._report_dead(self._send("fail", leases, each, error=error))

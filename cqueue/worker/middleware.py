@@ -23,7 +23,9 @@ def around_of(middleware: Middleware) -> Around:
         TypeError: the middleware is an `async def` without a `yield`.
     """
     if iscoroutinefunction(middleware):
-        raise TypeError("middleware: an `async def` needs one `yield`, at which the handler runs")
+        raise TypeError(
+            "middleware: the `async def` function has no `yield`; add one `yield` where the handler should run"
+        )
     if isasyncgenfunction(middleware):
         return asynccontextmanager(middleware)
     return cast("Around", contextmanager(middleware) if isgeneratorfunction(middleware) else middleware)

@@ -26,10 +26,10 @@ OPTIONS: Final = (
         "queues",
         list,
         "NAME[/WEIGHT]",
-        "Queue to take jobs from; repeatable, in order of preference or with weights. By default, those of the tasks.",
+        "Queue to take jobs from; repeatable, in order of preference or with weights. By default, the tasks' queues.",
     ),
-    Option("--tag", "tags", list, "NAME:VALUE", "Only jobs with this tag; repeatable."),
-    Option("--concurrency", "concurrency", int, None, "Jobs at a time in each process; by default, 8."),
+    Option("--tag", "tags", list, "NAME:VALUE", "Take only jobs with this tag; repeatable."),
+    Option("--concurrency", "concurrency", int, None, "Concurrent jobs in each process; by default, 8."),
     Option("--processes", "processes", int, None, "Number of processes; by default, 1."),
     Option("--prefetch", "prefetch", int, None, "Extra jobs to lease in advance; by default, based on throughput."),
     Option(
@@ -39,19 +39,39 @@ OPTIONS: Final = (
         None,
         "Time until a killed worker's jobs are redelivered; by default, 30.",
     ),
-    Option("--timeout", "timeout_s", float, "SECONDS", "Time limit of a job without its own; by default, none."),
-    Option("--interrupt", "interrupt", bool, None, "At a time limit, raise Cancelled inside a plain function."),
+    Option("--timeout", "timeout_s", float, "SECONDS", "Time limit for jobs that set no timeout; by default, none."),
+    Option(
+        "--interrupt",
+        "interrupt",
+        bool,
+        None,
+        "Interrupt a non-async handler at its time limit, by raising Cancelled in it.",
+    ),
     Option(
         "--grace", "grace_s", float, "SECONDS", "Time for running jobs to finish when the worker stops; by default, 20."
     ),
     Option(
-        "--cleanup", "cleanup_s", float, "SECONDS", "Time for a job to end after it was asked to stop; by default, 2."
+        "--cleanup",
+        "cleanup_s",
+        float,
+        "SECONDS",
+        "Time that a cancelled handler gets to clean up and return; by default, 2.",
     ),
     Option("--max-jobs", "max_jobs", int, None, "Replace a process after this many jobs."),
     Option(
-        "--max-memory-mib", "max_memory_mib", int, None, "Replace a process that uses this much memory after a job."
+        "--max-memory-mib",
+        "max_memory_mib",
+        int,
+        None,
+        "Replace a worker process if it uses this much memory when a job ends.",
     ),
-    Option("--consumer", "consumer", str, "NAME", "Name of the worker in its jobs; by default, host and process."),
+    Option(
+        "--consumer",
+        "consumer",
+        str,
+        "NAME",
+        "Consumer name recorded on the jobs that this worker takes; by default, based on the host name and process id.",
+    ),
     Option("--until-empty", "until_empty", bool, None, "Exit when no job is ready."),
 )
 

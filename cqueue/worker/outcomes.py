@@ -81,7 +81,7 @@ class ParentsGone(Dead):
     """
 
     def __init__(self, gone: Sequence[int], parents: Sequence[Job]) -> None:
-        super().__init__(f"the results of these parents are no longer kept: {', '.join(map(str, gone))}")
+        super().__init__(f"the results of these dependencies are no longer kept: {', '.join(map(str, gone))}")
         self.gone, self.parents = list(gone), list(parents)
 
 
@@ -151,7 +151,7 @@ class Suspended(BaseException):
     """
 
     def __init__(self, name: str, seconds: float, waits: Sequence[Wait] | None = None) -> None:
-        super().__init__(f"until the job has the step {name}, or {seconds:g} s have passed")
+        super().__init__(f"the job is suspended until the step {name} completes, or for at most {seconds:g} s")
         self.name, self.seconds = name, seconds
         self.waits: Sequence[Wait] = [{"names": [name], "seconds": seconds}] if waits is None else waits
 
@@ -223,7 +223,10 @@ def plainer(ending: AttemptOutcome) -> AttemptOutcome | None:
         return AttemptOutcome("release", {"delay_seconds": UPGRADE_S})
     if "delay_seconds" in others:
         delay_s = max(others["delay_seconds"], UPGRADE_S)
-        return failed("released, which costs an attempt until all nodes are upgraded", retry_in_seconds=delay_s)
+        return failed(
+            "the worker released the job with a delay, which counts as a failed attempt until all nodes are upgraded",
+            retry_in_seconds=delay_s,
+        )
     error = others.pop("error", "")
     if len(error) > ERROR_CHARS_MAX_BEFORE:
         return failed(tail(error, ERROR_CHARS_MAX_BEFORE), **others)
@@ -273,7 +276,7 @@ def summary_of(error: BaseException) -> str:
     try:
         return "".join(traceback.format_exception_only(error)).partition("\n")[0]
     except Exception:  # noqa: BLE001 - see `raised`
-        return f"{type(error).__qualname__}, which cannot be shown"
+        return f"{type(error).__qualname__}, whose message cannot be formatted"
 
 
 def traceback_of(error: BaseException) -> str:

@@ -235,7 +235,7 @@ def require_real_threads() -> None:
     for used in (threading.get_ident, queue.SimpleQueue):
         if (library := used.__module__.partition(".")[0]) in {"gevent", "eventlet"}:
             raise Unusable(
-                f"a worker needs real threads, but {library} has patched this process. Do not patch it;"
+                f"a worker needs real threads, but {library} has patched this process. Remove the monkey patch;"
                 " to run many handlers at a time, raise concurrency or write them with `async def`",
                 exit_code=2,
             )

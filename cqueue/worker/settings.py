@@ -81,5 +81,5 @@ def time_limit_of(timeout: Seconds | None) -> float | None:
     """A time limit in seconds, or None for no limit. Raises `ValueError` unless it is above 0."""
     timeout_s = None if timeout is None else seconds_of(timeout)
     if timeout_s is not None and not timeout_s > 0:
-        raise ValueError("timeout_s: expected more than 0, or None for no limit of its own")
+        raise ValueError("timeout_s: expected more than 0 seconds, or None to set no time limit here")
     return timeout_s

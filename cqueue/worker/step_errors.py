@@ -220,7 +220,9 @@ def rebuild(record: ErrorRecord, on_missing: OnMissing) -> tuple[Exception, str 
         except Exception as failure:  # noqa: BLE001 - the class may raise anything
             why = summary_of(failure)
         else:
-            return error, None if len(kinds) == 1 else "several classes have its name; define it at the top of a module"
+            return error, None if len(
+                kinds
+            ) == 1 else "several classes have this error's name; define its class at module level"
     return StoredError(f"{record.kind}: {record.message}"), why
 
 
@@ -250,7 +252,7 @@ def _from_json(value: Any, error: Exception | None, on_missing: OnMissing) -> An
         case {"$": "value", "class": name, "value": plain}:
             kind = class_in_module(name)
             if kind is None:
-                raise TypeError(f"the class {name} of one of its values is not loaded")
+                raise TypeError(f"the error contains a value of the class {name}, which is not loaded")
             return decode_as(plain, kind)
         case {"$": "headers", "value": headers}:
             return _StoredHeaders(headers, on_missing)

@@ -78,7 +78,9 @@ class Flow:
     def check_outside(self, what: str) -> None:
         """Raise `Dead` if the method `what` is called inside a step: a stored step would not repeat that call."""
         if inside.get() is self:
-            raise self.dead(f"{what} cannot be called inside a step, because a replay skips it: call it afterwards")
+            raise self.dead(
+                f"{what} cannot be called inside a step, because a replay skips completed steps: call it after the step"
+            )
 
     @contextmanager
     def guarded(self, *names: str) -> Iterator[None]:
@@ -95,7 +97,7 @@ class Flow:
             if self.left is not None:
                 raise self.left
             if inside.get() is self:
-                raise Dead(f"the step {names[0]} is nested in another step")  # noqa: TRY301
+                raise Dead(f"the step {names[0]} is nested in another step: call the steps one after the other")  # noqa: TRY301
             yield
         except (Cancelled, asyncio.CancelledError):
             if self.host.reason is not None:

@@ -150,7 +150,7 @@ class Steps:
     def ask_for(self, name: str, *, is_taken: bool = False) -> None:
         """Record that the handler calls a step or gather. Raises `Dead` if another one has this name."""
         if is_taken or name in self.flow.asked or self.waits.numbers.ended[name]:
-            raise Dead(f"the handler has two steps with the name {name}")
+            raise Dead(f"the handler has two steps with the name {name}: give each step a unique name")
         self.flow.asked.add(name)
         self.stored.unasked.pop(name, None)
 
@@ -176,7 +176,10 @@ class Steps:
             error, flaw = rebuild(record, partial(self._lacks, name))
             self._note_raised(_Raised(name, error, flaw))
             if flaw is not None:
-                self.flow.host.log(f"the error {record.kind} of the step {name} may not be recognized: {flaw}")
+                self.flow.host.log(
+                    f"the step {name} replays its stored error {record.kind}, but `except` clauses may not match it:"
+                    f" {flaw}"
+                )
             return Returned(error=error)
         # The handler has cancelled the step, as `asyncio.timeout` does. Only the handler can do that again.
         with self.flow.adding(name):
@@ -296,8 +299,8 @@ class Steps:
     def _lacks(self, name: str, attribute: str) -> NoReturn:
         """Raise `Dead` as the handler reads an attribute that a stored error has lost. A guess could mislead it."""
         raise self.flow.dead(
-            f"the handler reads the attribute {attribute} of the error of the step {name}, which could not be stored."
-            " Read it within the step, and raise an error of your own"
+            f"the step {name} raised an error whose attribute {attribute} could not be stored, but the handler reads"
+            " it. Catch the error inside the step, read the attribute there, and raise an error of your own"
         )
 
     # -- the end of the attempt --------------------------------------------------------------------
@@ -321,14 +324,23 @@ class Steps:
         else:
             names = self._passed_errors(ending)
             if replayed := self._replayed_throttling(ending, names):
-                self.flow.host.log(f"throttled by a stored error, so these steps run again: {listed(sorted(replayed))}")
+                self.flow.host.log(
+                    f"the job was throttled by a replayed error, so these steps run again: {listed(sorted(replayed))}"
+                )
                 names, ending = replayed, Suspended(min(replayed), 0, [])
             sent = [self.stored.store(NewStep(name, error=b"null")) for name in names]
         await self.flow.until(lambda: all(each.done() for each in sent), sleep)
         if ending is None and self.stored.unasked:
-            self.flow.host.log(f"the handler did not ask for these stored steps: {listed(list(self.stored.unasked))}")
+            self.flow.host.log(
+                f"the handler finished without using these stored steps: {listed(list(self.stored.unasked))}"
+            )
             if self._has_run_a_step and (skipped := self.stored.unasked_results()):
-                logs.warn_once(log, "stored_steps_skipped", steps=listed(skipped), hint="a renamed step runs again")
+                logs.warn_once(
+                    log,
+                    "stored_steps_skipped",
+                    steps=listed(skipped),
+                    hint="these stored steps were not used; if they were renamed, their work may have run twice",
+                )
         if ending is not None and ending is not error:
             raise ending
 
@@ -364,8 +376,8 @@ class Steps:
             if flaw is not None:
                 record = self.stored.errors.get(name) or self.stored.errors[errors_name(name)]
                 raise Dead(
-                    f"the step {name} has failed earlier with {record.kind} ({record.message}), and the handler"
-                    f" continued. That error cannot be rebuilt: {flaw}. Correct the program and redrive the job, or"
-                    " redrive the job from this step to run the step again"
+                    f"the step {name} failed in an earlier run with {record.kind} ({record.message}), and the handler"
+                    f" caught the error. That error cannot be rebuilt for the replay: {flaw}. Fix the code and redrive"
+                    " the job, or redrive the job from this step to run the step again"
                 ) from error
         return {raised.name for raised in passed} & self.stored.errors.keys()

@@ -14,7 +14,7 @@ from cqueue.worker.step_callers import POLL_S, Caller, Position
 from cqueue.worker.step_errors import ErrorRecord, read_record
 
 STEPS_MAX: Final = 1_000
-STEP_LIMITS: Final = "its steps are limited to 1,000, and to the queue's setting max_steps_bytes, 16 MiB by default"
+STEP_LIMITS: Final = "a job can store at most 1,000 steps, of at most max_steps_bytes in total (16 MiB by default)"
 NAME_CHARS_MAX: Final = 128
 """The longest name of a step. Source: docs/reference/api/jobs.md#report-on-a-job."""
 ASKED_S: Final = 1.0
@@ -90,7 +90,7 @@ class StoredSteps:
             await caller.sleep(POLL_S)
         raise Dead(
             f"the code no longer matches this job's stored steps: {names[0]} is a new step, but the handler has not"
-            f" asked for {listed(unasked)}, which an earlier attempt has stored"
+            f" called {listed(unasked)}, which an earlier attempt has stored"
         )
 
     async def add_result(self, name: str, data: bytes, caller: Caller) -> None:
@@ -129,8 +129,8 @@ class StoredSteps:
 def refuse_undone(job: Job, _context: object = None) -> NoReturn:
     """Raise `Dead` for a dead letter with a clean-up. Its handler might ship an order that the clean-up refunds."""
     raise Dead(
-        f"{job.type} does not continue, because job {job.cleanup_id} undoes the work of this job. To report such dead"
-        " letters, use a handler for all types that has no steps"
+        f"this {job.type} job cannot run again, because the clean-up job {job.cleanup_id} undoes its work. To process"
+        " such dead letters, use a catch-all handler without steps"
     )
 
 

@@ -247,7 +247,7 @@ def _result_of(code: int, output: bytes, error_text: str) -> Any:
         how = f"exit code {code}" if code > 0 else f"ended by {_name_of(-code)}"
         raise Retry(f"{how}: {error_text}" if error_text else how)
     if len(output) > RESULT_BYTES_MAX:
-        raise Dead(f"its output has more than {RESULT_BYTES_MAX:,} bytes")
+        raise Dead(f"the command's output has more than {RESULT_BYTES_MAX:,} bytes")
     try:
         msgspec.json.decode(output)
         # Keep the original numbers, so that 1.10 does not become 1.1; only remove whitespace.

@@ -103,12 +103,12 @@ class TimeLimits:
         job = attempt.job
         log.warning("handler_hangs", id=job.id, type=job.type, attempt=job.attempt, hanging=hanging)
         if not self._replace(attempt) and hanging >= HUNG_MAX:
-            raise RuntimeError(f"{HUNG_MAX} handlers hang: restart this process")
+            raise RuntimeError(f"{HUNG_MAX} handlers hang and cannot be stopped: restart this process")
 
     def _end(self, attempt: Attempt, _now_s: float) -> None:
         self._next[attempt] = math.inf, self._end
         if attempt is self._executors.blocking and not self._replace(attempt):
-            raise RuntimeError(f"a handler of {attempt.job.type} blocks all coroutines: restart this process")
+            raise RuntimeError(f"a handler of {attempt.job.type} blocks the event loop: restart this process")
 
     def _fail(self, attempt: Attempt) -> None:
         """Fail an attempt that is over its time limit, and let another job start in place of its handler."""

@@ -115,7 +115,7 @@ class Waits:
         seconds = wait_seconds(duration)
         with self._flow.guarded(*names):
             if steps := [name for name in names if name in self._flow.asked or name in self._stored.errors]:
-                raise Dead(f"the handler has two steps with the name {steps[0]}")
+                raise Dead(f"the handler has two steps with the name {steps[0]}: give each step a unique name")
             # Only in an event loop can a handler go on without a wait that it has called.
             may_take_over = not is_sleep and not isinstance(caller, BlockingCaller)
             with self.numbers.waiting(names, self._flow.outcomes, may_take_over=may_take_over) as call:
@@ -181,7 +181,7 @@ def wait_seconds(duration: Seconds | None) -> float:
     """The length of a wait; None means the longest. Raises `ValueError` if `duration` is too long."""
     seconds = RETRY_S_MAX if duration is None else max(float(seconds_of(duration)), 0.0)
     if not seconds <= RETRY_S_MAX:
-        raise ValueError(f"expected up to {RETRY_S_MAX:,} seconds")
+        raise ValueError(f"the wait is too long: expected up to {RETRY_S_MAX:,} seconds")
     return seconds
 
 

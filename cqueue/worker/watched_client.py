@@ -30,7 +30,7 @@ T = TypeVar("T")
 class WatchedClient(AsyncClient):
     """An `AsyncClient` that logs a warning while no node responds, and another when a node responds again."""
 
-    _why = "no answer yet"
+    _why = "no response yet"
     _timer: asyncio.TimerHandle | None = None
     _has_warned = False
 

@@ -205,7 +205,7 @@ class Worker:
         if name in self._entries:
             raise ValueError(f"{name or 'all other types'}: a handler is already registered")
         if name is not None and None not in self._entries and len(self._entries) == TYPES_MAX:
-            raise ValueError(f"there are more than {TYPES_MAX:,} types with handlers")
+            raise ValueError(f"too many handlers: a worker cannot handle more than {TYPES_MAX:,} types of jobs")
         self._entries[name] = entry
 
     def middleware(self, middleware: M) -> M:
@@ -227,7 +227,7 @@ class Worker:
             ValueError: the worker has a lifespan already.
         """
         if self._lifespan is not None:
-            raise ValueError("a lifespan is already registered")
+            raise ValueError("a lifespan is already registered: combine the two lifespan functions into one")
         self._lifespan = lifespan
         return lifespan
 
@@ -473,7 +473,7 @@ def _check_handler(handler: Handler) -> None:
         signature(handler, follow_wrapped=False).bind(None, None)
     except TypeError as error:
         name = function.__qualname__
-        raise TypeError(f"{name}: expected a function of (job, context): {error}") from None
+        raise TypeError(f"{name}: a handler must accept the two arguments (job, context): {error}") from None
 
 
 def _with_time_limit(entry: Entry, settings: Mapping[str, Any]) -> Entry:

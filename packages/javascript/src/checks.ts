@@ -17,7 +17,7 @@ export interface Rule {
 
 export const BOOLEAN: Rule = { expected: "true or false", fits: (value) => typeof value === "boolean" };
 export const FUNCTION: Rule = { expected: "a function", fits: (value) => typeof value === "function" };
-export const TEXT: Rule = { expected: "a text", fits: (value) => typeof value === "string" };
+export const TEXT: Rule = { expected: "a string", fits: (value) => typeof value === "string" };
 export const NAME: Rule = { expected: "a non-empty string", fits: (value) => TEXT.fits(value) && value !== "" };
 export const OBJECT: Rule = { expected: "an object", fits: isObject };
 export const ARRAY: Rule = { expected: "an array", fits: Array.isArray };

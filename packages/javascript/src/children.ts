@@ -149,8 +149,8 @@ export function checkSame(name: string, jobs: readonly string[], children: reado
     if (!job) continue;
     if (job.type === type && (job.payload_updated || (!hasMoved && agree(job.exact.payload, payload)))) continue;
     throw new Dead(
-      `the child at position ${at} of the step ${name} now differs in type or payload from job ${id}: let an earlier` +
-        " step make the list, or redrive the job from this step",
+      `the list of child jobs of the step ${name} has changed on replay: the child at position ${at} now differs in` +
+        ` type or payload from job ${id}. Build the list in an earlier step, or redrive the job from this step`,
     );
   }
 }
@@ -166,7 +166,7 @@ export function outcomesOf(name: string, children: readonly Child[], failed: Fai
       return new ChildFailed(id, at, job, String(typeof item === "number" ? reasons![item] : item));
     }
     if (!hasResult(job))
-      throw new Dead(`job ${id}, a child of the step ${name}, has no result: redrive the job from this step`);
+      throw new Dead(`job ${id}, a child of the step ${name}, has no result: redrive the parent job from this step`);
     return job.exact.result ?? null;
   });
 }

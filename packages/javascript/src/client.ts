@@ -340,7 +340,7 @@ export class Client<Jobs extends JobTypes<Jobs> = Undeclared> {
   /** report: on the job that is settled with the same request. again: when that report may be repeated. */
   #take(target: string, take: Take, { count, report, again = "always" }: Besides = {}): Promise<Answer> {
     const [options, { consumer, wait = 0, ...which }] = split(take);
-    if ("count" in which && count === undefined) throw new TypeError("count: only dequeueMany takes several jobs");
+    if ("count" in which && count === undefined) throw new TypeError("count: to take several jobs, use dequeueMany");
     const how = checked("options", { ...options, consumer }, TAKE_RULES);
     const takes = { ...which, count, wait };
     const body = report ? { ...report, next: takes } : takes;

@@ -134,7 +134,7 @@ export class Connections {
         request.destroy();
       };
       handle.drop = () => isOver || cut("another node has responded");
-      const onAbort = () => cut("the call was stopped");
+      const onAbort = () => cut("the call was aborted");
       signal?.addEventListener("abort", onAbort);
       let timer = setTimeout(() => cut(`all ${SOCKETS_MAX} connections are in use`), queueMs);
       const end = () => {

@@ -376,7 +376,9 @@ export class Context<Jobs = Undeclared> {
 /** The JSON of each new job, as it is now. If there is none, the job becomes DEAD: another attempt would not help. */
 function encoded(jobs: readonly object[], countMax: number): string[] {
   check("jobs", jobs, ARRAY);
-  if (jobs.length > countMax) throw new Dead(`expected up to ${countMax} new jobs, but got ${jobs.length}`);
+  if (jobs.length > countMax) {
+    throw new Dead(`too many jobs to enqueue: expected up to ${countMax} new jobs, but got ${jobs.length}`);
+  }
   try {
     jobs.forEach(checkFields);
     return jobs.map(encode);

@@ -102,7 +102,7 @@ export class ParentsGone extends Dead {
     readonly gone: readonly number[],
     readonly parents: Job[],
   ) {
-    super(`the results of these parents are no longer kept: ${gone.join(", ")}`);
+    super(`the results of these dependencies are no longer kept: ${gone.join(", ")}`);
   }
 }
 

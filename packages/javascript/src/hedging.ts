@@ -34,7 +34,7 @@ const EARLY_MS = 10;
 const AVOID_MS = 10_000;
 const COPIES_MAX = 10;
 const REQUESTS_PER_COPY = 10;
-const PASSED_OVER = "it is unresponsive or not ready, while another node is ready";
+const PASSED_OVER = "the node was skipped because it is unresponsive or not ready";
 
 // All clients of a process share these, because many programs create a client for each request.
 /** The requests that have not been spent on copies yet. */
@@ -149,7 +149,7 @@ export class Hedging {
         timer.refresh();
         untried ??= watch.mode === "leave" ? [] : this.hasOthers ? this.#others(node) : [node, node];
         if (untried.length > 0 && (isCheck || takeCopy())) return ask(untried.shift()!, false);
-        if (own) return lose("another node has not responded to a copy of the request");
+        if (own) return lose("the request was also sent to a second node, which has not responded");
         const kind = `${node.origin} ${watch.delayMs}`;
         if (isCheck || !this.hasOthers || now() < (checkedMs.get(kind) ?? -Infinity) + CHECK_EVERY_MS - EARLY_MS) return;
         checkedMs.set(kind, now());

@@ -10,7 +10,7 @@ import type { Job } from "./jobs.js";
  */
 export type Middleware = (job: Job, context: Context, next: () => Promise<unknown>) => unknown;
 
-const ONCE = "a middleware can call next only once, and only before it returns; to repeat a handler, throw Retry";
+const ONCE = "a middleware called next() twice, or after returning; to run the handler again, throw Retry";
 const NEVER = "a middleware has returned without calling next; to skip the handler on purpose, return a result or null";
 
 /** The result of a job. The first middleware is the outermost. */

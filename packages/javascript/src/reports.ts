@@ -63,7 +63,7 @@ export class Undeliverable extends Error {
 
   /** The error for the job. subject: such as "the result was". */
   textOf(subject: string): string {
-    const how = this.isBlocked ? "blocked for a whole lease, probably by a proxy" : "refused";
+    const how = this.isBlocked ? "blocked for the whole lease duration, probably by a proxy" : "refused";
     const isTooLarge = (this.cause as { code?: string }).code === "body_too_large";
     const hint = isTooLarge ? " (see the nodes' setting --body-bytes-max)" : "";
     return `${subject} ${how}: ${this.message}${hint}`;

@@ -362,7 +362,7 @@ async function tokenOf(get: () => string | Promise<string>, seconds: number, sig
       signal?.addEventListener("abort", abort);
     });
     const token = await Promise.race([get(), limit]);
-    check("its result", token, TOKEN);
+    check("the returned token", token, TOKEN);
     return token;
   } catch (cause) {
     signal?.throwIfAborted();
@@ -378,7 +378,9 @@ async function tokenOf(get: () => string | Promise<string>, seconds: number, sig
 function errorOf({ status, headers, text }: Reply): CqueueError {
   const problem = parsed(text) as Partial<ProblemBody> | null | undefined;
   const isForeign = typeof problem?.code !== "string" || typeof problem.detail !== "string";
-  const detail = isForeign ? `responded with status ${status}, unlike a cqueue node` : problem.detail!;
+  const detail = isForeign
+    ? `the server responded with status ${status}, but not in cqueue's error format; check the address and any proxy`
+    : problem.detail!;
   const code = isForeign ? `http_${status}` : problem.code!;
   const requestId = (problem?.request_id ?? headers["x-request-id"]) as string | undefined;
   const details = { ...(problem?.pointer && { pointer: problem.pointer }), ...(requestId && { requestId }) };

@@ -17,7 +17,7 @@ const IN_PATH: Rule = {
   expected: "a name or an id for the path",
   fits: (value) => SCALARS.has(typeof value) && !isInvalidNumber(value) && !/^\.{0,2}$/.test(String(value)),
 };
-const CONDITION: Rule = { expected: "a value, or no such field in the filter", fits: (value) => value !== undefined };
+const CONDITION: Rule = { expected: "a value (or omit this filter field)", fits: (value) => value !== undefined };
 
 /** The call of a route, without its body. */
 export function callOf(
@@ -66,7 +66,9 @@ export function checkFields(fields: unknown): void {
   if (!isObject(fields)) return;
   if (fields.unique_replace && !fields.unique_scope && !fields.unique_seconds && !hasWarnedOfDebounce) {
     hasWarnedOfDebounce = true;
-    const hint = "unique_replace: an enqueue is dropped while the job is running; set unique_scope to queued";
+    const hint =
+      "unique_replace: an enqueue is dropped if a job with the same unique_key is running; to add a new job in" +
+      " that case, set unique_scope to queued";
     process.emitWarning(hint, { code: "debounce_without_scope" });
   }
   for (const name in fields) {

@@ -20,7 +20,7 @@ const SHORT_ERROR_CHARS = 4_096;
 const NO_ROOM_SECONDS = 5;
 const DEAD = { retryable: false };
 
-const STEP_LIMITS = "its steps are limited to 1,000, and to the queue's setting max_steps_bytes, 16 MiB by default";
+const STEP_LIMITS = "a job can store at most 1,000 steps, of at most max_steps_bytes in total (16 MiB by default)";
 
 export class Settler {
   readonly #plan: Plan;

@@ -157,7 +157,9 @@ export class Steps {
   async run(name: string, act: () => unknown, retries: Retries): Promise<Json> {
     if (this.#isOver || this.#left) return this.#refuse();
     this.#begin([name]);
-    if (this.#asked.has(name) || this.#waited.has(name)) this.die(`the handler has two steps with the name ${name}`);
+    if (this.#asked.has(name) || this.#waited.has(name)) {
+      this.die(`the handler has two steps with the name ${name}: give each step a unique name`);
+    }
     this.#asked.add(name);
     this.#unasked.delete(name);
     this.#unasked.delete(errorsName(name));
@@ -286,13 +288,14 @@ export class Steps {
     await this.#inTurn(this.#positionOf(record));
     const rebuilt = rebuild(record, this.#host.errors, (property) =>
       this.die(
-        `the handler reads the property ${property} of the error of the step ${name}, which could not be stored.` +
-          " Read it within the step, and throw an error of your own",
+        `the step ${name} threw an error whose property ${property} could not be stored, but the handler reads it.` +
+          " Catch the error inside the step, read the property there, and throw an error of your own",
       ),
     );
     if (rebuilt.isStandIn) {
       this.#owner.log(
-        `the error ${record.class} of the step ${name} may not be recognized: list it in the worker's errors`,
+        `the step ${name} replays its stored error ${record.class}, but instanceof checks may not match it:` +
+          " add the class to the worker's setting `errors`",
       );
     }
     this.#raised.push({ name, ...rebuilt });
@@ -338,7 +341,7 @@ export class Steps {
     const cause = "error" in outcome ? outcome.error : undefined;
     if (this.#left) throw this.#left;
     if (cause !== undefined && !(cause instanceof FailedPositions)) {
-      this.die(`a worker in another language has stored which children of the step ${name} have failed`);
+      this.die(`cannot replay the step ${name}: its failed children were recorded by a worker in another language`);
     }
     try {
       return { outcomes: outcomesOf(name, children, cause), cause };
@@ -351,7 +354,7 @@ export class Steps {
   async #children(name: string, jobs: readonly string[], wait: WaitBody): Promise<Child[]> {
     const step = this.#stored.get(name);
     if (this.#asked.has(name) || this.#waited.has(name) || (step && !step.has_children)) {
-      this.die(`the handler has two steps with the name ${name}`);
+      this.die(`the handler has two steps with the name ${name}: give each step a unique name`);
     }
     this.#asked.add(name);
     this.#unasked.delete(name);
@@ -371,8 +374,8 @@ export class Steps {
     const isBegun = lengths.length > 0 ? this.#stored.has(lengthName(jobs.length)) : stored % REPORT_JOBS_MAX === 0;
     if (stored > jobs.length || (stored < jobs.length && (wasSeen || (stored > 0 && !isBegun)))) {
       this.die(
-        `the step ${name} has ${stored} children, but the handler now passes ${jobs.length}: let an earlier step make` +
-          " the list",
+        `the step ${name} has ${stored} children, but the handler now passes ${jobs.length} on replay. Build the` +
+          " list of child jobs in an earlier step, so that it cannot change",
       );
     }
     if (jobs.length === 0) return [];
@@ -410,7 +413,7 @@ export class Steps {
     if (this.#isOver || this.#left) return this.#refuse();
     this.#begin(names);
     const used = names.find((name) => this.#asked.has(name) || this.#errors.has(name));
-    if (used) this.die(`the handler has two steps with the name ${used}`);
+    if (used) this.die(`the handler has two steps with the name ${used}: give each step a unique name`);
     const call = this.#numberWait(names, isSleep);
     const next = [...call.numbers].map(([name, number]) => ({ name, number }));
     const ended = next.flatMap((each) => {
@@ -481,7 +484,9 @@ export class Steps {
   /** Make the job DEAD within a step. What a step does besides its result is lost when the handler is called again. */
   checkOutside(what: string): void {
     if (inside.getStore()?.steps === this)
-      this.die(`${what} cannot be called inside a step, because a replay skips it: call it afterwards`);
+      this.die(
+        `${what} cannot be called inside a step, because a replay skips completed steps: call it after the step`,
+      );
   }
 
   /** Make the job DEAD, whatever the handler catches. */
@@ -502,7 +507,9 @@ export class Steps {
     }
     if (this.#owner.reason) this.#left ??= new Cancelled(this.#owner.reason);
     if (this.#left) throw this.#left;
-    if (inside.getStore()?.steps === this) this.die(`the step ${names[0]} is nested in another step`);
+    if (inside.getStore()?.steps === this) {
+      this.die(`the step ${names[0]} is nested in another step: call the steps one after the other`);
+    }
   }
 
   /** Refuse a new step or wait if the job has too many, or if its program may have taken another branch. */
@@ -517,7 +524,7 @@ export class Steps {
     if (unasked().length === 0) return;
     this.die(
       `the code no longer matches this job's stored steps: ${names[0]} is a new step, but the handler has not` +
-        ` asked for ${listed(unasked())}, which an earlier attempt has stored`,
+        ` called ${listed(unasked())}, which an earlier attempt has stored`,
     );
   }
 
@@ -548,7 +555,7 @@ export class Steps {
     }
     if (this.#left) throw this.#left;
     if ("result" in outcome && this.#unasked.size > 0) {
-      this.#owner.log(`the handler did not ask for these stored steps: ${listed([...this.#unasked])}`);
+      this.#owner.log(`the handler finished without using these stored steps: ${listed([...this.#unasked])}`);
     }
   }
 
@@ -559,9 +566,10 @@ export class Steps {
     for (const { name } of passed.filter(({ isStandIn }) => isStandIn)) {
       const record = this.#lastError(name)!;
       this.die(
-        `the step ${name} has failed earlier with ${record.class} (${record.message}), and the handler continued. That` +
-          " error cannot be rebuilt: its class is not among the `errors` of the worker. List it there, and redrive" +
-          " the job. To run the step again, redrive the job from this step",
+        `the step ${name} failed in an earlier run with ${record.class} (${record.message}), and the handler caught` +
+          " the error. That error cannot be rebuilt for the replay: its class is not among the `errors` of the" +
+          " worker. Add the class to that setting, and redrive the job." +
+          " To run the step again, redrive the job from this step",
       );
     }
     // If no step has run, a stored error may be the 429 behind a `Throttled` that names no cause.
@@ -569,7 +577,9 @@ export class Steps {
     const causing = mayBeReplayed && !ending.cause ? this.#raised.filter(({ name }) => isRateLimit(this.#errors.get(name))) : passed;
     const names = new Set(causing.map(({ name }) => name).filter((name) => this.#errors.has(name)));
     if (mayBeReplayed && names.size > 0) {
-      this.#owner.log(`throttled by a stored error, so these steps run again: ${listed([...names].sort())}`);
+      this.#owner.log(
+        `the job was throttled by a replayed error, so these steps run again: ${listed([...names].sort())}`,
+      );
     }
     if (ending instanceof Throttled) ending.isReplayed = mayBeReplayed && names.size > 0;
     await Promise.allSettled([...names].map((name) => this.#store(name, { step_errors: [{ name, error: null }] })));
@@ -589,8 +599,8 @@ function backoffSeconds({ maxAttempts = 1, backoff = {}, retryIf }: Retries, err
 /** The error of a dead letter with a clean-up. Its handler might ship an order that the clean-up refunds. */
 export function whyUndone(job: Job): string {
   return (
-    `${job.type} does not continue, because job ${job.cleanup_id} undoes the work of this job. To report such dead` +
-    " letters, use a handler for all types that has no steps"
+    `this ${job.type} job cannot run again, because the clean-up job ${job.cleanup_id} undoes its work. To process` +
+    " such dead letters, use a catch-all handler without steps"
   );
 }
 

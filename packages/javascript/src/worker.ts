@@ -109,7 +109,7 @@ export class Worker<Jobs extends JobTypes<Jobs> = Undeclared> {
       if (handlers.has(type)) throw new Error(`${type ?? "all other types"}: a handler is already registered`);
     }
     if (handlers.size + types.length > TYPES_MAX && !isForAll && !handlers.has(undefined)) {
-      throw new RangeError(`there are more than ${TYPES_MAX} types with handlers`);
+      throw new RangeError(`too many handlers: a worker cannot handle more than ${TYPES_MAX} types of jobs`);
     }
     for (const type of types) handlers.set(type, { handler, timeoutSeconds });
     return this;

@@ -45,7 +45,11 @@ class Command(BaseCommand):  # type: ignore[misc] # Django has no types of its o
     def add_arguments(self, parser: ArgumentParser) -> None:
         """Declare the options."""
         add = parser.add_argument
-        add("--backend", default=base.DEFAULT_TASK_BACKEND_ALIAS, help="Name in TASKS (default: %(default)s).")
+        add(
+            "--backend",
+            default=base.DEFAULT_TASK_BACKEND_ALIAS,
+            help="Name of the task backend in settings.TASKS (default: %(default)s).",
+        )
         for option in OPTIONS:
             if option.kind is bool:
                 add(option.flag, action="store_true", help=option.help)
@@ -115,19 +119,21 @@ class Command(BaseCommand):  # type: ignore[misc] # Django has no types of its o
             except CqueueError as error:
                 raise CommandError(error.detail) from error
         if not queues:
-            raise CommandError("--exclude-queue leaves no queue")
+            raise CommandError("--exclude-queue leaves no queue to take tasks from")
         queues = {name: queues[name] for name in _first(list(queues), QUEUES_MAX)}
         return (queues if any(slash for _, slash, _ in pairs) else list(queues)), is_looking
 
 
 def _backend(name: str) -> Backend:
     if name not in list(task_backends):
-        raise CommandError(f"--backend {name}: TASKS has {', '.join(task_backends)}")
+        raise CommandError(f"--backend {name}: no such backend; settings.TASKS has {', '.join(task_backends)}")
     backend = task_backends[name]
     if not isinstance(backend, Backend):
         raise CommandError(f"TASKS[{name!r}] does not use cqueue.django.Backend")
     if backend.recorder is not None:
-        raise CommandError(f"TASKS[{name!r}] enqueues nothing in tests: set the option {IN_TESTS}")
+        raise CommandError(
+            f"TASKS[{name!r}] only records tasks during tests: to run a worker in a test, set the option {IN_TESTS}"
+        )
     return backend
 
 
