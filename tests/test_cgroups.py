@@ -112,7 +112,7 @@ def test_each_limit_on_memory_is_found_with_what_is_free(
         ("0::/\n", {"memory.max": "1000\n", "memory.current": "900\n"}, None),
         ("0::/\n", {"memory.max": "1000\n"}, "how much of it is in use"),
         ("0::/\n", {"memory.max": "max\n"}, "no memory limit of its own"),
-        ("0::/jail\n", {}, "are not in"),
+        ("0::/jail\n", {}, "cannot be found in"),
     ],
 )
 def test_a_limit_that_may_be_hidden_is_reported(memberships, files, why, tmp_path, monkeypatch):

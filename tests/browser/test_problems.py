@@ -166,7 +166,7 @@ def a_quota_refuses_children(scene):
     assert (
         scene.type("cqueue explain 2")
         .rows[0][2]
-        .startswith("the jobs that it tried to enqueue were refused: the quota 'default'")
+        .startswith("the jobs that this job tried to enqueue were refused: the quota 'default'")
     )
     scene.type("cqueue quota set default --max-bytes 1MB")
     scene.q.advance(3600)

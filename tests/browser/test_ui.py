@@ -153,7 +153,7 @@ def test_a_job_shows_its_log_and_whose_turn_it_is(start_node: StartNode, open_pa
     expect_status(page, "Queued")
     node.call("PUT", "/jobs/enqueue", {"order_key": "account-7"})
     page.evaluate(PLACE, "#/jobs/2")
-    expect(page.locator(".callout")).to_contain_text("it is the turn of job 1.")
+    expect(page.locator(".callout")).to_contain_text("this job waits for job 1.")
     page.locator(".callout").get_by_role("link", name="1").click()
 
     node.call("POST", "/jobs/dequeue")
@@ -189,7 +189,7 @@ def test_a_job_shows_its_steps_and_takes_the_answer_that_it_waits_for(open_page:
         queue.release(job, wait_for=awaited, delay_seconds=1_209_600)
         page = open_page(f"http://{queue.address}/ui#/jobs/1")
         expect(page.locator(".callout")).to_have_text(
-            re.compile(f"It waits for the step {awaited} until .*, in 1[45] d.*")
+            re.compile(f"This job waits for the step {awaited} until .*, in 1[45] d.*")
         )
         steps = page.get_by_role("region", name="Steps").get_by_role("listitem")
         expect(steps).to_have_text(

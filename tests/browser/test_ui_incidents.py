@@ -214,7 +214,7 @@ def test_the_job_of_an_order_and_the_consumer_that_holds_it_are_found_with_the_k
     page.get_by_role("heading", level=1).focus()
     user.press("j", "Enter")
     expect(page.get_by_role("heading", level=1)).to_have_text("Job 12")
-    expect(page.locator(".callout")).to_contain_text("Consumer worker-7 holds it")
+    expect(page.locator(".callout")).to_contain_text("Consumer worker-7 holds this job")
     expect(page.get_by_role("region", name="Payload")).to_contain_text("4711")
 
 
@@ -506,7 +506,8 @@ def test_a_job_says_first_that_it_lacks_a_consumer(start_node: StartNode, user: 
     node.call("PUT", "/jobs/enqueue", [{}, {}])
     open_ui(user.page, node, "#/jobs/2")
     expect(user.page.locator(".callout")).to_have_text(
-        "No consumer has taken a job from the queue default for a minute. It waits for one that takes the type "
+        "No consumer has taken a job from the queue default for a minute. "
+        "This job waits for a consumer that takes the type "
         "NOT_TIME_CRITICAL (the default type). 1 job will be delivered before it."
     )
 

@@ -61,7 +61,7 @@ def export(q):
 def test_a_file_that_resets_the_retention_by_omitting_it_gets_a_warning(q):
     apply(q, "[queues.mail]\nretention_jobs = 200000")
     warned = apply(q, "[queues.mail]", "--dry-run").stderr
-    assert "omits retention_jobs, which resets it from 200000 to the default" in warned
+    assert "omits retention_jobs, so this setting is reset from 200000 to the default" in warned
     assert "retention_seconds" not in warned
     assert apply(q, "[queues.mail]\nretention_jobs = 5").stderr == "1 change made\n"
 

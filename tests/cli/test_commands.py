@@ -258,7 +258,7 @@ def test_a_job_waits_for_an_answer_and_starts_again_from_a_step(q: LocalQueue) -
     q.dequeue()
     assert good(at(q, "release", 1, "--wait-for", "approval")).rows == [["1", "SCHEDULED"]]
     assert ["waiting_for", "approval"] in good(at(q, "show", 1)).rows
-    assert good(at(q, "explain", 1)).rows[0][2] == "it waits for an answer, or sleeps"
+    assert good(at(q, "explain", 1)).rows[0][2] == "the job is sleeping, or waits for an answer (a signal)"
     refused = at(q, "answer", 1, "approval", "yes")
     assert (refused.exit_code, "use --text if it is text" in refused.stderr) == (2, True)
     assert good(at(q, "answer", 1, "approval", "true")).rows == [["1", "QUEUED"]]
@@ -470,10 +470,10 @@ def test_explain_prints_why_a_job_is_not_running(q: LocalQueue) -> None:
     q.enqueue_many([{"type": "T"}, {"type": "T", "order_key": "k"}, {"delay_seconds": 60}, {"order_key": "k"}])
     whys = [row[2] for row in good(at(q, "explain", 1, 2, 3, 4)).rows]
     assert whys == [
-        "no consumer has taken a job from queue default for a minute: it waits for one that takes type T",
+        "no consumer has taken a job from queue default for a minute: the job waits for a consumer that takes type T",
         (
-            "no consumer has taken a job from queue default for a minute: it waits for one that takes type T; "
-            "1 ahead of it"
+            "no consumer has taken a job from queue default for a minute: the job waits for a consumer that takes "
+            "type T; 1 ahead of it"
         ),
         "it is delayed",
         "jobs with its order key k run one at a time: 2 is ahead of it",
@@ -487,7 +487,7 @@ def test_explain_prints_why_a_job_is_not_running(q: LocalQueue) -> None:
     ]
     q.enqueue(queue="mail")
     [[*_, why, _]] = good(at(q, "explain", 6)).rows
-    assert why.endswith("it waits for one that takes type NOT_TIME_CRITICAL (the default type)")
+    assert why.endswith("the job waits for a consumer that takes type NOT_TIME_CRITICAL (the default type)")
 
 
 def test_graph_prints_one_job_per_line_without_a_terminal(q: LocalQueue) -> None:
@@ -509,7 +509,7 @@ def test_graph_and_explain_show_how_far_the_children_are(q: LocalQueue) -> None:
     assert (shown["children parts"], "run_at" in shown) == ("1 of 3 done; failed: 3 (jobs 2 to 4)", False)
     assert [row[0] for row in good(at(q, "list", "--parent-id", 1, "--status", "DEAD")).rows] == ["3"]
     good(at(q, "pause", "default"))
-    assert good(at(q, "explain", 1)).rows[0][2].endswith("the queue default of its children is paused")
+    assert good(at(q, "explain", 1)).rows[0][2].endswith("its child jobs are in the paused queue default")
     assert [row[5:] for row in good(at(q, "graph", 2)).rows] == [["", "1 of 3 done; failed: 3"], *[["1", ""]] * 3]
 
 

@@ -160,7 +160,7 @@ def test_lines_in_doubt_for_too_long_require_a_decision(q: LocalQueue, tmp_path:
         killed_in_the_middle(q, file, lines_sent=2, was_added=False, ago_s=590)
         said = added(q, file)
         assert said.exit_code == Exit.UNKNOWN
-        assert "lines 1 to 2 were sent too long ago" in said.stderr
+        assert "lines 1 to 2 may already be enqueued, and were sent too long ago" in said.stderr
         assert added(q, file, "--in-doubt", word).exit_code == Exit.DONE
         assert payloads(q) == expected
 

@@ -114,7 +114,7 @@ def test_files_can_be_compressed_with_gzip(name: str, content: str) -> None:
         (b"```json\n{}\n```", "is in a Markdown code fence: remove the lines with ```"),
         (
             b"ada@example.org\nbo@example.org\n",
-            "neither JSON nor a table with several columns: for a single-column table, set --separator ,",
+            "neither JSON nor a table with several columns; for a single-column table, set --separator ','",
         ),
         (b"<!DOCTYPE html>\n<p>a, b", "is a web page: save the table as CSV"),
     ],

@@ -19,7 +19,7 @@ def test_the_status_names_a_limit_before_it_is_reached(start_node: StartNode) ->
     node.call("POST", "/jobs/dequeue", {"lease_seconds": 3600})
     assert run("status", node=address).stdout.startswith("Nearly full: jobs\n  warning: limit jobs, since ")
     node.call("PUT", "/jobs/enqueue", [{}] * 2)
-    assert "refused at this limit: 10 of 10 are used" in run("status", node=address).stdout
+    assert "refused because this limit is reached: 10 of 10 are used" in run("status", node=address).stdout
     lines = node.call("GET", "/metrics").data.decode().splitlines()
     assert {'cqueue_capacity_used{limit="jobs"} 10', 'cqueue_capacity_allowed{limit="jobs"} 10'} <= set(lines)
 
@@ -164,7 +164,7 @@ def test_an_old_backlog_behind_a_saturated_limit_is_well_and_its_jobs_name_the_h
     q.dequeue(lease_seconds=3600)
     q.advance(900)
     assert good(at(q, "status", "--check")).stdout == "The queue is healthy\n"
-    why = "its limit key ada has reached its limit of jobs in progress; the limit is held by job 1; 1 ahead of it"
+    why = "its limit key ada has reached its limit of jobs in progress; the limit is used up by job 1; 1 ahead of it"
     assert at(q, "explain", 3).rows[0][2] == why
 
 

@@ -163,7 +163,7 @@ def test_numbers_times_and_flags_can_be_spelled_in_several_ways(field: str, cell
         ('a,b\n1,2\n3,"4\n', "line 3: cannot be read"),
         (
             "type,payload,to\n1,2,3\n",
-            "line 1: the column 'payload' is the whole payload, so the column 'to' cannot be included",
+            "line 1: the column 'payload' already sets the whole payload, so the column 'to' cannot be added",
         ),
         ("type,payload\n1,{'a': 1}\n", "line 2: payload is not JSON: JSON requires double quotes"),
         ("a,priority\n1,high\n", "line 2: priority must be a number, not 'high'"),

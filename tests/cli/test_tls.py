@@ -110,7 +110,7 @@ def test_commands_call_a_node_over_https(start_node: StartNode, tmp_path: Path) 
     assert b"leader" in by_variable.stdout
     assert run("inspect", tmp_path / "backup").returncode == 0
     nothing = run("cluster", "status", "--node", node.url, "--ca", ca.ca)
-    is_refused(nothing, EXIT_REFUSED, node.url, "certificate required", "--cert FILE and --key FILE")
+    is_refused(nothing, EXIT_REFUSED, node.url, "certificate required", "pass --cert and --key")
     stranger = run("cluster", "status", "--node", node.url, "--ca", ca.ca, "--cert", ca.cert, "--key", ca.key)
     is_refused(stranger, EXIT_REFUSED, "refused the TLS handshake", "unknown ca")
 
@@ -122,9 +122,9 @@ def test_a_node_with_an_untrusted_certificate_is_refused(start_node: StartNode, 
     node = start_node(tls=ca.trust(), **ca.flags)
     for arguments in ([], ["--ca", other.ca]):
         done = run("cluster", "status", "--node", node.url, *arguments)
-        is_refused(done, EXIT_REFUSED, "its certificate cannot be trusted", "--ca FILE or CQUEUE_CA")
+        is_refused(done, EXIT_REFUSED, "node's certificate cannot be trusted", "--ca FILE or CQUEUE_CA")
     by_name = run("cluster", "status", "--node", f"https://127.1:{node.port}", "--ca", ca.ca)
-    is_refused(by_name, EXIT_REFUSED, "its certificate cannot be trusted", "127.1")
+    is_refused(by_name, EXIT_REFUSED, "node's certificate cannot be trusted", "127.1")
     plain = run("cluster", "status", "--node", f"http://{HOST}:{node.port}")
     is_refused(plain, EXIT_REFUSED, "status 400; try https://")
 
@@ -162,7 +162,7 @@ def test_a_node_with_an_expired_certificate_is_refused(tmp_path: Path) -> None:
     context.load_cert_chain(files.cert, files.key)
     with given_server(context) as port:
         done = run("cluster", "status", "--node", f"https://{HOST}:{port}", "--ca", authority.path)
-    is_refused(done, EXIT_REFUSED, "its certificate cannot be trusted: certificate has expired")
+    is_refused(done, EXIT_REFUSED, "node's certificate cannot be trusted: certificate has expired")
 
 
 @pytest.mark.parametrize("option", ["--ca", "--cert"])

@@ -144,7 +144,10 @@ def test_lists_are_of_one_cluster_which_the_caller_can_choose(two: Two) -> None:
         assert two.ask("POST", f"/queues/moving-b/pause?cluster={name}")[1]["paused"] is True
     assert two.ask("POST", "/jobs/dequeue", {"queue": "moving-b"}) == (204, None)
     status, problem = two.ask("GET", "/queues?cluster=west")
-    assert (status, problem["detail"]) == (422, "the parameter cluster: there is no cluster 'west', only north, south")
+    assert (status, problem["detail"]) == (
+        422,
+        "the parameter cluster: there is no cluster 'west'; the clusters are north, south",
+    )
 
 
 def test_commands_ask_the_cluster_that_they_name(two: Two) -> None:
@@ -163,7 +166,10 @@ def test_commands_ask_the_cluster_that_they_name(two: Two) -> None:
         found = run("list", "--queue", "moving-c", "--cluster", cluster, "--stale")
         assert [job["id"] for job in found] == ids[:depth]
     refused = preloaded.run(["status", "--node", two.north.url, "--cluster", "west"], environment())
-    assert (refused.returncode, b"there is no cluster 'west', only north, south" in refused.stderr) == (1, True)
+    assert (refused.returncode, b"there is no cluster 'west'; the clusters are north, south" in refused.stderr) == (
+        1,
+        True,
+    )
 
 
 def test_a_file_may_have_jobs_for_queues_of_several_clusters(two: Two, tmp_path: Path) -> None:

@@ -302,7 +302,7 @@ def test_a_change_fails_while_a_cluster_with_jobs_of_the_queue_is_silent(two: Tw
         for (method, path), body in zip(changes, bodies, strict=True):
             status, problem = two.ask(method, path, body)
             assert (status, problem["code"]) == (503, "not_ready"), path
-            assert "the cluster south may have " in problem["detail"]
+            assert ": the cluster south " in problem["detail"]
         assert two.ask("POST", "/queues/others/pause")[0] == 200
         assert two.ask("PUT", "/schedules/other", tick)[0] == 200
     finally:

@@ -259,7 +259,7 @@ REFUSED: Final[Mapping[str, tuple[int, str, Callable[[Place], Situation]]]] = {
     ),
     "a certificate for clients that is none for servers": (
         NOT_YET,
-        "is not valid for serverAuth: see extendedKeyUsage",
+        "is not valid for serverAuth: check the certificate's extendedKeyUsage",
         lambda place: place.single(*place.tls(uses=[ExtendedKeyUsageOID.CLIENT_AUTH])),
     ),
     "a CA of clients that is no certificate": (

@@ -137,7 +137,7 @@ def test_a_modified_frame_closes_the_link(change: str) -> None:
     first, second = connector.seal({"type": "1"}), connector.seal({"type": "2"})
     flipped = first[:-1] + bytes([first[-1] ^ 1])
     stream = {"repeated": first + first, "dropped": second, "swapped": second + first, "flipped": flipped}[change]
-    with pytest.raises(LinkRefused, match="modified, replayed or lost"):
+    with pytest.raises(LinkRefused, match="modified or replayed"):
         list(acceptor.receive(stream))
 
 

@@ -99,7 +99,7 @@ def test_a_node_with_tls_and_one_without_log_the_mismatch(clock: LinkClock, auth
             f"link_refused host={A} reason='the peer uses TLS, but this node does not: "
             "set --raft-tls-cert on all nodes or on none'"
         )
-        assert "its log may say why" in refused(caplog)[1]
+        assert "the peer's log may say why" in refused(caplog)[1]
 
 
 @pytest.mark.parametrize("whose", [A, B])

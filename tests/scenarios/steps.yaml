@@ -39,7 +39,7 @@
         patient: [{each: [{catch: [{step_of: [down, [{say: down}, {throw: odd}], 3, 0]}]}, {catch: [{step_of: [fatal, [{say: fatal}, {dead: never}], 3, 0]}]}]}]
         last: [{log_if_last: true}, {step: [charge, 3]}, {dead: undo it}]
     - {get: [$answered], gives: {result: [3, [withdrawn, 1], 2, null]}}
-    - {log: [$answered], gives: {lines: [{text: "the handler did not ask for these stored steps: unused"}]}}
+    - {log: [$answered], gives: {lines: [{text: "the handler finished without using these stored steps: unused"}]}}
     - {get: [$until], gives: {result: on time}}
     - {get: [$backoff], gives: {status: SCHEDULED, waiting_for: call, attempt: 0}}
     - {get: [$patient], gives: {result: [caught, caught], attempt: 1}}
@@ -137,7 +137,7 @@
     - {redrive: [$added], gives: {status: QUEUED}}
     - {work: {queues: $queue}, types: {order: [{step: [check, 3]}, {step: [charge, 4]}]}}
     - {get: [$added], gives: {status: CONCLUDED, result: 2, steps: [{name: count}, {name: charge}, {name: check}]}}
-    - {log: [$added], gives: {lines: [{text: count}, {text: charge}, {text: check}, {text: "the handler did not ask for these stored steps: count"}]}}
+    - {log: [$added], gives: {lines: [{text: count}, {text: charge}, {text: check}, {text: "the handler finished without using these stored steps: count"}]}}
 
 - name: A program that no longer fits the steps of a consumer that stores no errors fails at once
   steps:
@@ -147,7 +147,7 @@
     - {fail: [$added, {error: later, retryable: false}]}
     - {redrive: [$added], gives: {status: QUEUED}}
     - {work: {queues: $queue}, types: {order: [{step: [reserve, 1]}, {step: [pay, 2]}]}}
-    - {get: [$added], gives: {status: DEAD, errors: [{error: later}, {error: "the code no longer matches this job's stored steps: pay is a new step, but the handler has not asked for charge, which an earlier attempt has stored"}]}}
+    - {get: [$added], gives: {status: DEAD, errors: [{error: later}, {error: "the code no longer matches this job's stored steps: pay is a new step, but the handler has not called charge, which an earlier attempt has stored"}]}}
     - {redrive: [$added, {from_step: charge}], gives: {steps: [{name: reserve}]}}
     - {work: {queues: $queue}, types: {order: [{step: [reserve, 1]}, {step: [pay, 2]}]}}
     - {get: [$added], gives: {status: CONCLUDED, result: 2}}
@@ -158,7 +158,7 @@
     - {enqueue: [1, {queue: $queue, type: order}], as: added}
     - {proxy: {refusals: [{when: ^/jobs/release, status: 200, json: {results: [{id: 1, code: steps_full}]}}]}}
     - {work: {queues: $queue}, types: {order: [{sleep: [night, 3600]}]}}
-    - {get: [$added], gives: {status: DEAD, errors: [{error: "the job cannot store another step: its steps are limited to 1,000, and to the queue's setting max_steps_bytes, 16 MiB by default"}]}}
+    - {get: [$added], gives: {status: DEAD, errors: [{error: "the job cannot store another step: a job can store at most 1,000 steps, of at most max_steps_bytes in total (16 MiB by default)"}]}}
 
 - name: A step that ends after the time limit of its attempt is not stored
   steps:
@@ -334,7 +334,7 @@
     - iter_jobs: [{queue: $queue}]
       gives: [{result: refunded, max_attempts: 30}]
     - iter_jobs: [{queue: $queue-dead}]
-      gives: [{status: DEAD, errors: [{error: {like: out of stock}}, {error: {like: undoes the work of this job}}]}]
+      gives: [{status: DEAD, errors: [{error: {like: out of stock}}, {error: {like: undoes its work}}]}]
 
 - name: A handler for all types can report a dead letter with a clean-up, but can run no step
   steps:
@@ -348,7 +348,7 @@
     - iter_jobs: [{queue: $queue-dead}]
       gives:
         - {result: reported}
-        - {status: DEAD, errors: [{error: {like: out of stock}}, {error: {like: undoes the work of this job}}]}
+        - {status: DEAD, errors: [{error: {like: out of stock}}, {error: {like: undoes its work}}]}
 
 - name: The error for a step that is too large for a request names the setting
   steps:

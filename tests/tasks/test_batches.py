@@ -88,9 +88,9 @@ def test_a_worker_takes_no_more_batches_than_it_can_run(app: App, q: LocalQueue)
     ("function", "why"),
     [
         (lambda _items: 1 / 0, "ZeroDivisionError"),
-        (lambda items: items[1:], "a batch of 3 returned 2 results"),
+        (lambda items: items[1:], "returned 2 results for 3 jobs"),
         (lambda items: iter(items), "returned a list_iterator"),  # noqa: PLW0108 - a task needs a signature
-        (lambda _items: context().sleep("nap", 1), "a batch function cannot use them"),
+        (lambda _items: context().sleep("nap", 1), "a batch function cannot use steps or waits"),
         (lambda _items: context().job, r"use context\(\).jobs"),
     ],
 )

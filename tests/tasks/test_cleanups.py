@@ -100,4 +100,4 @@ def test_a_task_with_a_cleanup_does_not_go_on_in_the_dead_letter_queue(app: App,
     for queue in ("default", "failed"):
         app.worker(queues=[queue]).run(until_empty=True)
     assert (calls, handle.status()) == ([1], "DEAD")
-    assert "undoes the work of this job" in (handle.job().errors[-1].error or "")
+    assert "undoes its work" in (handle.job().errors[-1].error or "")

@@ -61,7 +61,7 @@ def test_the_store_is_bounded_in_time_and_size(
     with app.collect():
         handles = [note.enqueue(number) for number in range(3)]
     eventually(lambda: caplog.text.count("call_given_up") == 3)
-    for handle, why in zip(handles, ("within 0.05 s", "within 0.05 s", "already keeps"), strict=True):
+    for handle, why in zip(handles, ("within 0.05 s", "within 0.05 s", "calls is full"), strict=True):
         with pytest.raises(NotSent, match=why):
             handle.status()
 

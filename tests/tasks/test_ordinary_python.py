@@ -56,7 +56,7 @@ def test_subclasses_of_plain_types_and_literals_of_enums_arrive(app: App, q: Loc
     handle = mail.using(max_attempts=1).enqueue(*others, Event.CREATED)
     q.run_due(app)
     assert handle.result(0) == "<p>"
-    with pytest.raises(TypeError, match="event does not fit: Expected one of"):
+    with pytest.raises(TypeError, match="event does not fit the signature: Expected one of"):
         mail.enqueue(*others, Event.DELETED)
 
 

@@ -335,7 +335,7 @@ def test_typed_calls_go_into_the_outbox(engine: Engine, q: LocalQueue) -> None:
         note.enqueue(1)
         session.rollback()
         handle = note.using(attributes={"tenant": "north"}).enqueue(2)
-        with pytest.raises(NotSent, match="end of its block or transaction"):
+        with pytest.raises(NotSent, match="block or transaction"):
             note.using(depends_on=[handle]).enqueue(3)
         session.commit()
         (row,) = session.scalars(text("SELECT job FROM cqueue_outbox"))

@@ -170,7 +170,7 @@ def test_a_value_arrives_as_it_was_given(kind: Any, value: Any) -> None:
 )
 def test_a_value_that_would_not_arrive_is_refused(kind: Any, value: Any, why: str) -> None:
     """The error names the task and the argument."""
-    with pytest.raises(TypeError, match=rf"(?s)echo\(\): the argument value does not fit: .*{why}"):
+    with pytest.raises(TypeError, match=rf"(?s)echo\(\): the argument value does not fit the signature: .*{why}"):
         signature_for(kind).payload_of([value], {})
 
 
@@ -192,9 +192,9 @@ def test_a_wrong_call_sends_nothing(app: App, q: LocalQueue) -> None:
     ("payload", "why"),
     [
         (None, "lacks the argument cat"),
-        ([{"name": "Tom"}], "an object with the arguments by name"),
-        ({"cat": {"name": 1}}, "the argument cat does not fit: Expected `str`, got `int` - at `$.name`"),
-        ({"cat": {"name": "Tom"}, "colour": 1}, "the argument colour does not fit: the function has no such"),
+        ([{"name": "Tom"}], "object that maps parameter names to values"),
+        ({"cat": {"name": 1}}, "cat does not fit the signature: Expected `str`, got `int` - at `$.name`"),
+        ({"cat": {"name": "Tom"}, "colour": 1}, "colour does not fit the signature: the function has no such"),
     ],
 )
 def test_a_payload_that_does_not_fit_makes_the_job_dead_at_once(
@@ -237,10 +237,10 @@ def test_functions_that_cannot_be_tasks_are_refused_before_a_job_is_taken() -> N
     for function, options, why in (
         (hidden, {}, "parameter value .* 'Fraction' is not defined.*TYPE_CHECKING"),
         (many, {}, "parameter values must accept a keyword"),
-        (either, {}, "are ambiguous"),
-        (two, {"batch": 2}, "takes one parameter"),
-        (single, {"batch": 2}, "has to be a list"),
-        (single, {"cron": "* * * * *"}, "needs a default for value, or a value in arguments="),
+        (either, {}, "is ambiguous"),
+        (two, {"batch": 2}, "exactly one parameter"),
+        (single, {"batch": 2}, "annotated as a list"),
+        (single, {"cron": "* * * * *"}, "has no value for its parameter value"),
     ):
         app = App()
         app.task(**options)(function)

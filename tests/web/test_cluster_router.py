@@ -146,9 +146,9 @@ def test_an_error_of_a_cluster_is_not_taken_for_an_empty_answer(
     """South has jobs of the queue, but does not know the caller's token yet."""
     answer_with(router, monkeypatch, lambda cluster, _method: 401 if cluster == "south" else 200)
     router.queues.learn("south", "s", frozenset([mark_of("mail")]))
-    with pytest.raises(Unavailable, match="south may have 'mail', but responds with 401"):
+    with pytest.raises(Unavailable, match="'mail': the cluster south responds with 401"):
         router.ask_others(environ("/jobs/left"), ("mail",))
-    with pytest.raises(Unavailable, match="south may have 'mail', but responds with 401"):
+    with pytest.raises(Unavailable, match="'mail': the cluster south responds with 401"):
         router._set_queue("north", "/queues/mail", environ("/queues/mail/pause"))
     assert router.ask_others(environ("/jobs/left"), ("news",)) == []
 

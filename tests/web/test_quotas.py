@@ -37,5 +37,5 @@ def test_setting_a_quota_warns_of_what_does_not_fit(web: Web) -> None:
     web.send("PUT", "/jobs/enqueue", {"queue": "small"})
 
     assert (warnings("a-*", half), warnings("a-mail-*", half)) == ("", "")
-    assert "more than the quota with its margin" in warnings("small", 1)
+    assert "exceeded, even with its margin" in warnings("small", 1)
     assert "with their margins add up to" in warnings("b-*", half)

@@ -112,7 +112,7 @@ def test_a_worker_ends_if_a_handler_blocks_its_event_loop_for_good(
         go.wait(PATIENCE_S)
 
     waiting, _ = q.enqueue_many([{"type": "waits"}, {"type": "blocks", "max_attempts": 1}])
-    with pytest.raises(RuntimeError, match="a handler of blocks blocks all coroutines"):
+    with pytest.raises(RuntimeError, match="a handler of blocks blocks the event loop"):
         worker.run()
     assert (q.get(waiting.id).status, q.get(waiting.id).attempt) == ("QUEUED", 0)
     go.set()

@@ -232,7 +232,7 @@ def test_a_function_that_cannot_take_a_job_and_a_context_is_refused() -> None:
         def send(self, job: Job) -> None:
             """Lacks the context."""
 
-    with pytest.raises(TypeError, match=r"send: expected a function of \(job, context\): too many positional"):
+    with pytest.raises(TypeError, match=r"send: a handler must accept .* \(job, context\): too many positional"):
         Worker().job(Sender().send)  # type: ignore[type-var]
     with pytest.raises(TypeError, match="missing a required argument: 'database'"):
         Worker().job("a")(lambda _job, _context, database: database)  # type: ignore[misc,arg-type]

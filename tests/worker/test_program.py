@@ -127,7 +127,7 @@ def test_stdout_and_stderr_are_limited(q: LocalQueue) -> None:
     done = work(q, script)
     assert (q.get(big.id).status, q.get(big.id).errors[0].error) == (
         "DEAD",
-        f"its output has more than {subprocess_handler.RESULT_BYTES_MAX:,} bytes",
+        f"the command's output has more than {subprocess_handler.RESULT_BYTES_MAX:,} bytes",
     )
     error = q.get(loud.id).errors[0].error
     assert error is not None

@@ -173,7 +173,7 @@ def test_a_retry_in_an_except_block_is_for_the_step_unless_the_handler_went_on(q
 
 
 @pytest.mark.parametrize(
-    ("change", "why"), [("renamed", "cannot be rebuilt: its class is not loaded"), ("reads", "the attribute lock")]
+    ("change", "why"), [("renamed", "for the replay: its class is not loaded"), ("reads", "whose attribute lock")]
 )
 def test_a_job_ends_rather_than_take_another_branch(
     q: LocalQueue, monkeypatch: pytest.MonkeyPatch, change: str, why: str

@@ -591,7 +591,7 @@ class CommandTests(CqueueTestCase):
         for message, options in {
             "does not use cqueue.django.Backend": {"backend": "immediate"},
             "TASKS has default, after_commit, ": {"backend": "other"},
-            "enqueues nothing in tests: set the option use_in_tests": {"backend": "as_usual"},
+            "to run a worker in a test, set the option use_in_tests": {"backend": "as_usual"},
             "--exclude-queue leaves no queue": {"queue": ["mail"], "exclude_queue": ["mail"]},
             "concurrency: expected 1 to 1,000": {"concurrency": 0},
             "--queue takes NAME or NAME/WEIGHT": {"queue": ["a/b"]},
