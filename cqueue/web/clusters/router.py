@@ -473,8 +473,8 @@ class Router(Forwarder):
             if not answer.status.startswith("200"):
                 if not results:
                     return answer
-                why = f"the cluster {home}: {msgspec.json.decode(answer.body)['detail']}"
-                raise OutcomeUnknown(f"the request may have been applied in other clusters, but failed in {why}")
+                why = f"failed in the cluster {home}: {msgspec.json.decode(answer.body)['detail']}"
+                raise OutcomeUnknown(f"the request may have been applied in other clusters, but {why}")
             results |= zip(positions, _decode_list(decode_fields(answer.body)["results"]), strict=True)
         return Answer(200, msgspec.json.encode({"results": [results[position] for position in range(len(jobs))]}))
 
