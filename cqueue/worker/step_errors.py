@@ -220,9 +220,8 @@ def rebuild(record: ErrorRecord, on_missing: OnMissing) -> tuple[Exception, str 
         except Exception as failure:  # noqa: BLE001 - the class may raise anything
             why = summary_of(failure)
         else:
-            return error, None if len(
-                kinds
-            ) == 1 else "several classes have this error's name; define its class at module level"
+            ambiguous = "several classes have this error's name; define its class at module level"
+            return error, None if len(kinds) == 1 else ambiguous
     return StoredError(f"{record.kind}: {record.message}"), why
 
 

@@ -111,11 +111,8 @@ def owner_of(declaration: Declaration) -> str | None:
         return f"the app {tags[APP_TAG]} declares it in code (see the job tag `{APP_TAG}`)"
     if OWNER_LABEL in labels:
         return f"it is already managed by {labels[OWNER_LABEL]} (see the label `{OWNER_LABEL}`)"
-    return (
-        "the queue is managed through the SQS API"
-        if any(name.startswith(queues.SQS_LABEL) for name in labels)
-        else None
-    )
+    is_from_sqs = any(name.startswith(queues.SQS_LABEL) for name in labels)
+    return "the queue is managed through the SQS API" if is_from_sqs else None
 
 
 def settings_of(operation: SetQueue) -> QueueSettings:
