@@ -226,6 +226,7 @@ def test_while_a_cluster_is_down_its_queues_fail_and_all_others_work(two: Two) -
 
     two.south.start_ready()
     eventually(lambda: two.ask("PUT", "/jobs/enqueue", {"queue": "south-e"})[0] == 201)
+    two.wait_connected()
 
 
 def test_requests_are_forwarded_over_tls_with_the_token_of_their_caller(
@@ -297,7 +298,7 @@ def test_nodes_with_different_files_are_reported(two: Two) -> None:
         path.write_text(text)
         assert two.south.stop() == 0
         two.south.start_ready()
-        eventually(lambda: two.ask("GET", "/clusters")[1]["clusters"][1]["problem"] is None)
+        two.wait_connected()
 
 
 def test_events_of_a_queue_come_from_its_cluster(two: Two) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack
+from pathlib import Path
 from typing import Any
 from uuid import uuid4
 
@@ -27,11 +28,21 @@ SOUTH = first_id(1)
 
 @pytest.fixture(scope="module")
 def two(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Two]:
-    """Both nodes, connected with each other."""
+    """Both nodes, connected with each other, and shared by the tests of this module."""
+    yield from connected(tmp_path_factory.mktemp("two"))
+
+
+@pytest.fixture
+def own_two(tmp_path: Path) -> Iterator[Two]:
+    """Nodes for a test that freezes one of them. For some seconds afterwards, each node leaves the other one out."""
+    yield from connected(tmp_path)
+
+
+def connected(directory: Path) -> Iterator[Two]:
     with ExitStack() as cleanup:
         ports = Ports()
         cleanup.callback(ports.close)
-        nodes = Two(tmp_path_factory.mktemp("two"), ports)
+        nodes = Two(directory, ports)
         for node in (nodes.north, nodes.south):
             cleanup.callback(node.close)
         nodes.start_ready()
@@ -288,8 +299,9 @@ def test_a_job_waits_in_the_cluster_of_the_job_on_which_it_depends(two: Two) -> 
     assert number_of(child) == 0
 
 
-def test_a_change_fails_while_a_cluster_with_jobs_of_the_queue_is_silent(two: Two) -> None:
+def test_a_change_fails_while_a_cluster_with_jobs_of_the_queue_is_silent(own_two: Two) -> None:
     """The same goes for a schedule that it has. All others can be changed."""
+    two = own_two
     tick = {"every_seconds": 60, "job": {"queue": "ticking"}}
     assert two.south.ask("PUT", "/schedules/ticking", tick, OLD_FILE).status == 200
     two.south.ask("PUT", "/jobs/enqueue", [{"queue": "paused"}] * 2, OLD_FILE)
@@ -307,4 +319,3 @@ def test_a_change_fails_while_a_cluster_with_jobs_of_the_queue_is_silent(two: Tw
         assert two.ask("PUT", "/schedules/other", tick)[0] == 200
     finally:
         two.south.resume()
-        eventually(lambda: two.ask("GET", "/queues?cluster=south")[0] == 200)

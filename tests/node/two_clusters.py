@@ -47,6 +47,10 @@ class Two:
             if node.processes():
                 assert node.stop() == 0
             node.start()
+        self.wait_connected()
+
+    def wait_connected(self) -> None:
+        """Wait until each node reaches the other one. The two directions recover independently."""
         for node in (self.north, self.south):
             node.wait_ready()
             eventually(lambda node=node: all(each["problem"] is None for each in _clusters_of(node)))
