@@ -125,7 +125,8 @@ def _check_arrival(
 
 def _may_differ(sent: Any, arrived: Any, *, may_convert: bool) -> bool:
     if isinstance(sent, datetime) and isinstance(arrived, datetime):
-        return True  # JSON keeps the instant. When the clocks go back, Python may compare the two as unequal.
+        # When the clocks go back, `==` can fail for the same instant. An offset with seconds does change the instant.
+        return sent.utcoffset() == arrived.utcoffset() or may_convert
     is_converted = not isinstance(sent, type(arrived)) or isinstance(sent, Mapping)  # its keys have become texts
     return may_convert and is_converted and arrived is not None
 

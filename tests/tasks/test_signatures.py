@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import enum
 from dataclasses import dataclass, field
-from datetime import UTC, date, datetime, timedelta
+from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Literal, NotRequired, TypedDict
@@ -165,6 +165,7 @@ def test_a_value_arrives_as_it_was_given(kind: Any, value: Any) -> None:
         (float | None, float("inf"), "would arrive as None instead of inf"),
         (str, b"ab", "would arrive as 'YWI='"),
         (date | str, "2030-01-02", "would arrive as datetime.date"),
+        (datetime, NOW.replace(tzinfo=timezone(timedelta(minutes=19, seconds=32))), "would arrive as"),
         (Cents, Cents(1), "value.amount would arrive as 10000 instead of 100"),
     ],
 )
