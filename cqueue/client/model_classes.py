@@ -11,7 +11,7 @@ import sys
 from contextlib import suppress
 from dataclasses import fields, is_dataclass
 from importlib import import_module
-from typing import Any, Final, get_args, get_origin, get_type_hints
+from typing import Any, Final, cast, get_args, get_origin, get_type_hints
 
 import msgspec
 
@@ -38,7 +38,9 @@ def class_in_module(name: str) -> type | None:
     found: Any = sys.modules.get(module)
     for part in path.split("."):
         found = vars(found).get(part) if hasattr(found, "__dict__") else None
-    return found if isinstance(found, type) else None
+        if not isinstance(found, type):  # A name such as `uuid:os.Order` must not lead out of its module.
+            return None
+    return cast("type", found)
 
 
 def without_parameters(kind: type) -> type:
