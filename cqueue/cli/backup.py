@@ -138,11 +138,14 @@ def restore(file: str, data_dir: str, *, force: bool) -> None:
 )
 @click.argument("file")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-def inspect(file: str, *, as_json: bool) -> None:
+@click.option("--after", metavar="OLDER", help="Fail if FILE has an earlier state than the older backup OLDER.")
+def inspect(file: str, after: str | None, *, as_json: bool) -> None:
     """Check the backup FILE (- for stdin) and summarise its content."""
     from cqueue.web.schemas.fields import time_text  # noqa: PLC0415 - as above
 
     image, state, machine = _read(file)
+    if after:
+        _check_follows(file, image.index, after)
     found: dict[str, Any] = {
         "index": image.index,
         "time": time_text(machine.now_ms),
@@ -161,6 +164,24 @@ def inspect(file: str, *, as_json: bool) -> None:
     for queue, counts in sorted(queues.items()):
         shown = ", ".join(f"{status} {count:,}" for status, count in counts.items())
         output.echo(f"queue {escaped(queue):{_SHOWN_CHARS - 7}} {shown}")
+
+
+def _check_follows(file: str, index: int, older: str) -> None:
+    """Refuse a backup with a lower log index than an older backup, because a cluster's index only grows."""
+    from cqueue.raft import snapshots  # noqa: PLC0415 - as above
+
+    try:
+        with Path(older).open("rb") as source:
+            older_index = snapshots.verify(source.fileno()).index
+    except (OSError, snapshots.UnreadableImage) as error:  # A damaged old backup must not stop all later backups.
+        output.words(f"warning: {file} was not compared with {older}, which is not a usable backup: {error}")
+        return
+    if index < older_index:
+        raise Unusable(
+            f"{file} ends at log index {index}, but the older backup {older} already reached {older_index}: "
+            "the cluster has lost its data, or was restored from an earlier backup. If you intended that, move the "
+            "older backups to another directory"
+        )
 
 
 def _read(file: str) -> tuple[Image, memoryview, StateMachine]:

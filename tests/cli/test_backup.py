@@ -96,6 +96,20 @@ def test_inspect_and_restore_warn_of_a_backup_without_jobs(tmp_path: Path) -> No
     assert run("inspect", tmp_path / "full").stderr == b""
 
 
+def test_inspect_fails_if_a_backup_has_an_earlier_state_than_an_older_backup(tmp_path: Path) -> None:
+    """A damaged older backup only causes a warning, because it would otherwise stop all later backups."""
+    older, emptied = tmp_path / "older", tmp_path / "emptied"
+    given_backup(older)
+    emptied.write_bytes(images.encode(INDEX - 1, TERM, StateMachine().snapshot()))
+    refused = run("inspect", emptied, "--after", older)
+    assert (refused.returncode, b"the cluster has lost its data" in refused.stderr) == (1, True)
+    assert [run("inspect", older, "--after", each).returncode for each in (emptied, older)] == [0, 0]
+
+    older.write_bytes(older.read_bytes()[:-1])
+    accepted = run("inspect", emptied, "--after", older)
+    assert (accepted.returncode, b"was not compared" in accepted.stderr) == (0, True)
+
+
 def test_inspect_and_restore_read_a_backup_from_stdin(tmp_path: Path) -> None:
     """If the file name is `-`."""
     backup = given_backup(tmp_path / "b")

@@ -16,8 +16,10 @@ import pytest
 import yaml
 
 from cqueue import __version__
+from cqueue.core.state_machine import StateMachine
 from tests.deploy.test_kubernetes import DEPLOY, FOREIGN, RELEASES, ROOT
 from tests.harness.processes import START_S, environment
+from tests.raft import images
 from tests.support import eventually
 
 PATH = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
@@ -159,5 +161,10 @@ def test_probes_metrics_and_backups_work_with_tls(overlays, tmp_path):
             *kept, new = backups()
             assert kept == old[1:]
             assert Path(job["cwd"], new).stat().st_size > 0
+
+            # The last backup is ahead of the node, as after the cluster has lost its data.
+            Path(job["cwd"], new).write_bytes(images.encode(1_000_000, 1, StateMachine().snapshot()))
+            assert back_up() == 1
+            assert backups() == [*kept, new]
         finally:
             process.terminate()
