@@ -138,7 +138,7 @@ def restore(file: str, data_dir: str, *, force: bool) -> None:
 )
 @click.argument("file")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-@click.option("--after", metavar="OLDER", help="Fail if FILE has an earlier state than the older backup OLDER.")
+@click.option("--after", metavar="OLDER", help="Fail if the cluster has lost data since the backup OLDER was made.")
 def inspect(file: str, after: str | None, *, as_json: bool) -> None:
     """Check the backup FILE (- for stdin) and summarise its content."""
     from cqueue.web.schemas.fields import time_text  # noqa: PLC0415 - as above

@@ -138,7 +138,7 @@ def _warnings(view: Cluster) -> Iterator[str]:
     default=120.0,
     show_default=True,
     type=click.FloatRange(0, 3600, min_open=True),
-    help="Seconds the new node may take to catch up.",
+    help="Seconds to wait for the new node to catch up.",
 )
 @json_option
 def add(member: str, nodes: NodeOptions, wait: float, *, as_json: bool) -> None:

@@ -226,7 +226,7 @@ release = _for_held(
         click.option(
             "--wait-for",
             metavar="STEP",
-            help="Make the job wait for `cqueue answer` to this step, at most for the delay (by default a year).",
+            help="Let the job wait until `cqueue answer` answers this step. The delay (default: a year) is a timeout.",
         ),
         _seconds_option(
             "--pause-seconds",

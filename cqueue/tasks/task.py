@@ -154,7 +154,7 @@ class BaseTask(Generic[P, T]):
             TypeError: the arguments do not fit the function.
         """
         if self._key is not None:
-            raise TypeError("key applies to a whole request, not to one call: pass it to `enqueue_many`")
+            raise TypeError("the option `key` applies to a whole request, not to one call: pass it to `enqueue_many`")
         if self._on_commit is not None:
             raise TypeError("on_commit applies to a whole request, not to one call: pass it to `enqueue_many`")
         return Call(self, self._job_of(args, kwargs))

@@ -146,7 +146,7 @@ def complete(coroutine: Coroutine[Any, Any, T]) -> T:
     except StopIteration as end:
         result: T = end.value
         return result
-    raise AssertionError("a blocking step was suspended")
+    raise AssertionError("a step function tried to await, although the step is not async")
 
 
 class Branches:

@@ -193,7 +193,7 @@ def _to_json(value: Any, error: BaseException, depth: int) -> Any:
         return {"$": "error"} if value is error else {"$": "error", "value": record_of(value, depth + 1)}
     plain = msgspec.json.decode(encode(value))
     if hasattr(value, "headers") or class_in_module(name_of(kind)) is not kind or decode_as(plain, kind) != value:
-        raise ValueError("the value would change in JSON")
+        raise ValueError("the value cannot be stored as JSON without a change")
     return {"$": "value", "class": name_of(kind), "value": plain}
 
 

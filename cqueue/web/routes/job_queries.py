@@ -190,7 +190,7 @@ def _add_routes_of_one(app: Application, replica: ReplicaClient) -> None:
 
 def _query_of(given: parameters.JobsParameters) -> ListJobs:
     if given.gather and not given.parent_id:
-        raise Refused("the parameter gather requires the parameter parent_id")
+        raise Refused("the query parameter `gather` requires the query parameter `parent_id`")
     return ListJobs(
         after=parameters.cursor_id(given.cursor),
         count=given.limit,

@@ -258,7 +258,7 @@ class _Rule(Rule):
 
 
 def _build_no_url(*_args: Any) -> NoReturn:
-    raise NotImplementedError("cqueue builds no URLs of routes")
+    raise NotImplementedError("url_for is not supported: cqueue does not build URLs from routes")
 
 
 class Application(Flask):

@@ -72,7 +72,7 @@ class JobParameters(QueryParameters):
     def wait_ms(self) -> int:
         """How long to wait for the condition in `until`, in milliseconds."""
         if self.wait is UNSET and self.until is not UNSET:
-            raise Refused("the parameter until requires the parameter wait")
+            raise Refused("the query parameter `until` requires the query parameter `wait`")
         return fields.ms(self.wait)
 
 
