@@ -52,7 +52,7 @@ def _errors(text: str) -> str:
     for status, kinds in groupby(KINDS.items(), lambda item: item[1].status):
         made += f"\n## {status}\n\n"
         for code, kind in kinds:
-            retry = f" ({kind.retry_after_s} s)" if kind.retry_after_s else ""
+            retry = f" (retry after {kind.retry_after_s} s)" if kind.retry_after_s else ""
             made += f'- <a id="{code}"></a>`{code}`{retry}: {by_hand.get(code, "")}\n'
     return made
 
