@@ -91,7 +91,7 @@ def test_a_node_with_tls_and_one_without_log_the_mismatch(clock: LinkClock, auth
             f"link_refused host={A} reason='this node uses TLS, but the peer does not: "
             "set --raft-tls-cert on all nodes or on none'"
         )
-        assert refused(caplog)[1].startswith(f"link_refused host={b_id} reason='")
+        assert refused(caplog)[1].startswith(f"link_refused host={b_id} reason=")
     caplog.clear()
     with given_nodes_with(clock, {A: None, B: files}) as nodes:
         turn_until(nodes, lambda: len(refused(caplog)) == 2)
