@@ -106,7 +106,7 @@ make_base_image() {
     say "making the base image $base from Debian's packages ..."
     # pip trusts what this machine trusts: its certificates may be a private authority's.
     # shellcheck disable=SC2016 # mmdebstrap's shell expands $1
-    if ! timeout "$base_s" mmdebstrap --quiet --variant=minbase --mode=root \
+    if ! timeout "$base_s" mmdebstrap --verbose --variant=minbase --mode=root --aptopt='Acquire::Retries "5"' \
         --include=python3,python3-venv,python3-pip,ca-certificates \
         --customize-hook='copy-in /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs' \
         --customize-hook='printf "[global]\ncert = /etc/ssl/certs/ca-certificates.crt\n" >"$1/etc/pip.conf"' \
@@ -159,7 +159,9 @@ trap 'exit 143' TERM HUP INT
 start_engine || run_without_engine "dockerd did not answer in $start_s s; see $state/dockerd.log"
 remove_leftovers || true
 base=$(sed -n 's/^FROM \([^ ]*\).*/\1/p;T;q' "$root_dir/Dockerfile")
-make_base_image "$base" || run_without_engine "the base image cannot be made; see $state/base.log"
+# One package of hundreds that fails to download ends the build, so try again.
+make_base_image "$base" || make_base_image "$base" || make_base_image "$base" ||
+    run_without_engine "the base image cannot be made; see $state/base.log"
 
 # In the background, because the shell runs no trap while it waits for a command in the foreground.
 timeout --foreground --kill-after=60 "$command_s" "${command[@]}" 9>&- &
