@@ -149,9 +149,8 @@ class App(Producer):
         if function is None:
             return partial(self.task, **options)
         if not callable(function) or isgeneratorfunction(function) or isasyncgenfunction(function):
-            raise TypeError(
-                f"@app.task expected a function without `yield`, but got {function!r}; to name a task, use name="
-            )
+            hint = "; if that is the task's name, pass it as name=" if isinstance(function, str) else ""
+            raise TypeError(f"@app.task expected a function without `yield`, but got {function!r}{hint}")
         name = options.get("name") or function.__name__
         if (other := self.tasks.get(name)) is not None:
             places = " and ".join(f"{each.__module__}.{each.__qualname__}" for each in (other.function, function))

@@ -225,7 +225,7 @@ def test_a_middleware_calls_its_handler_once_and_in_time(run: Run) -> None:
         show(await outcomesOf(ways.map(() => handle), worker));
         show(calls.sort());
     """)
-    assert ("only once" in twice, "without calling next" in late, skipped, calls) == (True, True, "skipped", [0, 3])
+    assert ("next() twice" in twice, "without calling next" in late, skipped, calls) == (True, True, "skipped", [0, 3])
 
 
 def test_handlers_that_wake_at_the_same_time_can_stop_their_worker(run: Run) -> None:

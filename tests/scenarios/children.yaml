@@ -29,7 +29,7 @@
     - iter_jobs: [{queue: $queue}]
       gives:
         - {status: DEAD, errors: [{error: {like: "has 1 children, but the handler now passes 2"}}]}
-        - {status: DEAD, errors: [{error: {like: "position 0 of the step parts now differs in type or payload"}}]}
+        - {status: DEAD, errors: [{error: {like: "the step parts has changed on replay: the child at position 0 now differs in type or payload"}}]}
     - {iter_jobs: [{queue: $queue-parts}], gives: [{status: CONCLUDED}, {status: CONCLUDED}]}
 
 - name: A list of children that was added in part is continued, but only if its beginning is the same

@@ -21,7 +21,7 @@
     - {register: [[[], []]], raises: {error: invalid, argument: all other types}}
     - {register: [[[a]], {timeout_s: -1}], raises: {error: invalid, argument: timeout_s}}
     - {register: [[10000]]}
-    - {register: [[10001]], raises: {error: invalid, argument: {like: "more than 10,?000 types"}}}
+    - {register: [[10001]], raises: {error: invalid, argument: too many handlers}}
     - {register: [[[], 10001]]}
 
 - name: A stop before the first run ends that run, and not the next one
