@@ -58,6 +58,8 @@ class Leases:
             recent_s = max(late_s, now_s - RUNNING_S)  # also for waiting jobs, which would start in its place
         limits_s = {"running": recent_s, "waiting": recent_s}
         late = [each for each in self._held if extended_s[each.slot] < limits_s.get(each.phase, late_s)]
+        # Waiting jobs come first, because a handler that is asked to stop frees its thread for the next job at once.
+        late.sort(key=lambda each: each.phase != "waiting")
         in_doubt = {each for each in late if extended_s[each.slot] < now_s - self._lease_s}
         for attempt in self._in_doubt - in_doubt:
             attempt.watched.doubt_lease(is_in_doubt=False)

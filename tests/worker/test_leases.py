@@ -14,6 +14,8 @@ import pytest
 from cqueue import Context, Worker
 from cqueue.client.models import Event, Job
 from cqueue.testing import LocalQueue
+from cqueue.worker.attempts import Attempt
+from cqueue.worker.executors import Executors
 from cqueue.worker.keeper_process import KeeperProcess
 from tests.worker.running import eventually, running
 
@@ -128,6 +130,32 @@ def test_a_doubt_about_a_lease_is_withdrawn_unless_the_handler_has_seen_it(look:
     assert look(context)
     context.doubt_lease(is_in_doubt=False)
     assert (bool(look(context)), context.has_seen_doubt) == (True, True)
+
+
+def test_a_prefetched_job_is_stopped_before_the_handler_whose_thread_it_would_take(
+    q: LocalQueue, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise the prefetched job can begin in between, although it is cancelled or its lease is in doubt."""
+    stopped: list[int] = []
+    interrupt = Executors.interrupt
+
+    def record(executors: Executors, attempt: Attempt, reason: Any) -> None:
+        stopped.append(attempt.job.id)
+        interrupt(executors, attempt, reason)
+
+    monkeypatch.setattr(Executors, "interrupt", record)
+    first, second = (each.id for each in q.enqueue_many([{}, {}]))
+    worker = Worker(q.address, concurrency=1, prefetch=1)
+    begun: list[int] = []
+
+    @worker.job
+    def cancel_both(job: Job, context: Context) -> None:
+        begun.append(job.id)
+        q.cancel_many([first, second])
+        context.cancelled.wait()
+
+    worker.run(until_empty=True)
+    assert (stopped[0], begun) == (second, [first])
 
 
 def test_a_timeout_cancels_an_async_handler(q: LocalQueue, ready_for_limit: threading.Event) -> None:
