@@ -168,7 +168,7 @@ def _print_other_jobs(outcomes: Sequence[Job | Outcome | Swept]) -> None:
             f"repeated answers ignored: {repeated:,}; if a job waits for the step NAME a second time, answer NAME#2"
         )
     if skipped := sum([each.skipped_children for each in outcomes]):
-        output.words(f"failed children skipped because their clean-up has started: {skipped:,}")
+        output.words(f"child jobs that were not redriven, because their clean-up has started: {skipped:,}")
         output.words(
             "to run those children anyway, find them with `cqueue list --parent-id`, and redrive them with --force"
         )
@@ -237,7 +237,7 @@ release = _for_held(
             "--pause-queue",
             is_flag=True,
             default=None,
-            help="With --pause-seconds: pause the job's whole queue, not only its limit.",
+            help="With --pause-seconds: pause the whole queue, even if the job has a limit key or a shared limit.",
         ),
         _used_option,
     ],
