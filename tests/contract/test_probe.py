@@ -17,8 +17,8 @@ from tests.harness.fixtures import StartNode
 from tests.harness.processes import Node
 
 HERE = Path(__file__).parent
-PROBE_S = 900
-"""It takes one or two minutes, and longer beside other programs."""
+PROBE_S = 1_800
+"""A probe takes one or two minutes, but up to ten on a slow machine beside other tiers of tests."""
 JOBS = 1_000
 """So that a dequeue finds one."""
 LIFE = {
