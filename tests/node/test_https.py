@@ -9,6 +9,7 @@ import socket
 import ssl
 import struct
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 import pytest
@@ -224,6 +225,7 @@ def test_a_stopping_node_answers_pending_requests(start_tls: Callable[..., Node]
     waiting = [node.send_waiting({"wait": 60}) for _ in range(3)]
     half_sent, rest = node.client.send_part("PUT", "/jobs/enqueue", {"payload": "late"})
     with (
+        socket.create_connection((HOST, node.port), timeout=ANSWER_S) as speaks_late,
         connected(node, ca.trust()) as idle,
         socket.create_connection((HOST, node.port), timeout=ANSWER_S) as never_spoke,
     ):
@@ -232,6 +234,8 @@ def test_a_stopping_node_answers_pending_requests(start_tls: Callable[..., Node]
         node.send_signal(signal.SIGTERM)
         assert {one.answer().status for one in waiting} == {204}
         assert idle.recv(1) == b""
+        with suppress(OSError):  # On a slow machine, the time for this handshake may be over.
+            ca.trust().wrap_socket(speaks_late, server_hostname=HOST).close()
         assert never_spoke.recv(1) == b""
         half_sent.finish(rest)
         assert half_sent.answer().body == {"id": 1}

@@ -352,6 +352,13 @@ def test_the_head_of_a_signed_request_is_not_parsed_again(heads: KnownHeads) -> 
     assert found == [(False, "0", b""), (True, "1", b"x"), (True, "2", b"xx")]
 
 
+def test_a_known_head_does_not_lift_the_limit_on_the_length_of_a_header(heads: KnownHeads) -> None:
+    """Otherwise a long token would work only after another caller had sent a short one."""
+    head = b"GET /whoami HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer %b\r\n\r\n"
+    read(heads, head % b"short")
+    assert [read(heads, head % (b"x" * 8_000))[0], heads.find(head % (b"x" * 9_000), {})] == [True, False]
+
+
 def test_the_number_of_known_heads_is_limited(heads: KnownHeads) -> None:
     """Each request here has a header of its own."""
     for number in range(exchange.KEPT_MAX + 2):
