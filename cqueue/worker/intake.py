@@ -35,6 +35,8 @@ WAIT_S: Final = 20.0
 """How long a node may hold a dequeue that finds no job."""
 HELD_BACK_S: Final = 1.0
 """With `until_empty`: how long a dequeue waits while a limit holds back jobs, before the jobs are counted again."""
+NEW_JOBS_S: Final = 5.0
+"""With `until_empty`: how often to ask for new jobs while handlers run, because a handler may wait for such a job."""
 STRANDED_S: Final = 1.0
 """A prefetched job that waits this long returns to the queue, unless `prefetch` was set explicitly."""
 STALLED_S: Final = 5.0
@@ -107,7 +109,9 @@ class Intake:
                 if left is None or left.ready:
                     wait_s = HELD_BACK_S
                 elif self._held or changed.is_set():  # A job that was settled meanwhile may be ready again.
-                    await changed.wait()
+                    with suppress(TimeoutError):
+                        async with asyncio.timeout(NEW_JOBS_S):
+                            await changed.wait()
                 else:
                     self.left = {name: jobs for name, jobs in asdict(left).items() if jobs}
                     return

@@ -379,6 +379,16 @@
     - {result: [$second], gives: 2}
     - {get: [$first], gives: {status: DEAD, errors: [{error: timed out after 0.05 s}]}}
 
+- name: A worker that stops when its queue is empty takes new jobs while a handler runs
+  steps:
+    - {enqueue: [1, {queue: $queue, type: slow}], as: first}
+    - {work: {queues: $queue, concurrency: 2}, beside: true, types: {slow: [{say: began}, {pause: 0.5}, {say: paused}, {wait_for_go: true}], echo: [{echo: true}]}}
+    - {hear: [began, paused]}
+    - {enqueue: [2, {queue: $queue, type: echo}], as: second}
+    - {result: [$second], gives: 2}
+    - {go: true}
+    - {ended: true}
+
 - name: No more handlers run at a time than the concurrency allows
   steps:
     - {fill: 12}

@@ -15,6 +15,8 @@ const TAKEN_JOBS_MAX = 1_000;
 const WAIT_SECONDS = 20;
 /** The same with `untilEmpty`, while a limit holds back jobs. */
 const HELD_BACK_SECONDS = 1;
+/** With `untilEmpty`, how often to ask for new jobs while handlers run, because a handler may wait for such a job. */
+const NEW_JOBS_MS = 5_000;
 /** By default, prefetch as many jobs as end in this time. */
 const AHEAD_MS = 250;
 /** Such a job that waits this long returns to the queue, and none are prefetched for a while. */
@@ -80,7 +82,7 @@ export class Intake {
         const left = await this.#countLeft(takes, signal);
         if (signal.aborted) return;
         if (left.ready) wait = HELD_BACK_SECONDS;
-        else if (this.#held.attempts.size > 0) await this.#held.change();
+        else if (this.#held.attempts.size > 0) await this.#held.change(NEW_JOBS_MS);
         else if (wasIdle) {
           if (Object.values(left).some(Boolean)) log("worker_stopped", left);
           return;
