@@ -138,14 +138,19 @@ def restore(file: str, data_dir: str, *, force: bool) -> None:
 )
 @click.argument("file")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-@click.option("--after", metavar="OLDER", help="Fail if the cluster has lost data since the backup OLDER was made.")
-def inspect(file: str, after: str | None, *, as_json: bool) -> None:
+@click.option(
+    "--after",
+    metavar="OLDER",
+    multiple=True,
+    help="Fail if FILE has a lower log index than the backup OLDER, as after a loss of data; repeatable.",
+)
+def inspect(file: str, after: tuple[str, ...], *, as_json: bool) -> None:
     """Check the backup FILE (- for stdin) and summarise its content."""
     from cqueue.web.schemas.fields import time_text  # noqa: PLC0415 - as above
 
     image, state, machine = _read(file)
-    if after:
-        _check_follows(file, image.index, after)
+    for older in after:
+        _check_follows(file, image.index, older)
     found: dict[str, Any] = {
         "index": image.index,
         "time": time_text(machine.now_ms),

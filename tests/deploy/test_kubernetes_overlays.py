@@ -162,8 +162,8 @@ def test_probes_metrics_and_backups_work_with_tls(overlays, tmp_path):
             assert kept == old[1:]
             assert Path(job["cwd"], new).stat().st_size > 0
 
-            # The last backup is ahead of the node, as after the cluster has lost its data.
-            Path(job["cwd"], new).write_bytes(images.encode(1_000_000, 1, StateMachine().snapshot()))
+            # One of the backups is ahead of the node, as after the cluster has lost its data.
+            Path(job["cwd"], kept[0]).write_bytes(images.encode(1_000_000, 1, StateMachine().snapshot()))
             assert back_up() == 1
             assert backups() == [*kept, new]
         finally:

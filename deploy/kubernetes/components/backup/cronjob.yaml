@@ -42,7 +42,7 @@ spec:
                   rm -rf unchecked
                   mkdir unchecked
                   cqueue backup unchecked/backup --token-file /etc/cqueue/token
-                  cqueue inspect unchecked/backup --after "$(ls -r ????-??-??T??????Z.cqueue 2>/dev/null | head -n 1)"
+                  cqueue inspect unchecked/backup $(ls ????-??-??T??????Z.cqueue 2>/dev/null | sed 's/^/--after=/')
                   mv unchecked/backup "$(date -u +%Y-%m-%dT%H%M%SZ).cqueue"
                   sync .
                   ls -r ????-??-??T??????Z.cqueue | sed "1,${BACKUPS_KEPT}d" | xargs -r rm -v
