@@ -153,6 +153,39 @@ def test_a_dead_letter_is_cleaned_up_in_the_queue_in_which_it_failed(shop: Compa
     assert (shop.settle(ops.Redrive([1], force=True)), shop.job(1).queue) == ("QUEUED", "default")
 
 
+def leased_dead_letter(queue: Driver) -> tuple[int, int]:
+    """Let job 1 move to the queue `failed`, and lease it there. Its clean-up is job 2."""
+    queue.set_queue(dead_letter_queue="failed")
+    dead_order(queue)
+    [job] = queue.dequeue(queues=("failed",))
+    return job.id, job.lease_token
+
+
+@pytest.mark.parametrize("adds", ["a step", "a child"])
+def test_a_dead_letter_with_a_cleanup_dies_if_its_consumer_continues_it(shop: Compared, adds: str) -> None:
+    """A consumer that only reports the dead letter may still log, and conclude it."""
+    lease = leased_dead_letter(shop)
+    assert shop.progress(*lease, note="reporting") == "IN_PROGRESS"
+    if adds == "a step":
+        assert shop.progress(*lease, ship=b"1") == "lease_lost"
+    else:
+        start_child(shop, lease, "ship")
+    assert (shop.statuses(1, 2, 3), shop.steps(1)) == (["DEAD", "QUEUED", "not_found"], {})
+
+
+def test_a_dead_letter_with_a_cleanup_moves_to_no_second_dead_letter_queue(shop: Compared) -> None:
+    """A redrive from there would return the job to the first one, and cancel its clean-up for good."""
+    lease = leased_dead_letter(shop)
+    shop.set_queue("failed", dead_letter_queue="archive")
+    assert (shop.fail(*lease, retryable=False), shop.job(1).queue) == ("DEAD", "failed")
+    assert (shop.redrive(1), shop.job(1).queue, shop.status(2)) == ("QUEUED", "failed", "QUEUED")
+
+
+def test_a_dead_letter_with_a_cleanup_could_continue_at_level_7() -> None:
+    queue = Driver(V0_7)
+    assert queue.progress(*leased_dead_letter(queue), ship=b"1") == "IN_PROGRESS"
+
+
 def test_a_parent_that_is_redriven_skips_children_whose_cleanup_has_begun(shop: Compared) -> None:
     """The outcome counts them. A dependent with such a clean-up stays cancelled, too."""
     shop.enqueue("order")

@@ -147,12 +147,14 @@ def settle_one(state: State, operation: ops.PerJob, item: Any, reach: Reach | No
         return out_of_reach(job_id)
     job = _current(state, state.jobs[job_id])
     refusal = None if isinstance(item, int) else _check_lease(state, job, item)
+    if refusal is None and cleanups.continues_undone_job(state, job, item):
+        return _refuse_and_fail(state, job, f"job {job.cleanup.job_id} undoes its work, so it must not continue")
     if type(item) is ops.Spawning and job.fairness_key and state.rules.new_jobs_inherit_fairness_key:
         item = replace(item, jobs=[with_fairness_key(new, job.fairness_key) for new in item.jobs])
     needs = _needs_of(job, item) if state.accounts.quotas and refusal is None else None
     if needs and (refusal := eviction.check_quotas(state, needs, eviction.MARGIN)):
         why = f"its result, steps or next jobs do not fit: {refusal.detail}, and so is its margin"
-        return _end_at_quota(state, job, why)
+        return _refuse_and_fail(state, job, why)
     if isinstance(item, ops.Spawning):
         outcome = refusal or _spawn(state, job, item, reach)
     else:
@@ -188,8 +190,8 @@ def _needs_of(job: Job, item: Any) -> eviction.Needs:
     return {**needs, job.queue: needs.get(job.queue, 0) + added_bytes} if added_bytes > 0 else needs
 
 
-def _end_at_quota(state: State, job: Job, why: str) -> Refusal:
-    """End a held job whose report does not fit into the margin of a quota. The answer makes its consumer stop."""
+def _refuse_and_fail(state: State, job: Job, why: str) -> Refusal:
+    """Fail a held job for good, because its report can never be accepted. The refusal makes its consumer stop."""
     if job.status == IN_PROGRESS:
         _fail(state, job, ops.FailedAttempt(job.id, error=why, retryable=False))
     return Refusal("lease_lost", f"job {job.id} has failed, because {why}")
@@ -349,12 +351,14 @@ def end_attempts(state: State, job: Job, event: Event, error: str | None = None)
     """Make a leased job DEAD, or move it to the dead-letter queue of its queue, if that can be created.
 
     Of the limits of the dead-letter queue, only the margin of another quota keeps the job out. For its dependents, the
-    job has failed either way. A clean-up never moves, because it could expire in the other queue.
+    job has failed either way. A clean-up never moves, because it could expire in the other queue. A dead letter with a
+    clean-up never moves, because a redrive would then cancel the clean-up without running the job's work again.
     """
     source = state.queues[job.queue]
     name = source.settings.dead_letter_queue
     can_move = name in state.queues or len(state.queues) < constants.QUEUES_MAX
-    can_move = can_move and not job.cleanup.failed_id and not check_moved_memory(state, job, name, eviction.MARGIN)
+    must_stay = job.cleanup.failed_id or (job.cleanup.job_id and state.rules.undone_jobs_do_not_continue)
+    can_move = can_move and not must_stay and not check_moved_memory(state, job, name, eviction.MARGIN)
     is_cycle = name and state.rules.dead_letter_cycles_are_refused and closes_circle(state, source.name, name)
     if name in {"", source.name} or not can_move or is_cycle:
         transitions.finish(state, job, event, error)
@@ -449,7 +453,7 @@ def _spawn(state: State, job: Job, item: ops.Spawning, reach: Reach | None) -> O
     adds_nothing = job.status == CONCLUDED or (job.cancel_requested and ends_lease)
     ids = [] if adds_nothing else bring(state, job, item, reach)
     if isinstance(ids, Refusal):
-        return _end_at_quota(state, job, ids.detail) if ids.code == "lease_lost" else ids
+        return _refuse_and_fail(state, job, ids.detail) if ids.code == "lease_lost" else ids
     job, refusal = state.jobs[job.id], None
     if item.conclusion is not None:
         _conclude(state, job, item.conclusion)

@@ -32,7 +32,7 @@ from cqueue.core.types.jobs import (
     Parents,
     has_failed,
 )
-from cqueue.core.types.operations import Changes
+from cqueue.core.types.operations import Changes, Report, Spawning
 from cqueue.core.types.results import Refusal
 
 
@@ -62,6 +62,12 @@ def new_cleanup(state: State, failed: Job, kind: str, queue: str) -> Job:
 def waits_for_children(state: State, job: Job) -> bool:
     """Whether a job is a clean-up whose failed job still has unfinished descendants."""
     return bool(job.cleanup.failed_id) and state.children.has_unfinished_descendants(job.cleanup.failed_id)
+
+
+def continues_undone_job(state: State, job: Job, report: object) -> bool:
+    """Whether a consumer's report brings steps or children for a dead letter whose work a clean-up undoes."""
+    continues = (type(report) is Report and report.steps) or (type(report) is Spawning and report.step)
+    return bool(continues and job.cleanup.job_id and state.rules.undone_jobs_do_not_continue)
 
 
 def check_redrive(state: State, job: Job, *, force: bool = False) -> Refusal | None:

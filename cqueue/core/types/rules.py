@@ -222,6 +222,8 @@ class Rules(Struct, frozen=True):
     """Before, the result of an ignored answer looked like that of a stored answer."""
     cleanups_take_place_of_job: Annotated[bool, V0_8]
     """Before, a clean-up had no keys, and had the priority and the attempts of its queue."""
+    undone_jobs_do_not_continue: Annotated[bool, V0_8]
+    """Before, a dead letter with a clean-up could store steps, add children, and move to a next dead-letter queue."""
     redrive_counts_dependents: Annotated[bool, V0_8]
     """Before, a redrive needed room in its quotas only for the job itself."""
 

@@ -127,15 +127,18 @@ def settle_one(state: State, operation: PerJob, job_id: int, item: Any, reach: R
 
 
 def carry_out(state: State, operation: PerJob, job: Record, item: Any, reach: Reach | None, *, is_done: bool) -> Record:
-    """Apply an operation that the caller may apply to the job, unless its data exceeds the margin of a quota."""
+    """Apply an operation that the caller may apply to the job, unless the job has to fail instead.
+
+    A job fails if it continues although it has a clean-up, or if its data exceeds the margin of a quota.
+    """
+    continues = (isinstance(item, Report) and item.steps) or (isinstance(item, Spawning) and item.step)
+    if continues and (cleanup_id := jobs.cleanup_of(job).job_id) and state.rules >= V0_8:
+        return refuse_and_fail(state, job, f"job {cleanup_id} undoes its work, so it must not continue")
     if isinstance(item, Spawning) and jobs.fairness_key(job) and state.rules >= V0_8:
         item = replace(item, jobs=[inheriting(new, jobs.fairness_key(job)) for new in item.jobs])
     needs, code = [] if is_done else needs_of(job, item), None
     if full := state.full_quota(needs, MARGIN):
-        why = f"its result, steps or next jobs do not fit: {full}, and so is its margin"
-        if job["status"] == "IN_PROGRESS":
-            fail(state, job, FailedAttempt(job["id"], error=why, retryable=False))
-        return {"code": "lease_lost"}
+        return refuse_and_fail(state, job, f"its result, steps or next jobs do not fit: {full}, and so is its margin")
     if isinstance(operation, Spawn):
         outcome = spawn(state, job, item, reach)
         room.trim_quotas(state, [] if "code" in outcome else dict(needs), MARGIN)
@@ -145,6 +148,13 @@ def carry_out(state: State, operation: PerJob, job: Record, item: Any, reach: Re
     is_cancelling = job["status"] == "IN_PROGRESS" and job["cancel_requested_ms"] > 0
     room.trim_quotas(state, [] if code else dict(needs), MARGIN)
     return {"code": code} if code else done(job["status"], is_cancelling=is_cancelling)
+
+
+def refuse_and_fail(state: State, job: Record, why: str) -> Record:
+    """Refuse a report, and fail its job for good if the job is still leased."""
+    if job["status"] == "IN_PROGRESS":
+        fail(state, job, FailedAttempt(job["id"], error=why, retryable=False))
+    return {"code": "lease_lost"}
 
 
 def inheriting(new: NewJob, fairness_key: str) -> NewJob:
@@ -417,8 +427,7 @@ def store_children(state: State, job: Record, item: Spawning, reach: Reach | Non
     if share is None:
         return {"code": "queue_full"}
     if isinstance(share, str):
-        fail(state, job, FailedAttempt(job["id"], error=share, retryable=False))
-        return {"code": "lease_lost"}
+        return refuse_and_fail(state, job, share)
     added = enqueue(state, Enqueue(item.jobs), reach, None, Origin(job["id"], ids[0]), share=share)
     if "ids" in added:
         if state.rules >= V0_8 and (sizes := room.children_bytes(state, item.jobs)):

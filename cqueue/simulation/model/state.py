@@ -351,6 +351,7 @@ class State:
         target = self.settings(source)["dead_letter_queue"]
         has_room = self.has_queue(target) or len(self.queues) < constants.QUEUES_MAX
         has_room = has_room and not jobs.cleanup_of(job).failed_id
+        has_room = has_room and not (jobs.cleanup_of(job).job_id and self.rules >= V0_8)
         has_room = has_room and not self.full_quota(
             [(target, jobs.own_bytes(job) + jobs.reserved_bytes(job))], MARGIN, source
         )
