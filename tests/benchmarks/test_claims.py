@@ -177,6 +177,11 @@ def _production_row(name: str) -> str:
 
 CLAIMS: dict[str, Callable[[], str]] = {
     **{f"production: {name}": partial(_production_row, name) for name in ("cqueue", "Celery")},
+    "steps": lambda: f"stores {_one('durable_steps', 'cqueue, 32', 100)} [steps](steps.md) a second",
+    "steps of DBOS": lambda: f"on PostgreSQL 18 stores {_one('durable_steps', 'DBOS.*, 32', 10)}.",
+    "steps of one job": lambda: (
+        f"stores {_span(_all('durable_steps', '.*, 1 at a time'), 10)} steps a second with either"
+    ),
     "slow disks": lambda: "takes {:.1f} ms, and {:.1f} ms with".format(*_all("slow_disks", ".*healthy: median")),
     "stalled disk": lambda: f"the p99 is at most {max(_all('slow_disks', '.*/ healthy p99')):.1f} times",
     "headline": lambda: (
