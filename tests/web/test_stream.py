@@ -30,7 +30,7 @@ from cqueue.web.stream.websocket import STALLED, WebSocket
 from tests.support import eventually
 from tests.web.replica import StandInReplica
 from tests.web.stream import JSON, MSGPACK, StreamClient
-from tests.web.web import ANSWER_S, Web
+from tests.web.web import ANSWER_S, Web, serving
 
 SILENCE_S = 1
 HANDSHAKE = {
@@ -40,6 +40,17 @@ HANDSHAKE = {
     "Sec-WebSocket-Version": "13",
     "Sec-WebSocket-Protocol": JSON,
 }
+
+
+@pytest.fixture
+def web() -> Iterator[Web]:
+    """A web process for this test alone.
+
+    After a stream has closed, the process still releases its jobs or changes their leases. In a shared process, those
+    requests could reach the jobs of the next test, which have the same ids and lease tokens.
+    """
+    with serving({"body_bytes_max": 256 * 1024}, {}) as own:
+        yield own
 
 
 @pytest.fixture
