@@ -237,7 +237,7 @@ def explain(state: State, job: Job, reach: Reach | None = None) -> Explanation:
     elif job.status == BLOCKED:
         reasons, until_ms, waits_for = _why_blocked(state, job)
     else:
-        ahead = queue.ahead_of(job)
+        ahead = queue.ready.ahead_of(job)
         reasons.append("behind" if ahead else "next")
         attended_ms = _attended_ms(state, queue)
         reasons += ["step_errors"] if job.ready_type != job.type else []

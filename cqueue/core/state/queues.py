@@ -175,12 +175,6 @@ class Queue:
         """The lease time of one of its jobs if the consumer does not choose one."""
         return job.lease_ms or self.settings.lease_ms
 
-    def ahead_of(self, job: Job) -> int:
-        """Number of ready jobs with the same type and keys as `job` that come before it, by priority and then by id."""
-        if not isinstance(self.ready, FairQueue):
-            return self.ready.ahead_of(job)
-        return self.ready.ahead_of(job, has_late_jobs=self.settings.ageing_ms > 0 or "ageing" in self.unreached)
-
     def expiry_applies_to(self, job: Job) -> bool:
         """Whether the queue's `expires_in_ms` limits how long `job` may wait for its first consumer."""
         return job.awaits_first_consumer and job.id not in self.unreached.get("expiry", ())

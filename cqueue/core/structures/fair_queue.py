@@ -189,6 +189,9 @@ class FairQueue:
                 break
             turn, since, _, _ = rank
             flow, details = row.flow, job.details
+            # While ageing is being turned off, a fairness key may still have a row of late jobs.
+            if row.by_age is not None or flow.ready != len(row):
+                break
             size = len(job.payload) if details is None else carried(job)
             if size > room or flow.since != since or (details is not None and details.has_expired(now_ms)):
                 break
@@ -302,11 +305,8 @@ class FairQueue:
             return passing + alike.free
         return passing + sum([not self._jobs[job_id].limiter_key for job_id in ids_of(self._few.get(kind))])
 
-    def ahead_of(self, job: Job, *, has_late_jobs: bool = False) -> int:
-        """Number of ready jobs with the same type and keys as `job` that come before it, by priority and then by id.
-
-        has_late_jobs: ageing is in use, so the keys of some jobs may differ only in `late_ms`.
-        """
+    def ahead_of(self, job: Job) -> int:
+        """Number of ready jobs with the same type and keys as `job` that come before it, by priority and then by id."""
         keys, rank, alike = _own(job.group_keys), (job.priority, job.id), self.types.get(job.ready_type)
         plain = self.plain.ahead_of(job) if keys == _NO_KEYS else 0
         if alike is None:
@@ -314,8 +314,8 @@ class FairQueue:
             return plain + sum(
                 [(other.priority, other.id) < rank for other in others if _own(other.group_keys) == keys]
             )
-        rows = alike.rows.items() if has_late_jobs else [(keys, alike.rows.get(job.group_keys))]
-        return plain + sum([row.ahead_of(*rank) for other, row in rows if row is not None and _own(other) == keys])
+        rows = alike.rows.get(keys), alike.rows.get(replace(keys, late_ms=1))
+        return plain + sum([row.ahead_of(*rank) for row in rows if row is not None])
 
     def ids(self, start: int = 0) -> Iterator[int]:
         """The ids of all jobs from `start` on, ascending."""
@@ -450,5 +450,5 @@ class TagIndex:
 
 
 def _row_bytes(tagged: TypeQueue) -> int:
-    """The bytes counted for a tag's groups of jobs with equal keys (rows); 0 if the tag has only a few jobs."""
-    return len(tagged.rows) * TAG_ROW_BYTES if tagged.size > containers.FEW_MAX else 0
+    """The bytes counted for a tag's groups of jobs with equal keys; 0 if the tag has only a few jobs."""
+    return len(tagged.jobs_by_keys) * TAG_ROW_BYTES if tagged.size > containers.FEW_MAX else 0

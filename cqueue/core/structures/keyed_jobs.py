@@ -236,6 +236,8 @@ _SERVED_MAX: Final = 32
 """How many served ids collect at the front of the list in `KeyedJobs` before they are deleted together."""
 _RANK_MAX: Final = 1 << 50
 """An upper bound in ms for a rank with ageing: a creation time plus the longest ageing period for each priority."""
+_ID_LIMIT: Final = 1 << 64
+"""All job ids are below this number."""
 _NEAR_MAX: Final = 16
 """The most rows (jobs with equal keys) of one limit key that are grouped by their fairness key.
 
@@ -270,9 +272,24 @@ class Ageing:
             return job
         priority, job_id = job
         if self.ageing_ms:
-            of = self._jobs[job_id]
-            priority = priority * self.ageing_ms + of.created_ms + (of.group_keys.late_ms if of.group_keys else 0)
+            priority = priority * self.ageing_ms + self._since_ms(job_id)
         return self._worse_by + priority, job_id
+
+    def dated_id(self, job_id: int) -> int:
+        """A number that sorts jobs by age, and then by id. Its remainder by `_ID_LIMIT` is the id."""
+        return self._since_ms(job_id) * _ID_LIMIT + job_id
+
+    def _since_ms(self, job_id: int) -> int:
+        job = self._jobs[job_id]
+        return job.created_ms + (job.group_keys.late_ms if job.group_keys else 0)
+
+
+def row_keys(keys: GroupKeys | None) -> GroupKeys | None:
+    """The keys of a job's row. Late jobs, which became ready after their creation, share one row however late they are.
+
+    With a row for each `late_ms`, every turn of a fairness key would outdate the ranks of thousands of rows.
+    """
+    return replace(keys, late_ms=1) if keys is not None and keys.late_ms else keys
 
 
 class KeyedJobs(Struct, eq=False, gc=False):
@@ -285,6 +302,7 @@ class KeyedJobs(Struct, eq=False, gc=False):
         priority, ids: the jobs if they are few and share a priority: 0 for none, one id, or a list
             that ascends from `at` on.
         many: the jobs otherwise.
+        by_age: in a row of several late jobs, the same jobs by `Ageing.dated_id`. In other rows, ids ascend with time.
     """
 
     what: What
@@ -298,6 +316,7 @@ class KeyedJobs(Struct, eq=False, gc=False):
     ids: int | list[int] = 0
     at: int = 0
     many: Lines | None = None
+    by_age: Lines | None = None
 
     def __lt__(self, other: object) -> bool:
         return id(self) < id(other)
@@ -328,8 +347,20 @@ class KeyedJobs(Struct, eq=False, gc=False):
             self.ids = self.at = 0
         self.many.put_back(priority, job_id)
 
+    def add_late(self, priority: int, job_id: int) -> None:
+        """Add a job to a row of late jobs."""
+        self.add(priority, job_id)
+        if self.by_age is not None:
+            self.by_age.put_back(priority, self.order.dated_id(job_id))
+        elif len(self) > 1:
+            self.by_age = Lines()
+            for each_priority, each_id in self:
+                self.by_age.put_back(each_priority, self.order.dated_id(each_id))
+
     def discard(self, priority: int, job_id: int) -> None:
         """Remove a job, which must be present."""
+        if self.by_age is not None:
+            self.by_age.discard(priority, self.order.dated_id(job_id))
         if self.many is not None:
             self.many.discard(priority, job_id)
         elif isinstance(self.ids, int) or self.ids[self.at] == job_id:
@@ -354,6 +385,8 @@ class KeyedJobs(Struct, eq=False, gc=False):
     def best(self) -> Rank:
         """The rank of the best job. Must not be empty."""
         many, order, ids = self.many, self.order, self.ids
+        if self.by_age is not None and order.ageing_ms:
+            return min([order.rank((priority, dated % _ID_LIMIT)) for priority, dated in self.by_age.firsts()])
         if many is None:
             return order.rank((self.priority, ids if isinstance(ids, int) else ids[self.at]))
         return min(map(order.rank, many.firsts())) if order.ageing_ms else order.rank(many.first())
@@ -414,19 +447,21 @@ class TypeQueue(Ranking[KeyedJobs | Group]):
 
     Attributes:
         what: the type or tag; None: jobs of several types, with few jobs each.
-        rows: {keys: jobs}, none of them empty.
+        rows: {`row_keys`: jobs}, none of them empty.
+        jobs_by_keys: for a tag, the number of jobs with each `GroupKeys`, from which its memory is counted.
         size: number of jobs.
         free: number of jobs without a limit key.
         _near: {limiter: number of its rows that are grouped by fairness key}.
     """
 
-    __slots__ = ("_groups", "_near", "free", "order", "rows", "size", "what")
+    __slots__ = ("_groups", "_near", "free", "jobs_by_keys", "order", "rows", "size", "what")
 
     def __init__(self, what: What, order: Ageing) -> None:
         super().__init__()
         self.what = what
         self.order = order
         self.rows: Sharded[GroupKeys | None, KeyedJobs] = Sharded()
+        self.jobs_by_keys: Counts[GroupKeys | None] = Counts()
         self.free = self.size = 0
         self._groups: Sharded[Flow | KeyLimiter, Group] = Sharded()
         self._near: Counts[KeyLimiter] = Counts()
@@ -437,25 +472,33 @@ class TypeQueue(Ranking[KeyedJobs | Group]):
 
     def add(self, job: Job, flow: Flow, limiter: KeyLimiter | None) -> Rank:
         """Add a job. Returns the rank of the best job with its keys."""
-        row = self.rows.get(job.group_keys)
+        keys = row_keys(job.group_keys)
+        row = self.rows.get(keys)
         if row is None:
             group = None if limiter is None else self._join_group(flow, limiter)
-            row = KeyedJobs(self.what, job.group_keys, flow, limiter, group, self.order)
-            self.rows.put(job.group_keys, row)
-        job.group_keys = row.group_keys  # share one object: it is then in the CPU cache when the jobs are served
-        row.add(job.priority, job.id)
+            row = KeyedJobs(self.what, keys, flow, limiter, group, self.order)
+            self.rows.put(keys, row)
+        if keys is not None and keys.late_ms:
+            row.add_late(job.priority, job.id)
+        else:
+            job.group_keys = row.group_keys  # share one object: it is then in the CPU cache when the jobs are served
+            row.add(job.priority, job.id)
+        if isinstance(self.what, Tag):
+            self.jobs_by_keys.change(job.group_keys, 1)
         self.size += 1
         self.free += limiter is None
         return self._offer(row)
 
     def discard(self, job: Job) -> int:
         """Remove a job, which must be present. Returns how many are left."""
-        row = self.rows[job.group_keys]
+        row = self.rows[row_keys(job.group_keys)]
         row.discard(job.priority, job.id)
+        if isinstance(self.what, Tag):
+            self.jobs_by_keys.change(job.group_keys, -1)
         self.size -= 1
         self.free -= row.limiter is None
         if not row:
-            self.rows.remove(job.group_keys)
+            self.rows.remove(row.group_keys)
             if row.limiter is None:
                 self.leave(row)
             else:

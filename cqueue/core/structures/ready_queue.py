@@ -472,7 +472,7 @@ class Ranking(Generic[R]):
         while places:
             moved += 1
             if not moved % _MOVES_MIN and moved * _SORT_SHARE > len(places):
-                places = self._sort_anew()
+                self._sort_anew()
                 continue
             listed, thing = places.first
             rank = thing.rank()
@@ -483,15 +483,16 @@ class Ranking(Generic[R]):
                 return rank
         return None
 
-    def _sort_anew(self) -> SortedList[tuple[Rank, R]]:
+    def _sort_anew(self) -> None:
         """Store all items with their current ranks, as after a change of ageing. Moving each one takes far longer."""
-        things = [thing for _, thing in self._places]
-        self._places = SortedList()
-        for thing in things:
-            thing.listed = thing.rank()
-        ranked = [(thing.listed, thing) for thing in things if thing.listed is not None]
+        ranked = []
+        # In small parts, the old ranks are freed while they are in the CPU cache, and no garbage collection starts.
+        while part := self._places.take(_MOVES_MIN):
+            for _, thing in part:
+                rank = thing.listed = thing.rank()
+                if rank is not None:
+                    ranked.append((rank, thing))
         self._places.extend(sorted(ranked))
-        return self._places
 
     def front(self) -> tuple[R, Rank | None]:
         """The item with the best rank, and a lower bound for the other ranks. Call `first` immediately before."""
