@@ -166,5 +166,12 @@ def test_probes_metrics_and_backups_work_with_tls(overlays, tmp_path):
             Path(job["cwd"], kept[0]).write_bytes(images.encode(1_000_000, 1, StateMachine().snapshot()))
             assert back_up() == 1
             assert backups() == [*kept, new]
+
+            future = "2999-01-01T031700Z.cqueue"
+            Path(job["cwd"], kept[0]).unlink()
+            Path(job["cwd"], new).rename(Path(job["cwd"], future))
+            assert back_up(BACKUPS_KEPT="1") == 0
+            newest, *later = backups()
+            assert (newest in old, later) == (False, [future])
         finally:
             process.terminate()

@@ -43,9 +43,11 @@ spec:
                   mkdir unchecked
                   cqueue backup unchecked/backup --token-file /etc/cqueue/token
                   cqueue inspect unchecked/backup $(ls ????-??-??T??????Z.cqueue 2>/dev/null | sed 's/^/--after=/')
-                  mv unchecked/backup "$(date -u +%Y-%m-%dT%H%M%SZ).cqueue"
+                  new="$(date -u +%Y-%m-%dT%H%M%SZ).cqueue"
+                  mv unchecked/backup "$new"
                   sync .
-                  ls -r ????-??-??T??????Z.cqueue | sed "1,${BACKUPS_KEPT}d" | xargs -r rm -v
+                  # Count from the new backup, so that files which a wrong clock has dated ahead cannot displace it.
+                  ls -r ????-??-??T??????Z.cqueue | sed -n "/$new/,\$p" | sed "1,${BACKUPS_KEPT}d" | xargs -r rm -v
               env:
                 - name: CQUEUE_NODE
                   value: http://cqueue:3000
