@@ -49,7 +49,7 @@ class _Changed(Struct):
 
 
 class _Change(NamedTuple):
-    """One request that `apply` has to send, the lines that show it, and why the token may not send it."""
+    """One request that `apply` has to send, the lines that show it, and why the node would refuse it."""
 
     kind: str
     name: str

@@ -13,8 +13,10 @@ import pytest
 from cqueue import Client, Context, Worker
 from cqueue.client.blocking_http import Connection
 from cqueue.client.models import Job
+from cqueue.core.state.queues import DEFAULTS
 from cqueue.core.types.feature_level import LEVEL
 from cqueue.core.types.id_ranges import TIMED_TOKENS
+from tests.cli.running import run
 from tests.harness.fixtures import StartCluster, StartNode
 from tests.harness.load import Load
 from tests.harness.processes import HOST, Cluster, Node, Ports
@@ -207,3 +209,16 @@ def test_a_worker_does_without_errors_of_steps_until_the_upgrade(
         assert [each.name for each in client.answer(added, "paid", 1).step_errors] == ["card"]
         worker.run(until_empty=True)
         assert client.get(added).result == 1
+
+
+def test_a_settings_file_that_needs_the_upgrade_changes_nothing(
+    start_cluster: StartCluster, older: Mapping[str, str]
+) -> None:
+    """A new setting with its default value is not sent, so it needs no upgrade."""
+    node = start_cluster(durable=True, variables=older).nodes[0]
+    wait_level([node], LEVEL - 1)
+    restart(node, {})
+    text = "[limits.api]\nmax_in_progress = 4\n[queues.mail]\nmax_attempts = 2\nmax_steps_bytes = {}"
+    refused = run("apply", "-", node=node.url, stdin=text.format(2_000_000))
+    assert (refused.exit_code, "queues.mail: a setting needs feature level 8" in refused.stderr) == (1, True)
+    assert run("apply", "-", node=node.url, stdin=text.format(DEFAULTS.max_steps_bytes)).stderr == "2 changes made\n"

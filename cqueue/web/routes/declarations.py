@@ -14,7 +14,8 @@ from msgspec import Raw
 from msgspec.structs import replace
 
 from cqueue.core.state.queues import DEFAULTS
-from cqueue.core.types.operations import SetQuota
+from cqueue.core.types.feature_level import level_of
+from cqueue.core.types.operations import Operation, SetQuota
 from cqueue.core.types.queries import (
     GetLimit,
     GetQueue,
@@ -26,6 +27,7 @@ from cqueue.core.types.queries import (
     Query,
 )
 from cqueue.errors import Refused
+from cqueue.node.ipc import STATUS, decode_status
 from cqueue.web.auth.principal import ADMINS, OPERATORS, PRINCIPAL, SCHEDULERS, VIEWERS, Roles, principal_of
 from cqueue.web.auth.push_hosts import PushHosts
 from cqueue.web.clusters.router import clusters_of
@@ -138,7 +140,10 @@ class _Comparer:
         is_new = (
             "push_secret" in given and state and state.secret_digest != sha256(wanted.push_secret.encode()).hexdigest()
         )
-        found = self._answer(operation, OPERATORS, declarations.of_queue(wanted), stored)
+        unchanged: dict[str, Any] = {each.in_core: None for name, each in queues.SETTINGS.items() if name not in patch}
+        found = self._answer(
+            operation, OPERATORS, declarations.of_queue(wanted), stored, replace(operation, **unchanged)
+        )
         return replace(found, patch=patch, needs_secret=bool(patch.get("push_url") or is_new))
 
     def limits(self, data: bytes) -> ComparisonAnswer:
@@ -175,9 +180,17 @@ class _Comparer:
             raise
 
     def _answer(
-        self, operation: Any, roles: Roles, wanted: Declaration, stored: Declaration | None
+        self,
+        operation: Any,
+        roles: Roles,
+        wanted: Declaration,
+        stored: Declaration | None,
+        sent: Operation | None = None,
     ) -> ComparisonAnswer:
-        """Add whether the caller may carry out `operation`, for which it needs one of `roles`."""
+        """Add a refusal if the caller, who needs one of `roles`, or the cluster cannot carry out `operation`.
+
+        sent: what the caller would send, if that is only a part of `operation`.
+        """
         router, principal = self._replica.router, principal_of(self._environ)
         if router is not None and len(homes := clusters_of(operation, router.clusters)) > 1:
             raise Refused(f"the request spans several clusters: {', '.join(homes)}", code="several_clusters")
@@ -186,4 +199,8 @@ class _Comparer:
             principal.scope_operation(operation)
         except Refused as error:
             return ComparisonAnswer(wanted, stored, refusal=error.detail)
+        needed, level = level_of(sent or operation), decode_status(self._replica.ask(STATUS)[0]).level
+        if needed > level:
+            why = f"a setting needs feature level {needed}, but the cluster is at level {level}: upgrade all members"
+            return ComparisonAnswer(wanted, stored, refusal=why)
         return ComparisonAnswer(wanted, stored)
