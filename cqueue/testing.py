@@ -39,6 +39,7 @@ from gevent.pool import Pool
 from gevent.pywsgi import WSGIHandler, WSGIServer
 from gunicorn.workers.base_async import ALREADY_HANDLED
 
+from cqueue import logs
 from cqueue.client.job_fields import Job, Step
 from cqueue.client.per_process import PerProcess
 from cqueue.client.request import Seconds, seconds_of
@@ -68,6 +69,8 @@ if TYPE_CHECKING:
     from cqueue.worker.worker import Worker
 
 __all__ = ["LocalQueue", "RecordingContext", "context", "queue"]
+
+log = logs.of(__name__)
 
 ADVANCE_S_MAX: Final = 100 * 366 * 86_400
 _HOST: Final = "127.0.0.1"
@@ -121,6 +124,7 @@ class LocalQueue(Client):
         if not isinstance(target, App):
             worker.run(until_empty=True)
             return
+        self._warn_of_late_schedules(target)
         own = list(worker.settings["queues"])
         others = self._other_queues(target, own)
         while True:
@@ -129,6 +133,16 @@ class LocalQueue(Client):
             worker.run(until_empty=True)
             if not (others := self._other_queues(target, served)):
                 return
+
+    def _warn_of_late_schedules(self, app: App) -> None:
+        """Warn if the clock was advanced without jobs or schedules, so that the test probably expects a scheduled job.
+
+        Adding the missed jobs instead would disturb tests that advance the clock for another reason.
+        """
+        is_late = self._replica.clock.ahead_s and any(task.running.schedule for task in app.tasks.values())
+        if is_late and not any(self.iter_schedules()) and not any(self.iter_jobs()):
+            hint = "no scheduled task is due, because the first run_due creates the schedules: call it before advance"
+            log.warning("advanced_before_schedules", hint=hint)
 
     def _other_queues(self, app: App, served: Container[str]) -> list[str]:
         """The queues beside `served` in which calls of the app's tasks are ready. Dead letters are not run again."""

@@ -212,6 +212,21 @@ def test_each_slot_runs_once_however_many_workers_set_the_schedule(q: LocalQueue
     assert [(job.type, job.max_attempts, job.result) for job in q.iter_jobs()] == [("report", 2, True)]
 
 
+@pytest.mark.parametrize("first", ["advance", "run_due", "enqueue"])
+def test_advancing_the_clock_before_a_schedule_exists_warns(
+    q: LocalQueue, caplog: pytest.LogCaptureFixture, first: str
+) -> None:
+    """A test with a delayed job has another reason to advance the clock."""
+    app = app_with(report={"cron": "0 6 * * *"})
+    if first == "run_due":
+        q.run_due(app)
+    elif first == "enqueue":
+        q.enqueue(delay_seconds=60)
+    q.advance(86_400)
+    q.run_due(app)
+    assert ("advanced_before_schedules" in caplog.text) == (first == "advance")
+
+
 def test_a_paused_schedule_stays_paused_when_its_code_changes(q: LocalQueue) -> None:
     """It gets the new rule."""
     q.run_due(app_with(report={"cron": "0 6 * * *"}))
