@@ -132,6 +132,8 @@ class Producer(Clients):
         unsent = Unsent(self, [call.job for call in calls], key, kept=kept)
         is_held = database is not False and self._hold_for(database, unsent, is_named=on_commit is not None)
         is_held = is_held or (block is not None and block.add([unsent]))
+        if not is_held and database is not False and django_alias(database) is None:
+            import_module("cqueue.tasks.sessions").note_sent(unsent.jobs[0]["type"], database)
         if not is_held and kept is None:
             return None, []
         return [WaitingHandle(call.task, unsent, at) for at, call in enumerate(calls)], [] if is_held else [unsent]

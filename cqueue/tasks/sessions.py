@@ -13,7 +13,7 @@ from inspect import iscoroutinefunction
 from itertools import islice
 from traceback import walk_stack
 from typing import Any, Final
-from weakref import WeakSet
+from weakref import WeakKeyDictionary, WeakSet
 
 import msgspec
 from sqlalchemy import JSON, Column, Connection, Engine, MetaData, Table, event
@@ -38,6 +38,10 @@ _WRITE: Final = re.compile(
 """Statements that write. All others count as reads: a call is rather sent early than lost for want of a commit."""
 _writing: Final[WeakSet[Any]] = WeakSet()
 """The transactions of connections that have run such a statement."""
+_sent_early: Final[WeakKeyDictionary[Any, str]] = WeakKeyDictionary()
+"""The transactions of connections during which a call was sent before any write, each with the call's task name."""
+_committed: Final[WeakSet[Session]] = WeakSet()
+"""The sessions that have committed at least once."""
 _begun_for_savepoint: Final[WeakSet[SessionTransaction]] = WeakSet()
 """The transactions that `begin_nested` has begun. Their `origin` is BEGIN, although no commit may follow."""
 _lent: Final[ContextVar[tuple[tuple[Any, _Calls, _Call], ...]]] = ContextVar("cqueue_lent_calls", default=())
@@ -55,6 +59,7 @@ def watch(session: Any) -> None:
 @cache
 def _watch_transactions() -> None:
     """Note from now on which transactions a savepoint starts, and which write. SQLAlchemy records neither."""
+    event.listen(Session, "after_commit", _committed.add)
 
     @event.listens_for(Session, "after_transaction_create")
     def note_begin(_session: Session, transaction: SessionTransaction) -> None:
@@ -74,6 +79,25 @@ def _watch_transactions() -> None:
         transaction = conn.get_transaction()
         if transaction is not None and transaction not in _writing and _WRITE.search(statement):
             _writing.add(transaction)
+            if task := _sent_early.get(transaction):
+                hint = (
+                    "the call did not wait for the commit, because its transaction had no changes yet: change the rows"
+                    " first, or add using(on_commit=False) if this is intended"
+                )
+                logs.warn_once(log, "call_sent_before_changes", type=task, hint=hint)
+
+
+def note_sent(task: str, session: Any) -> None:
+    """Note that a call does not wait for the session, in order to warn if the open transaction writes after all."""
+    with suppress(RuntimeError):  # outside of Flask's application context, or of an event loop
+        if hasattr(session, "registry") and not session.registry.has():
+            return
+        plain = _plain(session)
+        # A call after a commit usually belongs to the committed rows, not to the next changes.
+        if plain not in _committed and (transaction := plain.get_transaction()):
+            for connection, *_ in transaction._connections.values():
+                if reading := connection.get_transaction():
+                    _sent_early[reading] = task
 
 
 def _has_work_to_commit(plain: Session) -> bool:

@@ -6,7 +6,7 @@ import asyncio
 import json
 import threading
 from collections.abc import AsyncIterator, Iterator
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from contextvars import ContextVar
 from pathlib import Path
 from typing import Any
@@ -16,7 +16,7 @@ from sqlalchemy import Engine, create_engine, event, text
 from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session, async_sessionmaker
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
-from cqueue import App, AsyncClient, Client, Context, Job, NotSent, Refused, Unavailable, context
+from cqueue import App, AsyncClient, Client, Context, Job, NotSent, Refused, Unavailable, context, logs
 from cqueue.tasks import unsent
 from cqueue.testing import LocalQueue
 
@@ -228,6 +228,28 @@ def test_a_call_does_not_wait_for_a_commit_that_will_not_come(engine: Engine, *,
     sessions.begin()
     assert not note.enqueue(5).is_sent
     sessions.remove()
+
+
+@pytest.mark.parametrize("case", ["mistake", "after a commit", "intended", "in a block", "only reads"])
+@pytest.mark.usefixtures("q")
+def test_a_call_that_is_sent_before_the_changes_of_its_transaction_warns_once(
+    engine: Engine, caplog: pytest.LogCaptureFixture, case: str
+) -> None:
+    """Correct programs log nothing."""
+    logs.warn_once.cache_clear()
+    sessions = scoped_session(sessionmaker(engine))
+    app = App(on_commit=sessions)
+    note = task_of(app).using(on_commit=False) if case == "intended" else task_of(app)
+    for number in (1, 2):
+        if case == "after a commit":
+            sessions.commit()
+        with app.collect() if case == "in a block" else nullcontext():
+            sessions.execute(text("SELECT 1"))
+            note.enqueue(number)
+            sessions.execute(text("SELECT 2" if case == "only reads" else "DELETE FROM cqueue_outbox"))
+            sessions.commit()
+        sessions.remove()
+    assert caplog.text.count("call_sent_before_changes type=note") == (case == "mistake")
 
 
 def test_an_async_session_sends_without_blocking(note: Any, sent: list) -> None:
