@@ -20,18 +20,21 @@ from functools import partial
 from inspect import iscoroutinefunction
 from typing import Any, Final, Literal, NamedTuple, NoReturn, Protocol, TypeVar, cast
 
+from cqueue import logs
 from cqueue.client.job_fields import NewJob
 from cqueue.client.models import Job
 from cqueue.client.options import DequeueOptions
 from cqueue.client.request import without_none
 from cqueue.client.values import encode, well_formed
-from cqueue.worker.children import REPORT_JOBS_MAX, Child, Gathering, encoded
+from cqueue.worker.children import REPORT_JOBS_MAX, Child, Gathering, NewChildren, encoded
 from cqueue.worker.outcomes import Cancelled, Dead, text_of
 from cqueue.worker.step_callers import complete, sleep_blocking, sleep_to_the_end
 from cqueue.worker.step_methods import StepAndWaitMethods
 from cqueue.worker.steps import Steps
 from cqueue.worker.stored_steps import NewStep
 from cqueue.worker.unsent_output import UnsentOutput
+
+log = logs.of(__name__)
 
 NOTE_CHARS_MAX: Final = 1_024
 """The longest note in a progress report. Source: docs/reference/api/jobs.md#report-on-a-job."""
@@ -352,6 +355,13 @@ class Context(StepAndWaitMethods):
                 store = partial(self._link.store_step, self._slot, self._job)
                 self._steps = self._steps or Steps(self._job, self, store)
         return self._steps
+
+    def _children_of(self, name: str, jobs: Iterable[Any]) -> NewChildren:
+        news = list(jobs)
+        if self.job.queue != "default" and any(isinstance(new, Mapping) and not new.get("queue") for new in news):
+            hint = "a child without `queue` goes to the queue default, not to its parent's queue: name its queue"
+            logs.warn_once(log, "child_without_queue", type=self.job.type, hint=hint)
+        return super()._children_of(name, news)
 
     def _request_children(self, wanted: Gathering) -> Future[list[Child] | None]:
         return self._link.gather_children(self._slot, self._job, wanted)

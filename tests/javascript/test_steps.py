@@ -278,3 +278,33 @@ def test_a_debounce_without_a_scope_warns_once(run: Run) -> None:
         for (const each of [1, 2]) await client.enqueue(each, { queue: "q", unique_key: "k", unique_replace: true });
     """
     assert run(handler)[1].splitlines().count("debounce_without_scope") == 1
+
+
+@pytest.mark.parametrize(("name", "warnings"), [("old", 0), ("new", 1)])
+def test_a_renamed_step_warns_once(q: LocalQueue, run: Run, name: str, warnings: int) -> None:
+    """An unused answer is no sign of a renamed step."""
+    q.enqueue()
+    handler = """
+        console.warn = console.log;
+        await context.step("old", () => 1);
+        await context.waitFor("go");
+        await context.step("last", () => 2);
+    """
+    run(handler)
+    for job_id in (1, 2):
+        q.answer(job_id, "unused", 1)
+        q.answer(job_id, "go", 1)
+    job, printed = run(handler.replace("old", name))
+    assert (job.status, printed.count("stored_steps_skipped")) == ("CONCLUDED", warnings)
+
+
+@pytest.mark.parametrize(("child", "warnings"), [("{}", 1), ('{ queue: "default" }', 0)])
+def test_a_child_that_leaves_its_parents_queue_by_omission_warns_once(
+    q: LocalQueue, project: Path, cleanup: ExitStack, child: str, warnings: int
+) -> None:
+    """Its parent would wait until a worker serves the queue `default`."""
+    q.enqueue_many([{"queue": "mail"}] * 2)
+    program = PROGRAM.replace("HANDLER", f'await context.gather("all", [{child}]);')
+    program = program.replace("{ errors:", '{ queues: "mail", log: console.log, errors:')
+    printed, _ = start(program, q.address, project, cleanup).communicate(timeout=START_S)
+    assert printed.count("child_without_queue") == warnings

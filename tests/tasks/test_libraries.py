@@ -302,3 +302,19 @@ def test_a_cancel_does_not_wait_for_the_lease_to_need_an_extension(app: App, q: 
     handle = silent.enqueue()
     q.run_due(app.worker(lease_seconds=86_400))
     assert handle.job().result == "cancelled"
+
+
+@pytest.mark.parametrize(
+    ("queue", "child", "warnings"), [("mail", {}, 1), ("mail", {"queue": "default"}, 0), ("default", {}, 0)]
+)
+def test_a_child_that_leaves_its_parents_queue_by_omission_warns_once(
+    q: LocalQueue, caplog: pytest.LogCaptureFixture, queue: str, child: Any, warnings: int
+) -> None:
+    """The call of a task always has a queue."""
+    logs.warn_once.cache_clear()
+    app = App()
+    children = [task_of(app).call(1), child]
+    parent = app.task(name="parent", queue=queue)(lambda: context().gather("all", iter(children)))
+    app.enqueue_many([parent.call(), parent.call()])
+    q.run_due(app)
+    assert (caplog.text.count("child_without_queue type=parent"), len(list(q.iter_jobs()))) == (warnings, 6)

@@ -233,7 +233,12 @@ export class Context<Jobs = Undeclared> {
   ): Promise<unknown[]> {
     return this.watched(async () => {
       const { parse, returnErrors, timeoutSeconds } = checked("options of gather", options, GATHER_RULES);
-      const { outcomes, cause } = await this.#ownSteps.gather(name, encoded(jobs, CHILDREN_MAX), timeoutSeconds);
+      const news = encoded(jobs, CHILDREN_MAX);
+      if (this.#job.queue !== "default" && jobs.some((job) => !job?.queue)) {
+        const hint = "a child without `queue` goes to the queue default, not to its parent's queue: name its queue";
+        this.#host.warnOnce("child_without_queue", { type: this.#job.type, hint });
+      }
+      const { outcomes, cause } = await this.#ownSteps.gather(name, news, timeoutSeconds);
       const results = outcomes.map((each) => (each instanceof ChildFailed ? each : this.#parsed(name, each, parse)));
       // If this error ends the attempt, the stored one is removed.
       if (cause && !returnErrors) throw new ChildrenFailed(name, results, { cause });

@@ -11,6 +11,7 @@ import { Leases } from "./leases.js";
 import { throughMiddleware } from "./middleware.js";
 import { type Outcome, outcomeOf } from "./outcomes.js";
 import { Reports, waiting } from "./reports.js";
+import { withoutRepeats } from "./settings.js";
 import { Settler } from "./settler.js";
 import { whyUndone } from "./steps.js";
 
@@ -57,6 +58,7 @@ export class Run {
     this.#host = {
       parents: (job) => plan.client.parents(job),
       errors: plan.errors,
+      warnOnce: withoutRepeats(plan.log),
       store: (job, name, report) => awaited(job, this.#settler.store(attempts.get(job), name, report)),
       gather: (job, wanted) => awaited(job, this.#settler.gather(attempts.get(job), wanted)),
       release: (job, waits) => {

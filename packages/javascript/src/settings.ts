@@ -146,6 +146,21 @@ export function logOf(settings: Pick<Settings, "log">): Log {
   };
 }
 
+/** How many different events `withoutRepeats` remembers. */
+const REMEMBERED_MAX = 1_000;
+
+/** A log that leaves out an event if it has recently had the same event with the same fields. */
+export function withoutRepeats(log: Log): Log {
+  const logged = new Set<string>();
+  return (event, fields) => {
+    const key = JSON.stringify([event, fields]);
+    if (logged.has(key)) return;
+    if (logged.size === REMEMBERED_MAX) logged.clear();
+    logged.add(key);
+    log(event, fields);
+  };
+}
+
 function isListOf(rule: Rule, value: unknown): boolean {
   return Array.isArray(value) && value.length > 0 && value.every(rule.fits);
 }

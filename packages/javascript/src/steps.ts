@@ -47,6 +47,8 @@ export interface StepHost {
   gather(job: Job, wanted: Gathering): Promise<Child[] | undefined>;
   /** Ends the attempt: the job goes on when the first of these waits ends; without any, at once. */
   release(job: Job, waits: readonly WaitBody[]): void;
+  /** Warn of a probable mistake in the program, unless the worker has recently logged the same warning. */
+  warnOnce(event: string, fields: Record<string, string>): void;
 }
 
 /** What steps need of the context of their handler. */
@@ -110,8 +112,8 @@ export class Steps {
   readonly #open = new Set<{ numbers: Map<string, number>; outcomes: number; givenUp: number }>();
   /** How many outcomes the handler has got. */
   #outcomes = 0;
-  /** The errors that the handler got. */
   #hasRunAStep = false;
+  /** The errors that the handler got. */
   readonly #raised: { name: string; error: unknown; isStandIn: boolean }[] = [];
   /** The steps with errors that the handler may still end with. */
   readonly #unsent = new Set<string>();
@@ -556,6 +558,11 @@ export class Steps {
     if (this.#left) throw this.#left;
     if ("result" in outcome && this.#unasked.size > 0) {
       this.#owner.log(`the handler finished without using these stored steps: ${listed([...this.#unasked])}`);
+      const skipped = [...this.#unasked].filter((name) => this.#stored.get(name)?.attempt);
+      if (this.#hasRunAStep && skipped.length > 0) {
+        const hint = "these stored steps were not used; if they were renamed, their work may have run twice";
+        this.#host.warnOnce("stored_steps_skipped", { steps: listed(skipped), hint });
+      }
     }
   }
 
