@@ -245,7 +245,7 @@ export interface CompareBody {
  * wanted, stored: the two declarations. `stored` is missing if nothing has this name yet.
  * patch: for a queue, the body of the `PATCH` that makes the change, without the secret.
  * needs_secret: whether that body needs `push_secret`, because the target or the given secret is new.
- * refusal: why the caller's token may not make the change.
+ * refusal: why the caller's token or the cluster's feature level does not allow the change.
  */
 export interface ComparisonAnswer {
   wanted: Record<string, Json>;
