@@ -88,6 +88,30 @@ def test_an_answer_can_be_repeated_until_the_job_is_forgotten(queue: Driver) -> 
     assert queue.answer(1, "address", b"1") == "already_finished"
 
 
+@pytest.mark.parametrize(
+    ("level", "first", "second", "outcome"),
+    [
+        (8, b'{"ok":true,"by":[{"a":1,"b":1e400}]}', b'{"by": [{"b":1e400,"a":1}], "ok": true}', "step_exists"),
+        (8, b'{"a":1,"b":true}', b'{"b":1,"a":true}', "QUEUED"),
+        (8, b'{"a":1,"b":"1"}', b'{"b":1,"a":"1"}', "QUEUED"),
+        (8, b"[1,2]", b"[2,1]", "QUEUED"),
+        (8, b"0.10000000000000000001", b"0.10000000000000000002", "QUEUED"),
+        (8, b'"a"', b'"\xff"', "QUEUED"),
+        (7, b'{"a":1,"b":2}', b'{"b":2,"a":1}', "QUEUED"),
+        (7, b"1", b"no JSON", "QUEUED"),
+    ],
+)
+def test_only_a_new_value_answers_the_next_wait(level: int, first: bytes, second: bytes, outcome: str) -> None:
+    """From feature level 8 on, another order of keys makes no new value."""
+    queue = Driver(level)
+    queue.enqueue("claim")
+    queue.dequeue()
+    queue.answer(1, "approval", first)
+    second_wait = NewWait(("approval",), DAY_MS, answers_seen=1)
+    assert queue.settle(Release([Held(1, waits=(second_wait,))])) == "SCHEDULED"
+    assert queue.answer(1, "approval", second) == outcome
+
+
 def test_a_job_that_waits_until_an_operator_lets_it_run_has_no_answer(queue: Driver) -> None:
     """As if the time were over."""
     queue.release(1, delay_ms=DAY_MS, wait_for="approval")

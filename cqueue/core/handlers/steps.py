@@ -12,6 +12,7 @@ fixed when it began. `cqueue.core.lifecycle.steps` describes how the outcomes of
 
 from __future__ import annotations
 
+import json
 from collections.abc import Collection
 from itertools import dropwhile
 
@@ -165,7 +166,7 @@ def is_repeated(state: State, job: Job, answer: AnswerStep) -> bool:
     if not state.rules.timeout_is_no_answer:
         return answer.name in steps and steps[answer.name].value == answer.value
     earlier = [steps[name] for name in outcomes_of(steps, answer.name)]
-    return any(not step.is_timeout and _is_same(state, step.value, answer.value) for step in earlier)
+    return any(not step.is_timeout and _is_same_answer(state, step.value, answer.value) for step in earlier)
 
 
 def check_repetition(state: State, job: Job, name: str) -> Refusal | None:
@@ -280,6 +281,19 @@ def _is_same(state: State, one: bytes, other: bytes) -> bool:
         return msgspec.json.format(one, indent=-1) == msgspec.json.format(other, indent=-1)
     except msgspec.DecodeError:  # The API lets only JSON through, but applying an entry must never raise.
         return False
+
+
+def _is_same_answer(state: State, one: bytes, other: bytes) -> bool:
+    """Whether two JSON texts are equal, apart from white space and the order of keys."""
+    if one == other or not state.rules.answers_ignore_key_order:
+        return _is_same(state, one, other)
+    # Numbers stay bytes, so that none is rounded, and 1 differs from both `true` and "1".
+    decode = json.JSONDecoder(parse_int=str.encode, parse_float=str.encode).decode
+    try:
+        one, other = msgspec.json.format(one, indent=-1), msgspec.json.format(other, indent=-1)
+        return len(one) == len(other) and decode(one.decode()) == decode(other.decode())  # decoding is slow
+    except (msgspec.DecodeError, ValueError):
+        return one == other
 
 
 def step_exists(job: Job, name: str) -> Refusal:

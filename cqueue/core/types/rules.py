@@ -224,6 +224,8 @@ class Rules(Struct, frozen=True):
     """Before, a clean-up had no keys, and had the priority and the attempts of its queue."""
     undone_jobs_do_not_continue: Annotated[bool, V0_8]
     """Before, a dead letter with a clean-up could store steps, add children, and move to a next dead-letter queue."""
+    answers_ignore_key_order: Annotated[bool, V0_8]
+    """Before, an answer with its JSON keys in another order counted as a new answer."""
     redrive_counts_dependents: Annotated[bool, V0_8]
     """Before, a redrive needed room in its quotas only for the job itself."""
 

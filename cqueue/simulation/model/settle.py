@@ -623,7 +623,7 @@ def store_answer(state: State, job: Record, operation: AnswerStep) -> str | None
     earlier, name = (earlier, name) if state.rules >= V0_6 else (earlier[:1], operation.name)
     is_open = [step.is_timeout and state.rules >= V0_6 for _, step in earlier]
     answers = [step.value for (_, step), is_timeout in zip(earlier, is_open, strict=True) if not is_timeout]
-    if any(steps.is_same(value, operation.value, state.rules) for value in answers):
+    if any(steps.is_same_answer(value, operation.value, state.rules) for value in answers):
         has_asked_again = job["status"] != "CONCLUDED" and (is_open[-1] or operation.name in steps.awaited(job))
         return "step_exists" if has_asked_again and state.rules >= V0_8 else None
     if job["status"] == "CONCLUDED" or (job["status"] in FINISHED and state.rules < V0_6):

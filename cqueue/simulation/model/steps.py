@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import json
 import re
 
 from msgspec.structs import replace
 
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_6, V0_7
+from cqueue.core.types.feature_level import V0_6, V0_7, V0_8
 from cqueue.core.types.jobs import Step, Wait
 from cqueue.simulation.model.jobs import Record
 
@@ -51,6 +52,13 @@ def are_too_many(values: list[bytes], bytes_max: int) -> bool:
 def is_same(one: bytes, other: bytes, rules: int) -> bool:
     """Whether two JSON values are equal, ignoring white space from feature level 6 on (no simulated string has any)."""
     return one == other or (rules >= V0_6 and re.sub(rb"\s", b"", one) == re.sub(rb"\s", b"", other))
+
+
+def is_same_answer(one: bytes, other: bytes, rules: int) -> bool:
+    """Whether two answers are equal. From feature level 8 on, the order of their keys is ignored, too."""
+    if rules >= V0_8:
+        one, other = (json.dumps(json.loads(each), sort_keys=True).encode() for each in (one, other))
+    return is_same(one, other, rules)
 
 
 def time_out(job: Record, now_ms: int, rules: int) -> None:
