@@ -32,7 +32,7 @@ class JobFailed(CqueueError):
         why = next((failed.error for failed in reversed(job.errors) if failed.error), "")
         # A traceback begins on a line of its own.
         between = ":\n" if "\n" in why else ": " if why else ""
-        where = "" if job.is_finished else f" in the dead-letter queue {job.queue}"
+        where = f" in the dead-letter queue {job.queue}" if job.dead_letter_source else ""
         super().__init__(f"job {job.id} is {job.status}{where}{between}{why}")
         self.job = job
 

@@ -491,7 +491,8 @@ def result(job: WhichJob, timeout_s: Seconds | None = 60.0) -> Request[Any]:
         found = read_job(body)
         if not _is_over(found):
             return found
-        if found.status != "CONCLUDED":
+        # A job with a clean-up has failed, whatever a consumer of its dead-letter queue has reported since.
+        if found.status != "CONCLUDED" or found.cleanup_id:
             raise JobFailed(found)
         return found.result
 

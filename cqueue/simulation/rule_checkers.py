@@ -164,7 +164,7 @@ class Unfinished:
                 if (
                     job.status == DEAD
                     and job.finished_index == machine.applied_index
-                    and not job.cleanup.failed_id  # a clean-up never moves
+                    and not (job.cleanup.failed_id or (job.cleanup.job_id and job.is_dead_letter))  # these never move
                     and _could_move(machine, job)
                     and not _meets_other_quota(machine, job)
                 ):

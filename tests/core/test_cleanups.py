@@ -186,6 +186,39 @@ def test_a_dead_letter_with_a_cleanup_could_continue_at_level_7() -> None:
     assert queue.progress(*leased_dead_letter(queue), ship=b"1") == "IN_PROGRESS"
 
 
+def charged_dead_letter(queue: Driver) -> None:
+    """Let job 1 store the step `charge`, and move to the queue `failed`. Its clean-up is job 2."""
+    queue.set_queue(dead_letter_queue="failed", max_attempts=1)
+    queue.enqueue("order", on_failure="undo")
+    queue.progress(*take(queue, "order"), charge=b"1")
+    queue.fail(1)
+
+
+def test_a_dead_letter_keeps_its_steps_until_its_cleanup_has_succeeded(shop: Compared) -> None:
+    """A finished dead letter is redriven within its dead-letter queue, so its clean-up is still owed."""
+    charged_dead_letter(shop)
+    assert (shop.update(1, from_step="charge"), shop.update(1, priority=1)) == ("cleanup_pending", "QUEUED")
+    shop.cancel(1)
+    lease = take(shop, "undo")
+    assert shop.settle(ops.Redrive([1], "charge", force=True)) == "cleanup_pending"
+    shop.fail(*lease, retryable=False)
+    assert (shop.redrive(1, "charge"), shop.steps(1)) == ("cleanup_pending", {"charge": b"1"})
+    shop.redrive(2)
+    shop.conclude(*take(shop, "undo"))
+    assert (shop.redrive(1, "charge"), shop.steps(1)) == ("QUEUED", {})
+
+
+def test_a_dead_letter_can_move_back_from_a_step_because_that_cancels_its_cleanup(shop: Compared) -> None:
+    charged_dead_letter(shop)
+    assert (shop.redrive(1, "charge"), shop.steps(1), shop.status(2)) == ("QUEUED", {}, "CANCELLED")
+
+
+def test_a_dead_letter_could_lose_its_steps_before_its_cleanup_at_level_7() -> None:
+    queue = Driver(V0_7)
+    charged_dead_letter(queue)
+    assert (queue.update(1, from_step="charge"), queue.steps(1)) == ("QUEUED", {})
+
+
 def test_a_parent_that_is_redriven_skips_children_whose_cleanup_has_begun(shop: Compared) -> None:
     """The outcome counts them. A dependent with such a clean-up stays cancelled, too."""
     shop.enqueue("order")

@@ -8,7 +8,7 @@ from decimal import Decimal
 import pytest
 from click.testing import CliRunner
 
-from cqueue import App, FailedJob, Refused, context
+from cqueue import App, FailedJob, JobFailed, Refused, context
 from cqueue.cli import main
 from cqueue.testing import LocalQueue
 
@@ -101,3 +101,16 @@ def test_a_task_with_a_cleanup_does_not_go_on_in_the_dead_letter_queue(app: App,
         app.worker(queues=[queue]).run(until_empty=True)
     assert (calls, handle.status()) == ([1], "DEAD")
     assert "undoes its work" in (handle.job().errors[-1].error or "")
+
+
+def test_a_job_with_a_cleanup_has_a_result_only_if_it_is_redriven(q: LocalQueue) -> None:
+    q.configure_queue("default", dead_letter_queue="failed", max_attempts=1)
+    reported, redriven = q.enqueue_many([{"type": "order", "on_failure": "undo"}] * 2)
+    for job in q.dequeue_many(2):
+        q.fail(job, "out of stock")
+    q.conclude(q.dequeue(queue="failed"), result="reported")
+    with pytest.raises(JobFailed, match="in the dead-letter queue failed: out of stock"):
+        q.result(reported)
+    q.redrive(redriven)
+    q.conclude(q.dequeue(types=["order"]), result="shipped")
+    assert q.result(redriven) == "shipped"

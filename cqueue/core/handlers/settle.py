@@ -560,6 +560,7 @@ def _redrive(state: State, job: Job, operation: ops.Redrive) -> Refusal | None:
     if state.rules.redrive_takes_waiting_jobs and job.status in WAITING and not may_restart(state, job):
         return _redrive_waiting(state, job, operation.from_step)
     refusal = _check_restart(state, job) or cleanups.check_redrive(state, job, force=operation.force)
+    refusal = refusal or cleanups.check_rewind(state, job, operation.from_step)
     if refusal := refusal or check_step(state, job, operation.from_step) or eviction.check_redrive(state, job):
         return refusal
     if operation.from_step:

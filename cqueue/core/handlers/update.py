@@ -52,6 +52,8 @@ def update(state: State, job: Job, operation: Update, *, force: bool = False) ->
         refusal = refusal or _check_move(state, job, name)
     elif attempts_max <= job.counted_attempts:
         refusal = Refusal("attempts_used", f"job {job.id} has had {job.counted_attempts} attempts already")
+    else:
+        refusal = cleanups.check_rewind(state, job, changes.from_step)
     refusal = cleanups.check_expiry(job, changes) or refusal
     may_grow = len(changes.payload or b"") > len(job.payload) or bool(changes.tags or changes.expires_in_ms)
     refusal = (

@@ -150,7 +150,18 @@ def check_purge(state: State, job: Job, *, by_filter: bool) -> Refusal | None:
         return Refusal(
             "cleanup_pending", f"a clean-up of job {owner.id} would not wait for the children of job {job.id}"
         )
+    return _check_cleaned_up(state, job, f"job {job.id} is kept")
+
+
+def check_rewind(state: State, job: Job, from_step: str) -> Refusal | None:
+    """Refuse to delete steps that a clean-up has yet to read, for a job that stays in its dead-letter queue."""
+    if not (from_step and job.is_dead_letter and state.rules.cleanups_keep_steps):
+        return None
+    return _check_cleaned_up(state, job, f"the steps of job {job.id} are kept")
+
+
+def _check_cleaned_up(state: State, job: Job, what: str) -> Refusal | None:
     cleanup = state.jobs.get(job.cleanup.job_id) if job.cleanup.job_id else None
     if cleanup is None or cleanup.status in {CONCLUDED, CANCELLED}:
         return None
-    return Refusal("cleanup_pending", f"job {job.id} is kept until its clean-up, job {cleanup.id}, has succeeded")
+    return Refusal("cleanup_pending", f"{what} until its clean-up, job {cleanup.id}, has succeeded")

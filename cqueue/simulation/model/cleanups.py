@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from cqueue.core.types.feature_level import V0_8
 from cqueue.simulation.model import children
 from cqueue.simulation.model.jobs import FINISHED, REDRIVABLE, WAITING, Record, cleanup_of
 
@@ -49,6 +50,12 @@ def why_no_purge(state: State, job: Record, *, by_filter: bool) -> str | None:
         if is_owed or is_needed or (is_below_cleanup(state, job) and is_busy(state, job["id"]))
         else None
     )
+
+
+def why_no_rewind(state: State, job: Record, from_step: str) -> str | None:
+    """The error code if a job that stays a dead letter would lose steps that its clean-up may still need."""
+    is_needed = state.status(cleanup_of(job).job_id) not in {None, "CONCLUDED", "CANCELLED"}
+    return "cleanup_pending" if from_step and job["dead_letter_source"] and is_needed and state.rules >= V0_8 else None
 
 
 def why_no_redrive(state: State, job: Record, *, force: bool = False) -> str | None:

@@ -307,7 +307,7 @@ def update(
     attempts = state.settings(job["queue"])["max_attempts"] if is_of_queue else changes.max_attempts
     if attempts is not None and attempts <= counted_attempts(job):
         return "attempts_used"
-    if code := why_unchangeable(state, job, changes):
+    if code := cleanups.why_no_rewind(state, job, changes.from_step) or why_unchangeable(state, job, changes):
         return code
     grows = may_grow(job, changes)
     change(state, job, changes, which_wait)

@@ -683,6 +683,7 @@ def redrive(state: State, job: Record, operation: Redrive) -> str | None:
     if (state.rules >= V0_3 and not state.may_take_key(job)) or is_outdated(state, job):
         return "unique_key_taken"
     code = cleanups.why_no_redrive(state, job, force=operation.force)
+    code = code or cleanups.why_no_rewind(state, job, operation.from_step)
     if code or not steps.has_step(job, operation.from_step, state.rules):
         return code or "step_not_found"
     if not room.admits_redrive(state, job):

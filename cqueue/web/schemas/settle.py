@@ -673,6 +673,7 @@ VERBS: Final[dict[str, ConsumerVerb[Any] | OperatorVerb | AnswerVerb]] = {
         "queue_full",
         "step_not_found",
         "cleanup_begun",
+        "cleanup_pending",
         body=RedriveBody,
     ),
     "purge": OperatorVerb("Deletes a job.", Purge, "in_progress", "cleanup_pending", body=PurgeBody),

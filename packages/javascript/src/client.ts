@@ -303,7 +303,8 @@ export class Client<Jobs extends JobTypes<Jobs> = Undeclared> {
   async result<Result>(job: WhichJob, timeoutSeconds = 60, options: CallOptions = {}): Promise<Result> {
     const found = await this.wait(job, timeoutSeconds, options);
     if (!isOver(found)) throw new JobNotFinished(found);
-    if (found.status !== "CONCLUDED") throw new JobFailed(found);
+    // A job with a clean-up has failed, whatever a consumer of its dead-letter queue has reported since.
+    if (found.status !== "CONCLUDED" || found.cleanup_id) throw new JobFailed(found);
     return found.result as Result;
   }
 
