@@ -107,7 +107,7 @@ def test_a_job_with_a_cleanup_has_a_result_only_if_it_is_redriven(q: LocalQueue)
     q.configure_queue("default", dead_letter_queue="failed", max_attempts=1)
     reported, redriven = q.enqueue_many([{"type": "order", "on_failure": "undo"}] * 2)
     for job in q.dequeue_many(2):
-        q.fail(job, "out of stock")
+        q.fail(job, error="out of stock")
     q.conclude(q.dequeue(queue="failed"), result="reported")
     with pytest.raises(JobFailed, match="in the dead-letter queue failed: out of stock"):
         q.result(reported)
