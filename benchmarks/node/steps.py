@@ -83,8 +83,21 @@ def _measure(jobs: int) -> list[Figure]:
                     Figure(f"{what}, memory among {depth:,}", _memory_mb("VmHWM") - before_mb, "MB"),
                 ]
             if depth == jobs:
-                figures += _of_children(node)
+                figures += [*_of_children(node), _of_ageing(node, jobs // 10)]
     return figures
+
+
+def _of_ageing(node: Node, keys: int) -> Figure:
+    """The longest iteration if ageing is turned on among so many limit keys, which the next dequeue has to sort."""
+    for start in range(0, keys, FEW):
+        numbers = range(start, min(start + FEW, keys))
+        options = [ops.Options(priority=number % 5, group_keys=GroupKeys(limit=str(number))) for number in numbers]
+        node.ask(ops.Enqueue([ops.NewJob("ages", b"1", "ageing", each) for each in options]))
+    node.go_on(lambda: len(node.machine.state.queues["ageing"].ready) == keys)
+    node.rounds_ms.clear()
+    node.ask(SetQueue("ageing", ageing_ms=60_000))
+    node.ask(ops.Dequeue(1, 60_000, None, ("ageing",)))
+    return scale.at_most(f"ageing among {keys:,} limit keys", max(node.rounds_ms), "ms", ROUND_MS_MAX)
 
 
 def _of_children(node: Node) -> list[Figure]:
