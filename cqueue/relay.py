@@ -283,8 +283,8 @@ class Mover:
         """Start a new chain of markers. `lost` is the database's marker id, which the queue lacks, or 0 at first."""
         if (level := self._client.cluster().level) < LEVEL_MIN:
             raise Unavailable(
-                f"the cluster is too old for the outbox relay, which needs feature level {LEVEL_MIN}, and the nodes "
-                f"have {level}: upgrade them all"
+                f"the outbox relay needs feature level {LEVEL_MIN}, but the cluster is at level {level}: upgrade all "
+                "members"
             )
         first = self._client.enqueue(
             queue=self._queue,

@@ -141,7 +141,10 @@ class LocalQueue(Client):
         """
         is_late = self._replica.clock.ahead_s and any(task.running.schedule for task in app.tasks.values())
         if is_late and not any(self.iter_schedules()) and not any(self.iter_jobs()):
-            hint = "no scheduled task is due, because the first run_due creates the schedules: call it before advance"
+            hint = (
+                "no scheduled task is due, because the clock was advanced before the schedules existed: call "
+                "run_due() once before advance() to create the schedules"
+            )
             log.warning("advanced_before_schedules", hint=hint)
 
     def _other_queues(self, app: App, served: Container[str]) -> list[str]:

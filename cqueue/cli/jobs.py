@@ -165,7 +165,8 @@ def _print_other_jobs(outcomes: Sequence[Job | Outcome | Swept]) -> None:
         output.words(f"dependents cancelled as well: {cancelled:,}")
     if repeated := sum([each.repeated_answers for each in outcomes]):
         output.words(
-            f"repeated answers ignored: {repeated:,}; if a job waits for the step NAME a second time, answer NAME#2"
+            f"repeated answers ignored: {repeated:,}; to answer a job's second wait for the step NAME, use the step "
+            "name NAME#2"
         )
     if skipped := sum([each.skipped_children for each in outcomes]):
         output.words(f"child jobs that were not redriven, because their clean-up has started: {skipped:,}")
@@ -230,8 +231,8 @@ release = _for_held(
         ),
         _seconds_option(
             "--pause-seconds",
-            help="Report that the job was throttled (as by a 429): pause its limit key, shared limit or else its "
-            "queue for this long.",
+            help="Report that the job was throttled (such as by HTTP 429), and pause its limit key or shared limit "
+            "for this long. If neither applies, its queue is paused.",
         ),
         click.option(
             "--pause-queue",
@@ -364,7 +365,8 @@ def _change(
         raise click.UsageError("select jobs by ID, or with options such as --queue, but not both")
     if which and verb == "redrive" and fields.pop("force"):
         raise click.UsageError(
-            "--force requires job IDs, not a filter: it reruns even jobs whose work a clean-up has undone"
+            "--force requires job IDs, not a filter, because it reruns jobs even if a clean-up (compensation) has "
+            "undone their work"
         )
     if len(ids) > 1:
         output.sure(f"{verb} {len(ids):,} jobs?", yes=yes)

@@ -273,7 +273,8 @@ _REASONS: Final = {
     "shared_throttled": "its shared limit {job.shared_limit} is paused because a job was throttled",
     "throttled_again": "the job was throttled several times in a row and backs off; `cqueue resume` ends the wait",
     "spawn_refused": "the jobs that this job tried to enqueue were refused: {refusal}",
-    "other_turn": "the next free slot of the limit on {limit} is reserved for a consumer that waits for other jobs",
+    "other_turn": "the job shares the limit on {limit} with other jobs, and their consumer is next in line for free "
+    "capacity",
     "cleanup_waits": "the job is a clean-up (compensation), and waits for the children of the failed job to end",
     "step_errors": "the job has stored step errors, which only workers of version 0.6 or later can read",
     "next": "it is next in line, and waits for a consumer that takes type {type} from queue {job.queue}",

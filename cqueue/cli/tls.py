@@ -42,8 +42,8 @@ def _hosts(_ctx: click.Context, _param: click.Parameter, values: tuple[str, ...]
         name = re.sub(r"[^A-Za-z0-9.-]", "_", hosts[0]) if hosts else _CA
         if name == _CA or name in found:
             raise click.BadParameter(
-                f"{value!r} does not begin with a unique host: the first host names the certificate's files, and must "
-                "not be `ca`"
+                f"{value!r}: the first host is used as the certificate's file name, so it must differ from `ca` and "
+                "from the first host of every other certificate"
             )
         found[name] = hosts
     return found

@@ -122,7 +122,8 @@ def check_classes(plain: Any, kind: Any) -> None:
         kinds.extend(part for part in parts if part not in kinds)
     if named:
         raise ValueError(
-            f"the argument contains a {min(named)}, but the parameter's annotation does not name the class"
+            f"the argument contains a {min(named)}, but the parameter's annotation does not name the class: add the "
+            "class to the annotation"
         )
 
 

@@ -379,7 +379,9 @@ def _check(backend: Backend) -> Iterator[checks.CheckMessage]:
     for name in (ON_COMMIT, OUTBOX):
         database = options.get(name)
         if isinstance(database, str) and database not in settings.DATABASES:
-            yield checks.Error(f"{place}: {name} names {database!r}, which is not in DATABASES.", id="cqueue.E003")
+            yield checks.Error(
+                f"{place}: the option {name} is set to {database!r}, which is not in DATABASES.", id="cqueue.E003"
+            )
     for name in sorted(map(backend.job_queue, backend.queues or ("default",))):
         if not _is_queue(name):
             hint = f"A queue name has 1 to {QUEUE_CHARS_MAX} printable characters without /, and does not start with $."

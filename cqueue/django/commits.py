@@ -76,7 +76,9 @@ def hold(unsent: Unsent, rows: Iterable[bytes] | None, alias: str) -> bool:
                 "writing to the outbox is a blocking database query: in async code, await enqueue_async instead"
             ) from None
         blocks = [block for block in connection.atomic_blocks if not block._from_testcase]
-        unsent.why_no_id = f"its transaction is open or was rolled back, or {NOT_RELAYED}" if blocks else NOT_RELAYED
+        unsent.why_no_id = (
+            f"the call's transaction is still open or was rolled back, or {NOT_RELAYED}" if blocks else NOT_RELAYED
+        )
         unsent.may_be_committed = lambda: not blocks or blocks[0] not in connection.atomic_blocks
     elif is_manual or any(not block._from_testcase for block in connection.atomic_blocks):
         send_after_commit(unsent, alias)  # Django raises an error for a manual transaction, whose end it does not see

@@ -149,7 +149,10 @@ class Histories(Elections):
         kept = message["commit_index"]
         if self.commit_index - kept > kept:
             lengths = f"the node's log has {self.commit_index} entries, and the cluster's log only {kept}"
-            self._refuse(node, f"would lose more data by joining than the cluster has: {lengths}. {ADD_AGAIN}")
+            self._refuse(
+                node,
+                f"has much more data than the cluster, and would lose that data by joining: {lengths}. {ADD_AGAIN}",
+            )
             return True
         self._accept_leader(node, message)
         return False

@@ -81,8 +81,8 @@ def _watch_transactions() -> None:
             _writing.add(transaction)
             if task := _sent_early.get(transaction):
                 hint = (
-                    "the call did not wait for the commit, because its transaction had no changes yet: change the rows"
-                    " first, or add using(on_commit=False) if this is intended"
+                    "the task was enqueued before the commit, because the transaction had no writes yet: enqueue the "
+                    "task after the first write, or add using(on_commit=False) if this is intended"
                 )
                 logs.warn_once(log, "call_sent_before_changes", type=task, hint=hint)
 

@@ -50,7 +50,7 @@ class Signature:
         for parameter in list(parameters):
             what = f"{name}(): the parameter {parameter.name}"
             if parameter.kind in {parameter.VAR_POSITIONAL, parameter.POSITIONAL_ONLY}:
-                raise TypeError(f"{what} must accept a keyword argument, because jobs store arguments by name")
+                raise TypeError(f"{what} cannot be positional-only or *args, because jobs store arguments by name")
             if parameter.kind is parameter.VAR_KEYWORD:
                 self._rest = parameter.name
             kind = _resolve(parameter.annotation, function, what)

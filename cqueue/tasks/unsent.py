@@ -73,7 +73,7 @@ class Unsent:
     on_sent: Callable[[], None] | None = None
     added: list[Enqueued] | None = None
     why_no_id: str = (
-        "it is waiting for the end of its `collect()` block or transaction, or was dropped by a rollback or an"
+        "the call is waiting for the end of its `collect()` block or transaction, or was dropped by a rollback or an"
         " exception"
     )
     kept: Kept | None = None

@@ -359,7 +359,10 @@ class Context(StepAndWaitMethods):
     def _children_of(self, name: str, jobs: Iterable[Any]) -> NewChildren:
         news = list(jobs)
         if self.job.queue != "default" and any(isinstance(new, Mapping) and not new.get("queue") for new in news):
-            hint = "a child without `queue` goes to the queue default, not to its parent's queue: name its queue"
+            hint = (
+                "a child job without `queue` goes to the queue `default`, not to its parent's queue: set `queue` on "
+                "each child job"
+            )
             logs.warn_once(log, "child_without_queue", type=self.job.type, hint=hint)
         return super()._children_of(name, news)
 

@@ -325,7 +325,8 @@ class Steps:
             names = self._passed_errors(ending)
             if replayed := self._replayed_throttling(ending, names):
                 self.flow.host.log(
-                    f"the job was throttled by a replayed error, so these steps run again: {listed(sorted(replayed))}"
+                    "the handler reported throttling because of a stored error from an earlier run, so these steps "
+                    f"run again: {listed(sorted(replayed))}"
                 )
                 names, ending = replayed, Suspended(min(replayed), 0, [])
             sent = [self.stored.store(NewStep(name, error=b"null")) for name in names]

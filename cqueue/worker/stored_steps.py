@@ -89,8 +89,8 @@ class StoredSteps:
                 return
             await caller.sleep(POLL_S)
         raise Dead(
-            f"the code no longer matches this job's stored steps: {names[0]} is a new step, but the handler has not"
-            f" called {listed(unasked)}, which an earlier attempt has stored"
+            f"the code no longer matches this job's stored steps: the handler called the new step {names[0]} without "
+            f"first calling {listed(unasked)}, which an earlier attempt has stored"
         )
 
     async def add_result(self, name: str, data: bytes, caller: Caller) -> None:

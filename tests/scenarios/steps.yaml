@@ -147,7 +147,7 @@
     - {fail: [$added, {error: later, retryable: false}]}
     - {redrive: [$added], gives: {status: QUEUED}}
     - {work: {queues: $queue}, types: {order: [{step: [reserve, 1]}, {step: [pay, 2]}]}}
-    - {get: [$added], gives: {status: DEAD, errors: [{error: later}, {error: "the code no longer matches this job's stored steps: pay is a new step, but the handler has not called charge, which an earlier attempt has stored"}]}}
+    - {get: [$added], gives: {status: DEAD, errors: [{error: later}, {error: "the code no longer matches this job's stored steps: the handler called the new step pay without first calling charge, which an earlier attempt has stored"}]}}
     - {redrive: [$added, {from_step: charge}], gives: {steps: [{name: reserve}]}}
     - {work: {queues: $queue}, types: {order: [{step: [reserve, 1]}, {step: [pay, 2]}]}}
     - {get: [$added], gives: {status: CONCLUDED, result: 2}}

@@ -170,7 +170,7 @@ def test_a_cluster_that_was_forced_on_an_outdated_node_cannot_add_a_member_with_
     stage.make_whole_cluster(N1)
     stage.rejoin(N1)
     stage.cluster.start(N2)
-    assert "more data by joining than the cluster has" in refusal_of_add(stage, N2)
+    assert "has much more data than the cluster" in refusal_of_add(stage, N2)
 
 
 def test_a_member_that_was_forced_by_mistake_wins_no_election_against_newer_jobs(stage):

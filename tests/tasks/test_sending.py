@@ -76,7 +76,7 @@ def test_a_block_sends_its_calls_in_one_request(app: App, note: Any, q: LocalQue
         with suppress(ZeroDivisionError), app.collect():
             dropped = note.enqueue(4)
             raise ZeroDivisionError
-        with pytest.raises(NotSent, match=r"note\(\) has no job id: it is waiting"):
+        with pytest.raises(NotSent, match=r"note\(\) has no job id: the call is waiting"):
             first.result()
         assert (first.is_sent, repr(first), sent) == (False, "Handle(not sent)", [])
     q.run_due(app)

@@ -237,7 +237,7 @@ def test_functions_that_cannot_be_tasks_are_refused_before_a_job_is_taken() -> N
 
     for function, options, why in (
         (hidden, {}, "parameter value .* 'Fraction' is not defined.*TYPE_CHECKING"),
-        (many, {}, "parameter values must accept a keyword"),
+        (many, {}, "parameter values cannot be positional-only"),
         (either, {}, "is ambiguous"),
         (two, {"batch": 2}, "exactly one parameter"),
         (single, {"batch": 2}, "annotated as a list"),

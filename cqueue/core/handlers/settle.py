@@ -148,7 +148,9 @@ def settle_one(state: State, operation: ops.PerJob, item: Any, reach: Reach | No
     job = _current(state, state.jobs[job_id])
     refusal = None if isinstance(item, int) else _check_lease(state, job, item)
     if refusal is None and cleanups.continues_undone_job(state, job, item):
-        return _refuse_and_fail(state, job, f"job {job.cleanup.job_id} undoes its work, so it must not continue")
+        return _refuse_and_fail(
+            state, job, f"the job must not continue: the clean-up job {job.cleanup.job_id} undoes its work"
+        )
     if type(item) is ops.Spawning and job.fairness_key and state.rules.new_jobs_inherit_fairness_key:
         item = replace(item, jobs=[with_fairness_key(new, job.fairness_key) for new in item.jobs])
     needs = _needs_of(job, item) if state.accounts.quotas and refusal is None else None

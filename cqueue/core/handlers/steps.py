@@ -176,7 +176,7 @@ def check_repetition(state: State, job: Job, name: str) -> Refusal | None:
         return None
     if name not in awaited_names(job) and not steps[outcomes_of(steps, name)[-1]].is_timeout:
         return None
-    why = f"job {job.id} got this answer to an earlier wait for {name}, so the request may be a repetition"
+    why = f"job {job.id} already got this answer in an earlier wait for {name}, so the request may be a duplicate"
     return Refusal("step_exists", f"{why}: to answer the next wait, use the name {next_outcome(steps, name)}")
 
 

@@ -31,12 +31,21 @@ def share_of_children(state: State, parent: Job, children: list[NewJob]) -> Shar
         if free_bytes >= min(state.family_bytes[quota.pattern], kept) + added_bytes:
             continue
         if added_bytes > quota.margin_bytes:
-            return Refusal("lease_lost", f"its children need {added_bytes} bytes, more than {name} and its margin")
+            return Refusal(
+                "lease_lost",
+                f"the job's children need {added_bytes} bytes, which exceeds {name} plus its margin; raise the quota",
+            )
         older_ids = _older_ids(state, quota, root_id)
         if free_bytes < 0 and not older_ids and _is_stuck(family, -free_bytes, state.now_ms):
-            return Refusal("lease_lost", f"its children do not fit: {name} is used up, and no room becomes free")
+            return Refusal(
+                "lease_lost",
+                f"the job's children do not fit: {name} is used up, and its usage is not dropping; raise the quota",
+            )
         if free_bytes < 0 or not all(_sleeps(state, each) for each in older_ids):
-            return Refusal("queue_full", f"{name} is used up, or the rest is kept for the oldest family")
+            return Refusal(
+                "queue_full",
+                f"{name} is used up, or its remaining capacity is reserved for the children of an older job",
+            )
     return MARGIN if check_quotas(state, needs, FULL) else FULL
 
 

@@ -94,11 +94,12 @@ def share_of_family(state: State, parent: Record, news: list[NewJob]) -> Share |
         ids = [each for each in state.roots if pattern in state.roots[each]["bytes"]]
         older = [job for job in state.jobs if job["id"] in ids[: ids.index(root_id)][: constants.OLDER_FAMILIES_MAX]]
         if size > margin:
-            return f"its children need {size} bytes, more than {name} and its margin"
+            return f"the job's children need {size} bytes, which exceeds {name} plus its margin; raise the quota"
         if kept + size > margin:
             family["lacks"] += [] if older else [(kept + size - margin, state.now_ms)]
             is_stuck = not older and state.now_ms - min(family["lacks"])[1] >= constants.FAMILY_STUCK_MS
-            return f"its children do not fit: {name} is used up, and no room becomes free" if is_stuck else None
+            why = f"the job's children do not fit: {name} is used up, and its usage is not dropping; raise the quota"
+            return why if is_stuck else None
         is_oldest = all(job["waits_for"] and not is_awake(state, job["id"]) for job in older)
         if not is_oldest and 2 * (of_children + size) > margin - (kept - of_children):
             return None

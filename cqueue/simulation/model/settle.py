@@ -133,7 +133,8 @@ def carry_out(state: State, operation: PerJob, job: Record, item: Any, reach: Re
     """
     continues = (isinstance(item, Report) and item.steps) or (isinstance(item, Spawning) and item.step)
     if continues and (cleanup_id := jobs.cleanup_of(job).job_id) and state.rules >= V0_8:
-        return refuse_and_fail(state, job, f"job {cleanup_id} undoes its work, so it must not continue")
+        why = f"the job must not continue: the clean-up job {cleanup_id} undoes its work"
+        return refuse_and_fail(state, job, why)
     if isinstance(item, Spawning) and jobs.fairness_key(job) and state.rules >= V0_8:
         item = replace(item, jobs=[inheriting(new, jobs.fairness_key(job)) for new in item.jobs])
     needs, code = [] if is_done else needs_of(job, item), None

@@ -84,7 +84,10 @@ class Jwts:
                 described = " ".join(f"{name} {jwk[name]!r}" for name in _IDENTIFYING if name in jwk)
                 unusable.append(described or "a key without kty")
             elif key.key_id in keys:
-                raise _wrong(self._settings, "two keys have the same kid (key id), or none: give each key a unique kid")
+                raise _wrong(
+                    self._settings,
+                    "two keys have the same kid (key id), or both have no kid: give each key a unique kid",
+                )
             else:
                 keys[key.key_id] = key
         if not keys:

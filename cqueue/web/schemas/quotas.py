@@ -56,7 +56,7 @@ def _warnings(found: Quotas, quota: QuotaState) -> Iterator[str]:
     if promised_bytes > found.max_bytes:
         yield (
             f"the quotas with their margins add up to {promised_bytes} bytes, but the cluster holds only "
-            f"{found.max_bytes}, so one team could use up another team's capacity. Lower the quotas, or raise "
+            f"{found.max_bytes}, so the cluster can fill up before a quota is reached. Lower the quotas, or raise "
             "--max-bytes"
         )
 

@@ -235,7 +235,9 @@ export class Context<Jobs = Undeclared> {
       const { parse, returnErrors, timeoutSeconds } = checked("options of gather", options, GATHER_RULES);
       const news = encoded(jobs, CHILDREN_MAX);
       if (this.#job.queue !== "default" && jobs.some((job) => !job?.queue)) {
-        const hint = "a child without `queue` goes to the queue default, not to its parent's queue: name its queue";
+        const hint =
+          "a child job without `queue` goes to the queue `default`, not to its parent's queue:" +
+          " set `queue` on each child job";
         this.#host.warnOnce("child_without_queue", { type: this.#job.type, hint });
       }
       const { outcomes, cause } = await this.#ownSteps.gather(name, news, timeoutSeconds);

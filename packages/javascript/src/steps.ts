@@ -525,8 +525,8 @@ export class Steps {
     for (let ms = 0; unasked().length > 0 && ms < ASKED_MS; ms += POLL_MS) await sleep(POLL_MS);
     if (unasked().length === 0) return;
     this.die(
-      `the code no longer matches this job's stored steps: ${names[0]} is a new step, but the handler has not` +
-        ` called ${listed(unasked())}, which an earlier attempt has stored`,
+      `the code no longer matches this job's stored steps: the handler called the new step ${names[0]} without` +
+        ` first calling ${listed(unasked())}, which an earlier attempt has stored`,
     );
   }
 
@@ -585,7 +585,8 @@ export class Steps {
     const names = new Set(causing.map(({ name }) => name).filter((name) => this.#errors.has(name)));
     if (mayBeReplayed && names.size > 0) {
       this.#owner.log(
-        `the job was throttled by a replayed error, so these steps run again: ${listed([...names].sort())}`,
+        "the handler reported throttling because of a stored error from an earlier run, so these steps run again:" +
+          ` ${listed([...names].sort())}`,
       );
     }
     if (ending instanceof Throttled) ending.isReplayed = mayBeReplayed && names.size > 0;
