@@ -124,7 +124,7 @@ def _ask(client: Client, request: Request[Any]) -> Any:
     "--prune",
     is_flag=True,
     help="Also delete shared limits, quotas and schedules that are not in FILE, and reset queues that are not in "
-    "it. Jobs are kept.",
+    "FILE. Jobs are kept.",
 )
 @clusters_option
 def apply(nodes: NodeOptions, file: str, *, dry_run: bool, prune: bool) -> None:

@@ -142,7 +142,7 @@ def restore(file: str, data_dir: str, *, force: bool) -> None:
     "--after",
     metavar="OLDER",
     multiple=True,
-    help="Fail if FILE has a lower log index than the backup OLDER, as after a loss of data; repeatable.",
+    help="Fail if FILE has a lower log index than the backup OLDER, which is a sign of data loss; repeatable.",
 )
 def inspect(file: str, after: tuple[str, ...], *, as_json: bool) -> None:
     """Check the backup FILE (- for stdin) and summarise its content."""

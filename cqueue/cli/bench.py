@@ -33,7 +33,7 @@ class _Took(NamedTuple):
 @click.command(
     cls=Command,
     examples=[
-        ("cqueue bench", "measure one client that processes single jobs"),
+        ("cqueue bench", "measure one client that processes one job at a time"),
         ("cqueue bench --batch 1000 --threads 4", "measure the throughput of four threads with large batches"),
     ],
 )

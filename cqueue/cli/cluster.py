@@ -129,7 +129,8 @@ def _warnings(view: Cluster) -> Iterator[str]:
 
 
 @cluster.command(
-    cls=Command, examples=[("cqueue cluster add 10.0.0.4:4000", "add a node that runs with an empty data directory")]
+    cls=Command,
+    examples=[("cqueue cluster add 10.0.0.4:4000", "add a node whose data directory started out empty")],
 )
 @_member_argument
 @node_option
@@ -268,8 +269,8 @@ def rejoin(data_dir: str) -> None:
 
     request(Path(data_dir))
     output.words(
-        "restart the node once the other members are ready: it will set its own data aside and fetch a copy from "
-        f"them. To cancel, delete the file {Path(data_dir) / 'rejoin'}"
+        "restart the node once the other members are ready. The node will set its data aside and fetch a copy from "
+        f"those members. To cancel, delete the file {Path(data_dir) / 'rejoin'}"
     )
 
 

@@ -36,7 +36,7 @@ class Exit(IntEnum):
     PORT = 3, "the address or port cannot be used"
     DATA = 4, "the data directory cannot be used"
     DIFFERENT = 5, "with --dry-run: the file and the cluster differ"
-    NOTHING = 66, "there was no job"
+    NOTHING = 66, "no job was available"
     UNAVAILABLE = (
         69,
         ("temporary failure, nothing was done: no node was available, or a configured file is not usable yet"),

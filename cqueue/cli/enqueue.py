@@ -107,8 +107,8 @@ def _separator(_ctx: click.Context, param: click.Parameter, typed: str | None) -
 @click.option(
     "--in-doubt",
     type=click.Choice(["add", "skip"]),
-    help="Whether to add or skip lines that may already be enqueued, when an interrupted --file run is resumed after "
-    "more than ten minutes.",
+    help="When you resume an interrupted --file run after more than ten minutes, some lines may already be enqueued. "
+    "Choose whether to add or skip those lines.",
 )
 @nodes_option
 @json_option

@@ -306,8 +306,8 @@ def _check_single(where: str, cells: list[str], option: str) -> None:
     other = next(filter(None, map(_SEPARATOR_IN_TEXT, cells)), None)
     if other is not None:
         raise Refused(
-            f"{where}: this line contains the separator {other[0]!r}, but the header has only one column: set "
-            f"{option} if this line is the header, or --separator ',' if the table has a single column"
+            f"{where}: this line contains the separator {other[0]!r}, but the header has only one column. If this "
+            f"line is the header, set {option}; if the table has a single column, set --separator ','"
         )
 
 

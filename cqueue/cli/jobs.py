@@ -102,7 +102,7 @@ def dequeue(
             body, taken = client.run(with_body(jobs.dequeue_many(count, key=idempotency_key, **given)))
             raw = items_of(body, "jobs")
     if not taken:
-        output.words("there is no job")
+        output.words("no job is available")
         click.get_current_context().exit(Exit.NOTHING)
     if count is None and output.for_person() and not as_json:
         output.record(record_of(taken[0]))
@@ -165,8 +165,8 @@ def _print_other_jobs(outcomes: Sequence[Job | Outcome | Swept]) -> None:
         output.words(f"dependents cancelled as well: {cancelled:,}")
     if repeated := sum([each.repeated_answers for each in outcomes]):
         output.words(
-            f"repeated answers ignored: {repeated:,}; to answer a job's second wait for the step NAME, use the step "
-            "name NAME#2"
+            f"repeated answers ignored: {repeated:,}; if a job waits for the step NAME a second time, answer the step "
+            "NAME#2"
         )
     if skipped := sum([each.skipped_children for each in outcomes]):
         output.words(f"child jobs that were not redriven, because their clean-up has started: {skipped:,}")
@@ -179,7 +179,7 @@ _used_option: Final = click.option(
     "--used",
     type=int,
     metavar="COST",
-    help="Actual cost of the job; cost limits count it instead of the job's estimated cost.",
+    help="Actual cost of the job, charged to cost limits in place of the estimated cost.",
 )
 conclude = _for_held(
     "conclude",
@@ -227,12 +227,12 @@ release = _for_held(
         click.option(
             "--wait-for",
             metavar="STEP",
-            help="Let the job wait until `cqueue answer` answers this step. The delay (default: a year) is a timeout.",
+            help="Suspend the job until `cqueue answer` answers this step, or --delay-seconds pass (default: a year).",
         ),
         _seconds_option(
             "--pause-seconds",
             help="Report that the job was throttled (such as by HTTP 429), and pause its limit key or shared limit "
-            "for this long. If neither applies, its queue is paused.",
+            "for this long. If neither applies, the job's queue is paused.",
         ),
         click.option(
             "--pause-queue",
@@ -365,8 +365,8 @@ def _change(
         raise click.UsageError("select jobs by ID, or with options such as --queue, but not both")
     if which and verb == "redrive" and fields.pop("force"):
         raise click.UsageError(
-            "--force requires job IDs, not a filter, because it reruns jobs even if a clean-up (compensation) has "
-            "undone their work"
+            "--force requires job IDs, not a filter, because --force reruns jobs even if a clean-up (compensation) "
+            "has undone their work"
         )
     if len(ids) > 1:
         output.sure(f"{verb} {len(ids):,} jobs?", yes=yes)
@@ -492,7 +492,7 @@ cancel = _for_selected(
     from stdin) or with options; with options, prints how many jobs matched.
     """,
     ("cqueue cancel 17", "cancel a job; if a consumer holds it, ask the consumer to stop"),
-    ("cqueue cancel --queue mail --tag campaign:spring --yes", "cancel all jobs of a queue that have a tag"),
+    ("cqueue cancel --queue mail --tag campaign:spring --yes", "cancel a queue's jobs that have the given tag"),
 )
 redrive = _for_selected(
     "redrive",

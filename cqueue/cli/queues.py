@@ -122,7 +122,7 @@ def pause(nodes: NodeOptions, names: tuple[str, ...], *, as_json: bool) -> None:
     _change_each(nodes, names, calls.pause_queue, as_json=as_json)
 
 
-@click.command(cls=Command, examples=[("cqueue resume mail", "deliver jobs of a queue again")])
+@click.command(cls=Command, examples=[("cqueue resume mail", "resume delivery from a paused queue")])
 @click.argument("names", nargs=-1, type=QUEUE, required=True, metavar="QUEUE...")
 @change_options
 def resume(nodes: NodeOptions, names: tuple[str, ...], *, as_json: bool) -> None:
@@ -257,7 +257,7 @@ def push(
         output.line({"queue": queue, "push_secret": secret if is_new else None})
     elif is_new:
         output.echo(secret)
-        output.words("this signing secret is not shown again: configure it in the webhook's receiver")
+        output.words("this signing secret will not be shown again: configure it in the webhook's receiver")
 
 
 _LIMIT_COLUMNS: Final = ("limit", "in use", "at most", "rate/s", "burst", "waits until")
@@ -317,7 +317,7 @@ def show_limits(nodes: NodeOptions, names: tuple[str, ...], freshness: Any, *, a
 @limit.command(
     "resume",
     cls=Command,
-    examples=[("cqueue limit resume payment-api", "resume a limit that was paused after a job got a 429")],
+    examples=[("cqueue limit resume payment-api", "resume a shared limit that was paused by a throttled job")],
 )
 @names_argument
 @change_options

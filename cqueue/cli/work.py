@@ -59,7 +59,7 @@ if TYPE_CHECKING:
 @click.option(
     "--until-empty",
     is_flag=True,
-    help="Exit when no job is ready. Jobs that only wait for a rate or concurrency limit count as ready.",
+    help="Exit when no job is ready. Jobs held back only by a rate or concurrency limit count as ready.",
 )
 @log_level_option("info")
 @nodes_option

@@ -108,8 +108,8 @@ def _as_sent(value: Any, name: str | None = None) -> Any:
     if isinstance(value, Mapping):
         if value.get("unique_replace") and not (value.get("unique_scope") or value.get("unique_seconds")):
             hint = (
-                "an enqueue is dropped if a job with the same unique_key is running; to add a new job in that case,"
-                " set unique_scope to queued"
+                "no job is added while a job with the same unique_key is running; to add a new job in that case, set "
+                "unique_scope to 'queued'"
             )
             logs.warn_once(log, "debounce_without_scope", type=str(value.get("type", "")), hint=hint)
         return {field: _as_sent(each, field) for field, each in value.items()}

@@ -233,8 +233,8 @@ class Settings:
     )
     read_timeout_s: int = _setting(
         10,
-        "Seconds a client may take to send a request's headers, and again for its body; the body's timeout is extended "
-        "while data arrives.",
+        "Seconds a client may take to send a request's headers, and the same time again for the body. The timeout for "
+        "the body is extended while data arrives.",
         low=1,
         high=300,
     )
@@ -246,8 +246,8 @@ class Settings:
     )
     request_rate: int = _setting(
         0,
-        "Maximum requests per second for each caller (token name, or else IP address) and web process; 0 means no "
-        "limit.",
+        "Maximum requests per second that each web process accepts from one caller (identified by token name, or else "
+        "by IP address); 0 means no limit.",
         low=0,
         high=1_000_000,
         see="reference/security.md#too-many-requests",

@@ -193,7 +193,7 @@ def set_aside(directory: Path) -> Path | None:
 def rejoin_advice(directory: Path) -> str:
     """What an operator does to give a member the data of the other members, as a part of a sentence."""
     command = f"cqueue cluster rejoin --data-dir {shlex.quote(str(directory.absolute()))}"
-    return f"run `{command}` on its machine, and restart it. Its current data is set aside, not deleted"
+    return f"run `{command}` on the node's machine, and restart the node. Its current data is set aside, not deleted"
 
 
 def restrict_files(directory: Path) -> None:

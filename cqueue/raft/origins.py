@@ -221,8 +221,8 @@ class Origins(Outages):
             if failure is None and (term, index) > (own_term, self.last_index):
                 failure = Failure(
                     "more_data_elsewhere",
-                    f"{peer.id} has newer data, which a bootstrap of this node would discard: its log "
-                    f"goes up to index {index} of term {term}, and this node's up to index {self.last_index} of "
-                    f"term {self.last_term}. Pass the HTTP address of that member in --node instead",
+                    f"{peer.id} has newer data, which a bootstrap of this node would discard: its log goes up to "
+                    f"index {index} of term {term}, but this node's log ends at index {self.last_index} of term "
+                    f"{self.last_term}. Pass the HTTP address of that member in --node instead",
                 )
         return failure

@@ -172,7 +172,7 @@ def _why_without_data(consensus: Consensus) -> str:
     if consensus.recovering or consensus.last_index == 1:
         return f"{why}. If that does not help, see docs/how-to/recover-a-cluster.md"
     return (
-        f"{why}. If a majority has lost its data for good, continue with the data of this node: run "
+        f"{why}. If a majority of the members have permanently lost their data, recover from this node's data: run "
         "`cqueue cluster bootstrap --force --node URL` with the HTTP address of this node, and add the others again"
     )
 

@@ -178,7 +178,7 @@ def _consensus(settings: Settings, replica: Replica, clock: Clock, incarnation: 
     timing = Timing(settings.election_ms_min / 1000, settings.election_ms_max / 1000, settings.heartbeat_ms / 1000)
     store: Store = Store()
     snapshots = Snapshots()
-    repair = "restart it. A restart discards the node's data; to keep a copy, first run `cqueue backup --stale`"
+    repair = "restart the node. A restart discards its data; to keep a copy, first run `cqueue backup --stale`"
     if settings.data_dir:
         directory = Path(settings.data_dir)
         repair = rejoin_advice(directory)

@@ -212,8 +212,8 @@ class Replica:
         self._active_s, self._why_unfit = now_s, None
         if now_s < self._thawed_s + _THAW_S:
             self._why_unfit = (
-                "this node was frozen for minutes, and briefly refuses requests because they may have been sent "
-                "long ago: try again"
+                "this node was frozen for minutes, so pending requests may be stale. The node refuses requests for a "
+                "moment: try again"
             )
         elif consensus.is_behind_disk and consensus.lacks_committed:
             self._why_unfit = cluster_commands.why_no_leader(consensus)  # it gets no more entries

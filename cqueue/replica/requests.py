@@ -107,7 +107,7 @@ def _tally(body: bytes) -> metrics.Tally:
             raise ValueError(f"there is no metric {series}")
     for series, histogram in tally.histograms.items():
         if histogram.bounds != metrics.METRICS[series[0]].bounds or len(histogram.counts) != len(histogram.bounds) + 1:
-            raise ValueError(f"the report for the histogram {series[0]} has other buckets than the metric declares")
+            raise ValueError(f"the reported buckets of the histogram {series[0]} differ from the declared buckets")
     return tally
 
 

@@ -65,8 +65,8 @@ class TypedSteps(StepMethods):
 def _encode_result(kind: Any, result: Any) -> bytes:
     if kind is Parameter.empty and not needs_no_type(result):
         raise ValueError(
-            f"the step's function has no return annotation, and returned a {type(result).__name__}, which is not plain"
-            " JSON: add an annotation, or name the type with `step_as`"
+            f"the step's function returned a {type(result).__name__}, which is not plain JSON, so the type must be "
+            "declared: add a return annotation, or pass the type to `step_as`"
         )
     return encode_checked(
         result, decoder_of(Any if kind is Parameter.empty else kind), "the result", keeps_classes=True

@@ -89,7 +89,7 @@ class KeptCalls:
             with self._changed:
                 self._changed.wait_for(lambda: not self._calls, EXIT_S)
                 for call in [each for each in self._calls if each.added is None]:
-                    _give_up(call, "the process has ended before a node responded")
+                    _give_up(call, "the process exited before a node responded")
                 self._calls.clear()
 
 

@@ -255,7 +255,7 @@ class _Calls:
             )
         due = []
         for call in self._calls:
-            call.unsent.why_no_id = "its transaction was rolled back"
+            call.unsent.why_no_id = "the call's transaction was rolled back"
         for call in self.live() if self._has_committed.get(transaction) else ():
             call.is_settled = True
             if self._stands(call.inserted_in):

@@ -41,7 +41,7 @@ _OURS: Final = {
     "type": "name",
     "time_limit": "timeout_s",
     "soft_time_limit": "timeout_s with interrupt=True",
-    "max_retries": "max_attempts, which counts the first attempt, too",
+    "max_retries": "max_attempts, which includes the first attempt",
     "autoretry_for": "final, which names the exceptions that are not retried",
     "dont_autoretry_for": "final",
     "throws": "final",

@@ -27,8 +27,8 @@ JOBS_MAX: Final = 10_000
 BYTES_MAX: Final = 1_000_000
 """The most jobs and bytes that are combined into one request. Source: docs/reference/api/jobs.md#put-jobsenqueue."""
 NOT_RELAYED: Final = (
-    "no relay has sent the call from the outbox. Check that a relay is running, and whether the call's row has an"
-    " error in the table cqueue_outbox"
+    "no relay has sent the call from the outbox. Check that a relay is running, and look for an error in the call's "
+    "row of the table cqueue_outbox"
 )
 _FULL: Final = "queue_full"
 

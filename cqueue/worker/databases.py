@@ -163,8 +163,8 @@ def _why_no_wait(blocks_before: int) -> str | None:
     if _atomic_blocks() <= blocks_before:
         return None
     return (
-        "the task is inside a transaction, and transaction.atomic would roll back the steps' writes when the job is "
-        "suspended. Open the transaction within each step, and redrive the job from the first step of this transaction"
+        "the task is inside a transaction: if the job is suspended, transaction.atomic would roll back the steps' "
+        "writes. Open a transaction within each step, and redrive the job from the first step of this transaction"
     )
 
 

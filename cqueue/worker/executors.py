@@ -45,7 +45,7 @@ _probe.run(decimal.getcontext)
 _DECIMALS: Final = next(iter(_probe))
 """The context variable of `decimal`."""
 
-_INTERRUPTED: Final = outcomes.failed("an exception was raised as the handler ended")
+_INTERRUPTED: Final = outcomes.failed("an exception was raised just as the handler was ending")
 _current: Final[ContextVar[Attempt]] = ContextVar("cqueue_attempt")
 """The attempt whose code runs in the current asyncio task, also in tasks that the handler has started."""
 

@@ -305,7 +305,7 @@ class Reporter:
             elif why.code in NO_ROOM:
                 self._report(attempt, outcomes.raised(_given_back(attempt, why)))
             else:
-                self._fail(attempt, f"the result or the next jobs were {why}")
+                self._fail(attempt, f"the job's result or its follow-up jobs were {why}")
 
     def gather_children(self, slot: int, job: Job | None, wanted: Gathering) -> Future[list[Child] | None]:
         """Add the children that a job lacks. The future has all children once they have ended, and until then None.
@@ -376,5 +376,5 @@ def _given_back(attempt: Attempt, why: Undelivered) -> GivenBack:
     job = attempt.job
     log.warning("new_jobs_refused", id=job.id, type=job.type, why=str(why.__cause__), again_in_seconds=NO_ROOM_S)
     with suppress(Cancelled):
-        attempt.context.progress(note=f"its new jobs were {why}"[:NOTE_CHARS])
+        attempt.context.progress(note=f"the jobs that this job tried to enqueue were {why}"[:NOTE_CHARS])
     return GivenBack(NO_ROOM_S)

@@ -193,7 +193,7 @@ def _to_json(value: Any, error: BaseException, depth: int) -> Any:
         return {"$": "error"} if value is error else {"$": "error", "value": record_of(value, depth + 1)}
     plain = msgspec.json.decode(encode(value))
     if hasattr(value, "headers") or class_in_module(name_of(kind)) is not kind or decode_as(plain, kind) != value:
-        raise ValueError("the value cannot be stored as JSON without a change")
+        raise ValueError("the value would change if it were stored as JSON")
     return {"$": "value", "class": name_of(kind), "value": plain}
 
 
@@ -213,14 +213,14 @@ def _attributes_of(error: BaseException) -> Iterator[tuple[str, Any]]:
 def rebuild(record: ErrorRecord, on_missing: OnMissing) -> tuple[Exception, str | None]:
     """Rebuild the exception from a record. Also returns why it may not have the stored class, or None if it has."""
     kinds = [kind for kind in _loaded_classes(record.kind) if issubclass(kind, Exception)]
-    why = "its class is not loaded; define or import the class at the top of a module"
+    why = "the error's class is not loaded; define or import the class at the top of a module"
     if kinds:
         try:
             error = _instance_of(kinds[-1], record, on_missing)
         except Exception as failure:  # noqa: BLE001 - the class may raise anything
             why = summary_of(failure)
         else:
-            ambiguous = "several classes have this error's name; define its class at module level"
+            ambiguous = "several classes have this error's name; define the error's class at module level"
             return error, None if len(kinds) == 1 else ambiguous
     return StoredError(f"{record.kind}: {record.message}"), why
 

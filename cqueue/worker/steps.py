@@ -177,8 +177,8 @@ class Steps:
             self._note_raised(_Raised(name, error, flaw))
             if flaw is not None:
                 self.flow.host.log(
-                    f"the step {name} replays its stored error {record.kind}, but `except` clauses may not match it:"
-                    f" {flaw}"
+                    f"the step {name} replays its stored error {record.kind}, but `except` clauses may not catch the "
+                    f"rebuilt error: {flaw}"
                 )
             return Returned(error=error)
         # The handler has cancelled the step, as `asyncio.timeout` does. Only the handler can do that again.
@@ -287,7 +287,7 @@ class Steps:
             self._note_raised(_Raised(name, error))
         else:
             record.tries = tries
-            self.flow.host.log(f"the step {name} runs again in {pause_s:.3g} s, after {summary_of(error)}")
+            self.flow.host.log(f"the step {name} runs again in {pause_s:.3g} s; it failed with {summary_of(error)}")
         self.stored.add_error(name, record, self._failed[name])
         return pause_s
 
@@ -299,8 +299,8 @@ class Steps:
     def _lacks(self, name: str, attribute: str) -> NoReturn:
         """Raise `Dead` as the handler reads an attribute that a stored error has lost. A guess could mislead it."""
         raise self.flow.dead(
-            f"the step {name} raised an error whose attribute {attribute} could not be stored, but the handler reads"
-            " it. Catch the error inside the step, read the attribute there, and raise an error of your own"
+            f"the handler reads the attribute {attribute} of an error from the step {name}, but that attribute could "
+            "not be stored. Catch the error inside the step, read the attribute there, and raise an error of your own"
         )
 
     # -- the end of the attempt --------------------------------------------------------------------

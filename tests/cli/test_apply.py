@@ -108,7 +108,7 @@ def test_only_prune_removes_settings_and_it_leaves_jobs_pauses_and_what_programs
     assert (queue.depth, queue.paused, queue.settings.lease_seconds) == (1, True, 300)
     assert [each.name for each in q.iter_schedules()] == ["of-an-app"]
     assert q.get_queue("replies").settings.retention_seconds == 60
-    assert "the app shop declares it" in apply(q, "[schedules.of-an-app]\nevery_seconds = 5").stderr
+    assert "the app shop declares the schedule" in apply(q, "[schedules.of-an-app]\nevery_seconds = 5").stderr
 
 
 def test_a_changed_schedule_stays_paused(q):

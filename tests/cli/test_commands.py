@@ -140,7 +140,7 @@ def test_dequeue_exits_with_code_66_if_there_is_no_job(q: LocalQueue) -> None:
     """With and without `--count`. Stdout is empty."""
     for words in (["dequeue"], ["dequeue", "--count", "3", "--json"]):
         said = at(q, *words)
-        assert (said.exit_code, said.stdout, said.stderr) == (Exit.NOTHING, "", "there is no job\n")
+        assert (said.exit_code, said.stdout, said.stderr) == (Exit.NOTHING, "", "no job is available\n")
 
 
 def test_json_of_one_item_is_the_response_of_the_node(q: LocalQueue) -> None:
@@ -258,7 +258,7 @@ def test_a_job_waits_for_an_answer_and_starts_again_from_a_step(q: LocalQueue) -
     q.dequeue()
     assert good(at(q, "release", 1, "--wait-for", "approval")).rows == [["1", "SCHEDULED"]]
     assert ["waiting_for", "approval"] in good(at(q, "show", 1)).rows
-    assert good(at(q, "explain", 1)).rows[0][2] == "the job is sleeping, or waits for an answer (a signal)"
+    assert good(at(q, "explain", 1)).rows[0][2] == "the job is sleeping, or waiting for an answer (a signal)"
     refused = at(q, "answer", 1, "approval", "yes")
     assert (refused.exit_code, "use --text if it is text" in refused.stderr) == (2, True)
     assert good(at(q, "answer", 1, "approval", "true")).rows == [["1", "QUEUED"]]
@@ -476,7 +476,7 @@ def test_explain_prints_why_a_job_is_not_running(q: LocalQueue) -> None:
             "type T; 1 ahead of it"
         ),
         "it is delayed",
-        "jobs with its order key k run one at a time: 2 is ahead of it",
+        "jobs with the order key k run one at a time: job 2 is ahead of this job",
     ]
     q.dequeue()
     q.enqueue(type="T")

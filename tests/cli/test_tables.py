@@ -157,7 +157,10 @@ def test_numbers_times_and_flags_can_be_spelled_in_several_ways(field: str, cell
         ("People,\na,b\n1,2\n", "line 2: column 2 has a value, but no name in the header; if this is the header"),
         (
             "# People\n# 2026\na;b\n1;2\n",
-            "line 3: this line contains the separator ';', but the header has only one column: set --header-line 3",
+            (
+                "line 3: this line contains the separator ';', but the header has only one column. "
+                "If this line is the header, set --header-line 3"
+            ),
         ),
         ('a,b\n"1\n",2\n3\n', "line 4: the row has 1 cells"),
         ('a,b\n1,2\n3,"4\n', "line 3: cannot be read"),

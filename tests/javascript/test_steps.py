@@ -110,7 +110,7 @@ def test_an_error_that_the_handler_survives_comes_again(run: Run) -> None:
         try { error.response.json(); } catch {}
     """)
     assert printed == "true 51 Error: no funds TypeError: why 402 7\n" * 2
-    assert (job.status, "whose property json" in job.errors[0].error) == ("DEAD", True)
+    assert (job.status, "reads the property json" in job.errors[0].error) == ("DEAD", True)
 
 
 def test_the_stand_in_for_a_stored_error_stays_if_it_ends_the_attempt(run: Run) -> None:

@@ -170,7 +170,7 @@ def test_while_the_home_is_down_only_a_queue_with_a_copy_gets_jobs(two: Two, par
         jobs = [{"queue": queue, "depends_on": [parent]} for queue in ("south-copied", "south-unknown")]
         assert [two.ask("PUT", "/jobs/enqueue", job)[0] for job in jobs] == [201, 503]
         assert two.ask("POST", "/jobs/left", {"queue": "south-copied"})[0] == 503
-        assert "    The status of this cluster is missing: it does not respond, or has no leader." in cqueue(
+        assert "    The status of this cluster is missing: the cluster does not respond, or has no leader." in cqueue(
             "status", "--node", two.north.url
         )
     finally:

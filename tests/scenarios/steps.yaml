@@ -268,7 +268,7 @@
         - {status: DEAD, errors: [{error: {like: "/enqueue/0/max_atempts: unknown field"}}]}
         - {status: DEAD, errors: [{error: {like: called inside a step}}]}
     - {get: [$parent], gives: {status: DEAD, errors: [{error: {like: '^1 of 2 children of the step parts have failed: job \d+ is DEAD: no price$'}}]}}
-    - {get: [$first], gives: {status: {like: SCHEDULED|QUEUED}, attempt: 1, progress: {note: {like: ^its new jobs were refused}}}}
+    - {get: [$first], gives: {status: {like: SCHEDULED|QUEUED}, attempt: 1, progress: {note: {like: ^the jobs that this job tried to enqueue were refused}}}}
     - {purge: [$blocker]}
     - {update: [$first, {delay_seconds: 0}]}
     - {redrive: [$parent]}

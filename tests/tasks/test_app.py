@@ -137,7 +137,7 @@ def test_steps_return_the_types_of_their_functions(app: App, q: LocalQueue) -> N
     assert handles[0].result() == repr([Decimal(1), Decimal(2), [1]])
     assert handles[1].result() == repr([Decimal(3), UUID(int=1)])
     assert sorted(calls) == [1, 2, 3]
-    with pytest.raises(JobFailed, match=r"step id .* has no return annotation, and returned a UUID"):
+    with pytest.raises(JobFailed, match=r"step id .* returned a UUID, .* add a return annotation"):
         handles[2].result()
 
 

@@ -151,7 +151,10 @@ def test_the_next_jobs_are_added_only_by_the_attempt_that_succeeds(app: App, q: 
     blocker, handle = q.enqueue(queue="next"), first.enqueue()
     q.run_due(app)
     assert (handle.status(), handle.job().attempt) == ("SCHEDULED", 1)
-    assert handle.job().progress.note == "its new jobs were refused: the queue next holds its maximum of 1 jobs"
+    assert (
+        handle.job().progress.note
+        == "the jobs that this job tried to enqueue were refused: the queue next holds its maximum of 1 jobs"
+    )
     q.purge(blocker.id)
     q.advance(6)
     q.run_due(app)

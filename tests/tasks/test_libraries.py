@@ -78,7 +78,7 @@ def test_the_handle_of_a_call_in_the_outbox_finds_its_job(q: LocalQueue, tmp_pat
         handles = [note.using(on_commit=session, unique_key=key).enqueue(number) for number, key in keys]
         assert not session.new
     engine.dispose()
-    with pytest.raises(NotSent, match="error in the table cqueue_outbox"):
+    with pytest.raises(NotSent, match="row of the table cqueue_outbox"):
         handles[2].result(0)
     with closing(relay.SQLite(url)) as database:
         mover = relay.Mover(database, q)

@@ -334,7 +334,7 @@ def test_an_independent_asyncio_task_does_not_lose_its_call_to_a_rollback(q: Loc
         begun.set()
         _, dropped = await asyncio.gather(running, note.enqueue_async(2))
         await parent.rollback()
-        with pytest.raises(NotSent, match="its transaction was rolled back"):
+        with pytest.raises(NotSent, match="the call's transaction was rolled back"):
             await dropped.job_async()
 
     asyncio.run(main())

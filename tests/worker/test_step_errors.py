@@ -173,7 +173,8 @@ def test_a_retry_in_an_except_block_is_for_the_step_unless_the_handler_went_on(q
 
 
 @pytest.mark.parametrize(
-    ("change", "why"), [("renamed", "for the replay: its class is not loaded"), ("reads", "whose attribute lock")]
+    ("change", "why"),
+    [("renamed", "for the replay: the error's class is not loaded"), ("reads", "reads the attribute lock")],
 )
 def test_a_job_ends_rather_than_take_another_branch(
     q: LocalQueue, monkeypatch: pytest.MonkeyPatch, change: str, why: str

@@ -99,7 +99,7 @@ class Principal(Struct, frozen=True):
     def check_queue(self, queue: str) -> None:
         """Check that the caller may use the queue."""
         if not self.has_queue(queue):
-            raise Refused(f"your token does not allow the queue {queue!r}", code="insufficient_scope")
+            raise Refused(f"your token does not allow access to the queue {queue!r}", code="insufficient_scope")
 
     def scope_operation(self, operation: Op) -> Op | operations.Scoped:
         """Restrict an operation to the caller's queues."""

@@ -76,7 +76,7 @@ KINDS: Final[dict[str, Kind]] = {
     "steps_full": Kind(409, "The job has too many steps"),
     "unique_key_taken": Kind(409, "Another job has this unique key"),
     "in_progress": Kind(409, "The job is held by a consumer"),
-    "attempts_used": Kind(409, "The job has already used the requested max_attempts"),
+    "attempts_used": Kind(409, "The new max_attempts would leave the job no attempts"),
     "queue_not_empty": Kind(409, "The queue is not empty"),
     "parent_not_found": Kind(409, "A dependency was not found"),
     "too_many_queues": Kind(409, "Too many queues"),

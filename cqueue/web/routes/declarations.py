@@ -87,7 +87,7 @@ def add_routes(app: Application, replica: ReplicaClient, hosts: PushHosts) -> No
             why = error.detail.removeprefix(f"{error.pointer or 'the body'}: ")
             raise request_body.invalid_field(f"/settings{error.pointer}", why) from error
         if owner := declarations.owner_of(found.stored or {}) or declarations.owner_of(found.wanted):
-            raise request_body.invalid_field("/name", f"cannot be managed with a settings file: {owner}")
+            raise request_body.invalid_field("/name", f"a settings file cannot manage this entry: {owner}")
         return Answer(200, msgspec.json.encode(found))
 
 

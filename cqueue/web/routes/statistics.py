@@ -45,7 +45,7 @@ def add_routes(app: Application, replica: ReplicaClient, status: StatusReader) -
         node = decode_status(replica.ask(STATUS)[0])
         if given.consistency == "stale" and node.leader is None:
             raise Problem(
-                "no_leader", "this node knows no leader, so it cannot report the current status", retry_after_s=1
+                "no_leader", "no leader is known, so this node cannot report the current status", retry_after_s=1
             )
         report, index = status.read(environ, given)
         if replica.router is not None:
@@ -111,10 +111,10 @@ def _of_other_clusters(router: Router, environ: Environ, given: QueryParameters)
 
     def report_of(answer: Answer | None) -> StatusReport | str:
         if answer is None:
-            return "it does not respond, or has no leader"
+            return "the cluster does not respond, or has no leader"
         if answer.status.startswith("200"):
             return msgspec.json.decode(answer.body, type=StatusReport)
-        return f"it responded with status {answer.status}"
+        return f"the cluster responded with HTTP status {answer.status}"
 
     return {name: report_of(ask.value) for name, ask in asks.items()}
 

@@ -81,7 +81,7 @@ class ComparisonAnswer(Struct, omit_defaults=True):
     stored: _Shown | None = None
     patch: _Shown | None = None
     needs_secret: fields.Flag = False
-    refusal: Annotated[str, about(None, "your token does not allow the queue 'mail'")] | None = None
+    refusal: Annotated[str, about(None, "your token does not allow access to the queue 'mail'")] | None = None
 
 
 def of_queue(settings: QueueSettings) -> Declaration:
@@ -108,9 +108,9 @@ def owner_of(declaration: Declaration) -> str | None:
     """Name the program that declares a queue or schedule in its own code; None if it is for a file to declare."""
     labels, tags = declaration.get("labels", {}), declaration.get("job", {}).get("tags", {})
     if APP_TAG in tags:
-        return f"the app {tags[APP_TAG]} declares it in code (see the job tag `{APP_TAG}`)"
+        return f"the app {tags[APP_TAG]} declares the schedule in code (see the job tag `{APP_TAG}`)"
     if OWNER_LABEL in labels:
-        return f"it is already managed by {labels[OWNER_LABEL]} (see the label `{OWNER_LABEL}`)"
+        return f"the queue is already managed by {labels[OWNER_LABEL]} (see the label `{OWNER_LABEL}`)"
     is_from_sqs = any(name.startswith(queues.SQS_LABEL) for name in labels)
     return "the queue is managed through the SQS API" if is_from_sqs else None
 

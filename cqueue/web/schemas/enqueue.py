@@ -69,7 +69,7 @@ TYPES: Final[dict[str, Any]] = {
     ],
     "shared_limit": fields.LimitName,
     "limit_weight": Annotated[
-        int, about("units of its shared limit that the job uses", 1, ge=1, le=constants.WEIGHT_MAX)
+        int, about("how many units of the shared limit the job uses", 1, ge=1, le=constants.WEIGHT_MAX)
     ],
     "limit_key": Annotated[
         str,

@@ -117,7 +117,7 @@ SearchText = Annotated[
 ConsumerName = Annotated[str, printable(constants.CONSUMER_CHARS_MAX, "the job's most recent consumer", "mailer-1")]
 TagValue = Annotated[
     str,
-    about("the value of any of the job's tags", "north", {"pattern": PRINTABLE}, max_length=constants.TAG_CHARS_MAX),
+    about("a value to look for in all tags", "north", {"pattern": PRINTABLE}, max_length=constants.TAG_CHARS_MAX),
 ]
 FailureId = Annotated[
     str, about("the failure group of the job's newest error", "9f2c4b7d1e0a8356", pattern="^[0-9a-f]{16}$")
@@ -153,7 +153,7 @@ EventName = Annotated[str, about("what happened", "hand_out")]
 JobPath = Annotated[
     str, about("the path of the job, if a single job was enqueued", "/jobs/1", pattern="^/jobs/[1-9][0-9]*$")
 ]
-Waited = Annotated[str, about("the wait that was applied, in seconds", "wait=20", pattern="^wait=[0-9]+$")]
+Waited = Annotated[str, about("the time limit applied to the wait, in seconds", "wait=20", pattern="^wait=[0-9]+$")]
 FileName = Annotated[str, about(None, 'attachment; filename="cqueue-1234.backup"')]
 
 

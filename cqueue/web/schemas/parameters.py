@@ -126,7 +126,7 @@ class JobsParameters(PageParameters):
     died: Annotated[bool, about("only `DEAD` jobs and waiting dead letters", True)] = False
     died_from: fields.TimeText | UnsetType = UNSET
     asleep: Annotated[bool, about("only jobs that sleep, or wait for an answer", True)] = False
-    parent_failed: Annotated[bool, about("only BLOCKED jobs that wait for a job which has failed", True)] = False
+    parent_failed: Annotated[bool, about("only jobs that are BLOCKED by a failed dependency", True)] = False
     parent_id: fields.Id | UnsetType = UNSET
     gather: fields.StepName | UnsetType = UNSET
     payload: Annotated[bool, about("false: return `null` for payloads, and omit results and attributes", False)] = True
@@ -387,8 +387,9 @@ ConsumerName = Annotated[
 DequeueKeyHeader = Annotated[
     str,
     about(
-        "lets the node release jobs whose response was lost. Consists of a name, a number that increases with each "
-        "request, and the `X-Cqueue-Index` of the last response received",
+        "if a dequeue response is lost, lets the node release the jobs in that response. Format: `name.number.index`. "
+        "The consumer chooses `name`, increases `number` with each request, and sets `index` to the `X-Cqueue-Index` "
+        "of the last successful response, or to 0 if there was none",
         "b7.2.1045",
         pattern=rf"^{_DEQUEUE_KEY.pattern}$",
     ),
@@ -396,14 +397,14 @@ DequeueKeyHeader = Annotated[
 Preference = Annotated[str, about("`wait=N` waits up to N seconds, unless the body sets `wait` (RFC 7240)", "wait=20")]
 Knowledge = Annotated[
     str,
-    about("`step-errors`: the consumer also gets jobs with stored step errors", "step-errors", pattern="^[^\r\n]*$"),
+    about("send `step-errors` to also receive jobs with stored step errors", "step-errors", pattern="^[^\r\n]*$"),
 ]
-_WITH_NEXT: Final = "applies if `next` is set, with the same meaning as for a dequeue"
+_WITH_NEXT: Final = "the same header as in a dequeue request; applies only if the body sets `next`"
 _ANY: Final = "^[^\r\n]*$"
 Awaited = Annotated[
     str,
     about(
-        "for idempotency keys of the form `session.number`: the lowest request number that still awaits a response",
+        "for idempotency keys of the form `session.number`: the lowest `number` whose response the client still awaits",
         "42",
         pattern=_ANY,
     ),

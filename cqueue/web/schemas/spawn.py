@@ -51,7 +51,8 @@ def operation_of(body: Any, item: Conclusion | Held | Report) -> Spawn | None:
     if body.enqueue is UNSET:
         if step is not UNSET:
             raise invalid_field(
-                "/children", "this field requires `enqueue`; to wait for earlier children, send `wait_for`"
+                "/children",
+                "this field requires `enqueue`; to wait for existing children, send `wait_for`",
             )
         return None
     if item.lease_token is None:

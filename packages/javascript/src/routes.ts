@@ -67,8 +67,8 @@ export function checkFields(fields: unknown): void {
   if (fields.unique_replace && !fields.unique_scope && !fields.unique_seconds && !hasWarnedOfDebounce) {
     hasWarnedOfDebounce = true;
     const hint =
-      "unique_replace: an enqueue is dropped if a job with the same unique_key is running; to add a new job in" +
-      " that case, set unique_scope to queued";
+      "unique_replace: no job is added while a job with the same unique_key is running; to add a new job in" +
+      " that case, set unique_scope to 'queued'";
     process.emitWarning(hint, { code: "debounce_without_scope" });
   }
   for (const name in fields) {

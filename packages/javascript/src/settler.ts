@@ -95,7 +95,7 @@ export class Settler {
       if (error instanceof Cancelled) return; // the run has ended
       const isUndeliverable = error instanceof Undeliverable;
       if (isUndeliverable && ifNever === "fail_job") {
-        const why = error.textOf(jobs ? "the result or the next jobs were" : SUBJECTS[verb]);
+        const why = error.textOf(jobs ? "the job's result or its follow-up jobs were" : SUBJECTS[verb]);
         const failure = verb === "fail" ? withOtherError(fields, error, why) : this.#failure(attempt, why, DEAD);
         return this.#report(attempt, "fail", failure, "give_up");
       }
@@ -122,7 +122,7 @@ export class Settler {
   #noRoom({ job, context }: Attempt, error: unknown): object {
     const why = messageOf(error);
     this.#plan.log("new_jobs_refused", { id: job.id, type: job.type, why, again_in_seconds: NO_ROOM_SECONDS });
-    context.note(`its new jobs were refused: ${why.slice(0, 500)}`);
+    context.note(`the jobs that this job tried to enqueue were refused: ${why.slice(0, 500)}`);
     return { delay_seconds: NO_ROOM_SECONDS };
   }
 

@@ -280,7 +280,7 @@ export class Steps {
     this.#unsent.add(name);
     if (seconds === undefined) throw error;
     this.#owner.log(
-      `the step ${name} runs again in ${seconds.toPrecision(3)} s, after ${record.name}: ${record.message}`,
+      `the step ${name} runs again in ${seconds.toPrecision(3)} s; it failed with ${record.name}: ${record.message}`,
     );
     return seconds;
   }
@@ -290,14 +290,14 @@ export class Steps {
     await this.#inTurn(this.#positionOf(record));
     const rebuilt = rebuild(record, this.#host.errors, (property) =>
       this.die(
-        `the step ${name} threw an error whose property ${property} could not be stored, but the handler reads it.` +
-          " Catch the error inside the step, read the property there, and throw an error of your own",
+        `the handler reads the property ${property} of an error from the step ${name}, but that property could not` +
+          " be stored. Catch the error inside the step, read the property there, and throw an error of your own",
       ),
     );
     if (rebuilt.isStandIn) {
       this.#owner.log(
-        `the step ${name} replays its stored error ${record.class}, but instanceof checks may not match it:` +
-          " add the class to the worker's setting `errors`",
+        `the step ${name} replays its stored error ${record.class}, but instanceof checks may not match` +
+          " the rebuilt error: add the class to the worker's setting `errors`",
       );
     }
     this.#raised.push({ name, ...rebuilt });
@@ -574,7 +574,7 @@ export class Steps {
       const record = this.#lastError(name)!;
       this.die(
         `the step ${name} failed in an earlier run with ${record.class} (${record.message}), and the handler caught` +
-          " the error. That error cannot be rebuilt for the replay: its class is not among the `errors` of the" +
+          " the error. That error cannot be rebuilt for the replay: the error's class is not among the `errors` of the" +
           " worker. Add the class to that setting, and redrive the job." +
           " To run the step again, redrive the job from this step",
       );
