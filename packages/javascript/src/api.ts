@@ -431,7 +431,7 @@ export interface EnqueueBody {
   fairness_key?: string;
   /** the name of a limit that jobs of several queues share */
   shared_limit?: string;
-  /** units of its shared limit that the job uses */
+  /** how many units of the shared limit the job uses */
   limit_weight?: number;
   /** printable characters; jobs with the same limit key share the queue's per-key limits */
   limit_key?: string;
@@ -721,7 +721,7 @@ export interface FilterBody {
   text?: string;
   /** the job's most recent consumer */
   consumer?: string;
-  /** the value of any of the job's tags */
+  /** a value to look for in all tags */
   tag_value?: string;
   /** the failure group of the job's newest error */
   failure?: string;
@@ -859,7 +859,7 @@ export interface JobAnswer {
   limit_key?: string;
   /** the name of a limit that jobs of several queues share */
   shared_limit?: string;
-  /** units of its shared limit that the job uses */
+  /** how many units of the shared limit the job uses */
   limit_weight?: number;
   depends_on?: number[];
   on_parent_failure?: "block" | "cancel" | "run";
@@ -1785,7 +1785,7 @@ export interface StatusProblemAnswer {
 
 /** A named checkpoint stored with a job, from which the job's next consumer continues. */
 export interface StepAnswer {
-  /** the name of a step; repeated outcomes have the suffix `#` and a number */
+  /** a step's name; later outcomes of the same step end in `#2`, `#3`, etc. */
   name: string;
   /** any JSON value */
   value: Json;
@@ -1875,7 +1875,7 @@ export interface TemplateAnswer {
   fairness_key?: string;
   /** the name of a limit that jobs of several queues share */
   shared_limit?: string;
-  /** units of its shared limit that the job uses */
+  /** how many units of the shared limit the job uses */
   limit_weight?: number;
   /** printable characters; jobs with the same limit key share the queue's per-key limits */
   limit_key?: string;
@@ -1927,7 +1927,7 @@ export interface TemplateBody {
   fairness_key?: string;
   /** the name of a limit that jobs of several queues share */
   shared_limit?: string;
-  /** units of its shared limit that the job uses */
+  /** how many units of the shared limit the job uses */
   limit_weight?: number;
   /** printable characters; jobs with the same limit key share the queue's per-key limits */
   limit_key?: string;
