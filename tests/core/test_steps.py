@@ -5,11 +5,12 @@ from __future__ import annotations
 import pytest
 
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_5
+from cqueue.core.types.feature_level import V0_5, V0_7, V0_8
 from cqueue.core.types.jobs import Backoff, GroupKeys, Step, Unique
 from cqueue.core.types.operations import Changes, Held, NewWait, Progress, Release, Report, SetBounds, StepError, Update
 from cqueue.core.types.queries import ListJobs
 from tests.core.driver import LEASE_MS, START_MS, Driver
+from tests.simulation.compared import Compared
 
 DAY_MS = 86_400_000
 
@@ -502,3 +503,15 @@ def test_a_wait_of_level_5_ends_after_the_upgrade() -> None:
     queue.pass_time(DAY_MS)
     assert queue.answer(1, "paid", b"1") == "QUEUED"
     assert queue.steps(1) == {"paid": b"null", "nap": b"null", "paid#2": b"1"}
+
+
+@pytest.mark.parametrize(("level", "name"), [(V0_7, "ok"), (V0_8, "ok#2")])
+def test_a_rewind_to_an_answer_does_not_give_the_next_answer_to_its_wait(level: int, name: str) -> None:
+    queue = Compared()
+    queue.level = level
+    queue.enqueue("order")
+    queue.answer(1, "ok", b"1")
+    queue.answer(1, "ok#2", b"2")
+    queue.update(1, from_step="ok")
+    assert queue.steps(1) == {name: b"2"}
+    queue.compare()

@@ -376,3 +376,15 @@
     - {answer: [$added, "approval#2", Ada]}
     - {work: {queues: $queue}, types: {agent: [{each: [{wait_for: [approval]}, {wait_for: [approval]}]}]}}
     - {get: [$added], gives: {result: [Ada, Ada]}}
+
+- name: A rewind to an answer waits for its correction, and leaves later answers with their own waits
+  steps:
+    - {enqueue: [1, {queue: $queue, type: agent}], as: added}
+    - {answer: [$added, approval, wrong]}
+    - {answer: [$added, "approval#2", second]}
+    - {cancel: [$added]}
+    - {redrive: [$added, {from_step: approval}], gives: {steps: [{name: "approval#2"}]}}
+    - {work: {queues: $queue}, types: {agent: [{each: [{wait_for: [approval]}, {wait_for: [approval]}]}]}}
+    - {answer: [$added, approval, first]}
+    - {work: {queues: $queue}, types: {agent: [{each: [{wait_for: [approval]}, {wait_for: [approval]}]}]}}
+    - {get: [$added], gives: {result: [first, second]}}

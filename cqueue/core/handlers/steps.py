@@ -217,7 +217,8 @@ def check_step(state: State, job: Job, name: str) -> Refusal | None:
 def forget_steps(state: State, job: Job, first: str) -> None:
     """Rewind an unleased job: delete the step `first`, all later steps except outside answers, and all waits.
 
-    Answers stay, because their senders would not repeat them. They move up to the numbers of forgotten outcomes.
+    Answers stay, because their senders would not repeat them. They move up to the numbers of forgotten timeouts.
+    If `first` is itself an answer, its place stays free for a corrected answer.
     """
     steps = steps_of(job)
     names = list(steps)
@@ -225,10 +226,12 @@ def forget_steps(state: State, job: Job, first: str) -> None:
     starts = {first, *(name for name in names if steps[name].is_error and name == errors_name(first))}
     later = list(dropwhile(lambda name: name not in starts, names))
     forgotten = {first, *(name for name in later if not state.rules.rewind_keeps_answers or not steps[name].is_answer)}
+    is_corrected = first in steps and steps[first].is_answer and state.rules.rewound_answers_keep_their_place
+    vacated = forgotten - {first} if is_corrected else forgotten
     renamed: dict[str, str] = {}
     for outcomes in [outcomes_of(steps, name) for name in names]:
-        if not forgotten.isdisjoint(outcomes):
-            renamed.update(zip([name for name in outcomes if name not in forgotten], outcomes, strict=False))
+        if not vacated.isdisjoint(outcomes):
+            renamed.update(zip([name for name in outcomes if name not in vacated], outcomes, strict=False))
     dropped = [ranges for name, ranges in groups_of(job).items() if name in forgotten]
     state.children.plan(drop_action(state, job), dropped)
     kept = {renamed.get(name, name): step for name, step in steps.items() if name not in forgotten}

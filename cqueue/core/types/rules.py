@@ -226,6 +226,8 @@ class Rules(Struct, frozen=True):
     """Before, a dead letter with a clean-up could store steps, add children, and move to a next dead-letter queue."""
     answers_ignore_key_order: Annotated[bool, V0_8]
     """Before, an answer with its JSON keys in another order counted as a new answer."""
+    rewound_answers_keep_their_place: Annotated[bool, V0_8]
+    """Before, a rewind to the answer `ok` renamed the answer `ok#2` to `ok`, which gave it to another wait."""
     cleanups_keep_steps: Annotated[bool, V0_8]
     """Before, `from_step` could delete the steps of a dead letter whose clean-up had yet to read them."""
     redrive_counts_dependents: Annotated[bool, V0_8]

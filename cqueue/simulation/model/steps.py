@@ -88,13 +88,14 @@ def has_step(job: Record, name: str, rules: int) -> bool:
 
 
 def forget_steps(job: Record, first: str, rules: int) -> None:
-    """Remove the step `first`, all waits, and all later steps except answers, which are renumbered without gaps."""
+    """Remove the step `first`, all waits, and all later steps except answers, which take the numbers of timeouts."""
     before = {"steps": job["steps"]}
     names = [name for name, _ in job["steps"]]
     at = min([at for at, name in enumerate(names) if name in {first, f"{first}#errors"}], default=len(names))
     answers = [(name, step) for name, step in job["steps"][at:] if step.is_answer and name != first and rules >= V0_6]
     kept = [*job["steps"][:at], *answers]
     new_names = {name: name for name, _ in kept}
+    new_names |= {name: name for name, step in job["steps"] if name == first and step.is_answer and rules >= V0_8}
     for name in names:
         old = [called for called, _ in outcomes(before, name)[0]]
         left = [called for called in old if called in new_names]
