@@ -29,7 +29,8 @@ from cqueue.core.structures.demand import Demand
 from cqueue.core.structures.fair_queue import FairQueue
 from cqueue.core.structures.keyed_jobs import KeyedJobs, TypeQueue, What
 from cqueue.core.structures.limiters import KeyLimiter
-from cqueue.core.structures.ready_queue import Lines, Rank, ReadyJobs, Tag, tags_of
+from cqueue.core.structures.ranking import Rank
+from cqueue.core.structures.ready_queue import Lines, ReadyJobs, Tag, tags_of
 from cqueue.core.types import constants
 from cqueue.core.types.feature_level import V0_6
 from cqueue.core.types.jobs import (

@@ -244,10 +244,10 @@ class _RecoveryByMajority(Recovery):
 # -- jobs ------------------------------------------------------------------------------------------
 
 
-def _find_among_first(self: Any, search: Any, rank: Any = None) -> Iterator[Any]:
+def _find_among_first(self: Any, search: Any) -> Iterator[Any]:
     """A faulty search of ready jobs, which finds matches only among the first three jobs."""
     looked_at = set(islice(self.ids(), 3))
-    return (found for found in _found_by(self, search, rank) if found[1] in looked_at)
+    return (found for found in _found_by(self, search) if found[1] in looked_at)
 
 
 _REPLACEMENTS: Final[dict[str, tuple[Any, str, Any]]] = {

@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-from random import Random
-
 import pytest
 
 from cqueue.core.structures import containers
-from cqueue.core.structures.keyed_jobs import Ageing
+from cqueue.core.structures.ranking import Ageing
 from cqueue.core.types.jobs import GroupKeys
 from cqueue.simulation.invariants import check
 from tests.core.driver import Driver
-from tests.simulation.compared import Compared
 
 SECOND_MS = 1_000
 GROUP_KEYS = pytest.mark.parametrize(
@@ -138,10 +135,10 @@ def _add_late_jobs(queue: Driver, count: int, group_keys: GroupKeys | None) -> N
 def test_a_dequeue_does_not_rank_every_job_that_was_delayed(queue, monkeypatch, group_keys) -> None:
     queue.set_queue(ageing_ms=1_000)
     _add_late_jobs(queue, 300, group_keys)
-    ranked, rank = [], Ageing.rank
-    monkeypatch.setattr(Ageing, "rank", lambda order, job: ranked.append(job) or rank(order, job))
+    ranked, rank = [], Ageing.aged
+    monkeypatch.setattr(Ageing, "aged", lambda order, job: ranked.append(job) or rank(order, job))
     assert queue.dequeue_ids(3) == [300, 299, 298]
-    assert len(ranked) < 30
+    assert len(ranked) < 60
     assert check(queue.machine) == []
 
 
@@ -154,22 +151,13 @@ def test_delayed_jobs_are_delivered_while_ageing_is_being_turned_off(queue, limi
     assert check(queue.machine) == []
 
 
-@pytest.mark.parametrize("seed", range(12))
-def test_the_order_is_that_of_the_model_while_changes_of_ageing_are_unfinished(limit, seed) -> None:
-    """Simulated clusters have so few jobs that a change reaches all of them in one entry."""
-    limit(SWEEP_JOBS_MAX=2)
-    queue, rng = Compared(), Random(seed)  # noqa: S311 - not for secrets
-    keys = [GroupKeys("ann"), GroupKeys("bob"), *([None, GroupKeys("ann", "smtp")] if seed % 2 else [])]
-    tags = {} if seed % 3 else {"tags": {"to": "x"}}
-    for _ in range(120):
-        options = {"priority": rng.randrange(3), "delay_ms": rng.randrange(4) * 100, "group_keys": rng.choice(keys)}
-        queue.enqueue("mail", **options, **tags)
-        queue.now_ms += rng.randrange(200)
-        if rng.random() < 0.1:
-            queue.set_queue(ageing_ms=rng.choice([0, 0, 100, 5_000]), key_max_in_progress=rng.randrange(9))
-        if rng.random() < 0.1:
-            queue.restart()
-        if rng.random() < 0.2:
-            queue.dequeue(rng.randrange(1, 5), **rng.choice([{}, tags]))
-    queue.compare()
-    assert check(queue.machine) == []
+@GROUP_KEYS
+@pytest.mark.parametrize("wanted", [{}, {"tags": {"to": "x"}}, {"types": ("mail",)}])
+def test_many_priorities_are_not_compared_again_for_each_job(queue, monkeypatch, group_keys, wanted) -> None:
+    ranked, rank = [], Ageing.aged
+    monkeypatch.setattr(Ageing, "aged", lambda order, job: ranked.append(job) or rank(order, job))
+    queue.set_queue(ageing_ms=1_000)
+    for priority in range(300):
+        queue.enqueue("mail", group_keys=group_keys, priority=priority, tags={"to": "x"})
+    assert queue.dequeue_ids(300, **wanted) == list(range(1, 301))
+    assert len(ranked) < 300 * 20

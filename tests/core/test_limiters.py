@@ -238,3 +238,16 @@ def test_a_missing_limit_key_is_reported(queue: Driver) -> None:
     queue.enqueue("mail", group_keys=SMTP)
     queue.machine.state.queues["default"].as_fair().keys.limiters.remove("smtp")
     assert check(queue.machine) == ["missing entry: limit key smtp of queue default with 0 leased and 1 ready jobs"]
+
+
+def test_cancelling_one_job_of_a_full_limit_key_does_not_strand_the_others(queue: Driver) -> None:
+    """The jobs of the first 16 fairness keys are indexed apart from the remaining jobs."""
+    queue.set_queue(key_max_in_progress=1)
+    for customer in range(20):
+        queue.enqueue("mail", group_keys=GroupKeys(str(customer), "smtp"))
+    assert queue.dequeue_ids(9) == [1]
+    queue.cancel(2)
+    queue.conclude(1)
+    for job_id in range(3, 21):
+        assert queue.dequeue_ids(9) == [job_id]
+        queue.conclude(job_id)

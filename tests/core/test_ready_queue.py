@@ -124,7 +124,6 @@ class ReadyAgainstASortedList(RuleBasedStateMachine):
         assert len(self.ready.tags) == len({tag for job in self.waiting for tag in tags_of(job)})
         for kinds in (None, ("mail", "unknown")):
             best = best_first([job for job in self.waiting if kinds is None or job.type in kinds])[:1]
-            assert self.ready.first(kinds) == min(self.ready.firsts(kinds), default=None)
             assert [self.ready.first(kinds)] == ([(job.priority, job.id) for job in best] or [None])
 
 

@@ -6,7 +6,8 @@ from itertools import islice
 
 from cqueue.core.state.queues import Queue
 from cqueue.core.structures.fair_queue import FairQueue
-from cqueue.core.structures.ready_queue import Rank, Search, Tag
+from cqueue.core.structures.ranking import Rank
+from cqueue.core.structures.ready_queue import Search, Tag
 from cqueue.core.types.jobs import WITH_ERRORS
 from cqueue.core.types.operations import Dequeue
 

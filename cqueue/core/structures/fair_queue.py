@@ -19,9 +19,10 @@ from cqueue.core.memory.accounts import Account
 from cqueue.core.memory.job_memory import GROUP_KEYS_BYTES, TAG_KEY_BYTES, TAG_ROW_BYTES, carried
 from cqueue.core.structures import containers
 from cqueue.core.structures.containers import Few, Jobs, Sharded, SortedList, discard_id, few_of, ids_of, without
-from cqueue.core.structures.keyed_jobs import ROUND, Ageing, KeyedJobs, QueueKeys, TypeQueue, What
+from cqueue.core.structures.keyed_jobs import ROUND, KeyedJobs, QueueKeys, TypeQueue, What
 from cqueue.core.structures.limiters import KeyLimiter
-from cqueue.core.structures.ready_queue import UNKNOWN, Rank, Ranking, ReadyJobs, Search, Tag, found_by, tags_of
+from cqueue.core.structures.ranking import UNKNOWN, Ageing, Rank, Ranking
+from cqueue.core.structures.ready_queue import ReadyJobs, Search, Tag, found_by, tags_of
 from cqueue.core.types.jobs import GroupKeys, Job
 from cqueue.core.types.settings import QueueSettings
 
@@ -238,7 +239,7 @@ class FairQueue:
 
     def first(self, types: tuple[str, ...] | None) -> Rank | None:
         """The sort key of the next job of `types` (of any type if None), or None if no job may be handed out."""
-        if types is None:
+        if types is None or not self._size:
             best = self._ranking.first()
         else:
             ranks = [alike.first() for alike in self._of_types(types)]
@@ -262,14 +263,12 @@ class FairQueue:
 
     def first_found(self, search: Search) -> Rank | None:
         """The sort key (rank) of the next job that `search` finds, or None if no such job may be handed out."""
-        plain = next(self.plain.found_by(search, self.order.rank if self.order.ageing_ms else None), None)
+        plain = self.plain.first_found(search, self.order)
         ranks = self.tags.found_by(search).first(), plain and self.turn_of(plain)
         return min([rank for rank in ranks if rank is not None], default=None)
 
     def _first_plain(self, types: tuple[str, ...] | None) -> Rank | None:
-        if not self.order.ageing_ms:
-            return self.plain.first(types)
-        return min(self.plain.firsts(types), key=self.order.rank, default=None)
+        return self.plain.first_aged(types, self.order) if self.order.ageing_ms else self.plain.first(types)
 
     def turn_of(self, job: Rank) -> Rank:
         """Convert the `(priority, id)` of a job without keys into a rank that compares with those of jobs with keys."""

@@ -23,9 +23,10 @@ from msgspec.structs import replace
 from cqueue.core.memory.accounts import Account
 from cqueue.core.memory.job_memory import FAIRNESS_KEY_BYTES, LIMIT_KEY_BYTES
 from cqueue.core.structures.budgets import Budget
-from cqueue.core.structures.containers import Counts, Jobs, Sharded
+from cqueue.core.structures.containers import Counts, Sharded
 from cqueue.core.structures.limiters import KeyLimiter
-from cqueue.core.structures.ready_queue import UNKNOWN, Lines, Rank, Ranking, Search, Tag
+from cqueue.core.structures.ranking import UNKNOWN, Ageing, Rank, Ranking
+from cqueue.core.structures.ready_queue import Lines, Search, Tag
 from cqueue.core.types.jobs import GroupKeys, Job
 from cqueue.core.types.settings import KEY_LIMITS, QueueSettings, key_limits_of
 
@@ -234,54 +235,11 @@ _FEW: Final = 10_000
 """The most jobs of one priority that `KeyedJobs` keeps in a plain list. More jobs or priorities use `Lines`."""
 _SERVED_MAX: Final = 32
 """How many served ids collect at the front of the list in `KeyedJobs` before they are deleted together."""
-_RANK_MAX: Final = 1 << 50
-"""An upper bound in ms for a rank with ageing: a creation time plus the longest ageing period for each priority."""
-_ID_LIMIT: Final = 1 << 64
-"""All job ids are below this number."""
 _NEAR_MAX: Final = 16
 """The most rows (jobs with equal keys) of one limit key that are grouped by their fairness key.
 
 Further rows share one group, so that opening a limit key with thousands of fairness keys stays cheap.
 """
-
-
-class Ageing:
-    """The order of jobs within a fairness key: by priority, which may improve while they wait.
-
-    ageing_ms: the priority improves by one each time this long passes; 0: never. All waiting jobs
-    improve equally, so the rank of a job is constant until that changes.
-
-    _worse_by: added to all ranks.
-    """
-
-    __slots__ = ("_jobs", "_worse_by", "ageing_ms")
-
-    def __init__(self, jobs: Jobs, ageing_ms: int) -> None:
-        self._jobs = jobs
-        self.ageing_ms = ageing_ms
-        self._worse_by = 0
-
-    def change(self, ageing_ms: int) -> None:
-        """Set a new ageing period. All ranks become worse than before, so each `Ranking` re-sorts its items lazily."""
-        self.ageing_ms = ageing_ms
-        self._worse_by += _RANK_MAX
-
-    def rank(self, job: Rank) -> Rank:
-        """The sort key (rank) of a job with ageing applied, given its `(priority, id)`. Lower is served first."""
-        if not self._worse_by and not self.ageing_ms:
-            return job
-        priority, job_id = job
-        if self.ageing_ms:
-            priority = priority * self.ageing_ms + self._since_ms(job_id)
-        return self._worse_by + priority, job_id
-
-    def dated_id(self, job_id: int) -> int:
-        """A number that sorts jobs by age, and then by id. Its remainder by `_ID_LIMIT` is the id."""
-        return self._since_ms(job_id) * _ID_LIMIT + job_id
-
-    def _since_ms(self, job_id: int) -> int:
-        job = self._jobs[job_id]
-        return job.created_ms + (job.group_keys.late_ms if job.group_keys else 0)
 
 
 def row_keys(keys: GroupKeys | None) -> GroupKeys | None:
@@ -385,11 +343,11 @@ class KeyedJobs(Struct, eq=False, gc=False):
     def best(self) -> Rank:
         """The rank of the best job. Must not be empty."""
         many, order, ids = self.many, self.order, self.ids
-        if self.by_age is not None and order.ageing_ms:
-            return min([order.rank((priority, dated % _ID_LIMIT)) for priority, dated in self.by_age.firsts()])
+        if order.ageing_ms and (lines := self.by_age or many) and (aged := lines.first_aged(order)):
+            return order.rank(aged)
         if many is None:
             return order.rank((self.priority, ids if isinstance(ids, int) else ids[self.at]))
-        return min(map(order.rank, many.firsts())) if order.ageing_ms else order.rank(many.first())
+        return order.rank(many.first())
 
     def ahead_of(self, priority: int, job_id: int) -> int:
         """Number of jobs in this row that come before the job with this priority and id."""
@@ -471,7 +429,7 @@ class TypeQueue(Ranking[KeyedJobs | Group]):
         return self.first()
 
     def add(self, job: Job, flow: Flow, limiter: KeyLimiter | None) -> Rank:
-        """Add a job. Returns the rank of the best job with its keys."""
+        """Add a job. Returns its rank."""
         keys = row_keys(job.group_keys)
         row = self.rows.get(keys)
         if row is None:
@@ -487,7 +445,7 @@ class TypeQueue(Ranking[KeyedJobs | Group]):
             self.jobs_by_keys.change(job.group_keys, 1)
         self.size += 1
         self.free += limiter is None
-        return self._offer(row)
+        return self._offer(row, self.order.rank((job.priority, job.id)))
 
     def discard(self, job: Job) -> int:
         """Remove a job, which must be present. Returns how many are left."""
@@ -527,15 +485,14 @@ class TypeQueue(Ranking[KeyedJobs | Group]):
             group.enter(self.rows[group_keys], UNKNOWN)
         self.enter(group, UNKNOWN)
 
-    def _offer(self, row: KeyedJobs) -> Rank:
-        """Move a row (jobs with equal keys) forward after its rank has improved, and return its new rank."""
-        best = row.best()
-        turn = (row.flow.turn, row.flow.since, *best)
+    def _offer(self, row: KeyedJobs, added: Rank) -> Rank:
+        """Move a row (jobs with equal keys) forward if the added job is its best. Returns the job's rank and turn."""
+        turn = (row.flow.turn, row.flow.since, *added)
         if row.group is None:
             self.enter(row, turn)
         else:
             group = self._groups[row.group]
-            group.enter(row, turn if row.group is row.limiter else best)
+            group.enter(row, turn if row.group is row.limiter else added)
             self.enter(group, turn)
         return turn
 
@@ -562,6 +519,7 @@ class TypeQueue(Ranking[KeyedJobs | Group]):
         if not group.rows:
             self._groups.remove(key)
             self.leave(group)
-            limiter.held_back.pop((self.what, None), None)
         if key is not limiter:
             self._near.change(limiter, -1)
+        elif not group.rows:
+            limiter.held_back.pop((self.what, None), None)

@@ -10,8 +10,7 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterator
 from heapq import merge
-from itertools import repeat
-from typing import Final, Generic, Protocol, TypeVar
+from typing import Final, TypeVar
 
 from msgspec import Struct
 
@@ -19,11 +18,12 @@ from cqueue.core.memory.accounts import Account
 from cqueue.core.memory.job_memory import TAG_KEY_BYTES
 from cqueue.core.structures import containers
 from cqueue.core.structures.containers import Few, Jobs, Sharded, SortedList, discard_id, few_of, ids_of, without
+from cqueue.core.structures.ranking import Ageing, Fronts, Rank, Ranking
 from cqueue.core.types import constants
 from cqueue.core.types.jobs import Job
 
-Rank = tuple[int, ...]
-"""A sort key, lowest first: (priority, id), or (turn, since, priority, id) to compare jobs across fairness keys."""
+_COMPARED_MAX: Final = 8
+"""With ageing, up to this many priorities are compared for each job, which needs less memory than `Fronts`."""
 
 
 class ReadyJobs:
@@ -34,11 +34,12 @@ class ReadyJobs:
         _ranking: the lists of `types`, ordered by their best job.
         _few: {type: ids} for all other types.
         _others: the jobs of these types, together.
+        _fronts: the types of the last dequeue, by their best job.
         tags: {tag: its jobs}; only ids if there are few.
         searches: the cached jobs of each recent search.
     """
 
-    __slots__ = ("_few", "_others", "_ranking", "_size", "account", "jobs", "searches", "tags", "types")
+    __slots__ = ("_few", "_fronts", "_others", "_ranking", "_size", "account", "jobs", "searches", "tags", "types")
 
     def __init__(self, jobs: Jobs, account: Account) -> None:
         self.jobs = jobs
@@ -47,6 +48,7 @@ class ReadyJobs:
         self._few: Sharded[str, Few] = Sharded()
         self._others = Lines()
         self._ranking: Ranking[Lines] = Ranking()
+        self._fronts: Fronts[str] | None = None
         self.tags: Sharded[Tag, Few | Lines] = Sharded()
         self.searches: dict[Search, Lines] = {}
         self._size = 0
@@ -180,10 +182,9 @@ class ReadyJobs:
 
     def _take_of(self, types: tuple[str, ...], count: int) -> list[int]:
         """Remove the best job of `types` and some that directly follow it, at most `count`. Returns their ids."""
-        fronts = sorted((front, kind) for kind in set(types) if (front := self._front(kind)) is not None)
-        if not fronts:
+        kind, bound = self._best_type(types, 0, self._front)
+        if kind is None:
             return []
-        kind, bound = fronts[0][1], fronts[1][0] if len(fronts) > 1 else None
         lines = self.types.get(kind)
         if lines is not None:
             taken = lines.take(count, bound)
@@ -198,17 +199,29 @@ class ReadyJobs:
 
     def first(self, types: tuple[str, ...] | None) -> Rank | None:
         """The `(priority, id)` of the best job of `types` (of any type if None), or None if there is no job."""
-        fronts = [self._front(kind) for kind in types or ()]
-        if types is None:
-            fronts = [self._ranking.first(), self._others.first() if len(self._others) else None]
+        if types is not None:
+            kind, _ = self._best_type(types, 0, self._front)
+            return None if kind is None else self._front(kind)
+        fronts = [self._ranking.first(), self._others.first() if len(self._others) else None]
         return min((front for front in fronts if front is not None), default=None)
 
-    def firsts(self, types: tuple[str, ...] | None) -> Iterator[Rank]:
-        """Yield `(priority, id)` of at least the oldest job of each priority among `types` (all types if None)."""
-        if types is None:
-            return (rank for lines in self.lines() for rank in lines.firsts())
-        kinds = [self.types.get(kind) or self._few.get(kind) for kind in types]
-        return (rank for held in kinds for rank in (held.firsts() if isinstance(held, Lines) else self._ranks(held)))
+    def first_aged(self, types: tuple[str, ...] | None, order: Ageing) -> Rank | None:
+        """Like `first`, in a queue with ageing."""
+
+        def front(kind: str) -> Rank | None:
+            return self._aged_front(self.types.get(kind) or self._few.get(kind), order)
+
+        best, _ = self._best_type(types, order.ageing_ms, lambda kind: (job := front(kind)) and order.aged(job))
+        fronts = [None if best is None else front(best), self._others.first_aged(order) if types is None else None]
+        return min(filter(None, fronts), key=order.aged, default=None)
+
+    def _best_type(
+        self, types: tuple[str, ...] | None, ageing_ms: int, rank_of: Callable[[str], Rank | None]
+    ) -> tuple[str | None, Rank | None]:
+        """The one of `types` (None: `self.types`) with the best job, and a lower bound for the ranks of the others."""
+        if self._fronts is None or self._fronts.purpose != (types, ageing_ms):
+            self._fronts = Fronts((types, ageing_ms), self.types if types is None else set(types), rank_of)
+        return self._fronts.first(rank_of), self._fronts.second()
 
     def count(self, types: tuple[str, ...] | None) -> int:
         """Number of ready jobs of these types, or of all types if `types` is None."""
@@ -229,12 +242,17 @@ class ReadyJobs:
         """Number of jobs of one type."""
         return _size(self.types.get(kind) or self._few.get(kind))
 
-    def found_by(self, search: Search, rank: Callable[[Rank], Rank] | None = None) -> Iterator[Rank]:
-        """Every `(priority, id)` that a search finds, best first or ordered by `rank`, without removing it."""
-        found = self.tags.get(search.tags[0]) if search.is_one_tag else found_by(search, self.searches, self._find)
-        if not isinstance(found, Lines):
-            return iter(sorted(self._ranks(found), key=rank))
-        return iter(found) if rank is None else found.sorted_by(rank)
+    def found_by(self, search: Search) -> Iterator[Rank]:
+        """Every `(priority, id)` that a search finds, best first, without removing it."""
+        found = self._found(search)
+        return iter(found if isinstance(found, Lines) else sorted(self._ranks(found)))
+
+    def first_found(self, search: Search, order: Ageing) -> Rank | None:
+        """The `(priority, id)` of the best job that a search finds, or None."""
+        return self._aged_front(self._found(search), order) if order.ageing_ms else next(self.found_by(search), None)
+
+    def _found(self, search: Search) -> Few | Lines | None:
+        return self.tags.get(search.tags[0]) if search.is_one_tag else found_by(search, self.searches, self._find)
 
     def _find(self, search: Search) -> Lines:
         rarest = min([self.tags.get(tag) for tag in search.tags], key=_size)
@@ -265,6 +283,7 @@ class ReadyJobs:
 
     def _lines_for(self, kind: str, job_ids: list[int]) -> Lines:
         """The list for jobs of this type that are about to be added. Creates one if the type has too many to share."""
+        self._fronts = None
         lines = self.types.get(kind)
         if lines is not None:
             return lines
@@ -298,6 +317,11 @@ class ReadyJobs:
         lines = self.types.get(kind)
         return min(self._ranks(self._few.get(kind)), default=None) if lines is None else lines.first()
 
+    def _aged_front(self, held: Few | Lines | None, order: Ageing) -> Rank | None:
+        if isinstance(held, Lines):
+            return held.first_aged(order)
+        return min(self._ranks(held), key=order.aged, default=None)
+
     def _ranks(self, ids: Few | None) -> list[Rank]:
         jobs = self.jobs
         return [(jobs[job_id].priority, job_id) for job_id in ids_of(ids)]
@@ -314,15 +338,17 @@ class Lines:
         kind: the type of the jobs; "": mixed.
         listed: see `Ranked`.
         _order: the priorities in use, ascending.
+        _fronts: with ageing, the priorities by their best job.
     """
 
-    __slots__ = ("_by_priority", "_order", "_size", "kind", "listed")
+    __slots__ = ("_by_priority", "_fronts", "_order", "_size", "kind", "listed")
 
     def __init__(self, kind: str = "") -> None:
         self.kind = kind
         self.listed: Rank | None = None
         self._by_priority: dict[int, SortedList[int]] = {}
         self._order: list[int] = []
+        self._fronts: Fronts[int] | None = None
         self._size = 0
 
     def __len__(self) -> int:
@@ -372,9 +398,19 @@ class Lines:
         """The best `(priority, id)` of each priority."""
         return ((priority, line.first) for priority, line in self._by_priority.items())
 
-    def sorted_by(self, rank: Callable[[Rank], Rank]) -> Iterator[Rank]:
-        """Every `(priority, id)` ordered by `rank`, which must keep the order of ids within a priority."""
-        return merge(*(zip(repeat(priority), line) for priority, line in self._by_priority.items()), key=rank)
+    def first_aged(self, order: Ageing) -> Rank | None:
+        """The `(priority, id)` of the best job in a queue with ageing, or None if there is no job."""
+        if len(self._order) <= _COMPARED_MAX:
+            return min(self.firsts(), key=order.aged, default=None)
+
+        def rank_of(priority: int) -> Rank | None:
+            line = self._by_priority.get(priority)
+            return None if line is None else order.aged((priority, line.first))
+
+        if self._fronts is None or self._fronts.purpose != order.ageing_ms:
+            self._fronts = Fronts(order.ageing_ms, self._order, rank_of)
+        best = self._fronts.first(rank_of)
+        return None if best is None else (best, self._by_priority[best].first)
 
     def take(self, count: int, below: Rank | None) -> list[int]:
         """Remove up to `count` jobs of the best priority: the first one, then those better than `below`."""
@@ -402,6 +438,8 @@ class Lines:
         return merge(*[line.since(start) for line in self._by_priority.values()])
 
     def _line(self, priority: int) -> SortedList[int]:
+        """The list for jobs of this priority that are about to be added."""
+        self._fronts = None
         line = self._by_priority.get(priority)
         if line is None:
             line = self._by_priority[priority] = SortedList()
@@ -412,92 +450,6 @@ class Lines:
         if not self._by_priority[priority]:
             del self._by_priority[priority]
             del self._order[bisect_left(self._order, priority)]
-
-
-UNKNOWN: Final[Rank] = (-1,)
-"""A placeholder rank that sorts before all others, so that a `Ranking` recomputes the item's real rank first."""
-
-
-class Ranked(Protocol):
-    """An item of a `Ranking`. Items that can have equal ranks must also define `<`; any order will do.
-
-    listed: the rank under which the item is stored, which may be outdated; None if the item is in no ranking.
-    """
-
-    listed: Rank | None
-
-    def rank(self) -> Rank | None:
-        """The item's current sort key, lowest first; None if none of its jobs may be handed out."""
-
-
-R = TypeVar("R", bound=Ranked)
-_MOVES_MIN: Final = 256
-_SORT_SHARE: Final = 50
-"""A `Ranking` sorts all its items anew if it has had to move `_MOVES_MIN` in a row, and more than one in this many."""
-
-
-class Ranking(Generic[R]):
-    """A priority queue of items whose ranks change with every job that is handed out, best first.
-
-    Ranks almost always get worse: a key had its turn, its best job is gone, a limit is reached. So an item keeps its
-    old, better rank here, and is moved, or removed if it has none, only when it reaches the front. Call `enter` for an
-    item whose rank improved.
-    """
-
-    __slots__ = ("_places", "listed")
-
-    def __init__(self) -> None:
-        self._places: SortedList[tuple[Rank, R]] = SortedList()
-        self.listed: Rank | None = None
-
-    def __lt__(self, other: object) -> bool:
-        return id(self) < id(other)
-
-    def enter(self, thing: R, rank: Rank) -> None:
-        """Add or move up an item whose real rank is `rank` or worse, unless it is stored with a better rank."""
-        if thing.listed is None or rank < thing.listed:
-            self.leave(thing)
-            thing.listed = rank
-            self._places.add((rank, thing))
-
-    def leave(self, thing: R) -> None:
-        """Remove an item, if present."""
-        if thing.listed is not None:
-            self._places.remove((thing.listed, thing))
-            thing.listed = None
-
-    def first(self) -> Rank | None:
-        """The best rank, or None if no item has one."""
-        places, moved = self._places, 0
-        while places:
-            moved += 1
-            if not moved % _MOVES_MIN and moved * _SORT_SHARE > len(places):
-                self._sort_anew()
-                continue
-            listed, thing = places.first
-            rank = thing.rank()
-            thing.listed = rank
-            if rank is None:
-                places.take(1)
-            elif rank == listed or places.replace_first((rank, thing)):
-                return rank
-        return None
-
-    def _sort_anew(self) -> None:
-        """Store all items with their current ranks, as after a change of ageing. Moving each one takes far longer."""
-        ranked = []
-        # In small parts, the old ranks are freed while they are in the CPU cache, and no garbage collection starts.
-        while part := self._places.take(_MOVES_MIN):
-            for _, thing in part:
-                rank = thing.listed = thing.rank()
-                if rank is not None:
-                    ranked.append((rank, thing))
-        self._places.extend(sorted(ranked))
-
-    def front(self) -> tuple[R, Rank | None]:
-        """The item with the best rank, and a lower bound for the other ranks. Call `first` immediately before."""
-        (_, thing), *others = self._places.front(2)
-        return thing, others[0][0] if others else None
 
 
 F = TypeVar("F")
