@@ -134,7 +134,8 @@ class State:
         lists: dict[tuple[int, str], list[Record]] = {}
         for job in self.unneeded(None):
             if job["id"] not in spared or job["status"] == "CONCLUDED":
-                lists.setdefault((2 * self.importance(job) + (job["id"] in spared), job["queue"]), []).append(job)
+                rank = 1 if job["id"] in spared else 2 * self.importance(job)
+                lists.setdefault((rank, job["queue"]), []).append(job)
         return lists
 
     def importance(self, job: Record) -> int:
