@@ -7,6 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from cqueue.core.state_machine import StateMachine
+from cqueue.core.structures.containers import Counts
 from cqueue.core.structures.limiters import KeyLimiter
 from cqueue.core.types.jobs import GroupKeys
 from cqueue.core.types.operations import Conclude, Conclusion, Dequeue, DropQueue
@@ -251,3 +252,13 @@ def test_cancelling_one_job_of_a_full_limit_key_does_not_strand_the_others(queue
     for job_id in range(3, 21):
         assert queue.dequeue_ids(9) == [job_id]
         queue.conclude(job_id)
+
+
+def test_adding_or_cancelling_a_job_does_not_visit_all_types_of_its_limit_key(queue, monkeypatch) -> None:
+    queue.set_queue(key_max_in_progress=2)
+    queue.enqueue(*map(str, range(100)), group_keys=GroupKeys("ann", "smtp"))
+    changed, change = [], Counts.change
+    monkeypatch.setattr(Counts, "change", lambda counts, key, by: changed.append(key) or change(counts, key, by))
+    queue.cancel(*queue.enqueue("0", group_keys=GroupKeys("ann", "smtp")))
+    assert ("0" in changed, "1" in changed) == (True, False)
+    assert check(queue.machine) == []

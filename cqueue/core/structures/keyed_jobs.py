@@ -150,7 +150,7 @@ class QueueKeys:
 
     def update(self, limiter: KeyLimiter, change: Callable[[KeyLimiter], None]) -> None:
         """Apply `change` to a limiter, and keep the totals of memory and of jobs that may be handed out correct."""
-        self._account(limiter, -1)
+        had_jobs, room_before = limiter.has_jobs, limiter.room
         if limiter.settings is not self.limits and limiter.is_idle:
             limiter.bucket = limiter.budget = None  # they were full, and may have another size now
             limiter.refresh(self.limits, 0)
@@ -159,7 +159,12 @@ class QueueKeys:
             self._busy.pop(limiter.key, None)
         else:
             self._busy[limiter.key] = None
-        self._account(limiter, 1)
+        least_room = min(limiter.room, room_before)
+        if limiter.room != room_before and least_room < self.waiting_jobs:
+            for kind, jobs in limiter.ready.items():
+                if jobs > least_room:
+                    self._count_passing(kind, min(jobs, limiter.room) - min(jobs, room_before))
+        self._account(limiter, had_jobs=had_jobs)
 
     def change_limits(self) -> list[str]:
         """Adopt the per-key limits of `settings`. Returns the keys to refresh, sorted. Idle keys need no refresh."""
@@ -173,23 +178,25 @@ class QueueKeys:
 
     def count(self, limiter: KeyLimiter, kind: str, jobs: int) -> None:
         """Add `jobs`, which may be negative, to a limiter's number of ready jobs of the type `kind`."""
-        self._account(limiter, -1)
+        had_jobs, before = limiter.has_jobs, limiter.ready.get(kind, 0)
         self.waiting_keys += not limiter.ready
-        limiter.ready[kind] = limiter.ready.get(kind, 0) + jobs
+        limiter.ready[kind] = before + jobs
         if not limiter.ready[kind]:
             del limiter.ready[kind]
         self.waiting_keys -= not limiter.ready
         self.waiting_jobs += jobs
-        self._account(limiter, 1)
+        self._count_passing(kind, min(before + jobs, limiter.room) - min(before, limiter.room))
+        self._account(limiter, had_jobs=had_jobs)
 
-    def _account(self, limiter: KeyLimiter, sign: int) -> None:
-        """Add the memory of a limiter and the jobs that it lets through to the totals, or subtract them (sign -1)."""
-        self._memory.grow(sign * limiter.has_jobs * LIMIT_KEY_BYTES)
-        for kind, jobs in limiter.ready.items():
-            if passing := sign * min(jobs, limiter.room):
-                self.passing += passing
-                self.passing_by_type.change(kind, passing)
-        if sign > 0 and limiter.is_forgettable:
+    def _count_passing(self, kind: str, jobs: int) -> None:
+        if jobs:
+            self.passing += jobs
+            self.passing_by_type.change(kind, jobs)
+
+    def _account(self, limiter: KeyLimiter, *, had_jobs: bool) -> None:
+        """After a change of a limiter, count its memory, and forget the limiter if nothing is lost by that."""
+        self._memory.grow((limiter.has_jobs - had_jobs) * LIMIT_KEY_BYTES)
+        if limiter.is_forgettable:
             self.limiters.remove(limiter.key)
 
     def dump(self) -> Turns:
