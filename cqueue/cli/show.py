@@ -270,7 +270,7 @@ _REASONS: Final = {
     "shared_cost_limit": "its shared limit {job.shared_limit} has reached its cost limit",
     "throttled": "the queue {job.queue} is paused because a job was throttled",
     "key_throttled": "its limit key {job.limit_key} is paused because a job was throttled",
-    "shared_throttled": "its shared limit {job.shared_limit} is paused because a job was throttled",
+    "shared_throttled": "all jobs with its shared limit {job.shared_limit} are paused, because one was throttled",
     "throttled_again": "the job is backing off after being throttled repeatedly; `cqueue resume` ends the wait",
     "spawn_refused": "the jobs that this job tried to enqueue were refused: {refusal}",
     "other_turn": "the job shares the limit on {limit} with other jobs, and a consumer of those jobs gets the next "

@@ -95,7 +95,7 @@ KINDS: Final = {
         "Add consumers, and then redrive or purge the jobs.", "list"),
     "dependency_failed": Kind("warning", "queue", "Jobs blocked",
         "{count} blocked by a dependency that has failed.",
-        "Redrive the dependency. Alternatively, redrive or cancel the blocked jobs.", "list"),
+        "Redrive the failed dependency. Or cancel the blocked jobs, or redrive them to run them without it.", "list"),
     "no_consumer": Kind("warning", "queue", "No consumer",
         "{count} ready, but no consumer has taken a job for a minute.",
         "Start a worker for this queue."),
