@@ -240,6 +240,11 @@ class _Plan:
         if kind == "queues":
             self._compare(kind, name, {}, "reset")
             return
+        if kind == "limits":
+            output.words(
+                f"warning: {dotted((kind, name))}: the file omits this shared limit, so it is deleted. Jobs that still "
+                "name it will run without a limit."
+            )
         request = Request("DELETE", path(kind, name), _warnings, None, RetryMode.WITH_KEY)
         lines = [f"delete {dotted((kind, name))}", *_differences(lines_of(stored), {})]
         try:

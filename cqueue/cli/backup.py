@@ -141,6 +141,7 @@ def restore(file: str, data_dir: str, *, force: bool) -> None:
 @click.option(
     "--after",
     metavar="OLDER",
+    type=click.Path(exists=True, dir_okay=False, readable=False),
     multiple=True,
     help="Fail if FILE has a lower log index than the backup OLDER, which is a sign of data loss; repeatable.",
 )

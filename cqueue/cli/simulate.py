@@ -35,7 +35,7 @@ _SEEDS_PER_TASK = 8
     ends=LOCAL,
 )
 @click.option("--seed", default="", metavar="N|N-M", help="Seed or range of seeds; by default, random ones.")
-@number_option("--count", "Number of random seeds.", 1, 1, 1_000_000)
+@number_option("--count", "How many simulations to run, each with a random seed.", 1, 1, 1_000_000)
 @number_option("--nodes", "Number of nodes.", 3, 1, 9)
 @number_option("--seconds", "Simulated time.", 20.0, 1, 3600)
 @click.option(

@@ -102,7 +102,8 @@ def test_only_prune_removes_settings_and_it_leaves_jobs_pauses_and_what_programs
     q.set_schedule("of-an-app", every_seconds=60, job={"tags": {"app": "shop"}})
     q.configure_queue("replies", retention_seconds=60, labels={"declared-by": "Celery"})
     assert apply(q, "[queues]").stdout == ""
-    assert apply(q, "[queues]", "--prune").stderr == "5 changes made\n"
+    warning, summary = apply(q, "[queues]", "--prune").stderr.splitlines()
+    assert ("will run without a limit" in warning, summary) == (True, "5 changes made")
     assert export(q) == "[queues]\n"
     queue = q.get_queue("mail.eu")
     assert (queue.depth, queue.paused, queue.settings.lease_seconds) == (1, True, 300)

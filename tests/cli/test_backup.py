@@ -104,6 +104,8 @@ def test_inspect_fails_if_a_backup_has_an_earlier_state_than_an_older_backup(tmp
     refused = run("inspect", emptied, "--after", older)
     assert (refused.returncode, b"the cluster has lost its data" in refused.stderr) == (1, True)
     assert [run("inspect", older, "--after", each).returncode for each in (emptied, older)] == [0, 0]
+    mistyped = run("inspect", older, "--after", tmp_path / "mistyped")
+    assert (mistyped.returncode, b"does not exist" in mistyped.stderr) == (2, True)
 
     older.write_bytes(older.read_bytes()[:-1])
     accepted = run("inspect", emptied, "--after", older)

@@ -21,7 +21,9 @@ BYTES_MAX: Final = 2**50
 class QuotaBody(Struct, forbid_unknown_fields=True):
     """The size of a quota."""
 
-    max_bytes: Annotated[int, about("the memory that the matching queues may use", 2**31, ge=1, le=BYTES_MAX)]
+    max_bytes: Annotated[
+        int, about("the bytes of memory that all queues of the quota may use", 2**31, ge=1, le=BYTES_MAX)
+    ]
 
 
 QuotaAnswer = answer_of(models.Quota)

@@ -1421,7 +1421,7 @@ export interface QuotaAnswer {
 
 /** The size of a quota. */
 export interface QuotaBody {
-  /** the memory that the matching queues may use */
+  /** the bytes of memory that all queues of the quota may use */
   max_bytes: number;
 }
 
