@@ -237,6 +237,7 @@ CLAIMS: dict[str, Callable[[], str]] = {
     "purge": lambda: _row("purge 10,000", _longest_ms("purge")),
     "in all": lambda: f"{max(_all('steps', '.*in all among 1,000,000')) / 1000:.1f} s of CPU time in all",
     "children": lambda: f"the longest iteration took {_one('steps', 'a parent.*longest')} ms",
+    "ageing": lambda: f"took {_all('steps', 'ageing among 100,000')[0] / 1000:.1f} s for 100,000 keys",
     "large request": lambda: f"up to {_near(max(_all('steps', '.*memory among 1,000,000')))} MB for a large request",
     "job": lambda: f"{_one('deep', 'memory', 10)} bytes for a waiting job",
     "uncounted": lambda: f"{_uncounted_percent()} % less than the resident memory",
