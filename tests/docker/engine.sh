@@ -105,6 +105,7 @@ make_base_image() {
     if docker image inspect "$base" >/dev/null 2>&1; then return 0; fi
     say "making the base image $base from Debian's packages ..."
     # pip trusts what this machine trusts: its certificates may be a private authority's.
+    # mmdebstrap needs free file descriptors below 10 for its shell, so close those that `make -j` passes on.
     # shellcheck disable=SC2016 # mmdebstrap's shell expands $1
     if ! timeout "$base_s" mmdebstrap --verbose --variant=minbase --mode=root --aptopt='Acquire::Retries "5"' \
         --include=python3,python3-venv,python3-pip,ca-certificates \
@@ -112,7 +113,7 @@ make_base_image() {
         --customize-hook='printf "[global]\ncert = /etc/ssl/certs/ca-certificates.crt\n" >"$1/etc/pip.conf"' \
         --customize-hook='rm -f "$1"/usr/lib/python3*/EXTERNALLY-MANAGED' \
         --customize-hook='ln -s python3 "$1/usr/bin/python"' \
-        bookworm - 2>"$state/base.log" |
+        bookworm - 2>"$state/base.log" 3>&- 4>&- 5>&- 6>&- 7>&- 8>&- 9>&- |
         docker import --change 'CMD ["python3"]' - "$base" >>"$state/base.log" 2>&1; then
         # Half an image must not be taken for a whole one next time.
         docker image rm --force "$base" >/dev/null 2>&1 || true
