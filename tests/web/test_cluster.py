@@ -9,6 +9,7 @@ import pytest
 
 import cqueue
 from cqueue.core.state_machine import StateMachine
+from cqueue.core.types.feature_level import LEVEL
 from cqueue.node import ipc
 from cqueue.node.config import Settings
 from cqueue.node.ipc import REFUSED, UNKNOWN, Failure, Order
@@ -33,8 +34,8 @@ def test_cluster_shows_the_node_and_its_members(web: Web) -> None:
         "applied_index": 7,
         "members": [{"id": "127.0.0.1:3000", "state": "self"}],
         "mode": "memory",
-        "level": 1,
-        "level_max": 1,
+        "level": LEVEL,
+        "level_max": LEVEL,
         "change": None,
         "consumers_waiting": 0,
         "accepts_jobs": True,
