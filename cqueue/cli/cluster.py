@@ -239,7 +239,8 @@ def bootstrap(
     """
     if not force:
         raise click.UsageError(
-            "a bootstrap discards data that only the other nodes had: add --force if those nodes are permanently lost"
+            "a bootstrap restarts the cluster from this node's data, so changes that never reached this node are lost: "
+            "add --force if the other nodes are permanently lost"
         )
     found = _in_directory(Path(data_dir), members, yes=yes) if data_dir else _in_nodes(nodes, members, yes=yes)
     if as_json:

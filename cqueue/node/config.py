@@ -233,8 +233,8 @@ class Settings:
     )
     read_timeout_s: int = _setting(
         10,
-        "Seconds a client may take to send a request's headers, and the same time again for the body. The timeout for "
-        "the body is extended while data arrives.",
+        "Seconds a client may take to send a request's headers. The body has a separate timeout of the same length, "
+        "which is extended while data arrives.",
         low=1,
         high=300,
     )

@@ -82,7 +82,7 @@ def add_routes(app: Application, replica: ReplicaClient) -> None:
         operation = schedules.operation_of(replica.read_body(environ), _checked(name), now_ms())
         found, index = replica.operate(environ, schedules.decode_schedule, operation)
         if not _may_see(environ, found):
-            detail = f"the schedule {name} uses a queue that your token cannot access"
+            detail = f"your token does not allow the queue of the schedule {name}"
             raise Problem("insufficient_scope", detail, index=index)
         return Answer(200, schedules.schedule_json(found.schedule), index)
 
