@@ -199,8 +199,10 @@ class _Comparer:
             principal.scope_operation(operation)
         except Refused as error:
             return ComparisonAnswer(wanted, stored, refusal=error.detail)
-        needed, level = level_of(sent or operation), decode_status(self._replica.ask(STATUS)[0]).level
-        if needed > level:
+        status = decode_status(self._replica.ask(STATUS)[0])
+        needed, level = level_of(sent or operation), status.level
+        # If all members support the level, the leader is about to raise it, as in a cluster that has just started.
+        if any(needed > (member.level_max or level) for member in status.members):
             why = f"a setting needs feature level {needed}, but the cluster is at level {level}: upgrade all members"
             return ComparisonAnswer(wanted, stored, refusal=why)
         return ComparisonAnswer(wanted, stored)
