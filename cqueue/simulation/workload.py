@@ -201,7 +201,7 @@ TYPES: Final = ("A", "A", "B", "TIME_CRITICAL")
 TAGS: Final = ({"to": "ann"}, {"to": "bob"}, {"to": "ann", "tier": "1"})
 ATTRIBUTES: Final = (None, None, {"shop": Attribute("String", "north"), "logo": Attribute("Binary", "AAE=")})
 STEPS: Final = ("s", "s", "t", "é", "s#2")
-VALUES: Final = (b'{"a":1,"b":2}', b'{"b":2,"a":1}', b'{"a": 1, "b": 2}', b"2", b"null")
+VALUES: Final = (b"[1]", b"[1]", b"[ 1 ]", b"2", b"null")
 ORDER_KEYS: Final = ("", "", "", "", "o", "p")
 GROUP_KEYS: Final = (
     *(GroupKeys("ann"), GroupKeys("bob"), GroupKeys("", "smtp"), GroupKeys("ann", "smtp"), GroupKeys("bob", "ftp")),

@@ -207,7 +207,7 @@ FIRST_SEEDS: Final = {
     "duplicates-are-not-owned": 5,
     "found-anywhere": 28,
     "letters-return": 7,
-    "newest-request-counts": 1,
+    "newest-request-counts": 20,
     "no-circles": 8,
 }
 """For rules that few seeds reveal, the search begins at one that did. A stale entry only makes the search longer."""
