@@ -34,7 +34,7 @@ types: $(DEV)
 
 # Without tests/conftest.py, whose guard needs Linux. There, `make unit` runs these tests with stand-ins.
 systems: $(DEV) ## the tests for macOS, which run the README's program, a node, workers and commands
-	$(PYTEST) --confcutdir tests/systems tests/systems
+	$(PYTEST) --confcutdir tests/system tests/system
 
 layers: $(DEV)
 	$(BIN)/lint-imports
@@ -57,7 +57,7 @@ long: $(DEV) postgresql javascript-build ## longer tests: the state machine agai
 	$(PYTEST) -n 4 --dist worksteal -m long $(call files_with,long)
 
 contract: $(DEV) ## write docs/openapi.json anew, and what is made from it
-	$(BIN)/python -m tests.contract.write
+	$(BIN)/python -m tests.compatibility.api.write
 	$(BIN)/python -m tests.javascript.types
 
 manual: $(DEV) ## write anew what of docs/ is made from the code: commands, settings, errors, metrics
@@ -65,7 +65,7 @@ manual: $(DEV) ## write anew what of docs/ is made from the code: commands, sett
 	$(BIN)/python -m tests.docs.reference
 
 probe: $(DEV) ## ask a served node for a minute whether it keeps its contract
-	$(PYTEST) -n 2 -m contract tests/contract
+	$(PYTEST) -n 2 -m contract tests/compatibility/api
 
 simulate: $(READY) ## run thousands of simulated clusters: SEEDS=1-2000 SECONDS=60 NODES=3
 	$(BIN)/cqueue simulate --seed $(SEEDS) --seconds $(SECONDS) --nodes $(NODES)
@@ -77,17 +77,17 @@ nightly: $(DEV) ## what is too long for each change: new seeds of both simulator
 	$(MAKE) --no-print-directory -k -j 1 simulate simulate-workers faults soak SEEDS=$(NIGHT_SEEDS) SECONDS=20
 
 docker: $(DEV) ## tests with a real Docker engine
-	$(BIN)/python -m benchmarks.guard tests/docker/engine.sh $(MAKE) --no-print-directory containers
+	$(BIN)/python -m benchmarks.guard tests/deploy/containers/engine.sh $(MAKE) --no-print-directory containers
 
 containers: $(DEV) # with the engine that answers
-	$(PYTEST) -m docker tests/docker
+	$(PYTEST) -m docker tests/deploy/containers
 
 browser: $(DEV) ## tests with pages in a real browser
-	tests/browser/chromium.sh
-	tests/browser/own_network.sh $(PYTEST) -n 2 --dist worksteal -m browser tests/browser
+	tests/web/ui/chromium.sh
+	tests/web/ui/own_network.sh $(PYTEST) -n 2 --dist worksteal -m browser tests/web/ui
 
 sqs: $(DEV) $(SDKS)/sqs/.ready $(SDKS)/sqs-query/.ready $(SDKS)/node_modules/.ready ## tests with the AWS SDKs and Celery, as clients of the SQS endpoint
-	$(PYTEST) -m sqs tests/sqs
+	$(PYTEST) -m sqs tests/web/sqs/sdks
 
 celery: $(DEV) $(foreach version,$(CELERY_VERSIONS),$(SDKS)/celery-$(version)/.client) ## tests of cqueue as the broker and backend of each version of Celery
 	$(PYTEST) -n 2 --dist worksteal -m celery tests/celery
@@ -96,7 +96,7 @@ celery-suite: $(DEV) $(SDKS)/celery-suite/.client redis ## Celery's own integrat
 	$(BIN)/python -m tests.celery.suite
 
 javascript: $(DEV) javascript-build $(SDKS)/javascript-projects/.ready ## build packages/javascript, and test it in projects and beside the Python client
-	exec $(PYTEST) -n 2 -m "not realtime" tests/javascript tests/scenarios
+	exec $(PYTEST) -n 2 -m "not realtime" tests/javascript tests/client/both_languages
 
 TARBALL := $(SDKS)/javascript/cqueue-client-$(VERSION).tgz
 javascript-build: $(TARBALL)
@@ -106,14 +106,14 @@ $(TARBALL): $(SDKS)/javascript/.ready $(wildcard $(addprefix packages/javascript
 	env CQUEUE_NODE_MODULES=$(abspath $(@D))/node_modules npm pack --loglevel=error --pack-destination $(@D) ./packages/javascript
 
 frameworks: $(DEV) $(SDKS)/django/.ready $(SDKS)/django-backport/.ready $(SDKS)/examples/.ready $(SDKS)/libraries/.ready $(SDKS)/pyright/.ready postgresql ## tests with Django and popular packages; type checks of all examples
-	$(PYTEST) -m frameworks tests/frameworks
+	$(PYTEST) -m frameworks $(call files_with,frameworks)
 
 relay: $(DEV) $(SDKS)/django/.ready postgresql ## tests of `cqueue relay` with PostgreSQL, which it installs (Debian or Ubuntu)
 	$(PYTEST) -n 2 -m relay tests/relay
 
 screenshots: $(DEV) ## take the pictures of the page at /ui anew, into docs/images
-	tests/browser/chromium.sh
-	$(BIN)/python -m tests.browser.screenshots
+	tests/web/ui/chromium.sh
+	$(BIN)/python -m tests.web.ui.screenshots
 
 bench: $(DEV) ## measure this machine; prints ratios, writes bench-results.json
 	$(BIN)/python -m benchmarks.rates
@@ -133,7 +133,7 @@ faults: $(DEV) ## real nodes under kill -9, SIGSTOP and cut links for a minute; 
 	env FAULTS_SECONDS=60 $(BIN)/pytest -s tests/cluster/test_history.py
 
 fuzz: $(DEV) ## odd input on every port of real nodes, so many of each kind: FUZZ=100000
-	env FUZZ=$(FUZZ) $(BIN)/pytest -s tests/fuzz
+	env FUZZ=$(FUZZ) $(BIN)/pytest -s tests/node/malformed_input
 
 churn: $(DEV) ## consumers that hang up and are killed, and leaders that change, for ten minutes: CHURN_SECONDS=600
 	env CHURN_SECONDS=$(CHURN_SECONDS) $(BIN)/pytest -s tests/cluster/test_churn.py

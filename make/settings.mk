@@ -20,14 +20,15 @@ endef
 # A line with quotes begins with `exec`, and one with variables with `env`: a shell would not pass on make's SIGTERM.
 PYTEST = $(BIN)/pytest --durations=15 -o cache_dir=.pytest_cache/$@
 # What `make test` leaves to other targets.
-OTHER_TIERS := $(addprefix --ignore=tests/,docker browser sqs celery frameworks relay scenarios contract/test_probe.py \
+OTHER_TIERS := $(addprefix --ignore=tests/,deploy/containers web/sqs/sdks celery compatibility/libraries relay \
+	client/both_languages compatibility/api/test_probe.py \
 	$(patsubst %,javascript/test_%.py,calls children package projects steps worker) \
 	packages/test_installation.py packages/test_guides.py)
 # $(call files_with,MARK): each process of pytest would take seconds to collect the tests of all other files.
 files_with = $(shell grep -rlw --include='test_*.py' 'mark.$(1)' tests | sort)
 # $(call types_on,SYSTEM) finds the names of the standard library that a system lacks. It reads only the modules that
 # import a part of that library which differs between systems, and follows no other import: that saves most of the time.
-types_on = $(BIN)/mypy --platform $(1) --cache-dir .mypy_cache/$(1) --config-file tests/systems/mypy.ini
+types_on = $(BIN)/mypy --platform $(1) --cache-dir .mypy_cache/$(1) --config-file tests/system/mypy.ini
 DIFFERING := asyncio|ctypes|errno|fcntl|grp|mmap|msvcrt|multiprocessing|os|pty|pwd|resource|select|selectors|shutil|signal
 DIFFERING := $(DIFFERING)|socket|ssl|stat|subprocess|sys|termios|threading|time|tty
 USERS_OF_THE_SYSTEM := grep -rlE --include='*.py' '^ *(import|from) ($(DIFFERING))\b' cqueue

@@ -81,16 +81,16 @@ $(SDKS)/python/.ready: $(READY)
 		|| $(BIN)/uv python install -q --install-dir $(@D) $(NEWEST)
 	@touch $@
 
-$(SDKS)/node_modules/.ready: tests/sqs/package-lock.json
+$(SDKS)/node_modules/.ready: tests/web/sqs/sdks/package-lock.json
 	@for program in haproxy npm; do \
 		command -v $$program >/dev/null || { $(APT) update; $(APT) install -y $$program; }; \
 	done
 	@mkdir -p $(SDKS)
-	@cp tests/sqs/package.json $< $(SDKS)
+	@cp tests/web/sqs/sdks/package.json $< $(SDKS)
 	@npm ci --silent --prefix $(SDKS)
 	@touch $@
 
-$(SDKS)/pyright/.ready: tests/frameworks/package-lock.json
+$(SDKS)/pyright/.ready: tests/compatibility/libraries/package-lock.json
 $(SDKS)/javascript/.ready: packages/javascript/package-lock.json
 $(SDKS)/javascript-projects/.ready: tests/javascript/projects/package-lock.json
 $(SDKS)/pyright/.ready $(SDKS)/javascript/.ready $(SDKS)/javascript-projects/.ready:

@@ -15,6 +15,8 @@ from hypothesis import HealthCheck, settings
 
 from benchmarks.guard import guard
 
+pytest_plugins = ["tests.harness.fixtures", "tests.harness.local_queue"]
+
 # No deadline, and no error for slow generation: the machine may be slow or busy.
 settings.register_profile(
     "suite", max_examples=100, deadline=None, print_blob=True, suppress_health_check=[HealthCheck.too_slow]

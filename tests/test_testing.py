@@ -20,9 +20,6 @@ from cqueue.errors import Refused, Unavailable
 from cqueue.raft.clock import SystemClock
 from cqueue.testing import LocalQueue
 from tests.support import eventually
-from tests.worker.conftest import still_clock
-
-__all__ = ["still_clock"]
 
 WEEK_S = 7 * 86_400
 

@@ -95,4 +95,4 @@ jobs:
         run: |
           Start-Process wsl -ArgumentList "--user root -- /opt/cqueue/bin/cqueue serve"
           curl.exe --fail --retry 60 --retry-delay 1 --retry-all-errors http://127.0.0.1:3000/readyz
-          python -m pytest --confcutdir tests/systems tests/systems
+          python -m pytest --confcutdir tests/system tests/system

@@ -14,12 +14,10 @@ from typing import Any, Final
 import pytest
 
 from cqueue import Client, Job
-from tests.frameworks.environments import ROOT, SDKS
-from tests.harness.fixtures import StartCommand, StartNode, cleanup, ports, start_command, start_node
+from tests.compatibility.libraries.environments import ROOT, SDKS
+from tests.harness.fixtures import StartCommand, StartNode
 from tests.harness.processes import START_S, Command, Node, environment
 from tests.support import do_without, eventually
-
-__all__ = ["cleanup", "ports", "start_command", "start_node"]
 
 VERSIONS: Final = ("5.2", "5.3", "5.4", "5.5", "5.6", "5.7")
 

@@ -18,7 +18,7 @@ from typing import Final
 from xml.etree import ElementTree as ET
 
 from benchmarks.guard import guard
-from tests.frameworks.environments import SDKS
+from tests.compatibility.libraries.environments import SDKS
 from tests.harness.processes import CQUEUE
 
 VERSION: Final = "5.7.0"

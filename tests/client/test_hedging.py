@@ -1,4 +1,4 @@
-"""Clients get past one silent or misconfigured node. tests/scenarios/one_bad_node.yaml has the cases for Node.js, too.
+"""Clients get past one silent or misconfigured node. both_languages/one_bad_node.yaml has cases for Node.js, too.
 
 No test measures time. With an `answer_s` of an hour, a client that waits for the silent node never gets on.
 """
@@ -24,10 +24,10 @@ from cqueue.client import async_connections, blocking_http, connections, hedging
 from cqueue.client.hedging import Race
 from cqueue.client.request import Request
 from cqueue.client.retry import Response, Send
+from tests.client.both_languages.lossy import LossyServer
 from tests.client.test_retry import ADDED, BROKEN, GONE, NO_LEADER, Drive, problem
 from tests.harness.fixtures import StartCluster
 from tests.raft.authority import Authority
-from tests.scenarios.lossy import LossyServer
 from tests.support import eventually
 
 HOUR_S = 3_600

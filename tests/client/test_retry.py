@@ -1,4 +1,4 @@
-"""The retry policy without a network, on a clock of its own. tests/scenarios has what all clients have in common."""
+"""The retry policy without a network, on a clock of its own. both_languages/ has what all clients have in common."""
 
 from __future__ import annotations
 

@@ -117,7 +117,7 @@ def test_a_silent_node_leaves_the_outcome_unknown(send_all: SendAll) -> None:
 
 
 def test_a_refusal_is_read_although_the_server_does_not_read_the_body() -> None:
-    """Some proxies answer a large request at once, and stop reading. tests/scenarios has the same for `Client`."""
+    """Some proxies answer a large request at once, and stop reading. both_languages/ has the same for `Client`."""
     with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor() as threads:
         request = Send(f"http://127.0.0.1:{listener.getsockname()[1]}", "PUT", "/", {}, bytes(20 << 20), 2)
         replies = threads.submit(awaited, [request], int)

@@ -1,4 +1,4 @@
-"""Failures that tests.stories does not cover: nodes in memory, disks that are never synced, and stale reads."""
+"""Failures that tests.harness.outages does not cover: nodes in memory, disks that are never synced, and stale reads."""
 
 from __future__ import annotations
 

@@ -9,10 +9,10 @@ import pytest
 
 from cqueue.core.types.feature_level import LEVEL
 from tests.cluster.machines import Site, commands_of
+from tests.compatibility.releases.conftest import older
 from tests.harness import load
 from tests.harness.processes import HOST, START_S
 from tests.support import eventually
-from tests.versions.conftest import older
 
 __all__ = ["older"]
 

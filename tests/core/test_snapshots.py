@@ -28,9 +28,9 @@ from cqueue.core.types.operations import (
 )
 from cqueue.core.types.queries import Explain, GetHistory, GetJob, GetQueue, GetStats, ListJobs, ListQueues
 from cqueue.simulation import invariants
+from tests.compatibility.releases.recordings import record, replay
 from tests.core.driver import LEASE_MS, Driver, batch, encode
 from tests.core.random_logs import random_log
-from tests.versions.recordings import record, replay
 
 STATISTICS = Snapshot.__struct_fields__.index("statistics")
 

@@ -39,7 +39,7 @@ def test_without_an_engine_the_docker_tests_fail_on_ci_and_are_skipped_elsewhere
             "pytest_timeout",
             "-m",
             "docker",
-            "tests/docker/test_image.py",
+            "tests/deploy/containers/test_image.py",
         ],
         cwd=ROOT,
         env={**kept, "DOCKER_HOST": NOBODY, **variables},

@@ -12,11 +12,9 @@ from pathlib import Path
 import pytest
 import urllib3
 
-from tests.harness.fixtures import Ports, StartCommand, StartNode, cleanup, ports, start_command, start_node
+from tests.harness.fixtures import Ports, StartCommand, StartNode
 from tests.harness.processes import Node
 from tests.support import eventually
-
-__all__ = ["cleanup", "ports", "start_command", "start_node"]
 
 pytestmark = pytest.mark.cluster
 

@@ -20,7 +20,7 @@ from cqueue.web.auth.principal import NAME_CHARS_MAX, QUEUES_BYTES_MAX, QUEUES_M
 from cqueue.web.replica import link as replica_link
 from cqueue.web.routes.route_spec import specs_of
 from cqueue.web.server import admission
-from tests.contract.documents import given_app
+from tests.compatibility.api.documents import given_app
 from tests.docs.pages import ROOT, anchors_of, prose_of, rows_of, sections_of, subsections_of, unstated
 from tests.docs.reference import PAGES, made
 

@@ -18,14 +18,20 @@ from tests.javascript.package import installed
 HOW_TOS = {path.stem: path.read_text(encoding="utf-8") for path in sorted((DOCS / "how-to").glob("*.md"))}
 RUN_ELSEWHERE = {
     *("send-tasks-from-django", "send-tasks-from-fastapi", "use-djangos-tasks", "switch-celery"),  # tests/packages
-    *("push-jobs", "work-in-bash", "work-in-go", "send-webhooks", "scale-workers"),  # tests/recipes
-    "add-a-second-cluster",  # tests/recipes
-    *("use-sqs-clients", "test-with-sqs"),  # tests/sqs
+    *(
+        "push-jobs",
+        "work-in-bash",
+        "work-in-go",
+        "send-webhooks",
+        "scale-workers",
+    ),  # test_shell_examples.py, test_whole_programs.py
+    "add-a-second-cluster",  # test_shell_examples.py
+    *("use-sqs-clients", "test-with-sqs"),  # tests/web/sqs/sdks
     "use-node",  # tests/javascript
     "deploy-on-kubernetes",  # tests/deploy
     *("replace-a-dead-node", "add-or-remove-a-node", "recover-a-cluster", "upgrade-a-cluster"),  # tests/cluster
     *("deploy-with-systemd", "switch-tls-on", "change-the-cluster-secret"),  # tests/cluster
-    "deploy-with-docker",  # tests/docker
+    "deploy-with-docker",  # tests/deploy/containers
 }
 WORDS_MAX = 1_000
 NODE_JS = "\n## In Node.js\n"

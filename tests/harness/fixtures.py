@@ -1,4 +1,4 @@
-"""Fixtures that start real processes, for the conftest.py of several test packages.
+"""Fixtures that start real processes.
 
 All processes are killed at the end of the test. If it failed, pytest shows their output.
 """

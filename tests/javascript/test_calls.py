@@ -1,4 +1,4 @@
-"""What the client does beyond the calls in tests/scenarios, which are made one after the other."""
+"""What the client does beyond the calls in tests/client/both_languages, which are made one after the other."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Steps and waits, as far as JavaScript differs from Python: tests/scenarios has what both have in common."""
+"""Steps and waits, where JavaScript differs from Python. tests/client/both_languages has the common cases."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ import pytest
 from cqueue import Client
 from cqueue.client.models import Job
 from cqueue.testing import LocalQueue
-from tests.handlers import trial
+from tests.compatibility.releases.test_mixed import restart
 from tests.harness.fixtures import StartNode
 from tests.harness.processes import START_S
 from tests.javascript.package import start
 from tests.support import eventually
-from tests.versions.test_mixed import restart
+from tests.worker.generated_handlers import trial
 
 PROGRAM: Final = """
 import { Client, Worker } from "cqueue-client";
@@ -245,7 +245,7 @@ def test_a_mistake_with_steps_is_not_retried(run: Run, handler: str, error: str)
 def test_a_generated_program_returns_what_it_would_without_a_queue(
     project: Path, tmp_path: Path, *, is_interrupted: bool
 ) -> None:
-    """The programs of tests/handlers, also if their workers are stopped and killed at random points."""
+    """The programs of tests/worker/generated_handlers, even if workers are stopped and killed at random points."""
     worker = shutil.copy(Path(trial.__file__).with_name("worker.mjs"), project)
     assert trial.faults_of(["node", worker], tmp_path, range(trial.PROGRAMS), is_interrupted=is_interrupted) == []
 

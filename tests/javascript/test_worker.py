@@ -1,4 +1,4 @@
-"""The worker as a guest in a process of Node.js. tests/scenarios has what it has in common with that for Python."""
+"""The worker as a guest in a process of Node.js. tests/client/both_languages has the cases shared with Python."""
 
 from __future__ import annotations
 

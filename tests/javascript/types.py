@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
 
-from tests.contract.documents import COPY
+from tests.compatibility.api.documents import COPY
 
 PACKAGE: Final = Path(__file__).parents[2] / "packages" / "javascript"
 TYPES: Final = PACKAGE / "src" / "api.ts"

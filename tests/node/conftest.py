@@ -8,11 +8,9 @@ from typing import Any
 
 import pytest
 
-from tests.harness.fixtures import StartNode, cleanup, ports, start_cluster, start_command, start_node
+from tests.harness.fixtures import StartNode
 from tests.harness.processes import Node
 from tests.node.https import DevCa
-
-__all__ = ["cleanup", "ports", "start_cluster", "start_command", "start_node"]
 
 
 @pytest.fixture

@@ -15,11 +15,10 @@ from typing import Final
 import pytest
 
 from tests.docs.examples import DOCS, FENCE, follow, terminals
-from tests.harness.fixtures import cleanup
+from tests.docs.test_shell_examples import copy_checkout, prefix
 from tests.packages.environments import ROOT, Environment, interpreters
-from tests.recipes.test_pages import copy_checkout, prefix
 
-__all__ = ["cleanup", "prefix"]
+__all__ = ["prefix"]
 
 pytestmark = [pytest.mark.package, pytest.mark.timeout(900)]
 

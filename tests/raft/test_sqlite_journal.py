@@ -18,9 +18,9 @@ from cqueue.errors import Unusable
 from cqueue.raft import sqlite_journal
 from cqueue.raft.clock import SystemClock
 from cqueue.raft.file_log_store import ANY_NODE, FileStore
+from tests.compatibility.releases.write import KEPT
 from tests.raft.interrupted import CUT, interrupted_at
 from tests.raft.media import Stored, stored_in
-from tests.versions.write import KEPT
 
 CHANGES: Final = ("fsync", "fdatasync", "pwrite", "replace", "unlink", "mkdir")
 FILE: Final = "journal.sqlite3"

@@ -8,10 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.fixtures import cleanup, ports, start_cluster, start_command, start_node
 from tests.relay.databases import File, Outbox, Server
-
-__all__ = ["cleanup", "ports", "start_cluster", "start_command", "start_node"]
 
 
 @pytest.fixture(scope="session")

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from cqueue import Client
-from tests.frameworks.project_copy import Project
+from tests.compatibility.libraries.project_copy import Project
 from tests.harness.fixtures import StartCommand, StartNode
 from tests.harness.processes import START_S
 from tests.relay.databases import Server

@@ -1,4 +1,4 @@
-"""Provides an app that talks to an empty queue, and the fixtures that start real processes."""
+"""Provides an app that talks to an empty queue."""
 
 from __future__ import annotations
 
@@ -6,9 +6,6 @@ import pytest
 
 from cqueue import App
 from cqueue.testing import LocalQueue
-from tests.worker.conftest import cleanup, ports, q, start_command, start_node, still_clock
-
-__all__ = ["app", "cleanup", "ports", "q", "start_command", "start_node", "still_clock"]
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""`gather` and `enqueue_next` of tasks and handlers. tests/scenarios has what both workers do alike."""
+"""`gather` and `enqueue_next` of tasks and handlers. tests/client/both_languages has what both workers do alike."""
 
 from __future__ import annotations
 

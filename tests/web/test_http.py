@@ -24,7 +24,7 @@ from cqueue.web.http.response import Answer, write
 from cqueue.web.server import exchange
 from cqueue.web.server.exchange import KnownHeads
 from cqueue.web.server.request_reader import Request, peer_environ
-from tests.contract.documents import given_app
+from tests.compatibility.api.documents import given_app
 from tests.web.web import ANSWER_S, Web
 
 ENQUEUE = "PUT /jobs/enqueue HTTP/1.1\r\nHost: x\r\n"

@@ -14,7 +14,7 @@ import pytest
 
 from cqueue.node import ipc
 from cqueue.web.replica.link import HELD_FACTOR, OVERLOADED_RETRY_S, REQUESTS_MIN, ReplicaLink
-from tests.contract.documents import given_app
+from tests.compatibility.api.documents import given_app
 from tests.support import eventually
 from tests.web.conftest import ask_until_connected
 from tests.web.replica import StandInReplica

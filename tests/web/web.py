@@ -17,7 +17,7 @@ from typing import Any
 
 import urllib3
 
-from tests.contract import answers
+from tests.compatibility.api import answers
 from tests.harness.preloaded import Preloaded
 from tests.support import eventually
 from tests.web import serve

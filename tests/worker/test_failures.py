@@ -1,4 +1,4 @@
-"""The last failure of a job is an error in the log. tests/frameworks/test_sentry.py has the same for Sentry."""
+"""The last failure of a job is an error in the log. tests/compatibility/libraries has the same for Sentry."""
 
 from __future__ import annotations
 

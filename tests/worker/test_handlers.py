@@ -45,7 +45,7 @@ def done(q: LocalQueue, handler: Callable[[Job, Context], Any], **options: Any) 
 
 
 def test_the_return_value_of_a_handler_is_the_result(q: LocalQueue) -> None:
-    """Whole numbers of any size stay exact. tests/scenarios has the values that every language has."""
+    """Whole numbers of any size stay exact. tests/client/both_languages has the values that every language has."""
     result = {"a": [1, None, 2**70]}
     job = done(q, lambda _job, _context: result)
     assert (job.status, job.result, job.attempt) == ("CONCLUDED", result, 1)

@@ -1,0 +1,346 @@
+"""Runs the scenarios in the YAML files of this folder with each client and a real node.
+
+A scenario says what every client does, by the names of the Python client. A step is a call with its arguments, the last
+of which are options; or one of these:
+
+    work: settings of a worker, and the actions of its handlers by job type. It runs until the queue is empty, or
+          with `until_empty: false` until `stop`. With `fails`, it ends with an error. The type "*" stands for all
+          others, and `limits` has the time limits of single types. With `stopped_early`, it is first stopped and
+          run, prints "returned", and waits for `go`. It prints the events in `logs`, and with `log_throws` its log
+          then throws. With `beside: true`, the scenario goes on while the worker empties the queue
+    ended: wait until that worker has ended
+    go: let the handler go on that is in `wait_for_go`
+    stop: send it SIGTERM, and compare what its handlers have printed
+    signal: send it this signal, and go on
+    insist: send it SIGTERM until it has ended with an error
+    hear: wait until its handlers have printed these lines, or those of `any_order`
+    lose: so many answers from now on
+    proxy: what the server of `lossy` and `login` does from now on; tests/client/both_languages/lossy.py has the names
+    seen: how many `requests` and `connections` that server has had
+    requests: those of that server in whose path and body this regular expression is found. `summary_of` has what it
+          gives
+    holding: wait until that server has held back so many answers
+    let_go: it sends those answers
+    together: how often to make a call at the same time, with the calls `beside` it. It gives the count of each outcome.
+          "$n" stands for the number of the call; an enqueue with that payload must get the id of its own job
+    begin: the same, but the scenario goes on meanwhile. In Python, these calls are tasks of an `AsyncClient`
+    end: wait for the calls that were begun last, and count their outcomes; with `abort`, stop them first.
+          `last` has the outcomes of the last of those calls
+    logged: the events that the client has logged
+    wall_clock: hold the wall clock of the client at so many seconds, until `null`
+    open, make_worker: make a client or a worker with these settings
+    open_with_variable: make a client while `CQUEUE_NODE` is the first argument; a second one is its own address
+    output: read the output of a job to its end. It gives the `count` and the `text` of the chunks, `status` and `cut`
+    index: the attribute of the client
+    register: give a new worker a handler for each list of types; a number stands for a list of so many types
+    run_without_handlers: run a new worker
+    fill: add so many jobs of the type `echo`, each of which has one attempt
+    kill: the first node of a cluster, which was the leader when the scenario began
+    concluded: wait until so many jobs are
+    send: an HTTP request of the test itself, with a method, a path, a body and perhaps headers
+
+as: a name for the result, for `$name` in later steps. gives: what the result has, at least. raises: or the error.
+`{like: pattern}` stands for a text in which this regular expression is found, or for a list in whose JSON it is.
+`{at_least: n}` and `{at_most: n}` stand for a number, and `{hours_ahead: n}` for a time, rounded to hours from now.
+eventually: repeat the call until it gives that. $queue is a queue of the scenario's own.
+With `tls`, the server of `lossy` has HTTPS. $certificates is the folder of the files, and $nodes the address.
+$lossy and $closed are the host and port of those places, and $text(n) is a text of so many characters.
+A scenario with `realtime` needs a machine that keeps up with the clock, and runs in `make realtime`.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import signal
+import ssl
+import subprocess
+import sys
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, closing
+from datetime import UTC, datetime, timedelta
+from functools import cache
+from itertools import count
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any, Final
+
+import pytest
+import urllib3
+import yaml
+
+from tests.client.both_languages.lossy import LossyServer, Request
+from tests.harness.processes import HOST, START_S, Node, Ports, environment
+from tests.javascript.package import installed
+from tests.raft.authority import Authority
+from tests.support import eventually
+
+FOLDER: Final = Path(__file__).parent
+SCENARIOS: Final = [each for file in sorted(FOLDER.glob("*.yaml")) for each in yaml.safe_load(file.read_bytes())]
+CLIENTS: Final = ("python", "javascript")
+STOP_S: Final = 30
+"""Until a worker that is stopped has ended, as Kubernetes wants it."""
+SECOND_SIGNAL_S: Final = 1.5
+"""Signals within a second count as one."""
+STEP_KEYS: Final = {"as", "gives", "raises", "eventually", "types", "fails", "beside", "last"}
+_NUMBERS: Final = count(1)
+
+pytestmark = pytest.mark.cluster
+
+
+def matches(value: Any, wanted: Any) -> bool:
+    """Whether a value has at least what is wanted. Fields that are false may be missing."""
+    if isinstance(wanted, dict) and "like" in wanted:
+        return bool(re.search(wanted["like"], value if isinstance(value, str) else json.dumps(value), re.DOTALL))
+    if isinstance(wanted, dict) and wanted.keys() & {"at_least", "at_most"}:
+        return wanted.get("at_least", value) <= value <= wanted.get("at_most", value)
+    if isinstance(wanted, dict) and "hours_ahead" in wanted:
+        ahead = value and datetime.fromisoformat(str(value)) - datetime.now(UTC)
+        return bool(ahead) and round(ahead / timedelta(hours=1)) == wanted["hours_ahead"]
+    if isinstance(wanted, dict) and isinstance(value, dict):
+        return all(matches(value.get(name, each and None), each) for name, each in wanted.items())
+    if isinstance(wanted, list) and isinstance(value, list):
+        return len(value) == len(wanted) and all(map(matches, value, wanted))
+    return bool(value == wanted)
+
+
+def summary_of(requests: Sequence[Request]) -> dict[str, Any]:
+    """The `count` of requests, the `bytes` of the largest, and lists with an entry for each request.
+
+    repeats: how often the same body has come at most.
+    keys, sessions, bodies: equal ones have the same number, counted from 1; 0 stands for none. awaited: the header.
+    """
+
+    def numbered(values: Sequence[object]) -> list[int]:
+        known = list(dict.fromkeys(filter(None, values)))
+        return [known.index(value) + 1 if value else 0 for value in values]
+
+    keys = [each.headers.get("Idempotency-Key", "") for each in requests]
+    return {
+        "count": len(requests),
+        "bytes": max((len(each.body) for each in requests), default=0),
+        "repeats": max(Counter(each.body for each in requests).values(), default=0),
+        "keys": numbered(keys),
+        "sessions": numbered([key.partition(".")[0] for key in keys]),
+        "bodies": numbered([each.body for each in requests]),
+        "awaited": [each.headers.get("Idempotency-Awaited") for each in requests],
+    }
+
+
+def tls_in(folder: Path) -> ssl.SSLContext:
+    """The context of a server that requires a certificate. Writes ca.pem, other.pem, client.pem and client.key."""
+    authority = Authority(folder)
+    Authority(folder, "other")
+    authority.given_files("client", name="client")
+    files = authority.given_files("127.0.0.1")
+    tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=authority.path)
+    tls.load_cert_chain(files.cert, files.key)
+    tls.verify_mode = ssl.CERT_REQUIRED
+    return tls
+
+
+class Driver:
+    """The program that uses one client. All scenarios share its process for calls, and each opens a new client."""
+
+    def __init__(self, client: str, folder: Path, cleanup: ExitStack) -> None:
+        self.client = client
+        if client == "javascript":
+            program = installed(folder) / "client.mjs"
+            program.write_bytes((FOLDER / "client.mjs").read_bytes())
+            self._command = ["node", str(program)]
+        else:
+            self._command = [sys.executable, "-m", "tests.client.both_languages.client"]
+        self._caller = self.start("call", [], cleanup)
+
+    def start(self, mode: str, arguments: list[Any], cleanup: ExitStack) -> subprocess.Popen[str]:
+        """Start the program."""
+        command = [*self._command, mode, *map(json.dumps, arguments)]
+        process = subprocess.Popen(
+            command, env=environment(), cwd=FOLDER.parents[2], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+        )
+        cleanup.callback(process.communicate)
+        cleanup.callback(process.kill)
+        return process
+
+    def call(self, name: str, arguments: list[Any], target: str = "") -> dict[str, Any]:
+        """The outcome of a call."""
+        print(json.dumps([name, arguments, target]), file=self._caller.stdin, flush=True)
+        return json.loads(self._caller.stdout.readline())
+
+
+@pytest.fixture(scope="module")
+def driver_of(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[str], Driver]]:
+    """Gives the driver of a client."""
+    with ExitStack() as stack:
+        yield cache(lambda client: Driver(client, tmp_path_factory.getbasetemp(), stack))
+
+
+class Scenario:
+    """One run of a scenario with one client."""
+
+    def __init__(self, driver: Driver, scenario: dict[str, Any], nodes: Sequence[Node], cleanup: ExitStack) -> None:
+        self._driver, self._nodes, self._cleanup = driver, list(nodes), cleanup
+        self._known: dict[str, Any] = {}
+        self._queue = f"{driver.client}-{next(_NUMBERS)}"
+        self._folder = cleanup.enter_context(TemporaryDirectory()) if "tls" in scenario else ""
+        self._lossy = LossyServer(nodes[0].url, tls=tls_in(Path(self._folder)) if self._folder else None)
+        cleanup.callback(self._lossy.server_close)
+        cleanup.callback(self._lossy.shutdown)
+        closed = cleanup.enter_context(closing(Ports()))
+        urls = ",".join(node.url for node in nodes)
+        places = {"node": urls, "cluster": urls, "lossy": self._lossy.url, "closed": f"{HOST}:{closed.reserve()}"}
+        places["login"] = self._lossy.url.replace("//", "//ann:se%40cret@")
+        self._address = ",".join(places[name] for name in scenario.get("nodes", ["node"]))
+        self._names = {"queue": self._queue, "nodes": self._address, "certificates": self._folder}
+        self._names |= {name: places[name].rpartition("/")[2] for name in ("lossy", "closed")}
+        self._begun: list[list[Any]] = []
+        self._worker: subprocess.Popen[str] | None = None
+        assert driver.call("open", [self._address, scenario.get("settings", {})]) == {"result": None}
+
+    def run(self, step: dict[str, Any]) -> None:
+        """Do one step, and compare its outcome."""
+        name = next(iter(step.keys() - STEP_KEYS))
+        text = re.sub(rf"\$({'|'.join(self._names)})", lambda found: self._names[found[1]], json.dumps(step))
+        step = json.loads(re.sub(r"\$text\((\d+)\)", lambda found: "x" * int(found[1]), text))
+        given = step[name]
+        match name:
+            case "lose" | "proxy" | "seen" | "requests" | "holding" | "let_go":
+                self._steer_proxy(name, given, step)
+            case "together" | "begin" | "end":
+                self._call_together(name, given, step)
+            case "send" if "eventually" in step:
+                eventually(lambda: matches(self._send(*given), step["gives"]), within_s=START_S)
+            case "send":
+                self._known[step.get("as", "")] = answer = self._send(*given)
+                assert matches(answer, step.get("gives", {})), answer
+            case "fill":
+                jobs = [{"queue": self._queue, "type": "echo", "max_attempts": 1}] * given
+                self._nodes[0].call("PUT", "/jobs/enqueue", jobs)
+            case "kill":
+                self._nodes.pop(0).kill()
+            case "concluded":
+                path = f"/jobs/count?status=CONCLUDED&queue={self._queue}"
+                eventually(lambda: self._nodes[0].call("GET", path).body["matched"] >= given, within_s=START_S)
+            case "work" | "ended" | "stop" | "signal" | "insist" | "hear" | "go":
+                self._steer_worker(name, given, step)
+            case _:
+                self._check_call(name, given, step)
+
+    def _steer_proxy(self, name: str, given: Any, step: dict[str, Any]) -> None:
+        lossy = self._lossy
+        match name:
+            case "lose":
+                lossy.losing = given
+            case "proxy":
+                vars(lossy).update(given)
+            case "seen":
+                assert {"requests": len(lossy.requests), "connections": lossy.connections} == given
+            case "requests":
+
+                def summary() -> dict[str, Any]:
+                    return summary_of([each for each in lossy.requests if each.has(given)])
+
+                if step.get("eventually"):
+                    eventually(lambda: matches(summary(), step["gives"]), within_s=START_S)
+                else:
+                    assert matches(summary(), step["gives"]), summary()
+            case "holding":
+                eventually(lambda: lossy.holding >= given, within_s=START_S)
+            case "let_go":
+                lossy.let_go.set()
+
+    def _call_together(self, name: str, given: Any, step: dict[str, Any]) -> None:
+        if name != "end":
+            text = json.dumps(given[1:])
+            calls = [json.loads(text.replace('"$n"', str(number))) for number in range(given[0])]
+            self._begun.append(calls if '"$n"' in text else [])
+            given = self._id(calls + step.get("beside", []))
+        outcomes = self._driver.call(name, [given] if name == "end" else given)["result"]
+        if name == "begin":
+            return
+        assert Counter(each.get("code", "done") for each in outcomes) == step["gives"], outcomes
+        assert "last" not in step or matches(outcomes[-len(step["last"]) :], step["last"]), outcomes
+        numbered = self._begun.pop()
+        for number in range(0, len(numbered), len(numbered) // 10 + 1):
+            assert self._driver.call("get", [outcomes[number]["result"]["id"]])["result"]["payload"] == number
+
+    def _steer_worker(self, name: str, given: Any, step: dict[str, Any]) -> None:
+        match name:
+            case "work":
+                arguments = [self._address, {"until_empty": True, **given}, step["types"]]
+                self._worker = self._driver.start("work", arguments, self._cleanup)
+                if given.get("until_empty", True) and "beside" not in step:
+                    self._steer_worker("ended", None, step)
+            case "ended":
+                assert (self._worker.wait(START_S) != 0) == step.get("fails", False)
+            case "signal":
+                self._worker.send_signal(signal.Signals[given])
+            case "stop":
+                self._worker.send_signal(signal.SIGTERM)
+                printed, _ = self._worker.communicate(timeout=STOP_S)
+                assert (printed.split(), self._worker.returncode) == (given, 0)
+            case "insist":
+                assert eventually(self._signal_again, within_s=START_S, ignoring=subprocess.TimeoutExpired)
+            case "hear" if "any_order" in given:
+                assert {self._worker.stdout.readline().strip() for _ in given["any_order"]} == {*given["any_order"]}
+            case "hear":
+                assert [self._worker.stdout.readline().strip() for _ in given] == given
+            case "go":
+                print(file=self._worker.stdin, flush=True)
+
+    def _signal_again(self) -> int:
+        self._worker.terminate()
+        return self._worker.wait(SECOND_SIGNAL_S)
+
+    def _check_call(self, name: str, given: list[Any], step: dict[str, Any]) -> None:
+        if step.get("eventually"):
+            eventually(lambda: matches(self._call(name, given, step), {"result": step["gives"]}), within_s=START_S)
+            return
+        wanted = step["raises"] if "raises" in step else {"result": step["gives"]} if "gives" in step else {}
+        outcome = self._call(name, given, step)
+        assert matches(outcome, wanted), f"{name}: {outcome}, not {wanted}"
+        assert "raises" in step or "result" in outcome, f"{name}: {outcome}"
+
+    def _call(self, name: str, arguments: list[Any], step: dict[str, Any]) -> dict[str, Any]:
+        outcome = self._driver.call(name, self._id(arguments), step.get("as", ""))
+        self._known[step.get("as", "")] = outcome.get("result")
+        return outcome
+
+    def _id(self, argument: Any) -> Any:
+        if isinstance(argument, list):
+            return [self._id(each) for each in argument]
+        if isinstance(argument, dict):
+            return {name: self._id(each) for name, each in argument.items()}
+        found = re.fullmatch(r"\$(\w+)\.(id|lease_token)", argument) if isinstance(argument, str) else None
+        return self._known[found[1]][found[2]] if found else argument
+
+    def _send(self, method: str, path: str, body: str, headers: dict[str, str] | None = None) -> Any:
+        body, path = (
+            re.sub(r"\$\w+\.(id|lease_token)", lambda found: str(self._id(found[0])), each) for each in (body, path)
+        )
+        answer = urllib3.request(method, self._nodes[0].url + path, body=body.encode(), headers=headers)
+        assert answer.status < 300, answer.data
+        return answer.json()
+
+
+def parameter_of(scenario: dict[str, Any]) -> object:
+    """A scenario with its name, in its tier."""
+    return pytest.param(scenario, id=scenario["name"], marks=[pytest.mark.realtime] if "realtime" in scenario else [])
+
+
+@pytest.mark.parametrize("scenario", [parameter_of(scenario) for scenario in SCENARIOS])
+@pytest.mark.parametrize("client", CLIENTS)
+def test_every_client_behaves_alike(
+    client: str, scenario: dict[str, Any], request: pytest.FixtureRequest, cleanup: ExitStack
+) -> None:
+    """As the scenario says."""
+    if scenario.get("nodes") == ["cluster"]:
+        cluster = request.getfixturevalue("start_cluster")()
+        leader = cluster.leader()
+        nodes = [leader, *cluster.others(leader)]
+    else:
+        nodes = [request.getfixturevalue("node")]
+    run = Scenario(request.getfixturevalue("driver_of")(client), scenario, nodes, cleanup)
+    for step in scenario["steps"]:
+        run.run(step)

@@ -1,0 +1,1 @@
+"""What cqueue has to stay compatible with: its released API, its earlier releases, and other libraries."""

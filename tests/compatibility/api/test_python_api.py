@@ -1,0 +1,62 @@
+"""The public Python API: its page, and its compatibility with the last release."""
+
+from __future__ import annotations
+
+import inspect
+import json
+import re
+from importlib import import_module
+
+import pytest
+
+import cqueue
+from cqueue import logs, models
+from cqueue.worker import worker
+from tests.compatibility.api.documents import DOCS
+from tests.compatibility.api.python_api import MODULES, RELEASED, breaks, described, user_manual, words_of
+
+
+def test_the_api_keeps_everything_of_the_last_release():
+    assert list(breaks(json.loads(RELEASED.read_bytes()), described())) == []
+
+
+@pytest.mark.parametrize(
+    ("function", "expected"),
+    [
+        (lambda a=0, b=1, c=2: (a, b, c), []),
+        (lambda a: a, ["f has lost 1:b", "f has lost b"]),
+        (lambda a, c=2, b=1: (a, b, c), ["f has lost 1:b"]),
+        (lambda a, b: (a, b), ["f requires b"]),
+        (None, ["f is gone"]),
+    ],
+)
+def test_the_comparison_finds_what_breaks_a_call(function, expected):
+    current = {"f": " ".join(words_of(function))} if function else {}
+    assert list(breaks({"f": " ".join(words_of(lambda a, b=1: (a, b)))}, current)) == expected
+
+
+@pytest.mark.parametrize("module", MODULES)
+def test_the_page_lists_exactly_the_public_names(module):
+    page = (DOCS / "reference/python-api.md").read_text(encoding="utf-8")
+    section = page.partition(f"## `{module}`\n")[2].partition("\n## ")[0]
+    listed = re.findall(r"`(\w+)`", "".join(re.findall(r"^\|[^|]*", section, re.MULTILINE)))
+    assert sorted(listed) == sorted(import_module(module).__all__)
+
+
+def test_the_manual_imports_only_public_names():
+    imports = re.findall(r"from (cqueue[\w.]*) import (\w+(?:, \w+)*)", user_manual())
+    imported = {f"{module}.{name}" for module, names in imports for name in names.split(", ")}
+    assert "cqueue.App" in imported
+    assert imported - {*described(), *MODULES} == set()
+
+
+def test_every_model_that_a_client_returns_is_public():
+    methods = inspect.getmembers(cqueue.Client, inspect.isfunction)
+    returned = " ".join(str(inspect.signature(method).return_annotation) for _, method in methods)
+    internal = vars(import_module("cqueue.client.models")).keys() - {*models.__all__, "Any", "AnyPage"}
+    assert internal & set(re.findall(r"\w+", returned)) == set()
+
+
+def test_the_documented_loggers_keep_their_names():
+    assert logs.AUDIT == "cqueue.audit"
+    assert worker.log._logger.name.startswith("cqueue.worker.")

@@ -1,0 +1,109 @@
+"""Runs tasks of Django: the tests of a project, and workers of a cluster whose leader dies."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+from tests.compatibility.libraries.project_copy import FINISHED_S, Project
+from tests.harness.fixtures import StartCluster, StartCommand, StartNode
+from tests.harness.processes import START_S, Cluster, Ports
+from tests.node.two_clusters import Two
+from tests.support import eventually
+
+pytestmark = [pytest.mark.frameworks, pytest.mark.cluster]
+
+TASKS: Final = 300
+
+
+@pytest.mark.parametrize("name", ["django", "django-backport"])
+def test_the_tests_of_the_project_pass(
+    name: str, start_node: StartNode, start_command: StartCommand, tmp_path: Path
+) -> None:
+    """With the tasks of Django, and with those of the backport."""
+    said = Project(name, tmp_path, start_node(), start=start_command).run("test", "shop")
+    assert "\nOK\n" in said
+
+
+def test_no_task_is_lost_when_the_leader_dies(
+    start_cluster: StartCluster, start_command: StartCommand, tmp_path: Path
+) -> None:
+    """Nor does one run twice: the number of an order is unique. Two workers run while tasks are enqueued."""
+    cluster: Cluster = start_cluster(3)
+    project = Project("django", tmp_path, *cluster.nodes, start=start_command)
+    project.run("migrate")
+    workers = [project.start("cqueue_worker", option, "2") for option in ("--concurrency", "--processes")]
+    producer = project.start(
+        "shell",
+        "-c",
+        f"""
+from shop import models, tasks
+results = []
+for number in range({TASKS}):
+    results.append(tasks.take.enqueue(number))
+    if number == {TASKS // 3}:
+        print("a third is enqueued", flush=True)
+for result in results:
+    tasks.take.get_backend().client.wait(int(result.id))
+    result.refresh()
+print("results:", *{{result.status.value for result in results}}, "orders:", models.Order.objects.count())
+""",
+    )
+    eventually(lambda: "a third is enqueued" in producer.log, within_s=START_S)
+    cluster.leader().kill()
+    assert producer.wait(FINISHED_S) == 0, producer.log
+    assert f"results: SUCCESSFUL orders: {TASKS}" in producer.log
+    assert [worker.stop() for worker in workers] == [0, 0]
+
+
+def test_results_are_found_in_other_clusters(
+    ports: Ports, cleanup: ExitStack, start_command: StartCommand, tmp_path: Path
+) -> None:
+    """The node of the settings need not be in the cluster of the tasks."""
+    two = Two(tmp_path, ports)
+    for node in (two.north, two.south):
+        cleanup.callback(node.close)
+    two.start_ready()
+    project = Project("django", tmp_path, two.south, start=start_command)
+    project.run("migrate")
+    code = """
+from django.core.management import call_command
+from django.db import transaction
+from shop import tasks
+for backend in ("after_commit", "outbox"):
+    for _ in range(2):
+        with transaction.atomic():
+            added = tasks.add.using(backend=backend).enqueue(3, 4)
+        call_command("cqueue_worker", backend=backend, until_empty=True, verbosity=0)
+        added.refresh()
+        print(added.return_value)
+"""
+    assert project.run("shell", "-v", "0", "-c", code).split() == ["7"] * 4
+
+
+def test_the_worker_restarts_when_code_has_changed(
+    start_node: StartNode, start_command: StartCommand, tmp_path: Path
+) -> None:
+    """After an error in the code, it starts with the next change. SIGTERM ends it."""
+    project = Project("django", tmp_path, start_node(), start=start_command)
+    code = project.directory / "shop" / "tasks.py"
+    text = code.read_text()
+    worker = project.start("cqueue_worker", "--reload")
+
+    def result(starts: int) -> str:
+        eventually(lambda: worker.log.count("Running tasks") == starts, within_s=START_S)
+        code = "from shop.tasks import add; print(add.get_backend().client.result(int(add.enqueue(3, 4).id)))"
+        return project.run("shell", "-v", "0", "-c", code).strip()
+
+    assert result(1) == "7"
+    code.write_text(text.replace("return x + y", "return x * y"))
+    assert result(2) == "12"
+    code.write_text("import shop.missing\n" + text)
+    eventually(lambda: "No module named 'shop.missing'" in worker.log, within_s=START_S)
+    code.write_text(text.replace("return x + y", "return x - y"))
+    assert result(3) == "-1"
+    assert worker.stop() == 0
+    worker.wait_gone()

@@ -1,0 +1,70 @@
+"""Finds the previous version in the Git history: the last commit with a lower feature level.
+
+It runs unchanged, with the current dependencies. cqueue.core.types.feature_level describes the levels.
+"""
+
+from __future__ import annotations
+
+import re
+import subprocess
+from functools import cache
+from pathlib import Path
+from typing import Final
+
+from cqueue.core.types.feature_level import LEVEL
+from tests.support import extract
+
+ROOT: Final = Path(__file__).parents[3]
+MODULES: Final = ("cqueue/core/types/feature_level.py", "cqueue/core/feature_level.py", "cqueue/core/levels.py")
+"""Where the level is declared; the other paths are those of earlier versions."""
+_LEVEL: Final = re.compile(r"^LEVEL: Final = (\d+)$", re.MULTILINE)
+
+
+class NoHistory(Exception):
+    """The previous version is not available from this directory."""
+
+
+@cache
+def previous(level: int = LEVEL) -> str:
+    """The last commit with a lower level than this one. The missing history of a shallow clone is fetched first.
+
+    Raises:
+        NoHistory: this is not a clone, or its history is not available.
+    """
+    if _git("rev-parse", "--is-shallow-repository").strip() == b"true":
+        _git("fetch", "--quiet", "--unshallow")
+    raised = _git("log", "--format=%H", "-G^LEVEL: Final = ", "--", *MODULES)
+    for commit in ("HEAD", *(f"{commit}^" for commit in raised.decode().split())):
+        if level_at(commit) < level:
+            return _git("rev-parse", commit).decode().strip()
+    raise NoHistory(f"no commit reads less than level {level}")
+
+
+def level_at(commit: str) -> int:
+    """The feature level of the version at a commit."""
+    there = _git("ls-tree", "--name-only", commit, "--", *MODULES).decode().split()
+    found = _LEVEL.search(_git("show", f"{commit}:{there[0]}").decode())
+    assert found is not None, f"{there[0]} at {commit} names no level"
+    return int(found[1])
+
+
+def export(commit: str, directory: Path) -> Path:
+    """Write the files of a commit into an empty directory; returns it."""
+    # With the permissions of a checkout, so that an image build reuses the layers that did not change.
+    extract(_git("-c", "tar.umask=0022", "archive", commit), directory)
+    return directory
+
+
+def variables_of(directory: Path) -> dict[str, str]:
+    """The environment variables with which Python runs the version in this directory."""
+    return {"PYTHONPATH": str(directory), "PYTHONSAFEPATH": "1"}
+
+
+def _git(*arguments: str) -> bytes:
+    try:
+        done = subprocess.run(["git", "-C", str(ROOT), *arguments], capture_output=True, check=False, timeout=60)
+    except FileNotFoundError as error:
+        raise NoHistory("git is not installed") from error
+    if done.returncode != 0:
+        raise NoHistory(done.stderr.decode().strip())
+    return done.stdout

@@ -1,0 +1,47 @@
+"""A program that lets each release that has no recordings yet apply some random logs."""
+
+from __future__ import annotations
+
+import lzma
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Final
+
+from msgspec.msgpack import encode
+
+from cqueue.core.types.feature_level import LEVEL, LEVEL_FIRST
+from tests.compatibility.releases.previous import export, previous, variables_of
+from tests.compatibility.releases.recordings import file_of, record
+from tests.core.random_logs import random_log
+
+COMMITS: Final = {1: "b170d54", 2: "689935e", 3: "3cf2c64", 4: "e59fdc3", 5: "43b79b95", 6: "cdadf5d8"}
+"""The releases that are not the last commit of their level."""
+ENTRIES: Final = 200
+SEEDS: Final = {
+    1: (),
+    2: (34,),
+    3: (2, 7, 26),
+    4: (25, 26, 35, 37),
+    5: (15, 25, 37, 42),
+    6: (17, 41, 43),
+    7: (1, 2, 47),
+}
+"""By level, a few seeds whose logs depend on as many rules as possible. One more log rises through all levels.
+
+Since 0.6, a rewind to the step `s` renames an earlier step `s#2` to `s`, also in entries of 0.5, which did not do that.
+So some logs of level 5, such as that of seed 46, do not replay equally.
+"""
+
+
+def main() -> None:
+    """Write the missing files."""
+    for level in [level for level in range(LEVEL_FIRST, LEVEL) if not file_of(level).exists()]:
+        logs = [random_log(seed, [level], ENTRIES, level) for seed in SEEDS.get(level, (1, 2, 3))]
+        logs.append(random_log(0, range(LEVEL_FIRST, level + 1), ENTRIES, level))
+        with TemporaryDirectory() as directory:
+            release = export(COMMITS.get(level) or previous(level + 1), Path(directory))
+            file_of(level).write_bytes(lzma.compress(encode(record(logs, variables_of(release)))))
+
+
+if __name__ == "__main__":
+    main()

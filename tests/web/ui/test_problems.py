@@ -1,0 +1,376 @@
+"""Each incident appears in the command, on the page and in the metric, and disappears after the advised action.
+
+An incident is a generator: it causes its problem, yields the subject, gets the problem, and follows the advice. With
+the variable `SCREENSHOTS`, a folder gets a picture of each incident at two widths.
+"""
+
+import os
+import re
+import shlex
+import signal
+from concurrent.futures import ThreadPoolExecutor
+from functools import cached_property
+from threading import Event
+
+import pytest
+import urllib3
+from playwright.sync_api import expect
+
+from benchmarks.harness.delays import Delays
+from cqueue import Client, testing
+from tests.cli.running import run
+from tests.compatibility.releases.conftest import older
+from tests.compatibility.releases.test_mixed import restart
+from tests.support import eventually
+from tests.web.ui.conftest import PATIENCE_MS
+
+__all__ = ["older"]
+
+pytestmark = [pytest.mark.browser, pytest.mark.cluster]
+
+expect.set_options(timeout=PATIENCE_MS)
+
+DAY_S = 86_400
+
+
+class Scene:
+    """The node or the cluster of one incident. `url` is the node that the operator asks."""
+
+    def __init__(self, request):
+        self.fixture, self.url = request.getfixturevalue, ""
+
+    @cached_property
+    def q(self):
+        """A node whose clock can be moved."""
+        queue = self.fixture("cleanup").enter_context(testing.queue())
+        self.url = f"http://{queue.address}"
+        return queue
+
+    def member(self, **settings):
+        """Start three nodes, and return a follower. The operator asks the other follower."""
+        self.cluster = self.fixture("start_cluster")(**settings)
+        self.asked, member = self.cluster.others(self.cluster.leader())
+        self.url = self.asked.url
+        return member
+
+    def type(self, command):
+        said = run(*shlex.split(command)[1:], node=self.url)
+        assert said.exit_code == 0, said
+        return said
+
+    def send(self, method, path, body=None):
+        return urllib3.request(method, self.url + path, json=body, retries=False, timeout=60)
+
+    def running(self, **options):
+        self.q.enqueue(**options)
+        return self.q.dequeue(lease_seconds=DAY_S)
+
+    def work(self):
+        while jobs := self.q.dequeue_many(1000):
+            self.q.conclude_many(jobs)
+
+    def counted(self):
+        """The codes for which the metric is not 0, or None if the node has sent no metrics."""
+        samples = re.findall(r'cqueue_problems\{code="(\w+)".* (\d+)', self.send("GET", "/metrics").data.decode())
+        return {code for code, count in samples if int(count)} if samples else None
+
+
+def a_member_is_killed(scene):
+    member = scene.member()
+    member.kill()
+    yield member.settings["raft_addr"]
+    member.start_ready()
+
+
+def a_member_is_frozen(scene):
+    member = scene.member()
+    member.pause()
+    yield member.settings["raft_addr"]
+    assert f"{member.settings['raft_addr']}  member  disconnected" in scene.type("cqueue cluster status").stdout
+    member.resume()
+
+
+def a_disk_stalls(scene, megabytes=1):
+    delays = Delays(scene.fixture("tmp_path"), 1, 0)
+    # With a variable of Python, the nodes are not forked, and so load the library.
+    variables = {"LD_PRELOAD": str(delays.directory / "delays.so"), "PYTHONUNBUFFERED": "1"}
+    member = scene.member(durable=True, variables=variables)
+    with delays.stalled(member.name):
+        for _ in range(megabytes):
+            scene.asked.call("PUT", "/jobs/enqueue", {"payload": "x" * 1_000_000, "delay_seconds": DAY_S})
+        yield member.settings["raft_addr"]
+
+
+def a_member_misses_many_writes(scene):
+    yield from a_disk_stalls(scene, megabytes=80)
+
+
+def one_member_is_restored_from_a_backup(scene):
+    member = scene.member(durable=True)
+    directory = member.settings["data_dir"]
+    member.stop()
+    scene.type(f"cqueue backup {directory}.backup")
+    scene.type(f"cqueue restore {directory}.backup --data-dir {directory} --force")
+    member.start()
+    yield member.settings["raft_addr"]
+    scene.type(f"cqueue cluster rejoin --data-dir {directory}")
+    member.stop()
+    member.start_ready()
+
+
+def an_upgrade_misses_a_member(scene):
+    member = scene.member(durable=True, variables=scene.fixture("older"))
+    assert scene.type("cqueue status --check").stdout == "No queues yet\n"
+    for node in scene.cluster.others(member):
+        restart(node, {})
+    problem = yield ""
+    assert f"{member.settings['raft_addr']} runs 0." in problem["message"]
+    restart(member, {})
+
+
+def a_reload_fails_on_another_member(scene):
+    settings = scene.fixture("tmp_path") / "cqueue.toml"
+    settings.write_text("")
+    member = scene.member(config=str(settings))
+    settings.write_text("no TOML")
+    member.send_signal(signal.SIGHUP)
+    yield member.settings["raft_addr"]
+    settings.write_text("")
+    member.send_signal(signal.SIGHUP)
+
+
+def the_cluster_is_full(scene):
+    scene.url = scene.fixture("start_node")(max_jobs=2).url
+    scene.send("PUT", "/jobs/enqueue", [{}, {}])
+    yield "jobs"
+    scene.type("cqueue purge 1 2 --yes")
+
+
+def a_quota_refuses_every_job(scene):
+    scene.q.set_quota("shop-*", 100_000)
+    while scene.send("PUT", "/jobs/enqueue", {"queue": "shop-mail", "delay_seconds": DAY_S}).status == 201:
+        pass
+    yield "shop-*"
+    scene.type("cqueue quota set shop-* --max-bytes 300KB")
+    scene.q.advance(10)
+
+
+def a_quota_refuses_children(scene):
+    scene.q.set_quota("default", 100_000)
+    scene.q.enqueue("x" * 60_000, delay_seconds=DAY_S)
+    parent = scene.running()
+    children = {"lease_token": parent.lease_token, "children": "parts", "enqueue": [{"payload": "x" * 90_000}]}
+    assert scene.send("POST", f"/jobs/{parent.id}/release", children).status == 503
+    scene.q.release(parent, delay_seconds=3600)
+    yield "default"
+    assert (
+        scene.type("cqueue explain 2")
+        .rows[0][2]
+        .startswith("the jobs that this job tried to enqueue were refused: the quota 'default'")
+    )
+    scene.type("cqueue quota set default --max-bytes 1MB")
+    scene.q.advance(3600)
+    scene.work()
+
+
+def a_queue_is_full(scene):
+    scene.q.configure_queue("default", max_depth=1)
+    scene.q.enqueue(delay_seconds=DAY_S)
+    yield "default"
+    scene.type("cqueue configure default max_depth=10")
+
+
+def every_attempt_fails(scene):
+    scene.q.fail(scene.running(), error="ConnectionError: the bank is down", retry_in_seconds=0)
+    problem = yield "default"
+    assert scene.type(problem["command"]).rows[0][-1] == problem["error"]
+    scene.q.enqueue_many([{}] * 30)
+    scene.work()
+
+
+def a_job_has_died(scene):
+    scene.q.fail(scene.running(), error="no address", retryable=False)
+    scene.q.advance(900)
+    yield "default"
+    scene.type("cqueue redrive 1")
+    scene.work()
+
+
+def a_clean_up_died_hours_ago(scene):
+    scene.q.fail(scene.running(on_failure="refund"), retryable=False)
+    scene.q.fail(scene.q.dequeue(), error="the bank is down", retryable=False)
+    scene.q.advance(7200)
+    scene.type((yield "default")["command"])
+    scene.work()
+
+
+def a_dependency_was_cancelled(scene):
+    scene.q.enqueue(depends_on=[scene.q.enqueue().id], on_parent_failure="block")
+    scene.type("cqueue status")
+    scene.q.cancel(1)
+    yield "default"
+    scene.type("cqueue redrive 1")
+    scene.q.dequeue(lease_seconds=DAY_S)
+
+
+def a_hung_job_blocks_fifty(scene):
+    scene.running(order_key="ada")
+    scene.q.enqueue_many([{"order_key": "ada"}] * 50)
+    scene.q.advance(7200)
+    scene.type((yield "default")["command"])
+    scene.work()
+
+
+def no_worker_runs(scene):
+    scene.q.enqueue()
+    scene.q.advance(90)
+    yield "default"
+    scene.work()
+
+
+def the_workers_are_too_few(scene):
+    scene.running()
+    scene.q.enqueue()
+    scene.q.advance(400)
+    yield "default"
+    scene.work()
+
+
+def a_provider_throttles(scene, subject="default", **options):
+    scene.q.release(scene.running(**options), pause_seconds=3600)
+    scene.type((yield subject)["command"])
+    scene.work()
+
+
+def a_provider_throttles_a_shared_limit(scene):
+    scene.q.set_limit("bank", consumers_adjust=True)
+    yield from a_provider_throttles(scene, "bank", shared_limit="bank")
+
+
+def a_shared_limit_is_missing(scene):
+    scene.running(shared_limit="bank")
+    yield "bank"
+    scene.type("cqueue limit set bank --max-in-progress 5")
+
+
+def a_queue_is_paused(scene):
+    scene.q.pause_queue("mail")
+    scene.type((yield "mail")["command"])
+
+
+INCIDENTS = {
+    a_member_is_killed: "member_down",
+    a_member_is_frozen: "member_down",
+    a_disk_stalls: "disk_slow",
+    a_member_misses_many_writes: "member_behind",
+    one_member_is_restored_from_a_backup: "member_diverged",
+    an_upgrade_misses_a_member: "upgrade_unfinished",
+    a_reload_fails_on_another_member: "reload_failed",
+    the_cluster_is_full: "limit_full",
+    a_quota_refuses_every_job: "quota_full",
+    a_quota_refuses_children: "spawn_refused",
+    a_queue_is_full: "queue_full",
+    every_attempt_fails: "failing",
+    a_job_has_died: "jobs_dead",
+    a_clean_up_died_hours_ago: "cleanup_dead",
+    a_dependency_was_cancelled: "dependency_failed",
+    a_hung_job_blocks_fifty: "no_progress",
+    no_worker_runs: "no_consumer",
+    the_workers_are_too_few: "queue_late",
+    a_provider_throttles: "throttled",
+    a_provider_throttles_a_shared_limit: "limit_throttled",
+    a_shared_limit_is_missing: "limit_missing",
+    a_queue_is_paused: "queue_paused",
+}
+
+
+@pytest.fixture
+def scene(request, cleanup):
+    return Scene(request)
+
+
+@pytest.mark.parametrize("incident", INCIDENTS)
+def test_an_incident_is_shown_everywhere_until_the_advice_is_followed(incident, scene, open_page):
+    steps, code = incident(scene), INCIDENTS[incident]
+    subject = next(steps)
+
+    def listed():
+        problems = scene.send("GET", "/status").json().get("problems", ())
+        return [each for each in problems if (each["code"], each["subject"]) == (code, subject)]
+
+    [problem] = eventually(listed, within_s=90)
+    said = run("status", "--check", "--retry", 60, node=scene.url)
+    assert (said.exit_code, f"[{code}]" in said.stdout, problem["advice"] in said.stdout) == (1, True, True)
+    eventually(lambda: code in (scene.counted() or ()))
+    page = open_page(f"{scene.url}/ui")
+    row = page.locator(f"[data-code={code}]", has_text=subject)
+    expect(row).to_contain_text(problem["advice"].replace("`", ""))
+    for width in (1200, 390) if (folder := os.environ.get("SCREENSHOTS")) else ():
+        page.set_viewport_size({"width": width, "height": 520})
+        page.screenshot(path=f"{folder}/{code}-{width}.png")
+
+    with pytest.raises(StopIteration):
+        steps.send(problem)
+    eventually(lambda: not listed() and code not in scene.type("cqueue status --retry 60").stdout, within_s=90)
+    eventually(lambda: (codes := scene.counted()) is not None and code not in codes)
+    page.evaluate("document.dispatchEvent(new Event('visibilitychange'))")  # the page then asks at once
+    expect(row).to_have_count(0)
+
+
+def test_a_cluster_under_load_with_saturated_limits_and_sleeping_jobs_is_well(scene):
+    scene.member()
+    queues, is_over = ["narrow", "slow", "keyed", "shared", "free"], Event()
+    with Client(scene.url) as client, ThreadPoolExecutor() as pool:
+        client.configure_queue("narrow", max_in_progress=1)
+        client.configure_queue("slow", rate_per_second=5)
+        client.configure_queue("keyed", key_rate_per_second=5)
+        client.set_limit("bank", rate_per_second=5)
+        client.enqueue_many([{}] * 20)
+        for job in client.dequeue_many(20):
+            client.release(job, wait_for="approval")
+        keys = {"keyed": {"limit_key": "ada"}, "shared": {"shared_limit": "bank"}}
+
+        def work():
+            while not is_over.is_set():
+                client.enqueue_many([{"queue": queue, **keys.get(queue, {})} for queue in queues] * 5)
+                if jobs := client.dequeue_many(50, queues=queues):
+                    client.conclude_many(jobs)
+
+        def is_well_until_much_is_done():
+            scene.type("cqueue status --check --retry 60")
+            assert not scene.counted()
+            return client.count_jobs(queue="slow", status="CONCLUDED") >= 15
+
+        workers = [pool.submit(work) for _ in range(2)]
+        try:
+            eventually(is_well_until_much_is_done, within_s=90)
+        finally:
+            is_over.set()
+        for worker in workers:
+            worker.result()
+
+
+def test_the_list_of_jobs_shows_arguments_selects_by_key_and_hides_transient_jobs(scene, open_page):
+    scene.q.enqueue_many(
+        [{"payload": {"to": name, "text": "x" * 999}, "fairness_key": name} for name in ("ada", "bob")]
+    )
+    scene.q.enqueue("heartbeat", queue="events.transient", fairness_key="ada")
+    page = open_page(f"{scene.url}/ui#/jobs")
+    rows = page.locator("tbody tr")
+    expect(rows).to_have_text([re.compile(f'"to":"{name}".*x…') for name in ("bob", "ada")])
+    page.get_by_label("Fairness key").fill("ada")
+    page.keyboard.press("Enter")
+    expect(rows).to_have_count(1)
+    page.get_by_role("button", name="Cancel…").click()
+    page.get_by_role("button", name="Cancel 1 job").click()
+    eventually(lambda: [job.status for job in scene.q.iter_jobs()] == ["CANCELLED", "QUEUED", "QUEUED"])
+    page.goto(f"{scene.url}/ui#/jobs?queue=events.transient")
+    expect(rows).to_contain_text(["heartbeat"])
+
+
+def test_the_list_of_queues_marks_pauses_and_full_quotas(scene, open_page):
+    next(a_quota_refuses_every_job(scene))
+    next(a_provider_throttles(scene))
+    page = open_page(f"{scene.url}/ui#/queues")
+    expect(page.locator("tr[data-key=shop-mail] .badge")).to_have_text("Quota full")
+    expect(page.locator("tr[data-key=default] .badge")).to_have_text("Throttled")

@@ -1,0 +1,109 @@
+// A worker that runs the programs of tests/worker/generated_handlers/programs.py. worker.py is its twin, and describes the arguments.
+import { appendFileSync, existsSync, writeFileSync } from "node:fs";
+import { setTimeout as pause } from "node:timers/promises";
+import { ChildFailed, ChildrenFailed, Client, Dead, Worker } from "cqueue-client";
+
+class Declined extends Error {
+  constructor({ step }) {
+    super("no funds");
+    this.step = step;
+  }
+}
+
+const WAIT = { timeoutSeconds: 3_600 };
+const [address, folder, chancesMax, how] = process.argv.slice(2);
+const client = new Client(address);
+const settings = {
+  concurrency: 30,
+  graceSeconds: 0,
+  cleanupSeconds: 30,
+  leaseSeconds: 86_400,
+  errors: [Declined],
+  log() {},
+};
+const worker = new Worker(address, settings);
+let chances = 0;
+
+worker.job("child", ({ payload: [name, fails] }) => {
+  if (fails) throw new Dead(name);
+  return name;
+});
+
+worker.job((job, context) => {
+  async function interrupt() {
+    if (chancesMax === "0" || ++chances < Number(chancesMax)) return;
+    if (how === "kill") process.kill(process.pid, "SIGKILL");
+    worker.stop();
+    while (!context.reason) await pause(2, undefined, { ref: false });
+  }
+
+  async function work(name, kind, caught) {
+    await interrupt();
+    const { steps = [], step_errors: errors = [] } = await client.get(job);
+    const failed = errors.map((each) => each.name);
+    const isStored = steps.some((each) => each.name === name) || (kind === "declined" && failed.includes(name));
+    const unstored = caught.filter((each) => !failed.includes(each));
+    appendFileSync(`${folder}/ledger`, `${JSON.stringify([job.id, name, isStored, unstored])}\n`);
+    if (kind === "slow") await pause(10);
+    await interrupt();
+    if (kind === "declined") throw new Declined({ step: name });
+    const tried = `${folder}/${job.id} ${name.replaceAll("/", " ")}`;
+    if (["flaky", "retried"].includes(kind) && !existsSync(tried)) {
+      writeFileSync(tried, "");
+      throw new Error("connection refused");
+    }
+    return name;
+  }
+
+  function step(name, kind, caught) {
+    const retries = kind === "retried" ? { maxAttempts: 2, backoff: { seconds: 60 } } : {};
+    return context.step(name, () => work(name, kind, caught), retries);
+  }
+
+  async function block(statements, rounds, caught) {
+    const trace = [];
+    for (const each of statements) trace.push((await statement(each, rounds, caught)) ?? null);
+    return trace;
+  }
+
+  async function statement([verb, first, second, third], rounds, caught) {
+    if (verb === "step") return step(first + rounds, second, caught);
+    if (verb === "removed" && (job.steps ?? []).every((each) => each.attempt)) await step(first + rounds, verb, caught);
+    if (verb === "try") {
+      try {
+        return await block(first, rounds, caught);
+      } catch (error) {
+        if (third === "declined" && !(error instanceof Declined)) throw error;
+        const failed = error.step ?? "another";
+        return ["caught", failed, await block(second, rounds, [...caught, failed])];
+      }
+    }
+    if (verb === "loop") {
+      const trace = [];
+      for (let at = 0; at < first; at++) trace.push(await block(second, `${rounds}/${at}`, caught));
+      return trace;
+    }
+    if (verb === "all") return Promise.all(first.map((branch) => block(branch, rounds, caught)));
+    if (verb === "sleep") await context.sleep(first, { hours: 1 });
+    if (verb === "wait") {
+      const answer = await context.waitFor(first, WAIT);
+      return [answer, await block(answer ? second : third, rounds, caught)];
+    }
+    if (verb === "gather") {
+      const jobs = second.map((fails, at) => ({ type: "child", payload: [`${first}${rounds}:${at}`, fails] }));
+      const results = await context.gather(first + rounds, jobs, { returnErrors: third }).catch((error) => {
+        if (error instanceof ChildrenFailed) return error.results;
+        throw error;
+      });
+      return results.map((each) => (each instanceof ChildFailed ? "failed" : each));
+    }
+    if (verb === "first") {
+      const names = first.map((name) => name + rounds);
+      const answer = await context.waitForAny(names, WAIT);
+      return answer && [answer.name, answer.value];
+    }
+  }
+
+  return block(job.payload, "", []);
+});
+await worker.run({ untilEmpty: true });

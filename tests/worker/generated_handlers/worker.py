@@ -1,0 +1,194 @@
+"""A worker that runs the programs of programs.py, in threads and in tasks; worker.mjs is its twin.
+
+Arguments: the node, a directory, after how many chances to interrupt itself (0: never), how ("stop" or "kill"), and the
+rule to switch off (0: none). Each run of a step is a line in the file `ledger` of the directory.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import os
+import signal
+import sys
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from itertools import count
+from pathlib import Path
+from typing import Any, Final
+
+from cqueue import Cancelled, ChildFailed, ChildrenFailed, Client, Context, Dead, Job, Worker
+from cqueue.worker import waits
+from cqueue.worker.step_callers import complete
+from cqueue.worker.step_flow import Flow
+from cqueue.worker.stored_steps import StoredSteps
+from tests.worker.generated_handlers.programs import Program
+
+WAIT_S: Final = 3_600
+ADDRESS, FOLDER, CHANCES, HOW, RULE = sys.argv[1:]
+client, chances = Client(ADDRESS), count(1)
+late_step_ran_again = threading.Event()
+worker = Worker(ADDRESS, concurrency=30, grace_s=0, cleanup_s=30, lease_seconds=86_400)
+
+
+class Declined(Exception):
+    """step: the name of the step."""
+
+    def __init__(self, *, step: str) -> None:
+        super().__init__("no funds")
+        self.step = step
+
+
+class Run:
+    """One call of the handler. Without `is_async`, its coroutines never suspend, and its branches are threads."""
+
+    def __init__(self, job: Job, context: Context, *, is_async: bool) -> None:
+        self._job, self._context, self._is_async = job, context, is_async
+
+    async def block(self, block: Program, rounds: str, caught: tuple[str, ...]) -> list[Any]:
+        """Run statements. caught: the steps whose errors have led here."""
+        return [await self._statement(statement, rounds, caught) for statement in block]
+
+    async def _statement(self, statement: list[Any], rounds: str, caught: tuple[str, ...]) -> Any:  # noqa: C901, PLR0911
+        match statement:
+            case ["step", name, kind]:
+                return await self._step(name + rounds, kind, caught)
+            case ["removed", name] if all(step.attempt for step in self._job.steps):
+                await self._step(name + rounds, "removed", caught)
+            case ["try", body, handler, catches]:
+                try:
+                    return await self.block(body, rounds, caught)
+                except Declined if catches == "declined" else Exception as error:  # noqa: B030
+                    failed = getattr(error, "step", "another")
+                    return ["caught", failed, await self.block(handler, rounds, (*caught, failed))]
+            case ["loop", times, body]:
+                return [await self.block(body, f"{rounds}/{at}", caught) for at in range(times)]
+            case ["all", branches]:
+                return await self._side_by_side([self.block(branch, rounds, caught) for branch in branches])
+            case ["sleep", name]:
+                await self._wait([name])
+            case ["wait", name, answered, over]:
+                answer = await self._wait([name])
+                return [answer and answer[1], await self.block(answered if answer else over, rounds, caught)]
+            case ["first", names]:
+                return await self._wait([name + rounds for name in names])
+            case ["gather", name, fail, returns]:
+                return await self._gather(name + rounds, fail, return_errors=returns)
+        return None
+
+    async def _gather(self, name: str, fail: list[bool], *, return_errors: bool) -> list[Any]:
+        jobs = [{"type": "child", "payload": [f"{name}:{at}", fails]} for at, fails in enumerate(fail)]
+        try:
+            if self._is_async:
+                results = await self._context.gather_async(name, jobs, return_errors=return_errors)
+            else:
+                results = self._context.gather(name, jobs, return_errors=return_errors)
+        except ChildrenFailed as error:
+            results = error.results
+        return ["failed" if isinstance(each, ChildFailed) else each for each in results]
+
+    async def _side_by_side(self, branches: list[Any]) -> list[Any]:
+        if not self._is_async:
+            with ThreadPoolExecutor(len(branches)) as pool:
+                return [done.result() for done in [pool.submit(complete, branch) for branch in branches]]
+        if self._job.id % 2:
+            return await asyncio.gather(*branches)
+        async with asyncio.TaskGroup() as group:
+            tasks = [group.create_task(branch) for branch in branches]
+        return [task.result() for task in tasks]
+
+    async def _wait(self, names: list[str]) -> Any:
+        if self._is_async:
+            return await self._context.wait_for_any_async(names, WAIT_S)
+        return self._context.wait_for_any(names, WAIT_S)
+
+    async def _step(self, name: str, kind: str, caught: tuple[str, ...]) -> Any:
+        context = self._context.retrying(2, backoff={"seconds": 60}) if kind == "retried" else self._context
+        if self._is_async:
+            return await context.step_async(name, asyncio.to_thread, self._work, name, kind, caught)
+        return context.step(name, self._work, name, kind, caught)
+
+    def _work(self, name: str, kind: str, caught: tuple[str, ...]) -> str:
+        self._interrupt()
+        job = client.get(self._job)
+        failed = {each.name for each in job.step_errors}
+        is_stored = name in [step.name for step in job.steps] or (kind == "declined" and name in failed)
+        with Path(FOLDER, "ledger").open("a") as ledger:
+            ledger.write(json.dumps([job.id, name, is_stored, sorted(set(caught) - failed)]) + "\n")
+        time.sleep(0.01 if kind == "slow" else 0)
+        self._interrupt()
+        if kind == "declined":
+            raise Declined(step=name)
+        tried = Path(FOLDER, f"{job.id} {name.replace('/', ' ')}")
+        if kind in {"flaky", "retried"} and not tried.exists():
+            tried.touch()
+            raise ConnectionError
+        if kind == "late" and tried.exists():
+            late_step_ran_again.set()
+        elif kind == "late":
+            tried.touch()
+            late_step_ran_again.wait(30)
+        return name
+
+    def _interrupt(self) -> None:
+        if not 0 < int(CHANCES) <= next(chances):
+            return
+        if HOW == "kill":
+            os.kill(os.getpid(), signal.SIGKILL)
+        worker.stop()
+        self._context.cancelled.wait(30)
+
+
+def switch_off(rule: int) -> None:
+    """Break a rule that workers keep. Rule 2 is kept by the queue."""
+    begin = StoredSteps.__init__
+
+    def as_old_steps(own: Any, *arguments: Any) -> None:
+        begin(own, *arguments)
+        own._of_old_workers = set(own.results)
+
+    def left_unless_stopped(own: Any, error: Any) -> None:
+        own._ending = None if isinstance(error, Cancelled) else error
+
+    broken: dict[int, tuple[Any, str, Any]] = {
+        1: (StoredSteps, "send_errors", lambda _: []),
+        3: (StoredSteps, "__init__", as_old_steps),
+        4: (Flow, "until", lambda *_: steps_not_awaited()),
+        5: (Flow, "left", property(lambda own: own._ending, left_unless_stopped)),
+        6: (waits, "_numbered", lambda name, _: name),
+    }
+    if rule in broken:
+        setattr(*broken[rule])
+
+
+async def steps_not_awaited() -> None:
+    """Instead of waiting for running steps."""
+
+
+@worker.job("child")
+def child(job: Job, _context: Context) -> str:
+    """Return the name in the payload, or fail."""
+    name, fails = job.payload
+    if fails:
+        raise Dead(name)
+    return name
+
+
+@worker.job("threads")
+def in_threads(job: Job, context: Context) -> Any:
+    """Run a program by blocking."""
+    return complete(Run(job, context, is_async=False).block(job.payload, "", ()))
+
+
+@worker.job("tasks")
+async def in_tasks(job: Job, context: Context) -> Any:
+    """Run a program in the event loop."""
+    return await Run(job, context, is_async=True).block(job.payload, "", ())
+
+
+if __name__ == "__main__":
+    logging.disable()
+    switch_off(int(RULE))
+    worker.run(until_empty=True)
