@@ -15,7 +15,7 @@ from hypothesis import HealthCheck, settings
 
 from benchmarks.guard import guard
 
-pytest_plugins = ["tests.harness.fixtures", "tests.harness.local_queue"]
+pytest_plugins = ["tests.harness.fixtures", "tests.harness.local_queue", "tests.harness.wording"]
 
 # No deadline, and no error for slow generation: the machine may be slow or busy.
 settings.register_profile(

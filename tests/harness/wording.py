@@ -1,0 +1,53 @@
+"""The fixture `wording`, which compares a message with a snapshot that `make snapshots` writes.
+
+    assert (refusal.code, refusal.detail) == ("queue_full", wording)
+
+The snapshots of a test module are in `__snapshots__` beside the module. Parts of a message that differ between runs,
+such as ports and temporary folders, are replaced first.
+"""
+
+from __future__ import annotations
+
+import re
+import tempfile
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import pytest
+from syrupy.extensions.amber import AmberSnapshotExtension
+
+from cqueue import __version__
+
+if TYPE_CHECKING:
+    from syrupy.assertion import SnapshotAssertion
+
+_TEMPORARY: Final = re.escape(tempfile.gettempdir())
+VARYING: Final = {
+    _TEMPORARY + r"/(pytest-of-\w+/pytest-\d+/(popen-gw\d+/)?[\w-]+|tmp\w{8}|cqueue-\w{8})": "<tmp>",
+    re.escape(str(Path(__file__).parents[2])): "<checkout>",
+    r"(?:(?<=127\.0\.0\.1:)|(?<=localhost:)|(?<=\[::1\]:)|(?<=port ))[3-6]\d{4}\b": "<port>",
+    r"\b20[2-9]\d-\d\d-\d\d[T ]\d\d:\d\d(:\d\d(\.\d+)?)?(Z|[+-]\d\d:\d\d)?": "<time>",
+    rf"(?<![\d.]){re.escape(__version__)}(?!\.?\d)": "<version>",
+}
+"""Patterns of what differs between runs, machines or releases, and their replacements."""
+
+
+class _Wording(AmberSnapshotExtension):
+    def serialize(self, data: object, **options: object) -> str:
+        # Otherwise `make snapshots` would record that a message is missing, and the test would pass from then on.
+        assert data, "there is no message to compare with the snapshot"
+        text = super().serialize(data, **options)
+        for pattern, replacement in VARYING.items():
+            text = re.sub(pattern, replacement, text)
+        return text
+
+
+@pytest.fixture
+def wording(snapshot: SnapshotAssertion) -> SnapshotAssertion:
+    """Equals a message, or a list of messages, if the snapshot has the same text. Each comparison has its snapshot."""
+    return snapshot.with_defaults(extension_class=_Wording)
+
+
+def without_numbers(message: str) -> str:
+    """Replace the numbers in a message whose counts, sizes or durations depend on the machine or on its speed."""
+    return re.sub(r"\d+(?:[.,]\d+)*", "<number>", message)
