@@ -42,9 +42,23 @@ class _Wording(AmberSnapshotExtension):
         return text
 
 
+class _AnyWording:
+    def __eq__(self, message: object) -> bool:
+        return bool(message)
+
+    __hash__ = None
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    reason = "for other versions of Python or of libraries, whose own words are part of some messages"
+    parser.addoption("--any-wording", action="store_true", help=f"accept any message instead of its snapshot, {reason}")
+
+
 @pytest.fixture
-def wording(snapshot: SnapshotAssertion) -> SnapshotAssertion:
+def wording(snapshot: SnapshotAssertion, pytestconfig: pytest.Config) -> SnapshotAssertion | _AnyWording:
     """Equals a message, or a list of messages, if the snapshot has the same text. Each comparison has its snapshot."""
+    if pytestconfig.getoption("--any-wording"):
+        return _AnyWording()
     return snapshot.with_defaults(extension_class=_Wording)
 
 
