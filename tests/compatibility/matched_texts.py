@@ -1,0 +1,22 @@
+"""Texts that a released program recognises by comparing strings. They must not be reworded.
+
+`test_matched_texts.py` checks that each is still produced. All other messages are compared with snapshots.
+"""
+
+from typing import Final
+
+UNKNOWN_FIELD: Final = ": unknown field"
+"""Ends the refusal of a field, after its JSON pointer.
+
+Workers in Python and Node.js conclude from it that the node is too old for the field. `cqueue enqueue --file` suggests
+`--as-payload` when it finds the words.
+"""
+
+UNKNOWN_PARAMETER: Final = r"parameter.*{name}"
+"""A pattern for the refusal of a query parameter. The web page then repeats a list of jobs without that parameter."""
+
+UNKNOWN_TASK: Final = "there is no such task in the code of this worker"
+"""The line that a Django worker adds to a job's log. Other workers find it to learn how long the job has waited."""
+
+CHILD_TIMED_OUT: Final = "had not ended at the timeout"
+"""The reason that a worker stores with the steps of a job. A replay sets `ChildFailed.timed_out` by it."""
