@@ -91,10 +91,11 @@ def test_an_exception_in_a_child_is_reported() -> None:
         found(Child(fail))
 
 
-def test_a_killed_child_has_failed() -> None:
+def test_a_killed_child_has_failed(wording) -> None:
     """The error has the child's wait status."""
-    with pytest.raises(Failed, match="status 9"):
+    with pytest.raises(Failed) as raised:
         found(Child(lambda: bytes(os.kill(os.getpid(), 9) or 0)))
+    assert str(raised.value) == wording
 
 
 def test_a_child_never_waits_for_its_parent_to_read() -> None:

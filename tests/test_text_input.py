@@ -28,43 +28,43 @@ def test_a_byte_order_mark_is_removed() -> None:
 
 @pytest.mark.parametrize("read", [to_text, to_utf8, parse_json, parse_toml])
 @pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be", "utf-32", "utf-32-le", "utf-32-be"])
-def test_the_error_for_utf_16_or_utf_32_names_the_encoding(read: object, encoding: str) -> None:
+def test_the_error_for_utf_16_or_utf_32_names_the_encoding(read: object, encoding: str, wording) -> None:
     """With and without a byte order mark."""
-    assert why(read, TEXT.encode(encoding)) == f"is {encoding[:6].upper()}: save or send it as UTF-8"
+    sentence = why(read, TEXT.encode(encoding))
+    assert encoding[:6].upper() in sentence
+    assert sentence == wording
 
 
-def test_the_error_for_a_code_page_has_the_position_of_the_first_invalid_byte() -> None:
+def test_the_error_for_a_code_page_has_the_position_of_the_first_invalid_byte(wording) -> None:
     """It suggests common code pages, as the bytes do not identify theirs."""
     sentence = why(to_text, TEXT.encode("windows-1252"))
-    assert sentence.startswith("is not UTF-8 (byte 11)")
+    assert sentence == wording
     assert "Windows-1252" in sentence
 
 
 @pytest.mark.parametrize(
-    ("data", "cause"),
+    "data",
     [
-        (b"// a job\n{}", "JSON does not allow comments (byte 0)"),
-        (b'{"a":1 /* one */}', "JSON does not allow comments (byte 7)"),
-        (b'{"a":1, # one\n"b":2}', "JSON does not allow comments (byte 8)"),
-        (b"{} // a job", "JSON does not allow comments (byte 3)"),
-        (b'{"a":NaN}', "does not allow NaN or Infinity"),
-        (b'{"a":[-Infinity]}', "does not allow NaN or Infinity"),
-        (b"```json\n{}\n```", "Markdown code fence"),
-        (b"{}\n```", "Markdown code fence"),
-        (b"{'a':1}", "double quotes"),
-        (b"'{a:1}'", "double quotes"),
-        (b'{"a":1}\r{"a":2}\r', "CR alone"),
-        (b'{"a":1}\n{"a":2}\n', "trailing characters (byte 8)"),
-        (b'{"a":"http://example.org" "b"}', "expected ',' or '}'"),
-        (b'{"a":', "it ends too early"),
-        (b"", "it ends too early"),
+        b"// a job\n{}",
+        b'{"a":1 /* one */}',
+        b'{"a":1, # one\n"b":2}',
+        b"{} // a job",
+        b'{"a":NaN}',
+        b'{"a":[-Infinity]}',
+        b"```json\n{}\n```",
+        b"{}\n```",
+        b"{'a':1}",
+        b"'{a:1}'",
+        b'{"a":1}\r{"a":2}\r',
+        b'{"a":1}\n{"a":2}\n',
+        b'{"a":"http://example.org" "b"}',
+        b'{"a":',
+        b"",
     ],
 )
-def test_the_error_for_invalid_json_names_the_cause(data: bytes, cause: str) -> None:
+def test_the_error_for_invalid_json_names_the_cause(data: bytes, wording) -> None:
     """And the position, where it is known."""
-    sentence = why(parse_json, data)
-    assert sentence.startswith("is not JSON: ")
-    assert cause in sentence
+    assert why(parse_json, data) == wording
 
 
 def test_json_of_the_wrong_type_raises_the_error_of_its_decoder() -> None:
@@ -73,16 +73,7 @@ def test_json_of_the_wrong_type_raises_the_error_of_its_decoder() -> None:
         parse_json(b"[1]", msgspec.json.Decoder(dict[str, int]).decode)
 
 
-@pytest.mark.parametrize(
-    ("data", "cause"),
-    [
-        (b"port = 1\rworkers = 2\r", "CR alone"),
-        (b"```toml\nport = 1\n```", "Markdown code fence"),
-        (b"port = \n", "line 1"),
-    ],
-)
-def test_the_error_for_invalid_toml_names_the_cause(data: bytes, cause: str) -> None:
+@pytest.mark.parametrize("data", [b"port = 1\rworkers = 2\r", b"```toml\nport = 1\n```", b"port = \n"])
+def test_the_error_for_invalid_toml_names_the_cause(data: bytes, wording) -> None:
     """Worded as for JSON where the cause is the same."""
-    sentence = why(parse_toml, data)
-    assert sentence.startswith("is not TOML: ")
-    assert cause in sentence
+    assert why(parse_toml, data) == wording

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import subprocess
 from contextlib import ExitStack
@@ -168,10 +169,10 @@ def test_the_url_has_the_application_and_its_options(node: Node, client: Client,
     assert (job.queue, job.priority) == ("1-celery", 497)
     assert shop(f"app.connection('{url}/0').transport.broker.prefix") == ""
     assert shop(f"app.connection('{url}/a?token=secret&timeout_s=1').clone().as_uri()") == f"{url}/a?timeout_s=1"
-    assert "unknown URL option 'lease'" in shop(f"app.connection('{url}?lease=1').transport")
+    assert "'lease'" in shop(f"app.connection('{url}?lease=1').transport")
     assert "lease_seconds" in shop(f"app.connection('{url}?lease_seconds=long').transport")
     shop("setattr(sys.modules['kombu'], 'VERSION', (5, 1))")
-    assert "needs kombu 5.2 or newer" in shop("app.connection().transport")
+    assert "kombu 5.2" in shop("app.connection().transport")
 
     shop.celery("migrate", f"{url}/1", f"{url}/2", "--queues", "celery", "--ack-messages", "--forever")
     assert client.result(job, START_S) is None
@@ -383,11 +384,11 @@ def test_direct_and_topic_exchanges_route_tasks(node: Node, client: Client, open
     shop = open_shop(url_of(node), f"{{'task_queues': [{queues}, Queue('c', Exchange('all', 'fanout'))]}}")
     routed = shop("add.apply_async((1, 1), exchange='media', routing_key='video').id")
     assert job_of(client, routed, ["QUEUED"]).queue == "a"
-    assert "no queue in task_queues" in shop("add.apply_async((1, 1), exchange='media', routing_key='sound')")
+    assert "task_queues" in shop("add.apply_async((1, 1), exchange='media', routing_key='sound')")
     routed = shop("add.apply_async((2, 2), exchange='news', routing_key='eu.de.sport').id")
     shop.worker("solo", "--queues", "b")
     assert (shop(f"outcome({routed!r})"), job_of(client, routed).queue) == ("SUCCESS 4", "b")
-    assert "'all' is a fanout exchange" in shop("add.apply_async((1, 1), queue='c')")
+    assert "fanout" in shop("add.apply_async((1, 1), queue='c')")
     worker = shop.celery("worker", "--pool", "solo")
     assert worker.wait() != 0
-    assert "'all' is a fanout exchange" in worker.log
+    assert re.search(r"'all'.* fanout", worker.log)

@@ -58,18 +58,18 @@ def export(q):
     return run("export", node=q.address).stdout
 
 
-def test_a_file_that_resets_the_retention_by_omitting_it_gets_a_warning(q):
+def test_a_file_that_resets_the_retention_by_omitting_it_gets_a_warning(q, wording):
     apply(q, "[queues.mail]\nretention_jobs = 200000")
     warned = apply(q, "[queues.mail]", "--dry-run").stderr
-    assert "omits retention_jobs, so this setting is reset from 200000 to the default" in warned
+    assert warned == wording
     assert "retention_seconds" not in warned
-    assert apply(q, "[queues.mail]\nretention_jobs = 5").stderr == "1 change made\n"
+    assert apply(q, "[queues.mail]\nretention_jobs = 5").stderr == wording
 
 
-def test_an_applied_file_is_exported_as_it_was_and_changes_nothing_the_second_time(q):
-    assert apply(q, EVERYTHING).stderr == "5 changes made\n"
+def test_an_applied_file_is_exported_as_it_was_and_changes_nothing_the_second_time(q, wording):
+    assert apply(q, EVERYTHING).stderr == wording
     assert export(q) == EVERYTHING
-    assert apply(q, EVERYTHING, "--prune") == (0, "", "nothing to change\n")
+    assert apply(q, EVERYTHING, "--prune") == (0, "", wording)
 
 
 def test_the_export_of_an_empty_cluster_can_be_applied(q):
@@ -95,21 +95,20 @@ def test_a_dry_run_shows_the_changes_and_makes_none(q):
     assert export(q) == "[queues.mail]\nmax_attempts = 4\n"
 
 
-def test_only_prune_removes_settings_and_it_leaves_jobs_pauses_and_what_programs_declare(q):
+def test_only_prune_removes_settings_and_it_leaves_jobs_pauses_and_what_programs_declare(q, wording):
     apply(q, EVERYTHING)
     q.enqueue(queue="mail.eu")
     q.pause_queue("mail.eu")
     q.set_schedule("of-an-app", every_seconds=60, job={"tags": {"app": "shop"}})
     q.configure_queue("replies", retention_seconds=60, labels={"declared-by": "Celery"})
     assert apply(q, "[queues]").stdout == ""
-    warning, summary = apply(q, "[queues]", "--prune").stderr.splitlines()
-    assert ("will run without a limit" in warning, summary) == (True, "5 changes made")
+    assert apply(q, "[queues]", "--prune").stderr == wording
     assert export(q) == "[queues]\n"
     queue = q.get_queue("mail.eu")
     assert (queue.depth, queue.paused, queue.settings.lease_seconds) == (1, True, 300)
     assert [each.name for each in q.iter_schedules()] == ["of-an-app"]
     assert q.get_queue("replies").settings.retention_seconds == 60
-    assert "the app shop declares the schedule" in apply(q, "[schedules.of-an-app]\nevery_seconds = 5").stderr
+    assert apply(q, "[schedules.of-an-app]\nevery_seconds = 5").stderr == wording
 
 
 def test_a_changed_schedule_stays_paused(q):
@@ -120,39 +119,33 @@ def test_a_changed_schedule_stays_paused(q):
 
 
 @pytest.mark.parametrize(
-    ("wrong", "message"),
+    "wrong",
     [
-        ("[queues.b]\n\nmax_attempts = 0", ":5: queues.b.max_attempts: "),
-        ("[queues.b]\nmax_atempts = 2", ":4: queues.b.max_atempts: "),
-        ("[queues.b]\npaused = true", ":4: queues.b.paused: "),
-        ("[queue.b]", ":3: queue: expected tables such as"),
-        ("[limits]\nmax_in_progress = 1", ":4: limits.max_in_progress: expected a name"),
-        ('[schedules.s]\ncron = "0 3 * *"', ":4: schedules.s.cron: "),
-        ("[schedules.s]\nevery_seconds = 5\njob.priority = -1", ":5: schedules.s.job.priority: "),
-        (
-            "[schedules.s]\nevery_seconds = 5\njob.payload = { on = 2026-01-01 }",
-            ":5: schedules.s.job.payload.on: dates",
-        ),
-        (
-            "[schedules.s]\nevery_seconds = 5\njob.payload_json = '{'",
-            ":5: schedules.s.job.payload_json: it is not JSON",
-        ),
-        (HOOKS, ":5: queues.hooks.push_secret_env: the environment variable SECRET is not set"),
-        (HOOKS.replace("_env", ""), ":5: queues.hooks.push_secret: secrets must not be stored"),
-        ('[queues.b]\ndead_letter_queue = "c"\n[queues.c]\ndead_letter_queue = "b"', "form a cycle"),
+        "[queues.b]\n\nmax_attempts = 0",
+        "[queues.b]\nmax_atempts = 2",
+        "[queues.b]\npaused = true",
+        "[queue.b]",
+        "[limits]\nmax_in_progress = 1",
+        '[schedules.s]\ncron = "0 3 * *"',
+        "[schedules.s]\nevery_seconds = 5\njob.priority = -1",
+        "[schedules.s]\nevery_seconds = 5\njob.payload = { on = 2026-01-01 }",
+        "[schedules.s]\nevery_seconds = 5\njob.payload_json = '{'",
+        HOOKS,
+        HOOKS.replace("_env", ""),
+        '[queues.b]\ndead_letter_queue = "c"\n[queues.c]\ndead_letter_queue = "b"',
     ],
 )
-def test_a_mistake_is_named_with_its_line_and_nothing_is_changed(q, wrong, message):
+def test_a_mistake_is_named_with_its_line_and_nothing_is_changed(q, wrong, wording):
     said = apply(q, f"[queues.a]\nmax_depth = 1\n{wrong}")
     assert said.exit_code == Exit.REFUSED
-    assert message in said.stderr
+    assert said.stderr == wording
     assert export(q) == "[queues]\n"
 
 
-def test_a_circle_through_a_stored_queue_is_named_at_the_table_that_closes_it(q):
+def test_a_circle_through_a_stored_queue_is_named_at_the_table_that_closes_it(q, wording):
     apply(q, '[queues.a]\ndead_letter_queue = "b"')
     said = apply(q, '[queues.other]\n[queues.b]\ndead_letter_queue = "a"')
-    assert ":3: queues.b.dead_letter_queue: the dead-letter queues would form a cycle" in said.stderr
+    assert said.stderr == wording
 
 
 @pytest.mark.parametrize("text", ["", "# nothing\n", "[queues"])
@@ -162,12 +155,12 @@ def test_a_file_that_is_empty_or_not_toml_prunes_nothing(q, text):
     assert q.get_limit("api").max_in_progress == 1
 
 
-def test_a_secret_comes_from_the_environment_is_never_shown_and_can_be_replaced(q):
-    assert "a new push secret" in apply(q, HOOKS, SECRET=SECRET).stdout
+def test_a_secret_comes_from_the_environment_is_never_shown_and_can_be_replaced(q, wording):
+    assert apply(q, HOOKS, SECRET=SECRET).stdout == wording
     assert export(q) == HOOKS.replace('"SECRET"', '"PUSH_SECRET_HOOKS"')
     assert apply(q, HOOKS, SECRET=SECRET).stdout == ""
-    assert "the secret is left unchanged" in apply(q, HOOKS).stderr
-    assert apply(q, HOOKS, SECRET=NEW_SECRET).stdout == "change queues.hooks\n  + a new push secret\n"
+    assert apply(q, HOOKS).stderr == wording
+    assert apply(q, HOOKS, SECRET=NEW_SECRET).stdout == wording
     assert apply(q, HOOKS, SECRET=NEW_SECRET).stdout == ""
     assert apply(q, "[queues.hooks]").exit_code == 0
     assert q.get_queue("hooks").settings.push_url == ""
@@ -178,7 +171,7 @@ def test_two_queues_can_swap_their_parts_as_dead_letter_queues(q):
     assert apply(q, '[queues.a]\ndead_letter_queue = "b"\n[queues.b]').exit_code == 0
 
 
-def test_the_files_of_the_guide_can_be_applied(q):
+def test_the_files_of_the_guide_can_be_applied(q, wording):
     guide = (Path(__file__).parents[2] / "docs" / "how-to/keep-settings-in-git.md").read_text(encoding="utf-8")
     text = "\n".join(re.findall(r"```toml\n(.*?)```", guide, re.DOTALL))
-    assert apply(q, text, PUSH_SECRET_SHOP_HOOKS=SECRET).stderr == "5 changes made\n"
+    assert apply(q, text, PUSH_SECRET_SHOP_HOOKS=SECRET).stderr == wording

@@ -26,6 +26,7 @@ from cqueue.raft.file_log_store import FileStore
 from cqueue.testing import LocalQueue
 from tests.harness import preloaded
 from tests.harness.processes import CQUEUE, HOST, START_S, Ports, environment
+from tests.harness.wording import without_numbers
 from tests.raft import images
 
 INDEX, TERM = 7, 2
@@ -131,10 +132,10 @@ def test_inspect_and_restore_read_a_backup_from_stdin(tmp_path: Path) -> None:
         "flipped",
         "flipped magic",
         "flipped index",
-        "another format",
+        "another format",  # no message: the name of a case
     ],
 )
-def test_a_damaged_backup_is_refused(tmp_path: Path, command: Sequence[str], damage: str) -> None:
+def test_a_damaged_backup_is_refused(tmp_path: Path, command: Sequence[str], damage: str, wording) -> None:
     """With exit code 1 and one line that names the file. No data directory is created."""
     backup = given_backup(tmp_path / "b")
     middle = len(backup) // 2
@@ -153,7 +154,8 @@ def test_a_damaged_backup_is_refused(tmp_path: Path, command: Sequence[str], dam
 
     done = run(*(tmp_path / "data" if word == "data" else word for word in command), path)
 
-    is_refused(done, 1, path, "not a usable backup")
+    is_refused(done, 1, path)
+    assert without_numbers(done.stderr.decode().replace(str(path), "<file>")) == wording
     assert not (tmp_path / "data").exists()
 
 
@@ -222,12 +224,14 @@ def test_a_backup_of_an_unreachable_node_leaves_no_file(tmp_path: Path, ports: P
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_backup_into_a_missing_directory_is_refused(tmp_path: Path) -> None:
+def test_a_backup_into_a_missing_directory_is_refused(tmp_path: Path, wording) -> None:
     """Before a request is sent."""
-    is_refused(run("backup", tmp_path / "no" / "file"), 1, tmp_path / "no" / "file", "cannot be written")
+    done = run("backup", tmp_path / "no" / "file")
+    is_refused(done, 1, tmp_path / "no" / "file")
+    assert done.stderr.decode() == wording
 
 
-def test_an_interrupted_backup_leaves_no_file(tmp_path: Path) -> None:
+def test_an_interrupted_backup_leaves_no_file(tmp_path: Path, wording) -> None:
     """The exit code is 69, because a later attempt may succeed."""
     with socket.create_server((HOST, 0)) as listener:
         listener.settimeout(START_S)
@@ -242,7 +246,8 @@ def test_an_interrupted_backup_leaves_no_file(tmp_path: Path) -> None:
         server.start()
         done = run("backup", tmp_path / "b", "--node", f"http://{HOST}:{listener.getsockname()[1]}")
         server.join()
-    is_refused(done, 69, "the backup was interrupted")
+    is_refused(done, 69)
+    assert done.stderr.decode() == wording
     assert list(tmp_path.iterdir()) == []
 
 
@@ -258,12 +263,13 @@ def test_a_backup_that_gets_sigterm_leaves_no_file(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_node_does_not_start_empty_after_an_interrupted_restore(tmp_path: Path) -> None:
+def test_a_node_does_not_start_empty_after_an_interrupted_restore(tmp_path: Path, wording) -> None:
     """The restore can be repeated without --force."""
     given_backup(tmp_path / "b")
     (tmp_path / "data" / "restored.part").mkdir(parents=True)
-    with pytest.raises(Unusable, match="a restore was interrupted"):
+    with pytest.raises(Unusable) as raised:
         FileStore(tmp_path / "data", "single", "never", SystemClock())
+    assert str(raised.value) == wording
     assert run("restore", tmp_path / "b", "--data-dir", tmp_path / "data").returncode == 0
 
 

@@ -66,7 +66,7 @@ def test_an_unknown_option_exits_with_code_2() -> None:
 @pytest.mark.cluster
 @pytest.mark.parametrize("command", [[SCRIPT], ["env", *CQUEUE]], ids=["script", "module"])
 def test_the_banner_shows_the_address_the_mode_and_the_docs(
-    start_command: StartCommand, ports: Ports, command: Sequence[str]
+    start_command: StartCommand, ports: Ports, command: Sequence[str], wording
 ) -> None:
     """Whether the node is started as a script or as a module; its address comes from the environment here.
 
@@ -77,8 +77,8 @@ def test_the_banner_shows_the_address_the_mode_and_the_docs(
     serving = start_command([*command, "serve"], {"CFQUEUE_PORT": str(port), "CQUEUE_ADDR": HOST})
     eventually(lambda: "/docs\n" in serving.log, within_s=START_S)
 
-    assert f"serves http://localhost:{port} (single node; in memory" in serving.log
-    assert f"page: http://localhost:{port}/ui  docs: http://localhost:{port}/docs\n" in serving.log
+    banner = [line for line in serving.log.splitlines() if f"http://localhost:{port}" in line]
+    assert [line.replace(str(port), "<port>") for line in banner] == wording
     assert serving.stop() == 0
     _is_clean(serving)
 
@@ -88,7 +88,7 @@ def test_settings_without_a_command_start_a_node(start_command: StartCommand, po
     """`cqueue --port N` is short for `cqueue serve --port N`."""
     port = ports.reserve()
     serving = start_command([*CQUEUE, "--addr", "localhost", "--port", str(port), "--log-level", "info"])
-    eventually(lambda: f"serves http://localhost:{port} " in serving.log, within_s=START_S)
+    eventually(lambda: f"http://localhost:{port} " in serving.log, within_s=START_S)
     assert serving.stop() == 0
 
 
@@ -98,7 +98,7 @@ def test_port_0_selects_a_free_port(start_command: StartCommand) -> None:
     serving = start_command([*CQUEUE, "serve", "--port", "0"])
     eventually(lambda: "/docs\n" in serving.log, within_s=START_S)
 
-    assert "serves http://localhost:" in serving.log
+    assert "http://localhost:" in serving.log
     assert "localhost:0 " not in serving.log
     assert serving.stop() == 0
     _is_clean(serving)

@@ -32,11 +32,11 @@ def asked(directory: Path, *words: str, node: str | None = None, **variables: st
     return run("stats", "--retry", "0.01", *words, node=node, XDG_CONFIG_HOME=str(directory), **variables)
 
 
-def test_a_command_without_a_reachable_node_exits_with_code_69() -> None:
+def test_a_command_without_a_reachable_node_exits_with_code_69(wording) -> None:
     """The message has the address, and names the variable that changes it."""
     said = run("stats", "--node", "127.0.0.1:1", "--retry", "0.01")
     assert (said.exit_code, said.stdout) == (Exit.UNAVAILABLE, "")
-    assert said.stderr.startswith("cqueue: http://127.0.0.1:1 cannot be reached: Connection refused; ")
+    assert said.stderr == wording
     assert "CQUEUE_NODE" in said.stderr
 
 
@@ -48,10 +48,10 @@ def test_an_invalid_node_url_is_wrong_usage(url: str) -> None:
 
 
 @pytest.mark.parametrize("words", [["purge", "--status", "DEAD", "--yes"], ["list"], ["cluster", "status"]])
-def test_an_empty_list_of_nodes_is_refused(words: Sequence[str]) -> None:
+def test_an_empty_list_of_nodes_is_refused(words: Sequence[str], wording) -> None:
     """The command does not fall back to the node on localhost."""
     done = run(*words, "--node", ",")
-    assert (done.exit_code, "expected at least one node URL" in done.stderr) == (Exit.USAGE, True)
+    assert (done.exit_code, done.stderr.splitlines()[-1]) == (Exit.USAGE, wording)
 
 
 def test_jobs_of_a_lost_answer_return_to_their_queue() -> None:
@@ -62,47 +62,39 @@ def test_jobs_of_a_lost_answer_return_to_their_queue() -> None:
 def test_an_option_overrides_a_variable_which_overrides_the_file(tmp_path: Path) -> None:
     """The error shows which address was used."""
     given_config(tmp_path, 'node = ["127.0.0.1:2", "127.0.0.1:3"]')
-    assert re.search(":[23] cannot be reached", asked(tmp_path).stderr)
-    assert ":4 cannot be reached" in asked(tmp_path, node="127.0.0.1:4").stderr
-    assert ":5 cannot be reached" in asked(tmp_path, "--node", "127.0.0.1:5", node="127.0.0.1:4").stderr
+    assert re.search(r"127\.0\.0\.1:[23]\b", asked(tmp_path).stderr)
+    assert "127.0.0.1:4" in asked(tmp_path, node="127.0.0.1:4").stderr
+    assert "127.0.0.1:5" in asked(tmp_path, "--node", "127.0.0.1:5", node="127.0.0.1:4").stderr
 
 
-def test_tokens_have_the_same_precedence(tmp_path: Path) -> None:
+def test_tokens_have_the_same_precedence(tmp_path: Path, wording) -> None:
     """The error shows which source was read."""
     bad = tmp_path / "token"
     bad.write_text("a b")
     given_config(tmp_path, f'node = "{NOBODY}"\ntoken_file = "{bad}"')
     assert "config.toml" in asked(tmp_path).stderr
     assert asked(tmp_path, **GOOD).exit_code == Exit.UNAVAILABLE
-    assert "Invalid value for --token-file" in asked(tmp_path, "--token-file", str(bad), **GOOD).stderr
+    assert asked(tmp_path, "--token-file", str(bad), **GOOD).stderr.splitlines()[-1] == wording
 
 
-def test_files_saved_on_windows_are_read(tmp_path: Path) -> None:
+def test_files_saved_on_windows_are_read(tmp_path: Path, wording) -> None:
     """With a byte order mark and CRLF. A token file in UTF-16 is refused."""
     token = tmp_path / "token"
     token.write_text("\ufeffcqueue_secret\r\n", encoding="utf-8")
     given_config(tmp_path, f'\ufeffnode = "{NOBODY}"\r\ntoken_file = "{token}"\r\n')
     assert asked(tmp_path).exit_code == Exit.UNAVAILABLE
     token.write_text("cqueue_secret", encoding="utf-16")
-    assert "is UTF-16" in asked(tmp_path).stderr
+    assert asked(tmp_path).stderr.splitlines()[-1] == wording
 
 
 @pytest.mark.parametrize(
-    ("text", "words"),
-    [
-        ("nodes = 'a'", "unknown key 'nodes'"),
-        ("node = 1", "node: expected a string"),
-        ("node = ['a', 1]", "node: expected a string or a list of strings"),
-        ("retry = 'long'", "retry: expected a number"),
-        ("retry = true", "retry: expected a number"),
-        ("ca = ", "config.toml"),
-    ],
+    "text", ["nodes = 'a'", "node = 1", "node = ['a', 1]", "retry = 'long'", "retry = true", "ca = "]
 )
-def test_an_invalid_config_file_is_refused(tmp_path: Path, text: str, words: str) -> None:
+def test_an_invalid_config_file_is_refused(tmp_path: Path, text: str, wording) -> None:
     """With one line and exit code 2."""
     said = asked(given_config(tmp_path, text))
     assert (said.exit_code, said.stderr.count("\n"), said.stdout) == (Exit.USAGE, 1, "")
-    assert words in said.stderr
+    assert said.stderr == wording
 
 
 def test_a_config_file_with_a_token_that_others_can_read_is_refused(tmp_path: Path) -> None:

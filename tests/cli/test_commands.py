@@ -63,7 +63,7 @@ def test_every_option_of_enqueue_reaches_the_job(q: LocalQueue) -> None:
     assert job.expires_at is not None
 
 
-def test_enqueue_adds_a_job_that_depends_on_others(q: LocalQueue) -> None:
+def test_enqueue_adds_a_job_that_depends_on_others(q: LocalQueue, wording) -> None:
     """`--depends-on` takes ids separated by commas and is repeatable; `explain` prints the ids."""
     good(at(q, "enqueue", 1, 2, 3))
     good(at(q, "enqueue", "--depends-on", "3,1", "--depends-on", 2, "--on-parent-failure", "run"))
@@ -71,7 +71,7 @@ def test_enqueue_adds_a_job_that_depends_on_others(q: LocalQueue) -> None:
     assert (job.status, job.depends_on, job.on_parent_failure) == ("BLOCKED", (3, 1, 2), "run")
     assert at(q, "enqueue", "--depends-on", "1,x").exit_code == Exit.USAGE
     assert at(q, "enqueue", "--depends-on", 99).exit_code == Exit.REFUSED
-    assert good(at(q, "explain", 4)).rows[0][2] == "it waits for 3, 1, 2"
+    assert good(at(q, "explain", 4)).rows[0][2] == wording
 
 
 def test_several_payloads_are_added_as_a_whole_or_not_at_all(q: LocalQueue) -> None:
@@ -82,22 +82,22 @@ def test_several_payloads_are_added_as_a_whole_or_not_at_all(q: LocalQueue) -> N
     assert q.stats().total == 5
 
 
-def test_a_duplicate_is_reported_with_exit_code_0(q: LocalQueue) -> None:
+def test_a_duplicate_is_reported_with_exit_code_0(q: LocalQueue, wording) -> None:
     """The command prints the id of the job that holds the unique key."""
     good(at(q, "enqueue", "--unique-key", "k"))
     said = at(q, "enqueue", "--unique-key", "k")
     assert (said.exit_code, said.stdout) == (Exit.DONE, "1\n")
-    assert "nothing was added" in said.stderr
+    assert said.stderr == wording
     assert good(at(q, "enqueue", "--unique-key", "k", "--json")).values == [{"id": 1, "duplicate": True}]
 
 
-def test_a_waiting_duplicate_can_get_the_new_payload(q: LocalQueue) -> None:
+def test_a_waiting_duplicate_can_get_the_new_payload(q: LocalQueue, wording) -> None:
     """With `--unique-replace`; the output says so."""
     debounce = ["--unique-key", "k", "--delay-seconds", 60, "--unique-replace", "--unique-max-wait-seconds", 600]
     good(at(q, "enqueue", 1, *debounce))
     said = at(q, "enqueue", 2, *debounce)
     assert (said.exit_code, said.stdout) == (Exit.DONE, "1\n")
-    assert "its payload was replaced" in said.stderr
+    assert said.stderr == wording
     assert q.get(1).payload == 2
     replaced = {"id": 1, "duplicate": True, "replaced": True}
     assert good(at(q, "enqueue", 3, *debounce, "--json")).values == [replaced]
@@ -129,18 +129,18 @@ def test_dequeue_takes_jobs_from_queues_by_weight(q: LocalQueue) -> None:
 
 @pytest.mark.parametrize("queue", ["mail/0", "mail/1001", "mail/", "mail/x", "mail/1/2", "/1", ""])
 @pytest.mark.parametrize("command", [("dequeue",), ("work", "true")])
-def test_an_invalid_queue_weight_is_refused(queue: str, command: tuple[str, ...]) -> None:
+def test_an_invalid_queue_weight_is_refused(queue: str, command: tuple[str, ...], wording) -> None:
     """Before a request is sent. The message names the option."""
     said = run(*command[:1], "--queue", queue, *command[1:], node="127.0.0.1:1")
     assert said.exit_code == Exit.USAGE
-    assert f"Invalid value for '--queue': {queue!r} is neither NAME nor NAME/WEIGHT" in said.stderr
+    assert said.stderr.splitlines()[-1] == wording
 
 
-def test_dequeue_exits_with_code_66_if_there_is_no_job(q: LocalQueue) -> None:
+def test_dequeue_exits_with_code_66_if_there_is_no_job(q: LocalQueue, wording) -> None:
     """With and without `--count`. Stdout is empty."""
     for words in (["dequeue"], ["dequeue", "--count", "3", "--json"]):
         said = at(q, *words)
-        assert (said.exit_code, said.stdout, said.stderr) == (Exit.NOTHING, "", "no job is available\n")
+        assert (said.exit_code, said.stdout, said.stderr) == (Exit.NOTHING, "", wording)
 
 
 def test_json_of_one_item_is_the_response_of_the_node(q: LocalQueue) -> None:
@@ -232,11 +232,11 @@ def test_ids_are_read_from_stdin(q: LocalQueue) -> None:
 
 
 @pytest.mark.parametrize("word", ["x", "0", "-1", "1:", "1:x", "9223372036854775808", "\uff11"])
-def test_an_invalid_id_is_wrong_usage(word: str) -> None:
+def test_an_invalid_id_is_wrong_usage(word: str, wording) -> None:
     """The message names it, and no request is sent."""
     said = run("conclude", "--", word)
     assert said.exit_code == Exit.USAGE
-    assert "neither an ID" in said.stderr
+    assert said.stderr.splitlines()[-1] == wording
 
 
 def test_jobs_are_cancelled_redriven_and_purged_by_id(q: LocalQueue) -> None:
@@ -252,15 +252,15 @@ def test_jobs_are_cancelled_redriven_and_purged_by_id(q: LocalQueue) -> None:
     assert q.stats().total == 1
 
 
-def test_a_job_waits_for_an_answer_and_starts_again_from_a_step(q: LocalQueue) -> None:
+def test_a_job_waits_for_an_answer_and_starts_again_from_a_step(q: LocalQueue, wording) -> None:
     """The answer is JSON, or a text. `show` prints for what the job waits, and its steps as JSON."""
     q.enqueue()
     q.dequeue()
     assert good(at(q, "release", 1, "--wait-for", "approval")).rows == [["1", "SCHEDULED"]]
     assert ["waiting_for", "approval"] in good(at(q, "show", 1)).rows
-    assert good(at(q, "explain", 1)).rows[0][2] == "the job is sleeping, or waiting for an answer (a signal)"
+    assert good(at(q, "explain", 1)).rows[0][2] == wording
     refused = at(q, "answer", 1, "approval", "yes")
-    assert (refused.exit_code, "use --text if it is text" in refused.stderr) == (2, True)
+    assert (refused.exit_code, refused.stderr.splitlines()[-1]) == (2, wording)
     assert good(at(q, "answer", 1, "approval", "true")).rows == [["1", "QUEUED"]]
     assert good(at(q, "answer", 1, "note", "--text", "yes", "--json")).values[0]["steps"][1]["value"] == "yes"
     assert good(at(q, "show", 1)).rows[-2:] == [["step approval", "true"], ["step note", '"yes"']]
@@ -271,12 +271,12 @@ def test_a_job_waits_for_an_answer_and_starts_again_from_a_step(q: LocalQueue) -
     assert q.get(1).steps == ()
 
 
-def test_an_ignored_answer_is_reported(q: LocalQueue) -> None:
+def test_an_ignored_answer_is_reported(q: LocalQueue, wording) -> None:
     """By id and by filter."""
     q.enqueue(unique_key="order-1")
-    assert "ignored" not in at(q, "answer", 1, "paid", "true").stderr
+    assert at(q, "answer", 1, "paid", "true").stderr == ""
     for which in ([1], ["--unique-key", "order-1"]):
-        assert "repeated answers ignored: 1" in at(q, "answer", *which, "paid", "true").stderr
+        assert at(q, "answer", *which, "paid", "true").stderr == wording
     assert q.answer_many([1], "paid", value=True)[0].repeated_answers == 1
 
 
@@ -308,12 +308,12 @@ def test_jobs_are_cancelled_redriven_and_purged_by_filter(q: LocalQueue) -> None
     assert good(at(q, "redrive", "--queue", "mail", "--yes")).stdout == "0\n"
 
 
-def test_a_cancel_tells_how_many_dependents_it_cancels(q: LocalQueue) -> None:
+def test_a_cancel_tells_how_many_dependents_it_cancels(q: LocalQueue, wording) -> None:
     """On stderr, so that the rows stay the same."""
     q.enqueue_many([{}, *({"queue": "later", "depends_on": [{"position": 0}]} for _ in range(2))])
     for words in ((1,), (1, 2, "--yes"), ("--queue", "default", "--yes")):
         said = at(q, "cancel", *words)
-        assert (said.exit_code, said.stderr) == (Exit.DONE, f"dependents cancelled as well: {2 - (2 in words)}\n")
+        assert (said.exit_code, said.stderr) == (Exit.DONE, wording)
         q.redrive_many([1, 2])
 
 
@@ -328,13 +328,13 @@ def test_dead_letters_return_with_a_redrive_of_their_queue(q: LocalQueue) -> Non
     assert good(at(q, "redrive", "--queue", "mail", "--status", "CANCELLED", "--yes")).stdout == "1\n"
 
 
-def test_an_update_can_leave_values_to_the_queue_again(q: LocalQueue) -> None:
+def test_an_update_can_leave_values_to_the_queue_again(q: LocalQueue, wording) -> None:
     """A value and its reset exclude each other."""
     q.enqueue(max_attempts=9, lease_seconds=9)
     good(at(q, "update", 1, "--lease-seconds", 20, "--reset", "max-attempts"))
     assert q.get(1).max_attempts == 5
     said = at(q, "update", 1, "--max-attempts", 3, "--reset", "max-attempts")
-    assert (said.exit_code, "cannot be combined" in said.stderr) == (Exit.USAGE, True)
+    assert (said.exit_code, said.stderr.splitlines()[-1]) == (Exit.USAGE, wording)
 
 
 def test_purge_deletes_jobs_in_progress_with_force(q: LocalQueue) -> None:
@@ -361,7 +361,7 @@ def test_jobs_move_to_another_queue(q: LocalQueue) -> None:
     assert q.get(1).queue == "mail"
 
 
-def test_waiting_jobs_are_changed_by_id_or_by_filter(q: LocalQueue) -> None:
+def test_waiting_jobs_are_changed_by_id_or_by_filter(q: LocalQueue, wording) -> None:
     """Each option sets the field of the same name. `--tag` selects jobs, `--set-tag` changes them."""
     q.enqueue_many([{"delay_seconds": 60, "tags": {"a": "1"}}, {"tags": {"a": "1"}}, {"queue": "mail"}])
     values = '--payload {"n":1} --priority 7 --delay-seconds 0 --expires-in-seconds 600 --max-attempts 2 --set-tag b:2'
@@ -374,13 +374,9 @@ def test_waiting_jobs_are_changed_by_id_or_by_filter(q: LocalQueue) -> None:
     ]
     assert (q.get(2).tags, q.get(2).status) == ({}, "SCHEDULED")
     assert good(at(q, "update", 1, 3, "--priority", 9, "--yes")).rows == [["1", "QUEUED"], ["3", "QUEUED"]]
-    for words, hint in (
-        ([], "--priority"),
-        (["--no-tags", "--set-tag", "a:1"], "cannot be combined"),
-        (["--payload", "x"], "x"),
-    ):
+    for words in ([], ["--no-tags", "--set-tag", "a:1"], ["--payload", "x"]):
         said = at(q, "update", 1, *words)
-        assert (said.exit_code, hint in said.stderr) == (Exit.USAGE, True)
+        assert (said.exit_code, said.stderr.splitlines()[-1]) == (Exit.USAGE, wording)
 
 
 @pytest.mark.parametrize("words", [["cancel"], ["redrive"], ["purge"], ["update", "--priority", "7"]])
@@ -445,7 +441,7 @@ def test_show_prints_the_fields_of_a_job(q: LocalQueue) -> None:
     assert [row[1] for row in good(at(q, "show", 1, "--history")).rows] == ["enqueue", "hand_out", "retry"]
 
 
-def test_log_prints_the_lines_of_a_job(q: LocalQueue) -> None:
+def test_log_prints_the_lines_of_a_job(q: LocalQueue, wording) -> None:
     """Each with its time and attempt."""
     q.enqueue()
     job = q.dequeue()
@@ -453,7 +449,7 @@ def test_log_prints_the_lines_of_a_job(q: LocalQueue) -> None:
     for _ in range(3):
         q.progress(job, log=["one", "two\t2"] * 50)
     said = at(q, "log", 1)
-    assert (said.exit_code, said.stderr) == (Exit.DONE, "100 older lines are no longer kept\n")
+    assert (said.exit_code, said.stderr) == (Exit.DONE, wording)
     assert len(said.rows) == 200
     assert said.rows[-1][1:] == ["1", r"two\t2"]
     assert good(at(q, "log", 1, "--json")).stdout.rstrip("\n") == answered(q, "/jobs/1/log")
@@ -465,29 +461,18 @@ def test_show_waits_up_to_the_given_time_for_a_job_to_finish(q: LocalQueue) -> N
     assert good(at(q, "show", 1, "--wait", 0.01, "--json")).values[0]["status"] == "QUEUED"
 
 
-def test_explain_prints_why_a_job_is_not_running(q: LocalQueue) -> None:
+def test_explain_prints_why_a_job_is_not_running(q: LocalQueue, wording) -> None:
     """As a sentence, not as the code of the reason."""
     q.enqueue_many([{"type": "T"}, {"type": "T", "order_key": "k"}, {"delay_seconds": 60}, {"order_key": "k"}])
     whys = [row[2] for row in good(at(q, "explain", 1, 2, 3, 4)).rows]
-    assert whys == [
-        "no consumer has taken a job from queue default for a minute: the job waits for a consumer that takes type T",
-        (
-            "no consumer has taken a job from queue default for a minute: the job waits for a consumer that takes "
-            "type T; 1 ahead of it"
-        ),
-        "it is delayed",
-        "jobs with the order key k run one at a time: job 2 is ahead of this job",
-    ]
+    assert whys == wording
     q.dequeue()
     q.enqueue(type="T")
     whys = [row[2] for row in good(at(q, "explain", 2, 5)).rows]
-    assert whys == [
-        "it is next in line, and waits for a consumer that takes type T from queue default",
-        "it waits for a consumer that takes type T from queue default, with 1 ahead of it",
-    ]
+    assert whys == wording
     q.enqueue(queue="mail")
     [[*_, why, _]] = good(at(q, "explain", 6)).rows
-    assert why.endswith("the job waits for a consumer that takes type NOT_TIME_CRITICAL (the default type)")
+    assert why == wording
 
 
 def test_graph_prints_one_job_per_line_without_a_terminal(q: LocalQueue) -> None:
@@ -498,31 +483,30 @@ def test_graph_prints_one_job_per_line_without_a_terminal(q: LocalQueue) -> None
     assert at(q, "graph", 99).exit_code == Exit.REFUSED
 
 
-def test_graph_and_explain_show_how_far_the_children_are(q: LocalQueue) -> None:
+def test_graph_and_explain_show_how_far_the_children_are(q: LocalQueue, wording) -> None:
     """And which of them have failed."""
     q.enqueue(type="whole")
     q.release(q.dequeue(), enqueue=[{"type": "part"}] * 3, children="parts")
     q.conclude(q.dequeue())
     q.fail(q.dequeue(), retryable=False)
-    assert good(at(q, "explain", 1)).rows[0][2] == "it waits for its children; children: 1 of 3 done; failed: 3"
+    assert good(at(q, "explain", 1)).rows[0][2] == wording
     shown = dict(good(at(q, "show", 1)).rows)
-    assert (shown["children parts"], "run_at" in shown) == ("1 of 3 done; failed: 3 (jobs 2 to 4)", False)
+    assert (shown["children parts"], "run_at" in shown) == (wording, False)
     assert [row[0] for row in good(at(q, "list", "--parent-id", 1, "--status", "DEAD")).rows] == ["3"]
     good(at(q, "pause", "default"))
-    assert good(at(q, "explain", 1)).rows[0][2].endswith("its child jobs are in the paused queue default")
-    assert [row[5:] for row in good(at(q, "graph", 2)).rows] == [["", "1 of 3 done; failed: 3"], *[["1", ""]] * 3]
+    assert good(at(q, "explain", 1)).rows[0][2] == wording
+    graph = good(at(q, "graph", 2)).rows
+    assert [row[5:] for row in graph] == [["", wording], *[["1", ""]] * 3]
 
 
-def test_header_names_the_columns_once_without_a_terminal(q: LocalQueue) -> None:
+def test_header_names_the_columns_once_without_a_terminal(q: LocalQueue, wording) -> None:
     """Only if it is asked for: scripts read every line as data. JSON has names already."""
     q.enqueue_many([{}] * 3)
     assert good(at(q, "stats")).rows[0][0] == "default"
     assert good(at(q, "stats", "--header")).rows[0][0] == "queue"
     listed = good(at(q, "list", "--header")).rows
     assert [row[0] for row in listed] == ["id", "1", "2", "3"]
-    assert good(at(q, "consumers", "--header")).rows == [
-        ["consumer", "holds", "for", "concluded", "failed", "last seen", "queues", "waits in"]
-    ]
+    assert good(at(q, "consumers", "--header")).rows == wording
     assert len(good(at(q, "list", "--header", "--json")).values) == 3
 
 
@@ -568,23 +552,24 @@ def test_error_messages_escape_control_characters(q: LocalQueue, tmp_path: Path)
         assert said.stderr.replace("\n", "").isprintable()
 
 
-def test_an_argument_that_is_not_utf8_is_refused(q: LocalQueue) -> None:
+def test_an_argument_that_is_not_utf8_is_refused(q: LocalQueue, wording) -> None:
     """Python decodes its invalid bytes to surrogates."""
     for words in (["enqueue", "--text", "caf\udce9"], ["enqueue", "--queue", "caf\udce9"]):
         said = at(q, *words)
         assert said.exit_code == Exit.USAGE
-        assert r"caf\udce9 is not valid UTF-8" in said.stderr
+        assert said.stderr.splitlines()[-1] == wording
 
 
-def test_cluster_commands_use_the_next_node_if_one_is_unreachable(q: LocalQueue, ports: Ports) -> None:
+def test_cluster_commands_use_the_next_node_if_one_is_unreachable(q: LocalQueue, ports: Ports, wording) -> None:
     """Except `cluster bootstrap`, which compares all of them."""
     nodes = f"http://127.0.0.1:{ports.reserve()},{q.address}"
     assert run("cluster", "status", node=nodes).exit_code == Exit.DONE
     said = run("cluster", "bootstrap", "--force", "--yes", node=nodes)
-    assert (said.exit_code, "no node can be reached" in said.stderr) == (Exit.UNAVAILABLE, True)
+    assert (said.exit_code, said.stderr) == (Exit.UNAVAILABLE, wording)
 
 
-def test_show_shortens_the_values_of_steps(q: LocalQueue) -> None:
+def test_show_shortens_the_values_of_steps(q: LocalQueue, wording) -> None:
     """Those of one job can have a megabyte."""
     q.answer(q.enqueue(), "page", "x" * 1_000)
-    assert good(at(q, "show", 1)).rows[-1] == ["step page", f'"{"x" * 199}… (1,002 bytes; --json shows all)']
+    name, value = good(at(q, "show", 1)).rows[-1]
+    assert (name, value.replace("x" * 199, "<199 characters>")) == ("step page", wording)

@@ -64,7 +64,7 @@ def test_every_node_accepts_every_request(dev: Dev) -> None:
     assert second.call("POST", "/jobs/dequeue").body["id"] == 1
     assert third.call("POST", "/jobs/1/conclude").body["status"] == "CONCLUDED"
     assert len(first.call("GET", "/cluster").body["members"]) == COUNT
-    eventually(lambda: "3 nodes, one queue" in dev.command.log)
+    eventually(lambda: " top --node " in dev.command.log)
 
 
 def test_a_killed_node_restarts_and_catches_up(dev: Dev) -> None:
@@ -103,7 +103,7 @@ def test_all_nodes_exit_when_the_command_is_killed(dev: Dev) -> None:
     assert dev.command.processes() == []
 
 
-def test_the_clock_of_the_cluster_can_be_moved_forward(dev: Dev) -> None:
+def test_the_clock_of_the_cluster_can_be_moved_forward(dev: Dev, wording) -> None:
     """Delayed jobs become due. It cannot move back or too far ahead, and the port has to be that of the first node."""
     port = int(dev.command.arguments[-1])
     with Caller(*(f"{HOST}:{port + position}" for position in range(COUNT))) as client:
@@ -113,7 +113,7 @@ def test_the_clock_of_the_cluster_can_be_moved_forward(dev: Dev) -> None:
         assert eventually(lambda: client.get(added.id).status == "QUEUED", within_s=START_S)
 
     back = run("dev", "clock", "--port", port, "--", "-1h")
-    assert (back.exit_code, back.stderr) == (Exit.REFUSED, "cqueue: the clock cannot run backwards\n")
+    assert (back.exit_code, back.stderr) == (Exit.REFUSED, wording)
     assert run("dev", "clock", "+3660d", "--port", port).exit_code == Exit.REFUSED
     assert run("dev", "clock", "+1h", "--port", port + 1).exit_code == Exit.UNAVAILABLE
 
@@ -159,19 +159,14 @@ def test_an_invalid_duration_is_wrong_usage(text: str) -> None:
     assert (said.exit_code, "+7d" in said.stderr) == (Exit.USAGE, True)
 
 
-TAKEN = "the port is taken; choose another with --port, or with PORT=4000 if you use make"
-
-
-def test_a_port_in_use_is_reported_in_one_line(dev: Dev, start_command: StartCommand) -> None:
+def test_a_port_in_use_is_reported_in_one_line(dev: Dev, start_command: StartCommand, wording) -> None:
     """The exit code is 3, and the cluster that uses the port keeps running."""
     port = dev.command.arguments[-1]
 
     second = start_command([*CQUEUE, "dev", "--port", port])
 
     assert second.wait(START_S) == 3
-    assert second.log.splitlines() == [
-        f"cqueue: cannot listen on 127.0.0.1:{port}: {TAKEN}",
-    ]
+    assert [line.replace(port, "<port>") for line in second.log.splitlines()] == wording
     assert dev.clients[0].call("PUT", "/jobs/enqueue").status == 201
 
 

@@ -20,6 +20,7 @@ from cqueue.testing import LocalQueue
 from tests.cli.running import Said, run
 from tests.harness.fixtures import StartNode
 from tests.harness.processes import CQUEUE, START_S, environment
+from tests.harness.wording import without_numbers
 from tests.support import eventually
 
 
@@ -83,21 +84,21 @@ def test_duplicates_by_unique_key_are_counted_separately(q: LocalQueue, tmp_path
 
 @pytest.mark.usefixtures("small_parts")
 @pytest.mark.parametrize(
-    ("line", "words"),
+    "line",
     [
-        ("{", "not a JSON object"),
-        ("[1]", "not a JSON object"),
-        ("{}, {}", "not a JSON object"),
-        ('{"payload": "\udcff"}', "UTF-8"),
-        ('{"payload": "\\ud800"}', "JSON"),
-        ('{"typ": 1}', "unknown field"),
-        ('{"priority": -1}', "priority"),
-        ('{"payload": NaN}', "not a JSON object: JSON does not allow NaN or Infinity"),
-        ('{"depends_on": [{"position": 0}]}', "must contain job ids"),
+        "{",
+        "[1]",
+        "{}, {}",
+        '{"payload": "\udcff"}',
+        '{"payload": "\\ud800"}',
+        '{"typ": 1}',
+        '{"priority": -1}',
+        '{"payload": NaN}',
+        '{"depends_on": [{"position": 0}]}',
     ],
 )
 def test_an_import_resumes_after_an_invalid_line_is_corrected(
-    q: LocalQueue, tmp_path: Path, line: str, words: str
+    q: LocalQueue, tmp_path: Path, line: str, wording
 ) -> None:
     """The error names the line. The lines before and after it are added exactly once."""
     good: list[Any] = [{"payload": n} for n in range(10)]
@@ -107,10 +108,9 @@ def test_an_import_resumes_after_an_invalid_line_is_corrected(
 
     said = added(q, file)
     assert said.exit_code == Exit.REFUSED
-    assert f"{file}, line 11: " in said.stderr
-    assert words in said.stderr
+    assert said.stderr.splitlines()[-1] == wording
     assert said.stdout == ""
-    assert f"; {len(payloads(q))} lines are done" in said.stderr
+    assert f" {len(payloads(q))} " in said.stderr, "the message has the number of lines that are done"
 
     file.write_text(text + json.dumps({"payload": "mended"}) + "\n" + text)
     assert added(q, file).exit_code == Exit.DONE
@@ -118,7 +118,7 @@ def test_an_import_resumes_after_an_invalid_line_is_corrected(
 
 
 @pytest.mark.cluster
-def test_parts_shrink_to_the_body_limit_of_the_node(start_node: StartNode, tmp_path: Path) -> None:
+def test_parts_shrink_to_the_body_limit_of_the_node(start_node: StartNode, tmp_path: Path, wording) -> None:
     """A single line above the limit is refused, and the message has its number."""
     node = start_node(body_bytes_max=2_000)
     file = given_file(tmp_path, *({"payload": "x" * 300} for _ in range(40)))
@@ -126,7 +126,7 @@ def test_parts_shrink_to_the_body_limit_of_the_node(start_node: StartNode, tmp_p
 
     said = run("enqueue", "--file", given_file(tmp_path, {}, {"payload": "x" * 3_000}, {}), node=node.url)
 
-    assert f"{file}, line 2: " in said.stderr
+    assert said.stderr.splitlines()[-1] == wording
     assert said.exit_code == Exit.REFUSED
 
 
@@ -153,19 +153,19 @@ def killed_in_the_middle(q: LocalQueue, file: Path, lines_sent: int, *, was_adde
         q.enqueue_many([json.loads(line) for line in part.lines], key=state.key)
 
 
-def test_lines_in_doubt_for_too_long_require_a_decision(q: LocalQueue, tmp_path: Path) -> None:
+def test_lines_in_doubt_for_too_long_require_a_decision(q: LocalQueue, tmp_path: Path, wording) -> None:
     """Nodes forget idempotency keys after ten minutes. The command then requires --in-doubt."""
     file = given_file(tmp_path, *({"payload": n} for n in range(4)))
     for word, expected in (("skip", [2, 3]), ("add", [2, 3, 0, 1, 2, 3])):
         killed_in_the_middle(q, file, lines_sent=2, was_added=False, ago_s=590)
         said = added(q, file)
         assert said.exit_code == Exit.UNKNOWN
-        assert "lines 1 to 2 may already be enqueued, and were sent too long ago" in said.stderr
+        assert said.stderr == wording
         assert added(q, file, "--in-doubt", word).exit_code == Exit.DONE
         assert payloads(q) == expected
 
 
-def test_an_import_does_not_resume_with_a_changed_file_or_other_options(q: LocalQueue, tmp_path: Path) -> None:
+def test_an_import_does_not_resume_with_a_changed_file_or_other_options(q: LocalQueue, tmp_path: Path, wording) -> None:
     """The command is refused and adds no job."""
     file = given_file(tmp_path, {"payload": 1}, {"payload": 2})
     killed_in_the_middle(q, file, lines_sent=2, was_added=False, ago_s=0)
@@ -173,9 +173,9 @@ def test_an_import_does_not_resume_with_a_changed_file_or_other_options(q: Local
     given_file(tmp_path, {"payload": 1}, {"payload": 3})
     said = added(q, file)
     assert said.exit_code == Exit.USAGE
-    assert "have changed since lines 1 to 2 were sent" in said.stderr
+    assert said.stderr == wording
     Path(f"{file}.state").write_bytes(enqueue_file.msgspec.json.encode(enqueue_file.State("run", line=9, offset=999)))
-    assert "shorter than the part that was already enqueued" in added(q, file).stderr
+    assert added(q, file).stderr == wording
     assert q.stats().total == 0
 
 
@@ -199,7 +199,7 @@ def test_an_import_from_stdin_resumes_with_a_state_file(q: LocalQueue, tmp_path:
 
 
 def test_an_import_waits_until_nodes_accept_new_idempotency_keys(
-    q: LocalQueue, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    q: LocalQueue, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, wording
 ) -> None:
     """Nodes remember a limited number of keys, for ten minutes."""
     monkeypatch.setattr(constants, "KEYS_BYTES_MAX", 500)
@@ -207,7 +207,7 @@ def test_an_import_waits_until_nodes_accept_new_idempotency_keys(
     process = started(q, given_file(tmp_path, {"payload": 1}))
     try:
         assert process.stderr is not None
-        assert "waiting" in process.stderr.readline()
+        assert without_numbers(process.stderr.readline()) == wording
         q.advance(601)
         assert process.wait(START_S) == Exit.DONE
         assert q.stats().total == 5
@@ -259,7 +259,7 @@ def code_of_killed(q: LocalQueue, file: Path, number: signal.Signals) -> int:
     return process.returncode
 
 
-def test_a_file_is_imported_by_one_command_at_a_time(q: LocalQueue, tmp_path: Path) -> None:
+def test_a_file_is_imported_by_one_command_at_a_time(q: LocalQueue, tmp_path: Path, wording) -> None:
     """A second command is refused."""
     import fcntl  # noqa: PLC0415
 
@@ -268,7 +268,7 @@ def test_a_file_is_imported_by_one_command_at_a_time(q: LocalQueue, tmp_path: Pa
         fcntl.flock(other, fcntl.LOCK_EX)
         said = added(q, file)
     assert (said.exit_code, said.stdout) == (Exit.REFUSED, "")
-    assert "another cqueue" in said.stderr
+    assert said.stderr == wording
 
 
 @pytest.mark.parametrize(
@@ -289,15 +289,12 @@ def test_incompatible_options_are_wrong_usage(words: list[str]) -> None:
     assert run("enqueue", *words, node="127.0.0.1:1").exit_code == Exit.USAGE
 
 
-def test_the_import_of_a_table_says_first_what_its_columns_become(q: LocalQueue, tmp_path: Path) -> None:
+def test_the_import_of_a_table_says_first_what_its_columns_become(q: LocalQueue, tmp_path: Path, wording) -> None:
     """With the first job, as it is sent."""
     file = tmp_path / "people.csv"
     file.write_text("to,priority\nada,3\nbo,\n")
     said = added(q, file, "--queue", "mail")
-    assert said.stderr.splitlines()[:2] == [
-        f"{file}: columns that set fields of the job: priority; columns of the payload: to",
-        'first job: {"queue":"mail","priority":3,"payload":{"to":"ada"}}',
-    ]
+    assert said.stderr.splitlines()[:2] == wording
     assert [(job.queue, job.priority, job.payload) for job in q.iter_jobs()] == [
         ("mail", 3, {"to": "ada"}),
         ("mail", 500, {"to": "bo"}),
@@ -305,7 +302,7 @@ def test_the_import_of_a_table_says_first_what_its_columns_become(q: LocalQueue,
 
 
 def test_the_import_of_a_table_resumes_after_an_invalid_row(
-    q: LocalQueue, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    q: LocalQueue, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, wording
 ) -> None:
     """Once the row is corrected, the same command adds the remaining rows, each only once."""
     monkeypatch.setattr(enqueue_file, "PART_BYTES_MAX", 60)
@@ -313,29 +310,28 @@ def test_the_import_of_a_table_resumes_after_an_invalid_row(
     good = "".join(f"{n},x\n" for n in range(9))
     file.write_text(f"n,priority,b\n{good.replace(',', ',1,')}9,-1,x\n")
     said = added(q, file)
-    assert (said.exit_code, "line 11: /priority" in said.stderr) == (Exit.REFUSED, True)
+    assert (said.exit_code, said.stderr.splitlines()[-1]) == (Exit.REFUSED, wording)
     assert len(payloads(q)) > 0
     file.write_text(file.read_text().replace("-1", "1"))
     assert added(q, file).exit_code == Exit.DONE
     assert [payload["n"] for payload in payloads(q)] == [str(n) for n in range(10)]
 
 
-def test_records_without_a_payload_are_refused_with_their_right_place(q: LocalQueue, tmp_path: Path) -> None:
+def test_records_without_a_payload_are_refused_with_their_right_place(q: LocalQueue, tmp_path: Path, wording) -> None:
     """With --as-payload they become jobs as they are."""
     file = tmp_path / "people.json"
     file.write_text('[{"to": "ada"}, {"to": "bo"}]')
     said = added(q, file)
     assert said.exit_code == Exit.REFUSED
-    assert "item 1: /to: unknown field" in said.stderr
-    assert 'as in {"payload": {"to": "ada"}}; if each item is a payload, set --as-payload' in said.stderr
+    assert said.stderr == wording
     assert added(q, file, "--as-payload").exit_code == Exit.DONE
     assert payloads(q) == [{"to": "ada"}, {"to": "bo"}]
 
 
-def test_an_import_without_a_node_exits_with_code_69(tmp_path: Path) -> None:
+def test_an_import_without_a_node_exits_with_code_69(tmp_path: Path, wording) -> None:
     """No line was added, so the command can be repeated."""
     file = given_file(tmp_path, {})
     words = [*CQUEUE, "enqueue", "--file", str(file), "--node", "127.0.0.1:1", "--retry", "0.01"]
     done = subprocess.run(words, env=environment(), capture_output=True, text=True, check=False, timeout=START_S)
     assert done.returncode == Exit.UNAVAILABLE
-    assert "0 lines are done" in done.stderr
+    assert done.stderr == wording

@@ -6,7 +6,6 @@ import bz2
 import gzip
 import json
 import lzma
-import re
 from collections.abc import Callable
 from datetime import date, datetime, time, timedelta
 from io import BytesIO
@@ -64,29 +63,31 @@ def test_items_and_lines_can_be_payloads(monkeypatch: pytest.MonkeyPatch, conten
 
 
 @pytest.mark.parametrize(
-    ("content", "words"),
+    "content",
     [
-        ('[{}, {"payload": 1]', "item 2: invalid JSON"),
-        ("[{}, {}", "unexpected end of file: the closing ] is missing after item 2"),
-        ("[{} {}]", "item 1: expected a comma after this item"),
-        ("[{}, {},]", "item 2: the array has a trailing comma"),
-        ("[{}] {}", "unexpected data after the JSON array"),
-        ("[{}, 1]", "item 2: not a JSON object"),
-        ('{}\n{"payload": }', "line 2: not a JSON object"),
-        ("// jobs\n{}", "line 1: not a JSON object: JSON does not allow comments"),
-        ('{}\n{"payload": NaN}', "line 2: not a JSON object: JSON does not allow NaN or Infinity"),
+        '[{}, {"payload": 1]',
+        "[{}, {}",
+        "[{} {}]",
+        "[{}, {},]",
+        "[{}] {}",
+        "[{}, 1]",
+        '{}\n{"payload": }',
+        "// jobs\n{}",
+        '{}\n{"payload": NaN}',
     ],
 )
-def test_invalid_json_is_refused(content: str, words: str) -> None:
+def test_invalid_json_is_refused(content: str, wording) -> None:
     """The message has the number of the item or line."""
-    with pytest.raises(Refused, match=re.escape(words)):
+    with pytest.raises(Refused) as raised:
         jobs_in(content, "jobs.json")
+    assert str(raised.value) == wording
 
 
-def test_an_invalid_payload_is_refused() -> None:
+def test_an_invalid_payload_is_refused(wording) -> None:
     """It cannot add anything to its job."""
-    with pytest.raises(Refused, match="line 2: not JSON: trailing characters"):
+    with pytest.raises(Refused) as raised:
         jobs_in('1\n1}, {"queue": "other"\n', "jobs.ndjson", as_payload=True)
+    assert str(raised.value) == wording
 
 
 @pytest.mark.parametrize(
@@ -97,32 +98,32 @@ def test_an_invalid_payload_is_refused() -> None:
         ("-", '[{"payload": {"to": "ada"}}]'),
     ],
 )
-def test_files_can_be_compressed_with_gzip(name: str, content: str) -> None:
+def test_files_can_be_compressed_with_gzip(name: str, content: str, wording) -> None:
     """In each format. A part of such a file is refused."""
     packed = gzip.compress(content.encode())
     assert payloads_in(packed, name) == [{"to": "ada"}]
-    with pytest.raises(Refused, match="damaged or incomplete gzip file"):
+    with pytest.raises(Refused) as raised:
         jobs_in(packed[:-9], name)
+    assert str(raised.value) == wording
 
 
 @pytest.mark.parametrize(
-    ("content", "words"),
+    "content",
     [
-        (bz2.compress(b"{}"), "is compressed with bzip2: unpack it"),
-        (lzma.compress(b"{}"), "is compressed with xz: unpack it"),
-        (b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1", "is a legacy or password-protected workbook: save the table as"),
-        (b"```json\n{}\n```", "is in a Markdown code fence: remove the lines with ```"),
-        (
-            b"ada@example.org\nbo@example.org\n",
-            "neither JSON nor a table with several columns; for a single-column table, set --separator ','",
-        ),
-        (b"<!DOCTYPE html>\n<p>a, b", "is a web page: save the table as CSV"),
+        bz2.compress(b"{}"),
+        lzma.compress(b"{}"),
+        b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1",
+        b"```json\n{}\n```",
+        b"ada@example.org\nbo@example.org\n",
+        b"<!DOCTYPE html>\n<p>a, b",
     ],
+    ids=["bzip2", "xz", "xls", "Markdown", "addresses", "HTML"],
 )
-def test_other_files_are_refused_with_their_kind(content: bytes, words: str) -> None:
+def test_other_files_are_refused_with_their_kind(content: bytes, wording) -> None:
     """The message says what to do."""
-    with pytest.raises(Refused, match=words):
+    with pytest.raises(Refused) as raised:
         jobs_in(content, "jobs")
+    assert str(raised.value) == wording
 
 
 def workbook(*rows: list[Any], change: Callable[[Workbook], object] = lambda _: None) -> bytes:
@@ -175,18 +176,19 @@ def test_cells_become_text_as_in_a_csv_file(value: object, shown_as: str, text: 
     ]
 
 
-def test_columns_and_rows_mean_the_same_as_in_a_csv_file() -> None:
+def test_columns_and_rows_mean_the_same_as_in_a_csv_file(wording) -> None:
     """Empty rows, and cells that are missing at the end of a row, are no fault."""
     table = workbook(["People"], [], ["to", "priority", "n"], [], ["ada", 3.0], [None, None, "last"])
     assert jobs_in(table, "a.xlsx", header=2) == [
         {"priority": 3, "payload": {"to": "ada", "n": ""}},
         {"payload": {"to": "", "n": "last"}},
     ]
-    with pytest.raises(Refused, match=r"row 5: the row has 3 cells, but the header has 1; .* set --header-line 5"):
+    with pytest.raises(Refused) as raised:
         jobs_in(workbook(["People"], [], [], [], ["to", "priority", "n"]), "a.xlsx")
+    assert str(raised.value) == wording
 
 
-def test_the_only_sheet_with_content_is_read() -> None:
+def test_the_only_sheet_with_content_is_read(wording) -> None:
     """If there are several, --sheet chooses."""
 
     def with_empty(book: Workbook) -> None:
@@ -201,19 +203,21 @@ def test_the_only_sheet_with_content_is_read() -> None:
     assert payloads_in(workbook(*rows, change=with_empty), "a.xlsx") == [{"to": "ada"}]
     several = workbook(*rows, change=with_notes)
     assert payloads_in(several, "a.xlsx", sheet="Sheet") == [{"to": "ada"}]
-    for sheet, words in ((None, "has several sheets"), ("Note", "has no sheet 'Note'")):
-        with pytest.raises(Refused, match=f"{words}: set --sheet to 'Sheet', 'Notes'"):
+    for sheet in (None, "Note"):
+        with pytest.raises(Refused) as raised:
             jobs_in(several, "a.xlsx", sheet=sheet)
+        assert str(raised.value) == wording
 
 
-def test_a_formula_without_a_result_is_refused() -> None:
+def test_a_formula_without_a_result_is_refused(wording) -> None:
     """Programs write such workbooks. Cells that are only formatted are empty."""
 
     def formatted(book: Workbook) -> None:
         book.active["A2"].number_format = "00000"
 
-    with pytest.raises(Refused, match="row 3: the formula in B3 has no result: open the workbook"):
+    with pytest.raises(Refused) as raised:
         jobs_in(workbook(["a", "b"], [None, "x"], ["y", "=1+1"], change=formatted), "a.xlsx")
+    assert str(raised.value) == wording
 
 
 def test_a_wrong_size_of_the_sheet_hides_no_cells() -> None:
@@ -227,23 +231,20 @@ def test_a_wrong_size_of_the_sheet_hides_no_cells() -> None:
 
 
 @pytest.mark.parametrize(
-    ("content", "words"),
-    [
-        (workbook(), "no header"),
-        (workbook(["a"])[:-100], "damaged or incomplete workbook"),
-        (zipped({"xl/workbook.xml": "<workbook/>"}), "damaged or incomplete workbook"),
-        (zipped({"jobs.csv": "a,b"}), r"this zip file is not an \.xlsx workbook: unpack it"),
-        (b"", "no header"),
-    ],
+    "content",
+    [workbook(), workbook(["a"])[:-100], zipped({"xl/workbook.xml": "<workbook/>"}), zipped({"jobs.csv": "a,b"}), b""],
+    ids=["blank", "truncated", "no sheets", "other zip file", "empty"],
 )
-def test_a_workbook_that_cannot_be_read_is_refused(content: bytes, words: str) -> None:
+def test_a_workbook_that_cannot_be_read_is_refused(content: bytes, wording) -> None:
     """The message names the cause."""
-    with pytest.raises(Refused, match=words):
+    with pytest.raises(Refused) as raised:
         jobs_in(content, "a.xlsx")
+    assert str(raised.value) == wording
 
 
-def test_without_the_library_the_error_says_how_to_install_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_without_the_library_the_error_says_how_to_install_it(monkeypatch: pytest.MonkeyPatch, wording) -> None:
     """It belongs to an extra of the client."""
     monkeypatch.setattr(extras, "find_spec", lambda _: None)
-    with pytest.raises(extras.NotInstalled, match=r"reading \.xlsx files needs openpyxl: pip install"):
+    with pytest.raises(extras.NotInstalled) as raised:
         jobs_in(workbook(["a"]), "a.xlsx")
+    assert str(raised.value) == wording

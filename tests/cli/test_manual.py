@@ -16,7 +16,7 @@ from tests.harness.processes import START_S, environment
 
 COMMANDS = given_commands()
 LEAVES = {words: command for words, command in COMMANDS.items() if not isinstance(command, click.Group)}
-SERVERS = {"cqueue serve", "cqueue dev", "cqueue simulate"}
+SERVERS = {"cqueue serve", "cqueue dev", "cqueue simulate"}  # no message: commands
 SERVER_PARTS = {
     "flask",
     "gevent",

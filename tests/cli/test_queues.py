@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from cqueue.cli.command import Exit
 from cqueue.testing import LocalQueue
 from tests.cli.running import at, good
@@ -43,7 +45,7 @@ def test_push_changes_the_push_settings_of_a_queue(q: LocalQueue) -> None:
     assert (settings.push_url, settings.push_concurrency, settings.push_timeout_seconds) == ("", 2, 60)
 
 
-def test_a_limit_is_set_listed_shown_and_deleted(q: LocalQueue) -> None:
+def test_a_limit_is_set_listed_shown_and_deleted(q: LocalQueue, wording) -> None:
     """Settings that a command does not give are off."""
     said = at(q, "limit", "set", "api", "--rate-per-second", 0.001, "--rate-burst", 2, "--max-in-progress", 3)
     assert said.exit_code == 0
@@ -57,30 +59,28 @@ def test_a_limit_is_set_listed_shown_and_deleted(q: LocalQueue) -> None:
     assert at(q, "enqueue", "--shared-limit", "api", "--limit-weight", 2).exit_code == 0
     assert at(q, "enqueue", "--shared-limit", "api", "--queue", "sms").exit_code == 0
     q.dequeue()
-    assert "its shared limit api has reached its rate" in at(q, "explain", 2).stdout
+    assert at(q, "explain", 2).rows[0][2] == wording
     assert at(q, "limit", "list", "--stale").rows[0][:5] == ["api", "2", "3", "0.001", "2"]
     assert at(q, "limit", "set", "api", "--json").values[0]["max_in_progress"] == 0
     assert [each["in_use"] for each in at(q, "limit", "list", "--json").values] == [2]
     assert at(q, "limit", "delete", "api") == (0, "", "")
     missing = at(q, "limit", "show", "api")
-    assert (missing.exit_code, missing.stderr) == (
-        Exit.REFUSED,
-        "cqueue: there is no shared limit api (limit_not_found)\n",
-    )
+    assert (missing.exit_code, missing.stderr) == (Exit.REFUSED, wording)
+    assert "limit_not_found" in missing.stderr
 
 
-def test_a_mistyped_limit_is_listed_and_explained(q: LocalQueue) -> None:
+def test_a_mistyped_limit_is_listed_and_explained(q: LocalQueue, wording) -> None:
     """Nothing limits the jobs that name it."""
     q.enqueue(shared_limit="apl")
-    assert at(q, "limit", "list").rows[0][:3] == ["apl", "0", "not set"]
-    assert "its shared limit apl does not exist" in at(q, "explain", 1).stdout
+    assert at(q, "limit", "list").rows[0][:3] == ["apl", "0", wording]
+    assert at(q, "explain", 1).rows[0][2] == wording
 
 
-def test_quotas_are_set_listed_and_deleted(q: LocalQueue) -> None:
+def test_quotas_are_set_listed_and_deleted(q: LocalQueue, wording) -> None:
     """Sizes may have a unit. The status names a quota that is used up, and the queues that fill it."""
     q.enqueue("x" * 593, queue="shop-mail")
     assert good(at(q, "quota", "set", "shop-*", "--max-bytes", "4kB")).rows == [["shop-*", "4000", "3460", "0", "2560"]]
-    assert "3.4 KiB of 3.9 KiB are used or reserved, most by shop-mail (900 B)" in good(at(q, "status")).stdout
+    assert re.sub(r"\d\d:\d\d", "<time>", good(at(q, "status")).stdout) == wording
     assert at(q, "quota", "set", "shop-*", "--max-bytes", "2 apples").exit_code == 2
     assert good(at(q, "quota", "list", "--json")).values[0]["quotas"][0]["max_bytes"] == 4_000
     good(at(q, "quota", "delete", "shop-*"))

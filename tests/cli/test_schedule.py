@@ -46,7 +46,7 @@ def test_schedules_are_listed_one_per_line(q: LocalQueue) -> None:
 
 
 @pytest.mark.usefixtures("still_clock")
-def test_a_schedule_is_run_paused_resumed_shown_and_deleted(q: LocalQueue) -> None:
+def test_a_schedule_is_run_paused_resumed_shown_and_deleted(q: LocalQueue, wording) -> None:
     """`show` prints the last job and a skipped slot."""
     q.set_schedule("a", job={}, every_seconds=900)
     assert run("schedule", "run", "a", node=q.address).stdout == "1\n"
@@ -54,17 +54,16 @@ def test_a_schedule_is_run_paused_resumed_shown_and_deleted(q: LocalQueue) -> No
     assert ["paused", "yes"] in run("schedule", "pause", "a", node=q.address).rows
     assert [shown["paused"] for shown in run("schedule", "resume", "a", "--json", node=q.address).values] == [False]
     shown = run("schedule", "show", "a", "a", node=q.address)
-    assert shown.rows.count(["last job", "2"]) == 2
+    labels = [row[0] for row in shown.rows if row[1:] == ["2"]]
+    assert labels == wording, "the id of the last job, once for each name"
     q.advance(1_000)
     q.set_schedule("a", job={}, every_seconds=900, overlap="skip")
     q.advance(900)
     assert "skipped (overlap)" in run("schedule", "show", "a", node=q.address).stdout
     assert run("schedule", "delete", "a", node=q.address) == (0, "", "")
     missing = run("schedule", "show", "a", node=q.address)
-    assert (missing.exit_code, missing.stderr) == (
-        Exit.REFUSED,
-        "cqueue: there is no schedule a (schedule_not_found)\n",
-    )
+    assert (missing.exit_code, missing.stderr) == (Exit.REFUSED, wording)
+    assert "schedule_not_found" in missing.stderr
 
 
 def test_schedule_set_changes_only_what_it_names(q: LocalQueue) -> None:
@@ -97,10 +96,10 @@ def test_a_slot_is_left_out_while_another_job_has_the_unique_key(q: LocalQueue) 
     assert "skipped (duplicate)" in run("schedule", "show", "a", node=q.address).stdout
 
 
-def test_an_invalid_schedule_is_refused(q: LocalQueue) -> None:
+def test_an_invalid_schedule_is_refused(q: LocalQueue, wording) -> None:
     """The message names the error, and no schedule is created."""
     said = run("schedule", "set", "a", "--cron", "0 25 * * *", node=q.address)
     assert said.exit_code == Exit.REFUSED
-    assert "bad hour" in said.stderr
+    assert said.stderr == wording
     assert run("schedule", "set", "a", "{", "--every-seconds", 60, node=q.address).exit_code == Exit.USAGE
     assert list(q.iter_schedules()) == []

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from typing import Any
 
 import pytest
@@ -90,11 +89,11 @@ def test_columns_named_exactly_like_fields_set_them() -> None:
         ("priorty", "priority"),
     ],
 )
-def test_a_column_named_nearly_like_a_field_is_refused(column: str, field: str) -> None:
+def test_a_column_named_nearly_like_a_field_is_refused(column: str, field: str, wording) -> None:
     """The message has the right name, and the option for a column of data."""
-    message = rf"line 1: the column '{column}' looks like the job field '{field}': rename it to {field} .* --as-payload"
-    with pytest.raises(Refused, match=message):
+    with pytest.raises(Refused) as raised:
         jobs_in(f"to,{column}\na,b\n")
+    assert str(raised.value) == wording
     assert payloads_in(f"to,{column}\na,b\n", as_payload=True) == [{"to": "a", column: "b"}]
 
 
@@ -108,11 +107,14 @@ def test_other_columns_are_data(column: str) -> None:
     ("column", "options", "option"),
     [("queue", {"queue": "tickets"}, "--queue"), ("tags", {"tags": {"a": "b"}}, "--tag")],
 )
-def test_an_option_that_contradicts_a_column_is_refused(column: str, options: dict[str, Any], option: str) -> None:
+def test_an_option_that_contradicts_a_column_is_refused(
+    column: str, options: dict[str, Any], option: str, wording
+) -> None:
     """The message has both ways out: the column, or the option with the whole row as payload."""
     table = f"id,{column}\n101,x:y\n"
-    with pytest.raises(Refused, match=f"leave out {option} to use the column, or set --as-payload"):
+    with pytest.raises(Refused) as raised:
         jobs_in(table, options=options)
+    assert str(raised.value) == wording
     assert jobs_in(table, options=options, as_payload=True) == [{**options, "payload": {"id": "101", column: "x:y"}}]
 
 
@@ -146,43 +148,32 @@ def test_numbers_times_and_flags_can_be_spelled_in_several_ways(field: str, cell
 
 
 @pytest.mark.parametrize(
-    ("content", "words"),
+    "content",
     [
-        ("a,a\n1,2\n", "line 1: two columns are called 'a'"),
-        ("a,b;c\n1,2\n", "line 1: ambiguous column separator, found ',' and ';': choose one with --separator"),
-        (
-            "People\n\na,b\n1,2\n",
-            "line 3: the row has 2 cells, but the header has 1; if this is the header, set --header-line 3",
-        ),
-        ("People,\na,b\n1,2\n", "line 2: column 2 has a value, but no name in the header; if this is the header"),
-        (
-            "# People\n# 2026\na;b\n1;2\n",
-            (
-                "line 3: this line contains the separator ';', but the header has only one column. "
-                "If this line is the header, set --header-line 3"
-            ),
-        ),
-        ('a,b\n"1\n",2\n3\n', "line 4: the row has 1 cells"),
-        ('a,b\n1,2\n3,"4\n', "line 3: cannot be read"),
-        (
-            "type,payload,to\n1,2,3\n",
-            "line 1: the column 'payload' already sets the whole payload, so the column 'to' cannot be added",
-        ),
-        ("type,payload\n1,{'a': 1}\n", "line 2: payload is not JSON: JSON requires double quotes"),
-        ("a,priority\n1,high\n", "line 2: priority must be a number, not 'high'"),
-        ("a,delay_seconds\n1,'1,5'\n".replace("'", '"'), "line 2: delay_seconds must be a number, not '1,5'"),
-        ("a,run_at\n1,31.01.2030\n", "line 2: run_at must be a time with its offset from UTC"),
-        ("a,run_at\n1,2030-01-31 09:00\n", "line 2: run_at must be a time with its offset from UTC"),
-        ("a,depends_on\n1,x\n", "line 2: depends_on must be ids"),
-        ("a,unique_replace\n1,2\n", "line 2: unique_replace must be true or false"),
-        ("to,sum\na,2\nTotal,\n", "line 3: this looks like a totals row"),
-        ("to,tags\na,urgent\n", "line 2: tags must be name:value"),
-        ("a,b\n1,2\n3,é\n".encode("cp1252"), "line 3: not UTF-8: save it as UTF-8, or specify its encoding"),
-        ("é,b\n1,2\n".encode("cp1252"), "line 1: not UTF-8"),
-        ("", "no header"),
+        "a,a\n1,2\n",
+        "a,b;c\n1,2\n",
+        "People\n\na,b\n1,2\n",
+        "People,\na,b\n1,2\n",
+        "# People\n# 2026\na;b\n1;2\n",
+        'a,b\n"1\n",2\n3\n',
+        'a,b\n1,2\n3,"4\n',
+        "type,payload,to\n1,2,3\n",
+        "type,payload\n1,{'a': 1}\n",
+        "a,priority\n1,high\n",
+        "a,delay_seconds\n1,'1,5'\n".replace("'", '"'),
+        "a,run_at\n1,31.01.2030\n",
+        "a,run_at\n1,2030-01-31 09:00\n",
+        "a,depends_on\n1,x\n",
+        "a,unique_replace\n1,2\n",
+        "to,sum\na,2\nTotal,\n",
+        "to,tags\na,urgent\n",
+        "a,b\n1,2\n3,é\n".encode("cp1252"),
+        "é,b\n1,2\n".encode("cp1252"),
+        "",
     ],
 )
-def test_an_ambiguous_or_invalid_table_is_refused(content: str | bytes, words: str) -> None:
+def test_an_ambiguous_or_invalid_table_is_refused(content: str | bytes, wording) -> None:
     """The message names the line and a way out."""
-    with pytest.raises(Refused, match=re.escape(words)):
+    with pytest.raises(Refused) as raised:
         jobs_in(content)
+    assert str(raised.value) == wording

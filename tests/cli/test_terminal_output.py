@@ -22,6 +22,7 @@ from cqueue.client.models import Member
 from cqueue.testing import LocalQueue
 from tests.cli.running import run
 from tests.harness.processes import CQUEUE, START_S, environment
+from tests.harness.wording import without_numbers
 from tests.support import eventually
 
 ESCAPES = re.compile(r"\x1b\[[0-9;?]*[a-zA-Z]")
@@ -102,7 +103,7 @@ def test_queue_names_are_complete_on_a_narrow_terminal(q: LocalQueue) -> None:
 
 
 @pytest.mark.usefixtures("still_clock")
-def test_statistics_are_tables_on_a_terminal(q: LocalQueue) -> None:
+def test_statistics_are_tables_on_a_terminal(q: LocalQueue, wording) -> None:
     """History, failures and consumers, with or without jobs."""
     for command in ("history", "failures", "consumers"):
         assert Terminal(q, 140, command).wait()[0] == Exit.DONE
@@ -114,13 +115,14 @@ def test_statistics_are_tables_on_a_terminal(q: LocalQueue) -> None:
     _, by_type = Terminal(q, 140, "history", "--by", "type", "--range", "day").wait()
     assert re.search(r"^receipt +3 +0 +1 +1 +1 ", by_type, re.MULTILINE)
     _, failures = Terminal(q, 140, "failures", "--frequent", "--type", "receipt").wait()
-    assert re.search(r"^order 4711 not found\s+receipt in mail, 1 dead, 1 failed attempt, last", failures, re.MULTILINE)
-    assert re.search("newest job 1; cqueue redrive --failure [0-9a-f]{16}", failures)
+    assert re.search(r"^order 4711 not found\s", failures, re.MULTILINE)
+    assert re.search("cqueue redrive --failure [0-9a-f]{16}", failures)  # no message: a command
+    assert re.sub(r"\d\S*Z|\b\d+s\b", "<time>", " ".join(failures.split())) == wording
     _, consumers = Terminal(q, 140, "consumers").wait()
     assert re.search(r"^\S.* +1 +\d+s +0 +1 +\S+Z +mail", consumers, re.MULTILINE)
 
 
-def test_graph_prints_a_tree_on_a_terminal(q: LocalQueue) -> None:
+def test_graph_prints_a_tree_on_a_terminal(q: LocalQueue, wording) -> None:
     """A job is below each of its dependencies, its own dependents only once. Deep indentation is shortened."""
     q.enqueue_many(
         [
@@ -137,7 +139,7 @@ def test_graph_prints_a_tree_on_a_terminal(q: LocalQueue) -> None:
         "├─ 2 resize BLOCKED",
         "│  └─ 4 publish BLOCKED",
         "└─ 3 resize BLOCKED",
-        "   └─ 4 (see above)",
+        wording,
     ]
     chain = q.enqueue_many([{}, *({"depends_on": [{"position": at}]} for at in range(50))])
     code, told = Terminal(q, 80, "graph", str(chain[0].id)).wait()
@@ -192,12 +194,12 @@ def test_top_scrolls_the_queues(q: LocalQueue) -> None:
     assert any(line.startswith("queue-39 ") for line in screen_of(sample, 80, 23))
 
 
-def test_top_says_whether_the_cluster_can_be_written(q: LocalQueue) -> None:
+def test_top_says_whether_the_cluster_can_be_written(q: LocalQueue, wording) -> None:
     """As the web page does."""
     members = [Member("a", "self"), Member("b", "connected"), Member("c", "disconnected")]
     cluster = replace(q.cluster(), members=tuple(members))
     assert top.health_of(cluster)[::2] == ("degraded", ": 2 of 3 nodes")
-    assert top.health_of(replace(cluster, accepts_jobs=False))[0] == "disks full"
+    assert top.health_of(replace(cluster, accepts_jobs=False))[0] == wording
     assert top.health_of(replace(cluster, leader=None))[0] == "read-only"
     assert top.health_of(replace(cluster, members=(members[0], members[2], members[2])))[0] == "read-only"
     sample = top.take_sample(q, None)._replace(cluster=cluster)
@@ -314,11 +316,11 @@ def test_queue_names_are_completed(q: LocalQueue) -> None:
         assert {line.split(",")[1] for line in done.stdout.splitlines()} == expected
 
 
-def test_an_import_shows_its_progress_on_a_terminal(q: LocalQueue, tmp_path: Path) -> None:
+def test_an_import_shows_its_progress_on_a_terminal(q: LocalQueue, tmp_path: Path, wording) -> None:
     """The last message has the number of added jobs and the duration."""
     file = tmp_path / "jobs.ndjson"
     file.write_text("{}\n" * 30_000)
     code, told = Terminal(q, 80, "enqueue", "--file", str(file)).wait()
     assert code == Exit.DONE
-    assert "jobs" in told
-    assert "30,000 jobs added in" in told
+    assert "30,000" in told.splitlines()[-1]
+    assert without_numbers(told.splitlines()[-1].rpartition("\x1b[2K")[2]) == wording

@@ -25,7 +25,7 @@ EXIT_REFUSED = 1
 # -- dev-ca ------------------------------------------------------------------------------------------------
 
 
-def test_the_default_is_one_certificate_for_this_machine(tmp_path: Path) -> None:
+def test_the_default_is_one_certificate_for_this_machine(tmp_path: Path, wording) -> None:
     """Only the owner can read the private keys. The printed commands use the new files."""
     directory = tmp_path / "new" / "tls"
     made = run("tls", "dev-ca", directory)
@@ -34,9 +34,9 @@ def test_the_default_is_one_certificate_for_this_machine(tmp_path: Path) -> None
     assert sorted(path.name for path in directory.iterdir()) == names
     assert {stat.S_IMODE((directory / name).stat().st_mode) for name in names if name.endswith(".key")} == {0o600}
     told = made.stdout.decode()
-    assert f"cqueue serve --tls-cert {directory}/localhost.pem --tls-key {directory}/localhost.key" in told
+    assert f"--tls-cert {directory}/localhost.pem --tls-key {directory}/localhost.key" in told
     assert f"curl --cacert {directory}/ca.pem https://localhost:3000/jobs/stats" in told
-    assert "for development only" in made.stderr.decode()
+    assert made.stderr.decode() == wording
 
 
 def test_each_host_option_creates_a_certificate(tmp_path: Path) -> None:
@@ -79,11 +79,13 @@ def test_an_invalid_host_is_refused(tmp_path: Path, hosts: list[str]) -> None:
     assert not (tmp_path / "tls").exists()
 
 
-def test_an_unwritable_directory_is_refused(tmp_path: Path) -> None:
+def test_an_unwritable_directory_is_refused(tmp_path: Path, wording) -> None:
     """In one line that names the path."""
     file = tmp_path / "file"
     file.touch()
-    is_refused(run("tls", "dev-ca", file / "below"), EXIT_REFUSED, str(file), "cannot be written")
+    done = run("tls", "dev-ca", file / "below")
+    is_refused(done, EXIT_REFUSED, str(file))
+    assert done.stderr.decode() == wording
 
 
 # -- commands over https -----------------------------------------------------------------------------------
@@ -110,31 +112,33 @@ def test_commands_call_a_node_over_https(start_node: StartNode, tmp_path: Path) 
     assert b"leader" in by_variable.stdout
     assert run("inspect", tmp_path / "backup").returncode == 0
     nothing = run("cluster", "status", "--node", node.url, "--ca", ca.ca)
-    is_refused(nothing, EXIT_REFUSED, node.url, "certificate required", "pass --cert and --key")
+    is_refused(nothing, EXIT_REFUSED, node.url, "certificate required", "--cert", "--key")
     stranger = run("cluster", "status", "--node", node.url, "--ca", ca.ca, "--cert", ca.cert, "--key", ca.key)
-    is_refused(stranger, EXIT_REFUSED, "refused the TLS handshake", "unknown ca")
+    is_refused(stranger, EXIT_REFUSED, "unknown ca")
 
 
 @pytest.mark.cluster
-def test_a_node_with_an_untrusted_certificate_is_refused(start_node: StartNode, tmp_path: Path) -> None:
+def test_a_node_with_an_untrusted_certificate_is_refused(start_node: StartNode, tmp_path: Path, wording) -> None:
     """Its CA is unknown, or the certificate is for another name. A call over plain HTTP gets a hint to use https://."""
     ca, other = DevCa(tmp_path / "tls"), DevCa(tmp_path / "other")
     node = start_node(tls=ca.trust(), **ca.flags)
     for arguments in ([], ["--ca", other.ca]):
         done = run("cluster", "status", "--node", node.url, *arguments)
-        is_refused(done, EXIT_REFUSED, "node's certificate cannot be trusted", "--ca FILE or CQUEUE_CA")
+        is_refused(done, EXIT_REFUSED, "--ca", "CQUEUE_CA")
+        assert done.stderr.decode() == wording
     by_name = run("cluster", "status", "--node", f"https://127.1:{node.port}", "--ca", ca.ca)
-    is_refused(by_name, EXIT_REFUSED, "node's certificate cannot be trusted", "127.1")
+    is_refused(by_name, EXIT_REFUSED, "127.1", "mismatch")
     plain = run("cluster", "status", "--node", f"http://{HOST}:{node.port}")
-    is_refused(plain, EXIT_REFUSED, "status 400; try https://")
+    is_refused(plain, EXIT_REFUSED, "400", "https://")
 
 
 @pytest.mark.cluster
-def test_https_to_a_node_without_tls_is_refused(start_node: StartNode) -> None:
+def test_https_to_a_node_without_tls_is_refused(start_node: StartNode, wording) -> None:
     """The message suggests http://."""
     node = start_node()
     done = run("cluster", "status", "--node", f"https://{HOST}:{node.port}")
-    is_refused(done, EXIT_REFUSED, "does not use TLS", "http://")
+    is_refused(done, EXIT_REFUSED, "http://")
+    assert done.stderr.decode() == wording
 
 
 @contextmanager
@@ -154,7 +158,7 @@ def given_server(context: ssl.SSLContext) -> Iterator[int]:
         server.join()
 
 
-def test_a_node_with_an_expired_certificate_is_refused(tmp_path: Path) -> None:
+def test_a_node_with_an_expired_certificate_is_refused(tmp_path: Path, wording) -> None:
     """No node starts with one, but a certificate may expire while a node runs."""
     authority = Authority(tmp_path)
     files = authority.given_files(HOST, days=(-9, -2))
@@ -162,7 +166,8 @@ def test_a_node_with_an_expired_certificate_is_refused(tmp_path: Path) -> None:
     context.load_cert_chain(files.cert, files.key)
     with given_server(context) as port:
         done = run("cluster", "status", "--node", f"https://{HOST}:{port}", "--ca", authority.path)
-    is_refused(done, EXIT_REFUSED, "node's certificate cannot be trusted: certificate has expired")
+    is_refused(done, EXIT_REFUSED)
+    assert done.stderr.decode() == wording
 
 
 @pytest.mark.parametrize("option", ["--ca", "--cert"])

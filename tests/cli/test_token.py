@@ -32,7 +32,7 @@ def test_a_new_token_is_printed_to_stdout_and_its_hash_to_stderr() -> None:
     assert token.principal.queues == ("mail-*",)
 
 
-def test_a_new_token_can_be_added_to_the_tokens_file(tmp_path: Path) -> None:
+def test_a_new_token_can_be_added_to_the_tokens_file(tmp_path: Path, wording) -> None:
     """With several roles and queues, and an expiry. The file does not contain the secret."""
     path = tmp_path / "tokens.toml"
     first = run(*ANN, "--file", str(path))
@@ -54,27 +54,27 @@ def test_a_new_token_can_be_added_to_the_tokens_file(tmp_path: Path) -> None:
         False,
     )
     shown = run("token", "check", str(path))
-    assert shown.stdout.splitlines()[0] == "ann  viewer  mail-*  does not expire"
-    assert "2 tokens" in shown.stderr
+    assert shown.stdout.splitlines()[0] == wording
+    assert shown.stderr == wording
 
 
 @pytest.mark.parametrize(
-    ("arguments", "words"),
+    "arguments",
     [
-        (("--name", "ann", "--role", "viewer"), "--queues"),
-        (("--name", "ann", "--queues", "*"), "--role"),
-        (("--role", "viewer", "--queues", "*"), "--name"),
-        (("--name", "ann", "--role", "root", "--queues", "*"), "'root' is not one of"),
-        (("--name", "ann", "--role", "admin", "--queues", "mail"), "the role admin requires access to all queues"),
-        (("--name", "a\nb", "--role", "viewer", "--queues", "*"), "printable"),
-        (("--name", "ann", "--role", "viewer", "--queues", "*", "--days", "0"), "--days"),
+        ("--name", "ann", "--role", "viewer"),
+        ("--name", "ann", "--queues", "*"),
+        ("--role", "viewer", "--queues", "*"),
+        ("--name", "ann", "--role", "root", "--queues", "*"),
+        ("--name", "ann", "--role", "admin", "--queues", "mail"),
+        ("--name", "a\nb", "--role", "viewer", "--queues", "*"),
+        ("--name", "ann", "--role", "viewer", "--queues", "*", "--days", "0"),
     ],
 )
-def test_invalid_options_for_a_token_are_wrong_usage(arguments: tuple[str, ...], words: str) -> None:
+def test_invalid_options_for_a_token_are_wrong_usage(arguments: tuple[str, ...], wording) -> None:
     """The exit code is 2, and no secret is printed."""
     done = run("token", "new", *arguments)
     assert (done.exit_code, done.stdout) == (2, "")
-    assert words in done.stderr
+    assert done.stderr.partition("Error: ")[2] == wording
 
 
 def test_a_tokens_file_that_others_can_read_is_refused(tmp_path: Path) -> None:

@@ -17,21 +17,21 @@ def _only_required(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("_only_required")
-def test_a_missing_library_is_reported_before_it_is_used() -> None:
+def test_a_missing_library_is_reported_before_it_is_used(wording) -> None:
     """As a `ModuleNotFoundError`, like that of Python. Both clients and the worker need no extra."""
     AsyncClient()
     Worker()
     with pytest.raises(ModuleNotFoundError) as raised:
         Client().stream()
-    assert str(raised.value) == "stream needs websockets: pip install 'cqueue-client[stream]'"
+    assert str(raised.value) == wording
 
 
 @pytest.mark.usefixtures("_only_required")
-def test_a_command_reports_a_missing_library_in_one_line(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_command_reports_a_missing_library_in_one_line(monkeypatch: pytest.MonkeyPatch, wording) -> None:
     """With the exit code for wrong usage."""
     monkeypatch.setenv("CQUEUE_DATABASE", "postgresql:///shop")
     done = run("relay")
-    assert done == (2, "", "cqueue: a relay for PostgreSQL needs psycopg: pip install 'cqueue-client[relay]'\n")
+    assert done == (2, "", wording)
 
 
 def test_without_rich_a_terminal_gets_the_output_of_a_pipe(

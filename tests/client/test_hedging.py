@@ -105,9 +105,9 @@ def first_of(client: Client | AsyncClient, method: str, **options: Any) -> Any:
         (jobs.dequeue(key="mine"), "leave", True),
         (jobs.fail_and_next(1, lease_token=1), "leave", True),
         (jobs.result(1), "leave", False),
-        (jobs.cancel_where(queue="mail"), "check first", False),
-        (queues.pause_queue("mail"), "check first", False),
-        (queues.configure_queue("conclude"), "check first", False),
+        (jobs.cancel_where(queue="mail"), "check first", False),  # no message: a mode
+        (queues.pause_queue("mail"), "check first", False),  # no message: a mode
+        (queues.configure_queue("conclude"), "check first", False),  # no message: a mode
     ],
 )
 def test_only_a_request_that_is_harmless_later_is_copied(call: Request[Any], mode: str, *, has_key: bool) -> None:

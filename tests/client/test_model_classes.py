@@ -16,9 +16,10 @@ class Active:
         pytest.fail("a payload has run code")
 
 
-def test_a_dataclass_that_runs_code_is_refused():
-    with pytest.raises(ValueError, match="may run code"):
+def test_a_dataclass_that_runs_code_is_refused(wording):
+    with pytest.raises(ValueError) as raised:
         with_models({CLASS_KEY: name_of(Active), "fields": {}})
+    assert str(raised.value) == wording
 
 
 def test_the_name_of_a_class_cannot_lead_through_another_module():

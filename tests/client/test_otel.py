@@ -288,14 +288,11 @@ def test_opentelemetry_is_not_loaded_without_cqueue_otel() -> None:
     subprocess.run([sys.executable, "-c", code], check=True)
 
 
-def test_without_the_extra_the_error_names_it() -> None:
+def test_without_the_extra_the_error_names_it(wording) -> None:
     """In one sentence."""
     code = "import sys; sys.modules['opentelemetry'] = None; import cqueue.otel"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
-    assert (
-        done.stderr.splitlines()[-1]
-        == "ModuleNotFoundError: cqueue.otel needs OpenTelemetry: pip install 'cqueue-client[otel]'"
-    )
+    assert done.stderr.splitlines()[-1] == wording
 
 
 def test_clients_with_spans_are_clients() -> None:

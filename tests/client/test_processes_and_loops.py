@@ -187,14 +187,16 @@ def test_an_async_client_may_be_used_in_the_loops_of_several_threads(cqueue_queu
     assert sorted(ids) == list(range(1, 16))
 
 
-def test_a_stream_that_was_not_opened_raises(cqueue_queue: LocalQueue) -> None:
+def test_a_stream_that_was_not_opened_raises(cqueue_queue: LocalQueue, wording) -> None:
     """It does not wait for jobs that cannot arrive."""
-    with pytest.raises(RuntimeError, match="`with` statement"):
+    with pytest.raises(RuntimeError) as raised:
         next(cqueue_queue.stream())
+    assert str(raised.value) == wording
 
     async def main() -> None:
-        with pytest.raises(RuntimeError, match="`async with` first"):
+        with pytest.raises(RuntimeError) as raised:
             await anext(AsyncClient(cqueue_queue.address).stream())
+        assert str(raised.value) == wording
 
     asyncio.run(main())
 

@@ -54,11 +54,12 @@ def test_a_call_in_doubt_keeps_its_token(tmp_path: Path) -> None:
     assert sent == ["old", "old"]
 
 
-def test_the_last_token_is_used_while_its_file_is_unusable(tmp_path: Path) -> None:
+def test_the_last_token_is_used_while_its_file_is_unusable(tmp_path: Path, wording) -> None:
     """Only a client that has never had a token refuses the file."""
     path, first = tmp_path / "token", "first"
-    with pytest.raises(ValueError, match=r"token_file: .*token: No such file"):
+    with pytest.raises(ValueError) as raised:
         Client(token_file=path)
+    assert str(raised.value) == wording
     with listening(answers=9) as listener, Client(listener.address, token=first, token_file=path) as client:
         client.enqueue()
         for content in ("second\n", "", "two words", "third"):

@@ -29,29 +29,35 @@ def test_a_result_is_waited_for_and_returned(cqueue_queue: LocalQueue, value: ob
     asyncio.run(main())
 
 
-def test_a_failed_job_raises_with_its_last_error(cqueue_queue: LocalQueue) -> None:
+def test_a_failed_job_raises_with_its_last_error(cqueue_queue: LocalQueue, wording) -> None:
     """The error also has the job."""
     added = cqueue_queue.enqueue()
     cqueue_queue.fail(cqueue_queue.dequeue() or 0, error="no such customer", retryable=False)
-    with pytest.raises(JobFailed, match="job 1 is DEAD: no such customer") as caught:
+    with pytest.raises(JobFailed) as caught:
         cqueue_queue.result(added)
+    assert str(caught.value) == wording
     assert caught.value.job.errors[0].attempt == 1
     cancelled = cqueue_queue.enqueue()
     cqueue_queue.cancel(cancelled)
-    with pytest.raises(JobFailed, match=r"job 2 is CANCELLED$"):
+    with pytest.raises(JobFailed) as raised:
         cqueue_queue.result(cancelled)
+    assert str(raised.value) == wording
     broken = cqueue_queue.enqueue()
     cqueue_queue.fail(cqueue_queue.dequeue() or 0, error="Traceback …:\nKeyError: 1", retryable=False)
-    with pytest.raises(JobFailed, match=r"job 3 is DEAD:\nTraceback …:\nKeyError: 1"):
+    with pytest.raises(JobFailed) as raised:
         cqueue_queue.result(broken)
+    assert str(raised.value) == wording
 
 
 @pytest.mark.parametrize("timeout_s", [0, 0.01, timedelta(milliseconds=10)])
-def test_an_unfinished_job_raises_a_timeout_error(cqueue_queue: LocalQueue, timeout_s: float | timedelta) -> None:
+def test_an_unfinished_job_raises_a_timeout_error(
+    cqueue_queue: LocalQueue, timeout_s: float | timedelta, wording
+) -> None:
     """It is also one of cqueue's errors."""
     added = cqueue_queue.enqueue()
-    with pytest.raises(TimeoutError, match="job 1 is not finished: it is QUEUED") as caught:
+    with pytest.raises(TimeoutError) as caught:
         cqueue_queue.result(added, timeout_s=timeout_s)
+    assert str(caught.value) == wording
     assert isinstance(caught.value, JobNotFinished)
     assert isinstance(caught.value, CqueueError)
     assert pickle.loads(pickle.dumps(caught.value)).job == caught.value.job  # noqa: S301 - our own

@@ -17,7 +17,7 @@ from cqueue.client.streams import StreamProtocol
 from cqueue.errors import CqueueError, OutcomeUnknown, Refused, Unavailable
 
 ADDED = Response(201, {"x-cqueue-index": "7"}, b'{"id":1}')
-GONE = NotSent("connection refused")
+GONE = NotSent("connection refused")  # no message: the input of the tests
 BROKEN = Lost("connection reset")
 
 

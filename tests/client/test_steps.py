@@ -78,15 +78,16 @@ def test_answers_to_many_jobs(cqueue_queue: LocalQueue) -> None:
     assert q.answer(1, "approval", value=True).status == "QUEUED"
 
 
-def test_a_job_starts_again_from_a_step(cqueue_queue: LocalQueue) -> None:
+def test_a_job_starts_again_from_a_step(cqueue_queue: LocalQueue, wording) -> None:
     """By a redrive, or by an update if it waits."""
     q = cqueue_queue
     q.enqueue()
     job = _taken(q)
     q.progress(job, steps={"charge": 1, "pack": 2, "ship": 3})
     q.fail(job, retryable=False)
-    with pytest.raises(Refused, match="has no step bill") as refused:
+    with pytest.raises(Refused) as refused:
         q.redrive(1, from_step="bill")
+    assert str(refused.value) == wording
     assert refused.value.code == "step_not_found"
     assert [step.name for step in q.redrive(1, from_step="ship").steps] == ["charge", "pack"]
     assert [step.name for step in q.update(1, from_step="pack").steps] == ["charge"]
@@ -95,7 +96,7 @@ def test_a_job_starts_again_from_a_step(cqueue_queue: LocalQueue) -> None:
     assert q.get(1).steps == ()
 
 
-def test_a_step_that_python_cannot_represent_raises_when_it_is_read(cqueue_queue: LocalQueue) -> None:
+def test_a_step_that_python_cannot_represent_raises_when_it_is_read(cqueue_queue: LocalQueue, wording) -> None:
     """Numbers stay as they were sent."""
     q = cqueue_queue
     q.enqueue("ok")
@@ -103,14 +104,16 @@ def test_a_step_that_python_cannot_represent_raises_when_it_is_read(cqueue_queue
     q.answer(1, "paid", value=True)
     job = _taken(q)
     assert (job.payload, job.steps[1].value) == ("ok", True)
-    with pytest.raises(DecodeError, match="the step price cannot be decoded") as caught:
+    with pytest.raises(DecodeError) as caught:
         job.steps[0].value  # noqa: B018
+    assert str(caught.value) == wording
     assert caught.value.raw == b"1e400"
     for same in (copy.deepcopy(job), pickle.loads(pickle.dumps(job))):  # noqa: S301
         assert same.steps[0].value_json == b"1e400"
 
 
-def test_an_id_that_is_a_text_is_refused_with_the_reason(cqueue_queue: LocalQueue) -> None:
+def test_an_id_that_is_a_text_is_refused_with_the_reason(cqueue_queue: LocalQueue, wording) -> None:
     """Django gives the ids of its tasks as texts."""
-    with pytest.raises(TypeError, match="expected a number or a job, not the string '17'"):
+    with pytest.raises(TypeError) as raised:
         cqueue_queue.answer("17", "paid", value=True)
+    assert str(raised.value) == wording

@@ -52,7 +52,7 @@ NOT_CALLED = {
     "GET /ui/{file}": "for people",
     "GET /whoami": "for people",
     "GET /clusters": "for people",
-    "GET /clusters/queues/{name}": "for nodes",
+    "GET /clusters/queues/{name}": "for nodes",  # no message: a reason
     "GET /declarations": "for `cqueue export`",
     "POST /declarations/compare": "for `cqueue apply`",
 }
@@ -232,7 +232,7 @@ def test_all_public_names_can_be_imported() -> None:
     assert cqueue.__all__ == sorted(cqueue.__all__)
     for name in cqueue.__all__:
         assert getattr(cqueue, name) is not None
-    with pytest.raises(AttributeError, match="no attribute 'Cilent'"):
+    with pytest.raises(AttributeError, match="Cilent"):
         cqueue.Cilent  # noqa: B018
 
 

@@ -31,13 +31,14 @@ def seen(job: Job) -> Any:
 
 
 @pytest.mark.parametrize("odd", ODD)
-def test_an_undecodable_payload_raises_when_it_is_read(cqueue_queue: LocalQueue, odd: str) -> None:
+def test_an_undecodable_payload_raises_when_it_is_read(cqueue_queue: LocalQueue, odd: str, wording) -> None:
     """The error names it and has its JSON; the job can be settled."""
     enqueue(cqueue_queue, odd)
     job = cqueue_queue.dequeue()
     assert job is not None
-    with pytest.raises(DecodeError, match="the payload of job 1 cannot be decoded") as caught:
+    with pytest.raises(DecodeError) as caught:
         job.payload  # noqa: B018
+    assert str(caught.value) == wording
     assert caught.value.raw == job.payload_json == odd.encode()
     for same in (copy.copy(job), pickle.loads(pickle.dumps(job)), msgspec.structs.replace(job, attempt=2)):  # noqa: S301
         assert seen(same) == odd.encode()
@@ -74,14 +75,15 @@ def test_an_undecodable_payload_does_not_affect_a_stream(cqueue_queue: LocalQueu
     asyncio.run(main())
 
 
-def test_an_undecodable_result_raises_when_it_is_read(cqueue_queue: LocalQueue) -> None:
+def test_an_undecodable_result_raises_when_it_is_read(cqueue_queue: LocalQueue, wording) -> None:
     """The payload of the same job can be read."""
     job_id = cqueue_queue.enqueue("payload").id
     cqueue_queue.conclude(cqueue_queue.dequeue() or 0, result=msgspec.Raw(b"1e400"))
     job = cqueue_queue.get(job_id)
     assert (job.payload, job.result_json) == ("payload", b"1e400")
-    with pytest.raises(DecodeError, match="the result of job 1 cannot be decoded"):
+    with pytest.raises(DecodeError) as raised:
         cqueue_queue.result(job_id)
+    assert str(raised.value) == wording
 
 
 def test_an_undecodable_payload_does_not_affect_other_schedules(cqueue_queue: LocalQueue) -> None:

@@ -109,11 +109,13 @@ def test_a_broken_response_leaves_the_outcome_unknown(send_all: SendAll, respons
 
 
 @both
-def test_a_silent_node_leaves_the_outcome_unknown(send_all: SendAll) -> None:
+def test_a_silent_node_leaves_the_outcome_unknown(send_all: SendAll, wording) -> None:
     """Also one that does not read a large request."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         request = Send(f"http://127.0.0.1:{listener.getsockname()[1]}", "PUT", "/", {}, b"{}", 0.05)
-        assert send_all([request, request._replace(body=bytes(20 << 20))], int) == [Lost("timed out")] * 2
+        outcomes = send_all([request, request._replace(body=bytes(20 << 20))], int)
+        assert [type(outcome) for outcome in outcomes] == [Lost] * 2
+        assert outcomes == wording
 
 
 def test_a_refusal_is_read_although_the_server_does_not_read_the_body() -> None:
@@ -144,11 +146,12 @@ def test_a_client_closes_after_a_call_was_cancelled_while_it_connected(monkeypat
     asyncio.run(main())
 
 
-def test_a_header_cannot_become_two() -> None:
+def test_a_header_cannot_become_two(wording) -> None:
     """A token that was read from a file may end with a line break."""
     request = Send("http://localhost", "GET", "/", {"Authorization": "Bearer secret\n"}, None, 1)
-    with pytest.raises(ValueError, match="Authorization contains a line break"):
+    with pytest.raises(ValueError) as raised:
         wire.encode_request(request, wire.address_of(request.node))
+    assert str(raised.value) == wording
 
 
 def test_a_name_and_a_password_in_the_address_are_for_a_proxy() -> None:

@@ -73,7 +73,7 @@ class Machine(Served):
             line = re.sub(r"(^|\s+)#.*", "", written)
             if line.startswith(("export ", "umask ")):
                 settings.append(line)
-            elif line == "pip install .":
+            elif line == "pip install .":  # no message: a command
                 self.version = {}
             elif line.startswith(("systemctl ", "cqueue serve ")):
                 self.stop()

@@ -86,7 +86,7 @@ def test_a_cluster_with_full_disks_accepts_jobs_after_a_purge(
 
 
 def test_a_node_stopped_by_a_full_disk_can_be_restarted_and_purged(
-    make_volume: MakeVolume, start_node: StartNode, tmp_path: Path
+    make_volume: MakeVolume, start_node: StartNode, tmp_path: Path, wording
 ) -> None:
     """Although another program's file still fills the disk."""
     volume = make_volume("data")
@@ -99,7 +99,7 @@ def test_a_node_stopped_by_a_full_disk_can_be_restarted_and_purged(
     with pytest.raises(Unreachable):
         eventually(lambda: node.ask("POST", f"/jobs/{job['id']}/conclude", {"result": "x" * 900_000}).status == 500)
     assert node.wait() != 0
-    assert "the disk is full" in node.log
+    assert [line for line in node.log.splitlines() if line.startswith("cqueue: ")] == wording
 
     node.start_ready()
     assert not accepts_jobs(node)

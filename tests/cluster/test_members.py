@@ -20,6 +20,7 @@ from tests.harness.client import Answer, Unreachable
 from tests.harness.fixtures import StartCluster, StartNode
 from tests.harness.load import told_by_all
 from tests.harness.processes import HOST, Cluster, Node, Ports
+from tests.harness.wording import without_numbers
 from tests.support import eventually
 
 pytestmark = pytest.mark.cluster
@@ -149,7 +150,7 @@ def test_clients_need_at_most_one_retry_during_a_rolling_restart(start_cluster: 
 
 @pytest.mark.parametrize("durable", [False, True], ids=["memory", "data directory"])
 def test_a_node_is_replaced_under_load(
-    start_cluster: StartCluster, start_node: StartNode, ports: Ports, tmp_path: Path, *, durable: bool
+    start_cluster: StartCluster, start_node: StartNode, ports: Ports, tmp_path: Path, wording, *, durable: bool
 ) -> None:
     """A fourth node is added, and the leader removed after it has handed over; no job is lost."""
     cluster = start_cluster(durable=durable)
@@ -176,7 +177,7 @@ def test_a_node_is_replaced_under_load(
     for node in remaining:
         eventually(lambda node=node: members_of(node) == {id_of(each) for each in remaining}, within_s=WITHIN_S)
     load.check(remaining)
-    assert "not a member of the cluster" in why_not_ready(leader)
+    assert why_not_ready(leader) == wording
     assert leader.ask("PUT", "/jobs/enqueue").body["code"] == "not_ready"
     # The removed node has no leader, but does not disturb the cluster with elections.
     eventually(lambda: leader.status()["leader"] is None, within_s=WITHIN_S)
@@ -190,7 +191,7 @@ def test_a_removed_node_can_be_added_again(start_cluster: StartCluster) -> None:
     other, gone = cluster.others(leader)
 
     assert other.ask("DELETE", f"/cluster/members/{id_of(gone)}").status == 200
-    eventually(lambda: "not a member" in why_not_ready(gone), within_s=WITHIN_S)
+    eventually(lambda: id_of(gone) not in members_of(gone) and why_not_ready(gone), within_s=WITHIN_S)
     written = leader.call("PUT", "/jobs/enqueue", [{"payload": number} for number in range(50)]).body["ids"]
     assert leader.ask("POST", "/cluster/members", {"id": id_of(gone)}).status == 200
 
@@ -233,7 +234,8 @@ def test_a_second_membership_change_is_refused_while_one_is_in_progress(
 
     first = cluster.nodes[0].send("POST", "/cluster/members", {"id": nobody, "wait": 3})
     leader = cluster.leader()
-    eventually(lambda: leader.status()["change"] == {"verb": "add", "node": nobody, "phase": "catching up"})
+    eventually(lambda: leader.status()["change"])
+    assert leader.status()["change"] == {"verb": "add", "node": nobody, "phase": "catching up"}  # no message: a value
     second = cluster.nodes[1].ask("DELETE", f"/cluster/members/{id_of(cluster.nodes[2])}")
 
     assert (second.status, second.body["code"]) == (409, "change_in_progress")
@@ -280,7 +282,7 @@ def test_a_change_that_could_not_be_committed_is_refused(start_cluster: StartClu
 
 
 def test_the_command_line_can_change_the_members_and_the_leader(
-    start_cluster: StartCluster, start_node: StartNode, ports: Ports
+    start_cluster: StartCluster, start_node: StartNode, ports: Ports, wording
 ) -> None:
     """`cqueue cluster` prints text, or JSON with `--json`, and its exit code reports success."""
     cluster = start_cluster()
@@ -294,7 +296,7 @@ def test_the_command_line_can_change_the_members_and_the_leader(
     moved = cqueue("cluster", "transfer", id_of(fourth), "--node", url_of(fourth), "--json")
     assert json.loads(moved.stdout)["leader"] == id_of(fourth)
     removed = cqueue("cluster", "remove", id_of(fourth), *node)
-    assert (removed.exit_code, removed.stderr.startswith(f"{id_of(fourth)} is not a member")) == (0, True)
+    assert (removed.exit_code, removed.stderr) == (0, wording)
     again = cqueue("cluster", "remove", id_of(fourth), *node)
     assert (again.exit_code, "(not_found)" in again.stderr) == (1, True)
     assert f"{id_of(cluster.nodes[1])}  " in cqueue("cluster", "status", *node).stdout
@@ -302,7 +304,7 @@ def test_the_command_line_can_change_the_members_and_the_leader(
 
 @pytest.mark.parametrize("how", ["the running node", "its data directory"])
 def test_the_last_node_of_a_lost_cluster_can_continue_alone(
-    start_cluster: StartCluster, tmp_path: Path, how: str
+    start_cluster: StartCluster, tmp_path: Path, how: str, wording
 ) -> None:
     """After `cqueue cluster bootstrap --force`; it keeps its data, and a node with an empty disk can be added."""
     cluster = start_cluster(durable=True)
@@ -323,7 +325,7 @@ def test_the_last_node_of_a_lost_cluster_can_continue_alone(
         done = cqueue("cluster", "bootstrap", "--force", "--yes", "--data-dir", data_dir)
         last.start()
     assert done.exit_code == 0, done.output
-    assert "is lost" in done.stderr
+    assert without_numbers(done.stderr) == wording
 
     last.wait_ready()
     assert members_of(last) == {id_of(last)}
@@ -337,7 +339,9 @@ def test_the_last_node_of_a_lost_cluster_can_continue_alone(
 
 
 @pytest.mark.parametrize("durable", [True, False], ids=["durable", "in memory"])
-def test_a_node_of_the_old_cluster_can_join_the_forced_one(start_cluster: StartCluster, *, durable: bool) -> None:
+def test_a_node_of_the_old_cluster_can_join_the_forced_one(
+    start_cluster: StartCluster, wording, *, durable: bool
+) -> None:
     """Once it has no leader. Its data is replaced: on disk it leaves a backup, in memory it needs a restart first."""
     cluster = start_cluster(durable=durable)
     forced, old, other = cluster.nodes
@@ -354,16 +358,12 @@ def test_a_node_of_the_old_cluster_can_join_the_forced_one(start_cluster: StartC
     old.call("PUT", "/jobs/enqueue", [{"payload": "old"}] * 2)
 
     refused = forced.ask("POST", "/cluster/members", {"id": id_of(old)})
-    assert (refused.status, refused.body["code"], "another cluster" in refused.body["detail"]) == (
-        409,
-        "not_caught_up",
-        True,
-    )
+    assert (refused.status, refused.body["code"], refused.body["detail"]) == (409, "not_caught_up", wording)
     other.kill()
     eventually(lambda: old.status()["leader"] is None, within_s=WITHIN_S)
     if not durable:
         refused = forced.ask("POST", "/cluster/members", {"id": id_of(old)})
-        assert (refused.status, "restart the node" in refused.body["detail"]) == (409, True)
+        assert (refused.status, refused.body["detail"]) == (409, wording)
         old.kill()
         old.start()
     assert forced.ask("POST", "/cluster/members", {"id": id_of(old)}).status == 200
@@ -381,9 +381,8 @@ def test_an_operator_can_bootstrap_a_cluster_that_lost_its_memory(start_cluster:
         node.kill()
     for node in (first, second):
         node.start()
-    eventually(
-        lambda: "too few members have their data" in why_not_ready(first), within_s=WITHIN_S, ignoring=Unreachable
-    )
+    # The node names the members that have started without their data.
+    eventually(lambda: id_of(second) in why_not_ready(first), within_s=WITHIN_S, ignoring=Unreachable)
     assert first.ask("POST", "/cluster/bootstrap", {"force": False}).status == 422
 
     begun = cqueue("cluster", "bootstrap", "--force", "--yes", "--node", url_of(first))
@@ -409,7 +408,7 @@ def test_the_node_with_the_longest_log_is_kept(start_cluster: StartCluster, tmp_
         node.kill()
     for node in (behind, ahead):
         node.start()
-    eventually(lambda: "no leader" in why_not_ready(ahead), within_s=WITHIN_S, ignoring=Unreachable)
+    eventually(lambda: ahead.status()["leader"] is None, within_s=WITHIN_S, ignoring=Unreachable)
     both = f"{url_of(behind)},{url_of(ahead)}"
 
     file = str(tmp_path / "stale.backup")

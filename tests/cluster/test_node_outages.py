@@ -52,7 +52,7 @@ def test_a_cluster_stays_consistent_whichever_nodes_fail(
     lent: Lent, network: Network | None, victims: str, fault: str
 ) -> None:
     """All scenarios run on the same cluster, one after another."""
-    if fault == "cut off" and network is None:
+    if fault == "cut off" and network is None:  # no message: the name of a fault
         pytest.skip("cutting links takes root and iproute2")
     with lent.cluster() as cluster:
         play(cluster, victims, fault)

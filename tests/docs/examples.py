@@ -93,7 +93,7 @@ def steps_of(text: str) -> list[Step]:
     for prose, language, code in zip(parts[0::3], parts[1::3], parts[2::3], strict=False):
         assert language in {"sh", ""}, f"nobody would run this {language}"
         if language:
-            steps.append(Step(code, "another terminal" in " ".join(prose.split())))
+            steps.append(Step(code, "another terminal" in " ".join(prose.split())))  # no message: words of a page
         else:
             steps[-1].shown = code
     return steps

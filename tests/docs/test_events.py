@@ -11,7 +11,8 @@ from typing import Final
 from cqueue import logs
 from tests.docs.pages import ROOT, sections_of
 
-SECTION: Final = sections_of((ROOT / "docs" / "reference/operations.md").read_text(encoding="utf-8"))["The log"]
+PAGE: Final = ROOT / "docs" / "reference/operations.md"
+SECTION: Final = sections_of(PAGE.read_text(encoding="utf-8"))["The log"]  # no message: a heading
 ITEM: Final = re.compile(r"^- ((?:`\w+`,?\s+)*`\w+`)(?: \((.+?)\))?[:.]", re.MULTILINE)
 """Names of events, and their level if it is not a warning."""
 LEVELS: Final = {

@@ -204,9 +204,8 @@ class Load:
         return None if self._did_nothing(answer) or answer.is_unknown else answer
 
     def _did_nothing(self, answer: Answer) -> bool:
-        return answer.did_nothing or (
-            self._is_older and answer.status == 400 and "the body ended after" in answer.body["detail"]
-        )
+        cut_off = "the body ended after"  # no message: the words of an earlier release, which cannot change
+        return answer.did_nothing or (self._is_older and answer.status == 400 and cut_off in answer.body["detail"])
 
 
 def told_by_all(nodes: Sequence[Asked]) -> dict[int, dict[str, Any]]:

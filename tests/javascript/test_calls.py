@@ -64,7 +64,7 @@ def test_a_wrong_argument_is_named(q: LocalQueue, project: Path, cleanup: ExitSt
     mistakes = {
         'new Worker(undefined, { queue: "mail" })': "queue",
         'new Worker({ queues: "mail" })': "nodes",
-        'new Worker("mail", () => {})': "settings of a worker",
+        'new Worker("mail", () => {})': "settings",
         "new Worker(undefined, { queues: [undefined] })": "queues",
         "new Worker(undefined, { timeoutSeconds: Infinity })": "timeoutSeconds",
         'new Worker(undefined, { signals: "false" })': "signals",
@@ -83,7 +83,8 @@ def test_a_wrong_argument_is_named(q: LocalQueue, project: Path, cleanup: ExitSt
         "client.result(1, { timeoutSeconds: 1 })": "seconds",
     }
     program = "".join(
-        f"try {{ await {each}; }} catch (error) {{ console.log(error.message.split(':')[0]); }}\n" for each in mistakes
+        f"try {{ await {each}; }} catch (error) {{ console.log(error.message.split(/[: ]/)[0]); }}\n"
+        for each in mistakes
     )
     assert printed_by(program, q, project, cleanup) == list(mistakes.values())
     assert not list(q.iter_queues())

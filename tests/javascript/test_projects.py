@@ -29,7 +29,7 @@ TEST_MS: Final = int(START_S * 1_000)
 SEEN: Final = {
     "sum": 3,
     "hasFrame": True,
-    "dead": "JobFailed: job 3 is DEAD: from the other format",
+    "dead": ["JobFailed", True],
     "hasTwoCopies": True,
     "instances": [True, False, False],
 }

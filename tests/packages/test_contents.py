@@ -84,29 +84,28 @@ def test_all_are_for_the_same_python_versions_and_have_the_same_licence() -> Non
         assert (ROOT / folder / "LICENSE").read_bytes() == (ROOT / "LICENSE").read_bytes()
 
 
-def test_commands_of_the_server_say_what_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_commands_of_the_server_say_what_to_install(monkeypatch: pytest.MonkeyPatch, wording) -> None:
     """In one line, whatever their arguments are. `cqueue --port` is short for `cqueue serve --port`."""
     assert {*main.list_commands(click.Context(main))} > command.SERVER_COMMANDS
     monkeypatch.setattr(command, "find_spec", lambda _name: None)
 
-    remedy = f"pip install cqueue-server=={__version__} (or install it from its repository with git+URL)"
+    remedy = f"cqueue-server=={__version__}"
     for words in (["serve", "--port", "4000"], ["--port", "4000"], ["token", "new", "--help"]):
         done = run(*words)
-        name = "serve" if words[0] == "--port" else words[0]
-        assert done == (2, "", f"cqueue: cqueue {name} needs the server: {remedy}\n")
+        assert (done, remedy in done.stderr) == ((2, "", wording), True)
     done = run("cluster", "bootstrap", "--force", "--data-dir", Path("/nowhere"))
-    assert done == (2, "", f"cqueue: --data-dir needs the server: {remedy}\n")
+    assert (done, remedy in done.stderr) == ((2, "", wording), True)
     assert run("--version").stdout == f"cqueue {__version__}\n"
-    assert "serve    Needs cqueue-server." in run("--help").stdout
+    assert [line for line in run("--help").stdout.splitlines() if line.startswith("  serve ")] == wording
 
 
-def test_a_node_does_not_start_with_a_client_of_another_version(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_node_does_not_start_with_a_client_of_another_version(monkeypatch: pytest.MonkeyPatch, wording) -> None:
     """That is the state after an upgrade of the client alone."""
     installed = {"cqueue-server": "0.1", "cqueue-client": "0.2"}
     monkeypatch.setattr("importlib.metadata.version", installed.get)
     done = run("serve", "--port", "not a port")
     assert done.exit_code == 2
-    assert done.stderr.startswith("cqueue: cqueue-server 0.1 does not work with cqueue-client 0.2: pip install ")
+    assert done.stderr == wording
 
     installed["cqueue-client"] = "0.2+server"  # from a repository: its files have replaced those of the server
     assert "not a port" in run("serve", "--port", "not a port").stderr

@@ -224,7 +224,7 @@ def test_an_upgrade_of_the_server_upgrades_the_client(
     assert version_of(environment) == __version__
     said = environment.run("cqueue", "serve", check=False)
     remedy = f"cqueue-server=={__version__}"
-    assert said == f"cqueue: cqueue-server 0.0.1 does not work with cqueue-client {__version__}: pip install {remedy}\n"
+    assert (said.count("\n"), "0.0.1" in said, remedy in said) == (1, True, True)
 
     pip_install(environment, dist, remedy)
     environment.pip("check")
@@ -254,12 +254,12 @@ def test_what_a_repository_installs_and_the_published_distributions_replace_each
     environment.pip("uninstall", "--yes", "cqueue-server")
     environment.pip("check")
     environment.run("python", "-c", "from cqueue import Client, Worker")
-    assert "cqueue serve needs the server: pip install" in environment.run("cqueue", "serve", check=False)
+    assert "cqueue-server==" in environment.run("cqueue", "serve", check=False)
 
     environment.pip("install", "--no-deps", "--force-reinstall", everything)
     environment.run("python", "-c", BOTH_RUN)
     pip_install(environment, dist, "--force-reinstall", "--no-deps", "cqueue-client")
-    assert "cqueue serve needs the server: pip install" in environment.run("cqueue", "serve", check=False)
+    assert "cqueue-server==" in environment.run("cqueue", "serve", check=False)
 
 
 # -- from the former distribution `cqueue` ---------------------------------------------------------

@@ -83,7 +83,7 @@ def test_a_task_runs_if_its_transaction_commits(
     project = Project("django", tmp_path, node, start=start_command, DATABASE="shop", **postgresql.variables)
     project.run("migrate")
     worker = project.start("cqueue_worker", "--backend", "outbox")
-    eventually(lambda: "Running tasks" in worker.log, within_s=START_S)
+    eventually(lambda: "Ctrl-C" in worker.log, within_s=START_S)
     with Client(node.url) as client:
 
         def run(number: int) -> None:

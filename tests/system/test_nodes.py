@@ -7,7 +7,7 @@ import signal
 from cqueue import Client
 from tests.system.running import Machine, eventually, finish, is_listening, on
 
-REMEDY = "needs Linux or macOS; on Windows, run it in WSL or in a container\n"
+REMEDY = "WSL"
 TEST_QUEUE = """
 from cqueue import testing
 with testing.queue() as q:
@@ -46,11 +46,13 @@ def test_the_queue_for_tests_runs(machine: Machine) -> None:
 @on("win32")
 def test_what_needs_unix_names_the_remedy(machine: Machine) -> None:
     """Before it does anything. The help loads every other command."""
-    assert "Needs WSL or a container." in machine.cqueue("--help")
-    assert machine.python("-m", "cqueue", "serve", "--data-dir", "data") == (2, "", f"cqueue: cqueue serve {REMEDY}")
-    assert machine.python("-c", TEST_QUEUE).stderr.endswith(f"cqueue.testing {REMEDY}")
+    assert REMEDY in machine.cqueue("--help")
+    code, printed, error = machine.python("-m", "cqueue", "serve", "--data-dir", "data")
+    assert (code, printed, error.count("\n"), "serve" in error, REMEDY in error) == (2, "", 1, True, True)
+    error = machine.python("-c", TEST_QUEUE).stderr.splitlines()[-1]
+    assert ("cqueue.testing" in error, REMEDY in error) == (True, True)
     assert not list(machine.folder.iterdir())
 
     (machine.folder / "tasks.py").write_text("import cqueue\napp = cqueue.App()\n@app.task\ndef idle() -> None: ...")
-    done = machine.python("-m", "cqueue", "worker", "tasks:app", "--processes", "2")
-    assert done == (2, "", f"cqueue: A worker with several processes, max_jobs or max_memory_mib {REMEDY}")
+    code, printed, error = machine.python("-m", "cqueue", "worker", "tasks:app", "--processes", "2")
+    assert (code, printed, error.count("\n"), "max_jobs" in error, REMEDY in error) == (2, "", 1, True, True)

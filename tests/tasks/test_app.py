@@ -62,18 +62,19 @@ def test_async_calls_do_the_same(app: App, q: LocalQueue) -> None:
 
 
 @pytest.mark.parametrize(
-    ("options", "why"),
+    "options",
     [
-        ({"max_attempt": 3}, "did you mean max_attempts"),
-        ({"type": "a"}, "did you mean name"),
-        ({"final": "ValueError"}, "final: expected an exception class"),
-        ({"batch": 0}, "batch: expected"),
-        ({"wait_s": 1}, "batch: expected"),
-        ({"time_zone": "UTC"}, "either cron or every_seconds"),
-        ({"name": "taken"}, "two tasks have the name taken: .*taken and .*other"),
+        {"max_attempt": 3},
+        {"type": "a"},
+        {"final": "ValueError"},
+        {"batch": 0},
+        {"wait_s": 1},
+        {"time_zone": "UTC"},
+        {"name": "taken"},
     ],
+    ids=["max_attempt", "type", "final", "batch", "wait_s", "time_zone", "name"],
 )
-def test_wrong_options_are_refused_at_import(options: dict, why: str) -> None:
+def test_wrong_options_are_refused_at_import(options: dict, wording) -> None:
     """The app keeps the tasks that it had."""
     app = App()
 
@@ -82,8 +83,9 @@ def test_wrong_options_are_refused_at_import(options: dict, why: str) -> None:
 
     def other() -> None: ...
 
-    with pytest.raises((TypeError, ValueError), match=why):
+    with pytest.raises((TypeError, ValueError)) as raised:
         app.task(**options)(other)
+    assert str(raised.value) == wording
     assert list(app.tasks) == ["taken"]
 
 
@@ -104,7 +106,7 @@ def test_final_exceptions_are_not_retried(app: App, q: LocalQueue) -> None:
     assert str(raised.value).count("  File ") == 1
 
 
-def test_steps_return_the_types_of_their_functions(app: App, q: LocalQueue) -> None:
+def test_steps_return_the_types_of_their_functions(app: App, q: LocalQueue, wording) -> None:
     """Also when the job goes on after a sleep."""
     calls = []
 
@@ -137,11 +139,12 @@ def test_steps_return_the_types_of_their_functions(app: App, q: LocalQueue) -> N
     assert handles[0].result() == repr([Decimal(1), Decimal(2), [1]])
     assert handles[1].result() == repr([Decimal(3), UUID(int=1)])
     assert sorted(calls) == [1, 2, 3]
-    with pytest.raises(JobFailed, match=r"step id .* returned a UUID, .* add a return annotation"):
+    with pytest.raises(JobFailed) as raised:
         handles[2].result()
+    assert str(raised.value) == wording
 
 
-def test_a_plain_call_runs_here(app: App, q: LocalQueue) -> None:
+def test_a_plain_call_runs_here(app: App, q: LocalQueue, wording) -> None:
     """Within a job it has the job's context. A thread has none, so that no step is run without being stored."""
 
     @app.task
@@ -158,8 +161,9 @@ def test_a_plain_call_runs_here(app: App, q: LocalQueue) -> None:
             return [inner(), type(pool.submit(context).exception()).__name__]
 
     assert (inner(), asyncio.run(inner_async())) == (0, 0)
-    with pytest.raises(RuntimeError, match="no task is running"):
+    with pytest.raises(RuntimeError) as raised:
         context()
+    assert str(raised.value) == wording
     handle = outer.enqueue()
     q.run_due(app)
     assert handle.result() == [handle.id, "RuntimeError"]
@@ -243,16 +247,18 @@ def test_a_schedule_that_the_code_no_longer_has_is_reported(q: LocalQueue, caplo
     q.run_due(app_with("blog", old=daily))
     q.run_due(app_with(old=daily))
     q.run_due(app_with(plain={}))
+    command = "cqueue schedule delete shop.old"
     assert [line for line in caplog.messages if line.startswith("schedule")] == [
-        "schedule_not_in_code schedule=shop.old remove_with='cqueue schedule delete shop.old'"
+        f"schedule_not_in_code schedule=shop.old remove_with='{command}'"
     ]
     assert len(list(q.iter_schedules())) == 3
 
 
-def test_an_invalid_schedule_keeps_the_worker_from_starting(q: LocalQueue) -> None:
+def test_an_invalid_schedule_keeps_the_worker_from_starting(q: LocalQueue, wording) -> None:
     """The error names the schedule."""
-    with pytest.raises(Refused, match=r"the schedule shop\.report cannot be set"):
+    with pytest.raises(Refused) as raised:
         q.run_due(app_with(report={"cron": "0 25 * * *"}))
+    assert str(raised.value) == wording
 
 
 def test_a_worker_empties_a_full_quota_and_then_sets_its_schedule(q: LocalQueue) -> None:

@@ -18,7 +18,7 @@ pytestmark = pytest.mark.usefixtures("still_clock")
 NEVER_S = 3_600
 
 
-def test_each_job_gets_its_result_or_its_exception(app: App, q: LocalQueue) -> None:
+def test_each_job_gets_its_result_or_its_exception(app: App, q: LocalQueue, wording) -> None:
     """A payload that does not fit joins no batch."""
     batches = []
 
@@ -36,7 +36,7 @@ def test_each_job_gets_its_result_or_its_exception(app: App, q: LocalQueue) -> N
     assert [handle.status() for handle in handles] == ["DEAD", "SCHEDULED", "SCHEDULED", "DEAD", "CONCLUDED"]
     assert handles[4].result() == Decimal("2.5")
     assert [line.text for line in q.log(handles[0].id).lines] == ["together"]
-    assert "the argument prices does not fit" in q.get(wrong).errors[0].error
+    assert q.get(wrong).errors[0].error == wording
 
 
 @pytest.mark.parametrize(("size", "concurrency"), [(1, 1), (50, 1), (50, 8), (1_500, 2)])
@@ -85,25 +85,27 @@ def test_a_worker_takes_no_more_batches_than_it_can_run(app: App, q: LocalQueue)
 
 
 @pytest.mark.parametrize(
-    ("function", "why"),
+    "function",
     [
-        (lambda _items: 1 / 0, "ZeroDivisionError"),
-        (lambda items: items[1:], "returned 2 results for 3 jobs"),
-        (lambda items: iter(items), "returned a list_iterator"),  # noqa: PLW0108 - a task needs a signature
-        (lambda _items: context().sleep("nap", 1), "a batch function cannot use steps or waits"),
-        (lambda _items: context().job, r"use context\(\).jobs"),
+        lambda _items: 1 / 0,
+        lambda items: items[1:],
+        lambda items: iter(items),  # noqa: PLW0108 - a task needs a signature
+        lambda _items: context().sleep("nap", 1),
+        lambda _items: context().job,
     ],
+    ids=["raises", "too few results", "iterator", "sleeps", "reads job"],
 )
 def test_a_function_that_fails_fails_all_its_jobs(
-    app: App, q: LocalQueue, caplog: pytest.LogCaptureFixture, function: object, why: str
+    app: App, q: LocalQueue, caplog: pytest.LogCaptureFixture, function: object, wording
 ) -> None:
     """Each has the same error, and a line of its own in the log."""
     task = app.task(name="wrong", batch=3, max_attempts=1)(function)
     handles = app.enqueue_many(task.call(number) for number in range(3))
     q.run_due(app)
     for handle in handles:
-        with pytest.raises(JobFailed, match=why):
+        with pytest.raises(JobFailed) as raised:
             handle.result()
+        assert str(raised.value).splitlines()[-1] == wording
     assert len({handle.job().errors[0].error for handle in handles}) == 1
     assert [record.levelno for record in caplog.records if record.event == "job_failed"] == [logging.ERROR] * 3
 
@@ -140,7 +142,7 @@ def test_a_running_batch_stops_when_all_its_jobs_have_to(app: App) -> None:
         eventually(lambda: first.status() == second.status() == "CANCELLED")
 
 
-def test_a_batch_has_a_time_limit(app: App, q: LocalQueue) -> None:
+def test_a_batch_has_a_time_limit(app: App, q: LocalQueue, wording) -> None:
     """A function sees it in its context."""
 
     @app.task(batch=2, wait_s=0, timeout_s=0.1, max_attempts=1)
@@ -150,7 +152,7 @@ def test_a_batch_has_a_time_limit(app: App, q: LocalQueue) -> None:
 
     handles = app.enqueue_many(stuck.call(number) for number in range(2))
     q.run_due(app)
-    assert [handle.job().errors[0].error for handle in handles] == ["timed out after 0.1 s"] * 2
+    assert [handle.job().errors[0].error for handle in handles] == wording
 
 
 def test_a_function_may_use_up_its_list(app: App, q: LocalQueue) -> None:

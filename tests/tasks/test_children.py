@@ -53,7 +53,7 @@ def test_the_results_are_typed_and_in_order(app: App, q: LocalQueue, shop: Shop,
     assert (shop.calls, handle.job().attempt) == (Counter(range(count)), 1)
 
 
-def test_a_redrive_runs_the_failed_children_again(app: App, q: LocalQueue, shop: Shop) -> None:
+def test_a_redrive_runs_the_failed_children_again(app: App, q: LocalQueue, shop: Shop, wording) -> None:
     """The error of the parent names them."""
 
     @app.task
@@ -63,10 +63,8 @@ def test_a_redrive_runs_the_failed_children_again(app: App, q: LocalQueue, shop:
     shop.broken = {1, 3}
     handle = total.enqueue()
     q.run_due(app)
-    assert handle.job().errors[-1].error == (
-        "2 of 4 children of the step prices have failed: job 3 is DEAD: no price for 1; job 5 is DEAD: no price for 3"
-    )
-    assert str(q.explain(handle.id).children) == "2 of 4 done; failed: 3, 5"
+    assert handle.job().errors[-1].error == wording
+    assert str(q.explain(handle.id).children) == wording
     shop.broken = set()
     q.redrive(handle.id)
     q.run_due(app)
@@ -99,19 +97,8 @@ def test_a_task_that_has_gone_on_sees_the_same_failures_again(
     assert handle.result() == ["Decimal('0')", "failed at 1"]
 
 
-@pytest.mark.parametrize(
-    ("mistake", "why"),
-    [
-        ("empty before", "has 0 children, but the handler now passes 1"),
-        ("mistyped", "/enqueue/0/max_atempts: unknown field"),
-        ("in a step", "enqueue_next cannot be called inside a step"),
-        ("twice", "two steps with the name prices"),
-        ("unique", "a child cannot have a unique_key"),
-        ("many", "expected up to 10,000 new jobs"),
-        ("handle", "but got a Handle"),
-    ],
-)
-def test_a_mistake_makes_the_job_dead(app: App, q: LocalQueue, shop: Shop, mistake: str, why: str) -> None:
+@pytest.mark.parametrize("mistake", ["empty before", "mistyped", "in a step", "twice", "unique", "many", "handle"])
+def test_a_mistake_makes_the_job_dead(app: App, q: LocalQueue, shop: Shop, mistake: str, wording) -> None:
     """At its first attempt, as another one would not change anything."""
 
     @app.task
@@ -133,11 +120,13 @@ def test_a_mistake_makes_the_job_dead(app: App, q: LocalQueue, shop: Shop, mista
     handle = total.enqueue()
     q.run_due(app)
     assert (handle.status(), handle.job().attempt) == ("DEAD", 1)
-    assert why in handle.job().errors[-1].error
+    assert handle.job().errors[-1].error.splitlines()[-1] == wording
 
 
 @pytest.mark.usefixtures("still_clock")
-def test_the_next_jobs_are_added_only_by_the_attempt_that_succeeds(app: App, q: LocalQueue, shop: Shop) -> None:
+def test_the_next_jobs_are_added_only_by_the_attempt_that_succeeds(
+    app: App, q: LocalQueue, shop: Shop, wording
+) -> None:
     """While their queue is full, the job runs again at no cost of an attempt."""
 
     @app.task(backoff={"seconds": 0})
@@ -151,10 +140,7 @@ def test_the_next_jobs_are_added_only_by_the_attempt_that_succeeds(app: App, q: 
     blocker, handle = q.enqueue(queue="next"), first.enqueue()
     q.run_due(app)
     assert (handle.status(), handle.job().attempt) == ("SCHEDULED", 1)
-    assert (
-        handle.job().progress.note
-        == "the jobs that this job tried to enqueue were refused: the queue next holds its maximum of 1 jobs"
-    )
+    assert handle.job().progress.note == wording
     q.purge(blocker.id)
     q.advance(6)
     q.run_due(app)

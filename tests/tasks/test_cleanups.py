@@ -42,7 +42,7 @@ def test_a_cleanup_gets_the_arguments_error_and_steps_of_the_failed_job(app: App
     assert (third.id, third.arguments) == (unfit.id, {"price": "much"})
 
 
-def test_a_task_that_cannot_be_a_cleanup_is_refused_at_once(app: App) -> None:
+def test_a_task_that_cannot_be_a_cleanup_is_refused_at_once(app: App, wording) -> None:
     """The mistake would otherwise show only when a job has failed."""
 
     @app.task(cost=9)
@@ -51,9 +51,10 @@ def test_a_task_that_cannot_be_a_cleanup_is_refused_at_once(app: App) -> None:
     @app.task
     def blind() -> None: ...
 
-    for cleanup, why in ((patient, "cannot have the option cost"), (blind, "one argument"), (print, "a task")):
-        with pytest.raises(TypeError, match=why):
+    for cleanup in (patient, blind, print):
+        with pytest.raises(TypeError) as raised:
             app.task(on_failure=cleanup)
+        assert str(raised.value) == wording
 
 
 def test_a_cleanup_has_the_retries_of_its_task(app: App, q: LocalQueue) -> None:
@@ -70,7 +71,7 @@ def test_a_cleanup_has_the_retries_of_its_task(app: App, q: LocalQueue) -> None:
     assert [(job.status, job.max_attempts) for job in map(q.get, ids)] == [("SCHEDULED", 30), ("QUEUED", 20)]
 
 
-def test_changes_by_filter_leave_cleanups_alone_and_say_what_they_skip(q: LocalQueue) -> None:
+def test_changes_by_filter_leave_cleanups_alone_and_say_what_they_skip(q: LocalQueue, wording) -> None:
     """A second cancel does not reach the clean-up of the first, and a filter cannot be forced."""
     order = q.enqueue(type="order", on_failure="undo")
     assert [q.cancel_where(queue="default").matched for _ in range(2)] == [1, 0]
@@ -80,13 +81,14 @@ def test_changes_by_filter_leave_cleanups_alone_and_say_what_they_skip(q: LocalQ
     q.conclude(cleanup)
 
     assert q.redrive_where(status="CANCELLED").refused == {"cleanup_begun": 1}
-    assert "--force requires job IDs" in CliRunner().invoke(main, ["redrive", "--queue", "default", "--force"]).output
-    with pytest.raises(Refused, match="needs `force`"):
+    assert CliRunner().invoke(main, ["redrive", "--queue", "default", "--force"]).output.splitlines()[-1] == wording
+    with pytest.raises(Refused) as raised:
         q.redrive(order)
+    assert (raised.value.code, str(raised.value)) == ("cleanup_begun", wording)
     assert q.redrive(order, force=True).status == "QUEUED"
 
 
-def test_a_task_with_a_cleanup_does_not_go_on_in_the_dead_letter_queue(app: App, q: LocalQueue) -> None:
+def test_a_task_with_a_cleanup_does_not_go_on_in_the_dead_letter_queue(app: App, q: LocalQueue, wording) -> None:
     """It would ship an order that its clean-up refunds."""
     calls: list[int] = []
 
@@ -100,17 +102,18 @@ def test_a_task_with_a_cleanup_does_not_go_on_in_the_dead_letter_queue(app: App,
     for queue in ("default", "failed"):
         app.worker(queues=[queue]).run(until_empty=True)
     assert (calls, handle.status()) == ([1], "DEAD")
-    assert "undoes its work" in (handle.job().errors[-1].error or "")
+    assert handle.job().errors[-1].error == wording
 
 
-def test_a_job_with_a_cleanup_has_a_result_only_if_it_is_redriven(q: LocalQueue) -> None:
+def test_a_job_with_a_cleanup_has_a_result_only_if_it_is_redriven(q: LocalQueue, wording) -> None:
     q.configure_queue("default", dead_letter_queue="failed", max_attempts=1)
     reported, redriven = q.enqueue_many([{"type": "order", "on_failure": "undo"}] * 2)
     for job in q.dequeue_many(2):
         q.fail(job, error="out of stock")
     q.conclude(q.dequeue(queue="failed"), result="reported")
-    with pytest.raises(JobFailed, match="in the dead-letter queue failed: out of stock"):
+    with pytest.raises(JobFailed) as raised:
         q.result(reported)
+    assert str(raised.value) == wording
     q.redrive(redriven)
     q.conclude(q.dequeue(types=["order"]), result="shipped")
     assert q.result(redriven) == "shipped"

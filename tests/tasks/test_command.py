@@ -80,13 +80,14 @@ def start(start_command: StartCommand, q: LocalQueue, tmp_path: Path) -> Start:
     return start_worker
 
 
-def test_it_prints_and_runs_the_tasks_of_an_app(start: Start, q: LocalQueue) -> None:
+def test_it_prints_and_runs_the_tasks_of_an_app(start: Start, q: LocalQueue, wording) -> None:
     """A variable sets the queues, and `--node` also holds for the calls that tasks make."""
     report, other = q.enqueue(type="report"), q.enqueue(type="version", queue="other")
     worker = start("shop:app", "--until-empty", CQUEUE_WORKER_QUEUE="default, spare")
     assert worker.wait(END_S) == 0
-    lines = ["pid: queue default", "version: queue other (not taken by this worker)", "report: queue default, cron 0 6"]
-    assert f"Running shop:app with http://{q.address}:\n  " + "\n  ".join(lines) in worker.log
+    lines = worker.log.splitlines()
+    first = next(at for at, line in enumerate(lines) if "shop:app" in line and q.address in line)
+    assert lines[first : first + 4] == wording
     assert (q.result(q.result(report)), q.get(other).status) == (worker.pid, "QUEUED")
     assert q.get_schedule("report").cron == "0 6 * * *"
 
@@ -102,21 +103,22 @@ def test_it_runs_a_worker_with_the_settings_of_its_code(start: Start, q: LocalQu
 
 
 @pytest.mark.parametrize(
-    ("arguments", "code", "text"),
+    ("arguments", "code"),
     [
-        (["broken:app"], 1, 'broken.py", line 1, in <module>\n    import missing\nModuleNotFoundError'),
-        (["missing:app"], 2, "there is no module missing in"),
-        (["shop:ap"], 2, "did you mean shop:app or shop:worker?"),
-        (["shop/tasks.py"], 2, "such as shop.tasks:app"),
-        (["shop:app", "--concurrency", "0"], 2, "concurrency: expected 1 to 1,000"),
+        (["broken:app"], 1),
+        (["missing:app"], 2),
+        (["shop:ap"], 2),
+        (["shop/tasks.py"], 2),
+        (["shop:app", "--concurrency", "0"], 2),
     ],
 )
-def test_errors_name_their_cause(start: Start, tmp_path: Path, arguments: list[str], code: int, text: str) -> None:
+def test_errors_name_their_cause(start: Start, tmp_path: Path, arguments: list[str], code: int, wording) -> None:
     """Only an error in the module's code has a traceback."""
     (tmp_path / "broken.py").write_text("import missing\n")
     worker = start(*arguments)
     assert worker.wait(END_S) == code
-    assert text in worker.log
+    assert worker.log.splitlines()[-1] == wording
+    assert ('broken.py", line 1, in <module>\n    import missing\n' in worker.log) == (code == 1)
     assert worker.log.count("  File ") == (code == 1)
 
 
@@ -136,13 +138,13 @@ def test_a_process_is_replaced_at_its_limit(
     assert events[: 2 * len(pids)] == [f"{event} {pid}" for pid in pids for event in ("open", "close")]
 
 
-def test_a_forked_process_interrupts_a_sleep(start: Start, q: LocalQueue) -> None:
+def test_a_forked_process_interrupts_a_sleep(start: Start, q: LocalQueue, wording) -> None:
     """With one job at a time, the function runs in the main thread, which a signal reaches."""
     added = q.enqueue(type="sleeps", max_attempts=1)
     worker = start(
         "shop:app", "--max-jobs", "9", "--concurrency", "1", "--interrupt", "--cleanup", "600", "--until-empty"
     )
-    assert (worker.wait(END_S), q.get(added).errors[0].error) == (0, "timed out after 0.1 s")
+    assert (worker.wait(END_S), q.get(added).errors[0].error) == (0, wording)
 
 
 DATABASE = """
@@ -191,7 +193,7 @@ def test_it_reloads_in_order_and_survives_an_error(start: Start, q: LocalQueue, 
     (tmp_path / "go").touch()
     assert (q.result(running), q.get(running).attempt) == ("first", 1)
 
-    eventually(lambda: "SyntaxError" in worker.log and "starts again when a file changes" in worker.log)
+    eventually(lambda: worker.log.partition("SyntaxError")[2].count("\n") > 1)  # the reloader reports the failure
     (tmp_path / "shop.py").write_text(TASKS.replace("first", "second"))
     assert q.result(q.enqueue(type="version", queue="other")) == "second"
     worker.send_signal_to_group(signal.SIGINT)

@@ -12,6 +12,7 @@ import pytest
 from cqueue import App, Refused, Throttled, context
 from cqueue.testing import LocalQueue
 from tests.cli.running import at, good
+from tests.harness.wording import without_numbers
 
 
 def test_the_sum_of_what_a_task_has_used_replaces_its_estimate(app: App, q: LocalQueue) -> None:
@@ -65,18 +66,18 @@ def test_a_pause_may_be_the_text_of_a_header(given: Any, seconds: float) -> None
     assert 3_000 < Throttled(format_datetime(datetime.now(UTC) + timedelta(hours=1), usegmt=True)).in_seconds <= 3_600
 
 
-def test_the_commands_pause_a_limit_and_say_until_when(q: LocalQueue) -> None:
+def test_the_commands_pause_a_limit_and_say_until_when(q: LocalQueue, wording) -> None:
     """A pause excludes a delay."""
     q.enqueue(limit_key="ada", cost=7)
     job = q.dequeue()
     assert job is not None
-    with pytest.raises(Refused, match="cannot be combined with a delay"):
+    with pytest.raises(Refused) as raised:
         q.release(job, pause_seconds=60, delay_seconds=1)
+    assert str(raised.value) == wording
     good(at(q, "release", str(job.id), "--pause-seconds", "600", "--used", "2"))
 
-    words = "its limit key ada is paused because a job was throttled"
-    assert (job.cost, words in good(at(q, "explain", str(job.id))).rows[0][2]) == (7, True)
-    assert "the limit key ada is paused" in good(at(q, "status")).stdout
+    assert (job.cost, good(at(q, "explain", str(job.id))).rows[0][2]) == (7, wording)
+    assert without_numbers(good(at(q, "status")).stdout) == wording
 
 
 def test_an_operator_ends_the_pause_of_a_shared_limit(q: LocalQueue) -> None:

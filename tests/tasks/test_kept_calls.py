@@ -34,7 +34,7 @@ def is_back(monkeypatch: pytest.MonkeyPatch) -> threading.Event:
 
 
 def test_kept_calls_arrive_once_and_in_order(
-    q: LocalQueue, is_back: threading.Event, caplog: pytest.LogCaptureFixture
+    q: LocalQueue, is_back: threading.Event, caplog: pytest.LogCaptureFixture, wording
 ) -> None:
     """A refusal is logged if the call was kept, and raised otherwise."""
     note = task_of(App(keep_unsent_s=600))
@@ -42,8 +42,9 @@ def test_kept_calls_arrive_once_and_in_order(
         handles = [note.using(on_commit=session).enqueue(number) for number in (1, 2)]
     note.using(priority=-1).enqueue(3)
     last = note.using(depends_on=handles).enqueue(4)
-    with pytest.raises(NotSent, match="until a node is back"):
+    with pytest.raises(NotSent) as raised:
         last.status()
+    assert str(raised.value) == wording
     is_back.set()
     eventually(lambda: not note.app._kept.get().is_sending)
     assert (numbers_in(q), last.id, caplog.text.count("call_given_up")) == ([1, 2, 4], 3, 1)
@@ -53,7 +54,7 @@ def test_kept_calls_arrive_once_and_in_order(
 
 @pytest.mark.usefixtures("q", "is_back")
 def test_the_store_is_bounded_in_time_and_size(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, wording
 ) -> None:
     """Each call that is given up is an error in the log."""
     monkeypatch.setattr(kept_calls, "BYTES_MAX", 2_500)
@@ -61,9 +62,10 @@ def test_the_store_is_bounded_in_time_and_size(
     with app.collect():
         handles = [note.enqueue(number) for number in range(3)]
     eventually(lambda: caplog.text.count("call_given_up") == 3)
-    for handle, why in zip(handles, ("within 0.05 s", "within 0.05 s", "calls is full"), strict=True):
-        with pytest.raises(NotSent, match=why):
+    for handle in handles:
+        with pytest.raises(NotSent) as raised:
             handle.status()
+        assert str(raised.value) == wording
 
 
 def test_a_job_fails_instead_of_keeping_its_calls(q: LocalQueue, is_back: threading.Event) -> None:

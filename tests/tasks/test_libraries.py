@@ -69,7 +69,7 @@ def test_an_async_step_has_the_session_of_its_caller(q: LocalQueue) -> None:
     assert (handle.result(0), [each.in_transaction() for each in seen]) == ([True, False], [False, False])
 
 
-def test_the_handle_of_a_call_in_the_outbox_finds_its_job(q: LocalQueue, tmp_path: Path) -> None:
+def test_the_handle_of_a_call_in_the_outbox_finds_its_job(q: LocalQueue, tmp_path: Path, wording) -> None:
     """A duplicate finds the job that had its key, and not an earlier job with that key."""
     url, note = File(tmp_path).url, task_of(app := App(outbox=True))
     note.using(unique_key="a").enqueue(0).cancel()
@@ -78,8 +78,9 @@ def test_the_handle_of_a_call_in_the_outbox_finds_its_job(q: LocalQueue, tmp_pat
         handles = [note.using(on_commit=session, unique_key=key).enqueue(number) for number, key in keys]
         assert not session.new
     engine.dispose()
-    with pytest.raises(NotSent, match="row of the table cqueue_outbox"):
+    with pytest.raises(NotSent) as raised:
         handles[2].result(0)
+    assert str(raised.value) == wording
     with closing(relay.SQLite(url)) as database:
         mover = relay.Mover(database, q)
         while mover.move():
@@ -154,7 +155,7 @@ class Reply(pydantic.BaseModel):
     text: str
 
 
-def test_a_model_comes_back_in_its_class_without_an_annotation(app: App, q: LocalQueue) -> None:
+def test_a_model_comes_back_in_its_class_without_an_annotation(app: App, q: LocalQueue, wording) -> None:
     """From a step. Neither plain data nor an answer can name a class."""
     named = {CLASS_KEY: f"{__name__}:Reply", "fields": {"text": "a"}}
 
@@ -168,8 +169,9 @@ def test_a_model_comes_back_in_its_class_without_an_annotation(app: App, q: Loca
     q.answer(handle.id, "go", named)
     q.run_due(app)
     assert handle.result(0) is True
-    with pytest.raises(TypeError, match="reserved"):
+    with pytest.raises(TypeError) as raised:
         chat.enqueue([named])
+    assert str(raised.value) == wording
 
 
 class Guarded(pydantic.BaseModel):
@@ -185,10 +187,11 @@ GUARDED = {CLASS_KEY: f"{__name__}:Guarded", "fields": {}}
 
 @pytest.mark.parametrize("kind", [Any, str, Reply, list[Reply | dict]])
 @pytest.mark.parametrize("value", [GUARDED, [{CLASS_KEY: "builtins:dict", "fields": GUARDED}]])
-def test_a_payload_names_only_classes_of_the_annotation(kind: Any, value: Any) -> None:
+def test_a_payload_names_only_classes_of_the_annotation(kind: Any, value: Any, wording) -> None:
     """At any depth."""
-    with pytest.raises(Dead, match="does not name the class"):
+    with pytest.raises(Dead) as raised:
         signature_for(kind).arguments_of({"value": value})
+    assert str(raised.value) == wording
     named = {CLASS_KEY: f"{__name__}:Reply", "fields": {"text": "a"}}
     assert signature_for(list[Reply]).arguments_of({"value": [named]}) == {"value": [Reply(text="a")]}
 
@@ -241,10 +244,11 @@ class Noted:
     note: Any = field(compare=False)
 
 
-def test_a_change_is_found_in_one_record_of_many() -> None:
+def test_a_change_is_found_in_one_record_of_many(wording) -> None:
     """Even in a field that the record's own comparison ignores."""
-    with pytest.raises(TypeError, match=r"value\[99\].note would arrive as 'YQ=='"):
+    with pytest.raises(TypeError) as raised:
         signature_for(list[Noted]).payload_of([[*[Noted("a")] * 99, Noted(b"a")]], {})
+    assert str(raised.value) == wording
 
 
 @pytest.mark.parametrize(("given", "status"), [({}, "CONCLUDED"), ({"model": "other"}, "DEAD")])

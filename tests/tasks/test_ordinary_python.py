@@ -44,7 +44,7 @@ class Session:
     """A class that JSON cannot describe."""
 
 
-def test_subclasses_of_plain_types_and_literals_of_enums_arrive(app: App, q: LocalQueue) -> None:
+def test_subclasses_of_plain_types_and_literals_of_enums_arrive(app: App, q: LocalQueue, wording) -> None:
     """As arguments, keys, steps and results. A subclass is kept if the annotation names it."""
 
     @app.task
@@ -56,8 +56,9 @@ def test_subclasses_of_plain_types_and_literals_of_enums_arrive(app: App, q: Loc
     handle = mail.using(max_attempts=1).enqueue(*others, Event.CREATED)
     q.run_due(app)
     assert handle.result(0) == "<p>"
-    with pytest.raises(TypeError, match="event does not fit the signature: Expected one of"):
+    with pytest.raises(TypeError) as raised:
         mail.enqueue(*others, Event.DELETED)
+    assert str(raised.value) == wording
 
 
 def test_none_is_the_default_and_a_timedelta_is_a_time(q: LocalQueue) -> None:
@@ -102,7 +103,9 @@ def test_a_decorator_supplies_arguments(app: App, q: LocalQueue) -> None:
     assert handle.result(0) == "Session 17 north"
 
 
-def test_an_unusable_annotation_is_reported_early(app: App, q: LocalQueue, caplog: pytest.LogCaptureFixture) -> None:
+def test_an_unusable_annotation_is_reported_early(
+    app: App, q: LocalQueue, caplog: pytest.LogCaptureFixture, wording
+) -> None:
     """At the start of a worker, even after `dictConfig` has disabled its loggers, and at the first enqueue."""
 
     @app.task
@@ -115,8 +118,9 @@ def test_an_unusable_annotation_is_reported_early(app: App, q: LocalQueue, caplo
     logging.getLogger("cqueue.tasks.app_worker").disabled = True
     q.run_due(app)
     assert (handle.status(), caplog.text.count("task_unusable type=broken")) == ("CONCLUDED", 1)
-    with pytest.raises(TypeError, match=r"broken\(\): the parameter sessions .* Session cannot be decoded from JSON"):
+    with pytest.raises(TypeError) as raised:
         broken.enqueue([])
+    assert str(raised.value) == wording
 
 
 def test_a_schedule_has_arguments(app: App, q: LocalQueue) -> None:
@@ -132,13 +136,12 @@ def test_a_schedule_has_arguments(app: App, q: LocalQueue) -> None:
     assert {job.result for job in q.iter_jobs(status="CONCLUDED")} == {7}
 
 
-@pytest.mark.parametrize(
-    ("option", "hint"), [("soft_time_limit", "timeout_s with interrupt=True"), ("bind", r"context\(\).job")]
-)
-def test_an_option_of_celery_names_ours(app: App, option: str, hint: str) -> None:
+@pytest.mark.parametrize("option", ["soft_time_limit", "bind"])
+def test_an_option_of_celery_names_ours(app: App, option: str, wording) -> None:
     """Or says what replaces it."""
-    with pytest.raises(TypeError, match=f"no option {option}.*{hint}"):
+    with pytest.raises(TypeError) as raised:
         app.task(**{option: 1})
+    assert str(raised.value) == wording
 
 
 def test_run_due_follows_calls_into_other_queues(app: App, q: LocalQueue) -> None:

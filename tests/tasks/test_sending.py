@@ -67,7 +67,7 @@ def engine(tmp_path: Path) -> Iterator[Engine]:
     made.dispose()
 
 
-def test_a_block_sends_its_calls_in_one_request(app: App, note: Any, q: LocalQueue, sent: list) -> None:
+def test_a_block_sends_its_calls_in_one_request(app: App, note: Any, q: LocalQueue, sent: list, wording) -> None:
     """A handle has its id only afterwards. An inner block that raises drops only its own calls."""
     with app.collect():
         first = note.using(unique_key="a").enqueue(1)
@@ -76,8 +76,9 @@ def test_a_block_sends_its_calls_in_one_request(app: App, note: Any, q: LocalQue
         with suppress(ZeroDivisionError), app.collect():
             dropped = note.enqueue(4)
             raise ZeroDivisionError
-        with pytest.raises(NotSent, match=r"note\(\) has no job id: the call is waiting"):
+        with pytest.raises(NotSent) as raised:
             first.result()
+        assert str(raised.value) == wording
         assert (first.is_sent, repr(first), sent) == (False, "Handle(not sent)", [])
     q.run_due(app)
     assert sent == [(Client, 3)]
@@ -121,7 +122,7 @@ def test_keys_and_dependencies_keep_their_meaning(app: App, note: Any) -> None:
     assert (pair[1].job().depends_on, keyed[0].id, again.id) == ((pair[0].id,), keyed[1].id, earlier.id)
 
 
-def test_a_call_that_fails_does_not_take_the_others_with_it(q: LocalQueue) -> None:
+def test_a_call_that_fails_does_not_take_the_others_with_it(q: LocalQueue, wording) -> None:
     """Neither a refused one, nor one for a full queue. Only a call that depends on it is lost, too."""
     app = App(timeout_s=2)
     note = task_of(app)
@@ -141,7 +142,7 @@ def test_a_call_that_fails_does_not_take_the_others_with_it(q: LocalQueue) -> No
         enqueue()
     assert (raised.value.code, numbers_in(q)) == ("queue_full", [1, 6])
     *refused, later = raised.value.__notes__
-    assert (["priority" in line for line in refused], later[:13]) == ([True, True], "1 later calls")
+    assert (["priority" in line for line in refused], later) == ([True, True], wording)
 
 
 def test_more_calls_than_one_request_holds(app: App, note: Any, q: LocalQueue, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -189,7 +190,7 @@ def test_a_session_sends_its_calls_after_the_commit(note: Any, engine: Engine, q
 
 
 def test_a_session_stays_usable_after_a_failed_send(
-    engine: Engine, q: LocalQueue, caplog: pytest.LogCaptureFixture
+    engine: Engine, q: LocalQueue, caplog: pytest.LogCaptureFixture, wording
 ) -> None:
     """An app may name a scoped session. A session that is closed without a commit warns of its calls."""
     sessions = scoped_session(sessionmaker(engine))
@@ -203,8 +204,9 @@ def test_a_session_stays_usable_after_a_failed_send(
     assert note.using(on_commit=False).enqueue(4).is_sent
     sessions.remove()
     assert (numbers_in(q), "calls_dropped types=note" in caplog.text) == ([2, 4], True)
-    with pytest.raises(TypeError, match=r"on_commit: expected .* but got a sessionmaker"):
+    with pytest.raises(TypeError) as raised:
         note.using(on_commit=sessionmaker(engine)).enqueue(5)
+    assert str(raised.value) == wording
 
 
 @pytest.mark.parametrize("outbox", [False, True])
@@ -314,7 +316,7 @@ def test_the_call_of_an_asyncio_task_goes_with_the_first_commit(q, parent_end, o
 
 
 @pytest.mark.parametrize("kind", ["older", "has committed"])
-def test_an_independent_asyncio_task_does_not_lose_its_call_to_a_rollback(q: LocalQueue, kind: str) -> None:
+def test_an_independent_asyncio_task_does_not_lose_its_call_to_a_rollback(q: LocalQueue, kind: str, wording) -> None:
     """Even if helper tasks begin and commit the transactions."""
     sessions = async_scoped_session(async_sessionmaker(), asyncio.current_task)
     note, begun = task_of(App(on_commit=sessions)), asyncio.Event()
@@ -334,8 +336,9 @@ def test_an_independent_asyncio_task_does_not_lose_its_call_to_a_rollback(q: Loc
         begun.set()
         _, dropped = await asyncio.gather(running, note.enqueue_async(2))
         await parent.rollback()
-        with pytest.raises(NotSent, match="the call's transaction was rolled back"):
+        with pytest.raises(NotSent) as raised:
             await dropped.job_async()
+        assert str(raised.value) == wording
 
     asyncio.run(main())
     assert numbers_in(q) == [1]
@@ -350,19 +353,21 @@ def test_a_call_during_the_commit_is_not_lost_with_an_outbox(engine: Engine, q: 
     assert numbers_in(q) == [1]
 
 
-def test_typed_calls_go_into_the_outbox(engine: Engine, q: LocalQueue) -> None:
+def test_typed_calls_go_into_the_outbox(engine: Engine, q: LocalQueue, wording) -> None:
     """As rows of the session's transaction. What a relay could not keep is refused at once."""
     with Session(engine) as session:
         note = task_of(App(outbox=True)).using(on_commit=session)
         note.enqueue(1)
         session.rollback()
         handle = note.using(attributes={"tenant": "north"}).enqueue(2)
-        with pytest.raises(NotSent, match="block or transaction"):
+        with pytest.raises(NotSent) as raised:
             note.using(depends_on=[handle]).enqueue(3)
+        assert str(raised.value) == wording
         session.commit()
         (row,) = session.scalars(text("SELECT job FROM cqueue_outbox"))
-        with pytest.raises(ValueError, match="use unique_key"):
+        with pytest.raises(ValueError) as raised:
             note.using(key="once").enqueue(3)
+        assert str(raised.value) == wording
     (added,) = q.enqueue_many([json.loads(row)])
     assert (numbers_in(q), q.get(added).attributes["tenant"].value) == ([2], "north")
 

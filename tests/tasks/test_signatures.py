@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import enum
+import itertools
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
@@ -147,32 +148,34 @@ def test_a_value_arrives_as_it_was_given(kind: Any, value: Any) -> None:
 
 
 @pytest.mark.parametrize(
-    ("kind", "value", "why"),
+    ("kind", "value"),
     [
-        (int, "5", "Expected `int`, got `str`"),
-        (float, float("nan"), "Expected `float`"),
-        (Dog, Cat("Tom"), "missing required field `born`"),
-        (Home, {}, "pet"),
-        (Price, {"amount": -1}, "greater than 0"),
-        (Literal["a"], "b", "Invalid enum value"),
-        (Annotated[int, msgspec.Meta(gt=0)], 0, ">= 1"),
-        (Cat | Dog, 5, "one of the types of the union"),
-        (Cat | Parrot, Parrot("Polly"), "Cat and Parrot have the same JSON"),
-        (list[Login], [Login(password=pydantic.SecretStr("open"))], r"value\[0\].password would arrive as"),
-        (Any, object(), "unsupported"),
-        (..., {"at": NOW}, r"value\['at'\] would arrive as '2030-01-02T03:04:05Z'"),
-        (..., {1: 2}, "would arrive as"),
-        (float | None, float("inf"), "would arrive as None instead of inf"),
-        (str, b"ab", "would arrive as 'YWI='"),
-        (date | str, "2030-01-02", "would arrive as datetime.date"),
-        (datetime, NOW.replace(tzinfo=timezone(timedelta(minutes=19, seconds=32))), "would arrive as"),
-        (Cents, Cents(1), "value.amount would arrive as 10000 instead of 100"),
+        (int, "5"),
+        (float, float("nan")),
+        (Dog, Cat("Tom")),
+        (Home, {}),
+        (Price, {"amount": -1}),
+        (Literal["a"], "b"),
+        (Annotated[int, msgspec.Meta(gt=0)], 0),
+        (Cat | Dog, 5),
+        (Cat | Parrot, Parrot("Polly")),
+        (list[Login], [Login(password=pydantic.SecretStr("open"))]),
+        (Any, object()),
+        (..., {"at": NOW}),
+        (..., {1: 2}),
+        (float | None, float("inf")),
+        (str, b"ab"),
+        (date | str, "2030-01-02"),
+        (datetime, NOW.replace(tzinfo=timezone(timedelta(minutes=19, seconds=32)))),
+        (Cents, Cents(1)),
     ],
+    ids=itertools.count(),  # ids name the snapshots, and those of types differ between versions of Python
 )
-def test_a_value_that_would_not_arrive_is_refused(kind: Any, value: Any, why: str) -> None:
+def test_a_value_that_would_not_arrive_is_refused(kind: Any, value: Any, wording) -> None:
     """The error names the task and the argument."""
-    with pytest.raises(TypeError, match=rf"(?s)echo\(\): the argument value does not fit the signature: .*{why}"):
+    with pytest.raises(TypeError) as raised:
         signature_for(kind).payload_of([value], {})
+    assert str(raised.value).splitlines()[:3] == wording
 
 
 def test_a_wrong_call_sends_nothing(app: App, q: LocalQueue) -> None:
@@ -190,17 +193,9 @@ def test_a_wrong_call_sends_nothing(app: App, q: LocalQueue) -> None:
 
 
 @pytest.mark.parametrize(
-    ("payload", "why"),
-    [
-        (None, "lacks the argument cat"),
-        ([{"name": "Tom"}], "object that maps parameter names to values"),
-        ({"cat": {"name": 1}}, "cat does not fit the signature: Expected `str`, got `int` - at `$.name`"),
-        ({"cat": {"name": "Tom"}, "colour": 1}, "colour does not fit the signature: the function has no such"),
-    ],
+    "payload", [None, [{"name": "Tom"}], {"cat": {"name": 1}}, {"cat": {"name": "Tom"}, "colour": 1}]
 )
-def test_a_payload_that_does_not_fit_makes_the_job_dead_at_once(
-    app: App, q: LocalQueue, payload: Any, why: str
-) -> None:
+def test_a_payload_that_does_not_fit_makes_the_job_dead_at_once(app: App, q: LocalQueue, payload: Any, wording) -> None:
     """As one does that was added before the signature changed."""
 
     @app.task
@@ -210,7 +205,7 @@ def test_a_payload_that_does_not_fit_makes_the_job_dead_at_once(
     q.run_due(app)
     job = q.get(added)
     assert (job.status, job.attempt) == ("DEAD", 1)
-    assert why in job.errors[0].error
+    assert job.errors[0].error == wording
 
 
 def test_a_payload_has_only_the_arguments_that_were_given(app: App, q: LocalQueue) -> None:
@@ -226,7 +221,7 @@ def test_a_payload_has_only_the_arguments_that_were_given(app: App, q: LocalQueu
     assert handle.result() == ["1", "'none'", repr(Size.SMALL), repr({"rest": NOW.date(), "due": NOW.date()})]
 
 
-def test_functions_that_cannot_be_tasks_are_refused_before_a_job_is_taken() -> None:
+def test_functions_that_cannot_be_tasks_are_refused_before_a_job_is_taken(wording) -> None:
     """The error says what to change."""
 
     def hidden(value: Fraction) -> None: ...
@@ -235,21 +230,22 @@ def test_functions_that_cannot_be_tasks_are_refused_before_a_job_is_taken() -> N
     def either(value: bytes | str) -> None: ...
     def single(value: int) -> None: ...
 
-    for function, options, why in (
-        (hidden, {}, "parameter value .* 'Fraction' is not defined.*TYPE_CHECKING"),
-        (many, {}, "parameter values cannot be positional-only"),
-        (either, {}, "is ambiguous"),
-        (two, {"batch": 2}, "exactly one parameter"),
-        (single, {"batch": 2}, "annotated as a list"),
-        (single, {"cron": "* * * * *"}, "has no value for its parameter value"),
+    for function, options in (
+        (hidden, {}),
+        (many, {}),
+        (either, {}),
+        (two, {"batch": 2}),
+        (single, {"batch": 2}),
+        (single, {"cron": "* * * * *"}),
     ):
         app = App()
         app.task(**options)(function)
-        with pytest.raises(TypeError, match=why):
+        with pytest.raises(TypeError) as raised:
             app.worker()
+        assert str(raised.value) == wording
 
 
-def test_a_result_that_does_not_fit_names_its_job(app: App, q: LocalQueue) -> None:
+def test_a_result_that_does_not_fit_names_its_job(app: App, q: LocalQueue, wording) -> None:
     """Its JSON is still there."""
 
     @app.task
@@ -258,13 +254,14 @@ def test_a_result_that_does_not_fit_names_its_job(app: App, q: LocalQueue) -> No
 
     handle = count.enqueue()
     q.run_due(app)
-    with pytest.raises(DecodeError, match=r"result of job 1 \(count\).*Expected `int`") as raised:
+    with pytest.raises(DecodeError) as raised:
         handle.result()
+    assert str(raised.value) == wording
     assert raised.value.raw == b'"many"'
 
 
 @pytest.mark.parametrize("where", ["result", "async result", "batch", "step"])
-def test_a_result_that_json_would_change_makes_the_job_dead(app: App, q: LocalQueue, where: str) -> None:
+def test_a_result_that_json_would_change_makes_the_job_dead(app: App, q: LocalQueue, where: str, wording) -> None:
     """Otherwise the caller would go on with a wrong value, and no error."""
 
     def ratio() -> float | None:
@@ -283,7 +280,7 @@ def test_a_result_that_json_would_change_makes_the_job_dead(app: App, q: LocalQu
     handle = app.task(batch=1)(function).enqueue(1) if where == "batch" else app.task(function).enqueue()
     q.run_due(app)
     assert handle.status() == "DEAD"
-    assert "would arrive as None instead of inf" in handle.job().errors[-1].error
+    assert handle.job().errors[-1].error == wording
 
 
 def test_parts_of_a_result_without_a_type_arrive_as_json(app: App, q: LocalQueue) -> None:
@@ -311,7 +308,7 @@ class Declined(Paid):
 
 @pytest.mark.parametrize(("kind", "value"), [(dict, {"price": Decimal(9)}), (dict, {1: "a"}), (Paid, Declined(7))])
 def test_a_task_never_goes_on_with_another_value_than_its_step_has_returned(
-    app: App, q: LocalQueue, kind: type, value: object
+    app: App, q: LocalQueue, kind: type, value: object, wording
 ) -> None:
     """It would compute with a text, miss a key, or take the wrong branch."""
 
@@ -321,7 +318,7 @@ def test_a_task_never_goes_on_with_another_value_than_its_step_has_returned(
     work.__annotations__["return"] = kind
     handle = app.task(name="use")(lambda: context().step("work", work)).enqueue()
     q.run_due(app)
-    assert (handle.status(), "would arrive as" in handle.job().errors[-1].error) == ("DEAD", True)
+    assert (handle.status(), handle.job().errors[-1].error) == ("DEAD", wording)
 
 
 def test_a_step_that_would_return_a_handle_adds_no_job(app: App, q: LocalQueue) -> None:

@@ -36,7 +36,7 @@ from cqueue.worker.watched_client import WatchedClient
 
 BLOCKED = "forbidden"
 """The word that the proxy does not pass on."""
-FAULTS = ("lossy", "outage", "cut off", "cancel", "stop")
+FAULTS = ("lossy", "outage", "cut off", "cancel", "stop")  # no message: names of faults
 PLACES = ("result", "error", "step", "next", "log")
 """The parts of a job's reports in which the blocked word may occur."""
 BEGIN_MS = 1_700_000_000_000
@@ -240,7 +240,7 @@ class World:
             self.outage = None
             self.node.apply(operations.Outage(self.node.now_ms(), int(length_s * 1000)))
             await asyncio.sleep(self.lease_s)
-        elif fault == "cut off":
+        elif fault == "cut off":  # no message: the name of a fault
             network = self.workers[0][1]
             network.is_cut = True
             await asyncio.sleep(length_s)

@@ -82,14 +82,14 @@ def test_every_job_finishes_within_its_attempts(
     print(f"ENDURANCE_SEED={seed} ENDURANCE_SECONDS={SECONDS:g}: {len(killed)} killed", dict(outcomes))  # noqa: T201 - pytest shows it with a failure
     assert {job.status for job in jobs if job.type in GOOD and job.queue != endurance.SAFE} == {"CONCLUDED"}
     assert {status for (kind, status) in outcomes if kind in {"fails", "hangs", "exits"}} <= {"DEAD"}
-    late = {
-        (str(job.id), str(error.attempt)) for job in jobs for error in job.errors if "timed out" in (error.error or "")
-    }
+    limit = f" {endurance.LIMIT_S:g} s"  # only the error of a timeout names the time limit
+    late = {(str(job.id), str(error.attempt)) for job in jobs for error in job.errors if limit in (error.error or "")}
     # On a busy machine, good handlers may exceed their time limit, too.
     safe = [job for job in jobs if job.queue == endurance.SAFE and (job.status == "DEAD" or job.type == "hangs")]
-    timed_out = f"timed out after {endurance.LIMIT_S:g} s"
     assert safe
-    assert {job.id: job.errors for job in safe if {error.error for error in job.errors} != {timed_out}} == {}
+    assert {
+        job.id: job.errors for job in safe if {limit in (error.error or "") for error in job.errors} != {True}
+    } == {}
     ended = {str(job.id): [(error.attempt, error.error) for error in job.errors] for job in jobs}
     assert {job_id: ended[job_id] for job_id in _overlaps(log, late)} == {}
 

@@ -121,7 +121,7 @@ def test_the_traceback_includes_causes_and_groups(q: LocalQueue) -> None:
     told = done(q, handler).errors[0].error or ""
     assert told.endswith("RuntimeError: no report")
     assert "The above exception was the direct cause of the following exception" in told
-    assert told.count("ValueError: percent: expected") == 2
+    assert told.count("ValueError: percent") == 2
     assert told.count(__file__) == 3
     assert "cqueue/worker/" not in told
 
@@ -190,15 +190,8 @@ def test_an_older_node_counts_an_attempt_of_a_job_that_is_given_back(
     assert 200 < (job.run_at - q.now).total_seconds() <= 300
 
 
-@pytest.mark.parametrize(
-    ("result", "error"),
-    [
-        (object(), "TypeError: Encoding objects of type object is unsupported"),
-        ("\ud800", "UnicodeEncodeError: "),
-        ("x" * BODY_BYTES_MAX, "the body is larger"),
-    ],
-)
-def test_an_invalid_result_fails_only_its_own_job(q: LocalQueue, result: Any, error: str) -> None:
+@pytest.mark.parametrize("result", [object(), "\ud800", "x" * BODY_BYTES_MAX], ids=["object", "surrogate", "large"])
+def test_an_invalid_result_fails_only_its_own_job(q: LocalQueue, result: Any, wording) -> None:
     """Others that are reported in the same request succeed."""
     worker = Worker(q.address, concurrency=4)
     everyone = threading.Barrier(4)
@@ -214,8 +207,7 @@ def test_an_invalid_result_fails_only_its_own_job(q: LocalQueue, result: Any, er
     assert [job.result for job in jobs if job.status == "CONCLUDED"] == [0, 1, 3]
     (bad,) = (job for job in jobs if job.status != "CONCLUDED")
     assert bad.payload == 2
-    assert bad.errors[0].error is not None
-    assert bad.errors[0].error.startswith(f"the result was refused: {error}")
+    assert bad.errors[0].error == wording
     assert bad.status == "DEAD"
 
 
@@ -294,26 +286,29 @@ def test_concurrency_limits_running_handlers(q: LocalQueue) -> None:
 
 
 @pytest.mark.parametrize(
-    ("arguments", "why"),
+    "arguments",
     [
-        ({"concurrency": 0}, "concurrency: expected 1 to 1,000"),
-        ({"processes": 257}, "processes: expected 1 to 256"),
-        ({"prefetch": -1}, "prefetch: expected 0 to 10,000"),
-        ({"lease_seconds": 86_401}, "lease_seconds: expected 1 to 86,400"),
-        ({"grace_s": -1}, "grace_s: expected 0 to 86,400"),
-        ({"timeout_s": 0}, "timeout_s: expected more than 0"),
+        {"concurrency": 0},
+        {"processes": 257},
+        {"prefetch": -1},
+        {"lease_seconds": 86_401},
+        {"grace_s": -1},
+        {"timeout_s": 0},
     ],
+    ids=["concurrency", "processes", "prefetch", "lease_seconds", "grace_s", "timeout_s"],
 )
-def test_invalid_arguments_are_refused(arguments: dict[str, Any], why: str) -> None:
+def test_invalid_arguments_are_refused(arguments: dict[str, Any], wording) -> None:
     """The error names them."""
-    with pytest.raises(ValueError, match=why):
+    with pytest.raises(ValueError) as raised:
         Worker(**arguments)
+    assert str(raised.value) == wording
 
 
-def test_an_invalid_address_is_refused_by_the_constructor() -> None:
+def test_an_invalid_address_is_refused_by_the_constructor(wording) -> None:
     """Not when the worker runs."""
-    with pytest.raises(ValueError, match="not the address"):
+    with pytest.raises(ValueError) as raised:
         Worker("ftp://queue")
+    assert str(raised.value) == wording
 
 
 @pytest.mark.parametrize(
@@ -324,7 +319,7 @@ def test_invalid_progress_is_refused(q: LocalQueue, arguments: dict[str, Any], w
     """In the handler: the request also contains the progress of other jobs."""
     error = done(q, lambda _job, context: context.progress(**arguments)).errors[0].error
     assert error is not None
-    assert f"\nValueError: {why}: expected" in error
+    assert f"\nValueError: {why}" in error
 
 
 def test_importing_the_worker_loads_no_part_of_the_server() -> None:

@@ -25,7 +25,7 @@ PATIENCE_S = 60
 
 
 @pytest.mark.parametrize("kind", ["thread", "catches its end"])
-def test_a_hanging_handler_is_replaced(q: LocalQueue, ready_for_limit: threading.Event, kind: str) -> None:
+def test_a_hanging_handler_is_replaced(q: LocalQueue, ready_for_limit: threading.Event, kind: str, wording) -> None:
     """Its attempt fails at the time limit, and the next job runs while it still hangs. Its result is discarded."""
     go, told = threading.Event(), []
     worker = Worker(q.address, concurrency=1, prefetch=0, timeout_s=0.05, cleanup_s=0)
@@ -56,11 +56,11 @@ def test_a_hanging_handler_is_replaced(q: LocalQueue, ready_for_limit: threading
         after = q.enqueue(type="next")
         eventually(lambda: q.get(after.id).result == "next")
         go.set()
-    assert (q.get(hung.id).errors[0].error, q.get(hung.id).result) == ("timed out after 0.05 s", None)
+    assert (q.get(hung.id).errors[0].error, q.get(hung.id).result) == (wording, None)
     assert told == (["timed_out"] if kind == "thread" else [])
 
 
-@pytest.mark.parametrize("way", ["itself", "a task"])
+@pytest.mark.parametrize("way", ["itself", "a task"])  # no message: names of cases
 @pytest.mark.realtime
 def test_a_coroutine_that_blocks_the_event_loop_harms_no_other(q: LocalQueue, way: str) -> None:
     """Only its own attempt fails. The others wait, and share their connections as before."""
@@ -91,11 +91,11 @@ def test_a_coroutine_that_blocks_the_event_loop_harms_no_other(q: LocalQueue, wa
         eventually(lambda: q.get(jobs[1].id).status == "DEAD")
         go.set()
         eventually(lambda: q.stats().jobs.get("CONCLUDED") == 4)
-    assert q.get(jobs[1].id).errors[0].error == "timed out after 0.5 s"
+    assert "0.5 s" in (q.get(jobs[1].id).errors[0].error or "")
 
 
 def test_a_worker_ends_if_a_handler_blocks_its_event_loop_for_good(
-    q: LocalQueue, ready_for_limit: threading.Event, monkeypatch: pytest.MonkeyPatch
+    q: LocalQueue, ready_for_limit: threading.Event, monkeypatch: pytest.MonkeyPatch, wording
 ) -> None:
     """It says so, and gives the other jobs back."""
     monkeypatch.setattr(time_limits, "BLOCKED_S_MAX", 0.1)
@@ -112,8 +112,9 @@ def test_a_worker_ends_if_a_handler_blocks_its_event_loop_for_good(
         go.wait(PATIENCE_S)
 
     waiting, _ = q.enqueue_many([{"type": "waits"}, {"type": "blocks", "max_attempts": 1}])
-    with pytest.raises(RuntimeError, match="a handler of blocks blocks the event loop"):
+    with pytest.raises(RuntimeError) as raised:
         worker.run()
+    assert str(raised.value) == wording
     assert (q.get(waiting.id).status, q.get(waiting.id).attempt) == ("QUEUED", 0)
     go.set()
 
@@ -240,7 +241,7 @@ def test_results_similar_to_json_are_converted(q: LocalQueue) -> None:
     assert q.get(added.id).result == ["/a", [1, 2], {"mode": "json"}]
 
 
-def test_handlers_can_be_registered_in_several_ways(q: LocalQueue) -> None:
+def test_handlers_can_be_registered_in_several_ways(q: LocalQueue, wording) -> None:
     """Without parentheses, below other decorators, and as callable objects."""
 
     def plain(function: Callable[..., Any]) -> Callable[..., Any]:
@@ -269,8 +270,9 @@ def test_handlers_can_be_registered_in_several_ways(q: LocalQueue) -> None:
     jobs = q.enqueue_many([{"queue": "mail", "type": kind} for kind in ("others", "wrapped", "object")])
     worker.run(until_empty=True)
     assert [q.get(job.id).result for job in jobs] == ["others", "wrapped", "object"]
-    with pytest.raises(ValueError, match="queue and queues"):
+    with pytest.raises(ValueError) as raised:
         Worker(queue="a", queues=["b"])
+    assert str(raised.value) == wording
 
 
 def test_a_failed_attempt_is_logged_with_its_traceback(q: LocalQueue, caplog: pytest.LogCaptureFixture) -> None:

@@ -89,12 +89,12 @@ def test_the_programs_of_a_hung_handler_end_with_its_process(q: LocalQueue, how:
     eventually(lambda: all((status := status_of(pid)) is None or status.has_ended for pid in others))
 
 
-def test_a_worker_refuses_a_process_that_gevent_has_patched(q: LocalQueue) -> None:
+def test_a_worker_refuses_a_process_that_gevent_has_patched(q: LocalQueue, wording) -> None:
     """It would hang there, and ignore SIGTERM."""
     program = [sys.executable, "-c", f"from gevent import monkey; monkey.patch_all()\n{WAITING}", q.address]
     done = subprocess.run(program, env=environment(), capture_output=True, text=True, timeout=END_S, check=False)
     assert done.returncode
-    assert "a worker needs real threads, but gevent has patched this process" in done.stderr
+    assert done.stderr.splitlines()[-1] == wording
 
 
 def test_a_program_gets_its_signal_handlers_back(q: LocalQueue) -> None:
@@ -225,15 +225,16 @@ def test_an_exception_that_reaches_an_idle_thread_harms_no_job(q: LocalQueue, *,
             assert ctypes.pythonapi.PyThreadState_SetAsyncExc(thread, ctypes.py_object(TimeoutError)) == 1
 
 
-def test_a_function_that_cannot_take_a_job_and_a_context_is_refused() -> None:
+def test_a_function_that_cannot_take_a_job_and_a_context_is_refused(wording) -> None:
     """When it is declared, not when its first job has failed."""
 
     class Sender:
         def send(self, job: Job) -> None:
             """Lacks the context."""
 
-    with pytest.raises(TypeError, match=r"send: a handler must accept .* \(job, context\): too many positional"):
+    with pytest.raises(TypeError) as raised:
         Worker().job(Sender().send)  # type: ignore[type-var]
+    assert str(raised.value) == wording
     with pytest.raises(TypeError, match="missing a required argument: 'database'"):
         Worker().job("a")(lambda _job, _context, database: database)  # type: ignore[misc,arg-type]
 

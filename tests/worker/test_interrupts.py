@@ -20,7 +20,7 @@ def spin(begun: threading.Event) -> None:
         time.sleep(0.01)
 
 
-def test_a_time_limit_raises_inside_the_function(q: LocalQueue, ready_for_limit: threading.Event) -> None:
+def test_a_time_limit_raises_inside_the_function(q: LocalQueue, ready_for_limit: threading.Event, wording) -> None:
     """The attempt fails after the cleanup, even if the function returns. The thread's next job is not affected."""
     worker, seen = Worker(q.address, concurrency=1, cleanup_s=LONG_S), []
 
@@ -36,11 +36,11 @@ def test_a_time_limit_raises_inside_the_function(q: LocalQueue, ready_for_limit:
     first, second = q.enqueue_many([{"type": "slow", "max_attempts": 1}, {"type": "next"}])
     q.run_due(worker)
     assert seen == [("timed_out", "IN_PROGRESS")]
-    assert (q.get(first).errors[0].error, q.get(first).result) == ("timed out after 0.05 s", None)
+    assert (q.get(first).errors[0].error, q.get(first).result) == (wording, None)
     assert q.result(second) == "done"
 
 
-def test_the_function_of_a_batch_is_interrupted(q: LocalQueue, ready_for_limit: threading.Event) -> None:
+def test_the_function_of_a_batch_is_interrupted(q: LocalQueue, ready_for_limit: threading.Event, wording) -> None:
     """Here by the setting of the worker. `final` includes the exception, so there is no retry."""
     app = App()
 
@@ -55,7 +55,7 @@ def test_the_function_of_a_batch_is_interrupted(q: LocalQueue, ready_for_limit: 
     handle = slow.enqueue(1)
     q.run_due(app.worker(interrupt=True, cleanup_s=LONG_S))
     assert handle.status() == "DEAD"
-    assert (handle.job().errors[0].error, ended) == ("timed out after 0.05 s", [[1]])
+    assert (handle.job().errors[0].error, ended) == (wording, [[1]])
 
 
 def test_a_function_that_finishes_late_is_logged(

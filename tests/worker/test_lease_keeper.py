@@ -49,14 +49,14 @@ def statuses(q: LocalQueue, jobs: list[Job]) -> list[str]:
     return [q.get(job.id).status for job in jobs]
 
 
-def test_jobs_of_a_dead_worker_are_settled_by_their_progress(q: LocalQueue, held: HeldJobs) -> None:
+def test_jobs_of_a_dead_worker_are_settled_by_their_progress(q: LocalQueue, held: HeldJobs, wording) -> None:
     """Not started: released; returned without a result: concluded; running: failed."""
     jobs = hold(held, q, TAKEN, BEGUN, BEGUN)
     held.done[1] = held.tokens[1]
     keeper_of(held, q).settle()
     assert statuses(q, jobs) == ["QUEUED", "CONCLUDED", "DEAD"]
     assert q.get(jobs[0].id).attempt == 0
-    assert q.get(jobs[2].id).errors[0].error == "the worker's process ended while this job ran"
+    assert q.get(jobs[2].id).errors[0].error == wording
 
 
 def test_jobs_of_a_worker_that_was_stopping_are_released(q: LocalQueue, held: HeldJobs) -> None:
@@ -92,7 +92,7 @@ def test_jobs_that_may_have_crashed_their_process_are_retried_apart(q: LocalQueu
     assert gaps == [lease_keeper.APART_S] * 2
 
 
-def test_a_silent_worker_keeps_running_jobs_and_loses_waiting_ones(q: LocalQueue, held: HeldJobs) -> None:
+def test_a_silent_worker_keeps_running_jobs_and_loses_waiting_ones(q: LocalQueue, held: HeldJobs, wording) -> None:
     """Jobs over their time limit fail; the worker is notified of both."""
     jobs = hold(held, q, TAKEN, BEGUN, BEGUN)
     now_s = time.monotonic()
@@ -101,7 +101,7 @@ def test_a_silent_worker_keeps_running_jobs_and_loses_waiting_ones(q: LocalQueue
     for _ in range(lease_keeper.SILENT_TICKS + 3):
         keeper.tick(now_s)
     assert statuses(q, jobs) == ["QUEUED", "IN_PROGRESS", "DEAD"]
-    assert q.get(jobs[2].id).errors[0].error == "timed out after 5 s"
+    assert q.get(jobs[2].id).errors[0].error == wording
     answers = [held.answer_to(slot, held.tokens[slot]) for slot in range(3)]
     assert answers == [KeeperNotice.CLAIMED, None, KeeperNotice.TIMED_OUT]
 

@@ -158,7 +158,7 @@ def test_a_prefetched_job_is_stopped_before_the_handler_whose_thread_it_would_ta
     assert (stopped[0], begun) == (second, [first])
 
 
-def test_a_timeout_cancels_an_async_handler(q: LocalQueue, ready_for_limit: threading.Event) -> None:
+def test_a_timeout_cancels_an_async_handler(q: LocalQueue, ready_for_limit: threading.Event, wording) -> None:
     """The attempt fails; the limit of the type overrides the worker's."""
     worker = Worker(q.address, timeout_s=3600)
     seen: list[Any] = []
@@ -178,9 +178,9 @@ def test_a_timeout_cancels_an_async_handler(q: LocalQueue, ready_for_limit: thre
     first, second = q.enqueue_many([{"type": "short", "max_attempts": 1}, {"type": "long"}])
     worker.run(until_empty=True)
     job = q.get(first.id)
-    assert (job.status, job.errors[0].error) == ("DEAD", "timed out after 0.05 s")
+    assert (job.status, job.errors[0].error) == ("DEAD", wording)
     assert seen == ["timed_out"]
-    assert q.get(second.id).result == "in time"
+    assert q.get(second.id).result == "in time"  # no message: the handler's result
 
 
 @pytest.mark.realtime

@@ -170,8 +170,8 @@ def test_a_closed_stderr_does_not_fail_jobs(q: LocalQueue) -> None:
     assert q.get(added.id).result == "fine"
 
 
-def test_until_empty_fails_without_a_node(ports: Ports) -> None:
+def test_until_empty_fails_without_a_node(ports: Ports, wording) -> None:
     """At once, and with a hint."""
     said = run("work", "--until-empty", "--retry", "0.1", "--", "true", node=f"127.0.0.1:{ports.reserve()}")
     assert said.exit_code == Exit.UNAVAILABLE
-    assert "set the address of a node with --node URL" in said.stderr
+    assert said.stderr == wording

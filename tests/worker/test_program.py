@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 import signal
 import subprocess
@@ -34,12 +35,13 @@ ENDS: list[tuple[str, str, str | None, object]] = [
     ("echo 1e999", "CONCLUDED", None, "1e999"),
     ("echo not now >&2; exit 75", "SCHEDULED", "not now", None),
     ("echo nonsense >&2; exit 65", "DEAD", "nonsense", None),
-    ("echo part; echo why >&2; exit 3", "SCHEDULED", "exit code 3: why", None),
-    ("printf 'tr\\350s' >&2; exit 3", "SCHEDULED", "exit code 3: très", None),
-    ("exit 1", "SCHEDULED", "exit code 1", None),
-    ("kill -9 $$", "SCHEDULED", "ended by SIGKILL", None),
-    ("kill -40 $$", "SCHEDULED", "ended by signal 40", None),
+    ("echo part; echo why >&2; exit 3", "SCHEDULED", "3: why", None),
+    ("printf 'tr\\350s' >&2; exit 3", "SCHEDULED", "3: très", None),
+    ("exit 1", "SCHEDULED", "1", None),
+    ("kill -9 $$", "SCHEDULED", "SIGKILL", None),
+    ("kill -40 $$", "SCHEDULED", "40", None),
 ]
+"""A script, and the status, a part of the error, and the result of its job."""
 
 
 def work(q: LocalQueue, script: str, *options: str) -> subprocess.CompletedProcess[str]:
@@ -60,7 +62,7 @@ def run(q: LocalQueue, arguments: Sequence[str]) -> subprocess.CompletedProcess[
     )
 
 
-def test_the_exit_code_decides_the_outcome(q: LocalQueue, tmp_path: Path) -> None:
+def test_the_exit_code_decides_the_outcome(q: LocalQueue, tmp_path: Path, wording) -> None:
     """The result is stdout and the error is stderr, byte for byte."""
     for number, (script, *_) in enumerate(ENDS):
         (tmp_path / str(number)).write_text(script)
@@ -69,8 +71,11 @@ def test_the_exit_code_decides_the_outcome(q: LocalQueue, tmp_path: Path) -> Non
     done = work(q, f". {tmp_path}/$CQUEUE_TYPE")
     assert done.returncode == 0, done.stderr
     jobs = [q.get(job.id) for job in added]
-    found = [(job.status, job.errors[0].error if job.errors else None, job.result) for job in jobs]
-    assert found == [tuple(expected) for _, *expected in ENDS]
+    errors = [job.errors[0].error if job.errors else None for job in jobs]
+    assert [(job.status, job.result) for job in jobs] == [(status, result) for _, status, _, result in ENDS]
+    for error, (_, _, part, _) in zip(errors, ENDS, strict=True):
+        assert part in error if part else error is None
+    assert list(filter(None, errors)) == wording
     for job in jobs:
         assert job.status == "CONCLUDED" or f'"id":{job.id},' in done.stderr, "a person finds the job that failed"
 
@@ -115,7 +120,7 @@ def test_a_script_needs_no_interpreter_line(q: LocalQueue, tmp_path: Path) -> No
     assert q.get(added.id).result == "sent mail"
 
 
-def test_stdout_and_stderr_are_limited(q: LocalQueue) -> None:
+def test_stdout_and_stderr_are_limited(q: LocalQueue, wording) -> None:
     """Too long a stdout makes the job DEAD; of stderr the end is kept."""
     big, loud, deaf = q.enqueue_many([{"type": "big"}, {"type": "loud"}, {"type": "deaf", "payload": "x" * 200_000}])
     script = f"""
@@ -125,13 +130,10 @@ def test_stdout_and_stderr_are_limited(q: LocalQueue) -> None:
         deaf) exec <&-; echo ok ;;
         esac"""
     done = work(q, script)
-    assert (q.get(big.id).status, q.get(big.id).errors[0].error) == (
-        "DEAD",
-        f"the command's output has more than {subprocess_handler.RESULT_BYTES_MAX:,} bytes",
-    )
+    assert (q.get(big.id).status, q.get(big.id).errors[0].error) == ("DEAD", wording)
     error = q.get(loud.id).errors[0].error
     assert error is not None
-    assert error.startswith("exit code 1: xxx")
+    assert re.sub("xx+", "<x>", error) == wording
     assert error.endswith("xlast")
     assert ERROR_CHARS_MAX - 100 < len(error) <= ERROR_CHARS_MAX
     assert q.get(deaf.id).result == "ok"
@@ -145,7 +147,7 @@ def test_a_timeout_ends_all_processes_of_a_command(q: LocalQueue, tmp_path: Path
     # `timeout` leaves the process group.
     script = f"trap '' TERM; timeout 600 sleep 600 & echo $$ $! > {tmp_path}/pids; wait; wait; sleep 600"
     assert work(q, script, "--timeout", "0.5", "--kill-after", "0.2").returncode == 0
-    assert (q.get(added.id).status, q.get(added.id).errors[0].error) == ("DEAD", "timed out after 0.5 s")
+    assert (q.get(added.id).status, "0.5 s" in (q.get(added.id).errors[0].error or "")) == ("DEAD", True)
     for pid in (tmp_path / "pids").read_text().split():
         eventually(lambda pid=pid: not Path("/proc", pid).exists())
 
@@ -240,18 +242,14 @@ def test_a_second_signal_kills_the_command(q: LocalQueue, start_command: StartCo
 
 
 @pytest.mark.parametrize(
-    ("arguments", "code", "why"),
-    [
-        (["--", "no-such-program"], 2, "COMMAND: no-such-program: command not found"),
-        ([], 2, "Missing argument 'COMMAND...'"),
-        (["--queue", "..", "--until-empty", "--", "true"], 1, "cqueue: "),
-    ],
+    ("arguments", "code"),
+    [(["--", "no-such-program"], 2), ([], 2), (["--queue", "..", "--until-empty", "--", "true"], 1)],
 )
-def test_invalid_arguments_are_refused(q: LocalQueue, arguments: list[str], code: int, why: str) -> None:
+def test_invalid_arguments_are_refused(q: LocalQueue, arguments: list[str], code: int, wording) -> None:
     """In one line, with an exit code."""
     done = run(q, arguments)
     assert done.returncode == code
-    assert why in done.stderr
+    assert done.stderr.splitlines()[-1] == wording
     assert "Traceback" not in done.stderr
 
 

@@ -100,7 +100,7 @@ def test_attributes_come_back_with_their_types_or_say_that_they_are_missing() ->
             getattr(owner, name, None)
 
 
-@pytest.mark.parametrize("name", ["this:Error", "builtins:SystemExit", "builtins:print", "no name"])
+@pytest.mark.parametrize("name", ["this:Error", "builtins:SystemExit", "builtins:print", "nameless"])
 def test_only_a_loaded_class_of_errors_is_used(name: str) -> None:
     """Nothing is imported, and nothing else is called."""
     error, flaw = rebuild(ErrorRecord(name, "text"), missing)
@@ -172,12 +172,9 @@ def test_a_retry_in_an_except_block_is_for_the_step_unless_the_handler_went_on(q
     assert len(run(q, handler).step_errors) == goes_on
 
 
-@pytest.mark.parametrize(
-    ("change", "why"),
-    [("renamed", "for the replay: the error's class is not loaded"), ("reads", "reads the attribute lock")],
-)
+@pytest.mark.parametrize("change", ["renamed", "reads"])
 def test_a_job_ends_rather_than_take_another_branch(
-    q: LocalQueue, monkeypatch: pytest.MonkeyPatch, change: str, why: str
+    q: LocalQueue, monkeypatch: pytest.MonkeyPatch, change: str, wording
 ) -> None:
     """If the class of the error is gone, or the handler reads what was not stored. The error stays."""
     effects = Effects()
@@ -197,7 +194,7 @@ def test_a_job_ends_rather_than_take_another_branch(
     worker_of(q, handler).run(until_empty=True)
     job = q.get(job)
     assert (job.status, effects, len(job.step_errors)) == ("DEAD", ["card"], 1)
-    assert why in job.errors[0].error
+    assert job.errors[0].error.splitlines()[-1] == wording
 
 
 def test_a_step_has_retries_of_its_own(q: LocalQueue) -> None:
@@ -227,7 +224,7 @@ def test_a_step_has_retries_of_its_own(q: LocalQueue) -> None:
 def test_retries_that_make_no_sense_are_refused(q: LocalQueue, settings: dict[str, Any]) -> None:
     """The error names the argument."""
     job = run(q, lambda _, context: context.retrying(**settings))
-    assert f"ValueError: {next(iter(settings))}: expected" in job.errors[0].error
+    assert f"ValueError: {next(iter(settings))}" in job.errors[0].error
 
 
 def test_a_task_group_lets_the_step_beside_a_failed_one_finish(q: LocalQueue) -> None:

@@ -130,7 +130,7 @@ def test_a_retry_goes_on_after_the_last_step(q: LocalQueue) -> None:
 
     job = run(q, handler)
     (failed,) = job.errors
-    assert (failed.error or "").endswith("LookupError: try again")
+    assert (failed.error or "").endswith("LookupError: try again")  # no message: the handler's error
     assert "cqueue/worker" not in (failed.error or "")
     q.advance(3600)
     worker_of(q, handler).run(until_empty=True)
@@ -209,7 +209,7 @@ def test_a_step_returns_the_type_that_it_is_given(q: LocalQueue, *, is_async: bo
     assert seen == [receipt, receipt, None, Decimal("0.10")]
 
 
-def test_a_value_that_does_not_fit_its_type_ends_the_job_and_stays(q: LocalQueue) -> None:
+def test_a_value_that_does_not_fit_its_type_ends_the_job_and_stays(q: LocalQueue, wording) -> None:
     """Also if the handler catches the error, which would look like a failure of the step."""
 
     def handler(_job: Job, context: Context) -> None:
@@ -218,17 +218,19 @@ def test_a_value_that_does_not_fit_its_type_ends_the_job_and_stays(q: LocalQueue
 
     job = run(q, handler)
     assert (job.status, job.steps[0].value) == ("DEAD", "R-1")
-    assert job.errors[0].error.startswith("the value of the step charge does not fit its type: Expected `int`, got")
+    assert job.errors[0].error == wording
 
 
 @pytest.mark.parametrize("is_async", [False, True])
-def test_a_job_sleeps_until_a_time_unless_that_has_passed(q: LocalQueue, *, is_async: bool) -> None:
+def test_a_job_sleeps_until_a_time_unless_that_has_passed(q: LocalQueue, wording, *, is_async: bool) -> None:
     """A time without a time zone is refused."""
+    refusals: set[str] = set()
     now = datetime.now(UTC)
 
     def handler(_job: Job, context: Context) -> None:
-        with pytest.raises(ValueError, match="with a time zone"):
+        with pytest.raises(ValueError) as raised:
             context.sleep_until("local", now.replace(tzinfo=None))
+        refusals.add(str(raised.value))
         context.sleep_until("yesterday", now - timedelta(days=1))
         context.sleep_until("tomorrow", now + timedelta(days=1))
 
@@ -238,6 +240,7 @@ def test_a_job_sleeps_until_a_time_unless_that_has_passed(q: LocalQueue, *, is_a
 
     job = run(q, async_handler if is_async else handler)
     assert (job.waiting_for, round((job.run_at - now) / timedelta(hours=1))) == ("tomorrow", 24)
+    assert is_async or sorted(refusals) == wording
 
 
 def test_leaving_a_handler_cleans_up_and_passes_middleware(q: LocalQueue) -> None:
@@ -370,11 +373,11 @@ def test_steps_can_run_side_by_side(q: LocalQueue, *, is_async: bool) -> None:
     assert sorted(effects) == ["1", "1", "2", "3"]
 
 
-def test_a_coroutine_in_a_blocking_step_is_not_retried(q: LocalQueue) -> None:
+def test_a_coroutine_in_a_blocking_step_is_not_retried(q: LocalQueue, wording) -> None:
     """It would only do the same again."""
     job = run(q, lambda _, context: context.step("nap", asyncio.sleep, 0))
     assert job.status == "DEAD"
-    assert "await `step_async` instead" in (job.errors[0].error or "")
+    assert job.errors[0].error == wording
 
 
 @pytest.mark.parametrize("times", [1, 2])

@@ -62,7 +62,7 @@
     - {dequeue: [{queue: $queue}], as: job}
     - {conclude_and_next: [$job, {result: {sent: true}, next: {queue: $queue}}], as: job}
     - {fail: [$job, {error: no such customer, retryable: false}]}
-    - {end: all, gives: {done: 1, job_failed: 1}, last: [{result: {sent: true}}, {message: {like: "is QUEUED in the dead-letter queue $queue-dead: no such customer"}}]}
+    - {end: all, gives: {done: 1, job_failed: 1}, last: [{result: {sent: true}}, {message: {like: "QUEUED.* $queue-dead.*no such customer"}}]}
 
 - name: A result that takes too long is an error
   steps:
@@ -148,7 +148,7 @@
     - {fail: [$dead, {error: no such customer}]}
     - {result: [$none], gives: null}
     - {result: [$zero], gives: 0}
-    - {result: [$dead], raises: {error: JobFailed, message: {like: 'job \d+ is DEAD: no such customer'}}}
+    - {result: [$dead], raises: {error: JobFailed, message: {like: 'DEAD.*no such customer'}}}
 
 - name: A duplicate may replace the payload of a waiting job
   steps:

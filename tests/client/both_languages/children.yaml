@@ -28,8 +28,8 @@
         changed: [{gather: [parts, [{queue: $queue-parts, type: echo, payload: {name: bob}}]]}]
     - iter_jobs: [{queue: $queue}]
       gives:
-        - {status: DEAD, errors: [{error: {like: "has 1 children, but the handler now passes 2"}}]}
-        - {status: DEAD, errors: [{error: {like: "the step parts has changed on replay: the child at position 0 now differs in type or payload"}}]}
+        - {status: DEAD, errors: [{error: {like: '\b1\b.*\b2\b'}}]}
+        - {status: DEAD, errors: [{error: {like: '\bparts\b.*\b0\b'}}]}
     - {iter_jobs: [{queue: $queue-parts}], gives: [{status: CONCLUDED}, {status: CONCLUDED}]}
 
 - name: A list of children that was added in part is continued, but only if its beginning is the same
@@ -66,7 +66,7 @@
     - {work: {queues: $queue-parts}, types: {"*": [{return: paid}]}}
     - {answer: [$added, review, true]}
     - *seeing
-    - {get: [$added], gives: {result: [[&expired {like: '^job \d+ is DEAD: ValueError: the card has expired$'}, {like: '^job \d+ is DEAD: TypeError: no card$'}, *expired], true]}}
+    - {get: [$added], gives: {result: [[&expired {like: '\d.*DEAD[^\n]*ValueError: the card has expired$'}, {like: '\d.*DEAD[^\n]*TypeError: no card$'}, *expired], true]}}
 
 - name: At the timeout of a gather, the parent gets the results so far, and the other children are cancelled
   steps:
@@ -79,7 +79,7 @@
     - {get: [$added], gives: {run_at: {hours_ahead: 1}}}
     - {update: [$added, {delay_seconds: 0}]}
     - *limited
-    - {get: [$added], gives: {result: [1, &late {like: '^job \d+ had not ended at the timeout$'}, *late]}}
+    - {get: [$added], gives: {result: [1, &late {like: '^job \d+ had not ended at the timeout$'}, *late]}} # CHILD_TIMED_OUT of matched_texts.py
     - {get: [$held], gives: {cancel_requested: true}}
     - {iter_jobs: [{queue: $queue-late}], gives: [{status: CANCELLED}]}
 

@@ -48,4 +48,4 @@
   steps:
     - {enqueue: [1, {queue: $queue, type: writes, max_attempts: 1}], as: added}
     - {work: {queues: $queue}, types: {writes: [{step: [one, 1]}, {write_for: [late, one]}]}}
-    - {get: [$added], gives: {status: DEAD, errors: [{error: {like: step that is running}}]}}
+    - {get: [$added], gives: {status: DEAD, errors: [{error: {like: '\bstep\b'}}]}}

@@ -176,8 +176,8 @@
       gives:
         - &blocked {status: DEAD, attempt: 1, errors: [{error: {like: result.* blocked}}]}
         - *blocked
-        - {status: DEAD, errors: [{error: {like: step page.* blocked}}]}
-        - {status: DEAD, errors: [{error: {like: follow-up jobs.* blocked}}]}
+        - {status: DEAD, errors: [{error: {like: '\bpage\b.* blocked'}}]}
+        - {status: DEAD, errors: [{error: {like: jobs.* blocked}}]}
         - {status: DEAD, errors: [{error: {like: children.* blocked}}]}
         - {status: DEAD, errors: [{error: {like: blocked}}]}
         - {status: SCHEDULED, errors: [{error: {like: blocked}}]}

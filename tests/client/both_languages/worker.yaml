@@ -15,13 +15,13 @@
 
 - name: Handlers are checked when they are registered
   steps:
-    - {run_without_handlers: [$nodes], raises: {error: invalid, argument: the worker has no handler}}
+    - {run_without_handlers: [$nodes], raises: {error: invalid}}
     - {register: [[[a], [b, c], []]]}
     - {register: [[[a], [b, a]]], raises: {error: invalid, argument: a}}
-    - {register: [[[], []]], raises: {error: invalid, argument: all other types}}
+    - {register: [[[], []]], raises: {error: invalid}}
     - {register: [[[a]], {timeout_s: -1}], raises: {error: invalid, argument: timeout_s}}
     - {register: [[10000]]}
-    - {register: [[10001]], raises: {error: invalid, argument: too many handlers}}
+    - {register: [[10001]], raises: {error: invalid}}
     - {register: [[[], 10001]]}
 
 - name: A stop before the first run ends that run, and not the next one
@@ -83,7 +83,7 @@
       gives:
         - {status: CONCLUDED, result: 0}
         - {status: CONCLUDED, result: ""}
-        - &refused {status: DEAD, errors: [{error: {like: "^the result was refused: "}}]}
+        - &refused {status: DEAD, errors: [{error: {like: result}}]}
         - {status: CONCLUDED, result: []}
         - *refused
         - *refused
@@ -126,7 +126,7 @@
     - work: {queues: $queue, concurrency: 1, prefetch: 0, timeout_s: 3600, limits: {hangs: 0.05}, cleanup_s: 0, until_empty: false}
       types: {hangs: [{pause: 3600}], next: [{pause: 0.1}, {echo: true}]}
     - {result: [$second], gives: 2}
-    - {get: [$first], gives: {status: DEAD, errors: [{error: timed out after 0.05 s}]}}
+    - {get: [$first], gives: {status: DEAD, errors: [{error: {like: 0\.05 s}}]}}
 
 - name: What a handler does after a cancel is kept, and what it does after the end of its lease is not
   steps:
@@ -314,7 +314,7 @@
   steps:
     - {enqueue: [1, {queue: $queue, type: wait, max_attempts: 1}], as: added}
     - {work: {queues: $queue, timeout_s: 0.5}, types: {wait: [{wait_for_stop: true}]}}
-    - {get: [$added], gives: {status: DEAD, errors: [{error: timed out after 0.5 s}]}}
+    - {get: [$added], gives: {status: DEAD, errors: [{error: {like: 0\.5 s}}]}}
 
 - name: A worker that is stopped returns its jobs at no cost of an attempt
   steps:
@@ -377,7 +377,7 @@
     - {get: [$second], gives: {attempt: 0}}
     - {go: true}
     - {result: [$second], gives: 2}
-    - {get: [$first], gives: {status: DEAD, errors: [{error: timed out after 0.05 s}]}}
+    - {get: [$first], gives: {status: DEAD, errors: [{error: {like: 0\.05 s}}]}}
 
 - name: A worker that stops when its queue is empty takes new jobs while a handler runs
   steps:

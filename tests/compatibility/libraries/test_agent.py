@@ -104,7 +104,7 @@ def test_an_agent_sends_the_same_requests_as_without_cqueue(start_node: StartNod
     eventually(waits, within_s=120)
     client.answer(added, "approval", value=True)
     eventually(waits, within_s=120)
-    with pytest.raises(Refused, match="use the name approval#2"):
+    with pytest.raises(Refused, match="approval#2"):
         client.answer(added, "approval", value=True)
     client.answer(added, "approval#2", value=True)
 

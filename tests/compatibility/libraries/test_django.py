@@ -94,7 +94,7 @@ def test_the_worker_restarts_when_code_has_changed(
     worker = project.start("cqueue_worker", "--reload")
 
     def result(starts: int) -> str:
-        eventually(lambda: worker.log.count("Running tasks") == starts, within_s=START_S)
+        eventually(lambda: worker.log.count("Ctrl-C") == starts, within_s=START_S)
         code = "from shop.tasks import add; print(add.get_backend().client.result(int(add.enqueue(3, 4).id)))"
         return project.run("shell", "-v", "0", "-c", code).strip()
 

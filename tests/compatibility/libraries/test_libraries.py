@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
@@ -60,7 +61,8 @@ def outcome_of(client: Client, job_id: int) -> Any:
     if job.status == "CONCLUDED":
         return job.result
     error = job.errors[-1].error or ""
-    return ENDED if "process ended" in error else error.splitlines()[-1]
+    # Only the error of a job whose process has ended is not that of an exception.
+    return error.splitlines()[-1] if re.search(r"^[\w.]+(: |$)", error, re.MULTILINE) else ENDED
 
 
 def test_a_job_ends_as_a_plain_call(start_node: StartNode, start_command: StartCommand) -> None:

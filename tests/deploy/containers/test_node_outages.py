@@ -38,7 +38,12 @@ def lent(bring_up: BringUp, image: str) -> Iterator[Lent]:
 
 @pytest.mark.parametrize(
     ("victims", "fault"),
-    [("all at once", "killed"), ("a follower", "stopped"), ("the leader", "paused"), ("the leader", "cut off")],
+    [
+        ("all at once", "killed"),
+        ("a follower", "stopped"),
+        ("the leader", "paused"),  # no message: the name of a scenario
+        ("the leader", "cut off"),  # no message: the name of a scenario
+    ],
 )
 def test_the_history_stays_consistent_under_faults(lent: Lent, victims: str, fault: str) -> None:
     """Each kind of fault once, because Docker makes it in its own way. Processes and the simulator play all stories."""

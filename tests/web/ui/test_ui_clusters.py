@@ -15,6 +15,11 @@ from tests.web.ui.conftest import OpenPage
 pytestmark = [pytest.mark.browser, pytest.mark.cluster]
 
 
+def problem_of(two: Two, name: str) -> str:
+    """Why a cluster cannot serve requests, in the words of a node."""
+    return next(each["problem"] for each in two.ask("GET", "/clusters")[1]["clusters"] if each["name"] == name)
+
+
 def test_a_user_sees_the_queues_of_each_cluster_and_whether_it_is_well(
     ports: Ports, cleanup: ExitStack, tmp_path: Path, open_page: OpenPage
 ) -> None:
@@ -80,6 +85,6 @@ def test_a_user_sees_the_queues_of_each_cluster_and_whether_it_is_well(
 
     assert two.south.stop() == 0
     page.get_by_role("option", name="south (down)").wait_for(state="attached")
-    page.get_by_text("no node of the cluster south can be reached").first.wait_for()
+    page.get_by_text(problem_of(two, "south")).first.wait_for()
     page.reload()
     page.locator(".health", has_text="Read-only").wait_for()

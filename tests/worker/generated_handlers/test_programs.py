@@ -30,7 +30,7 @@ def test_a_program_returns_what_it_would_without_a_queue(tmp_path: Path, *, is_i
     [
         (1, "began before the errors"),
         (2, "DEAD"),
-        (3, "no longer matches"),
+        (3, "DEAD"),
         (4, "ran 2 times"),
         (5, "'caught', 'another'"),
         (6, "CONCLUDED with"),

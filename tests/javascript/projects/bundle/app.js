@@ -23,7 +23,7 @@ async function main() {
   const seen = {
     sum,
     hasFrame: mistake.message.includes("readAddress"),
-    dead: `${dead.name}: ${dead.message}`,
+    dead: [dead.name, dead.message.endsWith("from the other format")],
     hasTwoCopies: other.JobFailed !== JobFailed,
     instances: [dead instanceof other.CqueueError, dead instanceof other.Refused, new Dead() instanceof Own],
   };

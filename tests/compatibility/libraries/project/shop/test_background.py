@@ -67,7 +67,7 @@ class TransactionTests(TransactionTestCase):
         """As with Django's own tasks."""
         handle = background.sleep_in_transaction.enqueue()
         work()
-        with self.assertRaisesMessage(cqueue.JobFailed, "transaction.atomic would roll back"):
+        with self.assertRaisesMessage(cqueue.JobFailed, "transaction.atomic"):
             handle.result()
 
 
