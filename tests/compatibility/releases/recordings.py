@@ -116,7 +116,9 @@ def differences(actual: Any, recorded: Any, level: int, where: str) -> Iterator[
     if isinstance(actual, Struct) and _is_earlier_form(actual, recorded):
         for name, value in recorded_fields(actual, recorded).items():
             field = f"{type(actual).__name__}.{name}"
-            if level > CHANGED_AFTER.get(field, 0):
+            # The detail of a refusal may be reworded, unless a receipt has made it a part of the state.
+            is_wording = field == "Refusal.detail" and where.startswith("results")
+            if level > CHANGED_AFTER.get(field, 0) and not is_wording:
                 yield from differences(getattr(actual, name), value, level, f"{where} {field}")
     elif isinstance(actual, list | tuple) and isinstance(recorded, list) and len(actual) == len(recorded):
         for at, pair in enumerate(zip(actual, recorded, strict=True)):

@@ -15,7 +15,7 @@ import cqueue.core
 from cqueue.core.types import log_entry
 from cqueue.core.types.feature_level import ADDITIONS, LEVEL, LEVEL_FIRST, fingerprint, level_of
 from cqueue.core.types.operations import ClientOperation, Idempotent, Operation
-from cqueue.core.types.results import Enqueued
+from cqueue.core.types.results import Enqueued, Refusal
 from cqueue.core.types.rules import SINCE, Rules
 from tests.compatibility.releases.recordings import differences, recorded_by, recorded_fields, replay
 from tests.core.random_logs import fields_after
@@ -80,6 +80,13 @@ def lacked_fields(value: Any, recorded: Any) -> Iterator[tuple[type, list[str]]]
     elif isinstance(value, list | tuple):
         for pair in zip(value, recorded, strict=True):
             yield from lacked_fields(*pair)
+
+
+def test_the_detail_of_a_refusal_is_compared_only_in_snapshots():
+    recorded = decode(encode(Refusal("gone", "before")))
+    assert list(differences(Refusal("gone", "after"), recorded, LEVEL, "results")) == []
+    assert list(differences(Refusal("not_found", "before"), recorded, LEVEL, "results"))
+    assert list(differences(Refusal("gone", "after"), recorded, LEVEL, "snapshot"))
 
 
 def test_the_comparison_allows_an_appended_field_but_no_longer_list():
