@@ -11,6 +11,7 @@ from cqueue.core.types import operations as ops
 from cqueue.core.types.feature_level import V0_6, V0_7, level_of
 from cqueue.core.types.jobs import Attribute, DependsOn, GroupKeys, Options, Unique
 from cqueue.simulation import invariants
+from tests.compatibility import replicated_texts
 from tests.core.driver import LEASE_MS, Driver
 from tests.simulation.compared import Compared
 
@@ -161,16 +162,17 @@ def leased_dead_letter(queue: Driver) -> tuple[int, int]:
     return job.id, job.lease_token
 
 
-@pytest.mark.parametrize("adds", ["a step", "a child"])
+@pytest.mark.parametrize("adds", ["step", "child"])
 def test_a_dead_letter_with_a_cleanup_dies_if_its_consumer_continues_it(shop: Compared, adds: str) -> None:
     """A consumer that only reports the dead letter may still log, and conclude it."""
     lease = leased_dead_letter(shop)
     assert shop.progress(*lease, note="reporting") == "IN_PROGRESS"
-    if adds == "a step":
+    if adds == "step":
         assert shop.progress(*lease, ship=b"1") == "lease_lost"
     else:
         start_child(shop, lease, "ship")
     assert (shop.statuses(1, 2, 3), shop.steps(1)) == (["DEAD", "QUEUED", "not_found"], {})
+    assert shop.changes(1)[-1].error == replicated_texts.UNDONE.format(cleanup=2)
 
 
 def test_a_dead_letter_with_a_cleanup_moves_to_no_second_dead_letter_queue(shop: Compared) -> None:

@@ -14,6 +14,7 @@ from cqueue.core.types.jobs import GroupKeys, Job, Options
 from cqueue.core.types.queries import CountLeft
 from cqueue.core.types.settings import LimitSettings
 from cqueue.simulation import invariants
+from tests.compatibility import replicated_texts
 from tests.core.driver import LEASE_MS
 from tests.simulation.compared import Compared
 
@@ -117,7 +118,7 @@ def test_a_job_that_is_throttled_again_waits_longer_each_time_and_lets_others_pa
         assert (throttle(queue, queue.dequeue()[0], 1_000), wait_ms(queue, 1)) == ("SCHEDULED", own_ms)
     queue.pass_time(1_000)
     assert (queue.dequeue_ids(), queue.job(1).attempt) == ([2], 0)
-    assert queue.changes(1)[-1].error == "throttled 4 times in a row"
+    assert queue.changes(1)[-1].error == replicated_texts.THROTTLED.format(times=4)
     queue.cancel(3)
     assert [queue.machine.query(CountLeft(ops.Dequeue(1, types=(kind,)))).ready for kind in ("ask", "other")] == [1, 0]
 

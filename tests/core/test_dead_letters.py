@@ -71,21 +71,21 @@ def test_a_job_without_attempts_left_moves_to_the_dead_letter_queue(queue: Drive
     assert queue.conclude(1) == "CONCLUDED"
 
 
-@pytest.mark.parametrize("how", ["fails for good", "lease expires", "lease ends", "lease expires before the sweep"])
+@pytest.mark.parametrize("how", ["failure", "expiry", "end_lease", "unswept expiry"])
 def test_no_way_leads_to_the_status_dead(queue: Driver, limit: Callable[..., None], how: str) -> None:
     """Neither a failure nor a lost lease."""
     queue.enqueue("mail", max_attempts=1)
     queue.dequeue()
-    if how == "fails for good":
+    if how == "failure":
         queue.fail(1, retryable=False)
-    elif how == "lease ends":
+    elif how == "end_lease":
         queue.end_lease(1)
     else:
-        if how == "lease expires before the sweep":
+        if how == "unswept expiry":
             limit(SWEEP_JOBS_MAX=0)
         queue.pass_time(LEASE_MS)
         assert queue.conclude(1) == "not_in_progress"
-    event = "give_up" if how == "fails for good" else "lose_last_lease"
+    event = "give_up" if how == "failure" else "lose_last_lease"
     assert queue.events(1) == ["enqueue", "hand_out", event, "dead_letter"]
     assert queue.stats("dead") == {"QUEUED": 1}
     assert is_sound(queue)
@@ -369,8 +369,8 @@ def test_answers_of_the_same_entry_show_the_job_as_it_was(queue: Driver) -> None
     assert invariants.check(queue.machine) == []
 
 
-def test_a_dead_letter_in_its_own_queue_violates_an_invariant(queue: Driver) -> None:
+def test_a_dead_letter_in_its_own_queue_violates_an_invariant(queue: Driver, wording) -> None:
     """It would be handed out without end."""
     dead = given_a_dead_letter(queue)
     queue.machine.state.jobs[dead].with_details().dead_letter_source = "dead"
-    assert invariants.check(queue.machine) == ["job 1 is a dead letter of its own queue dead"]
+    assert invariants.check(queue.machine) == wording

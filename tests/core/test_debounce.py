@@ -11,6 +11,7 @@ from cqueue.core.types.jobs import Attribute, Backoff, DependsOn, GroupKeys, Sta
 from cqueue.core.types.operations import Changes, Enqueue, Idempotent, NewJob, Options, Scoped, SetBounds, Update
 from cqueue.core.types.results import Enqueued
 from cqueue.simulation import invariants
+from tests.compatibility import replicated_texts
 from tests.core.driver import LEASE_MS, START_MS, Driver, encode
 
 UNIQUE = Unique("k")
@@ -112,7 +113,7 @@ def test_with_the_scope_queued_a_leased_job_is_followed_by_a_new_one(queue: Driv
     assert enqueue(queue, new(b"3", 0, unique)) == Enqueued([2], [0], [0])
     queue.pass_time(LEASE_MS)
     assert [job.payload for job in queue.dequeue(2)] == [b"3"]
-    assert queue.changes(1)[-1].error == "job 2, which is newer, has taken its unique key"
+    assert queue.changes(1)[-1].error == replicated_texts.SUPERSEDED.format(newer=2)
 
 
 def test_a_job_that_backs_off_gets_the_new_payload_but_waits_as_long(queue: Driver) -> None:

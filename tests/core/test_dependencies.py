@@ -14,6 +14,7 @@ from cqueue.core.types.operations import Conclude, Conclusion, DropQueue, Enqueu
 from cqueue.core.types.queries import GetGraph, GetParents, ScopedQuery
 from cqueue.core.types.results import Enqueued, Graph, Page, Refusal
 from cqueue.simulation import invariants
+from tests.compatibility import replicated_texts
 from tests.core.driver import LEASE_MS, Driver, given_a_dead_job
 
 FAILURES: tuple[OnParentFailure, ...] = ("cancel", "run", "block")
@@ -201,7 +202,8 @@ def test_cancelling_a_job_cancels_all_its_descendants(queue: Driver) -> None:
     first, second, third = given_a_graph(queue, (), (0,), (1,))
     queue.cancel(first)
     assert queue.statuses(second, third) == ["CANCELLED", "CANCELLED"]
-    assert queue.changes(third)[-1].error == f"it depends on job {second}, which is CANCELLED"
+    error = replicated_texts.DEPENDENCY_ENDED.format(dependency=second, status="CANCELLED")
+    assert queue.changes(third)[-1].error == error
 
 
 def test_a_graph_that_depends_on_a_dead_job_is_cancelled_as_it_is_added(queue: Driver) -> None:
@@ -223,7 +225,7 @@ def test_purging_an_unfinished_job_counts_as_a_failure_for_its_children(queue: D
     queue.purge(waiting)
     assert queue.statuses(cancelled, patient) == ["CANCELLED", "BLOCKED"]
     assert queue.explain(patient).reasons == ["blocked", "parent_failed"]
-    assert queue.changes(cancelled)[-1].error == f"it depends on job {waiting}, which was purged"
+    assert queue.changes(cancelled)[-1].error == replicated_texts.DEPENDENCY_PURGED.format(dependency=waiting)
     [other] = queue.enqueue("mail", queue="b")
     child = given_a_child(queue, done, other)
     conclude(queue, done)
@@ -424,7 +426,9 @@ def test_the_parents_of_a_redriven_job_are_kept_again(queue: Driver) -> None:
     assert queue.status(parent) == "gone"
 
 
-def test_parents_are_listed_in_the_order_of_the_request_and_in_pages(queue: Driver, limit: Callable[..., None]) -> None:
+def test_parents_are_listed_in_the_order_of_the_request_and_in_pages(
+    queue: Driver, limit: Callable[..., None], wording
+) -> None:
     """A page has as many jobs as one answer may carry, and at least one."""
     ids = queue.enqueue("mail", "mail", "mail", payload=b"12345678")
     child = given_a_child(queue, ids[2], ids[0], ids[1])
@@ -436,13 +440,14 @@ def test_parents_are_listed_in_the_order_of_the_request_and_in_pages(queue: Driv
     assert ([job.id for job in page.jobs], page.next) == ([ids[2]], ids[2])
     page = parents(queue, child, ids[2])
     assert ([job.id for job in page.jobs], page.next) == ([ids[0]], None)
-    assert queue.machine.query(GetParents(99)) == Refusal("not_found", "there is no job 99")
+    refusal = queue.machine.query(GetParents(99))
+    assert (refusal.code, refusal.detail) == ("not_found", wording)
 
 
 # -- graphs ----------------------------------------------------------------------------------------
 
 
-def test_a_graph_is_the_same_from_each_of_its_jobs(queue: Driver) -> None:
+def test_a_graph_is_the_same_from_each_of_its_jobs(queue: Driver, wording) -> None:
     """Parents come before their children; unrelated jobs are not included."""
     queue.enqueue("scan")
     ids = given_a_graph(queue, (), (0,), (0,), (1, 2))
@@ -455,7 +460,8 @@ def test_a_graph_is_the_same_from_each_of_its_jobs(queue: Driver) -> None:
             (ids[2], (ids[0],)),
             (ids[3], (ids[1], ids[2])),
         ]
-    assert queue.machine.query(GetGraph(99)) == Refusal("not_found", "there is no job 99")
+    refusal = queue.machine.query(GetGraph(99))
+    assert (refusal.code, refusal.detail) == ("not_found", wording)
 
 
 def test_a_graph_that_is_too_large_is_truncated(queue: Driver, limit: Callable[..., None]) -> None:

@@ -10,6 +10,7 @@ from cqueue.core.types.feature_level import LEVEL
 from cqueue.core.types.jobs import GroupKeys
 from cqueue.core.types.queries import Diagnose, Explain, GetFigures, ListJobs, ScopedQuery
 from cqueue.core.types.settings import LimitSettings, PushNote
+from tests.compatibility import replicated_texts
 from tests.core.random_logs import random_log
 
 DAY_MS = 86_400_000
@@ -65,22 +66,18 @@ def test_a_job_hangs_unless_it_reports_progress(queue):
 
 
 @pytest.mark.parametrize(
-    ("keys", "finding"),
-    [
-        (None, ("throttled", "the queue")),
-        (GroupKeys(limit="ada"), ("throttled", "the limit key ada")),
-        (GroupKeys(shared="bank"), ("limit_throttled", "")),
-    ],
+    ("keys", "code"),
+    [(None, "throttled"), (GroupKeys(limit="ada"), "throttled"), (GroupKeys(shared="bank"), "limit_throttled")],
 )
-def test_a_pause_and_the_backoff_after_it_are_found(queue, keys, finding):
+def test_a_pause_and_the_backoff_after_it_are_found(queue, keys, code, wording):
     queue.perform(ops.SetLimit("bank", LimitSettings(consumers_adjust=True)))
     queue.enqueue("mail", group_keys=keys)
     throttle(queue)
-    assert findings(queue) == [finding]
+    assert findings(queue) == [(code, wording if code == "throttled" else "")]
     queue.pass_time(1_000)
     throttle(queue)
     queue.pass_time(1_000)
-    assert (findings(queue), queue.explain(1).reasons) == ([("throttled", "job 1")], ["delayed", "throttled_again"])
+    assert (findings(queue), queue.explain(1).reasons) == ([("throttled", wording)], ["delayed", "throttled_again"])
 
 
 def test_a_missing_limit_and_a_failing_push_target_are_found(queue):
@@ -99,7 +96,7 @@ def test_the_last_jobs_whose_new_jobs_were_refused_have_the_reason(queue, monkey
         assert queue.settle(ops.Spawn([report])) == "queue_full"
         queue.release(job.id, delay_ms=5_000)
     assert findings(queue) == [("spawn_refused", 2)]
-    assert "the queue next" in queue.explain(2).refusal
+    assert queue.explain(2).refusal == replicated_texts.QUEUE_FULL.format(queue="next", max_depth=1)
 
 
 def test_the_holders_of_a_shared_limit_are_named_only_in_the_callers_queues(queue):

@@ -11,6 +11,7 @@ from cqueue.core.types import constants
 from cqueue.core.types.jobs import JobLog, LogLine
 from cqueue.core.types.operations import Progress, Report, SetBounds
 from cqueue.simulation import invariants
+from tests.compatibility import replicated_texts
 from tests.core.driver import LEASE_MS, START_MS, Driver
 
 
@@ -71,8 +72,8 @@ def test_errors_are_shortened_however_the_job_ends(queue: Driver, limit: Callabl
         fail(queue, error)
     queue.dequeue()
     queue.cancel(1)
-    queue.fail(1, error="the last one")
-    assert errors(queue) == ["…one", "…one", "the last one"]
+    queue.fail(1, error="the third one")
+    assert errors(queue) == [f"{replicated_texts.CUT_MARK}one", f"{replicated_texts.CUT_MARK}one", "the third one"]
     assert queue.status(1) == "CANCELLED"
     assert invariants.check(queue.machine) == []
 
@@ -84,7 +85,7 @@ def test_up_to_level_2_errors_are_not_shortened(limit: Callable[..., None]) -> N
     older.enqueue("mail", max_attempts=9)
     fail(older, "first one")
     fail(older, "second one")
-    assert errors(older) == ["first one", "second one"]
+    assert errors(older) == ["first one", "second one"]  # no message: the consumer's errors
 
 
 # -- logs ------------------------------------------------------------------------------------------

@@ -152,179 +152,74 @@ def loosen_a_unique_key(machine: StateMachine) -> None:
     details.unique = Unique("other")
 
 
-READY = "ready in default at 500 by"
-
-BREACHES: list[tuple[Callable[[StateMachine], object], list[str]]] = [
-    (lambda m: setattr(m.state, "next_id", 8), ["id 8 is listed before id 8"]),
-    (
-        misfile,
-        [
-            "id 33 is listed before id 4",
-            "job 33 is not found under its id",
-            f"unexpected entry: job 3 due at {HELD_UNTIL_MS}",
-            "unexpected entry: job 3 is leased",
-            f"missing entry: job 33 due at {HELD_UNTIL_MS}",
-            "missing entry: job 33 is leased",
-        ],
-    ),
-    (
-        lose_a_job,
-        [
-            "queue default has 1 jobs IN_PROGRESS, its count says 2",
-            "there are 4 jobs that are not finished, but the counter says 5",
-            "there are ",
-            "beyond their size, the jobs take ",
-            f"unexpected entry: job 3 due at {HELD_UNTIL_MS}",
-            "unexpected entry: job 3 is leased",
-        ],
-    ),
-    (lambda m: default(m).counts.update({"QUEUED": 3}), ["queue default has 2 jobs QUEUED, its count says 3"]),
-    (
-        lambda m: m.state.queues["a"].counts.pop("QUEUED"),
-        ["queue a counts SCHEDULED, BLOCKED, IN_PROGRESS, CONCLUDED, DEAD, CANCELLED, EXPIRED instead of every"],
-    ),
-    (forget_a_found_job, ["a search for "]),
-    (lambda m: setattr(m.state, "live", 6), ["there are 5 jobs that are not finished, but the counter says 6"]),
-    (lambda m: setattr(m.state.usage, "size", 1), ["there are 4129 bytes, but the counter says 1", "the queues take "]),
-    (lambda m: setattr(m.state.jobs, "_size", 9), ["there are 8 jobs, but the counter says 9"]),
-    (
-        lambda m: setattr(job(m, 6).with_details(), "note", "late"),
-        [
-            "there are 4133 bytes, but the counter says 4129",
-            "there are 17 bytes in ready jobs, but the counter says 13",
-        ],
-    ),
-    (take_the_best, [f"missing entry: job 5 {READY} mail"]),
-    (
-        lambda m: default(m).ready.discard_tags(job(m, 5)),
-        ["beyond their size, the jobs take ", f"missing entry: job 5 {READY} to=ann"],
-    ),
-    (
-        lambda m: default(m).ready.append("mail", 500, [9]),
-        [f"unexpected entry: job 9 {READY} mail"],
-    ),
-    (
-        lambda m: default(m).ready.put_back(job(m, 3)),
-        [f"unexpected entry: job 3 {READY} mail"],
-    ),
-    (
-        lambda m: default(m).ready.append("scan", 500, [6]),
-        [f"unexpected entry: job 6 {READY} scan"],
-    ),
-    (
-        lambda m: default(m).ready.put_back(job(m, 6)),
-        [f"unexpected entry: job 6 {READY} mail", "(priority, id) (500, 6) is to be delivered before (500, 6)"],
-    ),
-    (
-        lambda m: m.state.due.discard(HELD_UNTIL_MS, 3),
-        [f"missing entry: job 3 due at {HELD_UNTIL_MS}"],
-    ),
-    (lambda m: m.state.due.add(HELD_UNTIL_MS, [5]), [f"unexpected entry: job 5 due at {HELD_UNTIL_MS}"]),
-    (
-        lambda m: m.state.due.discard(DELAYED_UNTIL_MS, 7),
-        [f"missing entry: job 7 due at {DELAYED_UNTIL_MS}"],
-    ),
-    (
-        lambda m: m.state.expiries.discard(EXPIRES_MS, 5),
-        [f"missing entry: job 5 expires at {EXPIRES_MS}"],
-    ),
-    (lambda m: m.state.expiries.add(EXPIRES_MS, [3]), [f"unexpected entry: job 3 expires at {EXPIRES_MS}"]),
-    (
-        lambda m: default(m).finished[0].discard(1),
-        [
-            "missing entry: job 1 finished in default",
-            "deletable jobs take 1364 bytes, but the counter says 1673",
-            "the account of queue default",
-        ],
-    ),
-    (
-        lambda m: default(m).finished[0].add([8]),
-        [
-            "unexpected entry: job 8 finished in default",
-            "deletable jobs take 2278 bytes, but the counter says 1673",
-            "the account of queue default",
-        ],
-    ),
-    (lambda m: default(m).finished[0].add([9]), ["unexpected entry: job 9 finished in default"]),
-    (swap_finished, ["job 2 is listed before job 1, but finished later", "the account of queue default"]),
-    (mix_up_the_order, ["(priority, id) (500, 6) is to be delivered before (500, 5)"]),
-    (lambda m: setattr(default(m).ready, "_size", 3), ["2 jobs of queue default are ready, but the counter says 3"]),
-    (
-        lambda m: setattr(default(m).ready.types["mail"], "_size", 3),
-        ["a line of queue default has 2 jobs, but the counter says 3"],
-    ),
-    (lambda m: setattr(m.state.usage, "bytes", 1), ["beyond their size, the jobs take ", "the queues take "]),
-    (add_a_line_of_none, ["a line of queue default has 0 jobs, but the counter says 1"]),
-    (spoil(3, lease_token=4), ["2 jobs have the lease token 4"]),
-    (lambda m: setattr(m.state, "next_token", 4), ["lease token 4 was never given, the next one is 4"]),
-    (spoil(5, lease_token=-1), ["lease token -1 was never given"]),
-    (spoil(3, lease_token=0), ["job 3 is IN_PROGRESS without a lease token"]),
-    (spoil(3, attempt=6, max_attempts=5), ["job 3 is IN_PROGRESS on attempt 6 of 5"]),
-    (spoil(5, attempt=5, max_attempts=5), ["job 5 is QUEUED on attempt 5 of 5"]),
-    (spoil(7, attempt=5, max_attempts=5), ["job 7 is SCHEDULED on attempt 5 of 5"]),
-    (spoil(5, attempt=-1), ["job 5 is QUEUED on attempt -1 of 0"]),
-    (spoil(7, created_ms=START_MS + 21), ["job 7 has the timestamps 1000021, 0 and 0, later than 1000020"]),
-    (spoil(3, started_ms=START_MS + 21), ["job 3 has the timestamps 1000000, 1000021 and 0, later than 1000020"]),
-    (spoil(5, created_index=99), ["job 5 was changed by an entry above 10"]),
-    (spoil(3, finished_index=9), ["job 3 is IN_PROGRESS, but it has an end"]),
-    (spoil(8, finished_index=0), ["job 8 is CANCELLED, but it is without end"]),
-    (spoil(5, result=b""), ["job 5 is QUEUED, but it has a result"]),
-    (spoil(5, due_ms=5), ["job 5 is QUEUED, but it is due at 5"]),
-    (
-        lambda m: setattr(job(m, 5).with_details(), "cancel_requested_ms", 5),
-        ["job 5 has a cancel request, but it is QUEUED"],
-    ),
-    (
-        add_changes(Change("release", "QUEUED", START_MS, 99)),
-        ["beyond their size, the jobs take ", "job 4 has request_cancel of 9 before release of 99"],
-    ),
-    (
-        add_changes(Change("release", "QUEUED", START_MS + 20, 1)),
-        ["beyond their size, the jobs take ", "job 4 has request_cancel of 9 before release of 1"],
-    ),
-    (
-        lambda m: m.state.queues.update(b=m.state.queues.pop("a")),
-        ["queue a is stored under the name b", "queue a has jobs, but it is not stored", "the account of queue a"],
-    ),
-    (keep_a_queue_for_nothing, ["queue b is stored although it is unused"]),
-    (
-        lambda m: setattr(default(m), "retention_due_ms", 0),
-        ["unexpected entry: queue default checked at ", "queue default has finished jobs, but no check"],
-    ),
-    (
-        lambda m: m.state.retention.discard(default(m).retention_due_ms, "default"),
-        ["missing entry: queue default checked at 605800010"],
-    ),
-    (lambda m: m.state.retention.add(9_000_000, ["x"]), ["unexpected entry: queue x checked at 9000000"]),
-    (lambda m: m.state.pushed.update(a=default(m).settings), ["the push targets are of [], but ['a'] are recorded"]),
-    (take_key("x", 99), ["unique key x is taken by job 99, which does not name it"]),
-    (take_key("x", 3), ["unique key x is taken by job 3, which does not name it"]),
-    (take_key("k", 5, "a"), ["unique key k is taken by job 5, which does not name it"]),
-    (
-        loosen_a_unique_key,
-        ["beyond their size, the jobs take ", "unique key k is taken by job 5, which does not name it"],
-    ),
-    (take_key("l", 6, "default"), ["unique key l (window) is taken by job 6, which is QUEUED"]),
-    (let_a_window_go, ["missing entry: unique key 'default\\x00l' until 1800000"]),
-    (add_a_window, ["unexpected entry: unique key 'x' until 1800000"]),
-    (
-        lambda m: setattr(m.state.due, "_next_slot", -1) or m.state.due._order.clear(),
-        [f"the next change is due at {WINDOW_ENDS_MS}, the earliest at {HELD_UNTIL_MS}"],
-    ),
-    (lambda m: m.sessions.dump()[0].applied.extend([50, 50]), ["session 7 has applied batch 50 twice"]),
-    (
-        lambda m: m.sessions.dump()[0].applied.append(1),
-        ["session 7 lists batch 1, all below 10 are settled"],
-    ),
-    (
-        lambda m: m.keys._remember(Remembered("late", b"", 1, 1, Added(1, 1)), None),
-        ["key early is listed before the older key late"],
-    ),
-    (lambda m: setattr(m.keys, "weight", 5), ["keys weigh 4, but are counted as 5"]),
-    (
-        lambda m: m.keys._remember(Remembered("s.1", b"", 1, 1, Added(1, 1), 1), ClientSession("s", 2)),
-        ["session s awaits answers from 2 on, and has the keys [1]"],
-    ),
+BREACHES: list[Callable[[StateMachine], object]] = [
+    lambda m: setattr(m.state, "next_id", 8),
+    misfile,
+    lose_a_job,
+    lambda m: default(m).counts.update({"QUEUED": 3}),
+    lambda m: m.state.queues["a"].counts.pop("QUEUED"),
+    forget_a_found_job,
+    lambda m: setattr(m.state, "live", 6),
+    lambda m: setattr(m.state.usage, "size", 1),
+    lambda m: setattr(m.state.jobs, "_size", 9),
+    lambda m: setattr(job(m, 6).with_details(), "note", "late"),
+    take_the_best,
+    lambda m: default(m).ready.discard_tags(job(m, 5)),
+    lambda m: default(m).ready.append("mail", 500, [9]),
+    lambda m: default(m).ready.put_back(job(m, 3)),
+    lambda m: default(m).ready.append("scan", 500, [6]),
+    lambda m: default(m).ready.put_back(job(m, 6)),
+    lambda m: m.state.due.discard(HELD_UNTIL_MS, 3),
+    lambda m: m.state.due.add(HELD_UNTIL_MS, [5]),
+    lambda m: m.state.due.discard(DELAYED_UNTIL_MS, 7),
+    lambda m: m.state.expiries.discard(EXPIRES_MS, 5),
+    lambda m: m.state.expiries.add(EXPIRES_MS, [3]),
+    lambda m: default(m).finished[0].discard(1),
+    lambda m: default(m).finished[0].add([8]),
+    lambda m: default(m).finished[0].add([9]),
+    swap_finished,
+    mix_up_the_order,
+    lambda m: setattr(default(m).ready, "_size", 3),
+    lambda m: setattr(default(m).ready.types["mail"], "_size", 3),
+    lambda m: setattr(m.state.usage, "bytes", 1),
+    add_a_line_of_none,
+    spoil(3, lease_token=4),
+    lambda m: setattr(m.state, "next_token", 4),
+    spoil(5, lease_token=-1),
+    spoil(3, lease_token=0),
+    spoil(3, attempt=6, max_attempts=5),
+    spoil(5, attempt=5, max_attempts=5),
+    spoil(7, attempt=5, max_attempts=5),
+    spoil(5, attempt=-1),
+    spoil(7, created_ms=START_MS + 21),
+    spoil(3, started_ms=START_MS + 21),
+    spoil(5, created_index=99),
+    spoil(3, finished_index=9),
+    spoil(8, finished_index=0),
+    spoil(5, result=b""),
+    spoil(5, due_ms=5),
+    lambda m: setattr(job(m, 5).with_details(), "cancel_requested_ms", 5),
+    add_changes(Change("release", "QUEUED", START_MS, 99)),
+    add_changes(Change("release", "QUEUED", START_MS + 20, 1)),
+    lambda m: m.state.queues.update(b=m.state.queues.pop("a")),
+    keep_a_queue_for_nothing,
+    lambda m: setattr(default(m), "retention_due_ms", 0),
+    lambda m: m.state.retention.discard(default(m).retention_due_ms, "default"),
+    lambda m: m.state.retention.add(9_000_000, ["x"]),
+    lambda m: m.state.pushed.update(a=default(m).settings),
+    take_key("x", 99),
+    take_key("x", 3),
+    take_key("k", 5, "a"),
+    loosen_a_unique_key,
+    take_key("l", 6, "default"),
+    let_a_window_go,
+    add_a_window,
+    lambda m: setattr(m.state.due, "_next_slot", -1) or m.state.due._order.clear(),
+    lambda m: m.sessions.dump()[0].applied.extend([50, 50]),
+    lambda m: m.sessions.dump()[0].applied.append(1),
+    lambda m: m.keys._remember(Remembered("late", b"", 1, 1, Added(1, 1)), None),
+    lambda m: setattr(m.keys, "weight", 5),
+    lambda m: m.keys._remember(Remembered("s.1", b"", 1, 1, Added(1, 1), 1), ClientSession("s", 2)),
 ]
 
 
@@ -334,41 +229,38 @@ def test_a_consistent_state_violates_no_invariant() -> None:
     assert invariants.check(StateMachine()) == []
 
 
-@pytest.mark.parametrize(("breach", "expected"), BREACHES, ids=[expected[-1] for _, expected in BREACHES])
-def test_each_violation_is_reported(breach: Callable[[StateMachine], object], expected: list[str]) -> None:
+@pytest.mark.parametrize("breach", BREACHES)
+def test_each_violation_is_reported(breach: Callable[[StateMachine], object], wording) -> None:
     """With the violations that follow from it, and no others."""
     machine = given_a_sound_queue()
     breach(machine)
-    broken = invariants.check(machine)
-    assert len(broken) == len(expected), broken
-    for sentence, beginning in zip(broken, expected, strict=True):
-        assert sentence.startswith(beginning)
+    assert invariants.check(machine) == wording
 
 
-def test_a_unique_key_that_is_taken_beyond_its_scope_is_reported() -> None:
+def test_a_unique_key_that_is_taken_beyond_its_scope_is_reported(wording) -> None:
     """The scope is `queued`, but the job is in progress."""
     queue = Driver()
     queue.enqueue("mail", unique=Unique("k", "queued"))
     queue.dequeue()
     queue.machine.state.uniques.take("default", "k", 1, 0)
     assert queue.machine.state.uniques.dump() == [Taken("default", "k", 1, 0)]
-    assert invariants.check(queue.machine) == ["unique key k (queued) is taken by job 1, which is IN_PROGRESS"]
+    assert invariants.check(queue.machine) == wording
 
 
 @pytest.mark.parametrize(
-    ("bounds", "expected"),
+    "bounds",
     [
-        ({"QUEUES_MAX": 1}, "2 queues are kept, the limit is 1"),
-        ({"CHANGES_KEPT_MAX": 1}, "job 2 has 2 changes, the limit is 1"),
-        ({"KEYS_BYTES_MAX": 1}, "keys weigh 4, more than 1"),
-        ({"SESSIONS_MAX": 0}, "1 sessions are remembered, the limit is 0"),
+        {"QUEUES_MAX": 1},
+        {"CHANGES_KEPT_MAX": 1},
+        {"KEYS_BYTES_MAX": 1},
+        {"SESSIONS_MAX": 0},
     ],
 )
-def test_an_exceeded_limit_is_reported(limit: Callable[..., None], bounds: dict[str, int], expected: str) -> None:
+def test_an_exceeded_limit_is_reported(limit: Callable[..., None], bounds: dict[str, int], wording) -> None:
     """On queues, changes of a job, Idempotency-Keys and sessions."""
     machine = given_a_sound_queue()
     limit(**bounds)
-    assert invariants.check(machine)[0] == expected
+    assert invariants.check(machine)[0] == wording
 
 
 def test_every_invariant_has_a_docstring() -> None:
@@ -399,28 +291,21 @@ def change_parents(job_id: int, ids: tuple[int, ...], waits_for: tuple[int, ...]
 
 
 @pytest.mark.parametrize(
-    ("breach", "expected"),
+    "breach",
     [
-        (change_parents(2, (1,), ()), ["job 2 is BLOCKED, but it waits for 0 jobs"]),
-        (change_parents(4, (3,), (1,)), ["job 4 is QUEUED, but it waits for 1 jobs"]),
-        (change_parents(2, (1,), (3,)), ["job 2 waits for job 3, but will not be notified of its end"]),
-        (
-            change_parents(4, (1,), ()),
-            [
-                "unexpected entry: job 4 depends on job 3",
-                "unexpected entry: job 3 needed",
-                "missing entry: job 4 depends on job 1",
-            ],
-        ),
-        (lambda m: m.state.dependencies.count(1, -1, 0), ["missing entry: job 1 needed"]),
+        change_parents(2, (1,), ()),
+        change_parents(4, (3,), (1,)),
+        change_parents(2, (1,), (3,)),
+        change_parents(4, (1,), ()),
+        lambda m: m.state.dependencies.count(1, -1, 0),
     ],
 )
-def test_each_violation_in_a_graph_is_reported(breach: Callable[[StateMachine], object], expected: list[str]) -> None:
+def test_each_violation_in_a_graph_is_reported(breach: Callable[[StateMachine], object], wording) -> None:
     """In a state with jobs that depend on others."""
     machine = given_a_sound_graph()
     assert invariants.check(machine) == []
     breach(machine)
-    assert invariants.check(machine) == expected
+    assert invariants.check(machine) == wording
 
 
 def given_a_sound_line() -> StateMachine:
@@ -442,31 +327,18 @@ def leave_without_a_next(machine: StateMachine) -> None:
     machine.state.order_keys.leave(job(machine, 1))
 
 
-LINES = "the lines of order keys have "
-
-
 @pytest.mark.parametrize(
-    ("breach", "expected"),
+    "breach",
     [
-        (reverse_the_line, ["the line 'default\\x00o' is out of order: (3, 2)"]),
-        (
-            lambda m: m.state.order_keys.overtake(job(m, 3)),
-            [
-                "job 1 is QUEUED, but it waits for 0 jobs and for its turn",
-                "job 3 is BLOCKED, but it waits for 0 jobs",
-                "job 1 waits for job 3, which is newer and BLOCKED",
-            ],
-        ),
-        (leave_without_a_next, ["job 1 is QUEUED, but it waits for 0 jobs and for its turn", LINES]),
-        (lambda m: m.state.order_keys.leave(job(m, 3)), [LINES]),
+        reverse_the_line,
+        lambda m: m.state.order_keys.overtake(job(m, 3)),
+        leave_without_a_next,
+        lambda m: m.state.order_keys.leave(job(m, 3)),
     ],
 )
-def test_each_violation_of_an_order_is_reported(breach: Callable[[StateMachine], object], expected: list[str]) -> None:
+def test_each_violation_of_an_order_is_reported(breach: Callable[[StateMachine], object], wording) -> None:
     """In a state with jobs that have order keys."""
     machine = given_a_sound_line()
     assert invariants.check(machine) == []
     breach(machine)
-    broken = invariants.check(machine)
-    assert len(broken) == len(expected), broken
-    for sentence, beginning in zip(broken, expected, strict=True):
-        assert sentence.startswith(beginning)
+    assert invariants.check(machine) == wording

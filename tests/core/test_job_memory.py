@@ -50,7 +50,7 @@ SHAPES: dict[str, Callable[[int], dict[str, Any]]] = {
         "group_keys": GroupKeys(f"customer-{n:08}"),
         "tags": {f"t{k}": "north" for k in range(4)},
     },
-    "a delay": lambda n: {"delay_ms": HOUR_MS + n},
+    "delay": lambda n: {"delay_ms": HOUR_MS + n},
     "a job it depends on": lambda n: {"depends_on": DependsOn((0,))} if n else {},
     "an order key that some have": lambda n: {"order_key": f"account-{n % 20}"},
     "an order key of its own": lambda n: {"order_key": f"account-{n:08}"},
@@ -125,7 +125,7 @@ def test_the_counted_memory_of_jobs_matches_the_allocated_memory(queue: Driver, 
         tracemalloc.stop()
 
 
-@pytest.mark.parametrize("shape", ["nothing", "a delay", "a tag that all have", "a unique key"])
+@pytest.mark.parametrize("shape", ["nothing", "delay", "a tag that all have", "a unique key"])
 @pytest.mark.parametrize("how", RETURNS)
 @pytest.mark.no_cover
 def test_the_counted_memory_matches_when_jobs_wait_after_a_lease(queue: Driver, how: str, shape: str) -> None:

@@ -62,8 +62,8 @@ def test_labels_require_the_third_feature_level() -> None:
     assert level_of(SetQueue("a", labels={})) == 3
 
 
-def test_too_large_labels_violate_an_invariant(queue: Driver, limit: Callable[..., None]) -> None:
+def test_too_large_labels_violate_an_invariant(queue: Driver, limit: Callable[..., None], wording) -> None:
     """Otherwise a queue could take any amount of memory."""
     queue.set_queue("a", labels={"team": "mail"})
     limit(LABELS_CHARS_MAX=7)
-    assert invariants.check(queue.machine) == ["queue a has 1 labels with 8 characters"]
+    assert invariants.check(queue.machine) == wording

@@ -199,30 +199,18 @@ def test_dropping_a_queue_deletes_the_token_buckets_of_its_keys(queue: Driver) -
     assert check(queue.machine) == []
 
 
-BREACHES: list[tuple[Callable[[StateMachine, KeyLimiter], object], str]] = [
-    (
-        lambda _, gate: setattr(gate, "held", 2),
-        "unexpected entry: limit key smtp of queue default with 2 leased and 1 ready jobs",
-    ),
-    (
-        lambda _, gate: gate.ready.clear(),
-        "unexpected entry: limit key smtp of queue default with 1 leased and 0 ready jobs",
-    ),
-    (
-        lambda m, _: m.state.queues["default"].as_fair().keys.limiter("x"),
-        "limit key x of queue default is stored although it is unused",
-    ),
-    (lambda _, gate: setattr(gate.bucket, "parts", -1), "limit key smtp of queue default has delivered more than its"),
-    (
-        lambda m, _: m.state.key_refills.add(7, [("default", "x")]),
-        "unexpected entry: limit key x of queue default refilled at 7",
-    ),
+BREACHES: list[Callable[[StateMachine, KeyLimiter], object]] = [
+    lambda _, gate: setattr(gate, "held", 2),
+    lambda _, gate: gate.ready.clear(),
+    lambda m, _: m.state.queues["default"].as_fair().keys.limiter("x"),
+    lambda _, gate: setattr(gate.bucket, "parts", -1),
+    lambda m, _: m.state.key_refills.add(7, [("default", "x")]),
 ]
 
 
-@pytest.mark.parametrize(("breach", "expected"), BREACHES, ids=[expected for _, expected in BREACHES])
+@pytest.mark.parametrize("breach", BREACHES)
 def test_each_violation_of_a_limit_key_is_reported(
-    queue: Driver, breach: Callable[[StateMachine, KeyLimiter], object], expected: str
+    queue: Driver, breach: Callable[[StateMachine, KeyLimiter], object], wording
 ) -> None:
     """The invariants cover limit keys."""
     queue.set_queue(key_rate_milli=1_000)
@@ -231,14 +219,14 @@ def test_each_violation_of_a_limit_key_is_reported(
     fair_queue = queue.machine.state.queues["default"].as_fair()
     assert check(queue.machine) == []
     breach(queue.machine, fair_queue.keys.limiters["smtp"])
-    assert check(queue.machine)[0].startswith(expected)
+    assert check(queue.machine)[0] == wording
 
 
-def test_a_missing_limit_key_is_reported(queue: Driver) -> None:
+def test_a_missing_limit_key_is_reported(queue: Driver, wording) -> None:
     """A job that has it is still there."""
     queue.enqueue("mail", group_keys=SMTP)
     queue.machine.state.queues["default"].as_fair().keys.limiters.remove("smtp")
-    assert check(queue.machine) == ["missing entry: limit key smtp of queue default with 0 leased and 1 ready jobs"]
+    assert check(queue.machine) == wording
 
 
 def test_cancelling_one_job_of_a_full_limit_key_does_not_strand_the_others(queue: Driver) -> None:

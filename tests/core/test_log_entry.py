@@ -180,35 +180,39 @@ def test_encoded_operations_are_copied_into_a_batch() -> None:
 
 
 @pytest.mark.parametrize("layout", [0, FORMAT + 1, 255])
-def test_an_entry_of_another_format_is_unreadable(layout: int) -> None:
+def test_an_entry_of_another_format_is_unreadable(layout: int, wording) -> None:
     """The error names this format and the highest one that can be read."""
-    with pytest.raises(UnreadableEntry, match=f"format {layout}, this version reads up to {FORMAT}"):
+    with pytest.raises(UnreadableEntry) as raised:
         log_entry.decode(bytes([layout]) + SAMPLE[1:])
+    assert str(raised.value).replace(str(layout), "<found>", 1).replace(str(FORMAT), "<known>") == wording
 
 
 @pytest.mark.parametrize("length", range(len(SAMPLE)))
 def test_a_truncated_entry_is_unreadable(length: int) -> None:
     """Whatever its length."""
-    with pytest.raises(UnreadableEntry, match="damaged log entry"):
+    with pytest.raises(UnreadableEntry):
         log_entry.decode(SAMPLE[:length])
 
 
-def test_an_entry_with_extra_bytes_at_its_end_is_unreadable() -> None:
+def test_an_entry_with_extra_bytes_at_its_end_is_unreadable(wording) -> None:
     """They are not ignored, because their meaning is unknown."""
-    with pytest.raises(UnreadableEntry, match="damaged log entry"):
+    with pytest.raises(UnreadableEntry) as raised:
         log_entry.decode(SAMPLE + b"\x00")
+    assert str(raised.value).partition(":")[0] == wording
 
 
-def test_an_entry_with_an_unknown_operation_is_unreadable() -> None:
+def test_an_entry_with_an_unknown_operation_is_unreadable(wording) -> None:
     """A later version wrote it. A replica that skipped it would diverge from the others."""
-    with pytest.raises(UnreadableEntry, match="damaged log entry"):
+    with pytest.raises(UnreadableEntry) as raised:
         log_entry.decode(log_entry.encode(1, 1, 1, [encode([99, "of a later version"])]))
+    assert str(raised.value).partition(":")[0] == wording
 
 
-def test_an_entry_with_invalid_utf_8_is_unreadable() -> None:
+def test_an_entry_with_invalid_utf_8_is_unreadable(wording) -> None:
     """Here in the type of a job."""
-    with pytest.raises(UnreadableEntry, match="damaged log entry"):
+    with pytest.raises(UnreadableEntry) as raised:
         log_entry.decode(SAMPLE.replace(b"mail", b"ma\xff\xfe"))
+    assert str(raised.value).partition(":")[0] == wording
 
 
 @given(at=st.integers(0, len(SAMPLE) - 1), byte=st.integers(0, 255))

@@ -166,7 +166,7 @@ def test_parallel_steps_may_take_turns_only_so_often(limit: Callable[..., None])
     assert (Reader(queue).text(), Reader(queue).read().is_cut) == ("123", True)
 
 
-def test_output_counts_for_a_quota_and_goes_after_its_time(queue: Compared) -> None:
+def test_output_counts_for_a_quota_and_goes_after_its_time(queue: Compared, wording) -> None:
     """At the quota it is cut. The time does not run for a job that was redriven."""
     before = queue.queue_state().bytes
     queue.perform(ops.SetQuota("*", 6_000))
@@ -180,7 +180,8 @@ def test_output_counts_for_a_quota_and_goes_after_its_time(queue: Compared) -> N
     queue.restart()
     assert Reader(queue).text() == "1" * 500
     queue.pass_time(constants.OUTPUT_RETENTION_MS_DEFAULT)
-    assert queue.machine.query(GetOutput(1)) == Refusal("gone", "the output of job 1 is no longer kept")
+    refusal = queue.machine.query(GetOutput(1))
+    assert (refusal.code, refusal.detail) == ("gone", wording)
     assert isinstance(queue.machine.query(GetOutput(1, created_ms=1)), Refusal)
     queue.purge(1)
     assert not queue.machine.state.outputs

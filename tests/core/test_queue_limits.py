@@ -195,7 +195,7 @@ def test_the_highest_limits_fit_into_a_snapshot(queue: Driver) -> None:
     assert check(queue.machine) == []
 
 
-def test_a_token_bucket_that_disagrees_with_its_timer_is_reported(queue: Driver) -> None:
+def test_a_token_bucket_that_disagrees_with_its_timer_is_reported(queue: Driver, wording) -> None:
     """Or with the settings of its queue."""
     queue.set_queue(rate_milli=1_000)
     queue.enqueue("mail")
@@ -205,13 +205,9 @@ def test_a_token_bucket_that_disagrees_with_its_timer_is_reported(queue: Driver)
     assert found.bucket is not None
     found.bucket.parts = -1
     state.refills.add(7, ["nobody"])
-    assert {
-        "queue default has delivered more than its rate allows",
-        f"queue default may deliver again at another time than {found.refill_due_ms}",
-        "unexpected entry: queue nobody refilled at 7",
-    } <= set(check(queue.machine))
+    assert check(queue.machine) == wording
     found.bucket = None
-    assert "queue default has no token bucket, against its settings" in check(queue.machine)
+    assert check(queue.machine) == wording
 
 
 @given(

@@ -16,6 +16,7 @@ from cqueue.core.types.operations import DropQuota, Enqueue, NewJob, SetBounds, 
 from cqueue.core.types.queries import GetStats, ListJobs, ListQuotas
 from cqueue.core.types.results import Accepted, Quotas, QuotaState
 from cqueue.simulation import invariants
+from tests.compatibility import replicated_texts
 from tests.simulation.compared import Compared
 
 QUOTA: Final = 12_000
@@ -73,11 +74,11 @@ def quotas(queue: Compared, reach: ops.Reach | None = None) -> list[QuotaState]:
     return found.quotas
 
 
-def test_finished_jobs_of_the_quota_make_room_before_new_ones_are_refused(team: Compared) -> None:
+def test_finished_jobs_of_the_quota_make_room_before_new_ones_are_refused(team: Compared, wording) -> None:
     """Successes go first. The refusal names the quota and deletes nothing, and other queues are untouched."""
     ids = dead(team, 2_000), concluded(team, 2_000, "a2"), concluded(team, 2_000, "b")
     [refusal] = team.perform(Enqueue([new(QUOTA)]))
-    assert refusal.detail == "the quota 'a*' of 12000 bytes is smaller than the 14865 bytes of this request"
+    assert (refusal.code, refusal.detail) == ("queue_full", wording)
     assert team.statuses(*ids) == ["DEAD", "CONCLUDED", "CONCLUDED"]
 
     team.perform(Enqueue([new(900)]), Enqueue([new(900)]))
@@ -124,7 +125,8 @@ def test_a_report_may_use_the_margin_and_beyond_it_kills_its_job(team: Compared,
     fill(team)
 
     assert team.settle(REPORTS[kind](*first, 6_000)) == "lease_lost"
-    assert (team.job(first[0]).status, "'a*'" in (team.details(first[0]).changes[-1].error or "")) == ("DEAD", True)
+    error = replicated_texts.REPORT_TOO_LARGE.format(pattern="a*", max_bytes=QUOTA)
+    assert (team.job(first[0]).status, team.details(first[0]).changes[-1].error) == ("DEAD", error)
     assert team.settle(REPORTS[kind](*second, 2_600)) != "lease_lost"
     team.settle(REPORTS[kind](*second, 2_600))
     assert [team.job(job_id).status == "DEAD" for job_id, _ in (first, second)] == [True, False]

@@ -342,13 +342,14 @@ def test_one_entry_processes_a_limited_number_of_slots(queue: Driver, limit: Cal
         queue.pass_time(0)
 
 
-def test_a_caller_may_access_only_the_schedules_of_its_queues(queue: Driver) -> None:
+def test_a_caller_may_access_only_the_schedules_of_its_queues(queue: Driver, wording) -> None:
     """Others are treated as unknown."""
     given_schedule(queue, "a")
     given_schedule(queue, "b", NewJob("mail", b"1", "mail"))
     settings = ScheduleSettings(RULE, NewJob("mail", b"2", "mail"))
     mine = ("mail",)
-    assert queue.machine.query(GetSchedule("a", mine)) == Refusal("schedule_not_found", "there is no schedule a")
+    refusal = queue.machine.query(GetSchedule("a", mine))
+    assert (refusal.code, refusal.detail) == ("schedule_not_found", wording)
     assert isinstance(queue.machine.query(GetSchedule("b", mine)), ScheduleFound)
     [change, drop, refused] = queue.perform(
         SetSchedule("b", settings, mine), ChangeSchedule("a", "drop", mine), SetSchedule("a", settings, mine)
@@ -379,30 +380,27 @@ SLOTS = (FIRST_MS, FIRST_MS + MINUTE_MS)
 
 
 @pytest.mark.parametrize(
-    ("spoilt", "expected"),
+    "spoilt",
     [
-        ({"slots": SLOTS[::-1]}, "has the slots (1120000, 1060000), planned up to 1120000"),
-        ({"planned_ms": 1}, "has the slots (1060000, 1120000), planned up to 1"),
-        ({"paused": True}, "is paused, but has slots"),
-        ({"due_ms": START_MS + 1}, "has the slots (1060000, 1120000), but it is due at 1000001"),
-        ({"slots": ()}, "has the slots (), but it is due at 1060000"),
+        {"slots": SLOTS[::-1]},
+        {"planned_ms": 1},
+        {"paused": True},
+        {"due_ms": START_MS + 1},
+        {"slots": ()},
     ],
 )
-def test_an_inconsistent_schedule_is_reported(queue: Driver, spoilt: dict[str, Any], expected: str) -> None:
+def test_an_inconsistent_schedule_is_reported(queue: Driver, spoilt: dict[str, Any], wording) -> None:
     """Each case breaks one rule about the slots and the timer."""
     given_slots(queue, 2)
     assert invariants.check(queue.machine) == []
     queue.machine.state.schedules.put(replace(found(queue), **spoilt))
-    assert f"schedule nightly {expected}" in invariants.check(queue.machine)
+    assert invariants.check(queue.machine) == wording
 
 
-def test_a_schedule_without_a_timer_is_reported(queue: Driver) -> None:
+def test_a_schedule_without_a_timer_is_reported(queue: Driver, wording) -> None:
     """And a timer without a schedule."""
     given_slots(queue, 2)
     due = queue.machine.state.schedules.due
     due.discard(FIRST_MS, "nightly")
     due.add(5, ["x"])
-    assert invariants.check(queue.machine)[:2] == [
-        "unexpected entry: schedule x due at 5",
-        "missing entry: schedule nightly due at 1060000",
-    ]
+    assert invariants.check(queue.machine)[:2] == wording

@@ -29,7 +29,7 @@ from cqueue.core.types.operations import (
     Update,
 )
 from cqueue.core.types.queries import GetLimit, ListLimits
-from cqueue.core.types.results import Accepted, Limits, LimitState, Refusal
+from cqueue.core.types.results import Accepted, Limits, LimitState
 from cqueue.core.types.settings import LimitSettings
 from cqueue.simulation.invariants import check
 from tests.core.driver import LEASE_MS, START_MS, Driver
@@ -213,11 +213,12 @@ def test_a_new_job_finds_the_units_refilled_since_the_last_one(queue: Driver) ->
 # -- settings --------------------------------------------------------------------------------------
 
 
-def test_a_limit_that_is_not_defined_limits_nothing(queue: Driver) -> None:
+def test_a_limit_that_is_not_defined_limits_nothing(queue: Driver, wording) -> None:
     """But the units in use count once it is defined."""
     given_jobs(queue, 5, 5, 1)
     assert queue.dequeue_ids(2, queues=QUEUES) == [1, 3]
-    assert queue.machine.query(GetLimit("api")) == Refusal("limit_not_found", "there is no shared limit api")
+    refusal = queue.machine.query(GetLimit("api"))
+    assert (refusal.code, refusal.detail) == ("limit_not_found", wording)
     assert set_limit(queue, max_in_progress=7) == LimitState("api", LimitSettings(7), 6)
     assert queue.dequeue_ids(9, queues=QUEUES) == []
 
@@ -279,18 +280,19 @@ def test_limits_are_listed_by_name(queue: Driver) -> None:
     assert [limit.limit for limit in queue.machine.query(ListLimits()).limits if not limit.is_set] == ["api"]
 
 
-def test_there_is_a_maximum_of_limits(queue: Driver, limit: Callable[..., None]) -> None:
+def test_there_is_a_maximum_of_limits(queue: Driver, limit: Callable[..., None], wording) -> None:
     """Existing ones can still be changed, and deleted ones make room."""
     limit(SHARED_LIMITS_MAX=1)
     set_limit(queue, "a")
-    refusal = Refusal("too_many_limits", "there are 1 shared limits, no more can be made")
-    assert queue.perform(SetLimit("b", LimitSettings())) == [refusal]
+    [refusal] = queue.perform(SetLimit("b", LimitSettings()))
+    assert (refusal.code, refusal.detail) == ("too_many_limits", wording)
     assert set_limit(queue, "a", max_in_progress=1).settings.max_in_progress == 1
     assert queue.perform(DropLimit("a"), SetLimit("b", LimitSettings())) == [
         Accepted(),
         LimitState("b", LimitSettings(), 0),
     ]
-    assert queue.perform(DropLimit("a")) == [Refusal("limit_not_found", "there is no shared limit a")]
+    [refusal] = queue.perform(DropLimit("a"))
+    assert (refusal.code, refusal.detail) == ("limit_not_found", wording)
 
 
 def test_a_repeated_change_of_a_limit_shows_it_as_it_is_now(queue: Driver) -> None:
@@ -384,29 +386,18 @@ def _close(machine: StateMachine) -> None:
 
 
 @pytest.mark.parametrize(
-    ("breach", "expected"),
+    "breach",
     [
-        (
-            lambda m: setattr(m.state.shared_limits["api"], "in_use", 3),
-            [
-                "unexpected entry: shared limit api with 3 units in use and the jobs {(1, 'mail'): 1, (2, 'sms'): 1}",
-                "missing entry: shared limit api with 1 units in use and the jobs {(1, 'mail'): 1, (2, 'sms'): 1}",
-            ],
-        ),
-        (_close, ["shared limit api holds back jobs with weight 2 of queue sms"]),
-        (
-            lambda m: m.state.shared_limits.refills.add(9_000_000, ["api"]),
-            ["unexpected entry: shared limit api refilled at 9000000"],
-        ),
+        lambda m: setattr(m.state.shared_limits["api"], "in_use", 3),
+        _close,
+        lambda m: m.state.shared_limits.refills.add(9_000_000, ["api"]),
     ],
 )
-def test_each_violation_is_reported(
-    queue: Driver, breach: Callable[[StateMachine], object], expected: list[str]
-) -> None:
+def test_each_violation_is_reported(queue: Driver, breach: Callable[[StateMachine], object], wording) -> None:
     """With those that follow from it."""
     set_limit(queue, max_in_progress=3)
     given_jobs(queue, 1, 2)
     queue.dequeue(queues=("mail",))
     assert check(queue.machine) == []
     breach(queue.machine)
-    assert check(queue.machine) == expected
+    assert check(queue.machine) == wording

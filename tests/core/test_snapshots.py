@@ -139,40 +139,44 @@ def test_equal_logs_give_equal_snapshots_whatever_the_hash_seed() -> None:
 
 
 @pytest.mark.parametrize("layout", [0, SNAPSHOT_FORMAT + 1])
-def test_a_snapshot_of_another_format_is_unreadable(layout: int) -> None:
+def test_a_snapshot_of_another_format_is_unreadable(layout: int, wording) -> None:
     """The error names this format and the one that can be read."""
     parts = msgspec.msgpack.decode(SNAPSHOT)
-    with pytest.raises(UnreadableSnapshot, match=f"format {layout}, this version reads {SNAPSHOT_FORMAT}"):
+    with pytest.raises(UnreadableSnapshot) as raised:
         StateMachine.restore(encode([layout, *parts[1:]]))
+    assert str(raised.value).replace(str(layout), "<found>", 1).replace(str(SNAPSHOT_FORMAT), "<known>") == wording
 
 
 def test_a_truncated_snapshot_is_unreadable() -> None:
     """Whatever its length."""
     for length in range(len(SNAPSHOT)):
-        with pytest.raises(UnreadableSnapshot, match="damaged snapshot"):
+        with pytest.raises(UnreadableSnapshot):
             StateMachine.restore(SNAPSHOT[:length])
 
 
-def test_a_snapshot_with_an_unknown_status_is_unreadable() -> None:
+def test_a_snapshot_with_an_unknown_status_is_unreadable(wording) -> None:
     """Otherwise jobs with that status would be lost without an error."""
     assert b"\xa6QUEUED" in SNAPSHOT
-    with pytest.raises(UnreadableSnapshot, match="damaged snapshot"):
+    with pytest.raises(UnreadableSnapshot) as raised:
         StateMachine.restore(SNAPSHOT.replace(b"\xa6QUEUED", b"\xa6PAUSED"))
+    assert str(raised.value).partition(":")[0] == wording
 
 
-def test_a_snapshot_with_invalid_utf_8_is_unreadable() -> None:
+def test_a_snapshot_with_invalid_utf_8_is_unreadable(wording) -> None:
     """Here in the type of a job."""
-    with pytest.raises(UnreadableSnapshot, match="damaged snapshot"):
+    with pytest.raises(UnreadableSnapshot) as raised:
         StateMachine.restore(SNAPSHOT.replace(b"scan", b"sc\xff\xfe"))
+    assert str(raised.value).partition(":")[0] == wording
 
 
-def test_a_snapshot_with_damaged_statistics_is_unreadable() -> None:
+def test_a_snapshot_with_damaged_statistics_is_unreadable(wording) -> None:
     """They are encoded on their own."""
     parts = msgspec.msgpack.decode(SNAPSHOT)
     assert isinstance(parts[STATISTICS], bytes)
     parts[STATISTICS] = b"\xc1"
-    with pytest.raises(UnreadableSnapshot, match="damaged snapshot"):
+    with pytest.raises(UnreadableSnapshot) as raised:
         StateMachine.restore(encode(parts))
+    assert str(raised.value).partition(":")[0] == wording
 
 
 @given(at=st.integers(0, len(SNAPSHOT) - 1), byte=st.integers(0, 255))
@@ -182,12 +186,13 @@ def test_a_damaged_snapshot_raises_no_other_exception(at: int, byte: int) -> Non
         StateMachine.restore(SNAPSHOT[:at] + bytes([byte]) + SNAPSHOT[at + 1 :])
 
 
-def test_a_snapshot_with_a_job_of_an_unknown_queue_is_unreadable() -> None:
+def test_a_snapshot_with_a_job_of_an_unknown_queue_is_unreadable(wording) -> None:
     """It has to contain the queue of each job."""
     name = encode("default")
     assert SNAPSHOT.count(name) > 2
-    with pytest.raises(UnreadableSnapshot, match="of a queue it does not hold"):
+    with pytest.raises(UnreadableSnapshot) as raised:
         StateMachine.restore(SNAPSHOT.replace(name, encode("defaulT"), 1))
+    assert str(raised.value) == wording
 
 
 @pytest.mark.parametrize(("jobs", "payload_bytes"), [(3, 1), (70_000, 1), (1_000, 20_000)])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Iterator
 from random import Random
@@ -16,6 +17,7 @@ from cqueue.core.types.jobs import DependsOn, GroupKeys, Job, Options
 from cqueue.core.types.settings import LimitSettings
 from cqueue.simulation import invariants
 from cqueue.simulation.model.timers import next_due_ms
+from tests.compatibility import replicated_texts
 from tests.core.driver import given_a_dead_job, word
 from tests.simulation.compared import Compared
 
@@ -263,7 +265,11 @@ def test_a_parent_dies_if_its_children_can_never_fit_or_no_room_becomes_free(que
         queue.pass_time(FAMILY_STUCK_MS)
         assert add_children(queue, oldest, "all", 30) == expected
     assert queue.statuses(huge.id, oldest.id) == ["DEAD"] * 2
-    assert all("the quota '*'" in (queue.changes(job.id)[-1].error or "") for job in (huge, oldest))
+    quota = {"pattern": "*", "max_bytes": 100_000}
+    too_large, stuck = (queue.changes(job.id)[-1].error for job in (huge, oldest))
+    needed_bytes = re.findall(r"\d+", too_large)[0]
+    assert too_large == replicated_texts.CHILDREN_TOO_LARGE.format(needed_bytes=needed_bytes, **quota)
+    assert stuck == replicated_texts.CHILDREN_STUCK.format(**quota)
 
 
 def test_a_redrive_needs_room_for_the_dependents_that_return(queue: Compared) -> None:

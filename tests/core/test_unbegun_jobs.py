@@ -27,7 +27,7 @@ def given_a_burst_of_two(queue: Driver, rate: str) -> None:
     keys = None
     if rate == "queue":
         queue.set_queue(rate_milli=SLOW, rate_burst=2)
-    elif rate == "limit key":
+    elif rate == "limit_key":
         queue.set_queue(key_rate_milli=SLOW, key_rate_burst=2)
         keys = GroupKeys(limit="ann")
     else:
@@ -36,7 +36,7 @@ def given_a_burst_of_two(queue: Driver, rate: str) -> None:
     queue.enqueue(*["mail"] * 5, group_keys=keys)
 
 
-@pytest.mark.parametrize("rate", ["queue", "limit key", "shared limit"])
+@pytest.mark.parametrize("rate", ["queue", "limit_key", "shared_limit"])
 def test_each_kind_of_rate_is_refunded_however_often_jobs_come_back(queue: Driver, rate: str) -> None:
     """Also after a restart between the hand-out and the release. No attempt is counted."""
     given_a_burst_of_two(queue, rate)
@@ -47,7 +47,7 @@ def test_each_kind_of_rate_is_refunded_however_often_jobs_come_back(queue: Drive
         give_back(queue, jobs)
 
 
-@pytest.mark.parametrize("rate", ["queue", "limit key", "shared limit"])
+@pytest.mark.parametrize("rate", ["queue", "limit_key", "shared_limit"])
 def test_other_releases_and_lost_leases_refund_nothing(queue: Driver, rate: str) -> None:
     """A handler may have called the limited service."""
     given_a_burst_of_two(queue, rate)

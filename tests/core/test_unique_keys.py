@@ -9,7 +9,7 @@ import pytest
 from cqueue.core.types import constants
 from cqueue.core.types.jobs import FINISHED, DependsOn, Status, Unique
 from cqueue.core.types.operations import DropQueue, Enqueue, NewJob, Options, Redrive
-from cqueue.core.types.results import Accepted, Enqueued, Refusal
+from cqueue.core.types.results import Accepted, Enqueued
 from cqueue.simulation import invariants
 from tests.core.driver import LEASE_MS, START_MS, Driver, given_a_dead_job
 
@@ -117,14 +117,14 @@ def test_a_returned_job_does_not_take_its_key_back_from_another(queue: Driver) -
 
 
 @pytest.mark.parametrize("unique", [QUEUED, UNFINISHED, WINDOW])
-def test_a_dead_job_is_redriven_only_if_no_other_has_its_key(queue: Driver, unique: Unique) -> None:
+def test_a_dead_job_is_redriven_only_if_no_other_has_its_key(queue: Driver, unique: Unique, wording) -> None:
     """There is one unfinished job per key; the refusal names it."""
     for _ in range(2):
         given_a_dead_job(queue, unique=unique)
         queue.pass_time(10_000)
     refused, redriven = queue.perform(Redrive([2, 1]))[0].outcomes
     assert redriven.status == "QUEUED"
-    assert refused == Refusal("unique_key_taken", "the unique key of job 2 was taken by job 1 meanwhile")
+    assert (refused.code, refused.detail) == ("unique_key_taken", wording)
     assert is_taken(queue, unique) == 1
     assert queue.statuses(1, 2) == ["QUEUED", "DEAD"]
     queue.purge(1)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import signal
 import socket
 from concurrent.futures import ThreadPoolExecutor
@@ -87,19 +88,19 @@ def test_a_node_with_tokens_requires_one(start_node: StartNode, callers: Callers
     assert status(node, callers, "ann") == 200
 
 
-def test_unusable_files_are_refused_at_start(callers: Callers, tmp_path: Path) -> None:
+def test_unusable_files_are_refused_at_start(callers: Callers, tmp_path: Path, wording) -> None:
     """With one line. The exit code shows a service manager whether to try again."""
     jwt = ["--jwt-issuer", ISSUER, "--jwt-audience", AUDIENCE, "--jwt-jwks", given_jwks(tmp_path, [])]
     callers.path.chmod(0o644)
-    for arguments, exit_code, words in (
-        (["--tokens", str(callers.path)], EXIT_NOT_YET, "chmod 600"),
-        (["--tokens", "nowhere"], EXIT_NOT_YET, "nowhere: cannot be read"),
-        (jwt, EXIT_NOT_YET, "the file contains no key"),
-        (jwt[:2], EXIT_CONFIG, "--jwt-audience, --jwt-jwks: missing"),
+    for arguments, exit_code in (
+        (["--tokens", str(callers.path)], EXIT_NOT_YET),
+        (["--tokens", "nowhere"], EXIT_NOT_YET),
+        (jwt, EXIT_NOT_YET),
+        (jwt[:2], EXIT_CONFIG),
     ):
         code, line = refused(Situation(["--port", "0", *arguments]))
         assert code == exit_code
-        assert words in line
+        assert line == wording
 
 
 def test_every_worker_reloads_tokens_on_sighup(start_node: StartNode, callers: Callers) -> None:
@@ -301,11 +302,18 @@ def test_commands_send_the_configured_token(start_node: StartNode, callers: Call
         assert run("--token-file", str(file))[0] == 2
 
 
-def test_an_emptied_tokens_file_locks_callers_out_only_if_it_says_so(start_node: StartNode, callers: Callers) -> None:
+def logged(node: Node, event: str) -> str:
+    """Wait for an event in the node's log, and return its field `why`."""
+    return eventually(lambda: re.search(rf" {event} .*?why=(.*)\n", node.log))[1]
+
+
+def test_an_emptied_tokens_file_locks_callers_out_only_if_it_says_so(
+    start_node: StartNode, callers: Callers, wording
+) -> None:
     node = start_node(tokens=str(callers.path), workers=1)
     callers.path.write_text("")
     node.send_signal(signal.SIGHUP)
-    eventually(lambda: "lock all callers out" in node.log)
+    assert logged(node, "access_kept") == wording
     assert status(node, callers, "ann") == 200
 
     callers.path.write_text("token = []")
@@ -313,13 +321,15 @@ def test_an_emptied_tokens_file_locks_callers_out_only_if_it_says_so(start_node:
     eventually(lambda: status(node, callers, "ann") == 401)
 
 
-def test_a_reload_reports_settings_that_need_a_restart(start_node: StartNode, callers: Callers, tmp_path: Path) -> None:
+def test_a_reload_reports_settings_that_need_a_restart(
+    start_node: StartNode, callers: Callers, tmp_path: Path, wording
+) -> None:
     settings = tmp_path / "cqueue.toml"
     settings.write_text("")
     node = start_node(config=str(settings))
     settings.write_text(f'tokens = "{callers.path}"')
     node.send_signal(signal.SIGHUP)
-    eventually(lambda: "a reload cannot change tokens" in node.log)
+    assert logged(node, "settings_kept") == wording
     eventually(lambda: b"cqueue_reload_failed 1" in node.ask("GET", "/metrics").data)
 
 
@@ -329,7 +339,7 @@ def test_reloads_during_the_start_do_not_end_the_node(start_node: StartNode, cal
 
     def has_started() -> bool:
         node.send_signal(signal.SIGHUP)
-        return " serves " in node.log
+        return f":{node.port}/ui" in node.log
 
     eventually(has_started, within_s=60)
     callers.add("bob", "viewer")

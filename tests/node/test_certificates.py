@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import socket
 import ssl
@@ -76,7 +77,7 @@ def test_new_connections_use_a_renewed_certificate(start_tls: Callable[..., Node
     assert "tls_kept" not in node.log
 
 
-def test_an_unusable_certificate_leaves_the_old_one_in_use(start_tls: Callable[..., Node], ca: DevCa) -> None:
+def test_an_unusable_certificate_leaves_the_old_one_in_use(start_tls: Callable[..., Node], ca: DevCa, wording) -> None:
     """The reason is logged; once the new one is usable, it is loaded without a second signal."""
     node = start_tls(workers=2)
     trust, before = ca.trust(), ca.der
@@ -88,7 +89,8 @@ def test_an_unusable_certificate_leaves_the_old_one_in_use(start_tls: Callable[.
     for pid in node.worker_pids:
         os.kill(pid, signal.SIGKILL)
     eventually(lambda: shown(node, trust) == before, within_s=START_S, ignoring=OSError)
-    assert f"--tls-key: {ca.key}: contains no PEM private key" in node.log
+    reason = re.findall(r" tls_kept reason='(.*)", node.log)[0]
+    assert ": ".join(reason.split(": ")[:3]) == wording  # the rest is from the library
     Path(new.key).write_bytes(key)
     eventually(lambda: node.log.count("tls_loaded") == 2, within_s=START_S)
     eventually(lambda: shown(node, new.trust()) == new.der, within_s=START_S, ignoring=OSError)
@@ -114,7 +116,7 @@ def test_plain_http_is_answered_with_a_hint(start_tls: Callable[..., Node]) -> N
     assert "Traceback" not in node.log
 
 
-def test_slow_handshakes_are_ended_and_delay_no_other_client(start_tls: Callable[..., Node]) -> None:
+def test_slow_handshakes_are_ended_and_delay_no_other_client(start_tls: Callable[..., Node], wording) -> None:
     """Ten clients send nothing, and ten stop in the middle."""
     node = start_tls(workers=1)
     silent = [socket.create_connection((HOST, node.port), timeout=HANDSHAKE_S_MAX + ANSWER_S) for _ in range(20)]
@@ -127,7 +129,7 @@ def test_slow_handshakes_are_ended_and_delay_no_other_client(start_tls: Callable
     finally:
         for connection in silent:
             connection.close()
-    assert f"reason='the TLS handshake took longer than {HANDSHAKE_S_MAX:.0f} s'" in node.log
+    assert re.findall(r" handshake_refused .*?reason=(.*)", node.log)[0] == wording
 
 
 def test_client_certificates_are_required_if_configured(start_node: StartNode, ca: DevCa, tmp_path: Path) -> None:

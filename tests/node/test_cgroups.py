@@ -105,17 +105,17 @@ def test_each_limit_on_memory_is_found_with_what_is_free(
 
 
 @pytest.mark.parametrize(
-    ("memberships", "files", "why"),
+    ("memberships", "files", "is_reported"),
     [
-        (None, {}, None),
-        ("0::/user.slice\n", {"cgroup.controllers": "memory\n", "user.slice/memory.max": "max\n"}, None),
-        ("0::/\n", {"memory.max": "1000\n", "memory.current": "900\n"}, None),
-        ("0::/\n", {"memory.max": "1000\n"}, "how much of it is in use"),
-        ("0::/\n", {"memory.max": "max\n"}, "no memory limit of its own"),
-        ("0::/jail\n", {}, "cannot be found in"),
+        (None, {}, False),
+        ("0::/user.slice\n", {"cgroup.controllers": "memory\n", "user.slice/memory.max": "max\n"}, False),
+        ("0::/\n", {"memory.max": "1000\n", "memory.current": "900\n"}, False),
+        ("0::/\n", {"memory.max": "1000\n"}, True),
+        ("0::/\n", {"memory.max": "max\n"}, True),
+        ("0::/jail\n", {}, True),
     ],
+    ids=["ungrouped", "unlimited", "readable", "unknown usage", "container", "unmounted"],
 )
-def test_a_limit_that_may_be_hidden_is_reported(memberships, files, why, tmp_path, monkeypatch):
+def test_a_limit_that_may_be_hidden_is_reported(memberships, files, is_reported, *, tmp_path, monkeypatch, wording):
     given_groups(memberships, files, tmp_path, monkeypatch)
-    found = cgroups.unknown_memory()
-    assert found is None if why is None else why in found
+    assert cgroups.unknown_memory() == (wording if is_reported else None)

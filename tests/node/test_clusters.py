@@ -130,7 +130,7 @@ def test_a_dequeue_key_releases_no_job_that_its_client_holds(two: Two) -> None:
     assert len(set(ids)) == 3
 
 
-def test_lists_are_of_one_cluster_which_the_caller_can_choose(two: Two) -> None:
+def test_lists_are_of_one_cluster_which_the_caller_can_choose(two: Two, wording) -> None:
     """A queue that changes its cluster has settings in both."""
     two.ask("PUT", "/jobs/enqueue", [{"queue": "moving-b"}] * 2)
     assert two.ask("GET", "/jobs/count?queue=moving-b&cluster=north")[1]["matched"] == 0
@@ -144,13 +144,10 @@ def test_lists_are_of_one_cluster_which_the_caller_can_choose(two: Two) -> None:
         assert two.ask("POST", f"/queues/moving-b/pause?cluster={name}")[1]["paused"] is True
     assert two.ask("POST", "/jobs/dequeue", {"queue": "moving-b"}) == (204, None)
     status, problem = two.ask("GET", "/queues?cluster=west")
-    assert (status, problem["detail"]) == (
-        422,
-        "the parameter cluster: there is no cluster 'west'; the clusters are north, south",
-    )
+    assert (status, problem["code"], problem["detail"]) == (422, "invalid_field", wording)
 
 
-def test_commands_ask_the_cluster_that_they_name(two: Two) -> None:
+def test_commands_ask_the_cluster_that_they_name(two: Two, wording) -> None:
     """Also for settings, which a queue that moves needs in both."""
     ids = two.ask("PUT", "/jobs/enqueue", [{"queue": "moving-c"}] * 2)[1]["ids"]
 
@@ -166,10 +163,7 @@ def test_commands_ask_the_cluster_that_they_name(two: Two) -> None:
         found = run("list", "--queue", "moving-c", "--cluster", cluster, "--stale")
         assert [job["id"] for job in found] == ids[:depth]
     refused = preloaded.run(["status", "--node", two.north.url, "--cluster", "west"], environment())
-    assert (refused.returncode, b"there is no cluster 'west'; the clusters are north, south" in refused.stderr) == (
-        1,
-        True,
-    )
+    assert (refused.returncode, refused.stderr.decode()) == (1, wording)
 
 
 def test_a_file_may_have_jobs_for_queues_of_several_clusters(two: Two, tmp_path: Path) -> None:
@@ -212,21 +206,23 @@ def test_clients_of_sqs_reach_the_queues_of_all_clusters(two: Two) -> None:
         ("PUT", "/schedules/nightly", {"cron": "0 3 * * *", "job": {"queue": "south-a"}}),
     ],
 )
-def test_what_several_clusters_cannot_do_together_is_refused(two: Two, method: str, path: str, body: Any) -> None:
+def test_what_several_clusters_cannot_do_together_is_refused(
+    two: Two, method: str, path: str, body: Any, wording
+) -> None:
     """The error names them."""
     status, problem = two.ask(method, path, body)
     assert (status, problem["code"]) == (409, "several_clusters")
-    assert problem["detail"].startswith("the request spans several clusters: ")
+    assert problem["detail"] == wording
     assert "north" in problem["detail"]
     assert "south" in problem["detail"]
 
 
-def test_while_a_cluster_is_down_its_queues_fail_and_all_others_work(two: Two) -> None:
+def test_while_a_cluster_is_down_its_queues_fail_and_all_others_work(two: Two, wording) -> None:
     """They continue when it is back."""
     assert two.south.stop() == 0
     status, problem = two.ask("PUT", "/jobs/enqueue", {"queue": "south-e"})
     assert (status, problem["code"]) == (503, "not_ready")
-    assert problem["detail"] == "no node of the cluster south can be reached"
+    assert problem["detail"] == wording
     assert two.ask("PUT", "/jobs/enqueue", {"queue": "e"})[0] == 201
     assert two.ask("POST", "/jobs/dequeue", {"queues": ["south-e", "e"]})[1]["queue"] == "e"
 
@@ -327,13 +323,11 @@ def test_the_output_of_a_job_comes_from_its_cluster(two: Two) -> None:
     two.ask("POST", f"/jobs/{added}/conclude")
 
 
-def test_a_stream_is_open_to_the_chosen_cluster(two: Two) -> None:
+def test_a_stream_is_open_to_the_chosen_cluster(two: Two, wording) -> None:
     """Without the parameter, it refuses queues of other clusters, and says what to do."""
     for query, status in (("", 409), ("?cluster=south", 201)):
         with connect(f"ws://{HOST}:{two.north.port}/stream{query}", subprotocols=[Subprotocol(JSON)]) as client:
             client.send(json.dumps({"id": 1, "do": "enqueue", "body": {"queue": "south-g"}}))
             answer = json.loads(client.recv())
             assert answer["status"] == status
-            assert status == 201 or answer["body"]["detail"].endswith(
-                "open another stream to south, with ?cluster=south"
-            )
+            assert status == 201 or answer["body"]["detail"] == wording

@@ -55,43 +55,42 @@ def test_files_with_the_same_meaning_have_the_same_digest(tmp_path: Path) -> Non
 
 
 @pytest.mark.parametrize(
-    ("before", "after", "why"),
+    ("before", "after"),
     [
-        ("number = 1", "number = 0", "north and south have the same number 0"),
-        ("number = 1", "number = 90", "`int` <= 89 - at `$.clusters[...].number`"),
-        ("http://n1:3000", "n1:3000", "north: 'n1:3000' is not a node URL: write it as https://node1.example:3000"),
-        ("http://n1:3000", "http://n1:3000/", "is not a node URL"),
-        ("https://s2:3000", "http://n1:3000", "the node http://n1:3000 is listed twice, in north and south"),
-        ('["http://n1:3000"]', "[]", "length >= 1"),
-        (
-            '"mail-old" = "north"',
-            '"mail-old" = "west"',
-            "the queue pattern 'mail-old' refers to the unknown cluster 'west'",
-        ),
-        ('["south", "north"]', '["south", "south"]', "the queue pattern 'mail-*' lists a cluster twice"),
-        ('"*" = "north"', "", 'the last rule of [queues] must be "*"'),
-        ('"*" = "north"', '"*" = "north"\n"a" = "north"', 'the last rule of [queues] must be "*"'),
-        ("[queues]", "[queue]", "unknown field `queue`"),
-        ("[queues]", "[queues", "TOML"),
+        ("number = 1", "number = 0"),
+        ("number = 1", "number = 90"),
+        ("http://n1:3000", "n1:3000"),
+        ("http://n1:3000", "http://n1:3000/"),
+        ("https://s2:3000", "http://n1:3000"),
+        ('["http://n1:3000"]', "[]"),
+        ('"mail-old" = "north"', '"mail-old" = "west"'),
+        ('["south", "north"]', '["south", "south"]'),
+        ('"*" = "north"', ""),
+        ('"*" = "north"', '"*" = "north"\n"a" = "north"'),
+        ("[queues]", "[queue]"),
+        ("[queues]", "[queues"),
     ],
 )
-def test_errors_in_the_file_name_the_place(tmp_path: Path, before: str, after: str, why: str) -> None:
+def test_errors_in_the_file_name_the_place(tmp_path: Path, before: str, after: str, wording) -> None:
     """The node does not start."""
     with pytest.raises(Unusable) as caught:
         read(tmp_path, TEXT.replace(before, after))
     assert caught.value.exit_code == EXIT_CONFIG
     assert caught.value.detail.startswith(f"--clusters: {tmp_path / 'clusters.toml'}: ")
-    assert why in caught.value.detail
+    assert caught.value.detail == wording
 
 
-def test_a_node_needs_both_settings_and_a_cluster_of_the_file(tmp_path: Path) -> None:
+def test_a_node_needs_both_settings_and_a_cluster_of_the_file(tmp_path: Path, wording) -> None:
     """A missing file is reported, too."""
-    with pytest.raises(Unusable, match="--cluster: missing"):
+    with pytest.raises(Unusable) as raised:
         load({"clusters": "clusters.toml"}, {})
-    with pytest.raises(Unusable, match="has no cluster 'west', only north, south"):
+    assert str(raised.value) == wording
+    with pytest.raises(Unusable) as raised:
         read(tmp_path, TEXT, "west")
-    with pytest.raises(Unusable, match="cannot be read: No such file"):
+    assert str(raised.value) == wording
+    with pytest.raises(Unusable) as raised:
         clusters.load(load({"clusters": str(tmp_path / "none"), "cluster": "a"}, {}))
+    assert str(raised.value) == wording
     assert clusters.load(load({}, {})) is None
 
 

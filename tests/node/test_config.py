@@ -210,27 +210,27 @@ def test_ipv6_addresses_are_accepted_in_brackets() -> None:
 
 
 @pytest.mark.parametrize(
-    ("name", "value", "words"),
+    ("name", "value"),
     [
-        ("port", "http", "'http' is not a whole number"),
-        ("port", "٣٠٠٠", "'٣٠٠٠' is not a whole number"),
-        ("port", "", "'' is not a whole number"),
-        ("port", "3000.5", "is not a whole number"),
-        ("port", "-1", "-1 is not between 0 and 65535"),
-        ("port", "65536", "65536 is not between 0 and 65535"),
-        ("port", "9" * 13, "is not a whole number"),
-        ("workers", "257", "257 is not between 0 and 256"),
-        ("log_level", "loud", "'loud' is not one of debug, info, warning, error"),
-        ("fsync", "sometimes", "'sometimes' is not one of always, interval, never"),
-        ("raft_addr", "node1", "'node1' is not host:port"),
-        ("raft_addr", "node1:", "'node1:' is not host:port"),
-        ("raft_addr", ":4000", "':4000' is not host:port"),
-        ("raft_addr", "node1:0", "'node1:0' is not host:port"),
-        ("raft_addr", "node1:65536", "'node1:65536' is not host:port"),
-        ("raft_addr", "::1:4000", "'::1:4000' is not host:port"),
-        ("peers", "node2:4000,node3", "'node3' is not host:port"),
+        ("port", "http"),
+        ("port", "٣٠٠٠"),
+        ("port", ""),
+        ("port", "3000.5"),
+        ("port", "-1"),
+        ("port", "65536"),
+        ("port", "9" * 13),
+        ("workers", "257"),
+        ("log_level", "loud"),
+        ("fsync", "sometimes"),
+        ("raft_addr", "node1"),
+        ("raft_addr", "node1:"),
+        ("raft_addr", ":4000"),
+        ("raft_addr", "node1:0"),
+        ("raft_addr", "node1:65536"),
+        ("raft_addr", "::1:4000"),
+        ("peers", "node2:4000,node3"),
         *(
-            ("allowed_origins", value, f"{value.rpartition(',')[2]!r} is not a valid origin")
+            ("allowed_origins", value)
             for value in (
                 "app.example",
                 "null",
@@ -250,80 +250,78 @@ def test_ipv6_addresses_are_accepted_in_brackets() -> None:
                 "https://app.example,localhost:8080",
             )
         ),
-        ("allowed_origins", "*,https://app.example", "* allows all origins, and cannot be combined"),
+        ("allowed_origins", "*,https://app.example"),
         *(
-            ("node_urls", value, f"{value.rpartition(',')[2]!r} is not a valid node URL")
+            ("node_urls", value)
             for value in ("node1:3000", "*", "https://node1.example/", "http://a.example,ftp://b.example")
         ),
         *(
-            ("push_hosts", value, f"{value.rpartition(',')[2]!r} is not a host")
+            ("push_hosts", value)
             for value in ("http://a.example", "a.example:80", "a.*", "**", "10.0.0.1/8", "*,fe80::/200", "a..b")
         ),
-        *(
-            ("trusted_proxies", value, f"{value.rpartition(',')[2]!r} is neither an address")
-            for value in ("proxy.example", "*", "10.0.0.1/8", "::1,[::1]:80")
-        ),
+        *(("trusted_proxies", value) for value in ("proxy.example", "*", "10.0.0.1/8", "::1,[::1]:80")),
     ],
+    ids=lambda value: value.replace("::", ":"),  # syrupy splits the name of a test at `::`
 )
-def test_the_error_for_a_wrong_value_names_its_flag_or_variable(name: str, value: str, words: str) -> None:
+def test_the_error_for_a_wrong_value_names_its_flag_or_variable(name: str, value: str, wording) -> None:
     """Whichever of the two the value came from."""
     by_flag = refusal({name: value})
 
     assert by_flag.startswith(flag_of(name))
-    assert words in by_flag
+    assert by_flag == wording
     if name not in {"raft_addr", "peers", "allowed_origins", "node_urls", "push_hosts", "trusted_proxies"}:
         assert refusal({}, {variable_of(name): value}).startswith(variable_of(name))
 
 
 @pytest.mark.parametrize(
-    ("text", "words"),
+    "text",
     [
-        ("prot = 3000\n", "'prot' is not a setting; the settings are access_log, addr, "),
-        ('port = "3000"\n', None),
-        ("port = true\n", "port: True is not a whole number"),
-        ("port = 3000.0\n", "port: 3000.0 is not a whole number"),
-        ("addr = 1\n", "addr: 1 is not a string"),
-        ("peers = [1]\n", "peers: [1] is not HOST:PORT,..."),
-        ("[server]\nport = 1\n", "'server' is not a setting"),
-        ("port = \n", "not TOML"),
+        "prot = 3000\n",
+        'port = "3000"\n',
+        "port = true\n",
+        "port = 3000.0\n",
+        "addr = 1\n",
+        "peers = [1]\n",
+        "[server]\nport = 1\n",
+        "port = \n",
     ],
 )
-def test_the_error_for_a_wrong_file_names_the_file_and_the_cause(tmp_path: Path, text: str, words: str | None) -> None:
+def test_the_error_for_a_wrong_file_names_the_file_and_the_cause(tmp_path: Path, text: str, wording) -> None:
     """Numbers may be quoted; all other values must have the right type."""
     path = given_file(tmp_path, text)
 
-    if words is None:
+    if '"3000"' in text:
         assert load({"config": path}, {}).port == 3000
     else:
         sentence = refusal({"config": path})
         assert sentence.startswith(path)
-        assert words in sentence
+        assert sentence == wording
 
 
-def test_a_missing_or_unreadable_settings_file_is_refused(tmp_path: Path) -> None:
+def test_a_missing_or_unreadable_settings_file_is_refused(tmp_path: Path, wording) -> None:
     """Also if a variable names it: the node must not start without its settings."""
     binary = tmp_path / "binary.toml"
     binary.write_bytes(b"\xff\xfe")
 
-    assert "cannot be read" in refusal({"config": str(tmp_path / "nowhere.toml")})
-    assert "cannot be read" in refusal({}, {"CQUEUE_CONFIG": str(tmp_path)})
-    assert "binary.toml is UTF-16" in refusal({"config": str(binary)})
+    assert refusal({"config": str(tmp_path / "nowhere.toml")}) == wording
+    assert refusal({}, {"CQUEUE_CONFIG": str(tmp_path)}) == wording
+    assert refusal({"config": str(binary)}) == wording
 
 
 @pytest.mark.parametrize(
-    ("change", "words"),
+    "change",
     [
-        ({"cluster_secret": ""}, "openssl rand -hex 32"),
-        ({"cluster_secret": "x" * 31}, "at least 32 characters"),
-        ({"cluster_secret": "", "cluster_secret_file": "nowhere"}, "--cluster-secret-file: nowhere: cannot be read"),
-        ({"raft_addr": ""}, "--raft-addr is needed with --peers"),
-        ({"peers": "node2:4000,node2:4000"}, "--peers: contains a duplicate"),
-        ({"peers": "node2:4000,node1:4000"}, "or this node's own address"),
+        {"cluster_secret": ""},
+        {"cluster_secret": "x" * 31},
+        {"cluster_secret": "", "cluster_secret_file": "nowhere"},
+        {"raft_addr": ""},
+        {"peers": "node2:4000,node2:4000"},
+        {"peers": "node2:4000,node1:4000"},
     ],
 )
-def test_invalid_cluster_settings_are_refused(change: Mapping[str, str], words: str) -> None:
+def test_invalid_cluster_settings_are_refused(change: Mapping[str, str], wording) -> None:
     """The error message says what to change."""
-    assert words in refusal({**MEMBER, **change})
+    assert refusal({**MEMBER, **change}) == wording
 
 
 @pytest.mark.parametrize(
@@ -341,21 +339,20 @@ def test_the_shortest_election_timeout_must_exceed_three_heartbeats(timing: Mapp
 
 
 @pytest.mark.parametrize("given", [["raft_tls_cert"], ["raft_tls_key", "raft_tls_ca"]])
-def test_tls_between_nodes_needs_all_three_files(given: list[str]) -> None:
+def test_tls_between_nodes_needs_all_three_files(given: list[str], wording) -> None:
     """The error message names the missing ones."""
     missing = ", ".join(flag_of(name) for name in TLS if name not in given)
-    assert refusal({name: TLS[name] for name in given}).startswith(f"{missing}: missing; ")
+    message = refusal({name: TLS[name] for name in given})
+    assert message.startswith(f"{missing}: ")
+    assert message == wording
 
 
 @pytest.mark.parametrize("name", HTTPS)
-def test_tls_for_clients_needs_a_certificate_and_its_key(name: str) -> None:
+def test_tls_for_clients_needs_a_certificate_and_its_key(name: str, wording) -> None:
     """Each is refused without the other, and so are the other TLS settings without both."""
     sentence = refusal({name: HTTPS[name]})
-    if name in {"tls_cert", "tls_key"}:
-        other = "--tls-key" if name == "tls_cert" else "--tls-cert"
-        assert sentence == f"{other}: missing; TLS requires a certificate and its key"
-    else:
-        assert sentence == f"{flag_of(name)}: requires --tls-cert and --tls-key"
+    assert sentence.startswith({"tls_cert": "--tls-key", "tls_key": "--tls-cert"}.get(name, flag_of(name)))
+    assert sentence == wording
 
 
 def test_a_single_node_does_not_check_the_cluster_secret() -> None:

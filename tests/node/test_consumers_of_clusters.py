@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import signal
 import socket
 import threading
@@ -90,7 +91,7 @@ def test_a_cluster_that_hangs_holds_back_no_jobs_of_others(two: Two) -> None:
 
 
 @pytest.mark.parametrize("what", ["node", "replica"])
-def test_a_consumer_of_a_cluster_that_hangs_learns_so_soon(two: Two, what: str) -> None:
+def test_a_consumer_of_a_cluster_that_hangs_learns_so_soon(two: Two, what: str, wording) -> None:
     """However long it wants to wait, whatever it asks, and from the first request on. It loses no job."""
     held = two.ask("PUT", "/jobs/enqueue", {"queue": "south-a"})[1]["id"]
     if what == "node":
@@ -101,7 +102,7 @@ def test_a_consumer_of_a_cluster_that_hangs_learns_so_soon(two: Two, what: str) 
         for path, body in (("/jobs/dequeue", {"queue": "south-a", "wait": 60}), (f"/jobs/{held}?wait=60", None)):
             begun_s = time.monotonic()
             status, problem = two.ask("GET" if body is None else "POST", path, body)
-            assert (status, problem["detail"]) == (503, "no node of the cluster south can be reached")
+            assert (status, problem["detail"]) == (503, wording)
             assert time.monotonic() < begun_s + 30
     finally:
         two.south.resume()
@@ -154,14 +155,15 @@ def test_a_worker_goes_on_with_the_jobs_of_one_cluster_while_the_other_is_down(t
     assert [runs.count(job_id) for job_id in ids] == [1] * len(ids)
 
 
-def test_a_worker_names_the_cluster_that_is_down(two: Two, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_worker_names_the_cluster_that_is_down(two: Two, caplog: pytest.LogCaptureFixture, wording) -> None:
     """Its own node can be reached."""
     caplog.set_level("WARNING", "cqueue.worker")
     worker = Worker(two.north.url, queue="south-a")
     worker.job(lambda _job, _context: None)
     two.south.kill()
     with running(worker):
-        eventually(lambda: "no node of the cluster south can be reached" in caplog.text)
+        why = eventually(lambda: re.search(r"no_node_reached .*?why=(.*)", caplog.text))[1]
+    assert why == wording
 
 
 def test_tasks_that_enqueue_for_several_clusters_share_requests(two: Two) -> None:

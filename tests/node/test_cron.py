@@ -104,23 +104,20 @@ def test_cron_slots_do_not_depend_on_the_starting_time(
 
 
 @pytest.mark.parametrize(
-    ("cron", "why"),
+    ("cron", "is_valid"),
     [
-        ("", "expected 5 fields"),
-        ("* * * * * *", "expected 5 fields"),
-        ("@daily", "expected 5 fields"),
-        ("60 * * * *", "bad minute"),
-        ("* * 31 2 *", "bad day-of-month"),
-        ("* * */20 * 1L", "matches no time in the next 10 years"),
-        ("0 0 * 2 MON#5", "matches no time in the next 10 years"),
-        ("0 3 * * *", None),
-        ("0 0 29 2 *", None),
+        *(
+            (cron, False)
+            for cron in ("", "* * * * * *", "@daily", "60 * * * *", "* * 31 2 *", "* * */20 * 1L", "0 0 * 2 MON#5")
+        ),
+        ("0 3 * * *", True),
+        ("0 0 29 2 *", True),
     ],
 )
-def test_an_invalid_cron_expression_is_refused_with_a_reason(cron: str, why: str | None) -> None:
+def test_an_invalid_cron_expression_is_refused_with_a_reason(cron: str, wording, *, is_valid: bool) -> None:
     """Also one whose next slot is more than ten years away."""
     said = timetable.why_no_cron(Rule(cron, BERLIN), ms("2026-01-02T03:04"))
-    assert said is None if why is None else why in str(said)
+    assert said == (None if is_valid else wording)
 
 
 @given(cron=st.text("*/-,#L0123456789MONW ", max_size=20) | st.text(max_size=12))
@@ -129,12 +126,13 @@ def test_no_cron_expression_raises_an_exception(cron: str) -> None:
     timetable.why_no_cron(Rule(f"0 0 {cron} * {cron}", BERLIN), ms("2026-01-02T03:04"))
 
 
-def test_an_unknown_time_zone_raises_unreadable_rule() -> None:
+def test_an_unknown_time_zone_raises_unreadable_rule(wording) -> None:
     """The log may have one that only other nodes know. An invalid cron expression raises the same exception."""
     with pytest.raises(timetable.UnreadableRule, match="Mars/Olympus"):
         next(timetable.slots(Rule("0 3 * * *", "Mars/Olympus"), 0))
-    with pytest.raises(timetable.UnreadableRule, match="wrong number of fields"):
+    with pytest.raises(timetable.UnreadableRule) as raised:
         next(timetable.slots(Rule("", "UTC"), 0))
+    assert str(raised.value) == wording
 
 
 @pytest.mark.parametrize(("name", "is_one"), [("Europe/Berlin", True), ("UTC", True), ("Europe", False), ("", False)])

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from cqueue import Client, Refused, Worker
+from cqueue.client.status_problems import KINDS
 from tests.harness import preloaded
 from tests.harness.processes import HOST, Ports, environment
 from tests.node.two_clusters import Two
@@ -95,19 +96,19 @@ def test_the_depth_of_a_queue_is_limited_for_the_first_request(two: Two, parent:
 
 
 @pytest.mark.parametrize(
-    ("queue", "settings", "named"),
+    ("queue", "settings"),
     [
-        ("south-mortal", {"dead_letter_queue": "south-letters"}, "dead-letter queue 'south-letters' is in south"),
-        ("south-pushed", {"push_url": f"http://{HOST}:9/", "push_secret": SECRET, "paused": True}, "push target"),
+        ("south-mortal", {"dead_letter_queue": "south-letters"}),
+        ("south-pushed", {"push_url": f"http://{HOST}:9/", "push_secret": SECRET, "paused": True}),
     ],
 )
 def test_a_setting_that_cannot_work_there_is_named(
-    two: Two, parent: int, queue: str, settings: dict[str, Any], named: str
+    two: Two, parent: int, queue: str, settings: dict[str, Any], wording
 ) -> None:
     """No job is added."""
     assert two.south.call("PATCH", f"/queues/{queue}", settings).status == 200
     refused = add_children(two, parent, queue).body
-    assert (refused["code"], named in refused["detail"]) == ("several_clusters", True)
+    assert (refused["code"], refused["detail"]) == ("several_clusters", wording)
     assert two.north.call("GET", f"/jobs/count?queue={queue}&cluster=north").body["matched"] == 0
 
 
@@ -151,17 +152,18 @@ def test_both_nodes_report_a_job_that_has_died_outside_the_home_of_its_queue(two
         assert [(each["cluster"], each["dead"]) for each in troubles] == [("north", 1)]
 
 
-def test_a_stream_adds_jobs_with_the_settings_of_their_home(two: Two, parent: int) -> None:
+def test_a_stream_adds_jobs_with_the_settings_of_their_home(two: Two, parent: int, wording) -> None:
     """A refusal fails only its own message."""
     two.south.call("PATCH", "/queues/south-streamed", {"max_attempts": 7})
     two.south.call("PATCH", "/queues/south-lettered", {"dead_letter_queue": "south-letters"})
     with Client(two.north.url) as client, client.stream(credit=0) as stream:
-        with pytest.raises(Refused, match="dead-letter queue"):
+        with pytest.raises(Refused) as raised:
             stream.enqueue(queue="south-lettered", depends_on=[parent])
+        assert (raised.value.code, raised.value.detail) == ("several_clusters", wording)
         assert client.get(stream.enqueue(queue="south-streamed", depends_on=[parent])).max_attempts == 7
 
 
-def test_while_the_home_is_down_only_a_queue_with_a_copy_gets_jobs(two: Two, parent: int) -> None:
+def test_while_the_home_is_down_only_a_queue_with_a_copy_gets_jobs(two: Two, parent: int, wording) -> None:
     """The status names the silent cluster, and a worker cannot know whether jobs are left."""
     two.south.call("PATCH", "/queues/south-copied", {"max_attempts": 2})
     add_children(two, parent, "south-copied")
@@ -170,9 +172,9 @@ def test_while_the_home_is_down_only_a_queue_with_a_copy_gets_jobs(two: Two, par
         jobs = [{"queue": queue, "depends_on": [parent]} for queue in ("south-copied", "south-unknown")]
         assert [two.ask("PUT", "/jobs/enqueue", job)[0] for job in jobs] == [201, 503]
         assert two.ask("POST", "/jobs/left", {"queue": "south-copied"})[0] == 503
-        assert "    The status of this cluster is missing: the cluster does not respond, or has no leader." in cqueue(
-            "status", "--node", two.north.url
-        )
+        lines = cqueue("status", "--node", two.north.url)
+        problem = KINDS["cluster_unreachable"].message.partition("{")[0]
+        assert [line for line in lines if problem in line] == wording
     finally:
         two.start_ready()
 

@@ -29,7 +29,7 @@ WAIT_S = 40
 def test_a_node_with_a_certificate_serves_https(start_tls: Callable[..., Node], ca: DevCa) -> None:
     """It announces an https URL and supports TLS 1.3; no header names gunicorn."""
     node = start_tls()
-    eventually(lambda: f" serves https://localhost:{node.port} " in node.log)
+    eventually(lambda: f" https://localhost:{node.port} " in node.log)
     assert f"tls_loaded cert={ca.cert} valid_until=" in node.log
     assert node.call("PUT", "/jobs/enqueue", {"payload": "x" * 200_000}).body == {"id": 1}
     assert len(node.call("POST", "/jobs/dequeue").body["payload"]) == 200_000

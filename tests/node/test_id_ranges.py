@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pytest
@@ -27,7 +28,7 @@ def clusters(directory: Path, own: str) -> dict[str, str]:
     return {"CQUEUE_CLUSTERS": str(path), "CQUEUE_CLUSTER": own}
 
 
-def test_a_cluster_with_jobs_continues_as_number_0_only(start_node: StartNode, tmp_path: Path) -> None:
+def test_a_cluster_with_jobs_continues_as_number_0_only(start_node: StartNode, tmp_path: Path, wording) -> None:
     """With another number, its jobs could be taken for those of the cluster 0, so it does not start."""
     node = start_node(data_dir=str(tmp_path / "data"))
     assert node.call("PUT", "/jobs/enqueue").body == {"id": 1}
@@ -37,7 +38,7 @@ def test_a_cluster_with_jobs_continues_as_number_0_only(start_node: StartNode, t
     node.start()
 
     assert node.wait() == 4
-    assert "its job ids belong to the number 0 (up to id 1). Set its number to 0 in the --clusters file" in node.log
+    assert re.findall(r"--cluster: .*", node.log)[0] == wording
 
     node.variables |= clusters(tmp_path, "north")
     node.start_ready()

@@ -20,7 +20,7 @@ def test_a_frame_of_an_impossible_length_is_refused(header: struct.Struct, lengt
     for data in (wrong, wrong + sound):
         frames = ipc.FrameReader(header).feed(sound + data)
         assert next(frames) == (7, 1, 0, b"")
-        with pytest.raises(ipc.FrameError, match=f"size: {length + 4} bytes"):
+        with pytest.raises(ipc.FrameError, match=rf"\b{length + 4}\b"):
             next(frames)
 
 

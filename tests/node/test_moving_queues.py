@@ -199,7 +199,7 @@ def test_clients_of_sqs_get_the_messages_of_both_clusters(two: Two) -> None:
     assert queue.receive() == []
 
 
-def test_a_stream_gets_the_jobs_of_its_cluster(two: Two) -> None:
+def test_a_stream_gets_the_jobs_of_its_cluster(two: Two, wording) -> None:
     """One for queues that have jobs only in another cluster is refused."""
     add_old(two, "south-stream")
     new = two.ask("PUT", "/jobs/enqueue", {"queue": "south-stream"})[1]["id"]
@@ -207,9 +207,10 @@ def test_a_stream_gets_the_jobs_of_its_cluster(two: Two) -> None:
         job = next(stream)
         assert job.id == new
         assert stream.conclude_many([job])[0].status == "CONCLUDED"
-    refused = pytest.raises(Refused, match=r"open another stream to south, with \?cluster=south")
-    with Client(two.north.url) as client, client.stream(queue="south-empty") as stream, refused:
+    refused = pytest.raises(Refused)
+    with Client(two.north.url) as client, client.stream(queue="south-empty") as stream, refused as raised:
         next(stream)
+    assert raised.value.detail == wording
 
 
 def test_the_older_protocol_of_sqs_does_the_same(two: Two) -> None:
@@ -245,13 +246,13 @@ def test_a_repeated_attempt_receives_the_same_messages_of_a_fifo_queue(two: Two)
     assert (len(first), again) == (1, first)
 
 
-def test_messages_are_not_moved_to_a_queue_of_another_cluster(two: Two) -> None:
+def test_messages_are_not_moved_to_a_queue_of_another_cluster(two: Two, wording) -> None:
     """The error names the clusters."""
     arns = [f"arn:aws:sqs:us-east-1:000000000000:{name}" for name in ("south-dead", "mail")]
     headers = {"X-Amz-Target": "AmazonSQS.StartMessageMoveTask", "Content-Type": "application/x-amz-json-1.0"}
     for source, target in (arns, arns[::-1]):
         answer = two.north.ask("POST", "/", {"SourceArn": source, "DestinationArn": target}, headers)
-        assert "the request spans several clusters: " in answer.body["message"]
+        assert answer.body["message"] == wording
 
 
 def test_purging_and_deleting_a_queue_of_sqs_reaches_both_clusters(two: Two) -> None:
@@ -299,7 +300,7 @@ def test_a_job_waits_in_the_cluster_of_the_job_on_which_it_depends(two: Two) -> 
     assert number_of(child) == 0
 
 
-def test_a_change_fails_while_a_cluster_with_jobs_of_the_queue_is_silent(own_two: Two) -> None:
+def test_a_change_fails_while_a_cluster_with_jobs_of_the_queue_is_silent(own_two: Two, wording) -> None:
     """The same goes for a schedule that it has. All others can be changed."""
     two = own_two
     tick = {"every_seconds": 60, "job": {"queue": "ticking"}}
@@ -314,7 +315,7 @@ def test_a_change_fails_while_a_cluster_with_jobs_of_the_queue_is_silent(own_two
         for (method, path), body in zip(changes, bodies, strict=True):
             status, problem = two.ask(method, path, body)
             assert (status, problem["code"]) == (503, "not_ready"), path
-            assert ": the cluster south " in problem["detail"]
+            assert problem["detail"] == wording
         assert two.ask("POST", "/queues/others/pause")[0] == 200
         assert two.ask("PUT", "/schedules/other", tick)[0] == 200
     finally:

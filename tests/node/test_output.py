@@ -24,7 +24,7 @@ from tests.web.test_jwt import AUDIENCE, ISSUER, given_jwks, signed
 pytestmark = pytest.mark.cluster
 
 
-def test_a_write_wakes_its_reader_and_a_stream_goes_on_after_its_last_event(start_node: StartNode) -> None:
+def test_a_write_wakes_its_reader_and_a_stream_goes_on_after_its_last_event(start_node: StartNode, wording) -> None:
     """A chunk with line breaks in its JSON stays one event. The command prints control characters as text."""
     node = start_node()
     with Client(node.url) as client, ThreadPoolExecutor() as pool:
@@ -43,7 +43,7 @@ def test_a_write_wakes_its_reader_and_a_stream_goes_on_after_its_last_event(star
     assert node.ask("GET", "/jobs/1/output-events", headers={"Last-Event-ID": "17"}).status == 422
     command = [*CQUEUE, "output", "1", "--node", node.url]
     done = subprocess.run(command, capture_output=True, text=True, env=environment(), check=False, timeout=60)
-    assert (done.returncode, done.stdout, "job 1 is DEAD" in done.stderr) == (1, '\\x1b[2Jone\n{"two":2}\n', True)
+    assert (done.returncode, done.stdout, done.stderr) == (1, '\\x1b[2Jone\n{"two":2}\n', wording)
 
 
 def test_a_ticket_allows_one_output_until_its_token_is_removed(start_node: StartNode, tmp_path: Path) -> None:
@@ -66,7 +66,9 @@ def test_a_ticket_allows_one_output_until_its_token_is_removed(start_node: Start
     eventually(lambda: node.ask("GET", f"/jobs/1/output?ticket={ticket}").status == 401)
 
 
-def test_a_ticket_outlives_its_jwt_but_not_its_own_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_ticket_outlives_its_jwt_but_not_its_own_time(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, wording
+) -> None:
     """The JWT of a web application often lasts only minutes."""
     access = Access(Settings(jwt_issuer=ISSUER, jwt_audience=AUDIENCE, jwt_jwks=given_jwks(tmp_path)))
     access.load_keys()
@@ -75,5 +77,6 @@ def test_a_ticket_outlives_its_jwt_but_not_its_own_time(tmp_path: Path, monkeypa
     monkeypatch.setattr(time, "time", lambda: now_s + 3_599)
     assert output_tickets.check(access, ticket, 1) == 17
     monkeypatch.setattr(time, "time", lambda: now_s + 3_600)
-    with pytest.raises(Refused, match="the ticket has expired"):
+    with pytest.raises(Refused) as raised:
         output_tickets.check(access, ticket, 1)
+    assert str(raised.value) == wording

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import signal
 import ssl
 import threading
@@ -137,7 +138,7 @@ def test_a_response_that_is_no_valid_result_concludes_the_job_without_one(start_
         assert "result" not in concluded(node, enqueue(node))
 
 
-def test_an_error_response_fails_the_attempt(start_node: StartNode) -> None:
+def test_an_error_response_fails_the_attempt(start_node: StartNode, wording) -> None:
     """With its status and text. Redirects are errors too; the retry has the same message id."""
     node = start_node(push_hosts=LOOPBACK)
     with Receiver() as elsewhere:
@@ -155,12 +156,7 @@ def test_an_error_response_fails_the_attempt(start_node: StartNode) -> None:
             job = concluded(node, enqueue(node))
             deliveries = receiver.deliveries
         assert elsewhere.deliveries == []
-    assert [error["error"] for error in job["errors"]] == [
-        "the target responded with 500 Internal Server Error: out of ink",
-        "the target responded with 307 Temporary Redirect",
-        "the target responded with 404 Not Found",
-        "the target responded with 503 Service Unavailable",
-    ]
+    assert [error["error"] for error in job["errors"]] == wording
     assert [delivery.job["attempt"] for delivery in deliveries] == [1, 2, 3, 4, 5]
     assert len({delivery.headers["webhook-id"] for delivery in deliveries}) == 1
     assert all(delivery.is_signed() for delivery in deliveries)
@@ -168,7 +164,7 @@ def test_an_error_response_fails_the_attempt(start_node: StartNode) -> None:
 
 @pytest.mark.parametrize("status", [429, 503])
 @pytest.mark.realtime
-def test_retry_after_pauses_the_queue_without_using_an_attempt(start_node: StartNode, status: int) -> None:
+def test_retry_after_pauses_the_queue_without_using_an_attempt(start_node: StartNode, status: int, wording) -> None:
     """It applies to all jobs of the queue."""
     node = start_node(push_hosts=LOOPBACK)
     asked_s: list[float] = []
@@ -182,13 +178,13 @@ def test_retry_after_pauses_the_queue_without_using_an_attempt(start_node: Start
         ids = node.call("PUT", "/jobs/enqueue", [{"queue": "mail"}] * 3).body["ids"]
         shown = push_state(node, "backing_off")
         assert shown["until"] > shown["last_error_at"]
-        assert shown["last_error"].startswith(f"the target responded with {status}")
+        assert shown["last_error"] == wording
         assert [concluded(node, job_id)["attempt"] for job_id in ids] == [1, 1, 1]
     assert asked_s[1] - asked_s[0] >= 1.9
     assert push_state(node, "taking")["last_error"] == shown["last_error"]
 
 
-def test_a_slow_target_fails_the_attempt(start_node: StartNode) -> None:
+def test_a_slow_target_fails_the_attempt(start_node: StartNode, wording) -> None:
     """Whether it never answers or never finishes; the lease is kept meanwhile."""
     node = start_node(push_hosts=LOOPBACK)
     over = threading.Event()
@@ -207,15 +203,16 @@ def test_a_slow_target_fails_the_attempt(start_node: StartNode) -> None:
         over.set()
     # On a busy machine, quick answers may be late too.
     assert len(job["errors"]) >= 2
-    assert {(error["event"], error["error"]) for error in job["errors"]} == {("retry_now", "no response within 1 s")}
+    [(event, error)] = {(error["event"], error["error"]) for error in job["errors"]}
+    assert (event, error) == ("retry_now", wording)
 
 
-def test_an_unreachable_target_uses_no_attempt(start_node: StartNode, ports: Ports) -> None:
+def test_an_unreachable_target_uses_no_attempt(start_node: StartNode, ports: Ports, wording) -> None:
     """Its jobs wait, and the queue shows the reason."""
     node = start_node(push_hosts=LOOPBACK)
     push(node, {"push_url": f"http://{HOST}:{ports.reserve()}/", "push_secret": SECRET, "max_attempts": 1})
     job_id = enqueue(node)
-    assert push_state(node, "backing_off")["last_error"] == "no response: Connection refused"
+    assert push_state(node, "backing_off")["last_error"] == wording
     assert job_once(node, job_id, lambda job: job["status"] == "QUEUED")["attempt"] == 0
     with Receiver() as receiver:
         push(node, receiver.target())
@@ -308,19 +305,19 @@ def test_a_paused_queue_is_not_pushed(start_node: StartNode) -> None:
 
 
 @pytest.mark.parametrize(
-    ("hosts", "url", "why"),
+    ("hosts", "url"),
     [
-        ("", "http://127.0.0.1:1/", "127.0.0.1 is not allowed by this node's --push-hosts"),
-        ("*.example.com", "https://example.com/", "example.com is not allowed by this node's --push-hosts"),
-        ("10.0.0.0/8", "http://127.0.0.1/", "127.0.0.1 is not allowed by this node's --push-hosts"),
+        ("", "http://127.0.0.1:1/"),
+        ("*.example.com", "https://example.com/"),
+        ("10.0.0.0/8", "http://127.0.0.1/"),
     ],
 )
-def test_a_forbidden_target_is_refused(start_node: StartNode, hosts: str, url: str, why: str) -> None:
+def test_a_forbidden_target_is_refused(start_node: StartNode, hosts: str, url: str, wording) -> None:
     """422 names the field and the reason."""
     node = start_node(push_hosts=hosts)
     refused = node.ask("PATCH", "/queues/mail", {"push_url": url, "push_secret": SECRET})
     assert (refused.status, refused.body["pointer"]) == (422, "/push_url")
-    assert refused.body["detail"] == f"/push_url: {why}"
+    assert refused.body["detail"] == wording
 
 
 def test_a_new_target_needs_a_new_secret(start_node: StartNode) -> None:
@@ -335,7 +332,7 @@ def test_a_new_target_needs_a_new_secret(start_node: StartNode) -> None:
     assert receiver.deliveries[0].is_signed(SECRET[:-8] + "AAAAAAA=")
 
 
-def test_a_name_with_an_internal_address_is_not_called(start_node: StartNode) -> None:
+def test_a_name_with_an_internal_address_is_not_called(start_node: StartNode, wording) -> None:
     """No job is sent or loses an attempt, and the target's state shows the reason."""
     node = start_node(push_hosts="localhost")
     with Receiver() as receiver:
@@ -345,7 +342,7 @@ def test_a_name_with_an_internal_address_is_not_called(start_node: StartNode) ->
         job = job_once(node, job_id, lambda job: job["status"] == "QUEUED")
     assert receiver.deliveries == []
     assert job["attempt"] == 0
-    assert shown["last_error"].endswith("which is not public and is not listed in --push-hosts")
+    assert re.sub(r"127\.0\.0\.1|::1", "<loopback>", shown["last_error"]) == wording
     assert "push_state_changed" in node.log
 
 
@@ -361,7 +358,8 @@ def test_the_certificate_of_a_target_is_verified(start_node: StartNode, ca: DevC
         concluded(trusting, enqueue(trusting))
         push(doubting, target)
         enqueue(doubting)
-        assert "certificate verify failed" in push_state(doubting, "backing_off")["last_error"]
+        error = push_state(doubting, "backing_off")["last_error"]
+        assert "certificate verify failed" in error  # no message: OpenSSL's text
     assert len(receiver.deliveries) == 1
 
 

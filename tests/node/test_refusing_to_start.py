@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import socket
 import subprocess
@@ -179,36 +180,24 @@ def _flipped(data: bytes) -> bytes:
     return data[:place] + bytes([data[place] ^ 1]) + data[place + 1 :]
 
 
-REFUSED: Final[Mapping[str, tuple[int, str, Callable[[Place], Situation]]]] = {
-    "a port that is taken": (
-        TAKEN,
-        "the port is taken; choose another with --port, or with PORT=4000 if you use make",
-        lambda place: Situation(["--port", str(place.taken_port())]),
-    ),
-    "an address that is not this machine's": (
-        TAKEN,
-        "cannot listen on 203.0.113.1:",
-        lambda place: place.single("--insecure", "--addr", "203.0.113.1"),
-    ),
-    "an address that is none": (TAKEN, "'not an address'", lambda place: place.single("--addr", "not an address")),
+REFUSED: Final[Mapping[str, tuple[int, Callable[[Place], Situation]]]] = {
+    "a port that is taken": (TAKEN, lambda place: Situation(["--port", str(place.taken_port())])),
+    "an address that is not this machine's": (TAKEN, lambda place: place.single("--insecure", "--addr", "203.0.113.1")),
+    "an address that is none": (TAKEN, lambda place: place.single("--addr", "not an address")),
     "a raft port that is taken": (
         TAKEN,
-        "--raft-addr",
         lambda place: place.member("--raft-addr", f"{HOST}:{place.taken_port()}", CQUEUE_CLUSTER_SECRET=SECRET),
     ),
     "a raft address that is not this machine's": (
         TAKEN,
-        "--raft-addr",
         lambda place: place.member("--raft-addr", "203.0.113.1:4000", CQUEUE_CLUSTER_SECRET=SECRET),
     ),
     "a raft address that is no name": (
         TAKEN,
-        "--raft-addr",
         lambda place: place.member("--raft-addr", "nowhere.invalid:4000", CQUEUE_CLUSTER_SECRET=SECRET),
     ),
     "a certificate for the links that is not there": (
         NOT_YET,
-        "--raft-tls-cert: nowhere: cannot be read: No such file or directory",
         lambda place: place.member(
             *("--raft-addr", f"{HOST}:10"),
             *(part for name in ("cert", "key", "ca") for part in (f"--raft-tls-{name}", "nowhere")),
@@ -217,22 +206,12 @@ REFUSED: Final[Mapping[str, tuple[int, str, Callable[[Place], Situation]]]] = {
     ),
     "a certificate for clients that is not there": (
         NOT_YET,
-        "--tls-cert: nowhere: cannot be read: No such file or directory",
         lambda place: place.single("--tls-cert", "nowhere", "--tls-key", "nowhere"),
     ),
-    "a certificate for clients that has expired": (
-        NOT_YET,
-        "expired at",
-        lambda place: place.single(*place.tls(days=(-9, -2))),
-    ),
-    "a certificate for clients that is not valid yet": (
-        NOT_YET,
-        "is not valid before",
-        lambda place: place.single(*place.tls(days=(2, 9))),
-    ),
+    "a certificate for clients that has expired": (NOT_YET, lambda place: place.single(*place.tls(days=(-9, -2)))),
+    "a certificate for clients that is not valid yet": (NOT_YET, lambda place: place.single(*place.tls(days=(2, 9)))),
     "a certificate for the links that is not valid yet": (
         NOT_YET,
-        "is not valid before",
         lambda place: place.member(
             *("--raft-addr", f"{HOST}:10"),
             *place.raft_tls(days=(2, 9)),
@@ -241,12 +220,10 @@ REFUSED: Final[Mapping[str, tuple[int, str, Callable[[Place], Situation]]]] = {
     ),
     "a file of tokens that is half written": (
         NOT_YET,
-        "--tokens: ",
         lambda place: place.single("--tokens", place.secret_file("tokens.toml", b'[[token]]\nname = "a')),
     ),
     "a JWKS file that is half written": (
         NOT_YET,
-        "--jwt-jwks: ",
         lambda place: place.single(
             *("--jwt-issuer", "https://id.example.org", "--jwt-audience", "cqueue"),
             *("--jwt-jwks", place.file("jwks.json", b'{"keys": [{"kty": "E')),
@@ -254,153 +231,102 @@ REFUSED: Final[Mapping[str, tuple[int, str, Callable[[Place], Situation]]]] = {
     ),
     "a key that is not the certificate's": (
         NOT_YET,
-        "is not the key of the certificate in",
         lambda place: place.single(*place.tls(), "--tls-key", Authority(place.directory).given_files(name="o").key),
     ),
     "a certificate for clients that is none for servers": (
         NOT_YET,
-        "is not valid for serverAuth: check the certificate's extendedKeyUsage",
         lambda place: place.single(*place.tls(uses=[ExtendedKeyUsageOID.CLIENT_AUTH])),
     ),
     "a CA of clients that is no certificate": (
         NOT_YET,
-        "--tls-client-ca: ",
         lambda place: place.single(*place.tls(), "--tls-client-ca", place.file("none.pem", b"none")),
     ),
-    "a data directory that is a file": (
-        DATA,
-        "file",
-        lambda place: place.single("--data-dir", place.file("file", b"")),
-    ),
+    "a data directory that is a file": (DATA, lambda place: place.single("--data-dir", place.file("file", b""))),
     "a data directory below a file": (
         DATA,
-        "below",
         lambda place: place.single("--data-dir", place.file("file", b"") + "/below"),
     ),
-    "a data directory in use": (
-        DATA,
-        "in use by another node",
-        lambda place: place.single("--data-dir", place.used_data()),
-    ),
-    "a data directory of another node": (
-        DATA,
-        "belongs to node '10.0.0.1:4000'",
-        lambda place: place.single("--data-dir", place.foreign_data()),
-    ),
+    "a data directory in use": (DATA, lambda place: place.single("--data-dir", place.used_data())),
+    "a data directory of another node": (DATA, lambda place: place.single("--data-dir", place.foreign_data())),
     "a journal that is garbage": (
         DATA,
-        JOURNAL_FILE,
         lambda place: place.single("--data-dir", place.data(lambda _: b"garbage " * 1000)),
     ),
     "a journal that is half written": (
         DATA,
-        JOURNAL_FILE,
         lambda place: place.single("--data-dir", place.data(lambda data: data[: len(data) // 2])),
     ),
-    "a journal with a byte flipped": (
-        DATA,
-        JOURNAL_FILE,
-        lambda place: place.single("--data-dir", place.data(_flipped)),
-    ),
+    "a journal with a byte flipped": (DATA, lambda place: place.single("--data-dir", place.data(_flipped))),
     "a journal whose snapshot is gone": (
         DATA,
-        "snapshot",
         lambda place: place.single("--data-dir", place.compacted_data(without=SNAPSHOT)),
     ),
     "a snapshot whose journal is gone": (
         DATA,
-        "journal",
         lambda place: place.single("--data-dir", place.compacted_data(without="journal")),
     ),
     "a snapshot that is half written": (
         DATA,
-        "snapshot",
         lambda place: place.single("--data-dir", place.compacted_data(damage=lambda data: data[: len(data) // 2])),
     ),
     "a snapshot that is garbage": (
         DATA,
-        "snapshot",
         lambda place: place.single("--data-dir", place.compacted_data(damage=lambda data: b"garbage!" * len(data))),
     ),
     "a journal that is a file": (
         DATA,
-        "journal",
         lambda place: place.single("--data-dir", str(Path(place.file("data/journal", b"")).parent)),
     ),
     "a damaged journal of an earlier version": (
         DATA,
-        "journal.sqlite3",
         lambda place: place.single("--data-dir", str(Path(place.file("data/journal.sqlite3", b"x" * 999)).parent)),
     ),
-    "peers without a secret": (
-        SETTING,
-        "openssl rand -hex 32",
-        lambda place: place.member("--raft-addr", f"{HOST}:4000"),
-    ),
+    "peers without a secret": (SETTING, lambda place: place.member("--raft-addr", f"{HOST}:4000")),
     "a secret that is too short": (
         SETTING,
-        "at least 32 characters",
         lambda place: place.member("--raft-addr", f"{HOST}:4000", "--cluster-secret", "x" * 31),
     ),
     "a secret file that is not there": (
         NOT_YET,
-        "--cluster-secret-file",
         lambda place: place.member("--raft-addr", f"{HOST}:4000", "--cluster-secret-file", "nowhere"),
     ),
-    "peers without a raft address": (
-        SETTING,
-        "--raft-addr is needed with --peers",
-        lambda place: place.member(CQUEUE_CLUSTER_SECRET=SECRET),
-    ),
+    "peers without a raft address": (SETTING, lambda place: place.member(CQUEUE_CLUSTER_SECRET=SECRET)),
     "peers that name this node": (
         SETTING,
-        "--peers",
         lambda place: place.member("--raft-addr", PEER, CQUEUE_CLUSTER_SECRET=SECRET),
     ),
-    "peers without a port": (SETTING, "'node2'", lambda place: place.single("--peers", "node2")),
-    "a raft address without a port": (SETTING, "'node1'", lambda place: place.member("--raft-addr", "node1")),
-    "a port that is no number": (SETTING, "--port: 'http'", lambda _: Situation(["--port", "http"])),
-    "a port out of range": (SETTING, "--port: 65536", lambda _: Situation(["--port", "65536"])),
-    "a log level there is not": (SETTING, "--log-level: 'loud'", lambda place: place.single("--log-level", "loud")),
-    "an fsync mode there is not": (SETTING, "--fsync: 'often'", lambda place: place.single("--fsync", "often")),
-    "a variable that is wrong": (
-        SETTING,
-        "CQUEUE_WORKERS: 'many'",
-        lambda place: place.single(CQUEUE_WORKERS="many"),
-    ),
-    "elections quicker than heartbeats": (
-        SETTING,
-        "--election-ms-min",
-        lambda place: place.single("--heartbeat-ms", "500"),
-    ),
+    "peers without a port": (SETTING, lambda place: place.single("--peers", "node2")),
+    "a raft address without a port": (SETTING, lambda place: place.member("--raft-addr", "node1")),
+    "a port that is no number": (SETTING, lambda _: Situation(["--port", "http"])),
+    "a port out of range": (SETTING, lambda _: Situation(["--port", "65536"])),
+    "a log level there is not": (SETTING, lambda place: place.single("--log-level", "loud")),
+    "an fsync mode there is not": (SETTING, lambda place: place.single("--fsync", "often")),
+    "a variable that is wrong": (SETTING, lambda place: place.single(CQUEUE_WORKERS="many")),
+    "elections quicker than heartbeats": (SETTING, lambda place: place.single("--heartbeat-ms", "500")),
     "a key in the file that is no setting": (
         SETTING,
-        "'prot' is not a setting",
         lambda place: place.single("--config", place.file("cqueue.toml", b"prot = 3000\n")),
     ),
     "a file that is not TOML": (
         SETTING,
-        "not TOML",
         lambda place: place.single("--config", place.file("cqueue.toml", b"port 3000\n")),
     ),
-    "a file that is not there": (
-        SETTING,
-        "nowhere.toml: cannot be read",
-        lambda place: place.single("--config", "nowhere.toml"),
-    ),
-    "a file that cannot be read": (SETTING, "cannot be read", lambda place: place.single("--config", "/")),
+    "a file that is not there": (SETTING, lambda place: place.single("--config", "nowhere.toml")),
+    "a file that cannot be read": (SETTING, lambda place: place.single("--config", "/")),
 }
 
 
 @pytest.mark.parametrize("case", REFUSED)
-def test_a_node_that_cannot_start_reports_why_in_one_line(place: Place, case: str) -> None:
-    """Each case of the table: the exit code, and words of the message."""
-    code, words, situation = REFUSED[case]
+def test_a_node_that_cannot_start_reports_why_in_one_line(place: Place, case: str, wording) -> None:
+    """Each case of the table: the exit code, and the message."""
+    code, situation = REFUSED[case]
 
     exit_code, line = refused(situation(place))
 
     assert exit_code == code, line
-    assert words in line
+    # Without the words of the resolver and of the library that reads certificates, and without the free port.
+    line = re.sub(r": (\[Errno -\d+\]|Unable to load PEM).*", "", line)
+    assert re.sub(r"(?<=203\.0\.113\.1:)\d{5}", "<port>", line) == wording
 
 
 def test_a_node_starts_from_a_snapshot_and_its_journal(start_node: StartNode, place: Place) -> None:
@@ -419,8 +345,8 @@ def test_only_members_of_a_cluster_get_the_advice_to_rejoin(place: Place, ports:
     address = ("--raft-addr", f"{HOST}:{ports.reserve()}")
     _, member = refused(place.member("--data-dir", directory, *address, CQUEUE_CLUSTER_SECRET=SECRET))
 
-    assert ("cqueue restore" in alone, "rejoin" in alone) == (True, False)
-    assert ("cqueue restore" in member, "cqueue cluster rejoin" in member) == (False, True)
+    assert ("cqueue restore" in alone, "rejoin" in alone) == (True, False)  # no message: a command
+    assert ("cqueue restore" in member, "cqueue cluster rejoin" in member) == (False, True)  # no message: commands
 
 
 def test_a_refused_data_directory_is_not_changed(place: Place) -> None:

@@ -134,7 +134,7 @@ def test_a_node_can_be_stopped_while_it_starts(start_node: StartNode) -> None:
 def test_a_node_can_be_stopped_as_soon_as_it_serves(start_node: StartNode) -> None:
     """Its web workers may still be starting."""
     node = start_node(wait=False)
-    eventually(lambda: " serves http://" in node.log, within_s=START_S)
+    eventually(lambda: f":{node.port}/ui" in node.log, within_s=START_S)
 
     assert node.stop() == 0
     node.wait_gone()

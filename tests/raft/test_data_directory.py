@@ -23,7 +23,7 @@ from cqueue.errors import Unusable
 from cqueue.node.ipc import encode
 from cqueue.raft import data_directory, snapshots
 from cqueue.raft.clock import SystemClock
-from cqueue.raft.data_directory import SQLITE_JOURNAL, cause_of, why_not_written
+from cqueue.raft.data_directory import SQLITE_JOURNAL, Damaged, _whose, cause_of, why_not_written
 from cqueue.raft.file_log_store import ANY_NODE, FileStore
 from cqueue.raft.raft_log import Entry, Journal, NotWritten
 from cqueue.raft.snapshots import FileSnapshots
@@ -33,7 +33,6 @@ from tests.raft.interrupted import CUT, interrupted_at
 from tests.raft.media import NODE
 
 FILE = "journal/000000000001"
-DAMAGED = "Nothing was changed"
 OTHER_USER = 65534
 CHANGES: Final = ("fsync", "rename", "replace", "unlink", "rmdir", "mkdir")
 
@@ -48,6 +47,12 @@ def refusal(directory: Path) -> str:
     with pytest.raises(Unusable) as caught:
         opened(directory).close()
     return caught.value.detail
+
+
+def denied(path: Path) -> str:
+    """The cause for a `PermissionError`. Its text depends on who runs the test, so there can be no snapshot of it."""
+    with another_user():
+        return _whose(path)
 
 
 @pytest.fixture
@@ -91,14 +96,14 @@ def test_a_file_of_another_user_is_reported_with_both_users(directory: Path, nam
         file.chmod(0o777)
     (directory / name).chmod(0)
 
-    with another_user():
-        said = refusal(directory)
+    with another_user(), pytest.raises(Unusable) as caught:
+        opened(directory).close()
 
-    assert f"permission denied: {directory / name}" in said or "may not read and write" in said
-    assert DAMAGED not in said
+    assert not isinstance(caught.value, Damaged)
+    assert denied(directory / name) in caught.value.detail
 
 
-def test_a_lack_of_file_descriptors_is_reported(directory: Path) -> None:
+def test_a_lack_of_file_descriptors_is_reported(directory: Path, wording) -> None:
     """The lock still gets a descriptor, the journal does not."""
     free = os.dup(0)
     os.close(free)
@@ -106,11 +111,10 @@ def test_a_lack_of_file_descriptors_is_reported(directory: Path) -> None:
     with limited(resource.RLIMIT_NOFILE, free + 1):
         said = refusal(directory)
 
-    assert "has too many open files" in said
-    assert DAMAGED not in said
+    assert said == wording
 
 
-def test_a_file_size_limit_is_reported(directory: Path) -> None:
+def test_a_file_size_limit_is_reported(directory: Path, wording) -> None:
     """The advice names the settings to raise."""
     with closing(opened(directory)) as store:
         store.append(Entry(b"entry" * 10_000, 1, 1))
@@ -119,10 +123,10 @@ def test_a_file_size_limit_is_reported(directory: Path) -> None:
         with limited(resource.RLIMIT_FSIZE, 20_000):
             said = why_not_written(directory, caught.value.cause).detail
 
-    assert "reached the file size limit of this process" in said
+    assert said == wording
 
 
-def test_a_journal_opened_by_another_program_is_reported(directory: Path) -> None:
+def test_a_journal_opened_by_another_program_is_reported(directory: Path, wording) -> None:
     """That of an earlier version, by a backup or the SQLite shell."""
     path = directory / SQLITE_JOURNAL
     with closing(sqlite3.connect(path)) as other, closing(sqlite3.connect(path, timeout=0)) as mine:
@@ -130,10 +134,12 @@ def test_a_journal_opened_by_another_program_is_reported(directory: Path) -> Non
         with pytest.raises(sqlite3.OperationalError) as caught:
             mine.execute("BEGIN IMMEDIATE")
 
-    assert "locked by another program" in str(cause_of(directory, caught.value))
+    assert str(cause_of(directory, caught.value)) == wording
 
 
-def test_an_old_sqlite_is_refused_before_it_opens_the_data(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_old_sqlite_is_refused_before_it_opens_the_data(
+    directory: Path, monkeypatch: pytest.MonkeyPatch, wording
+) -> None:
     """It does not know STRICT tables, and would report them as damaged."""
     (directory / SQLITE_JOURNAL).write_bytes(bytes(4096))
     monkeypatch.setattr(sqlite3, "sqlite_version_info", (3, 36, 0))
@@ -141,35 +147,37 @@ def test_an_old_sqlite_is_refused_before_it_opens_the_data(directory: Path, monk
 
     said = refusal(directory)
 
-    assert "needs SQLite 3.37 or newer, and this Python comes with 3.36.0" in said
+    assert said == wording
 
 
 @pytest.mark.parametrize(
-    ("number", "words"),
+    "number",
     [
-        (errno.ENOSPC, "the disk is full"),
-        (errno.EDQUOT, "quota"),
-        (errno.EROFS, "read-only"),
-        (errno.EIO, "I/O error"),
-        (errno.ENFILE, "this machine has too many open files"),
+        errno.ENOSPC,
+        errno.EDQUOT,
+        errno.EROFS,
+        errno.EIO,
+        errno.ENFILE,
     ],
+    ids=errno.errorcode.get,
 )
-def test_system_errors_are_reported_with_advice(directory: Path, number: int, words: str) -> None:
+def test_system_errors_are_reported_with_advice(directory: Path, number: int, wording) -> None:
     """For causes that a test cannot produce."""
     said = str(cause_of(directory, OSError(number, os.strerror(number))))
 
-    assert words in said
+    assert said == wording
     assert len(said) > len(os.strerror(number))
 
 
-def test_only_damaged_files_are_reported_as_damaged(directory: Path) -> None:
+def test_only_damaged_files_are_reported_as_damaged(directory: Path, wording) -> None:
     """That is, readable files with invalid contents."""
     (directory / FILE).write_bytes(b"garbage" * 1000)
     (directory / "snapshot").write_bytes(images.encode(1, 1, b"state")[:-1])
 
-    assert DAMAGED in refusal(directory)
-    with pytest.raises(Unusable, match=DAMAGED):
-        FileSnapshots(directory).load()
+    for read in (partial(opened, directory), FileSnapshots(directory).load):
+        with pytest.raises(Damaged) as caught:
+            read()
+        assert caught.value.detail == wording
 
 
 def test_an_unreadable_snapshot_is_not_reported_as_damaged(directory: Path) -> None:
@@ -177,10 +185,11 @@ def test_an_unreadable_snapshot_is_not_reported_as_damaged(directory: Path) -> N
     (directory / "snapshot").write_bytes(images.encode(1, 1, b"state"))
     (directory / "snapshot").chmod(0)
 
-    with another_user(), pytest.raises(Unusable, match="permission denied") as caught:
+    with another_user(), pytest.raises(Unusable) as caught:
         FileSnapshots(directory).load()
+    assert denied(directory / "snapshot") in caught.value.detail
 
-    assert DAMAGED not in caught.value.detail
+    assert not isinstance(caught.value, Damaged)
 
 
 @pytest.fixture
@@ -295,7 +304,7 @@ def test_an_interrupted_restore_leaves_the_old_or_the_new_data(tmp_path: Path) -
     }
 
 
-def test_a_restore_without_disk_space_changes_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_restore_without_disk_space_changes_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, wording) -> None:
     """It reports the reason, and deletes its own files."""
     given_old_data(tmp_path / "data")
     names = {path.name for path in (tmp_path / "data").iterdir()}
@@ -305,8 +314,9 @@ def test_a_restore_without_disk_space_changes_nothing(tmp_path: Path, monkeypatc
 
     with monkeypatch.context() as patch:
         patch.setattr(os, "fsync", full)
-        with pytest.raises(Unusable, match="the disk is full"):
+        with pytest.raises(Unusable) as raised:
             backups.restore(*images.decode(NEW), tmp_path / "data", force=True)
+        assert str(raised.value) == wording
     assert {path.name for path in (tmp_path / "data").iterdir()} == names
     assert started(tmp_path / "data") == ("old", 510)
 

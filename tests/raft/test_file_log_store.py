@@ -23,6 +23,7 @@ from cqueue.raft.configuration import MEMBERS, Configuration, encode_members
 from cqueue.raft.data_directory import EXIT_DATA
 from cqueue.raft.file_log_store import SYNC_AFTER_S, SYNC_AFTER_S_MAX, FileStore
 from cqueue.raft.raft_log import Entry, Journal, Meta, NotWritten
+from tests.harness.wording import without_numbers
 from tests.raft.media import NODE, ManualClock, Stored, stored_in
 from tests.raft.writer import entries_after
 from tests.support import eventually
@@ -93,25 +94,27 @@ def test_a_killed_writer_leaves_complete_transactions(tmp_path: Path, fsync: str
         assert meta.voted_for == NODE
 
 
-def test_a_second_process_is_refused_until_the_first_ends(directory: Path) -> None:
+def test_a_second_process_is_refused_until_the_first_ends(directory: Path, wording) -> None:
     """Two nodes would overwrite each other's data."""
     with closing(opened(directory)):
-        with pytest.raises(Unusable, match="in use by another node") as caught:
+        with pytest.raises(Unusable) as caught:
             opened(directory)
+        assert str(caught.value) == wording
         assert caught.value.exit_code == EXIT_DATA
 
     assert kept_in(directory)[0].term == 7
 
 
-def test_another_nodes_directory_is_refused(directory: Path) -> None:
+def test_another_nodes_directory_is_refused(directory: Path, wording) -> None:
     """Its votes and its log are not this node's."""
-    with pytest.raises(Unusable, match=r"belongs to node '10\.0\.0\.1:4000', but this node is '10\.0\.0\.3:4000'"):
+    with pytest.raises(Unusable) as raised:
         opened(directory, node="10.0.0.3:4000")
+    assert str(raised.value) == wording
 
     assert kept_in(directory)[0].term == 7
 
 
-def test_another_format_is_refused(directory: Path) -> None:
+def test_another_format_is_refused(directory: Path, wording) -> None:
     """The directory of a later version is left unchanged."""
     data = bytearray((directory / FILE).read_bytes())
     data[len(segment.NAME)] = segment.FORMAT + 1
@@ -119,7 +122,7 @@ def test_another_format_is_refused(directory: Path) -> None:
     data[len(fields) : segment.HEADER_BYTES] = zlib.crc32(fields).to_bytes(4)
     (directory / FILE).write_bytes(data)
 
-    assert "format 3, this version reads format 2" in refusal(directory)
+    assert refusal(directory) == wording
     assert (directory / FILE).read_bytes() == data
 
 
@@ -157,7 +160,7 @@ def test_a_truncated_file_is_refused(directory: Path) -> None:
         assert FILE in refusal(directory), length
 
 
-def test_a_journal_with_a_missing_file_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_journal_with_a_missing_file_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, wording) -> None:
     """Whichever it is."""
     monkeypatch.setattr(file_log_store, "SEGMENT_BYTES", 500)
     with closing(opened(tmp_path / "whole")) as store:
@@ -170,22 +173,18 @@ def test_a_journal_with_a_missing_file_is_refused(tmp_path: Path, monkeypatch: p
     for name in names:
         directory = shutil.copytree(tmp_path / "whole", tmp_path / name)
         (directory / "journal" / name).unlink()
-        refusals.add(refusal(directory).removeprefix(str(directory)).split(": ")[2].split(". ")[0])
+        refusals.add(without_numbers(refusal(directory).removeprefix(str(directory))))
 
     assert len(names) > 5
-    assert refusals == {
-        "some of the entries 1 to 40 are missing",
-        "the next journal file is missing",
-        "the preceding part of the journal is missing",
-    }
+    assert sorted(refusals) == wording
 
 
-def test_a_lost_journal_is_no_new_one(directory: Path) -> None:
+def test_a_lost_journal_is_no_new_one(directory: Path, wording) -> None:
     """Only an empty directory is. The other nodes fill it, or a new queue begins."""
     (directory / FILE).unlink()
-    assert "journal: cannot be used: its files are missing" in refusal(directory)
+    assert refusal(directory) == wording
     (directory / "journal").rmdir()
-    assert "journal: cannot be used: its files are missing" in refusal(directory)
+    assert refusal(directory) == wording
 
     shutil.rmtree(directory)
     assert kept_in(directory) == (Meta(NODE), [])
@@ -193,7 +192,7 @@ def test_a_lost_journal_is_no_new_one(directory: Path) -> None:
 
 @pytest.mark.parametrize("deleted", ["", "lock", "journal", "journal.sqlite3", FILE, "journal/000000000003"])
 def test_files_that_are_deleted_while_a_node_runs_are_written_again(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, deleted: str
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, deleted: str, wording
 ) -> None:
     """Otherwise it would acknowledge what no restart can find."""
     monkeypatch.setattr(file_log_store, "SEGMENT_BYTES", 500)
@@ -208,8 +207,9 @@ def test_files_that_are_deleted_while_a_node_runs_are_written_again(
         clock.now_s += SYNC_AFTER_S
         store.maintain()
         assert {path.relative_to(directory) for path in directory.rglob("*")} == names
-        with pytest.raises(Unusable, match="in use by another node"):
+        with pytest.raises(Unusable) as raised:
             opened(directory)
+        assert str(raised.value) == wording
         store.append(Entry(b"later", 41, 1))
         store.commit()
         copy = shutil.copytree(directory, tmp_path / "copy")
@@ -217,15 +217,16 @@ def test_files_that_are_deleted_while_a_node_runs_are_written_again(
     assert [index for _, index, _ in kept_in(copy)[1]] == list(range(1, 42))
 
 
-def test_a_second_node_is_refused_although_the_lock_was_deleted(directory: Path) -> None:
+def test_a_second_node_is_refused_although_the_lock_was_deleted(directory: Path, wording) -> None:
     """The directory itself is locked."""
     with closing(opened(directory)):
         (directory / "lock").unlink()
-        with pytest.raises(Unusable, match="in use by another node"):
+        with pytest.raises(Unusable) as raised:
             opened(directory)
+        assert str(raised.value) == wording
 
 
-def test_a_node_stops_when_its_directory_was_replaced(directory: Path) -> None:
+def test_a_node_stops_when_its_directory_was_replaced(directory: Path, wording) -> None:
     """By that of another node, or by a backup; it stays as it is."""
     clock = ManualClock()
     with closing(FileStore(directory, NODE, "always", clock)) as store:
@@ -233,8 +234,9 @@ def test_a_node_stops_when_its_directory_was_replaced(directory: Path) -> None:
         shutil.copytree(directory.with_name("old"), directory)
         before = (directory / FILE).read_bytes()
         clock.now_s += SYNC_AFTER_S
-        with pytest.raises(NotWritten, match=f"another program replaced {directory / FILE}"):
+        with pytest.raises(NotWritten) as raised:
             store.maintain()
+        assert str(raised.value) == wording
         with pytest.raises(NotWritten):
             store.commit()
 
@@ -331,11 +333,11 @@ def test_closing_keeps_what_was_committed(tmp_path: Path) -> None:
     assert kept_in(tmp_path)[1] == [(b"entry", 1, 1)]
 
 
-def test_a_directory_that_cannot_be_created_is_refused(tmp_path: Path) -> None:
+def test_a_directory_that_cannot_be_created_is_refused(tmp_path: Path, wording) -> None:
     """The error names the setting and the directory."""
     (tmp_path / "file").touch()
 
-    assert refusal(tmp_path / "file" / "data").startswith(f"--data-dir: {tmp_path / 'file' / 'data'}: cannot be used")
+    assert refusal(tmp_path / "file" / "data") == wording
 
 
 def _is_refused_or(wanted: Stored, directory: Path, what: str) -> bool:
@@ -412,7 +414,7 @@ def test_space_is_returned_once_a_snapshot_replaces_entries(tmp_path: Path, monk
         assert kept_in(directory)[1] == [(b"entry", 50, 2)]
 
 
-def test_damage_is_no_unfinished_write(tmp_path: Path) -> None:
+def test_damage_is_no_unfinished_write(tmp_path: Path, wording) -> None:
     """A flipped bit is found before the first sync as well. Only the end of the last record may be missing."""
     with closing(opened(tmp_path / "whole")) as store:
         for index in range(1, 11):
@@ -423,17 +425,22 @@ def test_damage_is_no_unfinished_write(tmp_path: Path) -> None:
     good = (copy / FILE).read_bytes()
     end = len(good.rstrip(b"\0"))
 
+    refusals = set()
     for place in range(segment.HEADER_BYTES, end, FLIP_EVERY):
         _replace(copy, good[:place] + bytes([good[place] ^ 1 << place % 8]) + good[place + 1 :])
-        with pytest.raises(Unusable, match="the record at byte"):
+        with pytest.raises(Unusable) as raised:
             file_log_store.read_journal(copy / "journal")
+        refusals.add(without_numbers(raised.value.detail.removeprefix(str(copy))))
+    assert sorted(refusals) == wording
     _replace(copy, good[: end - 3])
     assert kept_in(copy)[1] == wanted[1][:-1]
 
 
 @pytest.mark.parametrize("before", range(1, 9))
 @pytest.mark.parametrize(("size", "zeros"), [(300, 2), (100, 3)])
-def test_a_record_that_begins_at_the_end_of_a_sector(tmp_path: Path, size: int, zeros: int, before: int) -> None:
+def test_a_record_that_begins_at_the_end_of_a_sector(
+    tmp_path: Path, size: int, zeros: int, before: int, wording
+) -> None:
     """The zeros with which its length begins are no missing sector. But other bytes may be in one."""
     journal = segment.Segment.create(tmp_path, None, is_synced=True)
     journal.append(b"1" * (1024 - before - journal.end - 8))
@@ -443,8 +450,9 @@ def test_a_record_that_begins_at_the_end_of_a_sector(tmp_path: Path, size: int, 
     good = journal.path.read_bytes()
 
     journal.path.write_bytes(good[: begin + 100] + b"?" + good[begin + 101 :])
-    with pytest.raises(Unusable, match=f"the record at byte {begin}"):
+    with pytest.raises(Unusable) as raised:
         list(journal.records())
+    assert str(raised.value).replace(f" {begin}", " <begin>") == wording
     journal.path.write_bytes(good[:begin] + bytes(before) + good[begin + before :])
     assert len(list(journal.records())) == (2 if before <= zeros else 1)
 

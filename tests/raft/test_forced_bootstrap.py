@@ -37,9 +37,10 @@ def test_a_directory_can_be_given_a_new_address(tmp_path: Path, before: str) -> 
     assert configuration.level == LEVEL
 
 
-def test_the_address_must_be_clear_among_several_members(tmp_path: Path) -> None:
+def test_the_address_must_be_clear_among_several_members(tmp_path: Path, wording) -> None:
     """The directory could be of any of them."""
     given_directory(tmp_path, "10.0.0.1:4000")
-    with pytest.raises(Unusable, match="specify only the new address"):
+    with pytest.raises(Unusable) as raised:
         forced_bootstrap.force(tmp_path, [NEW, "10.1.0.2:4000"])
+    assert str(raised.value) == wording
     assert forced_bootstrap.inspect(tmp_path).members == []

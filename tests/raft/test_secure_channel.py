@@ -68,14 +68,16 @@ def test_frames_may_arrive_in_any_pieces(sizes: list[int]) -> None:
     assert [message["n"] for message in got] == list(range(20))
 
 
-def test_a_connector_without_the_secret_is_refused_before_any_message() -> None:
+def test_a_connector_without_the_secret_is_refused_before_any_message(wording) -> None:
     """It cannot verify the acceptor's proof, and its own proof is wrong."""
     connector, acceptor = given_two_ends(connector_secret=b"w" * 32)
     pass_on(connector, acceptor)
-    with pytest.raises(LinkRefused, match="secret"):
+    with pytest.raises(LinkRefused) as raised:
         list(connector.receive(acceptor.take_unsent()))
-    with pytest.raises(LinkRefused, match="secret"):
+    assert str(raised.value) == wording
+    with pytest.raises(LinkRefused) as raised:
         list(acceptor.receive(struct.pack(">I", 32) + b"p" * 32))
+    assert str(raised.value) == wording
     assert acceptor.peer is None
 
 
@@ -89,21 +91,23 @@ def test_an_acceptor_without_the_secret_gets_no_proof() -> None:
     assert connector.take_unsent() == b""
 
 
-def test_a_node_that_is_not_a_member_is_refused() -> None:
+def test_a_node_that_is_not_a_member_is_refused(wording) -> None:
     """Even if it knows the secret."""
     stranger = Link(SECRET, "c:1", {"a:1"}, private_key=b"c" * 32, frame_bytes_max=10_000, connect_to="a:1")
     _, acceptor = given_two_ends()
-    with pytest.raises(LinkRefused, match="not a member"):
+    with pytest.raises(LinkRefused) as raised:
         list(acceptor.receive(stranger.take_unsent()))
+    assert str(raised.value) == wording
 
 
-def test_a_connection_to_the_wrong_node_is_refused() -> None:
+def test_a_connection_to_the_wrong_node_is_refused(wording) -> None:
     """An address may lead to another node of the same cluster."""
     connector = Link(SECRET, "c:1", {"a:1"}, private_key=b"c" * 32, frame_bytes_max=10_000, connect_to="a:1")
     other = Link(SECRET, "b:1", {"c:1"}, private_key=b"o" * 32, frame_bytes_max=10_000)
     pass_on(connector, other)
-    with pytest.raises(LinkRefused, match="not the expected node"):
+    with pytest.raises(LinkRefused) as raised:
         list(connector.receive(other.take_unsent()))
+    assert str(raised.value) == wording
 
 
 def test_a_proof_cannot_be_reflected() -> None:
@@ -131,24 +135,27 @@ def test_a_recorded_handshake_cannot_be_replayed() -> None:
 
 
 @pytest.mark.parametrize("change", ["repeated", "dropped", "swapped", "flipped"])
-def test_a_modified_frame_closes_the_link(change: str) -> None:
+def test_a_modified_frame_closes_the_link(change: str, wording) -> None:
     """Each frame is authenticated together with its position in the stream."""
     connector, acceptor = given_an_open_link()
     first, second = connector.seal({"type": "1"}), connector.seal({"type": "2"})
     flipped = first[:-1] + bytes([first[-1] ^ 1])
     stream = {"repeated": first + first, "dropped": second, "swapped": second + first, "flipped": flipped}[change]
-    with pytest.raises(LinkRefused, match="modified or replayed"):
+    with pytest.raises(LinkRefused) as raised:
         list(acceptor.receive(stream))
+    assert str(raised.value) == wording
 
 
-def test_an_oversized_frame_is_refused_by_its_length() -> None:
+def test_an_oversized_frame_is_refused_by_its_length(wording) -> None:
     """Nothing is buffered for it."""
     _, acceptor = given_two_ends()
-    with pytest.raises(LinkRefused, match="invalid frame size:"):
+    with pytest.raises(LinkRefused) as raised:
         list(acceptor.receive(struct.pack(">I", HANDSHAKE_BYTES_MAX + 1)))
+    assert str(raised.value) == wording
     _, acceptor = given_an_open_link()
-    with pytest.raises(LinkRefused, match="invalid frame size: 1073741824 bytes"):
+    with pytest.raises(LinkRefused) as raised:
         list(acceptor.receive(struct.pack(">I", 1 << 30)))
+    assert str(raised.value) == wording
 
 
 class Handmade:
@@ -221,14 +228,15 @@ def test_the_secret_and_a_recording_do_not_reveal_the_keys() -> None:
         AESGCM(from_recording).decrypt(struct.pack(">IQ", 0, 0), sealed[4:], None)
 
 
-def test_a_low_order_public_key_is_refused() -> None:
+def test_a_low_order_public_key_is_refused(wording) -> None:
     """It would make the shared secret zero, which an eavesdropper knows."""
     handmade = Handmade()
     handmade.public = bytes(32)
     _, acceptor = given_two_ends()
     list(acceptor.receive(handmade.greeting()))
-    with pytest.raises(LinkRefused, match="the peer's public key is invalid"):
+    with pytest.raises(LinkRefused) as raised:
         list(acceptor.receive(handmade.proof(acceptor.take_unsent())))
+    assert str(raised.value) == wording
     assert not acceptor.is_open
 
 
@@ -236,20 +244,22 @@ def test_a_low_order_public_key_is_refused() -> None:
     "plain",
     [b"\x91" * 100_000 + b"\xc0", b"\xdd\xff\xff\xff\xff", b"\x01", b"", b"\x80\x80", b"\xc1", b"\x81\xa1\xff\x01"],
 )
-def test_a_frame_that_is_not_a_message_closes_the_link(plain: bytes) -> None:
+def test_a_frame_that_is_not_a_message_closes_the_link(plain: bytes, wording) -> None:
     """Also from an authenticated node: nested too deeply, truncated, not a map, empty, or invalid text."""
     handmade, acceptor = given_a_handmade_link()
     acceptor._frame_bytes_max = 1 << 20
-    with pytest.raises(LinkRefused, match="a frame does not contain a valid message"):
+    with pytest.raises(LinkRefused) as raised:
         list(acceptor.receive(handmade.seal(0, plain)))
+    assert str(raised.value).partition(":")[0] == wording
 
 
 @pytest.mark.parametrize("first", [0x15, 0x16])
-def test_tls_is_distinguished_from_random_bytes(first: int) -> None:
+def test_tls_is_distinguished_from_random_bytes(first: int, wording) -> None:
     """A TLS connection begins with an alert or a handshake record, and its version."""
     _, acceptor = given_two_ends()
-    with pytest.raises(LinkRefused, match="the peer uses TLS, but this node does not"):
+    with pytest.raises(LinkRefused) as raised:
         list(acceptor.receive(bytes([first, 3, 1, 2, 0])))
+    assert str(raised.value) == wording
 
 
 @given(st.binary(max_size=2_000))

@@ -180,12 +180,13 @@ def test_a_transfer_that_is_given_up_leaves_no_file(tmp_path: Path) -> None:
     ],
     ids=["cut off", "too long", "a bit flipped", "another format", "empty"],
 )
-def test_a_damaged_snapshot_is_refused(tmp_path: Path, damage: Callable[[bytes], bytes]) -> None:
+def test_a_damaged_snapshot_is_refused(tmp_path: Path, damage: Callable[[bytes], bytes], wording) -> None:
     """The error names the file and says that nothing was changed."""
     path = tmp_path / SNAPSHOT
     path.write_bytes(damage(images.encode(100, 7, b"some state")))
-    with pytest.raises(Unusable, match=f"{path}: cannot be used: .*Nothing was changed"):
+    with pytest.raises(Unusable) as raised:
         FileSnapshots(tmp_path).load()
+    assert str(raised.value) == wording
 
 
 def _after(gate: Path) -> bytes:

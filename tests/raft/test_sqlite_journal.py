@@ -19,6 +19,7 @@ from cqueue.raft import sqlite_journal
 from cqueue.raft.clock import SystemClock
 from cqueue.raft.file_log_store import ANY_NODE, FileStore
 from tests.compatibility.releases.write import KEPT
+from tests.harness.wording import without_numbers
 from tests.raft.interrupted import CUT, interrupted_at
 from tests.raft.media import Stored, stored_in
 
@@ -40,7 +41,7 @@ def log_in(directory: Path) -> Stored:
         return stored_in(store)
 
 
-def test_everything_is_kept(directory: Path) -> None:
+def test_everything_is_kept(directory: Path, wording) -> None:
     """The entries, the vote, the members and the node, also at the next start."""
     earlier = sqlite_journal.read(directory)
     assert earlier is not None
@@ -49,8 +50,9 @@ def test_everything_is_kept(directory: Path) -> None:
     assert log_in(directory) == earlier
     assert log_in(directory) == earlier
     assert sqlite_journal.read(directory) is None
-    with pytest.raises(Unusable, match=f"belongs to node '{earlier.meta.node}'"):
+    with pytest.raises(Unusable) as raised:
         FileStore(directory, "10.0.0.9:4000", "always", SystemClock())
+    assert str(raised.value) == wording
 
 
 def test_an_interrupted_conversion_is_repeated(directory: Path, tmp_path: Path) -> None:
@@ -66,22 +68,25 @@ def test_an_interrupted_conversion_is_repeated(directory: Path, tmp_path: Path) 
 
 
 def test_a_conversion_without_room_leaves_the_earlier_journal_alone(
-    directory: Path, monkeypatch: pytest.MonkeyPatch
+    directory: Path, monkeypatch: pytest.MonkeyPatch, wording
 ) -> None:
     """The earlier version can start again, and needs the space that the attempt took."""
     before = (directory / FILE).read_bytes()
     with monkeypatch.context() as patch:
         patch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=1_000_000))
-        with pytest.raises(Unusable, match=r"cannot be converted .* 1,000,000 are free"):
+        with pytest.raises(Unusable) as raised:
             log_in(directory)
+        assert "1,000,000" in str(raised.value)
+        assert without_numbers(str(raised.value).removeprefix(str(directory / FILE))) == wording
 
     def fail(_descriptor: int) -> None:
         raise OSError(errno.EDQUOT, os.strerror(errno.EDQUOT))
 
     with monkeypatch.context() as patch:
         patch.setattr(os, "fdatasync", fail)
-        with pytest.raises(Unusable, match="the disk quota is used up"):
+        with pytest.raises(Unusable) as raised:
             log_in(directory)
+        assert str(raised.value) == wording
 
     assert (directory / FILE).read_bytes() == before
     assert not (directory / "journal").exists()
@@ -102,35 +107,37 @@ def test_a_journal_that_was_copied_back_counts(directory: Path, tmp_path: Path) 
 
 
 @pytest.mark.parametrize(
-    ("damage", "words"),
+    "damage",
     [
-        ("DELETE FROM entry WHERE idx = 9", "entry 9 is missing"),
-        ("DELETE FROM entry WHERE idx > 9", "are missing"),
-        ("UPDATE entry SET command = x'00' WHERE idx = 9", "entry 9 fails its checksum"),
-        ("UPDATE meta SET value = x'7b7d'", "term and vote fails its checksum"),
-        ("DELETE FROM meta", "term and vote is missing"),
-        ("DROP TABLE meta", "meta"),
+        "DELETE FROM entry WHERE idx = 9",
+        "DELETE FROM entry WHERE idx > 9",
+        "UPDATE entry SET command = x'00' WHERE idx = 9",
+        "UPDATE meta SET value = x'7b7d'",
+        "DELETE FROM meta",
+        "DROP TABLE meta",
     ],
 )
-def test_a_damaged_journal_is_refused(directory: Path, damage: str, words: str) -> None:
+def test_a_damaged_journal_is_refused(directory: Path, damage: str, wording) -> None:
     """It stays as it is."""
     with closing(sqlite3.connect(directory / FILE)) as db:
         db.execute(damage)
         db.commit()
     before = (directory / FILE).read_bytes()
 
-    with pytest.raises(Unusable, match=words):
+    with pytest.raises(Unusable) as raised:
         log_in(directory)
+    assert str(raised.value) == wording
     assert (directory / FILE).read_bytes() == before
 
 
-def test_the_journal_of_another_node_is_refused_before_anything_is_deleted(directory: Path) -> None:
+def test_the_journal_of_another_node_is_refused_before_anything_is_deleted(directory: Path, wording) -> None:
     """It was copied into the wrong directory."""
     earlier = (directory / FILE).read_bytes()
     log_in(directory)
     (directory / FILE).write_bytes(earlier)
 
-    with pytest.raises(Unusable, match="belongs to node"):
+    with pytest.raises(Unusable) as raised:
         FileStore(directory, "10.0.0.9:4000", "always", SystemClock())
+    assert str(raised.value) == wording
 
     assert (directory / "journal/000000000001").exists()

@@ -81,30 +81,26 @@ def test_nodes_exchange_messages_over_tls(clock: LinkClock, authority: Authority
             assert b.received.pop() == (a.node_id, {"type": "n", "data": b"a" * size})
 
 
-def test_a_node_with_tls_and_one_without_log_the_mismatch(clock: LinkClock, authority: Authority, caplog: Logs) -> None:
+def test_a_node_with_tls_and_one_without_log_the_mismatch(
+    clock: LinkClock, authority: Authority, caplog: Logs, wording
+) -> None:
     """The accepting node logs the cause; the connecting one refers to that log."""
     files = authority.given_files(A, B)
     with given_nodes_with(clock, {A: files, B: None}) as nodes:
         turn_until(nodes, lambda: len(refused(caplog)) == 2)
         b_id = nodes[0].node_id
-        assert refused(caplog)[0] == (
-            f"link_refused host={A} reason='this node uses TLS, but the peer does not: "
-            "set --raft-tls-cert on all nodes or on none'"
-        )
+        assert refused(caplog)[0] == wording
         assert refused(caplog)[1].startswith(f"link_refused host={b_id} reason=")
     caplog.clear()
     with given_nodes_with(clock, {A: None, B: files}) as nodes:
         turn_until(nodes, lambda: len(refused(caplog)) == 2)
-        assert refused(caplog)[0] == (
-            f"link_refused host={A} reason='the peer uses TLS, but this node does not: "
-            "set --raft-tls-cert on all nodes or on none'"
-        )
-        assert "the peer's log may say why" in refused(caplog)[1]
+        assert refused(caplog)[0] == wording
+        assert refused(caplog)[1] == wording
 
 
 @pytest.mark.parametrize("whose", [A, B])
 def test_a_certificate_of_another_ca_is_refused(
-    clock: LinkClock, authority: Authority, tmp_path: Path, caplog: Logs, whose: str
+    clock: LinkClock, authority: Authority, tmp_path: Path, caplog: Logs, whose: str, *, wording
 ) -> None:
     """On either side, even with the right secret."""
     directory = tmp_path / "theirs"
@@ -112,13 +108,13 @@ def test_a_certificate_of_another_ca_is_refused(
     theirs = Authority(directory).given_files(whose)
     with given_nodes_with(clock, {**given_each(authority), whose: theirs}) as nodes:
         turn_until(nodes, lambda: refused(caplog) and not nodes[1].transport._attempts)
-        assert "certificate is not trusted" in "".join(refused(caplog))
+        assert refused(caplog)[0].partition(": ")[0] == wording  # the rest is from OpenSSL
         assert (nodes[0].peers, nodes[1].peers) == (set(), set())
 
 
 @pytest.mark.parametrize("whose", [A, B])
 def test_a_certificate_is_valid_for_its_own_host_only(
-    clock: LinkClock, authority: Authority, caplog: Logs, whose: str
+    clock: LinkClock, authority: Authority, caplog: Logs, whose: str, wording
 ) -> None:
     """A node cannot impersonate another one with its own certificate and the secret."""
     elsewhere = authority.given_files("127.0.0.9", name="elsewhere")
@@ -126,8 +122,8 @@ def test_a_certificate_is_valid_for_its_own_host_only(
     certificates[whose] = Certificates(elsewhere, "127.0.0.9", clock)
     with given_nodes(clock, certificates=lambda host: certificates[host]) as nodes:
         turn_until(nodes, lambda: refused(caplog) and not nodes[1].transport._attempts)
-        said = "".join(refused(caplog))
-        assert "certificate is not valid for 127.0.0.2" in said or "IP address mismatch" in said
+        assert whose in refused(caplog)[0].partition("reason=")[2]
+        assert refused(caplog)[0].partition(": ")[0] == wording  # the rest is from OpenSSL
         assert (nodes[0].peers, nodes[1].peers) == (set(), set())
 
 
@@ -191,7 +187,9 @@ def test_invalid_input_at_a_tls_port_only_closes_its_connection(
         turn_until(nodes, lambda: b.received)
 
 
-def test_a_certificate_does_not_replace_the_secret(clock: LinkClock, authority: Authority, caplog: Logs) -> None:
+def test_a_certificate_does_not_replace_the_secret(
+    clock: LinkClock, authority: Authority, caplog: Logs, wording
+) -> None:
     """It proves an address, not a membership."""
     files = given_each(authority)
     with given_nodes(
@@ -200,7 +198,7 @@ def test_a_certificate_does_not_replace_the_secret(clock: LinkClock, authority: 
         secrets=("s" * 32, "t" * 32),
     ) as nodes:
         turn_until(nodes, lambda: refused(caplog))
-        assert "the peer does not know the cluster secret, or is not the expected node" in refused(caplog)[0]
+        assert refused(caplog)[0] == wording
 
 
 def test_new_links_use_renewed_certificates(clock: LinkClock, authority: Authority, caplog: Logs) -> None:
@@ -253,55 +251,56 @@ def refusal(files: TlsFiles, host: str = A) -> str:
 
 
 @pytest.mark.parametrize("name", ["cert", "key", "ca"])
-def test_an_unreadable_file_is_reported_with_its_setting(authority: Authority, tmp_path: Path, name: str) -> None:
+def test_an_unreadable_file_is_reported_with_its_setting(
+    authority: Authority, tmp_path: Path, name: str, wording
+) -> None:
     """Missing, a directory, or not PEM."""
     files = authority.given_files(A)
     paths = {"cert": files.cert, "key": files.key, "ca": files.ca}
     nothing = tmp_path / "nothing.pem"
-    assert refusal(TlsFiles(**{**paths, name: str(nothing)})) == (
-        f"--raft-tls-{name}: {nothing}: cannot be read: No such file or directory"
-    )
-    assert "cannot be read: Is a directory" in refusal(TlsFiles(**{**paths, name: str(tmp_path)}))
+    assert refusal(TlsFiles(**{**paths, name: str(nothing)})) == wording
+    assert refusal(TlsFiles(**{**paths, name: str(tmp_path)})) == wording
     nothing.write_bytes(b"-----BEGIN NOTHING-----\n")
-    assert refusal(TlsFiles(**{**paths, name: str(nothing)})).startswith(f"--raft-tls-{name}: {nothing}: contains no ")
+    message = refusal(TlsFiles(**{**paths, name: str(nothing)}))
+    assert ": ".join(message.split(": ")[:3]) == wording  # the rest is from the library
 
 
-def test_a_wrong_or_encrypted_key_is_refused(authority: Authority) -> None:
+def test_a_wrong_or_encrypted_key_is_refused(authority: Authority, wording) -> None:
     """The node does not ask for a password."""
     files = authority.given_files(A)
     other = ec.generate_private_key(ec.SECP256R1())
     Path(files.key).write_bytes(pem_of(other))
-    assert f"--raft-tls-key: {files.key}: is not the key of the certificate in {files.cert}" == refusal(files)
+    assert refusal(files) == wording
     Path(files.key).write_bytes(pem_of(other, b"password"))
-    assert "is encrypted" in refusal(files)
+    assert refusal(files) == wording
 
 
-@pytest.mark.parametrize(("days", "words"), [((-9, -2), "expired at"), ((2, 9), "is not valid before")])
+@pytest.mark.parametrize("days", [(-9, -2), (2, 9)], ids=["expired", "future"])
 def test_a_certificate_outside_its_validity_period_is_refused(
-    authority: Authority, tmp_path: Path, days: tuple[int, int], words: str
+    authority: Authority, tmp_path: Path, days: tuple[int, int], wording
 ) -> None:
     """The node's own, and the CA's."""
-    assert words in refusal(authority.given_files(A, days=days))
+    assert refusal(authority.given_files(A, days=days)) == wording
     assert refusal(authority.given_files(A, days=days)).startswith("--raft-tls-cert: ")
     old = Authority(tmp_path, "old", days=days)
-    assert words in refusal(old.given_files(A))
+    assert refusal(old.given_files(A)) == wording
     assert refusal(old.given_files(A)).startswith("--raft-tls-ca: ")
 
 
-def test_a_certificate_that_peers_would_refuse_is_refused_at_start(authority: Authority, tmp_path: Path) -> None:
+def test_a_certificate_that_peers_would_refuse_is_refused_at_start(
+    authority: Authority, tmp_path: Path, wording
+) -> None:
     """From another CA, for another host, for no host, or for servers only."""
     files = authority.given_files("node2", "*.example.org")
-    assert "is not valid for '127.0.0.1', this node's host in --raft-addr" in refusal(files)
-    assert "is not valid for 'node3.example.com'" in refusal(files, "node3.example.com")
+    assert refusal(files) == wording
+    assert refusal(files, "node3.example.com") == wording
     Certificates(files, "node2", LinkClock())
     Certificates(files, "Node3.Example.org", LinkClock())
-    assert "is not valid for" in refusal(authority.given_files())
+    assert refusal(authority.given_files()) == wording
     other = Authority(tmp_path, "other")
-    assert f"is not signed by the CA in {other.path}" in refusal(
-        TlsFiles(files.cert, files.key, str(other.path)), "node2"
-    )
+    assert refusal(TlsFiles(files.cert, files.key, str(other.path)), "node2") == wording
     servers_only = authority.given_files(A, uses=[ExtendedKeyUsageOID.SERVER_AUTH])
-    assert "is not valid for clientAuth" in refusal(servers_only)
+    assert refusal(servers_only) == wording
     Certificates(authority.given_files(A, uses=[]), A, LinkClock())
 
 

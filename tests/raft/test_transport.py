@@ -20,6 +20,7 @@ from cqueue import logs
 from cqueue.raft import transport
 from cqueue.raft import transport as dns
 from cqueue.raft.secure_channel import Message
+from tests.harness.wording import without_numbers
 from tests.raft.linked import (
     ATTACKER,
     BUFFER_BYTES_MAX,
@@ -204,11 +205,11 @@ def test_an_authenticated_node_cannot_send_an_oversized_frame(nodes: Pair, caplo
     turn_until(nodes, lambda: caller.link.is_open and third_of(a, b) in a.peers)
     caller.say(struct.pack(">I", 1 << 30))
     turn_until(nodes, lambda: is_hung_up(caller.connection))
-    assert [line for line in caplog.messages if "invalid frame size: 1073741824 bytes" in line]
+    assert [line for line in caplog.messages if str(1 << 30) in line]
     assert_they_talk(nodes)
 
 
-def test_a_recorded_session_cannot_be_replayed(nodes: Pair, caplog: Logs) -> None:
+def test_a_recorded_session_cannot_be_replayed(nodes: Pair, caplog: Logs, wording) -> None:
     """Its message is not received a second time."""
     a, b = nodes
     caller = Caller(a, third_of(a, b))
@@ -223,11 +224,11 @@ def test_a_recorded_session_cannot_be_replayed(nodes: Pair, caplog: Logs) -> Non
     turn_until(nodes, lambda: is_hung_up(replay))
 
     assert len(a.received) == 1
-    assert refused(caplog) == [f"link_refused host={ATTACKER} reason='the peer does not know the cluster secret'"]
+    assert refused(caplog) == wording
     assert_they_talk(nodes)
 
 
-def test_a_proof_for_one_node_is_useless_at_another(nodes: Pair, caplog: Logs) -> None:
+def test_a_proof_for_one_node_is_useless_at_another(nodes: Pair, caplog: Logs, wording) -> None:
     """It covers both node ids and both keys."""
     a, b = nodes
     third = third_of(a, b)
@@ -236,14 +237,16 @@ def test_a_proof_for_one_node_is_useless_at_another(nodes: Pair, caplog: Logs) -
     other = given_connection(b)
     other.send(given_link(third, b).take_unsent() + caller.sent[-36:])
     turn_until(nodes, lambda: is_hung_up(other))
-    assert "the peer does not know the cluster secret" in refused(caplog)[0]
+    assert refused(caplog)[0] == wording
 
 
 # -- slow and silent connections ---------------------------------------------------------------
 
 
 @pytest.mark.parametrize("said", ["nothing", "half a length", "half a greeting", "a greeting"])
-def test_an_incomplete_handshake_is_closed_in_time(nodes: Pair, clock: LinkClock, caplog: Logs, said: str) -> None:
+def test_an_incomplete_handshake_is_closed_in_time(
+    nodes: Pair, clock: LinkClock, caplog: Logs, said: str, wording
+) -> None:
     """The time limit covers the whole handshake, however slowly its bytes arrive."""
     a, b = nodes
     greeting = given_link(third_of(a, b), a).take_unsent()
@@ -257,11 +260,11 @@ def test_an_incomplete_handshake_is_closed_in_time(nodes: Pair, clock: LinkClock
     assert refused(caplog) == []
     clock.now_s += transport.HANDSHAKE_S_MAX
     turn_until(nodes, lambda: is_hung_up(connection))
-    assert refused(caplog) == [f"link_refused host={ATTACKER} reason='the peer did not authenticate in time'"]
+    assert refused(caplog) == wording
     assert_they_talk(nodes)
 
 
-def test_a_node_that_does_not_respond_is_tried_again(clock: LinkClock, caplog: Logs) -> None:
+def test_a_node_that_does_not_respond_is_tried_again(clock: LinkClock, caplog: Logs, wording) -> None:
     """Its address accepts connections, but sends nothing."""
     with socket.create_server(("127.0.0.1", 0)) as silent:
         there = f"127.0.0.1:{silent.getsockname()[1]}"
@@ -271,7 +274,7 @@ def test_a_node_that_does_not_respond_is_tried_again(clock: LinkClock, caplog: L
         caller.turn()
         clock.now_s += 1
         turn_until((caller,), lambda: caller.transport._attempts)
-        assert refused(caplog, there) == [f"link_refused host={there} reason='the peer did not authenticate in time'"]
+        assert [line.replace(there, "<there>") for line in refused(caplog, there)] == wording
         caller.transport.destroy()
 
 
@@ -343,7 +346,7 @@ def test_a_node_without_free_descriptors_pauses_accepting(nodes: Pair, clock: Li
 # -- slow, unreachable and changed nodes -------------------------------------------------------
 
 
-def test_a_link_is_closed_when_its_buffer_is_full(nodes: Pair, caplog: Logs) -> None:
+def test_a_link_is_closed_when_its_buffer_is_full(nodes: Pair, caplog: Logs, wording) -> None:
     """Unsent data never exceeds the limit by more than one message."""
     a, b = nodes
     caplog.set_level("INFO")
@@ -355,7 +358,8 @@ def test_a_link_is_closed_when_its_buffer_is_full(nodes: Pair, caplog: Logs) -> 
     while a.transport.send(*_to(a, third_of(a, b), message)):
         a.turn()
         assert len(link._unwritten) <= BUFFER_BYTES_MAX + 110_000
-    assert [line for line in caplog.messages if line.startswith("link_closed") and "is reading too slowly" in line]
+    closed = [line for line in caplog.messages if line.startswith("link_closed")]
+    assert without_numbers(closed[0]) == wording
     assert len(link._unwritten) == 0
     assert_they_talk(nodes)
 
@@ -364,7 +368,7 @@ def _to(node: Linked, other: str, message: Message) -> tuple[object, Message]:
     return next(peer for peer in node._others if peer.id == other), message
 
 
-def test_nodes_with_different_secrets_log_the_reason(clock: LinkClock, caplog: Logs) -> None:
+def test_nodes_with_different_secrets_log_the_reason(clock: LinkClock, caplog: Logs, wording) -> None:
     """The connecting node detects it first, since the other one sends its proof first."""
     with given_nodes(clock, secrets=("s" * 32, "t" * 32)) as nodes:
         a, b = nodes
@@ -374,12 +378,7 @@ def test_nodes_with_different_secrets_log_the_reason(clock: LinkClock, caplog: L
             )
             turn_until(nodes, lambda: not b.transport._attempts)
             clock.now_s += 0.6
-        assert refused(caplog, a.node_id) == [
-            (
-                f"link_refused host={a.node_id} "
-                "reason='the peer does not know the cluster secret, or is not the expected node'"
-            )
-        ]
+        assert refused(caplog, a.node_id) == wording
         assert len(refused(caplog, "127.0.0.1")) <= 1
         assert (a.peers, b.peers) == (set(), set())
 
@@ -421,7 +420,7 @@ def test_a_node_whose_address_changed_is_reconnected(clock: LinkClock, monkeypat
         turn_until((a, b), lambda: goes_by(lambda: a.peers and b.peers))
 
 
-def test_a_node_removed_during_its_handshake_is_refused(nodes: Pair, caplog: Logs) -> None:
+def test_a_node_removed_during_its_handshake_is_refused(nodes: Pair, caplog: Logs, wording) -> None:
     """It was a member when the handshake began."""
     a, b = nodes
     third = third_of(a, b)
@@ -432,7 +431,7 @@ def test_a_node_removed_during_its_handshake_is_refused(nodes: Pair, caplog: Log
     caller.open()
     caller.say(caller.link.seal({"type": "n"}))
     turn_until(nodes, lambda: is_hung_up(caller.connection))
-    assert refused(caplog) == [f"link_refused host={ATTACKER} reason='the peer is no longer a member'"]
+    assert refused(caplog) == wording
     assert a.received == []
 
 

@@ -40,6 +40,7 @@ from cqueue.replica.host_checks import (
 from cqueue.simulation.cluster import Cluster, Setup
 from cqueue.simulation.runner import simulated
 from cqueue.simulation.virtual_time import World
+from tests.harness.wording import without_numbers
 from tests.replica.simulated import (
     ENQUEUE,
     Asked,
@@ -210,14 +211,15 @@ def test_the_default_reserve_fits_small_and_large_disks(disk_bytes: int, reserve
     assert default_reserve_bytes(disk_bytes) == reserve_bytes
 
 
-def test_a_snapshot_that_would_fill_the_disk_is_not_written(disks: Disks) -> None:
+def test_a_snapshot_that_would_fill_the_disk_is_not_written(disks: Disks, wording) -> None:
     """The log needs the space; the reason is logged."""
     leader, *_ = leader_and_others(disks.cluster)
     reserve = replica_of(disks.cluster, leader)._host_checks.disk_reserve
     assert reserve.encode_if_it_fits(lambda: [b"state"]) == [b"state"]
     disks.free_bytes[leader] = constants.JOB_BYTES
-    with pytest.raises(OSError, match="nearly full"):
+    with pytest.raises(OSError) as raised:  # noqa: PT011 - compared below
         reserve.encode_if_it_fits(lambda: [b"state"])
+    assert without_numbers(str(raised.value)) == wording
 
 
 def test_the_ballast_is_released_at_start_if_the_disk_is_full(disks: Disks, tmp_path: Path) -> None:
@@ -300,7 +302,7 @@ def test_the_limits_of_a_leader_hold_from_its_first_job_on(nodes: int, seed: int
         assert any(b"queue_full" in each.answer[2] for each in asked)
 
 
-def test_a_leader_reads_its_whole_log_before_it_moves_the_job_ids() -> None:
+def test_a_leader_reads_its_whole_log_before_it_moves_the_job_ids(wording) -> None:
     """Otherwise a wrong cluster number would enter the log, and then no longer look wrong."""
     with simulated(None):
         cluster = Cluster(World(5), Setup(3))
@@ -311,4 +313,5 @@ def test_a_leader_reads_its_whole_log_before_it_moves_the_job_ids() -> None:
         cluster.setup = replace(cluster.setup, number=1)
         for node_id in cluster.ids:
             cluster.start(node_id)
-        until(cluster, lambda: any("its job ids belong to the number 0" in line for line in cluster.violations))
+        until(cluster, lambda: bool(cluster.violations))
+        assert cluster.violations[0] == wording

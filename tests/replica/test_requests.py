@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 import msgspec
@@ -108,8 +109,9 @@ def test_valid_requests_are_accepted(kind: int, body: bytes) -> None:
 def test_invalid_requests_are_refused(case: str) -> None:
     """In the log, they would stop every node that applies them."""
     kind, body = UNSOUND[case]
-    with pytest.raises(InvalidRequest, match=rf"kind {kind}\b"):
+    with pytest.raises(InvalidRequest) as raised:
         decode_request(kind, body if isinstance(body, bytes) else _encode(body))
+    assert re.search(rf"\b{kind}\b", str(raised.value))
 
 
 def test_a_request_can_wait_for_an_index_on_every_node(cluster: Cluster) -> None:

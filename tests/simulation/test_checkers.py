@@ -73,30 +73,28 @@ def test_a_correct_history_has_no_violations(recorded: Recorded) -> None:
     assert check(recorded.log, recorded.history) == []
 
 
-def test_an_acknowledged_operation_must_be_in_the_log(recorded: Recorded) -> None:
+def test_an_acknowledged_operation_must_be_in_the_log(recorded: Recorded, wording) -> None:
     """Whatever follows it in the log."""
     del recorded.log[2]
-    assert "operation 2 was acknowledged, but is not in the log" in check(recorded.log, recorded.history)
+    assert check(recorded.log, recorded.history) == wording
 
 
-def test_a_response_must_have_the_result_of_the_replay(recorded: Recorded) -> None:
+def test_a_response_must_have_the_result_of_the_replay(recorded: Recorded, wording) -> None:
     """The response has the id of another job."""
     recorded.history[0] = replace(recorded.history[0], body=recorded.history[1].body)
-    assert check(recorded.log, recorded.history) == ["operation 1 at (1, 0) was answered with a different result"]
+    assert check(recorded.log, recorded.history) == wording
 
 
-def test_a_response_must_have_the_index_of_its_entry(recorded: Recorded) -> None:
+def test_a_response_must_have_the_index_of_its_entry(recorded: Recorded, wording) -> None:
     """The response has the index of a later entry."""
     recorded.history[0] = replace(recorded.history[0], index=2)
-    assert check(recorded.log, recorded.history) == [
-        "operation 1 at (1, 0) was answered with index 2",
-    ]
+    assert check(recorded.log, recorded.history) == wording
 
 
-def test_an_operation_reported_as_not_done_must_not_be_in_the_log(recorded: Recorded) -> None:
+def test_an_operation_reported_as_not_done_must_not_be_in_the_log(recorded: Recorded, wording) -> None:
     """Clients repeat such operations without a key."""
     recorded.history[1] = replace(recorded.history[1], outcome=ipc.UNAVAILABLE)
-    assert check(recorded.log, recorded.history) == ["operation 2 at (2, 0) was reported as not done"]
+    assert check(recorded.log, recorded.history) == wording
 
 
 def test_an_operation_with_unknown_outcome_may_be_in_the_log_or_not(recorded: Recorded) -> None:
@@ -106,10 +104,10 @@ def test_an_operation_with_unknown_outcome_may_be_in_the_log_or_not(recorded: Re
     assert check(recorded.log, recorded.history) == []
 
 
-def test_an_operation_must_take_effect_once(recorded: Recorded) -> None:
+def test_an_operation_must_take_effect_once(recorded: Recorded, wording) -> None:
     """Two entries contain it."""
     recorded.append(Enqueue([NewJob("A", b"2")]))
-    assert "operation 2 took effect twice: (2, 0) and (4, 0)" in check(recorded.log, recorded.history)
+    assert check(recorded.log, recorded.history) == wording
 
 
 def test_a_repeated_response_may_say_that_a_limit_was_deleted() -> None:
@@ -131,48 +129,44 @@ def test_a_dequeue_that_found_no_job_may_be_logged_again() -> None:
     assert check(recorded.log, recorded.history) == []
 
 
-@pytest.mark.parametrize(
-    ("queue", "broken"), [("empty", []), ("default", ["operation 5 found no job at index 3, but there is one"])]
-)
+@pytest.mark.parametrize("queue", ["empty", "default"])
 @pytest.mark.parametrize("key", ["", "5"])
 def test_an_empty_dequeue_that_is_not_in_the_log_requires_an_empty_queue(
-    recorded: Recorded, queue: str, broken: list[str], key: str
+    recorded: Recorded, queue: str, key: str, wording
 ) -> None:
     """A single node answers it from its state."""
     dequeue = Dequeue(1, 300_000, "5", queues=(queue,))
     dequeue = Idempotent(key, b"", dequeue) if key else dequeue
     recorded.history.append(Request(5, "n1", dequeue, 5, 5.5, ipc.RESULT, 3, encode(Dequeued([]))))
-    assert check(recorded.log, recorded.history) == broken
+    assert check(recorded.log, recorded.history) == ([] if queue == "empty" else wording)
 
 
-def test_a_query_must_not_reflect_an_older_index_than_earlier_responses(recorded: Recorded) -> None:
+def test_a_query_must_not_reflect_an_older_index_than_earlier_responses(recorded: Recorded, wording) -> None:
     """It was sent after a response with a later index."""
     stale = recorded.history[3]
     recorded.ask(Enqueue([NewJob("A", b"5")]))
     recorded.history.append(replace(stale, number=6, sent_s=7, answered_s=8))
-    assert check(recorded.log, recorded.history) == [
-        "operation 6 reflects index 3, older than 4 in an earlier response",
-    ]
+    assert check(recorded.log, recorded.history) == wording
 
 
-def test_a_query_must_show_the_state_at_its_index(recorded: Recorded) -> None:
+def test_a_query_must_show_the_state_at_its_index(recorded: Recorded, wording) -> None:
     """The response has the index of an earlier entry."""
     recorded.history[3] = replace(recorded.history[3], index=2)
     broken = check(recorded.log, recorded.history)
-    assert "query 4 does not show the state at index 2" in broken
+    assert broken == wording
 
 
-def test_only_the_search_finds_an_operation_that_no_client_requested(recorded: Recorded) -> None:
+def test_only_the_search_finds_an_operation_that_no_client_requested(recorded: Recorded, wording) -> None:
     """A node releases a leased job although its consumer is connected, and another consumer gets it."""
     assert search(recorded.history) == []
     recorded.append(Release([Held(1)]))
     recorded.ask(Dequeue(1, 300_000, "5"))
     assert check(recorded.log, recorded.history) == []
-    assert search(recorded.history) == ["no order of the 5 calls explains the responses"]
+    assert search(recorded.history) == wording
 
 
-def test_only_the_search_finds_an_operation_that_differs_from_its_request(recorded: Recorded) -> None:
+def test_only_the_search_finds_an_operation_that_differs_from_its_request(recorded: Recorded, wording) -> None:
     """A client requests two jobs, but its node logs a request for one."""
     recorded.history[2] = replace(recorded.history[2], what=Dequeue(2, 300_000, "3"))
     assert check(recorded.log, recorded.history) == []
-    assert search(recorded.history) == ["no order of the 4 calls explains the responses"]
+    assert search(recorded.history) == wording

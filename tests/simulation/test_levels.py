@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
 from cqueue.core.types import log_entry
@@ -12,6 +14,7 @@ from cqueue.node.ipc import ADD, REMOVE, TRANSFER, Order
 from cqueue.raft.membership import REMOVED_GRACE_S, Membership
 from cqueue.simulation.cluster import LEVEL_SIMULATED, OPERATOR_S, Cluster, Setup
 from cqueue.simulation.virtual_time import World
+from tests.harness.wording import without_numbers
 from tests.simulation.test_members import (  # noqa: F401 - world is a fixture
     consensus_of,
     done,
@@ -140,7 +143,7 @@ def test_an_older_node_delays_the_level_while_it_is_a_member(world: World) -> No
     assert cluster.violations == []
 
 
-def test_a_downgraded_member_stops_with_an_error(world: World) -> None:  # noqa: F811
+def test_a_downgraded_member_stops_with_an_error(world: World, wording) -> None:  # noqa: F811
     """Its journal requires the newer version, and is not changed."""
     cluster = given_cluster(world)
     for node_id in cluster.first_ids:
@@ -150,10 +153,16 @@ def test_a_downgraded_member_stops_with_an_error(world: World) -> None:  # noqa:
     victim.level_max = LEVEL
     cluster.start(victim.id)
     assert victim.replica is None
-    reason = f"level {LEVEL_SIMULATED}, but this version only supports up to level {LEVEL}: run the same"
-    assert any(reason in line for _, line in world.trace)
+    stop = world.trace[-1][1]
+    assert without_levels(stop) == wording
     run(cluster, OPERATOR_S + 2.0)
     assert levels(cluster) == [LEVEL_SIMULATED] * 3
+
+
+def without_levels(message: str) -> str:
+    """Name the two feature levels, which rise with each release, and replace all other numbers."""
+    named = re.sub(rf"\b{LEVEL_SIMULATED}\b", "<next>", message)
+    return without_numbers(re.sub(rf"\b{LEVEL}\b", "<current>", named))
 
 
 def test_a_forced_bootstrap_keeps_the_level(world: World) -> None:  # noqa: F811
@@ -173,6 +182,7 @@ def test_a_forced_bootstrap_keeps_the_level(world: World) -> None:  # noqa: F811
 def test_the_simulator_detects_a_level_that_members_do_not_support(
     world: World,  # noqa: F811
     monkeypatch: pytest.MonkeyPatch,
+    wording,
 ) -> None:
     """The leader raises it without waiting for the other members."""
     cluster = given_cluster(world)
@@ -187,4 +197,4 @@ def test_the_simulator_detects_a_level_that_members_do_not_support(
     restart(cluster, str(leader))
     done(cluster, str(leader), Order(TRANSFER, leader))
     run(cluster, 1.0)
-    assert any(f"requires level {LEVEL_SIMULATED}, which" in line for line in cluster.violations)
+    assert without_levels(cluster.violations[0]) == wording

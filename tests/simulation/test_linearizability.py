@@ -126,12 +126,12 @@ def test_concurrent_dequeues_may_get_jobs_in_any_order() -> None:
     ],
     ids=["the same job", "the same token", "no job", "the same id", "an id left out"],
 )
-def test_impossible_responses_of_a_queue_are_detected(last: tuple[Operation, float, float, Result]) -> None:
+def test_impossible_responses_of_a_queue_are_detected(last: tuple[Operation, float, float, Result], wording) -> None:
     """Two jobs were enqueued and one leased before the last request."""
     history = given_history(
         (ADD, 0, 1, Enqueued([1])), (ADD, 1.5, 2, Enqueued([2])), (TAKE, 3, 3.5, handed_out(1, 1)), last
     )
-    assert checkers.search(history) == ["no order of the 4 calls explains the responses"]
+    assert checkers.search(history) == wording
 
 
 @pytest.mark.long

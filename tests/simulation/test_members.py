@@ -231,14 +231,15 @@ def test_a_removed_member_votes_until_its_removal_is_committed(world: World) -> 
     assert cluster.violations == []
 
 
-def test_membership_entries_of_pysyncobj_are_refused(world: World) -> None:
+def test_membership_entries_of_pysyncobj_are_refused(world: World, wording) -> None:
     """They are pickled: a node that finds one in its log stops, and unpickles nothing."""
     cluster = given_cluster(world)
     leader = consensus_of(cluster, leader_of(cluster) or "")
     leader._journal.add(PICKLED_MEMBERSHIP, leader.last_index + 1, leader.term)
     leader.commit_index = leader.last_index
-    with pytest.raises(UnreadableEntry, match="kind 2"):
+    with pytest.raises(UnreadableEntry) as raised:
         leader._apply_committed()
+    assert str(raised.value) == wording
 
 
 @pytest.mark.parametrize("is_recovering", [True, False])

@@ -89,7 +89,7 @@ class Jobs(Compared):
         self.set_queue("dead", lease_ms=40_000, max_attempts=1)
         self.enqueue("parent", queue="parents")
         self.dequeue(queues=("parents",))
-        has_parent = change in {"parent failed", "parent returned"}
+        has_parent = change in {"parent failed", "parent returned"}  # no message: `JobChange`
         more = {"depends_on": DependsOn((PARENT,))} if has_parent else {}
         self.options = [{"unique": Unique(f"k{n}")} | GIVEN[given](n) | more for n in range(3)]
         self.ids = self.request()
@@ -134,7 +134,7 @@ class Jobs(Compared):
         """The ids of each operation. A list can have any order, and a filter gives that of the ids."""
         if self.way == "singly":
             return [[job_id] for job_id in ids]
-        found = self.page(queue=queue, statuses=statuses).jobs if self.way == "by filter" else []
+        found = self.page(queue=queue, statuses=statuses).jobs if self.way == "filter" else []
         return [[job.id for job in found] or ids[::-1]]
 
     def lease(self) -> list[list[int]]:
@@ -239,7 +239,7 @@ CHANGES: Final[dict[JobChange, Callable[[Jobs], None]]] = {
 }
 
 
-@pytest.mark.parametrize("way", ["singly", "in a batch", "by filter"])
+@pytest.mark.parametrize("way", ["singly", "batch", "filter"])
 @pytest.mark.parametrize("change", RULES)
 @pytest.mark.parametrize("given", PROPERTIES)
 def test_each_change_treats_each_property_as_the_table_and_the_model_say(
@@ -274,15 +274,25 @@ def test_an_upgrade_lets_no_job_wait_for_a_dead_letter() -> None:
 
 
 OLD_RULES: Final = {
-    "jobs that depend on a dead letter wait": ("dead_letter_fails_dependents", "type", "dead letter", "CANCELLED"),
+    "jobs that depend on a dead letter wait": (
+        "dead_letter_fails_dependents",
+        "type",
+        "dead letter",  # no message: `JobChange`
+        "CANCELLED",
+    ),
     "a job with a delay can expire before it is due": (
         "copied_expiry_starts_when_due",
         "delay_seconds",
-        "lost lease",
+        "lost lease",  # no message: `JobChange`
         "expires_ms",
     ),
     "redriven jobs run in the order of the request": ("older_job_overtakes_unbegun", "order_key", "redrive", "BLOCKED"),
-    "the last attempt cannot be concluded late": ("late_conclude_undoes_failure", "type", "lost lease", "lease_lost"),
+    "the last attempt cannot be concluded late": (
+        "late_conclude_undoes_failure",
+        "type",
+        "lost lease",  # no message: `JobChange`
+        "lease_lost",
+    ),
 }
 """{what was wrong: (the rule, a property and a change that show it, a word of the difference)}."""
 
@@ -306,7 +316,7 @@ def test_the_model_finds_unique_seconds_that_end_with_a_dead_letter(monkeypatch:
 @pytest.mark.parametrize(
     ("change", "given", "difference"),
     [
-        ("move back", "lease_seconds", "lease_ms"),
+        ("move back", "lease_seconds", "lease_ms"),  # no message: `JobChange`
         ("debounce", "expires_in_seconds", "expires_ms"),
         ("debounce", "attributes", "attributes"),
     ],
@@ -329,7 +339,7 @@ def test_the_model_finds_receives_that_count_anew_in_each_queue(monkeypatch: pyt
 
 def meet(given: Property, change: JobChange, level: int = LEVEL) -> None:
     """Let a property meet a change, without a look at the table."""
-    jobs = Jobs(given, change, "in a batch", level)
+    jobs = Jobs(given, change, "batch", level)
     CHANGES[change](jobs)
     jobs.live_on()
 

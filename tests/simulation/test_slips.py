@@ -1,5 +1,6 @@
 """Members with other data than their cluster: origins, the comparison of states, and commands that refuse."""
 
+import re
 from functools import partial
 
 import pytest
@@ -12,6 +13,7 @@ from cqueue.simulation import forks, slips
 from cqueue.simulation.cluster import Setup
 from cqueue.simulation.runner import run, simulated
 from cqueue.simulation.scenario_steps import Stage
+from tests.harness.wording import without_numbers
 from tests.replica.simulated import ENQUEUE, Asked, answered, operate, replica_of
 
 N1, N2, N3 = IDS = "n1:1", "n2:1", "n3:1"
@@ -46,7 +48,7 @@ def refusal_of_add(stage, node_id):
 
 
 @pytest.mark.parametrize("slip", ["backup", "single", "cluster"])
-def test_an_odd_member_names_both_origins_and_does_not_disturb_an_election(stage, slip):
+def test_an_odd_member_names_both_origins_and_does_not_disturb_an_election(stage, slip, wording):
     node = stage.cluster.nodes[N3]
     elsewhere = partial(slips.run_elsewhere, stage.cluster, is_alone=slip == "single")
     slips.start_with(stage.cluster, node, slips.backup_of(node) if slip == "backup" else elsewhere)
@@ -57,8 +59,7 @@ def test_an_odd_member_names_both_origins_and_does_not_disturb_an_election(stage
 
     odd, right = status(stage, N3), status(stage, N1)
     assert odd.origin.startswith(slip)
-    assert f"origin {odd.origin}," in odd.not_ready
-    assert f"origin {right.origin}." in odd.not_ready
+    assert odd.not_ready.replace(odd.origin, "<its origin>").replace(right.origin, "<the right origin>") == wording
     assert operate(stage.cluster, N3, ENQUEUE).failure == "not_ready"
     assert right.differing == [N3]
     slips.repair(stage.cluster, node)
@@ -76,11 +77,12 @@ def test_the_directory_of_another_cluster_of_the_last_version_is_refused(stage):
     assert status(stage, N3).is_excluded
 
 
-def test_without_a_majority_no_member_is_told_to_give_up_its_data(stage):
+def test_without_a_majority_no_member_is_told_to_give_up_its_data(stage, wording):
     stage.cluster.crash(N2, wipe=False)
     slips.start_with(stage.cluster, stage.cluster.nodes[N3], slips.backup_of(stage.cluster.nodes[N3]))
     stage.run(3.0)
-    assert all("Start the members that are down" in status(stage, node_id).not_ready for node_id in (N1, N3))
+    reasons = [status(stage, node_id).not_ready for node_id in (N1, N3)]
+    assert [re.sub(r"[0-9a-f]{12}", "<id>", reason) for reason in reasons] == wording
 
 
 def test_each_restore_of_one_backup_on_a_majority_begins_another_cluster(stage):
@@ -123,13 +125,15 @@ def test_a_node_may_restart_before_its_cluster_has_formed():
 
 @pytest.mark.parametrize("is_busy", [False, True])
 @pytest.mark.parametrize("altered", [N1, N3])
-def test_a_member_whose_state_differs_from_a_majority_is_excluded_until_it_is_repaired(stage, altered, is_busy):
+def test_a_member_whose_state_differs_from_a_majority_is_excluded_until_it_is_repaired(
+    stage, altered, is_busy, wording
+):
     replica_of(stage.cluster, altered).machine.state.next_token += 1
     stage.write_each(N2, *(600 if is_busy else 1) * [1])
     stage.reach(lambda: status(stage, altered).is_excluded, 0 if is_busy else 3)
     wait_ready(stage, *(set(IDS) - {altered}))
     restart(stage, altered)
-    assert "differs from that of a majority" in status(stage, altered).not_ready
+    assert without_numbers(status(stage, altered).not_ready) == wording
     slips.repair(stage.cluster, stage.cluster.nodes[altered])
     wait_ready(stage, *IDS)
     stage.run(3.0)
@@ -156,21 +160,22 @@ def test_an_empty_node_neither_advises_nor_accepts_a_bootstrap(stage):
     assert stage.node(N3).bootstrap([N3]) is None
 
 
-def test_a_cluster_that_was_forced_on_an_empty_node_cannot_add_the_member_with_the_data(stage):
+def test_a_cluster_that_was_forced_on_an_empty_node_cannot_add_the_member_with_the_data(stage, wording):
     restart(stage, N1, wipe=True)
     stage.make_whole_cluster(N1)
     stage.cluster.start(N2)
-    assert f"has the origin {status(stage, N2).origin}" in refusal_of_add(stage, N2)
+    refusal, origins = refusal_of_add(stage, N2), [status(stage, node_id).origin for node_id in (N1, N2)]
+    assert refusal.replace(origins[1], "<its origin>").replace(origins[0], "<our origin>") == wording
 
 
-def test_a_cluster_that_was_forced_on_an_outdated_node_cannot_add_a_member_with_much_more_data(stage):
+def test_a_cluster_that_was_forced_on_an_outdated_node_cannot_add_a_member_with_much_more_data(stage, wording):
     stage.isolate(N1)
     stage.lead(N2)
     stage.write_each(N2, *50 * [1])
     stage.make_whole_cluster(N1)
     stage.rejoin(N1)
     stage.cluster.start(N2)
-    assert "has much more data than the cluster" in refusal_of_add(stage, N2)
+    assert without_numbers(refusal_of_add(stage, N2)) == wording
 
 
 def test_a_member_that_was_forced_by_mistake_wins_no_election_against_newer_jobs(stage):

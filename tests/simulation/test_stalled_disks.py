@@ -9,11 +9,12 @@ from cqueue.raft import log_replication, raft_log
 from cqueue.simulation.cluster import Setup
 from cqueue.simulation.runner import judge, run, simulated
 from cqueue.simulation.scenario_steps import Stage, is_done
+from tests.harness.wording import without_numbers
 from tests.replica.simulated import answered, operate, replica_of
 
 
 @pytest.mark.parametrize("stalled", ["n1:1", "n3:1"])
-def test_a_member_holds_few_unwritten_entries_and_is_not_ready_until_its_disk_returns(stalled, monkeypatch):
+def test_a_member_holds_few_unwritten_entries_and_is_not_ready_until_its_disk_returns(stalled, monkeypatch, wording):
     monkeypatch.setattr(raft_log, "UNWRITTEN_BYTES_MAX", 50_000)
     monkeypatch.setattr(log_replication, "WINDOW_BYTES_MAX", 20_000)
     with simulated(None):
@@ -26,7 +27,7 @@ def test_a_member_holds_few_unwritten_entries_and_is_not_ready_until_its_disk_re
 
         assert is_done(*written)
         assert journal.bytes_between(journal.stored_index, journal[-1].index) < 100_000
-        assert "disk of this node has stalled" in replica_of(stage.cluster, stalled).status().not_ready
+        assert without_numbers(replica_of(stage.cluster, stalled).status().not_ready) == wording
         refused = stage.write(stalled)
         stage.run(0.01)
         assert refused.outcome == ipc.UNAVAILABLE

@@ -160,13 +160,14 @@ def test_the_number_of_counted_callers_is_limited(clock: Clock, monkeypatch: pyt
     assert may_pass(limiter, name="bob")
 
 
-def test_the_headers_tell_how_many_requests_are_left_and_how_long_to_wait(clock: Clock) -> None:
+def test_the_headers_tell_how_many_requests_are_left_and_how_long_to_wait(clock: Clock, wording) -> None:
     """So does the refusal."""
     limiter, headers = RateLimiter(RATE, clock), []
     limiter.check({}, headers)
     limiter.check({}, headers)
-    with pytest.raises(Problem, match="2 requests per second") as refused:
+    with pytest.raises(Problem) as refused:
         limiter.check({}, headers)
+    assert refused.value.detail == wording
     assert [text for name, text in headers if name == "RateLimit"] == [
         '"caller";r=1;t=0',
         '"caller";r=0;t=1',

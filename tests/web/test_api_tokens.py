@@ -62,48 +62,45 @@ def test_a_file_that_its_group_may_read_is_accepted(tmp_path: Path, mode: int) -
 
 
 @pytest.mark.parametrize(
-    ("text", "words"),
+    "text",
     [
-        ("[[token]", "not TOML"),
-        ('[[token]]\nname = "ann"\n', "roles"),
-        (GOOD.replace("viewer", "viewers"), "unknown role"),
-        (GOOD.replace('["viewer"]', "[]"), "length >= 1"),
-        (
-            GOOD.replace('["viewer"]', '["admin"]').replace('"*"', '"mail"'),
-            "the role admin requires access to all queues",
-        ),
-        (GOOD.replace(DIGEST, "cqueue_secret"), "sha256"),
-        (GOOD.replace("ann", ""), "a name must have 1 to 128"),
-        (GOOD.replace("ann", r"a\n"), "a name must have 1 to 128"),
-        (GOOD + 'secret = "cqueue_secret"\n', "secret"),
-        (GOOD + "expires = 2027-01-01T00:00:00\n", "expires"),
-        (GOOD + GOOD, "the same name or sha256"),
-        (GOOD + GOOD.replace("ann", "bob"), "the same name or sha256"),
-        ("tokens = []\n", "tokens"),
+        "[[token]",
+        '[[token]]\nname = "ann"\n',
+        GOOD.replace("viewer", "viewers"),
+        GOOD.replace('["viewer"]', "[]"),
+        GOOD.replace('["viewer"]', '["admin"]').replace('"*"', '"mail"'),
+        GOOD.replace(DIGEST, "cqueue_secret"),
+        GOOD.replace("ann", ""),
+        GOOD.replace("ann", r"a\n"),
+        GOOD + 'secret = "cqueue_secret"\n',
+        GOOD + "expires = 2027-01-01T00:00:00\n",
+        GOOD + GOOD,
+        GOOD + GOOD.replace("ann", "bob"),
+        "tokens = []\n",
     ],
 )
-def test_errors_in_the_file_are_reported_without_values(tmp_path: Path, text: str, words: str) -> None:
+def test_errors_in_the_file_are_reported_without_values(tmp_path: Path, text: str, wording) -> None:
     """A value may be a secret that was entered in place of its hash."""
     sentence = refusal(given_file(tmp_path, text))
-    assert words in sentence
+    assert sentence == wording
     assert "cqueue_secret" not in sentence
 
 
-def test_a_missing_file_or_one_that_is_not_text_is_refused(tmp_path: Path) -> None:
+def test_a_missing_file_or_one_that_is_not_text_is_refused(tmp_path: Path, wording) -> None:
     """The error has the path and the reason."""
-    assert "No such file" in refusal(tmp_path / "nowhere")
+    assert refusal(tmp_path / "nowhere") == wording
     path = given_file(tmp_path, "")
     path.write_bytes(b"\xff")
-    assert "is not UTF-8" in refusal(path)
+    assert refusal(path) == wording
 
 
-def test_a_file_saved_on_windows_is_read(tmp_path: Path) -> None:
+def test_a_file_saved_on_windows_is_read(tmp_path: Path, wording) -> None:
     """With a byte order mark and CRLF; a file in UTF-16 is refused with an error that names the encoding."""
     path = given_file(tmp_path, "")
     path.write_bytes(b"\xef\xbb\xbf" + GOOD.replace("\n", "\r\n").encode())
     assert [token.principal.name for token in api_tokens.read(path)] == ["ann"]
     path.write_bytes(GOOD.encode("utf-16"))
-    assert "is UTF-16" in refusal(path)
+    assert refusal(path) == wording
 
 
 def test_an_expiry_is_a_time_with_an_offset(tmp_path: Path) -> None:
@@ -147,20 +144,22 @@ def test_a_token_is_added_to_a_file_that_only_its_owner_can_read(tmp_path: Path)
     api_tokens.append(path, api_tokens.new("bob", ["consumer"], ["mail"], None)[1])
 
     assert [token.principal.name for token in api_tokens.read(path)] == ["ann", "bob"]
-    assert "# the end" in path.read_text()
+    assert "# the end" in path.read_text()  # no message: a comment in the file
 
 
-def test_no_token_is_added_to_an_invalid_file(tmp_path: Path) -> None:
+def test_no_token_is_added_to_an_invalid_file(tmp_path: Path, wording) -> None:
     """Nor to one with a wrong mode, or with a token of the same name."""
     body = api_tokens.new("ann", ["viewer"], ["*"], None)[1]
-    for text, mode, words in (
-        (GOOD, 0o600, "the same name or sha256"),
-        ("x", 0o600, "not TOML"),
-        ("", 0o640, "mode is not 600"),
+    for text, mode in (
+        (GOOD, 0o600),
+        ("x", 0o600),
+        ("", 0o640),
     ):
         path = given_file(tmp_path, text, mode)
-        with pytest.raises(Unusable, match=words):
+        with pytest.raises(Unusable) as raised:
             api_tokens.append(path, body)
+        assert str(raised.value) == wording
         assert path.read_text() == text
-    with pytest.raises(Unusable, match="cannot be written"):
+    with pytest.raises(Unusable) as raised:
         api_tokens.append(tmp_path, body)
+    assert str(raised.value) == wording

@@ -56,7 +56,7 @@ def test_a_request_without_a_token_gets_a_challenge(secured: SecuredApp) -> None
     assert reply.headers["WWW-Authenticate"] == 'Bearer realm="cqueue"'
     assert reply.headers["Content-Type"] == "application/problem+json"
     assert reply.json is not None
-    assert "Authorization: Bearer" in reply.json["detail"]
+    assert "Authorization: Bearer" in reply.json["detail"]  # no message: a header
 
 
 @pytest.mark.parametrize("header", ["", "Basic YTpi", "cqueue_x", "Digest a=b"])
@@ -82,14 +82,14 @@ def test_the_authentication_scheme_is_case_insensitive(secured: SecuredApp) -> N
     assert secured.call(None, "GET", "/jobs/stats", headers={"Authorization": f"bearer  {secret} "}).status_code == 200
 
 
-def test_an_insufficient_role_is_refused_with_the_required_roles(secured: SecuredApp) -> None:
+def test_an_insufficient_role_is_refused_with_the_required_roles(secured: SecuredApp, wording) -> None:
     """403 with the challenge insufficient_scope."""
     reply = secured.call("viewer", "PUT", "/jobs/enqueue")
 
     assert reply.status_code == 403
     assert reply.headers["WWW-Authenticate"] == 'Bearer realm="cqueue", error="insufficient_scope"'
     assert reply.json is not None
-    assert "admin or operator or producer" in reply.json["detail"]
+    assert reply.json["detail"] == wording
 
 
 def test_an_unknown_path_is_reported_only_after_authentication(secured: SecuredApp) -> None:
@@ -106,7 +106,7 @@ def test_a_preflight_needs_no_token(secured: SecuredApp) -> None:
     assert (reply.status_code, reply.text) == (200, "")
 
 
-def test_an_expired_token_is_refused(own_replica: StandInReplica, tmp_path: Path) -> None:
+def test_an_expired_token_is_refused(own_replica: StandInReplica, tmp_path: Path, wording) -> None:
     """The response says that it has expired, so that its owner can renew it."""
     callers = Callers(tmp_path)
     secret = callers.add("ann", "viewer")
@@ -116,7 +116,7 @@ def test_an_expired_token_is_refused(own_replica: StandInReplica, tmp_path: Path
 
     assert reply.status_code == 401
     assert reply.json is not None
-    assert "expired" in reply.json["detail"]
+    assert reply.json["detail"] == wording
 
 
 # -- wrong tokens ----------------------------------------------------------------------------------
@@ -150,7 +150,7 @@ def test_wrong_credentials_do_not_block_valid_ones_of_the_same_address(callers: 
 
         # 503: they are accepted, but there is no replica.
         assert secured.call(None, "GET", f"/events?ticket={ticket}").status_code == 503
-        assert secured.call("a new JWT", "GET", "/jobs/stats").status_code == 503
+        assert secured.call("a new JWT", "GET", "/jobs/stats").status_code == 503  # no message: a name of a caller
         assert secured.call("viewer", "GET", "/jobs/stats").status_code == 503
 
 
@@ -234,10 +234,10 @@ def test_a_modified_ticket_is_refused(secured: SecuredApp, change: str) -> None:
     assert (reply.status_code, reply.json["code"]) == (401, "invalid_token" if change else "unauthenticated")  # type: ignore[index]
 
 
-def test_tickets_work_on_a_node_without_authentication(web: Web) -> None:
+def test_tickets_work_on_a_node_without_authentication(web: Web, wording) -> None:
     """Pages in a browser need not know whether the node requires authentication."""
     ticket = web.send("POST", "/tickets").json["ticket"]
-    assert web.send("GET", f"/events?ticket={ticket}&job=0").json["detail"].startswith("the parameter job")
+    assert web.send("GET", f"/events?ticket={ticket}&job=0").json["detail"] == wording
     assert web.send("POST", "/tickets?x=1").status == 422
 
 

@@ -62,37 +62,37 @@ EVERY_CALL = [
 DEEPER = NESTING_LEVELS_MAX + 1
 BOMB = 100_000
 
-NOT_JSON: list[tuple[str, bytes, str]] = [
-    ("not JSON at all", b"Type=TIME_CRITICAL", "invalid character"),
-    ("white space alone", b"  \n", "ends too early"),
-    ("cut short", b'{"type":"MAI', "ends too early"),
-    ("a word of another language", b'{"payload":undefined}', "invalid character"),
-    ("single quotes", b"{'type':'MAIL'}", "double quotes"),
-    ("something after it", b'{"type":"MAIL"}}', "trailing characters"),
-    ("a value after it", b"{}{}", "trailing characters"),
-    ("not a number", b'{"payload":NaN}', "NaN"),
-    ("not a number within a payload", b'{"payload":[1,{"a":NaN}]}', "NaN"),
-    ("infinity", b'{"payload":Infinity}', "Infinity"),
-    ("infinity below zero", b'{"delay_seconds":-Infinity}', "Infinity"),
-    ("a number with a zero in front", b'{"priority":01}', "invalid number"),
-    ("a comment", b'{"payload":/* nothing */1}', "not allow comments (byte 11)"),
-    ("a comma too many", b'{"payload":[1,]}', "trailing comma"),
-    ("a raw line break in a string", b'{"payload":"a\nb"}', "invalid character"),
-    ("two byte order marks", b"\xef\xbb\xbf" * 2 + b"{}", "invalid character"),
-    ("UTF-16", '{"type":"MAIL"}'.encode("utf-16"), "UTF-16"),
-    ("UTF-16 without a mark", '{"type":"MAIL"}'.encode("utf-16-le"), "UTF-16"),
-    ("a Markdown code fence", b"```json\n{}\n```", "code fence"),
-    ("not UTF-8", b'{"payload":"\xff"}', "not UTF-8 (byte 12)"),
-    ("a surrogate in UTF-8", b'{"payload":"\xed\xa0\x80"}', "not UTF-8"),
-    ("half an escaped surrogate pair", rb'{"payload":"\ud83d!"}', "surrogate"),
-    ("half a pair before another escape", rb'{"payload":"\ud83d\u0041"}', "surrogate"),
-    ("the other half", rb'{"payload":"\ude00"}', "surrogate"),
-    ("arrays beyond the limit", b'{"payload":' + b"[" * DEEPER + b"]" * DEEPER + b"}", "nested too deeply"),
-    ("objects beyond the limit", b'{"payload":' + b'{"a":' * DEEPER + b"1" + b"}" * DEEPER + b"}", "nested too deeply"),
-    ("a depth bomb", b'{"payload":' + b"[" * BOMB + b"]" * BOMB + b"}", "nested too deeply"),
-    ("a depth bomb that never closes", b'{"payload":' + b"[" * BOMB, "nested too deeply"),
-    ("a depth bomb in a batch", b"[{},{" + b'"payload":' + b"[" * DEEPER + b"]" * DEEPER + b"}]", "/1/payload"),
-]
+NOT_JSON: dict[str, bytes] = {
+    "not JSON at all": b"Type=TIME_CRITICAL",
+    "white space alone": b"  \n",
+    "cut short": b'{"type":"MAI',
+    "a word of another language": b'{"payload":undefined}',
+    "single quotes": b"{'type':'MAIL'}",
+    "something after it": b'{"type":"MAIL"}}',
+    "a value after it": b"{}{}",
+    "not a number": b'{"payload":NaN}',
+    "not a number within a payload": b'{"payload":[1,{"a":NaN}]}',
+    "infinity": b'{"payload":Infinity}',
+    "infinity below zero": b'{"delay_seconds":-Infinity}',
+    "a number with a zero in front": b'{"priority":01}',
+    "a comment": b'{"payload":/* nothing */1}',
+    "a comma too many": b'{"payload":[1,]}',
+    "a raw line break in a string": b'{"payload":"a\nb"}',
+    "two byte order marks": b"\xef\xbb\xbf" * 2 + b"{}",
+    "UTF-16": '{"type":"MAIL"}'.encode("utf-16"),
+    "UTF-16 without a mark": '{"type":"MAIL"}'.encode("utf-16-le"),
+    "a Markdown code fence": b"```json\n{}\n```",
+    "not UTF-8": b'{"payload":"\xff"}',
+    "a surrogate in UTF-8": b'{"payload":"\xed\xa0\x80"}',
+    "half an escaped surrogate pair": rb'{"payload":"\ud83d!"}',
+    "half a pair before another escape": rb'{"payload":"\ud83d\u0041"}',
+    "the other half": rb'{"payload":"\ude00"}',
+    "arrays beyond the limit": b'{"payload":' + b"[" * DEEPER + b"]" * DEEPER + b"}",
+    "objects beyond the limit": b'{"payload":' + b'{"a":' * DEEPER + b"1" + b"}" * DEEPER + b"}",
+    "a depth bomb": b'{"payload":' + b"[" * BOMB + b"]" * BOMB + b"}",
+    "a depth bomb that never closes": b'{"payload":' + b"[" * BOMB,
+    "a depth bomb in a batch": b"[{},{" + b'"payload":' + b"[" * DEEPER + b"]" * DEEPER + b"}]",
+}
 
 WRONG_FIELDS: list[tuple[tuple[str, str], Any, str]] = [
     (ENQUEUE, "text", ""),
@@ -388,11 +388,11 @@ def assert_refused(reply: Reply, status: int, code: str) -> dict[str, Any]:
     return problem
 
 
-@pytest.mark.parametrize(("body", "said"), [case[1:] for case in NOT_JSON], ids=[case[0] for case in NOT_JSON])
-def test_invalid_json_is_refused(web: Web, body: bytes, said: str) -> None:
+@pytest.mark.parametrize("case", NOT_JSON)
+def test_invalid_json_is_refused(web: Web, case: str, wording) -> None:
     """400 invalid_json with the reason; the next request succeeds."""
-    problem = assert_refused(web.request(*ENQUEUE, body, JSON), 400, "invalid_json")
-    assert said in problem["detail"]
+    problem = assert_refused(web.request(*ENQUEUE, NOT_JSON[case], JSON), 400, "invalid_json")
+    assert problem["detail"] == wording
     assert web.replica.kinds == []
     assert web.send(*ENQUEUE, {}).json == {"id": 1}
 
@@ -416,12 +416,12 @@ def test_a_number_too_large_for_a_float_is_valid_only_in_a_payload(web: Web) -> 
 
 @pytest.mark.parametrize(("call", "value", "pointer"), WRONG_FIELDS)
 def test_an_invalid_field_is_refused_with_a_pointer_to_it(
-    web: Web, call: tuple[str, str], value: Any, pointer: str
+    web: Web, call: tuple[str, str], value: Any, pointer: str, wording
 ) -> None:
     """422 invalid_field; the detail begins with the JSON pointer."""
     problem = assert_refused(web.request(*call, json.dumps(value).encode(), JSON), 422, "invalid_field")
     assert problem["pointer"] == pointer
-    assert problem["detail"].startswith(f"{pointer or 'the body'}: ")
+    assert problem["detail"].startswith(f"{pointer}: ") if pointer else problem["detail"] == wording
     assert "`str`" not in problem["detail"]
     assert web.replica.kinds == []
 
@@ -445,10 +445,10 @@ def test_brackets_in_strings_do_not_count_as_nesting(web: Web) -> None:
 
 
 @pytest.mark.parametrize("verb", VERBS)
-def test_a_request_for_several_jobs_needs_a_body(web: Web, verb: str) -> None:
+def test_a_request_for_several_jobs_needs_a_body(web: Web, verb: str, wording) -> None:
     """It has to name the jobs."""
     problem = assert_refused(web.send("POST", f"/jobs/{verb}"), 422, "invalid_field")
-    assert "required" in problem["detail"]
+    assert problem["detail"] == wording
 
 
 @pytest.mark.parametrize(
@@ -468,10 +468,10 @@ def test_an_unsupported_content_type_is_refused(web: Web, content_type: str, sai
     assert said in problem["detail"]
 
 
-def test_a_compressed_body_is_refused(web: Web) -> None:
+def test_a_compressed_body_is_refused(web: Web, wording) -> None:
     """415; `Accept-Encoding` says that none is accepted."""
     response = web.request(*ENQUEUE, gzip.compress(b"{}"), {"Content-Encoding": "gzip"})
-    assert "compressed (gzip)" in assert_refused(response, 415, "unsupported_media_type")["detail"]
+    assert assert_refused(response, 415, "unsupported_media_type")["detail"] == wording
     assert response.headers["Accept-Encoding"] == "identity"
 
 
@@ -532,12 +532,12 @@ def test_a_body_over_the_limit_is_refused(web: Web, *, chunked: bool) -> None:
         ("PATCH", "/livez", "GET"),
     ],
 )
-def test_a_wrong_method_is_refused(web: Web, method: str, path: str, allowed: str) -> None:
+def test_a_wrong_method_is_refused(web: Web, method: str, path: str, allowed: str, wording) -> None:
     """405 with Allow; the detail names the allowed method."""
     reply = web.send(method, path)
     problem = assert_refused(reply, 405, "method_not_allowed")
     assert allowed in reply.headers["Allow"].split(", ")
-    assert problem["detail"].endswith(f"only {allowed}")
+    assert problem["detail"] == wording
 
 
 def test_options_of_the_whole_server(web: Web) -> None:

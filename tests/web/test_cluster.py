@@ -53,9 +53,9 @@ def test_a_node_is_ready_unless_the_replica_reports_a_reason(web: Web, path: str
     """Then it is 503 with that reason."""
     reply = web.send("GET", path)
     assert (reply.status, reply.json) == (200, {"status": "ready"})
-    web.replica.status = msgspec.structs.replace(READY, leader=None, not_ready="no leader is known")
+    web.replica.status = msgspec.structs.replace(READY, leader=None, not_ready="some reason")
     reply = web.send("GET", path)
-    assert (reply.status, reply.json["code"], reply.json["detail"]) == (503, "not_ready", "no leader is known")
+    assert (reply.status, reply.json["code"], reply.json["detail"]) == (503, "not_ready", "some reason")
     assert reply.headers["Retry-After"] == "1"
 
 

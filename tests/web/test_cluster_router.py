@@ -141,15 +141,17 @@ def answer_with(router: Router, monkeypatch: pytest.MonkeyPatch, status_of: Call
 
 
 def test_an_error_of_a_cluster_is_not_taken_for_an_empty_answer(
-    router: Router, monkeypatch: pytest.MonkeyPatch
+    router: Router, monkeypatch: pytest.MonkeyPatch, wording
 ) -> None:
     """South has jobs of the queue, but does not know the caller's token yet."""
     answer_with(router, monkeypatch, lambda cluster, _method: 401 if cluster == "south" else 200)
     router.queues.learn("south", "s", frozenset([mark_of("mail")]))
-    with pytest.raises(Unavailable, match="'mail': the cluster south responds with 401"):
+    with pytest.raises(Unavailable) as raised:
         router.ask_others(environ("/jobs/left"), ("mail",))
-    with pytest.raises(Unavailable, match="'mail': the cluster south responds with 401"):
+    assert str(raised.value) == wording
+    with pytest.raises(Unavailable) as raised:
         router._set_queue("north", "/queues/mail", environ("/queues/mail/pause"))
+    assert str(raised.value) == wording
     assert router.ask_others(environ("/jobs/left"), ("news",)) == []
 
 
@@ -168,19 +170,21 @@ def test_jobs_of_one_cluster_are_delivered_although_the_next_refuses(
     assert receive_jobs(router, environ("/jobs/dequeue"), wanted).status.startswith("200")
 
 
-def test_what_cannot_be_divided_is_refused(router: Router) -> None:
+def test_what_cannot_be_divided_is_refused(router: Router, wording) -> None:
     """The error names the clusters."""
     for request in (jobs("mail", "s-mail"), Update([5], Changes(queue="s-mail"))):
-        with pytest.raises(Refused, match=r"the request spans several clusters: (north, south|south, north)"):
+        with pytest.raises(Refused) as raised:
             router.check(environ(), request)
+        assert str(raised.value).replace("south, north", "north, south") == wording
 
 
-def test_a_chosen_cluster_refuses_jobs_that_belong_to_another(router: Router) -> None:
+def test_a_chosen_cluster_refuses_jobs_that_belong_to_another(router: Router, wording) -> None:
     """New ones and those with ids; but it shows what it has of any queue."""
     chosen = environ(**{FORWARDED: CHOSEN})
     for request in (jobs("s-mail"), GetJob(SOUTH), Update([5], Changes(queue="s-mail"))):
-        with pytest.raises(Refused, match="belongs to the cluster south, not to north: omit the parameter cluster"):
+        with pytest.raises(Refused) as raised:
             router.check(chosen, request)
+        assert str(raised.value) == wording
     router.check(chosen, ListJobs(queue="s-mail"))
 
 

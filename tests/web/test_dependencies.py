@@ -60,11 +60,11 @@ def test_invalid_parents_are_refused_with_a_pointer(web: Web, body: Any, pointer
     assert web.send("GET", "/jobs/stats").json["total"] == 0
 
 
-def test_a_job_cannot_depend_on_an_unknown_job(web: Web) -> None:
+def test_a_job_cannot_depend_on_an_unknown_job(web: Web, wording) -> None:
     """409 with the id of the unknown job; no job of the request is added."""
     reply = web.send("PUT", "/jobs/enqueue", [{}, {"depends_on": [17]}])
     assert (reply.status, reply.json["code"]) == (409, "parent_not_found")
-    assert "job 17" in reply.json["detail"]
+    assert reply.json["detail"] == wording
     assert web.send("GET", "/jobs/stats").json["total"] == 0
 
 

@@ -241,7 +241,7 @@ def test_duplicates_in_a_batch_are_reported_by_position(web: Web) -> None:
         ({"unique_scope": "queued"}, "dequeue"),
         ({"unique_scope": "unfinished"}, "conclude"),
         ({}, "conclude"),
-        ({"unique_seconds": 60}, "a minute"),
+        ({"unique_seconds": 60}, "minute"),
     ],
 )
 def test_the_scope_sets_how_long_a_unique_key_is_held(
@@ -254,7 +254,7 @@ def test_the_scope_sets_how_long_a_unique_key_is_held(
     steps = {
         "dequeue": lambda: None,
         "conclude": lambda: web.send("POST", "/jobs/1/conclude"),
-        "a minute": lambda: setattr(replica, "clock_ahead_ms", 60_000),
+        "minute": lambda: setattr(replica, "clock_ahead_ms", 60_000),
     }
     for step, take in steps.items():
         take()

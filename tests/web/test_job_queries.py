@@ -137,22 +137,22 @@ def test_an_index_that_is_not_reached_in_time_is_answered_503(web: Web) -> None:
 
 
 @pytest.mark.parametrize("value", ["", "-1", "x", "1.5", "9223372036854775808", "1" * 40, "%D9%A1"])
-def test_an_invalid_min_index_is_refused(web: Web, value: str) -> None:
+def test_an_invalid_min_index_is_refused(web: Web, value: str, wording) -> None:
     """422 that names the parameter."""
     reply = web.send("GET", f"/jobs/stats?min_index={value}")
     assert (reply.status, reply.json["code"]) == (422, "invalid_field")
-    assert "the parameter min_index" in reply.json["detail"]
+    assert reply.json["detail"] == wording
 
 
 @pytest.mark.parametrize("path", PATHS)
 @pytest.mark.parametrize(
     "query", ["consistency=eventual", "consistency=", "consistency", "stale=1", "consistency=stale&x=1"]
 )
-def test_unknown_parameters_and_values_are_refused(web: Web, path: str, query: str) -> None:
+def test_unknown_parameters_and_values_are_refused(web: Web, path: str, query: str, wording) -> None:
     """422 invalid_field."""
     reply = web.send("GET", f"{path}?{query}")
     assert (reply.status, reply.json["code"]) == (422, "invalid_field")
-    assert "parameter" in reply.json["detail"]
+    assert reply.json["detail"] == wording
 
 
 # -- history, explain --------------------------------------------------------------------------------
@@ -285,11 +285,11 @@ def test_a_finished_job_is_returned_without_waiting(web: Web, replica: StandInRe
     "query",
     ["wait=-1", "wait=60.1", "wait=", "wait=nan", "wait=1e9", "wait=1&until=dead", "until=finished", "wait=1&wait=2"],
 )
-def test_an_invalid_wait_is_refused(web: Web, query: str) -> None:
+def test_an_invalid_wait_is_refused(web: Web, query: str, wording) -> None:
     """422 that names the parameter."""
     reply = web.send("GET", f"/jobs/1?{query}")
     assert (reply.status, reply.json["code"]) == (422, "invalid_field")
-    assert "parameter" in reply.json["detail"]
+    assert reply.json["detail"] == wording
 
 
 # -- `GET /jobs` -----------------------------------------------------------------------------------
@@ -413,7 +413,7 @@ def test_a_page_without_payloads_has_the_last_line_of_errors(web: Web) -> None:
     web.given_jobs(payload="long", attributes={"a": {"data_type": "String", "value": "b"}}, tags={"to": "ada"})
     web.given_jobs(2)
     web.send("POST", "/jobs/dequeue", {"count": 3})
-    error = 'Traceback (most recent call last):\n  File "a.py", line 3\nValueError: no address\n'
+    error = 'Traceback (most recent call last):\n  File "a.py", line 3\nValueError: blank address\n'
     web.send("POST", "/jobs/1/fail", {"error": error, "retryable": False})
     web.send("POST", "/jobs/2/end-lease")
     web.send("POST", "/jobs/3/conclude", {"result": "long"})
@@ -422,7 +422,7 @@ def test_a_page_without_payloads_has_the_last_line_of_errors(web: Web) -> None:
 
     whole = web.send("GET", "/jobs/1").json
     assert (whole.pop("errors")[0]["error"], whole.pop("attributes").keys()) == (error, {"a"})
-    assert dead == whole | {"payload": None, "last_error": "ValueError: no address"}
+    assert dead == whole | {"payload": None, "last_error": "ValueError: blank address"}
     assert lost["last_error"] == ""
     assert concluded.keys() == lost.keys() - {"last_error"} | {"finished_at"}
 

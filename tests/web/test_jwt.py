@@ -140,28 +140,30 @@ def test_missing_or_invalid_claims_grant_nothing(tmp_path: Path, changed: Any, r
 
 
 @pytest.mark.parametrize(
-    ("changed", "words"),
+    "changed",
     [
-        ({"aud": "another"}, "another audience"),
-        ({"aud": None}, "lacks"),
-        ({"iss": ISSUER + "/"}, "another issuer"),
-        ({"iss": None}, "lacks"),
-        ({"exp": None}, "lacks"),
-        ({"sub": None}, "lacks"),
-        ({"cqueue_roles": "admin"}, "the role admin requires access to all queues"),
+        {"aud": "another"},
+        {"aud": None},
+        {"iss": ISSUER + "/"},
+        {"iss": None},
+        {"exp": None},
+        {"sub": None},
+        {"cqueue_roles": "admin"},
     ],
 )
-def test_a_token_with_wrong_or_missing_claims_is_refused(tmp_path: Path, changed: Any, words: str) -> None:
+def test_a_token_with_wrong_or_missing_claims_is_refused(tmp_path: Path, changed: Any, wording) -> None:
     """For another audience or issuer, without a required claim, or for an admin with limited queues."""
-    with pytest.raises(InvalidToken, match=words):
+    with pytest.raises(InvalidToken) as raised:
         given_provider(tmp_path).check(signed(**changed))
+    assert str(raised.value) == wording
 
 
-@pytest.mark.parametrize(("claim", "in_s", "words"), [("exp", -60, "expired"), ("nbf", 600, "not valid yet")])
-def test_a_token_outside_its_period_of_validity_is_refused(tmp_path: Path, claim: str, in_s: int, words: str) -> None:
+@pytest.mark.parametrize(("claim", "in_s"), [("exp", -60), ("nbf", 600)])
+def test_a_token_outside_its_period_of_validity_is_refused(tmp_path: Path, claim: str, in_s: int, wording) -> None:
     """Expired, or not valid yet."""
-    with pytest.raises(InvalidToken, match=words):
+    with pytest.raises(InvalidToken) as raised:
         given_provider(tmp_path).check(signed(**{claim: int(time.time()) + in_s}))
+    assert str(raised.value) == wording
 
 
 def test_a_token_that_has_just_expired_is_accepted(tmp_path: Path) -> None:
@@ -214,23 +216,24 @@ def test_a_key_without_a_kid_is_for_tokens_without_one(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("keys", "words"),
+    "keys",
     [
-        ([], "no key"),
-        ([JWKS[3]], "no key"),
-        ([JWKS[0], JWKS[0]], "same kid"),
-        ([{"kty": "oct", "k": "c2VjcmV0", "kid": "x"}], "no key .*: unsupported or invalid keys: kid 'x' kty 'oct'"),
-        ([{**JWKS[0], "alg": "HS256"}], "alg 'HS256'"),
-        ([{**JWKS[0], "n": "!"}], "invalid keys: kid 'rsa'"),
-        ([{}], "a key without kty"),
-        ([7], "not a JWKS file"),
-        (7, "not a JWKS file"),
+        [],
+        [JWKS[3]],
+        [JWKS[0], JWKS[0]],
+        [{"kty": "oct", "k": "c2VjcmV0", "kid": "x"}],
+        [{**JWKS[0], "alg": "HS256"}],
+        [{**JWKS[0], "n": "!"}],
+        [{}],
+        [7],
+        7,
     ],
 )
-def test_a_jwks_file_that_cannot_be_used_is_refused(tmp_path: Path, keys: object, words: str) -> None:
+def test_a_jwks_file_that_cannot_be_used_is_refused(tmp_path: Path, keys: object, wording) -> None:
     """Also one that has only symmetric keys; the error does not contain them."""
-    with pytest.raises(Unusable, match=words) as caught:
+    with pytest.raises(Unusable) as caught:
         given_provider(tmp_path, keys)
+    assert str(caught.value) == wording
     assert caught.value.exit_code == EXIT_CONFIG
     assert "c2VjcmV0" not in caught.value.detail
 
@@ -259,25 +262,28 @@ def test_a_key_that_cannot_be_used_is_ignored(
     assert "c2VjcmV0" not in record.getMessage()
 
 
-def test_a_jwks_file_saved_on_windows_is_read(tmp_path: Path) -> None:
+def test_a_jwks_file_saved_on_windows_is_read(tmp_path: Path, wording) -> None:
     """With a byte order mark; a file in UTF-16 is refused with an error that names the encoding."""
     path = Path(given_jwks(tmp_path))
     text = path.read_text()
     path.write_text("\ufeff" + text, encoding="utf-8")
     Jwts(Settings(jwt_issuer=ISSUER, jwt_audience=AUDIENCE, jwt_jwks=str(path))).load_keys()
     path.write_text(text, encoding="utf-16")
-    with pytest.raises(Unusable, match="is UTF-16"):
+    with pytest.raises(Unusable) as raised:
         Jwts(Settings(jwt_issuer=ISSUER, jwt_audience=AUDIENCE, jwt_jwks=str(path))).load_keys()
+    assert str(raised.value) == wording
 
 
-def test_a_missing_jwks_file_or_one_that_is_not_json_is_refused(tmp_path: Path) -> None:
+def test_a_missing_jwks_file_or_one_that_is_not_json_is_refused(tmp_path: Path, wording) -> None:
     """The error has the option and the path."""
-    with pytest.raises(Unusable, match="--jwt-jwks: nowhere: cannot be read"):
+    with pytest.raises(Unusable) as raised:
         Jwts(Settings(jwt_issuer=ISSUER, jwt_audience=AUDIENCE, jwt_jwks="nowhere"))
+    assert str(raised.value) == wording
     path = tmp_path / "jwks.json"
     path.write_text("{")
-    with pytest.raises(Unusable, match="is not JSON: it ends too early"):
+    with pytest.raises(Unusable) as raised:
         Jwts(Settings(jwt_issuer=ISSUER, jwt_audience=AUDIENCE, jwt_jwks=str(path))).load_keys()
+    assert str(raised.value) == wording
 
 
 def test_a_verified_token_is_cached_until_it_expires(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -151,7 +151,7 @@ def answer_on(said: BinaryIO) -> tuple[int, dict[str, str], Any]:
     return status, headers, json.loads(said.read(int(headers["content-length"])))
 
 
-def test_a_refusal_is_a_problem_and_keeps_the_connection_open(crowded: Web) -> None:
+def test_a_refusal_is_a_problem_and_keeps_the_connection_open(crowded: Web, wording) -> None:
     """The body is skipped, even if it arrives later; a health check after it is answered."""
     with connected(crowded) as connection, connection.makefile("rb") as said:
         head, body = ENQUEUE.replace("Host", "X-Request-Id: mine-1\r\nHost").split(BODY)[0], BODY
@@ -161,9 +161,9 @@ def test_a_refusal_is_a_problem_and_keeps_the_connection_open(crowded: Web) -> N
         assert status == 503
         assert problem == {
             "type": "urn:cqueue:problem:overloaded",
-            "title": "The node is overloaded",
+            "title": wording,
             "status": 503,
-            "detail": "this node is overloaded",
+            "detail": wording,
             "instance": "/jobs/enqueue",
             "code": "overloaded",
             "request_id": "mine-1",

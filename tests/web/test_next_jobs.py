@@ -19,7 +19,7 @@ from tests.web.replica import StandInReplica
 from tests.web.web import ANSWER_S, Reply, Web
 
 UNKNOWN = ipc.UNKNOWN, Failure("outcome_unknown", "who knows")
-NO_LEADER = ipc.UNAVAILABLE, Failure("no_leader", "an election", 1)
+NO_LEADER = ipc.UNAVAILABLE, Failure("no_leader", "election", 1)
 
 
 def counts(web: Web) -> tuple[int, int]:

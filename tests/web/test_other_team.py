@@ -125,9 +125,9 @@ def test_no_route_shows_or_changes_what_belongs_to_another_team(secured: Secured
     }
 
 
-def test_a_comparison_says_that_another_team_has_the_name_of_a_schedule(secured):
+def test_a_comparison_says_that_another_team_has_the_name_of_a_schedule(secured, wording):
     asked = {"kind": "schedules", "settings": {"every_seconds": 60, "job": {"queue": "mail"}}}
     taken = secured.call("mail", "POST", "/declarations/compare", asked | {"name": QUEUE})
-    assert (taken.status_code, "this name is taken" in taken.json["detail"]) == (403, True)
+    assert (taken.status_code, taken.json["detail"]) == (403, wording)
     assert PRIVATE not in taken.text
     assert "refusal" not in secured.call("mail", "POST", "/declarations/compare", asked | {"name": "free"}).json

@@ -52,8 +52,10 @@ def test_a_push_host_has_to_be_listed(said: tuple[str, ...], host: str, may: boo
 )
 def test_addresses_that_are_not_public_have_to_be_listed(address: str) -> None:
     """Also IPv6 addresses that lead to an IPv4 address which is not public."""
-    with pytest.raises(Forbidden, match="not public"):
+    with pytest.raises(Forbidden) as raised:
         PushHosts(("*",)).address_of(address, 80)
+    assert "--push-hosts" in str(raised.value)
+    assert address in str(raised.value)
     assert PushHosts(("*", address)).address_of(address, 80) == address
 
 
@@ -63,10 +65,11 @@ def test_a_public_address_is_allowed_if_its_host_is_listed(address: str) -> None
     assert PushHosts(("*",)).address_of(address, 443) == address
 
 
-def test_an_invalid_host_name_has_no_address() -> None:
+def test_an_invalid_host_name_has_no_address(wording) -> None:
     """An OSError, as for a name that cannot be resolved, so that the attempt fails."""
-    with pytest.raises(OSError, match=r"a\.\.b is not a valid host name"):
+    with pytest.raises(OSError) as raised:  # noqa: PT011 - compared below
         PushHosts(("*",)).address_of("a..b", 80)
+    assert str(raised.value) == wording
 
 
 @pytest.mark.parametrize(
@@ -103,11 +106,11 @@ def test_an_invalid_target_is_refused_with_a_pointer(web: Web, said: dict[str, A
     ("said", "pause_s"),
     [("0", 1), ("7", 7), ("99999999999", 3_600), ("soon", None), ("", None), ("-1", None), ("Thu, 01 Jan 1970", None)],
 )
-def test_retry_after_of_a_target_sets_a_pause_within_limits(said: str, pause_s: float | None) -> None:
+def test_retry_after_of_a_target_sets_a_pause_within_limits(said: str, pause_s: float | None, wording) -> None:
     """Without a valid value the response is an ordinary failure."""
     answer = delivery.answer_of(503, HTTPHeaderDict({"Retry-After": said}), b"")
-    error = "the target responded with 503 Service Unavailable"
-    assert answer == (Failed(error) if pause_s is None else NotNow(error, pause_s))
+    assert answer.error == wording
+    assert answer == (Failed(answer.error) if pause_s is None else NotNow(answer.error, pause_s))
 
 
 def test_retry_after_of_a_target_may_be_a_date() -> None:
@@ -118,7 +121,8 @@ def test_retry_after_of_a_target_may_be_a_date() -> None:
     assert 90 < answer.pause_s <= 100
 
 
-def test_an_unknown_status_is_reported_by_its_number() -> None:
+def test_an_unknown_status_is_reported_by_its_number(wording) -> None:
     """Retry-After sets a pause only with 429 and 503."""
-    assert delivery.answer_of(599, HTTPHeaderDict({"Retry-After": "1"}), b"") == Failed("the target responded with 599")
+    answer = delivery.answer_of(599, HTTPHeaderDict({"Retry-After": "1"}), b"")
+    assert (type(answer), answer.error) == (Failed, wording)
     assert delivery.answer_of(299, HTTPHeaderDict(), b"") == Taken(None)

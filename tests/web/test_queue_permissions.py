@@ -170,19 +170,20 @@ def test_permitted_queues_work_as_usual(secured: SecuredApp) -> None:
 
 
 @pytest.mark.parametrize(
-    ("queues", "roles", "words"),
+    ("queues", "roles"),
     [
-        (["mail"], {"admin"}, "the role admin requires access to all queues"),
-        (["a"] * (QUEUES_MAX + 1), {"viewer"}, f"at most {QUEUES_MAX} queues"),
-        (["é" * (QUEUES_BYTES_MAX // 2), "a"], {"viewer"}, f"{QUEUES_BYTES_MAX} bytes"),
-        ([""], {"viewer"}, "a name or a pattern"),
-        (["a\n"], {"viewer"}, "printable"),
+        (["mail"], {"admin"}),
+        (["a"] * (QUEUES_MAX + 1), {"viewer"}),
+        (["é" * (QUEUES_BYTES_MAX // 2), "a"], {"viewer"}),
+        ([""], {"viewer"}),
+        (["a\n"], {"viewer"}),
     ],
 )
-def test_queue_patterns_have_limits(queues: list[str], roles: Any, words: str) -> None:
+def test_queue_patterns_have_limits(queues: list[str], roles: Any, wording) -> None:
     """For their number, their size and their characters; an admin always has all queues."""
-    with pytest.raises(ValueError, match=words):
+    with pytest.raises(ValueError) as raised:  # noqa: PT011 - compared below
         check_patterns(queues, frozenset(roles))
+    assert str(raised.value) == wording
 
 
 def test_every_enqueue_is_checked_against_the_share_of_queues() -> None:

@@ -257,12 +257,12 @@ def test_a_name_in_the_path_is_percent_decoded(web: Web, name: str) -> None:
     [("$own", 422), ("a%0Ab", 422), ("x" * 129, 422), ("%E2%80%8B", 422), ("a%2Fb", 404), ("", 404)],
 )
 @pytest.mark.parametrize("method", ["GET", "PATCH", "DELETE"])
-def test_an_invalid_name_is_refused(web: Web, method: str, name: str, status: int) -> None:
+def test_an_invalid_name_is_refused(web: Web, method: str, name: str, status: int, wording) -> None:
     """422 with a detail about the path. With a slash the path is another one, and unknown."""
     reply = web.send(method, f"/queues/{name}")
     assert reply.status == status
     if status == 422:
-        assert reply.json["detail"].startswith("the queue's name in the path")
+        assert reply.json["detail"] == wording
     assert web.replica.kinds == []
 
 

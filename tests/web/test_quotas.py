@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from cqueue.core.types import constants
+from tests.harness.wording import without_numbers
 from tests.web.web import Web
 
 
-def test_a_full_quota_refuses_jobs_and_is_in_the_status(web: Web) -> None:
+def test_a_full_quota_refuses_jobs_and_is_in_the_status(web: Web, wording) -> None:
     """The status names the queues that hold the most."""
     web.send("PUT", "/quotas/shop-*", {"max_bytes": 15_000})
     for queue, size in (("shop-a", 1_000), ("shop-b", 8_000), ("other", 9_000)):
@@ -14,7 +15,7 @@ def test_a_full_quota_refuses_jobs_and_is_in_the_status(web: Web) -> None:
 
     refused = web.send("PUT", "/jobs/enqueue", {"queue": "shop-a", "payload": "x" * 1_000})
 
-    assert (refused.status, refused.json["detail"]) == (503, "the quota 'shop-*' of 15000 bytes is used up")
+    assert (refused.status, refused.json["code"], refused.json["detail"]) == (503, "queue_full", wording)
     assert [each["bytes"] for each in web.send("GET", "/queues").json["queues"]] == [9_307, 1_307, 8_307]
     assert web.send("GET", "/status").json["limits"] == [
         {
@@ -27,7 +28,7 @@ def test_a_full_quota_refuses_jobs_and_is_in_the_status(web: Web) -> None:
     ]
 
 
-def test_setting_a_quota_warns_of_what_does_not_fit(web: Web) -> None:
+def test_setting_a_quota_warns_of_what_does_not_fit(web: Web, wording) -> None:
     """A quota within another one does not count twice."""
 
     def warnings(pattern: str, max_bytes: int) -> str:
@@ -37,5 +38,5 @@ def test_setting_a_quota_warns_of_what_does_not_fit(web: Web) -> None:
     web.send("PUT", "/jobs/enqueue", {"queue": "small"})
 
     assert (warnings("a-*", half), warnings("a-mail-*", half)) == ("", "")
-    assert "exceeded, even with its margin" in warnings("small", 1)
-    assert "with their margins add up to" in warnings("b-*", half)
+    assert without_numbers(warnings("small", 1)) == wording
+    assert without_numbers(warnings("b-*", half)) == wording

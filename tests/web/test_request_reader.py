@@ -48,19 +48,19 @@ def assert_too_slow(answer: bytes) -> dict[str, Any]:
 @pytest.mark.parametrize(
     "begun", ["P", "PUT /jobs/enqueue HTTP/1.1\r\n", "PUT /jobs/enqueue HTTP/1.1\r\nHost: x\r\nX:"]
 )
-def test_an_incomplete_head_is_answered_408(hasty: Web, begun: str) -> None:
+def test_an_incomplete_head_is_answered_408(hasty: Web, begun: str, wording) -> None:
     """Wherever it ends."""
-    assert "head" in assert_too_slow(said_to(hasty, begun))["detail"]
+    assert assert_too_slow(said_to(hasty, begun))["detail"] == wording
 
 
 @pytest.mark.parametrize("length", ["Content-Length: 100", "Transfer-Encoding: chunked"])
 @pytest.mark.parametrize("body", ["", "1"])
-def test_an_incomplete_body_is_answered_408(hasty: Web, length: str, body: str) -> None:
+def test_an_incomplete_body_is_answered_408(hasty: Web, length: str, body: str, wording) -> None:
     """Nothing is changed."""
     for call in ("PUT /jobs/enqueue", "POST /jobs/cancel"):
         answer = said_to(hasty, f"{call} HTTP/1.1\r\nHost: x\r\n{JSON}{length}\r\n\r\n{body}")
         problem = assert_too_slow(answer)
-        assert "body" in problem["detail"]
+        assert problem["detail"] == wording
         assert problem["instance"] == call.split()[1]
     assert sum(hasty.send("GET", "/jobs/stats").json["jobs"].values()) == 0
 

@@ -220,14 +220,14 @@ def test_a_lease_can_end_early(web: Web, replica: StandInReplica) -> None:
 def test_of_a_long_error_the_end_is_kept(web: Web) -> None:
     """A traceback names the error in its last line. Errors of earlier attempts are cut further."""
     web.given_job_in_progress()
-    text = "x" * constants.ERROR_CHARS_MAX + "the end"
+    text = "x" * constants.ERROR_CHARS_MAX + "its tail"
     [error] = _say(web, "fail", error=text, retry_in_seconds=0).json["errors"]
     assert len(error["error"]) == constants.ERROR_CHARS_MAX
-    assert error["error"].endswith("x" * 1_000 + "the end")
+    assert error["error"].endswith("x" * 1_000 + "its tail")
     web.send("POST", "/jobs/dequeue")
     errors = _say(web, "fail", error="no").json["errors"]
     assert [len(error["error"]) for error in errors] == [constants.OLD_ERROR_CHARS_MAX, 2]
-    assert errors[0]["error"].endswith("the end")
+    assert errors[0]["error"].endswith("its tail")
 
 
 def test_a_consumer_can_log_lines(web: Web) -> None:

@@ -222,13 +222,13 @@ def test_a_message_with_a_key_can_be_sent_again(web: Web) -> None:
     assert web.send("PUT", "/jobs/enqueue", {"payload": 1}, Idempotency_Key="k-1").json == first["body"]
 
 
-def test_a_message_cannot_ask_for_the_next_job(web: Web) -> None:
+def test_a_message_cannot_ask_for_the_next_job(web: Web, wording) -> None:
     """Jobs are pushed. The job of the message stays as it is."""
     web.given_job_in_progress()
     with StreamClient(web.port) as client:
         answer = client.ask("conclude", {"ids": [1], "next": {}})
     assert (answer["status"], answer["body"]["code"], answer["body"]["pointer"]) == (422, "invalid_field", "/next")
-    assert "subscribe" in answer["body"]["detail"]
+    assert answer["body"]["detail"] == wording
     assert web.send("GET", "/jobs/1").json["status"] == "IN_PROGRESS"
 
 
@@ -380,12 +380,12 @@ def test_an_interrupted_subscription_continues_by_itself(web: Web) -> None:
         ("{", 4400, "invalid_json: "),
         ('[{"do": "enqueue", "id": 1}, NaN]', 4400, "invalid_json: "),
         ("7", 4422, "invalid_field: "),
-        ('{"do": "enqueue"}', 4422, "invalid_field: /id: the field is required"),
+        ('{"do": "enqueue"}', 4422, "invalid_field: /id"),
         ('{"do": "enqueue", "id": null}', 4422, "invalid_field: /id"),
-        ('{"do": "enqueue", "id": 1, "token": 2}', 4422, "invalid_field: /token: unknown field"),
-        ('{"do": "fly", "id": 1}', 4404, "unknown_verb: unknown verb 'fly'"),
+        ('{"do": "enqueue", "id": 1, "token": 2}', 4422, "invalid_field: /token"),
+        ('{"do": "fly", "id": 1}', 4404, "unknown_verb: "),
         ('{"do": "dequeue", "id": 1}', 4404, "unknown_verb: "),
-        ('{"do": "subscribe", "id": 1}', 4422, "invalid_field: /credit: the field is required"),
+        ('{"do": "subscribe", "id": 1}', 4422, "invalid_field: /credit"),
         ('{"do": "subscribe", "id": 1, "body": {"credit": -1}}', 4422, "invalid_field: /credit"),
         ('{"do": "subscribe", "id": 1, "body": {"credit": 10001}}', 4422, "invalid_field: /credit"),
         ('{"do": "subscribe", "id": 1, "body": {"credit": 1, "wait": 3}}', 4422, "invalid_field: /wait"),
@@ -395,13 +395,16 @@ def test_an_interrupted_subscription_continues_by_itself(web: Web) -> None:
         (b"{}", 1003, ""),
     ],
 )
-def test_an_invalid_message_closes_the_connection(web: Web, frame: str | bytes, code: int, reason: str) -> None:
+def test_an_invalid_message_closes_the_connection(
+    web: Web, frame: str | bytes, code: int, reason: str, wording
+) -> None:
     """The close frame has a code and the reason; the node stays ready."""
     with StreamClient(web.port) as client:
         client.web_socket.send(frame)
         closed = client.closed()
     assert closed[0] == code
     assert closed[1].startswith(reason)
+    assert not reason or closed[1] == wording
     assert web.send("GET", "/readyz").status == 200
 
 
@@ -545,12 +548,12 @@ def test_an_invalid_handshake_gets_an_http_error(web: Web, change: dict[str, str
     assert answer.headers.get("Sec-WebSocket-Version") == (None if status == 422 else "13")
 
 
-def test_a_handshake_without_a_subprotocol_is_refused_with_the_supported_ones(web: Web) -> None:
+def test_a_handshake_without_a_subprotocol_is_refused_with_the_supported_ones(web: Web, wording) -> None:
     """A server may choose only subprotocols that the client offers."""
     headers = {name: value for name, value in HANDSHAKE.items() if name != "Sec-WebSocket-Protocol"}
     answer = web.request("GET", "/stream", None, headers)
     assert answer.status == 400
-    assert f"{JSON} and {MSGPACK}" in answer.json["detail"]
+    assert answer.json["detail"] == wording
 
 
 # -- slow and silent clients ---------------------------------------------------------------------
@@ -649,7 +652,7 @@ def test_a_client_that_disconnects_while_waiting_gets_no_job(web: Web) -> None:
     assert web.send("POST", "/jobs/dequeue").json["attempt"] == 1
 
 
-def test_a_stopping_node_lets_its_clients_settle_their_jobs(own_web: Web) -> None:
+def test_a_stopping_node_lets_its_clients_settle_their_jobs(own_web: Web, wording) -> None:
     """It pushes no more jobs, and closes each connection when all its jobs are settled."""
     with StreamClient(own_web.port) as busy, StreamClient(own_web.port) as idle:
         own_web.given_jobs(2)
@@ -658,7 +661,7 @@ def test_a_stopping_node_lets_its_clients_settle_their_jobs(own_web: Web) -> Non
         idle.ask("subscribe", {"credit": 2})
         own_web.process.send_signal(signal.SIGTERM)
         assert idle.event("drain")["seconds"] > 0
-        assert idle.closed() == (1001, "this node is shutting down")
+        assert idle.closed() == (1001, wording)
         busy.event("drain")
         assert busy.ask("conclude", {"ids": held})["status"] == 200
         assert busy.closed()[0] == 1001

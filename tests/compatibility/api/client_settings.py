@@ -36,7 +36,7 @@ class Backoff(Struct, frozen=True):
 
 class QueueSettings(Struct, frozen=True):
     """The settings of a queue; see `Settings`."""
-'''
+'''  # no message: generated code
 _OPTIONS: Final = '''
 
 class Settings(TypedDict, total=False):

@@ -37,12 +37,13 @@ def test_the_document_has_exactly_the_routes_of_the_application() -> None:
     assert set(OPERATIONS) == set(documents.given_app().routes)
 
 
-def test_a_route_without_a_specification_is_reported() -> None:
+def test_a_route_without_a_specification_is_reported(wording) -> None:
     """The error names the route."""
     app = documents.given_app()
     app.add_url_rule("/new", view_func=test_the_document_is_valid)
-    with pytest.raises(LookupError, match="/new has no specification"):
+    with pytest.raises(LookupError) as raised:
         document(app)
+    assert str(raised.value) == wording
 
 
 def test_generated_files_are_up_to_date() -> None:

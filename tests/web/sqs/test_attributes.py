@@ -74,37 +74,39 @@ def test_system_attributes_describe_a_message(sqs: SqsClient) -> None:
 
 
 @pytest.mark.parametrize(
-    ("name", "value", "told"),
+    ("name", "value"),
     [
-        ("a", {"DataType": "String", "StringValue": ""}, "must contain a non-empty value of type 'String'"),
-        ("a", {"DataType": "Binary", "StringValue": "a"}, "must contain a non-empty value of type 'Binary'"),
-        ("a", {"DataType": "Binary", "BinaryValue": "a"}, "is not Base64"),
-        ("a", {"DataType": "Number", "StringValue": "1x"}, "to a number"),
-        ("a", {"DataType": "Text", "StringValue": "a"}, "Binary, Number, String"),
-        ("a", {"StringValue": "a"}, "Binary, Number, String"),
-        ("AWS.a", {"DataType": "String", "StringValue": "a"}, "name 'AWS.a' is invalid"),
-        ("a..b", {"DataType": "String", "StringValue": "a"}, "name 'a..b' is invalid"),
-        ("a b", {"DataType": "String", "StringValue": "a"}, "name 'a b' is invalid"),
-        ("", {"DataType": "String", "StringValue": "a"}, "name '' is invalid"),
+        ("a", {"DataType": "String", "StringValue": ""}),
+        ("a", {"DataType": "Binary", "StringValue": "a"}),
+        ("a", {"DataType": "Binary", "BinaryValue": "a"}),
+        ("a", {"DataType": "Number", "StringValue": "1x"}),
+        ("a", {"DataType": "Text", "StringValue": "a"}),
+        ("a", {"StringValue": "a"}),
+        ("AWS.a", {"DataType": "String", "StringValue": "a"}),
+        ("a..b", {"DataType": "String", "StringValue": "a"}),
+        ("a b", {"DataType": "String", "StringValue": "a"}),
+        ("", {"DataType": "String", "StringValue": "a"}),
     ],
 )
-def test_an_invalid_attribute_is_refused(sqs: SqsClient, name: str, value: dict[str, str], told: str) -> None:
+def test_an_invalid_attribute_is_refused(sqs: SqsClient, name: str, value: dict[str, str], wording) -> None:
     """The message names it."""
     url = sqs.given_queue()
-    with pytest.raises(SqsFailure, match=told) as failure:
+    with pytest.raises(SqsFailure) as failure:
         sqs.call("SendMessage", QueueUrl=url, MessageBody="a", MessageAttributes={name: value})
+    assert str(failure.value) == wording
     assert failure.value.code == "InvalidParameterValue"
 
 
-def test_a_message_has_up_to_ten_attributes_which_count_for_its_size(sqs: SqsClient) -> None:
+def test_a_message_has_up_to_ten_attributes_which_count_for_its_size(sqs: SqsClient, wording) -> None:
     """As in SQS."""
     url = sqs.given_queue(MaximumMessageSize="1024")
     value = {"DataType": "String", "StringValue": "a"}
     many = {str(number): value for number in range(11)}
     too_large = {"a": value | {"StringValue": "a" * 1017}}
-    for attributes, told in ((many, "exceeds the allowed maximum"), (too_large, "shorter than 1024 bytes")):
-        with pytest.raises(SqsFailure, match=told):
+    for attributes in (many, too_large):
+        with pytest.raises(SqsFailure) as raised:
             sqs.call("SendMessage", QueueUrl=url, MessageBody="a", MessageAttributes=attributes)
+        assert str(raised.value) == wording
     large = {"a": value | {"StringValue": "a" * 1016}}
     sqs.call("SendMessage", QueueUrl=url, MessageBody="a", MessageAttributes=large)
 

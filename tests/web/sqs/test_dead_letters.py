@@ -121,21 +121,23 @@ def test_a_task_moves_dead_letters_back(sqs: SqsClient, destination: str) -> Non
     assert [message["Body"] for message in sqs.receive(destination or "mail")] == ["0", "1", "2"]
 
 
-def test_a_task_can_be_cancelled(sqs: SqsClient) -> None:
+def test_a_task_can_be_cancelled(sqs: SqsClient, wording) -> None:
     """Only one runs at a time, at the rate that its client asks for."""
     given_dead_letters(sqs, 10)
     start = {"SourceArn": f"{ARN}:dead", "MaxNumberOfMessagesPerSecond": 1}
     handle = sqs.call("StartMessageMoveTask", **start)["TaskHandle"]
     shown = task_of(sqs)
     assert (shown["TaskHandle"], shown["MaxNumberOfMessagesPerSecond"]) == (handle, 1)
-    with pytest.raises(SqsFailure, match="already a task running"):
+    with pytest.raises(SqsFailure) as raised:
         sqs.call("StartMessageMoveTask", **start)
+    assert str(raised.value) == wording
     sqs.call("CancelMessageMoveTask", TaskHandle=handle)
     assert task_of(sqs)["Status"] in {"CANCELLING", "CANCELLED"}
     eventually(lambda: task_of(sqs)["Status"] == "CANCELLED")
     assert task_of(sqs)["ApproximateNumberOfMessagesMoved"] < 10
-    with pytest.raises(SqsFailure, match="Task does not exist") as failure:
+    with pytest.raises(SqsFailure) as failure:
         sqs.call("CancelMessageMoveTask", TaskHandle=handle)
+    assert str(failure.value) == wording
     assert (failure.value.status, failure.value.code) == (404, "ResourceNotFoundException")
 
 
@@ -228,25 +230,22 @@ def test_a_task_fails_if_its_destination_is_deleted_just_before_a_move(
 
 
 @pytest.mark.parametrize(
-    ("parameters", "code", "told"),
+    ("parameters", "code"),
     [
-        ({}, "MissingParameter", "SourceArn"),
-        ({"SourceArn": "dead"}, "InvalidParameterValue", "SourceArn"),
-        ({"SourceArn": f"{ARN}:nowhere"}, "ResourceNotFoundException", "SourceArn"),
-        ({"SourceArn": f"{ARN}:mail"}, "InvalidParameterValue", "must be configured as a Dead Letter Queue"),
-        (
-            {"SourceArn": f"{ARN}:mail", "DestinationArn": f"{ARN}:nowhere"},
-            "ResourceNotFoundException",
-            "DestinationArn",
-        ),
-        ({"SourceArn": f"{ARN}:mail", "MaxNumberOfMessagesPerSecond": 501}, "InvalidParameterValue", "PerSecond"),
+        ({}, "MissingParameter"),
+        ({"SourceArn": "dead"}, "InvalidParameterValue"),
+        ({"SourceArn": f"{ARN}:nowhere"}, "ResourceNotFoundException"),
+        ({"SourceArn": f"{ARN}:mail"}, "InvalidParameterValue"),
+        ({"SourceArn": f"{ARN}:mail", "DestinationArn": f"{ARN}:nowhere"}, "ResourceNotFoundException"),
+        ({"SourceArn": f"{ARN}:mail", "MaxNumberOfMessagesPerSecond": 501}, "InvalidParameterValue"),
     ],
 )
-def test_an_impossible_task_is_refused(sqs: SqsClient, parameters: dict[str, Any], code: str, told: str) -> None:
+def test_an_impossible_task_is_refused(sqs: SqsClient, parameters: dict[str, Any], code: str, wording) -> None:
     """As by SQS."""
     sqs.given_queue()
-    with pytest.raises(SqsFailure, match=told) as failure:
+    with pytest.raises(SqsFailure) as failure:
         sqs.call("StartMessageMoveTask", **parameters)
+    assert str(failure.value) == wording
     assert failure.value.code == code
     with pytest.raises(SqsFailure, match="TaskHandle"):
         sqs.call("CancelMessageMoveTask", TaskHandle="!")

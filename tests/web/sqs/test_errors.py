@@ -34,20 +34,21 @@ def test_an_error_that_a_retry_resolves_has_the_status_503(
     """SDKs then send the request again. A message is added once, because all tries have the same id."""
     sqs.given_queue()
     sqs.call("SendMessage", **SEND)
-    replica.failure = outcome, ipc.Failure(code, "try again", int(retry_after_s or 0))
-    with pytest.raises(SqsFailure, match="try again") as failure:
+    replica.failure = outcome, ipc.Failure(code, "some-detail", int(retry_after_s or 0))
+    with pytest.raises(SqsFailure, match="some-detail") as failure:
         sqs.call("SendMessage", **SEND)
     assert (failure.value.status, failure.value.type, failure.value.fault) == (503, "ServiceUnavailable", "Receiver")
     assert failure.value.headers.get("Retry-After") == retry_after_s
 
 
-def test_a_message_at_a_full_quota_is_refused_with_the_name_of_the_quota(sqs: SqsClient, web: Web) -> None:
+def test_a_message_at_a_full_quota_is_refused_with_the_name_of_the_quota(sqs: SqsClient, web: Web, wording) -> None:
     """SDKs try again, as the quota may have room by then."""
     sqs.given_queue()
     web.send("PUT", "/quotas/m*", {"max_bytes": 4_000})
     sqs.call("SendMessage", **SEND)
-    with pytest.raises(SqsFailure, match=r"the quota 'm\*'") as failure:
+    with pytest.raises(SqsFailure) as failure:
         sqs.call("SendMessage", **SEND)
+    assert str(failure.value) == wording
     assert (failure.value.status, failure.value.type) == (503, "ServiceUnavailable")
 
 

@@ -131,7 +131,7 @@ def test_a_consumer_can_hold_a_message_longer(sqs: SqsClient, replica: StandInRe
     assert again["Attributes"]["ApproximateReceiveCount"] == "2"
 
 
-def test_the_timeout_of_a_deleted_message_cannot_change(sqs: SqsClient, replica: StandInReplica) -> None:
+def test_the_timeout_of_a_deleted_message_cannot_change(sqs: SqsClient, replica: StandInReplica, wording) -> None:
     """That of a message whose timeout is over can, without effect."""
     url = sqs.given_queue()
     sqs.call("SendMessage", QueueUrl=url, MessageBody="a")
@@ -141,8 +141,9 @@ def test_the_timeout_of_a_deleted_message_cannot_change(sqs: SqsClient, replica:
     assert sqs.call("ChangeMessageVisibility", **wanted) == {}
     sqs.call("DeleteMessage", QueueUrl=url, ReceiptHandle=handle)
     for _ in range(2):
-        with pytest.raises(SqsFailure, match="Message does not exist") as failure:
+        with pytest.raises(SqsFailure) as failure:
             sqs.call("ChangeMessageVisibility", **wanted)
+        assert str(failure.value) == wording
         assert failure.value.code == "InvalidParameterValue"
         sqs.web.send("POST", "/jobs/1/purge")
 
@@ -196,7 +197,7 @@ REFUSED = [
     ("SendMessage", {"MessageBody": 1}, "InvalidParameterValue", "MessageBody"),
     ("SendMessage", {"MessageBody": "a", "DelaySeconds": 901}, "InvalidParameterValue", "DelaySeconds"),
     ("SendMessage", {"MessageBody": "a", "MessageGroupId": "a b"}, "InvalidParameterValue", "MessageGroupId"),
-    ("SendMessage", {"MessageBody": "é" * 2**19 + "a"}, "InvalidParameterValue", "shorter than 1048576 bytes"),
+    ("SendMessage", {"MessageBody": "é" * 2**19 + "a"}, "InvalidParameterValue", "1048576"),
     ("ReceiveMessage", {"MaxNumberOfMessages": 11}, "InvalidParameterValue", "MaxNumberOfMessages"),
     ("ReceiveMessage", {"MaxNumberOfMessages": 0}, "InvalidParameterValue", "MaxNumberOfMessages"),
     ("ReceiveMessage", {"WaitTimeSeconds": 21}, "InvalidParameterValue", "WaitTimeSeconds"),
@@ -285,7 +286,7 @@ def test_values_that_aws_refuses_are_refused(sqs: SqsClient, parameters: dict[st
 # -- batches ---------------------------------------------------------------------------------------
 
 
-def test_the_valid_messages_of_a_batch_are_sent(sqs: SqsClient) -> None:
+def test_the_valid_messages_of_a_batch_are_sent(sqs: SqsClient, wording) -> None:
     """The result has a list of those that were sent, and one of the others, but none that is empty."""
     url = sqs.given_queue()
     entries: list[dict[str, Any]] = [
@@ -304,7 +305,7 @@ def test_the_valid_messages_of_a_batch_are_sent(sqs: SqsClient) -> None:
         "Id": "b",
         "SenderFault": True,
         "Code": "MissingParameter",
-        "Message": "The request must contain the parameter MessageBody.",
+        "Message": wording,
     }
     assert result["Failed"][1]["Code"] == "InvalidParameterValue"
     assert sqs.call("SendMessageBatch", QueueUrl=url, Entries=[{"Id": "x"}]).keys() == {"Failed"}
@@ -387,14 +388,15 @@ def test_an_entry_without_an_id_is_named(sqs: SqsClient) -> None:
     assert failure.value.code == "MissingParameter"
 
 
-def test_a_batch_may_have_a_mebibyte(sqs: SqsClient) -> None:
+def test_a_batch_may_have_a_mebibyte(sqs: SqsClient, wording) -> None:
     """All its messages together."""
     url = sqs.given_queue()
     sizes = [2**19, 2**19 - 1]
     entries = [{"Id": str(size), "MessageBody": "a" * size} for size in sizes]
     assert len(sqs.call("SendMessageBatch", QueueUrl=url, Entries=entries)["Successful"]) == 2
-    with pytest.raises(SqsFailure, match="1048577 bytes") as failure:
+    with pytest.raises(SqsFailure) as failure:
         sqs.call("SendMessageBatch", QueueUrl=url, Entries=[*entries, {"Id": "x", "MessageBody": "ab"}])
+    assert str(failure.value) == wording
     assert failure.value.type == "BatchRequestTooLong"
 
 
@@ -479,43 +481,42 @@ def test_a_repeated_receive_gets_the_same_messages(sqs: SqsClient) -> None:
         sqs.receive(url, ReceiveRequestAttemptId="x" * 129)
 
 
-def test_an_expired_receipt_handle_is_an_error(sqs: SqsClient, replica: StandInReplica) -> None:
+def test_an_expired_receipt_handle_is_an_error(sqs: SqsClient, replica: StandInReplica, wording) -> None:
     """Another consumer may have the group already."""
     url = given_fifo(sqs)
     send(sqs, url, "a", MessageDeduplicationId="x")
     handle = sqs.receive(url)[0]["ReceiptHandle"]
     replica.clock_ahead_ms += 30_000
-    with pytest.raises(SqsFailure, match="The receipt handle has expired") as failure:
+    with pytest.raises(SqsFailure) as failure:
         sqs.call("DeleteMessage", QueueUrl=url, ReceiptHandle=handle)
+    assert str(failure.value) == wording
     assert failure.value.code == "InvalidParameterValue"
     entries = [{"Id": "a", "ReceiptHandle": handle}]
     assert sqs.call("DeleteMessageBatch", QueueUrl=url, Entries=entries)["Failed"][0]["Id"] == "a"
 
 
 @pytest.mark.parametrize(
-    ("parameters", "code", "told"),
+    ("parameters", "code"),
     [
-        ({"MessageDeduplicationId": "x"}, "MissingParameter", "MessageGroupId"),
-        ({"MessageGroupId": "g"}, "InvalidParameterValue", "ContentBasedDeduplication"),
-        ({"MessageGroupId": "g", "MessageDeduplicationId": "é"}, "InvalidParameterValue", "MessageDeduplicationId"),
-        (
-            {"MessageGroupId": "g", "MessageDeduplicationId": "x", "DelaySeconds": 2},
-            "InvalidParameterValue",
-            "not valid for this queue type",
-        ),
+        ({"MessageDeduplicationId": "x"}, "MissingParameter"),
+        ({"MessageGroupId": "g"}, "InvalidParameterValue"),
+        ({"MessageGroupId": "g", "MessageDeduplicationId": "é"}, "InvalidParameterValue"),
+        ({"MessageGroupId": "g", "MessageDeduplicationId": "x", "DelaySeconds": 2}, "InvalidParameterValue"),
     ],
 )
 def test_a_message_without_what_a_fifo_queue_needs_is_refused(
-    sqs: SqsClient, parameters: dict[str, object], code: str, told: str
+    sqs: SqsClient, parameters: dict[str, object], code: str, wording
 ) -> None:
     """In a batch, a missing id refuses all messages."""
     url = given_fifo(sqs)
-    with pytest.raises(SqsFailure, match=told) as failure:
+    with pytest.raises(SqsFailure) as failure:
         sqs.call("SendMessage", QueueUrl=url, MessageBody="a", **parameters)
+    assert str(failure.value) == wording
     assert failure.value.code == code
     if len(parameters) == 1:
-        with pytest.raises(SqsFailure, match=told) as failure:
+        with pytest.raises(SqsFailure) as failure:
             sqs.call("SendMessageBatch", QueueUrl=url, Entries=[{"Id": "a", "MessageBody": "a"} | parameters])
+        assert str(failure.value) == wording
         assert failure.value.code == "InvalidParameterValue"
 
 

@@ -50,15 +50,16 @@ def test_attributes_count_messages(sqs: SqsClient) -> None:
     assert [counts[name] for name in names] == ["2", "1", "1"]
 
 
-def test_creating_a_queue_again_returns_its_url(sqs: SqsClient) -> None:
+def test_creating_a_queue_again_returns_its_url(sqs: SqsClient, wording) -> None:
     """If the attributes in the request are the same. Others are an error that names one."""
     url = sqs.given_queue(VisibilityTimeout="60", DelaySeconds="0")
     assert url == f"http://127.0.0.1:{sqs.web.port}/000000000000/mail"
     for same in ({}, {"VisibilityTimeout": "60"}, {"MaximumMessageSize": "1048576"}):
         assert sqs.given_queue(**same) == url
     for other in ({"VisibilityTimeout": "61"}, {"Policy": "{}"}):
-        with pytest.raises(SqsFailure, match=f"different value for attribute {next(iter(other))}") as failure:
+        with pytest.raises(SqsFailure) as failure:
             sqs.given_queue(**other)
+        assert str(failure.value) == wording
         assert (failure.value.type, failure.value.code) == ("QueueNameExists", "QueueAlreadyExists")
 
 
@@ -78,10 +79,11 @@ def test_an_invalid_name_is_refused(sqs: SqsClient, name: str) -> None:
     assert failure.value.code == ("InvalidParameterValue" if name else "MissingParameter")
 
 
-def test_a_fifo_queue_has_a_name_of_its_kind(sqs: SqsClient) -> None:
+def test_a_fifo_queue_has_a_name_of_its_kind(sqs: SqsClient, wording) -> None:
     """As on AWS."""
-    with pytest.raises(SqsFailure, match=r"end with \.fifo") as failure:
+    with pytest.raises(SqsFailure) as failure:
         sqs.given_queue("mail", FifoQueue="true")
+    assert str(failure.value) == wording
     assert failure.value.code == "InvalidParameterValue"
 
 
@@ -106,10 +108,11 @@ def test_a_name_that_sqs_does_not_allow_is_escaped_in_the_url(sqs: SqsClient) ->
 @pytest.mark.parametrize(
     "action", ["GetQueueAttributes", "ReceiveMessage", "PurgeQueue", "DeleteQueue", "ListQueueTags", "DeleteMessage"]
 )
-def test_a_queue_that_does_not_exist_is_an_error(sqs: SqsClient, action: str) -> None:
+def test_a_queue_that_does_not_exist_is_an_error(sqs: SqsClient, action: str, wording) -> None:
     """No action creates it by the way."""
-    with pytest.raises(SqsFailure, match="The specified queue does not exist") as failure:
+    with pytest.raises(SqsFailure) as failure:
         sqs.call(action, QueueUrl="http://localhost/000000000000/nowhere", ReceiptHandle="1.1")
+    assert str(failure.value) == wording
     assert (failure.value.type, failure.value.code) == (
         "QueueDoesNotExist",
         "AWS.SimpleQueueService.NonExistentQueue",
@@ -140,7 +143,7 @@ def test_queues_are_listed_by_prefix_and_in_pages(sqs: SqsClient) -> None:
 # -- attributes and tags -------------------------------------------------------------------------------
 
 
-def test_attributes_can_be_changed(sqs: SqsClient) -> None:
+def test_attributes_can_be_changed(sqs: SqsClient, wording) -> None:
     """Those without a setting in cqueue are kept and shown. An empty text removes them."""
     url = sqs.given_queue()
     changes = {"VisibilityTimeout": "0", "MaximumMessageSize": "1024", "KmsMasterKeyId": "key", "Policy": '{"a": 1}'}
@@ -149,8 +152,9 @@ def test_attributes_can_be_changed(sqs: SqsClient) -> None:
     assert sqs.call("GetQueueAttributes", **wanted)["Attributes"] == changes
     sqs.call("SetQueueAttributes", QueueUrl=url, Attributes={"KmsMasterKeyId": "", "Policy": ""})
     assert set(sqs.call("GetQueueAttributes", **wanted)["Attributes"]) == {"VisibilityTimeout", "MaximumMessageSize"}
-    with pytest.raises(SqsFailure, match="shorter than 1024 bytes"):
+    with pytest.raises(SqsFailure) as raised:
         sqs.call("SendMessage", QueueUrl=url, MessageBody="a" * 1025)
+    assert str(raised.value) == wording
 
 
 @pytest.mark.parametrize(
