@@ -10,14 +10,31 @@ run: $(READY) ## serve a queue on localhost:3000; PORT=4000 takes another port
 cluster: $(READY) ## serve a three-node cluster on ports 3001 to 3003; PORT=4001 takes others
 	@exec $(BIN)/cqueue dev $(PORT:%=--port %)
 
-test: linux checks unit ## lint, types, layers and tests
+# Three parts run at a time, because some of their tests wait for threads and sockets.
+test: linux $(DEV) ## the linter, the layers, the tests that need no other process, and a few that do; two minutes
+	@$(MAKE) --no-print-directory --output-sync -j 3 quick-clients quick-state quick-others lint layers
+
+test-all: test ## `make test`, types, the coverage of the core, and the tests that are slow or start processes
+	@$(MAKE) --no-print-directory --output-sync -j 2 processes slow core types
 
 linux:
 	@[ $$(uname) = Linux ] || { echo "these tests need Linux; \`make systems\` runs those for macOS" >&2; exit 1; }
 
-# Each of these uses one core, so two run at a time.
-checks: $(DEV)
-	@$(MAKE) --no-print-directory --output-sync -j 2 properties lint types layers core
+# With pytest-xdist, each process would collect all tests. These parts collect only their own.
+quick-clients: $(DEV)
+	exec $(PYTEST) -q --tier quick $(OTHER_TIERS) $(CLIENT_TESTS)
+
+quick-state: $(DEV)
+	exec $(PYTEST) -q --tier quick $(STATE_TESTS)
+
+quick-others: $(DEV)
+	exec $(PYTEST) -q --tier quick $(OTHER_TIERS) $(addprefix --ignore=,$(CLIENT_TESTS) $(STATE_TESTS)) tests
+
+processes: $(DEV) ## the tests that start nodes, workers or commands
+	exec $(PYTEST) -q -n 4 --dist worksteal --tier processes $(OTHER_TIERS) tests
+
+slow: $(DEV) ## seeds of the simulators, generated examples and very large inputs
+	exec $(PYTEST) -q --tier slow $(call files_with,slow|hypothesis)
 
 lint: $(DEV)
 	$(BIN)/ruff format --check .
@@ -32,7 +49,7 @@ types: $(DEV)
 	$(call types_on,darwin) $$($(USERS_OF_THE_SYSTEM))
 	$(call types_on,win32) $$($(USERS_OF_THE_SYSTEM) | grep -Ev '$(UNIX_ONLY)')
 
-# Without tests/conftest.py, whose guard needs Linux. There, `make unit` runs these tests with stand-ins.
+# Without tests/conftest.py, whose guard needs Linux. There, `make processes` runs these tests with stand-ins.
 systems: $(DEV) ## the tests for macOS, which run the README's program, a node, workers and commands
 	$(PYTEST) --confcutdir tests/system tests/system
 
@@ -41,20 +58,13 @@ layers: $(DEV)
 
 # Only fixed examples count for the coverage of the state machine: generated ones reach a rare line by luck.
 core: $(DEV)
-	exec $(PYTEST) -q -m "not hypothesis" --cov=cqueue.core --cov-report=term-missing:skip-covered --cov-fail-under=100 tests/core
-
-# This one process also compiles the tests for `unit`, whose processes would each do that again.
-properties: $(DEV)
-	exec $(PYTEST) -q -m "hypothesis and not long" $(OTHER_TIERS) tests
-
-unit: $(DEV)
-	exec $(PYTEST) -n 6 --dist worksteal -m "not (hypothesis or long or realtime)" $(OTHER_TIERS) --ignore=tests/core tests
+	exec $(PYTEST) -q --tier quick --cov=cqueue.core --cov-report=term-missing:skip-covered --cov-fail-under=100 tests/core
 
 realtime: $(DEV) javascript-build ## tests that need a machine that keeps up with the clock, one at a time; run nothing beside them
-	$(PYTEST) -m realtime $(call files_with,realtime)
+	$(PYTEST) --tier realtime $(call files_with,realtime)
 
 long: $(DEV) postgresql javascript-build ## longer tests: the state machine against its model, hundreds of simulated faults, real clusters under faults, a moment of each benchmark
-	$(PYTEST) -n 4 --dist worksteal -m long $(call files_with,long)
+	$(PYTEST) -n 4 --dist worksteal --tier long $(call files_with,long)
 
 contract: $(DEV) ## write docs/openapi.json anew, and what is made from it
 	$(BIN)/python -m tests.compatibility.api.write
@@ -64,8 +74,12 @@ manual: $(DEV) ## write anew what of docs/ is made from the code: commands, sett
 	$(BIN)/python -m tests.cli.manual
 	$(BIN)/python -m tests.docs.reference
 
+snapshots: $(DEV) ## write the snapshots of messages anew, after a change of their wording
+	find tests -name '*.ambr' -delete
+	$(PYTEST) -q -n 4 --snapshot-update -m syrupy_snapshot $$(grep -rlw --include='test_*.py' wording tests)
+
 probe: $(DEV) ## ask a served node for a minute whether it keeps its contract
-	$(PYTEST) -n 2 -m contract tests/compatibility/api
+	$(PYTEST) -n 2 --tier contract tests/compatibility/api
 
 simulate: $(READY) ## run thousands of simulated clusters: SEEDS=1-2000 SECONDS=60 NODES=3
 	$(BIN)/cqueue simulate --seed $(SEEDS) --seconds $(SECONDS) --nodes $(NODES)
@@ -73,30 +87,31 @@ simulate: $(READY) ## run thousands of simulated clusters: SEEDS=1-2000 SECONDS=
 simulate-workers: $(DEV) ## run simulated workers against the real state machine: SEEDS=1-2000
 	$(BIN)/python -m tests.worker.simulation $(subst -, ,$(SEEDS))
 
-nightly: $(DEV) ## what is too long for each change: new seeds of both simulators, `faults` and `soak`; takes hours
-	$(MAKE) --no-print-directory -k -j 1 simulate simulate-workers faults soak SEEDS=$(NIGHT_SEEDS) SECONDS=20
+nightly: $(DEV) ## new seeds for both simulators and for the tests, `faults` and `soak`; takes hours
+	$(MAKE) --no-print-directory -k -j 1 simulate simulate-workers test-all long faults soak \
+		SEEDS=$(NIGHT_SEEDS) SECONDS=20 TEST_SEED=$(NIGHT)
 
 docker: $(DEV) ## tests with a real Docker engine
 	$(BIN)/python -m benchmarks.guard tests/deploy/containers/engine.sh $(MAKE) --no-print-directory containers
 
 containers: $(DEV) # with the engine that answers
-	$(PYTEST) -m docker tests/deploy/containers
+	$(PYTEST) --tier docker tests/deploy/containers
 
 browser: $(DEV) ## tests with pages in a real browser
 	tests/web/ui/chromium.sh
-	tests/web/ui/own_network.sh $(PYTEST) -n 2 --dist worksteal -m browser tests/web/ui
+	tests/web/ui/own_network.sh $(PYTEST) -n 2 --dist worksteal --tier browser tests/web/ui
 
 sqs: $(DEV) $(SDKS)/sqs/.ready $(SDKS)/sqs-query/.ready $(SDKS)/node_modules/.ready ## tests with the AWS SDKs and Celery, as clients of the SQS endpoint
-	$(PYTEST) -m sqs tests/web/sqs/sdks
+	$(PYTEST) --tier sqs tests/web/sqs/sdks
 
 celery: $(DEV) $(foreach version,$(CELERY_VERSIONS),$(SDKS)/celery-$(version)/.client) ## tests of cqueue as the broker and backend of each version of Celery
-	$(PYTEST) -n 2 --dist worksteal -m celery tests/celery
+	$(PYTEST) -n 2 --dist worksteal --tier celery tests/celery
 
 celery-suite: $(DEV) $(SDKS)/celery-suite/.client redis ## Celery's own integration tests, with Redis and with cqueue; as root, for 20 minutes
 	$(BIN)/python -m tests.celery.suite
 
 javascript: $(DEV) javascript-build $(SDKS)/javascript-projects/.ready ## build packages/javascript, and test it in projects and beside the Python client
-	exec $(PYTEST) -n 2 -m "not realtime" tests/javascript tests/client/both_languages
+	exec $(PYTEST) -n 2 --tier javascript tests/javascript tests/client/both_languages
 
 TARBALL := $(SDKS)/javascript/cqueue-client-$(VERSION).tgz
 javascript-build: $(TARBALL)
@@ -106,10 +121,10 @@ $(TARBALL): $(SDKS)/javascript/.ready $(wildcard $(addprefix packages/javascript
 	env CQUEUE_NODE_MODULES=$(abspath $(@D))/node_modules npm pack --loglevel=error --pack-destination $(@D) ./packages/javascript
 
 frameworks: $(DEV) $(SDKS)/django/.ready $(SDKS)/django-backport/.ready $(SDKS)/examples/.ready $(SDKS)/libraries/.ready $(SDKS)/pyright/.ready postgresql ## tests with Django and popular packages; type checks of all examples
-	$(PYTEST) -m frameworks $(call files_with,frameworks)
+	$(PYTEST) --tier frameworks $(call files_with,frameworks)
 
 relay: $(DEV) $(SDKS)/django/.ready postgresql ## tests of `cqueue relay` with PostgreSQL, which it installs (Debian or Ubuntu)
-	$(PYTEST) -n 2 -m relay tests/relay
+	$(PYTEST) -n 2 --tier relay tests/relay
 
 screenshots: $(DEV) ## take the pictures of the page at /ui anew, into docs/images
 	tests/web/ui/chromium.sh
@@ -128,6 +143,9 @@ bench-peers: $(DEV) $(SDKS)/sqs/.ready $(SDKS)/run/.ready ## measure cqueue besi
 
 bench-celery: $(DEV) $(SDKS)/celery-suite/.client redis ## measure Celery with cqueue and with Redis as its broker; writes scale-results.json
 	$(BIN)/python -m benchmarks.celery_broker
+
+# These longer runs draw a new seed, which they print.
+faults fuzz churn fencing endurance: export TEST_SEED ?= $(shell date +%s)
 
 faults: $(DEV) ## real nodes under kill -9, SIGSTOP and cut links for a minute; as root, or without cut links
 	env FAULTS_SECONDS=60 $(BIN)/pytest -s tests/cluster/test_history.py

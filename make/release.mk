@@ -25,7 +25,7 @@ package: $(DEV) check-tag ## build cqueue-server and cqueue-client in dist/
 
 test-package: export DIST = dist
 test-package: package $(SDKS)/python/.ready ## install them as users do, and follow the first guides
-	$(PYTEST) -n 2 -m package tests/packages
+	$(PYTEST) -n 2 --tier package tests/packages
 
 publish: $(DEV) ## put dist/ on PyPI; in a workflow that PyPI trusts, without a password
 	$(BIN)/uv publish --trusted-publishing automatic

@@ -19,13 +19,13 @@ define install
 endef
 # A line with quotes begins with `exec`, and one with variables with `env`: a shell would not pass on make's SIGTERM.
 PYTEST = $(BIN)/pytest --durations=15 -o cache_dir=.pytest_cache/$@
-# What `make test` leaves to other targets.
-OTHER_TIERS := $(addprefix --ignore=tests/,deploy/containers web/sqs/sdks celery compatibility/libraries relay \
-	client/both_languages compatibility/api/test_probe.py \
-	$(patsubst %,javascript/test_%.py,calls children package projects steps worker) \
-	packages/test_installation.py packages/test_guides.py)
-# $(call files_with,MARK): each process of pytest would take seconds to collect the tests of all other files.
-files_with = $(shell grep -rlw --include='test_*.py' 'mark.$(1)' tests | sort)
+# These files have only tests of other tiers, and their libraries take seconds to import.
+OTHER_TIERS = $(addprefix --ignore=,$(shell grep -rlE --include='test_*.py' \
+	'^pytestmark = .*mark\.(browser|celery|contract|docker|frameworks|javascript|long|package|relay|sqs)\b' tests))
+CLIENT_TESTS := $(addprefix tests/,cli client tasks worker)
+STATE_TESTS := $(addprefix tests/,core raft simulation)
+# $(call files_with,WORDS): each process of pytest would take seconds to collect the tests of all other files.
+files_with = $(shell grep -rlwE --include='test_*.py' '(mark\.|from )($(1))' tests | sort)
 # $(call types_on,SYSTEM) finds the names of the standard library that a system lacks. It reads only the modules that
 # import a part of that library which differs between systems, and follows no other import: that saves most of the time.
 types_on = $(BIN)/mypy --platform $(1) --cache-dir .mypy_cache/$(1) --config-file tests/system/mypy.ini
@@ -64,10 +64,10 @@ LOCK := $(BIN)/uv pip compile -q --universal --python-version 3.11 --generate-ha
 # many containers, forbids to keep them compiled.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help venv run cluster test checks linux lint format types layers systems core properties unit realtime long contract manual probe simulate docker containers browser sqs celery celery-suite javascript javascript-build frameworks relay screenshots faults fuzz churn fencing endurance bench bench-peers bench-celery scale soak simulate-workers nightly audit lock changelog clean \
+.PHONY: help venv run cluster test test-all quick-clients quick-state quick-others processes slow snapshots linux lint format types layers systems core realtime long contract manual probe simulate docker containers browser sqs celery celery-suite javascript javascript-build frameworks relay screenshots faults fuzz churn fencing endurance bench bench-peers bench-celery scale soak simulate-workers nightly audit lock changelog clean \
 	docs docs-serve tools postgresql redis package test-package publish login image push-image github-release check-tag check-figures check-image
 
-FIRST_TARGETS := run cluster venv test format docs-serve bench clean
+FIRST_TARGETS := run cluster venv test test-all format docs-serve bench clean
 # $(call described,NAME) prints the targets whose names match this pattern, with what stands behind their `##`.
 described = grep -hE "^$(1):.*$(HASHES) " $(MAKEFILE_LIST) | awk -F ':.*$(HASHES) ' '{printf "  make %-16s %s\n", $$1, $$2}'
 HASHES := \#\#

@@ -1,5 +1,6 @@
 """Configures all tests: Hypothesis, the garbage collector, signals, and the guard that ends the processes of a run.
 
+A commit always runs the same tests in the same order. `TEST_SEED=7` draws another order and other examples, and
 `--hypothesis-profile thorough --timeout 0` runs 30 times as many examples as the default profile.
 """
 
@@ -12,17 +13,29 @@ from collections.abc import Generator
 
 import pytest
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
 
 from benchmarks.guard import guard
+from tests.harness.patches import patch
+from tests.support import SEED
 
-pytest_plugins = ["tests.harness.fixtures", "tests.harness.local_queue", "tests.harness.wording"]
+pytest_plugins = [f"tests.harness.{name}" for name in ("fixtures", "leftovers", "local_queue", "tiers", "wording")]
+collect_ignore = ["compatibility/libraries/project"]  # Django runs these tests
 
 # No deadline, and no error for slow generation: the machine may be slow or busy.
 settings.register_profile(
-    "suite", max_examples=100, deadline=None, print_blob=True, suppress_health_check=[HealthCheck.too_slow]
+    "suite",
+    max_examples=100,
+    derandomize="TEST_SEED" not in os.environ,
+    database=None,
+    deadline=None,
+    print_blob=True,
+    suppress_health_check=[HealthCheck.too_slow],
 )
 settings.register_profile("thorough", parent=settings.get_profile("suite"), max_examples=3_000)
 settings.load_profile("suite")
+# Hypothesis would also try the literals of all imported modules, so that a reworded message would change the examples.
+patch(providers, _get_local_constants=lambda: providers._local_constants)
 
 # A shell starts background jobs with SIGINT ignored, and child processes of the tests would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -38,7 +51,11 @@ LONGEST = ("test_the_state_machine_agrees_with_the_model", "test_fixed_seeds_hav
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_configure(config: pytest.Config) -> None:
-    """Put the run under a guard. The processes of pytest-xdist are below the guard of the process that starts them."""
+    """Seed the run, and put it under a guard. The processes of pytest-xdist are below the guard of their parent."""
+    if config.getoption("randomly_seed", None) == "default":
+        config.option.randomly_seed = SEED
+    if "TEST_SEED" in os.environ and config.getoption("hypothesis_seed", "") is None:
+        config.option.hypothesis_seed = str(SEED)
     if not hasattr(config, "workerinput"):
         guard()
 
@@ -53,19 +70,6 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.collect()
         gc.freeze()
         gc.enable()
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_protocol() -> Generator[None, object, object]:
-    """Remove the handler for SIGTERM that a command such as `cqueue relay` sets when a test calls the command.
-
-    Otherwise the processes that later tests fork would inherit the handler, and SIGTERM would not end them.
-    """
-    handler = signal.getsignal(signal.SIGTERM)
-    try:
-        return (yield)
-    finally:
-        signal.signal(signal.SIGTERM, handler)
 
 
 @pytest.hookimpl(trylast=True)

@@ -13,6 +13,10 @@ import pytest
 
 T = TypeVar("T")
 
+SEED = int(os.environ.get("TEST_SEED", "1"))
+"""Determines the order of the tests and all that they draw at random, so that a commit always runs the same tests."""
+SHARED = "shared"
+"""The name for a thread that serves many tests, and so may outlive the test during which it was started."""
 WITHIN_S = 60.0
 """Far above what anything here takes alone: other programs may use the processors."""
 _POLL_S_MIN, _POLL_S_MAX = 0.02, 0.1

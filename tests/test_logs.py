@@ -38,6 +38,7 @@ def said(form: str) -> list[str]:
     return done.stderr.splitlines()
 
 
+@pytest.mark.usefixtures("subprocesses")
 @pytest.mark.parametrize("form", ["json", "auto"])
 def test_json_logs_have_one_object_per_line(form: str) -> None:
     """With the event, its typed fields, and the traceback. `auto` means JSON if stderr is not a terminal."""
@@ -55,6 +56,7 @@ def test_json_logs_have_one_object_per_line(form: str) -> None:
     ]
 
 
+@pytest.mark.usefixtures("subprocesses")
 @pytest.mark.parametrize("form", ["json", "console"])
 def test_the_configuration_can_be_passed_to_another_process(form: str) -> None:
     """`logs.configured` returns the level and the format, or None before `logs.configure`."""
@@ -66,6 +68,7 @@ def test_the_configuration_can_be_passed_to_another_process(form: str) -> None:
     )
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_console_lines_have_time_level_event_and_fields() -> None:
     """A traceback follows on the next lines."""
     lines = said("console")
@@ -75,6 +78,7 @@ def test_console_lines_have_time_level_event_and_fields() -> None:
     assert lines[3] == "Traceback (most recent call last):"  # no message: Python's
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_control_characters_are_escaped_on_the_console() -> None:
     """Also in tracebacks, whose newlines are kept."""
     program = PROGRAM.format(form="console").replace("1 / 0", r"raise ZeroDivisionError('\x1b[31m\x9b\nx')")
@@ -83,6 +87,7 @@ def test_control_characters_are_escaped_on_the_console() -> None:
     assert done.stderr.replace("\n", "").isprintable()
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_auto_writes_console_lines_to_a_terminal() -> None:
     """It is the default format."""
     ours, theirs = pty.openpty()

@@ -14,6 +14,8 @@ import pytest
 from cqueue.processes import FOUND_BYTES_MAX, Child, Failed
 from tests.support import eventually
 
+pytestmark = pytest.mark.usefixtures("subprocesses")
+
 PROGRAM = """
 import gc
 from cqueue import processes

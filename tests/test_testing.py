@@ -153,6 +153,7 @@ def test_a_closed_queue_leaves_no_thread_and_no_socket() -> None:
         client.enqueue()
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_the_fixture_gives_each_test_an_empty_queue(tmp_path: Path) -> None:
     """In a separate pytest run that only has the plugin."""
     (tmp_path / "test_mine.py").write_text(
@@ -185,6 +186,7 @@ def test_the_fixture_gives_each_test_an_empty_queue(tmp_path: Path) -> None:
     assert "2 passed" in ran.stdout, ran.stdout + ran.stderr
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_the_plugin_loads_the_server_only_when_used() -> None:
     """Every run of pytest loads the plugin where cqueue is installed."""
     asked = subprocess.run(

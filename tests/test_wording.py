@@ -8,13 +8,20 @@ from __future__ import annotations
 
 import ast
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from functools import cache
 from pathlib import Path
 from typing import Final
 
+import pytest
+
 ROOT: Final = Path(__file__).parents[1]
 PINNED: Final = {ROOT / "tests/compatibility/replicated_texts.py", ROOT / "tests/compatibility/matched_texts.py"}
+QUOTING_OTHER_TEXTS: Final = {
+    ROOT / "tests/benchmarks/test_claims.py",  # sentences of the docs
+    ROOT / "tests/docs/test_api.py",  # sentences of the docs
+    ROOT / "tests/test_error_lines.py",  # errors of other programs
+}
 EXCEPTION: Final = "# no message:"
 """With a reason, this comment marks a line whose string only resembles a message, such as a command or a header."""
 WORDS_IN_COMMON: Final = 4
@@ -32,12 +39,20 @@ def runs_of(words: tuple[str, ...], length: int) -> set[tuple[str, ...]]:
 
 
 def strings_in(node: ast.AST) -> Iterator[ast.Constant]:
-    """The string literals below a node, without docstrings and without the explanations of assertions."""
+    """The string literals below a node, without docstrings, names of cases and explanations of assertions."""
     if isinstance(node, ast.Constant) and isinstance(node.value, str):
         yield node
-    elif not (isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant)):
-        for child in [node.test] if isinstance(node, ast.Assert) else ast.iter_child_nodes(node):
+    elif (
+        not (isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant)) and getattr(node, "arg", "") != "ids"
+    ):
+        for child in parts_of(node):
             yield from strings_in(child)
+
+
+def parts_of(node: ast.AST) -> Iterable[ast.AST]:
+    if isinstance(node, ast.Assert):
+        return [node.test]
+    return node.values if isinstance(node, ast.Dict) else ast.iter_child_nodes(node)
 
 
 def name_of(function: ast.expr) -> str:
@@ -63,6 +78,8 @@ def runs_of_messages() -> set[tuple[str, ...]]:
 
 
 def quotes_a_message(text: str) -> bool:
+    if "Traceback" in text or text.count("\n") > 2:  # another program, or its output
+        return False
     words = words_of(text)
     plain = sum(map(bool, words))
     return plain > 1 and not runs_of(words, min(plain, WORDS_IN_COMMON)).isdisjoint(runs_of_messages())
@@ -78,6 +95,7 @@ def quotations_in(file: Path) -> list[str]:
     ]
 
 
+@pytest.mark.slow
 def test_no_test_quotes_a_message() -> None:
-    files = sorted(set((ROOT / "tests").rglob("*.py")) - PINNED)
+    files = sorted(set((ROOT / "tests").rglob("*.py")) - PINNED - QUOTING_OTHER_TEXTS)
     assert [quotation for file in files for quotation in quotations_in(file)] == []

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
+from inspect import isfunction
 from itertools import islice
 from typing import Any, Final
 
@@ -56,7 +57,14 @@ _found_by = ReadyJobs.found_by
 
 @contextmanager
 def replaced(owner: Any, **values: object) -> Iterator[None]:
-    """Replace attributes of a module or class for the duration of a `with` statement."""
+    """Replace attributes of a module or class for the duration of a `with` statement.
+
+    Raises:
+        AttributeError: an attribute does not exist, so its replacement would switch nothing off.
+    """
+    for name in values:
+        if not hasattr(owner, name) and not _is_set_by_constructor(owner, name):
+            raise AttributeError(f"{owner!r} has no attribute {name} that could be replaced")
     originals = {name: vars(owner)[name] for name in values if name in vars(owner)}
     for name, value in values.items():
         setattr(owner, name, value)
@@ -67,6 +75,12 @@ def replaced(owner: Any, **values: object) -> Iterator[None]:
             delattr(owner, name)
         for name, value in originals.items():
             setattr(owner, name, value)
+
+
+def _is_set_by_constructor(owner: Any, name: str) -> bool:
+    """Whether the instances of the class `owner` get this attribute. A property on the class then replaces it."""
+    constructors = [base.__init__ for base in getattr(owner, "__mro__", ())]
+    return any(name in constructor.__code__.co_names for constructor in constructors if isfunction(constructor))
 
 
 @contextmanager

@@ -56,7 +56,6 @@ def given_all_rows(*, ratio: float, p50_ratio: float) -> list[Row]:
     ]
 
 
-@pytest.mark.cluster
 @pytest.mark.long
 def test_a_small_run_measures_one_and_three_nodes_and_writes_json(tmp_path: Path) -> None:
     """It starts real processes, runs every kind of slice, and checks at the end that no job was lost."""
@@ -99,6 +98,7 @@ def test_a_small_run_measures_one_and_three_nodes_and_writes_json(tmp_path: Path
         assert words in run.stdout
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_a_pattern_that_matches_no_row_is_an_error() -> None:
     """A misspelt `--only` ends with exit code 2 at once."""
     run = subprocess.run(

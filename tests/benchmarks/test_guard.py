@@ -14,6 +14,8 @@ import pytest
 
 from tests.support import WITHIN_S, eventually
 
+pytestmark = pytest.mark.usefixtures("subprocesses")
+
 ROOT = Path(__file__).parents[2]
 ORPHAN = """
 import subprocess

@@ -62,7 +62,6 @@ def heard(talk: Talk[T], answers: list[bytes], cut: int) -> tuple[list[bytes], T
         return asked, end.value
 
 
-@pytest.mark.cluster
 @pytest.mark.long
 def test_a_small_run_measures_cqueue_alone_and_writes_json(tmp_path: Path) -> None:
     """Real nodes with single jobs, batches, the client library, waiting jobs and waiting consumers."""

@@ -60,7 +60,6 @@ def given_runs(*figures: Figure) -> Runs:
     return Runs({"failover": Run("0", Machine(2, "a cpu", "Linux", "CPython 3"), "Some kills.", 0.5, [*figures])})
 
 
-@pytest.mark.cluster
 @pytest.mark.long
 @pytest.mark.parametrize("name", MOMENTS)
 def test_each_long_benchmark_runs_and_adds_its_results_to_the_file(tmp_path: Path, name: str) -> None:
@@ -133,6 +132,7 @@ def test_the_report_shows_whether_the_machine_was_busy() -> None:
     assert "Other programs" not in scale.markdown(runs)
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_the_page_and_its_charts_match_the_results_of_the_long_runs() -> None:
     """`benchmarks.reports.scale` generates them from docs/scale.json."""
     page = (DOCS / report.PAGE).read_text(encoding="utf-8")

@@ -11,7 +11,7 @@ from tests.celery.conftest import VERSIONS, OpenShop, Shop, job_of, url_of
 from tests.harness.processes import START_S, Node
 from tests.support import eventually
 
-pytestmark = [pytest.mark.celery, pytest.mark.cluster]
+pytestmark = pytest.mark.celery
 
 RESULTS: Final = "celery-results.transient"
 

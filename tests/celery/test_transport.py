@@ -19,7 +19,7 @@ from tests.node.https import DevCa
 from tests.node.two_clusters import Two
 from tests.support import eventually
 
-pytestmark = [pytest.mark.celery, pytest.mark.cluster]
+pytestmark = pytest.mark.celery
 
 
 @pytest.mark.parametrize(

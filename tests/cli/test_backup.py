@@ -29,6 +29,8 @@ from tests.harness.processes import CQUEUE, HOST, START_S, Ports, environment
 from tests.harness.wording import without_numbers
 from tests.raft import images
 
+pytestmark = pytest.mark.usefixtures("subprocesses")
+
 INDEX, TERM = 7, 2
 NOW_MS = 1_767_323_045_678
 

@@ -27,12 +27,14 @@ def said(arguments: Sequence[str]) -> str:
     return done.stdout
 
 
+@pytest.mark.usefixtures("subprocesses")
 @pytest.mark.parametrize("arguments", [["version"], ["--version"], ["-V"]])
 def test_the_version_is_printed(arguments: Sequence[str]) -> None:
     """As the last word on stdout, for people and scripts."""
     assert said([*CQUEUE, *arguments]).split()[-1] == __version__
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_help_shows_how_to_start_a_node_and_enqueue_a_job() -> None:
     """`cqueue --help` lists the commands and has a curl example."""
     text = said([SCRIPT, "--help"])
@@ -41,6 +43,7 @@ def test_help_shows_how_to_start_a_node_and_enqueue_a_job() -> None:
         assert word in text
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_help_of_serve_shows_every_setting_with_its_variable() -> None:
     """Each field of the settings has a flag, and the help names its environment variable."""
     text = said([*CQUEUE, "serve", "-h"])
@@ -51,6 +54,7 @@ def test_help_of_serve_shows_every_setting_with_its_variable() -> None:
     assert "--config" in text
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_an_unknown_option_exits_with_code_2() -> None:
     """The message on stderr names the option, without a traceback."""
     done = subprocess.run(
@@ -63,7 +67,6 @@ def test_an_unknown_option_exits_with_code_2() -> None:
     assert done.stdout == ""
 
 
-@pytest.mark.cluster
 @pytest.mark.parametrize("command", [[SCRIPT], ["env", *CQUEUE]], ids=["script", "module"])
 def test_the_banner_shows_the_address_the_mode_and_the_docs(
     start_command: StartCommand, ports: Ports, command: Sequence[str], wording
@@ -83,7 +86,6 @@ def test_the_banner_shows_the_address_the_mode_and_the_docs(
     _is_clean(serving)
 
 
-@pytest.mark.cluster
 def test_settings_without_a_command_start_a_node(start_command: StartCommand, ports: Ports) -> None:
     """`cqueue --port N` is short for `cqueue serve --port N`."""
     port = ports.reserve()
@@ -92,7 +94,6 @@ def test_settings_without_a_command_start_a_node(start_command: StartCommand, po
     assert serving.stop() == 0
 
 
-@pytest.mark.cluster
 def test_port_0_selects_a_free_port(start_command: StartCommand) -> None:
     """The banner shows the selected port."""
     serving = start_command([*CQUEUE, "serve", "--port", "0"])
@@ -109,6 +110,7 @@ def _is_clean(command: Command) -> None:
     assert "Traceback" not in command.log
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_a_boolean_setting_is_a_flag_without_a_value() -> None:
     """The help of `--insecure` also shows its variable and its default."""
     done = subprocess.run([*CQUEUE, "serve", "--help"], env=environment(), capture_output=True, text=True, check=True)

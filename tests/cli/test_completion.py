@@ -25,6 +25,7 @@ def q() -> Iterator[LocalQueue]:
         yield queue
 
 
+@pytest.mark.usefixtures("subprocesses")
 @pytest.mark.parametrize("quote", ["", "'", '"'])
 def test_bash_reads_a_completed_queue_name_unchanged(q: LocalQueue, tmp_path: Path, quote: str) -> None:
     """It executes nothing in the name, also if the word begins with a quote, which bash closes after it."""

@@ -19,8 +19,6 @@ from tests.harness.fixtures import StartCommand
 from tests.harness.processes import CQUEUE, HOST, START_S, Command, Ports
 from tests.support import eventually
 
-pytestmark = pytest.mark.cluster
-
 COUNT = 3
 
 

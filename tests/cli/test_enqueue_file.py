@@ -117,7 +117,6 @@ def test_an_import_resumes_after_an_invalid_line_is_corrected(
     assert payloads(q) == [*range(10), "mended", *range(10)]
 
 
-@pytest.mark.cluster
 def test_parts_shrink_to_the_body_limit_of_the_node(start_node: StartNode, tmp_path: Path, wording) -> None:
     """A single line above the limit is refused, and the message has its number."""
     node = start_node(body_bytes_max=2_000)
@@ -198,6 +197,7 @@ def test_an_import_from_stdin_resumes_with_a_state_file(q: LocalQueue, tmp_path:
     assert payloads(q) == [3]
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_an_import_waits_until_nodes_accept_new_idempotency_keys(
     q: LocalQueue, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, wording
 ) -> None:
@@ -230,6 +230,7 @@ main()
     return subprocess.Popen(command, env=environment(), stdout=pipe, stderr=pipe, text=True)
 
 
+@pytest.mark.usefixtures("subprocesses")
 @pytest.mark.parametrize("name", ["SIGKILL", "SIGINT"])
 def test_an_import_that_is_killed_repeatedly_adds_each_line_once(q: LocalQueue, tmp_path: Path, name: str) -> None:
     """The signals arrive at arbitrary points."""
@@ -328,6 +329,7 @@ def test_records_without_a_payload_are_refused_with_their_right_place(q: LocalQu
     assert payloads(q) == [{"to": "ada"}, {"to": "bo"}]
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_an_import_without_a_node_exits_with_code_69(tmp_path: Path, wording) -> None:
     """No line was added, so the command can be repeated."""
     file = given_file(tmp_path, {})

@@ -80,6 +80,7 @@ def test_every_example_has_valid_arguments(words: str) -> None:
             command.make_context(words, arguments)
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_the_help_of_a_command_imports_no_server_module() -> None:
     """Nor a slow library, except ssl. `serve`, `dev` and `simulate` are excluded."""
     done = subprocess.run(
@@ -97,11 +98,13 @@ def test_the_help_of_a_command_imports_no_server_module() -> None:
     assert loaded == {words: set() for words in set(LEAVES) - SERVERS}
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_the_version_command_imports_few_modules() -> None:
     """Not even msgspec or tomllib."""
     assert loaded_by("version") & (SERVER_PARTS | HEAVY | {"msgspec", "tomllib"}) == set()
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_the_python_client_imports_no_server_module() -> None:
     """Nor a slow library, because small scripts import `cqueue`, too."""
     done = subprocess.run(

@@ -142,7 +142,6 @@ def test_a_failure_is_printed_with_its_id(q: LocalQueue) -> None:
     assert run("redrive", "--failure", row[-1], "--yes", node=q.address).stdout == "2\n"
 
 
-@pytest.mark.cluster
 def test_without_a_majority_a_read_names_the_option_that_works(start_cluster: StartCluster) -> None:
     """After two seconds a message says so, too, and the read with the option succeeds."""
     cluster = start_cluster()

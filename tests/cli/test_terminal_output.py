@@ -61,6 +61,7 @@ class Terminal:
         return self.process.wait(), told
 
 
+@pytest.mark.usefixtures("subprocesses")
 @pytest.mark.parametrize("columns", [80, 140])
 def test_a_table_fits_the_width_of_the_terminal(q: LocalQueue, columns: int) -> None:
     """It has a header, and long text is cut."""
@@ -75,6 +76,7 @@ def test_a_table_fits_the_width_of_the_terminal(q: LocalQueue, columns: int) -> 
     assert (code, "payload" in told) == (0, True)
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_a_traceback_keeps_its_lines_on_a_terminal(q: LocalQueue) -> None:
     """The tables of changes and events have its last line. Lines of a log are wrapped, not cut."""
     error = "Traceback (most recent call last):\n  File \"x.py\", line 1, in f\nKeyError: 'receipt \x1b[31m'"
@@ -92,6 +94,7 @@ def test_a_traceback_keeps_its_lines_on_a_terminal(q: LocalQueue) -> None:
         assert told.split()[-1] in {r"\x1b[31m'", "end"}
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_queue_names_are_complete_on_a_narrow_terminal(q: LocalQueue) -> None:
     """Long names are wrapped, not cut."""
     names = ["a-queue-with-a-long-name", "q" * 128]
@@ -102,6 +105,7 @@ def test_queue_names_are_complete_on_a_narrow_terminal(q: LocalQueue) -> None:
         assert (code, names[0] in first, names[1] in "".join(first)) == (0, True, True)
 
 
+@pytest.mark.usefixtures("subprocesses")
 @pytest.mark.usefixtures("still_clock")
 def test_statistics_are_tables_on_a_terminal(q: LocalQueue, wording) -> None:
     """History, failures and consumers, with or without jobs."""
@@ -122,6 +126,7 @@ def test_statistics_are_tables_on_a_terminal(q: LocalQueue, wording) -> None:
     assert re.search(r"^\S.* +1 +\d+s +0 +1 +\S+Z +mail", consumers, re.MULTILINE)
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_graph_prints_a_tree_on_a_terminal(q: LocalQueue, wording) -> None:
     """A job is below each of its dependencies, its own dependents only once. Deep indentation is shortened."""
     q.enqueue_many(
@@ -215,6 +220,7 @@ def test_top_shows_no_queues_without_a_leader(q: LocalQueue) -> None:
     assert not [line for line in lines if line.startswith(("queue", "all", "mail"))]
 
 
+@pytest.mark.usefixtures("subprocesses")
 @pytest.mark.parametrize("key", ["q", "\x03"], ids=["q", "Ctrl-C"])
 def test_top_exits_on_q_and_on_ctrl_c(q: LocalQueue, key: str) -> None:
     """With exit code 0 and without a traceback."""
@@ -235,6 +241,7 @@ def test_top_without_a_terminal_is_wrong_usage(q: LocalQueue) -> None:
     assert run("top", node=q.address).exit_code == Exit.USAGE
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_purge_by_filter_asks_for_confirmation(q: LocalQueue) -> None:
     """No job is deleted if the user declines."""
     q.enqueue()
@@ -258,6 +265,7 @@ def given_events(q: LocalQueue) -> subprocess.Popen[bytes]:
     return process
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_ctrl_c_ends_a_command_without_a_message(q: LocalQueue) -> None:
     """With exit code 130."""
     process = given_events(q)
@@ -266,6 +274,7 @@ def test_ctrl_c_ends_a_command_without_a_message(q: LocalQueue) -> None:
     assert (process.returncode, said) == (Exit.INTERRUPTED, b"")
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_a_closed_pipe_ends_a_command_without_a_message(q: LocalQueue) -> None:
     """With exit code 141, as after SIGPIPE."""
     process = given_events(q)
@@ -289,12 +298,14 @@ def test_bench_leaves_no_queue_behind(q: LocalQueue) -> None:
     assert q.list_queues().queues == ()
 
 
+@pytest.mark.usefixtures("subprocesses")
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
 def test_completion_prints_a_script_for_each_shell(shell: str) -> None:
     """The script sets the variable that makes `cqueue` print completions."""
     assert "_CQUEUE_COMPLETE" in run("completion", shell).stdout
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_queue_names_are_completed(q: LocalQueue) -> None:
     """The names come from the node. Commands are completed, too."""
     q.enqueue_many([{"queue": "mail"}, {"queue": "metrics"}, {"queue": "sms"}])
@@ -316,6 +327,7 @@ def test_queue_names_are_completed(q: LocalQueue) -> None:
         assert {line.split(",")[1] for line in done.stdout.splitlines()} == expected
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_an_import_shows_its_progress_on_a_terminal(q: LocalQueue, tmp_path: Path, wording) -> None:
     """The last message has the number of added jobs and the duration."""
     file = tmp_path / "jobs.ndjson"

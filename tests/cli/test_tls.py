@@ -25,6 +25,7 @@ EXIT_REFUSED = 1
 # -- dev-ca ------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_the_default_is_one_certificate_for_this_machine(tmp_path: Path, wording) -> None:
     """Only the owner can read the private keys. The printed commands use the new files."""
     directory = tmp_path / "new" / "tls"
@@ -39,6 +40,7 @@ def test_the_default_is_one_certificate_for_this_machine(tmp_path: Path, wording
     assert made.stderr.decode() == wording
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_each_host_option_creates_a_certificate(tmp_path: Path) -> None:
     """Its files are named after its first host, which may be an address or a wildcard."""
     made = run("tls", "dev-ca", tmp_path, "--host", "node1,10.0.0.1", "--host", "::1", "--host", "*.example.org")
@@ -52,6 +54,7 @@ def test_each_host_option_creates_a_certificate(tmp_path: Path) -> None:
         assert list(decoded["subjectAltName"]) == names
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_existing_files_are_only_replaced_with_force(tmp_path: Path) -> None:
     """With --force, a link is replaced by a new file that only the owner can read; its target does not change."""
     run("tls", "dev-ca", tmp_path)
@@ -70,6 +73,7 @@ def test_existing_files_are_only_replaced_with_force(tmp_path: Path) -> None:
     assert stat.S_IMODE(key.lstat().st_mode) == 0o600
 
 
+@pytest.mark.usefixtures("subprocesses")
 @pytest.mark.parametrize("hosts", [["a b"], [""], ["ca"], ["node1", "node1"], ["-x.org"], ["http://localhost"]])
 def test_an_invalid_host_is_refused(tmp_path: Path, hosts: list[str]) -> None:
     """So are two certificates that would have the same file names."""
@@ -79,6 +83,7 @@ def test_an_invalid_host_is_refused(tmp_path: Path, hosts: list[str]) -> None:
     assert not (tmp_path / "tls").exists()
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_an_unwritable_directory_is_refused(tmp_path: Path, wording) -> None:
     """In one line that names the path."""
     file = tmp_path / "file"
@@ -91,7 +96,6 @@ def test_an_unwritable_directory_is_refused(tmp_path: Path, wording) -> None:
 # -- commands over https -----------------------------------------------------------------------------------
 
 
-@pytest.mark.cluster
 def test_commands_call_a_node_over_https(start_node: StartNode, tmp_path: Path) -> None:
     """Options or variables name the CA and the client certificate. Without a trusted certificate, calls are refused."""
     ca, clients = DevCa(tmp_path / "tls"), DevCa(tmp_path / "clients")
@@ -117,7 +121,6 @@ def test_commands_call_a_node_over_https(start_node: StartNode, tmp_path: Path) 
     is_refused(stranger, EXIT_REFUSED, "unknown ca")
 
 
-@pytest.mark.cluster
 def test_a_node_with_an_untrusted_certificate_is_refused(start_node: StartNode, tmp_path: Path, wording) -> None:
     """Its CA is unknown, or the certificate is for another name. A call over plain HTTP gets a hint to use https://."""
     ca, other = DevCa(tmp_path / "tls"), DevCa(tmp_path / "other")
@@ -132,7 +135,6 @@ def test_a_node_with_an_untrusted_certificate_is_refused(start_node: StartNode, 
     is_refused(plain, EXIT_REFUSED, "400", "https://")
 
 
-@pytest.mark.cluster
 def test_https_to_a_node_without_tls_is_refused(start_node: StartNode, wording) -> None:
     """The message suggests http://."""
     node = start_node()
@@ -158,6 +160,7 @@ def given_server(context: ssl.SSLContext) -> Iterator[int]:
         server.join()
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_a_node_with_an_expired_certificate_is_refused(tmp_path: Path, wording) -> None:
     """No node starts with one, but a certificate may expire while a node runs."""
     authority = Authority(tmp_path)
@@ -170,6 +173,7 @@ def test_a_node_with_an_expired_certificate_is_refused(tmp_path: Path, wording) 
     assert done.stderr.decode() == wording
 
 
+@pytest.mark.usefixtures("subprocesses")
 @pytest.mark.parametrize("option", ["--ca", "--cert"])
 def test_an_unusable_ca_or_certificate_file_is_refused(tmp_path: Path, ports: Ports, option: str) -> None:
     """It is missing or is not PEM. The message names the option and the file."""

@@ -128,7 +128,6 @@ def test_a_call_that_gives_up_leaves_its_node(cqueue_queue: LocalQueue) -> None:
         assert client.enqueue().id == 1
 
 
-@pytest.mark.cluster
 def test_a_name_may_end_with_a_dot(start_node: StartNode, resolve: Resolve, tmp_path: Path) -> None:
     """The certificate has the name without the dot."""
     authority = Authority(tmp_path, "ca")

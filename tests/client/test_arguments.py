@@ -89,6 +89,7 @@ def test_every_field_in_seconds_accepts_a_timedelta(fields: type) -> None:
             assert request.encode_fields({name: minute}) == b'{"%b":60}' % name.encode()
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_type_checkers_know_arguments_and_results(tmp_path: Path) -> None:
     """They find unknown and missing fields, and accept a task for an awaited method."""
     program = tmp_path / "program.py"

@@ -40,7 +40,6 @@ def run(addresses: list[Node], what: Callable[[AsyncClient], Awaitable[None]], *
     asyncio.run(main())
 
 
-@pytest.mark.cluster
 def test_a_job_goes_from_enqueue_to_its_result(start_node: StartNode) -> None:
     """As with `Client`, also if the job is so long that other clients get it compressed."""
     payload = {"n": 2**80, "text": "long " * 1_000}
@@ -62,7 +61,6 @@ def test_a_job_goes_from_enqueue_to_its_result(start_node: StartNode) -> None:
     run([start_node()], what, consumer="tester ü")
 
 
-@pytest.mark.cluster
 def test_the_error_shows_whether_the_outcome_is_known(start_node: StartNode) -> None:
     """An unreachable node did nothing; a silent one may have."""
     node = start_node()
@@ -85,7 +83,6 @@ def test_the_error_shows_whether_the_outcome_is_known(start_node: StartNode) -> 
     run([node], gone, timeout_s=0.1)
 
 
-@pytest.mark.cluster
 def test_events_arrive_as_they_happen(start_node: StartNode) -> None:
     """As with `Client`; see test_events.py."""
 

@@ -17,8 +17,6 @@ from cqueue.errors import Refused
 from cqueue.testing import LocalQueue
 from cqueue.web.routes import job_queries, jobs
 
-pytestmark = pytest.mark.cluster
-
 
 @pytest.fixture
 def client(cqueue_queue: LocalQueue) -> Iterator[Client]:
@@ -263,6 +261,7 @@ def test_queues_are_configured_paused_and_deleted(client: Client) -> None:
     assert caught.value.code == "queue_not_found"
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_the_state_of_the_cluster_can_be_read(client: Client) -> None:
     """A single node refuses changes of members and leadership."""
     assert client.cluster().role == "leader"

@@ -171,7 +171,6 @@ def test_a_client_certificate_is_sent_if_the_server_requires_one(add_two: AddTwo
         assert len(listener.heads) == 2
 
 
-@pytest.mark.cluster
 def test_the_token_is_sent_with_requests_events_and_streams(start_node: StartNode, tmp_path: Path) -> None:
     """Without it they are refused, with the reason."""
     callers = Callers(tmp_path)
@@ -190,7 +189,6 @@ def test_the_token_is_sent_with_requests_events_and_streams(start_node: StartNod
             assert caught.value.code == "unauthenticated"
 
 
-@pytest.mark.cluster
 def test_threads_may_share_a_client(start_node: StartNode) -> None:
     """There are more threads than pooled connections."""
     node = start_node()

@@ -6,8 +6,6 @@ import inspect
 import re
 from pathlib import Path
 
-import pytest
-
 import cqueue
 from cqueue.addresses import NODE_VARIABLE
 from cqueue.client import batching, blocking_http, connections, retry, wire
@@ -22,7 +20,6 @@ TEXT = (DOCS / "reference/client.md").read_text(encoding="utf-8")
 TRACING = (DOCS / "reference/tracing.md").read_text(encoding="utf-8")
 
 
-@pytest.mark.cluster
 def test_the_examples_run(start_node: StartNode) -> None:
     """One after the other, on one node."""
     run_examples(start_node(), "reference/client.md", "reference/tracing.md")

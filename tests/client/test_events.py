@@ -140,7 +140,6 @@ def test_pauses_grow_up_to_a_limit(reader: EventReader) -> None:
     assert reader.pause_s() < 0.2
 
 
-@pytest.mark.cluster
 def test_events_arrive_in_order_as_they_happen(start_node: StartNode) -> None:
     """Only matching ones; without a position, only new ones."""
     node = start_node()
@@ -155,7 +154,6 @@ def test_events_arrive_in_order_as_they_happen(start_node: StartNode) -> None:
     assert [(event.event, event.id) for event in seen] == [("enqueue", 1), ("cancel", 1), ("enqueue", 3)]
 
 
-@pytest.mark.cluster
 def test_killing_nodes_neither_loses_nor_repeats_events(start_cluster: StartCluster) -> None:
     """SIGKILL of the node that sends them; the next one continues."""
     cluster = start_cluster()

@@ -34,13 +34,6 @@ HOUR_S = 3_600
 both_clients = pytest.mark.parametrize("kind", [Client, AsyncClient])
 
 
-@pytest.fixture(autouse=True)
-def new_process(monkeypatch: pytest.MonkeyPatch) -> None:
-    """No other test has spent copies or passed over a node."""
-    monkeypatch.setattr(hedging, "shared", hedging.Shared())
-    monkeypatch.setattr(retry, "_passed_over_s", {})
-
-
 @pytest.fixture
 def clock(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
     """The clock of races, which a test moves by `now_s`."""
@@ -210,7 +203,6 @@ def test_a_stream_gets_past_a_node_that_refuses_its_token(kind: type, node: str,
     assert enqueue_with(Client(node)) == first_of(kind(proxy.url, node), "stream").id
 
 
-@pytest.mark.cluster
 def test_all_who_wait_leave_a_frozen_node_and_its_thaw_changes_nothing(start_cluster: StartCluster) -> None:
     """When the node continues, it carries out the enqueue, the cancel and the dequeues that were left with it."""
     cluster = start_cluster()

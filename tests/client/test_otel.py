@@ -282,12 +282,14 @@ def test_calls_that_share_a_request_have_their_own_spans(queue: testing.LocalQue
         assert int(job.tags["traceparent"].split("-")[2], 16) == span.context.span_id
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_opentelemetry_is_not_loaded_without_cqueue_otel() -> None:
     """Neither by `import cqueue` nor by a client."""
     code = "import cqueue, sys; cqueue.Client(); sys.exit('opentelemetry' in sys.modules)"
     subprocess.run([sys.executable, "-c", code], check=True)
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_without_the_extra_the_error_names_it(wording) -> None:
     """In one sentence."""
     code = "import sys; sys.modules['opentelemetry'] = None; import cqueue.otel"

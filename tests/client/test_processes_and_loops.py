@@ -139,6 +139,7 @@ assert client.stats().total == 15
 PROGRAMS = {"calls": CALLS, "streams": STREAMS, "events": EVENTS, "keys": KEYS, "asyncio": ASYNCIO, "batches": BATCHES}
 
 
+@pytest.mark.usefixtures("subprocesses")
 @pytest.mark.parametrize(
     ("program", "fork"),
     # Without its hooks, Python itself cannot safely start threads in the fork of a process that has threads.

@@ -69,7 +69,6 @@ def test_the_last_token_is_used_while_its_file_is_unusable(tmp_path: Path, wordi
     assert tokens == [b"first", b"second", b"second", b"second", b"third"]
 
 
-@pytest.mark.cluster
 def test_a_worker_reports_with_the_renewed_token(start_node: StartNode, tmp_path: Path) -> None:
     """The token with which it has taken the job is removed while the handler runs."""
     callers, file = Callers(tmp_path), tmp_path / "token"
@@ -92,7 +91,6 @@ def test_a_worker_reports_with_the_renewed_token(start_node: StartNode, tmp_path
         assert client.get(job).status == "CONCLUDED"
 
 
-@pytest.mark.cluster
 def test_a_running_worker_waits_for_a_token_that_is_renewed_late(
     start_node: StartNode, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -22,8 +22,6 @@ from cqueue.errors import OutcomeUnknown, Refused, Unavailable
 from tests.harness.fixtures import StartCluster, StartNode
 from tests.harness.processes import Node
 
-pytestmark = pytest.mark.cluster
-
 
 @pytest.fixture
 def node(start_node: StartNode) -> Node:

@@ -244,12 +244,14 @@ def loaded_by(code: str) -> set[str]:
     return set(asked.stdout.split())
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_importing_cqueue_loads_few_modules() -> None:
     """Fewer than `import http.client` does."""
     bare = loaded_by("")
     assert len(loaded_by("import cqueue") - bare) < len(loaded_by("import http.client") - bare)
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_the_client_loads_no_part_of_the_server() -> None:
     """Not even after a request; before the first one, no HTTP library either."""
     loaded = loaded_by("import cqueue; client = cqueue.Client(); client = cqueue.AsyncClient()")

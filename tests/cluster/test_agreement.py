@@ -6,14 +6,10 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
-import pytest
-
 from cqueue.core.types.jobs import STATUSES
 from tests.harness.fixtures import StartCluster
 from tests.harness.load import told_by_all
 from tests.harness.processes import Node
-
-pytestmark = pytest.mark.cluster
 
 SINGLE: Final = 60
 BATCHES: Final = 5

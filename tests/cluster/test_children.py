@@ -20,7 +20,7 @@ from tests.harness.processes import CQUEUE
 WIDTHS = [int(width) for width in os.environ.get("CHILDREN_WIDTHS", "10,10,10").split(",")]
 KILL_EVERY_S = 2.5
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(300 + math.prod(WIDTHS) // 200)]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(300 + math.prod(WIDTHS) // 200)]
 
 
 def test_every_parent_has_the_right_sum(start_cluster: StartCluster, start_command: StartCommand) -> None:

@@ -2,7 +2,7 @@
 
 Some consumers are closed, disconnected and cancelled, but not killed: their jobs have few attempts, and none is dead.
 
-`CHURN_SECONDS` is the duration (`make churn`: 600), `CHURN_SEED` determines the events. One of the three nodes is never
+`CHURN_SECONDS` is the duration (`make churn`: 600), `TEST_SEED` determines the events. One of the three nodes is never
 killed, so that no restart can hide a leak.
 """
 
@@ -12,7 +12,6 @@ import json
 import os
 import random
 import re
-import secrets
 import sys
 import threading
 import time
@@ -29,9 +28,7 @@ from tests.cluster.orderly import QUEUE
 from tests.harness.client import NoAnswer, NotSent
 from tests.harness.fixtures import StartCluster, StartCommand
 from tests.harness.processes import Cluster, Command, Node
-from tests.support import eventually
-
-pytestmark = pytest.mark.cluster
+from tests.support import SEED, eventually
 
 SECONDS: Final = float(os.environ.get("CHURN_SECONDS", "8"))
 CROWDS: Final = 3
@@ -62,7 +59,7 @@ def test_every_job_is_concluded_once_despite_unreliable_consumers(
     start_cluster: StartCluster, start_command: StartCommand
 ) -> None:
     """By the last holder of its lease; afterwards no node has more open files, threads or connections than before."""
-    seed = os.environ.get("CHURN_SEED", str(secrets.randbelow(1_000_000)))
+    seed = str(SEED)
     chance = random.Random(seed)  # noqa: S311 - it has to be repeatable
     cluster = start_cluster(durable=True, request_timeout_s=5, log_level="debug")
     before = {node: _levels_alone(node) for node in cluster.nodes}
@@ -77,7 +74,7 @@ def test_every_job_is_concluded_once_despite_unreliable_consumers(
     told = [tuple(json.loads(line)) for crowd in crowds for line in crowd.log.splitlines()]
 
     after = _settled(cluster, before)
-    print(f"CHURN_SEED={seed} CHURN_SECONDS={SECONDS:g}")  # noqa: T201 - pytest shows it with a failure
+    print(f"TEST_SEED={seed} CHURN_SECONDS={SECONDS:g}")  # noqa: T201 - pytest shows it with a failure
     print(Counter(story), Counter(what for what, *_ in told), f"{len(enqueued)} jobs")  # noqa: T201
     for node in cluster.nodes:
         print(node.name, *(f"{was} -> {now}" for was, now in zip(before[node], after[node], strict=True)))  # noqa: T201

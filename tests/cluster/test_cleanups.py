@@ -24,7 +24,7 @@ ORDERS = int(os.environ.get("ORDERS", "50"))
 ORDERS_PER_S = 10
 KILL_EVERY_S = 2.5
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(300 + ORDERS)]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(300 + ORDERS)]
 
 
 def place_orders(nodes: str) -> list[int]:

@@ -14,7 +14,7 @@ from cqueue.core.types.id_ranges import number_of
 from tests.harness.processes import Cluster, Ports
 from tests.support import eventually
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
+pytestmark = pytest.mark.long
 
 QUEUE = "clicks"
 CONSUMERS = 4

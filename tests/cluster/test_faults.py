@@ -13,14 +13,13 @@ from tests.harness.fixtures import StartCluster
 from tests.harness.load import Load, told_by_all
 from tests.support import eventually
 
-pytestmark = pytest.mark.cluster
-
 FAILOVER_S: Final = 60
 """Far above what an election takes, as the machine may be busy with something else."""
 PAUSE_S: Final = 5
 """Longer than an election, and than the silence after which a link is given up."""
 
 
+@pytest.mark.quick
 def test_no_acknowledged_job_is_lost_when_the_leader_is_killed(start_cluster: StartCluster) -> None:
     """Under load: the other nodes continue, no job is handed out twice, and the killed node catches up."""
     cluster = start_cluster()

@@ -1,6 +1,6 @@
 """Workers and nodes are killed, suspended and disconnected: every job has its effect exactly once.
 
-`FENCING_SECONDS` is the duration (`make fencing`: 300), `FENCING_SEED` determines the faults. Cutting links requires
+`FENCING_SECONDS` is the duration (`make fencing`: 300), `TEST_SEED` determines the faults. Cutting links requires
 root; without it, the other faults are injected.
 """
 
@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 import random
-import secrets
 import sys
 import threading
 import time
@@ -28,9 +27,7 @@ from tests.harness.fixtures import StartCluster, StartCommand
 from tests.harness.network import Network, NoNetwork
 from tests.harness.processes import Cluster, Command
 from tests.harness.trouble import faults_of, some_nodes, trouble
-from tests.support import eventually
-
-pytestmark = pytest.mark.cluster
+from tests.support import SEED, eventually
 
 SECONDS: Final = float(os.environ.get("FENCING_SECONDS", "10"))
 WORKERS: Final = 3
@@ -58,7 +55,7 @@ def test_every_effect_happens_once_despite_faults_of_workers_and_nodes(
     start_cluster: StartCluster, start_command: StartCommand, network: Network | None, tmp_path: Path
 ) -> None:
     """Guarded by fencing tokens; every job is concluded by the last holder of its lease."""
-    seed = os.environ.get("FENCING_SEED", str(secrets.randbelow(1_000_000)))
+    seed = str(SEED)
     chance = random.Random(seed)  # noqa: S311 - it has to be repeatable
     cluster = start_cluster(durable=True, network=network, request_timeout_s=2)
     addresses = [f"{node.host}:{node.port}" for node in cluster.nodes]
@@ -85,7 +82,7 @@ def test_every_effect_happens_once_despite_faults_of_workers_and_nodes(
     effects, refused = ledger.told("effects"), ledger.told("refused")
     attempts = Counter(job.attempt for job in jobs)
     kinds = Counter(f"{words.split()[1][:4]}: {words.partition(': ')[2]}" for words in story)
-    print(f"FENCING_SEED={seed} FENCING_SECONDS={SECONDS:g}", dict(kinds), sep="\n")  # noqa: T201 - pytest shows it with a failure
+    print(f"TEST_SEED={seed} FENCING_SECONDS={SECONDS:g}", dict(kinds), sep="\n")  # noqa: T201 - pytest shows it with a failure
     print(f"{len(jobs)} jobs, {len(effects)} effects, {len(refused)} refused, attempts {dict(attempts)}")  # noqa: T201
     assert acknowledged <= {job.id for job in jobs}, "an acknowledged job was lost"
     assert [job_id for job_id, _ in effects] == [job.id for job in jobs], "an effect is missing, or is there twice"

@@ -15,8 +15,6 @@ from tests.harness.processes import Node
 from tests.harness.volumes import NoVolume, Volume
 from tests.support import do_without, eventually
 
-pytestmark = pytest.mark.cluster
-
 VOLUME_BYTES: Final = 48 * 1024 * 1024
 BATCH: Final = [{"payload": "x" * 100_000}] * 8
 BATCHES_MAX: Final = VOLUME_BYTES // 800_000

@@ -1,6 +1,6 @@
 """Real nodes under SIGKILL, SIGSTOP and cut links; the simulator's checkers verify the answers.
 
-`FAULTS_SECONDS` is the duration (`make faults`: 60), `FAULTS_SEED` determines the faults. Cutting links requires root;
+`FAULTS_SECONDS` is the duration (`make faults`: 60), `TEST_SEED` determines the faults. Cutting links requires root;
 without it, the other faults are injected.
 """
 
@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 import random
-import secrets
 import time
 from contextlib import ExitStack
 from typing import Final
@@ -24,8 +23,7 @@ from tests.harness.history import Clients, told
 from tests.harness.journals import log_of
 from tests.harness.network import Network, NoNetwork
 from tests.harness.trouble import faults_of, some_nodes, trouble
-
-pytestmark = pytest.mark.cluster
+from tests.support import SEED
 
 SECONDS: Final = float(os.environ.get("FAULTS_SECONDS", "12"))
 
@@ -45,7 +43,7 @@ def network(cleanup: ExitStack) -> Network | None:
 @pytest.mark.timeout(SECONDS + 240)
 def test_real_nodes_stay_consistent_under_faults(start_cluster: StartCluster, network: Network | None) -> None:
     """All answers agree with the log: no acknowledged operation is lost or applied twice, and no read is stale."""
-    seed = int(os.environ.get("FAULTS_SEED", secrets.randbelow(1_000_000)))
+    seed = SEED
     chance = random.Random(seed)  # noqa: S311 - it has to be repeatable
     cluster = start_cluster(durable=True, network=network, request_timeout_s=2)
     clients = Clients(cluster.nodes, random.Random(seed))  # noqa: S311
@@ -62,7 +60,7 @@ def test_real_nodes_stay_consistent_under_faults(start_cluster: StartCluster, ne
 
     answered = sum(asked.outcome == ipc.RESULT for asked in clients.history)
     summary = f"{len(clients.history)} requests, {answered} answered, {len(log)} entries"
-    print(f"FAULTS_SEED={seed}", *story, summary, sep="\n")  # noqa: T201 - pytest shows it with a failure
+    print(f"TEST_SEED={seed}", *story, summary, sep="\n")  # noqa: T201 - pytest shows it with a failure
     assert clients.surprises == []
     assert checkers.check(log, clients.history, checkers.Replay(told)) == []
     assert _is_missed(log, clients.history), "the checkers see nothing"

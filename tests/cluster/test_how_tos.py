@@ -16,7 +16,7 @@ from tests.support import eventually
 
 __all__ = ["older"]
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
 START = commands_of("deploy-with-systemd", "systemctl enable")
 

@@ -23,8 +23,6 @@ from tests.harness.processes import HOST, Cluster, Node, Ports
 from tests.harness.wording import without_numbers
 from tests.support import eventually
 
-pytestmark = pytest.mark.cluster
-
 WITHIN_S: Final = 60
 CLIENTS: Final = 4
 

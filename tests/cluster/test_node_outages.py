@@ -13,7 +13,7 @@ from tests.harness.outages.served import Lent, ServedCluster
 from tests.harness.processes import Cluster, Ports
 from tests.harness.trouble import faults_of
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
+pytestmark = pytest.mark.long
 
 
 @pytest.fixture(scope="module")

@@ -36,7 +36,7 @@ CALLS_PER_MINUTE: Final = [120] * 11 + [12] * 9
 """The demand of each customer. Together they want half as much again as the provider allows."""
 PAUSE_S: Final = 8
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(300 + SECONDS)]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(300 + SECONDS)]
 
 
 class Call(NamedTuple):

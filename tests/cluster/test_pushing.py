@@ -8,13 +8,9 @@ import time
 from itertools import count
 from typing import Final
 
-import pytest
-
 from tests.harness.fixtures import StartCluster
 from tests.node.receiver import Delivery, Receiver, Says
 from tests.support import eventually
-
-pytestmark = pytest.mark.cluster
 
 JOBS: Final = 200
 DONE_S: Final = 90

@@ -1,13 +1,12 @@
 """Workers and leaders are killed every few seconds: jobs of several steps go on where they were.
 
-`STEPS_JOBS` is the number of jobs, `STEPS_SEED` determines the faults.
+`STEPS_JOBS` is the number of jobs, `TEST_SEED` determines the faults.
 """
 
 from __future__ import annotations
 
 import os
 import random
-import secrets
 import sys
 import time
 from collections import Counter, defaultdict
@@ -21,8 +20,7 @@ from tests.cluster.steps import SLEPT, STEPS
 from tests.harness.fixtures import StartCluster, StartCommand
 from tests.harness.processes import Command
 from tests.harness.trouble import killed, trouble
-
-pytestmark = pytest.mark.cluster
+from tests.support import SEED
 
 JOBS: Final = int(os.environ.get("STEPS_JOBS", "100"))
 WORKERS: Final = 3
@@ -36,7 +34,7 @@ def test_no_step_runs_again_once_its_result_is_stored(
     start_cluster: StartCluster, start_command: StartCommand, tmp_path: Path
 ) -> None:
     """And all jobs finish. Only a step whose worker was killed before may run twice."""
-    seed = os.environ.get("STEPS_SEED", str(secrets.randbelow(1_000_000)))
+    seed = str(SEED)
     chance = random.Random(seed)  # noqa: S311 - it has to be repeatable
     cluster = start_cluster(durable=True, request_timeout_s=2)
     addresses = [f"{node.host}:{node.port}" for node in cluster.nodes]
@@ -66,7 +64,7 @@ def test_no_step_runs_again_once_its_result_is_stored(
         runs[int(job_id), name].append(int(token))
     again = sum(len(tokens) - 1 for tokens in runs.values())
     kinds = Counter(line.split()[1].rstrip("0123456789:") for line in story)
-    print(f"STEPS_SEED={seed} STEPS_JOBS={JOBS}: {took_s:.0f} s, killed {dict(kinds)}, {again} steps ran again")  # noqa: T201 - pytest shows it with a failure
+    print(f"TEST_SEED={seed} STEPS_JOBS={JOBS}: {took_s:.0f} s, killed {dict(kinds)}, {again} steps ran again")  # noqa: T201 - pytest shows it with a failure
     for job in jobs:
         assert [step.name for step in job.steps] == [*STEPS[:3], SLEPT, *STEPS[3:]]
         assert job.result == [step.value for step in job.steps if step.name != SLEPT]

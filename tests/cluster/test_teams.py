@@ -14,13 +14,9 @@ from itertools import count
 from pathlib import Path
 from typing import Any, Final
 
-import pytest
-
 from tests.harness.fixtures import StartCluster
 from tests.harness.processes import Node
 from tests.web.callers import Callers
-
-pytestmark = pytest.mark.cluster
 
 SECONDS: Final = float(os.environ.get("FLOOD_SECONDS", "0"))
 QUOTA_A, QUOTA_B = 2_000_000, 8_000_000

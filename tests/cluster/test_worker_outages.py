@@ -17,8 +17,6 @@ from cqueue import Client, Context, Job, Worker
 from tests.harness.fixtures import StartCluster
 from tests.worker.running import eventually, running
 
-pytestmark = pytest.mark.cluster
-
 JOBS: Final = int(os.environ.get("OUTAGE_JOBS", "100"))
 LEASE_S: Final = int(os.environ.get("OUTAGE_LEASE_SECONDS", "6"))
 

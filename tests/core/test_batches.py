@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from functools import partial
 
 import pytest
 
@@ -31,14 +32,18 @@ from tests.core.driver import Driver, encode, word
 from tests.core.random_logs import Log, random_log
 
 
-@pytest.mark.hypothesis  # generated examples do not count for the coverage
+@pytest.mark.slow
 @pytest.mark.parametrize("level", range(LEVEL_FIRST, LEVEL + 1))
 @pytest.mark.parametrize("seed", range(2))
 def test_a_batch_has_the_same_results_as_single_operations(level: int, seed: int) -> None:
     """The same answers, the same snapshot and the same change feed."""
     log = random_log(100 * seed + level, [level], 200)
     with replaced(constants, **log.constants):
-        at_once = list(outcomes_of(log))
+        batches = []
+        noting = {kind: partial(noted, batches, handle) for kind, handle in state_machine._BATCH_HANDLERS.items()}
+        with replaced(state_machine, _BATCH_HANDLERS=noting):
+            at_once = list(outcomes_of(log))
+        assert any(results is not None for results in batches), "no batch was applied, so both ways are the same"
         with (
             replaced(state_machine, _BATCH_HANDLERS={}),
             replaced(settle, _find_plain=lambda _state, items: ([], [False] * len(items))),
@@ -46,6 +51,12 @@ def test_a_batch_has_the_same_results_as_single_operations(level: int, seed: int
         ):
             for in_batches, in_turn in zip(at_once, outcomes_of(log), strict=True):
                 assert in_batches == in_turn
+
+
+def noted(batches: list[object], handle: Callable[..., object], *arguments: object) -> object:
+    """Call a handler of batches, and append its results to `batches`."""
+    batches.append(handle(*arguments))
+    return batches[-1]
 
 
 def outcomes_of(log: Log) -> Iterator[tuple[object, ...]]:

@@ -16,6 +16,8 @@ from cqueue.core.types.settings import LimitSettings
 from cqueue.simulation.invariants import check
 from tests.simulation.compared import Compared
 
+pytestmark = pytest.mark.slow
+
 FAIR = [GroupKeys(name) for name in "ab"]
 LIMITED = [GroupKeys(name, "smtp") for name in "abcdefgh"]
 SHARED = [GroupKeys(name, shared="api") for name in "abcdefgh"]

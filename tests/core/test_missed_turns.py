@@ -77,6 +77,7 @@ def test_a_job_that_needs_two_things_at_once_gets_both(obstacle, own_ms, rival_m
     assert served["both"] >= min(served["other"], served["rival"]) / 6 > 0, served
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("poll_ms", [500, 1_500, 2_000])
 def test_consumers_that_poll_get_jobs_and_leave_most_of_a_small_limit_in_use(poll_ms):
     queue = Driver()

@@ -128,7 +128,8 @@ def test_queries_do_not_change_the_state() -> None:
     assert queue.machine.snapshot() == before
 
 
-@pytest.mark.hypothesis  # generated examples do not count for the coverage
+@pytest.mark.usefixtures("subprocesses")
+@pytest.mark.slow
 def test_equal_logs_give_equal_snapshots_whatever_the_hash_seed() -> None:
     """Two processes apply a log of each level, and a log that rises through all. This process restores in between."""
     levels = range(LEVEL_FIRST, LEVEL + 1)

@@ -35,6 +35,7 @@ def given_nodes() -> dict[str, dict[str, Any]]:
     }
 
 
+@pytest.mark.usefixtures("subprocesses")
 @each_file
 def test_the_file_matches_the_schema(file: str) -> None:
     """That of the Compose Specification."""

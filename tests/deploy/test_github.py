@@ -52,6 +52,7 @@ def given_targets() -> set[str]:
     )
 
 
+@pytest.mark.usefixtures("subprocesses")
 @pytest.mark.parametrize("schema", SCHEMAS)
 def test_every_file_matches_its_schema(schema: str) -> None:
     """One of the schemas requires a timeout for each job."""
@@ -65,6 +66,7 @@ def test_every_file_matches_its_schema(schema: str) -> None:
     assert done.returncode == 0, done.stdout
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_zizmor_finds_no_vulnerability() -> None:
     """Of any severity, in workflows, hooks and the configuration of Dependabot. It runs offline."""
     program = Path(sysconfig.get_path("scripts"), "zizmor")

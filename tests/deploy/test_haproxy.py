@@ -16,6 +16,7 @@ from cqueue.web.schemas import fields
 CONFIGURATION: Final = Path(__file__).parents[2] / "deploy" / "haproxy" / "haproxy.cfg"
 
 
+@pytest.mark.usefixtures("subprocesses")
 @pytest.mark.skipif(shutil.which("haproxy") is None, reason="no haproxy on this machine")
 def test_haproxy_accepts_the_configuration() -> None:
     """`haproxy -c` may only warn that the names of the nodes cannot be resolved here."""

@@ -95,6 +95,7 @@ def test_git_ignores_the_secrets_of_overlays() -> None:
     } <= set(ignored)
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_the_pods_form_one_cluster(tmp_path: Path) -> None:
     """Each is a durable node with authentication; its peers are the other pods, by their stable names."""
     (tmp_path / "secret").write_text("0" * config.SECRET_CHARS_MIN)
@@ -111,6 +112,7 @@ def test_the_pods_form_one_cluster(tmp_path: Path) -> None:
         assert (one.mode, one.requires_authentication, set(one.peers)) == ("durable", True, ids - {one.node_id})
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_an_added_pod_has_all_earlier_pods_as_peers(tmp_path: Path) -> None:
     """Any of them may be the leader when `cqueue cluster add` runs."""
     peers = given_environment("cqueue-4", tmp_path)["CQUEUE_PEERS"].split(",")

@@ -31,7 +31,7 @@ pytestmark = pytest.mark.skipif(
 
 
 @pytest.fixture(scope="module")
-def overlays(tmp_path_factory):
+def overlays(subprocesses, tmp_path_factory):
     """A copy of the overlays, with the secrets that the commands of the guide make."""
     copy = tmp_path_factory.mktemp("overlays") / "kubernetes"
     shutil.copytree(DEPLOY, copy, ignore=shutil.ignore_patterns("tokens.toml"))

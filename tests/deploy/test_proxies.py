@@ -16,8 +16,6 @@ from tests.harness.fixtures import Ports, StartCommand, StartNode
 from tests.harness.processes import Node
 from tests.support import eventually
 
-pytestmark = pytest.mark.cluster
-
 ROOT = Path(__file__).parents[2]
 
 

@@ -31,6 +31,7 @@ def given_directives() -> dict[str, list[str]]:
     return directives
 
 
+@pytest.mark.usefixtures("subprocesses")
 @systemd
 def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
     """`systemd-analyze verify` requires that the program exists, so the test inserts one that does."""
@@ -50,6 +51,7 @@ def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
     assert (done.returncode, about_the_unit) == (0, []), done.stderr
 
 
+@pytest.mark.usefixtures("subprocesses")
 @systemd
 def test_the_exposure_of_the_unit_is_low() -> None:
     """As `systemd-analyze security` rates it."""

@@ -113,6 +113,7 @@ def test_every_example_is_a_command_or_json(page: str) -> None:
         assert language or above[0] == "sh"
 
 
+@pytest.mark.usefixtures("subprocesses")
 @pytest.mark.parametrize("page", PAGES_OF_ONE_NODE)
 def test_the_examples_print_what_the_page_shows(page: str, tmp_path: Path) -> None:
     """On a single node with an empty queue."""
@@ -147,7 +148,6 @@ def cluster(start_cluster: StartCluster) -> Cluster:
     return three
 
 
-@pytest.mark.cluster
 def test_the_examples_for_clusters_print_what_the_page_shows(cluster: Cluster, tmp_path: Path) -> None:
     """On the first of three nodes. The others are killed before the examples of `POST /cluster/bootstrap`."""
     first, *others = cluster.nodes

@@ -11,6 +11,7 @@ from cqueue import testing
 from tests.docs.examples import COLOUR, DOCS, pattern_of, said, steps_of
 
 
+@pytest.mark.usefixtures("subprocesses")
 @pytest.mark.parametrize(
     ("page", "heading", "earlier_jobs"),
     [

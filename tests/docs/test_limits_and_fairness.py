@@ -12,6 +12,7 @@ from cqueue import testing
 from tests.docs.examples import DOCS, said
 
 
+@pytest.mark.usefixtures("subprocesses")
 @pytest.mark.skipif(shutil.which("jq") is None, reason="this machine has no jq")
 def test_each_command_prints_what_the_page_shows(tmp_path: Path) -> None:
     """They run in their order, with an empty queue."""

@@ -88,6 +88,7 @@ def test_panels_have_unique_titles_and_positions() -> None:
     assert all(target["legendFormat"] for panel in panels for target in panel["targets"])
 
 
+@pytest.mark.usefixtures("subprocesses")
 @pytest.mark.skipif(PROMTOOL is None, reason="promtool is not installed")
 def test_promtool_accepts_the_rules_and_their_tests_pass() -> None:
     """It parses them as Prometheus does."""
@@ -95,6 +96,7 @@ def test_promtool_accepts_the_rules_and_their_tests_pass() -> None:
     promtool("test", "rules", str(PROMETHEUS / "cqueue.rules.test.yml"))
 
 
+@pytest.mark.usefixtures("subprocesses")
 @pytest.mark.skipif(PROMTOOL is None, reason="promtool is not installed")
 def test_promtool_accepts_the_expressions_of_the_dashboard(tmp_path: Path) -> None:
     """With values in place of Grafana's variables."""

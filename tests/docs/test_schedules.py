@@ -24,6 +24,7 @@ def q() -> Iterator[LocalQueue]:
         yield queue
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_the_commands_do_what_the_tutorial_describes(q: LocalQueue, tmp_path: Path) -> None:
     """They run a nightly job, a poll that skips a slot, and an hourly job with missed slots."""
     blocks = iter(re.findall(r"^```sh\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL))

@@ -19,8 +19,6 @@ from tests.harness.network import Network, NoNetwork
 
 ROOT: Final = Path(__file__).parents[2]
 
-pytestmark = pytest.mark.cluster
-
 
 @pytest.fixture
 def prefix(cleanup: ExitStack) -> list[str]:
@@ -51,6 +49,7 @@ def copy_checkout(target: Path, programs: Path) -> Path:
     return target
 
 
+@pytest.mark.usefixtures("subprocesses")
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(
     "page",

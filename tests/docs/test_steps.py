@@ -38,7 +38,6 @@ def q() -> Iterator[LocalQueue]:
         yield queue
 
 
-@pytest.mark.cluster
 def test_the_programs_do_what_the_guide_describes(
     q: LocalQueue, start_command: StartCommand, ports: Ports, tmp_path: Path
 ) -> None:
@@ -105,6 +104,7 @@ def test_the_programs_do_what_the_guide_describes(
     assert next(examples, None) is None
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_the_test_of_the_how_to_passes(q: LocalQueue, tmp_path: Path) -> None:
     """It runs the order from the top of its page."""
     page = (DOCS / "how-to/run-a-job-in-steps.md").read_text(encoding="utf-8")

@@ -24,6 +24,8 @@ from tests.docs.examples import DOCS, FENCE
 from tests.harness.processes import START_S, environment
 from tests.support import eventually
 
+pytestmark = pytest.mark.usefixtures("subprocesses")
+
 Start = Callable[..., subprocess.Popen[str]]
 
 

@@ -76,7 +76,7 @@ def ports(cleanup: ExitStack) -> Ports:
 
 
 @pytest.fixture
-def start_node(ports: Ports, cleanup: ExitStack, tmp_path: Path) -> StartNode:
+def start_node(subprocesses: None, ports: Ports, cleanup: ExitStack, tmp_path: Path) -> StartNode:
     """Starts single nodes, each on a different port."""
     count = 0
 
@@ -100,7 +100,7 @@ def start_node(ports: Ports, cleanup: ExitStack, tmp_path: Path) -> StartNode:
 
 
 @pytest.fixture
-def start_cluster(ports: Ports, cleanup: ExitStack, tmp_path: Path) -> StartCluster:
+def start_cluster(subprocesses: None, ports: Ports, cleanup: ExitStack, tmp_path: Path) -> StartCluster:
     """Starts a cluster."""
 
     def start(
@@ -129,7 +129,7 @@ def start_cluster(ports: Ports, cleanup: ExitStack, tmp_path: Path) -> StartClus
 
 
 @pytest.fixture
-def start_command(cleanup: ExitStack, tmp_path: Path) -> StartCommand:
+def start_command(subprocesses: None, cleanup: ExitStack, tmp_path: Path) -> StartCommand:
     """Starts commands."""
     count = 0
 

@@ -72,7 +72,7 @@ def cqueue(arguments: Sequence[str]) -> None:
     """The `main` of the command `cqueue` with these arguments."""
     from cqueue.cli import main  # noqa: PLC0415 - the tests that start commands need none of it
 
-    sys.argv = ["cqueue", *arguments]
+    sys.argv[:] = ["cqueue", *arguments]
     main()
 
 

@@ -54,6 +54,11 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--any-wording", action="store_true", help=f"accept any message instead of its snapshot, {reason}")
 
 
+def pytest_configure(config: pytest.Config) -> None:
+    # A tier runs only some tests of a module. `make snapshots` removes the snapshots that no test uses.
+    config.option.disable_unused_snapshots = True
+
+
 @pytest.fixture
 def wording(snapshot: SnapshotAssertion, pytestconfig: pytest.Config) -> SnapshotAssertion | _AnyWording:
     """Equals a message, or a list of messages, if the snapshot has the same text. Each comparison has its snapshot."""

@@ -6,10 +6,14 @@ import json
 from contextlib import ExitStack
 from pathlib import Path
 
+import pytest
+
 from cqueue.testing import LocalQueue
 from tests.harness.processes import START_S
 from tests.javascript.package import start
 from tests.raft.authority import Authority
+
+pytestmark = pytest.mark.javascript
 
 HEAD = """
 import { createServer } from "node:http";

@@ -13,6 +13,8 @@ from cqueue.testing import LocalQueue
 from tests.harness.processes import START_S
 from tests.javascript.package import start
 
+pytestmark = pytest.mark.javascript
+
 PROGRAM: Final = """
 import { Worker } from "cqueue-client";
 

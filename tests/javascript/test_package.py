@@ -18,6 +18,8 @@ from tests.javascript.package import GUIDE, PAGES, TARBALL, TOOLS, block_with, b
 from tests.javascript.types import PACKAGE
 from tests.support import eventually
 
+pytestmark = pytest.mark.javascript
+
 README: Final = PACKAGE / "README.md"
 SUMS: Final = """
 import { Worker } from "cqueue-client";

@@ -37,7 +37,7 @@ SEEN: Final = {
 
 Run = Callable[..., str]
 
-pytestmark = pytest.mark.timeout(2 * TOOL_S)
+pytestmark = [pytest.mark.javascript, pytest.mark.timeout(2 * TOOL_S)]
 
 
 @pytest.fixture

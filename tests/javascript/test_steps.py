@@ -21,6 +21,8 @@ from tests.javascript.package import start
 from tests.support import eventually
 from tests.worker.generated_handlers import trial
 
+pytestmark = pytest.mark.javascript
+
 PROGRAM: Final = """
 import { Client, Worker } from "cqueue-client";
 

@@ -16,6 +16,8 @@ from cqueue.testing import LocalQueue
 from tests.harness.processes import START_S
 from tests.javascript.package import start
 
+pytestmark = pytest.mark.javascript
+
 HEAD: Final = """
 import { EventEmitter } from "node:events";
 import { createServer } from "node:http";

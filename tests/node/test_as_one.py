@@ -18,8 +18,6 @@ from tests.harness.processes import Node, Ports
 from tests.node.two_clusters import Two
 from tests.support import eventually
 
-pytestmark = pytest.mark.cluster
-
 FIRST, LAST = map(int, os.environ.get("CLUSTER_SEEDS", "1-8").split("-"))
 CALLS: Final = 80
 CONFLICT: Final = 409
@@ -78,7 +76,7 @@ class World:
 
 
 @pytest.fixture(scope="module")
-def worlds(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[], tuple[World, World]]]:
+def worlds(subprocesses: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[], tuple[World, World]]]:
     """Makes two clusters, and one that has all queues."""
     with ExitStack() as cleanup:
         ports = Ports()

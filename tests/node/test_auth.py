@@ -30,8 +30,6 @@ from tests.web.callers import Callers
 from tests.web.stream import StreamClient
 from tests.web.test_jwt import AUDIENCE, ISSUER, given_jwks, signed
 
-pytestmark = pytest.mark.cluster
-
 ANYWHERE = "0.0.0.0"
 
 
@@ -53,6 +51,7 @@ def workers_of(node: Node) -> list[int]:
     return [pid for child in node.children(node.pid) for pid in node.children(child)]
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_an_open_address_without_authentication_is_refused() -> None:
     """Exit code 2, and one line with the three ways to continue; loopback addresses need none."""
     for address in (ANYWHERE, "::"):
@@ -88,6 +87,7 @@ def test_a_node_with_tokens_requires_one(start_node: StartNode, callers: Callers
     assert status(node, callers, "ann") == 200
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_unusable_files_are_refused_at_start(callers: Callers, tmp_path: Path, wording) -> None:
     """With one line. The exit code shows a service manager whether to try again."""
     jwt = ["--jwt-issuer", ISSUER, "--jwt-audience", AUDIENCE, "--jwt-jwks", given_jwks(tmp_path, [])]

@@ -26,8 +26,6 @@ from tests.harness.processes import CQUEUE, HOST, START_S, Cluster, Node, Ports,
 from tests.raft import images
 from tests.support import eventually
 
-pytestmark = pytest.mark.cluster
-
 
 def run(*arguments: str | Path) -> subprocess.CompletedProcess[str]:
     """Run a `cqueue` command, and wait until it ends."""

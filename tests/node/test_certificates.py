@@ -18,8 +18,6 @@ from tests.harness.processes import HOST, START_S, Node
 from tests.node.https import ANSWER_S, DevCa, answers, connected, is_let_in, request, shown
 from tests.support import eventually
 
-pytestmark = pytest.mark.cluster
-
 WAIT_S = 40
 
 

@@ -26,13 +26,11 @@ from tests.node.two_clusters import Two
 from tests.support import eventually
 from tests.web.stream import JSON
 
-pytestmark = pytest.mark.cluster
-
 SOUTH = first_id(1)
 
 
 @pytest.fixture(scope="module")
-def two(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Two]:
+def two(subprocesses: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Two]:
     """Both nodes, connected with each other."""
     with ExitStack() as cleanup:
         ports = Ports()
@@ -231,6 +229,7 @@ def test_while_a_cluster_is_down_its_queues_fail_and_all_others_work(two: Two, w
     two.wait_connected()
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_requests_are_forwarded_over_tls_with_the_token_of_their_caller(
     ports: Ports, cleanup: ExitStack, tmp_path: Path
 ) -> None:

@@ -24,11 +24,9 @@ from tests.node.two_clusters import Two
 from tests.support import eventually
 from tests.worker.running import running
 
-pytestmark = pytest.mark.cluster
-
 
 @pytest.fixture
-def two(ports: Ports, cleanup: ExitStack, tmp_path: Path) -> Two:
+def two(subprocesses: None, ports: Ports, cleanup: ExitStack, tmp_path: Path) -> Two:
     """Both nodes, connected with each other. The queues `moving-*` are in north."""
     nodes = Two(tmp_path, ports, push_hosts=HOST)
     nodes.file.write_text(nodes.file.read_text().replace('"moving-*" = "south"', '"moving-*" = "north"'))

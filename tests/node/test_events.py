@@ -16,8 +16,6 @@ from tests.harness.fixtures import StartCluster, StartNode
 from tests.harness.processes import Node
 from tests.support import eventually
 
-pytestmark = pytest.mark.cluster
-
 PATIENCE_S = 30.0
 
 

@@ -17,13 +17,11 @@ from tests.harness.processes import HOST, Ports, environment
 from tests.node.two_clusters import Two
 from tests.support import eventually
 
-pytestmark = pytest.mark.cluster
-
 SECRET = "whsec_" + "a" * 32
 
 
 @pytest.fixture(scope="module")
-def two(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Two]:
+def two(subprocesses: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Two]:
     """Both nodes, connected with each other."""
     with ExitStack() as cleanup:
         nodes = Two(tmp_path_factory.mktemp("two"), cleanup.enter_context(closing(Ports())), push_hosts=HOST)

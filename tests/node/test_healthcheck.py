@@ -9,14 +9,10 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-import pytest
-
 from tests.harness.fixtures import StartNode
 from tests.harness.processes import HOST, Node, Ports
 from tests.node.https import DevCa
 from tests.support import eventually
-
-pytestmark = pytest.mark.cluster
 
 CHECK: Final = Path(__file__).parents[2] / "deploy" / "docker" / "healthcheck.py"
 

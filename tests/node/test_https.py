@@ -21,8 +21,6 @@ from tests.node.test_leaving import given_consumer, reset
 from tests.support import eventually
 from tests.web.stream import JSON, MSGPACK, StreamClient
 
-pytestmark = pytest.mark.cluster
-
 WAIT_S = 40
 
 

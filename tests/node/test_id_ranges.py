@@ -5,12 +5,8 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-import pytest
-
 from cqueue.core.types.id_ranges import first_id
 from tests.harness.fixtures import StartCluster, StartNode
-
-pytestmark = pytest.mark.cluster
 
 FILE = """
 [clusters]

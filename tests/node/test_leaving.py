@@ -14,8 +14,6 @@ from tests.harness.fixtures import StartNode
 from tests.harness.processes import Node
 from tests.support import eventually
 
-pytestmark = pytest.mark.cluster
-
 WAIT_S = 40
 
 

@@ -6,14 +6,10 @@ import os
 import signal
 from pathlib import Path
 
-import pytest
-
 from tests.harness.fixtures import StartNode
 from tests.harness.processes import Node
 from tests.support import eventually
 from tests.web.test_metrics import Shown, samples_of
-
-pytestmark = pytest.mark.cluster
 
 ENQUEUED = 'cqueue_http_requests_total{code="201",method="PUT",route="/jobs/enqueue"}'
 

@@ -21,13 +21,11 @@ from tests.harness.processes import Ports
 from tests.node.two_clusters import OLD_FILE, Two
 from tests.support import eventually
 
-pytestmark = pytest.mark.cluster
-
 SOUTH = first_id(1)
 
 
 @pytest.fixture(scope="module")
-def two(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Two]:
+def two(subprocesses: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Two]:
     """Both nodes, connected with each other, and shared by the tests of this module."""
     yield from connected(tmp_path_factory.mktemp("two"))
 
@@ -300,6 +298,7 @@ def test_a_job_waits_in_the_cluster_of_the_job_on_which_it_depends(two: Two) -> 
     assert number_of(child) == 0
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_a_change_fails_while_a_cluster_with_jobs_of_the_queue_is_silent(own_two: Two, wording) -> None:
     """The same goes for a schedule that it has. All others can be changed."""
     two = own_two

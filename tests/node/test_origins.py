@@ -4,12 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-import pytest
-
 from tests.harness.fixtures import StartNode
 from tests.node.test_events import following
-
-pytestmark = pytest.mark.cluster
 
 APP: Final = "https://app.example"
 OTHER: Final = {"Origin": "https://other.example"}

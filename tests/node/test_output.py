@@ -21,8 +21,6 @@ from tests.support import eventually
 from tests.web.callers import Callers
 from tests.web.test_jwt import AUDIENCE, ISSUER, given_jwks, signed
 
-pytestmark = pytest.mark.cluster
-
 
 def test_a_write_wakes_its_reader_and_a_stream_goes_on_after_its_last_event(start_node: StartNode, wording) -> None:
     """A chunk with line breaks in its JSON stays one event. The command prints control characters as text."""

@@ -14,8 +14,6 @@ from tests.harness.client import InFlight, NoAnswer
 from tests.harness.fixtures import StartNode
 from tests.support import eventually
 
-pytestmark = pytest.mark.cluster
-
 
 def test_all_processes_of_a_node_are_in_its_process_group(start_node: StartNode) -> None:
     """Supervisor, replica, web master and two workers: a signal to the group reaches all of them."""
@@ -109,6 +107,7 @@ def test_consumers_of_a_dead_worker_get_no_job(start_node: StartNode) -> None:
     assert (handed.status, handed.body["id"], handed.body["attempt"]) == (200, job_id, 1)
 
 
+@pytest.mark.usefixtures("subprocesses")
 @pytest.mark.parametrize(
     "module", ["cqueue.node.supervisor", "cqueue.web.server.gunicorn", "cqueue.replica.event_loop"]
 )

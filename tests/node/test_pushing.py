@@ -20,8 +20,6 @@ from tests.node.https import DevCa
 from tests.node.receiver import SECRET, Delivery, Receiver, Says
 from tests.support import eventually
 
-pytestmark = pytest.mark.cluster
-
 LOOPBACK = "127.0.0.0/8,localhost"
 JSON = {"Content-Type": "application/json; charset=utf-8"}
 

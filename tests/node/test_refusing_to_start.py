@@ -32,8 +32,6 @@ from tests.raft import images
 from tests.raft.authority import Authority
 from tests.support import eventually
 
-pytestmark = pytest.mark.cluster
-
 FAILED: Final = 1
 SETTING: Final = 2
 TAKEN: Final = 3
@@ -170,7 +168,7 @@ class Place:
 
 
 @pytest.fixture
-def place(tmp_path: Path, ports: Ports, cleanup: ExitStack) -> Place:
+def place(subprocesses: None, tmp_path: Path, ports: Ports, cleanup: ExitStack) -> Place:
     """Creates situations in a temporary directory."""
     return Place(tmp_path, ports, cleanup)
 

@@ -8,8 +8,6 @@ import pytest
 
 from tests.harness.fixtures import StartNode
 
-pytestmark = pytest.mark.cluster
-
 
 @pytest.mark.parametrize("fsync", ["always", "interval", "never"])
 @pytest.mark.parametrize("end", ["killed", "stopped"])

@@ -5,13 +5,9 @@ from __future__ import annotations
 import signal
 from pathlib import Path
 
-import pytest
-
 from tests.harness.fixtures import StartNode
 from tests.support import eventually
 from tests.web.callers import Callers
-
-pytestmark = pytest.mark.cluster
 
 
 def test_only_callers_with_the_queue_learn_of_its_refusals(start_node: StartNode, tmp_path: Path) -> None:

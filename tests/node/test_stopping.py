@@ -16,8 +16,6 @@ from tests.harness.fixtures import StartNode
 from tests.harness.processes import START_S, Node
 from tests.support import eventually
 
-pytestmark = pytest.mark.cluster
-
 
 def test_a_stopping_node_answers_pending_requests(start_node: StartNode) -> None:
     """Waiting consumers, and a request sent halfway; the exit code is 0."""

@@ -10,8 +10,6 @@ import pytest
 from tests.harness.fixtures import StartNode
 from tests.web.stream import StreamClient
 
-pytestmark = pytest.mark.cluster
-
 
 @pytest.fixture
 def client(start_node: StartNode) -> Iterator[StreamClient]:

@@ -4,13 +4,9 @@ from __future__ import annotations
 
 from pathlib import Path
 
-import pytest
-
 from tests.harness.fixtures import StartCluster
 from tests.harness.processes import HOST
 from tests.raft.authority import Authority
-
-pytestmark = pytest.mark.cluster
 
 
 def test_a_cluster_works_over_tls(start_cluster: StartCluster, tmp_path: Path) -> None:

@@ -5,12 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-import pytest
-
 from tests.harness.fixtures import StartCluster, StartNode
 from tests.support import eventually
-
-pytestmark = pytest.mark.cluster
 
 LONG_S = 40
 """Longer than any request may take that does not wait."""

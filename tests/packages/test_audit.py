@@ -33,6 +33,7 @@ def audited(directory: Path, found: list[dict[str, Any]] | None, *arguments: str
     return int(script["main"]([*arguments, "some.txt"]))
 
 
+@pytest.mark.usefixtures("subprocesses")
 @pytest.mark.parametrize(
     ("found", "strict", "code", "words"),
     [

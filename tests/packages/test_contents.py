@@ -49,6 +49,7 @@ def test_the_server_requires_the_client_of_its_version(wheels: dict[str, zipfile
     assert {*extras} - {*required} == {"opentelemetry-api>=1.38", "psycopg[binary]>=3.2"}
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_what_pip_installs_from_a_repository_is_a_client_with_everything(
     wheels: dict[str, zipfile.ZipFile], tmp_path: Path
 ) -> None:

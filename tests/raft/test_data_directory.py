@@ -280,6 +280,7 @@ def started(directory: Path) -> tuple[str, int]:
         store.close()
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_an_interrupted_restore_leaves_the_old_or_the_new_data(tmp_path: Path) -> None:
     """Interrupted before each change of the disk in turn."""
     found, step, code = [], 0, CUT

@@ -69,7 +69,7 @@ def directory(tmp_path: Path) -> Path:
     return place
 
 
-@pytest.mark.cluster
+@pytest.mark.usefixtures("subprocesses")
 @pytest.mark.parametrize("fsync", FSYNC_MODES)
 def test_a_killed_writer_leaves_complete_transactions(tmp_path: Path, fsync: str) -> None:
     """Everything committed is there, and of the next transaction all or nothing."""

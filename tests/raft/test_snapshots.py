@@ -34,6 +34,7 @@ def loaded(directory: Path) -> tuple[int, int, bytes]:
     return image.index, image.term, bytes(store.state())
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_a_snapshot_holds_the_state_at_its_beginning(tmp_path: Path) -> None:
     """A child writes it; another process can load it."""
     state = bytearray(b"before")
@@ -51,6 +52,7 @@ def test_a_snapshot_holds_the_state_at_its_beginning(tmp_path: Path) -> None:
     assert store.read(64, 3) == b"bef"
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_a_new_snapshot_replaces_the_last_one(tmp_path: Path) -> None:
     """Pieces are read from the newest."""
     store = FileSnapshots(tmp_path)
@@ -60,6 +62,7 @@ def test_a_new_snapshot_replaces_the_last_one(tmp_path: Path) -> None:
     assert store.read(64, 100) == b"second"
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_a_snapshot_is_on_disk_before_it_replaces_the_last_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """And its name before the log up to there is deleted, whatever `--fsync` says."""
     steps, directory = tmp_path / "steps", tmp_path / "data"
@@ -97,6 +100,7 @@ def test_a_snapshot_is_on_disk_before_it_replaces_the_last_one(tmp_path: Path, m
     store.close()
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_a_deleted_snapshot_is_written_again(tmp_path: Path) -> None:
     """The journal that it replaced is gone, so nothing could be restored without it."""
     store = FileSnapshots(tmp_path)
@@ -109,6 +113,7 @@ def test_a_deleted_snapshot_is_written_again(tmp_path: Path) -> None:
     assert store.read(64, 100) == b"state"
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_only_one_snapshot_is_created_at_a_time(tmp_path: Path) -> None:
     """A second one is refused until the first is finished."""
     store = FileSnapshots(tmp_path)
@@ -120,6 +125,7 @@ def test_only_one_snapshot_is_created_at_a_time(tmp_path: Path) -> None:
     assert eventually(store.finished) == Image(100, 7, 64)
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_without_a_data_directory_the_file_is_unnamed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """It can be read and replaced as usual, and leaves no file behind."""
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
@@ -133,6 +139,7 @@ def test_without_a_data_directory_the_file_is_unnamed(tmp_path: Path, monkeypatc
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_a_failed_snapshot_leaves_the_last_one_in_place(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     """The next attempt has to wait."""
     store = FileSnapshots(tmp_path)
@@ -146,6 +153,7 @@ def test_a_failed_snapshot_leaves_the_last_one_in_place(tmp_path: Path, caplog: 
     assert not store.begin(300, 7, list)
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_a_received_snapshot_cancels_the_one_being_created(tmp_path: Path) -> None:
     """The latter is older."""
     store = FileSnapshots(tmp_path)

@@ -55,6 +55,7 @@ def test_everything_is_kept(directory: Path, wording) -> None:
     assert str(raised.value) == wording
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_an_interrupted_conversion_is_repeated(directory: Path, tmp_path: Path) -> None:
     """Interrupted before each change of the disk in turn."""
     wanted = log_in(Path(shutil.copytree(directory, tmp_path / "whole")))

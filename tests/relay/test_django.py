@@ -16,7 +16,7 @@ from tests.harness.processes import START_S
 from tests.relay.databases import Server
 from tests.support import eventually
 
-pytestmark = [pytest.mark.relay, pytest.mark.cluster]
+pytestmark = pytest.mark.relay
 
 ENQUEUE = """
 from contextlib import suppress

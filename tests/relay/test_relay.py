@@ -24,7 +24,7 @@ from tests.harness.processes import Command, Ports, environment
 from tests.relay.databases import Outbox, Server
 from tests.support import eventually
 
-pytestmark = [pytest.mark.relay, pytest.mark.cluster]
+pytestmark = pytest.mark.relay
 
 CHAOS_ROUNDS: Final = int(os.environ.get("RELAY_ROUNDS", "8"))
 DAY_S: Final = 86_400

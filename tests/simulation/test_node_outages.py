@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
+
 from cqueue.simulation.runner import simulated
 from tests.harness.outages.play import each_outage, play
 from tests.harness.outages.simulated import SimulatedCluster
+
+pytestmark = pytest.mark.slow
 
 SEEDS = 2
 

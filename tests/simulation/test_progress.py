@@ -8,6 +8,8 @@ from cqueue.core.state_machine import StateMachine
 from cqueue.simulation import mutations
 from cqueue.simulation.runner import check_progress, simulated
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("rule", mutations.TURNS)
 def test_a_seed_fails_without_a_rule_of_turns(rule: str) -> None:

@@ -7,20 +7,18 @@ import signal
 import subprocess
 import sys
 from contextlib import closing
-from hashlib import sha256
 from pathlib import Path
 
 import pytest
 
-import cqueue
 from cqueue.simulation.runner import run
 from tests.harness.processes import CQUEUE, Command
 from tests.support import eventually
 
+pytestmark = pytest.mark.slow
+
 SECONDS = 10.0
 TOGETHER = 10
-SIMULATED = ("core", "raft", "replica", "simulation")
-"""The packages whose changes bring new seeds."""
 
 
 def _violations(seed: int, *, with_children: bool = True) -> str:
@@ -29,16 +27,14 @@ def _violations(seed: int, *, with_children: bool = True) -> str:
     return "\n".join(f"{again}: {line}" for line in verdict.violations) if verdict.violations else ""
 
 
-def _seeds_of_this_code(part: int) -> range:
-    """Seeds that no earlier version of the simulated code has run, and that are the same in each run of this one."""
-    files = sorted(file for name in SIMULATED for file in Path(cqueue.__file__).with_name(name).rglob("*.py"))
-    first = int.from_bytes(sha256(b"".join(map(Path.read_bytes, files))).digest()[:5]) + part * TOGETHER
-    return range(first, first + TOGETHER)
+@pytest.mark.quick
+def test_one_seed_has_no_violations() -> None:
+    assert _violations(0) == ""
 
 
 def test_fixed_seeds_have_no_violations() -> None:
     """They are the same in every run."""
-    assert [_violations(seed) for seed in range(TOGETHER)] == [""] * TOGETHER
+    assert [_violations(seed) for seed in range(1, TOGETHER)] == [""] * (TOGETHER - 1)
 
 
 def test_no_node_is_emptied_while_another_is_about_to_recover_from_a_power_cut() -> None:
@@ -66,10 +62,11 @@ def test_a_node_that_has_loaded_a_snapshot_explains_a_refused_spawn_like_the_oth
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("part", range(5))
-def test_random_seeds_have_no_violations(part: int) -> None:
-    """A failure names its seed. `make simulate SEEDS=…` runs other ones."""
-    assert [_violations(seed) for seed in _seeds_of_this_code(part)] == [""] * TOGETHER
+@pytest.mark.parametrize("part", range(1, 6))
+def test_more_fixed_seeds_have_no_violations(part: int) -> None:
+    """A failure names its seed. `make simulate SEEDS=…` and `make nightly` run other ones."""
+    seeds = range(part * TOGETHER, (part + 1) * TOGETHER)
+    assert [_violations(seed) for seed in seeds] == [""] * TOGETHER
 
 
 @pytest.mark.long
@@ -78,6 +75,7 @@ def test_five_nodes_have_no_violations() -> None:
     assert [run(seed, nodes=5, seconds=SECONDS).violations for seed in range(5)] == [[]] * 5
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_a_seed_has_the_same_trace_in_every_process() -> None:
     """It depends neither on the process nor on the hash seed."""
     traces = {
@@ -93,6 +91,7 @@ def test_a_seed_has_the_same_trace_in_every_process() -> None:
     assert len(traces) == 1
 
 
+@pytest.mark.usefixtures("subprocesses")
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])
 def test_an_interrupted_simulation_leaves_no_process(tmp_path: Path, number: signal.Signals) -> None:
     """The processes that run its seeds end with it, and do not run the remaining seeds first."""

@@ -156,6 +156,7 @@ class StatisticsAgainstFeed(QueueAgainstModel):
         assert ended == self.counted.ended
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_the_statistics_agree_with_the_change_feed(monkeypatch: pytest.MonkeyPatch) -> None:
     """Whenever the state machine counts concluded jobs, and after restores."""

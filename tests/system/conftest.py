@@ -20,8 +20,13 @@ from cqueue import Client
 from tests.system.running import Machine
 
 
+@pytest.fixture(scope="session")
+def subprocesses() -> None:
+    """As in tests/harness/tiers.py, which is not loaded on macOS and Windows."""
+
+
 @pytest.fixture
-def machine(platform: str, tmp_path: Path) -> Iterator[Machine]:
+def machine(subprocesses: None, platform: str, tmp_path: Path) -> Iterator[Machine]:
     """The system of the test, with an empty folder."""
     with ExitStack() as cleanup:
         yield Machine(platform, tmp_path, cleanup)

@@ -15,8 +15,6 @@ from tests.harness.fixtures import StartCommand
 from tests.harness.processes import Command
 from tests.worker.running import END_S, eventually
 
-pytestmark = pytest.mark.cluster
-
 TASKS = """
 import multiprocessing, os, pathlib, time
 from cqueue import App, Worker

@@ -91,6 +91,7 @@ if kept_calls.EXIT_S:
 """
 
 
+@pytest.mark.usefixtures("subprocesses")
 @pytest.mark.parametrize(("wait_s", "arrived"), [("60", [1]), ("0", [])])
 def test_a_process_that_exits_sends_or_logs_its_calls(q: LocalQueue, wait_s: str, arrived: list[int]) -> None:
     """Depending on whether a node is back in time."""

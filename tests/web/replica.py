@@ -29,6 +29,7 @@ from cqueue.replica.replica import awaited_job
 from cqueue.replica.requests import ReplyCallback
 from cqueue.replica.wait_queue import with_default_wait
 from tests.raft import images
+from tests.support import SHARED
 
 _decode_query = msgspec.msgpack.Decoder(Query).decode
 _decode_operation = msgspec.msgpack.Decoder(Operation).decode
@@ -112,7 +113,7 @@ class StandInReplica:
         listener = socket.socket(socket.AF_UNIX)
         listener.bind(str(self.path))
         listener.listen(64)
-        self._thread = threading.Thread(target=self._serve, args=(listener,), daemon=True)
+        self._thread = threading.Thread(target=self._serve, args=(listener,), name=SHARED, daemon=True)
         self._thread.start()
 
     def stop(self) -> None:

@@ -1,7 +1,9 @@
-"""The program of the web process that `tests.web.web` starts.
+"""The program of the web process that `tests.web.web` starts. These environment variables change the program.
 
-With `IN_LOOP` in the environment, requests are answered in the event loop at once, and not only from the second with
-the same header lines on. With `PARSED` each request is parsed, and answered in a greenlet.
+`REQUEST_PATH` sends every request one way (cqueue/web/server/exchange.py explains both ways): "loop" answers even the
+first request with a new head in the event loop, and "greenlet" parses each request and answers it in a greenlet. The
+way that each request really took is then appended to the file `PATHS_TAKEN`.
+
 `CLOSE_S` replaces the seconds that the client of a WebSocket has to read what was sent before the end.
 """
 
@@ -10,41 +12,60 @@ from __future__ import annotations
 import logging
 import os
 import socket
-from contextlib import suppress
-from types import SimpleNamespace
-from typing import Any
+from pathlib import Path
+from typing import Any, Final
 
 from gunicorn.config import Config
-from gunicorn.http.errors import ParseException
 from gunicorn.http.unreader import IterUnreader
 
 from cqueue.node.config import load
 from cqueue.web.auth.authenticator import Access
 from cqueue.web.server import exchange, request_reader
+from cqueue.web.server.exchange import Exchange, KnownHeads
 from cqueue.web.server.gunicorn import serve
 from cqueue.web.stream import websocket
+from tests.harness.patches import patch
 
-PEER = ("127.0.0.1", 1)
+_ADDRESS: Final = ("127.0.0.1", 3000)
+_find: Final = KnownHeads.find
+_answer: Final = Exchange.answer
 
 
-def recall_or_parse(data: bytes, peer: dict[str, Any]) -> request_reader.Known | None:
-    """As `request_parser.recall`, also for header lines that are new."""
-    known = request_reader.recall(data, peer)
-    if known is None:
-        with suppress(ParseException):
-            request = request_reader.Request(Config(), IterUnreader([data]), PEER)
-            request.create_environ(SimpleNamespace(send=None), PEER, ("127.0.0.1", 3000), Config())
-    return known or request_reader.recall(data, peer)
+def _note(path: str) -> None:
+    with Path(os.environ["PATHS_TAKEN"]).open("a", encoding="ascii") as file:
+        file.write(f"{path}\n")
+
+
+def _remember_and_find(heads: KnownHeads, data: bytes, peer: dict[str, Any]) -> object:
+    """As `KnownHeads.find` for a client that has sent the same head before."""
+    if _find(heads, data, peer) is False:
+        request = request_reader.Request(Config(), IterUnreader([data]), _ADDRESS)
+        environ = request.environ(peer, _ADDRESS)
+        heads.remember(request, environ, *heads.front.find(environ))
+    if found := _find(heads, data, peer):
+        _note("loop")
+    return found
+
+
+def _note_and_answer(*arguments: Any) -> None:
+    _note("greenlet")
+    _answer(*arguments)
+
+
+def _force(path: str) -> None:
+    patch(Exchange, answer=_note_and_answer)
+    patch(KnownHeads, find={"loop": _remember_and_find, "greenlet": lambda *_: False}[path])
+    # Otherwise a body would go to the greenlet if the body is long, or late because the machine is busy.
+    patch(exchange, REST_BYTES_MAX=1 << 30)
+    patch(request_reader, REST_S_MAX=60.0)
 
 
 def main(listener: socket.socket, replica_path: str, settings: dict[str, Any]) -> None:
     """Serve on `listener` until SIGTERM. settings: by their names, as texts."""
     logging.basicConfig(level=logging.DEBUG, format="%(levelname)s %(name)s %(message)s")
-    if "IN_LOOP" in os.environ:
-        exchange.recall = recall_or_parse  # type: ignore[attr-defined]
-    if "PARSED" in os.environ:
-        exchange.recall = lambda *_: None  # type: ignore[attr-defined]
+    if "REQUEST_PATH" in os.environ:
+        _force(os.environ["REQUEST_PATH"])
     if "CLOSE_S" in os.environ:
-        websocket.CLOSE_S = float(os.environ["CLOSE_S"])  # type: ignore[misc]
+        patch(websocket, CLOSE_S=float(os.environ["CLOSE_S"]))
     loaded = load(settings, {})
     serve(loaded, Access(loaded), listener.detach(), replica_path)

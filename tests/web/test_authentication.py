@@ -292,6 +292,7 @@ def test_the_largest_ticket_is_within_the_limit() -> None:
     assert Tickets().redeem("=" * 8) is None
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_no_secret_is_in_the_log(own_replica: StandInReplica, tmp_path: Path) -> None:
     """Neither tokens, valid or not, nor tickets, even at level debug."""
     callers = Callers(tmp_path)

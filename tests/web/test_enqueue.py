@@ -103,13 +103,14 @@ def test_json_content_types_are_accepted(web: Web, content_type: str) -> None:
     assert web.request("PUT", "/jobs/enqueue", b"{}", {"Content-Type": content_type}).status == 201
 
 
-def test_a_chunked_body_is_accepted(web: Web) -> None:
-    """The client need not know the length of the body in advance."""
-    answer = web.pool.request(
+def test_a_chunked_body_is_accepted(running_web: Web) -> None:
+    """The client need not know the length of the body in advance. Only a greenlet can answer such a request."""
+    running_web.replica.reset()
+    answer = running_web.pool.request(
         "PUT", "/jobs/enqueue", body=iter([b'{"type":', b'"MAIL"}']), headers={"Content-Type": "application/json"}
     )
     assert answer.status == 201
-    assert web.send("GET", "/jobs/1").json["type"] == "MAIL"
+    assert running_web.send("GET", f"/jobs/{answer.json()['id']}").json["type"] == "MAIL"
 
 
 @pytest.mark.parametrize(

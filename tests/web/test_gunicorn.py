@@ -58,6 +58,7 @@ def test_informational_messages_of_gunicorn_are_logged_at_level_debug(caplog: py
     assert caplog.messages == ["odd: thing"]
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_several_workers_share_one_address(own_replica: StandInReplica) -> None:
     """Each has its own link to the replica, and all of them stop with the master."""
     web = Web(own_replica, own_replica.path.parent, {"workers": 2})
@@ -70,6 +71,7 @@ def test_several_workers_share_one_address(own_replica: StandInReplica) -> None:
         assert web.stop() == 0
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_gunicorns_environment_variables_are_ignored(own_replica: StandInReplica) -> None:
     """And those of CGI, such as SCRIPT_NAME."""
     environ = {"GUNICORN_CMD_ARGS": "--workers 3", "WEB_CONCURRENCY": "3", "SCRIPT_NAME": "/else", "GUNICORN_FD": "9"}

@@ -122,7 +122,7 @@ def test_few_requests_and_waiting_consumers_are_no_overload(own_replica: StandIn
 
 
 @pytest.fixture
-def crowded() -> Iterator[Web]:
+def crowded(subprocesses: None) -> Iterator[Web]:
     """An overloaded web process: its replica answers no requests, and the limit has passed."""
     settings: dict[str, int | str] = {"overload_ms": 50, "request_timeout_s": 60, "allowed_origins": ORIGIN}
     with serving(settings) as web, ExitStack() as stack:
@@ -225,6 +225,7 @@ def test_requests_are_accepted_again_after_an_overload(crowded: Web) -> None:
     assert "Traceback" not in crowded.log
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_a_stream_reports_an_overload(own_replica: StandInReplica) -> None:
     """A message to enqueue is answered 503, and a subscription is interrupted."""
     web = Web(own_replica, own_replica.path.parent, {"overload_ms": 50, "request_timeout_s": 60})

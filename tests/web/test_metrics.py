@@ -240,6 +240,7 @@ def test_many_queues_are_all_shown(web: Web, accept: str) -> None:
     assert sorted(shown) == sorted((name, status) for name in names for status in STATUSES)
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_queues_beyond_the_limit_are_shown_together(own_replica: StandInReplica) -> None:
     """The last ones by name have the label `other`, with their sums and their oldest job, like a queue of that name."""
     web = Web(own_replica, own_replica.path.parent, {"metrics_labels_max": 2})
@@ -262,6 +263,7 @@ def test_queues_beyond_the_limit_are_shown_together(own_replica: StandInReplica)
     assert 4 <= shown['cqueue_queue_oldest_job_age_seconds{queue="other"}'] < 4 + ANSWER_S
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_the_disk_under_the_data_directory_is_shown(own_replica: StandInReplica, tmp_path: Path) -> None:
     """Only if the node has a data directory."""
     web = Web(own_replica, own_replica.path.parent, {"data_dir": str(tmp_path)})
@@ -314,6 +316,7 @@ def _served_by(web: Web) -> Iterator[urllib3.HTTPConnectionPool]:
         yield urllib3.HTTPConnectionPool("127.0.0.1", web.port, maxsize=1, retries=False, timeout=ANSWER_S)
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_both_workers_return_the_same_totals(two_workers: Web) -> None:
     """They include the requests of both workers, each counted once."""
     name = 'cqueue_http_requests_total{code="201",method="PUT",route="/jobs/enqueue"}'

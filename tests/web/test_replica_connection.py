@@ -54,6 +54,7 @@ def test_a_broken_connection_fails_the_requests_in_flight(own_web: Web) -> None:
     eventually(lambda: own_web.send("PUT", "/jobs/enqueue").status == 201)
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_requests_to_a_silent_replica_time_out() -> None:
     """Changes get 504 after the timeout, reads get 503, and the replica gets CANCEL."""
     with serving({"request_timeout_s": 1}) as web, ThreadPoolExecutor(2) as threads:

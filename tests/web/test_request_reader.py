@@ -19,7 +19,7 @@ MOMENT_S = 0.05
 
 
 @pytest.fixture(scope="module")
-def hasty() -> Iterator[Web]:
+def hasty(subprocesses: None) -> Iterator[Web]:
     """A web with a read timeout of one second."""
     with serving({"read_timeout_s": 1}) as web:
         yield web

@@ -43,7 +43,7 @@ HANDSHAKE = {
 
 
 @pytest.fixture
-def web() -> Iterator[Web]:
+def web(subprocesses: None) -> Iterator[Web]:
     """A web process for this test alone.
 
     After a stream has closed, the process still releases its jobs or changes their leases. In a shared process, those
@@ -54,7 +54,7 @@ def web() -> Iterator[Web]:
 
 
 @pytest.fixture
-def impatient_web(own_replica: StandInReplica) -> Iterator[Web]:
+def impatient_web(subprocesses: None, own_replica: StandInReplica) -> Iterator[Web]:
     """A web process that sends a ping to a WebSocket after SILENCE_S without a message."""
     settings: dict[str, int | str] = {"stream_silence_s": SILENCE_S, "body_bytes_max": 8 * 1024 * 1024}
     # A test reads megabytes through a small window before it comes to the reason for the end.

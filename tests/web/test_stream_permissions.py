@@ -28,7 +28,7 @@ def callers(tmp_path: Path) -> Callers:
 
 
 @pytest.fixture
-def asking_web(own_replica: StandInReplica, callers: Callers) -> Iterator[Web]:
+def asking_web(subprocesses: None, own_replica: StandInReplica, callers: Callers) -> Iterator[Web]:
     """A web process with authentication."""
     web = Web(own_replica, own_replica.path.parent, {"tokens": str(callers.path)})
     try:

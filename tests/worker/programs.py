@@ -20,6 +20,7 @@ from typing import Final
 from cqueue import Context, Dead, Worker
 from cqueue.client.models import Job
 from cqueue.worker import processes as ending_process
+from tests.harness.patches import patch
 
 LONG_S: Final = 600.0
 
@@ -123,7 +124,7 @@ def steps(address: str) -> Worker:
 
 def exits(address: str, processes: int = 1) -> Worker:
     """Leaves a thread that does not end, and functions to call when the process exits."""
-    ending_process.EXIT_S = 0.1  # type: ignore[misc] # less than the functions take
+    patch(ending_process, EXIT_S=0.1)  # less than the functions take
     worker = Worker(address, processes=processes, concurrency=1, grace_s=0, cleanup_s=0)
     atexit.register(tell, "program exits")
 

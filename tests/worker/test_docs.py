@@ -7,8 +7,6 @@ import re
 from pathlib import Path
 from typing import get_args
 
-import pytest
-
 from cqueue import Context, Worker
 from cqueue.worker import context, courier, intake, lease_keeper, outcomes, subprocess_handler, time_limits, worker
 from cqueue.worker.settings import RANGES
@@ -19,7 +17,6 @@ from tests.harness.fixtures import StartNode
 TEXT = (Path(__file__).parents[2] / "docs" / "reference/worker.md").read_text(encoding="utf-8")
 
 
-@pytest.mark.cluster
 def test_the_examples_run(start_node: StartNode) -> None:
     """One after the other, on a node for each page."""
     run_examples(start_node(), "reference/worker.md")

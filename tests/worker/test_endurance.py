@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import os
 import random
-import secrets
 import signal
 import sys
 import time
@@ -21,10 +20,8 @@ import pytest
 
 from cqueue import Client
 from tests.harness.fixtures import StartCommand, StartNode
-from tests.support import eventually
+from tests.support import SEED, eventually
 from tests.worker import endurance
-
-pytestmark = pytest.mark.cluster
 
 SECONDS: Final = float(os.environ.get("ENDURANCE_SECONDS", "10"))
 DRAINED_S: Final = 300
@@ -43,7 +40,7 @@ def test_every_job_finishes_within_its_attempts(
 
     Jobs of the worker that is not killed are done in their only attempt, or exceed its time limit.
     """
-    seed = os.environ.get("ENDURANCE_SEED", str(secrets.randbelow(1_000_000)))
+    seed = str(SEED)
     chance = random.Random(seed)  # noqa: S311 - it has to be repeatable
     node = start_node()
     address = f"{node.host}:{node.port}"
@@ -79,7 +76,7 @@ def test_every_job_finishes_within_its_attempts(
     for command in commands:
         command.wait_gone()
     outcomes = Counter((job.type, job.status) for job in jobs)
-    print(f"ENDURANCE_SEED={seed} ENDURANCE_SECONDS={SECONDS:g}: {len(killed)} killed", dict(outcomes))  # noqa: T201 - pytest shows it with a failure
+    print(f"TEST_SEED={seed} ENDURANCE_SECONDS={SECONDS:g}: {len(killed)} killed", dict(outcomes))  # noqa: T201 - pytest shows it with a failure
     assert {job.status for job in jobs if job.type in GOOD and job.queue != endurance.SAFE} == {"CONCLUDED"}
     assert {status for (kind, status) in outcomes if kind in {"fails", "hangs", "exits"}} <= {"DEAD"}
     limit = f" {endurance.LIMIT_S:g} s"  # only the error of a timeout names the time limit

@@ -322,6 +322,7 @@ def test_invalid_progress_is_refused(q: LocalQueue, arguments: dict[str, Any], w
     assert f"\nValueError: {why}" in error
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_importing_the_worker_loads_no_part_of_the_server() -> None:
     """Nor an HTTP library."""
     asked = subprocess.run(

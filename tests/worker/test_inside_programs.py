@@ -89,6 +89,7 @@ def test_the_programs_of_a_hung_handler_end_with_its_process(q: LocalQueue, how:
     eventually(lambda: all((status := status_of(pid)) is None or status.has_ended for pid in others))
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_a_worker_refuses_a_process_that_gevent_has_patched(q: LocalQueue, wording) -> None:
     """It would hang there, and ignore SIGTERM."""
     program = [sys.executable, "-c", f"from gevent import monkey; monkey.patch_all()\n{WAITING}", q.address]
@@ -132,6 +133,7 @@ def test_a_worker_runs_in_a_notebook(q: LocalQueue) -> None:
     assert q.get(added.id).result == "done"
 
 
+@pytest.mark.usefixtures("subprocesses")
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 @pytest.mark.parametrize("is_async", [False, True])
 def test_a_process_that_a_handler_forks_can_be_terminated(q: LocalQueue, *, is_async: bool) -> None:
@@ -158,6 +160,7 @@ def test_a_process_that_a_handler_forks_can_be_terminated(q: LocalQueue, *, is_a
     assert [q.get(job.id).result for job in added] == [[-signal.SIGTERM] * 10, "done"]
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_a_worker_goes_on_when_the_main_thread_has_ended(q: LocalQueue) -> None:
     """It still resolves the names of nodes."""
     added = q.enqueue()

@@ -59,6 +59,7 @@ def test_a_background_process_does_not_delay_its_job(
             os.kill(int(pid), signal.SIGKILL)
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_background_processes_of_a_failed_attempt_are_ended(q: LocalQueue, tmp_path: Path) -> None:
     """Before the job is retried."""
     q.enqueue(max_attempts=2, backoff={"seconds": 0})
@@ -98,6 +99,7 @@ def test_a_command_that_is_stopped_with_its_worker_has_not_failed(
     assert (q.get(1).status, q.get(1).attempt) == ("QUEUED", 0)
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_a_process_group_is_ended_without_proc(monkeypatch: pytest.MonkeyPatch) -> None:
     """As on macOS."""
     monkeypatch.setattr(sessions, "all_pids", lambda: None)
@@ -147,6 +149,7 @@ def test_commands_do_not_inherit_ignored_signals(q: LocalQueue, start_command: S
     assert worker.stop() == 0
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_lines_of_commands_do_not_mix(q: LocalQueue, tmp_path: Path) -> None:
     """Each line of concurrent commands is forwarded as a whole."""
     q.enqueue_many([{"type": "slow"}, {"type": "quick"}])
@@ -162,6 +165,7 @@ def test_lines_of_commands_do_not_mix(q: LocalQueue, tmp_path: Path) -> None:
     assert "another\n" in done.stderr
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_a_closed_stderr_does_not_fail_jobs(q: LocalQueue) -> None:
     """As in `cqueue work … 2>&1 | tee log`, when Ctrl-C has ended `tee`."""
     added = q.enqueue()

@@ -62,6 +62,7 @@ def run(q: LocalQueue, arguments: Sequence[str]) -> subprocess.CompletedProcess[
     )
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_the_exit_code_decides_the_outcome(q: LocalQueue, tmp_path: Path, wording) -> None:
     """The result is stdout and the error is stderr, byte for byte."""
     for number, (script, *_) in enumerate(ENDS):
@@ -80,6 +81,7 @@ def test_the_exit_code_decides_the_outcome(q: LocalQueue, tmp_path: Path, wordin
         assert job.status == "CONCLUDED" or f'"id":{job.id},' in done.stderr, "a person finds the job that failed"
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_a_command_can_let_its_job_wait_for_an_answer(q: LocalQueue) -> None:
     """It releases the job itself. What its exit code says then is too late, and no reason for a warning."""
     added = q.enqueue(max_attempts=1)
@@ -92,6 +94,7 @@ def test_a_command_can_let_its_job_wait_for_an_answer(q: LocalQueue) -> None:
     assert q.get(added.id).result == '"value":true'
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_json_is_stored_as_it_was_written(q: LocalQueue) -> None:
     """Without line breaks."""
     added = q.enqueue()
@@ -99,6 +102,7 @@ def test_json_is_stored_as_it_was_written(q: LocalQueue) -> None:
     assert b'"result":{"price":1.10}' in q.run(Request("GET", f"/jobs/{added.id}", bytes))
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_a_command_gets_its_job_in_the_environment(q: LocalQueue) -> None:
     """Clients that it starts use the same node."""
     added = q.enqueue(2**70, type="mail", queue="out", tags={"shop": "north"}, max_attempts=7)
@@ -110,6 +114,7 @@ def test_a_command_gets_its_job_in_the_environment(q: LocalQueue) -> None:
     assert q.get(added.id).result == "\n".join(expected)
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_a_script_needs_no_interpreter_line(q: LocalQueue, tmp_path: Path) -> None:
     """The shell runs it, as with `xargs` and `find`."""
     script = tmp_path / "send.sh"
@@ -120,6 +125,7 @@ def test_a_script_needs_no_interpreter_line(q: LocalQueue, tmp_path: Path) -> No
     assert q.get(added.id).result == "sent mail"
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_stdout_and_stderr_are_limited(q: LocalQueue, wording) -> None:
     """Too long a stdout makes the job DEAD; of stderr the end is kept."""
     big, loud, deaf = q.enqueue_many([{"type": "big"}, {"type": "loud"}, {"type": "deaf", "payload": "x" * 200_000}])
@@ -241,6 +247,7 @@ def test_a_second_signal_kills_the_command(q: LocalQueue, start_command: StartCo
     eventually(lambda: not Path("/proc", pid).exists())
 
 
+@pytest.mark.usefixtures("subprocesses")
 @pytest.mark.parametrize(
     ("arguments", "code"),
     [(["--", "no-such-program"], 2), ([], 2), (["--queue", "..", "--until-empty", "--", "true"], 1)],
@@ -253,6 +260,7 @@ def test_invalid_arguments_are_refused(q: LocalQueue, arguments: list[str], code
     assert "Traceback" not in done.stderr
 
 
+@pytest.mark.usefixtures("subprocesses")
 def test_an_invalid_address_is_refused() -> None:
     """The error names the option."""
     done = subprocess.run(

@@ -26,12 +26,14 @@ def test_each_failed_request_gets_the_decision_of_the_table() -> None:
         assert decide(getattr(cqueue, kind)(case.get("detail", ""), code=code), **given) == case["then"], case
 
 
+@pytest.mark.slow
 def test_no_fault_makes_a_worker_lose_or_repeat_work() -> None:
     """`python -m tests.worker.simulation FIRST LAST` runs more seeds."""
     for seed in SEEDS:
         simulate(seed)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("owner", "name", "broken"),
     [

@@ -28,6 +28,7 @@ import msgspec
 
 from cqueue import AsyncClient, Cancelled, Client, Context, Dead, Job, Retry, Throttled, Worker
 from cqueue.errors import CqueueError
+from tests.harness.patches import patch
 
 TENANT: Final[ContextVar[str | None]] = ContextVar("tenant", default=None)
 TRIES: Final = count(1)
@@ -89,7 +90,7 @@ class Listener(logging.Handler):
 
 def hold_wall_clock(seconds: float | None) -> None:
     """Hold the wall clock at this time; None lets it go."""
-    time.time = REAL_TIME if seconds is None else lambda: seconds
+    patch(time, time=REAL_TIME if seconds is None else lambda: seconds)
 
 
 def outcome_of_error(error: BaseException) -> dict[str, Any]:

@@ -86,7 +86,7 @@ SECOND_SIGNAL_S: Final = 1.5
 STEP_KEYS: Final = {"as", "gives", "raises", "eventually", "types", "fails", "beside", "last"}
 _NUMBERS: Final = count(1)
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.javascript
 
 
 def matches(value: Any, wanted: Any) -> bool:

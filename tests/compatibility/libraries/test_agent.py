@@ -19,7 +19,7 @@ from tests.harness.fixtures import StartNode
 from tests.harness.processes import environment
 from tests.support import eventually
 
-pytestmark = [pytest.mark.frameworks, pytest.mark.cluster]
+pytestmark = pytest.mark.frameworks
 
 THROTTLED: Final = 1
 INTERRUPTED: Final = 3

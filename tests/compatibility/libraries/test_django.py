@@ -14,7 +14,7 @@ from tests.harness.processes import START_S, Cluster, Ports
 from tests.node.two_clusters import Two
 from tests.support import eventually
 
-pytestmark = [pytest.mark.frameworks, pytest.mark.cluster]
+pytestmark = pytest.mark.frameworks
 
 TASKS: Final = 300
 

@@ -13,7 +13,7 @@ from tests.harness.fixtures import StartNode
 from tests.harness.processes import environment
 from tests.raft.authority import Authority
 
-pytestmark = [pytest.mark.frameworks, pytest.mark.cluster]
+pytestmark = pytest.mark.frameworks
 
 PATCHES: Final = {
     "gevent": "from gevent import monkey, spawn; monkey.patch_all(); join = lambda green: green.get()",

@@ -21,7 +21,7 @@ from tests.harness.processes import environment
 from tests.relay.databases import Server
 from tests.support import eventually
 
-pytestmark = [pytest.mark.frameworks, pytest.mark.cluster]
+pytestmark = pytest.mark.frameworks
 
 WAYS: Final = Path(__file__).parent / "programs" / "ways.py"
 WAYS_MIN: Final = 30

@@ -15,7 +15,7 @@ from tests.compatibility.libraries.environments import ROOT, python_of
 from tests.compatibility.libraries.test_libraries import END_S, collector
 from tests.harness.processes import environment
 
-pytestmark = [pytest.mark.frameworks, pytest.mark.cluster]
+pytestmark = pytest.mark.frameworks
 
 SETUP: Final = """
 import os, sys, sentry_sdk

@@ -11,19 +11,19 @@ from tests.compatibility.releases.previous import NoHistory, export, previous, v
 
 
 @pytest.fixture(scope="session")
-def older(tmp_path_factory: pytest.TempPathFactory) -> Mapping[str, str]:
+def older(subprocesses: None, tmp_path_factory: pytest.TempPathFactory) -> Mapping[str, str]:
     """The environment variables with which `cqueue` is the previous version."""
     return _version_before(LEVEL, tmp_path_factory)
 
 
 @pytest.fixture(scope="session")
-def without_steps(tmp_path_factory: pytest.TempPathFactory) -> Mapping[str, str]:
+def without_steps(subprocesses: None, tmp_path_factory: pytest.TempPathFactory) -> Mapping[str, str]:
     """The same for version 0.4, the last one without steps."""
     return _version_before(V0_5, tmp_path_factory)
 
 
 @pytest.fixture(scope="session")
-def without_step_errors(tmp_path_factory: pytest.TempPathFactory) -> Mapping[str, str]:
+def without_step_errors(subprocesses: None, tmp_path_factory: pytest.TempPathFactory) -> Mapping[str, str]:
     """The same for version 0.5, the last one without errors of steps, and without children."""
     return _version_before(V0_6, tmp_path_factory)
 

@@ -26,8 +26,6 @@ from tests.node.test_id_ranges import clusters
 from tests.support import eventually
 from tests.worker.running import running
 
-pytestmark = pytest.mark.cluster
-
 WITHIN_S: Final = 60
 DATA: Final = 4
 """Exit code of a node that cannot read what it kept."""

@@ -14,6 +14,7 @@ from tests.harness.history import Clients, told
 from tests.harness.journals import log_of
 from tests.harness.served import Mortal, leader_of
 from tests.harness.trouble import Fault, killed, paused, stopped
+from tests.support import SEED
 
 ANSWERS: Final = 3
 THINK_S: Final = 0.1
@@ -29,7 +30,7 @@ class ServedCluster:
         faults = {"killed": killed, "stopped": stopped, "paused": paused, "cut off": cut_off}
         self.faults = {kind: partial(self._inject, fault) for kind, fault in faults.items()}
         self._replay = checkers.Replay(told)
-        rng = random.Random()  # noqa: S311 - not for cryptography
+        rng = random.Random(SEED)  # noqa: S311 - not for cryptography
         self._clients = Clients(nodes, rng, THINK_S)
 
     def working(self) -> AbstractContextManager[None]:

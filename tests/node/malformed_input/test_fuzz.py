@@ -1,14 +1,13 @@
 """Random input neither crashes a node nor makes it leak, and afterwards the nodes agree and serve requests.
 
-`make test` sends a few hundred pieces of each kind, always the same. `make fuzz FUZZ=100000` sends that many, from a
-random seed, which it prints: FUZZ_SEED=... repeats them.
+`make test-all` sends a few hundred pieces of each kind, always the same. `make fuzz FUZZ=100000` sends that many, from
+a new seed, which it prints: TEST_SEED=... repeats them.
 """
 
 from __future__ import annotations
 
 import os
 import random
-import secrets
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -25,12 +24,11 @@ from tests.harness.processes import Cluster, Node
 from tests.node.malformed_input.frames import insider_frame
 from tests.node.malformed_input.targets import Http, Inbox, Links, Stream, Target
 from tests.raft.linked import Caller, LinkClock, given_nodes, is_hung_up, third_of, turn_until
-from tests.support import eventually
+from tests.support import SEED, eventually
 
-pytestmark = [pytest.mark.cluster, pytest.mark.timeout(7_200)]
+pytestmark = pytest.mark.timeout(7_200)
 
 COUNT: Final = int(os.environ.get("FUZZ", "300"))
-SEED: Final = int(os.environ.get("FUZZ_SEED") or (1 if "FUZZ" not in os.environ else secrets.randbits(32)))
 WARM_SHARE: Final = 0.2
 """The first of them fill caches and pools; what is used from then on must not grow."""
 DESCRIPTORS_MORE_MAX: Final = 8
@@ -122,7 +120,7 @@ def test_random_input_neither_crashes_a_node_nor_makes_it_leak(cluster: Cluster,
         assert " ERROR " not in node.log, node.log
     assert_it_serves(cluster)
     more = [use_of(node)[pid].memory_mb - use.memory_mb for node in cluster.nodes for pid, use in warm[node].items()]
-    said = f"{name}: {COUNT} with FUZZ_SEED={SEED} in {took_s:.0f} s; memory grew by {max(more):.1f} MB at most"
+    said = f"{name}: {COUNT} with TEST_SEED={SEED} in {took_s:.0f} s; memory grew by {max(more):.1f} MB at most"
     print(said)  # noqa: T201 - shown by pytest -s
 
 

@@ -14,7 +14,7 @@ from tests.web.ui.test_fetch import url_of
 if TYPE_CHECKING:
     from playwright.sync_api import Page
 
-pytestmark = [pytest.mark.browser, pytest.mark.cluster]
+pytestmark = pytest.mark.browser
 
 ENQUEUE = "#operations-jobs-enqueue"
 

@@ -12,7 +12,7 @@ from tests.harness.fixtures import StartNode
 from tests.web.ui.conftest import OpenPage, Site
 from tests.web.ui.test_fetch import ENQUEUE, url_of
 
-pytestmark = [pytest.mark.browser, pytest.mark.cluster]
+pytestmark = pytest.mark.browser
 
 FOLLOW = """url => {
     window.told = [];

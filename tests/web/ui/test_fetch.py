@@ -9,7 +9,7 @@ from tests.harness.fixtures import StartNode
 from tests.harness.processes import Node
 from tests.web.ui.conftest import OpenPage, Site
 
-pytestmark = [pytest.mark.browser, pytest.mark.cluster]
+pytestmark = pytest.mark.browser
 
 ENQUEUE = """async url => {
     const answer = await fetch(url + "/jobs/enqueue", {

@@ -18,7 +18,7 @@ from tests.web.callers import Callers
 from tests.web.ui.conftest import OpenPage, Site
 from tests.web.ui.test_ui import HOSTILE, PLACE, open_ui
 
-pytestmark = [pytest.mark.browser, pytest.mark.cluster]
+pytestmark = pytest.mark.browser
 
 
 def test_the_page_of_the_guide_ends_with_the_text_of_the_successful_attempt(

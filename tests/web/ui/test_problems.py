@@ -26,7 +26,7 @@ from tests.web.ui.conftest import PATIENCE_MS
 
 __all__ = ["older"]
 
-pytestmark = [pytest.mark.browser, pytest.mark.cluster]
+pytestmark = pytest.mark.browser
 
 expect.set_options(timeout=PATIENCE_MS)
 

@@ -19,7 +19,7 @@ from tests.harness.processes import Node
 from tests.web.callers import Callers
 from tests.web.ui.conftest import PATIENCE_MS, OpenPage
 
-pytestmark = [pytest.mark.browser, pytest.mark.cluster]
+pytestmark = pytest.mark.browser
 
 expect.set_options(timeout=PATIENCE_MS)
 

@@ -12,7 +12,7 @@ from tests.node.two_clusters import OLD_FILE, Two
 from tests.support import eventually
 from tests.web.ui.conftest import OpenPage
 
-pytestmark = [pytest.mark.browser, pytest.mark.cluster]
+pytestmark = pytest.mark.browser
 
 
 def problem_of(two: Two, name: str) -> str:

@@ -19,7 +19,7 @@ from tests.harness.processes import Node
 from tests.support import eventually
 from tests.web.ui.conftest import PATIENCE_MS
 
-pytestmark = [pytest.mark.browser, pytest.mark.cluster]
+pytestmark = pytest.mark.browser
 
 expect.set_options(timeout=PATIENCE_MS)
 

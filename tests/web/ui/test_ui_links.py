@@ -16,7 +16,7 @@ from tests.node.two_clusters import Two
 from tests.support import eventually
 from tests.web.ui.conftest import PATIENCE_MS, OpenPage
 
-pytestmark = [pytest.mark.browser, pytest.mark.cluster]
+pytestmark = pytest.mark.browser
 
 expect.set_options(timeout=PATIENCE_MS)
 

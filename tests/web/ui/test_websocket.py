@@ -8,7 +8,7 @@ from tests.harness.fixtures import StartNode
 from tests.web.ui.conftest import OpenPage, Site
 from tests.web.ui.test_fetch import url_of
 
-pytestmark = [pytest.mark.browser, pytest.mark.cluster]
+pytestmark = pytest.mark.browser
 
 OPEN = """url => new Promise(settle => {
     const socket = new WebSocket(url.replace("http:", "ws:") + "/stream", "cqueue.v1");

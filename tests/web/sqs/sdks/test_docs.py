@@ -20,7 +20,7 @@ from tests.harness.processes import CQUEUE, HOST, START_S, Node, Ports
 from tests.support import eventually
 from tests.web.sqs.sdks.sdk import SDKS, Sdk, variables
 
-pytestmark = [pytest.mark.sqs, pytest.mark.cluster]
+pytestmark = pytest.mark.sqs
 
 HEALTHCHECK: Final = DOCS.parent / "deploy" / "docker" / "healthcheck.py"
 IN_CONTAINER: Final = "docker compose exec queue "

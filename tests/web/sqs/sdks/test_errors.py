@@ -12,7 +12,7 @@ from tests.harness.fixtures import StartNode
 from tests.web.sqs.sdks.model_client import JsonClient, QueryClient, Refusal
 from tests.web.sqs.sdks.sdk import PROGRAMS, Sdk, SdkError, given_token, variables
 
-pytestmark = [pytest.mark.sqs, pytest.mark.cluster]
+pytestmark = pytest.mark.sqs
 
 WITHOUT_CLASS: Final = {
     "AccessDenied",

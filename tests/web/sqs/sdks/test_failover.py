@@ -17,7 +17,7 @@ from tests.harness.processes import HOST, Cluster, Command, Ports
 from tests.support import do_without, eventually
 from tests.web.sqs.sdks.sdk import FOLDER, PYTHON, variables
 
-pytestmark = [pytest.mark.sqs, pytest.mark.cluster]
+pytestmark = pytest.mark.sqs
 
 CONFIGURATION: Final = Path(__file__).parents[4] / "deploy" / "haproxy" / "haproxy.cfg"
 COUNT: Final = 1_000

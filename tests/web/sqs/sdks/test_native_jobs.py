@@ -12,7 +12,7 @@ from cqueue.web.sqs.messages import message_id_of
 from tests.harness.processes import CQUEUE, START_S, Node, environment
 from tests.web.sqs.sdks.sdk import Sdk
 
-pytestmark = [pytest.mark.sqs, pytest.mark.cluster]
+pytestmark = pytest.mark.sqs
 
 
 def curl(url: str, body: Any) -> Any:

@@ -27,7 +27,7 @@ from tests.web.sqs.sdks.model_requests import (
 )
 from tests.web.sqs.sdks.service_model import CURRENT, QUERY
 
-pytestmark = [pytest.mark.sqs, pytest.mark.cluster]
+pytestmark = pytest.mark.sqs
 
 CLIENTS: Final = {"json": JsonClient, "query": QueryClient}
 UNSUPPORTED: Final = {"AddPermission", "RemovePermission"}

@@ -1,0 +1,68 @@
+"""Keeps the tests that share a process apart, so that their order and their distribution over processes do not matter.
+
+What cqueue sets for a whole process by design, such as signal handlers, is restored after each test. What a test has
+to undo itself, such as a thread, fails the test that leaves it behind.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import signal
+import sys
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
+
+import pytest
+
+from cqueue import logs
+from cqueue.client import hedging, retry
+from tests.harness.patches import patch
+from tests.support import SHARED, WITHIN_S
+
+_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGCHLD, signal.SIGPIPE)
+_LOGGERS: Final = [logging.getLogger(name) for name in ("", "cqueue", logs.AUDIT, "pysyncobj")]
+
+
+@pytest.fixture(autouse=True)
+def _leave_nothing_behind() -> Iterator[None]:
+    # Clients remember for their whole process which nodes have failed, and the next test may get the same port.
+    retry._passed_over_s.clear()
+    patch(hedging, shared=hedging.Shared())
+    threads, settings = set(threading.enumerate()), _settings_of_the_process()
+    with _signal_handlers_restored(), _loggers_restored():
+        yield
+    for thread in set(threading.enumerate()) - threads:
+        if thread.name != SHARED and not isinstance(thread, threading._DummyThread):
+            thread.join(WITHIN_S)
+            assert not thread.is_alive(), f"the test has left the thread {thread.name} behind"
+    assert _settings_of_the_process() == settings, "the test has changed its process without `monkeypatch`"
+
+
+def _settings_of_the_process() -> tuple[object, ...]:
+    variables = {name: value for name, value in os.environb._data.items() if name != b"PYTEST_CURRENT_TEST"}
+    return variables, os.getcwd(), list(sys.path)  # noqa: PTH109 - for thousands of tests, `Path` would take longer
+
+
+@contextmanager
+def _signal_handlers_restored() -> Iterator[None]:
+    """A command such as `cqueue relay` sets handlers, which the forks of later tests would inherit."""
+    handlers = {number: signal.getsignal(number) for number in _SIGNALS}
+    yield
+    for number, handler in handlers.items():
+        if signal.getsignal(number) != handler:
+            signal.signal(number, handler)
+
+
+@contextmanager
+def _loggers_restored() -> Iterator[None]:
+    """Commands and workers set levels, and add a handler that writes to stderr."""
+    levels = {logger: logger.level for logger in _LOGGERS}
+    yield
+    for logger, level in levels.items():
+        if logger.level != level:
+            logger.setLevel(level)
+        for handler in [handler for handler in logger.handlers if isinstance(handler, logs._Stderr)]:
+            logger.removeHandler(handler)
