@@ -125,6 +125,7 @@ nav:
           - reference/celery.md
           - reference/moving.md
           - reference/tracing.md
+          - reference/libraries.md
       - HTTP:
           - reference/protocol.md
           - reference/api/jobs.md

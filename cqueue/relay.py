@@ -21,6 +21,7 @@ import sqlite3
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
+from inspect import signature
 from secrets import token_hex
 from typing import Any, ClassVar, Final, NamedTuple, Protocol
 
@@ -522,8 +523,19 @@ CREATE TRIGGER cqueue_outbox_notify AFTER INSERT ON cqueue_outbox
 
     def wait(self) -> None:
         """Wait up to `POLL_S` for a notification of new rows."""
-        for _ in self._connection.notifies(timeout=POLL_S, stop_after=1):
+        wait_for_rows(self._connection)
+
+
+def wait_for_rows(connection: Any) -> None:
+    """Wait `POLL_S` on a driver's connection. With psycopg 3.2 or newer, a notification ends the wait early."""
+    notifies: Any = getattr(connection, "notifies", None)
+    if callable(notifies) and "timeout" in signature(notifies).parameters:
+        for _ in notifies(timeout=POLL_S, stop_after=1):
             pass
+        return
+    if isinstance(notifies, list):  # psycopg2 keeps every notification until the program removes it
+        notifies.clear()
+    time.sleep(POLL_S)
 
 
 def turn_limit() -> str:

@@ -24,6 +24,7 @@ import cqueue
 from cqueue.celery.broker import Broker, Settings, is_in_task, settings_of
 from cqueue.celery.channel import Channel
 from cqueue.celery.transient import Transient
+from cqueue.client.extras import LOWEST_VERSIONS, release_of
 from cqueue.client.per_process import PerProcess
 from cqueue.client.request import Request, nothing
 from cqueue.errors import CqueueError, Refused
@@ -31,7 +32,6 @@ from cqueue.errors import CqueueError, Refused
 # For `broker_transport` without the `.pth` file: Celery also makes connections from the URL alone.
 TRANSPORT_ALIASES.update(dict.fromkeys(("cqueue", "cqueues"), "cqueue.celery:Transport"))
 
-VERSION_MIN: Final = (5, 2)
 REPLY_WAIT_S: Final = 1.0
 """The longest wait for a reply in one request."""
 PROBE_S: Final = 1.0
@@ -57,9 +57,10 @@ class Transport(virtual.Transport):  # type: ignore[misc]
     """Without `fanout`, Celery would switch off its control commands."""
 
     def __init__(self, client: Any, **options: Any) -> None:
-        for library in (celery, kombu):
-            if library.VERSION[:2] < VERSION_MIN:
-                raise RuntimeError(f"cqueue needs {library.__name__} 5.2 or newer, but found {library.__version__}")
+        for library, lowest in ((celery, LOWEST_VERSIONS["Celery"]), (kombu, LOWEST_VERSIONS["kombu"])):
+            if library.VERSION[:3] < release_of(lowest):
+                found = library.__version__
+                raise RuntimeError(f"cqueue needs {library.__name__} {lowest} or newer, but found {found}")
         super().__init__(client, **options)
         self.broker, self._transient = _shared(*settings_of(client))
         self._urgent: deque[Callable[[], None]] = deque()

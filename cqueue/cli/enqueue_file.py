@@ -20,6 +20,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from hashlib import sha256
+from importlib import import_module
 from io import IOBase
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, Final, NamedTuple, TypeVar
@@ -157,7 +158,10 @@ def _opened(file: str) -> Iterator[BinaryIO]:
 @contextmanager
 def _progress(source: BinaryIO, run: _Run) -> Iterator[Callable[[], None]]:
     """Show a progress bar if stderr is a terminal and rich is installed. Yields the function that updates it."""
-    if not (sys.stderr.isatty() and output.has_rich()):
+    # The bar is a convenience, so a version of rich that lacks its columns (before 12.3) is no reason to fail.
+    if not (
+        sys.stderr.isatty() and output.has_rich() and hasattr(import_module("rich.progress"), "TaskProgressColumn")
+    ):
         yield lambda: None
         return
     from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn, TimeRemainingColumn  # noqa: PLC0415

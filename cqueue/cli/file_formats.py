@@ -15,6 +15,7 @@ import zlib
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from datetime import datetime, time, timedelta
 from gzip import GzipFile
+from importlib import import_module
 from io import BufferedReader, BytesIO, IOBase, RawIOBase, TextIOBase, TextIOWrapper
 from itertools import chain
 from typing import Any, BinaryIO, Final, Literal, NamedTuple
@@ -327,6 +328,7 @@ _CONTENT: Final = "xl/workbook.xml"
 _HAS_FIXED_DIGITS: Final = re.compile(r"0(?:[- ]?0)+").fullmatch
 """Formats that show a fixed number of digits, such as 00000 or 000-00-0000."""
 _ESCAPED: Final = re.compile("_x([0-9A-Fa-f]{4})_").sub
+_IS_DURATION: Final = re.compile(r"\[(hh?|mm?|ss?)\]", re.IGNORECASE).match
 _HAS_TIME: Final = re.compile("[hs]", re.IGNORECASE).search
 _DIGITS: Final = 15
 """Significant digits that spreadsheets keep."""
@@ -339,15 +341,16 @@ def workbook_rows(name: str, file: BinaryIO, how: Reading) -> Iterator[Row]:
     workbook stores the results of its formulas; one that a program wrote may lack them, and is refused.
 
     Raises:
-        NotInstalled: openpyxl is missing.
+        NotInstalled: openpyxl is missing or too old.
         Refused: the file is no workbook, several sheets may be meant, or a formula has no result.
     """
     extras.require("openpyxl", "reading .xlsx files", "cli")
     # openpyxl warns about styles and extensions, which do not matter here.
     warnings.filterwarnings("ignore", module="openpyxl")
     try:
-        yield from _rows_of_sheet(name, file if file.seekable() else BytesIO(file.read()), how)
-    except CqueueError:
+        with extras.explain_old("openpyxl", "reading .xlsx files"):
+            yield from _rows_of_sheet(name, file if file.seekable() else BytesIO(file.read()), how)
+    except (CqueueError, extras.TooOld):
         raise
     except Exception as error:  # openpyxl raises whatever a malformed file leads to
         raise Refused(f"{name}: damaged or incomplete workbook: {error}") from error
@@ -417,6 +420,8 @@ def _text(cell: Any) -> str:
         return "" if value is None else str(value).lower()
     if isinstance(value, int | float):
         return _number(value, cell.number_format)
+    if not isinstance(value, timedelta) and _IS_DURATION(cell.number_format):  # openpyxl 3.1.0 reads it as a date
+        value = timedelta(days=import_module("openpyxl.utils.datetime").to_excel(value, cell.parent.parent.epoch))
     if isinstance(value, timedelta):
         minutes, seconds = divmod(round(value.total_seconds()), 60)
         return f"{minutes // 60}:{minutes % 60:02}:{seconds:02}"

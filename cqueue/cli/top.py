@@ -19,7 +19,7 @@ import click
 from cqueue.cli import output
 from cqueue.cli.client import NodeOptions, change_options, connect
 from cqueue.cli.command import Command, number_option
-from cqueue.client.extras import require
+from cqueue.client.extras import explain_old, require
 from cqueue.errors import CqueueError, Refused
 from cqueue.system import terminal
 from cqueue.text_output import escaped
@@ -128,6 +128,7 @@ def _stream(client: Client, interval: float) -> None:
         time.sleep(interval)
 
 
+@explain_old("rich", "cqueue top")
 def _screen(client: Client, interval: float) -> None:
     require("rich", "cqueue top", "cli")
     from rich.live import Live  # noqa: PLC0415

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack
 from cqueue.client import async_connections, batching, wire
 from cqueue.client.async_http import Http
 from cqueue.client.batching import Batches, is_enqueue
+from cqueue.client.extras import check_version
 from cqueue.client.hedging import CHECK_EVERY_S
 from cqueue.client.models import AnyPage, Event, Job, Outcome, OutputEvent, Queue, Schedule
 from cqueue.client.operations import Base, StreamOperations
@@ -119,6 +120,7 @@ class AsyncStream(StreamOperations):
     """
 
     def __init__(self, new_protocol: Callable[[], StreamProtocol], http: Http) -> None:
+        check_version("websockets", "an async stream")  # older ones refuse the option `proxy`
         self._links = PerProcess(lambda: _Link(new_protocol(), http))
         self._is_opened = self._is_closed = False
 

@@ -111,7 +111,7 @@ def _read_events(body: bytes) -> list[OutputEvent]:
     try:
         return reader(_Output)(body).events
     except msgspec.DecodeError:  # A number such as 1e400 must not stop the reader.
-        with suppress(ValueError):
+        with suppress(ValueError, msgspec.ValidationError):
             return msgspec.convert(json.loads(body), _Output).events
         raise
 

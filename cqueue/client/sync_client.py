@@ -16,6 +16,7 @@ from cqueue.client import batching, wire
 from cqueue.client.batching import Batches, is_enqueue
 from cqueue.client.blocking_http import Http
 from cqueue.client.connections import Turns, complete
+from cqueue.client.extras import explain_old
 from cqueue.client.hedging import CHECK_EVERY_S, PASSED_OVER
 from cqueue.client.models import AnyPage, Event, Job, Outcome, OutputEvent, Queue, Schedule
 from cqueue.client.operations import Base, StreamOperations
@@ -141,7 +142,8 @@ class Stream(StreamOperations):
     def __init__(self, new_protocol: Callable[[], StreamProtocol], http: Http) -> None:
         self._links = PerProcess(lambda: _Link(new_protocol(), http))
         # Before the threads start: two threads that import parts of websockets at the same time can deadlock.
-        import_module("websockets.sync.client")
+        with explain_old("websockets", "stream"):
+            import_module("websockets.sync.client")
         self._is_opened = self._is_closed = False
 
     def run(self, call: Request[T]) -> T:
@@ -302,7 +304,8 @@ class _Link:
                 def shake_hands(plain: socket) -> Turns[ClientConnection]:
                     yield
                     plain.settimeout(None)  # websockets has its own time limits
-                    return cast("ClientConnection", opened.enter_context(connect(sock=plain, **options)))
+                    with explain_old("websockets", "stream"):
+                        return cast("ClientConnection", opened.enter_context(connect(sock=plain, **options)))
 
                 connection, peer = complete(connector.connect(address, shake_hands))
                 connection.send(protocol.subscription(connection.response))

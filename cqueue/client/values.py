@@ -21,6 +21,7 @@ from typing import Annotated, Any, Final, Literal, TypedDict, TypeVar, Union, ge
 import msgspec
 from msgspec.inspect import CustomType, type_info
 
+from cqueue.client.extras import why_too_old
 from cqueue.client.model_classes import (
     API_LIBRARIES,
     CLASS_KEY,
@@ -54,7 +55,14 @@ def _encodable(value: Any) -> Any:
         return value.tolist()
     if isinstance(value, os.PathLike):
         return os.fsdecode(value)
-    raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported")
+    raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported{_pydantic_hint(type(value))}")
+
+
+def _pydantic_hint(kind: type) -> str:
+    """The end of an error text about a class, which names the needed version if the class is a model of pydantic 1."""
+    if not any(base.__module__ in {"pydantic.main", "pydantic.v1.main"} for base in getattr(kind, "__mro__", ())):
+        return ""
+    return f": {why_too_old('pydantic', 'a model') or 'a model needs the BaseModel of pydantic 2, not pydantic.v1'}"
 
 
 def is_text(value: Any) -> bool:
@@ -152,7 +160,7 @@ def _decoder(kind: Any, _text: str = "", *, with_classes: bool) -> Decode:
             return decoder.decode(data)
         try:
             value = with_models(msgspec.json.decode(data))
-        except (TypeError, ValueError) as error:
+        except (TypeError, ValueError, msgspec.DecodeError, NotImplementedError) as error:  # see `_of_older_pydantic`
             raise msgspec.ValidationError(str(error)) from None
         return msgspec.convert(value, decoder.type, str_keys=True, dec_hook=_decodable)
 
@@ -178,6 +186,8 @@ def _maker_of(kind: Any) -> Callable[[Any], Any]:
     if hasattr(kind, "model_validate_json"):
         # Models are stored by the names of fields, not by their aliases. pydantic accepts both from version 2.11 on.
         by_name = {"by_name": True} if _accepts_names(kind) else {}
+        if not by_name and hasattr(kind, "__pydantic_validator__"):
+            return partial(_of_older_pydantic, kind)
         return lambda value: kind.model_validate_json(encode(value), **by_name)
     if (get_origin(kind) or kind) is Iterable:
         raise TypeError("an `Iterable` cannot be decoded from JSON: annotate it as a `list` or a `Sequence`")
@@ -186,7 +196,21 @@ def _maker_of(kind: Any) -> Callable[[Any], Any]:
     if isinstance(kind, type) and issubclass(kind, PurePath | str | int | float):
         plain = next((base for base in (int, float) if issubclass(kind, base)), str)
         return partial(_of_subclass, kind, plain)
-    raise TypeError(f"{kind.__name__} cannot be decoded from JSON")
+    raise TypeError(f"{kind.__name__} cannot be decoded from JSON{_pydantic_hint(kind)}")
+
+
+def _of_older_pydantic(kind: Any, value: Any) -> Any:
+    """Make a model with a version of pydantic before 2.11."""
+    try:
+        return kind.model_validate_json(encode(value))
+    except NotImplementedError:  # pydantic 2.0 cannot read some of its own types from JSON, such as `SecretStr`
+        return kind.model_validate(value)
+    except ValueError as error:
+        if kind.model_config.get("populate_by_name") or not any(each.alias for each in kind.model_fields.values()):
+            raise
+        installed = sys.modules["pydantic"].VERSION
+        hint = f"fields with an alias need populate_by_name=True, or pydantic 2.11 or newer ({installed} is installed)"
+        raise ValueError(f"{hint}: {error}") from error
 
 
 def _of_subclass(kind: Any, plain: type, value: Any) -> Any:

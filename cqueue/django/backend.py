@@ -170,7 +170,9 @@ class Backend(BaseTaskBackend):  # type: ignore[misc] # Django has no types of i
         self.validate_task(task)
         result = tasks.new_result(task, args, kwargs, self.alias)
         tasks.update(result, id=str((await self.async_client.enqueue(**self._job(result))).id))
-        await signals.task_enqueued.asend_robust(type(self), task_result=result)
+        signal = signals.task_enqueued
+        send_robust = getattr(signal, "asend_robust", None) or sync_to_async(signal.send_robust)  # before Django 5.0
+        await send_robust(type(self), task_result=result)
         return result
 
     def get_result(self, result_id: str) -> Any:
@@ -374,7 +376,7 @@ def _check(backend: Backend) -> Iterator[checks.CheckMessage]:
         Client(*connection.pop("nodes"), **connection)
         backend._kept()
         msgspec.convert(backend._job_options, _JobOptions)
-    except (TypeError, ValueError) as error:
+    except (TypeError, ValueError, msgspec.ValidationError) as error:
         yield checks.Error(f"{place} has an invalid option: {error}.", id="cqueue.E002")
     for name in (ON_COMMIT, OUTBOX):
         database = options.get(name)

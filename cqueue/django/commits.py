@@ -13,6 +13,7 @@ from django.apps import apps
 from django.core.exceptions import SynchronousOnlyOperation
 from django.db import connections, transaction
 
+from cqueue.client.extras import explain_old
 from cqueue.client.sync_client import Client
 from cqueue.tasks.unsent import NOT_RELAYED, Unsent, send
 from cqueue.worker.databases import open_transactions
@@ -68,6 +69,7 @@ def hold(unsent: Unsent, rows: Iterable[bytes] | None, alias: str) -> bool:
     """
     connection = connections[alias]
     is_manual = connection.connection is not None and not (connection.autocommit or connection.in_atomic_block)
+    blocks = _own_blocks(connection)
     if rows is not None:
         try:
             _outbox().store(rows, alias, None)
@@ -75,16 +77,21 @@ def hold(unsent: Unsent, rows: Iterable[bytes] | None, alias: str) -> bool:
             raise SynchronousOnlyOperation(
                 "writing to the outbox is a blocking database query: in async code, await enqueue_async instead"
             ) from None
-        blocks = [block for block in connection.atomic_blocks if not block._from_testcase]
         unsent.why_no_id = (
             f"the call's transaction is still open or was rolled back, or {NOT_RELAYED}" if blocks else NOT_RELAYED
         )
         unsent.may_be_committed = lambda: not blocks or blocks[0] not in connection.atomic_blocks
-    elif is_manual or any(not block._from_testcase for block in connection.atomic_blocks):
+    elif is_manual or blocks:
         send_after_commit(unsent, alias)  # Django raises an error for a manual transaction, whose end it does not see
     else:
         return False
     return True
+
+
+def _own_blocks(connection: Any) -> list[Any]:
+    """The open `atomic` blocks of a connection, without those that Django opens around a test."""
+    with explain_old("Django", "enqueuing in a transaction"):
+        return [block for block in connection.atomic_blocks if not block._from_testcase]
 
 
 def send_after_commit(unsent: Unsent, alias: str) -> None:
@@ -131,7 +138,8 @@ def run_worker(run: Callable[[], None], client: Client, outbox: str | None, *, u
     """
 
     def send_held() -> bool:
-        tests = [connection for connection in open_transactions() if connection.atomic_blocks[0]._from_testcase]
+        holding = [connection for connection in open_transactions() if connection in _waiting]
+        tests = [connection for connection in holding if connection.atomic_blocks[0]._from_testcase]
         has_sent = any([_send_waiting(connection) for connection in tests])  # noqa: C419 - for all of them
         return (outbox is not None and _outbox().move_all(client, outbox)) or has_sent
 

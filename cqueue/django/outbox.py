@@ -24,7 +24,7 @@ from cqueue.client.sync_client import Client
 from cqueue.django.models import Outbox, OutboxPosition
 from cqueue.errors import CqueueError
 from cqueue.processes import fork
-from cqueue.relay import CHANNEL, POLL_S, Mover, turn_limit
+from cqueue.relay import CHANNEL, Mover, turn_limit, wait_for_rows
 from cqueue.worker.databases import prepare_for_forks
 
 log = logs.of(__name__)
@@ -76,15 +76,10 @@ class DjangoDatabase:
         return atomic
 
     def wait(self) -> None:
-        """Wait `POLL_S` for new rows. With psycopg 3, PostgreSQL's notification of a new row ends the wait early."""
+        """Wait until it is time to check for new rows."""
         connection = connections[self._alias]
-        notifies = getattr(connection.connection, "notifies", None)
-        if callable(notifies):  # psycopg 3
-            with connection.wrap_database_errors:
-                for _ in notifies(timeout=POLL_S, stop_after=1):
-                    pass
-        else:
-            time.sleep(POLL_S)
+        with connection.wrap_database_errors:
+            wait_for_rows(connection.connection)
 
 
 def store(jobs: Iterable[bytes], alias: str, result_id: str | None) -> None:

@@ -18,6 +18,7 @@ from django.conf import settings
 from django.utils import timezone
 from django.utils.module_loading import import_string
 
+from cqueue.client.extras import check_version
 from cqueue.client.job_fields import RunOptions
 from cqueue.client.models import Change, History, Job
 from cqueue.client.request import without_none
@@ -27,6 +28,7 @@ try:
     from django.tasks.backends.base import BaseTaskBackend
     from django.tasks.backends.dummy import DummyBackend
 except ModuleNotFoundError:  # before Django 6.0
+    check_version("django-tasks", "the backend for Django's tasks")
     try:
         from django_tasks import base, checks, exceptions, signals, task_backends
         from django_tasks.backends.base import BaseTaskBackend

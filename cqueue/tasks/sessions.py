@@ -16,15 +16,17 @@ from typing import Any, Final
 from weakref import WeakKeyDictionary, WeakSet
 
 import msgspec
-from sqlalchemy import JSON, Column, Connection, Engine, MetaData, Table, event
-from sqlalchemy.exc import UnboundExecutionError
-from sqlalchemy.orm import Session, SessionTransaction, SessionTransactionOrigin
-from sqlalchemy.util import await_only
-from sqlalchemy.util.concurrency import in_greenlet
 
 from cqueue import logs
+from cqueue.client.extras import explain_old
 from cqueue.tasks import inherited_sessions
 from cqueue.tasks.unsent import NOT_RELAYED, Unsent, send, send_async
+
+with explain_old("SQLAlchemy", "on_commit with a session"):
+    from sqlalchemy import JSON, Column, Connection, Engine, MetaData, Table, event
+    from sqlalchemy.exc import UnboundExecutionError
+    from sqlalchemy.orm import Session, SessionTransaction, SessionTransactionOrigin
+    from sqlalchemy.util import await_only, concurrency
 
 log = logs.of(__name__)
 
@@ -170,6 +172,13 @@ def _is_async(session: Session) -> bool:
     return extension is not None and extension.async_session(session) is not None
 
 
+def _can_await() -> bool:
+    """Whether the calling code runs in a greenlet of an `async` session, where a blocking query is allowed."""
+    if hasattr(concurrency, "in_greenlet"):
+        return concurrency.in_greenlet()
+    return type(sys.modules["greenlet"].getcurrent()).__name__ == "_AsyncIoGreenlet"  # early releases of 2.0
+
+
 def _outbox_bind(session: Session) -> Any:
     """The database of the outbox: that of its table in `binds`, or the session's default, or its only database."""
     binds = getattr(session, "binds", None) or getattr(session, "_Session__binds", {})  # private before version 2.1
@@ -213,7 +222,7 @@ class _Calls:
 
     def add(self, session: Session, call: _Call) -> None:
         """Keep a call, and insert its rows: at once, or before the commit if the calling code cannot run a query."""
-        if call.rows and call.made_in.is_active and (not _is_async(session) or in_greenlet()):
+        if call.rows and call.made_in.is_active and (not _is_async(session) or _can_await()):
             self._insert(session, call)
         elif call.rows:
             self._deferred.append(call)

@@ -3,7 +3,8 @@
     around each job    Django's connections are renewed, as Django does around each web request
     after a fork       the new process drops the connections of both libraries that it has inherited
 
-Neither library is imported unless the program has imported it.
+Neither library is imported unless the program has imported it. The program may not use them with cqueue at all, so this
+module also works with versions below the lowest that cqueue supports.
 """
 
 from __future__ import annotations
@@ -31,7 +32,10 @@ _inherited: Final[list[object]] = []
 def django_connections() -> list[Any]:
     """The objects that Django has made for the database connections of this thread."""
     database = sys.modules.get("django.db")
-    return database.connections.all(initialized_only=True) if database and is_django_set_up() else []
+    if not (database and is_django_set_up()):
+        return []
+    options = {"initialized_only": True} if sys.modules["django"].VERSION >= (4, 1) else {}
+    return list(database.connections.all(**options))
 
 
 def open_transactions() -> list[Any]:
@@ -123,6 +127,10 @@ class _Connections:
                 connection.needs_rollback = False
                 connection.savepoint_rollback(savepoint)
         self._renew(closes=self._is_last_use)
+        # Before version 3.8, asgiref keeps what a job has activated in the thread, where the next job would find it.
+        if self._context is not None and not hasattr(import_module("asgiref.local"), "_CVarStorage"):
+            import_module("django.utils.translation").deactivate()
+            import_module("django.utils.timezone").deactivate()
 
     async def __aenter__(self) -> None:
         # As for a request under ASGI, the coroutine's queries get a thread of their own, which starts with the first.
@@ -152,7 +160,8 @@ class _Connections:
 
 
 def _atomic_blocks() -> int:
-    return sum(len(connection.atomic_blocks) for connection in django_connections())
+    # Each inner block has an entry in `savepoint_ids`. Django has no `atomic_blocks` before version 4.1.
+    return sum(1 + len(connection.savepoint_ids) for connection in open_transactions())
 
 
 def _why_no_wait(blocks_before: int) -> str | None:
@@ -174,7 +183,7 @@ def _why_no_wait(blocks_before: int) -> str | None:
 def prepare_for_forks() -> Callable[[], None]:
     """Return the function with which a fork of this process drops the connections that it has inherited."""
     if "django.core.cache" in sys.modules and is_django_set_up():
-        sys.modules["django.core.cache"].caches.close_all()
+        sys.modules["django.core.cache"].close_caches()
     found: list[Any] = []
     if (sqlalchemy := sys.modules.get("sqlalchemy")) is not None:
         # SQLAlchemy keeps no list of its engines. A search in a fork would make the fork copy all shared memory.
@@ -209,16 +218,20 @@ def _drop_those_of_sqlalchemy(found: Sequence[Any]) -> None:
         _inherited.append(engine.pool)
         # SQLAlchemy has no public way to give up a connection that is in use without closing it.
         engine.pool._close_connection = lambda connection, **_: _inherited.append(connection)
-        engine.dispose(close=False)
+        try:
+            engine.dispose(close=False)
+        except TypeError:  # before SQLAlchemy 1.4.33
+            engine.pool = engine.pool.recreate()
     in_use = [each for each in found if isinstance(each, classes.Connection) and not each.closed]
     in_use = [each for each in in_use if each.engine in engines]
     for connection in in_use:
         connection.invalidate()
     for session in (each for each in found if not isinstance(each, classes.Engine | classes.Connection)):
-        if in_use and session.in_transaction():
+        if in_use and (not hasattr(session, "in_transaction") or session.in_transaction()):  # new in version 1.4
             session.rollback()  # sends nothing over an invalid connection
     for connection in in_use:
-        connection.rollback()
+        if hasattr(connection, "rollback"):  # new in version 2.0
+            connection.rollback()
 
 
 def _is_in_memory(url: Any) -> bool:

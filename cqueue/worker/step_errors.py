@@ -170,7 +170,7 @@ def _attribute(value: Any, error: BaseException, depth: int) -> Any:
     """The JSON of an error's attribute. Of an object such as an HTTP response, only the public attributes are kept."""
     try:
         return _to_json(value, error, depth)
-    except (TypeError, ValueError):
+    except (TypeError, ValueError, msgspec.DecodeError):
         public = [(name, each) for name, each in vars(value).items() if not name.startswith("_")]
         record = _record_of(value, public, lambda each: _to_json(each, error, DEPTH_MAX))
         return {"$": "object", "value": record, "is_true": bool(value)}

@@ -12,6 +12,8 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any, ParamSpec, TypeVar
 
+import msgspec
+
 from cqueue.client.job_fields import BackoffOptions, NewJob
 from cqueue.client.request import Seconds
 from cqueue.client.round_trip import encode_checked
@@ -205,7 +207,7 @@ def _encode_as(kind: type, result: Any) -> bytes:
     """Encode the result of `step_as`. The value may change, because the handler has asked for a conversion."""
     try:
         return encode_checked(result, decoder_of(kind), "the result", may_convert=True)
-    except ValueError:
+    except (ValueError, msgspec.DecodeError):
         return encode(result)
 
 

@@ -9,7 +9,7 @@ import os
 from collections.abc import Iterator
 from dataclasses import replace
 from operator import attrgetter
-from typing import IO, Annotated, Any, Final, Literal
+from typing import IO, TYPE_CHECKING, Annotated, Any, Final, Literal
 from urllib.parse import parse_qs
 
 import msgspec
@@ -18,6 +18,7 @@ from msgspec import Meta, Struct
 
 import cqueue
 from cqueue.addresses import is_address
+from cqueue.client.extras import release_of
 from cqueue.core.types.queries import GetStats
 from cqueue.errors import Refused
 from cqueue.node import ipc
@@ -234,10 +235,16 @@ class TransferBody(Struct, forbid_unknown_fields=True):
     to: ipc.NodeId | None = None
 
 
+if TYPE_CHECKING or release_of(msgspec.__version__) >= (0, 22):
+    _True = Literal[True]
+else:  # Older versions refuse a `Literal` of a bool.
+    _True = Annotated[bool, Meta(extra_json_schema={"enum": [True]})]
+
+
 class BootstrapBody(Struct, forbid_unknown_fields=True):
     """The members of the new cluster, which must include this node. An empty list means this node alone."""
 
-    force: Annotated[Literal[True], Meta(examples=[True])]
+    force: Annotated[_True, Meta(examples=[True])]
     members: list[ipc.NodeId] = []
 
 
@@ -284,8 +291,10 @@ def _add_member_routes(app: Application, replica: ReplicaClient) -> None:
     @route(app, "POST /cluster/bootstrap", BOOTSTRAP_CLUSTER)
     def bootstrap_cluster(environ: Environ) -> Answer:
         """Makes this node the whole cluster; data that only the others had is lost."""
-        named = replica.decode_body(environ, BootstrapBody).members
-        members = [_node_id(member, f"/members/{position}") for position, member in enumerate(named)]
+        body = replica.decode_body(environ, BootstrapBody)
+        if not body.force:
+            raise request_body.invalid_field("/force", "must be true")
+        members = [_node_id(member, f"/members/{position}") for position, member in enumerate(body.members)]
         return order(ipc.Order(ipc.BOOTSTRAP, members=members))
 
 

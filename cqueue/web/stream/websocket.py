@@ -73,9 +73,11 @@ def handshake(environ: Environ, subprotocols: list[str]) -> tuple[str, bytes]:
         if value is not None:
             headers[name] = value
     protocol = ServerProtocol(subprotocols=subprotocols, logger=_quiet)  # type: ignore[arg-type]
-    request = Request(environ["PATH_INFO"], headers, environ["REQUEST_METHOD"], environ["SERVER_PROTOCOL"])
-    response = protocol.accept(request)
-    error = protocol.handshake_exc
+    response = protocol.accept(Request(environ["PATH_INFO"], headers))
+    error: object = protocol.handshake_exc
+    # Before version 17, websockets has no fields for the method and the version of HTTP.
+    if (environ["REQUEST_METHOD"], environ["SERVER_PROTOCOL"]) != ("GET", "HTTP/1.1"):
+        error = f"a handshake needs GET and HTTP/1.1, not {environ['REQUEST_METHOD']} and {environ['SERVER_PROTOCOL']}"
     if isinstance(error, InvalidUpgrade):
         raise Problem("upgrade_required", "this is a WebSocket endpoint (RFC 6455); send the header Upgrade: websocket")
     if error is not None or protocol.subprotocol is None:
