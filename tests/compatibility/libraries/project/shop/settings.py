@@ -35,7 +35,7 @@ DATABASES = {
         "ENGINE": "django.db.backends.sqlite3",
         "NAME": os.environ["DATABASE"],
         "CONN_MAX_AGE": None,
-        "OPTIONS": {"timeout": 60, "transaction_mode": "IMMEDIATE"},
+        "OPTIONS": {"timeout": 60} | ({"transaction_mode": "IMMEDIATE"} if VERSION >= (5, 1) else {}),
         # A file, because the threads of the worker have connections of their own.
         "TEST": {"NAME": os.environ["DATABASE"] + ".test"},
     },

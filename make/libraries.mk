@@ -1,0 +1,55 @@
+# The tiers with the lowest and the newest versions of libraries; docs/reference/libraries.md lists the lowest.
+
+.PHONY: lowest newest lock-libraries
+
+# The tests with the most contact with libraries per second. Each tier may take 80 seconds of processor time.
+LIBRARY_TESTS := $(patsubst %,tests/%.py,cli/test_commands cli/test_file_formats client/test_otel client/test_stream \
+	client/test_model_classes node/test_tls node/test_cron tasks/test_libraries tasks/test_signatures \
+	web/test_jwt web/test_http web/test_stream worker/test_step_errors compatibility/libraries/test_nodes) \
+	'tests/compatibility/libraries/test_django.py::test_the_tests_of_the_project_pass[django]'
+LOWEST_TESTS := $(patsubst %,tests/compatibility/libraries/test_%_versions.py,lowest old)
+# These cases have a model with an alias, which needs pydantic 2.11.
+WITH_ALIASES := $(foreach case,Price-value1 tuple-value10 kind12-value12, \
+	--deselect 'tests/tasks/test_signatures.py::test_a_value_arrives_as_it_was_given[$(case)]')
+# Libraries put their own words into some messages.
+LIBRARY_PYTEST = -m pytest --durations=15 -o cache_dir=.pytest_cache/$@ --any-wording -m 'not (hypothesis or long or realtime)'
+
+lowest: $(addprefix $(SDKS)/,lowest/.whole lowest-client/.ready lowest-below/.ready) postgresql ## tests with the lowest version of each library, on Python 3.11
+	exec $(SDKS)/lowest/bin/python $(LIBRARY_PYTEST) $(LIBRARY_TESTS) $(LOWEST_TESTS) $(WITH_ALIASES)
+
+newest: $(SDKS)/newest/.whole postgresql ## tests with the newest version of each library, on the newest Python
+	exec $(SDKS)/newest/bin/python $(LIBRARY_PYTEST) $(LIBRARY_TESTS)
+
+# $(call python_at,VERSION,PROGRAMS): the first of these programs that runs and has this version, or else uv's choice.
+python_at = $$(for python in $(2); do \
+	"$$python" --version 2>/dev/null | grep -qF ' $(1).' && echo "$$python" && break; done | grep . || echo $(1))
+$(SDKS)/lowest/.ready $(SDKS)/lowest-client/.ready $(SDKS)/lowest-below/.ready: SDK_PYTHON = \
+	$(call python_at,3.11,$(BIN)/python python3.11)
+$(SDKS)/newest/.ready: SDK_PYTHON = $(call python_at,$(NEWEST),python$(NEWEST) $(SDKS)/python/*/bin/python$(NEWEST))
+$(SDKS)/newest/.ready: $(SDKS)/python/.ready
+
+# Installs all of cqueue, with its command and its plugin for pytest. The modules stay in this folder.
+$(SDKS)/%/.whole: $(SDKS)/%/.ready
+	@$(BIN)/python -B -m hatchling build -t wheel:editable -d $(@D)/dist >/dev/null 2>&1
+	@$(BIN)/uv pip install -q --python $(@D)/bin/python --no-deps --reinstall $(@D)/dist/*.whl
+	@touch $@
+
+lock: lock-libraries
+
+# $(call bounds_of,NAMES) prints the requirements for these optional libraries.
+bounds_of = $(BIN)/python -c 'import sys; from cqueue.client.extras import LOWEST_VERSIONS as lowest; \
+	print(*(f"{name}>={lowest[name]}" for name in sys.argv[1:]), sep="\n")' $(1)
+# Without --upgrade, uv would keep the pins that a file has.
+LOCK_ANEW := $(LOCK) --upgrade --no-annotate
+OF_PROGRAMS := asgiref Django pydantic sentry-sdk SQLAlchemy
+
+# django-tasks needs a newer Django than cqueue does, so the lowest Django is in the environment of the client. The same
+# holds for pytest, of which the tests need a newer version. `make celery` has the lowest Celery.
+lock-libraries: $(DEV)
+	$(call bounds_of,$(OF_PROGRAMS) django-tasks) | $(LOCK_ANEW) --resolution lowest-direct \
+		pyproject.toml --all-extras requirements/lowest.in - -o requirements/lowest.txt
+	$(call bounds_of,asgiref Django pytest) | $(LOCK_ANEW) --resolution lowest-direct \
+		packages/client/pyproject.toml - -o requirements/lowest-client.txt
+	$(LOCK) --no-annotate --no-deps requirements/lowest-below.in -o requirements/lowest-below.txt
+	$(call bounds_of,$(OF_PROGRAMS)) | $(subst 3.11,$(NEWEST),$(LOCK_ANEW)) \
+		pyproject.toml --all-extras requirements/lowest.in - -o requirements/newest.txt
