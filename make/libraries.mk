@@ -12,7 +12,7 @@ LOWEST_TESTS := $(patsubst %,tests/compatibility/libraries/test_%_versions.py,lo
 WITH_ALIASES := $(foreach case,Price-value1 tuple-value10 kind12-value12, \
 	--deselect 'tests/tasks/test_signatures.py::test_a_value_arrives_as_it_was_given[$(case)]')
 # Libraries put their own words into some messages.
-LIBRARY_PYTEST = -m pytest --durations=15 -o cache_dir=.pytest_cache/$@ --any-wording -m 'not (hypothesis or long or realtime)'
+LIBRARY_PYTEST = -m pytest --durations=15 -o cache_dir=.pytest_cache/$@ --any-wording -m 'not (slow or long or realtime)'
 
 lowest: $(addprefix $(SDKS)/,lowest/.whole lowest-client/.ready lowest-below/.ready) postgresql ## tests with the lowest version of each library, on Python 3.11
 	exec $(SDKS)/lowest/bin/python $(LIBRARY_PYTEST) $(LIBRARY_TESTS) $(LOWEST_TESTS) $(WITH_ALIASES)

@@ -1,9 +1,12 @@
 # The variables of all targets, and `make help`.
 
-# The first Python that is new enough: the `python3` that macOS ships is 3.9. These files also have to work with the make
-# of macOS, which is GNU make 3.81, and with the sed and awk of BSD.
+# These files also have to work with the make of macOS, which is GNU make 3.81, and with the sed and awk of BSD.
+
+# The first Python that is new enough: the `python3` that macOS ships is 3.9. The system's own Python comes first if it
+# can create environments, because distributions optimize it. One that pyenv builds takes half as much CPU time again.
 IS_NEW_ENOUGH := -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null
-PYTHON ?= $(shell for python in python3 python3.14 python3.13 python3.12 python3.11; do \
+SYSTEM_PYTHON = $$(/usr/bin/python3 -c 'import ensurepip' 2>/dev/null && echo /usr/bin/python3)
+PYTHON ?= $(shell for python in $(SYSTEM_PYTHON) python3 python3.14 python3.13 python3.12 python3.11; do \
 	$$python $(IS_NEW_ENOUGH) && echo $$python && exit; done; echo python3)
 VENV := .venv
 BIN := $(VENV)/bin
@@ -21,7 +24,7 @@ endef
 PYTEST = $(BIN)/pytest --durations=15 -o cache_dir=.pytest_cache/$@
 # These files have only tests of other tiers, and their libraries take seconds to import.
 OTHER_TIERS = $(addprefix --ignore=,$(shell grep -rlE --include='test_*.py' \
-	'^pytestmark = .*mark\.(browser|celery|contract|docker|frameworks|javascript|long|package|relay|sqs)\b' tests))
+	'^pytestmark = .*mark\.(browser|celery|contract|docker|frameworks|javascript|long|lowest|package|relay|sqs)\b' tests))
 CLIENT_TESTS := $(addprefix tests/,cli client tasks worker)
 STATE_TESTS := $(addprefix tests/,core raft simulation)
 # $(call files_with,WORDS): each process of pytest would take seconds to collect the tests of all other files.

@@ -5,9 +5,13 @@ tools: ## install what some tests and the site ask for beside Python: Go, Graphv
 	$(APT) install -y --no-install-recommends graphviz haproxy iproute2 jq nginx prometheus python3-venv \
 		$$(command -v go >/dev/null || echo golang-go)
 
-postgresql:
+postgresql: $(SDKS)/postgresql/.ready
+
+$(SDKS)/postgresql/.ready:
 	@ls /usr/lib/postgresql/*/bin/initdb >/dev/null 2>&1 \
 		|| { $(APT) update; $(APT) install -y --no-install-recommends postgresql; }
+	@mkdir -p $(@D)
+	@touch $@
 
 redis:
 	@command -v redis-server >/dev/null || { $(APT) update; $(APT) install -y --no-install-recommends redis-server; }

@@ -10,6 +10,9 @@ on:
 
 permissions: {}
 
+env:
+  PYTHON: python # the one of `setup-python`; make would prefer that of the system
+
 concurrency:
   group: ci-${{ github.ref }} # release.yml calls this file, and `github.workflow` is then its name
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
@@ -34,7 +37,7 @@ jobs:
         with:
           python-version: ${{ matrix.python }}
       - run: make tools
-      - run: make test
+      - run: make test-all
       - run: make test-package
 
   tier:
@@ -46,7 +49,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [realtime, long, probe, browser, javascript, sqs, celery, frameworks, relay, docker, docs, audit]
+        target: [realtime, long, lowest, newest, probe, browser, javascript, sqs, celery, frameworks, relay, docker, docs, audit]
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:

@@ -1,4 +1,4 @@
-# What takes too long for each change: new seeds of both simulators, real nodes under faults, and an hour under load.
+# What takes too long for each change: new seeds of the simulators and tests, real nodes under faults, and an hour under load.
 # `make nightly` does the same on any machine. A failed seed is printed, and fails again wherever it is run.
 name: Nightly
 
@@ -22,6 +22,7 @@ jobs:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
+          fetch-depth: 0 # the version before this one is run beside it
       - run: make tools
       - run: make nightly
         shell: sudo bash -e {0} # as root, because `make faults` cuts links between network namespaces

@@ -261,6 +261,7 @@ def prose(page: Path) -> str:
     return " ".join(text.split())
 
 
+@pytest.mark.slow
 def test_every_performance_figure_of_a_page_is_a_checked_claim() -> None:
     """Each sentence with such a figure contains one of `CLAIMS`."""
     claims = [render() for render in CLAIMS.values()]

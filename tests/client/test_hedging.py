@@ -27,6 +27,7 @@ from cqueue.client.retry import Response, Send
 from tests.client.both_languages.lossy import LossyServer
 from tests.client.test_retry import ADDED, BROKEN, GONE, NO_LEADER, Drive, problem
 from tests.harness.fixtures import StartCluster
+from tests.harness.patches import patch
 from tests.raft.authority import Authority
 from tests.support import eventually
 
@@ -113,7 +114,7 @@ def test_a_race_says_that_nothing_was_done_only_if_no_node_may_have_done_it(cloc
     """For all outcomes at three nodes, in each order. None stands for a node that stays silent."""
     not_done = GONE, NO_LEADER, problem(401, "invalid_token")
     for replies, order in product(product([ADDED, BROKEN, None, *not_done], repeat=3), permutations(range(3))):
-        hedging.shared = hedging.Shared()
+        patch(hedging, shared=hedging.Shared())
         sent = [first_send(jobs.enqueue())]
         race = Race(sent[0], sent[0].watch)
         for _ in range(2):
@@ -145,7 +146,7 @@ def test_extra_requests_are_bounded_while_all_nodes_are_slow(clock: SimpleNamesp
 
 def test_a_request_takes_over_the_check_of_a_race_that_a_copy_has_won(clock: SimpleNamespace) -> None:
     """Otherwise it would stay at the silent node until the next check is allowed."""
-    hedging.shared.credit = hedging.REQUESTS_PER_COPY
+    patch(hedging.shared, credit=hedging.REQUESTS_PER_COPY)
     sent = first_send(jobs.enqueue())
     first, second = Race(sent, sent.watch), Race(sent, sent.watch)
     clock.now_s += retry.HEDGE_S

@@ -110,6 +110,7 @@ def lives(queue: Driver, shape: str, jobs: int) -> Iterator[str]:
     yield "are done"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shape", SHAPES)
 @pytest.mark.no_cover
 def test_the_counted_memory_of_jobs_matches_the_allocated_memory(queue: Driver, shape: str) -> None:
@@ -125,6 +126,7 @@ def test_the_counted_memory_of_jobs_matches_the_allocated_memory(queue: Driver, 
         tracemalloc.stop()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shape", ["nothing", "delay", "a tag that all have", "a unique key"])
 @pytest.mark.parametrize("how", RETURNS)
 @pytest.mark.no_cover

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import ExitStack
+
 import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
@@ -14,6 +16,7 @@ from cqueue.core.structures.containers import Jobs
 from cqueue.core.structures.ready_queue import Lines, ReadyJobs, Search, Tag, tags_of
 from cqueue.core.types.jobs import Details, Job
 from cqueue.simulation.invariants import places_in
+from cqueue.simulation.mutations import replaced
 
 KINDS = st.sampled_from(["mail", "scan", "fax"])
 PRIORITIES = st.sampled_from([0, 500, 1_000])
@@ -43,16 +46,17 @@ class ReadyAgainstASortedList(RuleBasedStateMachine):
         self.waiting: list[Job] = []
         self.out: list[Job] = []
         self.next_id = 1
+        self.patches = ExitStack()
 
     @initialize(sizes=st.sampled_from([(1, 0, 2), (3, 1, 4), (containers.FEW_MAX, containers.OWN_MAX, 1_024)]))
     def have_many_early(self, sizes: tuple[int, int, int]) -> None:
         """Lower the sizes above which jobs, tags and types are stored differently."""
-        self.kept = containers.FEW_MAX, containers.OWN_MAX, containers._PART_MAX
-        containers.FEW_MAX, containers.OWN_MAX, containers._PART_MAX = sizes
+        few, own, part = sizes
+        self.patches.enter_context(replaced(containers, FEW_MAX=few, OWN_MAX=own, _PART_MAX=part))
 
     def teardown(self) -> None:
         """Restore the sizes."""
-        containers.FEW_MAX, containers.OWN_MAX, containers._PART_MAX = self.kept
+        self.patches.close()
 
     @rule(kind=KINDS, priority=PRIORITIES, tags=TAGS, count=st.integers(1, 6))
     def append(self, kind: str, priority: int, tags: dict[str, str], count: int) -> None:

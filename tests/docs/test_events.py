@@ -8,6 +8,8 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
+import pytest
+
 from cqueue import logs
 from tests.docs.pages import ROOT, sections_of
 
@@ -55,6 +57,7 @@ def events() -> set[tuple[str, str]]:
     return found
 
 
+@pytest.mark.slow
 def test_the_list_of_events_matches_the_code() -> None:
     """With the levels, except those that are chosen at run time. It has all errors."""
     rows = {name: level or "warning" for names, level in ITEM.findall(SECTION) for name in re.findall(r"\w+", names)}

@@ -13,12 +13,15 @@ import sys
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 from typing import Final
 
 import pytest
 
 from cqueue import logs
 from cqueue.client import hedging, retry
+from cqueue.system import programs
+from cqueue.worker import worker
 from tests.harness.patches import patch
 from tests.support import SHARED, WITHIN_S
 
@@ -31,19 +34,23 @@ def _leave_nothing_behind() -> Iterator[None]:
     # Clients remember for their whole process which nodes have failed, and the next test may get the same port.
     retry._passed_over_s.clear()
     patch(hedging, shared=hedging.Shared())
+    # A worker that has run in the main thread would limit the exit of pytest, and could replace its exit code.
+    patch(worker, limit_exit=lambda *_: None)
     threads, settings = set(threading.enumerate()), _settings_of_the_process()
     with _signal_handlers_restored(), _loggers_restored():
         yield
+    os.environ.pop(programs._MARK, None)
     for thread in set(threading.enumerate()) - threads:
         if thread.name != SHARED and not isinstance(thread, threading._DummyThread):
             thread.join(WITHIN_S)
             assert not thread.is_alive(), f"the test has left the thread {thread.name} behind"
-    assert _settings_of_the_process() == settings, "the test has changed its process without `monkeypatch`"
+    changed = {name for name, _ in _settings_of_the_process() ^ settings} - {b"PYTEST_CURRENT_TEST"}
+    assert not changed, "the test has changed these settings of its process without `monkeypatch`"
 
 
-def _settings_of_the_process() -> tuple[object, ...]:
-    variables = {name: value for name, value in os.environb._data.items() if name != b"PYTEST_CURRENT_TEST"}
-    return variables, os.getcwd(), list(sys.path)  # noqa: PTH109 - for thousands of tests, `Path` would take longer
+def _settings_of_the_process() -> set[tuple[object, object]]:
+    # `os.environ` would decode each variable, which adds up over thousands of tests.
+    return {*os.environ._data.items(), ("directory", Path.cwd()), ("sys.path", tuple(sys.path))}
 
 
 @contextmanager

@@ -27,6 +27,7 @@ TIERS: Final = {
     "docker": "needs a Docker engine (`make docker` finds or starts one)",
     "frameworks": "needs Django and others (`make frameworks` installs them)",
     "javascript": "needs the Node.js package (`make javascript` builds it)",
+    "lowest": "needs the lowest versions of libraries, or older ones (`make lowest` installs them)",
     "package": "installs the distributions, from a package index or a cache (`make test-package`)",
     "relay": "needs PostgreSQL (`make relay` installs it)",
     "sqs": "needs the AWS SDKs (`make sqs` installs them)",

@@ -17,7 +17,7 @@ from tests.packages.environments import CLIENT, EVERYTHING, ROOT, SERVER, build,
 
 
 @pytest.fixture(scope="module")
-def wheels(tmp_path_factory: pytest.TempPathFactory) -> dict[str, zipfile.ZipFile]:
+def wheels(subprocesses: None, tmp_path_factory: pytest.TempPathFactory) -> dict[str, zipfile.ZipFile]:
     """Both wheels, built from this tree, by the name of their distribution."""
     target = tmp_path_factory.mktemp("wheels")
     for folder in (CLIENT, SERVER):
@@ -49,7 +49,6 @@ def test_the_server_requires_the_client_of_its_version(wheels: dict[str, zipfile
     assert {*extras} - {*required} == {"opentelemetry-api>=1.38", "psycopg[binary]>=3.1.8"}
 
 
-@pytest.mark.usefixtures("subprocesses")
 def test_what_pip_installs_from_a_repository_is_a_client_with_everything(
     wheels: dict[str, zipfile.ZipFile], tmp_path: Path
 ) -> None:

@@ -127,6 +127,7 @@ def test_replaced_module_attributes_are_used_by_pysyncobj() -> None:
     assert {"createJournal", "createPoller", "monotonicTime", "random"} <= set(vars(pysyncobj.syncobj))
 
 
+@pytest.mark.slow
 def test_no_module_pickles() -> None:
     """Unpickling data from the network or the disk could run code."""
     imported = {

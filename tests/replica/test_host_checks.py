@@ -217,7 +217,7 @@ def test_a_snapshot_that_would_fill_the_disk_is_not_written(disks: Disks, wordin
     reserve = replica_of(disks.cluster, leader)._host_checks.disk_reserve
     assert reserve.encode_if_it_fits(lambda: [b"state"]) == [b"state"]
     disks.free_bytes[leader] = constants.JOB_BYTES
-    with pytest.raises(OSError) as raised:  # noqa: PT011 - compared below
+    with pytest.raises(OSError) as raised:
         reserve.encode_if_it_fits(lambda: [b"state"])
     assert without_numbers(str(raised.value)) == wording
 

@@ -201,6 +201,7 @@ def test_a_node_that_decodes_its_operations_once_reaches_the_same_state() -> Non
     assert [encode(operation) for operation, _ in decoded] == [body for _, body in decoded]
 
 
+@pytest.mark.slow
 def test_a_member_that_was_frozen_for_minutes_drops_its_old_requests(cluster: Cluster) -> None:
     """Their callers have repeated them elsewhere, under keys that may be forgotten by now."""
     leader, frozen, _ = leader_and_others(cluster)

@@ -239,6 +239,7 @@ CHANGES: Final[dict[JobChange, Callable[[Jobs], None]]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["singly", "batch", "filter"])
 @pytest.mark.parametrize("change", RULES)
 @pytest.mark.parametrize("given", PROPERTIES)

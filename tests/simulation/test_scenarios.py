@@ -51,8 +51,7 @@ def test_the_command_prints_the_violations_of_a_scenario(wording) -> None:
     assert (holds.exit_code, holds.stdout) == (0, wording)
     broken = CliRunner().invoke(main, ["simulate", "--scenario", name, "--without", name])
     assert (broken.exit_code, broken.stdout) == (1, wording)
-    violation = next(line for line in broken.stderr.splitlines() if line.startswith(f"{name}: "))
-    assert without_numbers(violation) == wording
+    assert sorted({without_numbers(line) for line in broken.stderr.splitlines() if line.startswith(name)}) == wording
     assert re.search(r"^ +\d+\.\d{3} s  .* n\d:1 .*Enqueue", broken.stderr, re.MULTILINE)
 
 

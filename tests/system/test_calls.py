@@ -25,7 +25,7 @@ def test_a_locked_file_can_be_read_but_not_locked_again(tmp_path: Path) -> None:
     path.write_bytes(b"job")
     with path.open("rb") as first, path.open("rb") as second:
         files.lock(first.fileno())
-        with pytest.raises(OSError):  # noqa: PT011 - each system has another number
+        with pytest.raises(OSError):
             files.lock(second.fileno())
         assert first.read() == second.read() == b"job"
 

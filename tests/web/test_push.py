@@ -67,7 +67,7 @@ def test_a_public_address_is_allowed_if_its_host_is_listed(address: str) -> None
 
 def test_an_invalid_host_name_has_no_address(wording) -> None:
     """An OSError, as for a name that cannot be resolved, so that the attempt fails."""
-    with pytest.raises(OSError) as raised:  # noqa: PT011 - compared below
+    with pytest.raises(OSError) as raised:
         PushHosts(("*",)).address_of("a..b", 80)
     assert str(raised.value) == wording
 

@@ -181,7 +181,7 @@ def test_permitted_queues_work_as_usual(secured: SecuredApp) -> None:
 )
 def test_queue_patterns_have_limits(queues: list[str], roles: Any, wording) -> None:
     """For their number, their size and their characters; an admin always has all queues."""
-    with pytest.raises(ValueError) as raised:  # noqa: PT011 - compared below
+    with pytest.raises(ValueError) as raised:
         check_patterns(queues, frozenset(roles))
     assert str(raised.value) == wording
 

@@ -26,6 +26,7 @@ OPERATIONS: dict[str, Document] = {
 }
 
 
+@pytest.mark.slow
 def test_the_document_is_valid() -> None:
     """According to OpenAPI 3.1 and JSON Schema 2020-12."""
     assert DOCUMENT["openapi"].startswith("3.1.")
@@ -247,6 +248,7 @@ NO_BREAKS: dict[str, Callable[[Document], None]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("change", "said"), BREAKS.values(), ids=BREAKS)
 def test_a_breaking_change_is_reported(change: Callable[[Document], None], said: str) -> None:
     """The message names the operation or the field, and the difference."""

@@ -18,6 +18,8 @@ from tests.harness.fixtures import StartCluster, StartCommand, StartNode
 from tests.harness.processes import START_S
 from tests.relay.databases import Server
 
+pytestmark = pytest.mark.lowest
+
 
 def test_streams_of_a_cluster_deliver_jobs_after_the_death_of_the_leader(start_cluster: StartCluster) -> None:
     cluster = start_cluster(3)

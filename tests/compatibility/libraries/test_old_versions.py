@@ -16,6 +16,8 @@ from tests.compatibility.libraries.environments import ROOT, python_of
 from tests.harness.fixtures import StartCommand, StartNode
 from tests.harness.processes import START_S
 
+pytestmark = pytest.mark.lowest
+
 Run = Callable[..., str]
 """(arguments of Python, python=, code=, variables) → the output of a process that has a node."""
 
