@@ -10,9 +10,9 @@ run: $(READY) ## serve a queue on localhost:3000; PORT=4000 takes another port
 cluster: $(READY) ## serve a three-node cluster on ports 3001 to 3003; PORT=4001 takes others
 	@exec $(BIN)/cqueue dev $(PORT:%=--port %)
 
-# Three parts run at a time, because some of their tests wait for threads and sockets.
+# The tests run in three parts of similar length. Two would leave a core idle while tests wait for threads and sockets.
 test: linux $(DEV) ## the linter, the layers, the tests that need no other process, and a few that do; two minutes
-	@$(MAKE) --no-print-directory --output-sync -j 3 quick-clients quick-state quick-others lint layers
+	@$(MAKE) --no-print-directory --output-sync -j 5 lint layers quick-workers quick-state quick-others
 
 test-all: test ## `make test`, types, the coverage of the core, and the tests that are slow or start processes
 	@$(MAKE) --no-print-directory --output-sync -j 2 processes slow core types
@@ -21,14 +21,14 @@ linux:
 	@[ $$(uname) = Linux ] || { echo "these tests need Linux; \`make systems\` runs those for macOS" >&2; exit 1; }
 
 # With pytest-xdist, each process would collect all tests. These parts collect only their own.
-quick-clients: $(DEV)
-	exec $(PYTEST) -q --tier quick $(OTHER_TIERS) $(CLIENT_TESTS)
+quick-workers: $(DEV)
+	exec $(PYTEST) -q --tier quick $(OTHER_TIERS) $(WORKER_TESTS)
 
 quick-state: $(DEV)
 	exec $(PYTEST) -q --tier quick $(STATE_TESTS)
 
 quick-others: $(DEV)
-	exec $(PYTEST) -q --tier quick $(OTHER_TIERS) $(addprefix --ignore=,$(CLIENT_TESTS) $(STATE_TESTS)) tests
+	exec $(PYTEST) -q --tier quick $(OTHER_TIERS) $(addprefix --ignore=,$(WORKER_TESTS) $(STATE_TESTS)) tests
 
 processes: $(DEV) ## the tests that start nodes, workers or commands
 	exec $(PYTEST) -q -n 4 --dist worksteal --tier processes $(OTHER_TIERS) tests

@@ -25,8 +25,8 @@ PYTEST = $(BIN)/pytest --durations=15 -o cache_dir=.pytest_cache/$@
 # These files have only tests of other tiers, and their libraries take seconds to import.
 OTHER_TIERS = $(addprefix --ignore=,$(shell grep -rlE --include='test_*.py' \
 	'^pytestmark = .*mark\.(browser|celery|contract|docker|frameworks|javascript|long|lowest|package|relay|sqs)\b' tests))
-CLIENT_TESTS := $(addprefix tests/,cli client tasks worker)
-STATE_TESTS := $(addprefix tests/,core raft simulation)
+WORKER_TESTS := $(addprefix tests/,cli tasks worker)
+STATE_TESTS := $(addprefix tests/,core raft replica simulation)
 # $(call files_with,WORDS): each process of pytest would take seconds to collect the tests of all other files.
 files_with = $(shell grep -rlwE --include='test_*.py' '(mark\.|from )($(1))' tests | sort)
 # $(call types_on,SYSTEM) finds the names of the standard library that a system lacks. It reads only the modules that
@@ -67,7 +67,7 @@ LOCK := $(BIN)/uv pip compile -q --universal --python-version 3.11 --generate-ha
 # many containers, forbids to keep them compiled.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help venv run cluster test test-all quick-clients quick-state quick-others processes slow snapshots linux lint format types layers systems core realtime long contract manual probe simulate docker containers browser sqs celery celery-suite javascript javascript-build frameworks relay screenshots faults fuzz churn fencing endurance bench bench-peers bench-celery scale soak simulate-workers nightly audit lock changelog clean \
+.PHONY: help venv run cluster test test-all quick-workers quick-state quick-others processes slow snapshots linux lint format types layers systems core realtime long contract manual probe simulate docker containers browser sqs celery celery-suite javascript javascript-build frameworks relay screenshots faults fuzz churn fencing endurance bench bench-peers bench-celery scale soak simulate-workers nightly audit lock changelog clean \
 	docs docs-serve tools postgresql redis package test-package publish login image push-image github-release check-tag check-figures check-image
 
 FIRST_TARGETS := run cluster venv test test-all format docs-serve bench clean

@@ -202,6 +202,7 @@ def test_a_stream_that_was_not_opened_raises(cqueue_queue: LocalQueue, wording) 
     asyncio.run(main())
 
 
+@pytest.mark.slow
 def test_loops_of_several_threads_may_end_at_the_same_time(cqueue_queue: LocalQueue) -> None:
     """Also if they are closed without the end of their generators, as some frameworks do."""
     client = AsyncClient(cqueue_queue.address)

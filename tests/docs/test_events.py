@@ -68,6 +68,7 @@ def test_the_list_of_events_matches_the_code() -> None:
     }
 
 
+@pytest.mark.slow
 def test_events_have_names_in_snake_case_and_separate_fields() -> None:
     """No field has the name of one that every line has, and no value is formatted into the event."""
     assert all(re.fullmatch(r"[a-z]+(_[a-z]+)*", event) for event, _ in events())

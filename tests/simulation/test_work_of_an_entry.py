@@ -161,12 +161,14 @@ def test_every_operation_and_setting_is_measured() -> None:
     assert {"queue", "must_exist", *SETTINGS} == set(ops.SetQueue.__struct_fields__)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("operation", OPERATIONS, ids=lambda operation: type(operation).__name__)
 def test_the_work_of_an_operation_does_not_grow(backlogs: Backlogs, operation: ops.Operation) -> None:
     """The large backlog has five times as many jobs."""
     assert growth(backlogs, operation) < 1.3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", SETTINGS)
 def test_the_work_of_a_setting_does_not_grow(backlogs: Backlogs, name: str) -> None:
     """Neither when it is set, nor when it gets its default again."""
