@@ -11,6 +11,7 @@ import sys
 from collections.abc import Callable, Iterator
 from dataclasses import asdict
 from functools import partial
+from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -148,7 +149,7 @@ def _in_processes(run: Callable[[range], list[Verdict]], seeds: range, processes
     if len(seeds) == 1 or processes == 1:
         yield from (run(range(seed, seed + 1)) for seed in seeds)
         return
-    from concurrent.futures import ProcessPoolExecutor, as_completed  # noqa: PLC0415 - slow to load
+    from concurrent.futures import Future, ProcessPoolExecutor  # noqa: PLC0415 - slow to load
     from multiprocessing import active_children, get_context  # noqa: PLC0415 - as above
 
     with ProcessPoolExecutor(processes or os.cpu_count(), get_context("fork"), _follow_parent, (os.getpid(),)) as pool:
@@ -156,10 +157,13 @@ def _in_processes(run: Callable[[range], list[Verdict]], seeds: range, processes
         # Python ignores a KeyboardInterrupt in the handlers of a fork, so Ctrl-C waits until the processes are started.
         blocked_before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
         try:
-            tasks = [pool.submit(run, part) for part in parts]
+            # Not `as_completed`: a KeyboardInterrupt in it can leave futures locked, and the pool then never ends.
+            done: SimpleQueue[Future[Any]] = SimpleQueue()
+            for part in parts:
+                pool.submit(run, part).add_done_callback(done.put)
             signal.pthread_sigmask(signal.SIG_SETMASK, blocked_before)
-            for done in as_completed(tasks):
-                yield done.result()
+            for _ in parts:
+                yield done.get().result()
         except BaseException:
             # After Ctrl-C, the pool would still run all seeds before it ends.
             for child in active_children():
