@@ -89,7 +89,7 @@ simulate-workers: $(DEV) ## run simulated workers against the real state machine
 
 nightly: $(DEV) ## new seeds for both simulators and for the tests, `faults` and `soak`; takes hours
 	$(MAKE) --no-print-directory -k -j 1 simulate simulate-workers test-all long faults soak \
-		SEEDS=$(NIGHT_SEEDS) SECONDS=20 TEST_SEED=$(NIGHT)
+		SEEDS=$(NIGHT_SEEDS) SECONDS=20 TEST_SEED=$(NIGHT) STEPS_PROGRAMS=2000
 
 docker: $(DEV) ## tests with a real Docker engine
 	$(BIN)/python -m benchmarks.guard tests/deploy/containers/engine.sh $(MAKE) --no-print-directory containers

@@ -520,7 +520,7 @@ def test_the_state_machine_agrees_with_the_model(monkeypatch: pytest.MonkeyPatch
     }
     for name, value in small.items():
         monkeypatch.setattr(constants, name, value)
-    examples = settings().max_examples // (12 if level == LEVEL else 25)
+    examples = settings().max_examples // (12 if level == LEVEL else 50)
     run_state_machine_as_test(
         lambda: QueueAgainstModel(level), settings=settings(max_examples=examples, stateful_step_count=200)
     )

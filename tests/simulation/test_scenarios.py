@@ -28,8 +28,9 @@ def test_a_scenario_fails_without_its_fix(name: str) -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_scenarios_pass_with_any_seed(seed: int) -> None:
-    """The seed determines delays."""
-    assert [(name, line) for name in SCENARIOS for line in run_scenario(name, seed=seed).violations] == []
+    """The seed determines delays. Each scenario runs with one of these seeds, and with seed 0 in the test above."""
+    names = sorted(SCENARIOS)[seed - 1 :: 3]
+    assert [(name, line) for name in names for line in run_scenario(name, seed=seed).violations] == []
 
 
 def test_every_fix_has_a_scenario() -> None:

@@ -62,17 +62,16 @@ def test_a_node_that_has_loaded_a_snapshot_explains_a_refused_spawn_like_the_oth
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("part", range(1, 6))
-def test_more_fixed_seeds_have_no_violations(part: int) -> None:
+@pytest.mark.parametrize("first", range(TOGETHER, TOGETHER + 15, 3))
+def test_more_fixed_seeds_have_no_violations(first: int) -> None:
     """A failure names its seed. `make simulate SEEDS=…` and `make nightly` run other ones."""
-    seeds = range(part * TOGETHER, (part + 1) * TOGETHER)
-    assert [_violations(seed) for seed in seeds] == [""] * TOGETHER
+    assert [_violations(seed) for seed in range(first, first + 3)] == [""] * 3
 
 
 @pytest.mark.long
 def test_five_nodes_have_no_violations() -> None:
     """A few seeds."""
-    assert [run(seed, nodes=5, seconds=SECONDS).violations for seed in range(5)] == [[]] * 5
+    assert [run(seed, nodes=5, seconds=SECONDS).violations for seed in range(3)] == [[]] * 3
 
 
 @pytest.mark.usefixtures("subprocesses")

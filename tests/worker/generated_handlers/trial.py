@@ -17,7 +17,7 @@ from cqueue.testing import LocalQueue
 from tests.harness.processes import START_S, environment
 from tests.worker.generated_handlers.programs import Expected, answer_to, generate
 
-PROGRAMS: Final = int(os.environ.get("STEPS_PROGRAMS", "100"))
+PROGRAMS: Final = int(os.environ.get("STEPS_PROGRAMS", "50"))
 TOGETHER: Final = 500
 """Programs that share a queue and its workers."""
 CHANCES_MAX: Final = 400

@@ -24,7 +24,6 @@ from cqueue.worker import waits
 from cqueue.worker.step_callers import complete
 from cqueue.worker.step_flow import Flow
 from cqueue.worker.stored_steps import StoredSteps
-from tests.harness.patches import patch
 from tests.worker.generated_handlers.programs import Program
 
 WAIT_S: Final = 3_600
@@ -161,8 +160,7 @@ def switch_off(rule: int) -> None:
         6: (waits, "_numbered", lambda name, _: name),
     }
     if rule in broken:
-        owner, name, replacement = broken[rule]
-        patch(owner, **{name: replacement})
+        setattr(*broken[rule])
 
 
 async def steps_not_awaited() -> None:
