@@ -573,3 +573,8 @@ def test_show_shortens_the_values_of_steps(q: LocalQueue, wording) -> None:
     q.answer(q.enqueue(), "page", "x" * 1_000)
     name, value = good(at(q, "show", 1)).rows[-1]
     assert (name, value.replace("x" * 199, "<199 characters>")) == ("step page", wording)
+
+
+def test_a_repeated_enqueue_of_several_payloads_with_an_idempotency_key_adds_them_once(q: LocalQueue) -> None:
+    for _ in range(2):
+        assert good(at(q, "enqueue", 4, 5, "--idempotency-key", "once")).stdout == "1\n2\n"

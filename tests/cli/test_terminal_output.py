@@ -11,6 +11,7 @@ import signal
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
@@ -336,3 +337,10 @@ def test_an_import_shows_its_progress_on_a_terminal(q: LocalQueue, tmp_path: Pat
     assert code == Exit.DONE
     assert "30,000" in told.splitlines()[-1]
     assert without_numbers(told.splitlines()[-1].rpartition("\x1b[2K")[2]) == wording
+
+
+def test_top_computes_rates_from_the_time_between_two_samples(q: LocalQueue, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(top, "time", SimpleNamespace(monotonic=iter([10.0, 10.25]).__next__))
+    before = top.take_sample(q, None)
+    q.enqueue_many([{}] * 3)
+    assert top.take_sample(q, before).rates["default"]["enqueued"] == 12

@@ -135,7 +135,7 @@ def test_a_race_says_that_nothing_was_done_only_if_no_node_may_have_done_it(cloc
 
 def test_extra_requests_are_bounded_while_all_nodes_are_slow(clock: SimpleNamespace) -> None:
     """A thousand requests, each of a new client, wait for ten seconds after a long healthy time."""
-    hedging.shared.credit += 1_000_000
+    patch(hedging.shared, credit=hedging.shared.credit + 1_000_000)
     races = [Race(sent, sent.watch) for sent in [first_send(jobs.enqueue()) for _ in range(1_000)]]
     extras: Counter[str] = Counter()
     while clock.now_s < 10:

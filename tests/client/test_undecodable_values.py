@@ -103,3 +103,10 @@ def test_a_page_of_children_still_says_how_many_are_unfinished(cqueue_queue: Loc
     assert parent is not None
     cqueue_queue.progress(parent, enqueue=[{"payload": msgspec.Raw(b"1e400")}], children="parts")
     assert cqueue_queue.children(parent, "parts").unfinished == 1
+
+
+def test_a_payload_and_a_result_that_can_be_decoded_are_also_available_as_json(cqueue_queue: LocalQueue) -> None:
+    job_id = cqueue_queue.enqueue("payload").id
+    cqueue_queue.conclude(cqueue_queue.dequeue() or 0, result=[1])
+    job = cqueue_queue.get(job_id)
+    assert (job.payload_json, job.result_json) == (b'"payload"', b"[1]")

@@ -57,3 +57,19 @@ def test_a_seed_fails_if_a_disk_counts_before_its_sync():
 
     failing = next(seed for seed in range(1, 60) if violations(seed, "synced-before-committed"))
     assert violations(failing, None) == []
+
+
+def test_a_follower_does_not_count_the_copy_of_a_leader_whose_disk_stalls():
+    """Only this follower has stored the entry, so the follower must not tell its client that the job is accepted."""
+    with simulated(None):
+        stage = Stage(1, Setup(3))
+        stage.open()
+        stage.run(0.5)
+        assert stage.node("n1:1").is_leader
+        for node_id in ("n1:1", "n2:1"):
+            stage.cluster.nodes[node_id].disk.stalled_until_s = stage.world.now_s + 0.5
+        waiting = stage.write("n3:1")
+        stage.run(0.4)
+        assert waiting.outcome is None
+        stage.run(1.0)
+        assert is_done(waiting)

@@ -16,6 +16,7 @@ import pytest
 
 from cqueue import App, Context, Job, JobFailed, Refused, Retry, Suspended, Worker, context, testing
 from cqueue.testing import LocalQueue
+from cqueue.worker.settings import Connection
 from tests.docs.examples import DOCS, FENCE
 from tests.worker.running import eventually, running
 
@@ -418,3 +419,12 @@ def test_the_examples_of_the_guide_run(q: LocalQueue, monkeypatch: pytest.Monkey
     q.run_due(programs[-1]["app"])
     assert added.result() == 3
     assert {job.status for job in q.iter_jobs()} == {"CONCLUDED", "CANCELLED"}
+
+
+def test_an_app_enqueues_at_the_nodes_that_its_worker_was_given() -> None:
+    """`cqueue worker --node` configures the worker in this way, and the worker's tasks may enqueue further calls."""
+    app = App("127.0.0.1:1")
+    app.task(name="noop")(lambda: None)
+    connection = Connection(("127.0.0.1:2",))
+    app.worker().configure(connection)
+    assert app.connection == connection

@@ -16,7 +16,9 @@ from gunicorn.config import Config
 
 from cqueue.node import cgroups
 from cqueue.node.config import Settings
-from cqueue.web.server.gunicorn import QuietLogger, gunicorn_options
+from cqueue.web.auth.authenticator import Access
+from cqueue.web.server.gunicorn import QuietLogger, _Application, gunicorn_options
+from tests.raft.authority import Authority
 from tests.support import eventually
 from tests.web.replica import StandInReplica
 from tests.web.web import ANSWER_S, Web
@@ -193,3 +195,14 @@ def test_workers_do_not_outlive_their_master(own_web: Web) -> None:
     own_web.process.send_signal(signal.SIGKILL)
     own_web.process.wait(ANSWER_S)
     eventually(lambda: not _runs(pid))
+
+
+def test_a_reload_reads_the_certificate_although_the_credentials_are_valid(tmp_path: Path) -> None:
+    files = Authority(tmp_path).given_files("localhost")
+    settings = Settings(tls_cert=files.cert, tls_key=files.key)
+    access = Access(settings)
+    application = _Application(settings, access, 5, str(tmp_path / "replica.sock"))
+    with application._push_lock:
+        assert application.renew(with_keys=False)
+        Path(files.cert).write_text("damaged")
+        assert (application.renew(with_keys=False), access.reload_failed) == (False, True)

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import ssl
+from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from email.utils import format_datetime
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -12,6 +15,8 @@ from urllib3 import HTTPHeaderDict
 from cqueue.web.auth.push_hosts import Forbidden, PushHosts
 from cqueue.web.push import delivery
 from cqueue.web.push.delivery import Failed, NotNow, Taken
+from tests.node.receiver import Receiver
+from tests.raft.authority import Authority
 from tests.web.web import Web
 
 SECRET = "whsec_" + "A" * 32
@@ -126,3 +131,15 @@ def test_an_unknown_status_is_reported_by_its_number(wording) -> None:
     answer = delivery.answer_of(599, HTTPHeaderDict({"Retry-After": "1"}), b"")
     assert (type(answer), answer.error) == (Failed, wording)
     assert delivery.answer_of(299, HTTPHeaderDict(), b"") == Taken(None)
+
+
+def test_a_certificate_needs_the_name_of_the_target_and_not_its_address(monkeypatch, tmp_path) -> None:
+    files = Authority(tmp_path).given_files("localhost")
+    served = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    served.load_cert_chain(files.cert, files.key)
+    monkeypatch.setattr(delivery, "_tls", lambda: ssl.create_default_context(cafile=tmp_path / "ca.pem"))
+    with Receiver(tls=served) as receiver:
+        target = SimpleNamespace(url=receiver.url.replace("127.0.0.1", "localhost"), secret=SECRET, timeout_ms=60_000)
+        sender = delivery.Sender(target, PushHosts(("localhost", "127.0.0.1")))
+        with closing(sender._connect()) as connection:
+            assert (connection.sock.server_hostname, connection.sock.getpeername()[0]) == ("localhost", "127.0.0.1")

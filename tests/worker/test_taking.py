@@ -7,6 +7,7 @@ import time
 from cqueue import Context, Job, Worker
 from cqueue.testing import LocalQueue
 from cqueue.worker.intake import AHEAD_JOBS_MAX, Prefetch
+from cqueue.worker.options import tags_of
 from tests.worker.running import eventually
 
 
@@ -52,3 +53,7 @@ def test_a_coroutine_does_not_begin_after_its_deadline_if_another_blocks_the_eve
     worker.run(until_empty=True)
     eventually(lambda: q.get(2).status == "EXPIRED")
     assert begun == [1]
+
+
+def test_the_value_of_a_tag_may_contain_colons() -> None:
+    assert tags_of(["host:db:5432", "team:mail"]) == {"host": "db:5432", "team": "mail"}
