@@ -8,14 +8,11 @@ LIBRARY_TESTS := $(patsubst %,tests/%.py,cli/test_commands cli/test_file_formats
 	web/test_jwt web/test_http web/test_stream worker/test_step_errors compatibility/libraries/test_nodes) \
 	'tests/compatibility/libraries/test_django.py::test_the_tests_of_the_project_pass[django]'
 LOWEST_TESTS := $(patsubst %,tests/compatibility/libraries/test_%_versions.py,lowest old)
-# These cases have a model with an alias, which needs pydantic 2.11.
-WITH_ALIASES := $(foreach case,Price-value1 tuple-value10 kind12-value12, \
-	--deselect 'tests/tasks/test_signatures.py::test_a_value_arrives_as_it_was_given[$(case)]')
 # Libraries put their own words into some messages.
 LIBRARY_PYTEST = -m pytest --durations=15 -o cache_dir=.pytest_cache/$@ --any-wording -m 'not (slow or long or realtime)'
 
 lowest: $(addprefix $(SDKS)/,lowest/.whole lowest-client/.ready lowest-below/.ready) postgresql ## tests with the lowest version of each library, on Python 3.11
-	exec $(SDKS)/lowest/bin/python $(LIBRARY_PYTEST) $(LIBRARY_TESTS) $(LOWEST_TESTS) $(WITH_ALIASES)
+	exec $(SDKS)/lowest/bin/python $(LIBRARY_PYTEST) $(LIBRARY_TESTS) $(LOWEST_TESTS)
 
 newest: $(SDKS)/newest/.whole postgresql ## tests with the newest version of each library, on the newest Python
 	exec $(SDKS)/newest/bin/python $(LIBRARY_PYTEST) $(LIBRARY_TESTS)

@@ -55,10 +55,10 @@ def _encodable(value: Any) -> Any:
         return value.tolist()
     if isinstance(value, os.PathLike):
         return os.fsdecode(value)
-    raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported{_pydantic_hint(type(value))}")
+    raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported{pydantic_hint(type(value))}")
 
 
-def _pydantic_hint(kind: type) -> str:
+def pydantic_hint(kind: type) -> str:
     """The end of an error text about a class, which names the needed version if the class is a model of pydantic 1."""
     if not any(base.__module__ in {"pydantic.main", "pydantic.v1.main"} for base in getattr(kind, "__mro__", ())):
         return ""
@@ -196,21 +196,42 @@ def _maker_of(kind: Any) -> Callable[[Any], Any]:
     if isinstance(kind, type) and issubclass(kind, PurePath | str | int | float):
         plain = next((base for base in (int, float) if issubclass(kind, base)), str)
         return partial(_of_subclass, kind, plain)
-    raise TypeError(f"{kind.__name__} cannot be decoded from JSON{_pydantic_hint(kind)}")
+    raise TypeError(f"{kind.__name__} cannot be decoded from JSON{pydantic_hint(kind)}")
 
 
 def _of_older_pydantic(kind: Any, value: Any) -> Any:
     """Make a model with a version of pydantic before 2.11."""
+    validator = _validator_by_name(kind)
     try:
-        return kind.model_validate_json(encode(value))
+        return (validator.validate_json if validator else kind.model_validate_json)(encode(value))
     except NotImplementedError:  # pydantic 2.0 cannot read some of its own types from JSON, such as `SecretStr`
-        return kind.model_validate(value)
-    except ValueError as error:
-        if kind.model_config.get("populate_by_name") or not any(each.alias for each in kind.model_fields.values()):
-            raise
-        installed = sys.modules["pydantic"].VERSION
-        hint = f"fields with an alias need populate_by_name=True, or pydantic 2.11 or newer ({installed} is installed)"
-        raise ValueError(f"{hint}: {error}") from error
+        return (validator.validate_python if validator else kind.model_validate)(value)
+
+
+@lru_cache(1_000)
+def _validator_by_name(model: Any) -> Any:
+    """A validator of pydantic before 2.11 that also accepts the names of fields; None if no field has an alias.
+
+    The model's own validator would ignore the stored value of a field with an alias, and use the field's default.
+    """
+    aliases: list[object] = []
+
+    def with_names(schema: Any) -> Any:
+        if type(schema) in {list, tuple}:
+            return type(schema)(map(with_names, schema))
+        if type(schema) is not dict or schema.get("type") == "literal":
+            return schema
+        is_schema = isinstance(schema.get("type"), str)  # otherwise the keys are names of fields
+        kept = {"default", "metadata", "serialization"} if is_schema else set()
+        copied = {key: each if key in kept else with_names(each) for key, each in schema.items()}
+        if is_schema and schema.get("validation_alias"):
+            aliases.append(schema["validation_alias"])
+        has_fields = is_schema and schema["type"] in {"dataclass-args", "model-fields", "typed-dict"}
+        return copied | {"populate_by_name": True} if has_fields else copied
+
+    model.model_rebuild()
+    schema = with_names(model.__pydantic_core_schema__)
+    return sys.modules["pydantic_core"].SchemaValidator(schema) if aliases else None
 
 
 def _of_subclass(kind: Any, plain: type, value: Any) -> Any:

@@ -13,7 +13,7 @@ import msgspec
 from cqueue.client.job_fields import BackoffOptions, Job, NewJob
 from cqueue.client.request import Seconds
 from cqueue.client.round_trip import encode_checked, needs_no_type, without_defaults
-from cqueue.client.values import decoder_of, encode
+from cqueue.client.values import decoder_of, encode, pydantic_hint
 from cqueue.tasks.calls import Call, Handle
 from cqueue.tasks.signatures import result_type
 from cqueue.worker.children import ChildFailed, NewChildren
@@ -77,7 +77,8 @@ def _result_type_of(name: str, function: Callable[..., Any]) -> Any:
     """The return annotation of a step's function, or `Parameter.empty` if it has none.
 
     Raises:
-        Dead: the function returns the handle of a job, which would be added although the step cannot be stored.
+        Dead: the function returns the handle of a job, or a model of pydantic 1. The function would have its effect
+            although the step cannot be stored, and a redrive would repeat that effect.
     """
     kind = result_type(function, f"the step {name}")
     if get_origin(kind) is Handle:
@@ -85,6 +86,8 @@ def _result_type_of(name: str, function: Callable[..., Any]) -> Any:
             f"the step {name} would return a job handle, which cannot be stored: to enqueue jobs from a task, use"
             " `enqueue_next` or `gather`"
         )
+    if hint := pydantic_hint(kind):
+        raise Dead(f"the step {name} has not run, because its result could not be stored{hint}")
     return kind
 
 

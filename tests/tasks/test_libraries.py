@@ -322,3 +322,27 @@ def test_a_child_that_leaves_its_parents_queue_by_omission_warns_once(
     app.enqueue_many([parent.call(), parent.call()])
     q.run_due(app)
     assert (caplog.text.count("child_without_queue type=parent"), len(list(q.iter_jobs()))) == (warnings, 6)
+
+
+class Scope(pydantic.BaseModel):
+    type: str = pydantic.Field("all", alias="scopeType")
+
+
+class Plan(pydantic.BaseModel):
+    dry_run: bool = pydantic.Field(default=False, alias="dryRun")
+    scopes: list[Scope]
+
+
+def test_a_field_with_an_alias_and_a_default_keeps_its_value_whichever_pydantic_stored_it(
+    app: App, q: LocalQueue
+) -> None:
+    """From version 2.11 on, pydantic reads the names of fields if it is asked to. `make lowest` runs an older one."""
+
+    @app.task(name="purge")
+    def purge(plan: Plan) -> tuple[bool, str]:
+        return plan.dry_run, plan.scopes[0].type
+
+    by_name = q.enqueue({"plan": {"dry_run": True, "scopes": [{"type": "mail"}]}}, type="purge")
+    called = purge.enqueue(Plan(dryRun=True, scopes=[Scope(scopeType="mail")]))
+    q.run_due(app)
+    assert q.result(by_name) == q.result(called.id) == [True, "mail"]

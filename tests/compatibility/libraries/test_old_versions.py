@@ -31,6 +31,7 @@ django.setup()
 
 BESIDE_OLD_LIBRARIES: Final = f"""{DJANGO}
 import django.core.cache, pydantic, sqlalchemy.orm
+from pathlib import Path
 from django.db import connection, transaction
 from cqueue import App, Client, context
 
@@ -48,10 +49,22 @@ def wait_in_transaction() -> None:
     with transaction.atomic():
         context().sleep("pause", 3600)
 
-handle, refused = query.enqueue(), wait_in_transaction.enqueue()
+class Receipt(pydantic.BaseModel):
+    cents: int
+
+def charge() -> Receipt:
+    Path("charged").touch()
+    return Receipt(cents=1)
+
+@app.task
+def order() -> None:
+    context().step("charge", charge)
+
+handle, refused, unstorable = query.enqueue(), wait_in_transaction.enqueue(), order.enqueue()
 app.worker(processes=2, concurrency=1).run(until_empty=True)
 assert handle.result(60) == 3
 assert app.client.get(refused.id).status == "DEAD"
+assert (app.client.get(unstorable.id).status, Path("charged").exists()) == ("DEAD", False)
 
 with Client() as client, client.stream(queue="streamed") as stream:
     added = client.enqueue(queue="streamed")
