@@ -121,7 +121,12 @@ def test_errors_name_their_cause(start: Start, tmp_path: Path, arguments: list[s
 
 
 @pytest.mark.parametrize(
-    ("limit", "mib", "jobs"), [(["--max-jobs", "3"], 0, 3), (["--max-memory-mib", "200", "--prefetch", "0"], 100, 2)]
+    ("limit", "mib", "jobs"),
+    [
+        (["--max-jobs", "3"], 0, 3),
+        (["--max-jobs", "3", "--concurrency", "3"], 0, 3),
+        (["--max-memory-mib", "200", "--prefetch", "0"], 100, 2),
+    ],
 )
 def test_a_process_is_replaced_at_its_limit(
     start: Start, q: LocalQueue, tmp_path: Path, *, limit: list[str], mib: int, jobs: int

@@ -273,3 +273,16 @@ def test_an_invalid_address_is_refused() -> None:
     )
     assert done.returncode == 2
     assert "--node" in done.stderr
+
+
+def test_a_worker_takes_no_further_job_after_its_supervisor_was_killed(
+    start_command: StartCommand, q: LocalQueue, tmp_path: Path
+) -> None:
+    """The worker ends the commands that are running, so it would use up an attempt of each job that it took."""
+    begun = tmp_path / "begun"
+    _, waiting = q.enqueue(), q.enqueue()
+    supervisor = start(start_command, q, f"echo $PPID > {begun}; exec sleep 600")
+    worker_pid = until_begun(begun).strip()
+    supervisor.stop(signal.SIGKILL)
+    eventually(lambda: not Path("/proc", worker_pid).exists())
+    assert (q.get(waiting).status, q.get(waiting).attempt) == ("QUEUED", 0)
