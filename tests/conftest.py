@@ -46,7 +46,7 @@ for name in ("MAKEFLAGS", "MAKELEVEL"):
 # With its default of 700, the garbage collector takes a tenth of the time of a simulation.
 gc.set_threshold(20_000)
 
-LONGEST = ("test_the_state_machine_agrees_with_the_model", "test_fixed_seeds_have_no_violations")
+LONGEST = ("test_the_state_machine_agrees_with_the_model", "test_more_fixed_seeds_have_no_violations")
 
 
 @pytest.hookimpl(tryfirst=True)

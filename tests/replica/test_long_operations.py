@@ -50,9 +50,11 @@ def test_a_repeated_request_gets_the_same_outcomes(cluster: Cluster, node_id: st
     with pytest.MonkeyPatch.context() as patched:
         if not has_level_4:
             patched.setattr("cqueue.replica.replica.is_divided", lambda *_: False)
+        before = replica.index
         first = operate(cluster, node_id, keyed)
         answered(cluster, first)
     index = replica.index
+    assert (index - before > 1) is has_level_4, "only a request that is divided takes several entries"
     again = operate(cluster, leader_and_others(cluster)[0], keyed)
     other = operate(cluster, node_id, Idempotent("key", b"other", purged))
     answered(cluster, again, other)

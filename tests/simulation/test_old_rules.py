@@ -205,8 +205,9 @@ def test_the_model_finds_an_old_rule_in_a_few_steps(rule: str) -> None:
 FIRST_SEEDS: Final = {
     "ageing-since-ready": 20,
     "duplicates-are-not-owned": 5,
-    "found-anywhere": 28,
-    "letters-return": 7,
+    "forgotten-keys-are-freed": 5,
+    "found-anywhere": 34,
+    "letters-return": 10,
     "newest-request-counts": 20,
     "no-circles": 8,
 }

@@ -6,7 +6,9 @@ import gzip
 import json
 import os
 import re
+import socket
 import time
+from contextlib import closing, suppress
 from email.message import Message
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -57,7 +59,8 @@ class LossyServer(ThreadingHTTPServer):
     lease_seconds: the length that it writes into all requests for leases. A worker with short leases then acts soon,
         but loses no job on a slow machine.
     login: the `Authorization` that it requires. requests: all that it has got. holding: how many answers it has held
-    back. connections: how many it has accepted. tls: makes it a server of HTTPS.
+    back. connections: how many it has accepted. sockets: of those, and of its own requests to the node.
+    tls: makes it a server of HTTPS.
     """
 
     daemon_threads = True
@@ -77,6 +80,7 @@ class LossyServer(ThreadingHTTPServer):
         self.requests: list[Request] = []
         self.connections = self.holding = 0
         self.under_way: dict[tuple[str, str, bytes], tuple[float, Event]] = {}
+        self.sockets: list[socket.socket] = []
         self.let_go = Event()
         self.lock = Lock()
         Thread(target=self.serve_forever, args=[POLL_S], daemon=True).start()
@@ -99,8 +103,11 @@ class LossyServer(ThreadingHTTPServer):
             return found
 
     def server_close(self) -> None:
-        """Let go of the answers that it holds, and stop listening."""
+        """Let go of the answers that it holds, stop listening, and end the connections that its threads serve."""
         self.let_go.set()
+        for connection in self.sockets:
+            with suppress(OSError):
+                socket.socket.shutdown(connection, socket.SHUT_RDWR)  # that of TLS would change a socket in use
         super().server_close()
 
     def loses_next(self) -> bool:
@@ -110,10 +117,11 @@ class LossyServer(ThreadingHTTPServer):
             self.losing -= loses
             return loses
 
-    def process_request(self, *arguments: Any) -> None:
+    def process_request(self, connection: socket.socket, address: Any) -> None:
         """Count a connection, and serve it."""
         self.connections += 1
-        super().process_request(*arguments)
+        self.sockets.append(connection)
+        super().process_request(connection, address)
 
     def handle_error(self, *_: Any) -> None:
         """A client that has hung up is no error."""
@@ -155,11 +163,11 @@ class _Handler(BaseHTTPRequestHandler):
         if self.server.lease_seconds and body:
             body = re.sub(rb'(?<="lease_seconds":)[\d.]+', b"%d" % self.server.lease_seconds, body)
             self.headers.replace_header("Content-Length", str(len(body)))
-        node = HTTPConnection(self.server.node, timeout=60)
-        node.request(self.command, self.path, body, dict(self.headers))
-        answer = node.getresponse()
-        content = answer.read()
-        node.close()
+        with closing(HTTPConnection(self.server.node, timeout=60)) as node:
+            node.request(self.command, self.path, body, dict(self.headers))
+            self.server.sockets.append(node.sock)
+            answer = node.getresponse()
+            content = answer.read()
         if "held" in refusal:
             with self.server.lock:
                 self.server.holding += 1
