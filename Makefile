@@ -11,7 +11,8 @@ cluster: $(READY) ## serve a three-node cluster on ports 3001 to 3003; PORT=4001
 	@exec $(BIN)/cqueue dev $(PORT:%=--port %)
 
 # The tests run in three parts of similar length. Two would leave a core idle while tests wait for threads and sockets.
-test: linux $(DEV) ## the linter, the layers, the tests that need no other process, and a few that do; two minutes
+test: linux ## the linter, the layers, the tests that need no other process, and a few that do
+	@$(MAKE) --no-print-directory -s -j 2 $(DEV) bytecode
 	@$(MAKE) --no-print-directory --output-sync -j 5 lint layers quick-workers quick-state quick-others
 
 test-all: test ## `make test`, types, the coverage of the core, and the tests that are slow or start processes
@@ -20,15 +21,19 @@ test-all: test ## `make test`, types, the coverage of the core, and the tests th
 linux:
 	@[ $$(uname) = Linux ] || { echo "these tests need Linux; \`make systems\` runs those for macOS" >&2; exit 1; }
 
+# In a fresh clone, this uses the core that the installation leaves idle. Otherwise each part would compile cqueue.
+bytecode:
+	@$(PYTHON) -m compileall -q cqueue
+
 # With pytest-xdist, each process would collect all tests. These parts collect only their own.
 quick-workers: $(DEV)
-	exec $(PYTEST) -q --tier quick $(OTHER_TIERS) $(WORKER_TESTS)
+	exec $(QUICK_PYTEST) $(OTHER_TIERS) $(WORKER_TESTS)
 
 quick-state: $(DEV)
-	exec $(PYTEST) -q --tier quick $(STATE_TESTS)
+	exec $(QUICK_PYTEST) $(STATE_TESTS)
 
 quick-others: $(DEV)
-	exec $(PYTEST) -q --tier quick $(OTHER_TIERS) $(addprefix --ignore=,$(WORKER_TESTS) $(STATE_TESTS)) tests
+	exec $(QUICK_PYTEST) $(OTHER_TIERS) $(addprefix --ignore=,$(WORKER_TESTS) $(STATE_TESTS)) tests
 
 processes: $(DEV) ## the tests that start nodes, workers or commands
 	exec $(PYTEST) -q -n 4 --dist worksteal --tier processes $(OTHER_TIERS) tests

@@ -22,6 +22,9 @@ define install
 endef
 # A line with quotes begins with `exec`, and one with variables with `env`: a shell would not pass on make's SIGTERM.
 PYTEST = $(BIN)/pytest --durations=15 -o cache_dir=.pytest_cache/$@
+# pytest rewrites all modules of a plugin that it finds by itself. For Hypothesis, that takes seconds in a fresh clone.
+QUICK_PYTEST = $(PYTEST) -q --tier quick --disable-plugin-autoload \
+	$(addprefix -p ,cqueue.pytest_plugin pytest_randomly pytest_timeout syrupy)
 # These files have only tests of other tiers, and their libraries take seconds to import.
 OTHER_TIERS = $(addprefix --ignore=,$(shell grep -rlE --include='test_*.py' \
 	'^pytestmark = .*mark\.(browser|celery|contract|docker|frameworks|javascript|long|lowest|package|relay|sqs)\b' tests))
@@ -67,7 +70,7 @@ LOCK := $(BIN)/uv pip compile -q --universal --python-version 3.11 --generate-ha
 # many containers, forbids to keep them compiled.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help venv run cluster test test-all quick-workers quick-state quick-others processes slow snapshots linux lint format types layers systems core realtime long contract manual probe simulate docker containers browser sqs celery celery-suite javascript javascript-build frameworks relay screenshots faults fuzz churn fencing endurance bench bench-peers bench-celery scale soak simulate-workers nightly audit lock changelog clean \
+.PHONY: help venv run cluster test test-all quick-workers quick-state quick-others processes slow snapshots bytecode linux lint format types layers systems core realtime long contract manual probe simulate docker containers browser sqs celery celery-suite javascript javascript-build frameworks relay screenshots faults fuzz churn fencing endurance bench bench-peers bench-celery scale soak simulate-workers nightly audit lock changelog clean \
 	docs docs-serve tools postgresql redis package test-package publish login image push-image github-release check-tag check-figures check-image
 
 FIRST_TARGETS := run cluster venv test test-all format docs-serve bench clean

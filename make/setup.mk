@@ -41,7 +41,7 @@ $(READY): requirements/run.txt requirements/build.txt pyproject.toml
 	$(call install,--require-hashes -r requirements/build.txt)
 	$(call install,--require-hashes -r requirements/run.txt)
 	@# Up to version 0.3 its files were in these, whose removal later would take the new command with it.
-	@$(BIN)/python -m pip uninstall -q -y --disable-pip-version-check cqueue cqueue-server 2>/dev/null
+	@$(BIN)/uv pip uninstall -q --python $(BIN)/python cqueue cqueue-server
 	$(call install,-e .)
 	@touch $@
 
@@ -51,7 +51,7 @@ $(DOCS): requirements/docs.txt $(READY)
 
 $(DEV): requirements/dev.txt $(READY)
 	$(call install,--require-hashes -r requirements/dev.txt)
-	@$(BIN)/python -m pip check -q --disable-pip-version-check
+	@$(BIN)/uv pip check -q --python $(BIN)/python
 	@touch $@
 
 # Environments of their own: these libraries want other versions of what cqueue uses, or of Python.

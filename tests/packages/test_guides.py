@@ -81,7 +81,7 @@ def test_a_guide_leads_to_its_result(
 def test_a_checkout_leads_to_the_result(
     page: str, environment: Environment, prefix: list[str], cleanup: ExitStack, tmp_path: Path
 ) -> None:
-    """With the newest Python; tests/recipes has the other one. The environment is what `make` would install."""
+    """With the newest Python; tests/docs has the other one. The environment is what `make` would install."""
     checkout = copy_checkout(tmp_path / "cqueue", environment.programs)
     open_terminal = terminals(checkout, tmp_path, [*prefix, *path_of(environment)], cleanup)
     follow((ROOT / page).read_text(encoding="utf-8"), open_terminal)
