@@ -59,8 +59,9 @@ def _encodable(value: Any) -> Any:
 
 
 def pydantic_hint(kind: type) -> str:
-    """The end of an error text about a class, which names the needed version if the class is a model of pydantic 1."""
-    if not any(base.__module__ in {"pydantic.main", "pydantic.v1.main"} for base in getattr(kind, "__mro__", ())):
+    """For a model of pydantic 1, the end of an error text that names the needed version; empty for other classes."""
+    modules = {base.__module__ for base in getattr(kind, "__mro__", ())}
+    if modules.isdisjoint({"pydantic.main", "pydantic.v1.main"}) or hasattr(kind, "model_dump"):
         return ""
     return f": {why_too_old('pydantic', 'a model') or 'a model needs the BaseModel of pydantic 2, not pydantic.v1'}"
 

@@ -346,3 +346,24 @@ def test_a_field_with_an_alias_and_a_default_keeps_its_value_whichever_pydantic_
     called = purge.enqueue(Plan(dryRun=True, scopes=[Scope(scopeType="mail")]))
     q.run_due(app)
     assert q.result(by_name) == q.result(called.id) == [True, "mail"]
+
+
+def test_a_step_returns_its_model_also_after_a_sleep(app: App, q: LocalQueue) -> None:
+    """The step runs once, and the stored result is read with the names of its fields."""
+    plans = []
+
+    def plan() -> Plan:
+        plans.append(Plan(dryRun=True, scopes=[Scope(scopeType="mail")]))
+        return plans[-1]
+
+    @app.task
+    def purge() -> bool:
+        planned = context().step("plan", plan)
+        context().sleep("pause", 3600)
+        return [planned] == plans
+
+    called = purge.enqueue()
+    q.run_due(app)
+    q.advance(3600)
+    q.run_due(app)
+    assert called.result(0) is True
