@@ -24,7 +24,7 @@ endef
 PYTEST = $(BIN)/pytest --durations=15 -o cache_dir=.pytest_cache/$@
 # pytest rewrites all modules of a plugin that it finds by itself. For Hypothesis, that takes seconds in a fresh clone.
 QUICK_PYTEST = $(PYTEST) -q --tier quick --disable-plugin-autoload \
-	$(addprefix -p ,cqueue.pytest_plugin pytest_randomly pytest_timeout syrupy)
+	$(addprefix -p ,cqueue.pytest_plugin pytest_cov.plugin pytest_randomly pytest_timeout syrupy)
 # These files have only tests of other tiers, and their libraries take seconds to import.
 OTHER_TIERS = $(addprefix --ignore=,$(shell grep -rlE --include='test_*.py' \
 	'^pytestmark = .*mark\.(browser|celery|contract|docker|frameworks|javascript|long|lowest|package|relay|sqs)\b' tests))
