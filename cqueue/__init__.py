@@ -66,7 +66,7 @@ __all__ = [
     "context",
 ]
 
-__version__ = "0.8.0"
+__version__ = "0.9.0"
 
 _NAMES = {
     "cqueue.client.async_client": ("AsyncClient", "AsyncStream"),

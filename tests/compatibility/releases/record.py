@@ -14,7 +14,7 @@ from tests.compatibility.releases.previous import export, previous, variables_of
 from tests.compatibility.releases.recordings import file_of, record
 from tests.core.random_logs import random_log
 
-COMMITS: Final = {1: "b170d54", 2: "689935e", 3: "3cf2c64", 4: "e59fdc3", 5: "43b79b95", 6: "cdadf5d8"}
+COMMITS: Final = {1: "b170d54", 2: "689935e", 3: "3cf2c64", 4: "e59fdc3", 5: "43b79b95", 6: "cdadf5d8", 8: "70bf9be1"}
 """The releases that are not the last commit of their level."""
 ENTRIES: Final = 200
 SEEDS: Final = {

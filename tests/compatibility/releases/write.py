@@ -81,6 +81,12 @@ STEPS: Final[tuple[tuple[str, str, Any], ...]] = (
     ("POST", "/jobs/dequeue", {"queue": "chat", "lease_seconds": DAY_S}),
     ("POST", "/jobs/20/progress", {"lease_token": TOKEN, "output": [{"chunks": ["Forty", "-two."]}]}),
     ("POST", "/jobs/20/fail", {"lease_token": TOKEN, "error": "never", "retryable": False}),
+    ("PATCH", "/queues/agents", {"max_steps_bytes": 2_000_000}),
+    ("PUT", "/jobs/enqueue", {"queue": "agents", "on_failure": "refund", "order_key": "ann"}),
+    ("POST", "/jobs/dequeue", {"queue": "agents", "lease_seconds": DAY_S}),
+    ("POST", "/jobs/22/progress", {"lease_token": TOKEN, "steps": [{"name": "charge", "value": 1250}]}),
+    ("POST", "/jobs/22/release", {"lease_token": TOKEN, "waits": [{"names": ["ok"], "answers_seen": 0}]}),
+    ("POST", "/jobs/22/answer", {"name": "ok", "value": True}),
 )
 
 
