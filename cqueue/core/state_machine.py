@@ -19,6 +19,7 @@ from cqueue.core import snapshots
 from cqueue.core.handlers import queries
 from cqueue.core.handlers.blocking import notify_dependents, start_next
 from cqueue.core.handlers.children import sweep_children, wake_parents
+from cqueue.core.handlers.consumer_verbs import run_out
 from cqueue.core.handlers.dequeue import available, deliver, deliver_each
 from cqueue.core.handlers.diagnosis import diagnose
 from cqueue.core.handlers.enqueue import enqueue, enqueue_each
@@ -35,7 +36,7 @@ from cqueue.core.handlers.queue_settings import (
     set_quota,
 )
 from cqueue.core.handlers.schedules import change_schedule, plan, run_due_slots, set_schedule
-from cqueue.core.handlers.settle import conclude_each, reaches_all, run_out, settle
+from cqueue.core.handlers.settle import conclude_each, reaches_all, settle
 from cqueue.core.lifecycle import eviction, expiry, job_output, retention, rollouts, turns
 from cqueue.core.lifecycle.job_changes import change_rules
 from cqueue.core.lifecycle.queue_limits import refill, refresh_key, update_limit

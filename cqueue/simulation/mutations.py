@@ -16,7 +16,7 @@ from inspect import isfunction
 from itertools import islice
 from typing import Any, Final
 
-from cqueue.core.handlers import queue_settings, settle, update
+from cqueue.core.handlers import operator_verbs, queue_settings, update
 from cqueue.core.lifecycle import expiry, retention, transitions
 from cqueue.core.memory import job_memory
 from cqueue.core.state.deduplication import Sessions
@@ -333,7 +333,7 @@ _OLD_RULES: Final[dict[str, tuple[Any, str, Any]]] = {
     "forgotten-keys-are-freed": (UniqueKeys, "left_by", _always(())),
     "found-anywhere": (ReadyJobs, "found_by", _find_among_first),
     "errors-stay": (job_memory, "_least_important", _always(0)),
-    "letters-return": (settle, "_returns_to_source", _always(False)),
+    "letters-return": (operator_verbs, "returns_to_source", _always(False)),
     "moves-are-counted": (Rules, "moves_count_as_arrivals", False),
     "newest-request-counts": (transitions, "_is_superseded", _always(False)),
     "no-circles": (queue_settings, "closes_circle", _always(False)),
@@ -341,7 +341,7 @@ _OLD_RULES: Final[dict[str, tuple[Any, str, Any]]] = {
     "pauses-stop-expiry": (expiry, "ends_ms", lambda queue, ready_ms: ready_ms + queue.settings.expires_in_ms),
     "successes-go-first": (retention, "_LINES", dict.fromkeys(retention._LINES, 0)),
     "time-to-renew": (Grace, "prolong", _always(0)),
-    "whatever-stopped-returns": (settle, "may_restart", lambda _state, job: job.status == DEAD),
+    "whatever-stopped-returns": (operator_verbs, "may_restart", lambda _state, job: job.status == DEAD),
 }
 """For each rule about jobs, the patch that restores the earlier behaviour: (class or module, attribute, value)."""
 RULES: Final = tuple(_OLD_RULES)

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from cqueue.core.handlers import settle
+from cqueue.core.handlers import consumer_verbs
 from cqueue.core.lifecycle.transitions import finish
 from cqueue.core.state.state import State
 from cqueue.core.state_machine import Applied
@@ -304,7 +304,7 @@ def test_a_lost_job_is_detected(queue: Checked, wording) -> None:
 
 def test_a_job_that_should_have_moved_is_detected(queue: Checked, monkeypatch: pytest.MonkeyPatch, wording) -> None:
     """It is dead. That is right if the dead-letter queue cannot be created."""
-    monkeypatch.setattr(settle, "end_attempts", finish)
+    monkeypatch.setattr(consumer_verbs, "end_attempts", finish)
     queue.enqueue("mail", "mail")
     queue.dequeue(2)
     queue.fail(1, retryable=False)
