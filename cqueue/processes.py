@@ -70,8 +70,8 @@ def spare_the_collector() -> None:
     """Make garbage collection rarer and cheaper: freeze the existing objects, and raise the threshold.
 
     By default a collection starts every 700 objects, which is several times in each batch of a thousand jobs.
+    No collection runs first: it would write to every object, and so a fork would copy the pages that it shares.
     """
-    gc.collect()
     gc.freeze()
     gc.set_threshold(GARBAGE_OBJECTS_MIN)
 

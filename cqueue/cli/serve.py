@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 from dataclasses import fields
+from importlib import import_module
 from typing import Any
 
 import click
@@ -50,6 +51,8 @@ def serve(**flags: Any) -> None:
     from cqueue.node import supervisor  # noqa: PLC0415 - only server commands import it
 
     settings = load(flags)
+    # The replica and the web processes both need the core. As forks of this process, they share one import of it.
+    import_module("cqueue.core.state_machine")
 
     def announce(url: str) -> None:
         about = {
