@@ -13,16 +13,31 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from multiprocessing import get_context
+from multiprocessing import get_context, spawn
 from multiprocessing.connection import Connection
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Final
+from typing import Any, Final
+
+from tests.harness.patches import patch
 
 END_S: Final = 120
 """Far above what a command takes that does not wait: the machine may be busy."""
 _FORKS: Final = get_context("forkserver")
 _FORKS.set_forkserver_preload(["tests.harness.server_modules"])
+_get_preparation_data: Final = spawn.get_preparation_data
+_NAME: Final = "preloaded"
+
+
+def _prepare_without_main(name: str) -> dict[str, Any]:
+    """Each fork would run the main script again, and the script `pytest` imports all of pytest."""
+    data = _get_preparation_data(name)
+    if name == _NAME:
+        data.pop("init_main_from_path", None)
+    return data
+
+
+patch(spawn, get_preparation_data=_prepare_without_main)
 
 
 class Preloaded:
@@ -33,7 +48,7 @@ class Preloaded:
 
     def __init__(self, main: Callable[[], object], variables: Mapping[str, str], stdout: Path, stderr: Path) -> None:
         begun, writer = _FORKS.Pipe(duplex=False)
-        self._process = _FORKS.Process(target=_run, args=(main, dict(variables), stdout, stderr, writer))
+        self._process = _FORKS.Process(target=_run, name=_NAME, args=(main, dict(variables), stdout, stderr, writer))
         self._process.start()
         writer.close()
         with begun:
