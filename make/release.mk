@@ -23,9 +23,10 @@ package: $(DEV) check-tag ## build cqueue-server and cqueue-client in dist/
 	$(BIN)/uv build -q --build-constraint requirements/build.txt --require-hashes --out-dir dist packages/client
 	$(BIN)/uv build -q --build-constraint requirements/build.txt --require-hashes --out-dir dist packages/server
 
+# Each file stays in one process, because each process would install the environments that the tests of a file share.
 test-package: export DIST = dist
 test-package: package $(SDKS)/python/.ready ## install them as users do, and follow the first guides
-	$(PYTEST) -n 2 --tier package tests/packages
+	$(PYTEST) -n 2 --dist loadfile --tier package tests/packages
 
 publish: $(DEV) ## put dist/ on PyPI; in a workflow that PyPI trusts, without a password
 	$(BIN)/uv publish --trusted-publishing automatic

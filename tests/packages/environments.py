@@ -7,6 +7,7 @@ import re
 import shutil
 import subprocess
 import sys
+import sysconfig
 import tomllib
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -23,6 +24,8 @@ EVERYTHING: Final = Path()
 SOURCES: Final = ("cqueue", "packages", "docs", "pyproject.toml", "LICENSE")
 """What they are built from."""
 UV: Final = (Path(sys.executable).parent / "uv", "pip")
+PIP: Final = Path(sysconfig.get_path("purelib"), "pip", "__pip-runner__.py")
+"""Runs this environment's pip in any other. `pip --python` starts this script too, but only after it has loaded pip."""
 GIT_AUTHOR: Final = ("-c", "user.name=test", "-c", "user.email=test@example.org")
 COMMAND_S: Final = 300
 START_S: Final = 120
@@ -97,8 +100,7 @@ class Environment:
 
     def pip(self, command: str, *arguments: str | Path, check: bool = True) -> str:
         """Run the pip of the development environment for this one; returns its output."""
-        pip = (sys.executable, "-m", "pip", "--disable-pip-version-check", "--python", self.python)
-        return self._run(*pip, command, *arguments, check=check).stdout
+        return self._run(self.python, PIP, "--disable-pip-version-check", command, *arguments, check=check).stdout
 
     def add_own_pip(self) -> None:
         """Install the pip that comes with Python, which may be old."""
