@@ -25,6 +25,7 @@ PAGES = [ROOT / "README.md", *sorted(page for page in DOCS.rglob("*.md") if page
 """Without the records of decisions, whose figures are those of the day of the decision."""
 
 MEASURED = re.compile(
+    r"(?<![^.|])"  # Otherwise the search would read each sentence again from each of its characters.
     r"[^.|]*(?:(?<!≤ )\b\d+ ?(?:µs|jobs/s|% of (?:a|one|the) (?:core|CPU))|\w+ of the throughput|on two cores)[^.|]*"
 )
 """A sentence with a figure that only a measurement can give. Settings and limits are no such figures."""
