@@ -5,6 +5,12 @@ tools: ## install what some tests and the site ask for beside Python: Go, Graphv
 	$(APT) install -y --no-install-recommends graphviz haproxy iproute2 jq nginx prometheus python3-venv \
 		$$(command -v go >/dev/null || echo golang-go)
 
+# What the tiers of .ci/run would install by themselves.
+ENVIRONMENTS := sqs sqs-query node_modules javascript-projects django django-backport examples libraries pyright \
+	lowest-client lowest-below
+environments: $(DEV) postgresql javascript-build $(ENVIRONMENTS:%=$(SDKS)/%/.ready) \
+	$(CELERY_VERSIONS:%=$(SDKS)/celery-%/.client) $(SDKS)/lowest/.whole $(SDKS)/newest/.whole
+
 postgresql: $(SDKS)/postgresql/.ready
 
 $(SDKS)/postgresql/.ready:

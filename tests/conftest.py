@@ -46,7 +46,11 @@ for name in ("MAKEFLAGS", "MAKELEVEL"):
 # With its default of 700, the garbage collector takes a tenth of the time of a simulation.
 gc.set_threshold(20_000)
 
-LONGEST = ("test_the_state_machine_agrees_with_the_model", "test_more_fixed_seeds_have_no_violations")
+LONGEST = (
+    "test_the_state_machine_agrees_with_the_model",
+    "test_more_fixed_seeds_have_no_violations",
+    "test_no_running_job_runs_again_after_an_outage",
+)
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -74,5 +78,5 @@ def pytest_collection() -> Generator[None, object, object]:
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Run the tests that take minutes first, so that no process starts one of them last."""
+    """Run the longest tests first, so that no process starts one of them last."""
     items.sort(key=lambda item: not item.name.startswith(LONGEST))

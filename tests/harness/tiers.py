@@ -19,7 +19,7 @@ from tests.harness.patches import patch
 
 QUICK: Final = "quick"
 TIERS: Final = {
-    "realtime": "needs a machine that keeps up with the clock, and so runs alone (`make realtime`)",
+    "realtime": "needs a machine that keeps up with the clock, and so runs beside no other tier (`make realtime`)",
     "long": "takes many seconds of processor time (`make long`)",
     "browser": "needs Chromium (`make browser` installs it where it can)",
     "celery": "needs Celery (`make celery` installs several versions)",
