@@ -48,11 +48,13 @@ _FAILURE: Final = re.compile(
     r"\b(?:error|exception|fatal|panic|fail(?:ed|ure)?|cannot|unable)\b", re.ASCII | re.IGNORECASE
 )
 
-_ALNUM: Final = r"[0-9A-Za-z\x80-\U0010ffff]"
+_LETTER: Final = r"[^\x00-@\[-`{-\x7f]"
+_ALNUM: Final = r"[^\x00-/:-@\[-`{-\x7f]"
+"""Both classes list the ASCII characters that they exclude: a range of all others would take 20 ms to compile."""
 _NUMBERS: Final = re.compile(
     rf"(?<!{_ALNUM})(?:"
     r"[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}"  # a UUID
-    rf"|([A-Za-z\x80-\U0010ffff]*)[0-9]+({_ALNUM}*))"
+    rf"|({_LETTER}*)[0-9]+({_ALNUM}*))"
 )
 _HEX: Final = re.compile(r"[0-9a-fA-F]{7,}")
 _ID_CHARS_MIN: Final = 16
