@@ -15,7 +15,7 @@ from cqueue import Client, Context, Worker
 from cqueue.client.blocking_http import Connection
 from cqueue.client.models import Job
 from cqueue.core.state.queues import DEFAULTS
-from cqueue.core.types.feature_level import LEVEL
+from cqueue.core.types.feature_level import LEVEL, V0_7
 from cqueue.core.types.id_ranges import TIMED_TOKENS
 from tests.cli.running import run
 from tests.harness.fixtures import StartCluster, StartNode
@@ -212,11 +212,11 @@ def test_a_worker_does_without_errors_of_steps_until_the_upgrade(
 
 
 def test_a_settings_file_that_needs_the_upgrade_changes_nothing(
-    start_cluster: StartCluster, older: Mapping[str, str], wording
+    start_cluster: StartCluster, without_max_steps_bytes: Mapping[str, str], wording
 ) -> None:
     """A new setting with its default value is not sent, so it needs no upgrade."""
-    node = start_cluster(durable=True, variables=older).nodes[0]
-    wait_level([node], LEVEL - 1)
+    node = start_cluster(durable=True, variables=without_max_steps_bytes).nodes[0]
+    wait_level([node], V0_7)
     restart(node, {})
     text = "[limits.api]\nmax_in_progress = 4\n[queues.mail]\nmax_attempts = 2\nmax_steps_bytes = {}"
     refused = run("apply", "-", node=node.url, stdin=text.format(2_000_000))
