@@ -96,6 +96,7 @@ class Snapshot(Struct, array_like=True):
     missed_turns: list[tuple[Selector, MissedTurn]] = []
     families: list[tuple[int, Family]] = []
     refused_spawns: list[tuple[int, tuple[int, str]]] = []
+    defaults_index: int = 0
 
 
 _encoder = msgspec.msgpack.Encoder()
@@ -138,6 +139,7 @@ def dump(state: State, sessions: Sessions, keys: IdempotencyStore) -> Iterator[P
         list(state.lines.missed.items()),
         list(state.families.items()),
         list(state.refused_spawns.items()),
+        state.defaults_index,
     )
     fields = astuple(snapshot)
     yield _array_head(len(fields))
@@ -201,7 +203,7 @@ def _load_state(snapshot: Snapshot) -> State:
     state.index, state.now_ms = snapshot.applied_index, snapshot.now_ms
     state.next_id, state.next_token = snapshot.next_id, snapshot.next_token
     state.max_jobs, state.max_bytes, state.memory_bytes = snapshot.max_jobs, snapshot.max_bytes, snapshot.memory_bytes
-    state.rules, state.grace = rules_at(snapshot.rules), snapshot.grace
+    state.rules, state.grace, state.defaults_index = rules_at(snapshot.rules), snapshot.grace, snapshot.defaults_index
     state.statistics = None if snapshot.statistics is None else Statistics.load(snapshot.statistics)
     state.uniques.load(snapshot.uniques)
     state.deliveries = Deliveries.load(snapshot.deliveries)
@@ -310,7 +312,7 @@ def _load_job(state: State, job: Job, ready: dict[tuple[str, str, int], list[int
     queue.count(job.status, job.type, 1)
     if job.status == QUEUED:
         queue.ready_times.add(job.ready_ms, 1)
-        queue.count_step_errors(job, 1)
+        queue.count_ready(job, 1)
     elif job.status == SCHEDULED:
         queue.demand.count_scheduled(job, 1)
     queue.account.grow(BEYOND_SIZE_BYTES, size=size(job))

@@ -74,6 +74,7 @@ METRICS: Final[dict[str, Metric]] = {
     "cqueue_queue_runnable_jobs": _of_queues(
         "gauge", "Jobs that are running, or that could start within a minute given pauses and limits."
     ),
+    "cqueue_queue_parked_jobs": _of_queues("gauge", "Jobs that wait because the workers' code cannot continue them."),
     "cqueue_queue_bytes": _of_queues("gauge", "Memory used by the jobs of the queue."),
     "cqueue_quota_used_bytes": Metric(
         "gauge",

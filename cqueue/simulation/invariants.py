@@ -163,6 +163,14 @@ def _ready_jobs_are_ordered(machine: StateMachine) -> Iterator[str]:
             yield f"the number of ready jobs with step errors is wrong in queue {queue.name}"
 
 
+def _parked_jobs_are_indexed(machine: StateMachine) -> Iterator[str]:
+    """Each queue knows its parked jobs."""
+    state = machine.state
+    indexed = {(name, job_id) for name, queue in state.queues.items() for job_id in queue.demand.parked}
+    if wrong := indexed ^ {(job.queue, job.id) for job in state.jobs if job.parking}:
+        yield f"the index of parked jobs is wrong for {sorted(wrong)}"
+
+
 def _has_errors(ready_type: str) -> bool:
     return ready_type.endswith(WITH_ERRORS)
 
@@ -733,6 +741,7 @@ INVARIANTS: Final[tuple[Callable[[StateMachine], Iterator[str]], ...]] = (
     _memory_adds_up,
     _indexes_match,
     _ready_jobs_are_ordered,
+    _parked_jobs_are_indexed,
     _tokens_are_unique,
     _attempts_are_bounded,
     _times_have_passed,

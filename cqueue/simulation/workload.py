@@ -489,6 +489,10 @@ class OperationGenerator:
         if self._with_children and self._chance(0.3):
             pause_ms = rng.choice((50, 400))
             return ops.Held(job_id, token, used=self._used(), pause_ms=pause_ms, pauses_queue=self._chance(0.2))
+        if self._with_children and self._chance(0.3):
+            return ops.Held(
+                job_id, token, rng.choice(delays_ms), used=self._used(), parked=rng.choice(("x", "x", "yy"))
+            )
         if self._chance(0.6):
             return ops.Held(job_id, token, rng.choice(delays_ms), rng.choice(("", "", *STEPS)), used=self._used())
         groups = [tuple(dict.fromkeys(rng.sample(STEPS, rng.choice((1, 2))))) for _ in range(rng.choice((1, 2)))]
@@ -505,7 +509,12 @@ class OperationGenerator:
         log = rng.choice(((), ("a", "b")))
         percent = rng.randint(0, 100)
         used = percent if percent % 2 else None
-        return ops.Report(job_id, token, percent, None, log, steps, errors or rng.choice(((), None)), used=used)
+        report = ops.Report(job_id, token, percent, None, log, steps, errors or rng.choice(((), None)), used=used)
+        if self._with_children and percent % 5 == 0:
+            backoff = Backoff("fixed", 300, 300) if percent % 3 else None
+            defaults = Options(max_attempts=percent % 3, backoff=backoff, on_failure="B" * (percent % 4 > 0))
+            return replace(report, defaults=defaults)
+        return report
 
     def _change_jobs(self) -> Operation:
         """Generate an operator's change, such as cancel or redrive, of jobs that a query found or of random jobs."""

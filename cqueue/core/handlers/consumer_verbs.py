@@ -10,6 +10,8 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from cqueue.core.handlers.defaults import take_defaults
+from cqueue.core.handlers.parking import park
 from cqueue.core.handlers.queue_settings import closes_circle
 from cqueue.core.handlers.spawn import bring
 from cqueue.core.handlers.steps import (
@@ -226,7 +228,11 @@ def _release(state: State, job: Job, item: ops.Held) -> Refusal | None:
     why = None
     if is_throttled and state.rules.throttled_jobs_back_off:
         wait_ms, why = _back_off(job, item.pause_ms)
-    transitions.requeue(state, job, "release_later" if wait_ms else "release", wait_ms, why, keeps_wait=is_throttled)
+    if item.parked:
+        park(state, job, item)
+    else:
+        event: Event = "release_later" if wait_ms else "release"
+        transitions.requeue(state, job, event, wait_ms, why, keeps_wait=is_throttled)
     expire_when_due(state, job, job.due_ms)
     job.attempt -= 1
     return None
@@ -282,6 +288,8 @@ def _progress(state: State, job: Job, item: ops.Report) -> Refusal | None:
         return refusal
     details = job.with_details()
     details.progress_ms = state.now_ms
+    if item.defaults is not None:
+        take_defaults(state, job, item.defaults)
     if item.used is not None and state.rules.progress_charges_costs:
         queue_limits.charge_overrun(state, job, item.used)
     if item.percent is not None:

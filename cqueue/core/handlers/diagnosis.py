@@ -96,6 +96,8 @@ def _may_be_attended(state: State, queue: Queue, now_ms: int) -> bool:
 def _findings(state: State, queue: Queue, now_ms: int, visits: int) -> Iterator[Finding]:
     if queue.leased and (hung := _hung_job(state, queue, now_ms - NO_PROGRESS_MS, visits)):
         yield Finding("no_progress", queue.name, _progress_ms(hung), hung.id)
+    if queue.demand.parked:
+        yield _parked(state, queue, visits)
     if queue.push is not None and queue.push.state != "taking":
         yield Finding("push_failing", queue.name, queue.push.error_ms, detail=queue.push.error or "")
     if queue.budget is not None and queue.budget.paused_ms > now_ms:
@@ -110,6 +112,16 @@ def _findings(state: State, queue: Queue, now_ms: int, visits: int) -> Iterator[
             yield Finding("limit_missing", name, detail=queue.name)
         elif limit.budget is not None and limit.budget.paused_ms > now_ms:
             yield Finding("limit_throttled", name, limit.budget.at_ms)
+
+
+def _parked(state: State, queue: Queue, visits: int) -> Finding:
+    """The parked jobs of a queue, with the oldest reason among `visits` of them, and the jobs that wait behind them."""
+    count, jobs = len(queue.demand.parked), state.jobs.some(list(islice(queue.demand.parked, visits)))
+    since_ms, job_id, reason = min([(job.parking.since_ms, job.id, job.parking.reason) for job in jobs if job.parking])
+    detail = "1 job is parked" if count == 1 else f"{count:,} jobs are parked"
+    if behind := sum([state.order_keys.count_behind(job) for job in jobs if job.order_key]):
+        detail += f", with {'at least ' * (len(jobs) < count)}{behind:,} waiting behind for the same order key"
+    return Finding("jobs_parked", queue.name, since_ms, job_id, f"{detail}. The reason for job {job_id}: {reason}")
 
 
 def _hung_job(state: State, queue: Queue, before_ms: int, visits: int) -> Job | None:

@@ -142,7 +142,7 @@ def _matching(jobs: list[Job | None], query: ListJobs, reach: Reach | None) -> l
         found = [
             job for job in found if job.details and job.details.unique and job.details.unique.key == query.unique_key
         ]
-    if query.tags or query.tag_value is not None or query.dead_letter_source is not None:
+    if query.tags or query.tag_value is not None or query.dead_letter_source is not None or query.is_parked:
         found = [job for job in found if job.details is not None]
     return [job for job in found if _fits(job, query) and reaches(reach, job.queue)]
 
@@ -158,6 +158,7 @@ def _fits(job: Job, query: ListJobs) -> bool:
         and (query.consumer is None or job.consumer == query.consumer)
         and (query.tag_value is None or query.tag_value in job.tags.values())
         and (query.dead_letter_source is None or details.dead_letter_source == query.dead_letter_source)
+        and (not query.is_parked or job.parking is not None)
         and (not query.has_failed or bool(errors_of(details)))
         and not (query.without_transient and job.queue.endswith(TRANSIENT))
         and (not query.has_died or job.status == DEAD or _source_of(job) is not None)
@@ -252,6 +253,7 @@ def explain(state: State, job: Job, reach: Reach | None = None) -> Explanation:
     unset = "" if shared in state.shared_limits.defined else shared
     explanation = Explanation(job.status, reasons, until_ms, ahead, waits_for, unset, attended_ms)
     explanation = replace(explanation, held_by=_holders(state, job, reasons, reach), refusal=state.why_spawn_waits(job))
+    explanation = replace(explanation, parked=job.parking.reason) if job.parking else explanation
     return _with_children(state, job, explanation) if job.has_steps else explanation
 
 
@@ -318,7 +320,9 @@ def _why_blocked(state: State, job: Job) -> tuple[list[str], int, tuple[int, ...
 
 
 def _why_later(job: Job) -> str:
-    """The reason code for a job that is not due yet: `children`, `asleep`, `backing_off` or `delayed`."""
+    """The reason code for a job that is not due yet: `parked`, `children`, `asleep`, `backing_off` or `delayed`."""
+    if job.parking is not None:
+        return "parked"
     if job.details is not None and job.details.waits_for:
         return "children" if job.details.waits_for in groups_of(job) else "asleep"
     return "backing_off" if is_backing_off(job) else "delayed"

@@ -70,7 +70,7 @@ def _answer(state: State, job: Job, operation: ops.AnswerStep) -> Refusal | None
     if isinstance(may_go_on, Refusal):
         return may_go_on
     details = job.with_details()
-    is_woken = may_go_on and bool(details.waits_for) and job.status in WAITING
+    is_woken = (may_go_on and bool(details.waits_for) and job.status in WAITING) or job.parking is not None
     if may_go_on:
         details.waits_for = ""
     if not is_woken or not state.rules.answers_are_in_history:

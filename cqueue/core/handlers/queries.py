@@ -141,6 +141,7 @@ def queue_state(state: State, queue: Queue) -> results.QueueState:
         {} if oldest is None else dict(limits_reached(state, queue, oldest)),
         count_runnable(state, queue, state.now_ms),
         sha256(settings.push_secret.encode()).hexdigest() if settings.push_secret else "",
+        len(queue.demand.parked),
     )
 
 

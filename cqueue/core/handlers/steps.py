@@ -199,7 +199,8 @@ def store_answer(state: State, job: Job, answer: AnswerStep) -> bool | Refusal:
     # An answer that lets a job go on is stored without room, too. Making room must not delete this very job.
     if not eviction.make_room(state, len(answer.value), only_concluded=job.status in FINISHED) and not ended:
         return eviction.cluster_full(state)
-    step = Step(answer.value, state.now_ms, kind="answer" if state.rules.timeout_is_no_answer else "")
+    was_awaited = bool(ended) and state.rules.answers_show_their_wait
+    step = Step(answer.value, state.now_ms, 0, "answer" if state.rules.timeout_is_no_answer else "", was_awaited)
     waits = tuple([wait for wait in job.with_details().waits if wait not in ended])
     change_steps(state, job, with_step(steps, name, step), waits)
     return bool(ended) or name in steps
@@ -234,7 +235,9 @@ def forget_steps(state: State, job: Job, first: str) -> None:
             renamed.update(zip([name for name in outcomes if name not in vacated], outcomes, strict=False))
     dropped = [ranges for name, ranges in groups_of(job).items() if name in forgotten]
     state.children.plan(drop_action(state, job), dropped)
-    kept = {renamed.get(name, name): step for name, step in steps.items() if name not in forgotten}
+    # The job has yet to reach the waits of the answers that it keeps.
+    unawaited = {name: replace(steps[name], was_awaited=False) for name in later}
+    kept = {renamed.get(name, name): step for name, step in {**steps, **unawaited}.items() if name not in forgotten}
     change_steps(state, job, kept, ())
     job.with_details().waits_for = ""
 

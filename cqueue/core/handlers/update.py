@@ -140,6 +140,8 @@ def _change(state: State, job: Job, changes: Changes, which_wait: str | None) ->
     run_at_ms = None
     if changes.delay_ms is not None or changes.run_at_ms is not None:
         run_at_ms = max(state.now_ms + (changes.delay_ms or 0), changes.run_at_ms or 0)
+    elif job.parking is not None:
+        run_at_ms = state.now_ms
     details = job.with_details()
     if changes.from_step:
         if details.waits_for and run_at_ms is None:

@@ -242,6 +242,8 @@ def change_rules(state: State, level: int) -> None:
         rank_again(state)
     elif state.rules.jobs_follow_queue_settings and not before.jobs_follow_queue_settings:
         _convert_all(state)
+    if state.rules.jobs_take_defaults and not before.jobs_take_defaults:
+        state.defaults_index = state.index + 1
     if state.rules.limits_give_turns and not before.limits_give_turns:
         for limit in state.shared_limits:
             for weight, name, _ in limit.places:

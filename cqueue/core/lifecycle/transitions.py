@@ -50,6 +50,7 @@ from cqueue.core.types.jobs import (
     GroupKeys,
     Job,
     Own,
+    Parking,
 )
 from cqueue.core.types.operations import Conclusion
 
@@ -170,7 +171,7 @@ def make_ready(state: State, queue: Queue, job: Job) -> None:
     ) and state.rules.ageing_starts_when_ready:
         _set_late(state, queue, job)
     queue.ready_times.add(job.ready_ms, 1)
-    queue.count_step_errors(job, 1)
+    queue.count_ready(job, 1)
     if queue.first_waits is not None:
         expiry.enter(state, queue, job.ready_ms, [job])
     ready = queue.ready if job.group_keys is None else queue.as_fair()
@@ -195,7 +196,7 @@ def take_out(state: State, queue: Queue, job: Job) -> None:
     """Remove one job from the ready jobs of its queue."""
     queue.ready.discard(job)
     queue.ready_times.remove(job.ready_ms, 1)
-    queue.count_step_errors(job, -1)
+    queue.count_ready(job, -1)
     if queue.first_waits is not None:
         expiry.leave(state, queue, [job])
     if job.group_keys is not None and job.group_keys.shared:
@@ -244,7 +245,7 @@ def hand_out(state: State, queue: Queue, jobs: list[Job], lease_ms: int, consume
         cost += job.cost
         if job.details is not None:
             _begin_lease(state, job, job.details)
-            queue.count_step_errors(job, -1)
+            queue.count_ready(job, -1)
         job.status = status
         job.attempt += 1
         job.lease_token = token
@@ -294,21 +295,31 @@ def undo_hand_out(state: State, job: Job) -> None:
     if job.cancel_requested:
         finish(state, job, "cancel")
     else:
-        requeue(state, job, "release", keeps_wait=True)
+        requeue(state, job, "release", keeps_wait=True, parking=job.with_details().parking)
         job.attempt -= 1
 
 
 def requeue(
-    state: State, job: Job, event: Event, wait_ms: int = 0, error: str | None = None, *, keeps_wait: bool = False
+    state: State,
+    job: Job,
+    event: Event,
+    wait_ms: int = 0,
+    error: str | None = None,
+    *,
+    keeps_wait: bool = False,
+    parking: Parking | None = None,
 ) -> None:
     """Move a job to a waiting status, from IN_PROGRESS, DEAD, CANCELLED or another waiting one.
 
     If `event` leads to SCHEDULED, the job becomes ready `wait_ms` from now. keeps_wait: see `undo_hand_out`.
+    parking: why a job that was leased is parked. Any other end of a lease also ends the parking.
     """
     before = job.status
     queue = _change_status(state, job, event, error)
     details = job.with_details()
     if before not in WAITING:
+        if parking is not details.parking:
+            _set_parking(state, job, parking)
         details.throttles *= keeps_wait
         details.is_taken = details.is_taken or (before == IN_PROGRESS and not keeps_wait)
         if details.expires_ms:
@@ -325,6 +336,13 @@ def requeue(
     if before == IN_PROGRESS and _is_superseded(state, job, details):
         why = f"job {details.superseded_by}, which is newer, has taken its unique key"
         finish(state, job, "cancel", why)
+
+
+def _set_parking(state: State, job: Job, parking: Parking | None) -> None:
+    """Park a job that is in no index of waiting jobs, or with None, end its parking."""
+    state.book(job, -1, size(job))
+    job.with_details().parking = parking
+    state.book(job, 1, size(job))
 
 
 def _is_superseded(state: State, job: Job, details: Details) -> bool:
@@ -387,6 +405,8 @@ def finish(state: State, job: Job, event: Event, error: str | None = None, resul
             state.dead_debounced.add(job)
         if event == "expire" and state.rules.queues_record_last_expiry:
             queue.expired_ms = state.now_ms
+    if job.details is not None and job.details.parking is not None:
+        _set_parking(state, job, None)
     queue.account.reserve(-reserved(job))
     job.finished_ms, job.finished_index = state.now_ms, state.index
     if event == "conclude" and state.statistics is not None:

@@ -233,6 +233,8 @@ def carried(job: Job) -> int:
     taken, details = len(job.payload) + len(job.result or b""), job.details
     if details is not None:
         taken += len(details.note or "")
+        if details.parking is not None:
+            taken += len(details.parking.reason)
         if details.tags:
             taken += tags_chars(details.tags)
         if details.changes:

@@ -139,10 +139,13 @@ class Queue:
         if not self.leased:
             self.leased.clear()  # an empty dict keeps its table otherwise
 
-    def count_step_errors(self, job: Job, sign: int) -> None:
-        """Update `with_step_errors` for a job that becomes ready (`sign` 1) or stops being ready (`sign` -1)."""
-        if job.details is not None and job.details.has_step_errors:
-            self.with_step_errors += sign
+    def count_ready(self, job: Job, sign: int) -> None:
+        """Count the step errors and the parking of a job that becomes ready (`sign` 1), or stops being ready (-1)."""
+        if job.details is not None:
+            if job.details.has_step_errors:
+                self.with_step_errors += sign
+            if job.details.parking is not None:
+                self.demand.count_parked(job, sign)
 
     def count(self, status: Status, kind: str, jobs: int) -> None:
         """Add jobs of one type to `counts`, or subtract them (negative)."""

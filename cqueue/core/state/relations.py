@@ -7,7 +7,8 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sized
+from typing import cast
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -221,6 +222,11 @@ class OrderKeys:
     def first(self, job: Job) -> int:
         """The id of the first job in the line that the unfinished `job` is in."""
         return self._lines[name_of(job.queue, job.order_key)].first
+
+    def count_behind(self, job: Job) -> int:
+        """How many jobs wait behind a job that is the first of its order key."""
+        others = self._lines[name_of(job.queue, job.order_key)].others
+        return len(cast("Sized", each_of(others)))
 
     def is_held_back(self, job: Job) -> bool:
         """Whether an unfinished job has to wait for another one with its order key."""

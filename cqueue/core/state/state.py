@@ -53,6 +53,7 @@ class State:
     Attributes:
         index, now_ms: index and log time of the entry being applied, in ms since the Unix epoch.
         rules: the rules by which the entry is applied.
+        defaults_index: the index from which entries have the rule `jobs_take_defaults`; 0 until then.
         next_id, next_token: the next job id and lease token.
         live: number of unfinished jobs.
         usage, accounts: the memory of the cluster, and that of each queue and quota.
@@ -89,6 +90,7 @@ class State:
     index: int = 0
     now_ms: int = 0
     rules: Rules = field(default=rules_at(LEVEL_FIRST))
+    defaults_index: int = 0
     next_id: int = 1
     next_token: int = 1
     live: int = 0

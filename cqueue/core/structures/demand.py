@@ -40,26 +40,35 @@ class Demand:
         shares: {name of a shared limit: the jobs that name it}.
         due: {slot: number of jobs}, and {(slot, name of a shared limit): how many of these jobs name the limit}.
         throttled: the ids of the SCHEDULED jobs that wait because they were throttled repeatedly.
+        parked: the ids of the parked jobs, which are SCHEDULED or QUEUED.
     """
 
-    __slots__ = ("due", "shares", "throttled")
+    __slots__ = ("due", "parked", "shares", "throttled")
 
     def __init__(self) -> None:
         self.shares: Sharded[str, Share] = Sharded()
         self.due: Counts[int | tuple[int, str]] = Counts()
         self.throttled: set[int] = set()
+        self.parked: set[int] = set()
 
     def count_scheduled(self, job: Job, sign: int) -> None:
         """Add a SCHEDULED job (`sign` 1), or subtract it (`sign` -1) before its due time or its keys change."""
         slot, group_keys = job.due_ms // SLOT_MS, job.group_keys
         self.due.change(slot, sign)
-        if job.details is not None and job.details.throttles > 1:
-            (self.throttled.add if sign > 0 else self.throttled.discard)(job.id)
+        if job.details is not None:
+            if job.details.throttles > 1:
+                (self.throttled.add if sign > 0 else self.throttled.discard)(job.id)
+            if job.details.parking is not None:
+                self.count_parked(job, sign)
         if group_keys is not None and group_keys.shared:
             self.due.change((slot, group_keys.shared), sign)
             share = self.count_shared(group_keys, sign)
             share.scheduled += sign
             share.scheduled_units += sign * group_keys.weight
+
+    def count_parked(self, job: Job, sign: int) -> None:
+        """Add a parked job (`sign` 1), or subtract it (`sign` -1)."""
+        (self.parked.add if sign > 0 else self.parked.discard)(job.id)
 
     def count_shared(self, group_keys: GroupKeys, sign: int) -> Share:
         """Add a job with a shared limit (`sign` 1), or subtract it (`sign` -1)."""

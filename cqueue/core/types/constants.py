@@ -282,3 +282,9 @@ DELIVERED_JOBS_MAX = 1_000_000
 """The most jobs in the unconfirmed dequeue answers of all clients. The client silent for longest is forgotten first."""
 KEYS_FORGOTTEN_MAX = 64
 """Expired keys that one operation deletes, so that the cost is spread."""
+
+PARKED_MS_MIN = 2_000
+PARKED_MS_MAX = 3_600_000
+"""The shortest and the longest delay before a parked job is tried again, without its jitter."""
+PARKED_MS_PER_JOB = 36
+"""That delay is at least this long for each parked job of the queue, so 100,000 parked jobs reach the longest delay."""

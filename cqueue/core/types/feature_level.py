@@ -11,6 +11,7 @@ A new operation or field gets a row in `ADDITIONS`. A change in how entries are 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import cache
 from hashlib import sha256
 from typing import Any, Final, Literal, NamedTuple, TypeVar
 
@@ -101,15 +102,23 @@ ADDITIONS: Final = (
     *(Added(V0_8, kind, "omits_job", "dropped", is_hashed=False) for kind in (ops.Extend, ops.Progress)),
     Added(V0_8, Options, "cleanup_max_attempts cleanup_backoff"),
     Added(V0_8, ops.Report, "used", "ignored", is_hashed=False),
+    Added(V0_9, ops.Held, "parked"),
+    Added(V0_9, ops.Report, "defaults"),
 )
 """What each level has added to the log. A field without a row is as old as its struct."""
+
+
+@cache
+def _defaults_of(kind: type[Struct]) -> dict[str, object]:
+    """The default values by the names of the fields. Cached, because `fields` evaluates all annotations each time."""
+    return {field.name: field.default for field in fields(kind)}
 
 
 def _fields_where(is_wanted: Callable[[Added], bool]) -> dict[type, list[tuple[int, str, object]]]:
     """The added fields of the wanted rows by struct, each as (level, name, default value)."""
     found: dict[type, list[tuple[int, str, object]]] = {}
     for added in filter(is_wanted, ADDITIONS):
-        defaults = {field.name: field.default for field in fields(added.kind)}
+        defaults = _defaults_of(added.kind)
         for name in added.names.split():
             found.setdefault(added.kind, []).append((added.level, name, defaults[name]))
     return found

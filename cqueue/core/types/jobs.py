@@ -253,12 +253,15 @@ class Step(Struct, array_like=True, frozen=True, gc=False):
 
     kind: `retry` is an error after which the step runs again. "": the step was stored before feature level 6, or it is
     a result of a consumer that stores no errors. `children` has the ids of jobs: see `cqueue.core.state.children`.
+
+    was_awaited: the step is an answer that ended a wait, which shows that the job's program had reached that wait.
     """
 
     value: bytes
     at_ms: int
     attempt: int = 0
     kind: Literal["", "result", "error", "retry", "answer", "timeout", "children"] = ""
+    was_awaited: bool = False
 
     @property
     def is_error(self) -> bool:
@@ -287,6 +290,13 @@ class Wait(Struct, array_like=True, frozen=True, gc=False):
     ends_ms: int
     is_of_dead_letter: bool = False
     number: int = 0
+
+
+class Parking(Struct, array_like=True, frozen=True, gc=False):
+    """Why, and since when, the code of a job's consumers cannot continue the job; see `handlers.parking`."""
+
+    reason: str
+    since_ms: int
 
 
 class Origin(Struct, array_like=True, frozen=True, gc=False):
@@ -435,6 +445,7 @@ class Details(Struct, array_like=True, gc=False):
         cleanup: the link to its clean-up, or to the job whose clean-up it is; None: neither.
         throttles: how many of its leases in a row were throttled, since a step last stored a result.
         overrun: what progress reports under its last lease have paid beyond its estimated cost.
+        parking: set if its last lease ended by parking it, also while a consumer tries it again.
     """
 
     tags: dict[str, str] | None = None
@@ -473,6 +484,7 @@ class Details(Struct, array_like=True, gc=False):
     cleanup: Cleanup | None = None
     throttles: int = 0
     overrun: int = 0
+    parking: Parking | None = None
 
     def has_expired(self, now_ms: int) -> bool:
         """Whether the job, if it still waits, has reached its expiry time."""
@@ -604,6 +616,11 @@ class Job(Struct, array_like=True, gc=False):
     def has_steps(self) -> bool:
         """Whether the job has stored steps or waits from which it resumes. No newer job may replace such a job."""
         return self.details is not None and bool(self.details.steps or self.details.waits_for or self.details.waits)
+
+    @property
+    def parking(self) -> Parking | None:
+        """Why the job is parked; None if it is not. A job does not count as parked while a consumer tries it again."""
+        return self.details.parking if self.details is not None and self.status in {SCHEDULED, QUEUED} else None
 
     @property
     def ready_type(self) -> str:

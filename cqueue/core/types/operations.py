@@ -328,6 +328,9 @@ class Held(Struct, array_like=True, frozen=True, gc=False):
     used: see `Conclusion`.
     pause_ms: unless 0, the job was throttled, and pauses its limit for this long; see `queue_limits.pause`. Such a job
     has neither a delay nor waits. pauses_queue: the pause is for the whole queue.
+
+    parked: unless empty, the reason why the consumer's code cannot continue the job; see `handlers.parking`. Such a job
+    has neither waits nor a pause, and `delay_ms`, unless 0, is the longest time until its next try.
     """
 
     id: int
@@ -339,6 +342,7 @@ class Held(Struct, array_like=True, frozen=True, gc=False):
     used: Cost | None = None
     pause_ms: Amount = 0
     pauses_queue: bool = False
+    parked: str = ""
 
 
 class Release(Struct, array_like=True, frozen=True, tag=6):
@@ -397,6 +401,7 @@ class Report(Struct, array_like=True, frozen=True, gc=False):
     output: see `lifecycle.job_output`. output_number: counts the reports with output under one lease from 1, so that
     a repeated report adds nothing; 0: the consumer does not count.
     used: the cost that the job has had under this lease so far.
+    defaults: the options that the consumer's code declares for this type of job; see `handlers.defaults`.
     """
 
     id: int
@@ -409,6 +414,7 @@ class Report(Struct, array_like=True, frozen=True, gc=False):
     output: tuple[Written, ...] = ()
     output_number: Amount = 0
     used: Cost | None = None
+    defaults: Options | None = None
 
     @property
     def is_only_output(self) -> bool:

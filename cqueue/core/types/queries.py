@@ -56,6 +56,7 @@ class ListJobs(Struct, array_like=True, frozen=True, tag=67):
     waiting_for: unfinished jobs that wait for an answer with this name.
     unique_key: jobs with this unique key.
     is_asleep: jobs that sleep, or wait for an answer.
+    is_parked: jobs that wait because the code of their consumers cannot continue them.
     has_failed_parent: BLOCKED jobs that wait for a job which has ended without success, or was purged.
     without_cleanups: leave out the clean-ups of failed jobs.
     without_transient: leave out the jobs of transient queues.
@@ -97,6 +98,7 @@ class ListJobs(Struct, array_like=True, frozen=True, tag=67):
     without_cleanups: bool = False
     without_transient: bool = False
     keys: dict[JobKey, str] = {}
+    is_parked: bool = False
 
 
 class GetHistory(Struct, array_like=True, frozen=True, tag=68):

@@ -148,6 +148,7 @@ class Explanation(Struct, array_like=True, frozen=True, tag=9):
     paused_queues: the paused queues in which the children wait that the job waits for.
     held_by: ids of the oldest running jobs that use up the concurrency limit at which the job waits.
     refusal: why the jobs that this job adds were refused.
+    parked: why the job is parked.
     """
 
     status: Status
@@ -162,6 +163,7 @@ class Explanation(Struct, array_like=True, frozen=True, tag=9):
     paused_queues: tuple[str, ...] = ()
     held_by: tuple[int, ...] = ()
     refusal: str = ""
+    parked: str = ""
 
 
 class Finding(Struct, array_like=True, frozen=True, gc=False):
@@ -223,6 +225,7 @@ class QueueState(Struct, array_like=True, frozen=True, tag=10):
     limited_by: {reason: end, or 0} for the limits that hold back the oldest QUEUED job; see `Explanation`.
     runnable: how many jobs run now or could start within a minute; see `cqueue.core.state.runnable`.
     secret_digest: the SHA-256 of the push secret in hexadecimal, which `settings` lacks; empty if there is no secret.
+    parked: how many of its jobs are parked.
     """
 
     queue: str
@@ -240,6 +243,7 @@ class QueueState(Struct, array_like=True, frozen=True, tag=10):
     limited_by: dict[str, int] = {}
     runnable: int = 0
     secret_digest: str = ""
+    parked: int = 0
 
 
 class Queues(Struct, array_like=True, frozen=True, tag=11):

@@ -11,7 +11,7 @@ from typing import Annotated, Final, get_args
 from msgspec import Struct
 from msgspec.structs import fields
 
-from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8
+from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9
 
 
 class Rules(Struct, frozen=True):
@@ -232,6 +232,11 @@ class Rules(Struct, frozen=True):
     """Before, `from_step` could delete the steps of a dead letter whose clean-up had yet to read them."""
     redrive_counts_dependents: Annotated[bool, V0_8]
     """Before, a redrive needed room in its quotas only for the job itself."""
+
+    jobs_take_defaults: Annotated[bool, V0_9]
+    """Before, the `defaults` in a report were ignored."""
+    answers_show_their_wait: Annotated[bool, V0_9]
+    """Before, an answer that ended a wait looked like an answer that came before the job waited for it."""
 
 
 SINCE: Final[dict[str, int]] = {rule.name: get_args(rule.type)[1] for rule in fields(Rules) if rule.name != "level"}

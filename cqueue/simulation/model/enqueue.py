@@ -25,6 +25,7 @@ from cqueue.simulation.model.jobs import (
     has_step_errors,
     has_steps,
     is_backing_off,
+    is_parked,
     is_within,
     own_bytes,
     parents_of,
@@ -244,7 +245,7 @@ def add(state: State, new: NewJob, parents: list[int], origin: Origin | None, *,
     once = tuple(dict.fromkeys(parents))
     state.last_job_id += 1
     job: Record = {
-        **dict.fromkeys(("consumer", "result", "percent", "note")),
+        **dict.fromkeys(("consumer", "result", "percent", "note", "parking")),
         **dict.fromkeys(COUNTERS_AND_TIMES, 0),
         **properties(state, new),
         "id": state.last_job_id,
@@ -401,6 +402,8 @@ def change_family(state: State, job: Record, changes: Changes) -> Changes:
 
 def change(state: State, job: Record, changes: Changes, which_wait: str | None = None, event: str = "update") -> None:
     """Change a waiting job. Its new delay decides whether it is ready."""
+    if is_parked(job) and (changes.delay_ms, changes.run_at_ms) == (None, None):
+        changes = replace(changes, delay_ms=0)
     changes = change_family(state, job, changes)
     job.update({name: value for name in OPTIONS if (value := getattr(changes, name)) is not None})
     job.update({name: None if name == "backoff" else 0 for name in OPTIONS if name in changes.of_queue})

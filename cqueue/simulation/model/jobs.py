@@ -31,7 +31,7 @@ INTERNAL: Final = (
 CHANGEABLE: Final = (
     *("payload", "priority", "tags", "max_attempts", "backoff", "run_at_ms", "expires_ms", "order", "log"),
     *("queue", "lease_ms", "dead_letter_source", "type", "group_keys", "attributes", "steps", "waits_for"),
-    *("waits", "uncounted_attempts", "origin", "cleanup", "cost", "output_bytes"),
+    *("waits", "uncounted_attempts", "origin", "cleanup", "cost", "output_bytes", "parking"),
 )
 """The job fields that can change after a dequeue. A repeated dequeue response shows their current values."""
 
@@ -71,6 +71,16 @@ def has_steps(job: Record) -> bool:
 def has_step_errors(job: Record) -> bool:
     """Whether the job has a stored step error; only consumers that support step errors may get such a job."""
     return any(step.is_error for _, step in job["steps"])
+
+
+def is_parked(job: Record) -> bool:
+    """Whether the job waits for its next try, or for a consumer, after a consumer has parked it."""
+    return job["parking"] is not None and job["status"] in {"SCHEDULED", "QUEUED"}
+
+
+def parked_reason(job: Record) -> str:
+    """The reason that a job stores since it was parked, if any."""
+    return job["parking"].reason if job["parking"] else ""
 
 
 def counted_attempts(job: Record) -> int:
@@ -218,7 +228,7 @@ def needed_bytes(new: NewJob) -> int:
 def job_bytes(job: Record) -> int:
     """The memory counted for a job, without the index entries that it shares with other jobs."""
     changes = job["kept"]
-    texts = [job["result"], job["note"], *(change["error"] for change in changes)]
+    texts = [job["result"], job["note"], parked_reason(job), *(change["error"] for change in changes)]
     size: int = fixed_bytes(job) + len(changes) * CHANGE_BYTES + sum(len(text) for text in texts if text)
     size += sum(job_memory.LOG_LINE_BYTES + len(line.text) for line in log_lines(job))
     size += sum(job_memory.STEP_BYTES + wide_bytes(name) for name in step_names(job)) + steps_bytes(job)
@@ -257,7 +267,7 @@ def stored_keys(job: Record) -> GroupKeys | None:
 
 def content_bytes(job: Record) -> int:
     """The size of the job in a response: payload, result, texts, tags, attributes and parents."""
-    texts = [job["payload"], job["result"], job["note"], *job["tags"], *job["tags"].values()]
+    texts = [job["payload"], job["result"], job["note"], parked_reason(job), *job["tags"], *job["tags"].values()]
     texts += [change["error"] for change in job["kept"]]
     texts += [line.text for line in log_lines(job)]
     size = sum(len(text) for text in texts if text) + parents_bytes(job) + attributes_chars(job["attributes"])

@@ -12,7 +12,7 @@ from cqueue.core.handlers import receipts
 from cqueue.core.handlers.idempotency import KEY_BYTES, SESSION_BYTES, SESSION_KEY
 from cqueue.core.types import constants, log_entry
 from cqueue.core.types import operations as ops
-from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, without_ignorable
+from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, without_ignorable
 from cqueue.core.types.jobs import NEVER, Cleanup, GroupKeys, Options, Parents
 from cqueue.core.types.operations import (
     Dequeue,
@@ -93,6 +93,7 @@ class Model(State):
                 self.outages = [*self.outages, (outage.ended_ms, length_ms)]
                 self.down_ms = self.now_ms if length_ms >= constants.GRACE_MS_MAX else outage.ended_ms - length_ms
         self.index = index
+        self.last_index_before_9 = index if self.rules < V0_9 else self.last_index_before_9
         self.now_ms = max(self.now_ms, stamp_ms)
         if self.last_token >= 10**15 - 1:
             # When several clusters serve one API, lease tokens are derived from the time.

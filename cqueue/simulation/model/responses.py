@@ -41,8 +41,10 @@ from cqueue.simulation.model.jobs import (
     has_tags,
     is_backing_off,
     is_error,
+    is_parked,
     is_within,
     parents_of,
+    parked_reason,
 )
 from cqueue.simulation.model.own_values import show_now
 from cqueue.simulation.model.state import SETTINGS, State
@@ -164,6 +166,7 @@ def _explain(state: State, job: Record, reach: Reach | None) -> Record:
     unset = min(rate_limits.unset_limits(state, [job] if status not in FINISHED else []), default="")
     where = {"ahead": ahead, "waits_for": waits_for, "unset_limit": unset, "children": children.tally(state, job)}
     where["held_by"] = _holders(state, job, reasons, reach)
+    where["parked"] = parked_reason(job) if is_parked(job) else ""
     return {"status": status, "reasons": reasons, "until_ms": until_ms, **where, **_gathers(state, job)}
 
 
@@ -214,7 +217,9 @@ def _why_blocked(state: State, job: Record) -> tuple[list[str], tuple[int, ...]]
 
 
 def _why_later(job: Record) -> str:
-    """Why a job is scheduled for later: "children", "asleep", "backing_off" or "delayed"."""
+    """Why a job is scheduled for later: "parked", "children", "asleep", "backing_off" or "delayed"."""
+    if is_parked(job):
+        return "parked"
     if job["waits_for"] in children.groups_of(job):
         return "children"
     return "asleep" if job["waits_for"] else "backing_off" if is_backing_off(job) else "delayed"
@@ -258,6 +263,7 @@ def _page(state: State, query: ListJobs, end: int | None, reach: Reach | None) -
         and (query.tag_value is None or query.tag_value in job["tags"].values())
         and query.dead_letter_source in {None, job["dead_letter_source"]}
         and (not query.has_failed or bool(_errors_of(job)))
+        and (not query.is_parked or is_parked(job))
         and (not query.waiting_for or (job["status"] in UNFINISHED and query.waiting_for in steps.awaited(job)))
         and (not query.unique_key or (job["unique"] and job["unique"].key == query.unique_key))
         and _has_content(job, query)
@@ -356,6 +362,7 @@ def show_queue(state: State, name: str) -> Record:
         "expired_ms": queue["expired_ms"],
         "bytes": state.part(name.__eq__).taken_bytes(is_complete=True) if state.has_queue(name) else 0,
         "now_ms": state.now_ms,
+        "parked": sum(map(is_parked, state.jobs_of(name))),
         "runnable": runnable.count(state, queue, recent) if state.has_queue(name) else 0,
     }
 

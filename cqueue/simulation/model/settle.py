@@ -11,7 +11,7 @@ from cqueue.core.lifecycle.eviction import FULL, MARGIN
 from cqueue.core.memory.job_memory import STEP_BYTES, tail
 from cqueue.core.state.output import OUTPUT_BYTES, RUN_BYTES
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8
+from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9
 from cqueue.core.types.jobs import GroupKeys, JobLog, LogLine, Origin, Step, Wait, delay_ms
 from cqueue.core.types.operations import (
     AnswerStep,
@@ -39,7 +39,7 @@ from cqueue.core.types.operations import (
     StepError,
     Update,
 )
-from cqueue.simulation.model import children, cleanups, jobs, output, own_values, rate_limits, room, steps
+from cqueue.simulation.model import children, cleanups, deployments, jobs, output, own_values, rate_limits, room, steps
 from cqueue.simulation.model.dependencies import go_on
 from cqueue.simulation.model.enqueue import change, enqueue, enter_again, is_outdated, update
 from cqueue.simulation.model.jobs import FINISHED, NO_OPTIONS, WAITING, Record, is_within
@@ -320,7 +320,9 @@ def release(state: State, job: Record, item: Any) -> str | None:
         state.finish(job, "cancel", "CANCELLED")
         return None
     if is_undone:
+        parking = job["parking"]
         give_back(state, job, 0 if item.is_unbegun or state.rules < V0_8 else item.pause_ms)
+        job["parking"] = parking if item.is_unbegun and job["status"] == "QUEUED" else None
         return None
     wait_ms = item.delay_ms
     if wanted := waits_of(item):
@@ -340,7 +342,10 @@ def release(state: State, job: Record, item: Any) -> str | None:
             job["waits_for"], wait_ms = first.names[0], max(first.ends_ms - state.now_ms, 0)
     correct_cost(state, job, item.used)
     how = ("release_later", "SCHEDULED") if wait_ms else ("release", "QUEUED")
-    state.wait_again(job, *how, wait_ms=wait_ms)
+    if item.parked:
+        deployments.park(state, job, item)
+    else:
+        state.wait_again(job, *how, wait_ms=wait_ms)
     job["attempt"] -= 1
     own_values.wait_for_delay(state, job)
     return None
@@ -515,6 +520,8 @@ def progress(state: State, job: Record, item: Any) -> str | None:
     """Store steps, update the progress, then add to the log; fields that are not given stay unchanged."""
     if code := store_steps(state, job, item):
         return code
+    if item.defaults is not None:
+        deployments.take_defaults(state, job, item.defaults)
     job["percent"] = job["percent"] if item.percent is None else item.percent
     if item.note is not None and not state.full_quota([(job["queue"], len(item.note))], FULL):
         job["note"] = item.note
@@ -643,9 +650,10 @@ def store_answer(state: State, job: Record, operation: AnswerStep) -> str | None
         return "queue_full"
     may_go_on = bool(awaited) or steps.step_of(job, name) is not None
     enter_again(state, job)
-    steps.put(job, name, Step(operation.value, state.now_ms, kind="answer" if state.rules >= V0_6 else ""))
+    kind: Any = "answer" if state.rules >= V0_6 else ""
+    steps.put(job, name, Step(operation.value, state.now_ms, 0, kind, bool(awaited) and state.rules >= V0_9))
     job["waits"] = tuple(wait for wait in job["waits"] if awaited.isdisjoint(wait.names))
-    if may_go_on and job["waits_for"]:
+    if (may_go_on and job["waits_for"]) or jobs.is_parked(job):
         job["waits_for"] = ""
         if job["status"] in WAITING:
             change(state, job, Changes(delay_ms=0), None, "answer" if state.rules >= V0_6 else "update")

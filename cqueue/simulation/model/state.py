@@ -64,6 +64,7 @@ class State:
     def __init__(self) -> None:
         self.index = self.now_ms = 0
         self.rules = LEVEL_FIRST
+        self.last_index_before_9 = 0
         self.jobs: list[Record] = []
         self.queues: list[Record] = []
         self.unique_keys: list[Record] = []
@@ -239,6 +240,8 @@ class State:
         """
         if job.get("status") not in WAITING and status in WAITING and since_ms is None:
             job["throttles"] = 0
+        if status in FINISHED or (job.get("status") == "IN_PROGRESS" and status in WAITING):
+            job["parking"] = None
         if status in FINISHED:
             self.roots.pop(job["id"], None)
         job["status"] = status

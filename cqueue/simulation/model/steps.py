@@ -93,7 +93,7 @@ def forget_steps(job: Record, first: str, rules: int) -> None:
     names = [name for name, _ in job["steps"]]
     at = min([at for at, name in enumerate(names) if name in {first, f"{first}#errors"}], default=len(names))
     answers = [(name, step) for name, step in job["steps"][at:] if step.is_answer and name != first and rules >= V0_6]
-    kept = [*job["steps"][:at], *answers]
+    kept = [*job["steps"][:at], *((name, replace(step, was_awaited=False)) for name, step in answers)]
     new_names = {name: name for name, _ in kept}
     new_names |= {name: name for name, step in job["steps"] if name == first and step.is_answer and rules >= V0_8}
     for name in names:

@@ -101,7 +101,8 @@ def _problems(
     for each in findings:
         detail = waiting.get(each.subject, "") if each.code == "no_progress" else each.detail
         since = _time(each.since_ms or diagnosis.now_ms)
-        problems.append(problem(each.code, each.subject, since, job_id=each.job_id, detail=detail))
+        jobs = {"parked": ["true"]} if each.code == "jobs_parked" else None
+        problems.append(problem(each.code, each.subject, since, jobs, job_id=each.job_id, detail=detail))
     for queue, job in {job.queue: job for job in found.jobs if job.cleanup_id and job.is_dead}.items():
         problems.append(problem("cleanup_dead", queue, _time(job.at_ms), job_id=job.cleanup_id, error=job.error))
     return [each for each in problems if caller.queues is None or each.code != "limit_near"]

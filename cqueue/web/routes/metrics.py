@@ -146,6 +146,7 @@ def _together(one: QueueState, other: QueueState) -> QueueState:
         now_ms=max(one.now_ms, other.now_ms),
         bytes=one.bytes + other.bytes,
         runnable=one.runnable + other.runnable,
+        parked=one.parked + other.parked,
     )
 
 
@@ -156,6 +157,7 @@ def _of_queues(states: list[QueueState]) -> Iterator[Simple]:
     ages_s = (((each.queue,), (each.now_ms - each.ready_ms) / 1000 if each.ready_ms else 0) for each in states)
     yield "cqueue_queue_oldest_job_age_seconds", ages_s
     yield "cqueue_queue_runnable_jobs", (((each.queue,), each.runnable) for each in states)
+    yield "cqueue_queue_parked_jobs", (((each.queue,), each.parked) for each in states)
     yield "cqueue_queue_bytes", (((each.queue,), each.bytes) for each in states)
     limited = [each for each in states if each.settings.max_depth and each.queue != OTHER]
     yield "cqueue_queue_depth_allowed", [((each.queue,), each.settings.max_depth) for each in limited]

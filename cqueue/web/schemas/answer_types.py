@@ -94,6 +94,7 @@ _TYPES: Final[dict[str, Any]] = {
     "ExplanationAnswer.reasons": _like(str, "why the job is not running", "behind"),
     "ExplanationAnswer.held_by": fields.Id,
     "ExplanationAnswer.refusal": _like(str, None, "the quota 'shop-*' of 1000000 bytes is used up"),
+    "ExplanationAnswer.parked": fields.ParkedReason,
     "ExplanationAnswer.paused_queues": fields.QueueName,
     "ExplanationAnswer.unset_limit": fields.LimitName,
     "FailedNowAnswer.consumers": _CONSUMERS,
@@ -117,6 +118,7 @@ _TYPES: Final[dict[str, Any]] = {
         str, "the summary line of the job's newest error; empty if the error has no text", "ValueError: no address"
     ),
     "JobAnswer.on_failure": fields.TypeName,
+    "JobAnswer.own_values": _like(str, None, "max_attempts"),
     "JobAnswer.skipped_children": fields.Count,
     "JobAnswer.repeated_answers": fields.Count,
     "JobAnswer.waiting_for": fields.StepName,
@@ -124,6 +126,7 @@ _TYPES: Final[dict[str, Any]] = {
     "LineAnswer.text": _like(str, None, "page 1 of 3"),
     "NearLimitAnswer.limit": _like(str, "which limit; docs/reference/operations.md lists them", "jobs"),
     "NearLimitAnswer.largest": _like(dict[str, int], "bytes by queue", {"mail": 4096}),
+    "ParkingAnswer.reason": fields.ParkedReason,
     "QuotaAnswer.warnings": _like(str, None, "the quotas with their margins add up to more than the cluster holds"),
     "PushAnswer.state": _like(PushState, None, "taking"),
     "QueueAnswer.jobs": _BY_STATUS,

@@ -128,6 +128,15 @@ GroupKey = Annotated[str, printable(constants.FAIRNESS_KEY_CHARS_MAX, "printable
 StepValue = Annotated[Raw, about("any JSON value", True)]
 ErrorText = Annotated[str, about("what went wrong", "connection refused")]
 Note = Annotated[str, about("a progress note", "resizing", max_length=constants.NOTE_CHARS_MAX)]
+ParkedReason = Annotated[
+    str,
+    about(
+        "why the consumer's code cannot continue the job",
+        "the value of the step charge does not fit its type",
+        min_length=1,
+        max_length=constants.NOTE_CHARS_MAX,
+    ),
+]
 Payload = Annotated[Raw, about("any JSON value", {"to": "ada@example.org"})]
 Result = Annotated[Raw, about("any JSON value", {"sent": True})]
 Chunk = Annotated[Raw, about("any JSON value", "Hello")]

@@ -76,6 +76,7 @@ class FilterBody(Struct, forbid_unknown_fields=True):
     transient: fields.Flag = True
     died_from: fields.Time | UnsetType = UNSET
     asleep: fields.Flag = False
+    parked: fields.Flag = False
     parent_failed: fields.Flag = False
     parent_id: fields.Id | UnsetType = UNSET
     gather: fields.StepName | UnsetType = UNSET
@@ -113,6 +114,9 @@ def jobs_of(verb: Filterable, body: FilterBody, pointer: str, after: int = 0, *,
         raise request_body.invalid_field(
             pointer, "the filter is empty; to select all jobs, specify a queue or statuses"
         )
+    if body.parked and verb is Redrive:
+        why = "parked jobs have not failed, so they need no redrive: to try them now, update them with a delay of 0"
+        raise request_body.invalid_field(f"{pointer}/parked", why)
     if body.gather and not body.parent_id:
         raise request_body.invalid_field(f"{pointer}/gather", "this field requires `parent_id`")
     queue, source, since, before = body.queue, body.dead_letter_source, body.created_from, body.created_before
@@ -141,6 +145,7 @@ def jobs_of(verb: Filterable, body: FilterBody, pointer: str, after: int = 0, *,
         is_for_answer=is_for_answer,
         died_from_ms=None if body.died_from is UNSET else fields.at_ms(body.died_from, f"{pointer}/died_from"),
         is_asleep=body.asleep,
+        is_parked=body.parked,
         has_failed_parent=body.parent_failed,
         # A cancel of many jobs would otherwise reach the clean-ups that it has just caused.
         without_cleanups=verb is Cancel and body.type is UNSET and body.types is UNSET,

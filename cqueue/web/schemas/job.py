@@ -42,6 +42,7 @@ ErrorAnswer = answer_of(job_fields.FailedAttempt, "ErrorAnswer")
 StepAnswer = answer_of(job_fields.Step)
 StepErrorAnswer = answer_of(job_fields.StepError)
 WaitAnswer = answer_of(job_fields.Wait)
+ParkingAnswer = answer_of(job_fields.Parking)
 PageAnswer = answer_of(models.Page)
 ChangeAnswer = answer_of(models.Change)
 LineAnswer = answer_of(models.LogLine, "LineAnswer")
@@ -123,6 +124,7 @@ def answers_of(jobs: list[Job]) -> list[JobAnswer]:
             or job.details is not None
             or job.group_keys is not None
             or job.cost
+            or job.max_attempts
         ):
             _show_others(answer, job)
         answers.append(answer)
@@ -138,8 +140,13 @@ def _show_others(answer: Any, job: Job) -> None:
             answer.result = Raw(job.result)
     elif job.status == SCHEDULED:
         answer.run_at = time_text(job.due_ms)
+    elif job.status == IN_PROGRESS:
+        has_backoff = job.details is not None and job.details.backoff is not None
+        answer.own_values = ("max_attempts",) * (job.max_attempts > 0) + ("backoff",) * has_backoff
     if job.details is not None:
         _show_details(answer, job.details)
+        if (parking := job.details.parking) is not None:
+            answer.parked = ParkingAnswer(parking.reason, shown_time(parking.since_ms), shown_time(job.started_ms))
     if job.group_keys is not None:
         show_group_keys(answer, job.group_keys)
 
@@ -192,7 +199,8 @@ def _show_steps(answer: Any, details: Details) -> None:
             errors.append(StepErrorAnswer(*stored, will_retry=step.kind == "retry"))
         else:
             has_children = step.kind == "children"
-            steps.append(StepAnswer(*stored, step.is_timeout, step.kind == "result" or has_children, has_children))
+            with_errors = step.kind == "result" or has_children
+            steps.append(StepAnswer(*stored, step.is_timeout, with_errors, has_children, step.was_awaited))
     answer.steps, answer.step_errors = tuple(steps), tuple(errors)
     if answer.status != CONCLUDED:
         answer.waits = tuple([WaitAnswer(wait.names, shown_time(wait.ends_ms)) for wait in details.waits])
@@ -279,7 +287,8 @@ def explanation_json(job_id: int, found: Explanation) -> bytes:
     waits_for, unset_limit = tuple(found.waits_for), found.unset_limit or None
     gathers = {name: _tally(tally) for name, tally in found.gathers.items()}
     more = _tally(found.children), gathers, tuple(found.paused_queues), found.held_by, found.refusal or None
-    return _encode(ExplanationAnswer(job_id, found.status, reasons, until, found.ahead, waits_for, unset_limit, *more))
+    first = job_id, found.status, reasons, until, found.ahead, waits_for, unset_limit
+    return _encode(ExplanationAnswer(*first, *more, found.parked or None))
 
 
 def _tally(tally: Tally | None) -> Any:

@@ -15,7 +15,7 @@ from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 
 from cqueue.core.memory.job_memory import tail
 from cqueue.core.types import constants
-from cqueue.core.types.jobs import DEFAULT_QUEUE
+from cqueue.core.types.jobs import DEFAULT_QUEUE, Backoff, Options
 from cqueue.core.types.operations import (
     AnswerStep,
     Cancel,
@@ -102,6 +102,8 @@ class ReleaseBody(EndBody):
         what the job used, and the job can still expire as its queue specifies.
     pause_seconds: the job was throttled. It keeps its place, and pauses its limit for this long, an hour at most.
     pause_queue: that pause is for the job's queue, even if the job has a limit key or a shared limit.
+    parked: the consumer's code cannot continue the job, for this reason. The job is tried again after a growing delay
+        of up to an hour, which `delay_seconds` then limits.
     """
 
     delay_seconds: fields.Seconds | UnsetType = UNSET
@@ -110,6 +112,7 @@ class ReleaseBody(EndBody):
     begun: fields.Flag = True
     pause_seconds: fields.SecondsAboveZero | UnsetType = UNSET
     pause_queue: fields.Flag = False
+    parked: fields.ParkedReason | UnsetType = UNSET
 
 
 class ExtendBody(HeldBody):
@@ -152,6 +155,19 @@ class OutputBody(Struct, forbid_unknown_fields=True, gc=False):
     step: fields.StepName | UnsetType = UNSET
 
 
+class DefaultsBody(Struct, forbid_unknown_fields=True, gc=False):
+    """The options that the consumer's code declares for this type of job.
+
+    The job stores each option, unless it has a value of its own, or its queue's setting differs from the default.
+    """
+
+    max_attempts: fields.Attempts | UnsetType = UNSET
+    backoff: fields.BackoffBody | UnsetType = UNSET
+    on_failure: fields.TypeName | UnsetType = UNSET
+    cleanup_max_attempts: fields.Attempts | UnsetType = UNSET
+    cleanup_backoff: fields.BackoffBody | UnsetType = UNSET
+
+
 class ProgressBody(HeldBody):
     """The job's progress. Omitted fields keep their last value. log: lines to add to the job's log.
 
@@ -171,6 +187,7 @@ class ProgressBody(HeldBody):
     output: Annotated[list[OutputBody], Meta(max_length=constants.OUTPUT_RUNS_MAX)] | UnsetType = UNSET
     output_number: Annotated[int, Meta(ge=1, le=fields.ID_MAX, examples=[1])] | UnsetType = UNSET
     used: fields.Cost | UnsetType = UNSET
+    defaults: DefaultsBody | UnsetType = UNSET
 
 
 def _token(body: HeldBody) -> int | None:
@@ -208,6 +225,15 @@ def failed(job_id: int, body: FailBody, array: str | None, position: int) -> Fai
 
 def held(job_id: int, body: ReleaseBody, array: str | None, position: int) -> Held:
     """Convert the request for one job to its entry in a `Release` operation."""
+    if body.parked is UNSET:
+        return _released(job_id, body, array, position)
+    if (body.wait_for, body.waits, body.pause_seconds) != (UNSET, UNSET, UNSET) or body.pause_queue or not body.begun:
+        why = "cannot be combined with a wait (`wait_for`, `waits`), a pause or `begun`; omit those fields"
+        raise request_body.invalid_field(f"{place(position, array)}/parked", why)
+    return Held(job_id, _token(body), fields.ms(body.delay_seconds), used=_used(body), parked=body.parked)
+
+
+def _released(job_id: int, body: ReleaseBody, array: str | None, position: int) -> Held:
     has_wait, used = (body.delay_seconds, body.wait_for, body.waits) != (UNSET, UNSET, UNSET), _used(body)
     if body.pause_seconds is not UNSET or body.pause_queue:
         if body.pause_seconds is UNSET:
@@ -266,7 +292,21 @@ def report(job_id: int, body: ProgressBody, array: str | None, position: int) ->
     pointer = place(position, array)
     steps = ((), None) if body.steps is UNSET and body.step_errors is UNSET else _steps(body, pointer)
     output = tuple([_written(part, f"{pointer}/output/{at}") for at, part in enumerate(body.output or ())])
-    return Report(job_id, _token(body), percent, note, log, *steps, output, body.output_number or 0, _used(body))
+    number, defaults = body.output_number or 0, _defaults(body.defaults, pointer) if body.defaults else None
+    return Report(job_id, _token(body), percent, note, log, *steps, output, number, _used(body), defaults)
+
+
+def _defaults(body: DefaultsBody, pointer: str) -> Options:
+    def backoff(name: str) -> Backoff | None:
+        return fields.backoff_of(given, f"{pointer}/defaults/{name}") if (given := getattr(body, name)) else None
+
+    return Options(
+        max_attempts=body.max_attempts or 0,
+        backoff=backoff("backoff"),
+        on_failure=fields.check_printable(body.on_failure, f"{pointer}/defaults/on_failure") if body.on_failure else "",
+        cleanup_max_attempts=body.cleanup_max_attempts or 0,
+        cleanup_backoff=backoff("cleanup_backoff"),
+    )
 
 
 def _written(body: OutputBody, pointer: str) -> Written:

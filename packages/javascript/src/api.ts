@@ -351,6 +351,22 @@ export interface DeclarationsAnswer {
 }
 
 /**
+ * The options that the consumer's code declares for this type of job.
+ *
+ * The job stores each option, unless it has a value of its own, or its queue's setting differs from the default.
+ */
+export interface DefaultsBody {
+  /** the maximum number of attempts */
+  max_attempts?: number;
+  backoff?: BackoffBody;
+  /** printable */
+  on_failure?: string;
+  /** the maximum number of attempts */
+  cleanup_max_attempts?: number;
+  cleanup_backoff?: BackoffBody;
+}
+
+/**
  * Which jobs to deliver. Without `count` the response is a single job.
  *
  * wait: how many seconds to wait if no job is ready; may be fractional.
@@ -525,6 +541,7 @@ export interface EventAnswer {
  * paused_queues: the paused queues that hold up the children for which the job waits.
  * held_by: the ids of the oldest running jobs that use up the concurrency limit at which the job waits.
  * refusal: why the jobs that this job adds were refused, with the name of the quota or limit.
+ * parked: why the job is parked.
  */
 export interface ExplanationAnswer {
   /** a job's id */
@@ -542,6 +559,8 @@ export interface ExplanationAnswer {
   paused_queues?: string[];
   held_by?: number[];
   refusal?: string;
+  /** why the consumer's code cannot continue the job */
+  parked?: string;
 }
 
 /** The lease is extended: it ends `lease_seconds` from now, by default after the job's usual lease time. */
@@ -743,6 +762,7 @@ export interface FilterBody {
   /** RFC 3339 with an offset */
   died_from?: string | Date;
   asleep?: boolean;
+  parked?: boolean;
   parent_failed?: boolean;
   /** a job's id */
   parent_id?: number;
@@ -893,6 +913,8 @@ export interface JobAnswer {
   skipped_children?: number;
   /** a count */
   repeated_answers?: number;
+  parked?: ParkingAnswer;
+  own_values?: string[];
 }
 
 /** The jobs delivered. */
@@ -1157,6 +1179,16 @@ export interface PageAnswer {
   unfinished?: number;
 }
 
+/** Why the code of a job's consumers cannot continue the job, which waits for other code or for an operator. */
+export interface ParkingAnswer {
+  /** why the consumer's code cannot continue the job */
+  reason: string;
+  /** RFC 3339 */
+  since: string;
+  /** RFC 3339 */
+  tried_at: string;
+}
+
 /** An earlier job of the same array, by its position from 0. */
 export interface PositionBody {
   position: number;
@@ -1211,6 +1243,7 @@ export interface ProgressBody {
   output_number?: number;
   /** a cost, in the unit of the cost limits, such as tokens */
   used?: number;
+  defaults?: DefaultsBody;
   /** jobs to enqueue atomically with this report */
   enqueue?: EnqueueBody[];
   /** makes the enqueued jobs children of the step with this name */
@@ -1240,6 +1273,7 @@ export interface ProgressBodyOfMany {
   output_number?: number;
   /** a cost, in the unit of the cost limits, such as tokens */
   used?: number;
+  defaults?: DefaultsBody;
   /** a job's id */
   id: number;
 }
@@ -1467,6 +1501,8 @@ export interface RedriveManyBody {
  *     what the job used, and the job can still expire as its queue specifies.
  * pause_seconds: the job was throttled. It keeps its place, and pauses its limit for this long, an hour at most.
  * pause_queue: that pause is for the job's queue, even if the job has a limit key or a shared limit.
+ * parked: the consumer's code cannot continue the job, for this reason. The job is tried again after a growing delay
+ *     of up to an hour, which `delay_seconds` then limits.
  */
 export interface ReleaseBody {
   /** the fencing token of this delivery; proves that the lease is still valid */
@@ -1482,6 +1518,8 @@ export interface ReleaseBody {
   begun?: boolean;
   pause_seconds?: number;
   pause_queue?: boolean;
+  /** why the consumer's code cannot continue the job */
+  parked?: string;
   /** jobs to enqueue atomically with this report */
   enqueue?: EnqueueBody[];
   /** makes the enqueued jobs children of the step with this name */
@@ -1501,6 +1539,8 @@ export interface ReleaseBody {
  *     what the job used, and the job can still expire as its queue specifies.
  * pause_seconds: the job was throttled. It keeps its place, and pauses its limit for this long, an hour at most.
  * pause_queue: that pause is for the job's queue, even if the job has a limit key or a shared limit.
+ * parked: the consumer's code cannot continue the job, for this reason. The job is tried again after a growing delay
+ *     of up to an hour, which `delay_seconds` then limits.
  */
 export interface ReleaseBodyOfMany {
   /** the fencing token of this delivery; proves that the lease is still valid */
@@ -1516,6 +1556,8 @@ export interface ReleaseBodyOfMany {
   begun?: boolean;
   pause_seconds?: number;
   pause_queue?: boolean;
+  /** why the consumer's code cannot continue the job */
+  parked?: string;
   /** a job's id */
   id: number;
 }
@@ -1796,6 +1838,7 @@ export interface StepAnswer {
   timed_out?: boolean;
   with_errors?: boolean;
   has_children?: boolean;
+  was_awaited?: boolean;
 }
 
 /** A step: a value that the job stores under a name. The first value stored under a name is never replaced. */
@@ -2163,7 +2206,7 @@ export interface Routes {
   };
   /** Lists jobs by age. */
   "GET /jobs": {
-    parameters: { consistency?: "linearizable" | "stale"; min_index?: number; limit?: number; cursor?: string; queue?: string; status?: ("BLOCKED" | "CANCELLED" | "CONCLUDED" | "DEAD" | "EXPIRED" | "IN_PROGRESS" | "QUEUED" | "SCHEDULED")[]; type?: string[]; tag?: string[]; created_from?: string | Date; created_before?: string | Date; order?: "newest" | "oldest"; text?: string; consumer?: string; tag_value?: string; failure?: string; dead_letter_source?: string; waiting_for?: string; unique_key?: string; fairness_key?: string; limit_key?: string; order_key?: string; shared_limit?: string; transient?: boolean; died?: boolean; died_from?: string | Date; asleep?: boolean; parent_failed?: boolean; parent_id?: number; gather?: string; payload?: boolean; preview?: boolean; };
+    parameters: { consistency?: "linearizable" | "stale"; min_index?: number; limit?: number; cursor?: string; queue?: string; status?: ("BLOCKED" | "CANCELLED" | "CONCLUDED" | "DEAD" | "EXPIRED" | "IN_PROGRESS" | "QUEUED" | "SCHEDULED")[]; type?: string[]; tag?: string[]; created_from?: string | Date; created_before?: string | Date; order?: "newest" | "oldest"; text?: string; consumer?: string; tag_value?: string; failure?: string; dead_letter_source?: string; waiting_for?: string; unique_key?: string; fairness_key?: string; limit_key?: string; order_key?: string; shared_limit?: string; transient?: boolean; died?: boolean; died_from?: string | Date; asleep?: boolean; parked?: boolean; parent_failed?: boolean; parent_id?: number; gather?: string; payload?: boolean; preview?: boolean; };
     body: undefined;
     answer: PageAnswer;
   };
@@ -2319,7 +2362,7 @@ export interface Routes {
   };
   /** Counts the jobs that match a filter. */
   "GET /jobs/count": {
-    parameters: { consistency?: "linearizable" | "stale"; min_index?: number; limit?: number; cursor?: string; queue?: string; status?: ("BLOCKED" | "CANCELLED" | "CONCLUDED" | "DEAD" | "EXPIRED" | "IN_PROGRESS" | "QUEUED" | "SCHEDULED")[]; type?: string[]; tag?: string[]; created_from?: string | Date; created_before?: string | Date; order?: "newest" | "oldest"; text?: string; consumer?: string; tag_value?: string; failure?: string; dead_letter_source?: string; waiting_for?: string; unique_key?: string; fairness_key?: string; limit_key?: string; order_key?: string; shared_limit?: string; transient?: boolean; died?: boolean; died_from?: string | Date; asleep?: boolean; parent_failed?: boolean; parent_id?: number; gather?: string; payload?: boolean; preview?: boolean; };
+    parameters: { consistency?: "linearizable" | "stale"; min_index?: number; limit?: number; cursor?: string; queue?: string; status?: ("BLOCKED" | "CANCELLED" | "CONCLUDED" | "DEAD" | "EXPIRED" | "IN_PROGRESS" | "QUEUED" | "SCHEDULED")[]; type?: string[]; tag?: string[]; created_from?: string | Date; created_before?: string | Date; order?: "newest" | "oldest"; text?: string; consumer?: string; tag_value?: string; failure?: string; dead_letter_source?: string; waiting_for?: string; unique_key?: string; fairness_key?: string; limit_key?: string; order_key?: string; shared_limit?: string; transient?: boolean; died?: boolean; died_from?: string | Date; asleep?: boolean; parked?: boolean; parent_failed?: boolean; parent_id?: number; gather?: string; payload?: boolean; preview?: boolean; };
     body: undefined;
     answer: CountAnswer;
   };

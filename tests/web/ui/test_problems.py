@@ -253,6 +253,12 @@ def a_shared_limit_is_missing(scene):
     scene.type("cqueue limit set bank --max-in-progress 5")
 
 
+def a_deployment_parks_a_job(scene):
+    scene.q.release(scene.running(), parked="the value of the step charge does not fit its type")
+    scene.type((yield "default")["command"] + " --yes")
+    scene.work()
+
+
 def a_queue_is_paused(scene):
     scene.q.pause_queue("mail")
     scene.type((yield "mail")["command"])
@@ -272,6 +278,7 @@ INCIDENTS = {
     a_queue_is_full: "queue_full",
     every_attempt_fails: "failing",
     a_job_has_died: "jobs_dead",
+    a_deployment_parks_a_job: "jobs_parked",
     a_clean_up_died_hours_ago: "cleanup_dead",
     a_dependency_was_cancelled: "dependency_failed",
     a_hung_job_blocks_fifty: "no_progress",

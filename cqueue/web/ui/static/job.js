@@ -127,6 +127,7 @@ function explained(why, job) {
   const reasons = second === "no_consumer" ? unattended(why, job) : names.map((name) => REASONS[name](why, job));
   if (names.some((name) => name.startsWith("key_"))) reasons.push(["The limit key is ", keyLink(job, "limit_key"), "."]);
   if (names.some((name) => name.startsWith("shared_"))) reasons.push(["The shared limit is ", keyLink(job, "shared_limit"), "."]);
+  if (why.parked) reasons.unshift(`This job is parked, because ${why.parked}.${why.until ? ` It is tried again ${ago(why.until)}.` : ""}`);
   if (why.held_by) reasons.push(["The limit's capacity is in use by ", links(why.held_by), "."]);
   for (const name of why.paused_queues ?? []) reasons.push(["This job has children in the queue ", queueLink(name), ", which is paused."]);
   if (why.unset_limit) reasons.push(`The job's shared limit ${why.unset_limit} does not exist, so that limit has no effect.`);

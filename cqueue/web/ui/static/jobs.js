@@ -175,6 +175,7 @@ function form(filter, order) {
       h("legend", { class: "unseen" }, "Status"),
       STATUSES.map((status) => h("label", { class: "chip" }, h("input", { type: "checkbox", name: "status", value: status, onchange: search }), badge(status))),
       h("label", { class: "chip", title: "Jobs whose handlers wait for an answer, or sleep" }, h("input", { type: "checkbox", name: "asleep", value: "true", onchange: search }), badge("SCHEDULED", "Waits for an answer")),
+      h("label", { class: "chip", title: "Jobs that the code of the workers cannot continue" }, h("input", { type: "checkbox", name: "parked", value: "true", onchange: search }), badge("SCHEDULED", "Parked")),
     ),
     ["queue", "type", "tag", "consumer"].map((kind) => suggestions(kind, `${kind}-names`)),
     h(
@@ -220,6 +221,7 @@ function setFields(form, filter, order) {
   for (const [name, value] of Object.entries(shownIn(filter))) if (form.elements[name].value !== value) form.elements[name].value = value;
   for (const box of form.elements.status) box.checked = (filter.status ?? []).includes(box.value);
   form.elements.asleep.checked = Boolean(filter.asleep);
+  form.elements.parked.checked = Boolean(filter.parked);
   form.elements.order.value = order;
 }
 
@@ -227,7 +229,7 @@ function setFields(form, filter, order) {
 function find(form, before) {
   const data = new FormData(form);
   const shown = shownIn(before);
-  const next = { status: data.getAll("status"), asleep: data.get("asleep"), ...Object.fromEntries(WITHOUT_FIELD.map((name) => [name, before[name]])) };
+  const next = { status: data.getAll("status"), asleep: data.get("asleep"), parked: data.get("parked"), ...Object.fromEntries(WITHOUT_FIELD.map((name) => [name, before[name]])) };
   for (const name of ["created_from", "created_before"]) next[name] = data.get(name) === shown[name] ? before[name] : data.get(name) && new Date(data.get(name)).toISOString();
   for (const name of ["text", "queue", "consumer", ...KEYS]) next[name] = data.get(name).trim();
   const split = (name) => data.get(name).split(",").map((one) => one.trim()).filter(Boolean);
