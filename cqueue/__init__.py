@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from cqueue.tasks.unsent import NotSent
     from cqueue.worker.children import ChildFailed, ChildrenFailed
     from cqueue.worker.context import Context
-    from cqueue.worker.outcomes import Cancelled, Dead, ParentsGone, Retry, Suspended, Throttled
+    from cqueue.worker.outcomes import Cancelled, Dead, ParentsGone, Parked, Retry, Suspended, Throttled
     from cqueue.worker.step_errors import StoredError
     from cqueue.worker.worker import Worker
 
@@ -52,6 +52,7 @@ __all__ = [
     "NotSent",
     "OutcomeUnknown",
     "ParentsGone",
+    "Parked",
     "Refused",
     "Retry",
     "StoredError",
@@ -82,7 +83,7 @@ _NAMES = {
     "cqueue.tasks.unsent": ("NotSent",),
     "cqueue.worker.children": ("ChildFailed", "ChildrenFailed"),
     "cqueue.worker.context": ("Context",),
-    "cqueue.worker.outcomes": ("Cancelled", "Dead", "ParentsGone", "Retry", "Suspended", "Throttled"),
+    "cqueue.worker.outcomes": ("Cancelled", "Dead", "ParentsGone", "Parked", "Retry", "Suspended", "Throttled"),
     "cqueue.worker.step_errors": ("StoredError",),
     "cqueue.worker.worker": ("Worker",),
 }

@@ -36,7 +36,7 @@ from cqueue.client.retry import Attempts, RetryPolicy
 from cqueue.client.values import encode
 from cqueue.errors import CqueueError
 from cqueue.tasks import app
-from cqueue.worker.outcomes import Suspended
+from cqueue.worker.outcomes import Parked, Suspended
 from cqueue.worker.settings import WorkerSettings
 
 if TYPE_CHECKING:
@@ -184,7 +184,7 @@ def process(job: Job, _context: object = None) -> Iterator[Span]:
     ) as span:
         try:
             yield span
-        except Suspended:  # the job goes on later, in a span of its own
+        except (Parked, Suspended):  # the job goes on later, in a span of its own
             raise
         except BaseException as error:
             span.set_attribute("error.type", type(error).__qualname__)

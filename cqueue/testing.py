@@ -18,7 +18,10 @@ system.require_unix("cqueue.testing")
 
 import asyncio
 import atexit
+import json
 import math
+import os
+import re
 import socket
 import tempfile
 import threading
@@ -31,7 +34,7 @@ from pathlib import Path
 from queue import SimpleQueue
 from socket import IPPROTO_TCP, TCP_NODELAY
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
+from typing import TYPE_CHECKING, Any, Final, Self
 
 import gevent
 import msgspec
@@ -40,7 +43,8 @@ from gevent.pywsgi import WSGIHandler, WSGIServer
 from gunicorn.workers.base_async import ALREADY_HANDLED
 
 from cqueue import logs
-from cqueue.client.job_fields import Job, Step
+from cqueue.client.job_fields import FINISHED, Job, Step
+from cqueue.client.job_reader import read_job
 from cqueue.client.per_process import PerProcess
 from cqueue.client.request import Seconds, seconds_of
 from cqueue.client.sync_client import Client
@@ -56,8 +60,9 @@ from cqueue.tasks.app import App
 from cqueue.tasks.contexts import TaskContext, current
 from cqueue.web.replica.link import ReplicaLink
 from cqueue.web.server.app import create_app
-from cqueue.worker.children import Gathering
+from cqueue.worker.children import Child, Gathering
 from cqueue.worker.context import NoWorker, done, made_up_job
+from cqueue.worker.findings import Report
 from cqueue.worker.settings import QUEUES_MAX, Connection
 from cqueue.worker.stored_steps import NewStep
 
@@ -68,7 +73,7 @@ if TYPE_CHECKING:
     from cqueue.raft.node import Consensus
     from cqueue.worker.worker import Worker
 
-__all__ = ["LocalQueue", "RecordingContext", "context", "queue"]
+__all__ = ["LocalQueue", "RecordingContext", "check", "context", "queue"]
 
 log = logs.of(__name__)
 
@@ -188,6 +193,52 @@ def context(payload: Any = None, *, steps: Mapping[str, Any] | None = None, **fi
     return RecordingContext(made_up_job(**{"id": 1, "payload": _as_json(payload), "steps": stored, **fields}))
 
 
+def check(target: App | Worker, *files: str | os.PathLike[str]) -> list[str]:
+    """Replay saved jobs with the code of an app or a worker, as `cqueue check` does, and return the findings.
+
+    Each file has what `cqueue show ID --json` has printed, one job on a line. The list is empty if the code can
+    continue all jobs. To check a job with children or dependencies, save those jobs, too.
+
+    Raises:
+        ValueError: a file has no jobs, or has something else.
+    """
+    saved, report = _SavedJobs(files), Report()
+    worker = target.worker() if isinstance(target, App) else target
+    worker._replay([job for job in saved.jobs.values() if job.status not in FINISHED], saved, report)
+    if not report.jobs:
+        raise ValueError("the files have no unfinished job, so nothing was checked")
+    return [str(group) for group in report.groups() if group.finding.kind != "harmless"]
+
+
+class _SavedJobs:
+    """The jobs in files, by id. They are the `Relatives` of each other."""
+
+    def __init__(self, files: Iterable[str | os.PathLike[str]]) -> None:
+        self.jobs: dict[int, Job] = {}
+        for file in files:
+            data = Path(file).read_bytes()
+            text = data.decode(json.detect_encoding(data))  # PowerShell writes UTF-16
+            # A formatter may have spread a job over many lines. Only the start of a job is not indented then.
+            for part in filter(str.strip, re.split(r"(?m)^(?=\{)", text)):
+                try:
+                    job = read_job(part.encode())
+                except msgspec.DecodeError as error:
+                    raise ValueError(f"{file}: expected the output of `cqueue show ID --json`: {error}") from None
+                self.jobs[job.id] = job
+
+    def children(self, job: Job, name: str) -> list[Child]:
+        ranges = next(step.value for step in job.steps if step.name == name)
+        return [Child(each, self._job(each)) for first, last in ranges for each in range(first, last + 1)]
+
+    def parents(self, job: Job) -> list[Job]:
+        return [self._job(each) for each in job.depends_on]
+
+    def _job(self, job_id: int) -> Job:
+        if job_id not in self.jobs:
+            raise LookupError(f"job {job_id} is not among the saved jobs")
+        return self.jobs[job_id]
+
+
 def _as_json(value: Any) -> Any:
     return msgspec.json.decode(encode(value))
 
@@ -241,9 +292,13 @@ class RecordingContext(TaskContext):
             self.steps[step.name] = msgspec.json.decode(step.result)
         return done(result=True)
 
-    def gather_children(self, slot: int, job: Job | None, wanted: Gathering) -> NoReturn:
+    def store_defaults(self, _slot: int, _job: Job | None, _defaults: Mapping[str, Any]) -> Future[None]:
+        """Store nothing, because a test job has the options that the test has given it."""
+        return done(None)
+
+    def gather_children(self, slot: int, job: Job | None, wanted: Gathering) -> Future[list[Child] | None]:
         """Raise an error, because child jobs need a worker and a queue."""
-        NoWorker().gather_children(slot, job, wanted)
+        return NoWorker().gather_children(slot, job, wanted)
 
     def read_parents(self, _job: Job | None) -> Future[list[Job]]:
         """Return a completed future with an empty list, because a test job has no parents."""

@@ -40,6 +40,7 @@ HOMES: Final[Mapping[str, Sequence[tuple[str, str]]]] = {
         ("enqueue", "enqueue"),
         ("jobs", "dequeue conclude fail release extend end-lease answer"),
         ("worker", "worker"),
+        ("check", "check"),
         ("work", "work"),
         ("queues", "push"),
         ("relay", "relay"),

@@ -128,7 +128,7 @@ def restore(file: str, data_dir: str, *, force: bool) -> None:
     """
     from cqueue.replica import backups  # noqa: PLC0415 - as above
 
-    image, state, machine = _read(file)
+    image, state, machine = read_backup(file)
     backups.restore(image.index, image.term, state, Path(data_dir), force=force)
     output.words(f"{data_dir}: ready, with {len(machine.state.jobs):,} jobs as of index {image.index}")
 
@@ -149,7 +149,7 @@ def inspect(file: str, after: tuple[str, ...], *, as_json: bool) -> None:
     """Check the backup FILE (- for stdin) and summarise its content."""
     from cqueue.web.schemas.fields import time_text  # noqa: PLC0415 - as above
 
-    image, state, machine = _read(file)
+    image, state, machine = read_backup(file)
     for older in after:
         _check_follows(file, image.index, older)
     found: dict[str, Any] = {
@@ -190,7 +190,7 @@ def _check_follows(file: str, index: int, older: str) -> None:
         )
 
 
-def _read(file: str) -> tuple[Image, memoryview, StateMachine]:
+def read_backup(file: str) -> tuple[Image, memoryview, StateMachine]:
     """Read and verify a backup. Returns its header, the memory-mapped encoded state, and the restored state machine."""
     from cqueue.core.snapshots import UnreadableSnapshot  # noqa: PLC0415 - as above
     from cqueue.core.state_machine import StateMachine  # noqa: PLC0415

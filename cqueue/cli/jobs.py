@@ -454,6 +454,7 @@ update = _for_selected(
     Select jobs by ID (- reads IDs from stdin) or with options; with options, prints how many jobs matched.
     """,
     ("cqueue update 17 --delay-seconds 0", "let a delayed job run now"),
+    ("cqueue update --parked --delay-seconds 0 --yes", "try all parked jobs again now"),
     ("cqueue update 17 18 --priority 0 --max-attempts 10 --yes", "change two jobs"),
     ("cqueue update 17 --reset max-attempts", "reset a job's maximum attempts to the setting of its queue"),
     ("cqueue update --queue mail --type receipt --priority 900 --yes", "change all waiting jobs of a type"),

@@ -45,7 +45,7 @@ def value_of(job: Job, name: str) -> Any:
 
 STEP_BYTES_MAX: Final = 200
 """How many bytes of a value are shown for each step (stored intermediate result) of a job."""
-_IN_LINES: Final = frozenset(("errors", "progress", "step_errors", "steps", "waits"))
+_IN_LINES: Final = frozenset(("errors", "own_values", "parked", "progress", "step_errors", "steps", "waits"))
 """Fields of a job that `record_of` shows in lines of their own."""
 
 
@@ -70,6 +70,8 @@ def record_of(job: Job, gathers: Mapping[str, Tally] | None = None) -> Pairs:
     kept = [(name, value_of(job, name)) for name in job.__struct_fields__ if name not in hidden]
     always = {"payload", "attempt", "priority"}
     pairs: Pairs = [(name, value) for name, value in kept if name in always or value not in (None, False, {}, ())]
+    if job.parked is not None:
+        pairs += [("parked", job.parked.reason), ("parked since", job.parked.since)]
     if job.progress is not None and (job.progress.percent, job.progress.note) != (None, None):
         percent = "" if job.progress.percent is None else f"{job.progress.percent} % "
         pairs.append(("progress", f"{percent}{job.progress.note or ''}".strip()))
@@ -242,7 +244,9 @@ def _why(found: Explanation, job: Job | None) -> str:
     names = names[1:] if {"throttled_again", "spawn_refused"} & set(names) else names
     limit = job and (job.shared_limit or job.limit_key or job.queue)
     named = {"job": job, "type": kind, "limit": limit, "refusal": found.refusal}
-    reasons = [_REASONS.get(name, name).format(*values, **named) for name in names]
+    reasons = [_REASONS.get(name, name).format(*values, **named) for name in names if name != "parked"]
+    if found.parked:
+        reasons.append(f"the job is parked, because {found.parked}")
     if found.held_by:
         reasons.append(
             f"the limit is used up by job{'s' * (len(found.held_by) > 1)} {', '.join(map(str, found.held_by))}"

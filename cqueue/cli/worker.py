@@ -104,11 +104,7 @@ def worker(target: str, *, no_schedules: bool, until_empty: bool, reload: bool, 
     from cqueue.tasks.app_worker import AppWorker  # noqa: PLC0415 - only this command loads the worker
     from cqueue.worker import reloader  # noqa: PLC0415
 
-    module, _, name = target.partition(":")
-    if not all(part.isidentifier() for part in (*module.split("."), name or "app")):
-        raise click.BadParameter(f"expected a module and a name, such as shop.tasks:app, but got {target}")
-    if "" not in sys.path:
-        sys.path.insert(0, str(Path.cwd()))
+    module, name = module_and_name(target)
     if not reloader.join_reloader() and reload:
         sys.exit(reloader.run_and_reload([sys.executable, "-m", "cqueue", *sys.argv[1:]], _folders_of(module)))
     options["interrupt"] = options["interrupt"] or None  # without the flag, the setting of the code stays
@@ -116,18 +112,18 @@ def worker(target: str, *, no_schedules: bool, until_empty: bool, reload: bool, 
     handler = partial(_exit_at_signal, os.getpid())
     signal.signal(signal.SIGTERM, handler)
     register_at_fork(after_in_child=partial(_remove_handler, handler))
-    found = _find_worker(module, name or "app")
+    found = find_worker(module, name)
     log_level = options.pop("log_level")
     if log_level or not logging.getLogger().handlers:
         _set_up_logging(log_level or "info")
-    _configure(found, **options)
+    configure_worker(found, **options)
     if isinstance(found, AppWorker):
         found.sets_schedules = not no_schedules
     try:
         found.check()
     except ValueError as error:
         raise Unusable(str(error), exit_code=Exit.USAGE) from error
-    click.echo("\n  ".join([f"Running {module}:{name or 'app'} with {', '.join(found.nodes)}:", *found.describe()]))
+    click.echo("\n  ".join([f"Running {module}:{name} with {', '.join(found.nodes)}:", *found.describe()]))
     found.run(until_empty=until_empty)
 
 
@@ -152,7 +148,17 @@ def _set_up_logging(level: str) -> None:
         logs.configure(level, "auto")
 
 
-def _find_worker(module: str, name: str) -> Worker:
+def module_and_name(target: str) -> tuple[str, str]:
+    """Split the argument MODULE:NAME, and make the modules of the current folder importable."""
+    module, _, name = target.partition(":")
+    if not all(part.isidentifier() for part in (*module.split("."), name or "app")):
+        raise click.BadParameter(f"expected a module and a name, such as shop.tasks:app, but got {target}")
+    if "" not in sys.path:
+        sys.path.insert(0, str(Path.cwd()))
+    return module, name or "app"
+
+
+def find_worker(module: str, name: str) -> Worker:
     """Import `module` and return its attribute `name` if that is a `Worker`, or a new worker if it is an `App`."""
     from cqueue.tasks.app import App  # noqa: PLC0415 - as above
     from cqueue.worker.worker import Worker  # noqa: PLC0415
@@ -196,7 +202,8 @@ def _showing_traceback(module: str) -> Iterator[None]:
         raise Unusable(f"{module} cannot be imported{hint}", exit_code=Exit.REFUSED) from None
 
 
-def _configure(found: Worker, *, node: str | None, token_file: str | None, **settings: Any) -> None:
+def configure_worker(found: Worker, *, node: str | None, token_file: str | None, **settings: Any) -> None:
+    """Let the options of a command override the connection and the settings in the code."""
     connection = found.connection.completed()
     if node is not None:
         connection = connection._replace(nodes=(node,))

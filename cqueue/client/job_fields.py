@@ -214,6 +214,8 @@ class Step(Struct, frozen=True):
     """Whether the consumer that stored this result also stores the errors of steps."""
     has_children: bool = False
     """Whether the step spawned child jobs. The value then lists their ids as ranges of a first and a last id."""
+    was_awaited: bool = False
+    """Whether the step is an answer that ended a wait. An answer can also come before the job waits for it."""
 
     @property
     def value_json(self) -> bytes:
@@ -243,6 +245,17 @@ class Wait(Struct, frozen=True):
     """The first answer under one of these names ends the wait."""
     until: datetime
     """When it ends without an answer."""
+
+
+class Parking(Struct, frozen=True):
+    """Why the code of a job's consumers cannot continue the job, which waits for other code or for an operator."""
+
+    reason: str
+    """What the last consumer that tried has reported."""
+    since: datetime
+    """When the job was first parked."""
+    tried_at: datetime
+    """When a consumer last got the job."""
 
 
 class Job(Struct, frozen=True):
@@ -342,6 +355,10 @@ class Job(Struct, frozen=True):
     """In the response to a redrive: how many failed children do not run again, because their clean-up has begun."""
     repeated_answers: int = 0
     """In the response to an answer: 1 if the answer was ignored, because the job already had the same answer."""
+    parked: Parking | None = None
+    """Set while the job is parked, and while a consumer tries it again."""
+    own_values: tuple[str, ...] = ()
+    """For a job in progress, which of `max_attempts` and `backoff` it has of its own, and not from its queue."""
 
     @property
     def payload_json(self) -> bytes:

@@ -185,6 +185,7 @@ def release(
     begun: bool | None = None,
     pause_seconds: Seconds | None = None,
     pause_queue: bool | None = None,
+    parked: str | None = None,
     enqueue: Iterable[NewJob] = (),
     children: str | None = None,
     offset: int | None = None,
@@ -202,13 +203,15 @@ def release(
         limits and for the expiry that its queue sets.
     pause_seconds: the job was throttled, so pause its limit key or shared limit, or else its queue, for this long.
     pause_queue: pass True to pause the queue in any case.
+    parked: why your code cannot continue the job. The job is tried again after a growing delay, which `delay_seconds`
+        then limits.
     enqueue: up to 1,000 new jobs to add with the release.
     children: a step name. The new jobs become children under this step, and the job waits until they have all ended.
     offset: how many children of that step earlier `progress` calls have added.
     run_seconds, used: how long the work took and what it has cost, as in `conclude`.
     """
     fields = without_none({"delay_seconds": delay_seconds, "wait_for": wait_for, "begun": begun})
-    fields |= without_none({"pause_seconds": pause_seconds, "pause_queue": pause_queue})
+    fields |= without_none({"pause_seconds": pause_seconds, "pause_queue": pause_queue, "parked": parked})
     return _settle(
         job, "release", fields | _brought(enqueue, children, offset) | _ran(run_seconds, used), lease_token, key
     )

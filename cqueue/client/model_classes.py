@@ -2,7 +2,8 @@
 
 The libraries `openai` and `anthropic` return subclasses of what they declare, accept values that their own types do not
 list, and send only those fields of a model to their API that a response has set. The dataclasses of `pydantic_ai` hold
-times and the results of tools in fields without a type, so they count as models here.
+times and the results of tools in fields without a type, so they count as models here. Of the internal state of
+a run, only the parts that the run's public methods show are stored, because the other parts differ between releases.
 """
 
 from __future__ import annotations
@@ -23,6 +24,10 @@ _DATA_CLASSES: Final = (
     *(f"{library}.types." for library in API_LIBRARIES),
 )
 """How the names of those classes start that only hold data, and are rebuilt without running code of the program."""
+_RUN_STATE: Final = "_state"
+"""The private field in which the result of a run of `pydantic_ai` keeps its messages."""
+_PUBLIC_STATE: Final = ("message_history", "usage", "metadata", "run_id", "compactions", "conversation_")
+"""How the names of the stored fields of that state start."""
 _MAIN: Final = frozenset(("__main__", "__mp_main__"))
 """The names of a program's own module, in its first process and in those that `multiprocessing` starts."""
 
@@ -57,6 +62,13 @@ def _is_agent_record(kind: type) -> bool:
     return is_dataclass(kind) and kind.__module__.startswith("pydantic_ai.")
 
 
+def stored_fields(record: Any) -> list[str]:
+    """The names of the fields of a dataclass, without those that are internal to `pydantic_ai`."""
+    names = [each.name for each in fields(record)]
+    is_run_state = type(record).__module__.startswith("pydantic_ai._")
+    return [name for name in names if name.startswith(_PUBLIC_STATE)] if is_run_state else names
+
+
 def is_model(value: Any) -> bool:
     """Whether a value may be stored with its class."""
     return hasattr(value, "model_dump") or _is_agent_record(type(value))
@@ -75,7 +87,10 @@ def with_class(value: Any) -> Any:
         value = with_class({getattr(declared.get(name), "alias", None) or name: each for name, each in given.items()})
     elif _is_agent_record(kind):
         public = [name for name in getattr(value, "__dict__", ()) if not name.startswith("_")]
-        value = with_class({name: getattr(value, name) for name in [*(each.name for each in fields(kind)), *public]})
+        parts = {name: getattr(value, name) for name in [*stored_fields(value), *public]}
+        if is_dataclass(state := parts.get(_RUN_STATE)):
+            parts[_RUN_STATE] = {name: getattr(state, name) for name in stored_fields(state)}
+        value = with_class(parts)
     elif hasattr(value, "model_dump"):
         value = value.model_dump(mode="json", by_alias=True)
     return {CLASS_KEY: name_of(without_parameters(kind)), "fields": value}
@@ -93,15 +108,24 @@ def with_models(plain: Any) -> Any:  # noqa: PLR0911 - one for each kind of valu
     if is_api_model(kind):
         return kind.model_construct(**with_models(given))
     if _is_agent_record(kind):
-        record = object.__new__(kind)
-        defaults = {each.name: each.default_factory() for each in fields(kind) if callable(each.default_factory)}
-        for name, each in (defaults | with_models(given)).items():
-            object.__setattr__(record, name, each)
-        return record
+        return _agent_record(kind, given)
     if issubclass(kind, list) and kind.__module__.startswith("pydantic_ai."):
         return kind(given)
     data = msgspec.json.encode(given)
     return kind.model_validate_json(data) if hasattr(kind, "model_dump") else msgspec.json.decode(data, type=kind)
+
+
+def _agent_record(kind: type, given: dict[str, Any]) -> Any:
+    """Make a dataclass of `pydantic_ai` from the JSON of its fields. Fields that are not given get their defaults."""
+    record, given = object.__new__(kind), dict(given)
+    values = {each.name: each.default_factory() for each in fields(kind) if callable(each.default_factory)}
+    if _RUN_STATE in values and isinstance(state := given.pop(_RUN_STATE, None), dict):
+        state = state["fields"] if CLASS_KEY in state else state  # version 0.8 stored all of it, with its class
+        for name in state.keys() & stored_fields(values[_RUN_STATE]):
+            setattr(values[_RUN_STATE], name, with_models(state[name]))
+    for name, each in (values | with_models(given)).items():
+        object.__setattr__(record, name, each)
+    return record
 
 
 def check_classes(plain: Any, kind: Any) -> None:

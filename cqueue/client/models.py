@@ -172,6 +172,7 @@ class Explanation(Struct, frozen=True):
     paused_queues: the paused queues that hold up the children for which the job waits.
     held_by: the ids of the oldest running jobs that use up the concurrency limit at which the job waits.
     refusal: why the jobs that this job adds were refused, with the name of the quota or limit.
+    parked: why the job is parked.
     """
 
     id: int
@@ -186,6 +187,7 @@ class Explanation(Struct, frozen=True):
     paused_queues: tuple[str, ...] = ()
     held_by: tuple[int, ...] = ()
     refusal: str | None = None
+    parked: str | None = None
 
 
 class Node(Struct, frozen=True):

@@ -97,6 +97,8 @@ class Criteria(TypedDict, total=False):
     """Only DEAD or dead-lettered waiting jobs that died at or after this time. `queue` then means where they died."""
     asleep: bool
     """True: only jobs that sleep, or wait for an answer."""
+    parked: bool
+    """True: only parked jobs, which the code of their consumers cannot continue."""
     parent_failed: bool
     """True: only BLOCKED jobs that wait for a job which has ended without success, or was purged."""
     parent_id: int
@@ -162,5 +164,7 @@ class Settled(TypedDict, total=False):
     """For `release`: the delay before the job can run again; with `wait_for`, the longest wait."""
     begun: bool
     """For `release`: False says that no work on the job has begun."""
+    parked: str
+    """For `release`: why the consumer's code cannot continue the job."""
     in_seconds: Seconds
     """For `end_lease`: in how many seconds the lease ends."""

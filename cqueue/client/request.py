@@ -62,7 +62,9 @@ class Request(NamedTuple, Generic[T]):
 Seconds = float | timedelta
 WholeSeconds = int | timedelta
 
-_WITH_SECONDS: Final = frozenset(("backoff", "changes", "cleanup_backoff", "enqueue", "job", "jobs", "wait"))
+_WITH_SECONDS: Final = frozenset(
+    ("backoff", "changes", "cleanup_backoff", "defaults", "enqueue", "job", "jobs", "wait")
+)
 """Fields that hold seconds, or contain fields that do, in addition to those whose name ends in "seconds"."""
 
 

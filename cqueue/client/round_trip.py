@@ -18,7 +18,7 @@ from uuid import UUID
 
 import msgspec
 
-from cqueue.client.model_classes import CLASS_KEY, is_api_model, is_model, without_parameters
+from cqueue.client.model_classes import CLASS_KEY, is_api_model, is_model, stored_fields, without_parameters
 from cqueue.client.values import Decode, encode, encode_with_classes, has_classes, is_text, rewritten
 
 _SCALARS: Final = frozenset((str, int, float, bool, type(None)))
@@ -140,7 +140,7 @@ def _may_differ(sent: Any, arrived: Any, *, may_convert: bool) -> bool:
 def _field_names(record: Any) -> Iterable[str]:
     """The fields of a dataclass, a struct or a pydantic model; none for other values."""
     if is_dataclass(record):
-        return [field.name for field in fields(record)]
+        return stored_fields(record)
     return [*getattr(record, "__struct_fields__", ()), *getattr(type(record), "model_fields", ())]
 
 

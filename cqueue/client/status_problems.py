@@ -87,6 +87,10 @@ KINDS: Final = {
     "push_failing": Kind("warning", "queue", "Push target failing",
         "The push target does not accept jobs: {detail}.",
         "Repair the target, or correct its settings with `cqueue push`."),
+    "jobs_parked": Kind("warning", "queue", "Jobs parked",
+        "{detail}.",
+        "Deploy code that can continue the jobs, or roll back. The jobs are tried again by themselves, or at once with "
+        "this command.", "update --queue {subject} --parked --delay-seconds 0"),
     "jobs_dead": Kind("warning", "queue", "Jobs died",
         "{count} dead after failing within the last hour.",
         "Fix the cause of the errors, and then redrive or purge the jobs.", "list --errors"),

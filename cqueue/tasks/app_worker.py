@@ -7,7 +7,7 @@ import threading
 from contextlib import suppress
 from functools import partial
 from importlib import import_module
-from typing import Any, Final, Unpack
+from typing import TYPE_CHECKING, Any, Final, Unpack
 
 from cqueue import logs
 from cqueue.client.queues import Timetable
@@ -22,6 +22,14 @@ from cqueue.worker.databases import is_django_set_up
 from cqueue.worker.processes import start
 from cqueue.worker.settings import Connection, WorkerSettings
 from cqueue.worker.worker import Worker
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from cqueue.client.models import Job
+    from cqueue.worker.check import Relatives
+    from cqueue.worker.context import Around
+    from cqueue.worker.findings import Report
 
 log = logs.of(__name__)
 
@@ -86,6 +94,10 @@ class AppWorker(Worker):
             commits.run_worker(run, self._app.client, self._app.django_outbox, until_empty=until_empty)
         else:
             run()
+
+    def _replay(self, jobs: Iterable[Job], relatives: Relatives, report: Report, *around: Around) -> None:
+        # Each replay ends with an exception, so the block drops the calls that a task makes outside of steps.
+        super()._replay(jobs, relatives, report, lambda _job, _context: self._app.collect(), *around)
 
     def _run_with_schedules(self, *, until_empty: bool) -> None:
         has_ended = threading.Event()

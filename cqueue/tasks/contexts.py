@@ -18,7 +18,7 @@ from cqueue.tasks.calls import Call, Handle
 from cqueue.tasks.signatures import result_type
 from cqueue.worker.children import ChildFailed, NewChildren
 from cqueue.worker.context import Context
-from cqueue.worker.outcomes import Dead
+from cqueue.worker.outcomes import Dead, Parked
 from cqueue.worker.step_methods import RetryingSteps, StepMethods
 from cqueue.worker.steps import Retries
 
@@ -39,7 +39,8 @@ class TypedSteps(StepMethods):
 
         Raises:
             Cancelled: the task must stop.
-            Dead: the result cannot be stored or does not fit the function's annotation, or the name is used twice.
+            Dead: the result cannot be stored, or the name is used twice.
+            Parked: the stored result does not fit the function's annotation.
         """
         kind = self._expect(name, function)
         return cast("T", self._own_steps().convert(name, self._step(name, partial(function, *args, **kwargs)), kind))
@@ -128,7 +129,7 @@ class TaskContext(TypedSteps, Context):
             try:
                 return call.task.signature().decode_result(encode(outcome))
             except msgspec.ValidationError as error:
-                raise Dead(
+                raise Parked(
                     f"the result of {call.task.name}() in the step {name} does not match the task's return annotation:"
                     f" {error}"
                 ) from None

@@ -13,15 +13,18 @@ from typing import Any, Final, Union, get_args, get_origin, get_type_hints
 import msgspec
 from msgspec import Raw
 
+from cqueue.client.job_fields import Job
 from cqueue.client.model_classes import check_classes
 from cqueue.client.round_trip import Changed, encode_checked
 from cqueue.client.values import Decode, check_decodable, decoder_of, encode, has_classes
-from cqueue.worker.outcomes import Dead
+from cqueue.worker.outcomes import Dead, Parked
 
 _EMPTY: Final = inspect.Parameter.empty
 _EXACT: Final = frozenset((str, int, bool))
 _UNFIT: Final = (msgspec.MsgspecError, TypeError, ValueError, OverflowError)
 """What a conversion raises for a value that does not fit."""
+UNKNOWN_ARGUMENT_S: Final = 600
+"""How long a call with an unknown argument is parked, so that a rolling deployment can bring a worker that knows it."""
 
 
 class Signature:
@@ -131,6 +134,26 @@ class Signature:
             except _UNFIT as error:
                 raise Dead(self._unfit(name, error)) from None
         return arguments
+
+    def arguments_of_job(self, job: Job) -> dict[str, Any]:
+        """Decode the arguments of a job that is about to run.
+
+        Raises:
+            Parked: they do not fit, and the job has stored work. Or newer code may know an argument that this lacks.
+            Dead: they do not fit otherwise.
+        """
+        try:
+            return self.arguments_of(job.payload)
+        except Dead as unfit:
+            if job.steps or job.step_errors or job.waits:
+                raise Parked(str(unfit)) from None
+            is_unknown = self._rest is None and isinstance(job.payload, dict) and job.payload.keys() - self._decoders
+            parked_s = (job.parked.tried_at - job.parked.since).total_seconds() if job.parked else 0
+            if not is_unknown or parked_s >= UNKNOWN_ARGUMENT_S:
+                raise
+            parked = Parked(str(unfit))
+            parked.fields["delay_seconds"] = UNKNOWN_ARGUMENT_S - parked_s
+            raise parked from None
 
     def checked(self, result: Any) -> Any:
         """Return a task's result, after a check that JSON does not silently change it, as it does a `SecretStr`.

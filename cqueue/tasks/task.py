@@ -19,6 +19,7 @@ from cqueue.tasks.calls import Handle as Handle  # noqa: PLC0414
 from cqueue.tasks.calls import TaskOfCall
 from cqueue.tasks.cleanups import clean_up
 from cqueue.tasks.contexts import TaskContext, current
+from cqueue.tasks.defaults import Defaults
 from cqueue.tasks.producer import OnCommit, Producer
 from cqueue.tasks.signatures import Signature
 from cqueue.tasks.unsent import with_parent_ids
@@ -222,18 +223,26 @@ class BaseTask(Generic[P, T]):
             TypeError: the function cannot be a task.
         """
         function, running = self.function, self.running
-        arguments_of, checked = self.signature().arguments_of, self.signature().checked
+        arguments_of, checked = self.signature().arguments_of_job, self.signature().checked
+        defaults = Defaults(self.name, self.options)
 
         # The worker gives each job its own context variables, so `current` needs no reset.
         def run(job: Job, context: TaskContext) -> Any:
             current.set(context)
             is_cleanup = job.cleanup_of is not None
-            return _then(
-                clean_up(function, context, tasks) if is_cleanup else function(**arguments_of(job.payload)), checked
-            )
+            return _then(clean_up(function, context, tasks) if is_cleanup else function(**arguments_of(job)), checked)
 
-        async def prepare(job: Job, _context: TaskContext) -> Any:
-            (item,) = arguments_of(job.payload).values()
+        def run_with_defaults(job: Job, context: TaskContext) -> Any:
+            defaults.store(context)
+            return run(job, context)
+
+        async def run_async_with_defaults(job: Job, context: TaskContext) -> Any:
+            await defaults.store_async(context)
+            return await run(job, context)
+
+        async def prepare(job: Job, context: TaskContext) -> Any:
+            await defaults.store_async(context)
+            (item,) = arguments_of(job).values()
             return item
 
         def check_item(result: Any) -> Any:
@@ -255,11 +264,13 @@ class BaseTask(Generic[P, T]):
             final=running.final,
             context_class=TaskContext,
             interrupt=running.interrupt,
+            read_arguments=lambda job: job.cleanup_of or arguments_of(job),
         )
         if running.batch:
             batching = Batching(run_batch, is_async(function), running.batch, running.wait_s, _BatchTaskContext)
             return entry(prepare, is_async=True, batching=batching)
-        return entry(run, is_async=is_async(function))
+        with_defaults = run_async_with_defaults if is_async(function) else run_with_defaults
+        return entry(with_defaults if defaults else run, is_async=is_async(function))
 
 
 @lru_cache(1_000)

@@ -22,14 +22,14 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from cqueue.client.job_fields import TYPE_DEFAULT, NewJob, Step
-from cqueue.client.models import Job, Tally
+from cqueue.client.models import Job, Page, Tally
 from cqueue.client.request import Seconds, encode_fields
 from cqueue.client.values import encode
 from cqueue.error_lines import last_line
-from cqueue.worker.outcomes import Dead, Wait, summary_of
+from cqueue.worker.outcomes import Dead, Parked, Wait, summary_of
 from cqueue.worker.step_callers import Caller, Returned
 from cqueue.worker.steps import Steps
-from cqueue.worker.stored_steps import NAME_CHARS_MAX
+from cqueue.worker.stored_steps import part_name
 from cqueue.worker.waits import wait_seconds
 
 CHILDREN_MAX: Final = 10_000
@@ -128,6 +128,12 @@ class Child(NamedTuple):
         return self.job is not None and self.job.status == "CONCLUDED" and self.job.dead_letter_source is None
 
 
+def children_in(page: Page) -> list[Child]:
+    """The children on a page of a list of children, in their order, with those that are no longer kept."""
+    found = [*(Child(job.id, job) for job in page.jobs), *(Child(job_id, None) for job_id in page.gone)]
+    return sorted(found, key=lambda child: child.id)
+
+
 class NewChildren(NamedTuple):
     """The children that a handler passes to `gather`.
 
@@ -209,7 +215,7 @@ def check_all(children: Sequence[Child], timed_out_at: datetime | None, room_byt
 
 
 def check_same(name: str, news: NewChildren, children: Sequence[Child]) -> None:
-    """Raise `Dead` if the jobs that a handler passes to `gather` ask for other work than the stored children do."""
+    """Raise `Parked` if the jobs that a handler passes to `gather` ask for other work than the stored children do."""
     pairs = [*zip(map(_decode_new, news.jobs), children, strict=False)]
     changed = {
         at: (_sorted_json(job.payload), _sorted_json(new.payload))
@@ -228,7 +234,7 @@ def check_same(name: str, news: NewChildren, children: Sequence[Child]) -> None:
             or _agree(job.payload, news.without_defaults(at, new.payload))
         )
         if has_moved or not is_same:
-            raise Dead(
+            raise Parked(
                 f"the list of child jobs of the step {name} has changed on replay: the child at position {at} now"
                 f" differs in type or payload from job {child_id}. Build the list in an earlier step, or redrive the"
                 " job from this step"
@@ -260,19 +266,27 @@ def outcomes_of(name: str, children: Sequence[Child], failed: FailedPositions | 
     """The result or the `ChildFailed` of each child, as the handler got them the first time.
 
     Raises:
-        Dead: a child that is stored as successful has no result. It was purged.
+        Parked: a child that is stored as successful has no result. It was purged.
     """
     outcomes, reasons = [], {} if failed is None else failed.by_position()
     for at, child in enumerate(children):
         if at in reasons:
             outcomes.append(ChildFailed(child.id, at, child.job, reasons[at]))
         elif child.job is None or not child.has_result:
-            raise Dead(
+            raise Parked(
                 f"job {child.id}, a child of the step {name}, has no result: redrive the parent job from this step"
             )
         else:
             outcomes.append(child.job.result)
     return outcomes
+
+
+def outcomes_so_far(children: Sequence[Child]) -> list[Any]:
+    """The result of each child that has one, and a `ChildFailed` for each other child."""
+    return [
+        child.job.result if child.job and child.has_result else ChildFailed(child.id, at, child.job)
+        for at, child in enumerate(children)
+    ]
 
 
 async def gather(  # noqa: PLR0917 - `partial` fills them in
@@ -289,18 +303,20 @@ async def gather(  # noqa: PLR0917 - `partial` fills them in
         Cancelled, Dead, GivenBack, Suspended: the attempt ends.
         ValueError: the name is invalid, or `timeout` is too long.
     """
-    timeout_name = _part_name(name, "timeout")
+    timeout_name = part_name(name, "timeout")
     wait: Wait = {"names": [name] if timeout is None else [name, timeout_name], "seconds": wait_seconds(timeout)}
     with steps.flow.guarded(name):
         children = await _children(steps, request, wait, news, caller)
         check_same(name, news, children)
+        if steps.flow.is_check:  # The results would be converted only after a new step.
+            news.convert(outcomes_so_far(children))
     timed_out = steps.stored.results.get(timeout_name)
     room_bytes = REASONS_BYTES_MAX - len(encode(list(steps.stored.errors.values())))
     check = partial(check_all, children, timed_out.at if timed_out else None, room_bytes)
-    failed = (await steps.step(_part_name(name, "gathered"), check, None, caller)).error
+    failed = (await steps.step(part_name(name, "gathered"), check, None, caller)).error
     with steps.flow.guarded(name):
         if failed is not None and not isinstance(failed, FailedPositions):
-            raise Dead(
+            raise Parked(
                 f"cannot replay the step {name}: its failed children were recorded by a worker in another language"
             )
         outcomes = news.convert(outcomes_of(name, children, failed))
@@ -316,27 +332,26 @@ async def _children(
 ) -> list[Child]:
     """Add the child jobs that are missing, and return all children. Suspends the job until its `wait` has ended."""
     stored, flow, name, jobs = steps.stored, steps.flow, wait["names"][0], news.jobs
-    step, gathered = stored.results.get(name), _part_name(name, "gathered")
-    steps.ask_for(name, is_taken=step is not None and not step.has_children)
+    step, gathered = stored.results.get(name), part_name(name, "gathered")
+    steps.ask_for(name, is_gather=True)
     added = 0 if step is None else sum(last - first + 1 for first, last in step.value)
     position = (
         stored.position_of(stored.errors[gathered]) if gathered in stored.errors else stored.positions.get(gathered)
     )
     lengths = {each.name for each in stored.results.values() if _is_length(name, each)}
-    for each in lengths:
-        stored.unasked.pop(each, None)
+    stored.reach(*lengths, part_name(name, "timeout"))
     # Version 0.6 stored no length, and added children in full requests.
     is_begun = length_name(name, len(jobs)) in lengths if lengths else added % REPORT_JOBS_MAX == 0
     if added > len(jobs) or (added < len(jobs) and (position is not None or (added and not is_begun))):
-        raise Dead(
+        raise Parked(
             f"the step {name} has {added:,} children, but the handler now passes {len(jobs):,} on replay. Build the"
             " list of child jobs in an earlier step, so that it cannot change"
         )
     if not jobs:
         return []
     if step is None:
-        await stored.check_new(wait["names"], caller)
-    must_read = position is not None or _part_name(name, "timeout") in stored.results
+        await flow.check_new(wait["names"], caller)
+    must_read = position is not None or part_name(name, "timeout") in stored.results
     flow.reading.update([position] if position else [])
     try:
         with flow.adding(name):
@@ -356,12 +371,8 @@ async def _children(
 
 def length_name(name: str, length: int) -> str:
     """The name of the step which stores that the handler has begun to add a list of so many children."""
-    return _part_name(name, f"of-{length}")
+    return part_name(name, f"of-{length}")
 
 
 def _is_length(name: str, step: Step) -> bool:
-    return step.value_json.isdigit() and step.name == _part_name(name, f"of-{step.value_json.decode()}")
-
-
-def _part_name(name: str, part: str) -> str:
-    return f"{name}#{part}"[-NAME_CHARS_MAX:]
+    return step.value_json.isdigit() and step.name == part_name(name, f"of-{step.value_json.decode()}")

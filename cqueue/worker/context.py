@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import partial
 from inspect import iscoroutinefunction
-from typing import Any, Final, Literal, NamedTuple, NoReturn, Protocol, TypeVar, cast
+from typing import Any, Final, Literal, NamedTuple, Protocol, TypeVar, cast
 
 from cqueue import logs
 from cqueue.client.job_fields import NewJob
@@ -77,6 +77,9 @@ class Link(Protocol):
     def gather_children(self, slot: int, job: Job | None, wanted: Gathering) -> Future[list[Child] | None]:
         """Add the child jobs that are missing. The future has all children once they have ended, or else None."""
 
+    def store_defaults(self, slot: int, job: Job | None, defaults: Mapping[str, Any]) -> Future[None]:
+        """Store the options that a job lacks. Nodes that are too old for that leave the job as it is."""
+
     def read_parents(self, job: Job | None) -> Future[list[Job]]:
         """Start reading the jobs that this job depends on, with their results."""
 
@@ -106,7 +109,11 @@ class NoWorker:
         """Store nothing, and return a future that is done already."""
         return done(result=False)
 
-    def gather_children(self, _slot: int, _job: Job | None, _wanted: Gathering) -> NoReturn:
+    def store_defaults(self, _slot: int, _job: Job | None, _defaults: Mapping[str, Any]) -> Future[None]:
+        """Store nothing, and return a future that is done already."""
+        return done(None)
+
+    def gather_children(self, _slot: int, _job: Job | None, _wanted: Gathering) -> Future[list[Child] | None]:
         """Raise `Dead`, because child jobs need a queue and a worker."""
         raise Dead("child jobs cannot run without a queue and a worker: in a test, run the job with `run_due`")
 
@@ -139,7 +146,7 @@ class Context(StepAndWaitMethods):
     __slots__ = (
         *("_cancelled", "_is_log_due", "_job", "_link", "_log", "_progress", "_sent", "_slot", "_steps"),
         *("_is_in_doubt", "at_time_limit", "firm_reason", "has_seen_doubt", "next_jobs", "result", "used_cost"),
-        "unsent_output",
+        *("max_attempts", "unsent_output"),
     )
 
     def __init__(
@@ -163,6 +170,8 @@ class Context(StepAndWaitMethods):
         """The sum of what the handler has passed to `used`; None if it has passed nothing."""
         self.unsent_output: UnsentOutput | None = None
         """For the worker: what the handler has passed to `write`; None if it has passed nothing."""
+        self.max_attempts = 0
+        """For the worker: the job's `max_attempts` after it has taken defaults; 0 if it has not."""
         self.result: Any = None
         """For middleware, after its `yield`: what the handler has returned."""
         self.at_time_limit: Callable[[], None] | None = None
@@ -325,7 +334,23 @@ class Context(StepAndWaitMethods):
         """For a framework: whether the queue would retry the job if this attempt failed now."""
         job = self._job
         has_advanced = self._steps is not None and self._steps.stored.has_advanced
-        return job is not None and (1 if has_advanced else job.attempt - job.uncounted_attempts) < job.max_attempts
+        if job is None:
+            return False
+        return (1 if has_advanced else job.attempt - job.uncounted_attempts) < (self.max_attempts or job.max_attempts)
+
+    def request_defaults(self, defaults: Mapping[str, Any]) -> Future[None] | None:
+        """For frameworks: start to store those of a handler's options that the job lacks. None: it lacks none.
+
+        defaults: the field of that name in a progress report; see docs/reference/api/jobs.md#report-on-a-job.
+        """
+        job = self.job
+        has_other_attempts = defaults.get("max_attempts", job.max_attempts) != job.max_attempts
+        lacks = (
+            ("on_failure" in defaults and not job.on_failure and not job.cleanup_of)
+            or ("backoff" in defaults and "backoff" not in job.own_values)
+            or (has_other_attempts and "max_attempts" not in job.own_values)
+        )
+        return self._link.store_defaults(self._slot, job, defaults) if lacks and not job.dead_letter_source else None
 
     def forbid_retries(self) -> None:
         """For frameworks: declare that the job will not be retried, so that `is_last_attempt` is True."""
@@ -335,19 +360,24 @@ class Context(StepAndWaitMethods):
         """For frameworks: call `why_not` before the job sleeps or waits. If it returns a text, the job is DEAD."""
         self._own_steps().waits.why_no_wait = why_not
 
+    def only_replay(self) -> Steps:
+        """For `cqueue check`: let the handler end at its first new step. The result shows how far the handler came."""
+        self._own_steps().flow.is_check = True
+        return self._own_steps()
+
     def end_steps(self) -> None:
         """Wait until the steps that still run are stored. The worker calls this in a `finally` around the handler.
 
         Raises:
             Cancelled, Dead, Suspended: a step or wait has ended the attempt, although the handler has caught that.
         """
-        if self._steps is not None:
-            complete(self._steps.end(sys.exception(), sleep_blocking))
+        if self._steps is not None or (self._job is not None and self._job.steps):  # it may have a marker
+            complete(self._own_steps().end(sys.exception(), sleep_blocking))
 
     async def end_steps_async(self) -> None:
         """Wait until the steps that still run are stored. The worker calls this after an `async def` handler."""
-        if self._steps is not None:
-            await self._steps.end(sys.exception(), sleep_to_the_end)
+        if self._steps is not None or (self._job is not None and self._job.steps):
+            await self._own_steps().end(sys.exception(), sleep_to_the_end)
 
     def _own_steps(self) -> Steps:
         if self._steps is None:
@@ -474,6 +504,7 @@ class Entry:
     on_timeout: is called with the job and the error when an attempt fails by its time limit. It must not block.
     may_report: whether the handler has the lease token, and may report the outcome to a node itself.
     interrupt: whether the time limit raises `Cancelled` in a plain function. With None, the worker's setting applies.
+    read_arguments: converts the payload of a job as the handler does, without running it. It raises if that fails.
     """
 
     handler: Callable[[Job, Any], Any]
@@ -486,6 +517,7 @@ class Entry:
     on_timeout: Callable[[Job, str], None] = lambda _job, _error: None
     may_report: bool = False
     interrupt: bool | None = None
+    read_arguments: Callable[[Job], object] = lambda _job: None
 
 
 @dataclass(frozen=True, slots=True)

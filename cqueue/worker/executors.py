@@ -482,6 +482,8 @@ def _ending_of(error: BaseException, attempt: Attempt) -> AttemptOutcome:
         ending = outcomes.raised(error, attempt.entry.final)
         if ending.verb == "fail":
             attempt.log_failure(ending, error)
+        elif "parked" in ending.fields:
+            failures.report_parked(attempt.job, ending.fields["parked"])
         return ending
     if reason != "timed_out":
         return RELEASED  # the queue makes a cancelled job CANCELLED whatever is reported

@@ -51,6 +51,12 @@ def report_job(job: Job, text: str, error: BaseException | None = None, *, is_la
     )
 
 
+def report_parked(job: Job, reason: str) -> None:
+    """Log that a job is parked, unless it was parked for the same reason before."""
+    if job.parked is None or job.parked.reason != reason:
+        log.warning("job_parked", id=job.id, type=job.type, reason=reason)
+
+
 def _is_logged(error: BaseException | None) -> bool:
     return isinstance(error, Retry | Dead) and error.is_logged
 

@@ -2,7 +2,7 @@
 
     conclude    the handler returned
     fail        the handler raised, or exceeded its time limit
-    release     the handler was asked to stop, never started, or waits
+    release     the handler was asked to stop, never started, waits, or cannot continue its job
 
 Outcomes are sent in batches, so each must be valid: results are encoded here, and long errors are cut to their end.
 """
@@ -34,6 +34,10 @@ UPGRADE_S: Final = 300.0
 """How long a job is delayed when the nodes are too old to accept its wait or its delayed release."""
 RETRY_S_MAX: Final = 31_622_400
 """The longest delay of a retry, and the longest wait: 366 days. Source: docs/reference/api/jobs.md#report-on-a-job."""
+PARKED_CHARS_MAX: Final = 1_024
+"""The longest reason for parking a job. Source: docs/reference/api/jobs.md#parked-jobs."""
+PARKED_BEFORE_S: Final = 30.0
+"""How long a job is delayed instead of being parked, if the nodes are too old to park it."""
 PAUSE_S_DEFAULT: Final = 5.0
 PAUSE_S_MIN: Final = 0.1
 """The pause after a throttled job is at least this long, so that `Retry-After: 0` makes no worker spin."""
@@ -96,6 +100,21 @@ class GivenBack(Exception):
         self.in_seconds = in_seconds
         self.fields: dict[str, Any] = {"delay_seconds": in_seconds}
         """The fields of the release."""
+
+
+class Parked(GivenBack):
+    """Raised by steps and waits if the code cannot continue a job, for example because a stored value does not fit.
+
+    The job uses no attempt and starts no clean-up. It is tried again after a growing delay, until other code continues
+    it. A handler may raise this, too.
+
+    reason: why the job cannot continue; operators see it.
+    """
+
+    def __init__(self, reason: str) -> None:
+        super().__init__(PARKED_BEFORE_S)
+        self.args = (reason,)
+        self.fields = {"parked": text_of(reason)[:PARKED_CHARS_MAX] or "the handler gave no reason"}
 
 
 class Throttled(GivenBack):
@@ -206,10 +225,11 @@ def _is_simple(wait: Wait) -> bool:
     return len(wait["names"]) == 1 and wait.keys() == {"names", "seconds"}
 
 
-def plainer(ending: AttemptOutcome) -> AttemptOutcome | None:
+def plainer(ending: AttemptOutcome) -> AttemptOutcome | None:  # noqa: PLR0911 - one for each kind of outcome
     """Simplify an outcome that a node has refused, for another try. Returns None if it cannot be simplified.
 
-    A pause becomes the delay of this one job.
+    A pause becomes the delay of this one job, and so does a parking. But a job that was to be parked only for a limited
+    time dies at once, because older nodes do not tell when that time is over.
     Several waits become one plain wait, if there is one. Any other wait becomes a delayed release, so the next attempt
     waits again. A delayed release, which nodes before version 0.4 do not know, becomes a failure with a long delay. A
     failure first gets a shorter error, and then loses its other fields.
@@ -217,6 +237,9 @@ def plainer(ending: AttemptOutcome) -> AttemptOutcome | None:
     others = dict(ending.fields)
     if "pause_seconds" in others:
         return AttemptOutcome("release", {"delay_seconds": others["pause_seconds"]})
+    if "parked" in others:
+        delayed = AttemptOutcome("release", {"delay_seconds": PARKED_BEFORE_S})
+        return failed(others["parked"], retryable=False) if "delay_seconds" in others else delayed
     if simple := list(filter(_is_simple, others.get("waits", ()))):
         return waiting(simple[:1])
     if "wait_for" in others or "waits" in others:
@@ -247,7 +270,7 @@ def raised(error: BaseException, final: tuple[type[Exception], ...] = ()) -> Att
     """The outcome of a handler that raised `error`. After an exception of a class in `final`, there is no retry."""
     try:
         # A `TaskGroup` raises the exceptions of its tasks as a group.
-        while isinstance(error, BaseExceptionGroup) and error.split(Throttled)[1] is None:
+        while isinstance(error, BaseExceptionGroup) and error.split((Throttled, Parked))[1] is None:
             error = error.exceptions[0]
         return _failed_by(error, final)
     except Exception:  # noqa: BLE001 - the exception's own `__str__` may raise anything

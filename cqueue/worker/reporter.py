@@ -8,7 +8,7 @@ delayed.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
@@ -21,14 +21,14 @@ from cqueue.client import jobs, queries
 from cqueue.client.async_client import pages
 from cqueue.client.job_reader import RawJob, jobs_of, reader_of
 from cqueue.client.models import Job, Outcome
-from cqueue.client.request import Request, reader
+from cqueue.client.request import Request, encode_fields, reader
 from cqueue.client.retry import FOREIGN, NOT_UPGRADED
 from cqueue.client.values import encode
 from cqueue.errors import Refused
 from cqueue.worker import outcomes
 from cqueue.worker.attempts import Attempt, Attempts
-from cqueue.worker.children import REPORT_JOBS_MAX, Child, Gathering, length_name
-from cqueue.worker.courier import NEW_FIELDS, NO_ROOM, REPORT_BYTES_MAX, Courier, Lane, Report, Undelivered
+from cqueue.worker.children import REPORT_JOBS_MAX, Child, Gathering, children_in, length_name
+from cqueue.worker.courier import NEW_FIELDS, NO_ROOM, OLDER_S, REPORT_BYTES_MAX, Courier, Lane, Report, Undelivered
 from cqueue.worker.intake import Intake
 from cqueue.worker.lease_keeper import IDS_EACH
 from cqueue.worker.leases import Leases
@@ -89,6 +89,8 @@ class Reporter:
         """The clusters that have refused to dequeue with a conclude, as older nodes do."""
         self._telling: set[Attempt] = set()
         """The attempts whose progress or log lines are being sent."""
+        self._without_defaults_until_s = 0.0
+        """Until when no defaults are sent, because the nodes were too old for them."""
 
     def _add(self, kind: str, report: Report) -> None:
         key = kind, report.attempt.job.id // IDS_EACH
@@ -287,6 +289,27 @@ class Reporter:
             raise Cancelled("lease_lost")
         return "step_errors" in line
 
+    def store_defaults(self, slot: int, job: Job | None, defaults: Mapping[str, Any]) -> Future[None]:
+        """Store the options that a job lacks, unless the nodes are too old. The future raises `Cancelled` or `Dead`."""
+        return self._run(slot, job, partial(self._store_defaults, defaults))
+
+    async def _store_defaults(self, defaults: Mapping[str, Any], attempt: Attempt) -> None:
+        if self._courier.loop.time() < self._without_defaults_until_s:
+            return
+        # A request of its own, because only that has the job in its response.
+        body = encode_fields({"lease_token": attempt.job.lease_token, "defaults": defaults})
+        try:
+            job = await self._courier.deliver(attempt, jobs.progress(attempt.job)._replace(body=body), "progress")
+        except Undelivered as why:
+            if why.code in LOST:
+                raise Cancelled("lease_lost") from None
+            if why.code != NOT_UPGRADED:
+                raise Dead(f"the options of the task were {why}") from None
+            self._without_defaults_until_s = self._courier.loop.time() + OLDER_S
+        else:
+            attempt.context.max_attempts = job.max_attempts
+            self._leases.answered(attempt, Outcome(job.id, cancel_requested=job.cancel_requested))
+
     # -- other jobs --------------------------------------------------------------------------------
 
     async def _conclude_with_jobs(self, attempt: Attempt, fields: dict[str, Any]) -> None:
@@ -352,8 +375,7 @@ class Reporter:
             page = await self._courier.deliver(attempt, request, "children")
             if page.unfinished and not wanted.must_read:
                 return None
-            found = [*(Child(job.id, job) for job in page.jobs), *(Child(job_id, None) for job_id in page.gone)]
-            children += sorted(found, key=lambda child: child.id)
+            children += children_in(page)
             if (cursor := page.next) is None:
                 return children
 

@@ -8,14 +8,18 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any, Final, Protocol
 
-from cqueue.worker.outcomes import Cancelled, Dead, GivenBack, Suspended
+from cqueue.worker.markers import missed_markers, parked_at
+from cqueue.worker.outcomes import Cancelled, Dead, GivenBack, Parked, Suspended
 from cqueue.worker.step_callers import POLL_S, Caller, Position, is_branch
-from cqueue.worker.stored_steps import NAME_CHARS_MAX
+from cqueue.worker.stored_steps import NAME_CHARS_MAX, StoredSteps, listed
+
+ASKED_S: Final = 1.0
+"""How long a new step waits for parallel branches to come to the stored steps that have to be replayed first."""
 
 inside: Final[ContextVar[Flow | None]] = ContextVar("cqueue_steps", default=None)
 """The `Flow` of the job while the function of one of its steps runs, to detect nested steps; otherwise None."""
@@ -40,8 +44,15 @@ class Host(Protocol):
 class Flow:
     """Tracks which steps run or are replayed, and which exception ends the attempt."""
 
-    def __init__(self, host: Host) -> None:
-        self.host = host
+    def __init__(self, host: Host, stored: StoredSteps) -> None:
+        self.host, self._stored = host, stored
+        self.is_check = False
+        """Whether the handler is only replayed, by `cqueue check`. Its first new step then ends it, as a wait does."""
+        self.new_names: list[str] = []
+        """The steps and waits that the handler has come to, and for which the job has no outcome."""
+        self.has_branches = False
+        """Whether two steps or waits were under way at the same time."""
+        self._under_way: list[None] = []
         self.asked: set[str] = set()
         """The steps that run, or have returned."""
         self.running: set[str] = set()
@@ -64,6 +75,38 @@ class Flow:
         """Make the job DEAD, unless the attempt is ending already, and return the exception to raise."""
         self.left = self.left or Dead(error)
         return self.left
+
+    def park(self, reason: str) -> BaseException:
+        """Park the job, unless the attempt is ending already, and return the exception to raise."""
+        self.left = self.left or Parked(reason)
+        return self.left
+
+    async def check_new(self, names: Sequence[str], caller: Caller) -> None:
+        """Let a new step or wait begin, once the handler has come to all stored steps that it must not skip.
+
+        Raises:
+            Dead: see `StoredSteps.count_new`.
+            Parked: the handler has skipped a marker, or a step that version 0.5 has stored. That version stored no
+                errors, so a step that looks new may have failed then, and must not run again.
+        """
+        stored = self._stored
+        stored.count_new(names)
+        self.new_names += names
+        for polls_left in range(round(ASKED_S / POLL_S), -1, -1):
+            markers = missed_markers(stored)
+            old = [name for name in stored.unreached() if name in stored.of_old_workers]
+            if not (markers or old):
+                return
+            if not polls_left or not (old or self.has_branches or any(each.in_branch for each in markers.values())):
+                break
+            with self.adding(names[0]):
+                await caller.sleep(POLL_S)
+        if markers:
+            raise parked_at(next(iter(markers)), f"would begin the step {names[0]}")
+        raise Parked(
+            f"the code no longer matches this job's stored steps: the handler called the new step {names[0]} without "
+            f"first calling {listed(old)}, which an earlier attempt has stored"
+        )
 
     def writing_step(self) -> str:
         """The step to which output belongs that is written here and now; "" outside of steps.
@@ -91,6 +134,8 @@ class Flow:
         if not names or not all(map(_is_name, names)):
             raise ValueError(f"name: expected 1 to {NAME_CHARS_MAX} printable characters")
         self.dealt_with.add(id(sys.exception()))
+        self.has_branches = self.has_branches or bool(self._under_way) or is_branch()
+        self._under_way.append(None)
         try:
             if self.host.reason is not None:
                 raise Cancelled(self.host.reason)  # noqa: TRY301
@@ -106,6 +151,8 @@ class Flow:
         except (Dead, Suspended, GivenBack) as error:
             self.left = self.left or error
             raise
+        finally:
+            self._under_way.pop()
 
     @contextmanager
     def adding(self, name: str) -> Iterator[None]:

@@ -54,7 +54,7 @@ class StepMethods:
         """Call a function and store its result, as `step` does, and return the result converted to the type `kind`.
 
         Raises:
-            Dead: the result does not fit `kind`. The result stays stored, so the function does not run again.
+            Parked: the result does not fit `kind`. The result stays stored, so the function does not run again.
         """
         self._own_steps().encoders[name] = partial(_encode_as, kind)
         return self._own_steps().convert(name, self._step(name, partial(function, *args, **kwargs)), kind)
@@ -108,6 +108,23 @@ class StepAndWaitMethods(StepMethods):
         on: the exceptions to retry. `Retry` is always retried, and `Dead` never.
         """
         return RetryingSteps(self._own_steps(), Retries(max_attempts, backoff or {}, on))
+
+    def patched(self, change: str, *, deprecated: bool = False) -> bool:
+        """Whether the job takes the new path of a change in your code: `if context.patched("fraud-check"): …`.
+
+        This is false for a job that had passed this place before the change, and true for all other jobs. These store a
+        marker, and are parked by code that does not come to it. Each call with the same name gives the same result.
+
+        deprecated: store a marker that other code may skip. Use this for one release before you remove the call.
+        """
+        steps = self._own_steps()
+        return complete(steps.patched(change, steps.blocking, is_deprecated=deprecated))
+
+    async def patched_async(self, change: str, *, deprecated: bool = False) -> bool:
+        """Whether the job of an `async def` handler takes the new path of a change in your code; see `patched`."""
+        steps = self._own_steps()
+        with steps.branches.quietly():
+            return await steps.patched(change, TaskCaller(steps.branches), is_deprecated=deprecated)
 
     def sleep(self, name: str, duration: Seconds) -> None:
         """Pause the job for `duration`, in seconds or as a `timedelta`, without occupying a worker.
@@ -177,7 +194,8 @@ class StepAndWaitMethods(StepMethods):
 
         Raises:
             ChildrenFailed: some children have ended without a result, and `return_errors` is false.
-            Dead: the queue has refused the children, or they differ from the children stored under this name.
+            Dead: the queue has refused the children.
+            Parked: the children differ from those that are stored under this name.
         """
         steps, news = self._own_steps(), self._children_of(name, jobs)
         returned = complete(gather(steps, self._request_children, name, news, timeout, steps.blocking))

@@ -27,8 +27,9 @@ from cqueue.client.models import Job
 from cqueue.client.request import seconds_of
 from cqueue.client.values import decoder_of, encode, has_classes, well_formed
 from cqueue.worker import outcomes
-from cqueue.worker.outcomes import RETRY_S_MAX, Cancelled, Dead, Retry, Suspended, Throttled, summary_of
-from cqueue.worker.step_callers import BlockingCaller, Branches, Caller, Returned
+from cqueue.worker.markers import Marker, marker_name, missed_markers, parked_at
+from cqueue.worker.outcomes import RETRY_S_MAX, Cancelled, Dead, Parked, Retry, Suspended, Throttled, summary_of
+from cqueue.worker.step_callers import POLL_S, BlockingCaller, Branches, Caller, Returned
 from cqueue.worker.step_errors import ErrorRecord, causes_of, rebuild, record_of
 from cqueue.worker.step_flow import Flow, Host, inside, running_step
 from cqueue.worker.stored_steps import NewStep, StoredSteps, errors_name, listed
@@ -89,11 +90,8 @@ class _Raised(NamedTuple):
     flaw: str | None = None
 
 
-def _unfit(name: str, why: Exception) -> Dead:
-    return Dead(
-        f"the value of the step {name} does not fit its type: {why}. Annotate the step's function with the exact type"
-        " of its result, or let it return only the parts that you need, as a dataclass or as plain JSON"
-    )
+def _unfit(name: str, why: Exception, advice: str) -> str:
+    return f"the value of the step {name} does not fit its type: {why}. {advice}"
 
 
 class Steps:
@@ -101,9 +99,9 @@ class Steps:
 
     def __init__(self, job: Job | None, host: Host, store: Callable[[NewStep], Future[bool]]) -> None:
         self.stored = stored = StoredSteps(job, store)
-        self.flow = Flow(host)
+        self.flow = Flow(host, stored)
         self.waits = Waits(job, stored, self.flow)
-        self._backing_off = {name for name in stored.errors if (name,) in self.waits.begun}
+        self._backing_off = {name for name in stored.errors if (name,) in stored.begun_waits}
         self._added: dict[str, bytes] = {}
         """The JSON of each result that this call of the handler has stored."""
         self.encoders: dict[str, Callable[[Any], bytes]] = {}
@@ -113,6 +111,9 @@ class Steps:
         self._raised: list[_Raised] = []
         self._thrown_in_step: BaseException | None = None
         self._has_run_a_step = False
+        self._has_job = job is not None
+        self._patches: dict[str, Future[bool]] = {}
+        """What `patched` returns for each change. The future is pending while a branch finds that out."""
         self._begun_s = time.monotonic()
         results = [
             stored.positions[name] for name, step in stored.results.items() if step.attempt and not step.has_children
@@ -121,6 +122,8 @@ class Steps:
         self.branches = Branches(lambda: host.firm_reason)
         self.may_retry = True
         """False if a framework will not let this job be retried, even if the job has attempts left."""
+        self.has_passed_error = False
+        """Whether the error of a step has ended the handler."""
 
     # -- steps -------------------------------------------------------------------------------------
 
@@ -130,13 +133,13 @@ class Steps:
         """Return the stored result or error of a step. If there is none, run the function, and store its outcome.
 
         Raises:
-            Cancelled, Dead, Suspended: the attempt ends.
+            Cancelled, Dead, Parked, Suspended: the attempt ends.
             DecodeError: Python cannot represent the stored value.
             ValueError: the name is invalid.
         """
         with self.flow.guarded(name):
             self.ask_for(name)
-            self.stored.unasked.pop(errors_name(name), None)
+            self.stored.reach(errors_name(name))
             try:
                 returned = await self._replay(name, caller) or await self._run(name, function, retries, caller)
                 caller.check()
@@ -147,12 +150,56 @@ class Steps:
             self.flow.asked.discard(name)  # the handler may call it again
         return returned
 
-    def ask_for(self, name: str, *, is_taken: bool = False) -> None:
-        """Record that the handler calls a step or gather. Raises `Dead` if another one has this name."""
-        if is_taken or name in self.flow.asked or self.waits.numbers.ended[name]:
+    def ask_for(self, name: str, *, is_gather: bool = False) -> None:
+        """Record that the handler calls a step or gather.
+
+        Raises:
+            Dead: the handler has another step with this name.
+            Parked: other code has stored something of another kind under this name.
+        """
+        if name in self.flow.asked or self.waits.numbers.ended[name]:
             raise Dead(f"the handler has two steps with the name {name}: give each step a unique name")
+        step = self.stored.results.get(name)
+        if step is not None and (step.timed_out or step.has_children != is_gather):
+            was = "children" if step.has_children else "the end of a wait" if step.timed_out else "a value"
+            now = "gather" if is_gather else "step"
+            raise Parked(f"the job has stored {was} under the name {name}, so a {now} needs another name")
         self.flow.asked.add(name)
-        self.stored.unasked.pop(name, None)
+        self.stored.reach(name)
+
+    async def patched(self, change: str, caller: Caller, *, is_deprecated: bool) -> bool:
+        """Whether the job takes the new path of a change. If so, the job has the change's marker when this returns."""
+        deciding: Future[bool] = Future()
+        while (first := self._patches.setdefault(change, deciding)) is not deciding:
+            if first.done():
+                return first.result()
+            await caller.sleep(POLL_S)
+        try:
+            name = marker_name(change)
+            with self.flow.guarded(change):
+                is_new = name in self.stored.results or not await self._has_passed(name, caller)
+            if is_new:
+                caught = sorted({raised.name for raised in self._raised})
+                marker = Marker(not is_deprecated, self.flow.has_branches, caught)
+                (await self.step(name, lambda: marker, None, caller)).result()
+        except BaseException:
+            del self._patches[change]
+            raise
+        deciding.set_result(is_new)
+        return is_new
+
+    async def _has_passed(self, name: str, caller: Caller) -> bool:
+        """Whether the job has stored work that no branch comes to while this branch stands at the marker `name`."""
+        flow, outcomes = self.flow, None
+        with flow.adding(name):
+            while outcomes != flow.outcomes or flow.replaying or flow.reading:
+                outcomes = flow.outcomes
+                await caller.let_others_begin()
+                if not self.stored.unreached(of_any_handler=True):
+                    return False
+                if flow.has_branches:
+                    await caller.sleep(POLL_S)
+        return bool(self.stored.unreached(of_any_handler=True))
 
     async def _replay(self, name: str, caller: Caller) -> Returned | None:
         """Return the outcome that this call of a step had in an earlier run, or None if the function has to run."""
@@ -194,7 +241,8 @@ class Steps:
         self, name: str, function: Callable[[], object], retries: Retries | None, caller: Caller
     ) -> Returned:
         """Call the function of a step, and store its result. If a failure is to be retried, let the job sleep."""
-        await self.stored.check_new([name], caller)
+        await self.flow.check_new([name], caller)
+        await self.waits.stop_if_check(name, caller)
         while True:
             pause_s = None  # if the backoff has begun earlier, the queue knows when it ends
             if name not in self._backing_off:
@@ -248,8 +296,13 @@ class Steps:
         if name in self.encoders and is_api_model(type(result)) and getattr(result, "_request_id", None):
             data = encode(msgspec.json.decode(data) | {_REQUEST_ID: result._request_id})
         await self.stored.add_result(name, data, caller)
-        if why_unfit is not None:
-            raise _unfit(name, why_unfit)
+        # A value that cannot be decoded parks the job in `convert`. A value that has changed would pass there.
+        if why_unfit is not None and not isinstance(why_unfit, msgspec.ValidationError):
+            advice = (
+                "Annotate the step's function with the exact type of its result, or let it return only the parts that"
+                " you need, as a dataclass or as plain JSON"
+            )
+            raise Dead(_unfit(name, why_unfit, advice))
         self._added[name] = data
         self.flow.outcomes += 1
         return msgspec.json.decode(data)
@@ -258,7 +311,8 @@ class Steps:
         """The JSON value of a step as an instance of `kind`.
 
         Raises:
-            Dead: the value does not fit. It stays stored, so the step does not run again.
+            Parked: the value does not fit. It stays stored, so the step does not run again.
+            Dead: the same, outside of a worker.
         """
         # A client can also send an answer in the place of a step's result. No answer may choose a class.
         is_answer = is_answer or (name in self.stored.results and not self.stored.results[name].attempt)
@@ -266,7 +320,9 @@ class Steps:
         try:
             converted: T = decoder_of(kind, with_classes=not is_answer)(encode(value))
         except (msgspec.ValidationError, TypeError) as error:
-            raise self.flow.dead(str(_unfit(name, error))) from error
+            other_way = "replace the answer" if is_answer else "redrive the job from this step"
+            why = _unfit(name, error, f"Deploy code whose type accepts the stored value, or {other_way}")
+            raise (self.flow.park if self._has_job else self.flow.dead)(why) from error
         if request_id and is_api_model(type(converted)):
             cast("Any", converted)._request_id = request_id
         return converted
@@ -297,8 +353,8 @@ class Steps:
         self.flow.outcomes += 1
 
     def _lacks(self, name: str, attribute: str) -> NoReturn:
-        """Raise `Dead` as the handler reads an attribute that a stored error has lost. A guess could mislead it."""
-        raise self.flow.dead(
+        """Park the job as the handler reads an attribute that a stored error has lost. A guess could mislead it."""
+        raise self.flow.park(
             f"the handler reads the attribute {attribute} of an error from the step {name}, but that attribute could "
             "not be stored. Catch the error inside the step, read the attribute there, and raise an error of your own"
         )
@@ -309,7 +365,8 @@ class Steps:
         """After the handler has ended, with `error` or with None, wait until its running steps are stored.
 
         Raises:
-            Cancelled, Dead, Suspended: a step or wait has raised this. It overrides the handler's own outcome.
+            Cancelled, Dead, Parked, Suspended: a step or wait has raised this, or the handler has ended before a
+                marker. It overrides the handler's own outcome.
         """
         if self.flow.is_over:  # a framework has called this within the handler
             return
@@ -319,10 +376,14 @@ class Steps:
         others = error.split(Suspended)[1] if isinstance(error, BaseExceptionGroup) else error
         gives_way = isinstance(self.flow.left, Suspended) and others is not None and not isinstance(others, Suspended)
         ending = error if self.flow.left is None or gives_way else self.flow.left
-        if ending is None or (isinstance(ending, Cancelled | asyncio.CancelledError) and self.flow.host.reason):
+        is_stopped = isinstance(ending, Cancelled | asyncio.CancelledError) and self.flow.host.reason
+        if (self.flow.left is None or gives_way) and not is_stopped:
+            ending = self._parked_at_marker(error) or ending
+        if ending is None or is_stopped or isinstance(ending, Parked):
             sent = self.stored.send_errors()
         else:
             names = self._passed_errors(ending)
+            self.has_passed_error = bool(names)
             if replayed := self._replayed_throttling(ending, names):
                 self.flow.host.log(
                     "the handler reported throttling because of a stored error from an earlier run, so these steps "
@@ -331,11 +392,10 @@ class Steps:
                 names, ending = replayed, Suspended(min(replayed), 0, [])
             sent = [self.stored.store(NewStep(name, error=b"null")) for name in names]
         await self.flow.until(lambda: all(each.done() for each in sent), sleep)
-        if ending is None and self.stored.unasked:
-            self.flow.host.log(
-                f"the handler finished without using these stored steps: {listed(list(self.stored.unasked))}"
-            )
-            if self._has_run_a_step and (skipped := self.stored.unasked_results()):
+        if ending is None and (unused := self.stored.unused()):
+            self.flow.host.log(f"the handler finished without using these stored steps: {listed(unused)}")
+            skipped = [name for name, step in self.stored.results.items() if step.attempt and name in unused]
+            if self._has_run_a_step and skipped:
                 logs.warn_once(
                     log,
                     "stored_steps_skipped",
@@ -344,6 +404,15 @@ class Steps:
                 )
         if ending is not None and ending is not error:
             raise ending
+
+    def _parked_at_marker(self, error: BaseException | None) -> Parked | None:
+        """The exception that parks the job if the handler has ended, with `error` or None, before a required marker.
+
+        After an error, the markers of branches do not count: the error may have cut such a branch short.
+        """
+        instead = "would conclude the job" if error is None else f"would end the attempt with {summary_of(error)}"
+        missed = [name for name, each in missed_markers(self.stored).items() if error is None or not each.in_branch]
+        return parked_at(missed[0], instead) if missed and not isinstance(error, Parked) else None
 
     def _replayed_throttling(self, ending: BaseException, passed: set[str]) -> set[str]:
         """The steps whose stored errors may have made the handler raise `Throttled` without calling its provider.
@@ -363,7 +432,7 @@ class Steps:
         """The names of the steps whose errors have caused the exception `ending`, and which have to run again.
 
         Raises:
-            Dead: such an error could not be rebuilt as its stored class, which the handler might have caught.
+            Parked: such an error could not be rebuilt as its stored class, which the handler might have caught.
         """
         causes = {id(cause) for cause in causes_of(ending)}
         # `except TimeoutError: raise Retry` asks for just that, although another branch may have stored the error.
@@ -376,9 +445,9 @@ class Steps:
         for name, error, flaw in passed:
             if flaw is not None:
                 record = self.stored.errors.get(name) or self.stored.errors[errors_name(name)]
-                raise Dead(
+                raise Parked(
                     f"the step {name} failed in an earlier run with {record.kind} ({record.message}), and the handler"
-                    f" caught the error. That error cannot be rebuilt for the replay: {flaw}. Fix the code and redrive"
-                    " the job, or redrive the job from this step to run the step again"
+                    f" caught the error. That error cannot be rebuilt for the replay: {flaw}. Fix the code, or redrive"
+                    " the job from this step to run the step again"
                 ) from error
         return {raised.name for raised in passed} & self.stored.errors.keys()

@@ -3,22 +3,21 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
+from itertools import chain, count
 from typing import Final, NamedTuple, NoReturn
 
 from cqueue.client.models import Job
 from cqueue.client.values import encode
 from cqueue.worker.outcomes import Dead
-from cqueue.worker.step_callers import POLL_S, Caller, Position
+from cqueue.worker.step_callers import Caller, Position
 from cqueue.worker.step_errors import ErrorRecord, read_record
 
 STEPS_MAX: Final = 1_000
 STEP_LIMITS: Final = "a job can store at most 1,000 steps, of at most max_steps_bytes in total (16 MiB by default)"
 NAME_CHARS_MAX: Final = 128
 """The longest name of a step. Source: docs/reference/api/jobs.md#report-on-a-job."""
-ASKED_S: Final = 1.0
-"""How long a new step waits for parallel branches to replay all steps that a worker of version 0.5 has stored."""
 NAMED_MAX: Final = 10
 """How many names of steps an error or a log line lists at most."""
 
@@ -50,11 +49,15 @@ class StoredSteps:
         self.errors = {each.name: read_record(each.error) for each in errors}
         """The last error of each step, by the step's name, or by `NAME#errors` if the step has a result by now."""
         self._newest = next(reversed(self.results), "")
-        is_own = job is not None and job.dead_letter_source is None  # dead letters may have another handler
-        of_handler = [*(step.name for step in steps if not step.timed_out), *self.errors]
-        self.unasked = dict.fromkeys(of_handler if is_own else ())
-        """The names of the stored results, errors and answers that this call of the handler has not asked for."""
-        self._of_old_workers = {step.name for step in steps if step.attempt and not step.with_errors}
+        self._is_own = job is not None and job.dead_letter_source is None
+        """Whether the steps are those of this handler. A dead letter may have another one, which ignores the steps."""
+        self.begun_waits = [] if job is None else [wait.names for wait in job.waits]
+        """The names of each wait that an earlier call of the handler has begun, and that has not ended."""
+        self._work = dict.fromkeys(self._names_of_work())
+        self._unasked = self._work | dict.fromkeys(self.results)
+        """The names of the stored work and of the early answers that this call of the handler has not come to."""
+        self.of_old_workers = {step.name for step in steps if step.attempt and not step.with_errors}
+        """The results that version 0.5 has stored."""
         self._names = {*self.results, *self.errors}
         """All names that count for `STEPS_MAX`."""
         self._unsent: dict[str, NewStep] = {}
@@ -68,30 +71,44 @@ class StoredSteps:
         """The last error of a step, even if the step has a result by now."""
         return self.errors.get(name) or self.errors.get(errors_name(name))
 
-    def unasked_results(self) -> list[str]:
-        """The names in `unasked` that are neither errors nor answers."""
-        return [name for name, step in self.results.items() if step.attempt and name in self.unasked]
+    def _names_of_work(self) -> Iterator[str]:
+        """Yield the names of all that shows how far the handler has come. An answer that came early shows nothing."""
+        yield from (name for name, step in self.results.items() if step.attempt or step.timed_out or step.was_awaited)
+        yield from self.errors
+        for name in chain(*self.begun_waits):
+            if name not in self.errors and not (name in self.results and self.results[name].has_children):
+                yield next(each for number in count(1) if (each := numbered(name, number)) not in self.results)
+
+    def reach(self, *names: str) -> None:
+        """Record that the handler has come to the steps or waits with these names."""
+        for name in names:
+            self._is_own = self._is_own or name in self._work
+            self._unasked.pop(name, None)
+
+    def unreached(self, *, of_any_handler: bool = False) -> list[str]:
+        """The names of the stored work that this call of the handler has not come to yet, oldest first."""
+        return [name for name in list(self._unasked) if name in self._work] if self._is_own or of_any_handler else []
+
+    def has_begun(self, name: str) -> bool:
+        """Whether an earlier call of the handler has come to this step or wait, or to the gather that it belongs to."""
+        return name in self._work or name.removesuffix("#gathered") in self._work
+
+    def unused(self) -> list[str]:
+        """The names of the stored results, errors and answers that this call of the handler has not asked for."""
+        stored = {*self.errors, *(name for name, step in self.results.items() if not step.timed_out)}
+        return [name for name in list(self._unasked) if name in stored] if self._is_own else []
 
     def position_of(self, record: ErrorRecord) -> Position:
         """The position of an error in the order of stored outcomes."""
         return self.positions.get(record.after, (-1, 0))[0], record.number + 1
 
-    async def check_new(self, names: Sequence[str], caller: Caller) -> None:
-        """Raise `Dead` if a new step is one too many, or if the handler has skipped steps that version 0.5 stored."""
+    def count_new(self, names: Sequence[str]) -> None:
+        """Count new steps or waits. Raises `Dead` if they are too many, or if a clean-up undoes the job's work."""
         if self._job is not None and self._job.cleanup_id:
             refuse_undone(self._job)
         self._names.update(names)
         if len(self._names) > STEPS_MAX:
             raise Dead(f"the step {names[0]} exceeds a job's step limit of {STEPS_MAX:,}")
-        # Version 0.5 stored no errors. So a step that looks new may have failed then, and must not run again.
-        for _ in range(round(ASKED_S / POLL_S)):
-            if not (unasked := [name for name in list(self.unasked) if name in self._of_old_workers]):
-                return
-            await caller.sleep(POLL_S)
-        raise Dead(
-            f"the code no longer matches this job's stored steps: the handler called the new step {names[0]} without "
-            f"first calling {listed(unasked)}, which an earlier attempt has stored"
-        )
 
     async def add_result(self, name: str, data: bytes, caller: Caller) -> None:
         """Store the JSON of a step's result, and wait until the queue has it."""
@@ -136,7 +153,17 @@ def refuse_undone(job: Job, _context: object = None) -> NoReturn:
 
 def errors_name(name: str) -> str:
     """The name under which a step that has a result keeps the errors of its earlier calls."""
-    return f"{name}#errors"[-NAME_CHARS_MAX:]
+    return part_name(name, "errors")
+
+
+def numbered(name: str, number: int) -> str:
+    """The name under which the n-th wait for `name` stores its outcome. Source: docs/reference/api/jobs.md#steps."""
+    return name if number == 1 else f"{name}#{number}"
+
+
+def part_name(name: str, part: str) -> str:
+    """The name of a step that belongs to the step `name`, such as `NAME#gathered`."""
+    return f"{name}#{part}"[-NAME_CHARS_MAX:]
 
 
 def _is_stored(sent: Future[bool]) -> bool:

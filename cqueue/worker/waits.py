@@ -19,16 +19,18 @@ from typing import Any, Final
 
 from cqueue.client.models import Job
 from cqueue.client.request import Seconds, seconds_of
-from cqueue.worker.outcomes import RETRY_S_MAX, Dead, Wait
+from cqueue.worker.outcomes import RETRY_S_MAX, Dead, Parked, Wait
 from cqueue.worker.step_callers import POLL_S, BlockingCaller, Caller, suspended_class
 from cqueue.worker.step_flow import Flow
-from cqueue.worker.stored_steps import STEPS_MAX, StoredSteps
+from cqueue.worker.stored_steps import STEPS_MAX, StoredSteps, numbered
 
 LOST_RACE_S: Final = 1.0
 """How long a wait that was already open lets other branches reach their next step before the job sleeps again.
 
 The wait may have lost a race against a step, and then must not suspend the handler.
 """
+CHECK_QUIET_S: Final = 0.25
+"""In `cqueue check`, how long other branches get to come to stored work that the handler has not reached yet."""
 
 
 @dataclass(slots=True, eq=False)
@@ -93,8 +95,6 @@ class Waits:
 
     def __init__(self, job: Job | None, stored: StoredSteps, flow: Flow) -> None:
         self._has_job, self._stored, self._flow = job is not None, stored, flow
-        self.begun = {wait.names for wait in job.waits} if job else set()
-        """The names of each wait that an earlier call of the handler has begun."""
         self.numbers = WaitNumbers()
         self._open: list[Wait] = []
         self.why_no_wait: Callable[[], str | None] = lambda: None
@@ -109,36 +109,45 @@ class Waits:
         None means 366 days. Outside of a worker, every wait is over at once.
 
         Raises:
-            Cancelled, Dead, Suspended: the attempt ends.
+            Cancelled, Dead, Parked, Suspended: the attempt ends.
             ValueError: a name is invalid, or `duration` is too long.
         """
         seconds = wait_seconds(duration)
         with self._flow.guarded(*names):
-            if steps := [name for name in names if name in self._flow.asked or name in self._stored.errors]:
-                raise Dead(f"the handler has two steps with the name {steps[0]}: give each step a unique name")
+            for name in names:
+                self._check_is_no_step(name)
             # Only in an event loop can a handler go on without a wait that it has called.
             may_take_over = not is_sleep and not isinstance(caller, BlockingCaller)
             with self.numbers.waiting(names, self._flow.outcomes, may_take_over=may_take_over) as call:
-                outcomes = {_numbered(name, number): name for name, number in call.numbers.items()}
+                outcomes = {numbered(name, number): name for name, number in call.numbers.items()}
                 ended = sorted(outcomes.keys() & self._stored.results.keys(), key=self._stored.positions.__getitem__)
                 if not ended:
-                    await self._stored.check_new(list(outcomes), caller)
+                    self._stored.reach(*outcomes)
+                    await self._flow.check_new(list(outcomes), caller)
                     await self.leave(self._new_wait(call, seconds), caller)
                     return None
                 first = self._stored.results[ended[0]]
-                await self._flow.take_turn(self._stored.positions[first.name], caller)
                 # An answer uses up only its own name, so that the other names can be waited for later.
                 used = (
                     [each for each in ended if self._stored.results[each].timed_out] if first.timed_out else ended[:1]
                 )
+                self._stored.reach(*used)
+                await self._flow.take_turn(self._stored.positions[first.name], caller)
                 self.numbers.end(call, [outcomes[each] for each in used])
-            for each in used:
-                self._stored.unasked.pop(each, None)
             return None if first.timed_out else (outcomes[first.name], first.value)
+
+    def _check_is_no_step(self, name: str) -> None:
+        """Raise `Dead` if the handler also has a step with the name of a wait, or `Parked` if other code had one."""
+        stored = self._stored
+        is_step = name in stored.errors or (name in stored.results and stored.results[name].attempt > 0)
+        if is_step and name not in self._flow.asked and name in stored.unreached(of_any_handler=True):
+            raise Parked(f"the job has stored a step under the name {name}, so a wait needs another name")
+        if name in self._flow.asked or name in stored.errors:
+            raise Dead(f"the handler has two steps with the name {name}: give each step a unique name")
 
     def _new_wait(self, call: WaitCall, seconds: float) -> Wait:
         wait: Wait = {"names": list(call.numbers), "seconds": seconds}
-        earlier = {_numbered(name, at) for name, number in call.numbers.items() for at in range(1, number)}
+        earlier = {numbered(name, at) for name, number in call.numbers.items() for at in range(1, number)}
         if earlier:
             wait["answers_seen"] = sum(
                 not self._stored.results[name].timed_out for name in earlier & self._stored.results.keys()
@@ -153,8 +162,17 @@ class Waits:
             return
         if why_not := self.why_no_wait():
             raise Dead(f"the job cannot wait for {wait['names'][0]}: {why_not}")
+        has_begun = tuple(wait["names"]) in self._stored.begun_waits and "number" not in wait
+        await self._suspend(wait, LOST_RACE_S if has_begun and not self._flow.is_check else 0.0, caller)
+
+    async def stop_if_check(self, name: str, caller: Caller) -> None:
+        """In `cqueue check`, end the handler before it runs the new step `name`."""
+        if self._flow.is_check:
+            await self._suspend({"names": [name], "seconds": 0.0}, 0.0, caller)
+
+    async def _suspend(self, wait: Wait, quiet_s: float, caller: Caller) -> None:
+        """Raise `Suspended` once no branch has run a step, or has got an outcome, for `quiet_s`."""
         self._open.append(wait)
-        quiet_s = LOST_RACE_S if tuple(wait["names"]) in self.begun and "number" not in wait else 0.0
         outcomes, until_s = -1, 0.0
         try:
             while self._flow.left is None:
@@ -162,7 +180,8 @@ class Waits:
                     outcomes, until_s = self._flow.outcomes, time.monotonic() + quiet_s
                 await caller.let_others_begin()
                 self._flow.check_not_over()
-                if self._flow.running or time.monotonic() < until_s:
+                may_reach_more = self._flow.is_check and self._flow.has_branches and self._stored.unreached()
+                if self._flow.running or time.monotonic() < until_s + (CHECK_QUIET_S if may_reach_more else 0.0):
                     await caller.sleep(POLL_S)
                     continue
                 await self._stored.store_errors(caller)
@@ -183,8 +202,3 @@ def wait_seconds(duration: Seconds | None) -> float:
     if not seconds <= RETRY_S_MAX:
         raise ValueError(f"the wait is too long: expected up to {RETRY_S_MAX:,} seconds")
     return seconds
-
-
-def _numbered(name: str, number: int) -> str:
-    """The name under which the n-th wait for `name` stores its outcome. Source: docs/reference/api/jobs.md#steps."""
-    return name if number == 1 else f"{name}#{number}"

@@ -8,13 +8,13 @@ import os
 import socket
 import sys
 import threading
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import replace
 from inspect import signature
 from queue import SimpleQueue
 from types import FunctionType
-from typing import Any, Final, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Final, TypeVar, Unpack, overload
 
 from cqueue import logs, system
 from cqueue.client.options import DequeueOptions
@@ -45,6 +45,11 @@ from cqueue.worker.processes import (
 )
 from cqueue.worker.settings import RANGES, Connection, WorkerSettings, absolute, time_limit_of
 from cqueue.worker.watched_client import WatchedClient
+
+if TYPE_CHECKING:
+    from cqueue.client.models import Job
+    from cqueue.worker.check import Relatives
+    from cqueue.worker.findings import Report
 
 log = logs.of(__name__)
 
@@ -290,6 +295,17 @@ class Worker:
         require_real_threads()
         if self.has_children:
             system.require_unix("A worker with several processes, max_jobs or max_memory_mib")
+
+    def _replay(self, jobs: Iterable[Job], relatives: Relatives, report: Report, *around: Around) -> None:
+        """For `cqueue check`: report what the handlers would do with these jobs, within the middleware `around`."""
+        from cqueue.worker.check import Check  # noqa: PLC0415 - a running worker does not need it
+
+        plan = self._plan(until_empty=False)
+        with opened_if_plain(self._lifespan, plan.cleanup_s, lambda: None) as lifespan:
+            entries = {name: replace(entry, timeout_s=None) for name, entry in self._entries.items()}
+            plan = replace(plan, entries=entries, middleware=[*around, *plan.middleware], lifespan=lifespan)
+            check = Check(databases.with_django(plan, []), relatives, report)
+            start(lambda: asyncio.run(check.run(jobs)), "cqueue-worker").result()
 
     @property
     def has_children(self) -> bool:

@@ -97,7 +97,19 @@ def test_a_task_that_has_gone_on_sees_the_same_failures_again(
     assert handle.result() == ["Decimal('0')", "failed at 1"]
 
 
-@pytest.mark.parametrize("mistake", ["empty before", "mistyped", "in a step", "twice", "unique", "many", "handle"])
+@pytest.mark.usefixtures("still_clock")
+def test_a_list_that_was_empty_before_parks_the_job(app: App, q: LocalQueue, shop: Shop, wording) -> None:
+    @app.task
+    def total() -> None:
+        context().gather("prices", shop.prices(1) if context().job.steps else [])
+        context().sleep("short", 0)
+
+    handle = total.enqueue()
+    q.run_due(app)
+    assert handle.job().parked.reason == wording
+
+
+@pytest.mark.parametrize("mistake", ["mistyped", "in a step", "twice", "unique", "many", "handle"])
 def test_a_mistake_makes_the_job_dead(app: App, q: LocalQueue, shop: Shop, mistake: str, wording) -> None:
     """At its first attempt, as another one would not change anything."""
 
@@ -109,9 +121,6 @@ def test_a_mistake_makes_the_job_dead(app: App, q: LocalQueue, shop: Shop, mista
             "many": [{}] * 10_001,
             "handle": [shop.price.handle(1)],
         }.get(mistake, shop.prices(1))
-        if mistake == "empty before" and not context().job.steps:
-            context().gather("prices", [])
-            context().sleep("short", 0)
         if mistake == "in a step":
             context().step("next", context().enqueue_next, calls)
         for _ in range(2):

@@ -251,10 +251,10 @@ def test_a_change_is_found_in_one_record_of_many(wording) -> None:
     assert str(raised.value) == wording
 
 
-@pytest.mark.parametrize(("given", "status"), [({}, "CONCLUDED"), ({"model": "other"}, "DEAD")])
+@pytest.mark.parametrize(("given", "status"), [({}, "CONCLUDED"), ({"model": "other"}, "SCHEDULED")])
 @pytest.mark.parametrize("library", ["dataclasses", "pydantic"])
 def test_a_changed_default_kills_no_parent(q: LocalQueue, library: str, given: dict[str, str], status: str) -> None:
-    """A parent that asks for another value still dies."""
+    """A parent that asks for another value is parked."""
 
     def deploy(default: str, **fields: str) -> App:
         app, kind = App(), make_dataclass("Request", [("model", str, default)])
@@ -291,7 +291,7 @@ def test_children_without_common_fields_cannot_change_places(app: App, q: LocalQ
     carts.reverse()
     q.answer(handle.id, "go", 1)
     q.run_due(app)
-    assert handle.status() == "DEAD"
+    assert handle.job().parked
 
 
 def test_a_cancel_does_not_wait_for_the_lease_to_need_an_extension(app: App, q: LocalQueue) -> None:

@@ -173,7 +173,7 @@ def test_a_retry_in_an_except_block_is_for_the_step_unless_the_handler_went_on(q
 
 
 @pytest.mark.parametrize("change", ["renamed", "reads"])
-def test_a_job_ends_rather_than_take_another_branch(
+def test_a_job_is_parked_rather_than_take_another_branch(
     q: LocalQueue, monkeypatch: pytest.MonkeyPatch, change: str, wording
 ) -> None:
     """If the class of the error is gone, or the handler reads what was not stored. The error stays."""
@@ -193,8 +193,8 @@ def test_a_job_ends_rather_than_take_another_branch(
     q.answer(job, "transfer", 1)
     worker_of(q, handler).run(until_empty=True)
     job = q.get(job)
-    assert (job.status, effects, len(job.step_errors)) == ("DEAD", ["card"], 1)
-    assert job.errors[0].error.splitlines()[-1] == wording
+    assert (job.status, effects, len(job.step_errors)) == ("SCHEDULED", ["card"], 1)
+    assert job.parked.reason == wording
 
 
 def test_a_step_has_retries_of_its_own(q: LocalQueue) -> None:

@@ -209,7 +209,7 @@ def test_a_step_returns_the_type_that_it_is_given(q: LocalQueue, *, is_async: bo
     assert seen == [receipt, receipt, None, Decimal("0.10")]
 
 
-def test_a_value_that_does_not_fit_its_type_ends_the_job_and_stays(q: LocalQueue, wording) -> None:
+def test_a_value_that_does_not_fit_its_type_parks_the_job_and_stays(q: LocalQueue, wording) -> None:
     """Also if the handler catches the error, which would look like a failure of the step."""
 
     def handler(_job: Job, context: Context) -> None:
@@ -217,8 +217,8 @@ def test_a_value_that_does_not_fit_its_type_ends_the_job_and_stays(q: LocalQueue
             context.step_as("charge", int, str, "R-1")
 
     job = run(q, handler)
-    assert (job.status, job.steps[0].value) == ("DEAD", "R-1")
-    assert job.errors[0].error == wording
+    assert (job.status, job.steps[0].value) == ("SCHEDULED", "R-1")
+    assert job.parked.reason == wording
 
 
 @pytest.mark.parametrize("is_async", [False, True])

@@ -147,7 +147,7 @@ def switch_off(rule: int) -> None:
 
     def as_old_steps(own: Any, *arguments: Any) -> None:
         begin(own, *arguments)
-        own._of_old_workers = set(own.results)
+        own.of_old_workers = set(own.results)
 
     def left_unless_stopped(own: Any, error: Any) -> None:
         own._ending = None if isinstance(error, Cancelled) else error
@@ -157,7 +157,7 @@ def switch_off(rule: int) -> None:
         3: (StoredSteps, "__init__", as_old_steps),
         4: (Flow, "until", lambda *_: steps_not_awaited()),
         5: (Flow, "left", property(lambda own: own._ending, left_unless_stopped)),
-        6: (waits, "_numbered", lambda name, _: name),
+        6: (waits, "numbered", lambda name, _: name),
     }
     if rule in broken:
         setattr(*broken[rule])

@@ -1,0 +1,225 @@
+"""`cqueue check`: tests new code against the unfinished jobs of a cluster or of a backup, before it is deployed."""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack
+from typing import TYPE_CHECKING, Any, Final, Protocol
+
+import click
+
+from cqueue.cli import output
+from cqueue.cli.command import Command, Exit, has_server, needs_server
+from cqueue.cli.job_selection import QUEUE, types_option
+from cqueue.cli.worker import configure_worker, find_worker, module_and_name
+from cqueue.text_output import escaped
+
+if TYPE_CHECKING:
+    from cqueue.client.job_fields import Job, Status
+    from cqueue.client.models import Page
+    from cqueue.client.sync_client import Client
+    from cqueue.worker.children import Child
+    from cqueue.worker.findings import Report
+
+UNFINISHED: Final[tuple[Status, ...]] = ("SCHEDULED", "BLOCKED", "QUEUED", "IN_PROGRESS")
+PAGE_JOBS: Final = 1_000
+GROUPS_MAX: Final = 50
+"""How many groups of findings are printed, unless `--json` asks for all."""
+PROGRESS_S: Final = 5.0
+
+
+@click.command(
+    cls=Command,
+    examples=[
+        ("cqueue check shop.tasks:app", "check the code in this folder against the cluster"),
+        ("cqueue check shop.tasks:app --backup monday.cqueue", "check it against a backup"),
+    ],
+    ends=(Exit.DONE, Exit.REFUSED, Exit.USAGE, Exit.DATA, Exit.UNAVAILABLE, Exit.INTERRUPTED),
+)
+@click.argument("target", metavar="MODULE:NAME")
+@click.option("--backup", metavar="FILE", help="Read the jobs from this backup, instead of from a node.")
+@click.option(
+    "--queue",
+    "queues",
+    multiple=True,
+    type=QUEUE,
+    metavar="NAME",
+    help="Check the jobs of this queue; repeatable. By default, the queues that the worker would take.",
+)
+@types_option
+@click.option(
+    "--accept-changed-steps",
+    is_flag=True,
+    help="Pass even if jobs would go on before they have reached all their stored steps.",
+)
+@click.option(
+    "--node", metavar="URL", help="Nodes, separated by commas; by default, as set in the code or in CQUEUE_NODE."
+)
+@click.option(
+    "--token-file",
+    metavar="FILE",
+    help="File with the token; by default, the token set in the code or in CQUEUE_TOKEN.",
+)
+@click.option("--json", "as_json", is_flag=True, help="Print each group of findings as a line of JSON.")
+def check(
+    target: str,
+    backup: str | None,
+    queues: tuple[str, ...],
+    types: tuple[str, ...],
+    *,
+    accept_changed_steps: bool,
+    as_json: bool,
+    **connection: Any,
+) -> None:
+    """Test new code against the unfinished jobs, before you deploy it.
+
+    NAME is an App or a Worker in MODULE. The command replays each job that has stored steps, up to its first new step.
+    Of the other jobs, it only converts the arguments. It runs no step and changes no job, so the role `viewer` is
+    enough. But code outside of steps does run, and so do the lifespan and the middleware.
+
+    The exit code is 1 if a job would be parked, would fail, has an unknown type, or would go on before it has reached
+    all its stored steps.
+    """
+    from cqueue.client.sync_client import Client  # noqa: PLC0415 - not needed for --help
+    from cqueue.worker.findings import Report  # noqa: PLC0415
+
+    worker, report = find_worker(*module_and_name(target)), Report()
+    configure_worker(worker, **connection)
+    with ExitStack() as stack:
+        source: _Source
+        if backup is None:
+            source = _Nodes(stack.enter_context(Client(*worker.nodes, **worker.connection.credentials)))
+        else:
+            source = _Backup(backup)
+        counts = source.counts()
+        chosen = [name for name in dict.fromkeys(queues or worker.settings["queues"]) if name in counts]
+        jobs = (job for name in chosen for page in _pages(source.jobs(name, types)) for job in page.jobs)
+        worker._replay(_with_progress(jobs, sum([counts[name] for name in chosen])), _Relatives(source), report)
+    _print(report, as_json=as_json)
+    if others := [] if queues else [name for name in counts if name not in chosen]:
+        output.words(f"not checked, because the worker does not take them: the queues {output.first(others, 10)}")
+    is_risky = report.counts["changed_steps"] and not accept_changed_steps
+    if is_risky:
+        output.words(
+            "jobs that go on before they have reached all their stored steps may repeat work, or skip a review: put the"
+            " change behind `patched`, or pass --accept-changed-steps if the change is safe"
+        )
+    if is_risky or report.counts["harmed"]:
+        click.get_current_context().exit(Exit.REFUSED)
+
+
+def _with_progress(jobs: Iterable[Job], total: int) -> Iterator[Job]:
+    """Yield the jobs, and show how many there were: with a bar on a terminal, and otherwise with a line at times."""
+    if sys.stderr.isatty():
+        with click.progressbar(jobs, total, "checking", show_pos=True, file=sys.stderr, update_min_steps=100) as bar:
+            yield from bar
+        return
+    next_s = time.monotonic() + PROGRESS_S
+    for number, job in enumerate(jobs):
+        if time.monotonic() >= next_s:
+            next_s = time.monotonic() + PROGRESS_S
+            output.words(f"read {number:,} of about {total:,} jobs")
+        yield job
+
+
+def _print(report: Report, *, as_json: bool) -> None:
+    groups, unchecked = report.groups(), report.counts["unchecked"]
+    for group in groups if as_json else groups[:GROUPS_MAX]:
+        if as_json:
+            output.line({"type": group.type, **group.finding._asdict(), "jobs": group.jobs, "job_id": group.job_id})
+        else:
+            output.echo(escaped(str(group)))
+    if len(groups) > GROUPS_MAX and not as_json:
+        output.words(f"{len(groups) - GROUPS_MAX:,} more findings are not shown; --json prints all")
+    output.words(f"jobs checked: {report.jobs - unchecked:,}; could not be checked: {unchecked:,}")
+
+
+Pager = Callable[[Any], "Page"]
+"""Reads the page of a list of jobs that follows a cursor, or with None, the first page."""
+
+
+def _pages(read: Pager) -> Iterator[Page]:
+    page = read(None)
+    yield page
+    while page.next is not None:
+        yield (page := read(page.next))
+
+
+class _Source(Protocol):
+    def counts(self) -> dict[str, int]:
+        """The number of unfinished jobs in each queue that has any."""
+
+    def jobs(self, queue: str, types: tuple[str, ...]) -> Pager: ...
+    def children(self, job: Job, name: str) -> Pager: ...
+    def parents(self, job: Job) -> Pager: ...
+
+
+class _Relatives:
+    """Reads all children or parents of a job from a source, for a replay."""
+
+    def __init__(self, source: _Source) -> None:
+        self._source = source
+
+    def children(self, job: Job, name: str) -> list[Child]:
+        from cqueue.worker.children import children_in  # noqa: PLC0415 - as above
+
+        return [child for page in _pages(self._source.children(job, name)) for child in children_in(page)]
+
+    def parents(self, job: Job) -> list[Job]:
+        return [parent for page in _pages(self._source.parents(job)) for parent in page.jobs]
+
+
+class _Nodes:
+    def __init__(self, client: Client) -> None:
+        self._client = client
+
+    def counts(self) -> dict[str, int]:
+        counts = {queue.name: sum([queue.jobs[each] for each in UNFINISHED]) for queue in self._client.iter_queues()}
+        return {name: count for name, count in counts.items() if count}
+
+    def jobs(self, queue: str, types: tuple[str, ...]) -> Pager:
+        list_jobs = self._client.list_jobs
+        return lambda cursor: list_jobs(queue=queue, status=UNFINISHED, type=types, limit=PAGE_JOBS, cursor=cursor)
+
+    def children(self, job: Job, name: str) -> Pager:
+        return lambda cursor: self._client.children(job, name, limit=PAGE_JOBS, cursor=cursor)
+
+    def parents(self, job: Job) -> Pager:
+        return lambda cursor: self._client.parents(job, cursor=cursor)
+
+
+class _Backup:
+    """Answers the same queries from the state in a backup, and converts the jobs as a node would."""
+
+    def __init__(self, file: str) -> None:
+        if not has_server():
+            raise needs_server("cqueue check --backup")
+        from cqueue.cli.backup import read_backup  # noqa: PLC0415 - as above
+        from cqueue.core.types import queries  # noqa: PLC0415 - part of the server
+
+        self._machine, self._queries = read_backup(file)[2], queries
+
+    def counts(self) -> dict[str, int]:
+        queues = self._machine.state.queues.values()
+        return {queue.name: queue.depth + queue.counts["IN_PROGRESS"] for queue in queues if not queue.is_idle}
+
+    def jobs(self, queue: str, types: tuple[str, ...]) -> Pager:
+        return self._pager(lambda after: self._queries.ListJobs(after, 0, PAGE_JOBS, queue, UNFINISHED, types))
+
+    def children(self, job: Job, name: str) -> Pager:
+        return self._pager(lambda after: self._queries.GetChildren(job.id, name, after))
+
+    def parents(self, job: Job) -> Pager:
+        return self._pager(lambda after: self._queries.GetParents(job.id, after))
+
+    def _pager(self, query: Callable[[int], Any]) -> Pager:
+        from cqueue.client.job_reader import read_page  # noqa: PLC0415 - as above
+        from cqueue.web.schemas.job import page_json  # noqa: PLC0415
+
+        def read(cursor: str | None) -> Page:
+            page: Any = self._machine.query(query(int(cursor or 0)))
+            return read_page(page_json(page.jobs, page.next and str(page.next), gone=page.gone))
+
+        return read

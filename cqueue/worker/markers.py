@@ -1,0 +1,60 @@
+"""The markers that `Context.patched` stores as steps, so that older code cannot continue a job of newer code.
+
+The marker of the change `fraud-check` is the step `fraud-check#patched`. packages/javascript/src/markers.ts has the
+same rules, and docs/reference/deployments.md describes them.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+from msgspec import Struct
+
+from cqueue.worker.outcomes import Parked
+from cqueue.worker.stored_steps import StoredSteps, part_name
+
+_PART: Final = "patched"
+
+
+class Marker(Struct):
+    """The stored value of a marker.
+
+    required: whether the job is parked if the code does not reach the marker. A deprecated marker is not required.
+    in_branch: whether the handler had parallel branches, so that another branch may come to a new step first.
+    after_errors: the steps whose errors the handler had caught. If such a step runs again, it may succeed, and lead the
+    handler another way. So the marker is required only while the job has all of these errors from before it.
+    """
+
+    required: bool
+    in_branch: bool = False
+    after_errors: list[str] = []
+
+
+def marker_name(change: str) -> str:
+    """The name of the step that is the marker of a change."""
+    return part_name(change, _PART)
+
+
+def missed_markers(stored: StoredSteps) -> dict[str, Marker]:
+    """The required markers of a job that this call of the handler has not reached yet, by the name of their change."""
+    missed = {}
+    for name in stored.unreached():
+        change, _, part = name.rpartition("#")
+        if part == _PART and name in stored.results:
+            try:
+                marker = msgspec.convert(stored.results[name].value, Marker)
+            except msgspec.ValidationError:  # a step of the program that has such a name
+                continue
+            errors = map(stored.error_of, marker.after_errors)
+            if marker.required and all(each and stored.position_of(each) < stored.positions[name] for each in errors):
+                missed[change] = marker
+    return missed
+
+
+def parked_at(change: str, instead: str) -> Parked:
+    """The exception for a handler that does something else, `instead`, before it has reached a required marker."""
+    return Parked(
+        f"newer code has passed the job through patched({change!r}), but this code {instead} without coming to that"
+        f" marker. Deploy code that has the marker, or redrive the job from the step {marker_name(change)}"
+    )

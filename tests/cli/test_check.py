@@ -1,0 +1,166 @@
+"""`cqueue check` and `testing.check` say what new code would do with the unfinished jobs, and change nothing."""
+# ruff: noqa: ARG005 - a task needs the parameters that its jobs name
+
+from __future__ import annotations
+
+import json
+import sys
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+from types import ModuleType
+
+import pytest
+
+from cqueue import App, Dead, context, testing
+from cqueue.testing import LocalQueue
+from cqueue.worker import check
+from tests.cli.running import Said, at
+
+pytestmark = pytest.mark.usefixtures("still_clock")
+
+done: list[str] = []
+
+
+def step(name: str, kind: type = str) -> None:
+    context().step_as(name, kind, lambda: done.append(name) or name)
+
+
+def released(cents: int) -> None:
+    step("charge")
+    context().gather("parts", [{"type": "part", "payload": {"number": 1}}])
+    context().wait_for("paid")
+    step("ship")
+
+
+def app_of(order) -> App:
+    app = App()
+    app.task(name="order")(order)
+    app.task(name="part")(lambda number: number)
+    return app
+
+
+@pytest.fixture
+def checked(q: LocalQueue, monkeypatch: pytest.MonkeyPatch) -> Iterator:
+    """Two orders of `released` wait, and a third has not begun. Yields a function that checks other code."""
+    q.enqueue_many([{"type": "order", "payload": {"cents": 1}}] * 2)
+    q.run_due(app_of(released))
+    q.enqueue({"cents": 1}, type="order")
+    module = ModuleType("checked_shop")
+    monkeypatch.setitem(sys.modules, module.__name__, module)
+    monkeypatch.setattr(sys, "path", [*sys.path])
+
+    def check_code(order, *words: object) -> Said:
+        vars(module)["app"] = order if isinstance(order, App) else app_of(order)
+        return at(q, "check", "checked_shop:app", *words)
+
+    done.clear()
+    before = list(q.iter_jobs())
+    yield check_code
+    assert (done, list(q.iter_jobs())) == ([], before)
+
+
+def patched(cents: int) -> None:
+    step("charge")
+    if context().patched("review"):
+        step("review")
+    context().gather("parts", [{"type": "part", "payload": {"number": 1}}])
+    context().wait_for("paid")
+
+
+async def asynchronous(cents: int) -> None:
+    await context().step_async("charge", str)
+    await context().gather_async("parts", [{"type": "part", "payload": {"number": 1}}])
+    await context().wait_for_async("paid")
+
+
+@pytest.mark.parametrize("order", [released, patched, asynchronous])
+def test_code_that_can_continue_all_jobs_passes(checked, order) -> None:
+    said = checked(order)
+    assert (said.exit_code, said.stdout) == (0, "")
+
+
+def give_up() -> None:
+    raise Dead("no longer sold")
+
+
+def gather(number: int = 1) -> None:
+    context().gather("parts", [{"type": "part", "payload": {"number": number}}])
+
+
+CHANGES = {
+    "retyped": lambda cents: step("charge", int),
+    "other children": lambda cents: [step("charge"), gather(2)],
+    "new parameter": lambda cents, currency: None,
+    "dies": lambda cents: give_up(),
+    "fails": lambda cents: 1 / 0,
+    "renamed": lambda cents: step("pay"),
+    "removed": lambda cents: [gather(), context().wait_for("paid")],
+    "renamed wait": lambda cents: [step("charge"), gather(), context().wait_for("transfer")],
+    "removed wait": lambda cents: [step("charge"), gather()],
+}
+
+
+@pytest.mark.parametrize("change", CHANGES)
+def test_a_change_that_may_harm_a_job_fails_the_check(checked, change: str, wording) -> None:
+    """The flag accepts changed steps, and nothing else."""
+    said = checked(CHANGES[change])
+    assert (said.exit_code, said.stdout, said.stderr) == wording
+    assert said.exit_code == 1
+    assert checked(CHANGES[change], "--accept-changed-steps").exit_code == (not change.startswith(("ren", "rem")))
+
+
+def test_an_unknown_type_fails_the_check_unless_it_is_left_out(checked) -> None:
+    app = App()
+    app.task(name="other")(lambda: None)
+    said = checked(app, "--json")
+    assert (said.exit_code, [(each["kind"], each["jobs"]) for each in said.values]) == (1, [("harmed", 3)])
+    assert checked(app, "--type", "other").exit_code == 0
+
+
+def test_the_lifespan_and_the_middleware_run_and_calls_outside_of_steps_are_dropped(checked) -> None:
+    events = []
+    app = app_of(lambda cents: [app.tasks["part"].enqueue(7), step("charge"), gather(), context().wait_for("paid")])
+
+    @app.lifespan
+    async def pool():
+        events.append("open")
+        yield
+        events.append("close")
+
+    @app.middleware
+    def around(_job, _context):
+        events.append("job")
+        yield
+        events.append("commit")
+
+    assert (checked(app).exit_code, events) == (0, ["open", "job", "job", "close"])
+
+
+def test_a_handler_that_hangs_is_counted_as_not_checked(checked, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(check, "REPLAY_S_MAX", 0.01)
+    monkeypatch.setattr(check, "WATCH_S", 0.01)
+    may_end = threading.Event()
+    said = checked(lambda cents: may_end.wait(60), "--json")
+    may_end.set()
+    assert (said.exit_code, [(each["kind"], each["jobs"]) for each in said.values]) == (0, [("unchecked", 2)])
+
+
+@pytest.mark.usefixtures("subprocesses")
+def test_a_backup_gives_the_same_findings(checked, q: LocalQueue, tmp_path: Path) -> None:
+    assert at(q, "backup", tmp_path / "backup").exit_code == 0
+    for order in (released, CHANGES["other children"]):
+        assert checked(order, "--backup", tmp_path / "backup") == checked(order)
+
+
+@pytest.mark.parametrize(("indent", "encoding"), [(None, "utf-8"), (2, "utf-8-sig"), (None, "utf-16")])
+def test_saved_jobs_are_checked_in_a_unit_test(checked, q: LocalQueue, tmp_path: Path, indent, encoding: str) -> None:
+    """Without its children, a parent is reported as not checked."""
+    parent, children = tmp_path / "order.json", tmp_path / "parts.json"
+    parent.write_text(json.dumps(at(q, "show", 1, "--json").values[0], indent=indent), encoding)
+    children.write_text(at(q, "show", 3, 4, "--json").stdout, encoding)
+    assert testing.check(app_of(released), parent, children) == []
+    assert len(testing.check(app_of(CHANGES["renamed"]), parent, children)) == 1
+    assert len(testing.check(app_of(released), parent)) == 1
+    with pytest.raises(ValueError, match="no unfinished job"):  # no message: a part
+        testing.check(app_of(released), children)
