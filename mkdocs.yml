@@ -66,6 +66,7 @@ nav:
           - how-to/wait-for-a-person.md
           - how-to/fan-out.md
           - how-to/undo-a-failed-job.md
+          - how-to/deploy-changed-code.md
           - how-to/show-live-output.md
           - how-to/run-jobs-after-others.md
       - Limits and order:
@@ -109,6 +110,7 @@ nav:
           - reference/consistency.md
           - reference/job-changes.md
           - reference/steps.md
+          - reference/deployments.md
           - reference/step-examples.md
           - reference/dependencies.md
           - reference/schedules.md
