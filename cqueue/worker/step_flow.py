@@ -19,7 +19,7 @@ from cqueue.worker.step_callers import POLL_S, Caller, Position, is_branch
 from cqueue.worker.stored_steps import NAME_CHARS_MAX, StoredSteps, listed
 
 ASKED_S: Final = 1.0
-"""How long a new step waits for parallel branches to come to the stored steps that have to be replayed first."""
+"""How long a new step or marker waits for parallel branches to come to the stored steps that have to be replayed first."""
 
 inside: Final[ContextVar[Flow | None]] = ContextVar("cqueue_steps", default=None)
 """The `Flow` of the job while the function of one of its steps runs, to detect nested steps; otherwise None."""

@@ -31,7 +31,7 @@ from cqueue.worker.markers import Marker, marker_name, missed_markers, parked_at
 from cqueue.worker.outcomes import RETRY_S_MAX, Cancelled, Dead, Parked, Retry, Suspended, Throttled, summary_of
 from cqueue.worker.step_callers import POLL_S, BlockingCaller, Branches, Caller, Returned
 from cqueue.worker.step_errors import ErrorRecord, causes_of, rebuild, record_of
-from cqueue.worker.step_flow import Flow, Host, inside, running_step
+from cqueue.worker.step_flow import ASKED_S, Flow, Host, inside, running_step
 from cqueue.worker.stored_steps import NewStep, StoredSteps, errors_name, listed
 from cqueue.worker.waits import Waits
 
@@ -190,16 +190,16 @@ class Steps:
 
     async def _has_passed(self, name: str, caller: Caller) -> bool:
         """Whether the job has stored work that no branch comes to while this branch stands at the marker `name`."""
-        flow, outcomes = self.flow, None
+        flow, outcomes, until_s = self.flow, None, 0.0
         with flow.adding(name):
-            while outcomes != flow.outcomes or flow.replaying or flow.reading:
-                outcomes = flow.outcomes
-                await caller.let_others_begin()
-                if not self.stored.unreached(of_any_handler=True):
-                    return False
-                if flow.has_branches:
-                    await caller.sleep(POLL_S)
-        return bool(self.stored.unreached(of_any_handler=True))
+            await caller.let_others_begin()
+            while self.stored.unreached(of_any_handler=True):
+                if outcomes != flow.outcomes or flow.replaying or flow.reading:
+                    outcomes, until_s = flow.outcomes, time.monotonic() + ASKED_S
+                if not flow.has_branches or time.monotonic() >= until_s:
+                    return True
+                await caller.sleep(POLL_S)
+        return False
 
     async def _replay(self, name: str, caller: Caller) -> Returned | None:
         """Return the outcome that this call of a step had in an earlier run, or None if the function has to run."""

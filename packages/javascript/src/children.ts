@@ -5,7 +5,7 @@
 import type { EnqueueBody, Json } from "./api.js";
 import type { Client } from "./client.js";
 import { mainLineOf } from "./error-text.js";
-import { ChildFailed, Dead, FailedPositions } from "./errors.js";
+import { ChildFailed, FailedPositions, Parked } from "./errors.js";
 import { decode, type Job } from "./jobs.js";
 import type { Request } from "./reports.js";
 
@@ -86,7 +86,7 @@ function firstPart(jobs: readonly string[]): string[] {
 }
 
 /** Whether a child has succeeded. A dead letter has not, whatever its status. */
-function hasResult(job: Job | undefined): job is Job {
+export function hasResult(job: Job | undefined): job is Job {
   return job?.status === "CONCLUDED" && job.dead_letter_source === undefined;
 }
 
@@ -136,7 +136,7 @@ function textOf(payload: unknown): string {
   return JSON.stringify(payload ?? null, (_, value) => (typeof value === "bigint" ? String(value) : value));
 }
 
-/** Throw `Dead` if the handler now gives other children than the job has. It would get the results of those. */
+/** Throw `Parked` if the handler now gives other children than the job has. It would get the results of those. */
 export function checkSame(name: string, jobs: readonly string[], children: readonly Child[]): void {
   const news = jobs.map((each) => decode(each) as EnqueueBody);
   // Payloads without a common field agree, so a payload that has only changed its position needs a check of its own.
@@ -148,15 +148,20 @@ export function checkSame(name: string, jobs: readonly string[], children: reado
     const hasMoved = before !== now && arrived.has(before) && left.has(now);
     if (!job) continue;
     if (job.type === type && (job.payload_updated || (!hasMoved && agree(job.exact.payload, payload)))) continue;
-    throw new Dead(
+    throw new Parked(
       `the list of child jobs of the step ${name} has changed on replay: the child at position ${at} now differs in` +
         ` type or payload from job ${id}. Build the list in an earlier step, or redrive the job from this step`,
     );
   }
 }
 
-/** The result or the `ChildFailed` of each child, as the handler got them the first time. */
-export function outcomesOf(name: string, children: readonly Child[], failed: FailedPositions | undefined): Json[] {
+/** The `parsed` result or the `ChildFailed` of each child, as the handler got them the first time. */
+export function outcomesOf(
+  name: string,
+  children: readonly Child[],
+  failed: FailedPositions | undefined,
+  parsed: (result: Json) => unknown,
+): unknown[] {
   const bits = BigInt(`0x${failed?.bits ?? 0}`);
   const reasons = failed?.reasons; // a worker of version 0.6 has stored none
   let number = 0;
@@ -166,7 +171,7 @@ export function outcomesOf(name: string, children: readonly Child[], failed: Fai
       return new ChildFailed(id, at, job, String(typeof item === "number" ? reasons![item] : item));
     }
     if (!hasResult(job))
-      throw new Dead(`job ${id}, a child of the step ${name}, has no result: redrive the parent job from this step`);
-    return job.exact.result ?? null;
+      throw new Parked(`job ${id}, a child of the step ${name}, has no result: redrive the parent job from this step`);
+    return parsed(job.exact.result ?? null);
   });
 }

@@ -268,16 +268,18 @@ export class Client<Jobs extends JobTypes<Jobs> = Undeclared> {
     return { ...page, jobs: jobsOf(page.jobs, () => membersOf(text).get("jobs")!) };
   }
 
-  /** @internal For the worker: a report with the JSON of new jobs. It is not repeated while the queue is full. */
+  /** @internal For the worker: a report with the JSON of any new jobs. It is not repeated while the queue is full. */
   async bring(
     job: WhichJob,
     verb: "conclude" | "progress",
     fields: object,
     jobs: readonly string[],
     how: Partial<Call>,
-  ): Promise<void> {
-    const body = `${encode({ ...leaseOf(job), ...fields }).slice(0, -1)},"enqueue":[${jobs.join()}]}`;
-    await this.#send("POST", `/jobs/${idOf(job)}/${verb}`, body, { ...how, again: "always", finalCode: "queue_full" });
+  ): Promise<Job> {
+    const report = encode({ ...leaseOf(job), ...fields });
+    const body = jobs.length > 0 ? `${report.slice(0, -1)},"enqueue":[${jobs.join()}]}` : report;
+    const options = { ...how, again: "always", finalCode: "queue_full" } as const;
+    return jobIn(await this.#send("POST", `/jobs/${idOf(job)}/${verb}`, body, options));
   }
 
   /** Wait until a job has finished or is a dead letter, and return it as it is then. */

@@ -16,7 +16,7 @@ import {
 import { CHILDREN_MAX, REPORT_JOBS_MAX } from "./children.js";
 import { sharedController } from "./clock.js";
 import { messageOf } from "./error-text.js";
-import { Cancelled, ChildFailed, ChildrenFailed, Dead } from "./errors.js";
+import { Cancelled, type ChildFailed, ChildrenFailed, Dead } from "./errors.js";
 import { Floating } from "./floating.js";
 import type { AsJson, NewJob, Undeclared } from "./job-types.js";
 import { decode, encode, encodeWellFormed, type Job } from "./jobs.js";
@@ -47,7 +47,7 @@ const PREDICATE: Rule = {
   fits: (value) => FUNCTION.fits(value) && !types.isAsyncFunction(value),
 };
 const STEP_RULES = { maxAttempts: wholeBetween(1, Infinity), backoff: OBJECT, retryIf: PREDICATE, parse: FUNCTION };
-const BACKOFF_RULES: Record<string, Rule> = {
+export const BACKOFF_RULES: Record<string, Rule> = {
   kind: { expected: "fixed, linear or exponential", fits: (kind) => /^(fixed|linear|exponential)$/.test(String(kind)) },
   seconds: between(0, SECONDS_MAX),
   cap_seconds: between(0, SECONDS_MAX),
@@ -144,7 +144,7 @@ export class Context<Jobs = Undeclared> {
    * so a `Date` comes back as a string; `parse` converts it, at the first call and at later ones. If the function
    * throws and the handler goes on, later calls get that error.
    *
-   * Throws `Dead` if the result cannot be stored or parsed, or another step has this name.
+   * Throws `Dead` if the result cannot be stored, or another step has this name. Throws `Parked` if `parse` throws.
    */
   step<Value>(name: string, run: () => unknown, options: Retries & { parse: Parse<Value> }): Promise<Value>;
   step<Result = Json>(
@@ -158,6 +158,20 @@ export class Context<Jobs = Undeclared> {
       const { parse, backoff = {}, ...retries } = checked("options of a step", options, STEP_RULES);
       const given = { ...retries, backoff: checked("fields of a backoff", backoff, BACKOFF_RULES) };
       return this.#parsed(name, await this.#ownSteps.run(name, run, given), parse);
+    });
+  }
+
+  /**
+   * Whether the job takes the new path of a change in your code: `if (await context.patched("fraud-check")) …`.
+   *
+   * This is false for a job that had passed this place before the change, and true for all other jobs. These store a
+   * marker, and are parked by code that does not come to it. Each call with the same name gives the same result.
+   * deprecated: store a marker that other code may skip. Use this for one release before you remove the call.
+   */
+  patched(change: string, options: { deprecated?: boolean } = {}): Promise<boolean> {
+    return this.watched(async () => {
+      const { deprecated = false } = checked("options of patched", options, { deprecated: BOOLEAN });
+      return this.#ownSteps.patched(change, deprecated);
     });
   }
 
@@ -240,11 +254,11 @@ export class Context<Jobs = Undeclared> {
           " set `queue` on each child job";
         this.#host.warnOnce("child_without_queue", { type: this.#job.type, hint });
       }
-      const { outcomes, cause } = await this.#ownSteps.gather(name, news, timeoutSeconds);
-      const results = outcomes.map((each) => (each instanceof ChildFailed ? each : this.#parsed(name, each, parse)));
+      const parsed = (result: Json) => this.#parsed(name, result, parse);
+      const { outcomes, cause } = await this.#ownSteps.gather(name, news, timeoutSeconds, parsed);
       // If this error ends the attempt, the stored one is removed.
-      if (cause && !returnErrors) throw new ChildrenFailed(name, results, { cause });
-      return results;
+      if (cause && !returnErrors) throw new ChildrenFailed(name, outcomes, { cause });
+      return outcomes;
     });
   }
 
@@ -318,8 +332,14 @@ export class Context<Jobs = Undeclared> {
     try {
       return parse ? parse(value) : value;
     } catch (error) {
-      return this.#ownSteps.die(`the value of the step ${name} does not fit its type: ${String(error)}`);
+      return this.#ownSteps.park(`the value of the step ${name} does not fit its type: ${String(error)}`);
     }
+  }
+
+  /** @internal For `worker.check`: let the handler end at its first new step. The result shows how far it came. */
+  onlyReplay(): Steps {
+    this.#ownSteps.isCheck = true;
+    return this.#ownSteps;
   }
 
   /** @internal The promise of a function, for code that may forget to await it. */
@@ -331,17 +351,18 @@ export class Context<Jobs = Undeclared> {
 
   /**
    * @internal For the worker, after the handler has ended: the outcome of the attempt, when its steps are stored.
-   * undefined: the handler has got no promise from its context, so its own outcome counts.
+   * undefined: the job has no steps, and the handler has got no promise from its context, so its own outcome counts.
    */
   conclusionOf(outcome: Outcome): Promise<Outcome> | undefined {
     this.#hasEnded = true;
-    return this.#floating && this.#conclusionOf(outcome, this.#floating);
+    return this.#floating || this.#job.steps?.length ? this.#conclusionOf(outcome) : undefined;
   }
 
-  async #conclusionOf(own: Outcome, floating: Floating): Promise<Outcome> {
-    await this.#steps?.settle();
-    const outcome = ("result" in own && (await floating.forgotten())) || own;
-    await this.#steps?.end(outcome);
+  async #conclusionOf(own: Outcome): Promise<Outcome> {
+    const steps = this.#job.steps?.length ? this.#ownSteps : this.#steps; // a stored step may be a marker
+    await steps?.settle();
+    const outcome = ("result" in own && (await this.#floating?.forgotten())) || own;
+    await steps?.end(outcome);
     return outcome;
   }
 

@@ -89,6 +89,12 @@ export class Throttled extends Error {
   }
 }
 
+/**
+ * Thrown by steps and waits if the code cannot continue a job, for example because a stored value does not fit. The job
+ * uses no attempt and starts no clean-up, and is tried again after a growing delay. A handler may throw this, too.
+ */
+export class Parked extends Error {}
+
 /** Throw this in a handler to fail the job without further attempts: it becomes DEAD. */
 export class Dead extends Error {
   constructor(error = "", options?: { cause?: unknown }) {
@@ -181,6 +187,7 @@ for (const [name, kind] of Object.entries({
   JobNotFinished,
   Retry,
   Throttled,
+  Parked,
   Dead,
   ParentsGone,
   ChildFailed,

@@ -1,5 +1,5 @@
 /** `Held`: the attempts of one run of a worker. All parts of the run share it, and only it changes phases. */
-import type { DequeueBody } from "./api.js";
+import type { DefaultsBody, DequeueBody } from "./api.js";
 import { type Attempt, type Phase, TRANSITIONS } from "./attempts.js";
 import type { Client } from "./client.js";
 import { clearTimeout, setTimeout } from "./clock.js";
@@ -16,7 +16,7 @@ export interface Plan {
   /** By the type of job; under `undefined`, the handler of all other types. */
   handlers: Map<
     string | undefined,
-    { handler(job: Job, context: Context): unknown; timeoutSeconds: number | undefined }
+    { handler(job: Job, context: Context): unknown; timeoutSeconds: number | undefined; defaults: DefaultsBody }
   >;
   middleware: Middleware[];
   errors: readonly ErrorClass[];

@@ -6,6 +6,7 @@ export * from "./errors.js";
 export type { AsJson, Enqueued, JobTypes, NewJob, PayloadOf, ResultOf } from "./job-types.js";
 export type { Job } from "./jobs.js";
 export type { Middleware } from "./middleware.js";
+export type { CheckOptions, CheckReport, Finding } from "./replays.js";
 export type { CallOptions } from "./retry.js";
 export type { Log, Nodes, Settings, WorkerSettings } from "./settings.js";
 export type { ErrorClass } from "./step-errors.js";

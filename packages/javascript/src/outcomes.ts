@@ -30,10 +30,21 @@ export const { cqueueOutcomeOf: outcomeOf } = {
  * would slow down every promise of the process, and callbacks inherit its store.
  */
 export function isAwaitedByHandler(): boolean {
+  const frames = framesUpToHandler();
+  return frames !== undefined && !CALLS_BACK.test(frames.split(MICROTASKS)[0]!);
+}
+
+/** Whether the calling code may run beside other code of its handler, as in `Promise.all`. In doubt, it may. */
+export function isInBranch(): boolean {
+  return framesUpToHandler()?.includes("async Promise.") ?? true;
+}
+
+/** The stack trace between the calling code and its handler or step; undefined: the trace leads to none. */
+function framesUpToHandler(): string | undefined {
   const limit = Error.stackTraceLimit;
   Reflect.set(Error, "stackTraceLimit", FRAMES_MAX); // an assignment would throw with `--frozen-intrinsics`
   const stack = String(new Error().stack);
   Reflect.set(Error, "stackTraceLimit", limit);
   const at = stack.indexOf(CALLER);
-  return at >= 0 && !CALLS_BACK.test(stack.slice(0, at).split(MICROTASKS)[0]!);
+  return at < 0 ? undefined : stack.slice(0, at);
 }

@@ -28,6 +28,10 @@ const IDS_EACH = 1e14;
 const UNTIMED_MS = 60_000;
 /** When to try a wait again that older nodes do not know. */
 const UPGRADE_SECONDS = 300;
+/** How long a job is delayed instead of being parked, if the nodes are too old to park it. */
+const PARKED_BEFORE_SECONDS = 30;
+/** The newest version that has added a field to reports; see `Report.needs`. */
+const NEWEST = 9;
 
 /** A request about one job. runSeconds: undefined while the handler runs, and for older nodes. */
 export type Request<Answer> = (how: Partial<Call>, runSeconds: number | undefined) => Promise<Answer>;
@@ -49,7 +53,7 @@ interface Report extends Tried, Item<ResultAnswer> {
   fields: object;
   ifNever: IfNever;
   /** The version of cqueue that knows all fields of `json`: 6 stands for 0.6, and 5 also for older versions. */
-  needs: 5 | 6 | 7;
+  needs: 5 | 6 | 7 | typeof NEWEST;
 }
 
 /** A request can never pass. The cause is its last error. */
@@ -94,8 +98,8 @@ export class Reports {
   /** Send a report until a node answers. Throws `Undeliverable`, or `Cancelled` if the report is no longer needed. */
   send(attempt: Attempt, verb: string, fields: object, ifNever: IfNever): Promise<ResultAnswer> {
     return new Promise((resolve, reject) => {
-      const report: Report = { attempt, verb, fields, ifNever, resolve, reject, json: "", needs: 7 };
-      if (this.#encode(report, 7)) this.#add(report);
+      const report: Report = { attempt, verb, fields, ifNever, resolve, reject, json: "", needs: NEWEST };
+      if (this.#encode(report, NEWEST)) this.#add(report);
     });
   }
 
@@ -135,11 +139,12 @@ export class Reports {
   /** Write the JSON of a report for nodes of this version. Returns false if the report has none, and is rejected. */
   #encode(report: Report, version: number): boolean {
     const { attempt, verb } = report;
-    const known = version < 7 ? withoutCost(report.fields) : report.fields;
+    const given = version < 9 && "parked" in report.fields ? { delay_seconds: PARKED_BEFORE_SECONDS } : report.fields;
+    const known = version < 7 ? withoutCost(given) : given;
     const fields = version < 6 ? olderFields(known) : known;
     const run_seconds = version < 7 || isKept(verb) ? undefined : this.#runSecondsOf(attempt);
-    const isNewest = run_seconds !== undefined || withoutCost(fields) !== fields;
-    report.needs = isNewest ? 7 : olderFields(fields) !== fields ? 6 : 5;
+    const hasCost = run_seconds !== undefined || withoutCost(fields) !== fields;
+    report.needs = "parked" in fields ? 9 : hasCost ? 7 : olderFields(fields) !== fields ? 6 : 5;
     try {
       report.json = encode({ id: attempt.lease.id, lease_token: attempt.lease.lease_token, ...fields, run_seconds });
       return true;
@@ -220,7 +225,7 @@ export class Reports {
     const isStep = verb === "progress" && ifNever !== "drop";
     if (isStep ? attempt.hasEnded : !attempt.isHeld) report.reject(new Cancelled("the attempt has ended"));
     else if (!awaitsUpgrade && report.blockedMs === undefined) this.#add(report);
-    else if (!awaitsUpgrade || this.#encode(report, 7)) void this.#sendBatch([report]);
+    else if (!awaitsUpgrade || this.#encode(report, NEWEST)) void this.#sendBatch([report]);
   }
 
   /** Log a failure, send a probe if its cause is unclear, and decide what follows. */

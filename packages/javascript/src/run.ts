@@ -3,6 +3,7 @@ import { AsyncResource } from "node:async_hooks";
 import { Attempt, hasExpired, leavable } from "./attempts.js";
 import { clearInterval, now, setInterval, setTimeout, sharedController } from "./clock.js";
 import { Context, type Host } from "./context.js";
+import { defaultsFor } from "./defaults.js";
 import { Cancelled, Dead } from "./errors.js";
 import { Held, type Plan } from "./held.js";
 import { Intake } from "./intake.js";
@@ -190,13 +191,21 @@ export class Run {
 
   async #run(attempt: Attempt, nowMs: number): Promise<void> {
     const { job, context } = attempt;
-    const { handler, timeoutSeconds } = (this.#plan.handlers.get(job.type) ?? this.#plan.handlers.get(undefined))!;
+    const { handlers } = this.#plan;
+    const { handler, timeoutSeconds, defaults } = (handlers.get(job.type) ?? handlers.get(undefined))!;
+    const lacking = defaultsFor(job, defaults, handlers);
     this.#held.move(attempt, "running");
     attempt.beganMs = nowMs;
     if (timeoutSeconds !== undefined) this.#limitTime(attempt, timeoutSeconds);
     const { middleware } = this.#plan;
     const isUndone = job.cleanup_id !== undefined && this.#plan.handlers.has(job.type);
-    const call = () => (isUndone ? Promise.reject(new Dead(whyUndone(job))) : handler(job, context));
+    const withDefaults = async () => {
+      await this.#settler.storeDefaults(attempt, lacking!);
+      context.check();
+      return await handler(job, context);
+    };
+    const begin = lacking ? withDefaults : () => handler(job, context);
+    const call = () => (isUndone ? Promise.reject(new Dead(whyUndone(job))) : begin());
     const act =
       middleware.length === 0 ? call : () => throughMiddleware(middleware, job, context, leavable(attempt, call));
     // With a resource of its own, not even `enterWith` of an `AsyncLocalStorage` reaches another job.

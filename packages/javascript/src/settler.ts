@@ -1,11 +1,11 @@
 /** `Settler`: reports the outcomes, steps and children of attempts, and fails a job whose report can never pass. */
-import type { ProgressBody, ResultAnswer } from "./api.js";
+import type { DefaultsBody, ProgressBody, ResultAnswer } from "./api.js";
 import { type Attempt, isAbort } from "./attempts.js";
 import { type Child, gather, type Gathering } from "./children.js";
 import { clearTimeout, now } from "./clock.js";
-import { codeOf, type IfNever } from "./decisions.js";
+import { codeOf, type IfNever, NOT_UPGRADED } from "./decisions.js";
 import { messageOf, reasonOf, shortened, traceOf } from "./error-text.js";
-import { Cancelled, Dead, Retry, Throttled } from "./errors.js";
+import { Cancelled, Dead, Parked, Retry, Throttled } from "./errors.js";
 import type { Held, Plan } from "./held.js";
 import type { Leases } from "./leases.js";
 import type { Outcome } from "./outcomes.js";
@@ -18,6 +18,10 @@ const SUBJECTS = { conclude: "the result was", fail: "the error was", release: "
 const SHORT_ERROR_CHARS = 4_096;
 /** When a job runs again for whose new jobs the queue had no room. */
 const NO_ROOM_SECONDS = 5;
+/** The longest reason for parking a job. Source: docs/reference/api/jobs.md#parked-jobs. */
+const PARKED_CHARS_MAX = 1_024;
+/** How long no defaults are sent after a node was too old for them. */
+const WITHOUT_DEFAULTS_MS = 60_000;
 const DEAD = { retryable: false };
 
 const STEP_LIMITS = "a job can store at most 1,000 steps, of at most max_steps_bytes in total (16 MiB by default)";
@@ -27,6 +31,7 @@ export class Settler {
   readonly #held: Held;
   readonly #reports: Reports;
   readonly #leases: Leases;
+  #withoutDefaultsUntilMs = 0;
 
   constructor(plan: Plan, held: Held, reports: Reports, leases: Leases) {
     this.#plan = plan;
@@ -47,12 +52,20 @@ export class Settler {
         if (error.isReplayed) return this.end(attempt, "release");
         return this.end(attempt, "release", { pause_seconds: error.seconds, pause_queue: error.wholeQueue });
       }
+      if (error instanceof Parked) return this.#park(attempt, messageOf(error));
       if (error instanceof Dead) return this.fail(attempt, reasonOf(error), DEAD);
       if (error instanceof Retry) return this.fail(attempt, reasonOf(error), { retry_in_seconds: error.inSeconds });
     } catch {
       // Even a look at what was thrown may throw, for example if that is a revoked proxy.
     }
     this.fail(attempt, traceOf(error));
+  }
+
+  #park(attempt: Attempt, why: string): void {
+    const { id, type, parked } = attempt.job;
+    const reason = why.slice(0, PARKED_CHARS_MAX).toWellFormed() || "the handler gave no reason";
+    if (!attempt.hasEnded && reason !== parked?.reason) this.#plan.log("job_parked", { id, type, reason });
+    this.end(attempt, "release", { parked: reason });
   }
 
   fail(attempt: Attempt, text: string, fields: object = {}): void {
@@ -112,7 +125,7 @@ export class Settler {
   }
 
   /** Conclude one job, and add the jobs that its handler has given to `enqueueNext`. */
-  #concludeWithJobs(attempt: Attempt, fields: object, jobs: readonly string[]): Promise<void> {
+  #concludeWithJobs(attempt: Attempt, fields: object, jobs: readonly string[]): Promise<unknown> {
     return this.#reports.insist(attempt, "conclude", (how, run_seconds) =>
       this.#plan.client.bring(attempt.lease, "conclude", { ...fields, run_seconds }, jobs, how),
     );
@@ -143,6 +156,26 @@ export class Settler {
     this.#leases.heed(attempt, isAnswered ? { ...answer, code: undefined } : answer);
     if (answer.code && !isAnswered) throw cancelled(attempt);
     return !isAnswered;
+  }
+
+  /** Store the options that a job lacks, unless the nodes are too old. Only a request of its own returns the job. */
+  async storeDefaults(attempt: Attempt, defaults: DefaultsBody): Promise<void> {
+    if (now() < this.#withoutDefaultsUntilMs) return;
+    const request = this.#reports.insist(attempt, "progress", (how) =>
+      this.#plan.client.bring(attempt.lease, "progress", { defaults }, [], how),
+    );
+    attempt.waitsFor(request);
+    try {
+      const { max_attempts, cancel_requested = false } = (await request)!;
+      attempt.job.max_attempts = max_attempts;
+      this.#leases.heed(attempt, { cancel_requested });
+    } catch (error) {
+      if (error instanceof Undeliverable) throw new Dead(error.textOf("the options of the handler were"));
+      const code = codeOf(error);
+      if (LOST.has(code)) this.#leases.heed(attempt, { code }, messageOf(error));
+      if (code !== NOT_UPGRADED) throw cancelled(attempt);
+      this.#withoutDefaultsUntilMs = now() + WITHOUT_DEFAULTS_MS;
+    }
   }
 
   /** See `StepHost.gather`. */

@@ -5,26 +5,29 @@
  *     error     is stored before the next new step or wait begins, and removed if it ends the attempt after all
  *     wait      has a number under its name; the n-th wait gets the n-th outcome
  *     children  are stored under their name; that the handler has got their outcomes is the step `NAME#gathered`
+ *     marker    is the step `NAME#patched`; no new step begins, and the job does not end, before the handler reaches it
  *
  * `Context` has the methods for handlers. cqueue/worker/steps.py has the same rules.
  */
 import { AsyncLocalStorage } from "node:async_hooks";
-import type { BackoffBody, Json, ProgressBody, StepAnswer, WaitBody } from "./api.js";
+import type { BackoffBody, Json, ProgressBody, WaitBody } from "./api.js";
 import { between, check, SECONDS_MAX } from "./checks.js";
 import {
   checkAll,
   checkSame,
   type Child,
   type Gathering,
+  hasResult,
   outcomesOf,
   REASONS_BYTES_MAX,
   REPORT_JOBS_MAX,
 } from "./children.js";
 import { nextTurn, now, sleep } from "./clock.js";
 import { messageOf } from "./error-text.js";
-import { Cancelled, Dead, FailedPositions, Retry, Throttled } from "./errors.js";
+import { Cancelled, Dead, FailedPositions, Parked, Retry, Throttled } from "./errors.js";
 import { decode, encode, encodeWellFormed, type Job } from "./jobs.js";
-import { isAwaitedByHandler, type Outcome, outcomeOf } from "./outcomes.js";
+import { type Marker, markerName, missedMarkers, parkedAt } from "./markers.js";
+import { isAwaitedByHandler, isInBranch, type Outcome, outcomeOf } from "./outcomes.js";
 import {
   beforeOf,
   isRateLimit,
@@ -32,10 +35,10 @@ import {
   causesOf,
   type ErrorClass,
   type ErrorRecord,
-  readRecord,
   rebuild,
   recordOf,
 } from "./step-errors.js";
+import { listed, numbered, partName, STEPS_MAX, StoredSteps } from "./stored-steps.js";
 
 /** What steps need of their worker. */
 export interface StepHost {
@@ -75,15 +78,14 @@ export interface Answered {
   value: Json;
 }
 
-const STEPS_MAX = 1_000;
-const NAME_CHARS_MAX = 128;
 const NAMES = /^( |[^\p{C}\p{Z}]){1,128}$/u;
 const POLL_MS = 20;
-/** How long steps that run side by side have to ask for what a worker of version 0.5 has stored. */
+/** How long other branches get to come to the stored steps that have to be replayed first. */
 const ASKED_MS = 1_000;
 /** How long a wait from an earlier call lets the handler read between two steps. It may have lost a race. */
 const LOST_RACE_MS = 1_000;
-const NAMED_MAX = 10; // in a message
+/** In a check, how long other branches get to come to stored work that the handler has not reached yet. */
+const CHECK_QUIET_MS = 250;
 
 /** Has `steps` while the function of a step runs. A timer that the function has set keeps the store for longer. */
 const inside = new AsyncLocalStorage<{ steps: Steps | undefined; name: string; of: Steps }>();
@@ -96,12 +98,17 @@ export class Steps {
   readonly called = new Set<string>();
   readonly #host: StepHost;
   readonly #owner: Owner;
-  /** The steps that the job had when it was handed out, with their order. */
-  readonly #stored: Map<string, StepAnswer & { position: number }>;
-  /** The last error of each step; under `errorsName` if the step has a result by now. */
-  readonly #errors: Map<string, ErrorRecord>;
-  /** The results, errors and answers that this call has not asked for. */
-  readonly #unasked: Set<string>;
+  readonly stored: StoredSteps;
+  /** Whether the handler is only replayed, by `worker.check`. Its first new step then ends it, as a wait does. */
+  isCheck = false;
+  /** The steps and waits that the handler has come to, and for which the job has no outcome. */
+  readonly newNames: string[] = [];
+  /** Whether two steps or waits were under way at the same time. */
+  hasBranches = false;
+  /** Whether the error of a step has ended the handler. */
+  hasPassedError = false;
+  /** What `patched` returns for each change. */
+  readonly #patches = new Map<string, Promise<boolean>>();
   /** All names that count for `STEPS_MAX`. */
   readonly #names: Set<string>;
   /** The steps that run, or have returned. */
@@ -140,17 +147,12 @@ export class Steps {
   hasAdvanced = false;
 
   constructor(job: Job, host: StepHost, owner: Owner) {
-    const { steps = [], step_errors: errors = [] } = job.steps ? job.exact : job;
     this.#job = job;
     this.#host = host;
     this.#owner = owner;
-    this.#stored = new Map(steps.map((step, position) => [step.name, { ...step, position }]));
-    this.#newest = steps.at(-1)?.name ?? "";
-    this.#errors = new Map(errors.map(({ name, error }) => [name, readRecord(error)]));
-    this.#names = new Set([...this.#stored.keys(), ...this.#errors.keys()]);
-    // Dead letters may have another handler.
-    const ofProgram = job.dead_letter_source ? [] : [...steps.filter((step) => !step.timed_out), ...errors];
-    this.#unasked = new Set(ofProgram.map(({ name }) => name));
+    this.stored = new StoredSteps(job);
+    this.#newest = job.steps?.at(-1)?.name ?? "";
+    this.#names = new Set([...this.stored.results.keys(), ...this.stored.errors.keys()]);
   }
 
   // -- steps
@@ -159,17 +161,13 @@ export class Steps {
   async run(name: string, act: () => unknown, retries: Retries): Promise<Json> {
     if (this.#isOver || this.#left) return this.#refuse();
     this.#begin([name]);
-    if (this.#asked.has(name) || this.#waited.has(name)) {
-      this.die(`the handler has two steps with the name ${name}: give each step a unique name`);
-    }
-    this.#asked.add(name);
-    this.#unasked.delete(name);
-    this.#unasked.delete(errorsName(name));
+    this.#askFor(name, "step");
+    this.stored.reach(partName(name, "errors"));
     try {
-      const record = this.#lastError(name);
+      const record = this.stored.errorOf(name);
       const call = this.#failures(name) + 1;
       if (record && call <= (record.calls ?? 1)) throw await this.#replayError(name, ofCall(record, call));
-      const stored = this.#stored.get(name);
+      const stored = this.stored.results.get(name);
       if (!stored) return await this.#runNew(name, act, retries);
       await this.#inTurn(stored.position);
       this.replayed.push(name);
@@ -178,6 +176,20 @@ export class Steps {
       this.#asked.delete(name); // the handler may call it again
       throw error;
     }
+  }
+
+  /** Record that the handler calls a step or gather. Its name must be unique, and must not have stood for another kind. */
+  #askFor(name: string, kind: "step" | "gather"): void {
+    if (this.#asked.has(name) || this.#waited.has(name)) {
+      this.#die(`the handler has two steps with the name ${name}: give each step a unique name`);
+    }
+    const step = this.stored.results.get(name);
+    if (step && (step.timed_out || Boolean(step.has_children) !== (kind === "gather"))) {
+      const was = step.has_children ? "children" : step.timed_out ? "the end of a wait" : "a value";
+      this.park(`the job has stored ${was} under the name ${name}, so a ${kind} needs another name`);
+    }
+    this.#asked.add(name);
+    this.stored.reach(name);
   }
 
   /**
@@ -196,8 +208,8 @@ export class Steps {
     this.#running++;
     try {
       await this.#checkNew([name]);
-      const isBackingOff = this.#errors.has(name) && this.#job.waits?.some(({ names }) => names.includes(name));
-      if (!isBackingOff && (await this.#storeErrors())) {
+      const isBackingOff = this.stored.errors.has(name) && this.#job.waits?.some(({ names }) => names.includes(name));
+      if (!isBackingOff && !this.isCheck && (await this.#storeErrors())) {
         const running = { steps: this as Steps | undefined, name, of: this };
         this.called.add(name);
         this.#hasRunAStep = true;
@@ -218,17 +230,17 @@ export class Steps {
     try {
       value = decode(encodeWellFormed(value));
     } catch (error) {
-      this.die(`the result of the step ${name} cannot be stored: ${messageOf(error)}`);
+      this.#die(`the result of the step ${name} cannot be stored: ${messageOf(error)}`);
     }
     // Later calls of the handler have to get the errors before the result, too: a loop may count them, or wait. The
     // queue keeps an error by itself, but not the record of a retry.
-    const last = this.#errors.get(name);
+    const last = this.stored.errors.get(name);
     const error = last?.tries ? last.before : undefined;
-    if (last?.calls) this.#names.add(errorsName(name));
-    const errors = error ? [{ name: errorsName(name), error }] : [];
+    if (last?.calls) this.#names.add(partName(name, "errors"));
+    const errors = error ? [{ name: partName(name, "errors"), error }] : [];
     const isStored = await this.#store(name, { steps: [{ name, value }], step_errors: errors });
     this.#newest = name;
-    this.#errors.delete(name);
+    this.stored.errors.delete(name);
     this.hasAdvanced ||= isStored;
     return isStored;
   }
@@ -263,20 +275,59 @@ export class Steps {
     this.#outcomeMs = now();
   }
 
+  // -- markers
+
+  /** Whether the job takes the new path of a change. If so, the job has the change's marker when this resolves. */
+  patched(change: string, isDeprecated: boolean): Promise<boolean> {
+    if (!this.#patches.has(change)) this.#patches.set(change, this.#decidePatch(change, isDeprecated));
+    return this.#patches.get(change)!;
+  }
+
+  async #decidePatch(change: string, isDeprecated: boolean): Promise<boolean> {
+    if (this.#isOver || this.#left) return this.#refuse();
+    this.#begin([change]);
+    const name = markerName(change);
+    if (!this.stored.results.has(name)) {
+      this.hasBranches ||= isInBranch();
+      if (await this.#hasPassed()) return false;
+    }
+    const after_errors = [...new Set(this.#raised.map((each) => each.name))].sort();
+    await this.run(name, (): Marker => ({ required: !isDeprecated, in_branch: this.hasBranches, after_errors }), {});
+    return true;
+  }
+
+  /** Whether the job has stored work that no branch comes to while this branch stands at a new marker. */
+  async #hasPassed(): Promise<boolean> {
+    const hasMore = () => this.stored.unreached({ ofAnyHandler: true }).length > 0;
+    await this.#waitForBranches(() => hasMore() && this.hasBranches);
+    return hasMore();
+  }
+
+  /** Let the other branches go on while `mayHelp` holds, until they have replayed nothing for `ASKED_MS`. */
+  async #waitForBranches(mayHelp: () => boolean): Promise<void> {
+    const calledMs = now();
+    const isBusy = () => this.#replays.length + this.#reading.size > 0;
+    const isQuiet = () => !isBusy() && now() - Math.max(calledMs, this.#outcomeMs) >= ASKED_MS;
+    this.#running++;
+    await nextTurn();
+    while (mayHelp() && !isQuiet() && !this.#left) await sleep(POLL_MS);
+    this.#running--;
+  }
+
   // -- errors of steps
 
   /** Note that the function of a step has thrown. Returns the backoff, or throws the error for the handler. */
   #noteFailure(name: string, error: unknown, retries: Retries): number {
     const { reason } = this.#owner;
     if (reason) this.#left ??= new Cancelled(reason); // The stop may have caused the error, so the step runs again.
-    if (error instanceof Throttled) this.#left ??= error;
+    if (error instanceof Throttled || error instanceof Parked) this.#left ??= error;
     if (this.#left) throw this.#left;
-    const tries = 1 + (this.#errors.get(name)?.tries ?? 0);
+    const tries = 1 + (this.stored.errors.get(name)?.tries ?? 0);
     const seconds = backoffSeconds(retries, error, tries);
     if (seconds === undefined) this.#raised.push({ name, error, isStandIn: false });
-    const place = { calls: this.#failures(name), after: this.#newest, number: this.#errors.size };
+    const place = { calls: this.#failures(name), after: this.#newest, number: this.stored.errors.size };
     const record = { ...recordOf(error), ...place, tries: seconds === undefined ? 0 : tries };
-    this.#errors.set(name, { ...record, before: beforeOf(record, this.#lastError(name)) });
+    this.stored.errors.set(name, { ...record, before: beforeOf(record, this.stored.errorOf(name)) });
     this.#unsent.add(name);
     if (seconds === undefined) throw error;
     this.#owner.log(
@@ -287,9 +338,9 @@ export class Steps {
 
   /** The error of a record, when it is its turn. */
   async #replayError(name: string, record: ErrorRecord): Promise<unknown> {
-    await this.#inTurn(this.#positionOf(record));
+    await this.#inTurn(this.stored.positionOf(record));
     const rebuilt = rebuild(record, this.#host.errors, (property) =>
-      this.die(
+      this.park(
         `the handler reads the property ${property} of an error from the step ${name}, but that property could not` +
           " be stored. Catch the error inside the step, read the property there, and throw an error of your own",
       ),
@@ -304,14 +355,6 @@ export class Steps {
     return rebuilt.error;
   }
 
-  #positionOf(record: ErrorRecord): number {
-    return (this.#stored.get(record.after ?? "")?.position ?? -1) + ((record.number ?? 0) + 1) / (STEPS_MAX + 2);
-  }
-
-  #lastError(name: string): ErrorRecord | undefined {
-    return this.#errors.get(name) ?? this.#errors.get(errorsName(name));
-  }
-
   /** How many calls of a step have thrown. */
   #failures(name: string): number {
     return this.#raised.filter((each) => each.name === name).length;
@@ -320,7 +363,7 @@ export class Steps {
   /** Store all errors so far: what the handler does next may depend on them. Returns whether it may go on. */
   async #storeErrors(): Promise<boolean> {
     const sent = [...this.#unsent].map((name) => {
-      const error = this.#errors.get(name)!;
+      const error = this.stored.errors.get(name)!;
       return this.#store(name, { step_errors: [{ name, error, will_retry: Boolean(error.tries) }] });
     });
     this.#unsent.clear();
@@ -330,23 +373,30 @@ export class Steps {
 
   // -- children
 
-  /** The result or the `ChildFailed` of each of these children. cause: the stored error, if some have failed. */
-  async gather(name: string, jobs: readonly string[], seconds?: number): Promise<{ outcomes: Json[]; cause?: unknown }> {
+  /** The `parsed` result or the `ChildFailed` of each of these children. cause: the stored error, if some have failed. */
+  async gather(
+    name: string,
+    jobs: readonly string[],
+    seconds: number | undefined,
+    parsed: (result: Json) => unknown,
+  ): Promise<{ outcomes: unknown[]; cause?: unknown }> {
     if (this.#isOver || this.#left) return this.#refuse();
     this.#begin([name]);
     const timeout = partName(name, "timeout");
     const names = seconds === undefined ? [name] : [name, timeout];
     const children = await this.#children(name, jobs, { names, seconds: Math.max(seconds ?? SECONDS_MAX, 0) });
-    const roomBytes = REASONS_BYTES_MAX - Buffer.byteLength(encode([...this.#errors.values()]));
-    const checkChildren = () => checkAll(children, this.#stored.get(timeout)?.at, roomBytes);
+    // A check ends at the new step `NAME#gathered`, so it parses the results so far.
+    if (this.isCheck) for (const { job } of children) if (hasResult(job)) parsed(job.exact.result ?? null);
+    const roomBytes = REASONS_BYTES_MAX - Buffer.byteLength(encode([...this.stored.errors.values()]));
+    const checkChildren = () => checkAll(children, this.stored.results.get(timeout)?.at, roomBytes);
     const outcome = await outcomeOf(() => this.run(partName(name, "gathered"), checkChildren, {}));
     const cause = "error" in outcome ? outcome.error : undefined;
     if (this.#left) throw this.#left;
     if (cause !== undefined && !(cause instanceof FailedPositions)) {
-      this.die(`cannot replay the step ${name}: its failed children were recorded by a worker in another language`);
+      this.park(`cannot replay the step ${name}: its failed children were recorded by a worker in another language`);
     }
     try {
-      return { outcomes: outcomesOf(name, children, cause), cause };
+      return { outcomes: outcomesOf(name, children, cause, parsed), cause };
     } catch (error) {
       throw (this.#left ??= error as Error);
     }
@@ -354,28 +404,24 @@ export class Steps {
 
   /** Add the children that the job lacks, and leave the handler until its `wait` has ended. */
   async #children(name: string, jobs: readonly string[], wait: WaitBody): Promise<Child[]> {
-    const step = this.#stored.get(name);
-    if (this.#asked.has(name) || this.#waited.has(name) || (step && !step.has_children)) {
-      this.die(`the handler has two steps with the name ${name}: give each step a unique name`);
-    }
-    this.#asked.add(name);
-    this.#unasked.delete(name);
+    const step = this.stored.results.get(name);
+    this.#askFor(name, "gather");
     const stored = ((step?.value ?? []) as [number, number][]).reduce(
       (sum, [first, last]) => sum + last - first + 1,
       0,
     );
-    const record = this.#errors.get(partName(name, "gathered"));
-    const position = record ? this.#positionOf(record) : this.#stored.get(partName(name, "gathered"))?.position;
+    const record = this.stored.errors.get(partName(name, "gathered"));
+    const position = record ? this.stored.positionOf(record) : this.stored.results.get(partName(name, "gathered"))?.position;
     const wasSeen = position !== undefined;
     const lengthName = (length: number) => partName(name, `of-${length}`);
-    const lengths = [...this.#stored.values()].filter(
+    const lengths = [...this.stored.results.values()].filter(
       (each) => typeof each.value === "number" && each.name === lengthName(each.value),
     );
-    for (const each of lengths) this.#unasked.delete(each.name);
+    this.stored.reach(...lengths.map((each) => each.name), partName(name, "timeout"));
     // Version 0.6 stored no length, and added children in full requests.
-    const isBegun = lengths.length > 0 ? this.#stored.has(lengthName(jobs.length)) : stored % REPORT_JOBS_MAX === 0;
+    const isBegun = lengths.length > 0 ? this.stored.results.has(lengthName(jobs.length)) : stored % REPORT_JOBS_MAX === 0;
     if (stored > jobs.length || (stored < jobs.length && (wasSeen || (stored > 0 && !isBegun)))) {
-      this.die(
+      this.park(
         `the step ${name} has ${stored} children, but the handler now passes ${jobs.length} on replay. Build the` +
           " list of child jobs in an earlier step, so that it cannot change",
       );
@@ -390,7 +436,7 @@ export class Steps {
         const earlier = { name, jobs: jobs.slice(0, stored), stored, mustRead: true };
         checkSame(name, jobs, (await this.#host.gather(this.#job, earlier)) ?? []);
       }
-      const mustRead = wasSeen || this.#stored.has(partName(name, "timeout"));
+      const mustRead = wasSeen || this.stored.results.has(partName(name, "timeout"));
       const length = { name: lengthName(jobs.length), value: jobs.length };
       const storeLength = () => this.#store(length.name, { steps: [length], step_errors: [] });
       if (await this.#storeErrors()) {
@@ -414,32 +460,30 @@ export class Steps {
     check("seconds", Math.max(seconds, 0), between(0, SECONDS_MAX));
     if (this.#isOver || this.#left) return this.#refuse();
     this.#begin(names);
-    const used = names.find((name) => this.#asked.has(name) || this.#errors.has(name));
-    if (used) this.die(`the handler has two steps with the name ${used}: give each step a unique name`);
+    for (const name of names) this.#checkIsNoStep(name);
     const call = this.#numberWait(names, isSleep);
     const next = [...call.numbers].map(([name, number]) => ({ name, number }));
     const ended = next.flatMap((each) => {
-      const step = this.#stored.get(numbered(each.name, each.number));
+      const step = this.stored.results.get(numbered(each.name, each.number));
       return step ? [{ ...each, step }] : [];
     });
     const [first] = ended.sort((one, other) => one.step.position - other.step.position);
     if (first) {
+      // An answer uses up only its own name, so that the other names can be waited for later.
+      const used = first.step.timed_out ? ended.filter(({ step }) => step.timed_out) : [first];
+      this.stored.reach(...used.map(({ step }) => step.name));
       await this.#inTurn(first.step.position);
       this.#open.delete(call);
-      // An answer uses up only its own name, so that the other names can be waited for later.
-      for (const { name, number, step } of first.step.timed_out
-        ? ended.filter(({ step }) => step.timed_out)
-        : [first]) {
-        this.#waited.set(name, Math.max(number, this.#waited.get(name) ?? 0));
-        this.#unasked.delete(step.name);
-      }
+      for (const { name, number } of used) this.#waited.set(name, Math.max(number, this.#waited.get(name) ?? 0));
       return first.step.timed_out ? null : { name: first.name, value: first.step.value };
     }
-    await this.#checkNew(next.map(({ name, number }) => numbered(name, number)));
+    const outcomeNames = next.map(({ name, number }) => numbered(name, number));
+    this.stored.reach(...outcomeNames);
+    await this.#checkNew(outcomeNames);
     const earlier = next.flatMap(({ name, number }) =>
       Array.from({ length: number - 1 }, (_, at) => numbered(name, at + 1)),
     );
-    const answers = earlier.filter((name) => this.#stored.has(name) && !this.#stored.get(name)!.timed_out);
+    const answers = earlier.filter((name) => this.stored.results.has(name) && !this.stored.results.get(name)!.timed_out);
     const seen = earlier.length > 0 ? { answers_seen: answers.length } : {};
     return this.#leave({
       names: next.map(({ name }) => name),
@@ -447,6 +491,17 @@ export class Steps {
       ...seen,
       ...(call.givenUp > 0 && { number: Math.min(call.givenUp, STEPS_MAX) }),
     });
+  }
+
+  /** Make the job DEAD if the handler also has a step with the name of a wait, or park it if other code had one. */
+  #checkIsNoStep(name: string): void {
+    const wasStep = this.stored.errors.has(name) || this.stored.isResult(name);
+    if (wasStep && !this.#asked.has(name) && this.stored.unreached({ ofAnyHandler: true }).includes(name)) {
+      this.park(`the job has stored a step under the name ${name}, so a wait needs another name`);
+    }
+    if (this.#asked.has(name) || this.stored.errors.has(name)) {
+      this.#die(`the handler has two steps with the name ${name}: give each step a unique name`);
+    }
   }
 
   /** Number a wait in the order of the calls. cqueue/worker/waits.py says when it takes over an open wait. */
@@ -468,7 +523,11 @@ export class Steps {
     this.#waits.push(wait);
     const hasBegun = !wait.number && this.#job.waits?.some(({ names }) => names.join("\n") === wait.names.join("\n"));
     const calledMs = now();
-    const isQuiet = () => !hasBegun || now() - Math.max(calledMs, this.#outcomeMs) >= LOST_RACE_MS;
+    const quietMs = () => {
+      if (this.isCheck) return this.stored.unreached().length > 0 ? CHECK_QUIET_MS : 0;
+      return hasBegun ? LOST_RACE_MS : 0;
+    };
+    const isQuiet = () => now() - Math.max(calledMs, this.#outcomeMs) >= quietMs();
     do {
       await sleep(POLL_MS);
       if (this.#running === 0 && !this.#isOver) await this.#storeErrors();
@@ -486,14 +545,19 @@ export class Steps {
   /** Make the job DEAD within a step. What a step does besides its result is lost when the handler is called again. */
   checkOutside(what: string): void {
     if (inside.getStore()?.steps === this)
-      this.die(
+      this.#die(
         `${what} cannot be called inside a step, because a replay skips completed steps: call it after the step`,
       );
   }
 
   /** Make the job DEAD, whatever the handler catches. */
-  die(why: string): never {
+  #die(why: string): never {
     throw (this.#left ??= new Dead(why));
+  }
+
+  /** Park the job, whatever the handler catches. */
+  park(why: string): never {
+    throw (this.#left ??= new Parked(why));
   }
 
   /** For a step or wait that comes too late. Without the pause, a loop that catches all would block the process. */
@@ -510,23 +574,30 @@ export class Steps {
     if (this.#owner.reason) this.#left ??= new Cancelled(this.#owner.reason);
     if (this.#left) throw this.#left;
     if (inside.getStore()?.steps === this) {
-      this.die(`the step ${names[0]} is nested in another step: call the steps one after the other`);
+      this.#die(`the step ${names[0]} is nested in another step: call the steps one after the other`);
     }
+    this.hasBranches ||= this.#running + this.#replays.length + this.#open.size + this.#waits.length > 0;
   }
 
-  /** Refuse a new step or wait if the job has too many, or if its program may have taken another branch. */
+  /** Let a new step or wait begin, once the handler has come to all stored steps that it must not skip. */
   async #checkNew(names: readonly string[]): Promise<void> {
-    if (this.#job.cleanup_id) this.die(whyUndone(this.#job));
+    if (this.#job.cleanup_id) this.#die(whyUndone(this.#job));
     for (const name of names) this.#names.add(name);
-    if (this.#names.size > STEPS_MAX) this.die(`the step ${names[0]} exceeds a job's step limit of ${STEPS_MAX}`);
+    if (this.#names.size > STEPS_MAX) this.#die(`the step ${names[0]} exceeds a job's step limit of ${STEPS_MAX}`);
+    this.newNames.push(...names);
     // Workers of version 0.5 stored no errors. A new step before theirs may be one whose error was dealt with.
-    const unasked = () =>
-      [...this.#unasked].filter((name) => this.#stored.get(name)?.attempt && !this.#stored.get(name)!.with_errors);
-    for (let ms = 0; unasked().length > 0 && ms < ASKED_MS; ms += POLL_MS) await sleep(POLL_MS);
-    if (unasked().length === 0) return;
-    this.die(
+    const old = () =>
+      this.stored.unreached().filter((name) => this.stored.isResult(name) && !this.stored.results.get(name)!.with_errors);
+    const missed = () => missedMarkers(this.stored);
+    if (old().length + missed().length === 0) return;
+    await this.#waitForBranches(() => old().length > 0 || missed().some((each) => each.isInBranch || this.hasBranches));
+    const [marker] = missed();
+    if (marker) this.#left ??= parkedAt(marker.change, `would begin the step ${names[0]}`);
+    if (this.#left) throw this.#left;
+    if (old().length === 0) return;
+    this.park(
       `the code no longer matches this job's stored steps: the handler called the new step ${names[0]} without` +
-        ` first calling ${listed(unasked())}, which an earlier attempt has stored`,
+        ` first calling ${listed(old())}, which an earlier attempt has stored`,
     );
   }
 
@@ -550,15 +621,19 @@ export class Steps {
   /** After `settle`: store or remove the errors of steps, and throw what the handler must not catch. */
   async end(outcome: Outcome): Promise<void> {
     const { firmReason } = this.#owner;
-    if (!("error" in outcome) || (firmReason && (outcome.error as Error | undefined)?.name === "AbortError")) {
+    const error = "error" in outcome ? (outcome.error as Error | undefined) : undefined;
+    const isStopped = firmReason && error?.name === "AbortError";
+    if (!isStopped) this.#left ??= error instanceof Parked ? error : this.#parkedAtMarker(outcome);
+    if (!("error" in outcome) || isStopped || this.#left instanceof Parked) {
       if (this.#mayStore) await this.#storeErrors().catch(() => undefined);
     } else if (!this.#left) {
       await this.#removePassed(outcome.error);
     }
     if (this.#left) throw this.#left;
-    if ("result" in outcome && this.#unasked.size > 0) {
-      this.#owner.log(`the handler finished without using these stored steps: ${listed([...this.#unasked])}`);
-      const skipped = [...this.#unasked].filter((name) => this.#stored.get(name)?.attempt);
+    const unused = this.stored.unused();
+    if ("result" in outcome && unused.length > 0) {
+      this.#owner.log(`the handler finished without using these stored steps: ${listed(unused)}`);
+      const skipped = unused.filter((name) => this.stored.isResult(name));
       if (this.#hasRunAStep && skipped.length > 0) {
         const hint = "these stored steps were not used; if they were renamed, their work may have run twice";
         this.#host.warnOnce("stored_steps_skipped", { steps: listed(skipped), hint });
@@ -566,23 +641,31 @@ export class Steps {
     }
   }
 
+  /** The error that parks the job if the handler has ended before a marker. An error may have cut a branch short. */
+  #parkedAtMarker(outcome: Outcome): Parked | undefined {
+    const marker = missedMarkers(this.stored).find((each) => "result" in outcome || !each.isInBranch);
+    if (!marker) return undefined;
+    if ("result" in outcome) return parkedAt(marker.change, "would conclude the job");
+    return parkedAt(marker.change, `would end the attempt with ${messageOf(outcome.error)}`);
+  }
+
   /** Remove the errors that have ended the attempt, so that their steps run again. */
   async #removePassed(ending: unknown): Promise<void> {
     const causes = causesOf(ending);
     const passed = this.#raised.filter(({ error }) => causes.has(error));
     for (const { name } of passed.filter(({ isStandIn }) => isStandIn)) {
-      const record = this.#lastError(name)!;
-      this.die(
+      const record = this.stored.errorOf(name)!;
+      this.park(
         `the step ${name} failed in an earlier run with ${record.class} (${record.message}), and the handler caught` +
           " the error. That error cannot be rebuilt for the replay: the error's class is not among the `errors` of the" +
-          " worker. Add the class to that setting, and redrive the job." +
-          " To run the step again, redrive the job from this step",
+          " worker. Add the class to that setting, or redrive the job from this step to run the step again",
       );
     }
     // If no step has run, a stored error may be the 429 behind a `Throttled` that names no cause.
     const mayBeReplayed = ending instanceof Throttled && !this.#hasRunAStep;
-    const causing = mayBeReplayed && !ending.cause ? this.#raised.filter(({ name }) => isRateLimit(this.#errors.get(name))) : passed;
-    const names = new Set(causing.map(({ name }) => name).filter((name) => this.#errors.has(name)));
+    const causing = mayBeReplayed && !ending.cause ? this.#raised.filter(({ name }) => isRateLimit(this.stored.errors.get(name))) : passed;
+    const names = new Set(causing.map(({ name }) => name).filter((name) => this.stored.errors.has(name)));
+    this.hasPassedError = names.size > 0;
     if (mayBeReplayed && names.size > 0) {
       this.#owner.log(
         "the handler reported throttling because of a stored error from an earlier run, so these steps run again:" +
@@ -609,26 +692,5 @@ export function whyUndone(job: Job): string {
   return (
     `this ${job.type} job cannot run again, because the clean-up job ${job.cleanup_id} undoes its work. To process` +
     " such dead letters, use a catch-all handler without steps"
-  );
-}
-
-/** The name of an outcome of a wait. Source: docs/reference/api/jobs.md#steps. */
-function numbered(name: string, number: number): string {
-  return number === 1 ? name : `${name}#${number}`;
-}
-
-/** The name under which a step that has a result keeps the errors of its earlier calls. */
-function errorsName(name: string): string {
-  return [...`${name}#errors`].slice(-NAME_CHARS_MAX).join("");
-}
-
-/** The name of a step that belongs to a `gather`; cqueue/worker/children.py lists these steps. */
-function partName(name: string, part: string): string {
-  return [...`${name}#${part}`].slice(-NAME_CHARS_MAX).join("");
-}
-
-function listed(names: readonly string[]): string {
-  return (
-    names.slice(0, NAMED_MAX).join(", ") + (names.length > NAMED_MAX ? ` and ${names.length - NAMED_MAX} more` : "")
   );
 }

@@ -1,15 +1,16 @@
 /** `Worker`: has the handlers and settings of a program, and starts and stops runs. docs/reference/javascript.md is the guide. */
 import { randomBytes } from "node:crypto";
 import { hostname } from "node:os";
-import type { DequeueBody, Json } from "./api.js";
-import { BOOLEAN, check, checked, FUNCTION, NAME } from "./checks.js";
+import type { BackoffBody, DefaultsBody, DequeueBody, Json } from "./api.js";
+import { ARRAY, BOOLEAN, check, checked, FUNCTION, NAME, OBJECT, wholeBetween } from "./checks.js";
 import { Client } from "./client.js";
-import type { Context } from "./context.js";
+import { BACKOFF_RULES, type Context } from "./context.js";
 import type { Plan } from "./held.js";
 import type { AsJson, IfDeclared, JobTypes, PayloadOf, ResultOf, TypeOf, Undeclared } from "./job-types.js";
 import type { Job } from "./jobs.js";
 import type { Middleware } from "./middleware.js";
 import { isAwaitedByHandler } from "./outcomes.js";
+import { checkJobs, type CheckOptions, type CheckReport } from "./replays.js";
 import { Run } from "./run.js";
 import { checkedWorkerSettings, logOf, type Nodes, TIME_LIMIT, type WorkerSettings } from "./settings.js";
 import { stopOnSignals } from "./signals.js";
@@ -26,9 +27,14 @@ export type HandlerOf<Jobs, Type extends TypeOf<Jobs>> = (
 export interface HandlerOptions {
   /** Time limit of an attempt, up to 24 days; default: that of the worker. */
   timeoutSeconds?: number | undefined;
+  /** These three hold for each job whose producer and queue have not set them. onFailure: the type of the clean-up. */
+  maxAttempts?: number | undefined;
+  backoff?: BackoffBody | undefined;
+  onFailure?: string | undefined;
 }
 
 const TYPES_MAX = 10_000;
+const HANDLER_RULES = { timeoutSeconds: TIME_LIMIT, maxAttempts: wholeBetween(1, 1_000), backoff: OBJECT, onFailure: NAME };
 
 /**
  * Takes jobs from one or more queues, and runs the handler registered for their type.
@@ -102,8 +108,9 @@ export class Worker<Jobs extends JobTypes<Jobs> = Undeclared> {
     const [handler, options = {}] = given as [Handler, HandlerOptions?];
     if (!isForAll) for (const type of types) check("type", type, NAME);
     check("handler", handler, FUNCTION);
-    const rules = { timeoutSeconds: TIME_LIMIT };
-    const { timeoutSeconds = this.#timeoutSeconds } = checked("options of a handler", options, rules);
+    const { timeoutSeconds = this.#timeoutSeconds, ...ofJobs } = checked("options of a handler", options, HANDLER_RULES);
+    const backoff = ofJobs.backoff && checked("fields of a backoff", ofJobs.backoff, BACKOFF_RULES);
+    const defaults = { max_attempts: ofJobs.maxAttempts, backoff, on_failure: ofJobs.onFailure } as DefaultsBody;
     const { handlers } = this.#plan;
     for (const type of types) {
       if (handlers.has(type)) throw new Error(`${type ?? "all other types"}: a handler is already registered`);
@@ -111,7 +118,7 @@ export class Worker<Jobs extends JobTypes<Jobs> = Undeclared> {
     if (handlers.size + types.length > TYPES_MAX && !isForAll && !handlers.has(undefined)) {
       throw new RangeError(`too many handlers: a worker cannot handle more than ${TYPES_MAX} types of jobs`);
     }
-    for (const type of types) handlers.set(type, { handler, timeoutSeconds });
+    for (const type of types) handlers.set(type, { handler, timeoutSeconds, defaults });
     return this;
   }
 
@@ -120,6 +127,14 @@ export class Worker<Jobs extends JobTypes<Jobs> = Undeclared> {
     check("middleware", middleware, FUNCTION);
     this.#plan.middleware.push(middleware);
     return this;
+  }
+
+  /**
+   * Test the handlers against the unfinished jobs of the worker's queues, before the code is deployed. This needs the
+   * role `viewer`. No step runs and no job changes, but code outside of steps does run, and so does the middleware.
+   */
+  async check(options: CheckOptions = {}): Promise<CheckReport> {
+    return checkJobs(this.#plan, checked("options of check", options, { types: ARRAY, acceptChangedSteps: BOOLEAN }));
   }
 
   /**

@@ -1,0 +1,154 @@
+/**
+ * `worker.check`: replays the unfinished jobs with a worker's handlers, to find out before a deployment whether these
+ * can continue them. No job is leased, and nothing is stored. cqueue/worker/check.py and findings.py have the same rules.
+ */
+import { gather } from "./children.js";
+import { clearTimeout, setTimeout } from "./clock.js";
+import { Context, type Host } from "./context.js";
+import { messageOf } from "./error-text.js";
+import { ChildrenFailed, Dead, Parked, Throttled } from "./errors.js";
+import type { Plan } from "./held.js";
+import type { Job } from "./jobs.js";
+import { throughMiddleware } from "./middleware.js";
+import { type Outcome, outcomeOf } from "./outcomes.js";
+import type { Steps } from "./steps.js";
+import { StoredSteps } from "./stored-steps.js";
+
+/** The kinds of findings, the worst first. docs/reference/deployments.md#the-check describes them. */
+const KINDS = ["harmed", "changed_steps", "harmless", "unchecked"] as const;
+const UNFINISHED = ["SCHEDULED", "BLOCKED", "QUEUED", "IN_PROGRESS"] as const;
+const PAGE_JOBS = 1_000;
+/** How many jobs are replayed at once. Most of that time, a replay waits for other branches of its handler. */
+const REPLAYS_MAX = 200;
+const REPLAY_SECONDS_MAX = 10;
+
+/** What would happen to a job. `text` continues a sentence that begins with a number of jobs, such as "3 jobs". */
+type Verdict = { kind: (typeof KINDS)[number]; text: string };
+
+/** The jobs of one type with the same verdict. job_id: the first of them. message: all of this in one sentence. */
+export type Finding = Verdict & { type: string; jobs: number; job_id: number; message: string };
+
+export interface CheckOptions {
+  /** Check only the jobs of these types, because other programs take the other jobs of the queues. */
+  types?: readonly string[] | undefined;
+  /** Pass although jobs would go on before they have reached all their stored steps. */
+  acceptChangedSteps?: boolean | undefined;
+}
+
+/** passed: whether the code may be deployed. jobs: how many were looked at. findings: the worst first. */
+export type CheckReport = { passed: boolean; jobs: number; findings: Finding[] };
+
+/** Check the unfinished jobs in the queues of a worker. */
+export async function checkJobs(plan: Plan, { types, acceptChangedSteps }: CheckOptions): Promise<CheckReport> {
+  const groups = new Map<string, Omit<Finding, "message">>();
+  const { queues = [] } = plan.which;
+  let count = 0;
+  for (const queue of new Set(Array.isArray(queues) ? queues : Object.keys(queues))) {
+    const which = { queue, status: [...UNFINISHED], limit: PAGE_JOBS, ...(types?.length && { type: [...types] }) };
+    const jobs = plan.client.iterJobs(which);
+    const work = async () => {
+      for await (const job of jobs) {
+        const { id, type } = job; // a handler may change its job
+        const verdict = await verdictOn(plan, job);
+        count++;
+        if (!verdict) continue;
+        const key = `${type} ${verdict.text.replace(/\d+/g, "0")}`;
+        if (!groups.has(key)) groups.set(key, { type, ...verdict, jobs: 0, job_id: id });
+        groups.get(key)!.jobs++;
+      }
+    };
+    await Promise.all(Array.from({ length: REPLAYS_MAX }, work));
+  }
+  const findings = [...groups.values()]
+    .sort((one, other) => KINDS.indexOf(one.kind) - KINDS.indexOf(other.kind) || other.jobs - one.jobs)
+    .map((group) => ({ ...group, message: sentenceOf(group) }));
+  const fails = ({ kind }: Finding) => kind === "harmed" || (kind === "changed_steps" && !acceptChangedSteps);
+  return { passed: !findings.some(fails), jobs: count, findings };
+}
+
+function sentenceOf({ type, jobs, text, job_id }: Omit<Finding, "message">): string {
+  if (jobs === 1) return `${type}: 1 job ${text} (job ${job_id})`;
+  return `${type}: ${jobs.toLocaleString("en-US")} jobs ${text} (for example job ${job_id})`;
+}
+
+/** Replay one job; undefined: the job can go on. Without stored work, its handler would do new work, and is not called. */
+async function verdictOn(plan: Plan, job: Job): Promise<Verdict | undefined> {
+  const handler = (plan.handlers.get(job.type) ?? plan.handlers.get(undefined))?.handler;
+  if (!handler) return { kind: "harmed", text: "would never run, because the code has no handler for the type" };
+  if (job.cleanup_id) return unchecked("a clean-up has undone the work of these dead letters");
+  if (new StoredSteps(job).unreached({ ofAnyHandler: true }).length === 0) return undefined;
+  if (job.parent_id) job.payload = job.exact.payload;
+
+  let decide: (verdict: Verdict | undefined) => void;
+  const decided = new Promise<Verdict | undefined>((resolve) => (decide = resolve));
+  const read = <Answer>(request: Promise<Answer>) =>
+    request.catch((error: unknown) => {
+      if (!(error instanceof Dead)) decide(unchecked(`other jobs could not be read: ${messageOf(error)}`));
+      throw error;
+    });
+  const host: Host = {
+    errors: plan.errors,
+    warnOnce() {},
+    store: () => Promise.resolve(true),
+    parents: () => read(plan.client.parents(job)),
+    async gather(_, wanted) {
+      if (wanted.stored < wanted.jobs.length) return undefined;
+      return read(gather(plan.client, job, { ...wanted, mustRead: true }, (_, request) => request({}, undefined)));
+    },
+    release: () => decide(ofSkipped(steps, { hasReturned: false })),
+  };
+  const context = new Context(job, host);
+  const steps = context.onlyReplay();
+  const replay = async () => {
+    const outcome = await outcomeOf(() => handler(job, context));
+    const conclusion = context.conclusionOf(outcome)?.catch((error: unknown) => ({ error }));
+    decide(ofOutcome(steps, (await conclusion) ?? outcome));
+  };
+  // To the middleware, each job seems to wait, so that none commits its work.
+  const seemToWait = async () => {
+    void replay();
+    await decided;
+    context.isWaiting = true;
+  };
+  const tooSlow = unchecked(`the replay took more than ${REPLAY_SECONDS_MAX} seconds`);
+  const timer = setTimeout(() => decide(tooSlow), REPLAY_SECONDS_MAX * 1000);
+  void outcomeOf(() => throughMiddleware(plan.middleware, job, context, seemToWait)).then(() =>
+    decide(unchecked("a middleware has not called the handler")),
+  );
+  return decided.finally(() => {
+    clearTimeout(timer);
+    steps.refuseMore();
+    context.close();
+  });
+}
+
+function unchecked(why: string): Verdict {
+  return { kind: "unchecked", text: `could not be checked, because ${why}` };
+}
+
+/** The verdict on a handler that has returned or thrown. */
+function ofOutcome(steps: Steps, outcome: Outcome): Verdict | undefined {
+  if (!("error" in outcome)) return ofSkipped(steps, { hasReturned: true });
+  const { error } = outcome;
+  if (error instanceof Parked) return { kind: "harmed", text: `would be parked: ${error.message}` };
+  const text = error instanceof Dead ? `would die: ${error.message}` : `would fail with ${messageOf(error)}`;
+  const hasSkipped = steps.stored.unreached().length > 0;
+  if (steps.hasPassedError || error instanceof ChildrenFailed) {
+    // A step or a child has failed, and that ends the attempt, perhaps before other branches have had their turn.
+    return hasSkipped && !steps.hasBranches ? { kind: "harmed", text } : undefined;
+  }
+  if (error instanceof Dead || (hasSkipped && !(error instanceof Throttled))) return { kind: "harmed", text };
+  return unchecked(`code outside of steps has thrown ${messageOf(error)}`);
+}
+
+/** The verdict on the stored work that a handler has not reached. */
+function ofSkipped({ stored, newNames }: Steps, { hasReturned }: { hasReturned: boolean }): Verdict | undefined {
+  const skipped = stored.unreached();
+  if (skipped.length === 0) return undefined;
+  const waits = skipped.filter((name) => !stored.errors.has(name) && !stored.isResult(name));
+  const name = (hasReturned && waits[0]) || skipped[0]!;
+  const what = waits.includes(name) ? `began the wait ${name}` : `stored the step ${name}`;
+  const begun = newNames.find((each) => !stored.hasBegun(each));
+  if (begun) return { kind: "changed_steps", text: `${what}, which the code does not reach before its new step ${begun}` };
+  return { kind: hasReturned && waits.length === 0 ? "harmless" : "changed_steps", text: `${what}, which the code skips` };
+}

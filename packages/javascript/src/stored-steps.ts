@@ -1,0 +1,97 @@
+/**
+ * `StoredSteps`: what a job had stored when its handler was called, and how much of that the handler has come to.
+ * cqueue/worker/stored_steps.py has the same rules.
+ */
+import type { StepAnswer } from "./api.js";
+import type { Job } from "./jobs.js";
+import { type ErrorRecord, readRecord } from "./step-errors.js";
+
+export const STEPS_MAX = 1_000;
+const NAME_CHARS_MAX = 128;
+const NAMED_MAX = 10; // in a message
+
+export class StoredSteps {
+  /** The results, answers and children that the job had when it was handed out, with their order. */
+  readonly results: Map<string, StepAnswer & { position: number }>;
+  /** The last error of each step; under `NAME#errors` if the step has a result by now. */
+  readonly errors: Map<string, ErrorRecord>;
+  /** The names of all that shows how far the handler has come. An answer that came before its wait shows nothing. */
+  readonly #work: Set<string>;
+  /** The names of the work and of the early answers that this call of the handler has not come to. */
+  readonly #unasked: Set<string>;
+  /** Whether the steps are those of this handler. A dead letter may have another one, which ignores the steps. */
+  #isOwn: boolean;
+
+  constructor(job: Job) {
+    const { steps = [], step_errors: errors = [] } = job.steps ? job.exact : job;
+    this.results = new Map(steps.map((step, position) => [step.name, { ...step, position }]));
+    this.errors = new Map(errors.map(({ name, error }) => [name, readRecord(error)]));
+    const done = steps.filter((step) => step.attempt || step.timed_out || step.was_awaited);
+    this.#work = new Set([...done, ...errors].map(({ name }) => name));
+    for (const name of job.waits?.flatMap(({ names }) => names) ?? []) {
+      if (this.errors.has(name) || this.results.get(name)?.has_children) continue;
+      let number = 1;
+      while (this.results.has(numbered(name, number))) number++;
+      this.#work.add(numbered(name, number));
+    }
+    this.#unasked = new Set([...this.#work, ...this.results.keys()]);
+    this.#isOwn = job.dead_letter_source === undefined;
+  }
+
+  /** Record that the handler has come to the steps or waits with these names. */
+  reach(...names: string[]): void {
+    for (const name of names) {
+      this.#isOwn ||= this.#work.has(name);
+      this.#unasked.delete(name);
+    }
+  }
+
+  /** The names of the stored work that this call of the handler has not come to yet, oldest first. */
+  unreached({ ofAnyHandler = false } = {}): string[] {
+    return this.#isOwn || ofAnyHandler ? [...this.#unasked].filter((name) => this.#work.has(name)) : [];
+  }
+
+  /** The names of the stored results, errors and answers that this call of the handler has not asked for. */
+  unused(): string[] {
+    const isStored = (name: string) =>
+      this.errors.has(name) || (this.results.has(name) && !this.results.get(name)!.timed_out);
+    return this.#isOwn ? [...this.#unasked].filter(isStored) : [];
+  }
+
+  /** Whether an earlier call of the handler has come to this step or wait, or to the gather that it belongs to. */
+  hasBegun(name: string): boolean {
+    return this.#work.has(name) || this.#work.has(name.replace(/#gathered$/, ""));
+  }
+
+  /** Whether a worker has stored a result or children under this name, as opposed to an answer or a timeout. */
+  isResult(name: string): boolean {
+    return Boolean(this.results.get(name)?.attempt);
+  }
+
+  /** The last error of a step, even if the step has a result by now. */
+  errorOf(name: string): ErrorRecord | undefined {
+    return this.errors.get(name) ?? this.errors.get(partName(name, "errors"));
+  }
+
+  /** The position of an error in the order of the results. */
+  positionOf(record: ErrorRecord): number {
+    return (this.results.get(record.after ?? "")?.position ?? -1) + ((record.number ?? 0) + 1) / (STEPS_MAX + 2);
+  }
+}
+
+/** The name of an outcome of a wait. Source: docs/reference/api/jobs.md#steps. */
+export function numbered(name: string, number: number): string {
+  return number === 1 ? name : `${name}#${number}`;
+}
+
+/** The name of a step that belongs to the step `name`, such as `NAME#gathered` or `NAME#errors`. */
+export function partName(name: string, part: string): string {
+  return [...`${name}#${part}`].slice(-NAME_CHARS_MAX).join("");
+}
+
+/** The first of these names, for a message. */
+export function listed(names: readonly string[]): string {
+  return (
+    names.slice(0, NAMED_MAX).join(", ") + (names.length > NAMED_MAX ? ` and ${names.length - NAMED_MAX} more` : "")
+  );
+}
