@@ -352,7 +352,8 @@ class LoopExecutor:
             # Not a copy of the current context, which may be that of another job.
             context = self._context.copy()
             context.run(_current.set, attempt)
-            task = self._tasks[attempt] = self._loop.create_task(self._run_attempt(attempt), context=context)
+            running = self._run_attempt(attempt)
+            task = self._tasks[attempt] = self._loop.create_task(running, name=HANDLER_THREADS, context=context)
             task.add_done_callback(partial(self._over, attempt))
 
     def _give_up_room(self, attempt: Attempt) -> None:

@@ -122,6 +122,14 @@ def is_branch() -> bool:
     return not thread.name.startswith(HANDLER_THREADS) and thread is not threading.main_thread()
 
 
+def may_have_siblings() -> bool:
+    """Whether the current task or thread was started by a handler, so that other branches may run beside it."""
+    with suppress(RuntimeError):  # no event loop runs in this thread
+        if (task := asyncio.current_task()) is not None:
+            return task.get_name() != HANDLER_THREADS
+    return is_branch()
+
+
 class _CatchableSuspended(Suspended, Exception):
     """A `Suspended` that is also an `Exception`, for `multiprocessing.pool.ThreadPool`.
 

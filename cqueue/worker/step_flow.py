@@ -15,11 +15,11 @@ from typing import Any, Final, Protocol
 
 from cqueue.worker.markers import missed_markers, parked_at
 from cqueue.worker.outcomes import Cancelled, Dead, GivenBack, Parked, Suspended
-from cqueue.worker.step_callers import POLL_S, Caller, Position, is_branch
+from cqueue.worker.step_callers import POLL_S, Caller, Position, is_branch, may_have_siblings
 from cqueue.worker.stored_steps import NAME_CHARS_MAX, StoredSteps, listed
 
 ASKED_S: Final = 1.0
-"""How long a new step or marker waits for parallel branches to come to the stored steps that have to be replayed first."""
+"""How long a new step or marker waits for other branches to come to the steps that have to be replayed first."""
 
 inside: Final[ContextVar[Flow | None]] = ContextVar("cqueue_steps", default=None)
 """The `Flow` of the job while the function of one of its steps runs, to detect nested steps; otherwise None."""
@@ -51,7 +51,7 @@ class Flow:
         self.new_names: list[str] = []
         """The steps and waits that the handler has come to, and for which the job has no outcome."""
         self.has_branches = False
-        """Whether two steps or waits were under way at the same time."""
+        """Whether the handler has called a step or wait in a task or thread of its own, or two at the same time."""
         self._under_way: list[None] = []
         self.asked: set[str] = set()
         """The steps that run, or have returned."""
@@ -134,7 +134,7 @@ class Flow:
         if not names or not all(map(_is_name, names)):
             raise ValueError(f"name: expected 1 to {NAME_CHARS_MAX} printable characters")
         self.dealt_with.add(id(sys.exception()))
-        self.has_branches = self.has_branches or bool(self._under_way) or is_branch()
+        self.has_branches = self.has_branches or bool(self._under_way) or may_have_siblings()
         self._under_way.append(None)
         try:
             if self.host.reason is not None:

@@ -19,7 +19,7 @@ from tests.harness.fixtures import StartNode
 from tests.harness.processes import START_S
 from tests.javascript.package import start
 from tests.support import eventually
-from tests.worker.generated_handlers import trial
+from tests.worker.generated_handlers import changes, trial
 
 pytestmark = pytest.mark.javascript
 
@@ -251,6 +251,16 @@ def test_a_generated_program_returns_what_it_would_without_a_queue(
     """The programs of tests/worker/generated_handlers, even if workers are stopped and killed at random points."""
     worker = shutil.copy(Path(trial.__file__).with_name("worker.mjs"), project)
     assert trial.faults_of(["node", worker], tmp_path, range(trial.PROGRAMS), is_interrupted=is_interrupted) == []
+
+
+@pytest.mark.timeout(600 + 5 * changes.CHANGES)
+def test_a_deployment_harms_no_job_unnoticed(project: Path, tmp_path: Path) -> None:
+    """No job dies. With `patched`, no work is repeated and no answer is skipped. Without it, the check warns."""
+    worker = shutil.copy(Path(trial.__file__).with_name("worker.mjs"), project)
+    faults, harms = changes.faults_of(["node", worker], tmp_path, range(changes.CHANGES))
+    print(harms)  # noqa: T201 - shows with -s
+    assert faults == []
+    assert harms.keys() >= {"predicted parked", "predicted repeated", "predicted skipped"}
 
 
 def test_a_stored_error_has_retry_after_but_no_credentials(q: LocalQueue, run: Run) -> None:

@@ -11,6 +11,7 @@ A program is a list of statements. It returns its trace: what each statement has
     ["wait", name, answered, over]    the statements after an answer, and those after a timeout
     ["first", names]                  waits for the first of several names
     ["gather", name, fail, returns]   has a child for each item of `fail`; returns: it gets errors, and catches none
+    ["changed", old, new, is_patched] a place that a deployment has changed; see changes.py
 """
 
 from __future__ import annotations
@@ -32,6 +33,10 @@ KINDS: Final = {
     "retried": "the same, but the step has a retry of its own",
 }
 DEPTH_MAX: Final = 3
+TOGETHER: Final = 500
+"""Programs that share a queue and its workers."""
+TYPES: Final = [f"{'tasks' if number % 3 else 'threads'} {number}" for number in range(TOGETHER)]
+"""A type for each of these programs, so that each finding of `cqueue check` is about one job."""
 FLAKY_BRANCHES_MAX: Final = 2
 """Flaky steps side by side. Each may cost an attempt before the next result is stored."""
 
@@ -118,17 +123,17 @@ class _Declined(Exception):
 
 
 class Expected:
-    """What the program of a seed does. trace: its result. kinds: those of the steps that it runs, by name.
+    """What a program does, with the answers of a seed.
 
-    children: the names of all of its children.
+    trace: its result. kinds: those of the steps that it runs, by name. children: the names of all of its children.
     """
 
-    def __init__(self, seed: int) -> None:
+    def __init__(self, seed: int, program: Program) -> None:
         self._seed = seed
         self._waited: Counter[str] = Counter()
         self.kinds: dict[str, str] = {}
         self.children: list[str] = []
-        self.trace = self._block(generate(seed), "")
+        self.trace = self._block(program, "")
 
     def _block(self, block: Program, rounds: str) -> list[Any]:
         return [self._statement(statement, rounds) for statement in block]

@@ -1,6 +1,7 @@
 """Generated programs take the same branches with and without interruptions, and no stored step runs again.
 
-`STEPS_PROGRAMS=2000` runs more of them. tests/javascript/test_steps.py runs the same programs on the other worker.
+`STEPS_PROGRAMS=2000` runs more of them, and `STEPS_CHANGES=2000` more changes. tests/javascript/test_steps.py runs the
+same programs on the other worker.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from cqueue.core.types.jobs import Job
+from tests.worker.generated_handlers import changes
 from tests.worker.generated_handlers.programs import seeds_for
 from tests.worker.generated_handlers.trial import PROGRAMS, faults_of
 
@@ -23,6 +25,15 @@ WORKER = [sys.executable, "-m", "tests.worker.generated_handlers.worker"]
 def test_a_program_returns_what_it_would_without_a_queue(tmp_path: Path, *, is_interrupted: bool) -> None:
     """Also if its workers are stopped and killed at random points."""
     assert faults_of(WORKER, tmp_path, range(PROGRAMS), is_interrupted=is_interrupted) == []
+
+
+@pytest.mark.timeout(600 + 5 * changes.CHANGES)
+def test_a_deployment_harms_no_job_unnoticed(tmp_path: Path) -> None:
+    """No job dies. With `patched`, no work is repeated and no answer is skipped. Without it, the check warns."""
+    faults, harms = changes.faults_of(WORKER, tmp_path, range(changes.CHANGES))
+    print(harms)  # noqa: T201 - shows with -s
+    assert faults == []
+    assert harms.keys() >= {"predicted parked", "predicted repeated", "predicted skipped"}
 
 
 @pytest.mark.parametrize(

@@ -15,11 +15,9 @@ from typing import Final
 from cqueue import Job, testing
 from cqueue.testing import LocalQueue
 from tests.harness.processes import START_S, environment
-from tests.worker.generated_handlers.programs import Expected, answer_to, generate
+from tests.worker.generated_handlers.programs import TOGETHER, TYPES, Expected, answer_to, generate
 
 PROGRAMS: Final = int(os.environ.get("STEPS_PROGRAMS", "50"))
-TOGETHER: Final = 500
-"""Programs that share a queue and its workers."""
 CHANCES_MAX: Final = 400
 """A worker interrupts itself after up to so many chances. Each run of a step is two."""
 ROUNDS_MAX: Final = 1_000
@@ -41,12 +39,19 @@ def faults_of(command: Sequence[str], folder: Path, seeds: range, *, is_interrup
     return faults
 
 
+def answer_waits(q: LocalQueue, job: Job, seed: int) -> int:
+    """Answer the waits of a job that are to be answered; returns their number."""
+    ended = Counter(step.name.partition("#")[0] for step in job.steps)
+    answers = [answer_to(seed, list(wait.names), ended[wait.names[0]] + 1) for wait in job.waits]
+    return len([q.answer(job, *answer) for answer in answers if answer])
+
+
 class _Trial:
     def __init__(self, q: LocalQueue, folder: Path, seeds: range, *, is_interrupted: bool) -> None:
         self._q, self._folder, self._is_interrupted = q, folder, is_interrupted
         self._chance = random.Random(seeds.start)  # noqa: S311 - not for cryptography
         q.configure_queue("default", backoff={"seconds": 0}, retention_seconds=366 * 86_400)
-        jobs = [{"payload": generate(seed), "type": "tasks" if seed % 3 else "threads"} for seed in seeds]
+        jobs = [{"payload": generate(seed), "type": TYPES[seed % 3]} for seed in seeds]
         self._seeds = {added.id: seed for added, seed in zip(q.enqueue_many(jobs), seeds, strict=True)}
 
     def run(self, command: Sequence[str], rule: int) -> None:
@@ -55,7 +60,7 @@ class _Trial:
         for number in range(ROUNDS_MAX):
             chances = self._chance.randint(1, CHANCES_MAX) if self._is_interrupted else 0
             how = "kill" if number % 2 else "stop"
-            arguments = [q.address, str(self._folder), str(chances), how, str(rule)]
+            arguments = [q.address, str(self._folder), str(chances), how, str(rule), "old"]
             done = subprocess.run([*command, *arguments], env=environment(), check=False, timeout=WORKER_S)
             assert done.returncode in {0, -signal.SIGKILL}
             if held := list(q.iter_jobs(status="IN_PROGRESS")):
@@ -63,14 +68,8 @@ class _Trial:
             jobs = list(q.iter_jobs(status=["SCHEDULED", "QUEUED"]))
             if not jobs:
                 return
-            if not sum(map(self._answer, jobs)) and any(job.waits for job in jobs):
+            if not sum(answer_waits(q, job, self._seeds[job.id]) for job in jobs) and any(job.waits for job in jobs):
                 q.advance(WAIT_S)
-
-    def _answer(self, job: Job) -> int:
-        """Answer the waits of a job that are to be answered; returns their number."""
-        ended = Counter(step.name.partition("#")[0] for step in job.steps)
-        answers = [answer_to(self._seeds[job.id], list(wait.names), ended[wait.names[0]] + 1) for wait in job.waits]
-        return len([self._q.answer(job, *answer) for answer in answers if answer])
 
     def faults(self) -> Iterator[str]:
         """Compare the results and the ledger with what the programs have to do."""
@@ -82,8 +81,8 @@ class _Trial:
             if unstored:
                 yield f"seed {self._seeds[job_id]}: {name} began before the errors of {unstored} were stored"
         children = list(self._q.iter_jobs(type="child"))
-        for job in self._q.iter_jobs(type=["tasks", "threads"]):
-            seed, expected = self._seeds[job.id], Expected(self._seeds[job.id])
+        for job in self._q.iter_jobs(type=TYPES[:3]):
+            seed, expected = self._seeds[job.id], Expected(self._seeds[job.id], job.payload)
             if job.status != "CONCLUDED" or job.result != expected.trace:
                 yield f"seed {seed}: {job.status} with {job.result or job.errors[-1:]}, instead of {expected.trace}"
             if (own := sorted(each.payload[0] for each in children if each.parent_id == job.id)) != sorted(

@@ -1,4 +1,5 @@
 // A worker that runs the programs of tests/worker/generated_handlers/programs.py. worker.py is its twin, and describes the arguments.
+import assert from "node:assert/strict";
 import { appendFileSync, existsSync, writeFileSync } from "node:fs";
 import { setTimeout as pause } from "node:timers/promises";
 import { ChildFailed, ChildrenFailed, Client, Dead, Worker } from "cqueue-client";
@@ -11,7 +12,7 @@ class Declined extends Error {
 }
 
 const WAIT = { timeoutSeconds: 3_600 };
-const [address, folder, chancesMax, how] = process.argv.slice(2);
+const [address, folder, chancesMax, how, , code] = process.argv.slice(2);
 const client = new Client(address);
 const settings = {
   concurrency: 30,
@@ -29,7 +30,11 @@ worker.job("child", ({ payload: [name, fails] }) => {
   return name;
 });
 
-worker.job((job, context) => {
+worker.job(["part of str", "part of int"], () => {});
+
+worker.job(async (job, context) => {
+  const seen = [];
+
   async function interrupt() {
     if (chancesMax === "0" || ++chances < Number(chancesMax)) return;
     if (how === "kill") process.kill(process.pid, "SIGKILL");
@@ -102,8 +107,24 @@ worker.job((job, context) => {
       const answer = await context.waitForAny(names, WAIT);
       return answer && [answer.name, answer.value];
     }
+    if (verb === "changed") {
+      const chosen = code !== "old" && (!third || (await context.patched("change"))) ? second : first;
+      if (chosen) seen.push(await changedWork(chosen[0], chosen[1] + rounds, chosen[2]));
+    }
   }
 
-  return block(job.payload, "", []);
+  async function changedWork(what, name, kind) {
+    const convert = kind === "str" ? String : Number;
+    const parse = (value) => assert.equal(value, convert(value));
+    if (what === "child") await context.gather(name, [{ type: `part of ${kind}`, payload: name }]);
+    if (what === "wait") await context.waitFor(name, { parse });
+    if (what === "step") await context.step(name, async () => convert((await work(name, "", [])).length), { parse });
+    return name;
+  }
+
+  const trace = await block(job.payload, "", []);
+  return seen.length > 0 ? [...trace, { seen }] : trace;
 });
-await worker.run({ untilEmpty: true });
+
+if (code === "check") for (const finding of (await worker.check()).findings) console.log(JSON.stringify(finding));
+else await worker.run({ untilEmpty: true });

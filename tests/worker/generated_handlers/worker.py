@@ -1,7 +1,8 @@
 """A worker that runs the programs of programs.py, in threads and in tasks; worker.mjs is its twin.
 
-Arguments: the node, a directory, after how many chances to interrupt itself (0: never), how ("stop" or "kill"), and the
-rule to switch off (0: none). Each run of a step is a line in the file `ledger` of the directory.
+Arguments: the node, a directory, after how many chances to interrupt itself (0: never), how ("stop" or "kill"), the
+rule to switch off (0: none), and the code ("old" or "new") for a program with a change. With the code "check", the new
+code only checks the jobs. Each run of a step is a line in the file `ledger` of the directory.
 """
 
 from __future__ import annotations
@@ -20,14 +21,15 @@ from pathlib import Path
 from typing import Any, Final
 
 from cqueue import Cancelled, ChildFailed, ChildrenFailed, Client, Context, Dead, Job, Worker
+from cqueue.cli import main
 from cqueue.worker import waits
 from cqueue.worker.step_callers import complete
 from cqueue.worker.step_flow import Flow
 from cqueue.worker.stored_steps import StoredSteps
-from tests.worker.generated_handlers.programs import Program
+from tests.worker.generated_handlers.programs import TYPES, Program
 
 WAIT_S: Final = 3_600
-ADDRESS, FOLDER, CHANCES, HOW, RULE = sys.argv[1:]
+ADDRESS, FOLDER, CHANCES, HOW, RULE, CODE = sys.argv[1:]
 client, chances = Client(ADDRESS), count(1)
 late_step_ran_again = threading.Event()
 worker = Worker(ADDRESS, concurrency=30, grace_s=0, cleanup_s=30, lease_seconds=86_400)
@@ -46,6 +48,12 @@ class Run:
 
     def __init__(self, job: Job, context: Context, *, is_async: bool) -> None:
         self._job, self._context, self._is_async = job, context, is_async
+        self._seen: list[str] = []
+
+    async def all(self) -> list[Any]:
+        """Run the whole program. The trace ends with what the changed place has seen, if it has seen anything."""
+        trace = await self.block(self._job.payload, "", ())
+        return [*trace, {"seen": self._seen}] if self._seen else trace
 
     async def block(self, block: Program, rounds: str, caught: tuple[str, ...]) -> list[Any]:
         """Run statements. caught: the steps whose errors have led here."""
@@ -76,7 +84,26 @@ class Run:
                 return await self._wait([name + rounds for name in names])
             case ["gather", name, fail, returns]:
                 return await self._gather(name + rounds, fail, return_errors=returns)
+            case ["changed", old, new, is_patched]:
+                if work := new if CODE != "old" and (not is_patched or await self._patched()) else old:
+                    await self._changed_work(work[0], work[1] + rounds, {"str": str, "int": int}[work[2]])
+                    self._seen.append(work[1] + rounds)
         return None
+
+    async def _patched(self) -> bool:
+        return await self._context.patched_async("change") if self._is_async else self._context.patched("change")
+
+    async def _changed_work(self, what: str, name: str, kind: type) -> None:
+        context = self._context
+        if what == "child":
+            jobs = [{"type": f"part of {kind.__name__}", "payload": name}]
+            await context.gather_async(name, jobs) if self._is_async else context.gather(name, jobs)
+        elif what == "wait":
+            await context.wait_for_as_async(name, kind) if self._is_async else context.wait_for_as(name, kind)
+        elif self._is_async:
+            await context.step_as_async(name, kind, asyncio.to_thread, lambda: kind(len(self._work(name, "", ()))))
+        else:
+            context.step_as(name, kind, lambda: kind(len(self._work(name, "", ()))))
 
     async def _gather(self, name: str, fail: list[bool], *, return_errors: bool) -> list[Any]:
         jobs = [{"type": "child", "payload": [f"{name}:{at}", fails]} for at, fails in enumerate(fail)]
@@ -176,19 +203,26 @@ def child(job: Job, _context: Context) -> str:
     return name
 
 
-@worker.job("threads")
+@worker.job("part of str", "part of int")
+def part(_job: Job, _context: Context) -> None:
+    """Be the child of a changed place."""
+
+
+@worker.job(*(name for name in TYPES if name.startswith("threads")))
 def in_threads(job: Job, context: Context) -> Any:
     """Run a program by blocking."""
-    return complete(Run(job, context, is_async=False).block(job.payload, "", ()))
+    return complete(Run(job, context, is_async=False).all())
 
 
-@worker.job("tasks")
+@worker.job(*(name for name in TYPES if name.startswith("tasks")))
 async def in_tasks(job: Job, context: Context) -> Any:
     """Run a program in the event loop."""
-    return await Run(job, context, is_async=True).block(job.payload, "", ())
+    return await Run(job, context, is_async=True).all()
 
 
 if __name__ == "__main__":
     logging.disable()
     switch_off(int(RULE))
+    if CODE == "check":
+        main(["check", "__main__:worker", "--json"])
     worker.run(until_empty=True)
