@@ -59,4 +59,4 @@ def test_children_without_common_fields_cannot_change_places(q: LocalQueue, run:
         const carts = [{ apples: 1 }, { pears: 1 }].map((cart) => ({ type: "part", payload: [cart] }));
         await context.gather("prices", job.steps?.length ? carts.reverse() : carts);
     """)
-    assert (q.get(1).status, "position 0" in str(q.get(1).errors)) == ("DEAD", True)
+    assert "position 0" in q.get(1).parked.reason

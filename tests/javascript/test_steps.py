@@ -112,8 +112,8 @@ def test_an_error_that_the_handler_survives_comes_again(run: Run) -> None:
         await context.sleep("night", { seconds: 0 });
         try { error.response.json(); } catch {}
     """)
-    assert printed == "true 51 Error: no funds TypeError: why 402 7\n" * 2
-    assert (job.status, " json" in job.errors[0].error) == ("DEAD", True)
+    assert printed.splitlines()[:2] == ["true 51 Error: no funds TypeError: why 402 7"] * 2
+    assert " json" in job.parked.reason
 
 
 def test_the_stand_in_for_a_stored_error_stays_if_it_ends_the_attempt(run: Run) -> None:
@@ -124,7 +124,7 @@ def test_the_stand_in_for_a_stored_error_stays_if_it_ends_the_attempt(run: Run) 
         await context.sleep("night", { seconds: 0 });
         throw new Error("unpaid", { cause });
     """)
-    assert ("Unlisted" in job.errors[0].error, len(job.step_errors)) == (True, 1)
+    assert ("Unlisted" in job.parked.reason, len(job.step_errors)) == (True, 1)
 
 
 def test_a_loop_and_a_race_take_the_same_course_again(run: Run) -> None:
@@ -180,15 +180,15 @@ def test_a_worker_does_without_errors_of_steps_until_the_upgrade(
 
 
 def test_values_are_parsed_and_a_time_that_has_passed_is_over(q: LocalQueue, run: Run) -> None:
-    """A value that cannot be parsed ends the job, whatever the handler catches."""
+    """A value that cannot be parsed parks the job, whatever the handler catches."""
     q.answer(1, "amount", "much")
     job, printed = run("""
         console.log((await context.step("at", () => new Date(7), { parse: (text) => new Date(text) })).getTime());
         await context.sleepUntil("past", new Date(0));
         await context.waitFor("amount", { parse: BigInt }).catch(() => null);
     """)
-    assert (job.status, printed) == ("DEAD", "7\n7\n")
-    assert re.match(r".*\bamount\b.*SyntaxError", job.errors[0].error)
+    assert printed.startswith("7\n7\n")
+    assert re.match(r".*\bamount\b.*SyntaxError", job.parked.reason)
 
 
 def test_jobs_with_steps_go_on_after_the_upgrade_of_a_node(

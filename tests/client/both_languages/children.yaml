@@ -28,8 +28,8 @@
         changed: [{gather: [parts, [{queue: $queue-parts, type: echo, payload: {name: bob}}]]}]
     - iter_jobs: [{queue: $queue}]
       gives:
-        - {status: DEAD, errors: [{error: {like: '\b1\b.*\b2\b'}}]}
-        - {status: DEAD, errors: [{error: {like: '\bparts\b.*\b0\b'}}]}
+        - {parked: {reason: {like: '\b1\b.*\b2\b'}}}
+        - {parked: {reason: {like: '\bparts\b.*\b0\b'}}}
     - {iter_jobs: [{queue: $queue-parts}], gives: [{status: CONCLUDED}, {status: CONCLUDED}]}
 
 - name: A list of children that was added in part is continued, but only if its beginning is the same

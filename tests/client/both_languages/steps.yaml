@@ -139,7 +139,7 @@
     - {get: [$added], gives: {status: CONCLUDED, result: 2, steps: [{name: count}, {name: charge}, {name: check}]}}
     - {log: [$added], gives: {lines: [{text: count}, {text: charge}, {text: check}, {text: {like: '.\bcount$'}}]}}
 
-- name: A program that no longer fits the steps of a consumer that stores no errors fails at once
+- name: A program that no longer fits the steps of a consumer that stores no errors parks the job
   steps:
     - {enqueue: [1, {queue: $queue, type: order}], as: added}
     - {dequeue: [{queue: $queue}]}
@@ -147,7 +147,7 @@
     - {fail: [$added, {error: later, retryable: false}]}
     - {redrive: [$added], gives: {status: QUEUED}}
     - {work: {queues: $queue}, types: {order: [{step: [reserve, 1]}, {step: [pay, 2]}]}}
-    - {get: [$added], gives: {status: DEAD, errors: [{error: later}, {error: {like: '\bpay\b.*\bcharge\b'}}]}}
+    - {get: [$added], gives: {errors: [{error: later}], parked: {reason: {like: '\bpay\b.*\bcharge\b'}}}}
     - {redrive: [$added, {from_step: charge}], gives: {steps: [{name: reserve}]}}
     - {work: {queues: $queue}, types: {order: [{step: [reserve, 1]}, {step: [pay, 2]}]}}
     - {get: [$added], gives: {status: CONCLUDED, result: 2}}
@@ -277,7 +277,7 @@
     - {get: [$first], gives: {result: done, attempt: 2}}
     - {dequeue_many: [5, {queue: $queue-next}], gives: [{payload: 7}]}
 
-- name: Other children than in the last call make the job dead, whatever the handler catches
+- name: Other children than in the last call park the job, whatever the handler catches
   steps:
     - {enqueue_many: [[{queue: $queue, type: shorter}, {queue: $queue, type: reordered}]]}
     - work: {queues: $queue}
@@ -290,8 +290,8 @@
         "*": [{echo: true}]
     - iter_jobs: [{queue: $queue}]
       gives:
-        - {status: DEAD, attempt: 1, errors: [{error: {like: '\b2\b.*\b1\b'}}]}
-        - {status: DEAD, attempt: 1, errors: [{error: {like: payload}}]}
+        - {parked: {reason: {like: '\b2\b.*\b1\b'}}}
+        - {parked: {reason: {like: payload}}}
 
 - name: A handler that has gone on sees the same failed child again, although that child has succeeded since
   steps:

@@ -1,0 +1,145 @@
+"""A deployment harms no waiting job of a Node.js worker. test_steps.py has the generated changes."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Mapping
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+from cqueue import Client
+from cqueue.testing import LocalQueue
+from tests.harness.fixtures import StartNode
+from tests.harness.processes import START_S
+from tests.javascript.package import start
+
+pytestmark = pytest.mark.javascript
+
+PROGRAM: Final = """
+import { Parked, Worker } from "cqueue-client";
+
+const worker = new Worker();
+const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
+worker.job("order", async (job, context) => { HANDLER }, { OPTIONS });
+worker.job("refund", () => "refunded", { maxAttempts: 7 });
+END
+"""
+WORK: Final = "await worker.run({ untilEmpty: true });"
+CHECK: Final = """
+    worker.middleware(async (job, context, next) => { await next(); if (!context.isWaiting) console.log("commit"); });
+    console.log(JSON.stringify(await worker.check(ACCEPT)));
+"""
+CHARGE: Final = 'await context.step("charge", () => 1);'
+REVIEW: Final = 'if (await context.patched("review")) await context.waitFor("review");'
+SHIP: Final = 'await context.waitFor("packed"); return context.step("ship", () => "shipped");'
+
+Deploy = Callable[..., str]
+
+
+@pytest.fixture
+def deploy(q: LocalQueue, project: Path, cleanup: ExitStack) -> Deploy:
+    """Runs a handler for orders, also on the parked ones, until no job is ready. Returns what it has printed."""
+
+    def deploy(handler: str, *, options: str = "", end: str = WORK, address: str = q.address) -> str:
+        q.update_where({"parked": True}, delay_seconds=0)
+        program = PROGRAM.replace("HANDLER", handler).replace("OPTIONS", options).replace("END", end)
+        return start(program, address, project, cleanup).communicate(timeout=START_S)[0]
+
+    return deploy
+
+
+@pytest.mark.parametrize("older", [CHARGE + SHIP, "return 1;", CHARGE + 'throw new Error("no");'])
+def test_older_code_cannot_take_a_job_past_a_review(q: LocalQueue, deploy: Deploy, older: str) -> None:
+    """The first order had passed that place. Older code neither runs a step of the second order, nor ends it."""
+    q.enqueue(type="order")
+    deploy(CHARGE + SHIP)
+    q.enqueue(type="order", max_attempts=1, on_failure="refund")
+    q.answer(1, "packed", True)
+    deploy(CHARGE + REVIEW + SHIP)
+    assert (q.get(1).result, q.get(2).waiting_for) == ("shipped", "review")
+    q.answer(2, "packed", True)
+    q.answer(2, "review", True)
+    deploy(older)
+    assert "patched('review')" in q.get(2).parked.reason
+    deploy(CHARGE + REVIEW + SHIP)
+    assert (q.get(2).result, q.get(2).cleanup_id) == ("shipped", None)
+
+
+def test_a_deprecated_marker_may_be_skipped(q: LocalQueue, deploy: Deploy) -> None:
+    """So the call can be deleted with the next deployment."""
+    q.enqueue(type="order")
+    deploy('await context.patched("review", { deprecated: true });' + SHIP)
+    q.answer(1, "packed", True)
+    deploy(SHIP)
+    assert q.get(1).result == "shipped"
+
+
+def test_a_marker_knows_that_it_is_in_a_branch(q: LocalQueue, deploy: Deploy) -> None:
+    """Even if no other branch has begun a step yet. Such a branch then waits for the marker in later calls."""
+    q.enqueue(type="order")
+    deploy("""
+        await context.patched("outside");
+        await Promise.all([(async () => { await pause(1); await context.patched("inside"); })(), pause(1)]);
+    """)
+    assert [step.value["in_branch"] for step in q.get(1).steps] == [False, True]
+
+
+def test_the_options_of_a_handler_hold_for_a_job_that_lacks_them(q: LocalQueue, deploy: Deploy) -> None:
+    """A job's own value wins. The clean-up gets the attempts of its own handler."""
+    q.enqueue(type="order")
+    q.enqueue(type="order", max_attempts=2)
+    options = 'maxAttempts: 1, backoff: { seconds: 0 }, onFailure: "refund"'
+    printed = deploy('console.log(job.id, context.isLastAttempt); throw new Error("no");', options=options)
+    assert sorted(printed.splitlines()) == ["1 true", "2 false", "2 true"]
+    assert [(job.result, job.max_attempts) for job in q.iter_jobs(type="refund")] == [("refunded", 7)] * 2
+
+
+def test_an_older_node_delays_a_job_instead_of_parking_it(
+    start_node: StartNode, without_parking: Mapping[str, str], deploy: Deploy
+) -> None:
+    """The job does without the options of its handler."""
+    node = start_node(variables=without_parking)
+    address = f"{node.host}:{node.port}"
+    with Client(address) as client:
+        client.enqueue(type="order")
+        deploy('throw new Parked("not yet");', options="maxAttempts: 1", address=address)
+        job = client.get(1)
+    assert (job.max_attempts, job.errors, job.run_at is not None) == (5, (), True)
+
+
+@pytest.mark.parametrize(
+    ("handler", "accepts", "passes", "findings"),
+    [
+        (CHARGE + REVIEW + SHIP, False, True, []),
+        (
+            CHARGE.replace("charge", "pay") + SHIP,
+            False,
+            False,
+            ["2 jobs stored the step charge, which the code does not reach before its new step pay (for example job"],
+        ),
+        (CHARGE, True, True, ["2 jobs began the wait packed, which the code skips"]),
+        ('await context.step("charge", () => 1, { parse: (value) => value.cents.total });', True, False, ["be parked"]),
+        (CHARGE + "job.payload.missing();", True, False, ["2 jobs would fail with"]),
+    ],
+)
+def test_the_check_finds_what_new_code_would_do(
+    q: LocalQueue, deploy: Deploy, handler: str, findings: list[str], *, accepts: bool, passes: bool
+) -> None:
+    """It changes no job, lets no middleware commit, and does not call the handler of a job without steps."""
+    q.enqueue_many([{"type": "order"}] * 2)
+    deploy(CHARGE + SHIP)
+    q.enqueue(type="order")
+    before = list(q.iter_jobs())
+    report = json.loads(deploy(handler, end=CHECK.replace("ACCEPT", json.dumps({"acceptChangedSteps": accepts}))))
+    assert (report["passed"], report["jobs"], list(q.iter_jobs())) == (passes, 3, before)
+    assert all(text in found["message"] for text, found in zip(findings, report["findings"], strict=True))
+
+
+def test_the_check_fails_for_a_type_without_a_handler(q: LocalQueue, deploy: Deploy) -> None:
+    """Unless the check is told which types are its own."""
+    q.enqueue(type="invoice")
+    reports = [deploy("", end=CHECK.replace("ACCEPT", options)) for options in ("", '{ types: ["order"] }')]
+    assert [json.loads(report)["passed"] for report in reports] == [False, True]
