@@ -82,7 +82,7 @@ def _is_result(stored: StoredSteps, name: str) -> bool:
 
 @dataclass(slots=True)
 class Group:
-    """The jobs of one type with the same finding, apart from numbers in its text. `job_id` is that of the first."""
+    """The jobs of one type with the same finding, apart from numbers in its text. `job_id` is that of the oldest."""
 
     type: str
     finding: Finding
@@ -109,7 +109,10 @@ class Report:
         if finding is not None:
             self.counts[finding.kind] += 1
             key = finding.kind, failure_id(job.type, finding.text)
-            self._groups.setdefault(key, Group(job.type, finding, job.id)).jobs += 1
+            group = self._groups.setdefault(key, Group(job.type, finding, job.id))
+            group.jobs += 1
+            if job.id < group.job_id:  # Replays end in any order.
+                group.finding, group.job_id = finding, job.id
 
     def groups(self) -> list[Group]:
         """The groups of findings: the worst kind first, and within a kind the largest group."""

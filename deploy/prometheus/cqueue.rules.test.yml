@@ -91,6 +91,21 @@ tests:
               summary: The oldest job of the queue images of queue waits for 20m 0s.
               runbook: docs/reference/operations.md#cqueuejobswaittoolong
 
+  - name: a rolling deployment parks mails for a while, and orders stay parked
+    interval: 1m
+    input_series:
+      - {series: 'cqueue_queue_parked_jobs{job="queue", instance="a", queue="mail"}', values: "3x10 0x10"}
+      - {series: 'cqueue_queue_parked_jobs{job="queue", instance="a", queue="orders"}', values: "3x20"}
+    alert_rule_test:
+      - {alertname: CqueueJobsParked, eval_time: 10m}
+      - alertname: CqueueJobsParked
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: queue, queue: orders}
+            exp_annotations:
+              summary: The deployed code cannot continue some jobs of the queue orders of queue.
+              runbook: docs/reference/operations.md#cqueuejobsparked
+
   - name: there is no room for the job of a schedule, and before that a node is cut off
     interval: 1m
     input_series:

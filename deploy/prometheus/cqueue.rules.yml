@@ -64,6 +64,15 @@ groups:
           summary: Jobs of the queue {{ $labels.queue }} of {{ $labels.job }} are dying.
           runbook: docs/reference/operations.md#cqueuedeadjobsgrow
 
+      - alert: CqueueJobsParked
+        # A rolling deployment parks some jobs for a few minutes.
+        expr: max by (job, queue) (cqueue_queue_parked_jobs) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The deployed code cannot continue some jobs of the queue {{ $labels.queue }} of {{ $labels.job }}.
+          runbook: docs/reference/operations.md#cqueuejobsparked
+
       - alert: CqueueJobsWaitTooLong
         # Ten minutes are a guess: say what your jobs can bear.
         expr: max by (job, queue) (cqueue_queue_oldest_job_age_seconds{queue!~".*[.]transient"}) > 600

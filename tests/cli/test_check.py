@@ -43,8 +43,9 @@ def app_of(order) -> App:
 @pytest.fixture
 def checked(q: LocalQueue, monkeypatch: pytest.MonkeyPatch) -> Iterator:
     """Two orders of `released` wait, and a third has not begun. Yields a function that checks other code."""
-    q.enqueue_many([{"type": "order", "payload": {"cents": 1}}] * 2)
-    q.run_due(app_of(released))
+    for _ in range(2):  # one after the other, so that their children always get the same ids
+        q.enqueue({"cents": 1}, type="order")
+        q.run_due(app_of(released))
     q.enqueue({"cents": 1}, type="order")
     module = ModuleType("checked_shop")
     monkeypatch.setitem(sys.modules, module.__name__, module)
@@ -158,7 +159,7 @@ def test_saved_jobs_are_checked_in_a_unit_test(checked, q: LocalQueue, tmp_path:
     """Without its children, a parent is reported as not checked."""
     parent, children = tmp_path / "order.json", tmp_path / "parts.json"
     parent.write_text(json.dumps(at(q, "show", 1, "--json").values[0], indent=indent), encoding)
-    children.write_text(at(q, "show", 3, 4, "--json").stdout, encoding)
+    children.write_text(at(q, "show", 2, "--json").stdout, encoding)
     assert testing.check(app_of(released), parent, children) == []
     assert len(testing.check(app_of(CHANGES["renamed"]), parent, children)) == 1
     assert len(testing.check(app_of(released), parent)) == 1

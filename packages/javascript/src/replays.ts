@@ -25,7 +25,7 @@ const REPLAY_SECONDS_MAX = 10;
 /** What would happen to a job. `text` continues a sentence that begins with a number of jobs, such as "3 jobs". */
 type Verdict = { kind: (typeof KINDS)[number]; text: string };
 
-/** The jobs of one type with the same verdict. job_id: the first of them. message: all of this in one sentence. */
+/** The jobs of one type with the same verdict. job_id: the oldest of them. message: all of this in one sentence. */
 export type Finding = Verdict & { type: string; jobs: number; job_id: number; message: string };
 
 export interface CheckOptions {
@@ -53,8 +53,9 @@ export async function checkJobs(plan: Plan, { types, acceptChangedSteps }: Check
         count++;
         if (!verdict) continue;
         const key = `${type} ${verdict.text.replace(/\d+/g, "0")}`;
-        if (!groups.has(key)) groups.set(key, { type, ...verdict, jobs: 0, job_id: id });
-        groups.get(key)!.jobs++;
+        const group = groups.get(key);
+        const oldest = group && group.job_id < id ? group : { type, ...verdict, job_id: id };
+        groups.set(key, { ...oldest, jobs: (group?.jobs ?? 0) + 1 });
       }
     };
     await Promise.all(Array.from({ length: REPLAYS_MAX }, work));

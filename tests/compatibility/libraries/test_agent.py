@@ -113,3 +113,5 @@ def test_an_agent_sends_the_same_requests_as_without_cqueue(start_node: StartNod
     assert (len(expected), max(expected)[0] > 40 * 200_000) == (12, True)
     (stored,) = client.get(added).step_errors
     assert "secret-of" not in json.dumps(stored.error)
+    # Another release of a library may lack its private classes.
+    assert not [step.name for step in client.get(added).steps if b"pydantic_ai._" in step.value_json]

@@ -35,9 +35,13 @@ def _write(messages: list) -> anthropic.types.Message:
         return stream.get_final_message()
 
 
-def _review(history: list) -> list[pydantic_ai.ModelMessage]:
+def _review(history: list) -> pydantic_ai.AgentRunResult[str]:
     reviewer = pydantic_ai.Agent(OpenAIChatModel("chat", provider=OpenAIProvider(**ACCESS)))
-    return reviewer.run_sync("Review it.", message_history=history).all_messages()
+    return reviewer.run_sync("Review it.", message_history=history)
+
+
+def _messages_of(review: pydantic_ai.AgentRunResult[str]) -> list[pydantic_ai.ModelMessage]:
+    return review.all_messages()
 
 
 def _agent(run) -> int:
@@ -64,7 +68,7 @@ def _agent(run) -> int:
         assert response._request_id == graded._request_id == "request-7"
         chat.append(graded.choices[0].message)
         points += graded.choices[0].message.parsed.points
-        history = run.step(f"review {turn}", _review, history)
+        history = run.step(f"history {turn}", _messages_of, run.step(f"review {turn}", _review, history))
     return points
 
 
