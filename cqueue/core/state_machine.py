@@ -24,6 +24,7 @@ from cqueue.core.handlers.dequeue import available, deliver, deliver_each
 from cqueue.core.handlers.diagnosis import diagnose
 from cqueue.core.handlers.enqueue import enqueue, enqueue_each
 from cqueue.core.handlers.idempotency import IdempotencyStore
+from cqueue.core.handlers.preview import preview
 from cqueue.core.handlers.queue_settings import (
     drop_limit,
     drop_queue,
@@ -50,7 +51,7 @@ from cqueue.core.types import constants, log_entry
 from cqueue.core.types import operations as ops
 from cqueue.core.types.jobs import IN_PROGRESS, SCHEDULED
 from cqueue.core.types.operations import DropLimit, DropQueue, NotePush, SetBounds, SetLimit, SetQueue
-from cqueue.core.types.queries import Diagnose, Query
+from cqueue.core.types.queries import Diagnose, Preview, Query
 from cqueue.core.types.results import Accepted, Result
 from cqueue.core.types.schedules import Outcome
 
@@ -280,6 +281,8 @@ class StateMachine:
         """Answer a query without changing the state. `now_ms` is the log time, if later than the last entry's."""
         if isinstance(query, Diagnose):
             return diagnose(self.state, query.reach, max(now_ms, self.state.now_ms))
+        if isinstance(query, Preview):
+            return preview(self.state, query)
         return queries.as_of(self.state, now_ms, queries.answer(self.state, query))
 
     def snapshot_pieces(self) -> Iterator[snapshots.Piece]:

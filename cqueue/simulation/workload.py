@@ -466,7 +466,20 @@ class OperationGenerator:
         again = (ops.Redrive(ids, step), ops.Update(ids, ops.Changes(from_step=step)), ops.AnswerStep(ids, step, b"0"))
         family = list(range(ids[0] + self._rng.randint(0, 1), ids[0] + 9))
         others = (ops.Purge(ids), ops.Purge(family, by_filter=True), ops.Update(family, ops.Changes(payload=b"1")))
-        return self._rng.choice((*(ops.Cancel(ids), ops.Redrive(self._parents)) * 3, *others, *again))
+        redrives = (ops.Redrive(self._parents), ops.Redrive(family))
+        return self._with_choices(self._rng.choice((*(ops.Cancel(ids), *redrives) * 3, *others, *again)))
+
+    def _with_choices(self, operation: Operation) -> Operation:
+        """Sometimes let an operator's change skip children, drop or replace answers, or correct the payload."""
+        if not self._with_children or self._chance(0.4):
+            return operation
+        skips = {"by_filter": self._chance(0.6), "skip_handled": self._chance(0.3)}
+        if isinstance(operation, ops.Redrive):
+            payload = self._rng.choice((None, None, b"7", b'"a corrected payload"'))
+            return replace(operation, **skips, drop_answers=self._chance(0.3), payload=payload)
+        if isinstance(operation, ops.Update):
+            return replace(operation, **skips, changes=replace(operation.changes, drop_answers=self._chance(0.3)))
+        return replace(operation, replace=self._chance(0.4)) if isinstance(operation, ops.AnswerStep) else operation
 
     def _used(self) -> int | None:
         """The cost that a consumer reports."""
@@ -513,7 +526,7 @@ class OperationGenerator:
         ids = rng.sample(self._added, min(10, len(self._added)))
         waiting = rng.choice((ids, self._waiting))
         forced: list[Operation] = [ops.Redrive(self._stopped, force=True)] * (2 * self._with_children)
-        return rng.choice(
+        operation = rng.choice(
             (
                 ops.Cancel(ids[:3]),
                 ops.Cancel(ids[:1]),
@@ -529,6 +542,7 @@ class OperationGenerator:
                 *(ops.AnswerStep(rng.choice((ids, waiting)), rng.choice(STEPS), rng.choice(VALUES)),) * 4,
             )
         )
+        return self._with_choices(operation)
 
     def _administer(self) -> Operation:
         """Generate an operation on queues, limits or schedules. After a pause, the next call resumes the queue."""

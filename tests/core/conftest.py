@@ -9,12 +9,23 @@ import pytest
 from cqueue.core.types import constants
 from cqueue.simulation import invariants
 from tests.core.driver import Driver
+from tests.simulation.compared import Compared
 
 
 @pytest.fixture
 def queue() -> Driver:
     """An empty queue."""
     return Driver()
+
+
+@pytest.fixture
+def shop() -> Iterator[Compared]:
+    """A cluster whose answers are compared with those of the model."""
+    queue = Compared()
+    yield queue
+    queue.compare()
+    queue.restart()
+    assert invariants.check(queue.machine) == []
 
 
 @pytest.fixture

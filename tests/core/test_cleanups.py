@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any, Final
 
 import pytest
@@ -10,22 +10,11 @@ import pytest
 from cqueue.core.types import operations as ops
 from cqueue.core.types.feature_level import V0_6, V0_7, level_of
 from cqueue.core.types.jobs import Attribute, DependsOn, GroupKeys, Options, Unique
-from cqueue.simulation import invariants
 from tests.compatibility import replicated_texts
 from tests.core.driver import LEASE_MS, Driver
 from tests.simulation.compared import Compared
 
 UNDONE: Final = Options(on_failure="undo")
-
-
-@pytest.fixture
-def shop() -> Iterator[Compared]:
-    """A cluster whose answers are compared with those of the model."""
-    queue = Compared()
-    yield queue
-    queue.compare()
-    queue.restart()
-    assert invariants.check(queue.machine) == []
 
 
 def take(queue: Compared, kind: str) -> tuple[int, int]:

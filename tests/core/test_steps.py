@@ -338,8 +338,11 @@ def test_an_update_can_skip_a_job_that_sleeps(queue: Driver) -> None:
 # -- repairs ---------------------------------------------------------------------------------------
 
 
-def test_starting_again_keeps_the_answers_of_others(queue: Driver) -> None:
-    """They take the numbers of the timeouts that are forgotten. An answer that is named is forgotten."""
+def test_below_level_9_starting_again_gives_answers_the_numbers_of_forgotten_timeouts() -> None:
+    """An answer that is named is forgotten."""
+    queue = Driver(V0_8)
+    queue.enqueue("order")
+    queue.dequeue()
     queue.progress(1, label=b"1")
     queue.release(1, wait_for="paid")
     queue.answer(1, "paid", b"100")

@@ -233,12 +233,14 @@ def cancelled_with(state: State, job_id: int, counted: set[int]) -> int:
     """
     pending, before = [job_id], len(counted)
     while pending and len(counted) < constants.LOOK_JOBS_MAX:
-        parent_id = pending.pop()
-        for child in state.jobs.find(state.dependencies.children(parent_id)):
-            parents = child and child.parents
-            if not child or not parents or child.id in counted or child.status != BLOCKED:
-                continue
-            if parents.on_failure == "cancel" and parent_id in parents.waits_for:
-                counted.add(child.id)
-                pending.append(child.id)
+        new_ids = [each for each in doomed_dependents(state, pending.pop()) if each not in counted]
+        counted.update(new_ids)
+        pending += new_ids
     return len(counted) - before
+
+
+def doomed_dependents(state: State, job_id: int) -> list[int]:
+    """The ids of the direct dependents that are cancelled if the job ends without success."""
+    blocked = [job for job in state.jobs.find(state.dependencies.children(job_id)) if job and job.status == BLOCKED]
+    awaiting = [(job.id, job.parents) for job in blocked if job.parents and job_id in job.parents.waits_for]
+    return [dependent_id for dependent_id, parents in awaiting if parents.on_failure == "cancel"]

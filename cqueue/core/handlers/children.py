@@ -1,11 +1,11 @@
 """After each log entry, applies changes of parent jobs to their children, and wakes parents whose children all ended.
 
     the parent                                  its children
-    is cancelled, or expires                    are cancelled, if they are unfinished
+    is cancelled, or expires                    are cancelled, with all unfinished descendants
     is redriven, or leaves a dead-letter queue  run again if they have failed, and are no longer asked to stop
-    reaches the timeout of its wait for them    are cancelled, if they are unfinished
+    reaches the timeout of its wait for them    are cancelled, with all unfinished descendants
     is concluded                                are no longer kept for it, and retention deletes them before the parent
-    is deleted, or forgets their step           are cancelled, and no longer kept for it
+    is deleted, or forgets their step           are cancelled, given up, and no longer kept for it
 
 An entry updates at most `State.due_max` children. The next entries update the remaining children.
 """
@@ -21,7 +21,7 @@ from cqueue.core.handlers.update import wake
 from cqueue.core.lifecycle import retention
 from cqueue.core.lifecycle.cleanups import mark_undone
 from cqueue.core.lifecycle.steps import steps_of, waits_of
-from cqueue.core.state.children import Action
+from cqueue.core.state.children import Action, groups_of
 from cqueue.core.state.state import State
 from cqueue.core.types.jobs import BLOCKED, FINISHED, IN_PROGRESS, WAITING, Job, Origin, Wait, has_failed
 from cqueue.core.types.operations import Cancel, Redrive
@@ -54,9 +54,12 @@ def _apply(state: State, child: Job, origin: Origin, action: Action) -> None:
         return
     if action != "let_go" and child.status not in FINISHED and not child.is_dead_letter:
         settle_one(state, Cancel([child.id]), child.id, None)
+    elif action != "let_go" and state.rules.cancel_reaches_descendants:
+        state.children.plan("cancel", groups_of(child).values())
     if action != "cancel" and origin.is_kept:
         child = state.writable(state.jobs[child.id])
-        child.with_details().origin = replace(origin, is_kept=False)
+        given_up_by = origin.parent_id if action != "let_go" and state.rules.families_give_up_work else 0
+        child.with_details().origin = replace(origin, is_kept=False, given_up_by=given_up_by)
         if action == "undo":
             mark_undone(state, child)
         retention.apply_to(state, child)

@@ -23,6 +23,7 @@ from msgspec.structs import replace
 from cqueue.core.handlers.settle import settle
 from cqueue.core.lifecycle import queue_limits, turns
 from cqueue.core.lifecycle.expiry import has_expired, with_expiry_of_queue
+from cqueue.core.lifecycle.given_up import with_given_up_by
 from cqueue.core.lifecycle.transitions import finish, hand_out
 from cqueue.core.memory.job_memory import carried, carried_by_ready
 from cqueue.core.state.deduplication import Delivered
@@ -98,7 +99,7 @@ def dequeue(state: State, operation: Dequeue) -> Dequeued:
         answer.take_by_weights(queues, operation.weights)
     if visit is not None and not answer.is_full:
         visit.give_up_turns()
-    return Dequeued(answer.jobs)
+    return Dequeued([with_given_up_by(state, job) for job in answer.jobs] if state.children.by_parent else answer.jobs)
 
 
 def dequeue_each(state: State, operations: list[Dequeue]) -> list[Dequeued] | None:

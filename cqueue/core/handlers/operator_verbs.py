@@ -1,44 +1,65 @@
 """What an operator or a producer does with a job that it does not hold: answer, cancel, redrive, purge and update.
 
+Each verb has a check, which changes nothing and so also serves a dry run, and a function that makes the change.
 `handlers.settle` finds the job, and checks that the caller may access it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from typing import Any, Final
 
 from msgspec.structs import replace
 
 from cqueue.core.handlers.blocking import cancel_cleanup, cancelled_with, may_restart, redrive, restart
 from cqueue.core.handlers.steps import (
-    check_answerable,
-    check_repetition,
+    check_answer,
     check_step,
     forget_steps,
     is_repeated,
     redrive_children,
     store_answer,
 )
-from cqueue.core.handlers.update import check_newest, update, wake
-from cqueue.core.lifecycle import cleanups, eviction, transitions
+from cqueue.core.handlers.update import check_growth, check_newest, check_update, update, wake
+from cqueue.core.lifecycle import cleanups, eviction, given_up, transitions
 from cqueue.core.lifecycle.retention import resized
-from cqueue.core.memory.job_memory import (
-    add_lease,
-)
+from cqueue.core.lifecycle.rewinds import answers_after
+from cqueue.core.lifecycle.steps import steps_of, waits_of
+from cqueue.core.memory.job_memory import add_lease
 from cqueue.core.state.children import open_groups
 from cqueue.core.state.state import State
 from cqueue.core.types import operations as ops
-from cqueue.core.types.jobs import (
-    CANCELLED,
-    CONCLUDED,
-    DEAD,
-    FINISHED,
-    IN_PROGRESS,
-    WAITING,
-    Job,
-)
+from cqueue.core.types.jobs import CANCELLED, CONCLUDED, DEAD, FINISHED, IN_PROGRESS, REDRIVABLE, WAITING, Job
 from cqueue.core.types.results import Done, Outcome, Refusal
+
+
+def apply(state: State, job: Job, operation: ops.ById) -> Outcome:
+    """Apply an operation to one job, or refuse it."""
+    outcome = foresee(state, job, operation)
+    if isinstance(outcome, Refusal):
+        return outcome
+    refusal = _CHANGES[type(operation)](state, job, operation)
+    return refusal or replace(
+        outcome, status=job.status, cancel_requested=job.status == IN_PROGRESS and job.cancel_requested
+    )
+
+
+def foresee(state: State, job: Job, operation: ops.ById, revived: Container[int] = ()) -> Outcome:
+    """The outcome that an operation will have for one job, but with the job's present status.
+
+    revived: in a dry run, the parent jobs that would have started again by now, and so have lost their clean-ups.
+    """
+    if isinstance(operation, ops.Redrive | ops.Update):
+        return _foresee_repair(state, job, operation, revived)
+    if isinstance(operation, ops.AnswerStep):
+        return _foresee_answer(state, job, operation)
+    refusal = _check_purge(state, job, operation) if isinstance(operation, ops.Purge) else _check_cancel(job)
+    return refusal or Done(job.status)
+
+
+def rewind_of(operation: ops.Redrive | ops.Update) -> ops.Redrive | ops.Changes:
+    """The part of an operation that has `from_step` and `drop_answers`."""
+    return operation.changes if isinstance(operation, ops.Update) else operation
 
 
 def with_skipped(state: State, job_id: int, outcome: Outcome) -> Outcome:
@@ -60,17 +81,29 @@ def with_dependents(state: State, ids: list[int], outcomes: list[Outcome]) -> li
     ]
 
 
-def _answer(state: State, job: Job, operation: ops.AnswerStep) -> Refusal | None:
-    """Store an outside client's answer as a step of the job, and wake the job if it sleeps until that answer."""
-    if state.rules.gathers_refuse_answers and (refusal := check_answerable(job, operation.name)):
+def _foresee_answer(state: State, job: Job, operation: ops.AnswerStep) -> Outcome:
+    if refusal := check_answer(state, job, operation):
         return refusal
+    repeated = state.rules.repeated_answers_are_reported and is_repeated(state, job, operation)
+    # The handler of a dead-letter queue may wait for answers of its own.
+    is_stranded = job.is_dead_letter and not any(wait.is_of_dead_letter for wait in waits_of(job))
+    is_unread = job.status in REDRIVABLE or job.cancel_requested or is_stranded
+    return Done(job.status, repeated=int(repeated), is_unread=is_unread and state.rules.results_describe_answers)
+
+
+def _answer(state: State, job: Job, operation: ops.AnswerStep) -> Refusal | None:
+    """Store an outside client's answer as a step of the job, and wake the job if it sleeps until that answer.
+
+    A corrected answer also ends any other delay of a job that has run, because the wrong value may be its cause.
+    """
     if is_repeated(state, job, operation):
-        return check_repetition(state, job, operation.name)
+        return None
     may_go_on = store_answer(state, job, operation)
     if isinstance(may_go_on, Refusal):
         return may_go_on
     details = job.with_details()
-    is_woken = may_go_on and bool(details.waits_for) and job.status in WAITING
+    is_stuck = bool(details.waits_for) or (operation.replace and job.lease_token > 0)
+    is_woken = may_go_on and is_stuck and job.status in WAITING
     if may_go_on:
         details.waits_for = ""
     if not is_woken or not state.rules.answers_are_in_history:
@@ -82,7 +115,12 @@ def _answer(state: State, job: Job, operation: ops.AnswerStep) -> Refusal | None
     return None
 
 
-def _cancel(state: State, job: Job, _: ops.Cancel) -> Refusal | None:
+def _check_cancel(job: Job) -> Refusal | None:
+    has_ended = job.status in FINISHED and job.status != CANCELLED
+    return Refusal("already_finished", f"job {job.id} is {job.status}") if has_ended else None
+
+
+def _cancel(state: State, job: Job, _: ops.Cancel) -> None:
     if job.status == IN_PROGRESS:
         if not job.cancel_requested:
             # The consumer sees the request in the answer to its next extend or progress.
@@ -91,43 +129,67 @@ def _cancel(state: State, job: Job, _: ops.Cancel) -> Refusal | None:
             state.record(job, "request_cancel")
     elif job.status not in FINISHED:
         transitions.finish(state, job, "cancel")
-    elif job.status != CANCELLED:
-        return Refusal("already_finished", f"job {job.id} is {job.status}")
     elif job.was_cancelled_by_parent and state.rules.cancel_outlasts_parent_redrive:
         with resized(state, job):
             state.record(job, "cancel")  # Redriving the parent no longer revives the job.
-    return None
 
 
-def _redrive(state: State, job: Job, operation: ops.Redrive) -> Refusal | None:
-    if returns_to_source(state, job):
-        changes = ops.Changes(queue=job.with_details().dead_letter_source, from_step=operation.from_step)
-        return update(state, job, ops.Update([job.id], changes), force=operation.force)
-    if state.rules.redrive_takes_waiting_jobs and job.status in WAITING and not may_restart(state, job):
-        return _redrive_waiting(state, job, operation.from_step)
-    refusal = _check_restart(state, job) or cleanups.check_redrive(state, job, force=operation.force)
-    refusal = refusal or cleanups.check_rewind(state, job, operation.from_step)
-    if refusal := refusal or check_step(state, job, operation.from_step) or eviction.check_redrive(state, job):
-        return refusal
-    if operation.from_step:
-        forget_steps(state, job, operation.from_step)
-    if state.rules.redrive_takes_all_stopped_jobs:
-        restart(state, job)
-        redrive_children(state, job)
+def _foresee_repair(state: State, job: Job, operation: ops.Redrive | ops.Update, revived: Container[int]) -> Outcome:
+    with_cleanups = [each.id for each in state.family_line(job) if each.cleanup.job_id] if revived else []
+    is_withdrawn = bool(with_cleanups) and all(job_id in revived for job_id in with_cleanups)
+    if isinstance(operation, ops.Update):
+        refusal, ancestor_id = check_update(state, job, operation, force=is_withdrawn), 0
     else:
+        refusal = _check_redrive(state, job, operation, force=operation.force or is_withdrawn)
+        ancestor_id = given_up.given_up_by(state, job, revived) if state.rules.families_give_up_work else 0
+    if refusal := refusal or given_up.check_wanted(state, job, operation, revived):
+        return refusal
+    rewind = rewind_of(operation)
+    names_answers = rewind.from_step and not rewind.drop_answers and state.rules.results_describe_answers
+    kept = answers_after(steps_of(job), rewind.from_step) if names_answers else ()
+    return Done(job.status, given_up_by=ancestor_id, kept_answers=kept)
+
+
+def _as_update(state: State, job: Job, operation: ops.Redrive) -> ops.Update | None:
+    """The update that a redrive amounts to, if it moves a dead letter back or rewinds a job that has not failed."""
+    changes = ops.Changes(payload=operation.payload, from_step=operation.from_step, drop_answers=operation.drop_answers)
+    if returns_to_source(state, job):
+        return ops.Update([job.id], replace(changes, queue=job.with_details().dead_letter_source))
+    return ops.Update([job.id], changes) if operation.from_step and _only_waits(state, job) else None
+
+
+def _only_waits(state: State, job: Job) -> bool:
+    """Whether the job has not failed itself, so that a redrive can only rewind it or run its failed children again."""
+    return state.rules.redrive_takes_waiting_jobs and job.status in WAITING and not may_restart(state, job)
+
+
+def _check_redrive(state: State, job: Job, operation: ops.Redrive, *, force: bool) -> Refusal | None:
+    if as_update := _as_update(state, job, operation):
+        return check_update(state, job, as_update, force=force)
+    if _only_waits(state, job):
+        tally = state.children.tally(open_groups(job).values())
+        refusal = None if tally is not None and tally.failed else _check_restart(state, job)
+    else:
+        refusal = _check_restart(state, job) or cleanups.check_redrive(state, job, force=force)
+        refusal = refusal or cleanups.check_rewind(state, job, operation.from_step)
+        refusal = refusal or check_step(state, job, operation.from_step) or eviction.check_redrive(state, job)
+    return refusal or check_growth(state, job, ops.Changes(payload=operation.payload))
+
+
+def _redrive(state: State, job: Job, operation: ops.Redrive) -> None:
+    if as_update := _as_update(state, job, operation):
+        update(state, job, as_update)
+        return
+    if operation.from_step:
+        forget_steps(state, job, operation.from_step, drop_answers=operation.drop_answers)
+    if not state.rules.redrive_takes_all_stopped_jobs:
         redrive(state, job, "redrive")
-    return None
-
-
-def _redrive_waiting(state: State, job: Job, from_step: str) -> Refusal | None:
-    """Let a job that has not failed itself start again from a step, or else run its failed children again."""
-    if from_step:
-        return update(state, job, ops.Update([job.id], ops.Changes(from_step=from_step)))
-    tally = state.children.tally(open_groups(job).values())
-    if tally is None or not tally.failed:
-        return _check_restart(state, job)
+        return
+    if not _only_waits(state, job):
+        restart(state, job)
     redrive_children(state, job)
-    return None
+    if operation.payload is not None:
+        update(state, job, ops.Update([job.id], ops.Changes(payload=operation.payload)))
 
 
 def _check_restart(state: State, job: Job) -> Refusal | None:
@@ -146,20 +208,21 @@ def returns_to_source(state: State, job: Job) -> bool:
     return state.rules.redrive_returns_dead_letters and job.is_dead_letter and job.status in WAITING
 
 
-def _purge(state: State, job: Job, operation: ops.Purge) -> Refusal | None:
+def _check_purge(state: State, job: Job, operation: ops.Purge) -> Refusal | None:
     if job.status == IN_PROGRESS and not operation.force:
         return Refusal("in_progress", f"job {job.id} is held by a consumer: cancel it instead")
     parent = state.jobs.get(job.origin.parent_id) if operation.by_filter and job.origin and job.origin.is_kept else None
     if parent is not None and parent.status != CONCLUDED:
         return Refusal("needed_by_parent", f"job {parent.id} still needs the outcome of its child, job {job.id}")
-    if not operation.force and (refusal := cleanups.check_purge(state, job, by_filter=operation.by_filter)):
-        return refusal
+    return None if operation.force else cleanups.check_purge(state, job, by_filter=operation.by_filter)
+
+
+def _purge(state: State, job: Job, _: ops.Purge) -> None:
     transitions.purge(state, job)
     cancel_cleanup(state, job.cleanup.job_id, f"job {job.id} was purged")
-    return None
 
 
-HANDLERS: Final[dict[type, Callable[[State, Job, Any], Refusal | None]]] = {
+_CHANGES: Final[dict[type, Callable[[State, Job, Any], Refusal | None]]] = {
     ops.AnswerStep: _answer,
     ops.Cancel: _cancel,
     ops.Redrive: _redrive,

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from cqueue.core.handlers.queries import find_limit, find_schedule, queue_state
 from cqueue.core.lifecycle.expiry import as_answer
+from cqueue.core.lifecycle.given_up import with_given_up_by
 from cqueue.core.state.state import State
 from cqueue.core.types.jobs import IN_PROGRESS, Details, Job
 from cqueue.core.types.operations import ClientOperation, Dequeue, Scoped, reaches
@@ -31,7 +32,7 @@ from cqueue.core.types.results import (
 )
 
 ID_BYTES: Final = 40
-"""The memory of each number in the receipt of an enqueue with duplicates, or of a report with new jobs."""
+"""The memory of each number in the receipt of an enqueue with duplicates, or of new jobs or kept answers."""
 LEASE_BYTES: Final = 200
 """The memory of each job in the receipt of a dequeue."""
 OUTCOME_BYTES: Final = 60
@@ -105,7 +106,7 @@ def listed_bytes(receipt: Receipt) -> int:
         return len(receipt.jobs) * LEASE_BYTES
     if isinstance(receipt, SettledJobs):
         done = [each for each in receipt.outcomes if not isinstance(each, Refusal)]
-        ids_bytes = sum([len(each.enqueued) for each in done]) * ID_BYTES
+        ids_bytes = sum([len(each.enqueued) + len(each.kept_answers) for each in done]) * ID_BYTES
         return len(done) * OUTCOME_BYTES + (len(receipt.outcomes) - len(done)) * REFUSAL_BYTES + ids_bytes
     return 0
 
@@ -178,7 +179,7 @@ def _as_handed_out(state: State, receipt: HandedOut, taken: tuple[int, int, int,
     job = state.jobs.get(job_id)
     if job is None:
         return None
-    details = job.details
+    details = job.details and with_given_up_by(state, job).details
     if details is not None:
         # Restore the job as it was handed out, without later changes of its status.
         changes = tuple(change for change in details.changes if change.lease_token < token)

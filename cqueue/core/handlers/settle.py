@@ -14,9 +14,6 @@ from msgspec.structs import replace
 from cqueue.core.handlers import consumer_verbs, operator_verbs
 from cqueue.core.handlers.queries import out_of_reach
 from cqueue.core.handlers.spawn import with_fairness_key
-from cqueue.core.handlers.steps import (
-    is_repeated,
-)
 from cqueue.core.lifecycle import cleanups, eviction, transitions
 from cqueue.core.lifecycle.expiry import as_answer
 from cqueue.core.state.state import State
@@ -31,10 +28,7 @@ from cqueue.core.types.jobs import (
 from cqueue.core.types.operations import Reach, reaches
 from cqueue.core.types.results import Done, Outcome, Settled
 
-_ById = ops.AnswerStep | ops.Cancel | ops.Redrive | ops.Purge | ops.Update
-"""Operations whose items are ids."""
 _CONCLUDED: Final = Done(CONCLUDED)
-_HANDLERS: Final = consumer_verbs.HANDLERS | operator_verbs.HANDLERS
 
 
 def settle(state: State, operation: ops.PerJob, reach: Reach | None = None) -> Settled:
@@ -48,7 +42,7 @@ def settle(state: State, operation: ops.PerJob, reach: Reach | None = None) -> S
     elif isinstance(operation, ops.Redrive) and state.rules.redrive_goes_by_id:
         items, outcomes = operation.ids, _redrive_all(state, operation, reach)
     else:
-        items = operation.ids if isinstance(operation, _ById) else operation.jobs
+        items = operation.ids if isinstance(operation, ops.ById) else operation.jobs
         outcomes = [settle_one(state, operation, item, reach) for item in items]
         if isinstance(operation, ops.Cancel) and state.rules.cancel_counts_dependents:
             outcomes = operator_verbs.with_dependents(state, operation.ids, outcomes)
@@ -94,7 +88,9 @@ def settle_one(state: State, operation: ops.PerJob, item: Any, reach: Reach | No
     if reach is not None and not _is_accessible(state, operation, job, item, reach):
         return out_of_reach(job_id)
     job = _current(state, state.jobs[job_id])
-    refusal = None if isinstance(item, int) else consumer_verbs.check_lease(state, job, item)
+    if type(item) is int:
+        return operator_verbs.apply(state, job, operation)  # type: ignore[arg-type] # only `ops.ById` has bare ids
+    refusal = consumer_verbs.check_lease(state, job, item)
     if refusal is None and cleanups.continues_undone_job(state, job, item):
         return consumer_verbs.refuse_and_fail(
             state, job, f"the job must not continue: the clean-up job {job.cleanup.job_id} undoes its work"
@@ -108,11 +104,8 @@ def settle_one(state: State, operation: ops.PerJob, item: Any, reach: Reach | No
     if isinstance(item, ops.Spawning):
         outcome = refusal or consumer_verbs.spawn(state, job, item, reach)
     else:
-        repeated = 0
-        if type(operation) is ops.AnswerStep and state.rules.repeated_answers_are_reported:
-            repeated = int(is_repeated(state, job, operation))
-        refusal = refusal or _HANDLERS[type(operation)](state, job, operation if isinstance(item, int) else item)
-        outcome = refusal or Done(job.status, job.status == IN_PROGRESS and job.cancel_requested, repeated=repeated)
+        refusal = refusal or consumer_verbs.HANDLERS[type(operation)](state, job, item)
+        outcome = refusal or Done(job.status, job.status == IN_PROGRESS and job.cancel_requested)
     if needs and isinstance(outcome, Done):
         eviction.trim_quotas(state, needs, eviction.MARGIN)
     return outcome

@@ -14,12 +14,11 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection
-from itertools import dropwhile
 
 import msgspec
 from msgspec.structs import replace
 
-from cqueue.core.lifecycle import eviction
+from cqueue.core.lifecycle import eviction, rewinds
 from cqueue.core.lifecycle.cleanups import drop_action
 from cqueue.core.lifecycle.retention import resized
 from cqueue.core.lifecycle.steps import (
@@ -37,11 +36,11 @@ from cqueue.core.lifecycle.steps import (
     with_step,
 )
 from cqueue.core.lifecycle.transitions import unindexed
-from cqueue.core.memory.job_memory import STEP_BYTES, add_step
-from cqueue.core.state.children import gathered_name, groups_of, open_groups, ranges_of, timeout_name
+from cqueue.core.memory.job_memory import STEP_BYTES, add_step, wait_chars
+from cqueue.core.state.children import Ranges, gathered_name, groups_of, open_groups, ranges_of, timeout_name
 from cqueue.core.state.state import State
 from cqueue.core.types import constants
-from cqueue.core.types.jobs import CONCLUDED, FINISHED, Job, Step, Wait
+from cqueue.core.types.jobs import CONCLUDED, FINISHED, IN_PROGRESS, Job, Step, Wait
 from cqueue.core.types.operations import AnswerStep, Held, NewWait, Report
 from cqueue.core.types.results import Refusal
 
@@ -135,13 +134,15 @@ def begin_waits(state: State, job: Job, wanted: Collection[NewWait]) -> int | Re
         answers = [each for each in outcomes if each.kind != "children" and not (skips_timeouts and each.is_timeout)]
         if len(answers) > wait.answers_seen or has_gathered(state, job, wait.names):
             is_answered = True
+        elif with_answer := rewinds.with_kept_answer(steps, wait.names):
+            is_answered, steps = True, with_answer
         elif wait.names not in waits or waits[wait.names].number < wait.number:
             waits[wait.names] = Wait(wait.names, state.now_ms + wait.delay_ms, job.is_dead_letter, wait.number)
-    if tuple(waits.values()) != details.waits:
-        if refusal := check_room(state, job, steps, [NULL for names in waits for _ in names]):
-            return refusal
-        if state.rules.waits_are_stored:
-            replace_steps(state, job, steps, tuple(waits.values()))
+    has_new_waits = tuple(waits.values()) != details.waits
+    if has_new_waits and (refusal := check_room(state, job, steps, [NULL for names in waits for _ in names])):
+        return refusal
+    if (has_new_waits and state.rules.waits_are_stored) or steps != steps_of(job):
+        replace_steps(state, job, steps, tuple(waits.values()))
     if is_answered:
         return 0
     first = min(waits.values(), key=lambda wait: wait.ends_ms)
@@ -152,7 +153,7 @@ def begin_waits(state: State, job: Job, wanted: Collection[NewWait]) -> int | Re
 # -- by other clients ------------------------------------------------------------------------------
 
 
-def check_answerable(job: Job, name: str) -> Refusal | None:
+def _check_answerable(job: Job, name: str) -> Refusal | None:
     """Refuse an answer under one of the names that belong to a step with children: only the children end that wait."""
     for group in groups_of(job):
         if name in {group, numbered(group, 2), gathered_name(group), timeout_name(group)}:
@@ -162,14 +163,14 @@ def check_answerable(job: Job, name: str) -> Refusal | None:
 
 def is_repeated(state: State, job: Job, answer: AnswerStep) -> bool:
     """Whether the job has this answer already. A web hook that is delivered twice must not count twice."""
-    steps = steps_of(job)
+    steps = {} if answer.replace else steps_of(job)
     if not state.rules.timeout_is_no_answer:
         return answer.name in steps and steps[answer.name].value == answer.value
     earlier = [steps[name] for name in outcomes_of(steps, answer.name)]
     return any(not step.is_timeout and _is_same_answer(state, step.value, answer.value) for step in earlier)
 
 
-def check_repetition(state: State, job: Job, name: str) -> Refusal | None:
+def _check_repetition(state: State, job: Job, name: str) -> Refusal | None:
     """Refuse a repeated answer if the job has asked again. Only the sender knows which question the answer is for."""
     steps = steps_of(job)
     if not state.rules.ambiguous_answers_are_refused or job.status == CONCLUDED:
@@ -180,28 +181,61 @@ def check_repetition(state: State, job: Job, name: str) -> Refusal | None:
     return Refusal("step_exists", f"{why}: to answer the next wait, use the name {next_outcome(steps, name)}")
 
 
-def store_answer(state: State, job: Job, answer: AnswerStep) -> bool | Refusal:
-    """Store an outside client's new answer as a step. Returns whether it ended a wait or replaced a step's error."""
+def check_answer(state: State, job: Job, answer: AnswerStep) -> Refusal | None:
+    """Refuse an outside client's answer, unless the job can store it or has it already."""
+    if state.rules.gathers_refuse_answers and (refusal := _check_answerable(job, answer.name)):
+        return refusal
+    if is_repeated(state, job, answer):
+        return _check_repetition(state, job, answer.name)
     if job.status == CONCLUDED or (job.status in FINISHED and not state.rules.failed_jobs_take_answers):
         return Refusal("already_finished", f"job {job.id} is {job.status}")
-    steps = steps_of(job)
-    name = next_outcome(steps, answer.name) if state.rules.timeout_is_no_answer else answer.name
-    ended = [wait for wait in waits_of(job) if name in [next_outcome(steps, each) for each in wait.names]]
+    steps, (name, ended) = steps_of(job), _place_of(state, job, answer)
     earlier = outcomes_of(steps, answer.name)
     is_closed = earlier and not ended and not (steps[earlier[-1]].is_timeout and state.rules.timeout_is_no_answer)
-    if is_closed or ranges_of(steps.get(answer.name)):
-        return step_exists(job, answer.name)
-    if refusal := check_room(state, job, {each: step for each, step in steps.items() if each != name}, [answer.value]):
-        return refusal
-    share = eviction.MARGIN if ended else eviction.FULL
-    if refusal := eviction.check_quotas(state, {job.queue: STEP_BYTES + len(answer.value)}, share):
-        return refusal
+    if answer.replace:
+        refusal = _check_replaceable(job, name)
+    else:
+        refusal = step_exists(job, answer.name) if is_closed or ranges_of(steps.get(answer.name)) else None
+    others = {each: step for each, step in steps.items() if each != name}
+    share = eviction.MARGIN if ended or answer.replace else eviction.FULL
+    return (
+        refusal
+        or check_room(state, job, others, [answer.value])
+        or eviction.check_quotas(state, {job.queue: STEP_BYTES + len(answer.value)}, share)
+    )
+
+
+def _check_replaceable(job: Job, name: str) -> Refusal | None:
+    if name not in steps_of(job) or not steps_of(job)[name].is_answer:
+        return Refusal("step_not_found", f"job {job.id} has no answer {name} to replace")
+    if job.status == IN_PROGRESS:
+        return Refusal("in_progress", f"job {job.id} is held by a consumer, which may be using the answer {name}")
+    return None
+
+
+def _place_of(state: State, job: Job, answer: AnswerStep) -> tuple[str, list[Wait]]:
+    """The name under which an answer is stored, and the waits that it ends."""
+    if answer.replace:
+        return answer.name, []
+    steps = steps_of(job)
+    name = next_outcome(steps, answer.name) if state.rules.timeout_is_no_answer else answer.name
+    return name, [wait for wait in waits_of(job) if name in [next_outcome(steps, each) for each in wait.names]]
+
+
+def store_answer(state: State, job: Job, answer: AnswerStep) -> bool | Refusal:
+    """Store a new answer that `check_answer` has accepted. Returns whether it ended a wait or replaced a step."""
+    steps, (name, ended) = steps_of(job), _place_of(state, job, answer)
     # An answer that lets a job go on is stored without room, too. Making room must not delete this very job.
-    if not eviction.make_room(state, len(answer.value), only_concluded=job.status in FINISHED) and not ended:
+    has_room = eviction.make_room(state, len(answer.value), only_concluded=job.status in FINISHED)
+    if not (has_room or ended or answer.replace):
         return eviction.cluster_full(state)
-    step = Step(answer.value, state.now_ms, kind="answer" if state.rules.timeout_is_no_answer else "")
     waits = tuple([wait for wait in job.with_details().waits if wait not in ended])
-    change_steps(state, job, with_step(steps, name, step), waits)
+    if answer.replace:
+        change_steps(state, job, {**steps, name: replace(steps[name], value=answer.value)}, waits)
+    else:
+        names = ended[0].names if ended and state.rules.answers_stay_with_waits else ()
+        step = Step(answer.value, state.now_ms, kind="answer" if state.rules.timeout_is_no_answer else "", wait=names)
+        change_steps(state, job, with_step(steps, name, step), waits)
     return bool(ended) or name in steps
 
 
@@ -214,29 +248,21 @@ def check_step(state: State, job: Job, name: str) -> Refusal | None:
     return Refusal("step_not_found", f"job {job.id} has no step {name}")
 
 
-def forget_steps(state: State, job: Job, first: str) -> None:
+def forget_steps(state: State, job: Job, first: str, *, drop_answers: bool) -> None:
     """Rewind an unleased job: delete the step `first`, all later steps except outside answers, and all waits.
 
-    Answers stay, because their senders would not repeat them. They move up to the numbers of forgotten timeouts.
-    If `first` is itself an answer, its place stays free for a corrected answer.
+    Without `drop_answers`, the later answers stay, because their senders would not repeat them.
     """
-    steps = steps_of(job)
-    names = list(steps)
-    # A step that had failed before it got its result begins with that error.
-    starts = {first, *(name for name in names if steps[name].is_error and name == errors_name(first))}
-    later = list(dropwhile(lambda name: name not in starts, names))
-    forgotten = {first, *(name for name in later if not state.rules.rewind_keeps_answers or not steps[name].is_answer)}
-    is_corrected = first in steps and steps[first].is_answer and state.rules.rewound_answers_keep_their_place
-    vacated = forgotten - {first} if is_corrected else forgotten
-    renamed: dict[str, str] = {}
-    for outcomes in [outcomes_of(steps, name) for name in names]:
-        if not vacated.isdisjoint(outcomes):
-            renamed.update(zip([name for name in outcomes if name not in vacated], outcomes, strict=False))
-    dropped = [ranges for name, ranges in groups_of(job).items() if name in forgotten]
-    state.children.plan(drop_action(state, job), dropped)
-    kept = {renamed.get(name, name): step for name, step in steps.items() if name not in forgotten}
+    kept = rewinds.rewound(steps_of(job), first, state.rules, drop_answers=drop_answers)
+    state.children.plan(drop_action(state, job), groups_from(job, first))
     change_steps(state, job, kept, ())
     job.with_details().waits_for = ""
+
+
+def groups_from(job: Job, first: str) -> list[Ranges]:
+    """The children that a job gives up if it starts again from the step `first`."""
+    later = set(rewinds.steps_from(steps_of(job), first))
+    return [ranges for name, ranges in groups_of(job).items() if name in later]
 
 
 def redrive_children(state: State, job: Job) -> None:
@@ -312,6 +338,6 @@ def check_room(state: State, job: Job, kept: StoredSteps, new: list[bytes]) -> R
     bytes_max, setting = constants.STEPS_BYTES_MAX, ""
     if state.rules.queues_limit_steps:
         bytes_max, setting = state.queues[job.queue].settings.max_steps_bytes, ", the max_steps_bytes of its queue"
-    if sum(map(len, values)) > bytes_max:
+    if values and sum(map(len, values)) + (wait_chars(job.details) if job.details else 0) > bytes_max:
         return Refusal("steps_full", f"the steps of job {job.id} may have {bytes_max} bytes{setting}")
     return None

@@ -30,8 +30,8 @@ _FIELDS: Final = ("payload", "priority", "tags", "backoff", "max_attempts", "lea
 """The fields of `Changes` that are copied to the job's field of the same name."""
 
 
-def update(state: State, job: Job, operation: Update, *, force: bool = False) -> Refusal | None:
-    """Change a waiting job, or return a refusal. A move to another queue must pass that queue's limits on new jobs.
+def check_update(state: State, job: Job, operation: Update, *, force: bool = False) -> Refusal | None:
+    """Refuse an update that the job cannot take. A move to another queue must pass that queue's limits on new jobs.
 
     force: a dead letter may leave its queue even if its clean-up has begun.
     """
@@ -55,14 +55,13 @@ def update(state: State, job: Job, operation: Update, *, force: bool = False) ->
     else:
         refusal = cleanups.check_rewind(state, job, changes.from_step)
     refusal = cleanups.check_expiry(job, changes) or refusal
-    may_grow = len(changes.payload or b"") > len(job.payload) or bool(changes.tags or changes.expires_in_ms)
-    refusal = (
-        refusal
-        or check_step(state, job, changes.from_step)
-        or (_check_memory(state, job, changes) if may_grow else None)
-    )
-    if refusal is not None:
-        return refusal
+    return refusal or check_step(state, job, changes.from_step) or check_growth(state, job, changes)
+
+
+def update(state: State, job: Job, operation: Update) -> None:
+    """Apply an update that `check_update` has accepted."""
+    changes, name = operation.changes, operation.changes.queue or job.queue
+    may_grow = _may_grow(job, changes)
     if name == job.queue:
         _change(state, job, changes, operation.which_wait)
     else:
@@ -70,7 +69,6 @@ def update(state: State, job: Job, operation: Update, *, force: bool = False) ->
         eviction.trim_quotas(state, [name])
     if may_grow:
         eviction.trim(state, [name])
-    return None
 
 
 def _move(state: State, job: Job, changes: Changes, which_wait: str | None, name: str) -> None:
@@ -124,7 +122,14 @@ def check_newest(state: State, job: Job) -> Refusal | None:
     return Refusal("unique_key_taken", f"job {newer} has the key of job {job.id}, is newer, and has died, too")
 
 
-def _check_memory(state: State, job: Job, changes: Changes) -> Refusal | None:
+def _may_grow(job: Job, changes: Changes) -> bool:
+    return len(changes.payload or b"") > len(job.payload) or bool(changes.tags or changes.expires_in_ms)
+
+
+def check_growth(state: State, job: Job, changes: Changes) -> Refusal | None:
+    """Refuse changes that make a job larger if there is no memory for them."""
+    if not _may_grow(job, changes):
+        return None
     options = Options(tags=changes.tags, expires_in_ms=changes.expires_in_ms or 0)
     new = NewJob(job.type, changes.payload or b"", changes.queue or job.queue, options)
     return eviction.check_memory(state, [new], has_options=True)
@@ -144,7 +149,7 @@ def _change(state: State, job: Job, changes: Changes, which_wait: str | None) ->
     if changes.from_step:
         if details.waits_for and run_at_ms is None:
             run_at_ms = state.now_ms
-        forget_steps(state, job, changes.from_step)
+        forget_steps(state, job, changes.from_step, drop_answers=changes.drop_answers)
         if state.rules.rewind_redrives_children:
             redrive_children(state, job)
     if changes.payload is not None and details.origin is not None and state.rules.updated_children_are_marked:

@@ -11,6 +11,7 @@ from contextlib import contextmanager, nullcontext
 
 from msgspec.structs import replace
 
+from cqueue.core.lifecycle.given_up import with_given_up_by
 from cqueue.core.memory.job_memory import TIME_BYTES
 from cqueue.core.state.queues import Queue
 from cqueue.core.state.state import State
@@ -71,6 +72,8 @@ def has_expired(state: State, queue: Queue, job: Job) -> bool:
 
 def as_answer(state: State, job: Job) -> Job:
     """The job as shown to clients: if unfinished, a copy with the expiry time and `max_attempts` of its queue."""
+    if job.details is not None and job.details.origin is not None:
+        job = with_given_up_by(state, job)
     if job.status in FINISHED:
         return job
     details, expires_at_ms = job.details, expires_ms(state, job)

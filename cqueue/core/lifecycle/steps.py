@@ -10,6 +10,8 @@ from collections.abc import Mapping
 from itertools import count, takewhile
 from typing import Final
 
+from msgspec.structs import replace
+
 from cqueue.core.memory.job_memory import size
 from cqueue.core.state.children import ranges_of, timeout_name
 from cqueue.core.state.state import State
@@ -99,7 +101,10 @@ def end_waits(state: State, job: Job) -> None:
             continue
         for name in wait.names:
             if name not in steps or steps[name].kind not in {"retry", "children"}:
-                steps = with_step(steps, next_outcome(steps, name), timeout)
+                # Only the first timeout lists all names, so that the size does not grow with their square.
+                names = wait.names if name == wait.names[0] else wait.names[:1]
+                step = replace(timeout, wait=names) if state.rules.answers_stay_with_waits else timeout
+                steps = with_step(steps, next_outcome(steps, name), step)
             elif timeout_name(name) in wait.names and state.rules.gathers_time_out:
                 state.children.plan("cancel", [ranges_of(steps[name])])
     job.with_details().waits_for = ""

@@ -244,10 +244,15 @@ def carried(job: Job) -> int:
         if details.attributes:
             taken += chars_of(details.attributes)
         if details.steps:
-            taken += sum([len(name) + len(step.value) for name, step in details.steps.items()])
+            taken += sum([len(name) + len(step.value) for name, step in details.steps.items()]) + wait_chars(details)
         if details.waits:
             taken += sum([len(name) for wait in details.waits for name in wait.names])
     return taken
+
+
+def wait_chars(details: Details) -> int:
+    """The length of the names with which a job's answers and timeouts record their waits."""
+    return sum([step.wait_chars for step in (details.steps or {}).values() if not step.attempt])
 
 
 def carried_by_ready(jobs: list[Job]) -> list[int]:

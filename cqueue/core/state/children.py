@@ -118,15 +118,15 @@ class Children:
     sweeps: the pending actions, in the order in which they were caused.
     parents_to_wake: the jobs with a group that may have finished during this log entry, or with a new clean-up.
     retiring: the concluded parents whose `retire` is pending. Retention does not delete them yet.
-    _by_parent: the groups of each job, also those under steps that the job has forgotten.
+    by_parent: the groups of each job, also those under steps that the job has forgotten.
     _redrives: how many sweeps of each group are redrives.
     """
 
-    __slots__ = ("_by_parent", "_groups", "_redrives", "parents_to_wake", "retiring", "sweeps")
+    __slots__ = ("_groups", "_redrives", "by_parent", "parents_to_wake", "retiring", "sweeps")
 
     def __init__(self) -> None:
         self._groups: dict[int, _Group] = {}
-        self._by_parent: dict[int, tuple[int, ...]] = {}
+        self.by_parent: dict[int, tuple[int, ...]] = {}
         self._redrives: Counter[int] = Counter()
         self.sweeps: deque[Sweep] = deque()
         self.parents_to_wake: set[int] = set()
@@ -140,7 +140,7 @@ class Children:
         group = self._groups.get(origin.group)
         if group is None:
             group = self._groups[origin.group] = _Group(origin.parent_id)
-            self._by_parent[origin.parent_id] = (*self._by_parent.get(origin.parent_id, ()), origin.group)
+            self.by_parent[origin.parent_id] = (*self.by_parent.get(origin.parent_id, ()), origin.group)
         was_unfinished = job.id in group.unfinished
         for ids in (group.unfinished, group.concluded, group.failed):
             ids.discard(job.id)
@@ -151,18 +151,18 @@ class Children:
             self.parents_to_wake.add(origin.parent_id)
         if not (group.unfinished or group.concluded or group.failed):
             del self._groups[origin.group]
-            if others := tuple([name for name in self._by_parent.pop(origin.parent_id) if name != origin.group]):
-                self._by_parent[origin.parent_id] = others
+            if others := tuple([name for name in self.by_parent.pop(origin.parent_id) if name != origin.group]):
+                self.by_parent[origin.parent_id] = others
 
     def is_parent(self, job_id: int) -> bool:
         """Whether a child of this job is stored."""
-        return job_id in self._by_parent
+        return job_id in self.by_parent
 
     def has_unfinished_descendants(self, job_id: int) -> bool:
         """Whether a child of this job has not ended, or a child of a stored child, and so on."""
         pending = [job_id]
         while pending:
-            for name in self._by_parent.get(pending.pop(), ()):
+            for name in self.by_parent.get(pending.pop(), ()):
                 group = self._groups[name]
                 if group.unfinished or (group.failed and self._redrives[name]):
                     return True
@@ -173,7 +173,7 @@ class Children:
         """The ids of the unfinished children of this job, of those of its stored children, and so on, in any order."""
         pending = [job_id]
         while pending:
-            for name in self._by_parent.get(pending.pop(), ()):
+            for name in self.by_parent.get(pending.pop(), ()):
                 group = self._groups[name]
                 yield from group.unfinished
                 pending += filter(self.is_parent, (*group.unfinished, *group.concluded, *group.failed))

@@ -101,6 +101,11 @@ ADDITIONS: Final = (
     *(Added(V0_8, kind, "omits_job", "dropped", is_hashed=False) for kind in (ops.Extend, ops.Progress)),
     Added(V0_8, Options, "cleanup_max_attempts cleanup_backoff"),
     Added(V0_8, ops.Report, "used", "ignored", is_hashed=False),
+    *(Added(V0_9, kind, "by_filter", "dropped") for kind in (ops.Redrive, ops.Update)),
+    Added(V0_9, ops.Redrive, "skip_handled drop_answers payload"),
+    Added(V0_9, ops.Update, "skip_handled"),
+    Added(V0_9, ops.Changes, "drop_answers"),
+    Added(V0_9, ops.AnswerStep, "replace"),
 )
 """What each level has added to the log. A field without a row is as old as its struct."""
 

@@ -253,12 +253,25 @@ class Step(Struct, array_like=True, frozen=True, gc=False):
 
     kind: `retry` is an error after which the step runs again. "": the step was stored before feature level 6, or it is
     a result of a consumer that stores no errors. `children` has the ids of jobs: see `cqueue.core.state.children`.
+
+    wait: for an answer or a timeout, the names of the wait that it has ended; empty if an answer came before its wait.
+    follows: for an answer that a rewind has kept, the forgotten step that came before the answer.
+    turn: for an answer that a rewind has set aside, which of the waits for these names it belongs to, from 1.
+    `cqueue.core.lifecycle.rewinds` uses these three fields.
     """
 
     value: bytes
     at_ms: int
     attempt: int = 0
     kind: Literal["", "result", "error", "retry", "answer", "timeout", "children"] = ""
+    wait: tuple[str, ...] = ()
+    follows: str = ""
+    turn: int = 0
+
+    @property
+    def wait_chars(self) -> int:
+        """The length of the names in `wait` and `follows`."""
+        return sum(map(len, self.wait)) + len(self.follows)
 
     @property
     def is_error(self) -> bool:
@@ -295,12 +308,15 @@ class Origin(Struct, array_like=True, frozen=True, gc=False):
     group: the id of the first child that the parent started under the same step.
     is_kept: the parent may still read the child's outcome, so retention must not delete the child.
     is_updated: a client has replaced the child's payload, so the parent cannot recognize the child by that payload.
+    given_up_by: the ancestor that has given the child up; see `lifecycle.given_up`. It is stored only if the parent has
+    replaced the child or was deleted. Otherwise it is computed for each response.
     """
 
     parent_id: int
     group: int
     is_kept: bool = True
     is_updated: bool = False
+    given_up_by: int = 0
 
 
 class Cleanup(Struct, array_like=True, frozen=True, gc=False):

@@ -466,13 +466,22 @@ class Cancel(Struct, array_like=True, frozen=True, tag=9):
 class Redrive(Struct, array_like=True, frozen=True, tag=10):
     """Restart jobs that ended without success, with fresh attempts, and unblock jobs whose parents have ended.
 
-    A dead letter that waits goes back to the queue in which it failed. from_step: see `Changes`. force: restart a job
-    even if its clean-up has begun. Refusals: `not_dead`, `unique_key_taken`, `step_not_found`, `cleanup_begun`.
+    A dead letter that waits goes back to the queue in which it failed. Refusals: `not_dead`, `unique_key_taken`,
+    `step_not_found`, `cleanup_begun`.
+
+    from_step, drop_answers, payload: see `Changes`.
+    force: restart a job even if its clean-up has begun.
+    by_filter: a filter has chosen the ids, so children that their family has given up are refused as `given_up`.
+    skip_handled: children whose failure an ancestor has handled are refused as `handled`.
     """
 
     ids: list[int]
     from_step: str = ""
     force: bool = False
+    by_filter: bool = False
+    skip_handled: bool = False
+    drop_answers: bool = False
+    payload: bytes | None = None
 
 
 class Purge(Struct, array_like=True, frozen=True, tag=11):
@@ -512,6 +521,7 @@ class Changes(Struct, array_like=True, frozen=True, gc=False):
     JSON text. tags: all of them. expires_in_ms: from now; 0: never. queue: where to move it; there, its
     attempts count from 0. of_queue: fields that the job no longer has of its own, so that its queue decides.
     from_step: the job forgets this step, the later ones that are no answers, and its waits.
+    drop_answers: with `from_step`, the job also forgets the later answers.
     """
 
     priority: Amount | None = None
@@ -526,6 +536,7 @@ class Changes(Struct, array_like=True, frozen=True, gc=False):
     lease_ms: Amount | None = None
     of_queue: tuple[OfQueue, ...] = ()
     from_step: str = ""
+    drop_answers: bool = False
 
 
 class Update(Struct, array_like=True, frozen=True, tag=19):
@@ -534,6 +545,7 @@ class Update(Struct, array_like=True, frozen=True, tag=19):
     which_wait: the name of the wait whose end a new delay moves. None selects the wait for which the job sleeps. With
     "", no wait may move, so a sleeping job is refused as `asleep`.
     must_exist: refuse with `queue_not_found` instead of creating the queue to which the jobs move.
+    by_filter, skip_handled: see `Redrive`. They apply to dead letters that move to another queue.
 
     Other refusals: `in_progress`, `already_finished`, `attempts_used`, `queue_full`, `step_not_found`.
 
@@ -545,22 +557,29 @@ class Update(Struct, array_like=True, frozen=True, tag=19):
     changes: Changes
     which_wait: str | None = None
     must_exist: bool = False
+    by_filter: bool = False
+    skip_handled: bool = False
 
 
 class AnswerStep(Struct, array_like=True, frozen=True, tag=25):
     """Deliver an outside answer to each job, stored as the step `name` even before the job waits for it.
 
     `value` is JSON text. Repeating the operation is allowed. Refusals: `step_exists`, `already_finished`, `steps_full`.
+
+    replace: correct the value of the stored answer `name` instead. Further refusals: `step_not_found`, `in_progress`.
     """
 
     ids: list[int]
     name: Annotated[str, Meta(min_length=1)]
     value: bytes
+    replace: bool = False
 
 
 OnHeldJob = Conclude | Fail | Release | Extend | Progress | EndLease | Spawn
 """The operations with which consumers report on the jobs that they have leased."""
-PerJob = AnswerStep | OnHeldJob | Cancel | Redrive | Purge | Update
+ById = AnswerStep | Cancel | Redrive | Purge | Update
+"""The operations of operators and producers, which name jobs by their ids alone."""
+PerJob = OnHeldJob | ById
 
 
 # -- schedules -------------------------------------------------------------------------------------

@@ -13,7 +13,7 @@ from msgspec import Meta, Struct
 from cqueue.core.types import constants
 from cqueue.core.types.histograms import Range
 from cqueue.core.types.jobs import Amount, Status
-from cqueue.core.types.operations import Dequeue, Reach
+from cqueue.core.types.operations import ById, Dequeue, Reach
 
 Count = Annotated[int, Meta(ge=1, le=constants.PAGE_JOBS_MAX)]
 JobKey = Literal["fairness_key", "limit_key", "order_key", "shared_limit"]
@@ -294,6 +294,18 @@ class Diagnose(Struct, array_like=True, frozen=True, tag=92):
     reach: Reach | None = None
 
 
+class Preview(Struct, array_like=True, frozen=True, tag=93):
+    """Find out what `operation` would do, for a dry run. Answer: `Previewed`, or `Refusal` not_upgraded.
+
+    revived: the parent jobs that earlier operations of the same dry run would have started again.
+    reach: the queues that the caller may access; None allows all.
+    """
+
+    operation: ById
+    revived: frozenset[int] = frozenset()
+    reach: Reach | None = None
+
+
 Query = (
     JobQuery
     | GetStats
@@ -312,4 +324,5 @@ Query = (
     | ListConsumers
     | CountLeft
     | Diagnose
+    | Preview
 )

@@ -53,6 +53,9 @@ class Done(Struct, array_like=True, frozen=True, tag=2):
     skipped: after a redrive, how many failed children do not run again because of a clean-up.
     repeated: 1 if an answer was ignored, because the job already had it.
     enqueued: the ids of the new jobs that the consumer sent with its report, in the order of the request.
+    given_up_by: after a redrive, the ancestor that had given the job up; 0: none.
+    kept_answers: after a rewind, the names of the later answers that the job still has.
+    is_unread: the job has stored an answer, but will not read it unless the job is redriven.
     """
 
     status: Status
@@ -61,6 +64,9 @@ class Done(Struct, array_like=True, frozen=True, tag=2):
     enqueued: tuple[int, ...] = ()
     skipped: int = 0
     repeated: int = 0
+    given_up_by: int = 0
+    kept_answers: tuple[str, ...] = ()
+    is_unread: bool = False
 
 
 Outcome = Done | Refusal
@@ -74,6 +80,21 @@ class Settled(Struct, array_like=True, frozen=True, tag=4):
 
     outcomes: list[Outcome]
     job: Job | None = None
+
+
+class Previewed(Struct, array_like=True, frozen=True, tag=32):
+    """What an operation on jobs by id would do. Each outcome has the status that its job has now.
+
+    descendants, dependents: the ids of the jobs that would be cancelled along with the named jobs.
+    with_cleanups: the ids of the jobs that would get a clean-up.
+    revived: the ids of the parent jobs that would run again; see `queries.Preview`.
+    """
+
+    outcomes: list[Outcome]
+    descendants: list[int]
+    dependents: list[int]
+    with_cleanups: list[int]
+    revived: list[int]
 
 
 class Found(Struct, array_like=True, frozen=True, tag=5):
@@ -433,6 +454,7 @@ QueryResult = (
     | Quotas
     | Diagnosis
     | OutputFound
+    | Previewed
     | StatisticsResult
 )
 Result = Refusal | Enqueued | Dequeued | Settled | QueueState | LimitState | ScheduleFound | Accepted | QueryResult

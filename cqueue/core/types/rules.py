@@ -11,7 +11,7 @@ from typing import Annotated, Final, get_args
 from msgspec import Struct
 from msgspec.structs import fields
 
-from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8
+from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9
 
 
 class Rules(Struct, frozen=True):
@@ -232,6 +232,15 @@ class Rules(Struct, frozen=True):
     """Before, `from_step` could delete the steps of a dead letter whose clean-up had yet to read them."""
     redrive_counts_dependents: Annotated[bool, V0_8]
     """Before, a redrive needed room in its quotas only for the job itself."""
+
+    families_give_up_work: Annotated[bool, V0_9]
+    """Before, neither a child nor the result of its redrive recorded that the child's family had given it up."""
+    cancel_reaches_descendants: Annotated[bool, V0_9]
+    """Before, a cancel did not reach the descendants of a child that had ended."""
+    answers_stay_with_waits: Annotated[bool, V0_9]
+    """Before, an answer did not record its wait, and a rewind gave the numbers of forgotten timeouts to answers."""
+    results_describe_answers: Annotated[bool, V0_9]
+    """Before, a result did not say which answers a rewind had kept, or that a job would not read its new answer."""
 
 
 SINCE: Final[dict[str, int]] = {rule.name: get_args(rule.type)[1] for rule in fields(Rules) if rule.name != "level"}

@@ -9,7 +9,7 @@ from cqueue.core.structures.waiting_lines import LimitId, Selector
 from cqueue.core.types import constants
 from cqueue.core.types.feature_level import V0_6, V0_8
 from cqueue.core.types.operations import Dequeue, Reach
-from cqueue.simulation.model import output, own_values, rate_limits, turns
+from cqueue.simulation.model import given_up, output, own_values, rate_limits, turns
 from cqueue.simulation.model import state as fairness
 from cqueue.simulation.model.jobs import (
     Record,
@@ -18,7 +18,6 @@ from cqueue.simulation.model.jobs import (
     has_step_errors,
     has_tags,
     shared_limit,
-    show_job,
 )
 from cqueue.simulation.model.state import State
 
@@ -174,7 +173,7 @@ class Answer:
             return
         expires_ms = own_values.expires_ms(state, job) if state.rules >= V0_6 else job["expires_ms"]
         lease(state, job, self.operation)
-        self.jobs.append(show_job(job) | {"expires_ms": expires_ms})
+        self.jobs.append(given_up.show(state, job) | {"expires_ms": expires_ms})
         for limit, weight in turns.limits_of(job):
             if waiter := turns.find(state, self.selector, limit, weight):
                 turns.leave(state, waiter)

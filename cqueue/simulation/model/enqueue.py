@@ -11,8 +11,8 @@ from cqueue.core.memory.job_memory import CHILD_BYTES
 from cqueue.core.types import constants
 from cqueue.core.types.feature_level import V0_4, V0_5, V0_6, V0_7, V0_8
 from cqueue.core.types.jobs import NEVER, Cleanup, Options, Origin, Parents, Status
-from cqueue.core.types.operations import Changes, Enqueue, NewJob, Reach
-from cqueue.simulation.model import children, cleanups, own_values, room, steps
+from cqueue.core.types.operations import Changes, Enqueue, NewJob, Reach, Redrive, Update
+from cqueue.simulation.model import children, cleanups, given_up, own_values, room, steps
 from cqueue.simulation.model.dependencies import go_on, update_child
 from cqueue.simulation.model.jobs import (
     FINISHED,
@@ -291,9 +291,13 @@ def add(state: State, new: NewJob, parents: list[int], origin: Origin | None, *,
 
 
 def update(
-    state: State, job: Record, changes: Changes, which_wait: str | None = None, *, force: bool = False
+    state: State, job: Record, changes: Changes, asked: Redrive | Update | None = None, *, force: bool = False
 ) -> str | None:
-    """Change a waiting job. Returns the error code if the change is refused, otherwise None."""
+    """Change a waiting job. Returns the error code if the change is refused, otherwise None.
+
+    asked: the operation that asks for the change.
+    """
+    which_wait = asked.which_wait if isinstance(asked, Update) else None
     if job["status"] not in WAITING:
         return "in_progress" if job["status"] == "IN_PROGRESS" else "already_finished"
     if cleanup_of(job).failed_id and (changes.expires_in_ms or "expires_in_ms" in changes.of_queue):
@@ -302,12 +306,13 @@ def update(
         code = cleanups.why_no_redrive(state, job, force=force) if job["dead_letter_source"] else None
         if job["dead_letter_source"] not in {"", changes.queue} and cleanup_of(job).job_id:
             code = code or "cleanup_pending"
-        return code or move(state, job, changes, which_wait, str(changes.queue))
+        return code or move(state, job, changes, asked, str(changes.queue))
     is_of_queue = "max_attempts" in changes.of_queue
     attempts = state.settings(job["queue"])["max_attempts"] if is_of_queue else changes.max_attempts
     if attempts is not None and attempts <= counted_attempts(job):
         return "attempts_used"
-    if code := cleanups.why_no_rewind(state, job, changes.from_step) or why_unchangeable(state, job, changes):
+    code = cleanups.why_no_rewind(state, job, changes.from_step) or why_unchangeable(state, job, changes)
+    if code := code or given_up.why_skipped(state, job, asked if isinstance(asked, Redrive) else None):
         return code
     grows = may_grow(job, changes)
     change(state, job, changes, which_wait)
@@ -340,7 +345,7 @@ def is_outdated(state: State, job: Record) -> bool:
     return any(other_id > job["id"] and key == keys.get(job["id"]) for other_id, key in keys.items())
 
 
-def move(state: State, job: Record, changes: Changes, which_wait: str | None, queue: str) -> str | None:
+def move(state: State, job: Record, changes: Changes, asked: Redrive | Update | None, queue: str) -> str | None:
     """Change a job and move it to `queue`. Returns the error code if the move is refused, otherwise None."""
     code = check_limits(state, [NewJob(job["type"], b"", queue)], job, ignores_depth=bool(job["origin"]))
     if code:
@@ -353,7 +358,8 @@ def move(state: State, job: Record, changes: Changes, which_wait: str | None, qu
         return "unique_key_taken"
     if queue == job["dead_letter_source"] and is_outdated(state, job):
         return "unique_key_taken"
-    if code := why_unchangeable(state, job, changes):
+    code = why_unchangeable(state, job, changes)
+    if code := code or given_up.why_skipped(state, job, asked if job["dead_letter_source"] else None):
         return code
     if changes.expires_in_ms is None and not job["expires_ms"] and state.rules < V0_4:
         changes = replace(changes, expires_in_ms=state.settings(queue)["expires_in_ms"] or None)
@@ -362,7 +368,7 @@ def move(state: State, job: Record, changes: Changes, which_wait: str | None, qu
         job.update(waits=tuple(wait for wait in job["waits"] if not wait.is_of_dead_letter), waits_for="")
         enter_again(state, job)
     state.change_queue(job, queue)
-    change(state, job, changes, which_wait)
+    change(state, job, changes, asked.which_wait if isinstance(asked, Update) else None)
     if job["was_dead_letter"]:
         children.plan_redrive(state, job)
         cleanups.withdraw(state, job, "redriven")
@@ -391,7 +397,7 @@ def change_family(state: State, job: Record, changes: Changes) -> Changes:
     if changes.from_step:
         changes = ending_sleep(job, changes)
         enter_again(state, job)
-        state.forget_steps(job, changes.from_step)
+        state.forget_steps(job, changes.from_step, drop_answers=changes.drop_answers)
         if state.rules >= V0_7:
             children.plan_redrive(state, job)
     if changes.payload is not None and job["origin"] and state.rules >= V0_7:

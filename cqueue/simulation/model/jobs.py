@@ -222,6 +222,7 @@ def job_bytes(job: Record) -> int:
     size: int = fixed_bytes(job) + len(changes) * CHANGE_BYTES + sum(len(text) for text in texts if text)
     size += sum(job_memory.LOG_LINE_BYTES + len(line.text) for line in log_lines(job))
     size += sum(job_memory.STEP_BYTES + wide_bytes(name) for name in step_names(job)) + steps_bytes(job)
+    size += owners_bytes(job)
     size += job["output_bytes"] + (job_memory.CHILD_BYTES if job["origin"] else 0)
     if stored := stored_keys(job):
         size += len(stored.fairness + stored.limit + stored.shared)
@@ -261,7 +262,7 @@ def content_bytes(job: Record) -> int:
     texts += [change["error"] for change in job["kept"]]
     texts += [line.text for line in log_lines(job)]
     size = sum(len(text) for text in texts if text) + parents_bytes(job) + attributes_chars(job["attributes"])
-    return size + steps_bytes(job)
+    return size + steps_bytes(job) + owners_bytes(job)
 
 
 def step_names(job: Record) -> list[str]:
@@ -272,6 +273,11 @@ def step_names(job: Record) -> list[str]:
 def steps_bytes(job: Record) -> int:
     """The total length of the names of a job's steps and waits, and of the values of its steps."""
     return sum(map(len, step_names(job))) + sum(len(step.value) for _, step in job["steps"])
+
+
+def owners_bytes(job: Record) -> int:
+    """The total length of the names with which answers and timeouts record their waits, and their places."""
+    return sum(len("".join(step.wait) + step.follows) for _, step in job["steps"])
 
 
 def log_bytes(texts: Iterable[str]) -> int:

@@ -32,12 +32,12 @@ from cqueue.core.types.operations import (
     SetLimit,
     SetQueue,
 )
-from cqueue.simulation.model import queue_settings, rate_limits, room, settle, timers, turns
+from cqueue.simulation.model import given_up, queue_settings, rate_limits, room, settle, timers, turns
 from cqueue.simulation.model.children import has_passed_failures
 from cqueue.simulation.model.dependencies import follow_up, go_on
 from cqueue.simulation.model.dequeue import dequeue
 from cqueue.simulation.model.enqueue import add, enqueue
-from cqueue.simulation.model.jobs import CHANGEABLE, Record, cleanup_of, is_within, show_job
+from cqueue.simulation.model.jobs import CHANGEABLE, Record, cleanup_of, is_within
 from cqueue.simulation.model.own_values import convert, show_now
 from cqueue.simulation.model.rate_limits import show_limit
 from cqueue.simulation.model.responses import show_queue
@@ -247,7 +247,8 @@ class Model(State):
         if "jobs" in response:
             kept = [(job, now) for job in response["jobs"] if (now := self.find(job["id"]))]
             kept = [(job, now) for job, now in kept if is_within(now["queue"], reach)]
-            return {"jobs": [{**job, **{name: show_job(now)[name] for name in CHANGEABLE}} for job, now in kept]}
+            shown = [(job, given_up.show(self, now)) for job, now in kept]
+            return {"jobs": [{**job, **{name: now[name] for name in CHANGEABLE}} for job, now in shown]}
         if "changed_index" in response:
             return show_schedule(self, response["name"])
         if "limit" in response:
@@ -266,7 +267,9 @@ def listed_bytes(response: Record) -> int:
         return receipts.ID_BYTES * sum(len(response[name]) for name in ("ids", "duplicates", "replaced"))
     outcomes = response.get("results", ())
     outcomes_bytes = sum(receipts.REFUSAL_BYTES if "code" in each else receipts.OUTCOME_BYTES for each in outcomes)
-    outcomes_bytes += receipts.ID_BYTES * sum(len(each.get("enqueued", ())) for each in outcomes)
+    outcomes_bytes += receipts.ID_BYTES * sum(
+        len(each.get("enqueued", ()) + each.get("kept_answers", ())) for each in outcomes
+    )
     return outcomes_bytes + receipts.LEASE_BYTES * len(response.get("jobs", ()))
 
 

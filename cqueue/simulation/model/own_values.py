@@ -12,7 +12,8 @@ from cqueue.core.types import constants
 from cqueue.core.types.feature_level import V0_4, V0_5, V0_6
 from cqueue.core.types.jobs import NEVER
 from cqueue.core.types.operations import Changes
-from cqueue.simulation.model.jobs import FINISHED, WAITING, Record, show_job
+from cqueue.simulation.model import given_up
+from cqueue.simulation.model.jobs import FINISHED, WAITING, Record
 
 if TYPE_CHECKING:
     from cqueue.simulation.model.state import State
@@ -27,7 +28,7 @@ def value(state: State, job: Record, name: str) -> int:
 
 def show_now(state: State, job: Record) -> Record:
     """The job as a response shows it; an unfinished job gets the attempts and expiry that apply to it now."""
-    shown = show_job(job)
+    shown = given_up.show(state, job)
     if job["status"] not in FINISHED:
         shown.update(max_attempts=value(state, job, "max_attempts"), expires_ms=expires_ms(state, job))
     return shown

@@ -11,7 +11,7 @@ from cqueue.core.lifecycle.eviction import FULL, MARGIN
 from cqueue.core.memory.job_memory import STEP_BYTES, tail
 from cqueue.core.state.output import OUTPUT_BYTES, RUN_BYTES
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8
+from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9
 from cqueue.core.types.jobs import GroupKeys, JobLog, LogLine, Origin, Step, Wait, delay_ms
 from cqueue.core.types.operations import (
     AnswerStep,
@@ -39,9 +39,9 @@ from cqueue.core.types.operations import (
     StepError,
     Update,
 )
-from cqueue.simulation.model import children, cleanups, jobs, output, own_values, rate_limits, room, steps
+from cqueue.simulation.model import children, cleanups, given_up, jobs, output, own_values, rate_limits, room, steps
 from cqueue.simulation.model.dependencies import go_on
-from cqueue.simulation.model.enqueue import change, enqueue, enter_again, is_outdated, update
+from cqueue.simulation.model.enqueue import change, enqueue, enter_again, is_outdated, update, why_unchangeable
 from cqueue.simulation.model.jobs import FINISHED, NO_OPTIONS, WAITING, Record, is_within
 from cqueue.simulation.model.state import State
 
@@ -120,10 +120,24 @@ def settle_one(state: State, operation: PerJob, job_id: int, item: Any, reach: R
         code = "queue_not_found"
     elif isinstance(operation, Update) and operation.which_wait == "" and job["status"] in WAITING and job["waits_for"]:
         code = "asleep"
-    steps_before = list(job["steps"])
+    steps_before, notes = list(job["steps"]), notes_on(state, job, operation) if state.rules >= V0_9 else {}
     outcome = {"code": code} if code else carry_out(state, operation, job, item, reach, is_done=is_done)
-    is_answered = isinstance(operation, AnswerStep) and "code" not in outcome and state.rules >= V0_8
-    return outcome | {"repeated": 1} if is_answered and list(job["steps"]) == steps_before else outcome
+    if "code" in outcome:
+        return outcome
+    is_answered = isinstance(operation, AnswerStep) and not operation.replace and state.rules >= V0_8
+    return outcome | notes | {"repeated": int(is_answered and list(job["steps"]) == steps_before)}
+
+
+def notes_on(state: State, job: Record, operation: PerJob) -> Record:
+    """What the result of an operation says about the job's family and answers, as they were before the operation."""
+    notes: Record = {"given_up_by": given_up.ancestor_of(state, job)} if isinstance(operation, Redrive) else {}
+    rewind = operation.changes if isinstance(operation, Update) else operation
+    if isinstance(rewind, Changes | Redrive) and rewind.from_step and not rewind.drop_answers:
+        notes["kept_answers"] = steps.later_answers(job, rewind.from_step)
+    if isinstance(operation, AnswerStep):
+        has_failed = job["dead_letter_source"] and not [wait for wait in job["waits"] if wait.is_of_dead_letter]
+        notes["is_unread"] = bool(has_failed or job["status"] in jobs.REDRIVABLE or job["cancel_requested_ms"])
+    return notes
 
 
 def carry_out(state: State, operation: PerJob, job: Record, item: Any, reach: Reach | None, *, is_done: bool) -> Record:
@@ -196,6 +210,9 @@ def done(status: str, *, is_cancelling: bool = False) -> Record:
         "enqueued": (),
         "skipped": 0,
         "repeated": 0,
+        "given_up_by": 0,
+        "kept_answers": (),
+        "is_unread": False,
     }
 
 
@@ -324,8 +341,14 @@ def release(state: State, job: Record, item: Any) -> str | None:
         return None
     wait_ms = item.delay_ms
     if wanted := waits_of(item):
-        unanswered = [wait for wait in wanted if answers_to(state, job, wait) <= wait.answers_seen]
-        unanswered = [wait for wait in unanswered if not children.has_gathered(state, job, wait.names)]
+        trial = {"steps": job["steps"]}
+        unanswered = [
+            wait
+            for wait in wanted
+            if answers_to(state, trial, wait) <= wait.answers_seen
+            and not children.has_gathered(state, job, wait.names)
+            and not steps.take_kept_answer(trial, wait.names)
+        ]
         waits = [*job["waits"]]
         for wait in unanswered:
             new = Wait(wait.names, state.now_ms + wait.delay_ms, bool(job["dead_letter_source"]), wait.number)
@@ -334,6 +357,7 @@ def release(state: State, job: Record, item: Any) -> str | None:
         values = [*(step.value for _, step in job["steps"]), *(b"null" for wait in waits for _ in wait.names)]
         if waits != [*job["waits"]] and steps.are_too_many(values, state.steps_bytes(job)):
             return "steps_full"
+        job["steps"] = trial["steps"]
         job["waits"], wait_ms = tuple(waits) if state.rules >= V0_6 else (), 0
         if unanswered == wanted:
             first = min(waits, key=lambda wait: wait.ends_ms)
@@ -472,8 +496,11 @@ def follow_parent(state: State, child: Record, action: str) -> None:
         settle_one(state, Redrive([]), child["id"], Redrive([]), None)
     if action in {"cancel", "drop", "undo"} and not is_finished and not is_letter:
         settle_one(state, Cancel([]), child["id"], Cancel([]), None)
+    elif action in {"cancel", "drop", "undo"} and state.rules >= V0_9:
+        children.plan(state, "cancel", children.ids_of(child))
     if action in {"let_go", "drop", "undo"} and child["origin"].is_kept:
-        child["origin"] = replace(child["origin"], is_kept=False)
+        parent_id = child["origin"].parent_id if action != "let_go" and state.rules >= V0_9 else 0
+        child["origin"] = replace(child["origin"], is_kept=False, given_up_by=parent_id)
         child["cleanup"] = replace(jobs.cleanup_of(child), is_undone=True) if action == "undo" else child["cleanup"]
         if child["status"] in FINISHED:
             state.make_deletable(child)
@@ -615,7 +642,33 @@ def answer(state: State, job: Record, operation: AnswerStep) -> str | None:
     """Store an external answer, unless its name belongs to a step with children."""
     of_children = [name + end for name in children.groups_of(job) for end in ("", "#2", "#gathered", "#timeout")]
     is_refused = operation.name in of_children and state.rules >= V0_7
-    return "step_exists" if is_refused else store_answer(state, job, operation)
+    return (
+        "step_exists" if is_refused else (replace_answer if operation.replace else store_answer)(state, job, operation)
+    )
+
+
+def replace_answer(state: State, job: Record, operation: AnswerStep) -> str | None:
+    """Give a stored answer another value. A waiting job that has been delivered before becomes ready."""
+    name, step = operation.name, steps.step_of(job, operation.name)
+    if job["status"] == "CONCLUDED":
+        return "already_finished"
+    if step is None or not step.is_answer:
+        return "step_not_found"
+    if job["status"] == "IN_PROGRESS":
+        return "in_progress"
+    values = [operation.value if known == name else other.value for known, other in job["steps"]]
+    if steps.are_too_many(values, state.steps_bytes(job)):
+        return "steps_full"
+    if state.full_quota([(job["queue"], STEP_BYTES + len(operation.value))], MARGIN):
+        return "queue_full"
+    room.make_room(state, len(operation.value), only_concluded=job["status"] in FINISHED)
+    enter_again(state, job)
+    steps.put_in_place(job, name, name, replace(step, value=operation.value))
+    has_run, job["waits_for"] = job["lease_token"] or job["waits_for"], ""
+    if has_run and job["status"] in WAITING:
+        change(state, job, Changes(delay_ms=0), None, "answer")
+    room.trim_quotas(state, [] if job["status"] in FINISHED else [job["queue"]], MARGIN)
+    return None
 
 
 def store_answer(state: State, job: Record, operation: AnswerStep) -> str | None:
@@ -643,7 +696,9 @@ def store_answer(state: State, job: Record, operation: AnswerStep) -> str | None
         return "queue_full"
     may_go_on = bool(awaited) or steps.step_of(job, name) is not None
     enter_again(state, job)
-    steps.put(job, name, Step(operation.value, state.now_ms, kind="answer" if state.rules >= V0_6 else ""))
+    owners = [wait.names for wait in job["waits"] if awaited & {*wait.names}] + [(each,) for each in awaited]
+    owner = owners[0] if owners and state.rules >= V0_9 else ()
+    steps.put(job, name, Step(operation.value, state.now_ms, 0, "answer" if state.rules >= V0_6 else "", owner))
     job["waits"] = tuple(wait for wait in job["waits"] if awaited.isdisjoint(wait.names))
     if may_go_on and job["waits_for"]:
         job["waits_for"] = ""
@@ -672,25 +727,26 @@ def cancel(state: State, job: Record, _item: Cancel) -> str | None:
 
 def redrive(state: State, job: Record, operation: Redrive) -> str | None:
     """Restart a dead, cancelled or expired job, or stop a blocked job from waiting for dependencies that ended."""
+    changes = Changes(payload=operation.payload, from_step=operation.from_step, drop_answers=operation.drop_answers)
     if returns_to_source(state, job):
-        changes = Changes(queue=job["dead_letter_source"], from_step=operation.from_step)
-        return update(state, job, changes, force=operation.force)
+        return update(state, job, replace(changes, queue=job["dead_letter_source"]), operation, force=operation.force)
     waits_for = job["parents"].waits_for if job["parents"] else ()
     ended = [parent_id for parent_id in waits_for if state.outcome(parent_id) in {None, *FINISHED}]
     may_return = job["status"] in {"DEAD", "CANCELLED", "EXPIRED"} or (job["status"] == "BLOCKED" and ended)
     if not may_return or (job["status"] != "DEAD" and state.rules < V0_5):
         may_repair = job["status"] in WAITING and state.rules >= V0_7
-        return redrive_waiting(state, job, operation.from_step) if may_repair else "not_dead"
+        return redrive_waiting(state, job, changes, operation) if may_repair else "not_dead"
     if (state.rules >= V0_3 and not state.may_take_key(job)) or is_outdated(state, job):
         return "unique_key_taken"
     code = cleanups.why_no_redrive(state, job, force=operation.force)
     code = code or cleanups.why_no_rewind(state, job, operation.from_step)
     if code or not steps.has_step(job, operation.from_step, state.rules):
         return code or "step_not_found"
-    if not room.admits_redrive(state, job):
-        return "queue_full"
+    code = why_unchangeable(state, job, changes) if room.admits_redrive(state, job) else "queue_full"
+    if code := code or given_up.why_skipped(state, job, operation):
+        return code
     if operation.from_step:
-        state.forget_steps(job, operation.from_step)
+        state.forget_steps(job, operation.from_step, drop_answers=operation.drop_answers)
     if job["status"] in FINISHED:
         state.revive(job, "QUEUED" if job["status"] == "DEAD" else "BLOCKED")
     if ended:
@@ -699,17 +755,30 @@ def redrive(state: State, job: Record, operation: Redrive) -> str | None:
     if job["status"] == "BLOCKED":
         go_on(state, job)
     children.plan_redrive(state, job)
+    correct(state, job, operation)
     return None
 
 
-def redrive_waiting(state: State, job: Record, from_step: str) -> str | None:
+def correct(state: State, job: Record, operation: Redrive) -> None:
+    """Give a redriven job its new payload, if the redrive has one."""
+    if operation.payload is not None:
+        grows = len(operation.payload) > len(job["payload"])
+        change(state, job, Changes(payload=operation.payload))
+        if grows:
+            room.trim(state, [job["queue"]])
+
+
+def redrive_waiting(state: State, job: Record, changes: Changes, operation: Redrive) -> str | None:
     """Restart a waiting job from a step, or else run its failed children again."""
-    if from_step:
-        return update(state, job, Changes(from_step=from_step))
+    if changes.from_step:
+        return update(state, job, changes, operation)
     tally = children.tally(state, job, children.unused(job))
     if not (tally and tally.failed):
         return "not_dead"
+    if code := why_unchangeable(state, job, changes) or given_up.why_skipped(state, job, operation):
+        return code
     children.plan_redrive(state, job)
+    correct(state, job, operation)
     return None
 
 
@@ -747,6 +816,6 @@ OPERATIONS: Final[dict[type, Callable[[State, Record, Any], str | None]]] = {
     Cancel: cancel,
     Redrive: redrive,
     Purge: purge,
-    Update: lambda state, job, operation: update(state, job, operation.changes, operation.which_wait),
+    Update: lambda state, job, operation: update(state, job, operation.changes, operation),
 }
 """The handler for each type of operation; it changes one job, and returns an error code, or None on success."""

@@ -379,7 +379,8 @@ class State:
 
     def steps_bytes(self, job: Record) -> int:
         """How many bytes the steps of a job may store."""
-        return int(self.settings(job["queue"])["max_steps_bytes"]) if self.rules >= V0_8 else constants.STEPS_BYTES_MAX
+        most = self.settings(job["queue"])["max_steps_bytes"] if self.rules >= V0_8 else constants.STEPS_BYTES_MAX
+        return int(most - jobs.owners_bytes(job))
 
     def way_of_dead(self, name: str) -> list[str]:
         """The chain of queues that a job passes if it keeps failing: `name`, its dead-letter queue, and so on."""
@@ -477,10 +478,10 @@ class State:
             self.update_turns(each)
         self.delete_unused_queues()
 
-    def forget_steps(self, job: Record, first: str) -> None:
+    def forget_steps(self, job: Record, first: str, *, drop_answers: bool) -> None:
         """Make a job restart at the step `first`, and plan to drop the child jobs of the forgotten steps."""
         before = children.ids_of(job)
-        steps.forget_steps(job, first, self.rules)
+        steps.forget_steps(job, first, self.rules, drop_answers=drop_answers)
         children.plan(
             self,
             cleanups.drop_action(self, job),

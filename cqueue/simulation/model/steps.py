@@ -8,7 +8,7 @@ import re
 from msgspec.structs import replace
 
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_6, V0_7, V0_8
+from cqueue.core.types.feature_level import V0_6, V0_7, V0_8, V0_9
 from cqueue.core.types.jobs import Step, Wait
 from cqueue.simulation.model.jobs import Record
 
@@ -64,10 +64,11 @@ def is_same_answer(one: bytes, other: bytes, rules: int) -> bool:
 def time_out(job: Record, now_ms: int, rules: int) -> None:
     """End the job's overdue waits and store a timeout for each name, except for retried steps and steps of children."""
     waits = job["waits"] or [Wait((name,), 0) for name in awaited(job)]
-    for name in [name for wait in waits if wait.ends_ms <= now_ms for name in wait.names]:
+    for name, names in [(name, wait.names) for wait in waits if wait.ends_ms <= now_ms for name in wait.names]:
         known = step_of(job, name)
         if known is None or known.kind not in {"retry", "children"}:
-            put(job, outcomes(job, name)[1], Step(b"null", now_ms, kind="timeout" if rules >= V0_6 else ""))
+            owner = () if rules < V0_9 else names if name == names[0] else (names[0],)
+            put(job, outcomes(job, name)[1], Step(b"null", now_ms, 0, "timeout" if rules >= V0_6 else "", owner))
     job.update(waits=tuple(wait for wait in waits if wait.ends_ms > now_ms), waits_for="")
 
 
@@ -87,13 +88,73 @@ def has_step(job: Record, name: str, rules: int) -> bool:
     return name in {"", *gathered, *awaited(job), *(known for known, _ in job["steps"])}
 
 
-def forget_steps(job: Record, first: str, rules: int) -> None:
-    """Remove the step `first`, all waits, and all later steps except answers, which take the numbers of timeouts."""
+def split_at(job: Record, first: str) -> tuple[list[tuple[str, Step]], list[tuple[str, Step]]]:
+    """The steps before `first`, and the others. An answer that a rewind has kept comes after the step it follows."""
+    line = [each for each in job["steps"] if not each[1].follows]
+    names = [name for name, _ in job["steps"]]
+    for kept in [each for each in job["steps"] if each[1].follows]:
+        place = names.index(kept[1].follows) if kept[1].follows in names else len(names)
+        places = [names.index(each) if (each := step.follows or name) in names else len(names) for name, step in line]
+        line.insert(len([each for each in places if each <= place]), kept)
+    starts = [at for at, (name, _) in enumerate(line) if name in {first, f"{first}#errors"}]
+    return line[: min(starts, default=len(line))], line[min(starts, default=len(line)) :]
+
+
+def later_answers(job: Record, first: str) -> tuple[str, ...]:
+    """The names of the answers that come after the step `first`."""
+    return tuple(name for name, step in split_at(job, first)[1] if step.is_answer and name != first)
+
+
+def turn_of(job: Record, names: tuple[str, ...]) -> int:
+    """The number of the job's next wait for exactly these names."""
+    own = [(name, step) for name in names for _, step in outcomes(job, name)[0] if step.wait in {(), names}]
+    return 1 + len([name for name, step in own if step.is_answer or name == names[0]])
+
+
+def keep_answers(job: Record, first: str, answers: tuple[str, ...]) -> None:
+    """Rewind a job, but keep these answers. Set aside those that a wait for several names could mistake for its own."""
+    before, later = split_at(job, first)
+    new = {name: (name, step) for name, step in before}
+    open_waits: list[tuple[str, ...]] = []
+    for at, (name, step) in enumerate(later):
+        base = re.sub(r"#[0-9]+$", "", name)
+        wait = step.wait or max([each for each in open_waits if base in each], key=len, default=(base,))
+        if name not in answers:
+            open_waits += [] if step.attempt else [wait]
+            continue
+        follows = [known for known, _ in later[:at] if known not in answers][-1]
+        new[name] = name, replace(step, follows=follows)
+        if not step.turn and any({*each} & {*wait} and max(len(each), len(wait)) > 1 for each in open_waits):
+            taken = [known for known, _ in (*job["steps"], *new.values())]
+            free = [f"{base}#kept", *(f"{base}#kept#{number}" for number in range(2, len(taken) + 2))]
+            turn = turn_of({"steps": before + later[:at]}, wait)
+            new[name] = [each for each in free if each not in taken][0], replace(new[name][1], wait=wait, turn=turn)  # noqa: RUF015
+            open_waits.append(wait)
+    job.update(steps=[new[name] for name, _ in job["steps"] if name in new], waits=(), waits_for="")
+
+
+def take_kept_answer(job: Record, names: tuple[str, ...]) -> bool:
+    """Give the next wait for these names the answer that was set aside for it. Returns whether there was one."""
+    for name, step in job["steps"]:
+        if (step.wait, step.turn) == (names, turn_of(job, names)):
+            put(job, name, None)
+            put(job, outcomes(job, re.sub(r"#kept(#[0-9]+)?$", "", name))[1], replace(step, follows="", turn=0))
+            return True
+    return False
+
+
+def forget_steps(job: Record, first: str, rules: int, *, drop_answers: bool) -> None:
+    """Remove the step `first`, all waits, and all later steps except answers.
+
+    Below feature level 9, the answers take the numbers of forgotten timeouts.
+    """
+    answers = later_answers(job, first) if rules >= V0_6 and not drop_answers else ()
+    if rules >= V0_9:
+        keep_answers(job, first, answers)
+        return
     before = {"steps": job["steps"]}
     names = [name for name, _ in job["steps"]]
-    at = min([at for at, name in enumerate(names) if name in {first, f"{first}#errors"}], default=len(names))
-    answers = [(name, step) for name, step in job["steps"][at:] if step.is_answer and name != first and rules >= V0_6]
-    kept = [*job["steps"][:at], *answers]
+    kept = [*split_at(job, first)[0], *(each for each in job["steps"] if each[0] in answers)]
     new_names = {name: name for name, _ in kept}
     new_names |= {name: name for name, step in job["steps"] if name == first and step.is_answer and rules >= V0_8}
     for name in names:

@@ -1,0 +1,102 @@
+"""Answers `Preview`: says what an operator's operation would do, with the checks of the operation itself.
+
+Each job is judged by the present state, apart from ancestors that the operation would start again. So a preview does
+not foresee that two of its jobs compete, for example for a unique key or for the room in a queue.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from itertools import chain, islice
+
+from cqueue.core.handlers.blocking import doomed_dependents
+from cqueue.core.handlers.operator_verbs import foresee, returns_to_source, rewind_of
+from cqueue.core.handlers.queries import out_of_reach
+from cqueue.core.handlers.steps import groups_from
+from cqueue.core.state.children import ids_in
+from cqueue.core.state.state import State
+from cqueue.core.types import constants
+from cqueue.core.types import operations as ops
+from cqueue.core.types.jobs import CONCLUDED, FINISHED, Job
+from cqueue.core.types.queries import Preview
+from cqueue.core.types.results import Done, Outcome, Previewed, Refusal
+
+
+def preview(state: State, query: Preview) -> Previewed | Refusal:
+    """Answer `Preview`, without changing the state."""
+    # The checks of older levels delete jobs to make room. A new cluster has no level until its first entry.
+    if not state.rules.eviction_is_decided_first and state.next_id > 1:
+        return Refusal("not_upgraded", "a dry run needs all nodes to be upgraded")
+    operation, revived, cancelled = query.operation, set(query.revived), _Cancelled(state)
+    outcomes: dict[int, Outcome] = {}
+    for job_id in sorted(set(operation.ids)):
+        job = state.jobs.get(job_id)
+        if job is None or not _is_accessible(state, job, query):
+            outcomes[job_id] = state.missing(job_id) if job is None else out_of_reach(job_id)
+            continue
+        outcomes[job_id] = foresee(state, job, operation, revived)
+        if isinstance(outcomes[job_id], Done):
+            cancelled.add_effects(job, operation)
+            if state.children.is_parent(job_id) and _revives(job, operation):
+                revived.add(job_id)
+    failing = state.jobs.some(sorted(cancelled.named | cancelled.descendants | cancelled.dependents))
+    return Previewed(
+        [outcomes[job_id] for job_id in operation.ids],
+        sorted(cancelled.descendants),
+        sorted(cancelled.dependents),
+        [job.id for job in failing if job.cleanup.is_reserved],
+        sorted(revived - query.revived),
+    )
+
+
+def _is_accessible(state: State, job: Job, query: Preview) -> bool:
+    returns = isinstance(query.operation, ops.Redrive) and returns_to_source(state, job)
+    queues = (job.queue, job.with_details().dead_letter_source) if returns else (job.queue,)
+    return all(ops.reaches(query.reach, name) for name in queues)
+
+
+def _revives(job: Job, operation: ops.ById) -> bool:
+    if isinstance(operation, ops.Update):
+        return job.is_dead_letter and operation.changes.queue not in {None, job.queue}
+    # A finished dead letter runs again in its dead-letter queue, and keeps its clean-up.
+    return isinstance(operation, ops.Redrive) and not (job.cleanup.job_id and job.is_dead_letter and job.finished_ms)
+
+
+class _Cancelled:
+    """Collects the ids of the jobs that an operation would cancel, up to about `constants.LOOK_JOBS_MAX`.
+
+    named: the jobs that a cancel names itself.
+    """
+
+    def __init__(self, state: State) -> None:
+        self._state = state
+        self.named: set[int] = set()
+        self.descendants: set[int] = set()
+        self.dependents: set[int] = set()
+
+    def add_effects(self, job: Job, operation: ops.ById) -> None:
+        """Add the jobs that are cancelled if the operation is applied to `job`."""
+        state = self._state
+        if isinstance(operation, ops.Cancel) and job.status not in FINISHED:
+            self.named.add(job.id)
+            self._add_below([job.id])
+        elif isinstance(operation, ops.Purge) and job.status != CONCLUDED:
+            self._add_below([job.id])
+        elif isinstance(operation, ops.Redrive | ops.Update) and (first := rewind_of(operation).from_step):
+            child_ids = self._limited(ids_in(chain(*groups_from(job, first))))
+            children = list(filter(None, state.jobs.find(child_ids)))
+            self._add_below([child.id for child in children])
+            self.descendants.update([each.id for each in children if not (each.finished_ms or each.is_dead_letter)])
+
+    def _add_below(self, pending: list[int]) -> None:
+        """Add the unfinished descendants and the dependents of these jobs, and theirs in turn."""
+        while pending:
+            job_id = pending.pop()
+            below = () if job_id in self.descendants else self._state.children.unfinished_descendants(job_id)
+            for found, ids in ((self.descendants, below), (self.dependents, doomed_dependents(self._state, job_id))):
+                new_ids = [each for each in self._limited(ids) if each not in self.descendants and each not in found]
+                found.update(new_ids)
+                pending += new_ids
+
+    def _limited(self, ids: Iterable[int]) -> list[int]:
+        return list(islice(ids, max(constants.LOOK_JOBS_MAX - len(self.descendants) - len(self.dependents), 0)))

@@ -1,0 +1,59 @@
+"""Says which child jobs must not run again by accident, because of what their ancestors have done since.
+
+    given up    an ancestor is cancelled, has expired or has a clean-up, or has replaced or lost its link to the child
+    handled     an ancestor has seen the failure and has continued, as with a refund, or has concluded
+
+Only a person can tell whether a handled child is still wanted, so a request chooses whether to skip such children.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container
+from itertools import zip_longest
+
+from msgspec.structs import replace
+
+from cqueue.core.state.children import open_groups
+from cqueue.core.state.state import State
+from cqueue.core.types.jobs import CANCELLED, CONCLUDED, EXPIRED, Job
+from cqueue.core.types.operations import Redrive, Update
+from cqueue.core.types.results import Refusal
+
+
+def given_up_by(state: State, job: Job, revived: Container[int] = ()) -> int:
+    """The id of the nearest ancestor that has given a job up, or 0. The jobs in `revived` count as running again."""
+    for each in state.family_line(job):
+        has_stopped = each.status in {CANCELLED, EXPIRED} or each.cancel_requested or each.cleanup.job_id
+        if has_stopped and each is not job and each.id not in revived:
+            return each.id
+        if each.origin is not None and each.origin.given_up_by:
+            return each.origin.given_up_by
+    return 0
+
+
+def with_given_up_by(state: State, job: Job) -> Job:
+    """The job as shown to clients: if its family has given it up, a copy that names the ancestor."""
+    if job.origin is None or not (ancestor_id := given_up_by(state, job)):
+        return job
+    return replace(job, details=replace(job.with_details(), origin=replace(job.origin, given_up_by=ancestor_id)))
+
+
+def is_handled(state: State, job: Job) -> bool:
+    """Whether the parent of a job, or the parent of one of its ancestors, no longer waits for that child's outcome."""
+    line = state.family_line(job)
+    for child, parent in zip_longest(line, line[1:]):
+        awaited = open_groups(parent).values() if parent is not None and parent.status != CONCLUDED else ()
+        if child.origin is not None and child.origin.group not in [ranges[0][0] for ranges in awaited]:
+            return True
+    return False
+
+
+def check_wanted(state: State, job: Job, operation: Redrive | Update, revived: Container[int] = ()) -> Refusal | None:
+    """Refuse to run a child again that the operation has to skip. revived: see `given_up_by`."""
+    if isinstance(operation, Update) and (not job.is_dead_letter or operation.changes.queue in {None, job.queue}):
+        return None
+    if operation.by_filter and state.rules.families_give_up_work and (ancestor_id := given_up_by(state, job, revived)):
+        return Refusal("given_up", f"job {ancestor_id} has given up its descendant, job {job.id}")
+    if operation.skip_handled and is_handled(state, job):
+        return Refusal("handled", f"an ancestor of job {job.id} has continued without that job")
+    return None

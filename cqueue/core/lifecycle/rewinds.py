@@ -1,0 +1,96 @@
+"""Decides which steps a job keeps when it starts again from a step (a rewind), and which wait gets a kept answer.
+
+An answer belongs to the wait that took it. The n-th wait for `ok` reads `ok#n`, so a kept answer normally just keeps
+its name. That is not enough for waits with several names. Suppose that two waits for `yes` or `no` took `no` and then
+`yes`, and that a rewind forgets `no`: the first wait would now read `yes`. So the rewind sets that answer aside, under
+the name `yes#kept`, and the answer returns when the second wait for `yes` or `no` begins.
+"""
+
+from __future__ import annotations
+
+import re
+from itertools import count, dropwhile
+from typing import Final
+
+from msgspec.structs import replace
+
+from cqueue.core.lifecycle.steps import StoredSteps, errors_name, next_outcome, numbered, outcomes_of, with_step
+from cqueue.core.types.jobs import Step
+from cqueue.core.types.rules import Rules
+
+_KEPT: Final = "#kept"
+_NUMBER: Final = re.compile(r"#[0-9]+$")
+
+
+def _in_order(steps: StoredSteps) -> list[str]:
+    """The names of the steps, oldest first. An answer that a rewind has kept comes after the step that it follows."""
+    at = {name: position for position, name in enumerate(steps)}
+    return sorted(steps, key=lambda name: (at.get(steps[name].follows or name, len(at)), bool(steps[name].follows)))
+
+
+def steps_from(steps: StoredSteps, first: str) -> list[str]:
+    """The names of the step `first` and of all later steps."""
+    # A step that had failed before it got its result begins with that error.
+    starts = {first, *(name for name in steps if steps[name].is_error and name == errors_name(first))}
+    return list(dropwhile(lambda name: name not in starts, _in_order(steps)))
+
+
+def answers_after(steps: StoredSteps, first: str) -> tuple[str, ...]:
+    """The names of the answers that a rewind to the step `first` can keep."""
+    return tuple([name for name in steps_from(steps, first) if name != first and steps[name].is_answer])
+
+
+def rewound(steps: StoredSteps, first: str, rules: Rules, *, drop_answers: bool) -> dict[str, Step]:
+    """The steps that remain after a rewind to the step `first`."""
+    answers = answers_after(steps, first) if rules.rewind_keeps_answers and not drop_answers else ()
+    forgotten = {first, *steps_from(steps, first)}.difference(answers)
+    if rules.answers_stay_with_waits:
+        kept = _kept_answers(steps, forgotten)
+        return dict([kept.get(name, (name, step)) for name, step in steps.items() if name not in forgotten])
+    is_corrected = first in steps and steps[first].is_answer and rules.rewound_answers_keep_their_place
+    vacated = forgotten - {first} if is_corrected else forgotten
+    renamed: dict[str, str] = {}
+    for outcomes in [outcomes_of(steps, name) for name in steps]:
+        if not vacated.isdisjoint(outcomes):
+            renamed.update(zip([name for name in outcomes if name not in vacated], outcomes, strict=False))
+    return {renamed.get(name, name): step for name, step in steps.items() if name not in forgotten}
+
+
+def _kept_answers(steps: StoredSteps, forgotten: set[str]) -> dict[str, tuple[str, Step]]:
+    """For each answer that comes after a forgotten step, the name and the step under which the job keeps it."""
+    kept: dict[str, tuple[str, Step]] = {}
+    earlier: dict[str, Step] = {}
+    reopened: dict[str, tuple[str, ...]] = {}  # {name: the widest wait for that name which has to end anew}
+    follows, used_names = "", set(steps)
+    for name in _in_order(steps):
+        step, awaited = steps[name], _NUMBER.sub("", name)
+        wait = step.wait or reopened.get(awaited, (awaited,))
+        is_reopened = name in forgotten and not step.attempt
+        if name in forgotten:
+            follows = name
+        elif follows:
+            kept[name] = name, replace(step, follows=follows)
+            if not step.turn and any(len(wait) > 1 or len(reopened[each]) > 1 for each in reopened.keys() & wait):
+                free = (numbered(awaited + _KEPT, number) for number in count(1))
+                aside, is_reopened = next(each for each in free if each not in used_names), True
+                used_names.add(aside)
+                kept[name] = aside, replace(step, follows=follows, wait=wait, turn=_next_turn(earlier, wait))
+        if is_reopened:
+            reopened.update({each: max(reopened.get(each, ()), wait, key=len) for each in wait})
+        earlier[name] = step
+    return kept
+
+
+def _next_turn(steps: StoredSteps, wait: tuple[str, ...]) -> int:
+    """The number of the next wait for exactly these names, from 1. A timeout is stored under each of the names."""
+    outcomes = [(name, steps[each]) for name in wait for each in outcomes_of(steps, name)]
+    return 1 + sum([step.wait in {(), wait} and (step.is_answer or name == wait[0]) for name, step in outcomes])
+
+
+def with_kept_answer(steps: StoredSteps, wait: tuple[str, ...]) -> dict[str, Step] | None:
+    """The steps after the wait for these names has got back its answer, or None if no answer is set aside for it."""
+    for name, step in steps.items():
+        if step.turn and step.wait == wait and step.turn == _next_turn(steps, wait):
+            others = {each: other for each, other in steps.items() if each != name}
+            return with_step(others, next_outcome(steps, name.rpartition(_KEPT)[0]), replace(step, follows="", turn=0))
+    return None

@@ -1,0 +1,47 @@
+"""The model's child jobs that their family has given up, or whose failure an ancestor has handled."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from cqueue.core.types.feature_level import V0_9
+from cqueue.core.types.operations import Redrive, Update
+from cqueue.simulation.model import children
+from cqueue.simulation.model.jobs import Record, cleanup_of, show_job
+
+if TYPE_CHECKING:
+    from cqueue.simulation.model.state import State
+
+
+def ancestor_of(state: State, job: Record) -> int:
+    """The id of the nearest ancestor that has given a job up, or 0."""
+    parent = job["origin"] and state.find(job["origin"].parent_id)
+    if not parent or job["origin"].given_up_by:
+        return int(job["origin"].given_up_by) if job["origin"] else 0
+    has_stopped = parent["status"] in {"CANCELLED", "EXPIRED"} or parent["cancel_requested_ms"]
+    return int(parent["id"]) if has_stopped or cleanup_of(parent).job_id else ancestor_of(state, parent)
+
+
+def show(state: State, job: Record) -> Record:
+    """The job as a response shows it, with the ancestor that has given it up."""
+    return show_job(job) | {"origin": job["origin"] and replace(job["origin"], given_up_by=ancestor_of(state, job))}
+
+
+def is_handled(state: State, job: Record) -> bool:
+    """Whether a job, or one of its ancestors, is a child whose parent no longer waits for its outcome."""
+    if not job["origin"]:
+        return False
+    parent = state.find(job["origin"].parent_id)
+    if parent is None or parent["status"] == "CONCLUDED":
+        return True
+    awaited = [child_id for name in children.unused(parent) for child_id in children.groups_of(parent)[name]]
+    return job["id"] not in awaited or is_handled(state, parent)
+
+
+def why_skipped(state: State, job: Record, operation: Redrive | Update | None) -> str | None:
+    """The error code if an operation that would run a job again has to skip the job."""
+    if operation and operation.by_filter and state.rules >= V0_9 and ancestor_of(state, job):
+        return "given_up"
+    return "handled" if operation and operation.skip_handled and is_handled(state, job) else None
