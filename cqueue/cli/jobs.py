@@ -7,20 +7,19 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
-from cqueue.cli import output
+from cqueue.cli import confirmation, output
 from cqueue.cli.client import NodeOptions, change_options, connect, items_of, json_option, nodes_option, with_body
 from cqueue.cli.command import COMMON, Command, Decorator, Exit, with_options
+from cqueue.cli.confirmation import Change
 from cqueue.cli.enqueue import json_value, typed_value
 from cqueue.cli.field_options import field_options
 from cqueue.cli.job_selection import (
     JOB_ID,
     QUEUE,
-    STATUSES,
-    as_query,
     filter_options,
     held_argument,
     in_parts,
@@ -31,8 +30,7 @@ from cqueue.cli.job_selection import (
     types_option,
 )
 from cqueue.cli.show import record_of, value_of
-from cqueue.client import jobs, queries
-from cqueue.errors import Refused
+from cqueue.client import jobs
 
 if TYPE_CHECKING:
     from msgspec import Raw
@@ -41,9 +39,12 @@ if TYPE_CHECKING:
     from cqueue.client.request import Request
     from cqueue.client.sync_client import Client
 
+T = TypeVar("T", bound="Job | None")
+
 WAIT_S_MAX: Final = 60
 """Longest wait that a node accepts, in seconds; docs/reference/protocol.md#waiting."""
 _seconds_option: Final = partial(click.option, type=float, metavar="SECONDS")
+_dry_run_option: Final = click.option("--dry-run", is_flag=True, help="Change nothing, and print what would happen.")
 
 
 def _json_option(name: str, text: str) -> Decorator:
@@ -129,10 +130,11 @@ def _for_held(verb: str, text: str, *examples: tuple[str, str], options: Sequenc
     return click.command(verb, cls=Command, help=text, examples=examples)(made)
 
 
-def _run_one(client: Client, call: Request[Any], *, as_json: bool) -> None:
+def _run_one(client: Client, call: Request[T], *, as_json: bool) -> T:
     body, job = client.run(with_body(call))
     if job is not None:
         _print_outcomes([job], [body], as_json=as_json)
+    return job
 
 
 def _run_in_order(
@@ -146,7 +148,9 @@ def _run_in_order(
     for part in in_parts(named):
         body, outcomes = client.run(with_body(call(part)))
         _print_outcomes(outcomes, items_of(body, "results"), as_json=as_json)
-        all_done = all_done and all(outcome.status is not None for outcome in outcomes)
+        all_done = all_done and all(
+            outcome.status is not None or outcome.code in confirmation.SKIPPED for outcome in outcomes
+        )
     if not all_done:
         click.get_current_context().exit(Exit.REFUSED)
 
@@ -157,10 +161,17 @@ def _print_outcomes(outcomes: Sequence[Job | Outcome], raw: Sequence[bytes | Raw
     output.table(("id", "outcome"), rows, json=raw if as_json else None)
     if not as_json:
         _print_other_jobs(outcomes)
+    for each in outcomes:
+        if each.given_up_by and each.status in {"SCHEDULED", "BLOCKED", "QUEUED"}:
+            output.words(
+                f"warning: job {each.id} will run, although its ancestor, job {each.given_up_by}, has given it up"
+            )
 
 
 def _print_other_jobs(outcomes: Sequence[Job | Outcome | Swept]) -> None:
-    """Print how many dependents were cancelled, answers ignored, and children skipped."""
+    """Print how many dependents were cancelled, answers ignored, and children skipped, and the kept answers."""
+    if kept := dict.fromkeys([name for each in outcomes for name in each.kept_answers]):
+        output.words(f"answers kept for the repeated steps: {output.shown(', '.join(kept))}")
     if cancelled := sum([each.cancelled_dependents for each in outcomes]):
         output.words(f"dependents cancelled as well: {cancelled:,}")
     if repeated := sum([each.repeated_answers for each in outcomes]):
@@ -277,12 +288,15 @@ end_lease = _for_held(
         ("cqueue answer 17 comment --text 'looks good'", "answer with a string"),
         ("cqueue answer --queue orders --unique-key order-4711 paid true", "answer the job that has this unique key"),
         ("cqueue answer --waiting-for stock stock true", "answer all jobs that wait for the step `stock`"),
+        ("cqueue answer 17 amount 1990 --replace", "correct an answer that the job could not use"),
     ],
 )
 @click.argument("ids", nargs=-1, metavar="[ID]", type=JOB_ID)
 @click.argument("name")
 @click.argument("value")
 @click.option("--text", "is_text", is_flag=True, help="Treat VALUE as text, not JSON.")
+@click.option("--replace", is_flag=True, help="Correct the stored answer NAME. A job that waits runs again at once.")
+@_dry_run_option
 @partial(filter_options, names=("queue", "unique_key", "waiting_for", "types", "tags"))
 @nodes_option
 @json_option
@@ -294,6 +308,8 @@ def answer(
     which: dict[str, Any],
     *,
     is_text: bool,
+    replace: bool,
+    dry_run: bool,
     as_json: bool,
 ) -> None:
     """Send a job the answer (signal) VALUE for its step NAME.
@@ -304,25 +320,29 @@ def answer(
     """
     if len(ids) + bool(which) != 1:
         raise click.UsageError("specify either one job ID, or filter options such as --unique-key")
-    fields = {"name": name, "value": typed_value(value, "VALUE", text=is_text)}
+    if replace and (which or dry_run):
+        raise click.UsageError("--replace requires a job ID, and cannot be combined with --dry-run")
+    change = Change("answer", ids, which, {"name": name, "value": typed_value(value, "VALUE", text=is_text)})
     with connect(nodes) as client:
-        if ids:
-            _run_one(client, jobs.answer(ids[0], **fields), as_json=as_json)
-        elif not _change_matching(client, "answer", which, fields, as_json=as_json):
-            output.words("no job matches, so the answer was not stored")
-            click.get_current_context().exit(Exit.REFUSED)
+        if ids and not dry_run:
+            job = _run_one(client, jobs.answer(ids[0], **change.fields, replace=replace), as_json=as_json)
+            has_failed = job.status in {"DEAD", "CANCELLED", "EXPIRED"} or job.dead_letter_source is not None
+            unread = int(has_failed or job.cancel_requested)
+        else:
+            found = (_print_dry_run if dry_run else _change_matching)(client, change, as_json=as_json)
+            if not found.matched and not dry_run:
+                output.words("no job matches, so the answer was not stored")
+                click.get_current_context().exit(Exit.REFUSED)
+            unread = 0 if found.receivers is None else found.matched - found.receivers
+    if unread:
+        output.words(f"warning: failed or cancelled jobs, which read the answer only after a redrive: {unread:,}")
 
 
 # -- operators -------------------------------------------------------------------------------------
 
-_WAITING: Final = ("SCHEDULED", "BLOCKED", "QUEUED")
-_DEFAULTS: Final[dict[str, dict[str, Any]]] = {
-    "update": {"status": _WAITING},
-    "cancel": {"status": (*_WAITING, "IN_PROGRESS")},
-    "redrive": {"died": True},
-    "purge": {"status": [status for status in STATUSES if status != "IN_PROGRESS"]},
-}
-"""For each command: the query for the jobs that it affects if no `--status` is given. Used to count those jobs."""
+
+def _given(**values: Any) -> dict[str, Any]:
+    return {name: value for name, value in values.items() if value is not None and value is not False}
 
 
 def _for_selected(
@@ -330,7 +350,7 @@ def _for_selected(
     text: str,
     *examples: tuple[str, str],
     options: Sequence[Decorator] = (),
-    fields_of: Callable[..., dict[str, Any]] = dict,
+    fields_of: Callable[..., dict[str, Any]] = _given,
 ) -> click.Command:
     """Build a command, such as `cancel`, that applies `verb` to jobs selected by ids or by a filter.
 
@@ -338,94 +358,88 @@ def _for_selected(
     """
 
     def command(
-        nodes: NodeOptions, ids: list[int], which: dict[str, Any], *, yes: bool, as_json: bool, **values: Any
+        nodes: NodeOptions, ids: list[int], which: dict[str, Any], *, yes: bool, dry_run: bool, **values: Any
     ) -> None:
-        _change(nodes, verb, ids, which, fields_of(**values), yes=yes, as_json=as_json)
+        as_json, choices = values.pop("as_json"), [values.pop(name, None) for name in ("skip_handled", "drop_answers")]
+        change = Change(verb, ids, which, fields_of(**values), *choices)
+        _check(change)
+        with connect(nodes) as client:
+            if dry_run:
+                _print_dry_run(client, change, as_json=as_json)
+            else:
+                _change(client, change if yes else confirmation.confirm(client, change), as_json=as_json)
 
     yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-    made = with_options(command, selection, *options, yes_option, change_options)
+    made = with_options(command, selection, *options, _dry_run_option, yes_option, change_options)
     return click.command(verb, cls=Command, help=text, examples=examples)(made)
 
 
-def _change(
-    nodes: NodeOptions,
-    verb: str,
-    ids: list[int],
-    which: dict[str, Any],
-    fields: dict[str, Any],
-    *,
-    yes: bool,
-    as_json: bool,
-) -> None:
-    """Apply an operation to the given ids or to all jobs that match a filter, and print the outcomes.
-
-    It asks for confirmation, except for a single id.
-    """
-    if bool(ids) == bool(which):
+def _check(change: Change) -> None:
+    """Raise `UsageError` if the options of a change do not go together."""
+    if bool(change.ids) == bool(change.which):
         raise click.UsageError("select jobs by ID, or with options such as --queue, but not both")
-    if which and verb == "redrive" and fields.pop("force"):
+    if change.which and change.verb == "redrive" and "force" in change.fields:
         raise click.UsageError(
             "--force requires job IDs, not a filter, because --force reruns jobs even if a clean-up (compensation) "
             "has undone their work"
         )
-    if len(ids) > 1:
-        output.sure(f"{verb} {len(ids):,} jobs?", yes=yes)
-    with connect(nodes) as client:
-        if which:
-            if not yes:
-                _confirm(client, verb, which, is_forced=bool(fields.get("force")))
-            _change_matching(client, verb, which, fields, as_json=as_json)
-        elif len(ids) == 1:
-            _run_one(client, getattr(jobs, verb)(ids[0], **fields), as_json=as_json)
-        else:
-            _run_in_order(client, ids, partial(getattr(jobs, f"{verb}_many"), **fields), as_json=as_json)
+    if change.which and change.verb == "redrive" and "payload" in change.fields:
+        raise click.UsageError("--payload requires job IDs, not a filter")
+    if change.drop_answers is not None and "from_step" not in change.fields:
+        raise click.UsageError("--keep-answers and --drop-answers require --from-step")
 
 
-def _confirm(client: Client, verb: str, which: dict[str, Any], *, is_forced: bool) -> None:
-    """Count the jobs that match the filter `which`, and ask the user to confirm applying `verb` to them."""
-    fits = ", ".join(f"{name} {output.shown(value)}" for name, value in which.items())
-    number = _count(client, as_query(which), {} if "statuses" in which or is_forced else _DEFAULTS[verb])
-    if not number:
-        output.words(f"nothing to {verb}: no job matches {fits}")
-    output.sure(f"{verb} {number:,} job{'s' * (number != 1)} with {fits}?", yes=False)
+def _change(client: Client, change: Change, *, as_json: bool) -> None:
+    """Apply a change to its ids or to all jobs that match its filter, and print the outcomes."""
+    if change.which:
+        _change_matching(client, change, as_json=as_json)
+    elif len(change.ids) == 1 and not change.skip_handled:
+        _run_one(client, getattr(jobs, change.verb)(change.ids[0], **change.fields_of_one()), as_json=as_json)
+    else:
+        _run_in_order(client, change.ids, change.by_ids, as_json=as_json)
 
 
-def _count(client: Client, wanted: dict[str, Any], default: dict[str, Any]) -> int:
-    try:
-        return client.run(queries.count_jobs(**default, **wanted))
-    except Refused as error:
-        if "died" not in default or error.code != "invalid_field":
-            raise
-        # Nodes of older versions do not know `died`, and redrive only DEAD jobs.
-        return client.run(queries.count_jobs(status="DEAD", **wanted))
+def _print_dry_run(client: Client, change: Change, *, as_json: bool) -> Swept:
+    """Print how many jobs a change would affect, and what else it would do."""
+    found = confirmation.preview(client, change)
+    if as_json:
+        output.line(found)
+    else:
+        output.echo(found.matched)
+        confirmation.print_preview(found)
+    return found
 
 
-_SKIPPED: Final = {
-    "asleep": "to change jobs that sleep or wait for an answer, select them by ID or with --waiting-for",
-    "needed_by_parent": "to purge child jobs that their parent job still needs, select them by ID, or purge the parent",
-}
-"""Advice for the jobs that a filter leaves alone on purpose, by the code of their refusal. They are no failure."""
-
-
-def _change_matching(client: Client, verb: str, which: dict[str, Any], fields: dict[str, Any], *, as_json: bool) -> int:
-    """Apply an operation to all jobs that match a filter. Prints and returns their number."""
-    call = getattr(jobs, f"{verb}_where")
-    changed = client.run(call(which, **fields) if verb == "update" else call(**which, **fields))
+def _change_matching(client: Client, change: Change, *, as_json: bool) -> Swept:
+    """Apply a change to all jobs that match its filter, and print their number."""
+    changed = client.run(change.by_filter())
     if as_json:
         output.line(changed)
     else:
         output.echo(changed.matched)
         _print_other_jobs([changed])
-    if changed.refused:
-        output.words(", ".join(f"{jobs:,} refused: {code}" for code, jobs in changed.refused.items()))
-        for code in changed.refused.keys() & _SKIPPED.keys():
-            output.words(_SKIPPED[code])
-        if changed.refused.keys() - _SKIPPED.keys():
-            click.get_current_context().exit(Exit.REFUSED)
-    return int(changed.matched)
+    confirmation.print_refused(changed)
+    if changed.refused.keys() - confirmation.SKIPPED.keys():
+        click.get_current_context().exit(Exit.REFUSED)
+    return changed
 
 
-_from_step_option: Final = field_options(jobs.Changes, "from_step")
+_repair_options: Final = (
+    field_options(jobs.Changes, "from_step"),
+    click.option(
+        "--drop-answers/--keep-answers",
+        default=None,
+        help="With --from-step: forget the answers that were sent after that step, or use them again. Without either "
+        "option, a terminal asks, and --yes keeps them.",
+    ),
+    click.option(
+        "--skip-handled/--include-handled",
+        default=None,
+        help="Whether to skip failed child jobs whose parent has continued, for example with a refund. Without either "
+        "option, a terminal asks, and --yes includes them.",
+    ),
+    _json_option("--payload", "New payload, a JSON value."),
+)
 
 
 def _changes_in(
@@ -457,13 +471,12 @@ update = _for_selected(
     ("cqueue update 17 18 --priority 0 --max-attempts 10 --yes", "change two jobs"),
     ("cqueue update 17 --reset max-attempts", "reset a job's maximum attempts to the setting of its queue"),
     ("cqueue update --queue mail --type receipt --priority 900 --yes", "change all waiting jobs of a type"),
-    ("cqueue update --queue mail-dead --to-queue mail --yes", "move all waiting jobs to another queue"),
+    ("cqueue update --queue mail-dead --to-queue mail --skip-handled --yes", "move all waiting jobs to another queue"),
     options=[
         field_options(
             jobs.Changes, "priority", "delay_seconds", "run_at", "expires_in_seconds", "lease_seconds", "max_attempts"
         ),
-        _from_step_option,
-        _json_option("--payload", "New payload, a JSON value."),
+        *_repair_options,
         click.option(
             "--set-tag",
             "new_tags",
@@ -499,18 +512,17 @@ redrive = _for_selected(
     """Restart jobs that ended without success, and reset their attempt count.
 
     Dead letters return to their queue. Select jobs by ID (- reads IDs from stdin) or with options; with options, prints
-    how many jobs matched. Without --status, only dead jobs and dead letters match.
+    how many jobs matched. Without --status, only dead jobs and dead letters match. Options skip the child jobs that
+    their family has given up, for example by a cancel.
     """,
     ("cqueue redrive 17", "start a dead, cancelled or expired job again"),
     ("cqueue redrive 17 --from-step ship", "start a job again from one of its steps"),
-    ("cqueue redrive --queue mail --yes", "retry all dead jobs of a queue, and its dead letters"),
-    ("cqueue redrive --queue mail --status CANCELLED", "start all cancelled jobs of a queue again"),
-    (
-        "cqueue list --status DEAD --type receipt --all | cqueue redrive --yes -",
-        "retry the jobs that `cqueue list` prints",
-    ),
+    ("cqueue redrive 17 --payload '{\"cents\": 1990}'", "start a job again with a corrected payload"),
+    ("cqueue redrive --queue mail --skip-handled --dry-run", "show what a redrive of a queue would do"),
+    ("cqueue redrive --queue mail --skip-handled --yes", "retry all dead jobs of a queue, and its dead letters"),
+    ("cqueue redrive --queue mail --status CANCELLED --skip-handled", "start all cancelled jobs of a queue again"),
     options=[
-        _from_step_option,
+        *_repair_options,
         click.option(
             "--force",
             is_flag=True,

@@ -216,7 +216,9 @@ def _print(groups: Sequence[Failure], limit: int, cluster: str | None, queue: st
         if group.now is not None and (common := output.shown(shared_text(group.now, group.now.jobs))):
             about.append(common)
         output.echo(f"  {', '.join(about)}")
-        retry = _command(cluster, "redrive", "--failure", group.id, *(("--queue", queue) if queue else ()))
+        retry = _command(
+            cluster, "redrive", "--failure", group.id, *(("--queue", queue) if queue else ()), "--skip-handled"
+        )
         output.echo(f"  newest job {group.jobs[0]}; {retry}")
 
 

@@ -342,6 +342,10 @@ class Job(Struct, frozen=True):
     """In the response to a redrive: how many failed children do not run again, because their clean-up has begun."""
     repeated_answers: int = 0
     """In the response to an answer: 1 if the answer was ignored, because the job already had the same answer."""
+    given_up_by: int | None = None
+    """For a child job, the ancestor that has given it up, for example because that ancestor was cancelled."""
+    kept_answers: tuple[str, ...] = ()
+    """In the response to a redrive or update with `from_step`: the names of the later answers that the job keeps."""
 
     @property
     def payload_json(self) -> bytes:

@@ -2,7 +2,8 @@
 
 Functions ending in `_many` take any number of jobs in one request and return an outcome for each. Those ending in
 `_where` select jobs by a filter, and repeat the request until none are left. Those ending in `_and_next` also lease the
-next job. They raise the same errors as the functions without that ending, and lease no job after an error.
+next job. They raise the same errors as the functions without that ending, and lease no job after an error. With
+`dry_run`, a function ending in `_where` changes nothing, and returns what it would do.
 
 A job may be given as the `Job` from a dequeue, whose lease token is sent along, or as a bare id, which does not prove
 that the caller holds the lease. The argument `key` is always the caller's own idempotency key for the request.
@@ -10,17 +11,17 @@ that the caller holds the lease. The argument `key` is always the caller's own i
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime
 from math import inf
 from typing import Any, Final, TypedDict, TypeVar, Unpack
 
 from msgspec import UNSET, Struct
+from msgspec.structs import astuple
 
 from cqueue.client.job_fields import BackoffOptions, JobOptions, NewJob
 from cqueue.client.job_reader import JobFailed, JobNotFinished, RawJob, jobs_of, read_job, read_jobs, reader_of
-from cqueue.client.models import Enqueued, Job, Left, Outcome, Swept
+from cqueue.client.models import Enqueued, Job, Left, Outcome, Swept, add_counts
 from cqueue.client.options import DequeueOptions, Filter, Settled, WhichJob, id_of
 from cqueue.client.request import (
     Request,
@@ -352,15 +353,17 @@ def _results(body: bytes) -> list[Outcome]:
     return _read_results(body).results
 
 
-def answer(job: WhichJob, name: str, value: Any, *, key: str | None = None) -> Request[Job]:
+def answer(job: WhichJob, name: str, value: Any, *, replace: bool = False, key: str | None = None) -> Request[Job]:
     """Send a JSON `value` to a job, such as an approval. If the job waits for `name`, it is handed out again.
 
     The job stores the value as the step `name`, so it need not be waiting yet. Repeating an answer changes nothing. A
     different answer under the same name is refused, unless the job waits for that name again.
 
     `repeated_answers` of the result shows a repetition. To answer the second wait in advance, use the name `NAME#2`.
+
+    With `replace`, an operator corrects the stored answer `name`, and a job that waits runs again at once.
     """
-    body = encode_fields({"name": name, "value": value})
+    body = encode_fields({"name": name, "value": value, **_chosen(replace=replace)})
     return Request("POST", path("jobs", id_of(job), "answer"), read_job, body, RetryMode.WITH_KEY, key)
 
 
@@ -369,13 +372,13 @@ def answer_many(jobs: Iterable[WhichJob], name: str, value: Any, *, key: str | N
     return by_ids(jobs, "answer", key, name=name, value=value)
 
 
-def answer_where(name: str, value: Any, **which: Unpack[Filter]) -> Request[Swept]:
+def answer_where(name: str, value: Any, *, dry_run: bool = False, **which: Unpack[Filter]) -> Request[Swept]:
     """Send a JSON `value` to all matching jobs. Jobs that wait for `name` are handed out again.
 
-    To answer the job that holds a unique key, filter by `queue` and `unique_key`. Check `matched` of the result: it is
-    0 if no job has taken the answer.
+    To answer the job that holds a unique key, filter by `queue` and `unique_key`. Check `receivers` of the result: it
+    is 0 if no job will read the answer, for example because the job was cancelled.
     """
-    return sweep(path("jobs", "answer"), {"filter": which, "name": name, "value": value})
+    return sweep(path("jobs", "answer"), {"filter": which, "name": name, "value": value, **_chosen(dry_run=dry_run)})
 
 
 def cancel(job: WhichJob, *, key: str | None = None) -> Request[Job]:
@@ -388,60 +391,93 @@ def cancel_many(jobs: Iterable[WhichJob], *, key: str | None = None) -> Request[
     return by_ids(jobs, "cancel", key)
 
 
-def cancel_where(**which: Unpack[Filter]) -> Request[Swept]:
+def cancel_where(*, dry_run: bool = False, **which: Unpack[Filter]) -> Request[Swept]:
     """Cancel all matching jobs."""
-    return sweep(path("jobs", "cancel"), {"filter": which})
+    return sweep(path("jobs", "cancel"), {"filter": which, **_chosen(dry_run=dry_run)})
 
 
 def redrive(
-    job: WhichJob, *, from_step: str | None = None, force: bool = False, key: str | None = None
+    job: WhichJob,
+    *,
+    from_step: str | None = None,
+    drop_answers: bool = False,
+    payload: Any = UNSET,
+    force: bool = False,
+    key: str | None = None,
 ) -> Request[Job]:
     """Start a failed job again, with all its attempts.
 
-    The job must be DEAD, CANCELLED, EXPIRED, in a dead-letter queue, or blocked by a failed parent. With `from_step`,
-    the job forgets that stored step and all later steps, so that they run again; later answers are kept. A job whose
-    clean-up has begun needs `force`.
+    The job must be DEAD, CANCELLED, EXPIRED, in a dead-letter queue, or blocked by a failed parent.
+
+    from_step: the job forgets that stored step and all later steps, so that they run again. Later answers are kept, and
+        named in `kept_answers` of the result.
+    drop_answers: with `from_step`, the job forgets the later answers, too.
+    payload: a corrected payload.
+    force: start the job even if its clean-up has begun.
     """
-    fields = without_none({"from_step": from_step}) | _forced(force=force)
+    fields = _chosen(from_step=from_step, drop_answers=drop_answers, force=force) | _corrected(payload)
     body = encode_fields(fields) if fields else None
     return Request("POST", path("jobs", id_of(job), "redrive"), read_job, body, RetryMode.WITH_KEY, key)
 
 
 def redrive_many(
-    jobs: Iterable[WhichJob], *, from_step: str | None = None, force: bool = False, key: str | None = None
+    jobs: Iterable[WhichJob],
+    *,
+    from_step: str | None = None,
+    drop_answers: bool = False,
+    payload: Any = UNSET,
+    force: bool = False,
+    skip_handled: bool = False,
+    key: str | None = None,
 ) -> Request[list[Outcome]]:
-    """Start several failed jobs again, with all their attempts. With `from_step`, their steps rerun from that one."""
-    return by_ids(jobs, "redrive", key, **without_none({"from_step": from_step}), **_forced(force=force))
+    """Start several failed jobs again, with all their attempts. See `redrive` and `redrive_where` for the arguments."""
+    fields = _chosen(from_step=from_step, drop_answers=drop_answers, force=force, skip_handled=skip_handled)
+    return by_ids(jobs, "redrive", key, **fields, **_corrected(payload))
 
 
-def redrive_where(*, from_step: str | None = None, **which: Unpack[Filter]) -> Request[Swept]:
+def redrive_where(
+    *,
+    from_step: str | None = None,
+    drop_answers: bool = False,
+    skip_handled: bool = False,
+    dry_run: bool = False,
+    **which: Unpack[Filter],
+) -> Request[Swept]:
     """Start all matching jobs again, with all their attempts.
 
-    Without a status in the filter, only DEAD jobs and jobs in a dead-letter queue match. With `from_step`, the steps of
-    the jobs rerun from that one, as in `redrive`.
+    Without a status in the filter, only DEAD jobs and jobs in a dead-letter queue match. Children that their family has
+    given up, as by a cancel, are skipped, and counted in `refused` as `given_up`.
+
+    from_step, drop_answers: see `redrive`.
+    skip_handled: also skip the children whose parent has continued after their failure, for example with a refund.
     """
-    return sweep(path("jobs", "redrive"), {"filter": which, **without_none({"from_step": from_step})})
+    fields = _chosen(from_step=from_step, drop_answers=drop_answers, skip_handled=skip_handled, dry_run=dry_run)
+    return sweep(path("jobs", "redrive"), {"filter": which, **fields})
+
+
+def _corrected(payload: Any) -> dict[str, Any]:
+    return {} if payload is UNSET else {"payload": payload}
 
 
 def purge(job: WhichJob, *, force: bool = False, key: str | None = None) -> Request[None]:
     """Delete a job. With `force`, even a leased job is deleted, and its consumer then gets the error `gone`."""
-    body = encode_fields(_forced(force=force))
+    body = encode_fields(_chosen(force=force))
     return Request("POST", path("jobs", id_of(job), "purge"), nothing, body, RetryMode.WITH_KEY, key)
 
 
 def purge_many(jobs: Iterable[WhichJob], *, force: bool = False, key: str | None = None) -> Request[list[Outcome]]:
     """Delete several jobs. Leased jobs are deleted only with `force`."""
-    return by_ids(jobs, "purge", key, **_forced(force=force))
+    return by_ids(jobs, "purge", key, **_chosen(force=force))
 
 
-def purge_where(*, force: bool = False, **which: Unpack[Filter]) -> Request[Swept]:
+def purge_where(*, force: bool = False, dry_run: bool = False, **which: Unpack[Filter]) -> Request[Swept]:
     """Delete all matching jobs. Leased jobs are deleted only with `force`."""
-    return sweep(path("jobs", "purge"), {"filter": which, **_forced(force=force)})
+    return sweep(path("jobs", "purge"), {"filter": which, **_chosen(force=force, dry_run=dry_run)})
 
 
-def _forced(*, force: bool) -> dict[str, bool]:
-    # Nodes of older versions do not know the field.
-    return {"force": True} if force else {}
+def _chosen(**options: bool | str | None) -> dict[str, Any]:
+    # Nodes of older versions refuse the fields that they do not know, even with their default values.
+    return {name: value for name, value in options.items() if value not in {None, False}}
 
 
 def by_ids(jobs: Iterable[WhichJob], verb: str, key: str | None, **fields: Any) -> Request[list[Outcome]]:
@@ -454,12 +490,8 @@ def sweep(target: str, fields: dict[str, Any], before: Swept = _NOTHING) -> Requ
     """Build a request that changes jobs by filter, and repeats until done. `before` sums up the earlier responses."""
 
     def read(answer: bytes) -> Swept:
-        part = _read_part(answer)
-        total, refused = before.matched + part.matched, Counter(before.refused) + Counter(part.refused)
-        dependents = before.cancelled_dependents + part.cancelled_dependents
-        repeated = before.repeated_answers + part.repeated_answers
-        sums = refused, dependents, before.skipped_children + part.skipped_children, repeated
-        return Swept(total, part.done, *sums) if part.done else _Part(total, part.done, *sums, part.after)
+        part = add_counts(_read_part(answer), before)
+        return Swept(*astuple(part)[:-1]) if part.done else part
 
     def then(swept: Swept, _seconds: float) -> Request[Swept] | None:
         if not isinstance(swept, _Part):
@@ -635,6 +667,8 @@ class Changes(TypedDict, total=False):
     """Queue to move the job to."""
     from_step: str
     """Step to start again from: the job forgets this step and all later steps, except answers."""
+    drop_answers: bool
+    """With `from_step`, forget the later answers, too."""
 
 
 def update(job: WhichJob, *, key: str | None = None, **changes: Unpack[Changes]) -> Request[Job]:
@@ -650,10 +684,13 @@ def update_many(
     return by_ids(jobs, "update", key, changes=changes)
 
 
-def update_where(which: Filter, **changes: Unpack[Changes]) -> Request[Swept]:
+def update_where(
+    which: Filter, *, skip_handled: bool = False, dry_run: bool = False, **changes: Unpack[Changes]
+) -> Request[Swept]:
     """Change all waiting jobs that match `which`, such as `{"queue": "mail"}`.
 
     Jobs that sleep or wait for an answer are skipped, and counted in `refused` as `asleep`, unless `which` has
-    `waiting_for` or the only change is `queue`.
+    `waiting_for` or the only change is `queue`. Dead letters that move are skipped as in `redrive_where`.
     """
-    return sweep(path("jobs", "update"), {"filter": which, "changes": changes})
+    options = _chosen(skip_handled=skip_handled, dry_run=dry_run)
+    return sweep(path("jobs", "update"), {"filter": which, "changes": changes, **options})

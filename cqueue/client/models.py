@@ -6,10 +6,12 @@ conventions in the docstring of `job_fields`, on times and missing fields, apply
 
 from __future__ import annotations
 
+from collections import Counter
 from datetime import datetime
 from typing import Any, Literal, TypeVar
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from cqueue.client import job_fields
 from cqueue.client.job_fields import Status
@@ -30,6 +32,9 @@ class Enqueued(Struct, frozen=True):
     replaced: bool = False
 
 
+_S = TypeVar("_S", bound=Struct)
+
+
 class Outcome(Struct, frozen=True):
     """The outcome for one job of a batch: its new status, or the code of the error.
 
@@ -38,6 +43,8 @@ class Outcome(Struct, frozen=True):
     enqueued: the ids of the new jobs that the request added through `enqueue`.
     skipped_children: how many failed children were not redriven with their parent, because their clean-up has begun.
     repeated_answers: how many answers were ignored, because the job already had the same answer.
+    given_up_by: after a redrive, the ancestor that had given the job up, for example by being cancelled.
+    kept_answers: after a change with `from_step`, the names of the later answers that the job keeps.
     """
 
     id: int
@@ -48,6 +55,8 @@ class Outcome(Struct, frozen=True):
     enqueued: tuple[int, ...] = ()
     skipped_children: int = 0
     repeated_answers: int = 0
+    given_up_by: int | None = None
+    kept_answers: tuple[str, ...] = ()
 
 
 class Swept(Struct, frozen=True):
@@ -59,6 +68,10 @@ class Swept(Struct, frozen=True):
     cancelled_dependents: how many other jobs were cancelled because they depend on a cancelled job.
     skipped_children: how many failed children were not redriven with their parent, because their clean-up has begun.
     repeated_answers: how many answers were ignored, because the job already had the same answer.
+    kept_answers: after a change with `from_step`, how many jobs keep a later answer, by the name of the answer.
+    receivers: after an answer, how many jobs will read it, or have concluded with it. Nodes before 0.9 give None.
+    cancelled_descendants, started_cleanups: in a dry run, how many children and grandchildren would be cancelled, and
+        how many clean-ups would be added.
     """
 
     matched: int
@@ -67,6 +80,20 @@ class Swept(Struct, frozen=True):
     cancelled_dependents: int = 0
     skipped_children: int = 0
     repeated_answers: int = 0
+    kept_answers: dict[str, int] = {}
+    receivers: int | None = None
+    cancelled_descendants: int = 0
+    started_cleanups: int = 0
+
+
+def add_counts(part: _S, earlier: Struct) -> _S:
+    """Add the counts of `earlier` to those of `part`. Both have the fields of `Swept`, for parts of the same change."""
+    sums: dict[str, Any] = {}
+    for name in Swept.__struct_fields__:
+        if name != "done" and (before := getattr(earlier, name)):
+            own = getattr(part, name)
+            sums[name] = dict(Counter(before) + Counter(own)) if isinstance(before, dict) else before + (own or 0)
+    return replace(part, **sums)
 
 
 class Page(Struct, frozen=True):

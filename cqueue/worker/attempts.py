@@ -24,7 +24,7 @@ from cqueue.worker import failures
 from cqueue.worker.context import Context, Entry, Link, Plan
 from cqueue.worker.lease_keeper import BEGUN, COLLECTED, FREE, TAKEN, HeldJobs, KeeperNotice
 from cqueue.worker.outcomes import AttemptOutcome
-from cqueue.worker.stored_steps import refuse_undone
+from cqueue.worker.stored_steps import is_undone, refuse_undone
 
 Phase = Literal["waiting", "running", "collected", "ended", "settled", "lost"]
 
@@ -113,7 +113,7 @@ class Attempts:
         """Make an attempt for a newly leased job, and write the job to a free slot of the shared memory."""
         slots, slot, entries = self.slots, self._free.pop(), self._plan.entries
         entry = entries.get(job.type) or entries[None]
-        if job.cleanup_id and job.type in entries:  # only a dead letter is delivered with a clean-up
+        if job.dead_letter_source and is_undone(job) and job.type in entries:
             entry = Entry(refuse_undone, entry.is_async, None, context_class=entry.context_class)
         context = entry.context_class(link, slot, job)
         attempt = self._by_slot[slot] = Attempt(job, entry, context, context, slot, now_s)

@@ -78,7 +78,7 @@ class StoredSteps:
 
     async def check_new(self, names: Sequence[str], caller: Caller) -> None:
         """Raise `Dead` if a new step is one too many, or if the handler has skipped steps that version 0.5 stored."""
-        if self._job is not None and self._job.cleanup_id:
+        if self._job is not None and is_undone(self._job):
             refuse_undone(self._job)
         self._names.update(names)
         if len(self._names) > STEPS_MAX:
@@ -126,11 +126,19 @@ class StoredSteps:
         caller.check()
 
 
+def is_undone(job: Job) -> bool:
+    """Whether a job is a dead letter that has a clean-up, or that its family has given up."""
+    return bool(job.cleanup_id or (job.dead_letter_source and job.given_up_by))
+
+
 def refuse_undone(job: Job, _context: object = None) -> NoReturn:
-    """Raise `Dead` for a dead letter with a clean-up. Its handler might ship an order that the clean-up refunds."""
+    """Raise `Dead` for a job of which `is_undone` holds. Its handler might ship an order that is refunded."""
+    why = f"its ancestor, job {job.given_up_by}, has given it up"
+    if job.cleanup_id:
+        why = f"the clean-up job {job.cleanup_id} undoes its work"
     raise Dead(
-        f"this {job.type} job cannot run again, because the clean-up job {job.cleanup_id} undoes its work. To process"
-        " such dead letters, use a catch-all handler without steps"
+        f"this {job.type} job cannot run again, because {why}. To process such dead letters, use a catch-all handler"
+        " without steps"
     )
 
 

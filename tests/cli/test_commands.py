@@ -302,6 +302,10 @@ def test_jobs_are_cancelled_redriven_and_purged_by_filter(q: LocalQueue) -> None
             "cancelled_dependents": 0,
             "skipped_children": 0,
             "repeated_answers": 0,
+            "kept_answers": {},
+            "receivers": None,
+            "cancelled_descendants": 0,
+            "started_cleanups": 0,
         }
     ]
     assert good(at(q, "purge", "--status", "CANCELLED", "--yes")).stdout == "3\n"

@@ -15,7 +15,7 @@ from cqueue.core.types import constants
 from cqueue.error_lines import failure_id
 from cqueue.errors import Refused
 from cqueue.testing import LocalQueue
-from cqueue.web.routes import job_queries, jobs
+from cqueue.web.routes import by_filter, job_queries
 
 
 @pytest.fixture
@@ -102,7 +102,7 @@ def test_waiting_jobs_are_changed(client: Client) -> None:
 def test_an_update_of_many_jobs_goes_on_where_the_node_stopped(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     """A node that reaches its time limit returns the id up to which it got."""
     monkeypatch.setattr(constants, "PAGE_JOBS_MAX", 2)
-    monkeypatch.setattr(jobs, "TIME_S_MAX", 0)  # so each request gets to one page
+    monkeypatch.setattr(by_filter, "TIME_S_MAX", 0)  # so each request gets to one page
     client.enqueue_many([{}] * 7)
     assert client.update_where({"queue": "default"}, priority=1) == Swept(7, done=True)
     assert {job.priority for job in client.iter_jobs()} == {1}
@@ -239,7 +239,7 @@ def test_a_change_of_a_queue_goes_on_until_it_finds_a_job(client: Client, monkey
     """A request that did nothing would be repeated for ever."""
     client.enqueue_many([{"queue": "older"}] * 7 + [{"queue": "newer"}] * 2)
     monkeypatch.setattr(constants, "LOOK_JOBS_MAX", 2)
-    monkeypatch.setattr(jobs, "TIME_S_MAX", 0)
+    monkeypatch.setattr(by_filter, "TIME_S_MAX", 0)
     assert client.purge_queue("newer").matched == 2
 
 

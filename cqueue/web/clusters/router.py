@@ -28,7 +28,6 @@ once. The router forwards the HTTP request, so the other cluster checks the call
 from __future__ import annotations
 
 import re
-from collections import Counter
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
@@ -40,6 +39,7 @@ import gevent
 import msgspec
 from msgspec import Raw
 
+from cqueue.client.models import add_counts
 from cqueue.core.types import operations, queries
 from cqueue.core.types.operations import Dequeue, Enqueue, NewJob, SetSchedule, Update
 from cqueue.errors import CqueueError, OutcomeUnknown, Refused, Unavailable
@@ -415,13 +415,7 @@ class Router(Forwarder):
             answer = self.ask(name, environ)
             if not answer.status.startswith("200"):
                 return answer
-            part = _decode_matched(answer.body)
-            part.matched += total.matched
-            part.refused = dict(Counter(total.refused) + Counter(part.refused))
-            part.cancelled_dependents += total.cancelled_dependents
-            part.skipped_children += total.skipped_children
-            part.repeated_answers += total.repeated_answers
-            total = part
+            total = add_counts(_decode_matched(answer.body), total)
             environ[AUDIT_FIELDS]["jobs"] = total.matched
             if len(found) == 1:
                 return answer

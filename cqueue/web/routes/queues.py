@@ -19,7 +19,7 @@ from cqueue.web.clusters.settings import CopyAnswer, copy_what_works
 from cqueue.web.http import Environ
 from cqueue.web.http.response import Answer
 from cqueue.web.replica.client import ReplicaClient
-from cqueue.web.routes.jobs import settle_matching
+from cqueue.web.routes.by_filter import settle_matching
 from cqueue.web.routes.route_spec import (
     DELETED,
     Application,
@@ -49,7 +49,7 @@ CHANGE_QUEUE: Final = change_spec(
 PAUSE_QUEUE: Final = change_spec(_QUEUE, "too_many_queues", "not_found", bodies=(NothingBody,))
 DROP_QUEUE: Final = change_spec(DELETED, "queue_not_found", "queue_not_empty", "not_found", bodies=(NothingBody,))
 PURGE_QUEUE: Final = change_spec(_FILTERED, "not_found", bodies=(filters.PurgeQueueBody,), headers=None)
-REDRIVE_QUEUE: Final = change_spec(_FILTERED, "not_found", bodies=(NothingBody,), headers=None)
+REDRIVE_QUEUE: Final = change_spec(_FILTERED, "not_found", bodies=(filters.RedriveQueueBody,), headers=None)
 SET_LIMIT: Final = change_spec(
     replace(_LIMIT, links=links_by_name("get_limit", "resume_limit", "delete_limit")),
     "too_many_limits",
@@ -114,8 +114,8 @@ def add_routes(app: Application, replica: ReplicaClient, hosts: PushHosts) -> No
     @route(app, "POST /queues/<name>/redrive", REDRIVE_QUEUE)
     def redrive_queue(environ: Environ, name: str) -> Answer:
         """Retries all dead jobs of a queue, including those that were moved to its dead-letter queue."""
-        replica.decode_body(environ, NothingBody)
-        return settle_matching(replica, environ, filters.redrive_of(_checked(name)))
+        body = replica.decode_body(environ, filters.RedriveQueueBody)
+        return settle_matching(replica, environ, filters.redrive_of(_checked(name), body))
 
 
 def _change(replica: ReplicaClient, environ: Environ, operation: SetQueue) -> Answer:

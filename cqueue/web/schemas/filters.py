@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 from functools import partial
-from typing import Annotated, Final, get_args
+from typing import Annotated, Final, NamedTuple, get_args
 
 import msgspec
 from msgspec import UNSET, Meta, Struct, UnsetType
@@ -25,7 +25,7 @@ from cqueue.core.types.jobs import (
     WAITING,
     Status,
 )
-from cqueue.core.types.operations import AnswerStep, Cancel, Changes, OfQueue, PerJob, Purge, Redrive, Update
+from cqueue.core.types.operations import AnswerStep, ById, Cancel, Changes, OfQueue, Purge, Redrive, Update
 from cqueue.core.types.queries import JobKey, ListJobs
 from cqueue.web.http import request_body
 from cqueue.web.http.request_body import SHALLOW_BYTES
@@ -94,11 +94,19 @@ class Filter(Struct, frozen=True):
     operation: makes the operation for a list of job ids.
     jobs: the query for the first page of matching jobs.
     resumes: whether a repeated request can continue where this request stopped.
+    is_dry_run: the request only asks what the action would do.
     """
 
-    operation: Callable[[list[int]], PerJob]
+    operation: Callable[[list[int]], ById]
     jobs: ListJobs
     resumes: bool = True
+    is_dry_run: bool = False
+
+
+class DryRun(NamedTuple):
+    """A request that only asks what `operation` would do to the jobs with its ids."""
+
+    operation: ById
 
 
 _NO_FILTER: Final = FilterBody()
@@ -182,9 +190,16 @@ def purge_of(queue: str, body: PurgeQueueBody) -> Filter:
     )
 
 
-def redrive_of(queue: str) -> Filter:
+class RedriveQueueBody(Struct, forbid_unknown_fields=True):
+    """`skip_handled` skips the child jobs whose parent has continued after their failure."""
+
+    skip_handled: fields.Flag = False
+
+
+def redrive_of(queue: str, body: RedriveQueueBody) -> Filter:
     """Make the filter that restarts a queue's dead jobs, including those moved to its dead-letter queue."""
-    return Filter(Redrive, jobs_of(Redrive, FilterBody(queue=queue), ""), resumes=False)
+    redrive = partial(Redrive, by_filter=True, skip_handled=body.skip_handled)
+    return Filter(redrive, jobs_of(Redrive, FilterBody(queue=queue), ""), resumes=False)
 
 
 class FilteredAnswer(Struct, omit_defaults=True):
@@ -197,6 +212,10 @@ class FilteredAnswer(Struct, omit_defaults=True):
     cancelled_dependents: how many other jobs were cancelled because they depend on the changed jobs.
     skipped_children: how many failed children were not redriven with their parent, because their clean-up started.
     repeated_answers: how many answers were ignored, because the job already had the same answer.
+    kept_answers: with `from_step`, how many jobs keep a later answer, by the name of the answer.
+    receivers: for an answer, how many jobs will read it, or have concluded with it.
+    cancelled_descendants: in a dry run, how many children and grandchildren would be cancelled.
+    started_cleanups: in a dry run, how many clean-ups would be added.
     """
 
     matched: fields.Count
@@ -206,6 +225,10 @@ class FilteredAnswer(Struct, omit_defaults=True):
     cancelled_dependents: fields.Count = 0
     skipped_children: fields.Count = 0
     repeated_answers: fields.Count = 0
+    kept_answers: Annotated[dict[str, int], Meta(examples=[{"approval": 1}])] = {}
+    receivers: fields.Count | UnsetType = UNSET
+    cancelled_descendants: fields.Count = 0
+    started_cleanups: fields.Count = 0
 
 
 class ChangesBody(Struct, forbid_unknown_fields=True):
@@ -216,6 +239,7 @@ class ChangesBody(Struct, forbid_unknown_fields=True):
     expires_in_seconds: 0 means that the job never expires.
     queue: the queue to move the job to.
     from_step: the job forgets this stored step, all later steps except answers sent to the job, and its waits.
+    drop_answers: with `from_step`, the job forgets the later answers, too.
     """
 
     priority: fields.Priority | UnsetType = UNSET
@@ -229,6 +253,7 @@ class ChangesBody(Struct, forbid_unknown_fields=True):
     queue: fields.QueueName | UnsetType = UNSET
     lease_seconds: fields.LeaseSeconds | UnsetType | None = UNSET
     from_step: fields.StepName | UnsetType = UNSET
+    drop_answers: fields.Flag = False
 
 
 OneBody = Annotated[
@@ -239,12 +264,18 @@ OneBody = Annotated[
 
 
 class UpdateManyBody(Struct, forbid_unknown_fields=True):
-    """Changes to many jobs, chosen by `ids` or by `filter`. With `after`, the filter matches only higher ids."""
+    """Changes to many jobs, chosen by `ids` or by `filter`. With `after`, the filter matches only higher ids.
+
+    skip_handled: do not move dead letters whose parent has continued after their failure.
+    dry_run: change nothing, and respond with what the request would do.
+    """
 
     changes: OneBody
     ids: Annotated[list[fields.Id], Meta(min_length=1, max_length=constants.SETTLE_JOBS_MAX)] | UnsetType = UNSET
     filter: SomeFilter | UnsetType = UNSET
     after: fields.Id | UnsetType = UNSET
+    skip_handled: fields.Flag = False
+    dry_run: fields.Flag = False
 
 
 ManyBody = Annotated[
@@ -275,7 +306,7 @@ def of_one(data: bytes, job_id: int) -> Update:
     return Update([job_id], _changes(request_body.decode(_decode_one, data), ""))
 
 
-def of_many(data: bytes) -> Update | Filter:
+def of_many(data: bytes) -> Update | Filter | DryRun:
     """Decode a request that updates many jobs: to an `Update` if it lists ids, or to a `Filter` if it has one."""
     body = request_body.decode(_decode_many, data)
     changes = _changes(body.changes, "/changes")
@@ -284,14 +315,16 @@ def of_many(data: bytes) -> Update | Filter:
             raise request_body.invalid_field("", "one of the fields `ids` and `filter` is required")
         if body.after is not UNSET:
             raise request_body.invalid_field("/after", "this field requires `filter`")
-        return Update(body.ids, changes)
+        update = Update(body.ids, changes, skip_handled=body.skip_handled)
+        return DryRun(update) if body.dry_run else update
     if body.ids is not UNSET:
         raise request_body.invalid_field("/filter", "cannot be combined with `ids`; send only one of them")
     after = 0 if body.after is UNSET else body.after
     jobs = jobs_of(Update, body.filter, "/filter", after)
     # A move takes the jobs that sleep along: the later jobs of their order keys must not overtake them.
     which_wait = None if changes == Changes(queue=changes.queue) else jobs.waiting_for
-    return Filter(partial(Update, changes=changes, which_wait=which_wait), jobs)
+    operation = partial(Update, changes=changes, which_wait=which_wait, by_filter=True, skip_handled=body.skip_handled)
+    return Filter(operation, jobs, is_dry_run=body.dry_run)
 
 
 def _changes(body: ChangesBody, pointer: str) -> Changes:
@@ -304,7 +337,7 @@ def _changes(body: ChangesBody, pointer: str) -> Changes:
     return Changes(
         None if body.priority is UNSET else body.priority,
         None if body.run_at is UNSET else fields.at_ms(body.run_at, f"{pointer}/run_at"),
-        _payload(body.payload, pointer),
+        payload_of(body.payload, pointer),
         None if body.tags is UNSET else fields.tags_of(body.tags, f"{pointer}/tags") or {},
         _ms(body.expires_in_seconds, f"{pointer}/expires_in_seconds"),
         body.max_attempts or None,
@@ -313,11 +346,20 @@ def _changes(body: ChangesBody, pointer: str) -> Changes:
         None if body.queue is UNSET else fields.check_queue(body.queue, f"{pointer}/queue"),
         _ms(body.lease_seconds, f"{pointer}/lease_seconds"),
         tuple(in_core for name, in_core in _OF_QUEUE.items() if getattr(body, name) is None),
-        "" if body.from_step is UNSET else fields.check_printable(body.from_step, f"{pointer}/from_step"),
+        from_step_of(body.from_step, pointer, drop_answers=body.drop_answers),
+        body.drop_answers,
     )
 
 
-def _payload(raw: msgspec.Raw | UnsetType, pointer: str) -> bytes | None:
+def from_step_of(name: str | UnsetType, pointer: str, *, drop_answers: bool) -> str:
+    """Check the fields of a rewind in the object at `pointer`, and return its step, or "" without a rewind."""
+    if name is UNSET and drop_answers:
+        raise request_body.invalid_field(f"{pointer}/drop_answers", "this field requires `from_step`")
+    return "" if name is UNSET else fields.check_printable(name, f"{pointer}/from_step")
+
+
+def payload_of(raw: msgspec.Raw | UnsetType, pointer: str) -> bytes | None:
+    """Check and return the new payload in the object at `pointer`, if there is one."""
     if raw is UNSET:
         return None
     payload = bytes(raw)

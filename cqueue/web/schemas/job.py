@@ -160,6 +160,7 @@ def _show_details(answer: Any, details: Details) -> None:
         answer.depends_on, answer.on_parent_failure = details.parents.ids, details.parents.on_failure
     answer.parent_id = details.origin and details.origin.parent_id
     answer.payload_updated = details.origin is not None and details.origin.is_updated
+    answer.given_up_by = (details.origin and details.origin.given_up_by) or None
     cleanup = details.cleanup or NO_CLEANUP
     answer.on_failure, answer.cleanup_id = cleanup.type or None, cleanup.job_id or None
     answer.cleanup_of = cleanup.failed_id or None
@@ -211,7 +212,7 @@ def job_json(job: Job, outcome: Done | None = None) -> bytes:
     if outcome is not None:
         answer.cancelled_dependents, answer.enqueued = outcome.dependents, outcome.enqueued
         answer.skipped_children = outcome.skipped
-        answer.repeated_answers = outcome.repeated
+        answer.repeated_answers, answer.kept_answers = outcome.repeated, outcome.kept_answers
     return _encode(answer)
 
 

@@ -10,7 +10,7 @@ from msgspec import Struct
 
 from cqueue.client import models
 from cqueue.core.types.jobs import Job
-from cqueue.core.types.results import Outcome, Refusal, Settled
+from cqueue.core.types.results import Outcome, Previewed, Refusal, Settled
 from cqueue.web.schemas.job import JobAnswer, answers_of
 
 
@@ -25,6 +25,7 @@ class ResultsAnswer(Struct):
 
 
 decode = msgspec.msgpack.Decoder(Refusal | Settled).decode
+decode_previewed = msgspec.msgpack.Decoder(Refusal | Previewed).decode
 _encode = msgspec.json.Encoder().encode
 
 
@@ -43,7 +44,15 @@ def result_answer(job_id: int, outcome: Outcome) -> ResultAnswer:
     if isinstance(outcome, Refusal):
         return ResultAnswer(job_id, None, outcome.code)
     effects = outcome.dependents, outcome.enqueued, outcome.skipped, outcome.repeated
-    return ResultAnswer(job_id, outcome.status, None, outcome.cancel_requested, *effects)
+    return ResultAnswer(
+        job_id,
+        outcome.status,
+        None,
+        outcome.cancel_requested,
+        *effects,
+        outcome.given_up_by or None,
+        outcome.kept_answers,
+    )
 
 
 NextAnswer = JobAnswer | list[JobAnswer] | None

@@ -18,6 +18,7 @@ from cqueue.core.types import constants
 from cqueue.core.types.jobs import DEFAULT_QUEUE
 from cqueue.core.types.operations import (
     AnswerStep,
+    ById,
     Cancel,
     Conclude,
     Conclusion,
@@ -42,7 +43,7 @@ from cqueue.web.http import request_body
 from cqueue.web.http.request_body import SHALLOW_BYTES
 from cqueue.web.schemas import dequeue, fields, filters, spawn
 from cqueue.web.schemas.fields import place
-from cqueue.web.schemas.filters import ByIds, Filter, SomeFilter, jobs_of
+from cqueue.web.schemas.filters import ByIds, DryRun, Filter, SomeFilter, jobs_of
 
 # -- reports of consumers on a job that they hold ---------------------------------------------------
 
@@ -338,11 +339,21 @@ class PurgeBody(NothingBody):
 class RedriveBody(NothingBody):
     """With `from_step`, the job forgets that stored step and all later steps, except answers sent to the job.
 
-    `force` starts a job again even if its clean-up has started. It cannot be combined with a filter.
+    drop_answers: with `from_step`, the job forgets the later answers, too.
+    force: start a job again even if its clean-up has started.
+    payload: a corrected payload. Neither `force` nor `payload` can be combined with a filter.
     """
 
     from_step: fields.StepName | UnsetType = UNSET
+    drop_answers: fields.Flag = False
     force: fields.Flag = False
+    payload: fields.Payload | UnsetType = UNSET
+
+
+class AnswerBody(StepBody):
+    """An answer: a `value` that the job stores as its step `name`. With `replace`, it corrects a stored answer."""
+
+    replace: fields.Flag = False
 
 
 class ManyBody(Struct, forbid_unknown_fields=True):
@@ -353,16 +364,21 @@ class ManyBody(Struct, forbid_unknown_fields=True):
 
 
 class ManyOrFilterBody(ManyBody):
-    """The jobs to act on: one of `ids`, `jobs` and `filter`. With `after`, the filter matches only higher ids."""
+    """The jobs to act on: one of `ids`, `jobs` and `filter`. With `after`, the filter matches only higher ids.
+
+    dry_run: change nothing, and respond with what the request would do.
+    """
 
     filter: SomeFilter | UnsetType = UNSET
     after: fields.Id | UnsetType = UNSET
+    dry_run: fields.Flag = False
 
 
 class AnswerManyBody(Struct, forbid_unknown_fields=True):
     """An answer to send to jobs: a `value` that each job stores as its step `name`, and may be waiting for.
 
     Choose the jobs by `ids`, by `queue` and `unique_key`, or by `filter`. With `after`, only higher ids match.
+    With `dry_run`, nothing is stored, and the response says what the request would do.
     """
 
     name: fields.StepName
@@ -372,6 +388,7 @@ class AnswerManyBody(Struct, forbid_unknown_fields=True):
     unique_key: fields.UniqueKey | UnsetType = UNSET
     filter: SomeFilter | UnsetType = UNSET
     after: fields.Id | UnsetType = UNSET
+    dry_run: fields.Flag = False
 
 
 _IDS_KEY_OR_FILTER: Final = Meta(
@@ -467,7 +484,7 @@ class OperatorVerb:
 
     def __init__(self, meaning: str, operation: ByIds, *codes: str, body: type[NothingBody] = NothingBody) -> None:
         self.meaning, self.codes = meaning, codes
-        self._operation, self._options = operation, body.__struct_fields__
+        self._operation = operation
         one, many = body, _ids_or_filter(body)
         self.body_of_one: Any = one
         self.body_of_many: Any = Annotated[many, _IDS_JOBS_OR_FILTER]
@@ -478,35 +495,36 @@ class OperatorVerb:
         options = self._options_of(request_body.decode(self._one.decode, data))
         return Settling([job_id], self._operation([job_id], **options))
 
-    def of_many(self, data: bytes) -> Settling | Filter:
+    def of_many(self, data: bytes) -> Settling | Filter | DryRun:
         """Decode a request for this action on many jobs. Return a `Filter` if it has a filter instead of ids."""
         body = request_body.decode(self._many.decode, data)
         options = self._options_of(body)
-        operation: Callable[[list[int]], PerJob] = partial(self._operation, **options)
+        operation: Callable[[list[int]], ById] = partial(self._operation, **options)
         if body.filter is not UNSET:
             for name, value in (("ids", body.ids), ("jobs", body.jobs)):
                 if value is not UNSET:
                     raise request_body.invalid_field(
                         "/filter", f"cannot be combined with `{name}`; send only one of them"
                     )
-            if self._operation is Redrive and "force" in options:
-                raise request_body.invalid_field(
-                    "/force", "cannot be combined with `filter`; to force a redrive, list the jobs in `ids`"
-                )
-            after = 0 if body.after is UNSET else body.after
-            operation = partial(Purge, **options, by_filter=True) if self._operation is Purge else operation
-            return Filter(operation, jobs_of(self._operation, body.filter, "/filter", after, force="force" in options))
+            for name in ("force", "payload") if self._operation is Redrive else ():
+                if name in options:
+                    why = f"cannot be combined with `filter`; to redrive with `{name}`, list the jobs in `ids`"
+                    raise request_body.invalid_field(f"/{name}", why)
+            jobs = jobs_of(self._operation, body.filter, "/filter", body.after or 0, force="force" in options)
+            by_filter: dict[str, Any] = {} if self._operation is Cancel else {"by_filter": True}
+            return Filter(partial(operation, **by_filter), jobs, is_dry_run=body.dry_run)
         if body.after is not UNSET:
             raise request_body.invalid_field("/after", "this field requires `filter`")
         ids, _ = _ids_or_jobs(body, "`ids`, `jobs` and `filter`")
-        return Settling(ids, operation(ids))
+        return DryRun(operation(ids)) if body.dry_run else Settling(ids, operation(ids))
 
     def _options_of(self, body: Any) -> dict[str, Any]:
         """Return the options that the request sets, such as `force`, as keyword arguments of the operation."""
-        options = {name: value for name in self._options if (value := getattr(body, name))}
-        if "from_step" in options:
-            fields.check_printable(options["from_step"], "/from_step")
-        return options
+        options = {name: getattr(body, name, False) for name in ("force", "skip_handled", "drop_answers")}
+        if self._operation is Redrive:
+            options["from_step"] = filters.from_step_of(body.from_step, "", drop_answers=body.drop_answers)
+            options["payload"] = filters.payload_of(body.payload, "")
+        return {name: value for name, value in options.items() if value}
 
 
 class UpdateVerb(OperatorVerb):
@@ -520,18 +538,18 @@ class UpdateVerb(OperatorVerb):
         """Decode the body of a request for this action on the single job `job_id`."""
         return Settling([job_id], filters.of_one(data, job_id))
 
-    def of_many(self, data: bytes) -> Settling | Filter:
+    def of_many(self, data: bytes) -> Settling | Filter | DryRun:
         """Decode a request for this action on many jobs. Return a `Filter` if it has a filter instead of ids."""
         request = filters.of_many(data)
-        return request if isinstance(request, Filter) else Settling(request.ids, request)
+        return request if isinstance(request, Filter | DryRun) else Settling(request.ids, request)
 
 
 class AnswerVerb:
     """The action `answer`: a producer or operator stores a named value in jobs, even if a consumer holds them."""
 
-    body_of_one: Final = StepBody
+    body_of_one: Final = AnswerBody
     body_of_many: Final[Any] = Annotated[AnswerManyBody, _IDS_KEY_OR_FILTER]
-    _decode_one = msgspec.json.Decoder(StepBody).decode
+    _decode_one = msgspec.json.Decoder(AnswerBody).decode
     _decode_many = msgspec.json.Decoder(AnswerManyBody).decode
 
     def __init__(self, meaning: str, *codes: str) -> None:
@@ -540,9 +558,9 @@ class AnswerVerb:
     def of_one(self, data: bytes, job_id: int) -> Settling:
         """Decode the body of a request for this action on the single job `job_id`."""
         body = request_body.decode(self._decode_one, data)
-        return Settling([job_id], AnswerStep([job_id], *_step(body.name, body.value)))
+        return Settling([job_id], AnswerStep([job_id], *_step(body.name, body.value), body.replace))
 
-    def of_many(self, data: bytes) -> Settling | Filter:
+    def of_many(self, data: bytes) -> Settling | Filter | DryRun:
         """Decode an answer for many jobs. Return a `Filter` if it selects them by filter or by unique key."""
         body = request_body.decode(self._decode_many, data)
         name, value = _step(body.name, body.value)
@@ -555,13 +573,14 @@ class AnswerVerb:
         if body.ids is not UNSET:
             if body.after is not UNSET:
                 raise request_body.invalid_field("/after", "this field requires `filter` or `unique_key`")
-            return Settling(body.ids, AnswerStep(body.ids, name, value))
+            answer = AnswerStep(body.ids, name, value)
+            return DryRun(answer) if body.dry_run else Settling(body.ids, answer)
         if body.filter is UNSET:
             by_key = filters.FilterBody(queue=body.queue or DEFAULT_QUEUE, unique_key=body.unique_key)
             jobs = jobs_of(AnswerStep, by_key, "", body.after or 0)
         else:
             jobs = jobs_of(AnswerStep, body.filter, "/filter", body.after or 0)
-        return Filter(partial(AnswerStep, name=name, value=value), jobs)
+        return Filter(partial(AnswerStep, name=name, value=value), jobs, is_dry_run=body.dry_run)
 
 
 B = TypeVar("B", bound=ManyBody)
@@ -625,11 +644,15 @@ def _ids_or_filter(body: type[NothingBody]) -> type[ManyOrFilterBody]:
     if body is NothingBody:
         return _many(ManyOrFilterBody, NothingBody)
     options = [(each.name, each.type, each.default) for each in msgspec.structs.fields(body)]
+    doc = f"Ids, jobs, or a filter. With `dry_run`, nothing is changed. {body.__doc__}"
+    if body is RedriveBody:
+        options.append(("skip_handled", fields.Flag, False))
+        doc += "skip_handled: skip the child jobs whose parent has continued after their failure."
     many: type[ManyOrFilterBody] = msgspec.defstruct(  # type: ignore[assignment]
         body.__name__.replace("Body", "ManyBody"),
         options,
         bases=(_ids_or_filter(NothingBody),),
-        namespace={"__doc__": f"Ids, jobs, or a filter. {body.__doc__}"},
+        namespace={"__doc__": doc},
         forbid_unknown_fields=True,
     )
     return many
@@ -661,7 +684,7 @@ VERBS: Final[dict[str, ConsumerVerb[Any] | OperatorVerb | AnswerVerb]] = {
     ),
     "answer": AnswerVerb(
         "Sends an answer to a job. The answer is stored as a step, even if the job is not waiting for it yet.",
-        *("step_exists", "steps_full", "already_finished", "queue_full"),
+        *("step_exists", "steps_full", "already_finished", "queue_full", "step_not_found", "in_progress"),
     ),
     "cancel": OperatorVerb("Cancels a job, or asks its consumer to stop.", Cancel, "already_finished"),
     "redrive": OperatorVerb(

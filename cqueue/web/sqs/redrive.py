@@ -295,7 +295,8 @@ class _Mover:
     def _move(self, target: str, ids: list[int]) -> int:
         """Move jobs to a queue, which must exist. Returns how many were moved."""
         self._call.state(target)  # below feature level 8, `must_exist` has no effect
-        settled: Settled = self._call.operate(outcomes.decode, Update(ids, Changes(queue=target), must_exist=True))
+        move = Update(ids, Changes(queue=target), must_exist=True, by_filter=True)
+        settled: Settled = self._call.operate(outcomes.decode, move)
         if any(not isinstance(outcome, Done) and outcome.code == "queue_not_found" for outcome in settled.outcomes):
             raise Problem("queue_not_found", f"there is no queue {target}")
         return sum(isinstance(outcome, Done) for outcome in settled.outcomes)

@@ -155,12 +155,16 @@ export class Client<Jobs extends JobTypes<Jobs> = Undeclared> {
   /** Start a job again, with all its attempts, that ended without success. */
   readonly redrive = this.#reporter<api.RedriveBody>("redrive", false);
 
-  /** Answer a job, which need not be waiting yet. A repetition is ignored, and has `repeated_answers: 1`. */
-  async answer(job: WhichJob, name: string, value: Json, options: CallOptions = {}): Promise<Job> {
-    return jobIn(await this.#call("POST /jobs/{id}/answer", { id: idOf(job) }, { name, value }, options));
+  /**
+   * Answer a job, which need not be waiting yet. A repetition is ignored, and has `repeated_answers: 1`.
+   * replace: correct the stored answer `name`, as an operator.
+   */
+  async answer(job: WhichJob, name: string, value: Json, options: { replace?: boolean } & CallOptions = {}): Promise<Job> {
+    const { replace, ...how } = checked("options", options, { ...CALL_RULES, replace: BOOLEAN });
+    return jobIn(await this.#call("POST /jobs/{id}/answer", { id: idOf(job) }, { name, value, replace }, how));
   }
 
-  /** Answer all jobs that match, such as `{ queue, unique_key }`. `matched` is 0 if no job has taken the answer. */
+  /** Answer all jobs that match, such as `{ queue, unique_key }`. `receivers` is 0 if no job will read the answer. */
   async answerWhere(filter: api.FilterBody, name: string, value: Json): Promise<api.FilteredAnswer> {
     check("filter", filter, OBJECT);
     const total: api.FilteredAnswer & { refused: object } = { matched: 0, done: false, refused: {} };
@@ -171,6 +175,7 @@ export class Client<Jobs extends JobTypes<Jobs> = Undeclared> {
         total.refused[code] = (total.refused[code] ?? 0) + jobs;
       total.matched += part.matched;
       if (part.repeated_answers) total.repeated_answers = (total.repeated_answers ?? 0) + part.repeated_answers;
+      if (part.receivers !== undefined) total.receivers = (total.receivers ?? 0) + part.receivers;
       total.done = part.done;
       after = part.after;
     }

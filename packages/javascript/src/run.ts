@@ -13,7 +13,7 @@ import { type Outcome, outcomeOf } from "./outcomes.js";
 import { Reports, waiting } from "./reports.js";
 import { withoutRepeats } from "./settings.js";
 import { Settler } from "./settler.js";
-import { whyUndone } from "./steps.js";
+import { isUndone, whyUndone } from "./steps.js";
 
 const WATCH_MS = 100;
 /** When stopping: time to return the jobs whose handlers did not end. */
@@ -195,8 +195,8 @@ export class Run {
     attempt.beganMs = nowMs;
     if (timeoutSeconds !== undefined) this.#limitTime(attempt, timeoutSeconds);
     const { middleware } = this.#plan;
-    const isUndone = job.cleanup_id !== undefined && this.#plan.handlers.has(job.type);
-    const call = () => (isUndone ? Promise.reject(new Dead(whyUndone(job))) : handler(job, context));
+    const mustNotRun = isUndone(job) && this.#plan.handlers.has(job.type);
+    const call = () => (mustNotRun ? Promise.reject(new Dead(whyUndone(job))) : handler(job, context));
     const act =
       middleware.length === 0 ? call : () => throughMiddleware(middleware, job, context, leavable(attempt, call));
     // With a resource of its own, not even `enterWith` of an `AsyncLocalStorage` reaches another job.

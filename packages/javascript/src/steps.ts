@@ -516,7 +516,7 @@ export class Steps {
 
   /** Refuse a new step or wait if the job has too many, or if its program may have taken another branch. */
   async #checkNew(names: readonly string[]): Promise<void> {
-    if (this.#job.cleanup_id) this.die(whyUndone(this.#job));
+    if (isUndone(this.#job)) this.die(whyUndone(this.#job));
     for (const name of names) this.#names.add(name);
     if (this.#names.size > STEPS_MAX) this.die(`the step ${names[0]} exceeds a job's step limit of ${STEPS_MAX}`);
     // Workers of version 0.5 stored no errors. A new step before theirs may be one whose error was dealt with.
@@ -604,11 +604,19 @@ function backoffSeconds({ maxAttempts = 1, backoff = {}, retryIf }: Retries, err
   return (error instanceof Retry ? error.inSeconds : undefined) ?? usual;
 }
 
-/** The error of a dead letter with a clean-up. Its handler might ship an order that the clean-up refunds. */
+/** Whether a job is a dead letter that has a clean-up, or that its family has given up. */
+export function isUndone(job: Job): boolean {
+  return Boolean(job.cleanup_id ?? (job.dead_letter_source && job.given_up_by));
+}
+
+/** The error of such a dead letter. Its handler might ship an order that is refunded. */
 export function whyUndone(job: Job): string {
+  const why = job.cleanup_id
+    ? `the clean-up job ${job.cleanup_id} undoes its work`
+    : `its ancestor, job ${job.given_up_by}, has given it up`;
   return (
-    `this ${job.type} job cannot run again, because the clean-up job ${job.cleanup_id} undoes its work. To process` +
-    " such dead letters, use a catch-all handler without steps"
+    `this ${job.type} job cannot run again, because ${why}. To process such dead letters, use a catch-all handler` +
+    " without steps"
   );
 }
 

@@ -336,6 +336,17 @@
     - iter_jobs: [{queue: $queue-dead}]
       gives: [{status: DEAD, errors: [{error: {like: out of stock}}, {error: {like: clean-up}}]}]
 
+- name: A dead letter that its family has given up does not run
+  steps:
+    - {send: [PATCH, /queues/$queue-parts, '{"dead_letter_queue": "$queue-dead"}']}
+    - {enqueue: [1, {queue: $queue, type: order}], as: added}
+    - {work: {queues: $queue}, types: {order: [{gather: [parts, [{queue: $queue-parts, type: ship}]]}]}}
+    - {work: {queues: $queue-parts}, types: {ship: [{dead: the carrier is down}]}}
+    - {cancel: [$added]}
+    - {work: {queues: $queue-dead}, types: {ship: [{return: shipped}]}}
+    - iter_jobs: [{queue: $queue-dead}]
+      gives: [{status: DEAD, errors: [{error: {like: carrier}}, {error: {like: given it up}}]}]
+
 - name: A handler for all types can report a dead letter with a clean-up, but can run no step
   steps:
     - {send: [PATCH, /queues/$queue, '{"dead_letter_queue": "$queue-dead"}']}

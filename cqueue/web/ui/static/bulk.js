@@ -4,6 +4,7 @@ import { change, look } from "./api.js";
 import { fill, h } from "./dom.js";
 import { count, many, words } from "./format.js";
 import { bodyOf, STATUSES, statusWords, worded } from "./filter.js";
+import { addCounts, preview, skippedWords } from "./preview.js";
 import { may } from "./session.js";
 import { badge, button, openDialog, toast } from "./widgets.js";
 
@@ -66,15 +67,20 @@ export const applies = (verb, status) => VERBS[verb].statuses.includes(status);
 /** Ask, and apply the action to the jobs with these ids. onDone as below. */
 export function askSelected(verb, ids, onDone) {
   const what = `${words(verb)} ${many(ids.length, "job")}`;
+  const foreseen = preview();
+  if (verb === "redrive") foreseen.show(verb, { ids });
   openDialog({
     title: `${what}?`,
     text: VERBS[verb].text,
+    fields: foreseen.element,
     submit: what,
     kind: verb === "redrive" ? "primary" : "danger",
     dismiss: "Keep",
     onSubmit: async () => {
-      const { results } = await change("POST", `/jobs/${verb}`, verb === "purge" ? { ids, force: true } : { ids });
+      const { results } = await change("POST", `/jobs/${verb}`, verb === "purge" ? { ids, force: true } : { ids, ...(await foreseen.choices()) });
       const refused = results.filter((one) => one.code);
+      const givenUp = results.filter((one) => one.given_up_by);
+      if (givenUp.length) toast(`Job ${givenUp[0].given_up_by} had given up job ${givenUp[0].id}, which now runs again${givenUp.length > 1 ? `; so do ${count(givenUp.length - 1)} more such jobs` : ""}`, "bad");
       toast(`${many(ids.length - refused.length, "job is", "jobs are")} ${VERBS[verb].done}${refused.length ? `; ${count(refused.length)} refused` : ""}`, refused.length ? "bad" : "good");
       onDone();
     },
@@ -86,14 +92,16 @@ export function ask(verb, filter, onDone) {
   const { chosen, done, text } = verbOf(verb, filter);
   const statuses = statusesOf(verb, filter);
   const counts = new Map();
-  const boxes = statuses.map((status) => h("input", { type: "checkbox", value: status, checked: Boolean(filter.status?.length) || chosen.includes(status), onchange: draw }));
+  const boxes = statuses.map((status) => h("input", { type: "checkbox", value: status, checked: Boolean(filter.status?.length) || chosen.includes(status), onchange: choose }));
   const numbers = statuses.map(() => h("span", { class: "hint" }, "…"));
   const choice = h("fieldset", {}, h("legend", {}, "Jobs that are"), boxes.map((box, at) => h("label", { class: "check" }, box, badge(box.value), numbers[at])));
   const state = h("p", { class: "bulk", role: "status" });
+  const foreseen = preview();
   let isRunning = false;
   let isClosed = false;
 
   const checked = () => boxes.filter((box) => box.checked).map((box) => box.value);
+  const request = () => requestOf(verb, bodyOf(filter, isOfDied(verb, filter) ? undefined : checked()));
   /** {jobs, isAll} of the chosen statuses; null: not counted yet. */
   const total = () => {
     const found = checked().map((status) => counts.get(status));
@@ -103,23 +111,25 @@ export function ask(verb, filter, onDone) {
   const dialog = openDialog({
     title: `${words(verb)} jobs?`,
     text: [text, worded(filter) && ` Only jobs ${worded(filter)}.`],
-    fields: [statuses.length > 1 && !isOfDied(verb, filter) && choice, state],
+    fields: [statuses.length > 1 && !isOfDied(verb, filter) && choice, foreseen.element, state],
     submit: words(verb),
     kind: ["cancel", "purge"].includes(verb) ? "danger" : "primary",
     // "Cancel" would name two buttons.
     dismiss: "Keep",
     onSubmit: async () => {
       const { jobs, isAll } = total();
+      const body = { ...request(), ...(await foreseen.choices()) };
       isRunning = true;
       choice.disabled = true;
       dialog.querySelector("form > .actions button").textContent = "Stop";
       const tell = (matched) => fill(state, h("progress", { max: Math.max(jobs, matched, 1), value: matched || false, "aria-label": "Progress" }), ` ${count(matched)} of ${isAll ? "" : "more than "}${many(jobs, "job")}`);
       try {
-        const outcome = await run(verb, bodyOf(filter, isOfDied(verb, filter) ? undefined : checked()), tell, () => isClosed);
-        const left = isAll && outcome.isDone ? jobs - outcome.matched - outcome.needed : 0;
-        const needed = outcome.needed > 0 ? `; ${many(outcome.needed, "child job was", "child jobs were")} skipped (still needed by a parent job)` : "";
+        const outcome = await run(verb, body, tell, () => isClosed);
+        const refused = Object.values(outcome.refused).reduce((sum, one) => sum + one, 0);
+        const left = isAll && outcome.isDone ? jobs - outcome.matched - refused : 0;
+        const skipped = refused > 0 ? `; skipped ${skippedWords(outcome.refused).join(", ")}` : "";
         const rest = outcome.isDone ? (left > 0 ? `; ${many(left, "other job")} changed meanwhile, or cannot be ${done}` : "") : "; stopped before the remaining jobs";
-        toast(`${many(outcome.matched, "job is", "jobs are")} ${done}${needed}${rest}`);
+        toast(`${many(outcome.matched, "job is", "jobs are")} ${done}${skipped}${rest}`);
       } finally {
         isRunning = false;
         onDone();
@@ -143,7 +153,12 @@ export function ask(verb, filter, onDone) {
     fill(state, all ? "" : "Counting…");
   }
 
-  draw();
+  function choose() {
+    draw();
+    if (checked().length > 0) foreseen.show(routeOf(verb), request());
+  }
+
+  choose();
   countEach(filter, statuses, checked(), () => isClosed, (status, found) => {
     counts.set(status, found);
     draw();
@@ -178,20 +193,21 @@ async function counted(query, isStopped) {
   return { jobs, isAll: cursor === null };
 }
 
+const routeOf = (verb) => VERBS[verb].route ?? verb;
+const requestOf = (verb, filter) => ({ filter, ...VERBS[verb].body?.(filter), ...(verb === "purge" && filter.statuses.includes("IN_PROGRESS") && { force: true }) });
+
 /** Send the action until all jobs are done: each request takes a few seconds at most. */
-async function run(verb, filter, tell, isStopped) {
-  const { route = verb, body: more } = VERBS[verb];
-  const body = { filter, ...more?.(filter), ...(verb === "purge" && filter.statuses.includes("IN_PROGRESS") && { force: true }) };
+async function run(verb, body, tell, isStopped) {
+  const refused = {};
   let matched = 0;
-  let needed = 0;
   tell(matched);
   try {
     for (;;) {
-      const answer = await change("POST", `/jobs/${route}`, body, { keyed: false });
+      const answer = await change("POST", `/jobs/${routeOf(verb)}`, body, { keyed: false });
       matched += answer.matched;
-      needed += answer.refused?.needed_by_parent ?? 0;
+      addCounts(refused, answer.refused);
       tell(matched);
-      if (answer.done || isStopped()) return { matched, needed, isDone: answer.done };
+      if (answer.done || isStopped()) return { matched, refused, isDone: answer.done };
       if (answer.after) body.after = answer.after;
     }
   } catch (error) {

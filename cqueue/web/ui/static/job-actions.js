@@ -4,6 +4,7 @@ import { change, curl } from "./api.js";
 import { h } from "./dom.js";
 import { many } from "./format.js";
 import { joined, member } from "./json.js";
+import { preview } from "./preview.js";
 import { go } from "./router.js";
 import { may } from "./session.js";
 import { attempt, button, confirm, copyButton, field, openDialog, toast } from "./widgets.js";
@@ -19,12 +20,15 @@ export function actions(job, why, text, path, refresh) {
   const canRestart = ENDED.includes(job.status) || (isWaiting && job.dead_letter_source) || why.reasons.includes("parent_failed");
   const awaited = job.waiting_for && Object.hasOwn(why.gathers ?? {}, job.waiting_for) ? why.gathers[job.waiting_for] : null;
   const payload = member(text, "payload");
+  const needsDialog = stepsOf(job).length > 0 || job.cleanup_id || job.parent_id;
   return [
     may("POST /jobs/{id}/answer") && job.waiting_for && !awaited && button("Answer…", () => answer(job, path, refresh), { kind: "primary" }),
     may("POST /jobs/{id}/redrive") && awaited?.failed > 0 && !canRestart && button("Redrive failed children", act("Redrive", "redrive", undefined, `The failed children of job ${job.id} are started again`)),
     may("POST /jobs/{id}/update") && job.status === "SCHEDULED" && !job.waiting_for && button("Run now", act("Run", "update", { delay_seconds: 0 }, `Job ${job.id} is no longer delayed`)),
-    may("POST /jobs/{id}/update") && isWaiting && button("Change…", () => edit(job, path, refresh)),
-    may("POST /jobs/{id}/redrive") && canRestart && (stepsOf(job).length > 0 || job.cleanup_id ? button("Redrive…", () => redrive(job, path, refresh), { kind: "primary" }) : button("Redrive", act("Redrive", "redrive", undefined, `Job ${job.id} is started again`), { kind: "primary" })),
+    may("POST /jobs/{id}/update") && isWaiting && button("Change…", () => edit(job, payload, path, refresh)),
+    may("POST /jobs/{id}/redrive") && canRestart && (needsDialog ? button("Redrive…", () => redrive(job, payload, path, refresh), { kind: "primary" }) : button("Redrive", act("Redrive", "redrive", undefined, `Job ${job.id} is started again`), { kind: "primary" })),
+    may("POST /jobs/{id}/redrive") && canRestart && !needsDialog && button("Correct…", () => redrive(job, payload, path, refresh), { title: "redrive the job with another payload" }),
+    may("POST /jobs/{id}/redrive") && (isWaiting || canRestart) && answersOf(job).length > 0 && button("Replace an answer…", () => replaceAnswer(job, path, refresh)),
     may("POST /jobs/{id}/end-lease") && job.status === "IN_PROGRESS" && button("End lease…", () => endLease(job, path, refresh)),
     may("POST /jobs/{id}/cancel") && (isWaiting || job.status === "IN_PROGRESS") && !job.cancel_requested && button("Cancel…", () => cancel(job, path, refresh), { kind: "danger-quiet" }),
     enqueueButton("Enqueue another", optionsOf(job), payload),
@@ -58,22 +62,57 @@ function answer(job, path, refresh) {
   });
 }
 
+const answersOf = (job) => (job.steps ?? []).filter((step) => !step.attempt && !step.timed_out);
+
+/** The form to correct a stored answer, such as one that does not fit the type that the job expects. */
+function replaceAnswer(job, path, refresh) {
+  const name = h("select", {}, answersOf(job).map((step) => h("option", { value: step.name }, step.name)).toReversed());
+  const value = h("textarea", { rows: 3, required: true, spellcheck: "false", class: "code" });
+  openDialog({
+    title: `Replace an answer of job ${job.id}`,
+    text: "A waiting job runs again at once. A failed job also needs a redrive. Steps that have used the old value do not run again.",
+    fields: [field("Stored answer", name), field("Value", value, "any JSON value")],
+    submit: "Replace",
+    onSubmit: async () => {
+      await change("POST", `${path}/answer`, joined({ name: name.value, replace: true }, "value", value.value));
+      toast(`The answer ${name.value} of job ${job.id} is replaced`);
+      refresh();
+    },
+  });
+}
+
 /** The steps of a job and their errors, oldest first. */
 export const stepsOf = (job) => [...(job.steps ?? []), ...(job.step_errors ?? [])].sort((one, other) => Date.parse(one.at) - Date.parse(other.at));
 
 /** A field to choose the step at which a job begins again, the newest first. */
 const firstStep = (job) => h("select", {}, h("option", { value: "" }, "where it stopped"), stepsOf(job).map(({ name }) => h("option", { value: name }, name)).toReversed());
-const FORGETS = "the chosen step and all later steps run again; answers sent for later steps are kept";
+const FORGETS = "the chosen step and all later steps run again";
 
-function redrive(job, path, refresh) {
+/** A field for the payload. `added(body)` is the body of a request, with the payload if that was changed. */
+function payloadField(payload) {
+  const text = h("textarea", { rows: 4, required: true, spellcheck: "false", class: "code" }, payload);
+  return { element: field("Payload", text, "any JSON value"), added: (body) => (text.value === payload ? body : joined(body, "payload", text.value)) };
+}
+
+function redrive(job, payload, path, refresh) {
   const from = firstStep(job);
   const force = h("input", { type: "checkbox" });
+  const corrected = payloadField(payload);
+  const foreseen = preview();
+  const body = () => ({ ...(from.value && { from_step: from.value }), ...(force.checked && { force: true }) });
+  from.onchange = force.onchange = () => foreseen.show("redrive", { ids: [job.id], ...body() }, { asksForHandled: false });
   openDialog({
     title: `Redrive job ${job.id}?`,
-    fields: [field("Continue from", from, FORGETS), job.cleanup_id && h("label", { class: "check" }, force, "Redrive even if the job's clean-up has started, and may have undone completed steps")],
+    text: job.given_up_by ? `Job ${job.given_up_by}, an ancestor of this job, has given it up. Its work may no longer be wanted.` : job.parent_id && `This is a child of job ${job.parent_id}. If that job has continued without it, its work may no longer be wanted.`,
+    fields: [
+      stepsOf(job).length > 0 && field("Continue from", from, FORGETS),
+      foreseen.element,
+      corrected.element,
+      (job.cleanup_id || job.given_up_by) && h("label", { class: "check" }, force, "Redrive even if a clean-up has started, and may have undone completed steps"),
+    ],
     submit: "Redrive",
     onSubmit: async () => {
-      const { skipped_children: skipped } = await change("POST", `${path}/redrive`, { ...(from.value && { from_step: from.value }), ...(force.checked && { force: true }) });
+      const { skipped_children: skipped } = await change("POST", `${path}/redrive`, corrected.added({ ...body(), ...(await foreseen.choices()) }));
       toast(`Job ${job.id} is started again${skipped ? `; skipped ${many(skipped, "failed child job")} whose clean-up has started` : ""}`);
       refresh();
     },
@@ -81,7 +120,7 @@ function redrive(job, path, refresh) {
 }
 
 /** The form to change a waiting job. Only fields that differ are sent, so other clients' changes stay. */
-function edit(job, path, refresh) {
+function edit(job, payload, path, refresh) {
   const tagged = tagLines(job.tags);
   const priority = h("input", { type: "number", value: job.priority, min: 0, max: 1_000, required: true });
   const attempts = h("input", { type: "number", value: job.max_attempts, min: Math.min(job.attempt + 1, 1_000), max: 1_000, required: true });
@@ -89,6 +128,9 @@ function edit(job, path, refresh) {
   const queue = h("input", { value: job.queue, maxlength: 128, required: true, spellcheck: "false" });
   const tags = h("textarea", { rows: 3, spellcheck: "false" }, tagged);
   const from = stepsOf(job).length > 0 && firstStep(job);
+  const corrected = payloadField(payload);
+  const foreseen = preview();
+  if (from) from.onchange = () => foreseen.show("update", { ids: [job.id], changes: from.value ? { from_step: from.value } : { priority: job.priority } });
   openDialog({
     title: `Change job ${job.id}`,
     fields: [
@@ -101,18 +143,21 @@ function edit(job, path, refresh) {
         field("Queue", queue, "change this to move the job"),
       ),
       from && field("Continue from", from, FORGETS),
+      foreseen.element,
+      corrected.element,
       field("Tags", tags, "name:value, one on each line"),
     ],
     submit: "Save",
     onSubmit: async () => {
-      const body = {};
+      const body = await foreseen.choices();
       if (Number(priority.value) !== job.priority) body.priority = Number(priority.value);
       if (Number(attempts.value) !== job.max_attempts) body.max_attempts = Number(attempts.value);
       if (delay.value) body.delay_seconds = Number(delay.value);
       if (queue.value !== job.queue) body.queue = queue.value;
       if (from?.value) body.from_step = from.value;
       if (tags.value !== tagged) body.tags = tagsOf(tags.value);
-      if (Object.keys(body).length) await change("POST", `${path}/update`, body);
+      const sent = corrected.added(body);
+      if (sent !== body || Object.keys(body).length) await change("POST", `${path}/update`, sent);
       toast(`Job ${job.id} is changed`);
       refresh();
     },

@@ -223,6 +223,7 @@ function about(job, changes) {
       job.on_failure && ["Clean-up", ...(job.cleanup_id ? links([job.cleanup_id]).flat(Infinity) : [`${job.on_failure}, if it fails`])],
       job.cleanup_of && ["Cleans up after", ...links([job.cleanup_of]).flat(Infinity)],
       job.parent_id && ["Child of", ...links([job.parent_id]).flat(Infinity)],
+      job.given_up_by && ["Given up by", ...links([job.given_up_by]).flat(Infinity)],
       job.dead_letter_source && ["Moved from", queueLink(job.dead_letter_source)],
       ["Type", jobsLink({ type: job.type }, job.type), job.type === UNTYPED && h("span", { class: "hint" }, " the default type")],
       consumer && [job.consumer ? "Consumer" : "Last consumer", consumerLink(consumer)],

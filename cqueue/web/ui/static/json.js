@@ -25,5 +25,5 @@ export function joined(object, name, text) {
   } catch (error) {
     throw new Error(`the ${name} is not valid JSON: ${error.message}`);
   }
-  return `${JSON.stringify(object).slice(0, -1)},"${name}":${text}}`;
+  return `${JSON.stringify(object).slice(0, -1)}${Object.keys(object).length ? "," : ""}"${name}":${text}}`;
 }

@@ -1,0 +1,167 @@
+"""Shows what an operator's change of jobs would do, and asks for the confirmation and the choices that it needs."""
+
+from __future__ import annotations
+
+import sys
+from collections import Counter
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+import click
+
+from cqueue.cli import output
+from cqueue.cli.job_selection import STATUSES, as_query, in_parts
+from cqueue.client import jobs, queries
+from cqueue.client.models import Swept
+from cqueue.client.request import path
+from cqueue.errors import CqueueError, Refused
+
+if TYPE_CHECKING:
+    from cqueue.client.models import Outcome
+    from cqueue.client.request import Request
+    from cqueue.client.sync_client import Client
+
+SKIPPED: Final = {
+    "asleep": "to change jobs that sleep or wait for an answer, select them by ID or with --waiting-for",
+    "needed_by_parent": "to purge child jobs that their parent job still needs, select them by ID, or purge the parent",
+    "given_up": "child jobs are skipped if an ancestor is cancelled, has expired, has a clean-up, or has replaced them;"
+    " to run such a job anyway, redrive it by ID",
+    "handled": "child jobs are skipped if their parent has continued after their failure; to run them, pass"
+    " --include-handled",
+}
+"""Advice for the jobs that a change leaves alone on purpose, by the code of their refusal. They are no failure."""
+_WAITING: Final = ("SCHEDULED", "BLOCKED", "QUEUED")
+_DEFAULTS: Final[dict[str, dict[str, Any]]] = {
+    "update": {"status": _WAITING},
+    "cancel": {"status": (*_WAITING, "IN_PROGRESS")},
+    "redrive": {"died": True},
+    "purge": {"status": [status for status in STATUSES if status != "IN_PROGRESS"]},
+}
+"""For each command: the query for the jobs that it affects if no `--status` is given. Used to count those jobs."""
+
+
+class Change(NamedTuple):
+    """A change, such as a redrive, of the jobs with these `ids`, or of the jobs that match the filter `which`.
+
+    fields: the fields of the request for one job.
+    skip_handled, drop_answers: the operator's choices; None if the operator has not chosen.
+    """
+
+    verb: str
+    ids: Sequence[int]
+    which: dict[str, Any]
+    fields: dict[str, Any]
+    skip_handled: bool | None = None
+    drop_answers: bool | None = None
+
+    @property
+    def restarts_jobs(self) -> bool:
+        """Whether the change can let failed jobs run again: it is a redrive, or a move, as of dead letters."""
+        return self.verb == "redrive" or "queue" in self.fields
+
+    def fields_of_one(self) -> dict[str, Any]:
+        """The fields of a request for one job."""
+        return self.fields | ({"drop_answers": True} if self.drop_answers else {})
+
+    def by_ids(self, ids: Sequence[int], **options: bool) -> Request[list[Outcome]]:
+        """The request for some of the ids."""
+        return jobs.by_ids(ids, self.verb, None, **self._fields_of_many(), **options)
+
+    def by_filter(self, **options: bool) -> Request[Swept]:
+        """The request for the jobs that match the filter."""
+        return jobs.sweep(path("jobs", self.verb), {"filter": self.which, **self._fields_of_many(), **options})
+
+    def _fields_of_many(self) -> dict[str, Any]:
+        fields = {"changes": self.fields_of_one()} if self.verb == "update" else self.fields_of_one()
+        return fields | ({"skip_handled": True} if self.skip_handled else {})
+
+
+def preview(client: Client, change: Change) -> Swept:
+    """Ask a node what a change would do."""
+    if change.which:
+        return client.run(change.by_filter(dry_run=True))
+    found = [each for part in in_parts(change.ids) for each in client.run(change.by_ids(part, dry_run=True))]
+    refused = Counter([each.code for each in found if each.code])
+    kept = Counter([name for each in found for name in each.kept_answers])
+    return Swept(len(found) - refused.total(), done=True, refused=dict(refused), kept_answers=dict(kept))
+
+
+def print_preview(found: Swept) -> None:
+    """Print what a change would do besides changing its jobs, and which jobs it would skip."""
+    counts = {
+        "descendants that would be cancelled as well": found.cancelled_descendants,
+        "dependents that would be cancelled as well": found.cancelled_dependents,
+        "clean-ups that would start": found.started_cleanups,
+    }
+    for text, number in counts.items():
+        if number:
+            output.words(f"{text}: {number:,}")
+    if found.kept_answers:
+        output.words(f"answers that would be kept: {output.shown(', '.join(found.kept_answers))}")
+    print_refused(found, "would be refused")
+
+
+def print_refused(found: Swept, verb: str = "refused") -> None:
+    """Print how many jobs are refused for each reason, and the advice for those that are skipped on purpose."""
+    if found.refused:
+        output.words(", ".join(f"{number:,} {verb}: {code}" for code, number in found.refused.items()))
+    for code in sorted(found.refused.keys() & SKIPPED.keys()):
+        output.words(SKIPPED[code])
+
+
+def confirm(client: Client, change: Change) -> Change:
+    """Ask the operator to confirm a change, unless it names a single id. Returns the change with the choices made."""
+    found = None
+    if change.which or (sys.stdin.isatty() and (change.restarts_jobs or "from_step" in change.fields)):
+        try:
+            change, found = _choose(client, change)
+        except CqueueError as error:
+            if error.code not in {"invalid_field", "not_upgraded"}:  # Nodes of older versions do not know dry runs.
+                raise
+    if change.which:
+        fits = ", ".join(f"{name} {output.shown(value)}" for name, value in change.which.items())
+        number = _count(client, change) if found is None else found.matched
+        if found is not None:
+            print_preview(found)
+        if not number and not (found and found.refused):
+            output.words(f"nothing to {change.verb}: no job matches {fits}")
+        output.sure(f"{change.verb} {number:,} job{'s' * (number != 1)} with {fits}?", yes=False)
+    elif len(change.ids) > 1:
+        output.sure(f"{change.verb} {len(change.ids):,} jobs?", yes=False)
+    return change
+
+
+def _choose(client: Client, change: Change) -> tuple[Change, Swept]:
+    """At a terminal, let the operator decide on handled children and on later answers, if the change affects any."""
+    may_ask = sys.stdin.isatty()
+    asks_for_handled = may_ask and change.restarts_jobs and change.skip_handled is None
+    found = preview(client, change._replace(skip_handled=True) if asks_for_handled else change)
+    if asks_for_handled and (handled := found.refused.get("handled")):
+        output.words(f"child jobs whose parent has continued after their failure, perhaps with a refund: {handled:,}")
+        change = change._replace(skip_handled=_ask("skip or include these jobs?", "skip", "include") == "skip")
+        found = found if change.skip_handled else preview(client, change)
+    if may_ask and change.drop_answers is None and found.kept_answers:
+        output.words(f"answers that were sent after that step: {output.shown(', '.join(found.kept_answers))}")
+        output.words(
+            "a kept answer still counts if the repeated steps give other results; a dropped one is awaited anew"
+        )
+        change = change._replace(drop_answers=_ask("keep or drop these answers?", "keep", "drop") == "drop")
+        found = preview(client, change) if change.drop_answers else found
+    return change, found
+
+
+def _ask(question: str, *choices: str) -> str:
+    return str(click.prompt(question, type=click.Choice(choices), err=True))
+
+
+def _count(client: Client, change: Change) -> int:
+    """Count the jobs that match the filter of a change, at a node that knows no dry runs."""
+    wanted = as_query(change.which)
+    default = {} if "statuses" in change.which or "force" in change.fields else _DEFAULTS[change.verb]
+    try:
+        return client.run(queries.count_jobs(**default, **wanted))
+    except Refused as error:
+        if "died" not in default or error.code != "invalid_field":
+            raise
+        # Nodes of older versions do not know `died`, and redrive only DEAD jobs.
+        return client.run(queries.count_jobs(status="DEAD", **wanted))

@@ -1,0 +1,145 @@
+"""Applies an action, such as a cancel, to all jobs that match a filter, or finds out what it would do (a dry run)."""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from typing import Final
+
+import msgspec
+from msgspec import UNSET, structs
+
+from cqueue.client.models import add_counts
+from cqueue.core.types import constants
+from cqueue.core.types.jobs import REDRIVABLE
+from cqueue.core.types.operations import AnswerStep, ById
+from cqueue.core.types.queries import ListJobs, Preview
+from cqueue.core.types.results import Done, Outcome, Previewed, Refusal
+from cqueue.errors import Refused, Unavailable
+from cqueue.web.auth.principal import AUDIT_FIELDS, principal_of
+from cqueue.web.http import Environ
+from cqueue.web.http.problems import KINDS, Problem
+from cqueue.web.http.response import Answer
+from cqueue.web.replica.client import STALE, ReplicaClient
+from cqueue.web.schemas import outcomes, parameters
+from cqueue.web.schemas.filters import Filter, FilteredAnswer
+from cqueue.web.schemas.parameters import QueryParameters
+
+GONE: Final = frozenset(("gone", "not_found", "not_dead"))
+"""Error codes that only mean that a job no longer matches a filter, and so are not reported as refusals.
+
+The job was deleted, moved or redriven meanwhile, or it waits for jobs that are still running.
+"""
+TIME_S_MAX: Final = 5
+"""Time limit of one request with a filter, in seconds; then it answers with `"done": false`."""
+SEARCH_S_MAX: Final = 10
+"""Time limit of a request with a filter that has changed no job yet, in seconds.
+
+It is longer than `TIME_S_MAX` so that each request makes progress, even if its repetition searches from the start.
+"""
+
+
+def _text_of(query: ListJobs) -> str:
+    """The conditions of a filter as JSON, for the audit log."""
+    defaults = structs.asdict(ListJobs())
+    given = {name: value for name, value in structs.asdict(query).items() if value != defaults[name]}
+    return msgspec.json.encode(given).decode()
+
+
+def settle_matching(replica: ReplicaClient, environ: Environ, wanted: Filter) -> Answer:
+    """Apply an action to all jobs that match a filter, until all are done or the time limit is reached.
+
+    The log only has operations on ids, to bound the time that each entry takes. So matching jobs are looked up page by
+    page, and each page's ids become one operation. It stops at the newest job that existed at the start: a queue that
+    keeps filling does not keep it running forever.
+
+    Raises:
+        Problem, CqueueError: nothing was done at all, or (504) an outcome is unknown.
+    """
+    audited = environ[AUDIT_FIELDS] = {"filter": _text_of(wanted.jobs), "jobs": 0}
+    audited |= {"dry_run": True} if wanted.is_dry_run else {}
+    if parameters.KEY in environ:
+        raise Refused(
+            "the header Idempotency-Key cannot be combined with a filter: omit the header. Such a request is safe to "
+            "repeat without a key"
+        )
+    if replica.router is not None:
+        replica.router.check_filter(environ, wanted.jobs.queue or wanted.jobs.dead_letter_source)
+    # A queue that the caller may not use is refused even if no job matches.
+    principal_of(environ).scope_operation(wanted.operation([]))
+    query = structs.replace(wanted.jobs, count=constants.PAGE_JOBS_MAX, show="ids")
+    total = FilteredAnswer(0, done=False, receivers=0 if isinstance(wanted.operation([]), AnswerStep) else UNSET)
+    dry_run, index, after = _DryRun(), 0, query.after or None
+    try:
+        until_s = time.monotonic() + TIME_S_MAX
+        for page, page_index in replica.pages(environ, query, QueryParameters(), SEARCH_S_MAX):
+            index = page_index
+            if page.jobs:
+                operation = wanted.operation([job.id for job in page.jobs])
+                if wanted.is_dry_run:
+                    found = dry_run.add(replica, environ, operation)
+                else:
+                    settled, index = replica.operate(environ, outcomes.decode, operation)
+                    found = settled.outcomes
+                total = add_counts(total, _counts_of(operation, found))
+                audited["jobs"] = total.matched
+            after = page.next
+            total.done = after is None
+            if total.done or (total.matched and time.monotonic() >= until_s):
+                break
+    except (Problem, Unavailable) as error:
+        # The error applies to this page only; earlier pages were changed.
+        if not total.matched or (isinstance(error, Problem) and KINDS[error.code].retry_after_s is None):
+            raise
+    total.after = UNSET if after is None or not wanted.resumes else after
+    return Answer(200, msgspec.json.encode(add_counts(total, dry_run.other_jobs())), index)
+
+
+def _counts_of(operation: ById, found: list[Outcome]) -> FilteredAnswer:
+    done = [outcome for outcome in found if isinstance(outcome, Done)]
+    return FilteredAnswer(
+        len(done),
+        done=False,
+        refused=Counter([each.code for each in found if isinstance(each, Refusal) and each.code not in GONE]),
+        cancelled_dependents=sum([outcome.dependents for outcome in done]),
+        skipped_children=sum([outcome.skipped for outcome in done]),
+        repeated_answers=sum([outcome.repeated for outcome in done]),
+        kept_answers=Counter([name for outcome in done for name in outcome.kept_answers]),
+        receivers=sum(map(_is_receiver, done)) if isinstance(operation, AnswerStep) else UNSET,
+    )
+
+
+def _is_receiver(outcome: Done) -> bool:
+    # Below feature level 9, an outcome does not say `is_unread`.
+    return not (outcome.is_unread or outcome.status in REDRIVABLE or outcome.cancel_requested)
+
+
+class _DryRun:
+    """Previews an action page by page. Several pages can affect the same job, so their effects are kept as ids."""
+
+    def __init__(self) -> None:
+        self._matched: set[int] = set()
+        self._pages: list[Previewed] = []
+
+    def add(self, replica: ReplicaClient, environ: Environ, operation: ById) -> list[Outcome]:
+        """Return the outcomes that the operation on one more page would have."""
+        revived = frozenset([job_id for page in self._pages for job_id in page.revived])
+        page: Previewed
+        page, _ = replica.query(environ, outcomes.decode_previewed, Preview(operation, revived), STALE)
+        self._pages.append(structs.replace(page, outcomes=[]))
+        self._matched.update(
+            [each for each, end in zip(operation.ids, page.outcomes, strict=True) if type(end) is Done]
+        )
+        return page.outcomes
+
+    def other_jobs(self) -> FilteredAnswer:
+        """Count the jobs that would be cancelled along with the matched jobs, and the clean-ups that would start."""
+        descendants = {job_id for page in self._pages for job_id in page.descendants} - self._matched
+        dependents = {job_id for page in self._pages for job_id in page.dependents} - self._matched - descendants
+        return FilteredAnswer(
+            0,
+            done=False,
+            cancelled_dependents=len(dependents),
+            cancelled_descendants=len(descendants),
+            started_cleanups=len({job_id for page in self._pages for job_id in page.with_cleanups}),
+        )

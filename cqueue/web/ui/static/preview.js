@@ -1,0 +1,96 @@
+/** Shows what a change of jobs would do (a dry run), and asks for the choices that only a person can make. */
+
+import { change } from "./api.js";
+import { fill, h } from "./dom.js";
+import { count, many } from "./format.js";
+import { field } from "./widgets.js";
+
+const PREVIEW_MS = 5_000;
+const OTHER_JOBS = {
+  cancelled_descendants: (jobs) => `${many(jobs, "descendant")} will be cancelled as well.`,
+  cancelled_dependents: (jobs) => `${many(jobs, "dependent job")} will be cancelled as well.`,
+  started_cleanups: (jobs) => `${many(jobs, "clean-up")} will start.`,
+};
+const REASONS = {
+  given_up: "given up by an ancestor, for example a cancelled one",
+  handled: "the parent has continued after the failure",
+  needed_by_parent: "still needed by a parent job",
+  cleanup_begun: "a clean-up has started",
+};
+
+/** Add the counts in `part` to those in `total`. Both are objects such as `refused` in a response. */
+export function addCounts(total, part = {}) {
+  for (const [name, jobs] of Object.entries(part)) total[name] = (total[name] ?? 0) + jobs;
+}
+
+/** "2 jobs (a clean-up has started)" for each code in `refused`. */
+export const skippedWords = (refused) => Object.entries(refused).map(([code, jobs]) => `${many(jobs, "job")} (${REASONS[code] ?? code})`);
+
+/** A field without a default, which is hidden until `offer(true)`. options: {value: text}. */
+function choice(name, options, hint) {
+  const select = h("select", {}, h("option", { value: "" }, "choose…"), Object.entries(options).map(([value, text]) => h("option", { value }, text)));
+  const element = h("div", {});
+  const offer = (isOffered) => {
+    select.required = isOffered;
+    element.replaceChildren(...(isOffered ? [field(name, select, hint)] : []));
+  };
+  return { element, select, offer };
+}
+
+/** The counts of a dry run. isAll: false if the time ran out. */
+async function dryRun(route, body) {
+  const total = { refused: {}, others: {}, answers: new Set(), isAll: false };
+  const begunMs = performance.now();
+  for (let after; !total.isAll && performance.now() - begunMs < PREVIEW_MS; ) {
+    const part = await change("POST", `/jobs/${route}`, { ...body, after, dry_run: true }, { keyed: false });
+    addCounts(total.refused, part.refused);
+    for (const name of Object.keys(OTHER_JOBS)) addCounts(total.others, { [name]: part[name] ?? 0 });
+    for (const { code, kept_answers: names = [] } of part.results ?? []) {
+      if (code) addCounts(total.refused, { [code]: 1 });
+      for (const name of names) total.answers.add(name);
+    }
+    total.isAll = part.done ?? true;
+    after = part.after;
+  }
+  return total;
+}
+
+/**
+ * The part of a dialog that shows a dry run. Call `show(route, body)` whenever the request changes. `await choices()`
+ * gives the further fields of the request, or throws if the operator has yet to choose.
+ */
+export function preview() {
+  const lines = h("div", { class: "hint", "aria-live": "polite" });
+  const handled = choice("Handled child jobs", { skip: "skip them", include: "run them again" }, "their parent has continued after their failure, perhaps with a refund");
+  const answers = choice("Later answers", { keep: "keep them", drop: "drop them, and wait for new answers" }, "a kept answer still counts if the repeated steps give other results");
+  let newest = null;
+
+  async function show(route, body, { asksForHandled = true } = {}) {
+    const restarts = asksForHandled && (route === "redrive" || Boolean(body.changes?.queue));
+    // Nodes of older versions know no dry runs. The action itself reports any other error.
+    const asked = (newest = dryRun(route, { ...body, ...(restarts && { skip_handled: true }) }).catch((error) => (error.code === "invalid_field" ? null : { refused: {}, others: {}, answers: new Set(), isAll: false })));
+    const found = await asked;
+    if (asked !== newest || !found) return;
+    const { handled: handledJobs, ...refused } = found.refused;
+    const others = Object.entries(found.others).filter(([, jobs]) => jobs > 0);
+    const texts = [
+      ...others.map(([name, jobs]) => OTHER_JOBS[name](jobs)),
+      ...skippedWords(refused).map((text) => `Will be skipped: ${text}.`),
+      handledJobs > 0 && `Child jobs whose failure was handled: ${count(handledJobs)}.`,
+      found.answers.size > 0 && `Answers that were sent after that step: ${[...found.answers].join(", ")}.`,
+      !found.isAll && "This preview is incomplete.",
+    ];
+    fill(lines, texts.filter(Boolean).map((text) => h("p", {}, text)));
+    handled.offer(restarts && (handledJobs > 0 || !found.isAll));
+    answers.offer(found.answers.size > 0 || (!found.isAll && Boolean((body.changes ?? body).from_step)));
+  }
+
+  async function choices() {
+    await newest;
+    if ([handled, answers].some(({ select }) => select.required && !select.value)) throw new Error("make the choice above first");
+    const has = ({ select }, value) => select.required && select.value === value;
+    return { ...(has(handled, "skip") && { skip_handled: true }), ...(has(answers, "drop") && { drop_answers: true }) };
+  }
+
+  return { element: [lines, handled.element, answers.element], show, choices };
+}

@@ -1,0 +1,162 @@
+"""The commands and requests with which an operator repairs jobs: dry runs, choices, corrections and warnings."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from cqueue import Refused
+from cqueue.cli import confirmation, output
+from cqueue.cli.command import Exit
+from cqueue.core.types import constants
+from cqueue.testing import LocalQueue
+from tests.cli.running import at
+
+
+@pytest.fixture
+def terminal(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let the commands take their input for a terminal."""
+
+    class System:
+        stdin = SimpleNamespace(isatty=lambda: True)
+
+        def __getattr__(self, name: str) -> Any:
+            return getattr(sys, name)
+
+    for module in (confirmation, output):
+        monkeypatch.setattr(module, "sys", System())
+
+
+def given_orders(q: LocalQueue) -> None:
+    """Three orders have a dead child each. Order 1 is cancelled, 3 has concluded, and 5 has yet to see child 6."""
+    for _ in range(3):
+        q.enqueue(type="order", queue="orders", priority=500 - q.stats().total)
+        q.release(q.dequeue(queue="orders"), enqueue=[{"type": "ship"}], children="parts")
+        q.fail(q.dequeue(), retryable=False)
+    q.cancel(1)
+    q.update(3, priority=0)
+    q.conclude(q.dequeue(queue="orders"))
+
+
+def given_an_approved_quote(q: LocalQueue) -> None:
+    q.enqueue()
+    q.progress(job := q.dequeue(), steps={"quote": 100})
+    q.release(job, wait_for="approval")
+    q.answer(1, "approval", True)
+
+
+def statuses(q: LocalQueue, *ids: int) -> list[str]:
+    return [q.get(job_id).status for job_id in ids]
+
+
+@pytest.mark.parametrize(
+    ("words", "typed", "handled"),
+    [
+        (["--yes"], None, "QUEUED"),
+        (["--yes", "--skip-handled"], None, "DEAD"),
+        (["--include-handled"], "y\n", "QUEUED"),
+        ([], "\nskip\ny\n", "DEAD"),
+        ([], "include\ny\n", "QUEUED"),
+    ],
+    ids=["program", "skips", "includes", "asked and skips", "asked and includes"],
+)
+@pytest.mark.usefixtures("terminal")
+def test_a_redrive_by_filter_skips_given_up_children_and_lets_the_operator_decide_on_handled_ones(
+    q: LocalQueue, words: list[str], typed: str | None, handled: str, wording
+) -> None:
+    given_orders(q)
+    said = at(q, "redrive", "--queue", "default", *words, stdin=typed)
+    assert (said.exit_code, statuses(q, 2, 4, 6)) == (0, ["DEAD", handled, "QUEUED"])
+    assert said.stderr == wording
+
+
+def test_the_redrive_of_a_queue_and_by_ids_can_skip_handled_children(q: LocalQueue) -> None:
+    given_orders(q)
+    assert at(q, "redrive", 4, "--skip-handled").rows == [["4", "handled"]]
+    assert q.redrive_queue("default", skip_handled=True).refused == {"given_up": 1, "handled": 1}
+
+
+def test_a_redrive_by_id_names_the_ancestor_and_takes_a_payload(q: LocalQueue, wording) -> None:
+    given_orders(q)
+    assert at(q, "redrive", 2, "--payload", "false").stderr == wording
+    assert (q.get(2).status, q.get(2).payload, q.get(2).given_up_by) == ("QUEUED", False, 1)
+
+
+@pytest.mark.parametrize("verb", ["redrive", "update"])
+@pytest.mark.parametrize(
+    ("words", "typed", "is_kept"),
+    [(["--yes"], None, True), (["--drop-answers"], None, False), ([], "keep\n", True), ([], "drop\n", False)],
+    ids=["program", "drops", "asked and keeps", "asked and drops"],
+)
+@pytest.mark.usefixtures("terminal")
+def test_a_rewind_names_the_answers_that_it_keeps(
+    q: LocalQueue, verb: str, words: list[str], typed: str | None, wording, *, is_kept: bool
+) -> None:
+    given_an_approved_quote(q)
+    said = at(q, verb, 1, "--from-step", "quote", *words, stdin=typed)
+    assert said.stdout + said.stderr == wording
+    assert [step.name for step in q.get(1).steps] == ["approval"] * is_kept
+
+
+def test_a_dry_run_counts_each_affected_job_once_and_changes_nothing(
+    q: LocalQueue, monkeypatch: pytest.MonkeyPatch, wording
+) -> None:
+    """Even if the jobs are on several pages, and a child matches the filter itself."""
+    monkeypatch.setattr(constants, "PAGE_JOBS_MAX", 1)
+    q.enqueue(type="order", on_failure="undo")
+    q.release(q.dequeue(), enqueue=[{"type": "order", "on_failure": "undo"}, {"type": "ship"}], children="parts")
+    q.enqueue(type="mail", depends_on=[1, 2])
+    found = q.cancel_where(type="order", dry_run=True)
+    assert (found.matched, found.cancelled_descendants, found.cancelled_dependents, found.started_cleanups) == (
+        2,
+        1,
+        1,
+        2,
+    )
+    assert at(q, "cancel", "--type", "order", "--dry-run").stderr == wording
+    assert q.purge_where(type="mail", dry_run=True).matched == 1
+    assert q.answer_where("paid", 1, type="mail", dry_run=True).receivers == 1
+    assert (statuses(q, 1, 2, 3, 4), q.get(4).steps) == (["SCHEDULED", "QUEUED", "QUEUED", "BLOCKED"], ())
+
+
+def test_the_sender_of_an_answer_learns_that_no_job_will_read_it(q: LocalQueue, wording) -> None:
+    q.enqueue(unique_key="order-1")
+    q.cancel(1)
+    answered = q.answer_where("paid", 1, queue="default", unique_key="order-1")
+    assert (answered.matched, answered.receivers) == (1, 0)
+    by_id, by_key = (at(q, "answer", *which, "paid", 1, "--json") for which in ([1], ["--unique-key", "order-1"]))
+    assert by_id.stderr == by_key.stderr == wording
+    q.redrive(1)
+    q.conclude(q.dequeue())
+    assert q.answer_where("paid", 1, queue="default", unique_key="order-1").receivers == 1
+
+
+def test_an_answer_can_be_replaced(q: LocalQueue) -> None:
+    given_an_approved_quote(q)
+    assert at(q, "answer", 1, "approval", "false", "--replace").exit_code == 0
+    assert q.get(1).steps[-1].value is False
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        ("redrive", "--queue", "default", "--payload", "1", "--yes"),
+        ("redrive", "1", "--keep-answers"),
+        ("answer", "--unique-key", "k", "paid", "1", "--replace"),
+    ],
+)
+def test_options_that_do_not_go_together_are_wrong_usage(q: LocalQueue, words: tuple[str, ...]) -> None:
+    assert at(q, *words).exit_code == Exit.USAGE
+
+
+@pytest.mark.parametrize(
+    "call", [lambda q: q.redrive(1, drop_answers=True), lambda q: q.update(1, priority=1, drop_answers=True)]
+)
+def test_answers_can_be_dropped_only_by_a_rewind(q: LocalQueue, call: Callable[[LocalQueue], Any]) -> None:
+    with pytest.raises(Refused) as raised:
+        call(q)
+    assert raised.value.code == "invalid_field"
