@@ -18,8 +18,8 @@ from cqueue.core.types.jobs import BACKOFF_DEFAULT, FINISHED, STATUSES, TRANSITI
 from cqueue.web.auth import authenticator
 from cqueue.web.http import connection, request_body
 from cqueue.web.http.problems import KINDS
+from cqueue.web.routes import by_filter, route_spec
 from cqueue.web.routes import cluster as backup
-from cqueue.web.routes import jobs, route_spec
 from cqueue.web.routes.job_queries import LIST_TIME_S_MAX
 from cqueue.web.schemas import (
     dequeue,
@@ -139,6 +139,8 @@ SHAPES: Final[dict[tuple[str, str, str], Any]] = {
     ("reference/api/jobs.md", "put-jobsenqueue", "field"): enqueue.EnqueueBody,
     ("reference/api/jobs.md", "post-jobsdequeue", "field"): dequeue.DequeueBody,
     ("reference/api/jobs.md", "backoff", "field"): fields.BackoffBody,
+    ("reference/api/jobs.md", "cancel-redrive-purge", "field of `redrive`"): settle.RedriveBody,
+    ("reference/api/queues.md", "delete-pause-purge", "field of `redrive`"): filters.RedriveQueueBody,
     ("reference/api/jobs.md", "cancel-redrive-purge", "field of `purge`"): settle.PurgeBody,
     ("reference/api/jobs.md", "attributes", "field of an attribute"): attributes.Attribute,
     ("reference/api/jobs.md", "many-jobs", "field"): settle.ManyOrFilterBody,
@@ -431,7 +433,7 @@ LIMITS_OF_HTTP: Final[list[Fact]] = [
     ("reference/protocol.md#waiting", "`wait`", fields.WAIT_S_MAX),
     ("reference/protocol.md#lists", "`limit`", parameters.LIMIT_DEFAULT),
     ("reference/protocol.md#lists", "a second" if LIST_TIME_S_MAX == 1 else LIST_TIME_S_MAX),
-    ("reference/protocol.md#filters", '`"done":false`', jobs.TIME_S_MAX),
+    ("reference/protocol.md#filters", '`"done":false`', by_filter.TIME_S_MAX),
     ("reference/protocol.md#from-a-browser", admission.PREFLIGHT_S),
     (SETTINGS, "`max_depth`", settings.COUNT_MAX),
     (SETTINGS, "`rate_per_second`", 0.001, settings.RATE_MAX),
