@@ -10,10 +10,20 @@ export interface AddBody {
   wait?: number;
 }
 
+/** An answer: a `value` that the job stores as its step `name`. With `replace`, it corrects a stored answer. */
+export interface AnswerBody {
+  /** the name of a step */
+  name: string;
+  /** any JSON value */
+  value: Json;
+  replace?: boolean;
+}
+
 /**
  * An answer to send to jobs: a `value` that each job stores as its step `name`, and may be waiting for.
  *
  * Choose the jobs by `ids`, by `queue` and `unique_key`, or by `filter`. With `after`, only higher ids match.
+ * With `dry_run`, nothing is stored, and the response says what the request would do.
  */
 export interface AnswerManyBody {
   /** the name of a step */
@@ -28,6 +38,7 @@ export interface AnswerManyBody {
   filter?: FilterBody;
   /** a job's id */
   after?: number;
+  dry_run?: boolean;
 }
 
 /**
@@ -157,6 +168,7 @@ export interface ChangeAnswer {
  * expires_in_seconds: 0 means that the job never expires.
  * queue: the queue to move the job to.
  * from_step: the job forgets this stored step, all later steps except answers sent to the job, and its waits.
+ * drop_answers: with `from_step`, the job forgets the later answers, too.
  */
 export interface ChangesBody {
   /** the priority; 0 is delivered first */
@@ -176,6 +188,7 @@ export interface ChangesBody {
   lease_seconds?: number | null;
   /** the name of a step */
   from_step?: string;
+  drop_answers?: boolean;
 }
 
 /**
@@ -760,6 +773,10 @@ export interface FilterBody {
  * cancelled_dependents: how many other jobs were cancelled because they depend on the changed jobs.
  * skipped_children: how many failed children were not redriven with their parent, because their clean-up started.
  * repeated_answers: how many answers were ignored, because the job already had the same answer.
+ * kept_answers: with `from_step`, how many jobs keep a later answer, by the name of the answer.
+ * receivers: for an answer, how many jobs will read it, or have concluded with it.
+ * cancelled_descendants: in a dry run, how many children and grandchildren would be cancelled.
+ * started_cleanups: in a dry run, how many clean-ups would be added.
  */
 export interface FilteredAnswer {
   /** a count */
@@ -774,6 +791,13 @@ export interface FilteredAnswer {
   skipped_children?: number;
   /** a count */
   repeated_answers?: number;
+  kept_answers?: Record<string, number>;
+  /** a count */
+  receivers?: number;
+  /** a count */
+  cancelled_descendants?: number;
+  /** a count */
+  started_cleanups?: number;
 }
 
 /**
@@ -893,6 +917,9 @@ export interface JobAnswer {
   skipped_children?: number;
   /** a count */
   repeated_answers?: number;
+  /** a job's id */
+  given_up_by?: number;
+  kept_answers?: string[];
 }
 
 /** The jobs delivered. */
@@ -1066,13 +1093,18 @@ export interface NothingBodyOfMany {
   id: number;
 }
 
-/** The jobs to act on: one of `ids`, `jobs` and `filter`. With `after`, the filter matches only higher ids. */
+/**
+ * The jobs to act on: one of `ids`, `jobs` and `filter`. With `after`, the filter matches only higher ids.
+ *
+ * dry_run: change nothing, and respond with what the request would do.
+ */
 export interface NothingManyBody {
   ids?: number[];
   jobs?: NothingBodyOfMany[];
   filter?: FilterBody;
   /** a job's id */
   after?: number;
+  dry_run?: boolean;
 }
 
 /**
@@ -1255,13 +1287,14 @@ export interface PurgeBody {
   force?: boolean;
 }
 
-/** Ids, jobs, or a filter. `force` deletes a job even if its clean-up needs it or a consumer holds it. The consumer then gets `gone`. */
+/** Ids, jobs, or a filter. With `dry_run`, nothing is changed. `force` deletes a job even if its clean-up needs it or a consumer holds it. The consumer then gets `gone`. */
 export interface PurgeManyBody {
   ids?: number[];
   jobs?: NothingBodyOfMany[];
   filter?: FilterBody;
   /** a job's id */
   after?: number;
+  dry_run?: boolean;
   force?: boolean;
 }
 
@@ -1433,18 +1466,26 @@ export interface QuotasAnswer {
 /**
  * With `from_step`, the job forgets that stored step and all later steps, except answers sent to the job.
  *
- * `force` starts a job again even if its clean-up has started. It cannot be combined with a filter.
+ * drop_answers: with `from_step`, the job forgets the later answers, too.
+ * force: start a job again even if its clean-up has started.
+ * payload: a corrected payload. Neither `force` nor `payload` can be combined with a filter.
  */
 export interface RedriveBody {
   /** the name of a step */
   from_step?: string;
+  drop_answers?: boolean;
   force?: boolean;
+  /** any JSON value */
+  payload?: Json;
 }
 
 /**
- * Ids, jobs, or a filter. With `from_step`, the job forgets that stored step and all later steps, except answers sent to the job.
+ * Ids, jobs, or a filter. With `dry_run`, nothing is changed. With `from_step`, the job forgets that stored step and all later steps, except answers sent to the job.
  *
- * `force` starts a job again even if its clean-up has started. It cannot be combined with a filter.
+ * drop_answers: with `from_step`, the job forgets the later answers, too.
+ * force: start a job again even if its clean-up has started.
+ * payload: a corrected payload. Neither `force` nor `payload` can be combined with a filter.
+ * skip_handled: skip the child jobs whose parent has continued after their failure.
  */
 export interface RedriveManyBody {
   ids?: number[];
@@ -1452,9 +1493,19 @@ export interface RedriveManyBody {
   filter?: FilterBody;
   /** a job's id */
   after?: number;
+  dry_run?: boolean;
   /** the name of a step */
   from_step?: string;
+  drop_answers?: boolean;
   force?: boolean;
+  /** any JSON value */
+  payload?: Json;
+  skip_handled?: boolean;
+}
+
+/** `skip_handled` skips the child jobs whose parent has continued after their failure. */
+export interface RedriveQueueBody {
+  skip_handled?: boolean;
 }
 
 /**
@@ -1547,6 +1598,9 @@ export interface ResultAnswer {
   skipped_children?: number;
   /** a count */
   repeated_answers?: number;
+  /** a job's id */
+  given_up_by?: number;
+  kept_answers?: string[];
 }
 
 /** The outcome for each job, in request order, and the next job to work on (a list if `next` had a `count`). */
@@ -1960,13 +2014,20 @@ export interface TransferBody {
   to?: string | null;
 }
 
-/** Changes to many jobs, chosen by `ids` or by `filter`. With `after`, the filter matches only higher ids. */
+/**
+ * Changes to many jobs, chosen by `ids` or by `filter`. With `after`, the filter matches only higher ids.
+ *
+ * skip_handled: do not move dead letters whose parent has continued after their failure.
+ * dry_run: change nothing, and respond with what the request would do.
+ */
 export interface UpdateManyBody {
   changes: ChangesBody;
   ids?: number[];
   filter?: FilterBody;
   /** a job's id */
   after?: number;
+  skip_handled?: boolean;
+  dry_run?: boolean;
 }
 
 /**
@@ -2182,7 +2243,7 @@ export interface Routes {
   /** Sends an answer to a job. The answer is stored as a step, even if the job is not waiting for it yet. */
   "POST /jobs/{id}/answer": {
     parameters: { id: number; };
-    body: StepBody;
+    body: AnswerBody;
     answer: JobAnswer | ResultAnswer;
   };
   /** Cancels a job, or asks its consumer to stop. */
@@ -2476,7 +2537,7 @@ export interface Routes {
   /** Retries all dead jobs of a queue, including those that were moved to its dead-letter queue. */
   "POST /queues/{name}/redrive": {
     parameters: { name: string; };
-    body: NothingBody;
+    body: RedriveQueueBody;
     answer: FilteredAnswer;
   };
   /** Resumes a paused queue. */
