@@ -32,6 +32,9 @@ from cqueue.core.types import operations as ops
 from cqueue.core.types.jobs import CANCELLED, CONCLUDED, DEAD, FINISHED, IN_PROGRESS, REDRIVABLE, WAITING, Job
 from cqueue.core.types.results import Done, Outcome, Refusal
 
+Repair = ops.Redrive | ops.Update
+"""The operations that can rewind a job, or let a failed job run again."""
+
 
 def apply(state: State, job: Job, operation: ops.ById) -> Outcome:
     """Apply an operation to one job, or refuse it."""
@@ -39,9 +42,8 @@ def apply(state: State, job: Job, operation: ops.ById) -> Outcome:
     if isinstance(outcome, Refusal):
         return outcome
     refusal = _CHANGES[type(operation)](state, job, operation)
-    return refusal or replace(
-        outcome, status=job.status, cancel_requested=job.status == IN_PROGRESS and job.cancel_requested
-    )
+    is_cancelling = job.status == IN_PROGRESS and job.cancel_requested
+    return refusal or replace(outcome, status=job.status, cancel_requested=is_cancelling)
 
 
 def foresee(state: State, job: Job, operation: ops.ById, revived: Container[int] = ()) -> Outcome:
@@ -49,7 +51,7 @@ def foresee(state: State, job: Job, operation: ops.ById, revived: Container[int]
 
     revived: in a dry run, the parent jobs that would have started again by now, and so have lost their clean-ups.
     """
-    if isinstance(operation, ops.Redrive | ops.Update):
+    if isinstance(operation, Repair):
         return _foresee_repair(state, job, operation, revived)
     if isinstance(operation, ops.AnswerStep):
         return _foresee_answer(state, job, operation)
@@ -57,7 +59,7 @@ def foresee(state: State, job: Job, operation: ops.ById, revived: Container[int]
     return refusal or Done(job.status)
 
 
-def rewind_of(operation: ops.Redrive | ops.Update) -> ops.Redrive | ops.Changes:
+def rewind_of(operation: Repair) -> ops.Redrive | ops.Changes:
     """The part of an operation that has `from_step` and `drop_answers`."""
     return operation.changes if isinstance(operation, ops.Update) else operation
 
@@ -134,50 +136,63 @@ def _cancel(state: State, job: Job, _: ops.Cancel) -> None:
             state.record(job, "cancel")  # Redriving the parent no longer revives the job.
 
 
-def _foresee_repair(state: State, job: Job, operation: ops.Redrive | ops.Update, revived: Container[int]) -> Outcome:
-    with_cleanups = [each.id for each in state.family_line(job) if each.cleanup.job_id] if revived else []
-    is_withdrawn = bool(with_cleanups) and all(job_id in revived for job_id in with_cleanups)
+def _foresee_repair(state: State, job: Job, operation: Repair, revived: Container[int]) -> Outcome:
+    is_withdrawn = bool(revived) and _loses_cleanups(state, job, revived)
     if isinstance(operation, ops.Update):
-        refusal, ancestor_id = check_update(state, job, operation, force=is_withdrawn), 0
+        refusal = check_update(state, job, operation, force=is_withdrawn)
     else:
         refusal = _check_redrive(state, job, operation, force=operation.force or is_withdrawn)
-        ancestor_id = given_up.given_up_by(state, job, revived) if state.rules.families_give_up_work else 0
-    if refusal := refusal or given_up.check_wanted(state, job, operation, revived):
-        return refusal
-    rewind = rewind_of(operation)
-    names_answers = rewind.from_step and not rewind.drop_answers and state.rules.results_describe_answers
-    kept = answers_after(steps_of(job), rewind.from_step) if names_answers else ()
-    return Done(job.status, given_up_by=ancestor_id, kept_answers=kept)
+    if refusal is not None or not (job.origin or job.has_steps):
+        return refusal or Done(job.status)
+    rewind, rules = rewind_of(operation), state.rules
+    names_ancestor = isinstance(operation, ops.Redrive) and rules.families_give_up_work
+    names_answers = rewind.from_step and not rewind.drop_answers and rules.results_describe_answers
+    return given_up.check_wanted(state, job, operation, revived) or Done(
+        job.status,
+        given_up_by=given_up.given_up_by(state, job, revived) if names_ancestor else 0,
+        kept_answers=answers_after(steps_of(job), rewind.from_step) if names_answers else (),
+    )
+
+
+def _loses_cleanups(state: State, job: Job, revived: Container[int]) -> bool:
+    """Whether clean-ups keep a job from running again, but all of them belong to ancestors in `revived`."""
+    with_cleanups = [each.id for each in state.family_line(job) if each.cleanup.job_id]
+    return bool(with_cleanups) and all(job_id in revived for job_id in with_cleanups)
 
 
 def _as_update(state: State, job: Job, operation: ops.Redrive) -> ops.Update | None:
     """The update that a redrive amounts to, if it moves a dead letter back or rewinds a job that has not failed."""
-    changes = ops.Changes(payload=operation.payload, from_step=operation.from_step, drop_answers=operation.drop_answers)
-    if returns_to_source(state, job):
-        return ops.Update([job.id], replace(changes, queue=job.with_details().dead_letter_source))
-    return ops.Update([job.id], changes) if operation.from_step and _only_waits(state, job) else None
+    source = job.with_details().dead_letter_source if returns_to_source(state, job) else None
+    if source is None and not (operation.from_step and _only_waits(state, job)):
+        return None
+    changes = ops.Changes(queue=source, from_step=operation.from_step, drop_answers=operation.drop_answers)
+    return ops.Update([job.id], replace(changes, payload=operation.payload))
 
 
 def _only_waits(state: State, job: Job) -> bool:
-    """Whether the job has not failed itself, so that a redrive can only rewind it or run its failed children again."""
-    return state.rules.redrive_takes_waiting_jobs and job.status in WAITING and not may_restart(state, job)
+    """Whether a waiting job has not failed itself, so that a redrive can only rewind it or redrive its children."""
+    return state.rules.redrive_takes_waiting_jobs and not may_restart(state, job)
 
 
 def _check_redrive(state: State, job: Job, operation: ops.Redrive, *, force: bool) -> Refusal | None:
-    if as_update := _as_update(state, job, operation):
+    is_waiting = job.status in WAITING
+    if is_waiting and (as_update := _as_update(state, job, operation)):
         return check_update(state, job, as_update, force=force)
-    if _only_waits(state, job):
+    if is_waiting and _only_waits(state, job):
         tally = state.children.tally(open_groups(job).values())
         refusal = None if tally is not None and tally.failed else _check_restart(state, job)
     else:
         refusal = _check_restart(state, job) or cleanups.check_redrive(state, job, force=force)
         refusal = refusal or cleanups.check_rewind(state, job, operation.from_step)
         refusal = refusal or check_step(state, job, operation.from_step) or eviction.check_redrive(state, job)
-    return refusal or check_growth(state, job, ops.Changes(payload=operation.payload))
+    if refusal is None and operation.payload is not None:
+        return check_growth(state, job, ops.Changes(payload=operation.payload))
+    return refusal
 
 
 def _redrive(state: State, job: Job, operation: ops.Redrive) -> None:
-    if as_update := _as_update(state, job, operation):
+    is_waiting = job.status in WAITING
+    if is_waiting and (as_update := _as_update(state, job, operation)):
         update(state, job, as_update)
         return
     if operation.from_step:
@@ -185,7 +200,7 @@ def _redrive(state: State, job: Job, operation: ops.Redrive) -> None:
     if not state.rules.redrive_takes_all_stopped_jobs:
         redrive(state, job, "redrive")
         return
-    if not _only_waits(state, job):
+    if not (is_waiting and _only_waits(state, job)):
         restart(state, job)
     redrive_children(state, job)
     if operation.payload is not None:

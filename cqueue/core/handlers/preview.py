@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from itertools import chain, islice
 
 from cqueue.core.handlers.blocking import doomed_dependents
-from cqueue.core.handlers.operator_verbs import foresee, returns_to_source, rewind_of
+from cqueue.core.handlers.operator_verbs import Repair, foresee, returns_to_source, rewind_of
 from cqueue.core.handlers.queries import out_of_reach
 from cqueue.core.handlers.steps import groups_from
 from cqueue.core.state.children import ids_in
@@ -82,7 +82,7 @@ class _Cancelled:
             self._add_below([job.id])
         elif isinstance(operation, ops.Purge) and job.status != CONCLUDED:
             self._add_below([job.id])
-        elif isinstance(operation, ops.Redrive | ops.Update) and (first := rewind_of(operation).from_step):
+        elif isinstance(operation, Repair) and (first := rewind_of(operation).from_step):
             child_ids = self._limited(ids_in(chain(*groups_from(job, first))))
             children = list(filter(None, state.jobs.find(child_ids)))
             self._add_below([child.id for child in children])
