@@ -359,6 +359,10 @@ class Job(Struct, frozen=True):
     """Set while the job is parked, and while a consumer tries it again."""
     own_values: tuple[str, ...] = ()
     """For a job in progress, which of `max_attempts` and `backoff` it has of its own, and not from its queue."""
+    given_up_by: int | None = None
+    """For a child job, the ancestor that has given it up, for example because that ancestor was cancelled."""
+    kept_answers: tuple[str, ...] = ()
+    """In the response to a redrive or update with `from_step`: the names of the later answers that the job keeps."""
 
     @property
     def payload_json(self) -> bytes:

@@ -26,7 +26,7 @@ from cqueue.worker.executors import Executors
 from cqueue.worker.findings import Finding, Report
 from cqueue.worker.lifespans import HeldLifespan
 from cqueue.worker.outcomes import Suspended, summary_of
-from cqueue.worker.stored_steps import StoredSteps
+from cqueue.worker.stored_steps import StoredSteps, is_undone
 
 REPLAY_S_MAX: Final = 10.0
 """A job counts as not checked if its replay takes longer."""
@@ -117,8 +117,8 @@ class Check:
             self._report.add(job, findings.UNKNOWN_TYPE)
             return
         stored = StoredSteps(job, lambda _step: done(result=False))
-        if job.cleanup_id:
-            self._report.add(job, findings.unchecked("a clean-up has undone the work of these dead letters"))
+        if is_undone(job):
+            self._report.add(job, findings.unchecked("the work of these dead letters was undone or given up"))
         elif entry.batching is None and stored.unreached(of_any_handler=True):
             unleased = structs.replace(job, expires_at=None, lease_token=None)
             self._executors.put([self._held.add(unleased, self._link, asyncio.get_running_loop().time())])

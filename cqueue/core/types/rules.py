@@ -235,8 +235,14 @@ class Rules(Struct, frozen=True):
 
     jobs_take_defaults: Annotated[bool, V0_9]
     """Before, the `defaults` in a report were ignored."""
-    answers_show_their_wait: Annotated[bool, V0_9]
-    """Before, an answer that ended a wait looked like an answer that came before the job waited for it."""
+    families_give_up_work: Annotated[bool, V0_9]
+    """Before, neither a child nor the result of its redrive recorded that the child's family had given it up."""
+    cancel_reaches_descendants: Annotated[bool, V0_9]
+    """Before, a cancel did not reach the descendants of a child that had ended."""
+    answers_stay_with_waits: Annotated[bool, V0_9]
+    """Before, an answer did not record its wait, and a rewind gave the numbers of forgotten timeouts to answers."""
+    results_describe_answers: Annotated[bool, V0_9]
+    """Before, a result did not say which answers a rewind had kept, or that a job would not read its new answer."""
 
 
 SINCE: Final[dict[str, int]] = {rule.name: get_args(rule.type)[1] for rule in fields(Rules) if rule.name != "level"}

@@ -11,7 +11,7 @@ import type { Plan } from "./held.js";
 import type { Job } from "./jobs.js";
 import { throughMiddleware } from "./middleware.js";
 import { type Outcome, outcomeOf } from "./outcomes.js";
-import type { Steps } from "./steps.js";
+import { isUndone, type Steps } from "./steps.js";
 import { StoredSteps } from "./stored-steps.js";
 
 /** The kinds of findings, the worst first. docs/reference/deployments.md#the-check describes them. */
@@ -76,7 +76,7 @@ function sentenceOf({ type, jobs, text, job_id }: Omit<Finding, "message">): str
 async function verdictOn(plan: Plan, job: Job): Promise<Verdict | undefined> {
   const handler = (plan.handlers.get(job.type) ?? plan.handlers.get(undefined))?.handler;
   if (!handler) return { kind: "harmed", text: "would never run, because the code has no handler for the type" };
-  if (job.cleanup_id) return unchecked("a clean-up has undone the work of these dead letters");
+  if (isUndone(job)) return unchecked("the work of these dead letters was undone or given up");
   if (new StoredSteps(job).unreached({ ofAnyHandler: true }).length === 0) return undefined;
   if (job.parent_id) job.payload = job.exact.payload;
 
