@@ -33,15 +33,17 @@ from cqueue.node.ipc import Failure, NodeStatus
 from cqueue.processes import Child, Start, return_freed_memory
 from cqueue.raft.clock import Clock
 from cqueue.raft.node import Consensus
-from cqueue.replica import cluster_commands
+from cqueue.replica.admin_commands import AdminCommands
 from cqueue.replica.backups import Backups
-from cqueue.replica.cluster_commands import AdminCommands, ConsistencyCheck, ConsumerSurvey
+from cqueue.replica.consistency_check import ConsistencyCheck
+from cqueue.replica.consumer_survey import ConsumerSurvey
 from cqueue.replica.divergence import DivergenceWatch
 from cqueue.replica.host_checks import ClockOffset, DiskReserve, HostChecks, accepts_jobs, adds_jobs, with_reason
 from cqueue.replica.leader_duties import LeaderDuties
 from cqueue.replica.member_watch import MemberWatch
 from cqueue.replica.memory import MemoryWatch
 from cqueue.replica.metrics import ReplicaMetrics
+from cqueue.replica.node_status import node_status, why_no_leader
 from cqueue.replica.proposals import OUTDATED_S, Batch, Proposals
 from cqueue.replica.requests import IndexWaiters, LongRequest, ReplyCallback, Request, Timeouts, decode_request
 from cqueue.replica.subscriptions import PushTargets, Subscriptions
@@ -188,7 +190,7 @@ class Replica:
         """Queue a request for the next log entry, unless it can be refused or answered at once."""
         if not self._consensus.is_member or self._why_unfit:
             # Other nodes can handle it at once, while this one would have to wait.
-            why = self._why_unfit or cluster_commands.why_no_leader(self._consensus)
+            why = self._why_unfit or why_no_leader(self._consensus)
             self._fail(request, ipc.UNAVAILABLE, Failure("not_ready", why, 1))
         elif request.kind == ipc.OPERATE and (failure := self._why_not_now(request.body)):
             self._fail(request, ipc.UNAVAILABLE, failure)
@@ -216,7 +218,7 @@ class Replica:
                 "moment: try again"
             )
         elif consensus.is_behind_disk and consensus.lacks_committed:
-            self._why_unfit = cluster_commands.why_no_leader(consensus)  # it gets no more entries
+            self._why_unfit = why_no_leader(consensus)  # it gets no more entries
 
     def _report(self, kind: int) -> bytes:
         if kind == ipc.STATUS:
@@ -334,9 +336,7 @@ class Replica:
                 request, ipc.UNKNOWN, Failure("outcome_unknown", "the request timed out before its outcome was known")
             )
         else:
-            self._fail(
-                request, ipc.UNAVAILABLE, Failure("no_leader", cluster_commands.why_no_leader(self._consensus), 1)
-            )
+            self._fail(request, ipc.UNAVAILABLE, Failure("no_leader", why_no_leader(self._consensus), 1))
 
     def on_apply(self, index: int, data: bytes) -> None:
         """Apply one committed entry, and answer the requests that were waiting for it."""
@@ -470,7 +470,7 @@ class Replica:
 
     def status(self) -> NodeStatus:
         """This node's status and its view of the cluster."""
-        return cluster_commands.node_status(
+        return node_status(
             self._consensus,
             self.machine,
             self._host_checks,

@@ -7,8 +7,8 @@ import pytest
 from cqueue.core.types.operations import Dequeue
 from cqueue.node import ipc
 from cqueue.node.ipc import Verdict
-from cqueue.replica import cluster_commands
-from cqueue.replica.cluster_commands import compare_digests
+from cqueue.replica import consistency_check
+from cqueue.replica.consistency_check import compare_digests
 from cqueue.simulation.cluster import Cluster
 from tests.replica.simulated import (
     ENQUEUE,
@@ -154,7 +154,7 @@ def test_old_marks_are_ignored_after_a_restart(cluster: Cluster) -> None:
 
 
 def test_members_can_be_compared_more_often_than_they_keep_digests(cluster: Cluster) -> None:
-    for _ in range(cluster_commands._KEPT_MAX + 2):
+    for _ in range(consistency_check._KEPT_MAX + 2):
         asked = Asked(cluster, cluster.ids[0], ipc.VERIFY, b"", 5_000)
         answered(cluster, asked)
         assert verdict_of(asked).result == "equal"

@@ -1,0 +1,83 @@
+"""Asks all members which consumers wait for a job, for `GET /consumers`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, Final
+
+from cqueue.node import ipc
+from cqueue.raft.clock import Clock
+from cqueue.raft.node import Consensus
+from cqueue.replica.requests import Request
+
+WAITS_WANTED: Final = "waits_wanted"
+WAITS: Final = "waits"
+"""Types of the messages that ask which consumers wait at a node, and answer with `ipc.Waits`; both have a number."""
+SURVEY_S: Final = 1.0
+"""How long members have to report their waiting consumers. Members of older versions never answer."""
+
+
+@dataclass(eq=False)
+class _Survey:
+    """An open request to learn which consumers wait for a job anywhere in the cluster.
+
+    silent: the members that have not answered. waits: the (consumer, queue) pairs known so far.
+    """
+
+    request: Request
+    until_s: float
+    silent: set[str]
+    waits: dict[tuple[str | None, str], None]
+
+
+class ConsumerSurvey:
+    """Asks all connected members which consumers wait for a job, since the log does not record waiting consumers.
+
+    waits: returns the consumers that wait at this node, for any or for the given types.
+    open: {number: unanswered request}.
+    """
+
+    def __init__(self, consensus: Consensus, clock: Clock, waits: Callable[[list[str]], ipc.Waits]) -> None:
+        self._consensus, self._clock, self._waits = consensus, clock, waits
+        self._number = 0
+        self.open: dict[int, _Survey] = {}
+        consensus.on_message(WAITS_WANTED, self._on_wanted)
+        consensus.on_message(WAITS, self._on_waits)
+
+    def take(self, request: Request, index: int, wait_ms: int) -> None:  # noqa: ARG002 - required by the interface
+        """Start a survey: note this node's waiting consumers, and ask the connected members for theirs."""
+        self._number += 1
+        others = {node_id for node_id, is_linked in self._consensus.peer_states if is_linked}
+        until_s = self._clock.monotonic_s() + SURVEY_S
+        self.open[self._number] = _Survey(request, until_s, others, dict.fromkeys(self._waits(request.body)))
+        for node_id in others:
+            self._consensus.send_message(node_id, WAITS_WANTED, number=self._number, types=request.body)
+        self._end_if_complete(self._number)
+
+    def advance(self, index: int, now_s: float) -> None:  # noqa: ARG002 - required by the interface
+        """Answer the surveys that are out of time, with the consumers known so far."""
+        for number, survey in list(self.open.items()):
+            if survey.until_s <= now_s:
+                survey.silent.clear()
+                self._end_if_complete(number)
+
+    def stop(self, request: Request, index: int) -> None:
+        """Ignore the call to answer early, since a survey ends within `SURVEY_S` anyway."""
+
+    def _end_if_complete(self, number: int) -> None:
+        survey = self.open[number]
+        if not survey.silent:
+            del self.open[number]
+            survey.request.answer(ipc.RESULT, self._consensus.applied_index, ipc.encode(list(survey.waits)))
+
+    def _on_wanted(self, node_id: str, message: dict[str, Any]) -> None:
+        waits = self._waits(message.get("types", []))  # members before version 0.7 name no types
+        self._consensus.send_message(node_id, WAITS, number=message["number"], waits=waits)
+
+    def _on_waits(self, node_id: str, message: dict[str, Any]) -> None:
+        survey = self.open.get(message["number"])
+        if survey is not None and node_id in survey.silent:
+            survey.silent.remove(node_id)
+            survey.waits.update(dict.fromkeys((name, queue) for name, queue in message["waits"]))
+            self._end_if_complete(message["number"])

@@ -1,0 +1,131 @@
+"""Describes this node for `GET /cluster` and `/readyz`, and words why it cannot serve requests."""
+
+from __future__ import annotations
+
+from cqueue.core.state_machine import StateMachine
+from cqueue.node.ipc import (
+    NodeStatus,
+)
+from cqueue.raft.node import Consensus
+from cqueue.replica.host_checks import HostChecks, accepts_jobs
+from cqueue.replica.member_watch import MemberWatch
+
+
+def node_status(
+    consensus: Consensus,
+    machine: StateMachine,
+    checks: HostChecks,
+    watch: MemberWatch,
+    *,
+    mode: str,
+    draining: bool,
+    consumers: int,
+    waiting: tuple[int, int],
+    differing: set[str],
+) -> NodeStatus:
+    """The node's status.
+
+    mode: the node's durability mode.
+    draining: whether the node is shutting down.
+    consumers: how many consumers wait for a job.
+    waiting: the number of waiting requests, and the limit for that number.
+    differing: the connected members whose state differs from this node's.
+    """
+    clock_offset = checks.clock_offset
+    not_ready = why_not_ready(consensus) or checks.bounds.why_no_ids(consensus, machine.state)
+    return NodeStatus(
+        node=consensus.node_id,
+        role=consensus.role,
+        leader=consensus.leader_id,
+        term=consensus.term,
+        commit_index=consensus.commit_index,
+        applied_index=consensus.applied_index,
+        members=watch.members(),
+        mode=mode,
+        level=consensus.level,
+        level_max=consensus.level_max,
+        not_ready="this node is shutting down" if draining else not_ready,
+        change=consensus.change,
+        consumers_waiting=consumers,
+        accepts_jobs=accepts_jobs(machine),
+        disk_low=checks.disk_reserve.is_low,
+        disk_required_bytes=checks.disk_reserve.required_bytes,
+        clock_offset_ms=None if clock_offset is None else clock_offset.offset_ms,
+        last_index=consensus.last_index,
+        last_term=consensus.last_term,
+        capacity=checks.capacity(machine) | {"waiting_requests": waiting},
+        refused=checks.refused_lately,
+        refused_by_queue=checks.refused_lately_by_queue,
+        origin=consensus.origin_name,
+        is_excluded=consensus.why_excluded is not None,
+        differing=sorted(differing | consensus.other_origins.keys()),
+        findings=watch.findings(differing),
+    )
+
+
+def why_not_ready(consensus: Consensus) -> str | None:
+    """Why the node does not take requests, or would delay them; None if it is ready."""
+    if (
+        consensus.recovering
+        or consensus.why_excluded
+        or consensus.is_behind_disk
+        or not consensus.is_member
+        or consensus.leader_id is None
+        or consensus.is_majority_without_data
+    ):
+        return why_no_leader(consensus)
+    if not consensus.is_current:
+        return "this node has not caught up with its leader yet"
+    return None
+
+
+def why_no_leader(consensus: Consensus) -> str:
+    """The message that tells a client why this node cannot get a request committed, such as a missing leader."""
+    if consensus.is_behind_disk:
+        return "the disk of this node has stalled, or is too slow for the cluster's writes"
+    return consensus.why_excluded or _why_origins_differ(consensus) or _why_no_majority(consensus)
+
+
+def _why_origins_differ(consensus: Consensus) -> str | None:
+    if consensus.leader_id is None and consensus.other_origins and not consensus.recovering:
+        others = ", ".join(f"{node_id} has {origin}" for node_id, origin in sorted(consensus.other_origins.items()))
+        return (
+            "no leader is known, and the members hold data of different origins (clusters or backups): this node has "
+            f"{consensus.origin_name}, and {others}. Start the members that are down. If all of them are running, "
+            "see docs/how-to/recover-a-cluster.md#a-member-has-other-data"
+        )
+    return None
+
+
+def _why_no_majority(consensus: Consensus) -> str:
+    if not consensus.is_member:
+        members = ", ".join(consensus.members)
+        return f"this node is not a member of the cluster: it was removed, or not added yet; the members are {members}"
+    if consensus.is_majority_without_data:
+        return _why_without_data(consensus)
+    if consensus.recovering:
+        return "this node is new or started without its data, and is waiting to catch up from the other members"
+    if consensus.leader_id is None and not any(is_linked for _, is_linked in consensus.peer_states):
+        return (
+            "no other member can be reached: check that the other members are running and have the same cluster "
+            "secret, and that this node was not removed"
+        )
+    if consensus.leader_id is None:
+        return "no leader is known: an election is in progress, or a majority of the nodes is unreachable"
+    return "the cluster did not respond in time"
+
+
+def _why_without_data(consensus: Consensus) -> str:
+    behind = ", ".join(consensus.without_data)
+    if consensus.leader_id is not None:
+        return f"too few members are up to date; these are still catching up: {behind}"
+    why = (
+        "too few members have their data to elect a leader; these members started with missing or outdated data: "
+        f"{behind}. Start the other members"
+    )
+    if consensus.recovering or consensus.last_index == 1:
+        return f"{why}. If that does not help, see docs/how-to/recover-a-cluster.md"
+    return (
+        f"{why}. If a majority of the members have permanently lost their data, recover from this node's data: run "
+        "`cqueue cluster bootstrap --force --node URL` with the HTTP address of this node, and add the others again"
+    )
