@@ -2,7 +2,7 @@
 
 DESIGN.md explains it; `node.Consensus` is what the replica uses. Only this package and the simulator import PySyncObj.
 
-A member of the cluster is one object. Its class is divided into seven classes on top of `Raft`, each of which inherits
+A member of the cluster is one object. Its class is divided into eight classes on top of `Raft`, each of which inherits
 from the class above it:
 
     class            file                  adds
@@ -10,7 +10,8 @@ from the class above it:
     Elections        elections.py          votes, pre-votes, and the recovery of a node that has lost its data
     Histories        forced_bootstrap.py   refusing or joining a leader whose log split off in a forced bootstrap
     LogReplication   log_replication.py    AppendEntries, acknowledgements, the commit index, and snapshot transfer
-    Membership       membership.py         changes of members, forced bootstrap, feature levels, leadership transfer
+    Membership       membership.py         the members in effect, the ids of their data, and the feature level
+    MemberChanges    member_changes.py     changes of members, leadership transfer, forced bootstrap
     Outages          outages.py            logging the times in which the cluster could not serve
     Origins          origins.py            keeping nodes apart whose data has different origins
     Consensus        node.py               the constructor, proposals, applying entries, and the steps of an iteration

@@ -1,17 +1,10 @@
-"""The cluster's members: the configuration in effect, its changes, and the feature level that all members support.
+"""The cluster's members: the configuration in effect, and the feature level that all members support.
 
 A node uses the newest configuration in its log, committed or not (Raft 4.1), and its settings while there is none.
 Members exchange their configurations when a connection opens and when the configuration changes. A node whose log lags
 behind uses a newer one only to accept connections from the new members, one of which may be the leader.
 
-A change is a log entry with the whole new configuration, which has one member more or less. PySyncObj's own entries are
-pickled, two of its changes can run at once, and it cannot remove the leader. Here the leader appends a change when
-
-- it has committed an entry of its own term, and the previous change is committed (otherwise two leaders' changes could
-  both be committed without a common node: the bug found in Raft in 2015);
-- a new node has caught up as a learner, which does not count toward a majority (4.2.1);
-- a majority of the new members, not counting a new one, has just shown that it can commit the change;
-- the leader stays a member: to remove the leader, leadership is handed over first (3.10).
+`cqueue.raft.member_changes` adds and removes members.
 
 The feature level is a part of the configuration, too. The leader raises it once all members are connected and support a
 higher one. Operations that need a higher level are refused, since an entry in the log cannot be undone. It is never
@@ -21,8 +14,6 @@ added.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Final
 
 from msgspec.structs import replace
@@ -31,60 +22,24 @@ from cqueue import logs
 from cqueue.core.types.feature_level import LEVEL, level_of
 from cqueue.core.types.log_entry import UnreadableEntry
 from cqueue.core.types.operations import Operation
-from cqueue.node.ipc import ADD, TRANSFER, Change, Failure, Order
 from cqueue.raft.configuration import (
     MEMBERS,
-    CatchUp,
     Configuration,
     decode_members,
     encode_members,
-    forced_term,
     history_of,
 )
 from cqueue.raft.elections import Recovery
 from cqueue.raft.log_replication import LogReplication
-from cqueue.raft.pysyncobj_base import FOLLOWER, NO_OP, Message, Peer
+from cqueue.raft.pysyncobj_base import FOLLOWER, Message, Peer
 
 log = logs.of(__name__)
 
 PLACEHOLDER: Final = Peer("placeholder:0")
-REMOVED_GRACE_S: Final = 2.0
-"""How long a removed node still receives the log, to answer its clients and to learn of its removal."""
-OUTCOMES_MAX: Final = 64
-"""How many outcomes of operators' orders, such as adding a node, are kept so that a repeated order runs only once."""
-
-Done = Callable[[Failure | None], None]
-"""Called once with the failure of an operator's order, or None on success; never if this node stops leading first."""
-
-
-@dataclass(slots=True, eq=False)
-class _Change:
-    """The membership change or leadership transfer this leader is working on.
-
-    key: identifies the operator's order: (id of the node that took it, that node's random start id, order number).
-    until_s: the deadline of the present phase.
-    hands_over: whether leadership is being handed over. catch_up: the progress of a new node.
-    probe: the index of the no-op entry that shows which members are up, or 0 until it is appended.
-    index: the index of the entry with the new configuration, or 0 until it is appended.
-    """
-
-    order: Order
-    key: tuple[str, int, int]
-    done: Done
-    until_s: float
-    hands_over: bool = False
-    catch_up: CatchUp | None = None
-    probe: int = 0
-    index: int = 0
-
-    @property
-    def joining(self) -> set[Peer]:
-        """A set with the node that is being added, until the new configuration is appended; otherwise an empty set."""
-        return {Peer(str(self.order.node))} if self.catch_up is not None and not self.index else set()
 
 
 class Membership(LogReplication):
-    """Tracks the cluster's members, and on the leader carries out operators' orders to change them, one at a time.
+    """Tracks the cluster's members, the ids of their data, and their feature level.
 
     level_max: the highest feature level this node can decode (cqueue.core.types.feature_level).
     _first: the members according to the settings, used while the log has no configuration.
@@ -95,9 +50,6 @@ class Membership(LogReplication):
     _levels: {connected peer: the highest feature level it supports}.
     _all_read_all: whether the members have agreed on this version's highest level. The level never falls, so
         operations need no further check.
-    _change: the change under way, or None. _removed: {removed node: until when it receives the log}.
-    _outcomes: {order's key: its outcome}, for the latest orders of this leader.
-    _leaving: whether this node is shutting down. _gives_up: whether it leads, but is behind its disk.
     """
 
     level_max: int
@@ -108,18 +60,13 @@ class Membership(LogReplication):
     _unused_incarnation: int
     _levels: dict[Peer, int]
     _all_read_all = False
-    _change: _Change | None = None
-    _removed: dict[Peer, float]
-    _outcomes: dict[tuple[str, int, int], Failure | None]
-    _leaving = _gives_up = False
-    _transfer_again_s = float("-inf")
 
     def _begin_with(self, incarnation: int, node_id: str, first: Configuration) -> set[Peer]:
         """Initialise the attributes of this class at start; returns the other members."""
         self._incarnation = self._journal.incarnation(incarnation)
         self._unused_incarnation = incarnation - 2
         self._incarnations, self._recovering, self._asked, self._levels = {}, {}, {}, {}
-        self._learners, self._removed, self._outcomes = set(), {}, {}
+        self._learners = set()
         self._first, self._leaving_members = first, set()
         self._configuration = self._journal.configuration or first
         self._linked = {Peer(member) for member in self._configuration.others(node_id)}
@@ -264,8 +211,6 @@ class Membership(LogReplication):
         return max(self._configuration.number, 0 if self._newer is None else self._newer.number)
 
     def _become_leader(self) -> None:
-        self._abandon_change()
-        self._outcomes.clear()
         super()._become_leader()
         if not self.is_single:
             # Record the members in the log, whatever the other nodes' settings are. This entry has to follow the no-op
@@ -283,6 +228,10 @@ class Membership(LogReplication):
         index = self._append(MEMBERS + encode_members(configuration))
         self._follow_configuration()
         return index
+
+    def _has_uncommitted(self) -> bool:
+        """Whether the newest configuration, or the entry that opens this leader's term, is not committed yet."""
+        return max(self._journal.configuration_index, self._no_op_index) > self.commit_index
 
     # -- incarnations of members ---------------------------------------------------------------
 
@@ -384,281 +333,3 @@ class Membership(LogReplication):
         if level > self._configuration.level:
             self._append_configuration(self._configuration.at(level))
             log.info("level_raised", to=level)
-
-    def _why_not_added(self, peer: Peer) -> str | None:
-        """Why `peer` cannot become a member, such as too old a version; None if no reason is known."""
-        level = self._configuration.level
-        reads = self._levels.get(peer, level)
-        if reads >= level:
-            return None
-        return (
-            f"{peer.id} only supports up to feature level {reads}, but the cluster is at level {level}: upgrade the "
-            "node, and add it again"
-        )
-
-    # -- changes, on the leader ----------------------------------------------------------------
-
-    def execute(self, order: Order, key: tuple[str, int, int], done: Done) -> None:
-        """Carry out an operator's order if this node leads; else do nothing.
-
-        Args:
-            order: what to do. Its `wait_ms` limits how long a new node may take to catch up.
-            key: identifies the order. An order with the same key continues the first attempt, or gets its outcome.
-            done: called with the outcome.
-        """
-        if not self.is_leader or self._leaving or not self.is_member:
-            return
-        if key in self._outcomes:
-            done(self._outcomes[key])
-            return
-        if self._change is not None and self._change.key == key:
-            self._change.done = done
-            return
-        node, members, me = order.node, self._configuration.members, str(self._me.id)
-        if (order.verb == ADD and node in members) or (order.verb == TRANSFER and node == me):
-            done(None)
-        elif order.verb != ADD and node is not None and node not in members:
-            done(Failure("not_found", f"{node} is not a member of the cluster; the members are {', '.join(members)}"))
-        elif order.verb != ADD and len(members) == 1:
-            done(Failure("last_member", f"{me} is the only member, so it cannot be removed or transfer its leadership"))
-        elif self._change is not None:
-            change = self._change.order
-            under_way = f"another change is in progress: {change.verb} {change.node or 'leadership'}"
-            done(Failure("change_in_progress", under_way, 1))
-        elif not self._has_uncommitted():  # else an entry must be committed first; the order will be sent again
-            self._begin(_Change(order, key, done, self._clock.monotonic_s() + order.wait_ms / 1000))
-
-    def _has_uncommitted(self) -> bool:
-        """Whether the newest configuration, or the entry that opens this leader's term, is not committed yet."""
-        return max(self._journal.configuration_index, self._no_op_index) > self.commit_index
-
-    @property
-    def change(self) -> Change | None:
-        """The change under way and its phase, for `GET /cluster`."""
-        change = self._change
-        if change is None:
-            return None
-        is_behind = change.catch_up is not None and not change.catch_up.is_over
-        phase = "handing over" if change.hands_over else "catching up" if is_behind else "committing"
-        return Change(change.order.verb, change.order.node, phase)
-
-    def _begin(self, change: _Change) -> None:
-        order, now_s = change.order, self._clock.monotonic_s()
-        self._change = change
-        log.info("change_begun", verb=order.verb, node=order.node)
-        if order.verb == ADD:
-            peer = Peer(str(order.node))
-            change.catch_up = CatchUp(self.last_index, now_s, self._timing.election_s_min)
-            self._removed.pop(peer, None)
-            self._match_index[peer] = 0
-            self._expect(peer)
-            self._set_learners()
-        elif order.verb == TRANSFER or order.node == self._me.id:
-            change.hands_over = True
-            change.until_s = now_s + self._timing.election_s_max
-            self._transfer_again_s = now_s
-
-    def _advance_change(self) -> None:
-        """Continue the change under way; give it up if this node no longer leads."""
-        if self._members_being_removed() != self._leaving_members:
-            self._link()
-        self._check_disk()
-        if not self.is_leader:
-            self._abandon_change()
-            return
-        if not self.is_member and not self._has_open_configuration():
-            # This node's removal is committed, for which it had to lead (Raft 4.2.2).
-            self._set_role(FOLLOWER)
-            self._leader = None
-            return
-        now_s = self._clock.monotonic_s()
-        if any(until_s <= now_s for until_s in self._removed.values()):
-            self._removed = {peer: until_s for peer, until_s in self._removed.items() if until_s > now_s}
-            self._set_learners()
-        if self._change is not None:
-            self._continue_change(self._change, now_s)
-        elif not self._has_uncommitted():
-            self._raise_level()
-        if not self._has_uncommitted() and not self._is_handing_over:
-            self._log_incarnations()
-
-    def _continue_change(self, change: _Change, now_s: float) -> None:
-        why_not = None if change.catch_up is None or change.index else self._why_not_added(Peer(str(change.order.node)))
-        if why_not is not None:
-            self._end_change(Failure("not_caught_up", why_not))
-        elif change.index:
-            if change.index <= self.commit_index:
-                self._removed = {peer: min(until_s, now_s + REMOVED_GRACE_S) for peer, until_s in self._removed.items()}
-                self._end_change(None)
-        elif change.hands_over:
-            to = change.order.node if change.order.verb == TRANSFER else None
-            if change.until_s <= now_s:
-                who = f"{to} did not" if to else "no other member could"
-                self._end_change(
-                    Failure("not_caught_up", f"{who} take over as leader within {self._timing.election_s_max:g} s")
-                )
-            else:
-                self._hand_over(to)
-        elif change.catch_up is None or change.catch_up.is_over:
-            self._commit_change(change)
-        elif change.until_s <= now_s:
-            self._end_change(self._why_not_caught_up(change, change.catch_up))
-
-    def _commit_change(self, change: _Change) -> None:
-        """Append the new configuration, once a probe has shown that the new members can commit it.
-
-        The probe is a no-op entry: the members that acknowledge it are up. A new member has to acknowledge it too, but
-        does not count toward the majority: if it fails right away, the others can still commit.
-        """
-        if self._has_uncommitted():
-            return
-        now_s, me, node = self._clock.monotonic_s(), str(self._me.id), str(change.order.node)
-        if not change.probe:
-            change.probe = self._append(NO_OP)
-            change.until_s = now_s + self._timing.election_s_max
-            return
-        if change.catch_up is None:
-            configuration, is_up = self._configuration.removing(node), True
-        else:
-            configuration = self._configuration.adding(node, change.catch_up.incarnation)
-            is_up = change.catch_up.index >= change.probe
-        match, old = self._match_index, self._configuration.members
-        counted_on = [m for m in configuration.others(me) if m in old]
-        silent = [m for m in counted_on if match[Peer(m)] < change.probe]
-        if is_up and (not counted_on or configuration.is_majority({me, *counted_on}.difference(silent))):
-            if change.catch_up is None:
-                self._removed[Peer(node)] = float("inf")
-                self._set_learners()
-            change.index = self._append_configuration(configuration)
-            self._set_learners()
-        elif change.until_s <= now_s:
-            who = ", ".join(silent if is_up else [*silent, node])
-            self._end_change(
-                Failure(
-                    "no_majority",
-                    "the membership change could leave the cluster without a majority, because some of the resulting "
-                    f"members ({', '.join(configuration.members)}) are not running: {who}. Start them, or remove "
-                    "them first",
-                )
-            )
-
-    def _set_learners(self) -> None:
-        self._learners = set(self._removed) | (set() if self._change is None else self._change.joining)
-        self._link()
-
-    def _end_change(self, failure: Failure | None) -> None:
-        change, self._change = self._change, None
-        if change is not None:
-            why = "" if failure is None else failure.detail
-            log.info("change_ended", verb=change.order.verb, node=change.order.node, refused=why)
-            self._set_learners()
-            self._outcomes[change.key] = failure
-            if len(self._outcomes) > OUTCOMES_MAX:
-                del self._outcomes[next(iter(self._outcomes))]
-            change.done(failure)
-
-    def _abandon_change(self) -> None:
-        """Drop the change without an answer: the node that took the order sends it to the next leader."""
-        if self._change is not None or self._removed:
-            self._change = None
-            self._removed.clear()
-            self._set_learners()
-
-    def _why_not_caught_up(self, change: _Change, catch_up: CatchUp) -> Failure:
-        node = change.order.node
-        seconds = f"{change.order.wait_ms / 1000:g} s"
-        if catch_up.index:
-            why = (
-                f"{node} is too slow to catch up: it reached index {catch_up.index} of {self.last_index} within "
-                f"{seconds}"
-            )
-        else:
-            why = (
-                f"{node} did not respond within {seconds}. Check that it runs with --raft-addr {node}, with the "
-                "members as its --peers, with the cluster's secret, and without the data of another cluster"
-            )
-        return Failure("not_caught_up", f"{why}; the node was not added")
-
-    def _on_next_node_idx(self, node: Peer, message: Message) -> bool:
-        change = self._change
-        if (
-            change is not None
-            and change.catch_up is not None
-            and node.id == change.order.node
-            and message["success"]
-            and self._is_answer(node, message)
-        ):
-            index, incarnation = message["next_node_idx"] - 1, message["life"]
-            change.catch_up.on_answer(index, incarnation, self.last_index, self._clock.monotonic_s())
-        return super()._on_next_node_idx(node, message)
-
-    def _on_other_history(self, node: Peer, message: Message) -> bool:
-        """Fail the addition of a node that refuses this leader's log because it belongs to another cluster."""
-        if self._change is not None and node in self._change.joining:
-            self._end_change(Failure("not_caught_up", f"{message['why']}; the node was not added"))
-        return False
-
-    # -- handing leadership over ---------------------------------------------------------------
-
-    @property
-    def _is_handing_over(self) -> bool:
-        """Whether proposals are refused, so that another member can catch up and take over (Raft 3.10)."""
-        return self._leaving or self._gives_up or (self._change is not None and self._change.hands_over)
-
-    def _check_disk(self) -> None:
-        """Hand leadership over while this node is behind its disk."""
-        gave_up, self._gives_up = self._gives_up, self.is_leader and not self.is_alone and self.is_behind_disk
-        if self._gives_up:
-            if not gave_up:
-                log.warning("leader_behind_disk", write_s=round(self._journal.writer.busy_s, 1))
-            self._hand_over(None)
-
-    def _hand_over(self, to: str | None) -> None:
-        now_s = self._clock.monotonic_s()
-        has_successor = any(self._match_index[peer] == self.last_index for peer in self._peers if to in {None, peer.id})
-        if has_successor and now_s >= self._transfer_again_s:
-            self._transfer_again_s = now_s + self._timing.heartbeat_s
-            self.transferLeadership(None if to is None else Peer(to))
-
-    def leave(self) -> bool:
-        """Refuse proposals and hand leadership over; True once this node does not lead.
-
-        Called in each iteration at shutdown, until it returns True or the time limit ends (Raft 3.10).
-        """
-        self._leaving = True
-        if self.is_alone or not self.is_leader:
-            return True
-        self._hand_over(None)
-        return False
-
-    def _why_not_forced(self, members: list[str]) -> Failure | None:
-        if self._leader is not None:
-            return Failure(
-                "leader_known",
-                f"{self._leader.id} is the leader of this cluster, so no bootstrap is needed: add and remove "
-                "members instead",
-            )
-        if self._me.id not in members:
-            return Failure("not_found", f"this node, {self._me.id}, is not among the new members: add it to --members")
-        return None
-
-    def bootstrap(self, members: list[str]) -> Failure | None:
-        """Force the cluster to consist of `members`, which include this node; return the failure, or None on success.
-
-        This is for a cluster whose majority is down for good or has lost its data. Entries that only those nodes had
-        are lost.
-        """
-        if (failure := self._why_not_forced(members)) is not None:
-            return failure
-        me = str(self._me.id)
-        self._journal.accept_state()
-        forced = self._configuration.forced(self._newest_number() + 1, members, me, self._incarnation)
-        self._newer = None
-        self._set_term(forced_term(self.term, me, self._clock.wall_ms()), None)
-        self._append_configuration(forced)
-        if self._recovery is not None:
-            self._regain_vote()
-        self._journal.commit()  # before the operator gets the response
-        self._election_at_s = 0.0
-        log.warning("cluster_forced", members=list(members), index=self.last_index)
-        return None

@@ -15,14 +15,14 @@ import msgspec
 from cqueue.core.types import constants, log_entry
 from cqueue.core.types.feature_level import V0_7
 from cqueue.core.types.operations import Outage
-from cqueue.raft.membership import Membership
+from cqueue.raft.member_changes import MemberChanges
 from cqueue.raft.pysyncobj_base import REGULAR, Message
 
 SILENCE_S: Final = 1.0
 """A leader's silence is an outage if it exceeds the time between two heartbeats by this much."""
 
 
-class Outages(Membership):
+class Outages(MemberChanges):
     """Keeps track of when the cluster last served, and logs an outage ahead of the first proposal after it.
 
     silence_s_max: the longest silence of a leader that is no outage.

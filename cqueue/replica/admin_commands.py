@@ -50,7 +50,7 @@ class AdminCommands:
 
     The node that takes an order sends it to the leader, and again after a change of leader or a timeout; see
     `LongRequest`. An order names the desired result (a member, no member, a leader), so repeating it does no harm.
-    raft/membership.py executes them.
+    raft/member_changes.py executes them.
 
     open: {number: order taken here and not answered yet}.
     life: a random number, new at each start of the node, so that answers to an earlier start are ignored.

@@ -25,7 +25,7 @@ from cqueue.core.state.relations import UniqueKeys
 from cqueue.core.structures.ready_queue import ReadyJobs
 from cqueue.core.types.jobs import DEAD, Job
 from cqueue.core.types.rules import Rules
-from cqueue.raft import log_replication, membership, node, snapshots, sqlite_journal
+from cqueue.raft import log_replication, member_changes, node, snapshots, sqlite_journal
 from cqueue.raft.clock import LeaderClock
 from cqueue.raft.compaction import LogCompaction
 from cqueue.raft.configuration import Configuration, decode_members, majority
@@ -33,6 +33,7 @@ from cqueue.raft.elections import Elections, Place, Recovery
 from cqueue.raft.file_log_store import FileStore
 from cqueue.raft.forced_bootstrap import Histories
 from cqueue.raft.log_replication import LogReplication
+from cqueue.raft.member_changes import MemberChanges
 from cqueue.raft.membership import Membership
 from cqueue.raft.node import Consensus
 from cqueue.raft.origins import Claim
@@ -306,12 +307,12 @@ _REPLACEMENTS: Final[dict[str, tuple[Any, str, Any]]] = {
     "sent-while-synced": (Journal, "promised_write", property(lambda self: self.newest_write, lambda *_: None)),
     "snapshots-are-synced": (snapshots.PacedWriter, "sync", _always(None)),
     "stored-before-answered": (Journal, "stored_index", _LAST_INDEX),
-    "stalled-leader-leaves": (Membership, "_check_disk", _always(None)),
+    "stalled-leader-leaves": (MemberChanges, "_check_disk", _always(None)),
     "synced-before-committed": (Journal, "stored_index", _LAST_INDEX),
     "synced-before-counted": (LogReplication, "_is_synced_by_leader", _constant(True)),
     "synced-is-told": (LogReplication, "_on_synced", _always(False)),
     "tail-behind-snapshot": (Journal, "start_over", _start_over_empty),
-    "terms-of-its-own": (membership, "forced_term", lambda term, _node_id, _wall_ms: term),
+    "terms-of-its-own": (member_changes, "forced_term", lambda term, _node_id, _wall_ms: term),
     "time-continues": (LeaderClock, "lead", _start_from_wall_clock),
     "time-from-voters": (Elections, "_on_pre_vote_granted", _ignore_time_of_voter),
     "truncated-is-unwritten": (Journal, "_forget_stored", _always(None)),

@@ -11,7 +11,8 @@ from cqueue.core.types.feature_level import LEVEL, LEVEL_FIRST
 from cqueue.core.types.operations import Enqueue, NewJob, Options
 from cqueue.node import ipc
 from cqueue.node.ipc import ADD, REMOVE, TRANSFER, Order
-from cqueue.raft.membership import REMOVED_GRACE_S, Membership
+from cqueue.raft.member_changes import REMOVED_GRACE_S
+from cqueue.raft.membership import Membership
 from cqueue.simulation.cluster import LEVEL_SIMULATED, OPERATOR_S, Cluster, Setup
 from cqueue.simulation.virtual_time import World
 from tests.harness.wording import without_numbers

@@ -14,7 +14,7 @@ from cqueue.core.types.operations import Enqueue, NewJob
 from cqueue.node import ipc
 from cqueue.node.ipc import ADD, REMOVE, TRANSFER, Order
 from cqueue.raft.configuration import MEMBERS
-from cqueue.raft.membership import REMOVED_GRACE_S
+from cqueue.raft.member_changes import REMOVED_GRACE_S
 from cqueue.raft.pysyncobj_base import FOLLOWER, Message
 from cqueue.simulation.cluster import Cluster, Setup
 from cqueue.simulation.runner import simulated
