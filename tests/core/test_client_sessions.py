@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+import pytest
 from msgspec.structs import replace
 
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import LEVEL, V0_5
-from cqueue.core.types.operations import Idempotent, SetBounds
+from cqueue.core.types.feature_level import LEVEL, V0_5, V0_8
+from cqueue.core.types.operations import DropQueue, Idempotent, SetBounds, SetQueue
 from cqueue.core.types.results import Enqueued, Refusal
 from cqueue.simulation.invariants import check
 from tests.core.driver import Driver
@@ -121,3 +122,20 @@ def test_a_refused_request_stores_no_session(queue: Driver) -> None:
     assert (outcomes(queue, request(1)), queue.machine.keys.weight) == (["queue_full"], 0)
     queue.perform(SetBounds(1, 1_000_000))
     assert queue.perform(request(1)) == [Enqueued([1])]
+
+
+@pytest.mark.parametrize(("level", "awaited", "is_kept"), [(LEVEL, 1, True), (LEVEL, 0, False), (V0_8, 1, False)])
+def test_only_a_session_repeats_a_refusal_that_no_longer_applies(level, awaited, is_kept) -> None:
+    queue, delete = Driver(level), replace(under(f"{SESSION}.1", DropQueue("mail")), awaited=awaited)
+    assert outcomes(queue, delete) == ["queue_not_found"]
+    queue.perform(SetQueue("mail", max_attempts=9))
+    queue.restart()
+    [again] = queue.perform(delete)
+    assert (getattr(again, "code", None) == "queue_not_found", "mail" in queue.machine.state.queues) == (is_kept,) * 2
+
+
+def test_a_request_that_found_the_queue_full_succeeds_later_under_the_same_key(queue: Driver) -> None:
+    queue.perform(SetQueue("default", max_depth=1))
+    assert outcomes(queue, request(1), request(2)) == [1, "queue_full"]
+    queue.perform(SetQueue("default", max_depth=2))
+    assert outcomes(queue, request(2)) == [2]

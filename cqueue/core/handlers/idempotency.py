@@ -6,6 +6,9 @@ A key such as `5f0c9a17e2b84d36.42` names a session of a client and numbers its 
 which number on it still awaits answers. Keys below that number are deleted, and their requests refused, so a session
 takes memory only for its open requests. A session is kept for `constants.KEY_MS` after its last use.
 
+A session also remembers refusals: a copy of the request may wait at a frozen node, and must not succeed later. After a
+refusal under an ordinary key, the request is carried out anew.
+
 Nothing is forgotten early. When the store is full, operations with new keys are refused, except for reports on held
 jobs, which are done without being remembered.
 
@@ -124,7 +127,7 @@ class IdempotencyStore:
                 return perform(keyed.operation)
             return Refusal("keys_full", "too many idempotency keys are stored at the moment")
         result = perform(keyed.operation)
-        receipt = receipt_of(result)
+        receipt = receipt_of(result, keeps_refusal=session is not None and state.rules.sessions_keep_refusals)
         if receipt is not None:
             key = own if state.rules.idempotency_keys_per_caller else keyed.key
             weight += listed_bytes(receipt) if counts_bytes else 0

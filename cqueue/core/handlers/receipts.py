@@ -94,7 +94,16 @@ class ChangedLimit(Struct, array_like=True, frozen=True, gc=False, tag=7):
     limit: str
 
 
-Receipt = Added | HandedOut | SettledJobs | AddedSome | Changed | Rescheduled | ChangedLimit
+class Declined(Struct, array_like=True, frozen=True, gc=False, tag=8):
+    """The receipt of an operation that was refused as a whole; a retry gets the same error code.
+
+    The message is not stored, because members of different versions must have the same state.
+    """
+
+    code: str
+
+
+Receipt = Added | HandedOut | SettledJobs | AddedSome | Changed | Rescheduled | ChangedLimit | Declined
 
 
 def listed_bytes(receipt: Receipt) -> int:
@@ -110,8 +119,13 @@ def listed_bytes(receipt: Receipt) -> int:
     return 0
 
 
-def receipt_of(result: Result) -> Receipt | None:
-    """The receipt of a result; None if a repeated request should be done again."""
+def receipt_of(result: Result, *, keeps_refusal: bool) -> Receipt | None:
+    """The receipt of a result; None if a repeated request should be done again.
+
+    `queue_full` is never kept, because clients retry it under the same key until there is capacity.
+    """
+    if isinstance(result, Refusal):
+        return Declined(result.code) if keeps_refusal and result.code != "queue_full" else None
     if isinstance(result, Enqueued):
         if result.duplicates:
             return AddedSome(result.ids, result.duplicates, result.replaced)
@@ -141,6 +155,8 @@ def replay_result(state: State, receipt: Receipt, operation: ClientOperation) ->
 
     Jobs that were deleted since, or moved to a queue that the operation does not cover, are left out, or None.
     """
+    if isinstance(receipt, Declined):
+        return Refusal(receipt.code, f"this request was already refused with the code {receipt.code}")
     if isinstance(receipt, Added):
         return Enqueued(list(range(receipt.first, receipt.first + receipt.count)))
     if isinstance(receipt, AddedSome):

@@ -670,8 +670,8 @@ class Idempotent(Struct, array_like=True, frozen=True, tag=4):
     say. See `cqueue.core.handlers.idempotency`. Levels below 6 ignore this field, so it needs no level.
 
     Answer: that of the operation, or `Refusal` key_reused (the key was used for another operation, or is no longer
-    awaited) or keys_full. A dequeue that found nothing and a refusal of the whole operation are not stored, so that a
-    retry does the operation again.
+    awaited) or keys_full. A retry does the operation again after a dequeue that found nothing, after queue_full, and,
+    unless the key belongs to a session, after any other refusal of the whole operation.
     """
 
     key: str

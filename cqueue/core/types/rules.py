@@ -232,6 +232,8 @@ class Rules(Struct, frozen=True):
     """Before, `from_step` could delete the steps of a dead letter whose clean-up had yet to read them."""
     redrive_counts_dependents: Annotated[bool, V0_8]
     """Before, a redrive needed room in its quotas only for the job itself."""
+    sessions_keep_refusals: Annotated[bool, V0_9]
+    """Before, a refusal was not stored under the key of a session, so a late copy of the request could take effect."""
 
     jobs_take_defaults: Annotated[bool, V0_9]
     """Before, the `defaults` in a report were ignored."""

@@ -190,7 +190,8 @@ class Model(State):
             is_report = counts_bytes and isinstance(log_entry.inner_of(operation), OnHeldJob)
             return perform(self, operation.operation) if is_report else {"code": "keys_full"}
         response = perform(self, operation.operation)
-        if "code" not in response and response != {"jobs": []}:
+        keeps_refusal = client is not None and self.rules >= V0_9 and response.get("code") != "queue_full"
+        if ("code" not in response or keeps_refusal) and response != {"jobs": []}:
             if client is not None and client not in self.clients:
                 self.clients.append(client)
             self.keys.append(
