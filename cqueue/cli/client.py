@@ -397,12 +397,14 @@ class _EachNodeOnce(RetryPolicy):
 def _error_in(answer: Response, node: str) -> CqueueError:
     error = retry.failure_of(*answer)
     if error.code.startswith(retry.FOREIGN):
+        if isinstance(error, OutcomeUnknown):
+            return OutcomeUnknown(f"a proxy at {node} responded with status {answer.status}: the outcome is unknown")
         what = "no JSON" if answer.status < 300 else f"status {answer.status}"  # noqa: PLR2004
         hint = f"; {_TLS_HINT}" if error.code == "http_400" and node.startswith("http:") else ""
         return Refused(f"{node} is not a cqueue node: it responded with {what}{hint}")
     hint = f"; {_TOKEN_HINT}" if answer.status == 401 else ""  # noqa: PLR2004
-    kinds: dict[int, type[CqueueError]] = {503: Unavailable, 504: OutcomeUnknown}
-    return kinds.get(answer.status, Refused)(f"{error.detail}{hint} ({error.code})", code=error.code)
+    kind = type(error) if answer.status >= 500 else Refused  # noqa: PLR2004
+    return kind(f"{error.detail}{hint} ({error.code})", code=error.code)
 
 
 _TLS_ERROR: Final = re.compile(r"\[SSL: (\w+)\] (?:certificate verify failed: )?(.*) \(_ssl")

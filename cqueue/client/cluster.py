@@ -19,12 +19,13 @@ def cluster() -> Request[Cluster]:
 def add_member(node: str, *, wait: Seconds = 120.0) -> Request[Members]:
     """Add the node at `host:port` to the cluster. The node has `wait` seconds to catch up with the log."""
     wait_s = seconds_of(wait)
-    return Request("POST", "/cluster/members", reader(Members), encode({"id": node, "wait": wait_s}), wait_s=wait_s)
+    body = encode({"id": node, "wait": wait_s})
+    return Request("POST", "/cluster/members", reader(Members), body, RetryMode.NEVER, wait_s=wait_s)
 
 
 def remove_member(node: str) -> Request[Members]:
     """Remove a member, whether it is running or not."""
-    return Request("DELETE", path("cluster", "members", node), reader(Members))
+    return Request("DELETE", path("cluster", "members", node), reader(Members), None, RetryMode.NEVER)
 
 
 def transfer_leadership(to: str | None = None) -> Request[Members]:

@@ -6,7 +6,7 @@ A silent node may still carry out its request, even minutes later. So the reques
                   hedged request), and the first response wins. When no copy is left or allowed, as `leave`.
     leave         The request waits on purpose, or leases jobs, which a copy would release. The client checks the node,
                   and if the check fails, hangs up before it asks the next node.
-    check first   A late request would do harm, as a purge by a filter does. It is sent only after a check of the node.
+    check first   A late request would do harm, as a purge by a filter does. It is sent once, after a check of the node.
     check         The request is such a check, `GET /readyz`. It fails if another node is the first to be ready.
 
 packages/javascript/src/hedging.ts has the same rules.
@@ -18,7 +18,19 @@ import time
 from math import inf
 from typing import Final
 
-from cqueue.client.retry import FOREIGN, NODE_CODES, Lost, NotSent, Response, Send, SendOutcome, Watch, failure_of
+from cqueue.client.retry import (
+    FOREIGN,
+    NODE_CODES,
+    Lost,
+    NotSent,
+    Response,
+    Send,
+    SendOutcome,
+    Watch,
+    failure_of,
+    is_stored,
+)
+from cqueue.client.sessions import KEY
 from cqueue.errors import OutcomeUnknown, Refused
 
 CHECK_EVERY_S: Final = 2.0
@@ -141,4 +153,6 @@ class Race:
         if self._watch.mode == "check":
             return is_own and reply.status < _SERVER_FAULT  # a proxy may keep the route to itself
         error = failure_of(*reply)
+        if KEY in self._request.headers:  # unless the refusal is stored, another copy may still take effect
+            return isinstance(error, Refused) and is_stored(self._request.headers, reply)
         return isinstance(error, Refused) and error.code not in NODE_CODES and not error.code.startswith(FOREIGN)

@@ -469,7 +469,7 @@ def sweep(target: str, fields: dict[str, Any], before: Swept = _NOTHING) -> Requ
             return None
         return sweep(target, fields | without_none({"after": swept.after}), swept)
 
-    return Request("POST", target, read, encode_fields(fields), then=then)
+    return Request("POST", target, read, encode_fields(fields), RetryMode.NEVER, then=then)
 
 
 def wait(job: WhichJob, seconds: Seconds = 60.0) -> Request[Job]:

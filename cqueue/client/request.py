@@ -24,11 +24,11 @@ T = TypeVar("T")
 
 
 class RetryMode(Enum):
-    """What to do when it is unknown whether a request took effect."""
+    """What a repetition of a request would do, which decides whether the request gets an `Idempotency-Key`."""
 
-    ALWAYS = "retry: the operation is idempotent"
-    WITH_KEY = "retry with the same Idempotency-Key"
-    NEVER = "do not retry: the caller decides"
+    ALWAYS = "idempotent: a key only keeps a late copy from undoing a newer change"
+    WITH_KEY = "not idempotent: a repetition needs the same key"
+    NEVER = "the route takes no key, so the request is not repeated after an unknown outcome"
 
 
 class Request(NamedTuple, Generic[T]):
@@ -36,7 +36,7 @@ class Request(NamedTuple, Generic[T]):
 
     target: the path and the query.
     read: converts the body of a successful response to the result.
-    again: whether the request may be retried when its outcome is unknown.
+    again: how the request can be repeated when its outcome is unknown.
     key: the caller's own `Idempotency-Key`.
     wait_s: how long the node may hold the request (a long poll), which extends the timeouts.
     then: gets the result and the seconds that it took, and returns a follow-up request, or None to stop.

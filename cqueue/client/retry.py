@@ -7,9 +7,13 @@ returns the result of the request. `Client` drives it with blocking calls, `Asyn
     2xx                      return the result
     NotSent                  nothing was done: try the next node at once
     Unavailable              nothing was done: try the next node; after all nodes, pause for their Retry-After
-    OutcomeUnknown, Lost     try the next node with the same key; see `RetryMode`
+    OutcomeUnknown, Lost     try the next node with the same key; raise it if the request is a change without a key
     Refused                  raise it; but if the token was refused and its file has a new one, try again
     Refused, in NODE_CODES   try the other nodes, and raise it if none of them may still accept the request
+
+Once a call has returned or raised `Refused`, none of its requests may take effect later, although a frozen node may
+still hold one. So every change gets an idempotency key, or else is sent only once. If a request with a key may still be
+under way, a refusal counts only if the cluster has stored it under that key; otherwise the outcome is unknown.
 
 While a node says nothing, `cqueue.client.hedging` decides what happens.
 
@@ -20,7 +24,6 @@ has ever responded: then the address is wrong.
 from __future__ import annotations
 
 import os
-import re
 import time
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from math import inf
@@ -36,7 +39,7 @@ from cqueue.addresses import NODE_VARIABLE
 from cqueue.client.credentials import TokenFile
 from cqueue.client.per_process import PerProcess
 from cqueue.client.request import Request, RetryMode, Seconds, seconds_of
-from cqueue.client.sessions import KEY, Session, quoted
+from cqueue.client.sessions import AWAITED, KEY, Session, quoted
 from cqueue.errors import CqueueError, OutcomeUnknown, Refused, Unavailable
 
 # -- errors -----------------------------------------------------------------------------------------
@@ -65,6 +68,7 @@ MISDIRECTED: Final = frozenset(f"{FOREIGN}{status}" for status in (200, 404))
 """The error codes which show that a request reached some other web server instead of a node."""
 
 _SERVER_FAULT: Final = 500
+_UNAVAILABLE: Final = 503
 _TOO_MANY: Final = 429
 _NOT_PASSED_ON: Final = frozenset((408, 425))
 """Statuses with which a proxy says that it did not forward a request. Source: RFC 9110, 15.5.9; RFC 8470, 5.2."""
@@ -85,13 +89,13 @@ _read = msgspec.json.Decoder(_Problem).decode
 def failure_of(status: int, headers: Mapping[str, str], body: bytes) -> CqueueError:
     """Return the exception for an error response. The names in `headers` must be in lower case.
 
-        Retry-After, 429           Unavailable       nothing was done: retry on another node
+        503 from a node            Unavailable       nothing was done: retry on another node
+        any other 5xx              OutcomeUnknown    it may have been done
+        Retry-After, 429           Unavailable       nothing was done
         408, 425 from a proxy      Unavailable       nothing was done: the proxy did not forward the request
-        500 and above              OutcomeUnknown    it may have been done
         anything else              Refused           do not retry
 
-    Nodes use only some of the 5xx codes for unknown outcomes. The third line covers them all, because a proxy's error
-    says nothing about the node behind it.
+    A proxy's 5xx says nothing about the node behind it, even with `Retry-After` (RFC 9110, 10.2.3).
     """
     try:
         problem = _read(body)
@@ -106,12 +110,21 @@ def failure_of(status: int, headers: Mapping[str, str], body: bytes) -> CqueueEr
     detail, code, request_id = problem.detail, problem.code, problem.request_id
     retry_after = headers.get("retry-after")
     is_foreign = code.startswith(FOREIGN)
-    if retry_after is not None or status == _TOO_MANY or (is_foreign and status in _NOT_PASSED_ON):
+    if status >= _SERVER_FAULT and (is_foreign or status != _UNAVAILABLE):
+        return OutcomeUnknown(detail, code=code, request_id=request_id)
+    if retry_after is not None or status in {_UNAVAILABLE, _TOO_MANY} or (is_foreign and status in _NOT_PASSED_ON):
         # A proxy may send a date instead of seconds.
         seconds = int(retry_after) if retry_after is not None and retry_after.isdecimal() else 1
         return Unavailable(detail, code=code, request_id=request_id, retry_after_s=seconds)
-    kind = OutcomeUnknown if status >= _SERVER_FAULT else Refused
-    return kind(detail, code=code, pointer=problem.pointer, request_id=request_id)
+    return Refused(detail, code=code, pointer=problem.pointer, request_id=request_id)
+
+
+def is_stored(sent: Mapping[str, str], refusal: SendOutcome) -> bool:
+    """Whether the cluster has stored its refusal of a request with the headers `sent`, and so refuses late copies too.
+
+    A cluster stores refusals under the keys of sessions. Only a refusal that has passed the log has a log index.
+    """
+    return AWAITED in sent and isinstance(refusal, Response) and "x-cqueue-index" in refusal.headers
 
 
 def is_put_off(error: CqueueError) -> bool:
@@ -202,9 +215,9 @@ UPLOAD_BYTES_PER_S: Final = 2_000_000
 AVOID_S: Final = 10.0
 """For this long, new clients of a process do not begin with a node that another client has passed over."""
 
-_HARMLESS_LATE: Final = ("/conclude", "/jobs/left", "/output-ticket")
-_UNDOES_LATE: Final = re.compile(r"/jobs/(\d+/cancel|(\d+/)?(extend|progress))$").match
-"""Frequent requests that are safe to repeat at once, but need a key because a late copy could undo a newer request."""
+_HARMLESS_LATE: Final = ("/conclude", "/jobs/left", "/output-ticket", "/declarations/compare", "/cluster/verify")
+"""The ends of the paths to which a late POST does no harm: it only reads, or its lease token has been used up."""
+_KEYS_FULL: Final = "keys_full"
 _passed_over_s: Final[dict[str, float]] = {}
 _OK: Final = range(200, 300)
 _JSON: Final = "application/json"
@@ -400,10 +413,7 @@ class RetryPolicy:
         self._preferred = self.nodes.index(responding)
 
     def _watch_of(self, call: Request[Any], *, has_key: bool) -> Watch | None:
-        is_harmless = has_key or call.method == "GET"
-        if not is_harmless and call.again is RetryMode.ALWAYS:
-            is_harmless = call.leases or (call.method == "POST" and call.target.endswith(_HARMLESS_LATE))
-        if is_harmless:
+        if has_key or _is_harmless_late(call):
             return self.waiting if call.wait_s else self._leaving if call.leases else self._copying
         # Without keys, a check before each call would double the requests of a busy client.
         is_busy = not self._keys and self.clock() < self._succeeded_s + HEDGE_S
@@ -430,23 +440,28 @@ class RetryPolicy:
         retry with the key, and a later request of the session would make that key outdated.
         """
         headers = self._headers_of(call)
-        needs_key = call.again is RetryMode.WITH_KEY or (self._has_others and _UNDOES_LATE(call.target))
-        if KEY in headers or not self._keys or not needs_key:
+        if KEY in headers or not self._keys or call.again is RetryMode.NEVER or _is_harmless_late(call):
             return (yield from self._tries_of(call, headers, keys))
-        session = Session.take()
+        session, is_key_optional = Session.take(), call.again is RetryMode.ALWAYS
+        keyed = call._replace(final_code=call.final_code or _KEYS_FULL) if is_key_optional else call
         try:
-            result = yield from self._tries_of(call, headers | session.next_headers(), keys)
+            result = yield from self._tries_of(keyed, headers | session.next_headers(), keys)
         except Refused:
             session.give_back()
             raise
+        except Unavailable as error:
+            if error.code != _KEYS_FULL or not is_key_optional:
+                raise
+            # An operator must be able to pause a queue while the memory for keys is full.
+            return (yield from self._tries_of(call, headers, keys))
         session.give_back()
         return result
 
     def _tries_of(self, call: Request[T], headers: dict[str, str], keys: DequeueKeys | None) -> Attempts[T]:
         began_s = self.clock()
         until_s = began_s + call.wait_s + (self.timeout_s if call.timeout_s is None else call.timeout_s)
-        may_repeat = call.again is RetryMode.ALWAYS or KEY in headers
-        watch = self._watch_of(call, has_key=KEY in headers)
+        has_key = KEY in headers
+        may_repeat, watch = has_key or _is_harmless_late(call), self._watch_of(call, has_key=has_key)
         rounds = 0
         doubt: CqueueError | None = None
         while True:
@@ -454,7 +469,7 @@ class RetryPolicy:
             errors: list[tuple[str, CqueueError]] = []
             for node in self.in_order():
                 # Another token may name another caller, for whom the node would not recognize the idempotency key.
-                keeps_token = doubt is not None and KEY in headers
+                keeps_token = doubt is not None and has_key
                 headers = headers if keeps_token else self.with_token(headers)
                 named = headers if keys is None else {**headers, HEADER: keys.next()}
                 reply = yield Send(node, call.method, call.target, named, call.body, self.answer_s + call.wait_s, watch)
@@ -468,16 +483,18 @@ class RetryPolicy:
                 if isinstance(error, OutcomeUnknown):
                     # The delay grows, so that a call does not hop between nodes that are all slow.
                     doubt, watch = error, watch and watch._replace(delay_s=max(watch.delay_s, HEDGE_WAITING_S))
-                elif (isinstance(error, Refused) and error.code not in NODE_CODES) or error.code == call.final_code:
+                elif isinstance(error, Refused) and is_stored(headers, reply):
                     raise error
+                elif (isinstance(error, Refused) and error.code not in NODE_CODES) or error.code == call.final_code:
+                    raise _despite(error, doubt) if has_key else error
                 elif isinstance(reply, Response) and isinstance(error, Unavailable):
                     pauses_s.append(error.retry_after_s)
                 is_late = self.is_over(until_s) and (is_renewed or not isinstance(error, Refused))
                 if (doubt and not may_repeat) or (is_renewed and keeps_token) or is_late:
                     self._given_up_on = node
-                    error = self._weigh(errors, doubt) or error
+                    error = self._weigh(errors, doubt, has_key=has_key) or error
                     raise doubt or error
-            error = self._weigh(errors, doubt) or error
+            error = self._weigh(errors, doubt, has_key=has_key) or error
             self.warn(error, began_s + call.wait_s)
             self.move_on()
             rounds += 1
@@ -486,7 +503,9 @@ class RetryPolicy:
                 raise doubt or error
             yield Pause(pause_s)
 
-    def _weigh(self, errors: list[tuple[str, CqueueError]], doubt: CqueueError | None) -> CqueueError | None:
+    def _weigh(
+        self, errors: list[tuple[str, CqueueError]], doubt: CqueueError | None, *, has_key: bool
+    ) -> CqueueError | None:
         """Raise the first refusal of a round if it counts as the cluster's. Otherwise return the error to report.
 
         A refusal does not count if another node has only put the request off. If the request may have taken effect,
@@ -499,7 +518,7 @@ class RetryPolicy:
         if put_off is None and (doubt is None or 2 * len(refusals) > len(self.nodes)):
             node, refusal = refusals[0]
             self._preferred = self.nodes.index(node)
-            raise refusal
+            raise _despite(refusal, doubt) if has_key else refusal
         return put_off
 
     def _read(self, call: Request[T], reply: SendOutcome, node: str, keys: DequeueKeys | None) -> T | CqueueError:
@@ -545,6 +564,22 @@ class RetryPolicy:
         if call.key is not None:
             headers[KEY] = quoted(call.key)
         return headers
+
+
+def _is_harmless_late(call: Request[Any]) -> bool:
+    """Whether a request needs no key, because a late copy has no lasting effect. A late dequeue's jobs are released."""
+    if call.method == "GET":
+        return True
+    is_listed = call.method == "POST" and call.target.endswith(_HARMLESS_LATE)
+    return call.again is RetryMode.ALWAYS and (call.leases or is_listed)
+
+
+def _despite(refusal: CqueueError, doubt: CqueueError | None) -> CqueueError:
+    """The error for a refusal that is not stored: an unknown outcome, if an earlier request may still take effect."""
+    if doubt is None:
+        return refusal
+    detail = f"{doubt.detail}; the request may still take effect, although its repetition was refused: {refusal.detail}"
+    return OutcomeUnknown(detail, code=doubt.code, request_id=doubt.request_id)
 
 
 def _urls_of(nodes: Iterable[str]) -> Iterator[str]:

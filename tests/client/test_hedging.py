@@ -100,14 +100,24 @@ def first_of(client: Client | AsyncClient, method: str, **options: Any) -> Any:
         (jobs.fail_and_next(1, lease_token=1), "leave", True),
         (jobs.result(1), "leave", False),
         (jobs.cancel_where(queue="mail"), "check first", False),  # no message: a mode
-        (queues.pause_queue("mail"), "check first", False),  # no message: a mode
-        (queues.configure_queue("conclude"), "check first", False),  # no message: a mode
+        (queues.pause_queue("mail"), "copy", True),
+        (queues.configure_queue("conclude"), "copy", True),
     ],
 )
 def test_only_a_request_that_is_harmless_later_is_copied(call: Request[Any], mode: str, *, has_key: bool) -> None:
     """A late cancel would undo a redrive, and a late pause a resume."""
     sent = first_send(call)
     assert (sent.watch.mode, "Idempotency-Key" in sent.headers) == (mode, has_key)
+
+
+@pytest.mark.parametrize(("key", "index", "wins"), [(None, "7", True), (None, None, False), ("mine", "7", False)])
+def test_the_refusal_of_a_copy_wins_only_if_the_cluster_has_stored_it(key, index, wins, clock) -> None:
+    sent = first_send(queues.delete_queue("mail", key=key))
+    race = Race(sent, sent.watch)
+    clock.now_s += retry.HEDGE_S
+    refusal = problem(409, "queue_not_empty", **({"x_cqueue_index": index} if index else {}))
+    race.ended(race.next_request(), refusal)
+    assert race.outcome == (refusal if wins else None)
 
 
 def test_a_race_says_that_nothing_was_done_only_if_no_node_may_have_done_it(clock: SimpleNamespace) -> None:

@@ -93,23 +93,31 @@ class Forwarder:
         return answer
 
     def _ask_nodes(self, cluster: str, environ: Environ) -> Answer:
-        """Send a request to one node after the other until one answers."""
+        """Send a request to one node after the other until one answers.
+
+        If a node may still carry out a change, only a success of another node counts, or a refusal that is stored.
+        """
         request, client, links = request_of(environ), client_of(environ), self.links[cluster]
         answer: Answer | None = None
+        doubt: OutcomeUnknown | None = None
         begun_s = time.monotonic()
         for link in [each for each in links if each.is_open]:
             try:
                 answer = link.ask(request, client)
                 if not answer.status.startswith("503") or time.monotonic() > begun_s + MOVE_ON_S_MAX:
-                    return answer
+                    break
             except Unavailable:
                 pass
             except OutcomeUnknown as error:
                 # It may have been done. But a node takes back the jobs of a dequeue whose client has left.
-                is_safe = KEY in environ or environ["PATH_INFO"] == "/jobs/dequeue"
-                if not (is_safe or environ["REQUEST_METHOD"] in {"GET", "HEAD"}) or not client.is_there():
-                    raise OutcomeUnknown(f"{error.detail} (cluster {cluster})") from error
+                is_harmless = environ["PATH_INFO"] == "/jobs/dequeue" or environ["REQUEST_METHOD"] in {"GET", "HEAD"}
+                unknown = OutcomeUnknown(f"{error.detail} (cluster {cluster})")
+                if not (is_harmless or KEY in environ) or not client.is_there():
+                    raise unknown from error
+                doubt = None if is_harmless else unknown
             links.sort(key=partial(is_, link))  # try the other nodes first from now on
+        if doubt and not (answer and (answer.status.startswith("2") or _is_stored(environ, answer))):
+            raise doubt
         if answer is None:
             raise Unavailable(f"no node of the cluster {cluster} can be reached", code="not_ready")
         return answer
@@ -173,6 +181,11 @@ class Forwarder:
                     if not isinstance(client, RemoteClient):
                         self._recalled[client] = since_s
                     link.stop(request_id)
+
+
+def _is_stored(environ: Environ, answer: Answer) -> bool:
+    """Whether an answer is a refusal that its cluster has stored under the key of the request's session."""
+    return "HTTP_IDEMPOTENCY_AWAITED" in environ and answer.status.startswith("4") and "X-Cqueue-Index" in answer.lines
 
 
 def give_back(asked: Any) -> None:

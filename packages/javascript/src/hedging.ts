@@ -5,7 +5,7 @@
  *
  *     copy          after each delay one more node gets a copy, and the first response wins; after that, as `leave`
  *     leave         the node is checked, and if the check fails, the client hangs up before it asks the next node
- *     check first   the request is sent only after a check of the node
+ *     check first   the request is sent once, after a check of the node
  *     check         the request is such a check, `GET /readyz`, which fails if another node is the first to be ready
  */
 import { clearTimeout, now, setImmediate, setTimeout } from "./clock.js";
@@ -42,6 +42,15 @@ let credit = COPIES_MAX * REQUESTS_PER_COPY;
 const checkedMs = new Map<string, number>();
 const failedMs = new Map<string, number>();
 const passedOverMs = new Map<string, number>();
+
+/**
+ * Whether the cluster has stored its refusal of a request with the headers `sent`, and so refuses late copies too.
+ *
+ * A cluster stores refusals under the keys of sessions. Only a refusal that has passed the log has a log index.
+ */
+export function isStored(sent: object, refusal: Reply): boolean {
+  return "Idempotency-Awaited" in sent && "x-cqueue-index" in refusal.headers;
+}
 
 function takeCopy(): boolean {
   if (credit < REQUESTS_PER_COPY) return false;
@@ -124,7 +133,7 @@ export class Hedging {
       const ended = (asked: Address, outcome: Outcome, isOwn: boolean) => {
         open--;
         if (request.signal?.aborted) return finish(outcome);
-        if ("status" in outcome && this.#wins(outcome, isCheck, isOwn)) {
+        if ("status" in outcome && this.#wins(request, outcome, isCheck, isOwn)) {
           if (!isOwn) {
             this.preferred = this.#nodes.indexOf(asked);
             passedOverMs.set(node.origin, now());
@@ -165,10 +174,12 @@ export class Hedging {
   }
 
   /** Whether no other node would give a better response. */
-  #wins(reply: Reply, isCheck: boolean, isOwn: boolean): boolean {
+  #wins({ headers }: Send, reply: Reply, isCheck: boolean, isOwn: boolean): boolean {
     if (reply.status < 300) return isOwn || !reply.headers["content-type"]?.includes("html");
     if (isCheck) return isOwn && reply.status < 500; // a proxy may keep the route to itself
     const error = this.#errorOf(reply);
+    // Unless the refusal is stored, another copy may still take effect.
+    if ("Idempotency-Key" in headers) return error instanceof Refused && isStored(headers, reply);
     return error instanceof Refused && !NODE_CODES.has(error.code) && !error.code.startsWith("http_");
   }
 }

@@ -4,9 +4,13 @@
  *     2xx                        return the answer
  *     no connection              nothing was done: try the next node at once
  *     Unavailable                the same; after all nodes, pause for the time that they gave
- *     OutcomeUnknown, no answer  try the next node with the same key, if the call may be repeated
+ *     OutcomeUnknown, no answer  try the next node with the same key; throw it if the call is a change without a key
  *     Refused                    throw it
  *     Refused, in NODE_CODES     try the other nodes, and throw it if none of them may still accept the request
+ *
+ * Once a call has returned or thrown `Refused`, none of its requests may take effect later, although a frozen node may
+ * still hold one. So every change gets an idempotency key, or else is sent only once. If a request with a key may still
+ * be under way, a refusal counts only if the cluster has stored it under that key; otherwise the outcome is unknown.
  *
  * While a node says nothing, hedging.ts decides what happens.
  */
@@ -18,7 +22,7 @@ import { clearTimeout, now, setTimeout, sleep } from "./clock.js";
 import { type Address, Connections, type Reply } from "./connections.js";
 import { messageOf } from "./error-text.js";
 import { CqueueError, OutcomeUnknown, Refused, Unavailable } from "./errors.js";
-import { HEDGE_ALONE_MS, HEDGE_MS, HEDGE_WAITING_MS, Hedging, NODE_CODES, type Watch } from "./hedging.js";
+import { HEDGE_ALONE_MS, HEDGE_MS, HEDGE_WAITING_MS, Hedging, isStored, NODE_CODES, type Watch } from "./hedging.js";
 import { encode } from "./jobs.js";
 import { Session } from "./sessions.js";
 import { type Log, logOf, type Settings, TOKEN } from "./settings.js";
@@ -41,7 +45,7 @@ export interface Call extends CallOptions {
   method: string;
   target: string;
   body?: string;
-  /** What to do if it is unknown whether it took effect. */
+  /** How it can be repeated: it is idempotent, it needs the same key, or its route takes no key. */
   again: "always" | "with key" | "never";
   consumer?: string | undefined;
   /** How long a node may hold it back. */
@@ -79,9 +83,8 @@ const MISDIRECTED = new Set(["http_200", "http_404"]);
 /** A proxy will refuse the same body again. */
 const TOO_LARGE = "http_413";
 const SILENCE = new Set(["unreachable", "no_answer"]);
-const HARMLESS_LATE = /^\/jobs\/((\d+\/)?conclude|left|\d+\/output-ticket)$/;
-/** Requests that are safe to repeat at once, but need a key because a late copy could undo a newer request. */
-const UNDOES_LATE = /^\/jobs\/(\d+\/)?(extend|progress)$/;
+/** The paths to which a late request does no harm: it only reads, or its lease token has been used up. */
+const HARMLESS_LATE = /^\/(jobs\/((\d+\/)?conclude|left|\d+\/output-ticket)|declarations\/compare|cluster\/verify)(\?|$)/;
 /** Refusals of a token from a function whose earlier tokens were accepted. Its next token may be valid again. */
 const renewable = new WeakSet<Refused>();
 
@@ -178,16 +181,19 @@ export class RetryPolicy {
    * A call that was neither done nor refused keeps its session for good: a node may still be working on its parts.
    */
   async #triesInSession(call: Call, keys?: DequeueKeys): Promise<Answer> {
-    const isUnsafe = call.again === "with key" || (this.#hedging.hasOthers && UNDOES_LATE.test(call.target));
-    const needsKey = call.key === undefined && isUnsafe && (this.#settings.keys ?? true);
-    if (!needsKey) return this.#tries(call, keys);
+    const needsKey = call.key === undefined && call.again !== "never" && !isHarmlessLate(call);
+    if (!needsKey || this.#settings.keys === false) return this.#tries(call, keys);
     const session = Session.take();
+    const isKeyOptional = call.again === "always";
     try {
-      const answer = await this.#tries(call, keys, session);
+      const keyed = isKeyOptional ? { ...call, finalCode: call.finalCode ?? "keys_full" } : call;
+      const answer = await this.#tries(keyed, keys, session);
       session.giveBack();
       return answer;
     } catch (error) {
       if (error instanceof Refused) session.giveBack();
+      // An operator must be able to pause a queue while the memory for keys is full.
+      if (isKeyOptional && error instanceof Unavailable && error.code === "keys_full") return this.#tries(call, keys);
       throw error;
     }
   }
@@ -201,7 +207,8 @@ export class RetryPolicy {
     const silenceMs = answerSeconds * 1000 + waitMs;
     const body = call.body === undefined ? undefined : Buffer.from(call.body);
     const headers = { ...this.#headersOf(call, body), ...session?.nextHeaders() };
-    const mayRepeat = call.again === "always" || "Idempotency-Key" in headers;
+    const hasKey = "Idempotency-Key" in headers;
+    const mayRepeat = hasKey || isHarmlessLate(call);
     let doubt: OutcomeUnknown | undefined;
     let pauseMs = Infinity;
     let mayRenew = typeof token === "function";
@@ -210,7 +217,7 @@ export class RetryPolicy {
       if (call.givesUp?.(error, nextMs) || nextMs >= untilMs) throw error;
     };
     const hedging = this.#hedging;
-    let watch = this.#watchOf(call, "Idempotency-Key" in headers);
+    let watch = this.#watchOf(call, mayRepeat);
     /** The errors of this round, by the position of their node. */
     const errors = new Map<number, CqueueError>();
     for (let rounds = 0; ; ) {
@@ -226,10 +233,12 @@ export class RetryPolicy {
       else delete headers["Authorization"];
       if (keys) headers["Dequeue-Key"] = keys.next();
       let error: unknown;
+      let reply: Reply | undefined;
       try {
         const queueMs = Math.max(untilMs - now(), silenceMs);
         const request = { target, method, headers, body, silenceMs, queueMs, signal, waits: waitMs > 0 };
-        const answer = this.#read(await hedging.send(this.#nodes[at]!, request, watch), keys);
+        reply = await hedging.send(this.#nodes[at]!, request, watch);
+        const answer = this.#read(reply, keys);
         this.#succeededMs = dueMs - waitMs;
         this.#acceptedToken = current;
         return answer;
@@ -237,6 +246,7 @@ export class RetryPolicy {
         error = caught;
       }
       signal?.throwIfAborted();
+      if (error instanceof Refused && reply && isStored(headers, reply)) throw error;
       if (kept && error instanceof Refused) {
         kept = undefined;
         continue;
@@ -255,12 +265,12 @@ export class RetryPolicy {
         watch &&= { ...watch, delayMs: Math.max(watch.delayMs, HEDGE_WAITING_MS) };
       } else if (error instanceof Unavailable && error.code !== call.finalCode) {
         if (error.code !== "unreachable") pauseMs = Math.min(pauseMs, error.retryAfterSeconds * 1000);
-      } else if (!NODE_CODES.has(error.code)) throw error;
+      } else if (!NODE_CODES.has(error.code)) throw hasKey ? despite(error, doubt) : error;
       errors.set(at, error);
       if (hedging.preferred === at) hedging.preferred = (at + 1) % this.#nodes.length; // else a call has moved on
       const isRoundOver = errors.size === this.#nodes.length;
       if (error instanceof Refused && !isRoundOver) continue;
-      const putOff = isRoundOver || now() >= untilMs ? this.#weigh(errors, doubt) : undefined;
+      const putOff = isRoundOver || now() >= untilMs ? this.#weigh(errors, doubt, hasKey) : undefined;
       const reported = doubt ?? putOff ?? error;
       checkTime(reported, now());
       if (!isRoundOver) continue;
@@ -277,10 +287,9 @@ export class RetryPolicy {
     }
   }
 
-  #watchOf(call: Call, hasKey: boolean): Watch | undefined {
-    const { method, target, again, takes, leases = Boolean(takes), waitSeconds } = call;
+  #watchOf(call: Call, isHarmless: boolean): Watch | undefined {
+    const { takes, leases = Boolean(takes), waitSeconds } = call;
     const { hasOthers } = this.#hedging;
-    const isHarmless = hasKey || method === "GET" || (again === "always" && (leases || HARMLESS_LATE.test(target)));
     if (isHarmless && !waitSeconds && !leases) return { mode: "copy", delayMs: hasOthers ? HEDGE_MS : HEDGE_ALONE_MS };
     if (!hasOthers) return undefined;
     if (isHarmless) return { mode: "leave", delayMs: waitSeconds ? HEDGE_WAITING_MS : HEDGE_MS };
@@ -295,7 +304,7 @@ export class RetryPolicy {
    * A refusal does not count if another node has only put the request off. If the request may have taken effect, most
    * nodes have to refuse it.
    */
-  #weigh(errors: Map<number, CqueueError>, doubt: OutcomeUnknown | undefined): CqueueError | undefined {
+  #weigh(errors: Map<number, CqueueError>, doubt: OutcomeUnknown | undefined, hasKey: boolean): CqueueError | undefined {
     const refusals = [...errors].filter(([, error]) => error instanceof Refused);
     if (refusals.length === 0) return undefined;
     const putOff = [...errors.values()].find(isPutOff);
@@ -304,7 +313,7 @@ export class RetryPolicy {
     this.#hedging.preferred = at;
     // A function may have given a valid token for the try whose outcome is unknown.
     const mayHaveChanged = typeof this.#settings.token === "function" && refusal.code === "invalid_token";
-    throw (mayHaveChanged && doubt) || refusal;
+    throw hasKey || mayHaveChanged ? despite(refusal, doubt) : refusal;
   }
 
   #headersOf(call: Call, body?: Buffer): Record<string, string> {
@@ -342,6 +351,18 @@ export class RetryPolicy {
     this.#hasWarned = true;
     this.#log("no_node_reached", { nodes: this.#nodes.map(({ origin }) => origin), why: error.message });
   }
+}
+
+/** Whether a call needs no key, because a late copy has no lasting effect. The jobs of a late dequeue are released. */
+function isHarmlessLate({ method, target, again, takes, leases = Boolean(takes) }: Call): boolean {
+  return method === "GET" || (again === "always" && (leases || HARMLESS_LATE.test(target)));
+}
+
+/** The error for a refusal that is not stored: an unknown outcome, if an earlier request may still take effect. */
+function despite(refusal: CqueueError, doubt: OutcomeUnknown | undefined): CqueueError {
+  if (!doubt) return refusal;
+  const why = `the request may still take effect, although its repetition was refused: ${refusal.message}`;
+  return new OutcomeUnknown(`${doubt.message}; ${why}`, doubt.code, doubt);
 }
 
 /** Whether a node has responded that it cannot serve a request now, and has found no fault with its token. */
@@ -385,10 +406,12 @@ function errorOf({ status, headers, text }: Reply): CqueueError {
   const requestId = (problem?.request_id ?? headers["x-request-id"]) as string | undefined;
   const details = { ...(problem?.pointer && { pointer: problem.pointer }), ...(requestId && { requestId }) };
   const after = headers["retry-after"];
-  if (after !== undefined || status === 429 || (isForeign && NOT_PASSED_ON.has(status))) {
+  // A proxy's 5xx says nothing about the node behind it, even with Retry-After (RFC 9110, 10.2.3).
+  if (status >= 500 && (isForeign || status !== 503)) return new OutcomeUnknown(detail, code, details);
+  if (after !== undefined || status === 503 || status === 429 || (isForeign && NOT_PASSED_ON.has(status))) {
     return new Unavailable(detail, code, { ...details, retryAfterSeconds: Number(/^\d+$/.exec(String(after)) ?? 1) });
   }
-  return new (status >= 500 ? OutcomeUnknown : Refused)(detail, code, details);
+  return new Refused(detail, code, details);
 }
 
 /** The value of a JSON text; null for an empty one, undefined for anything else, such as a login page. */

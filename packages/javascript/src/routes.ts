@@ -55,8 +55,8 @@ export function callOf(
 
 /** What to do if an answer is lost. docs/reference/protocol.md says which routes take a key. */
 function againOf(method: string, path: string, hasFilter: boolean): Call["again"] {
-  if (path === "/cluster/transfer") return "never"; // each transfer goes to another node
-  if (hasFilter || /^\/(cluster\/|jobs\/left|jobs\/\d+\/output-ticket)/.test(path)) return "always";
+  if (/^\/(cluster\/verify|declarations\/compare|jobs\/left|jobs\/\d+\/output-ticket)$/.test(path)) return "always";
+  if (hasFilter || /^\/(cluster\/|queues\/[^/]+\/(purge|redrive)$)/.test(path)) return "never";
   if (method === "DELETE" || path === "/jobs/enqueue") return "with key";
   return method === "POST" && !path.startsWith("/queues/") ? "with key" : "always";
 }

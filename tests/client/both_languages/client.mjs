@@ -75,7 +75,9 @@ async function call() {
       const { status, cut = false } = events.at(-1);
       return { count: chunks.length, text: chunks.join(" ").slice(0, 99), status, cut };
     },
-    delete_queue: (name) => client.call("DELETE /queues/{name}", { name }),
+    delete_queue: (name, options) => client.call("DELETE /queues/{name}", { name }, undefined, options),
+    pause_queue: (name) => client.call("POST /queues/{name}/pause", { name }),
+    resume_queue: (name) => client.call("POST /queues/{name}/resume", { name }),
     delete_schedule: (name) => client.call("DELETE /schedules/{name}", { name }),
     run_schedule: (name) => client.call("POST /schedules/{name}/run", { name }),
   };

@@ -7,7 +7,7 @@
   nodes: [lossy]
   settings: {keys: false}
   steps:
-    - {proxy: {refusals: [{status: 408}, {status: 425, headers: {Retry-After: "Wed, 21 Oct 2026 07:28:00 GMT"}}, {status: 503, headers: {Retry-After: "0"}}]}}
+    - {proxy: {refusals: [{status: 408}, {status: 425, headers: {Retry-After: "Wed, 21 Oct 2026 07:28:00 GMT"}}, {status: 429, headers: {Retry-After: "0"}}]}}
     - {enqueue: [1, {queue: $queue}]}
 
 - name: An error of a proxy leaves the outcome unknown
@@ -46,7 +46,7 @@
 - name: An outcome stays unknown although later tries did nothing
   nodes: [lossy]
   steps:
-    - {proxy: {losing: 1, refusals: [{status: 503, headers: {Retry-After: "3600"}}]}}
+    - {proxy: {losing: 1, refusals: [{status: 429, headers: {Retry-After: "3600"}}]}}
     - {enqueue: [1, {queue: $queue}], raises: {error: OutcomeUnknown, code: no_answer}}
 
 - name: A name and a password in the address are for a proxy

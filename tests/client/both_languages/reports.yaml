@@ -125,7 +125,7 @@
     - {enqueue: [1, {queue: $queue, type: order, max_attempts: 1}], as: added}
     - proxy:
         refusals:
-          - {when: '"steps"', status: 503, headers: {Retry-After: "3600"}}
+          - {when: '"steps"', status: 429, headers: {Retry-After: "3600"}}
           - {when: ^/jobs/conclude, status: 403}
           - {when: ^/jobs/conclude, status: 403}
     - {work: {queues: $queue}, types: {order: [{step: [charge, 3]}]}}

@@ -25,7 +25,7 @@
 - name: If all nodes are unavailable, a call waits for the shortest time that they give
   nodes: [lossy, lossy, lossy]
   steps:
-    - {proxy: {refusals: [*no_leader, {status: 503, headers: {Retry-After: "0"}}, *no_leader]}}
+    - {proxy: {refusals: [*no_leader, {<<: *no_leader, headers: {Retry-After: "0"}}, *no_leader]}}
     - *enqueue
     - {requests: enqueue, gives: {keys: [1, 1, 1, 1]}}
 
@@ -157,6 +157,41 @@
     - *open
     - {transfer_leadership: [], raises: *unknown}
     - {requests: "", gives: {keys: [0, 0, 0, 0, 0, 0, 0, 0, 0, 0]}}
+
+- name: The 5xx of a proxy leaves the outcome unknown, even with Retry-After
+  nodes: [lossy]
+  settings: {keys: false}
+  steps:
+    - {proxy: {refusals: [{status: 502, headers: {Retry-After: "0"}}, {status: 503, headers: {Retry-After: "0"}}]}}
+    - {enqueue_many: [[{queue: $queue}]], raises: {error: OutcomeUnknown, code: http_502}}
+    - {enqueue_many: [[{queue: $queue}]], raises: {error: OutcomeUnknown, code: http_503}}
+
+- name: A change whose route takes no key is not repeated after an unknown outcome
+  nodes: [lossy]
+  steps:
+    - {lose: 1}
+    - {answer_where: [{queue: $queue}, paid, true], raises: *unknown}
+    - {requests: answer, gives: {keys: [0]}}
+
+- name: A pause is repeated under a key, and does without one while the memory for keys is full
+  nodes: [lossy]
+  steps:
+    - {lose: 1}
+    - {pause_queue: [$queue]}
+    - {requests: pause, gives: {keys: [1, 1]}}
+    - {proxy: {refusals: [{<<: *no_leader, json: {code: keys_full, detail: it is full}}]}}
+    - {resume_queue: [$queue]}
+    - {requests: resume, gives: {keys: [1, 0]}}
+
+- name: After a lost response, a refusal counts only if the cluster has stored it
+  nodes: [lossy]
+  steps:
+    - {lose: 1}
+    - {delete_queue: [$queue], raises: {error: Refused, code: queue_not_found}}
+    - {lose: 1}
+    - {delete_queue: [$queue, {key: $queue}], raises: *unknown}
+    - {proxy: {refusals: [{raw: ""}, {status: 401, json: {code: invalid_token, detail: it is revoked}}]}}
+    - {delete_queue: [$queue], raises: *unknown}
 
 # -- jobs whose answer does not arrive
 

@@ -19,6 +19,7 @@ const PLAIN = new Set(["/cluster", "/clusters", "/readyz", "/whoami"]);
 const isUnchosen = (path) => /^\/(clusters|readyz|whoami|jobs\/(enqueue|[0-9]+.*)|tickets|schedules\/.+)$/.test(path);
 /** Changes of a queue, for all clusters that have jobs of it. */
 const isForAll = (method, path) => method !== "GET" && path.startsWith("/queues/");
+const UNKNOWN = "the node did not respond, so the action may or may not have been applied: check before you try again";
 const ELSEWHERE = new Set(["not_ready", "no_leader", "shutting_down", "index_not_reached"]);
 
 const home = new URL(".", location.href).href;
@@ -91,11 +92,12 @@ export function useToken(value, ask = askForToken) {
   askForToken = ask;
 }
 
-/** An answer with an error. */
+/** An answer with an error. index: its log index, or 0. */
 export class Problem extends Error {
-  constructor(status, problem) {
+  constructor(status, problem, index = 0) {
     super(problem.detail ?? problem.title ?? `status ${status}`);
     this.status = status;
+    this.index = index;
     this.code = problem.code ?? "";
   }
 }
@@ -120,9 +122,14 @@ export function looked(path, query = {}) {
   return call("GET", path, { query: { ...query, ...own } });
 }
 
-/** Change something; returns its JSON. body: JSON text, or what becomes it. once: it must not be sent again. */
-export async function change(method, path, body, { once = false, keyed = true } = {}) {
-  const key = keyed ? `"${crypto.getRandomValues(new Uint32Array(4)).join("-")}"` : null;
+/**
+ * Change something; returns its JSON. body: JSON text, or what becomes it. keyed: false for a route that takes no key.
+ * once: it must not be sent again.
+ *
+ * Each key begins a session, so that the cluster also stores a refusal, and refuses a copy that a frozen node holds.
+ */
+export async function change(method, path, body, { keyed = true, once = !keyed } = {}) {
+  const key = keyed ? `"page-session-${crypto.getRandomValues(new Uint32Array(4)).join("-")}.1"` : null;
   const text = body === undefined || typeof body === "string" ? body : JSON.stringify(body);
   const answer = await call(method, path, { body: text, key, once });
   seenIndex = Math.max(seenIndex, answer.index);
@@ -134,6 +141,7 @@ export const ask = (base, path) => send(base, "GET", path, {});
 
 async function call(method, path, request) {
   let failure = null;
+  let mayBeDone = false;
   for (let tried = 0; tried < nodes.length; tried += 1) {
     const asked = current;
     try {
@@ -144,11 +152,14 @@ async function call(method, path, request) {
       const isAnswer = error instanceof Problem;
       if (isAnswer && !ELSEWHERE.has(error.code)) {
         tellAnswered(asked);
-        throw error;
+        // A proxy's 5xx says nothing about the node behind it. A refusal that has passed the log is stored.
+        const isUnknown = method !== "GET" && error.status >= 500 ? mayBeDone || !error.code : mayBeDone && !error.index;
+        throw isUnknown ? new Error(UNKNOWN) : error;
       }
       // The newest changes may be lost with that node, or out of reach.
       if (!isAnswer || error.code === "index_not_reached") seenIndex = 0;
-      if (!isAnswer && request.once) throw new Error("the node did not respond, so the action may or may not have been applied: check before you try again");
+      if (!isAnswer && request.once) throw new Error(UNKNOWN);
+      mayBeDone ||= !isAnswer && Boolean(request.key);
       if (isAnswer) wire.dispatchEvent(new Event("refused"));
       // The reason that one node gives says more than the silence of the next.
       if (!(failure instanceof Problem)) failure = isAnswer ? error : new Unreachable(error instanceof Silence);
@@ -157,7 +168,7 @@ async function call(method, path, request) {
     }
   }
   tellSilence(failure);
-  throw failure;
+  throw mayBeDone && failure instanceof Problem ? new Error(UNKNOWN) : failure;
 }
 
 async function signedIn(again) {
@@ -193,7 +204,7 @@ async function send(base, method, path, { query, body, key }) {
   const url = urlOf(base, method, path, query);
   const headers = {};
   if (token) headers.Authorization = `Bearer ${token}`;
-  if (key) headers["Idempotency-Key"] = key;
+  if (key) Object.assign(headers, { "Idempotency-Key": key, "Idempotency-Awaited": "1" });
   if (body !== undefined) headers["Content-Type"] = "application/json";
   const guard = guarded(base, method === "GET");
   let reply;
@@ -207,8 +218,8 @@ async function send(base, method, path, { query, body, key }) {
   } finally {
     guard.end();
   }
-  if (!reply.ok) throw new Problem(reply.status, problemOf(text));
   const index = Number(reply.headers.get("X-Cqueue-Index") ?? 0);
+  if (!reply.ok) throw new Problem(reply.status, problemOf(text), index);
   return { text, index, json: text ? JSON.parse(text) : null };
 }
 

@@ -114,7 +114,7 @@ function transfer(id, seen, refresh) {
     fields: [field("To", to)],
     submit: "Transfer",
     onSubmit: async () => {
-      const { leader } = await change("POST", "/cluster/transfer", to.value ? { to: to.value } : {}, { keyed: false, once: true });
+      const { leader } = await change("POST", "/cluster/transfer", to.value ? { to: to.value } : {}, { keyed: false });
       toast(`${leader} leads`);
       refresh();
     },

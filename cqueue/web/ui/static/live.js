@@ -78,7 +78,7 @@ async function follow(filter, signal, tell) {
     await untilVisible(signal);
     let how = { opened: false };
     try {
-      const ticket = hasToken() ? (await change("POST", "/tickets", undefined, { keyed: false })).ticket : null;
+      const ticket = hasToken() ? (await change("POST", "/tickets", undefined, { keyed: false, once: false })).ticket : null;
       if (signal.aborted) return;
       how = await listen({ ...filter, cluster: cluster(), after, ticket }, signal, tell);
     } catch {
