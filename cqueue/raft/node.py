@@ -36,6 +36,8 @@ FULL_TICK_S: Final = 0.02
 """Under load, the event loop checks its timers only this often, in a so-called full iteration."""
 MAINTAIN_S: Final = 0.2
 """The time between two runs of the journal's background work, such as deleting a file."""
+FORWARD_MS_MAX: Final = 10_000
+"""The leader ignores a forwarded request that is older, as after a stalled disk or link, or a frozen process."""
 _NEVER: Final = 1 << 60
 
 
@@ -246,7 +248,11 @@ class Consensus(Origins):
         if self._role == LEADER:
             self._append_proposal(data)
         elif self._leader is not None:
-            self._send(self._leader, "apply_command", command=REGULAR + data)
+            self._send(self._leader, "apply_command", command=REGULAR + data, sent_ms=self.now_ms())
+
+    def is_late(self, message: Message) -> bool:
+        """Whether a forwarded request was under way for too long. Versions before 0.9 do not say when they sent it."""
+        return "sent_ms" in message and self.now_ms() - message["sent_ms"] > FORWARD_MS_MAX
 
     def poll(self, timeout_s: float) -> None:
         """Wait at most `timeout_s` seconds for messages, and handle those that have arrived."""
@@ -322,8 +328,9 @@ class Consensus(Origins):
         return self._heartbeat_at_s if leads else self._election_at_s
 
     def _on_apply_command(self, node: Peer, message: Message) -> bool:
-        self._proposer = node
-        self._append_proposal(message["command"][1:])
+        if not self.is_late(message):
+            self._proposer = node
+            self._append_proposal(message["command"][1:])
         return False
 
     def _append_proposal(self, data: bytes) -> None:

@@ -23,8 +23,8 @@ ORDER: Final = "order"
 ANSWER: Final = "order_answer"
 """Types of the messages that carry an operator's order to the leader (ORDER), and its outcome back (ANSWER).
 
-Both have the fields number, life (the random start id of the asking node) and attempt. ORDER also has verb, node and
-wait_ms; ANSWER also has failure and members.
+Both have the fields number, life (the random start id of the asking node) and attempt. ORDER also has verb, node,
+wait_ms and sent_ms; ANSWER also has failure and members.
 """
 SEND_AGAIN_S: Final = 1.0
 
@@ -112,6 +112,7 @@ class AdminCommands:
             "verb": order.verb,
             "node": order.node,
             "wait_ms": order.wait_ms,
+            "sent_ms": self._consensus.now_ms(),
         }
         if leader == self._consensus.node_id:
             self._on_order(leader, message)
@@ -158,6 +159,8 @@ class AdminCommands:
         request.answer(outcome, self._consensus.applied_index, ipc.encode(body))
 
     def _on_order(self, node_id: str, message: dict[str, Any]) -> None:
+        if self._consensus.is_late(message):
+            return
         key = (node_id, message["life"], message["number"])
         order = Order(message["verb"], message["node"], message["wait_ms"])
         self._consensus.execute(order, key, partial(self._send_outcome, key, message["attempt"]))

@@ -2,6 +2,9 @@
 
 A batch is proposed again until it is applied here; PySyncObj's own results are not used. That is safe, since the
 log applies each number of a session once (cqueue.core.state.deduplication).
+
+No request is proposed again after its time limit. Its batch is then withdrawn: an empty entry is proposed under the
+same number, so that the log applies either the batch or nothing.
 """
 
 from __future__ import annotations
@@ -29,9 +32,6 @@ So requests on slow disks wait for no earlier commit, and those of a busy node s
 """
 SPACING_S_MIN: Final = 0.002
 PROPOSE_AGAIN_S: Final = 1.0
-OUTDATED_S: Final = 300.0
-"""Requests of this age are no longer proposed: their callers have repeated them at other nodes, under idempotency keys
-that the cluster is about to forget."""
 ENTRY_OPERATIONS_MAX: Final = 1_000
 ENTRY_BYTES_MAX: Final = 1024 * 1024
 """Maximum size of an entry, so that it does not delay a heartbeat.
@@ -48,7 +48,9 @@ class Batch:
     operations: the operations of those requests, kept here because a request that is answered early drops its body.
     queries: the reads that are answered after the entry is applied; they are not part of the entry.
     begun_s, proposed_s: when the entry was first proposed, and last proposed.
+    until_s: when the first of the requests is out of time.
     proposals: how often the entry was sent to the present leader.
+    withdrawal: the empty entry that is proposed instead of `data` after `until_s`; dropped if `data` is committed.
     """
 
     data: bytes
@@ -58,7 +60,9 @@ class Batch:
     epoch: Epoch
     begun_s: float
     proposed_s: float
+    until_s: float
     proposals: int = 1
+    withdrawal: bytes = b""
 
 
 class Proposals:
@@ -126,7 +130,8 @@ class Proposals:
         encoded = [request.encoded for request in requests]
         data = log_entry.encode(self._session, number, min(self._batches, default=number), encoded)
         operations = [request.body for request in requests]
-        self._batches[number] = Batch(data, requests, operations, queries, self._consensus.epoch, now_s, now_s)
+        until_s = min([request.until_s for request in requests], default=inf)
+        self._batches[number] = Batch(data, requests, operations, queries, self._consensus.epoch, now_s, now_s, until_s)
         self._consensus.propose(data)
 
     def propose_again(self, now_s: float) -> None:
@@ -135,18 +140,21 @@ class Proposals:
         if epoch.leader is None:
             return
         for number, batch in self._batches.items():
-            if now_s - batch.begun_s > OUTDATED_S and batch.requests and all(each.done for each in batch.requests):
-                batch.requests, batch.operations = [], []
-                batch.data = log_entry.encode(self._session, number, min(self._batches), [])
+            if now_s >= batch.until_s and not batch.withdrawal:
+                batch.withdrawal = log_entry.encode(self._session, number, min(self._batches), [])
             if batch.epoch != epoch or now_s - batch.proposed_s >= PROPOSE_AGAIN_S * batch.proposals:
                 batch.proposals = 1 if batch.epoch != epoch else batch.proposals + 1
                 batch.epoch, batch.proposed_s = epoch, now_s
-                self._consensus.propose(batch.data)
+                self._consensus.propose(batch.withdrawal or batch.data)
 
     def take(self, entry: bytes) -> Batch | None:
-        """Remove and return the batch that a committed entry holds; None if it is not one of this node's."""
+        """Remove and return the batch that a committed entry holds or withdraws; None if it is another node's."""
         for number, batch in self._batches.items():
-            if len(entry) == len(batch.data) and entry.endswith(memoryview(batch.data)[log_entry.STAMP_BYTES :]):
+            if _is_stamped(entry, batch.data):
+                batch.withdrawal = b""
+                return self._batches.pop(number)
+            if _is_stamped(entry, batch.withdrawal):
+                batch.operations = []
                 return self._batches.pop(number)
         return None
 
@@ -154,3 +162,8 @@ class Proposals:
         """Remove and return the batches that were applied as part of an installed snapshot."""
         applied = [number for number in self._batches if sessions.was_applied(self._session, number)]
         return [self._batches.pop(number) for number in applied]
+
+
+def _is_stamped(entry: bytes, proposed: bytes) -> bool:
+    """Whether `entry` is the entry `proposed`, with the leader's time."""
+    return len(entry) == len(proposed) and entry.endswith(memoryview(proposed)[log_entry.STAMP_BYTES :])

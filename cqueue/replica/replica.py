@@ -44,7 +44,7 @@ from cqueue.replica.member_watch import MemberWatch
 from cqueue.replica.memory import MemoryWatch
 from cqueue.replica.metrics import ReplicaMetrics
 from cqueue.replica.node_status import node_status, why_no_leader
-from cqueue.replica.proposals import OUTDATED_S, Batch, Proposals
+from cqueue.replica.proposals import Batch, Proposals
 from cqueue.replica.requests import IndexWaiters, LongRequest, ReplyCallback, Request, Timeouts, decode_request
 from cqueue.replica.subscriptions import PushTargets, Subscriptions
 from cqueue.replica.wait_queue import NOTHING, WaitQueue, with_default_wait
@@ -54,6 +54,8 @@ SHORT_BYTES: Final = 250
 
 _TRIES_S: Final = 1.0
 """How long a dequeue that found no job is retried while its queues have due jobs that are not marked ready yet."""
+FROZEN_S: Final = 20.0
+"""A member that did nothing for this long was frozen. The callers of the requests in its sockets have given up."""
 _THAW_S: Final = 3.0
 """For how long a member that was frozen refuses requests: those that have waited in its sockets arrive by then."""
 _MAY_BE_DEQUEUES: Final = (Dequeue, Idempotent)
@@ -157,7 +159,7 @@ class Replica:
             decoded = without_ignorable(decoded, self._consensus.level)
             body = ipc.encode(decoded)
         now_s = self._clock.monotonic_s()
-        if now_s - self._active_s > OUTDATED_S:
+        if now_s - self._active_s > FROZEN_S:
             self._check_fitness(now_s)
         self._request_number += 1
         encoded = body if kind == ipc.OPERATE else b""
@@ -171,13 +173,15 @@ class Replica:
         if self._consensus.why_excluded and kind in _ABOUT_JOBS:
             self._fail(request, ipc.UNAVAILABLE, Failure("not_ready", self._consensus.why_excluded, 1))
         elif len(request.encoded) > SHORT_BYTES and is_divided(decoded, self._consensus):
-            LongOperation(self, request, decoded).submit_next()
+            LongOperation(self, self._clock, request, decoded).submit_next()
         elif kind == ipc.OPERATE:
             self._queue(request)
         elif kind in {ipc.STATUS, ipc.TALLY}:
             request.answer(ipc.RESULT, self.index, self._report(kind))
         elif kind == ipc.PEEK or (kind == ipc.QUERY and self._is_latest):
             self._answer_query(request)
+        elif kind == ipc.ORDER and self._clock.monotonic_s() < self._thawed_s + _THAW_S:
+            self._fail(request, ipc.UNAVAILABLE, Failure("not_ready", str(self._why_unfit), 1))
         elif kind in self._long_requests:
             self._long_requests[kind].take(request, self.index, wait_ms)
             return request
@@ -209,12 +213,12 @@ class Replica:
     def _check_fitness(self, now_s: float) -> None:
         """Decide whether this node refuses the requests that need the log, and why (`_why_unfit`)."""
         consensus = self._consensus
-        if now_s - self._active_s > OUTDATED_S and not consensus.is_alone:
+        if now_s - self._active_s > FROZEN_S and not consensus.is_alone:
             self._thawed_s = now_s
         self._active_s, self._why_unfit = now_s, None
         if now_s < self._thawed_s + _THAW_S:
             self._why_unfit = (
-                "this node was frozen for minutes, so pending requests may be stale. The node refuses requests for a "
+                "this node was frozen, so pending requests may be stale. The node refuses requests for a "
                 "moment: try again"
             )
         elif consensus.is_behind_disk and consensus.lacks_committed:
@@ -371,6 +375,13 @@ class Replica:
             # so the outcome is unknown (504).
             for request in batch.requests:
                 self._fail(request, ipc.UNKNOWN, _OUTCOME_UNKNOWN)
+        elif batch.withdrawal:
+            for request in batch.requests:
+                request.proposed = False
+                if request.until_s > self._clock.monotonic_s():
+                    self._proposals.queue.append(request)
+                else:
+                    self._end(request)
         else:
             self.metrics.batch_applied(batch, applied.results, self.machine, self._clock.monotonic_s())
             results = applied.results if accepts_jobs(self.machine) else map(with_reason, applied.results)
@@ -517,10 +528,11 @@ class LongOperation(Struct, eq=False):
     """An operation on many jobs, done in several log entries, one after the other, with one reply.
 
     Each part is submitted once the previous part is applied. Requests that arrived meanwhile come first. The operation
-    continues even if its client is gone, just as an operation in a single entry does.
+    continues even if its client is gone, just as an operation in a single entry does, but not beyond its time limit.
     """
 
     replica: Replica
+    clock: Clock
     request: Request
     operation: Operation
     outcomes: list[Raw] = []
@@ -535,12 +547,14 @@ class LongOperation(Struct, eq=False):
         if isinstance(settled, EncodedOutcomes):
             # A repeated request may get all outcomes at once, if another version handled its first attempt unsplit.
             self.outcomes += settled.outcomes
-            if len(self.outcomes) < count_of(self.operation):
+            if len(self.outcomes) >= count_of(self.operation):
+                self.request.answer(ipc.RESULT, index, ipc.encode(EncodedOutcomes(self.outcomes)))
+                return
+            if self.clock.monotonic_s() < self.request.deadline_s:
                 self.request.proposed = True
                 self.submit_next()
-            else:
-                self.request.answer(ipc.RESULT, index, ipc.encode(EncodedOutcomes(self.outcomes)))
-        elif self.outcomes:
+                return
+        if self.outcomes:
             why = (
                 f"the request was applied to the first {len(self.outcomes)} jobs; the outcome for the others is unknown"
             )

@@ -59,6 +59,11 @@ class Request(Struct, eq=False):
     woken: bool = False
     empty_index: int = 0
 
+    @property
+    def until_s(self) -> float:
+        """The time after which the request is no longer proposed."""
+        return max(self.deadline_s, self.wait_until_s)
+
     def answer(self, outcome: int, index: int, body: bytes) -> None:
         """Answer the request; only the first call has an effect."""
         if not self.done:

@@ -18,6 +18,8 @@ from cqueue.core.types.results import Queues
 from cqueue.core.types.settings import LimitSettings
 from cqueue.node import ipc
 from cqueue.node.ipc import encode
+from cqueue.raft.node import FORWARD_MS_MAX
+from cqueue.raft.pysyncobj_base import REGULAR
 from cqueue.replica.requests import decode_request
 from cqueue.simulation.cluster import Cluster, Setup
 from cqueue.simulation.runner import simulated
@@ -217,3 +219,35 @@ def test_a_member_that_was_frozen_for_minutes_drops_its_old_requests(cluster: Cl
 
     assert (proposed.failure, unread.failure) == ("outcome_unknown", "not_ready")
     assert len(replica_of(cluster, frozen).machine.state.jobs) == 1
+
+
+def test_a_request_that_got_504_is_not_forwarded_when_the_link_returns(cluster: Cluster) -> None:
+    leader, cut_off, _ = leader_and_others(cluster)
+    cluster.network.stall(cut_off, leader)
+    timed_out = operate(cluster, cut_off, ENQUEUE)
+    answered(cluster, timed_out)
+    cluster.network.heal_all()
+    answered(cluster, operate(cluster, cut_off, ENQUEUE))
+    until(cluster, lambda: replica_of(cluster, cut_off).is_idle)
+    assert (timed_out.failure, len(replica_of(cluster, leader).machine.state.jobs)) == ("outcome_unknown", 1)
+
+
+def test_a_request_is_proposed_again_if_its_batch_is_withdrawn_for_an_older_request(cluster: Cluster) -> None:
+    leader, cut_off, _ = leader_and_others(cluster)
+    cluster.network.stall(cut_off, leader)
+    older, newer = operate(cluster, cut_off, ENQUEUE), operate(cluster, cut_off, ENQUEUE)
+    replica_of(cluster, cut_off)._proposals.queue[1].deadline_s += 10
+    answered(cluster, older)
+    cluster.network.heal_all()
+    answered(cluster, newer)
+    assert (newer.answer[0], len(replica_of(cluster, cut_off).machine.state.jobs)) == (ipc.RESULT, 1)
+
+
+@pytest.mark.parametrize(("age_ms", "jobs"), [(0, 1), (FORWARD_MS_MAX + 1, 0)])
+def test_the_leader_ignores_a_proposal_that_was_under_way_for_too_long(cluster: Cluster, age_ms, jobs) -> None:
+    leader, follower, _ = leader_and_others(cluster)
+    command = REGULAR + log_entry.encode(0, 0, 0, [encode(ENQUEUE)])
+    sent_ms = cluster.nodes[leader].consensus.now_ms() - age_ms
+    cluster.nodes[follower].consensus.send_message(leader, "apply_command", command=command, sent_ms=sent_ms)
+    cluster.world.run_until(cluster.world.now_s + 0.5)
+    assert len(replica_of(cluster, leader).machine.state.jobs) == jobs
