@@ -90,7 +90,15 @@ def simulate(  # noqa: PLR0917 - click passes them by name
         first = _seeds_in(seed)[0] if seed else 0
         sys.exit(_run_scenarios(scenario, first, without, as_json=as_json, trace=trace))
     seeds = _seeds_in(seed) if seed else fresh(count)
-    run = partial(_run, nodes=nodes, seconds=seconds, faults=kinds, without=without, with_progress=not safety_only)
+    run = partial(
+        _run,
+        nodes=nodes,
+        seconds=seconds,
+        faults=kinds,
+        without=without,
+        with_calls=True,
+        with_progress=not safety_only,
+    )
     verdicts: list[Verdict] = []
     with click.progressbar(length=len(seeds), label="seeds", hidden=len(seeds) == 1, file=sys.stderr) as bar:
         for part in _in_processes(run, seeds, jobs):

@@ -61,22 +61,28 @@ from cqueue.simulation.workload import Request, decode, encode, number_of
 Position = tuple[int, int]
 """The position of an operation in the log: (index of the entry, position in the entry)."""
 BodyOf = Callable[[Operation | Query, Result], bytes]
+Observer = Callable[[Operation, Result, int, int], None]
 _DELETED: Final[dict[type[Result], str]] = {ScheduleFound: "schedule_not_found", LimitState: "limit_not_found"}
 """By type of result, the error code that a retry gets if its schedule or limit has been deleted since."""
+
+
+def _encoded(_what: Operation | Query, result: Result) -> bytes:
+    return encode(result)
 
 
 class Replay:
     """Replays the log through a fresh state machine and the naive model, and collects the violations.
 
     body_of: computes the expected `Request.body` from a result.
+    on_unnumbered: called with each operation that has no number, its result, its index and the log's time.
     index: the index of the last replayed entry.
     places: {operation number: log position where it took effect, or else of its latest attempt}.
     answers: {(operation number, index): expected bodies}; a request retried under its key can be in one entry twice.
     done: {operation number: result of an operation that took effect}.
     """
 
-    def __init__(self, body_of: BodyOf) -> None:
-        self._body_of = body_of
+    def __init__(self, body_of: BodyOf = _encoded, on_unnumbered: Observer = lambda *_: None) -> None:
+        self._body_of, self._on_unnumbered = body_of, on_unnumbered
         self.index = 0
         self.machine = StateMachine()
         self.model = Model()
@@ -117,6 +123,7 @@ class Replay:
                 self._note(operation, result, (index, position))
             else:
                 self._check_leases(operation, result)
+                self._on_unnumbered(operation, result, index, self.machine.now_ms)
 
     def _note(self, operation: Operation, result: Result, place: Position) -> None:
         number, encoded = number_of(operation), encode(result)
@@ -223,10 +230,6 @@ def _is_dequeue(operation: Operation) -> bool:
     return isinstance(log_entry.inner_of(operation), Dequeue)
 
 
-def _encoded(_what: Operation | Query, result: Result) -> bytes:
-    return encode(result)
-
-
 def check(entries: dict[int, bytes], history: list[Request], replay: Replay | None = None) -> list[str]:
     """Check a history; returns the violations as sentences, empty if there are none.
 
@@ -239,7 +242,7 @@ def check(entries: dict[int, bytes], history: list[Request], replay: Replay | No
     if isinstance(entries, ForkedLog):
         history = [request for request in history if not entries.may_be_missed(request)]
     answered = [request for request in history if request.outcome == ipc.RESULT]
-    replay = replay or Replay(_encoded)
+    replay = replay or Replay()
     replay.follow(
         entries, [request for request in answered if isinstance(request.what, Query) or _is_dequeue(request.what)]
     )

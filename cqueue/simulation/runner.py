@@ -28,6 +28,7 @@ from cqueue.simulation import (  # noqa: F401 - the scenarios and faults are reg
     safety_scenarios,
     slips,
 )
+from cqueue.simulation.calls import Program, simulated_client
 from cqueue.simulation.checkers import Undecided
 from cqueue.simulation.cluster import Cluster, Setup, SimNode
 from cqueue.simulation.faults import FAULTS, Faults
@@ -107,6 +108,7 @@ def run(
     faults: frozenset[str] = KINDS,
     without: str | None = None,
     with_children: bool = True,
+    with_calls: bool = False,
     with_progress: bool = False,
 ) -> Verdict:
     """Simulate a cluster under random faults, repair the faults, wait for the nodes to agree, and check the run.
@@ -118,6 +120,7 @@ def run(
         faults: names from `KINDS`.
         without: a fix to switch off, see `cqueue.simulation.mutations`.
         with_children: whether consumers also add child jobs and follow-up jobs, and odd seeds have quotas.
+        with_calls: whether a program also calls the cluster through the shipped client, unless the run is short.
         with_progress: whether to check afterwards that every job gets its turn; see `backlogs` and `draining`.
     """
     world = World(seed)
@@ -137,7 +140,7 @@ def run(
     )
     if "restored-again" in faults and setup.durable and setup.level_max == LEVEL:
         setup = replace(setup, is_restored=rng.random() < RESTORED_SHARE)
-    with simulated(without):
+    with simulated(without), simulated_client(world):
         cluster = Cluster(world, setup)
         injector = Faults(world, cluster, faults)
         leases_ms = LEASES_MS[-1:] if is_short else LEASES_MS
@@ -149,11 +152,14 @@ def run(
             with_quotas=with_children and seed % 2 == 1,
         )
         workload = Workload(world, cluster, generator)
+        program = Program(cluster) if with_calls and not is_short else None
         world.run_until(START_S + seconds)
         injector.stop()
         world.run_until(START_S + seconds + 2.0)
         workload.stop()
-        verdict = judge(seed, cluster, workload.history)
+        if program:
+            program.stop()
+        verdict = judge(seed, cluster, workload.history, program)
         if is_short and not cluster.lost_entries:
             levels = {log_entry.RULES[data[0] - 1] for data in cluster.log.values()} or {LEVEL}
             try:
@@ -192,7 +198,7 @@ def simulated(without: str | None) -> Iterator[None]:
         logging.disable(logging.NOTSET)
 
 
-def judge(seed: int, cluster: Cluster, history: list[Request]) -> Verdict:
+def judge(seed: int, cluster: Cluster, history: list[Request], program: Program | None = None) -> Verdict:
     """Run a repaired cluster until its nodes have had time to agree, and check the nodes and the client history."""
     world = cluster.world
     world.run_until(world.now_s + SETTLE_S)
@@ -210,7 +216,9 @@ def judge(seed: int, cluster: Cluster, history: list[Request]) -> Verdict:
         # Nodes lost entries that they had acknowledged: jobs may be missing, and states may differ.
         verdict.violations = cluster.unexcused + unsettled
     else:
-        verdict.violations = cluster.violations + checkers.check(cluster.log, history) + unsettled
+        replay = program and checkers.Replay(on_unnumbered=program.note)
+        verdict.violations = cluster.violations + checkers.check(cluster.log, history, replay) + unsettled
+        verdict.violations += program.violations() if program else []
     verdict.trace = _trace(world, history, verdict.violations)
     return verdict
 

@@ -214,6 +214,8 @@ NO_JOB: Final = 9 * 10**15
 """An id above all real job ids. An operation carries its request number n by naming the job NO_JOB + n."""
 CALLERS: Final = ("", "ann", "bob")
 """The callers to whom idempotency keys belong."""
+PROGRAM: Final = "program"
+"""The caller of the requests in `cqueue.simulation.calls`, which carry no numbers."""
 CLIENT_LIFE: Final = 150
 """Each client starts a new session, as after a restart, whenever all clients together sent this many requests."""
 REMEMBERED: Final = 40
@@ -641,7 +643,7 @@ def numbered(operation: Operation, number: int) -> Operation:
 def number_of(operation: Operation) -> int:
     """The number in an operation; 0 if no client sent it, as when a replica releases the jobs of a lost client."""
     if isinstance(operation, ops.Idempotent):
-        is_in_key = isinstance(operation.operation, IN_KEY)
+        is_in_key = isinstance(operation.operation, IN_KEY) and operation.caller != PROGRAM
         return int(operation.key.rpartition(".")[2]) if is_in_key else number_of(operation.operation)
     return max(int(_NUMBERS[type(operation)][1](operation) or 0), 0) if type(operation) in _NUMBERS else 0
 

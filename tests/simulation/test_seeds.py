@@ -21,8 +21,8 @@ SECONDS = 10.0
 TOGETHER = 10
 
 
-def _violations(seed: int, *, with_children: bool = True) -> str:
-    verdict = run(seed, seconds=SECONDS, with_children=with_children, with_progress=True)
+def _violations(seed: int, *, with_children: bool = True, with_calls: bool = False) -> str:
+    verdict = run(seed, seconds=SECONDS, with_children=with_children, with_calls=with_calls, with_progress=True)
     again = f"cqueue simulate --seed {seed} --seconds {SECONDS:g} --story"
     return "\n".join(f"{again}: {line}" for line in verdict.violations) if verdict.violations else ""
 
@@ -34,7 +34,7 @@ def test_one_seed_has_no_violations() -> None:
 
 def test_fixed_seeds_have_no_violations() -> None:
     """They are the same in every run."""
-    assert [_violations(seed) for seed in range(1, TOGETHER)] == [""] * (TOGETHER - 1)
+    assert [_violations(seed, with_calls=True) for seed in range(1, TOGETHER)] == [""] * (TOGETHER - 1)
 
 
 def test_no_node_is_emptied_while_another_is_about_to_recover_from_a_power_cut() -> None:
