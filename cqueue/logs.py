@@ -39,6 +39,9 @@ _ATOMIC_BYTES: Final = getattr(select, "PIPE_BUF", 512)
 """The most bytes that one write puts into a pipe as a whole."""
 _encode: Final = msgspec.json.Encoder(enc_hook=str).encode
 
+LineOf = Callable[[str, str, str, Mapping[str, Any]], str]
+"""Formats a line, given its timestamp, level, event and fields."""
+
 REFUSALS_S: Final = 10.0
 REFUSED_HOSTS_MAX: Final = 20
 """The most hosts whose refused connections are logged in one interval; further refusals are only counted."""
@@ -65,7 +68,7 @@ class Log:
             for _, fields in occasions:
                 self.info(event, **fields)
         elif self._logger.isEnabledFor(logging.INFO):
-            handler.write([handler.line_of(_timestamp(int(s * 1000)), "INFO", event, each) for s, each in occasions])
+            handler.write([handler.line_of(timestamp_of(int(s * 1000)), "INFO", event, each) for s, each in occasions])
 
     def announce(self, event: str, /, **fields: Any) -> None:
         """Log at level INFO, or write the line to stderr if the program has not set up logging."""
@@ -105,10 +108,13 @@ def of(name: str) -> Log:
     return Log(name)
 
 
-def configure(level: str, form: str) -> None:
-    """Send log lines of at least `level` to stderr. `form` is `console`, `json`, or `auto` (JSON unless a terminal)."""
+def configure(level: str, form: str, kind: type[_Stderr] | None = None) -> None:
+    """Send log lines of at least `level` to stderr. `form` is `console`, `json`, or `auto` (JSON unless a terminal).
+
+    kind: the class of the handler, if it is not the usual one.
+    """
     is_json = form == "json" or (form == "auto" and not sys.stderr.isatty())
-    handler = _Stderr(_json_line if is_json else _console_line)
+    handler = (kind or _Stderr)(_json_line if is_json else _console_line)
     logging.basicConfig(level=level.upper(), handlers=[handler], force=True)
     # Audit lines are written whatever the level is.
     logging.getLogger(AUDIT).setLevel(logging.INFO)
@@ -145,7 +151,8 @@ def _shown(value: object) -> str:
 
 
 @lru_cache(maxsize=1)
-def _timestamp(time_ms: int) -> str:
+def timestamp_of(time_ms: int) -> str:
+    """The time of a log line, given in ms since the Unix epoch."""
     return f"{time.strftime('%Y-%m-%dT%H:%M:%S', time.gmtime(time_ms // 1000))}.{time_ms % 1000:03}Z"
 
 
@@ -160,12 +167,13 @@ def _json_line(timestamp: str, level: str, event: str, fields: Mapping[str, Any]
 class _Stderr(logging.StreamHandler[TextIO]):
     """Writes the lines of cqueue's own processes. line_of: `_console_line` or `_json_line`."""
 
-    def __init__(self, line_of: Callable[[str, str, str, Mapping[str, Any]], str]) -> None:
+    def __init__(self, line_of: LineOf) -> None:
         super().__init__()
         self.line_of = line_of
 
     def format(self, record: logging.LogRecord) -> str:
-        timestamp, attributes = _timestamp(int(record.created * 1000)), record.__dict__
+        """The line of a record."""
+        timestamp, attributes = timestamp_of(int(record.created * 1000)), record.__dict__
         if self.line_of is _console_line:
             # Fields are quoted already. Tracebacks and messages of libraries can contain arbitrary text.
             return _console_line(timestamp, record.levelname, escaped(_MESSAGE.format(record), "\n\t"), {})
@@ -179,10 +187,14 @@ class _Stderr(logging.StreamHandler[TextIO]):
     def write(self, lines: list[str]) -> None:
         """Write lines in pieces that are so short that the lines of other processes cannot come between."""
         count = max(_ATOMIC_BYTES // (max(map(len, map(str.encode, lines)), default=0) + 1), 1)
+        for start in range(0, len(lines), count):
+            self.put("\n".join(lines[start : start + count]) + "\n")
+
+    def put(self, lines: str) -> None:
+        """Write whole lines at once."""
         with suppress(OSError):  # as with any other line, a closed log fails no request
-            for start in range(0, len(lines), count):
-                self.stream.write("\n".join(lines[start : start + count]) + "\n")
-                self.stream.flush()
+            self.stream.write(lines)
+            self.stream.flush()
 
 
 log = of(__name__)

@@ -28,8 +28,9 @@ from typing import TYPE_CHECKING, Final, NoReturn
 
 from cqueue import logs
 from cqueue.errors import Unusable
-from cqueue.node import clusters
+from cqueue.node import clusters, vitals
 from cqueue.node.config import EXIT_CONFIG, EXIT_NOT_YET, EXIT_PORT_TAKEN, Settings
+from cqueue.node.log_output import NodeLog
 from cqueue.node.tls import TlsFiles
 from cqueue.processes import fork
 from cqueue.system import signals, sockets
@@ -72,7 +73,8 @@ def serve(
         Unusable: the node cannot start; the message says why.
     """
     signals.hold(_SIGNALS)
-    logs.configure(settings.log_level, settings.log_format)
+    vitals.of_node = vitals.Vitals()
+    logs.configure(settings.log_level, settings.log_format, NodeLog)
     with _files_may_change():
         access = Access(settings, _node_secret(settings))
         clusters.load(settings)

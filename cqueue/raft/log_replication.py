@@ -454,7 +454,7 @@ class LogReplication(Histories):
             image = self._snapshots.received()
         except UnreadableImage as error:
             # PySyncObj acknowledges a snapshot even if it cannot be loaded.
-            log.warning("snapshot_refused", error=str(error))
+            log.error("snapshot_refused", error=str(error))  # noqa: TRY400 - it has no trace to show
             return
         index, term, configuration = image.index, image.term, decode_members(image.members)
         self._journal.commit()  # the origin has to be on disk before data of that origin

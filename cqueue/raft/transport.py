@@ -202,7 +202,7 @@ class TcpTransport(HoldingTransport):
             except OSError as error:
                 if error.errno in _SHORT_OF:
                     # The connection stays in the queue, so the poller would report it again and again.
-                    log.warning("link_not_accepted", error=str(error))
+                    log.error("link_not_accepted", error=str(error))  # noqa: TRY400 - it has no trace to show
                     self.poller.unsubscribe(self._listener.fileno())
                     self._accept_again_s = now_s + ACCEPT_PAUSE_S
                 return

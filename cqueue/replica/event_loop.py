@@ -43,6 +43,7 @@ from cqueue.replica.host_checks import ClockOffset, DiskReserve
 from cqueue.replica.ipc_server import IpcServer
 from cqueue.replica.memory import MemoryWatch, warn_of_unknown_memory
 from cqueue.replica.replica import Replica
+from cqueue.replica.watchdog import Watchdog
 
 if TYPE_CHECKING:
     from cqueue.raft.tls import Certificates
@@ -89,6 +90,7 @@ def run(
     spare_the_collector()
     freeze_long_lived_objects()
     log.info("replica_started", node=consensus.node_id, mode=settings.mode)
+    Watchdog(lambda: consensus._poller.woke_s, settings.data_dir).start()
     on_started()
     try:
         with _reading(settings):

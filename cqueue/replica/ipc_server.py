@@ -53,7 +53,7 @@ class IpcServer:
         try:
             accepted, _ = self._listener.accept()
         except OSError as error:  # out of descriptors, or the worker has disconnected: the next one may succeed
-            log.warning("worker_not_accepted", error=str(error))
+            log.error("worker_not_accepted", error=str(error))  # noqa: TRY400 - it has no trace to show
             return
         accepted.setblocking(False)
         self.connections.add(Connection(accepted, self._poller, self._replica, self))

@@ -21,7 +21,7 @@ from cqueue.addresses import is_address
 from cqueue.client.extras import release_of
 from cqueue.core.types.queries import GetStats
 from cqueue.errors import Refused
-from cqueue.node import ipc
+from cqueue.node import ipc, vitals
 from cqueue.system import files
 from cqueue.web.auth.principal import ADMINS, BACKUP_MAKERS, EVERYONE, VIEWERS
 from cqueue.web.clusters.links import FORWARDED, HERE
@@ -94,7 +94,7 @@ class GreetingAnswer(Struct):
 
 
 READYZ: Final = node_spec(ResponseSpec("the node is ready", (HealthAnswer,)), "not_ready", "shutting_down", roles=None)
-LIVEZ: Final = node_spec(ResponseSpec("the node is alive", (HealthAnswer,), headers=()), roles=None)
+LIVEZ: Final = node_spec(ResponseSpec("the node is alive", (HealthAnswer,), headers=()), "not_ready", roles=None)
 CLUSTER: Final = node_spec(
     ResponseSpec("the cluster as this node sees it", (ClusterAnswer,)), "not_ready", roles=VIEWERS
 )
@@ -121,7 +121,9 @@ def add_routes(app: Application, replica: ReplicaClient, *, spool_dir: str | Non
 
     @route(app, "GET /livez", LIVEZ)
     def get_livez(environ: Environ) -> Answer | Response:
-        """Whether this node's web process responds."""
+        """Whether this node's processes run. If not, the node needs a restart."""
+        if vitals.of_node.is_replica_hung:
+            raise Problem("not_ready", "this node's replica process hangs: restart the node")
         if replica.router is None or environ.get(FORWARDED) != HERE:
             return Answer(200, _ALIVE)
         return Response(replica.router.queues.news(), 200, mimetype="text/plain")

@@ -2468,7 +2468,7 @@ export interface Routes {
     body: NothingBody;
     answer: LimitAnswer;
   };
-  /** Whether this node's web process responds. */
+  /** Whether this node's processes run. If not, the node needs a restart. */
   "GET /livez": {
     parameters: Record<string, never>;
     body: undefined;
