@@ -7,9 +7,10 @@ spec:
   replicas: 3
   # Pod 0 alone would never be ready, and the others would wait for it.
   podManagementPolicy: Parallel
-  # An upgrade goes on to the next node when the last one is ready: docs/how-to/upgrade-a-cluster.md#a-rolling-restart.
+  # With `Parallel`, a rolling update would stop a pod while one with a lower number is down. So a change takes effect
+  # only when deploy/kubernetes/rollout.sh replaces the pods.
   updateStrategy:
-    type: RollingUpdate
+    type: OnDelete
   # Kept with its disk when the set gets smaller or is deleted; a member is removed with `cqueue cluster remove`.
   persistentVolumeClaimRetentionPolicy:
     whenDeleted: Retain

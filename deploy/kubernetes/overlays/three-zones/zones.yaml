@@ -9,6 +9,8 @@ spec:
       topologySpreadConstraints:
         - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1
+          # With fewer zones, the third pod stays pending. Otherwise it would share a zone with another one.
+          minDomains: 3
           whenUnsatisfiable: DoNotSchedule
           labelSelector:
             matchLabels:
