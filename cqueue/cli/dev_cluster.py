@@ -256,13 +256,16 @@ class _Terminal:
     def _welcome(self, leader: _Node) -> None:
         first = self._nodes[0].settings.port
         cqueue = "cqueue" if which("cqueue") else f"{sys.executable} -m cqueue"
+        # The cluster goes on without its leader only if the other nodes are a majority.
+        kill = f"  kill -9 {leader.pid}    # the leader, {leader.name}: the others continue, and it restarts\n"
+        trial = f", and watch that nothing is lost:\n{kill}" if len(self._nodes) > 2 else ":\n"  # noqa: PLR2004
+        nodes = f"{len(self._nodes)} nodes, one queue. Any node accepts any request" if self._nodes[1:] else "One node"
         self._echo(
             "\n"
-            f"{len(self._nodes)} nodes, one queue. Any node accepts any request:\n"
+            f"{nodes}:\n"
             f"  curl -X PUT localhost:{first}/jobs/enqueue\n"
             f"  curl -X POST localhost:{first + len(self._nodes) - 1}/jobs/dequeue\n"
-            "Try this in another terminal, and watch that nothing is lost:\n"
-            f"  kill -9 {leader.pid}    # the leader, {leader.name}: the others continue, and it restarts\n"
+            f"Try this in another terminal{trial}"
             f"  {cqueue} top --node localhost:{first}\n"
             f"  {cqueue} dev clock +7d{self._clock_options}    # a week later\n"
             "Ctrl-C stops all nodes.\n"

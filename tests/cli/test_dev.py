@@ -175,3 +175,10 @@ def test_another_address_can_be_chosen(start_command: StartCommand, ports: Ports
     client = Client("127.0.0.2", port)
     cleanup.callback(client.close)
     eventually(lambda: client.ask("GET", "/readyz").status == 200, within_s=START_S, ignoring=Unreachable)
+
+
+def test_a_single_node_is_not_offered_to_be_killed(start_command: StartCommand, ports: Ports) -> None:
+    port = ports.reserve_row(1, RAFT_PORTS_ABOVE)
+    running = start_command([*CQUEUE, "dev", "--nodes", "1", "--no-demo", "--port", str(port)])
+    eventually(lambda: " top --node " in running.log, within_s=START_S)
+    assert "kill" not in running.log
