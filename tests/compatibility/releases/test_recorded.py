@@ -22,11 +22,20 @@ from tests.core.random_logs import fields_after
 
 RELEASES: Final = range(LEVEL_FIRST, LEVEL)
 TOO_RARE: Final = (
+    "ambiguous_answers_are_refused",
+    "answers_ignore_key_order",
     "failure_groups_have_shares",
     "key_rollouts_are_gradual",
     "partial_success_stays_longer",
+    "queues_limit_steps",
+    "redrive_counts_dependents",
+    "refunds_are_whole",
+    "resume_ends_throttling",
     "rewind_redrives_children",
+    "rewound_answers_keep_their_place",
     "schedules_have_reserve",
+    "throttled_jobs_back_off",
+    "transient_jobs_are_no_work",
     "unchanged_key_limits_stay",
 )
 """The rules that make no difference in any recorded log. Examples in tests/core pin them."""
