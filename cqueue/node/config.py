@@ -195,7 +195,7 @@ class Settings:
     max_bytes: int = _setting(
         0,
         "Memory limit for all jobs, in bytes; beyond it, finished jobs are evicted, then enqueue gets 503. 0 means "
-        "what fits into the memory of the smallest node, up to 8 GiB. The leader's setting applies.",
+        "what fits into the nodes' memory, up to 8 GiB. The leader's setting applies.",
         low=0,
         high=512 * 1024 * 1024 * 1024,
         see="reference/deployment.md#memory-and-disk",

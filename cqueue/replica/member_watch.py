@@ -12,6 +12,7 @@ from typing import Final
 
 import cqueue
 from cqueue.core.types.results import Finding
+from cqueue.node import vitals
 from cqueue.node.ipc import Member
 from cqueue.node.metrics import Histogram
 from cqueue.raft.node import Consensus
@@ -19,7 +20,11 @@ from cqueue.raft.pysyncobj_base import Message
 from cqueue.replica.host_checks import CLOCK_OFF_MS, HostChecks
 
 REPORT: Final = "member_report"
-"""The type of the message with a member's `version`, its `applied` index, and the `codes` of its own problems."""
+"""The type of the message with a member's `version`, its `applied` index, and the `codes` of its own problems.
+
+From version 0.9 on, it also has the events of the member's recurring `errors`, the id of its `process`, whether it
+`reaches` each other member, and the members that it sees `duplicated`.
+"""
 ROUND_S: Final = 1.0
 SILENT_ROUNDS: Final = 7
 """A member that sends nothing for so many rounds is down. Older versions ask for the time at least every 5 seconds."""
@@ -27,6 +32,11 @@ WINDOW_ROUNDS: Final = 10
 """A member is behind if it has not applied what another member had applied so many rounds ago."""
 SLOW_SYNC_S: Final = 0.5
 """A disk is slow if its syncs of the last `WINDOW_ROUNDS` took longer than this on average."""
+LASTING_ROUNDS: Final = 3
+"""A broken link or a recovery counts after so many rounds, because members notice a start or a stop at other times."""
+PROCESSES_KEPT_MAX: Final = 4
+DUPLICATED_ROUNDS: Final = 20
+"""A member counts as duplicated for so many rounds after a report from a process that another one had replaced."""
 
 
 class MemberWatch:
@@ -35,18 +45,36 @@ class MemberWatch:
     has_reload_failed: whether this node's last reload has failed. Until it is set, no reports are exchanged.
     _silent: {member: rounds since its last message}.
     _window: for each of the last rounds, the highest applied index, and the number and the seconds of all syncs.
-    _since_ms: {(code of a problem, member): when this node noticed the problem}.
+    _broken: {pair of members: for how many rounds their link has been broken}.
+    _recovering: for how many rounds this node has been recovering from a leader, and so has not been able to vote.
+    _processes: {member: the ids of the last processes that sent its reports, the newest last}.
+    _duplicated: {member: for how many more rounds it counts as duplicated}.
+    _since_ms: {(code of a problem, subject): when this node noticed the problem}.
+
+    Args:
+        process: a random number, new at each start of the node.
     """
 
-    def __init__(self, consensus: Consensus, checks: HostChecks, syncs: Histogram) -> None:
+    def __init__(self, consensus: Consensus, checks: HostChecks, syncs: Histogram, process: int) -> None:
         self.has_reload_failed: Callable[[], bool] | None = None
-        self._consensus, self._checks, self._syncs = consensus, checks, syncs
+        self._consensus, self._checks, self._syncs, self._process = consensus, checks, syncs, process
         self._round_s = 0.0
         self._reports: dict[str, Message] = {}
         self._silent: Counter[str] = Counter()
         self._window = deque([(0, 0, 0.0)], WINDOW_ROUNDS)
         self._since_ms: dict[tuple[str, str], int] = {}
-        consensus.on_message(REPORT, self._reports.__setitem__)
+        self._broken: Counter[tuple[str, ...]] = Counter()
+        self._recovering = 0
+        self._processes: dict[str, list[int]] = {}
+        self._duplicated: Counter[str] = Counter()
+        consensus.on_message(REPORT, self._on_report)
+
+    def _on_report(self, member: str, report: Message) -> None:
+        self._reports[member] = report
+        process, earlier = report.get("process", 0), self._processes.get(member, [])
+        if process and process in earlier[:-1]:  # a restart never brings an earlier process back
+            self._duplicated[member] = DUPLICATED_ROUNDS
+        self._processes[member] = [*(each for each in earlier if each != process), process][-PROCESSES_KEPT_MAX:]
 
     def advance(self, now_s: float, differing: Collection[str]) -> None:
         """Start the next round if it is due. differing: the members whose state differs from this node's."""
@@ -56,14 +84,25 @@ class MemberWatch:
         _, syncs, synced_s = self._window[0]
         is_slow = self._syncs.sum - synced_s > SLOW_SYNC_S * (sum(self._syncs.counts) - syncs + 1)
         clock = self._checks.clock_offset
+        self._recovering = self._recovering + 1 if consensus.recovering and consensus.leader_id else 0
+        self._duplicated -= Counter(self._duplicated.keys())
         problems = {
+            "member_behind": self._recovering >= LASTING_ROUNDS,
             "disk_slow": is_slow or consensus.is_behind_disk,
             "disk_low": self._checks.disk_reserve.is_low,
             "clock_off": clock is not None and abs(clock.offset_ms or 0) > CLOCK_OFF_MS,
             "reload_failed": self.has_reload_failed(),
         }
         codes = [code for code, is_present in problems.items() if is_present]
-        report = {"version": cqueue.__version__, "applied": consensus.applied_index, "codes": codes}
+        report = {
+            "version": cqueue.__version__,
+            "applied": consensus.applied_index,
+            "codes": codes,
+            "errors": vitals.of_node.recurring_errors(),
+            "process": self._process,
+            "reaches": self._reached(),
+            "duplicated": list(self._duplicated),
+        }
         linked = [member for member, is_linked in consensus.peer_states if is_linked]
         for member in self._reports.keys() - linked:
             del self._reports[member]
@@ -72,18 +111,36 @@ class MemberWatch:
             consensus.send_message(member, REPORT, **report)
         self._silent = Counter({member: self._silent[member] + 1 for member in linked if member not in consensus.heard})
         consensus.heard.clear()
+        self._broken = Counter({pair: self._broken[pair] + 1 for pair in self._broken_links()})
         applied = max([each["applied"] for each in self._reports.values()])
         self._window.append((applied, sum(self._syncs.counts), self._syncs.sum))
         self.findings(differing)
 
+    def _reached(self) -> dict[str, bool]:
+        """Whether this node hears from each other member."""
+        return {member: up and self._silent[member] < SILENT_ROUNDS for member, up in self._consensus.peer_states}
+
+    def _broken_links(self) -> set[tuple[str, ...]]:
+        """The pairs of members that cannot reach each other, although both are running."""
+        me, reached = self._consensus.node_id, self._reached()
+        views = {member: report.get("reaches", {}) for member, report in self._reports.items() if reached.get(member)}
+        views[me] = reached
+        running = {me, *(member for view in views.values() for member, is_reached in view.items() if is_reached)}
+        return {
+            tuple(sorted((member, other)))
+            for member, view in views.items()
+            for other, is_reached in view.items()
+            if not is_reached and other in running
+        }
+
     def members(self) -> list[Member]:
         """The members with their versions. A frozen member counts as disconnected, although its connection is open."""
         consensus, members = self._consensus, []
-        linked = dict(consensus.peer_states)
+        reached = self._reached()
         for member in consensus.members:
             if member == consensus.node_id:
                 members.append(Member(member, "self", cqueue.__version__, consensus.level_max))
-            elif linked[member] and self._silent[member] < SILENT_ROUNDS:
+            elif reached[member]:
                 level = consensus.level_max_of(member)
                 # Versions before 0.8 send no report, but each of them has a level of its own.
                 version = self._reports.get(member, {}).get("version") or (f"0.{level}" if level else None)
@@ -97,19 +154,33 @@ class MemberWatch:
         consensus, members = self._consensus, self.members()
         diverged = {consensus.node_id} if consensus.why_excluded else {*differing, *consensus.other_origins}
         found = {("no_leader", consensus.node_id): ""} if consensus.leader_id is None else {}
+        duplicated = {member for report in self._reports.values() for member in report.get("duplicated", ())}
+        broken = [pair for pair in sorted(self._broken) if self._broken[pair] >= LASTING_ROUNDS]
+        broken = [pair for pair in broken if duplicated.isdisjoint(pair) and diverged.isdisjoint(pair)]
+        found |= {("link_down", " and ".join(pair)): "" for pair in broken}
         for member in members:
-            codes = ["member_diverged"] if member.id in diverged else self._codes_of(member)
-            found |= {(code, member.id): "" for code in codes}
+            if member.id in diverged or member.id in duplicated:
+                found["member_diverged" if member.id in diverged else "member_duplicated", member.id] = ""
+            elif member.state != "disconnected":
+                found |= {(code, member.id): detail for code, detail in self._reported_by(member.id).items()}
+            elif not any(member.id in pair for pair in broken):
+                found["member_down", member.id] = ""
+            if (memory := self._checks.memory) and len(members) > 1 and memory.is_low(member.id):
+                found["memory_low", member.id] = ""
         if len({member.level_max for member in members} - {None}) > 1:
             versions = [f"{member.id} runs {member.version or 'an unknown version'}" for member in members]
             found["upgrade_unfinished", ""] = ", ".join(versions)
         self._since_ms = {key: self._since_ms.get(key) or consensus.now_ms() for key in found}
         return [Finding(*key, self._since_ms[key], detail=detail) for key, detail in found.items()]
 
-    def _codes_of(self, member: Member) -> list[str]:
-        if member.state == "disconnected":
-            return ["member_down"]
-        report = self._reports.get(member.id)
+    def _reported_by(self, member: str) -> dict[str, str]:
+        """The problems that follow from the report of a connected member, as {code: detail}."""
+        report = self._reports.get(member)
         if report is None:
-            return []
-        return [*report["codes"], *(["member_behind"] if report["applied"] < self._window[0][0] else [])]
+            return {}
+        found = dict.fromkeys(report["codes"], "")
+        if report["applied"] < self._window[0][0]:
+            found["member_behind"] = ""
+        if report.get("errors"):
+            found["errors_recur"] = ", ".join(report["errors"])
+        return found

@@ -1,11 +1,12 @@
 """Keeps the jobs within the memory of the members, which all hold the same state and would all die together.
 
-Each member measures its memory and reports to all others. Four rules follow from the reports:
+Each member measures its memory and reports to all others. The reports of the running members count, except for the
+worst one, if the other members are a majority: one member must not stop the cluster. Four rules follow:
 
 - Without `--max-bytes`, the limit for jobs is what fits into the smallest member, but never less than what is stored.
-- While a running member has less than its reserve free, the limit stays at what is stored: new jobs can only take the
-  place of finished ones.
-- While one has less than half of its reserve free, every node refuses new jobs, before they reach the log.
+- While a member has less than its reserve free, the limit stays at what is stored: new jobs can only take the place of
+  finished ones.
+- While a member has less than half of its reserve free, every node refuses new jobs, before they reach the log.
 - If the jobs are then far above their limit, consumers' results, errors and steps that would enlarge jobs for
   long are refused, too.
 """
@@ -26,6 +27,7 @@ from cqueue.core.types.operations import Conclude, Fail, Operation, Progress
 from cqueue.node import cgroups
 from cqueue.node.ipc import Failure
 from cqueue.processes import return_freed_memory
+from cqueue.raft.configuration import majority
 from cqueue.raft.node import Consensus
 from cqueue.system.processes import machine_memory, own_memory
 
@@ -81,6 +83,16 @@ class Memory(NamedTuple):
         """The memory use of the replica process at which new jobs are refused."""
         return max(self.used_bytes + self.free_bytes - self.reserve_bytes // 2, 0)
 
+    @property
+    def is_short(self) -> bool:
+        """Whether less than the reserve is free."""
+        return self.free_bytes < self.reserve_bytes
+
+    @property
+    def fullness(self) -> tuple[bool, float]:
+        """A sort key that puts the member which is nearest to its limit last."""
+        return self.is_short, self.used_bytes / (self.allowed_bytes or 1)
+
 
 def measure() -> Memory:
     """Measure this process's memory against the tightest of its limits: the machine, cgroups and rlimits."""
@@ -121,6 +133,7 @@ class MemoryWatch:
         failure: the answer to new jobs while a member has too little memory; None while new jobs are accepted.
         _reports: {member: its last report}, also of this node and of members that are down.
         _running: {member: its last report}, only for this node and the connected members.
+        _counted: the same, without the fullest member if the others are a majority.
         _peak_bytes: the most that the jobs took since freed memory was last returned.
 
     Args:
@@ -132,6 +145,8 @@ class MemoryWatch:
         self.failure: Failure | None = None
         self._reports: dict[str, Memory] = {}
         self._running: dict[str, Memory] = {}
+        self._counted: dict[str, Memory] = {}
+        self._taken_bytes = self._max_bytes = 0
         self._measure_at_s = self._report_at_s = 0.0
         self._peak_bytes = self._logged_bytes = self._measure_at_bytes = 0
         self._collect_at_id = COLLECT_JOBS
@@ -163,15 +178,32 @@ class MemoryWatch:
         me, own = self._consensus.node_id, self._measure()
         self._reports[me] = own
         linked = [member for member, is_linked in self._consensus.peer_states if is_linked]
-        if now_s >= self._report_at_s or own.free_bytes < own.reserve_bytes:
+        if now_s >= self._report_at_s or own.is_short:
             self._report_at_s = now_s + REPORT_S
             for member in linked:
                 self._consensus.send_message(member, MEMORY, **own._asdict())
         self._running = {member: self._reports[member] for member in (me, *linked) if member in self._reports}
+        self._counted = self._without_worst(lambda memory: memory.fullness)
+        self._taken_bytes, self._max_bytes = state.taken_bytes, state.max_bytes
         self._update_failure()
 
+    def _without_worst(self, badness: Callable[[Memory], Any]) -> dict[str, Memory]:
+        """The reports of the running members, without the worst one if the other members are a majority."""
+        reports = dict(self._running)
+        if len(reports) > majority(len(self._consensus.members)):
+            del reports[max(reports, key=lambda member: badness(reports[member]))]
+        return reports
+
+    def is_low(self, member: str) -> bool:
+        """Whether a member is short of memory, or too small for the jobs, as far as its last report shows."""
+        memory = self._reports.get(member)
+        if memory is None:
+            return False
+        is_near = 100 * self._taken_bytes >= constants.NEAR_PERCENT * memory.fitting_bytes
+        return (memory.is_short and member in self._running) or (is_near and memory.fitting_bytes < self._max_bytes)
+
     def _update_failure(self) -> None:
-        low = [member for member, memory in self._running.items() if memory.used_bytes >= memory.allowed_bytes]
+        low = [member for member, memory in self._counted.items() if memory.used_bytes >= memory.allowed_bytes]
         if low and self.failure is None:
             log.warning("memory_low", nodes=low)
         elif self.failure is not None and not low:
@@ -181,42 +213,38 @@ class MemoryWatch:
 
     @property
     def fullest(self) -> Memory | None:
-        """The memory report of the running member that is nearest to its limit; None before the first measurement."""
-        return max(self._running.values(), key=lambda each: each.used_bytes / (each.allowed_bytes or 1), default=None)
+        """The memory report of the counted member that is nearest to its limit; None before the first measurement."""
+        return max(self._counted.values(), key=lambda memory: memory.fullness, default=None)
 
     def refuses_report(self, operation: Operation, state: State) -> bool:
         """While memory is low: whether to refuse a result, error or step because the jobs far exceed their limit."""
-        margin_bytes = min([memory.reserve_bytes for memory in self._running.values()]) // 4
+        margin_bytes = min([memory.reserve_bytes for memory in self._counted.values()]) // 4
         is_far_above = state.taken_bytes > state.max_bytes + margin_bytes
         return is_far_above and _enlarges_kept_jobs(inner_of(operation), state)
 
     @property
-    def _of_members(self) -> list[Memory]:
-        return [self._reports[member] for member in self._consensus.members if member in self._reports]
-
-    @property
-    def _smallest_bytes(self) -> int:
-        return min([memory.limit_bytes for memory in self._of_members], default=0)
+    def _smallest(self) -> Memory:
+        return min(self._without_worst(lambda memory: -memory.limit_bytes).values())
 
     @property
     def limiting_bytes(self) -> int:
         """The smallest member's memory, if it is small enough to limit the space for idempotency keys; otherwise 0."""
-        is_little = self._smallest_bytes // constants.KEYS_MEMORY_SHARE < constants.KEYS_BYTES_MAX
-        return self._smallest_bytes if is_little else 0
+        limit_bytes = self._smallest.limit_bytes
+        return limit_bytes if limit_bytes // constants.KEYS_MEMORY_SHARE < constants.KEYS_BYTES_MAX else 0
 
     def max_bytes(self, state: State) -> int:
         """On the leader: compute the limit for the total size of the jobs, which is to be written to the log."""
         if not self._consensus.is_current:  # what is stored is not known yet
             return self._given_bytes or state.max_bytes
-        fitting_bytes = min([constants.BYTES_MAX_DEFAULT, *(memory.fitting_bytes for memory in self._of_members)])
+        fitting_bytes = min(constants.BYTES_MAX_DEFAULT, self._smallest.fitting_bytes)
         stored_bytes = min(-(-state.taken_bytes // STEP_BYTES) * STEP_BYTES, state.max_bytes)
         wanted_bytes = self._given_bytes or max(fitting_bytes, stored_bytes)
-        if any(memory.free_bytes < memory.reserve_bytes for memory in self._running.values()):
+        if any(memory.is_short for memory in self._counted.values()):
             # The limit falls only once, because jobs that end leave memory which new ones can use.
             wanted_bytes = state.max_bytes if state.max_bytes < wanted_bytes else min(wanted_bytes, state.taken_bytes)
         if wanted_bytes != self._logged_bytes:
             self._logged_bytes = wanted_bytes
-            log.info("max_bytes_chosen", max_bytes=wanted_bytes, memory_bytes=self._smallest_bytes)
+            log.info("max_bytes_chosen", max_bytes=wanted_bytes, memory_bytes=self._smallest.limit_bytes)
         return wanted_bytes
 
 

@@ -137,7 +137,7 @@ class Replica:
         self._proposals.attach(consensus)
         self._host_checks.attach(consensus)
         self._divergence = DivergenceWatch(consensus)
-        self.member_watch = MemberWatch(consensus, self._host_checks, self.metrics.journal_syncs)
+        self.member_watch = MemberWatch(consensus, self._host_checks, self.metrics.journal_syncs, self._session)
         self._consistency_check = ConsistencyCheck(consensus, self._session, self._clock, self._compared, self._start)
         self._long_requests |= {
             ipc.BACKUP: Backups(consensus, self._clock, lambda: self.machine, self._start),

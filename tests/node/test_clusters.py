@@ -330,3 +330,12 @@ def test_a_stream_is_open_to_the_chosen_cluster(two: Two, wording) -> None:
             answer = json.loads(client.recv())
             assert answer["status"] == status
             assert status == 201 or answer["body"]["detail"] == wording
+
+
+def test_the_status_of_a_chosen_cluster_shows_its_failing_queue(two: Two) -> None:
+    """The search for failed jobs begins before the cluster's first job id."""
+    two.ask("PUT", "/jobs/enqueue", {"queue": "south-failing", "max_attempts": 1})
+    job = two.ask("POST", "/jobs/dequeue", {"queue": "south-failing"})[1]
+    two.ask("POST", f"/jobs/{job['id']}/fail", {"error": "KeyError"})
+    status, report = two.ask("GET", "/status?cluster=south")
+    assert (status, "KeyError" in [each["error"] for each in report["failing"] if "error" in each]) == (200, True)

@@ -43,7 +43,7 @@ class Machines:
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
-        self.leader, self.follower, _ = leader_and_others(cluster)
+        self.leader, self.follower, self.other = leader_and_others(cluster)
         self.memory = dict.fromkeys(cluster.ids, LARGE)
         for node_id, node in cluster.nodes.items():
             watch = MemoryWatch(0, partial(self.memory.__getitem__, node_id))
@@ -51,9 +51,9 @@ class Machines:
             watch.attach(node.consensus)
             replica_of(cluster, node_id)._host_checks.memory = watch
 
-    def limit_with(self, memory: Memory) -> int:
-        """The limit in the log once the follower has reported this memory."""
-        self.memory[self.follower] = memory
+    def limit_with(self, memory: Memory, other: Memory | None = None) -> int:
+        """The limit in the log once the followers have reported this memory, or one of them the `other`."""
+        self.memory[self.follower], self.memory[self.other] = memory, other or memory
         self.cluster.world.run_until(self.cluster.world.now_s + 3)
         [max_bytes] = {each.machine.state.max_bytes for each in replicas(self.cluster)}
         return max_bytes
@@ -74,12 +74,26 @@ def machines() -> Iterator[Machines]:
         yield Machines(cluster)
 
 
-def test_the_smallest_member_decides_the_limit(machines: Machines) -> None:
-    """Up to 8 GiB, and also after it went down."""
+def test_one_member_with_too_little_memory_is_named_and_stops_no_jobs(machines: Machines) -> None:
+    assert machines.does(Enqueue([NewJob("A", b"1" * 2 * MIB)]))
+    assert machines.limit_with(Memory(8 * MIB, 8 * MIB, 0), LARGE) == constants.BYTES_MAX_DEFAULT
+    assert machines.does(ENQUEUE)
+    machines.cluster.crash(machines.follower, wipe=False)
+    machines.cluster.world.run_until(machines.cluster.world.now_s + 3)
+    assert machines.does(ENQUEUE)
+    findings = replica_of(machines.cluster, machines.leader).status().findings
+    assert [(each.code, each.subject) for each in findings] == [
+        (code, machines.follower) for code in ("member_down", "memory_low")
+    ]
+
+
+def test_the_smallest_member_that_a_majority_needs_decides_the_limit(machines: Machines) -> None:
+    """Up to 8 GiB."""
     assert machines.limit_with(LARGE) == constants.BYTES_MAX_DEFAULT
     assert machines.limit_with(ONE_GIB) == 556 * MIB
     assert {each.machine.state.memory_bytes for each in replicas(machines.cluster)} == {ONE_GIB.limit_bytes}
-    machines.cluster.crash(machines.follower, wipe=False)
+    assert machines.limit_with(ONE_GIB, LARGE) == constants.BYTES_MAX_DEFAULT
+    machines.cluster.crash(machines.other, wipe=False)
     machines.cluster.world.run_until(machines.cluster.world.now_s + 3)
     assert replica_of(machines.cluster, machines.leader).machine.state.max_bytes == 556 * MIB
 
@@ -101,10 +115,10 @@ def test_within_the_reserve_new_jobs_only_take_the_place_of_finished_ones(machin
     assert machines.limit_with(ONE_GIB) == 556 * MIB
 
 
-def test_all_nodes_refuse_new_jobs_while_a_running_member_is_out_of_memory(machines: Machines) -> None:
+def test_all_nodes_refuse_new_jobs_while_a_member_that_is_needed_is_out_of_memory(machines: Machines) -> None:
     """The refusal names the member. Consumers are served, and a member that is down does not count."""
     assert machines.does(ENQUEUE)
-    machines.limit_with(ONE_GIB._replace(free_bytes=10 * MIB))
+    machines.limit_with(ONE_GIB._replace(free_bytes=10 * MIB), ONE_GIB._replace(free_bytes=5 * MIB))
     for node_id in machines.cluster.ids:
         asked = operate(machines.cluster, node_id, ENQUEUE)
         answered(machines.cluster, asked)
@@ -112,6 +126,7 @@ def test_all_nodes_refuse_new_jobs_while_a_running_member_is_out_of_memory(machi
         used, allowed = replica_of(machines.cluster, node_id).status().capacity["memory"]
         assert used >= allowed
     assert machines.does(Dequeue(1))
+    machines.memory[machines.other] = LARGE
     machines.cluster.crash(machines.follower, wipe=False)
     machines.cluster.world.run_until(machines.cluster.world.now_s + 3)
     assert machines.does(ENQUEUE)

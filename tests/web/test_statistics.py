@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from cqueue.core.types.results import Finding
 from cqueue.web.schemas import statistics
 from cqueue.web.schemas.statistics import Failing
 from tests.support import eventually
@@ -165,12 +166,15 @@ def test_the_status_names_the_queue_that_fails_and_what_its_jobs_share(web: Web)
     assert web.send("GET", f"/jobs/count?failure={failing['failure']}").json["matched"] == 4
 
 
-def test_a_node_without_a_leader_cannot_know_what_fails_now(web: Web) -> None:
-    """Also for a read that accepts old state: what failed last may have healed long ago."""
+@pytest.mark.parametrize("consistency", ["stale", "linearizable"])
+def test_a_node_without_a_leader_reports_only_the_problems_of_the_members(web: Web, consistency: str) -> None:
+    """What failed last may have healed long ago."""
     run_jobs(web, 4, "card 4711 declined", queue="payments")
-    web.replica.status = msgspec.structs.replace(web.replica.status, leader=None)
-    reply = web.send("GET", "/status?consistency=stale")
-    assert (reply.status, reply.json["code"], reply.headers["Retry-After"]) == (503, "no_leader", "1")
+    findings = [Finding("member_down", "b:4000", 1), Finding("no_leader", "a:4000", 1)]
+    web.replica.status = msgspec.structs.replace(web.replica.status, leader=None, findings=findings)
+    status = web.send("GET", f"/status?consistency={consistency}").json
+    assert [each["code"] for each in status["problems"]] == ["no_leader", "member_down"]
+    assert (status["failing"], status["is_partial"]) == ([], True)
 
 
 def test_a_healed_queue_is_well(web: Web) -> None:

@@ -16,7 +16,7 @@ from cqueue.core.types.queries import Diagnose, ListJobs
 from cqueue.core.types.results import Diagnosis
 from cqueue.error_lines import failure_id, last_line
 from cqueue.web.auth.principal import principal_of
-from cqueue.web.clusters.links import FORWARDED
+from cqueue.web.clusters.links import FORWARDED, HERE
 from cqueue.web.http import Environ
 from cqueue.web.replica.client import STALE, ReplicaClient
 from cqueue.web.schemas import statistics
@@ -61,14 +61,22 @@ class FailedJobsReader:
         self._errors: dict[int, tuple[str, str]] = {}
         self._lock = RLock()
 
-    def read(self, environ: Environ, given: QueryParameters) -> tuple[Diagnosis, statistics.FailedJobs, int]:
-        """The health and the failed jobs of the caller's queues, at least as new as `given` requires, and the index."""
+    def read(
+        self, environ: Environ, given: QueryParameters, *, is_current: bool = False
+    ) -> tuple[Diagnosis, statistics.FailedJobs, int]:
+        """The health and the failed jobs of the caller's queues, at least as new as `given` requires, and the index.
+
+        is_current: the caller has just made a linearizable read, so the result has to be as new as this node's state.
+        """
         reach = principal_of(environ).queues
+        # The failed jobs are in this cluster, even if their queue or the cursor before them belongs to another one.
+        environ = environ | {FORWARDED: HERE}
         diagnosis, index = self._replica.query(environ, statistics.decode_diagnosis, Diagnose(), given)
         with self._lock:
             until_s, found, blocks = self._kept.pop(reach, (0.0, None, {}))
             begun_s = time.monotonic()
-            least = (given.min_index or 0) if given.consistency == "stale" and begun_s < until_s else float("inf")
+            may_be_old = given.consistency == "stale" and not is_current and begun_s < until_s
+            least = (given.min_index or 0) if may_be_old else float("inf")
             if found is None or (found.at_index < least and blocks.keys() != set(diagnosis.failed_ranges)):
                 found, blocks = self._read(environ, diagnosis, index, blocks, found.usual if found else {})
                 now_s = time.monotonic()
@@ -127,8 +135,7 @@ class FailedJobsReader:
     def _usual(self, environ: Environ, queue: str) -> frozenset[statistics.Trait]:
         """Return the tags and consumers that most of the queue's newest concluded jobs have."""
         query = ListJobs(queue=queue, count=COMPARED_JOBS, newest_first=True, statuses=(CONCLUDED,), show="summary")
-        # The failed jobs are in this cluster, even if the queue belongs to another one, so the query has to stay here.
-        page, _ = next(self._replica.pages(environ | {FORWARDED: "1"}, query, STALE, READ_S_MAX))
+        page, _ = next(self._replica.pages(environ, query, STALE, READ_S_MAX))
         return frozenset(statistics.frequent([_traits_of(job, job.consumer) for job in page.jobs]))
 
 

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
+from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Final
 
+import gevent
 import msgspec
 from msgspec.structs import replace
 
@@ -16,9 +18,10 @@ from cqueue.core.types import constants
 from cqueue.core.types.operations import Reach, reaches
 from cqueue.core.types.queries import GetFigures, ListQuotas
 from cqueue.core.types.results import Diagnosis, Finding, QueueHealth, Quotas
-from cqueue.node.ipc import STATUS, NodeStatus, decode_status
+from cqueue.node.ipc import QUERY, STATUS, NodeStatus, decode_status, encode
 from cqueue.web.auth.principal import Principal, principal_of
 from cqueue.web.http import Environ
+from cqueue.web.http.problems import Problem
 from cqueue.web.replica.client import STALE, ReplicaClient
 from cqueue.web.replica.failed_jobs import CALLERS_MAX, FailedJobsReader
 from cqueue.web.schemas import statistics
@@ -27,6 +30,8 @@ from cqueue.web.schemas.parameters import QueryParameters
 from cqueue.web.schemas.queues import limited_by
 from cqueue.web.schemas.quotas import decode_quotas
 
+LEADER_S_MAX: Final = 1.0
+"""How long the status waits for the leader. It then shows what this node knows."""
 LARGEST_SHOWN: Final = 3
 """How many queues the status names for a limit on memory."""
 EMPTY_JOB_BYTES: Final = BASE_BYTES + RESERVED_FOR_NEW_BYTES + len(b"null")
@@ -47,10 +52,21 @@ class StatusReader:
         self._seen: dict[Reach | None, tuple[int, dict[tuple[str, str], datetime]]] = {}
 
     def read(self, environ: Environ, given: QueryParameters) -> tuple[StatusReport, int]:
-        """The status of the caller's queues, and its log index."""
+        """The status of the caller's queues, and its log index. Without a leader, it has only the members' problems.
+
+        Raises:
+            Problem: there is no leader, and the caller may not see the problems of the members.
+        """
         replica, caller = self._replica, principal_of(environ)
-        diagnosis, found, index = self.failed_jobs.read(environ, given)
-        node, states, at_ms = decode_status(replica.ask(STATUS)[0]), diagnosis.queues, diagnosis.now_ms
+        is_current = given.consistency != "stale" and self._catch_up()
+        data, index = replica.ask(STATUS)
+        node = decode_status(data)
+        if node.leader is None or node.is_excluded:
+            return _of_members(node, caller), index
+        diagnosis, found, index = self.failed_jobs.read(
+            environ, replace(given, consistency="stale"), is_current=is_current
+        )
+        states, at_ms = diagnosis.queues, diagnosis.now_ms
         failing = _failing(replica, environ, statistics.candidates(diagnosis, found.jobs), diagnosis)
         by_queue: defaultdict[str, list[statistics.FailedJob]] = defaultdict(list)
         for job in found.jobs if failing else ():
@@ -66,6 +82,13 @@ class StatusReader:
         )
         problems = _problems(report, node, caller, diagnosis, found)
         return with_problems(report, self._dated(problems, caller.queues, diagnosis)), index
+
+    def _catch_up(self) -> bool:
+        """Wait until this node has applied all that is committed. Returns False if no leader confirms that soon."""
+        with suppress(Problem), gevent.Timeout(LEADER_S_MAX, exception=False):
+            self._replica.ask(QUERY, encode(ListQuotas()))
+            return True
+        return False
 
     def _dated(self, problems: list[StatusProblem], reach: Reach | None, diagnosis: Diagnosis) -> list[StatusProblem]:
         """Keep one problem for each code and subject, with the earliest time that is known for it."""
@@ -83,6 +106,15 @@ class StatusReader:
 def member_findings(node: NodeStatus, caller: Principal) -> list[Finding]:
     """The problems of the members that this version knows. They do not concern a caller with only some queues."""
     return [each for each in node.findings if each.code in KINDS and caller.queues is None]
+
+
+def _of_members(node: NodeStatus, caller: Principal) -> StatusReport:
+    """The status of a node that has no current state, and so cannot know what is wrong with the queues."""
+    if caller.queues is not None:
+        raise Problem("no_leader", "no leader is known, so this node cannot report the status of the queues")
+    findings = member_findings(node, caller)
+    problems = [problem(each.code, each.subject, _time(each.since_ms), detail=each.detail) for each in findings]
+    return with_problems(statistics.StatusAnswer((), (), 0, is_partial=True), problems)
 
 
 def _problems(

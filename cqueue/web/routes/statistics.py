@@ -16,13 +16,12 @@ from cqueue.client.models import StatusReport
 from cqueue.core.types.histograms import Report
 from cqueue.core.types.operations import reaches
 from cqueue.core.types.queries import GetFigures, ListConsumers, ListFailures
-from cqueue.node.ipc import STATUS, WAITS, decode_status, decode_waits, encode
+from cqueue.node.ipc import WAITS, decode_waits, encode
 from cqueue.web.auth.principal import principal_of
 from cqueue.web.clusters.forwarder import for_caller
 from cqueue.web.clusters.links import FORWARDED
 from cqueue.web.clusters.router import Router
 from cqueue.web.http import Environ
-from cqueue.web.http.problems import Problem
 from cqueue.web.http.response import Answer
 from cqueue.web.replica.client import ReplicaClient
 from cqueue.web.replica.status import StatusReader
@@ -42,11 +41,6 @@ def add_routes(app: Application, replica: ReplicaClient, status: StatusReader) -
     def get_status(environ: Environ) -> Answer:
         """Lists the problems of the cluster and its queues."""
         given = parameters.read(environ, QueryParameters)
-        node = decode_status(replica.ask(STATUS)[0])
-        if given.consistency == "stale" and node.leader is None:
-            raise Problem(
-                "no_leader", "no leader is known, so this node cannot report the current status", retry_after_s=1
-            )
         report, index = status.read(environ, given)
         if replica.router is not None:
             others = {} if FORWARDED in environ else _of_other_clusters(replica.router, environ, given)

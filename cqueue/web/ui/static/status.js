@@ -7,7 +7,7 @@
 import { cluster, isElsewhere, look, wire } from "./api.js";
 import { h } from "./dom.js";
 import { clock, count } from "./format.js";
-import { health, knowsLeader } from "./health.js";
+import { health } from "./health.js";
 import { to } from "./router.js";
 
 const EVERY_MS = 5_000;
@@ -21,7 +21,7 @@ export const status = new EventTarget();
 
 let latest = null;
 
-/** The newest answer of GET /status; null: there is none yet, no leader is known, or the node has an older version. */
+/** The newest answer of GET /status; null: there is none yet, or the node cannot give one. */
 export const statusNow = () => latest;
 
 /** Begin, also before the page knows what the caller may do. */
@@ -34,13 +34,12 @@ export async function follow() {
   for (;;) {
     const begunMs = performance.now();
     try {
-      // A node without a leader cannot know what fails now.
       // Unless the user has chosen another cluster, the status is that of all.
-      latest = knowsLeader() ? await look("/status", isElsewhere() ? {} : { cluster: "" }) : null;
+      latest = await look("/status", isElsewhere() ? {} : { cluster: "" });
     } catch (error) {
       // If no node answers, the last status stays, and the header shows that it is old.
       if (error.status === 403) return;
-      if (error.status === 404) latest = null;
+      if (error.status === 404 || error.code === "no_leader") latest = null;
     }
     status.dispatchEvent(new Event("change"));
     const tookMs = performance.now() - begunMs;
