@@ -216,7 +216,7 @@ def judge(seed: int, cluster: Cluster, history: list[Request], program: Program 
         # Nodes lost entries that they had acknowledged: jobs may be missing, and states may differ.
         verdict.violations = cluster.unexcused + unsettled
     else:
-        replay = program and checkers.Replay(on_unnumbered=program.note)
+        replay = checkers.Replay(on_unnumbered=program.note) if program else None
         verdict.violations = cluster.violations + checkers.check(cluster.log, history, replay) + unsettled
         verdict.violations += program.violations() if program else []
     verdict.trace = _trace(world, history, verdict.violations)

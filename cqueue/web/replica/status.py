@@ -85,7 +85,7 @@ class StatusReader:
 
     def _catch_up(self) -> bool:
         """Wait until this node has applied all that is committed. Returns False if no leader confirms that soon."""
-        with suppress(Problem), gevent.Timeout(LEADER_S_MAX, exception=False):
+        with suppress(Problem, TimeoutError), gevent.Timeout(LEADER_S_MAX, TimeoutError):
             self._replica.ask(QUERY, encode(ListQuotas()))
             return True
         return False

@@ -6,10 +6,13 @@ the variable `SCREENSHOTS`, a folder gets a picture of each incident at two widt
 
 import os
 import re
+import resource
 import shlex
 import signal
 from concurrent.futures import ThreadPoolExecutor
 from functools import cached_property
+from pathlib import Path
+from tempfile import mkdtemp
 from threading import Event
 
 import pytest
@@ -21,6 +24,7 @@ from cqueue import Client, testing
 from tests.cli.running import run
 from tests.compatibility.releases.conftest import older
 from tests.compatibility.releases.test_mixed import restart
+from tests.harness.processes import HOST
 from tests.support import eventually
 from tests.web.ui.conftest import PATIENCE_MS
 
@@ -31,6 +35,16 @@ pytestmark = pytest.mark.browser
 expect.set_options(timeout=PATIENCE_MS)
 
 DAY_S = 86_400
+OTHER_HOST = "127.0.0.2"
+RESOLVER = """
+import os, pathlib, socket
+look_up = socket.getaddrinfo
+def look_up_in_files(host, *rest, **named):
+    file = pathlib.Path(os.environ["HOSTS"], str(host))
+    return look_up(file.read_text() if file.exists() else host, *rest, **named)
+socket.getaddrinfo = look_up_in_files
+"""
+"""Lets a node look host names up in a folder of its own, which has a file for each name."""
 
 
 class Scene:
@@ -52,6 +66,26 @@ class Scene:
         self.asked, member = self.cluster.others(self.cluster.leader())
         self.url = self.asked.url
         return member
+
+    def machine(self, name, address=HOST):
+        """Start one of the members a, b and c. It finds its own name at `address`, and the others at `HOST`."""
+        folder = Path(mkdtemp(dir=self.fixture("tmp_path")))
+        (folder / "sitecustomize.py").write_text(RESOLVER)
+        for host in self.ids:
+            (folder / host).write_text(address if host == name else HOST)
+        variables = {"PYTHONPATH": str(folder), "HOSTS": str(folder), "CQUEUE_CLUSTER_SECRET": "s" * 64}
+        peers = ",".join(node_id for host, node_id in self.ids.items() if host != name)
+        return self.fixture("start_node")(wait=False, variables=variables, raft_addr=self.ids[name], peers=peers)
+
+    @cached_property
+    def ids(self):
+        """The ids of the members that `machine` starts, by their host names."""
+        return {name: f"{name}:{self.fixture('ports').reserve()}" for name in "abc"}
+
+    def ask(self, node):
+        """Let the operator ask this node, as soon as it is ready."""
+        node.wait_ready()
+        self.url = node.url
 
     def type(self, command):
         said = run(*shlex.split(command)[1:], node=self.url)
@@ -90,6 +124,66 @@ def a_member_is_frozen(scene):
     members = scene.type("cqueue cluster status").stdout
     assert re.search(state, members)
     member.resume()
+
+
+def a_majority_is_down(scene):
+    member = scene.member(durable=True)
+    for node in scene.cluster.others(scene.asked):
+        node.kill()
+    yield scene.asked.settings["raft_addr"]
+    assert member.settings["raft_addr"] in scene.type("cqueue status").stdout
+    member.start_ready()
+
+
+def two_members_cannot_reach_each_other(scene):
+    asked, _, misled = map(scene.machine, "abc")
+    scene.ask(asked)
+    misled.stop()
+    Path(misled.variables["HOSTS"], "b").write_text(OTHER_HOST)
+    misled.start()
+    yield f"{scene.ids['b']} and {scene.ids['c']}"
+    Path(misled.variables["HOSTS"], "b").write_text(HOST)
+
+
+def a_machine_is_cloned(scene):
+    asked, *_ = map(scene.machine, "abc")
+    scene.ask(asked)
+    clone = scene.machine("c", OTHER_HOST)
+    yield scene.ids["c"]
+    clone.stop()
+
+
+def a_member_has_too_little_memory(scene):
+    member = scene.member()
+    before = resource.prlimit(member.replica_pid, resource.RLIMIT_DATA)
+    resource.prlimit(member.replica_pid, resource.RLIMIT_DATA, (256 * 2**20, before[1]))
+    for _ in range(40):
+        assert (
+            scene.asked.call("PUT", "/jobs/enqueue", {"payload": "x" * 1_000_000, "delay_seconds": DAY_S}).status == 201
+        )
+    yield member.settings["raft_addr"]
+    resource.prlimit(member.replica_pid, resource.RLIMIT_DATA, before)
+
+
+def a_member_keeps_logging_an_error(scene):
+    settings = scene.fixture("tmp_path") / "cqueue.toml"
+    settings.write_text("")
+    member = scene.member(config=str(settings))
+    settings.write_text("no TOML")
+    is_repaired = Event()
+
+    def reload_regularly():
+        while not is_repaired.wait(1):
+            member.send_signal(signal.SIGHUP)
+
+    cleanup = scene.fixture("cleanup")
+    cleanup.enter_context(ThreadPoolExecutor()).submit(reload_regularly)
+    cleanup.callback(is_repaired.set)
+    problem = yield member.settings["raft_addr"]
+    is_repaired.set()
+    assert "settings_kept" in problem["message"]
+    settings.write_text("")
+    member.send_signal(signal.SIGHUP)
 
 
 def a_disk_stalls(scene, megabytes=1):
@@ -267,6 +361,11 @@ def a_queue_is_paused(scene):
 INCIDENTS = {
     a_member_is_killed: "member_down",
     a_member_is_frozen: "member_down",
+    a_majority_is_down: "no_leader",
+    two_members_cannot_reach_each_other: "link_down",
+    a_machine_is_cloned: "member_duplicated",
+    a_member_has_too_little_memory: "memory_low",
+    a_member_keeps_logging_an_error: "errors_recur",
     a_disk_stalls: "disk_slow",
     a_member_misses_many_writes: "member_behind",
     one_member_is_restored_from_a_backup: "member_diverged",
