@@ -225,13 +225,19 @@ class _Terminal:
         self._selector.register(reader, selectors.EVENT_READ, show)
         return pid
 
+    @property
+    def _can_fail_over(self) -> bool:
+        """Whether the nodes besides the leader are a majority."""
+        return 2 * (len(self._nodes) - 1) > len(self._nodes)
+
     def _pass_on(self, each: _Node, line: str) -> None:
         """Print a log line of a node if its level is high enough. Elections are always reported."""
         elected = _ELECTED.search(line)
         level = _LEVEL.match(line)
         if elected:
             self._leader = each
-            self._say(each, f"is the leader now, term {elected[1]}; to test a failover, run kill -9 {each.pid}")
+            trial = f"; to test a failover, run kill -9 {each.pid}" if self._can_fail_over else ""
+            self._say(each, f"is the leader now, term {elected[1]}{trial}")
         elif level is None or _LEVELS.index(level[1]) >= self._log_level:
             self._say(each, line)
 
@@ -256,9 +262,8 @@ class _Terminal:
     def _welcome(self, leader: _Node) -> None:
         first = self._nodes[0].settings.port
         cqueue = "cqueue" if which("cqueue") else f"{sys.executable} -m cqueue"
-        # The cluster goes on without its leader only if the other nodes are a majority.
         kill = f"  kill -9 {leader.pid}    # the leader, {leader.name}: the others continue, and it restarts\n"
-        trial = f", and watch that nothing is lost:\n{kill}" if len(self._nodes) > 2 else ":\n"  # noqa: PLR2004
+        trial = f", and watch that nothing is lost:\n{kill}" if self._can_fail_over else ":\n"
         nodes = f"{len(self._nodes)} nodes, one queue. Any node accepts any request" if self._nodes[1:] else "One node"
         self._echo(
             "\n"
