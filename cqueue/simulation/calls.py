@@ -94,7 +94,7 @@ class Call:
     """One call of the program.
 
     sent: the forms in which the operation has reached nodes, encoded: with the call's key, or without any.
-    report: "a success", or the name of the error's class; empty until the call has ended.
+    report: "success", or the name of the error's class; empty until the call has ended.
     """
 
     name: str
@@ -161,7 +161,7 @@ class Program:
             try:
                 step = attempts.send(outcome)
             except (StopIteration, CqueueError) as end:
-                call.report = "a success" if isinstance(end, StopIteration) else type(end).__name__
+                call.report = "success" if isinstance(end, StopIteration) else type(end).__name__
                 self._world.log(f"{call.name} reports {call.report}")
                 self._world.after(self._world.expo(THINK_S), self._call, stories, call.job_id)
             else:
@@ -215,18 +215,18 @@ class Program:
     def _exchange(self, call: Call, request: Send, done: Done) -> None:
         node, rng = self._cluster.nodes[request.node.removeprefix("http://")], self._world.random
         if node.replica is None or node.is_stray:
-            self._world.after(0.001, done, NotSent("connection refused"))
+            self._world.after(0.001, done, NotSent("down"))
             return
         if rng.random() < FREEZE_SHARE and self._frozen_s <= self._world.now_s:
             self._frozen, self._frozen_s = node.id, self._world.now_s + rng.uniform(*FREEZE_S)
         done = _once(done)
-        self._world.after(request.answer_s, done, Lost("timed out"))
+        self._world.after(request.answer_s, done, Lost("timeout"))
         self._world.after(0.001, self._handle, call, request, node, node.lives, done)
 
     def _handle(self, call: Call, request: Send, node: SimNode, life: int, done: Done) -> None:
         """Let a node read a request from its socket, as soon as the node is awake."""
         if node.replica is None or node.lives != life:
-            done(Lost("connection reset"))
+            done(Lost("reset"))
         elif max(node.paused_until_s, self._frozen_s if node.id == self._frozen else 0.0) > self._world.now_s:
             self._world.after(LOOK_S, self._handle, call, request, node, life, done)
         elif request.target == "/readyz":
@@ -263,7 +263,7 @@ class Program:
             # A restart of all nodes can advance the log's time beyond the life of a key.
             has_expired = bool(applied) and applied[-1][1] - applied[0][1] >= KEY_MS
             keeps_refusals = all(level >= V0_9 for _, _, level, _ in applied)
-            allowed = {1} if call.report == "a success" else {0}
+            allowed = {1} if call.report == "success" else {0}
             is_excused = is_forked or has_expired or (call.report == "Refused" and not keeps_refusals)
             if is_excused or call.report in {"", OutcomeUnknown.__name__}:
                 allowed = {0, 1}

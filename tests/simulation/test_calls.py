@@ -2,7 +2,8 @@
 
 import pytest
 
-from cqueue.client import hedging, retry
+from cqueue.client import retry
+from cqueue.core.types.rules import Rules
 from cqueue.simulation import calls
 from cqueue.simulation.cluster import Cluster, Setup
 from cqueue.simulation.runner import judge, simulated
@@ -20,7 +21,7 @@ def violations():
         world.run_until(START_S + 40)
         program.stop()
         found = judge(1, cluster, [], program).violations
-    assert {"a success", "Refused"} <= {call.report for call in program.calls}
+    assert {"success", "Refused"} <= {call.report for call in program.calls}
     return found
 
 
@@ -28,9 +29,8 @@ def test_no_call_takes_effect_after_its_report():
     assert violations() == []
 
 
-def test_a_refusal_that_is_taken_for_stored_is_found(monkeypatch):
-    for module in (hedging, retry):
-        monkeypatch.setattr(module, "is_stored", lambda _sent, _refusal: True)
+def test_a_refusal_that_is_not_stored_is_found(monkeypatch):
+    monkeypatch.setattr(Rules, "sessions_keep_refusals", False)
     assert any("Refused" in line for line in violations())
 
 

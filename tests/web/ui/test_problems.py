@@ -131,7 +131,8 @@ def a_majority_is_down(scene):
     for node in scene.cluster.others(scene.asked):
         node.kill()
     yield scene.asked.settings["raft_addr"]
-    assert member.settings["raft_addr"] in scene.type("cqueue status").stdout
+    said = scene.type("cqueue status").stdout
+    assert member.settings["raft_addr"] in said
     member.start_ready()
 
 
