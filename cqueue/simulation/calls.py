@@ -49,6 +49,8 @@ FREEZE_SHARE: Final = 0.3
 FREEZE_S: Final = (0.3, 1.5)
 """This share of the requests finds that the node's web process has just frozen, unless another one is frozen."""
 OWN_KEY_SHARE: Final = 0.15
+NEW_SESSION_SHARE: Final = 0.7
+"""So many calls begin a session, as commands do. In an old session, the next call would make a late copy outdated."""
 LOOK_S: Final = 0.05
 """How often a socket notices that its node has woken or died."""
 _RETRIED: Final = frozenset(("queue_full", "keys_full"))
@@ -152,6 +154,8 @@ class Program:
     def _call(self, stories: Story, job_id: Any) -> None:
         if self._stopped:
             return
+        if self._world.random.random() < NEW_SESSION_SHARE:
+            sessions._idle.get().clear()
         request, operation = stories.send(job_id)
         call = Call(f"call {len(self.calls) + 1} ({request.method} {request.target})", operation)
         self.calls.append(call)
