@@ -62,7 +62,7 @@ Story = Generator[tuple[Request[Any], ops.ClientOperation], int, None]
 
 
 def _story(name: str, key: Callable[[], str | None]) -> Story:
-    """Changes of every kind. Each is refused, or undone by a later one. `key` sometimes returns a key of the caller."""
+    """Changes of every kind. The queue stays, for a late copy to delete. `key` sometimes returns the caller's key."""
     yield queues.delete_queue(name, key=key()), ops.DropQueue(name)
     yield queues.configure_queue(name, max_attempts=9, key=key()), ops.SetQueue(name, max_attempts=9)
     yield queues.pause_queue(name, key=key()), ops.SetQueue(name, paused=True)
@@ -73,7 +73,6 @@ def _story(name: str, key: Callable[[], str | None]) -> Story:
         yield jobs.cancel(job_id, key=key()), ops.Cancel([job_id])
         yield queues.redrive_queue(name), ops.Redrive([job_id])
         yield jobs.purge(job_id, key=key()), ops.Purge([job_id])
-    yield queues.delete_queue(name, key=key()), ops.DropQueue(name)
 
 
 def _story_of_settings(name: str, key: Callable[[], str | None]) -> Story:
@@ -83,10 +82,8 @@ def _story_of_settings(name: str, key: Callable[[], str | None]) -> Story:
     yield queues.delete_schedule(name, key=key()), ops.ChangeSchedule(name, "drop")
     yield queues.set_schedule(name, every_seconds=3_600, job={}, key=key()), ops.SetSchedule(name, settings)
     yield queues.pause_schedule(name, key=key()), ops.ChangeSchedule(name, "pause")
-    yield queues.delete_schedule(name, key=key()), ops.ChangeSchedule(name, "drop")
     yield queues.delete_limit(name, key=key()), ops.DropLimit(name)
     yield queues.set_limit(name, max_in_progress=1, key=key()), ops.SetLimit(name, LimitSettings(1))
-    yield queues.delete_limit(name, key=key()), ops.DropLimit(name)
     yield queues.set_quota(name, 50_000, key=key()), ops.SetQuota(name, 50_000)
     yield queues.delete_quota(name, key=key()), ops.DropQuota(name)
 

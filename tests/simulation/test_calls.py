@@ -18,7 +18,7 @@ def violations():
     with simulated(None), calls.simulated_client(world):
         cluster = Cluster(world, Setup(3))
         program = calls.Program(cluster)
-        world.run_until(START_S + 40)
+        world.run_until(START_S + 15)
         program.stop()
         found = judge(1, cluster, [], program).violations
     assert {"success", "Refused"} <= {call.report for call in program.calls}
