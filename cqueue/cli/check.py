@@ -52,7 +52,7 @@ PROGRESS_S: Final = 5.0
 @click.option(
     "--accept-changed-steps",
     is_flag=True,
-    help="Pass even if jobs would go on before they have reached all their stored steps.",
+    help="Pass even if jobs would continue before they have reached all their stored steps.",
 )
 @click.option(
     "--node", metavar="URL", help="Nodes, separated by commas; by default, as set in the code or in CQUEUE_NODE."
@@ -92,7 +92,11 @@ def check(
         if backup is None:
             source = _Nodes(stack.enter_context(Client(*worker.nodes, **worker.connection.credentials)))
         else:
-            source = _Backup(backup)
+            if not has_server():
+                raise needs_server("cqueue check --backup")
+            from cqueue.cli.backup_jobs import BackupJobs  # noqa: PLC0415 - part of the server
+
+            source = BackupJobs(backup)
         counts = source.counts()
         chosen = [name for name in dict.fromkeys(queues or worker.settings["queues"]) if name in counts]
         jobs = (job for name in chosen for page in _pages(source.jobs(name, types)) for job in page.jobs)
@@ -103,8 +107,8 @@ def check(
     is_risky = report.counts["changed_steps"] and not accept_changed_steps
     if is_risky:
         output.words(
-            "jobs that go on before they have reached all their stored steps may repeat work, or skip a review: put the"
-            " change behind `patched`, or pass --accept-changed-steps if the change is safe"
+            "jobs that continue before they have reached all their stored steps may repeat work, or skip a review: put"
+            " the change behind `patched`, or pass --accept-changed-steps if the change is safe"
         )
     if is_risky or report.counts["harmed"]:
         click.get_current_context().exit(Exit.REFUSED)
@@ -188,38 +192,3 @@ class _Nodes:
 
     def parents(self, job: Job) -> Pager:
         return lambda cursor: self._client.parents(job, cursor=cursor)
-
-
-class _Backup:
-    """Answers the same queries from the state in a backup, and converts the jobs as a node would."""
-
-    def __init__(self, file: str) -> None:
-        if not has_server():
-            raise needs_server("cqueue check --backup")
-        from cqueue.cli.backup import read_backup  # noqa: PLC0415 - as above
-        from cqueue.core.types import queries  # noqa: PLC0415 - part of the server
-
-        self._machine, self._queries = read_backup(file)[2], queries
-
-    def counts(self) -> dict[str, int]:
-        queues = self._machine.state.queues.values()
-        return {queue.name: queue.depth + queue.counts["IN_PROGRESS"] for queue in queues if not queue.is_idle}
-
-    def jobs(self, queue: str, types: tuple[str, ...]) -> Pager:
-        return self._pager(lambda after: self._queries.ListJobs(after, 0, PAGE_JOBS, queue, UNFINISHED, types))
-
-    def children(self, job: Job, name: str) -> Pager:
-        return self._pager(lambda after: self._queries.GetChildren(job.id, name, after))
-
-    def parents(self, job: Job) -> Pager:
-        return self._pager(lambda after: self._queries.GetParents(job.id, after))
-
-    def _pager(self, query: Callable[[int], Any]) -> Pager:
-        from cqueue.client.job_reader import read_page  # noqa: PLC0415 - as above
-        from cqueue.web.schemas.job import page_json  # noqa: PLC0415
-
-        def read(cursor: str | None) -> Page:
-            page: Any = self._machine.query(query(int(cursor or 0)))
-            return read_page(page_json(page.jobs, page.next and str(page.next), gone=page.gone))
-
-        return read

@@ -115,7 +115,7 @@ def with_models(plain: Any) -> Any:  # noqa: PLR0911 - one for each kind of valu
     return kind.model_validate_json(data) if hasattr(kind, "model_dump") else msgspec.json.decode(data, type=kind)
 
 
-def _agent_record(kind: type, given: dict[str, Any]) -> Any:
+def _agent_record(kind: type[Any], given: Any) -> Any:
     """Make a dataclass of `pydantic_ai` from the JSON of its fields. Fields that are not given get their defaults."""
     record, given = object.__new__(kind), dict(given)
     values = {each.name: each.default_factory() for each in fields(kind) if callable(each.default_factory)}

@@ -52,7 +52,8 @@ def of_replay(steps: Steps, error: BaseException | None, final: tuple[type[Excep
     """The finding for a job whose handler has ended with `error`, or has returned; None if the job can go on."""
     if error is None or isinstance(error, Suspended):
         return of_skipped(steps.stored, steps.flow.new_names, has_returned=error is None)
-    if isinstance(error, Parked) or steps.flow.left is error:
+    is_from_steps = steps.flow.left is error
+    if isinstance(error, Parked) or is_from_steps:
         return of_error(error)
     has_skipped = bool(steps.stored.unreached())
     if steps.has_passed_error or isinstance(error, ChildrenFailed):

@@ -110,32 +110,28 @@ def test_an_older_node_delays_a_job_instead_of_parking_it(
     assert (job.max_attempts, job.errors, job.run_at is not None) == (5, (), True)
 
 
-@pytest.mark.parametrize(
-    ("handler", "accepts", "passes", "findings"),
-    [
-        (CHARGE + REVIEW + SHIP, False, True, []),
-        (
-            CHARGE.replace("charge", "pay") + SHIP,
-            False,
-            False,
-            ["2 jobs stored the step charge, which the code does not reach before its new step pay (for example job"],
-        ),
-        (CHARGE, True, True, ["2 jobs began the wait packed, which the code skips"]),
-        ('await context.step("charge", () => 1, { parse: (value) => value.cents.total });', True, False, ["be parked"]),
-        (CHARGE + "job.payload.missing();", True, False, ["2 jobs would fail with"]),
-    ],
-)
-def test_the_check_finds_what_new_code_would_do(
-    q: LocalQueue, deploy: Deploy, handler: str, findings: list[str], *, accepts: bool, passes: bool
-) -> None:
+CHANGES: Final = {
+    "patched": (CHARGE + REVIEW + SHIP, True, []),
+    "renamed": (CHARGE.replace("charge", "pay") + SHIP, False, ["changed_steps"]),
+    "accepted": (CHARGE, True, ["changed_steps"]),
+    "retyped": ('await context.step("charge", () => 1, { parse() { throw "no total"; } });', False, ["harmed"]),
+    "fails": (CHARGE + 'throw new Error("no customer");', False, ["harmed"]),
+}
+"""For each change: the new handler, whether it passes the check, and the kinds of the findings."""
+
+
+@pytest.mark.parametrize("change", CHANGES)
+def test_the_check_finds_what_new_code_would_do(q: LocalQueue, deploy: Deploy, change: str, wording) -> None:
     """It changes no job, lets no middleware commit, and does not call the handler of a job without steps."""
+    handler, passes, kinds = CHANGES[change]
     q.enqueue_many([{"type": "order"}] * 2)
     deploy(CHARGE + SHIP)
     q.enqueue(type="order")
-    before = list(q.iter_jobs())
-    report = json.loads(deploy(handler, end=CHECK.replace("ACCEPT", json.dumps({"acceptChangedSteps": accepts}))))
+    before, options = list(q.iter_jobs()), json.dumps({"acceptChangedSteps": change == "accepted"})
+    report = json.loads(deploy(handler, end=CHECK.replace("ACCEPT", options)))
     assert (report["passed"], report["jobs"], list(q.iter_jobs())) == (passes, 3, before)
-    assert all(text in found["message"] for text, found in zip(findings, report["findings"], strict=True))
+    assert [(each["kind"], each["jobs"]) for each in report["findings"]] == [(kind, 2) for kind in kinds]
+    assert [each["message"] for each in report["findings"]] == wording
 
 
 def test_the_check_fails_for_a_type_without_a_handler(q: LocalQueue, deploy: Deploy) -> None:

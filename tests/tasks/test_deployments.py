@@ -186,11 +186,11 @@ def test_older_code_cannot_ship_what_the_review_has_rejected(shop: Shop, q: Loca
     assert (q.get(1).status, shop.done) == ("CONCLUDED", ["charge"])
 
 
-@pytest.mark.parametrize("state", ["answered", "timed out"])
+@pytest.mark.parametrize("state", ["answered", "timeout"])
 def test_a_job_that_had_passed_the_place_keeps_the_old_path(shop: Shop, q: LocalQueue, state: str) -> None:
     q.answer(1, "paid", value=True)
     shop.deploy(order_of(shop, "absent"))
-    q.update(1, delay_seconds=0) if state == "timed out" else q.answer(1, "packed", value=True)
+    q.update(1, delay_seconds=0) if state == "timeout" else q.answer(1, "packed", value=True)
     shop.deploy(order_of(shop, "patched"))
     assert (q.get(1).status, shop.done) == ("CONCLUDED", ["charge", "ship"])
 

@@ -14,7 +14,7 @@ from cqueue.simulation.model.state import State
 def park(state: State, job: Record, item: Held) -> None:
     """Let a job wait for half of the time that it has been parked, or longer if its queue has many parked jobs."""
     before = job["parking"] or Parking("", state.now_ms)
-    others = [each for each in state.jobs_of(job["queue"]) if jobs.is_parked(each)]
+    others = [each for each in state.jobs_of(job["queue"], "SCHEDULED", "QUEUED") if jobs.is_parked(each)]
     wait_ms = max(
         constants.PARKED_MS_MIN, (state.now_ms - before.since_ms) // 2, len(others) * constants.PARKED_MS_PER_JOB
     )

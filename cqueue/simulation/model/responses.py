@@ -362,7 +362,7 @@ def show_queue(state: State, name: str) -> Record:
         "expired_ms": queue["expired_ms"],
         "bytes": state.part(name.__eq__).taken_bytes(is_complete=True) if state.has_queue(name) else 0,
         "now_ms": state.now_ms,
-        "parked": sum(map(is_parked, state.jobs_of(name))),
+        "parked": sum(map(is_parked, state.jobs_of(name, "SCHEDULED", "QUEUED"))),
         "runnable": runnable.count(state, queue, recent) if state.has_queue(name) else 0,
     }
 

@@ -1,0 +1,44 @@
+"""`BackupJobs`: reads the jobs in a backup for `cqueue check --backup`, in the form in which a node would send them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from cqueue.cli.backup import read_backup
+from cqueue.cli.check import PAGE_JOBS, UNFINISHED, Pager
+from cqueue.client.job_reader import read_page
+from cqueue.client.models import Job, Page
+from cqueue.core.types import queries
+from cqueue.web.schemas.job import page_json
+
+
+class BackupJobs:
+    """Answers the queries of a check from the state in a backup file."""
+
+    def __init__(self, file: str) -> None:
+        self._machine = read_backup(file)[2]
+
+    def counts(self) -> dict[str, int]:
+        """The number of unfinished jobs in each queue that has any."""
+        queues = self._machine.state.queues.values()
+        return {queue.name: queue.depth + queue.counts["IN_PROGRESS"] for queue in queues if not queue.is_idle}
+
+    def jobs(self, queue: str, types: tuple[str, ...]) -> Pager:
+        """Read the unfinished jobs of a queue; with `types`, only the jobs of these types."""
+        return self._pager(lambda after: queries.ListJobs(after, 0, PAGE_JOBS, queue, UNFINISHED, types))
+
+    def children(self, job: Job, name: str) -> Pager:
+        """Read the children of a job under one step."""
+        return self._pager(lambda after: queries.GetChildren(job.id, name, after))
+
+    def parents(self, job: Job) -> Pager:
+        """Read the jobs that a job depends on."""
+        return self._pager(lambda after: queries.GetParents(job.id, after))
+
+    def _pager(self, query: Callable[[int], Any]) -> Pager:
+        def read(cursor: str | None) -> Page:
+            page: Any = self._machine.query(query(int(cursor or 0)))
+            return read_page(page_json(page.jobs, page.next and str(page.next), gone=page.gone))
+
+        return read
