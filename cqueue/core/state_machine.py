@@ -49,6 +49,7 @@ from cqueue.core.structures.containers import NEVER_MS
 from cqueue.core.structures.fair_queue import FairQueue
 from cqueue.core.types import constants, log_entry
 from cqueue.core.types import operations as ops
+from cqueue.core.types.id_ranges import token_after_outage
 from cqueue.core.types.jobs import IN_PROGRESS, SCHEDULED
 from cqueue.core.types.operations import DropLimit, DropQueue, NotePush, SetBounds, SetLimit, SetQueue
 from cqueue.core.types.queries import Diagnose, Preview, Query
@@ -90,6 +91,13 @@ def _follow_up(state: State) -> None:
     """Update the jobs that waited for jobs which have just ended: dependents, and the next job of each order key."""
     notify_dependents(state)
     start_next(state)
+
+
+def _end_outage(state: State, outage: ops.Outage, stamp_ms: int) -> None:
+    """Begin the grace period for leases, and skip the lease tokens that a lost part of the log may have given."""
+    state.grace.begin(outage, state.now_ms)
+    if state.rules.tokens_jump_after_outage:
+        state.next_token = token_after_outage(state.next_token, state.now_ms, stamp_ms)
 
 
 _HANDLERS: Final[dict[type, Callable[[State, Any], Result]]] = {
@@ -225,7 +233,7 @@ class StateMachine:
         if level != rules.level:
             change_rules(state, level)
         if operations and type(operations[0]) is ops.Outage:
-            state.grace.begin(operations[0], state.now_ms)
+            _end_outage(state, operations[0], stamp_ms)
         state.begin(index, stamp_ms)
         if state.rules is not rules and state.rules.limits_give_turns:  # waiting dequeues have to join the lines
             state.ready_now.update([(name, None) for name, queue in state.queues.items() if len(queue.ready)])
@@ -247,6 +255,11 @@ class StateMachine:
         if state.lines.changed:
             turns.advance_lines(state)
         return Applied(session, number, results)
+
+    def repair(self, operations: list[ops.Operation]) -> None:
+        """Change a state that is about to be restored. Unlike a log entry, this runs no timer, which might raise."""
+        for operation in operations:
+            self._perform(operation)
 
     def _perform_all(self, operations: list[ops.Operation]) -> list[Result]:
         """Apply the operations in order, consecutive ones of the same type as one batch where possible.

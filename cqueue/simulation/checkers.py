@@ -28,11 +28,13 @@ from math import inf
 from typing import Any, Final, TypeVar
 
 import msgspec
+from msgspec.structs import replace
 
 from cqueue.core.state_machine import StateMachine
 from cqueue.core.types import log_entry
 from cqueue.core.types.constants import KEY_MS
 from cqueue.core.types.feature_level import LEVEL
+from cqueue.core.types.id_ranges import TOKENS_PER_MS
 from cqueue.core.types.jobs import IN_PROGRESS
 from cqueue.core.types.operations import Dequeue, Held, Idempotent, Operation, PerJob, Release
 from cqueue.core.types.queries import Query
@@ -289,7 +291,7 @@ def search(
     """Search for a sequential order that explains a short history in which no lease expires, without using the log.
 
     Requests answered with "nothing was done" are left out. So are times and indexes in responses, which depend on the
-    log.
+    log. So do the jumps of lease tokens after outages, which `_without_jumps` removes.
 
     Args:
         history: all requests.
@@ -302,9 +304,10 @@ def search(
     calls = []
     for request in history:
         if request.outcome == ipc.RESULT and request.answered_s is not None:
-            calls.append(Call(request.what, request.sent_s, request.answered_s, _timeless(show(decode(request.body)))))
+            response = _timeless(show(decode(request.body)))
+            calls.append(Call(_without_jumps(request.what), request.sent_s, request.answered_s, response))
         elif request.outcome != ipc.UNAVAILABLE and not isinstance(request.what, Query):
-            calls.append(Call(request.what, request.sent_s))
+            calls.append(Call(_without_jumps(request.what), request.sent_s))
             if isinstance(request.what, Dequeue):
                 calls.append(Call(_ReleaseLost(request.what.consumer), request.sent_s))
     for level in sorted(levels, reverse=True):
@@ -351,6 +354,8 @@ def _step(queue: _HashableModel, what: Operation | Query | _ReleaseLost) -> tupl
             return queue, None
         what = Release([Held(job["id"], job["lease_token"], is_unbegun=True) for job in leased])
     response = model.perform(what)
+    if model.last_token >= TOKENS_PER_MS:
+        raise Undecided
     return _HashableModel(model), _timeless(response)
 
 
@@ -358,8 +363,19 @@ def _timeless(answer: Any) -> Any:
     if isinstance(answer, list):
         return [_timeless(one) for one in answer]
     if isinstance(answer, dict):
-        return {name: _timeless(value) for name, value in answer.items() if not name.endswith(("_ms", "_index"))}
+        kept = {name: _timeless(value) for name, value in answer.items() if not name.endswith(("_ms", "_index"))}
+        return kept | {"lease_token": kept["lease_token"] % TOKENS_PER_MS} if kept.get("lease_token") else kept
     return answer
+
+
+def _without_jumps(what: Any) -> Any:
+    """An operation with the lease tokens of a cluster without outages. Each jump is a multiple of `TOKENS_PER_MS`."""
+    if isinstance(what, Idempotent):
+        return replace(what, operation=_without_jumps(what.operation))
+    if isinstance(what, PerJob) and hasattr(what, "jobs"):
+        return replace(what, jobs=[_without_jumps(each) for each in what.jobs])
+    token = getattr(what, "lease_token", None)
+    return replace(what, lease_token=token % TOKENS_PER_MS) if token else what
 
 
 # -- the search for an order of calls --------------------------------------------------------------

@@ -4,8 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from cqueue.core.types.feature_level import V0_6, V0_7, level_of
-from cqueue.core.types.operations import Outage
+from cqueue.core.state_machine import StateMachine
+from cqueue.core.types import log_entry
+from cqueue.core.types.feature_level import V0_6, V0_7, V0_8, level_of
+from cqueue.core.types.id_ranges import TIMED_TOKENS, token_after_outage
+from cqueue.core.types.operations import Outage, SetQueue
+from cqueue.node.ipc import encode
 from tests.core.driver import Driver
 
 
@@ -120,3 +124,34 @@ def test_outages_need_feature_level_7() -> None:
     queue.extend(1)
 
     assert (level_of(Outage(1, 1)), queue.machine.state.grace.allowed_ms) == (V0_7, {})
+
+
+def test_a_cluster_that_was_rolled_back_repeats_no_lease_token() -> None:
+    queue = holding(10_000)
+    queue.enqueue("mail")
+    snapshot, tokens = queue.machine.snapshot(), []
+    for _ in range(2):
+        queue.machine = StateMachine.restore(snapshot)
+        be_down(queue, 1_000)
+        queue.dequeue()
+        tokens.append(queue.job(2).lease_token)
+    assert 1 < tokens[0] < tokens[1] - 1_000
+
+
+def test_tokens_do_not_jump_without_an_earlier_entry_or_if_they_follow_the_time() -> None:
+    assert [token_after_outage(1, 0, 5), token_after_outage(TIMED_TOKENS, 1, 5)] == [1, TIMED_TOKENS]
+
+
+def test_a_repair_runs_no_timer() -> None:
+    queue = holding(10_000)
+    queue.machine.state.now_ms += 20_000
+    queue.machine.repair([SetQueue("mail", paused=True)])
+    assert (queue.job(1).status, queue.machine.state.queues["mail"].settings.paused) == ("IN_PROGRESS", True)
+
+
+def test_tokens_do_not_jump_before_level_9() -> None:
+    machine = StateMachine()
+    for index in (1, 2):
+        entry = log_entry.encode(0, 0, 0, [encode(Outage(index * 1_000, 500))])
+        machine.apply(index, log_entry.stamp(entry, index * 1_000, V0_8))
+    assert machine.state.next_token == 1

@@ -35,6 +35,16 @@ def token_at(next_token: int, now_ms: int) -> int:
     return max(next_token, now_ms * TOKENS_PER_MS) if next_token >= TIMED_TOKENS else next_token
 
 
+def token_after_outage(next_token: int, last_entry_ms: int, now_ms: int) -> int:
+    """The next lease token after an outage: it skips all tokens that may have been given since the last entry.
+
+    The members cannot tell whether their disks were rolled back during an outage, and so lack later entries. A log
+    without an earlier entry has no time to count from, and tokens that are derived from the time need no skip.
+    """
+    is_counted = last_entry_ms > 0 and next_token < TIMED_TOKENS
+    return next_token + is_counted * max(now_ms - last_entry_ms, 0) * TOKENS_PER_MS
+
+
 def after_restore(next_id: int, next_token: int, skipped: int) -> tuple[int, int]:
     """The next job id and lease token of a cluster that starts from a backup.
 

@@ -245,6 +245,8 @@ class Rules(Struct, frozen=True):
     """Before, an answer did not record its wait, and a rewind gave the numbers of forgotten timeouts to answers."""
     results_describe_answers: Annotated[bool, V0_9]
     """Before, a result did not say which answers a rewind had kept, or that a job would not read its new answer."""
+    tokens_jump_after_outage: Annotated[bool, V0_9]
+    """Before, a cluster whose disks were rolled back gave its lease tokens a second time."""
 
 
 SINCE: Final[dict[str, int]] = {rule.name: get_args(rule.type)[1] for rule in fields(Rules) if rule.name != "level"}

@@ -88,6 +88,8 @@ class Model(State):
         if rules >= V0_5 and not was_converted:
             convert(self)
         for outage in [each for each in operations if isinstance(each, ops.Outage)]:
+            if self.rules >= V0_9 and 0 < self.now_ms < stamp_ms and self.last_token < 10**15 - 1:
+                self.last_token += (stamp_ms - self.now_ms) * 1_000
             length_ms = min(outage.length_ms, outage.ended_ms - self.now_ms)
             if length_ms > 0:
                 self.outages = [*self.outages, (outage.ended_ms, length_ms)]
