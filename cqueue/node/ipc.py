@@ -30,6 +30,7 @@ since it started.
     PUSH      encoded revision                    Pushed, once its revision differs
     NEXT      encoded Next (two operations)       an array of both encoded Results
     WAITS     empty, or a list of job types       which consumers wait for a job: Waits
+    LOG       encoded LogWanted                   LogPage (cqueue.replica.log_readers)
 
 If only the first operation of a NEXT has a result, the outcome is FIRST, and the body is an encoded First. If the
 first operation has no result, the reply reports only that operation's failure.
@@ -72,6 +73,7 @@ TALLY: Final = 14
 PUSH: Final = 15
 NEXT: Final = 16
 WAITS: Final = 17
+LOG: Final = 18
 
 RESULT: Final = 0
 UNAVAILABLE: Final = 1
@@ -237,6 +239,13 @@ class Verdict(Struct, frozen=True):
 
 Waits = list[tuple[str | None, str]]
 """Pairs of a consumer's name and a queue in which it waits for a job. The name is None for unnamed consumers."""
+
+
+class LogWanted(Struct, array_like=True, frozen=True):
+    """Asks for the committed log from the entry `after` on. keeps: whether the members keep the later entries."""
+
+    after: int
+    keeps: bool
 
 
 class Target(Struct, array_like=True, frozen=True):

@@ -19,6 +19,8 @@ TRAILING_ENTRIES: Final = 1_000
 """Entries kept in the log before the snapshot's index, so that slightly late followers need no snapshot."""
 TRAILING_BYTES: Final = 16 * 1024 * 1024
 """Maximum size of the entries kept before a snapshot's index, since one entry may be larger than a megabyte."""
+ARCHIVE_BYTES_MAX: Final = 256 * 1024 * 1024
+"""Maximum size of the entries kept for an archiver that lags. A log in memory keeps a quarter of this."""
 _SLOW_WRITE_S: Final = 0.1
 """While a write takes longer than this, the loop creates and renames no snapshot file, which could block it, too."""
 _DROPPED_BYTES_MAX: Final = 4 * 1024 * 1024
@@ -30,6 +32,7 @@ class LogCompaction:
 
     is_wanted: whether to take a snapshot even if it frees little: a follower needs it, or the disk is nearly full.
     applying_s: how long it took to apply the entries since the last snapshot was begun.
+    archived_index: the last entry that the archiver has; None if no entries are kept for an archiver.
     _latest: the newest snapshot. Its index is 0 if there is no snapshot.
     _bytes_then, _bytes_begun: the state's size in memory when the newest snapshot, and the running one, began.
     _drop_before: entries before this index may be dropped.
@@ -48,6 +51,7 @@ class LogCompaction:
     ) -> None:
         self.is_wanted = False
         self.applying_s = 0.0
+        self.archived_index: int | None = None
         self._journal = journal
         self._snapshots = snapshots
         self._state = state
@@ -84,7 +88,15 @@ class LogCompaction:
                     self._needs_write = self._journal.newest_write
         base = self._journal[0].index
         if base < self._drop_before:
-            self._journal.deleteEntriesTo(min(self._journal.count_first(_DROPPED_BYTES_MAX), self._drop_before - base))
+            count = min(self._drop_before, self._kept_for_archiver(base, applied)) - base
+            self._journal.deleteEntriesTo(min(self._journal.count_first(_DROPPED_BYTES_MAX), count))
+
+    def _kept_for_archiver(self, base: int, applied: int) -> int:
+        """The first entry that the archiver needs; `applied` if there is no archiver, or it lags too far."""
+        index, bytes_max = self.archived_index, ARCHIVE_BYTES_MAX // (1 if self._journal.has_files else 4)
+        is_kept = index is not None and index >= base and self._journal.bytes_between(index, applied) <= bytes_max
+        # One entry more, because a no-op at the beginning of the log cannot be told from a snapshot's placeholder.
+        return index - 1 if index is not None and is_kept else applied
 
     def take_early(self, applied: int, snapshot_bytes: int, freed_bytes_min: int) -> None:
         """Request a snapshot now, if one of size `snapshot_bytes` would free at least `freed_bytes_min` of disk space.

@@ -51,7 +51,7 @@ def inspect(directory: Path) -> NodeData:
     Raises:
         Unusable: the directory has no log, is in use, or is damaged.
     """
-    with _store(directory) as (store, journal):
+    with stored_data(directory) as (store, journal, _):
         return _found(store.meta.node, journal)
 
 
@@ -65,7 +65,7 @@ def force(directory: Path, members: list[str]) -> NodeData:
     Raises:
         Unusable: the directory has no log, is in use or is damaged, or the node is not among several `members`.
     """
-    with _store(directory) as (store, journal):
+    with stored_data(directory) as (store, journal, _):
         if store.meta.node not in members:
             if len(members) > 1:
                 raise Unusable(
@@ -96,7 +96,8 @@ def _found(node: str, journal: Journal) -> NodeData:
 
 
 @contextmanager
-def _store(directory: Path) -> Iterator[tuple[FileStore, Journal]]:
+def stored_data(directory: Path) -> Iterator[tuple[FileStore, Journal, FileSnapshots]]:
+    """Open the data directory of a stopped node; raises `Unusable` if it has no log, is in use, or is damaged."""
     if not any((directory / name).exists() for name in (JOURNAL, SQLITE_JOURNAL)):
         raise Unusable(f"--data-dir: {directory}: the directory contains no journal", exit_code=EXIT_DATA)
     store = FileStore(directory, ANY_NODE, "always", SystemClock())
@@ -105,7 +106,7 @@ def _store(directory: Path) -> Iterator[tuple[FileStore, Journal]]:
         snapshots = FileSnapshots(directory)
         journal.reconcile(snapshots.load())
         journal.name_source(snapshots)
-        yield store, journal
+        yield store, journal, snapshots
     finally:
         journal._destroy()
 

@@ -56,6 +56,8 @@ class _Incoming:
 class LogReplication(Histories):
     """Replicates the log, and sends and receives snapshots.
 
+    is_state_in_doubt: whether another member has another state. The leader then sends no snapshot: if its own state is
+        the wrong one, the copy would make a majority against the correct member.
     _learners: nodes that receive the log and do not count toward a majority.
     _window_from: {follower: index after which sent entries count as unacknowledged}.
     _sent_commit: {follower: the commit index it was last sent}.
@@ -70,6 +72,7 @@ class LogReplication(Histories):
     _on_install: Callable[[Piece], None]
     compaction: LogCompaction
     _learners: set[Peer]
+    is_state_in_doubt = False
     _unsent_entries = False
     _unsent_commit = False
     _window_from: dict[Peer, int]
@@ -377,8 +380,8 @@ class LogReplication(Histories):
     def _send_piece(self, peer: Peer) -> None:
         """Send the next piece of a snapshot, or an empty message as a heartbeat if none is due."""
         image = self._snapshots.latest
-        if image is None or image.index < self._journal[0].index:
-            self.compaction.is_wanted = True
+        if image is None or image.index < self._journal[0].index or self.is_state_in_doubt:
+            self.compaction.is_wanted = not self.is_state_in_doubt
             self._send_snapshot_message(peer, Image(0, 0, 0), 0, b"")
             return
         outgoing = self._outgoing.get(peer)

@@ -46,6 +46,7 @@ class Consensus(Origins):
 
     is_full_tick: whether this iteration of the event loop also checks timers. That happens every `FULL_TICK_S`, when a
         heartbeat or election is due, and always while the members or the leader change or this node recovers.
+    applying_s: how long it took to apply all entries since this node started.
     _full_tick_index, _full_tick_leader: the applied index and the leader when the last such iteration began.
 
     Args:
@@ -107,6 +108,7 @@ class Consensus(Origins):
         self._has_voted = not journal.was_empty
         self._voters = set()
         self._window_from, self._sent_commit, self._outgoing = {}, {}, {}
+        self.applying_s = 0.0
         self.is_full_tick = True
         self._full_tick_at_s = self._maintain_at_s = 0.0
         self._full_tick_index = -1
@@ -197,6 +199,21 @@ class Consensus(Origins):
     def unapplied(self) -> list[Entry]:
         """The entries in the log that are not applied yet; they may not be committed."""
         return [] if not self.has_unapplied else self._journal.slice(self.applied_index + 1, _NEVER)
+
+    def applied_from(self, index: int, bytes_max: int) -> list[Entry]:
+        """The applied entry `index`, and about `bytes_max` of the applied entries after it; empty if it is gone."""
+        journal = self._journal
+        if not journal[0].index <= index <= self.applied_index:
+            return []
+        entries = journal.slice(index, 0)[:1] + journal.slice(index + 1, bytes_max)[: self.applied_index - index]
+        # A no-op at the beginning of the log may stand for another entry, which is in a snapshot.
+        return [] if index == journal[0].index and entries[0].command == NO_OP else entries
+
+    @property
+    def log_name(self) -> str:
+        """Names this log: the name survives restarts, but not a restore or a forced bootstrap."""
+        # The origin of a single node is new at each start, unlike the id of its data.
+        return f"single-{short_digest(self._incarnation)}" if self.is_single else self.origin_name
 
     @property
     def is_current(self) -> bool:
@@ -387,7 +404,9 @@ class Consensus(Origins):
                 raise log_entry.UnreadableEntry(f"log entry {index} has the unknown kind {command[0]}")
         if self.applied_index != applied:
             self._unsent_commit = True
-            self.compaction.applying_s += self._clock.monotonic_s() - begun_s
+            taken_s = self._clock.monotonic_s() - begun_s
+            self.applying_s += taken_s
+            self.compaction.applying_s += taken_s
         return False
 
 

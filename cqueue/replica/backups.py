@@ -12,9 +12,12 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+import msgspec
+
 from cqueue import logs
-from cqueue.core.snapshots import Piece, skip_given_numbers
+from cqueue.core.snapshots import Piece, UnreadableSnapshot, skip_given_numbers
 from cqueue.core.state_machine import StateMachine
+from cqueue.core.types.log_entry import UnreadableEntry
 from cqueue.errors import Unusable
 from cqueue.node import ipc
 from cqueue.node.ipc import Failure
@@ -30,10 +33,11 @@ from cqueue.raft.data_directory import (
     DirectoryLock,
 )
 from cqueue.raft.file_log_store import ANY_NODE, FileStore
+from cqueue.raft.forced_bootstrap import stored_data
 from cqueue.raft.node import Consensus
-from cqueue.raft.pysyncobj_base import REGULAR
 from cqueue.raft.raft_log import Entry, Journal, NotWritten
 from cqueue.raft.snapshots import PacedWriter
+from cqueue.replica.bugs import EntryFailed, apply_all
 from cqueue.replica.host_checks import BALLAST_NAME
 from cqueue.replica.requests import Request
 from cqueue.system.files import sync_directory
@@ -61,14 +65,20 @@ class Backups:
         self._index = 0
         self._until_s = 0.0
 
-    def take(self, request: Request, index: int, wait_ms: int) -> None:
+    def take(self, request: Request, index: int, wait_ms: int) -> None:  # noqa: ARG002 - required by the interface
         """Start a child process that writes the backup, unless another backup is being written."""
         if self.open is not None:
             self._fail(request, "busy", "this node is already making a backup")
             return
-        term = self._consensus.applied_term
+        self._until_s = self._clock.monotonic_s() + wait_ms / 1000
+        self._begin(request, None)
+
+    def _begin(self, request: Request, failed_index: int | None) -> None:
+        """Start the child process. failed_index: the entry that the previous child could not apply."""
+        index, term = self._consensus.applied_index, self._consensus.applied_term
         # Without a leader, a node does not know which entries at the end of its log a majority has acknowledged.
         tail = self._consensus.unapplied() if self._consensus.leader_id is None else []
+        tail = [entry for entry in tail if failed_index is None or entry.index < failed_index]
         if tail:
             _, index, term = tail[-1]
         try:
@@ -77,7 +87,6 @@ class Backups:
             self._fail(request, "backup_failed", str(error))
             return
         self.open, self._index = request, index
-        self._until_s = self._clock.monotonic_s() + wait_ms / 1000
 
     def advance(self, index: int, now_s: float) -> None:  # noqa: ARG002 - required by the interface
         """Answer the open request if its backup is complete, has failed, or is out of time."""
@@ -85,13 +94,18 @@ class Backups:
         if request is None:
             return
         try:
-            is_made = self._work.found() is not None
+            found = self._work.found()
         except Failed as error:
             self.open = None
             log.error("backup_failed", index=self._index, why=str(error))  # noqa: TRY400 - it has no trace to show
             self._fail(request, "backup_failed", str(error))
             return
-        if is_made:
+        if found and not request.done:
+            self.open = None
+            failed_index, why = msgspec.msgpack.decode(found)
+            log.warning("backup_ends_early", why=why)
+            self._begin(request, failed_index)
+        elif found == b"":
             self.open = None
             log.info("backup_made", index=self._index)
             request.answer(ipc.RESULT, self._index, b"")
@@ -115,14 +129,39 @@ class Backups:
 def _write(path: str, index: int, term: int, machine: StateMachine, tail: list[Entry]) -> bytes:
     """Apply the log entries `tail` to `machine`, and write the state to `path` as a snapshot at `index` and `term`.
 
-    This runs in a forked child, so the changes of `machine` do not reach the replica.
+    This runs in a forked child, so the changes of `machine` do not reach the replica. If an entry cannot be applied,
+    nothing is written, because the state may be half changed. The result then has that entry's index and the reason.
     """
-    for command, at, _ in tail:
-        if command[:1] == REGULAR:
-            machine.apply(at, command[1:])
+    try:
+        apply_all(machine, tail)
+    except EntryFailed as error:
+        return ipc.encode((error.index, error.detail))
     with Path(path).open("r+b") as file:
         snapshots.write(PacedWriter(file.fileno()), index, term, machine.snapshot_pieces())
     return b""
+
+
+def read_directory(directory: Path, warn: Callable[[str], None]) -> tuple[int, int, StateMachine]:
+    """The index, term and state at the end of a stopped node's log, or before the first entry that cannot be applied.
+
+    Raises:
+        Unusable: the directory has no log, is in use, or is damaged.
+    """
+    with stored_data(directory) as (_, journal, stored):
+        if not len(journal):
+            raise Unusable(f"--data-dir: {directory}: the node's log is empty", exit_code=EXIT_DATA)
+        first, last = (stored.latest or journal[0]).index + 1, journal[-1].index
+        while True:
+            try:
+                machine = StateMachine.restore(stored.state()) if stored.latest else StateMachine()
+                apply_all(machine, (Entry(journal.command_at(index), index, 0) for index in range(first, last + 1)))
+            except (UnreadableEntry, UnreadableSnapshot) as error:
+                raise Unusable(f"--data-dir: {directory}: cannot be read: {error}", exit_code=EXIT_DATA) from error
+            except EntryFailed as error:
+                warn(f"{error.detail}. The backup ends before that entry")
+                last = error.index - 1
+            else:
+                return last, journal[last - journal[0].index].term, machine
 
 
 def restore(index: int, term: int, state: Piece, directory: Path, *, force: bool) -> None:

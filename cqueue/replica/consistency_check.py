@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection
 from hashlib import sha256
+from math import inf
 from typing import Any, Final
 
 from cqueue import logs
@@ -19,13 +20,15 @@ from cqueue.processes import Failed, Start, Work
 from cqueue.raft.clock import Clock
 from cqueue.raft.node import Consensus
 from cqueue.raft.snapshots import EncodeState
-from cqueue.replica.requests import Request
+from cqueue.replica.requests import ReplyCallback, Request
 
 log = logs.of(__name__)
 
 MARK_AGAIN_S: Final = 1.0
 """The log entry at which the nodes compare their states is proposed again if it is not applied after this time."""
 ASK_AGAIN_S: Final = 0.1
+OWN_WAIT_MS: Final = 120_000
+"""How long the members have for their digests in a comparison that no operator has requested."""
 DIGEST_WANTED: Final = "digest_wanted"
 """Type of the message that asks a node for the digest of its state, by the number of the comparison."""
 DIGEST: Final = "digest"
@@ -37,13 +40,15 @@ _KEPT_MAX: Final = 16
 
 
 class _Comparison:
-    """A comparison of all members' states that an operator requested from this node.
+    """A comparison of all members' states that an operator requested from this node, or that this node began.
 
     digests: {node id: (log index, digest of the node's state at that index)}.
     index: the index of the log entry at which the states are compared, or 0 until that entry is applied.
+    waits_for_all: whether to wait for members that are not connected, too.
     """
 
     def __init__(self, request: Request, number: int, until_s: float) -> None:
+        self.waits_for_all = True
         self.request = request
         self.number = number
         self.until_s = until_s
@@ -100,6 +105,12 @@ class ConsistencyCheck:
         self._number += 1
         self.open = _Comparison(request, self._number, self._clock.monotonic_s() + wait_ms / 1000)
 
+    def begin(self, reply: ReplyCallback) -> None:
+        """Compare the states of the connected members without an operator. No other comparison may be open."""
+        self.take(Request(ipc.VERIFY, b"", reply, 0, inf), self._consensus.applied_index, OWN_WAIT_MS)
+        if self.open is not None:
+            self.open.waits_for_all = False
+
     def advance(self, index: int, now_s: float) -> None:
         """Propose the mark and collect the members' digests; answer when all have arrived or the time is up."""
         self._check_work()
@@ -110,6 +121,8 @@ class ConsistencyCheck:
         if comparison.number in self._kept:
             comparison.digests[me] = self._kept[comparison.number]
         known = comparison.digests.keys() | self._consensus.other_origins.keys()
+        if not comparison.waits_for_all:
+            known |= {node_id for node_id, is_connected in self._consensus.peer_states if not is_connected}
         silent = [node_id for node_id in self._consensus.members if node_id not in known]
         if comparison.request.done or comparison.until_s <= now_s or not silent:
             self.open = None

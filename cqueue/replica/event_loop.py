@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import logging
 import secrets
+import shlex
 import signal
 import socket
 import time
@@ -39,6 +40,7 @@ from cqueue.raft.raft_log import Journal, NotWritten, Store
 from cqueue.raft.snapshots import EncodeState, FileSnapshots, Snapshots
 from cqueue.raft.transport import LinkSettings, NoTransport, Resolver, TcpTransport, host_of
 from cqueue.raft.writer import ThreadWriter
+from cqueue.replica.bugs import EntryFailed
 from cqueue.replica.host_checks import ClockOffset, DiskReserve
 from cqueue.replica.ipc_server import IpcServer
 from cqueue.replica.memory import MemoryWatch, warn_of_unknown_memory
@@ -99,12 +101,21 @@ def run(
                 run_iteration(consensus, replica, inbox)
                 timer.on_end()
             _leave(consensus, replica, inbox, clock)
+    except EntryFailed as error:
+        raise Unusable(f"{error.detail}. {_advice_after_bug(settings)}") from error
     except NotWritten as error:
         raise why_not_written(Path(settings.data_dir), error.cause) from error
     finally:
         inbox.close()
         consensus.destroy()
     log.info("replica_stopped", node=consensus.node_id, index=replica.index)
+
+
+def _advice_after_bug(settings: Settings) -> str:
+    source = f"--stale --data-dir {shlex.quote(settings.data_dir)}"
+    saving = f"stop all nodes, run `cqueue backup saved.cqueue {source}`, and restore that file on all nodes"
+    repair = saving if settings.data_dir else "restore a backup, because nodes without --data-dir have lost their jobs"
+    return f"This is a bug in cqueue. If the other members stop too, {repair}: see docs/how-to/survive-a-bug.md"
 
 
 @contextmanager

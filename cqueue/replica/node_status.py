@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from cqueue.core.state_machine import StateMachine
+from cqueue.core.types.results import Finding
 from cqueue.node.ipc import (
     NodeStatus,
 )
@@ -22,6 +23,7 @@ def node_status(
     consumers: int,
     waiting: tuple[int, int],
     differing: set[str],
+    of_archiver: list[Finding],
 ) -> NodeStatus:
     """The node's status.
 
@@ -30,6 +32,7 @@ def node_status(
     consumers: how many consumers wait for a job.
     waiting: the number of waiting requests, and the limit for that number.
     differing: the connected members whose state differs from this node's.
+    of_archiver: the problems of the archiver.
     """
     clock_offset = checks.clock_offset
     not_ready = why_not_ready(consensus) or checks.bounds.why_no_ids(consensus, machine.state)
@@ -59,7 +62,7 @@ def node_status(
         origin=consensus.origin_name,
         is_excluded=consensus.why_excluded is not None,
         differing=sorted(differing | consensus.other_origins.keys()),
-        findings=watch.findings(differing),
+        findings=watch.findings(differing) + of_archiver,
     )
 
 

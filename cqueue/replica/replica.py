@@ -35,11 +35,13 @@ from cqueue.raft.clock import Clock
 from cqueue.raft.node import Consensus
 from cqueue.replica.admin_commands import AdminCommands
 from cqueue.replica.backups import Backups
+from cqueue.replica.bugs import ReadGuard, apply_entry
 from cqueue.replica.consistency_check import ConsistencyCheck
 from cqueue.replica.consumer_survey import ConsumerSurvey
 from cqueue.replica.divergence import DivergenceWatch
 from cqueue.replica.host_checks import ClockOffset, DiskReserve, HostChecks, accepts_jobs, adds_jobs, with_reason
 from cqueue.replica.leader_duties import LeaderDuties
+from cqueue.replica.log_readers import LogReaders
 from cqueue.replica.member_watch import MemberWatch
 from cqueue.replica.memory import MemoryWatch
 from cqueue.replica.metrics import ReplicaMetrics
@@ -59,7 +61,7 @@ FROZEN_S: Final = 20.0
 _THAW_S: Final = 3.0
 """For how long a member that was frozen refuses requests: those that have waited in its sockets arrive by then."""
 _MAY_BE_DEQUEUES: Final = (Dequeue, Idempotent)
-_ABOUT_JOBS: Final = frozenset({ipc.OPERATE, ipc.QUERY, ipc.PEEK, ipc.FOLLOW, ipc.AWAIT, ipc.VERIFY})
+_ABOUT_JOBS: Final = frozenset({ipc.OPERATE, ipc.QUERY, ipc.PEEK, ipc.FOLLOW, ipc.AWAIT, ipc.VERIFY, ipc.LOG})
 """The requests that an excluded node refuses. It still reports its status and metrics, and makes a stale backup."""
 _OUTCOME_UNKNOWN: Final = Failure(
     "outcome_unknown", "the outcome is unknown: the request may or may not have been applied"
@@ -103,6 +105,7 @@ class Replica:
     ) -> None:
         self.machine = StateMachine()
         self.metrics = ReplicaMetrics()
+        self.guard = ReadGuard(lambda: self.index)
         self._clock = clock
         self._mode = mode
         self._request_timeout_s = request_timeout_s
@@ -121,7 +124,9 @@ class Replica:
         self._why_unfit: str | None = None
         self.machine.keep_feed(self._events_max)
         self._index_waiters = IndexWaiters()
-        self._subscriptions = Subscriptions(clock, lambda: self.machine.state.feed, lambda: self._consensus.is_current)
+        self._subscriptions = Subscriptions(
+            clock, lambda: self.machine.state.feed, lambda: self._consensus.is_current, self.guard
+        )
         self._push_targets = PushTargets(lambda: self._consensus.is_leader, lambda: self.machine.state.pushed)
         self._long_requests: dict[int, LongRequest] = {
             ipc.AWAIT: self._index_waiters,
@@ -136,9 +141,10 @@ class Replica:
         self._consensus = consensus
         self._proposals.attach(consensus)
         self._host_checks.attach(consensus)
-        self._divergence = DivergenceWatch(consensus)
+        self._log_readers = LogReaders(consensus)
         self.member_watch = MemberWatch(consensus, self._host_checks, self.metrics.journal_syncs, self._session)
         self._consistency_check = ConsistencyCheck(consensus, self._session, self._clock, self._compared, self._start)
+        self._divergence = DivergenceWatch(consensus, self._consistency_check)
         self._long_requests |= {
             ipc.BACKUP: Backups(consensus, self._clock, lambda: self.machine, self._start),
             ipc.VERIFY: self._consistency_check,
@@ -166,9 +172,13 @@ class Replica:
         request = Request(kind, decoded, reply, self._request_number, now_s + self._request_timeout_s, encoded)
         if wait_ms and not self._draining:
             request.wait_until_s = now_s + wait_ms / 1000
-        return self._dispatch(request, wait_ms)
+        if kind in {ipc.OPERATE, ipc.ORDER}:
+            self._dispatch(request, wait_ms)
+        else:
+            self.guard.run(request, self._dispatch, request, wait_ms)
+        return request
 
-    def _dispatch(self, request: Request, wait_ms: int) -> Request:
+    def _dispatch(self, request: Request, wait_ms: int) -> None:
         kind, decoded = request.kind, request.body
         if self._consensus.why_excluded and kind in _ABOUT_JOBS:
             self._fail(request, ipc.UNAVAILABLE, Failure("not_ready", self._consensus.why_excluded, 1))
@@ -178,17 +188,18 @@ class Replica:
             self._queue(request)
         elif kind in {ipc.STATUS, ipc.TALLY}:
             request.answer(ipc.RESULT, self.index, self._report(kind))
+        elif kind == ipc.LOG:
+            self._log_readers.read(request, self.machine.now_ms)
         elif kind == ipc.PEEK or (kind == ipc.QUERY and self._is_latest):
             self._answer_query(request)
         elif kind == ipc.ORDER and self._clock.monotonic_s() < self._thawed_s + _THAW_S:
             self._fail(request, ipc.UNAVAILABLE, Failure("not_ready", str(self._why_unfit), 1))
         elif kind in self._long_requests:
             self._long_requests[kind].take(request, self.index, wait_ms)
-            return request
+            return
         else:
             self._queue(request)
         self._timeouts.add(request)
-        return request
 
     def _queue(self, request: Request) -> None:
         """Queue a request for the next log entry, unless it can be refused or answered at once."""
@@ -202,7 +213,7 @@ class Replica:
             isinstance(request.body, _MAY_BE_DEQUEUES)
             and self.is_idle  # an operation on its way may make a job available
             and self._is_latest
-            and self.machine.finds_nothing(request.body, self._consensus.now_ms())
+            and self.guard.run(None, self.machine.finds_nothing, request.body, self._consensus.now_ms())
         ):
             self._settle(request, Dequeued([]))
         else:
@@ -295,9 +306,11 @@ class Replica:
         consensus = self._consensus
         self._host_checks.advance(self.machine, now_s)
         is_full_tick = consensus.is_full_tick
-        for handler in self._long_requests.values():
-            if is_full_tick or handler.open:
+        for kind, handler in self._long_requests.items():
+            if kind == ipc.ORDER and (is_full_tick or handler.open):
                 handler.advance(self.index, now_s)
+            elif is_full_tick or handler.open:
+                self.guard.run(None, handler.advance, self.index, now_s)
         if is_full_tick:
             self._check_fitness(now_s)
             for request in self._timeouts.overdue(now_s):
@@ -305,8 +318,7 @@ class Replica:
                     self.stop_waiting(request)
                 else:
                     self._end(request)
-            self._divergence.advance(self.machine.state, now_s)
-            self.member_watch.advance(now_s, self._divergence.differing)
+            self.guard.run(None, self._watch, now_s)
             if consensus.why_excluded:
                 self._end_waits()
             self._proposals.propose_again(now_s)
@@ -316,6 +328,12 @@ class Replica:
             self._wake(now_s)
             while self._proposals.due_s(self.machine.sessions) <= now_s:
                 self._proposals.propose(now_s)
+
+    def _watch(self, now_s: float) -> None:
+        """Exchange reports with the other members."""
+        self._log_readers.advance(now_s, is_disk_low=self._host_checks.disk_reserve.is_low)
+        self._divergence.advance(self.machine.state, now_s)
+        self.member_watch.advance(now_s, self._divergence.differing)
 
     def wait_s_max(self) -> float:
         """How long the event loop may wait for messages before this replica needs the next iteration, in seconds."""
@@ -343,9 +361,13 @@ class Replica:
             self._fail(request, ipc.UNAVAILABLE, Failure("no_leader", why_no_leader(self._consensus), 1))
 
     def on_apply(self, index: int, data: bytes) -> None:
-        """Apply one committed entry, and answer the requests that were waiting for it."""
+        """Apply one committed entry, and answer the requests that were waiting for it.
+
+        Raises:
+            EntryFailed: the entry has met a bug. The node has to stop, because it must never skip an entry.
+        """
         batch = self._proposals.take(data)
-        applied = self.machine.apply(index, data, None if batch is None else batch.operations)
+        applied = apply_entry(self.machine, index, data, None if batch is None else batch.operations)
         if self.machine.slot_outcomes and self._consensus.is_leader and self._consensus.is_current:
             # Only one node leads in the entry's term, so each slot is counted once in the cluster.
             self.metrics.slots_came_up(self.machine.slot_outcomes)
@@ -383,7 +405,8 @@ class Replica:
                 else:
                     self._end(request)
         else:
-            self.metrics.batch_applied(batch, applied.results, self.machine, self._clock.monotonic_s())
+            now_s = self._clock.monotonic_s()
+            self.guard.run(None, self.metrics.batch_applied, batch, applied.results, self.machine, now_s)
             results = applied.results if accepts_jobs(self.machine) else map(with_reason, applied.results)
             for request, result, operation in zip(batch.requests, results, batch.operations, strict=True):
                 if request.done:
@@ -463,8 +486,10 @@ class Replica:
         self._proposals.queue.extendleft(reversed(woken))
 
     def _answer_query(self, request: Request) -> None:
-        if request.done:
-            return
+        if not request.done:
+            self.guard.run(request, self._run_query, request)
+
+    def _run_query(self, request: Request) -> None:
         # Without a leader, the reported ages of jobs stop growing, because the jobs may have ended long ago.
         now_ms = 0 if self._consensus.leader_id is None else self._consensus.now_ms()
         result = self.machine.query(request.body, now_ms)
@@ -491,6 +516,7 @@ class Replica:
             consumers=self._waiting.consumers,
             waiting=self._waiting.capacity,
             differing=self._divergence.differing,
+            of_archiver=self._log_readers.findings(),
         )
 
 

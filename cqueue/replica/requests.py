@@ -129,6 +129,7 @@ _DECODERS: Final[Mapping[int, Callable[[bytes], Any]]] = {
     ipc.REPORT: _tally,
     ipc.ORDER: _order,
     ipc.PUSH: ipc.decode_index,
+    ipc.LOG: msgspec.msgpack.Decoder(ipc.LogWanted).decode,
     ipc.NEXT: ipc.decode_next,
     ipc.WAITS: lambda body: msgspec.msgpack.decode(body, type=list[str]) if body else [],
 }

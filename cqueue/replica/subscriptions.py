@@ -12,6 +12,7 @@ from cqueue.core.types.settings import QueueSettings
 from cqueue.node import ipc
 from cqueue.node.ipc import Failure, Pushed, Target
 from cqueue.raft.clock import Clock
+from cqueue.replica.bugs import ReadGuard
 from cqueue.replica.requests import Request
 
 SUBSCRIPTIONS_MAX: Final = 10_000
@@ -54,7 +55,10 @@ class Subscriptions:
         is_current: whether this node has applied everything its leader is known to have committed.
     """
 
-    def __init__(self, clock: Clock, feed: Callable[[], Feed | None], is_current: Callable[[], bool]) -> None:
+    def __init__(
+        self, clock: Clock, feed: Callable[[], Feed | None], is_current: Callable[[], bool], guard: ReadGuard
+    ) -> None:
+        self._guard = guard
         self._clock = clock
         self._feed = feed
         self._is_current = is_current
@@ -103,7 +107,9 @@ class Subscriptions:
         self._seen = id(feed), feed.last
         for _ in range(len(self.open)):
             subscription = self.open.popleft()
-            if subscription.request.done or (has_news and self._search(subscription, feed, index)):
+            if has_news and not subscription.request.done:
+                self._guard.run(subscription.request, self._search, subscription, feed, index)
+            if subscription.request.done:
                 continue
             if subscription.after[0] > index and now_s - subscription.begun_s >= AHEAD_S_MAX and self._is_current():
                 self._refuse_place(subscription, feed, index, "has not reached the event position")

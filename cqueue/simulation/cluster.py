@@ -157,6 +157,7 @@ class Cluster:
             events_max=EVENTS_MAX,
             start=Inline,
         )
+        replica.guard.is_on = False
         node.disk.jitter_s = self.setup.jitter_s
         writer = SimWriter(self.world, node.disk, partial(self._schedule, node, WAKE_S_MIN))
         journal, kept = node.open(writer, (lambda _entry: None) if node.is_stray else self._on_append)

@@ -34,6 +34,7 @@ NOT_CALLED = {
     "DELETE /jobs/{id}": "another spelling",
     "POST /cluster/bootstrap": "concerns one node alone",
     "GET /cluster/backup": "concerns one node alone",
+    "GET /cluster/log": "only the archiver can use the entries",
     "POST /tickets": "for browsers",
     "GET /events": "not a call",
     "GET /jobs/{id}/output-events": "for browsers",

@@ -141,6 +141,33 @@ def test_a_member_whose_state_differs_from_a_majority_is_excluded_until_it_is_re
     assert [status(stage, node_id).differing for node_id in IDS] == [[]] * 3
 
 
+@pytest.mark.parametrize("miscounting", [N1, N3])
+def test_a_miscounted_counter_excludes_no_member(stage, miscounting):
+    replica_of(stage.cluster, miscounting).machine.state.usage.size += 1
+    stage.write_through(N2)
+    stage.run(4.0)
+    assert [(status(stage, node_id).not_ready, status(stage, node_id).differing) for node_id in IDS] == [(None, [])] * 3
+
+
+def test_a_diverged_leader_sends_no_snapshot_that_would_outvote_the_correct_member():
+    with simulated(None):
+        stage = Stage(1, Setup(3, compact_bytes=2_000, trailing_entries=0))
+        stage.open()
+        stage.cluster.crash(N3, wipe=False)
+        stage.write_each(N1, *60 * [1])
+        replica_of(stage.cluster, N1).machine.state.next_token += 1
+        stage.write_each(N1, *60 * [1])
+        stage.run(2.0)
+        stage.cluster.start(N3)
+        stage.run(5.0)
+        assert (status(stage, N2).not_ready, status(stage, N2).differing) == (None, [N1])
+
+        stage.cluster.crash(N1, wipe=False)
+        wait_ready(stage, N2, N3)
+        stage.cluster.start(N1)
+        stage.reach(lambda: status(stage, N1).is_excluded, 10)
+
+
 def test_without_a_majority_that_agrees_members_only_warn(stage):
     for number, node_id in enumerate(IDS):
         replica_of(stage.cluster, node_id).machine.state.next_id += number

@@ -109,6 +109,7 @@ TABLE: Final = """
     POST /cluster/transfer         -      -        -        -      -         -         -        -      yes
     POST /cluster/bootstrap        -      -        -        -      -         -         -        -      yes
     GET /cluster/backup            -      -        -        -      -         -         -        yes    yes
+    GET /cluster/log               -      -        -        -      -         -         -        yes    yes
     POST /cluster/verify           -      -        -        -      -         -         -        -      yes
 """
 

@@ -328,6 +328,21 @@ TAKE_BACKUP: Final = read_spec(
     roles=BACKUP_MAKERS,
     shed="never",
 )
+
+
+class LogParameters(QueryParameters):
+    """Parameters of `GET /cluster/log`."""
+
+    after: Annotated[int, fields.about("the last log index that the caller has", 3, ge=0, le=fields.ID_MAX)] = 0
+    keep: Annotated[bool, Meta(description="the caller is the archiver, for which the nodes keep their log")] = False
+
+
+READ_LOG: Final = read_spec(
+    ResponseSpec("a part of the log", (), (INDEX,), ("application/octet-stream",)),
+    roles=BACKUP_MAKERS,
+    query=LogParameters,
+    shed="never",
+)
 COMPARE: Final = node_spec(
     ResponseSpec("the comparison has finished; see `result`", (ipc.Verdict,)),
     *(*BODY, *REPLICA, "no_leader", "not_upgraded", "busy"),
@@ -337,12 +352,23 @@ COMPARE: Final = node_spec(
 
 
 def _add_backup_routes(app: Application, replica: ReplicaClient, spool_dir: str | None) -> None:
+    def catch_up(given: QueryParameters) -> None:
+        if replica.kind_of(given) == ipc.QUERY:
+            # A linearizable read: once it is answered, this node's state includes everything acknowledged before.
+            replica.ask(ipc.QUERY, ipc.encode(GetStats()))
+
+    @route(app, "GET /cluster/log", READ_LOG)
+    def read_cluster_log(environ: Environ) -> Response:
+        """Downloads committed log entries, for `cqueue backup --follow`."""
+        given = read(environ, LogParameters)
+        catch_up(given)
+        page, index = replica.ask(ipc.LOG, ipc.encode(ipc.LogWanted(given.after, given.keep)))
+        return Response(page, 200, {INDEX: str(index)}, mimetype="application/octet-stream")
+
     @route(app, "GET /cluster/backup", TAKE_BACKUP)
     def take_backup(environ: Environ) -> Response:
         """Downloads a backup: the whole state of the cluster at one log index."""
-        if replica.kind_of(read(environ, QueryParameters)) == ipc.QUERY:
-            # A linearizable read: once it is answered, this node's state includes everything acknowledged before.
-            replica.ask(ipc.QUERY, ipc.encode(GetStats()))
+        catch_up(read(environ, QueryParameters))
         try:
             file, path = files.shared_file(spool_dir)  # closed after the response is sent
         except OSError as error:

@@ -18,7 +18,7 @@ DOCUMENT: Final[Mapping[str, Any]] = json.loads(
 NOT_ASKED: Final = frozenset(("/cluster/bootstrap",))
 """What is valid there makes a cluster of one: the other nodes would have nothing to agree with any more."""
 RARE: Final = frozenset(
-    ("/cluster/backup", "/cluster/verify", "/cluster/transfer", "/cluster/members", "/docs/{asset}")
+    ("/cluster/backup", "/cluster/log", "/cluster/verify", "/cluster/transfer", "/cluster/members", "/docs/{asset}")
 )
 """What takes long, one in so many."""
 RARE_SHARE: Final = 0.01

@@ -1,0 +1,133 @@
+"""What a node does about an exception in its own code: it survives a failed read, and describes a failed log entry.
+
+The message of an exception may quote a payload, so only its type and its place in the code are shown.
+"""
+
+from __future__ import annotations
+
+import traceback
+from collections.abc import Callable, Iterable
+from pathlib import Path
+from typing import Any, Final, TypeVar
+
+from cqueue import logs
+from cqueue.core.state.queues import Queue
+from cqueue.core.state_machine import Applied, StateMachine, run_due
+from cqueue.core.types import log_entry
+from cqueue.core.types.jobs import Job
+from cqueue.core.types.log_entry import UnreadableEntry
+from cqueue.core.types.operations import Operation
+from cqueue.core.types.schedules import Schedule
+from cqueue.errors import Unusable
+from cqueue.node import ipc
+from cqueue.raft.pysyncobj_base import REGULAR
+from cqueue.raft.raft_log import Entry
+from cqueue.replica.requests import Request
+
+log = logs.of(__name__)
+
+T = TypeVar("T")
+
+_NAMES_MAX: Final = 5
+_FRAMES_MAX: Final = 4
+_INTERNAL: Final = ipc.encode(
+    ipc.Failure("internal", "the request met a bug in cqueue, and changed nothing; see read_failed in the node's log")
+)
+
+
+class EntryFailed(Unusable):
+    """Applying the log entry `index` raised an exception. The state may be half changed, and must not be used."""
+
+    def __init__(self, index: int, data: bytes, error: Exception) -> None:
+        super().__init__(
+            f"log entry {index} cannot be applied, because {_culprit(data, error)} raised {place_of(error)}"
+        )
+        self.index = index
+
+
+def apply_entry(machine: StateMachine, index: int, data: bytes, operations: list[Operation] | None = None) -> Applied:
+    """Apply a log entry; see `StateMachine.apply`.
+
+    Raises:
+        EntryFailed: the entry met a bug.
+        UnreadableEntry: the entry is of a later version.
+    """
+    try:
+        return machine.apply(index, data, operations)
+    except UnreadableEntry:
+        raise
+    except Exception as error:
+        raise EntryFailed(index, data, error) from error
+
+
+def apply_all(machine: StateMachine, entries: Iterable[Entry]) -> None:
+    """Apply entries of the Raft log outside of a running node; see `apply_entry`."""
+    for command, index, _ in entries:
+        if command[:1] == REGULAR:
+            apply_entry(machine, index, command[1:])
+
+
+class ReadGuard:
+    """Runs code that changes no replicated state, and keeps its exceptions from ending the node.
+
+    is_on: the simulator switches the guard off, so that a bug fails the run.
+    """
+
+    def __init__(self, index: Callable[[], int]) -> None:
+        self.is_on = True
+        self._index = index
+
+    def run(self, request: Request | None, function: Callable[..., T], *arguments: Any) -> T | None:
+        """Call `function`. If it raises, log that, answer `request` with the code `internal`, and return None."""
+        try:
+            return function(*arguments)
+        except Exception as error:
+            if not self.is_on or isinstance(error, Unusable):  # such as a journal that cannot be read
+                raise
+            log.error("read_failed", why=place_of(error))  # noqa: TRY400 - the exception's message may quote a payload
+            if request is not None:
+                request.answer(ipc.REFUSED, self._index(), _INTERNAL)
+            return None
+
+
+def place_of(error: Exception) -> str:
+    """The type of an exception, and the innermost lines of code through which it has passed."""
+    frames = traceback.extract_tb(error.__traceback__)[-_FRAMES_MAX:]
+    lines = [f"{Path(frame.filename).name}:{frame.lineno} in {frame.name}" for frame in reversed(frames)]
+    return f"{type(error).__name__} at {', from '.join(lines)}"
+
+
+def _culprit(data: bytes, error: Exception) -> str:
+    """Name the operation or timer that raised, with its queues and its job or schedule.
+
+    The variables of the failed calls have these facts, so the state machine needs no bookkeeping for this rare case.
+    """
+    frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
+    # The variables of `run_due` may be left over from an earlier timer.
+    values = [value for frame in frames if frame.f_code is not run_due.__code__ for value in frame.f_locals.values()]
+    last = {type(value): value for value in values}
+    operations: list[Any] = []
+    if any(frame.f_code.co_name == "_perform_all" for frame in frames):
+        in_work = [value for value in values if isinstance(value, Operation)]
+        operations = [log_entry.inner_of(each) for each in in_work[:1] or log_entry.decode(data)[4]]
+    kinds = dict.fromkeys(type(each).__name__ for each in operations)
+    queues = [name for each in operations for name in _queues_of(each)]
+    about = []
+    if job := last.get(Job):
+        queues, about = [job.queue], [f"job {job.id}"]
+    elif schedule := last.get(Schedule):
+        queues, about = [schedule.settings.job.queue], [f"schedule {schedule.name}"]
+    elif Queue in last and not queues:
+        queues = [last[Queue].name]
+    elif not queues and (machine := last.get(StateMachine)):
+        ids = [getattr(each, "id", each) for op in operations for each in getattr(op, "ids", getattr(op, "jobs", ()))]
+        queues = [found.queue for job_id in ids if (found := machine.state.jobs.get(job_id))]
+    about += [f"queue {name}" for name in list(dict.fromkeys(queues))[:_NAMES_MAX]]
+    what = f"the operation {' or '.join(kinds)}" if kinds else "a timer"
+    return f"{what} ({', '.join(about)})" if about else what
+
+
+def _queues_of(operation: Any) -> list[str]:
+    """The queues that an operation names."""
+    named = [getattr(operation, "queue", None), *getattr(operation, "queues", ())]
+    return [name for name in (*named, *[new.queue for new in getattr(operation, "new_jobs", ())]) if name]
