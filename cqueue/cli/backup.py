@@ -1,38 +1,77 @@
-"""Backups: `cqueue backup` downloads one from a node, `restore` and `inspect` read it without a node."""
+"""Backups: `cqueue backup` makes a backup file or folder, and `restore` and `inspect` read one without a node."""
 
 from __future__ import annotations
 
 import hashlib
 import json
 import os
+import re
 import shutil
 import signal
 import sys
 import tempfile
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
+from datetime import datetime
+from functools import partial
 from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from cqueue import system
 from cqueue.cli import output
 from cqueue.cli.client import NodeOptions, administer, node_option
-from cqueue.cli.command import Command, Exit
+from cqueue.cli.command import Command, Decorator, Exit
+from cqueue.cli.job_selection import JOB_ID, filter_options
 from cqueue.errors import Unusable
 from cqueue.system import files
 from cqueue.text_output import escaped
 
 if TYPE_CHECKING:
+    from cqueue.archive.moments import Moment
     from cqueue.core.state_machine import StateMachine
     from cqueue.raft.snapshots import Image
 
 ANSWER_S_MAX: Final = 660.0
 """Read timeout in seconds. A node may take ten minutes to make a backup."""
 _SHOWN_CHARS: Final = 16
+_PIECE_BYTES: Final = 1024 * 1024
 _STDIO: Final = "-"
 _LOCAL: Final = (Exit.DONE, Exit.REFUSED, Exit.USAGE, Exit.DATA)
+
+
+def _duration_ms(_ctx: click.Context, param: click.Parameter, text: str | None) -> int | None:
+    if text is None:
+        return None
+    if not (found := re.fullmatch(r"([1-9][0-9]{0,5})([mhd])", text)):
+        raise click.BadParameter(f"{text!r} is not a number of minutes, hours or days, such as 30d", param=param)
+    return int(found[1]) * {"m": 60_000, "h": 3_600_000, "d": 86_400_000}[found[2]]
+
+
+def _time_ms(_ctx: click.Context, param: click.Parameter, text: str | None) -> int | None:
+    """Parse a date, which means its beginning in UTC, or a time with an offset."""
+    if text is None:
+        return None
+    with suppress(ValueError):
+        time = datetime.fromisoformat(f"{text}T00:00Z" if len(text) == len("2026-12-29") else text.upper())
+        if time.tzinfo is not None:
+            return round(time.timestamp() * 1000)
+    raise click.BadParameter(
+        f"{text!r} is neither a date nor a time with an offset, such as 2026-12-29T06:00Z", param=param
+    )
+
+
+def _moment(ctx: click.Context, param: click.Parameter, text: str | None) -> dict[str, Any] | None:
+    """Parse a time, a log index or `end` into the fields of `moments.Until`."""
+    if text is None or text == "end":
+        return None if text is None else {}
+    return {"log_index": int(text)} if re.fullmatch("[0-9]{1,18}", text) else {"time_ms": _time_ms(ctx, param, text)}
+
+
+def _moment_option(flag: str, text: str) -> Decorator:
+    return click.option(flag, metavar="MOMENT", callback=_moment, help=f"{text}: a time, a log index, or `end`.")
 
 
 @click.command(
@@ -40,6 +79,7 @@ _LOCAL: Final = (Exit.DONE, Exit.REFUSED, Exit.USAGE, Exit.DATA)
     examples=[
         ("cqueue backup monday.cqueue", "back up to a file"),
         ("cqueue backup - | gzip > monday.gz", "back up to a pipe"),
+        ("cqueue backup --follow backups --keep 30d", "keep every moment of the last 30 days in a folder"),
     ],
 )
 @click.argument("file")
@@ -47,12 +87,54 @@ _LOCAL: Final = (Exit.DONE, Exit.REFUSED, Exit.USAGE, Exit.DATA)
 @click.option(
     "--stale", is_flag=True, help="Back up the state of one node, which may be out of date; works without a leader."
 )
-def backup(file: str, nodes: NodeOptions, *, stale: bool) -> None:
+@click.option("--data-dir", metavar="DIR", help="With --stale: read the data directory of a stopped node.")
+@click.option("--follow", is_flag=True, help="Keep running, and copy every change into the backup folder FILE.")
+@click.option(
+    "--keep",
+    "keep_ms",
+    metavar="DURATION",
+    callback=_duration_ms,
+    help="With --follow: delete the files that are not needed for this period, such as 12h or 30d; by default, none.",
+)
+def backup(
+    file: str, nodes: NodeOptions, data_dir: str | None, keep_ms: int | None, *, stale: bool, follow: bool
+) -> None:
     """Back up the state of a running cluster to FILE (- for stdout).
 
     The backup is a consistent snapshot. FILE is created or replaced only when the backup is complete and its checksum
-    is correct.
+    is correct. With --follow, FILE is a folder, from which every moment can be restored.
     """
+    if (keep_ms and not follow) or (data_dir and not stale) or (follow and (stale or file == _STDIO)):
+        raise click.UsageError(
+            "--keep needs --follow, --data-dir needs --stale, and --follow needs a folder and a leader"
+        )
+    if (follow or data_dir) and not system.IS_UNIX:
+        raise system.needs_unix("cqueue backup --follow" if follow else "cqueue backup --data-dir")
+    if follow:
+        from cqueue.cli import archive  # noqa: PLC0415 - part of the server, not needed for --help
+
+        archive.follow(Path(file), nodes, keep_ms)
+    elif data_dir:
+        _save_directory(Path(data_dir), file)
+    else:
+        _download(file, nodes, stale=stale)
+
+
+def _save_directory(directory: Path, file: str) -> None:
+    from cqueue.cli.archive import warn  # noqa: PLC0415 - as above
+    from cqueue.raft import snapshots  # noqa: PLC0415
+    from cqueue.replica import backups  # noqa: PLC0415
+
+    index, term, machine = backups.read_directory(directory, warn)
+    # The header of a backup is written last, which a pipe does not allow.
+    with _target(file) as write, tempfile.TemporaryFile(dir=None if file == _STDIO else Path(file).parent) as made:
+        snapshots.write(snapshots.PacedWriter(made.fileno(), syncs=False), index, term, machine.snapshot_pieces())
+        made.seek(0)
+        _, size = _receive(iter(partial(made.read, _PIECE_BYTES), b""), write)
+    output.words(f"{file}: backed up the state at index {index} of term {term}, {size:,} bytes")
+
+
+def _download(file: str, nodes: NodeOptions, *, stale: bool) -> None:
     path = "/cluster/backup?consistency=stale" if stale else "/cluster/backup"
     with administer(nodes) as client, _target(file) as write, closing(client.download(path, ANSWER_S_MAX)) as parts:
         index, size = _receive(parts, write)
@@ -113,28 +195,85 @@ def _target(file: str) -> Iterator[Callable[[bytes], object]]:
 
 @click.command(
     cls=Command,
-    examples=[("cqueue restore monday.cqueue --data-dir /var/lib/cqueue", "prepare a data directory for a new node")],
+    examples=[
+        ("cqueue restore monday.cqueue --data-dir /var/lib/cqueue", "prepare a data directory for a new node"),
+        (
+            "cqueue restore backups --until 2026-12-29T06:00Z --data-dir new --paused",
+            "rehearse a restore of one moment",
+        ),
+    ],
     ends=_LOCAL,
 )
 @click.argument("file")
 @click.option("--data-dir", required=True, metavar="DIR", help="Data directory to prepare; created if missing.")
 @click.option("--force", is_flag=True, help="Restore even if DIR has data, which is moved to DIR/set-aside-N.")
-def restore(file: str, data_dir: str, *, force: bool) -> None:
-    """Prepare a data directory from the backup FILE (- for stdin).
+@_moment_option("--until", "Moment to restore from a backup folder")
+@click.option("--paused", is_flag=True, help="Pause all schedules, and the queues that push their jobs.")
+@click.option("--without-job", "job_ids", type=JOB_ID, multiple=True, metavar="ID", help="Leave out a job; repeatable.")
+@click.option(
+    "--without-queue", "queues", multiple=True, metavar="NAME", help="Leave out a queue and its jobs; repeatable."
+)
+def restore(
+    file: str,
+    data_dir: str,
+    until: dict[str, Any] | None,
+    job_ids: tuple[int, ...],
+    queues: tuple[str, ...],
+    *,
+    force: bool,
+    paused: bool,
+) -> None:
+    """Prepare a data directory from the backup FILE (- for stdin), which may be a backup folder.
 
     Then start a node with `cqueue serve --data-dir DIR`. For a cluster, restore the same file on every node, each into
     its own directory, and start the nodes with their --raft-addr and --peers. To repair one member of a running
     cluster, use `cqueue cluster rejoin` instead.
     """
-    from cqueue.replica import backups  # noqa: PLC0415 - as above
+    from cqueue.archive import moments  # noqa: PLC0415 - as above
+    from cqueue.replica import backups  # noqa: PLC0415
+    from cqueue.web.schemas.fields import time_text  # noqa: PLC0415
 
+    if Path(file).is_dir() and Path(data_dir).resolve().is_relative_to(Path(file).resolve()):
+        raise click.UsageError("--data-dir must be outside of the backup folder")
+    (index, term, machine), state = _state_at(file, until)
+    if job_ids or queues:
+        moments.leave_out(machine, job_ids, queues)
+    names = moments.pause(machine) if paused else []
+    is_changed = job_ids or queues or names
+    backups.restore(
+        index, term, machine.snapshot() if state is None or is_changed else state, Path(data_dir), force=force
+    )
+    for name in names:
+        output.words(f"paused the {escaped(name)}")
+    moment = f" ({time_text(machine.now_ms)})" if state is None else ""
+    output.words(f"{data_dir}: ready, with {len(machine.state.jobs):,} jobs as of index {index}{moment}")
+
+
+def _state_at(file: str, until: dict[str, Any] | None) -> tuple[Moment, memoryview | None]:
+    """The state in a backup file with its encoded form, or the state at a moment of a backup folder with None."""
+    from cqueue.archive import moments  # noqa: PLC0415 - as above
+    from cqueue.archive.folder import Folder  # noqa: PLC0415
+    from cqueue.cli.archive import warn  # noqa: PLC0415
+
+    if Path(file).is_dir():
+        moment = moments.rebuild(Folder(Path(file)), moments.Until(**until or {}), warn)
+        if not moment.machine.state.jobs:
+            warn(f"{file} contains no jobs at that moment; `cqueue inspect` shows which other times can be restored")
+        return moment, None
+    if until:
+        raise click.UsageError(f"{file} is not a backup folder, so its only moment is `end`")
     image, state, machine = read_backup(file)
-    backups.restore(image.index, image.term, state, Path(data_dir), force=force)
-    output.words(f"{data_dir}: ready, with {len(machine.state.jobs):,} jobs as of index {image.index}")
+    return moments.Moment(image.index, image.term, machine), state
 
 
 @click.command(
-    cls=Command, examples=[("cqueue inspect monday.cqueue", "check a backup and list its queues")], ends=_LOCAL
+    cls=Command,
+    examples=[
+        ("cqueue inspect monday.cqueue", "check a backup and list its queues"),
+        ("cqueue inspect backups --finished --from 2026-12-01", "export the jobs that have finished since that day"),
+        ("cqueue inspect backups --at 2026-12-29T06:00Z --queue mail", "write the jobs of one moment as new jobs"),
+    ],
+    ends=_LOCAL,
 )
 @click.argument("file")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
@@ -145,8 +284,47 @@ def restore(file: str, data_dir: str, *, force: bool) -> None:
     multiple=True,
     help="Fail if FILE has a lower log index than the backup OLDER, which is a sign of data loss; repeatable.",
 )
-def inspect(file: str, after: tuple[str, ...], *, as_json: bool) -> None:
-    """Check the backup FILE (- for stdin) and summarise its content."""
+@click.option("--finished", is_flag=True, help="Print the finished jobs of a backup folder as JSON lines.")
+@click.option("--from", "from_ms", metavar="TIME", callback=_time_ms, help="With --finished: the start of the period.")
+@_moment_option("--until", "With --finished, the end of the period")
+@_moment_option("--at", "Print the unfinished jobs of this moment for `cqueue enqueue --file`")
+@click.option("--with-steps", is_flag=True, help="With --at: also print jobs with steps, children or other links.")
+@click.option("--id", "ids", type=JOB_ID, multiple=True, metavar="ID", help="Only this job; repeatable.")
+@partial(filter_options, names=("queue", "statuses", "types", "tags"))
+def inspect(file: str, after: tuple[str, ...], which: dict[str, Any], *, as_json: bool, **export: Any) -> None:
+    """Check the backup FILE (- for stdin) and summarise its content, or export jobs from it.
+
+    For a backup folder, the summary says which times can be restored.
+    """
+    from cqueue.archive import exports, moments  # noqa: PLC0415 - as above
+    from cqueue.archive.folder import Folder  # noqa: PLC0415
+    from cqueue.cli import archive  # noqa: PLC0415
+
+    has_moment, is_folder = export["at"] is not None, Path(file).is_dir()
+    has_period = export["from_ms"] is not None or export["until"] is not None
+    for is_wrong, why in (
+        (export["finished"] and (has_moment or not is_folder), "--finished needs a backup folder, and excludes --at"),
+        (has_period and not export["finished"], "--from and --until need --finished"),
+        (export["with_steps"] and not has_moment, "--with-steps needs --at"),
+        ((which or export["ids"]) and not (has_moment or export["finished"]), "a filter needs --at or --finished"),
+        (after and (is_folder or has_moment), "--after compares two backup files, and excludes --at"),
+    ):
+        if is_wrong:
+            raise click.UsageError(why)
+    jobs = exports.JobFilter(list(export["ids"]), **which)
+    if has_moment:
+        archive.print_new_jobs(_state_at(file, export["at"])[0].machine.state, jobs, with_steps=export["with_steps"])
+    elif export["finished"]:
+        period = export["from_ms"] or 0, moments.Until(**export["until"] or {})
+        sys.stdout.buffer.writelines(exports.finished_lines(Folder(Path(file)), *period, jobs, archive.warn))
+        sys.stdout.buffer.flush()
+    elif is_folder:
+        archive.describe(Folder(Path(file)), as_json=as_json)
+    else:
+        _summarise(file, after, as_json=as_json)
+
+
+def _summarise(file: str, after: tuple[str, ...], *, as_json: bool) -> None:
     from cqueue.web.schemas.fields import time_text  # noqa: PLC0415 - as above
 
     image, state, machine = read_backup(file)

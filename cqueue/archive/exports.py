@@ -1,0 +1,142 @@
+"""Writes the jobs of a backup as JSON lines: the finished jobs of a period, or the jobs of a moment as new jobs."""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterable, Iterator
+from typing import Final
+
+import msgspec
+from msgspec import Struct
+
+from cqueue.archive.folder import Chain, Folder, time_after
+from cqueue.archive.moments import Until, Warn, first_state, replaying, snapshots_before
+from cqueue.core.state.state import State
+from cqueue.core.types.jobs import CONCLUDED, FINISHED, SCHEDULED, Details, Job, Options
+from cqueue.core.types.operations import NewJob
+from cqueue.errors import Unusable
+from cqueue.raft.pysyncobj_base import REGULAR
+from cqueue.replica.bugs import apply_all
+from cqueue.web.schemas.enqueue import template_fields
+from cqueue.web.schemas.fields import time_text
+from cqueue.web.schemas.job import job_json
+
+_NO_DETAILS: Final = Details()
+
+
+class JobFilter(Struct, frozen=True):
+    """Selects jobs. An empty field matches every job."""
+
+    ids: list[int] = []
+    queue: str = ""
+    statuses: list[str] = []
+    types: list[str] = []
+    tags: dict[str, str] = {}
+
+    def matches(self, job: Job) -> bool:
+        """Whether the job passes all filters."""
+        return (
+            (not self.ids or job.id in self.ids)
+            and self.queue in {"", job.queue}
+            and (not self.statuses or job.status in self.statuses)
+            and (not self.types or job.type in self.types)
+            and self.tags.items() <= job.tags.items()
+        )
+
+
+def _line(data: bytes) -> bytes:
+    """Payloads keep the white space of their producers. In JSON, a line break can be nothing but white space."""
+    return data.replace(b"\n", b" ").replace(b"\r", b" ") + b"\n"
+
+
+def finished_lines(folder: Folder, from_ms: int, until: Until, which: JobFilter, warn: Warn) -> Iterator[bytes]:
+    """Yield each job that finished in a period once, with its last end.
+
+    A job that has failed may be redriven and end again, so such jobs stay in memory and come last.
+
+    Raises:
+        Unusable: the export is incomplete, because a file cannot be used.
+    """
+    failed: dict[int, bytes] = {}
+    problems: list[str] = []
+    with replaying(folder):
+        for job in _ends(folder, from_ms, until, problems, warn):
+            failed.pop(job.id, None)
+            if job.status in FINISHED and job.finished_ms >= from_ms and which.matches(job):
+                if job.status == CONCLUDED:
+                    yield _line(job_json(job))
+                else:
+                    failed[job.id] = _line(job_json(job))
+    yield from failed.values()
+    if problems or not folder.snapshots:
+        raise Unusable("; ".join(problems) or f"{folder.path}: the folder contains no backup")
+
+
+def _ends(folder: Folder, from_ms: int, until: Until, problems: list[str], warn: Warn) -> Iterator[Job]:
+    """Yield a job whenever it has ended. At the end of each chain, also yield the jobs that are unfinished then."""
+    reached = (0, 0)
+    for chain in folder.chains(problems, next(snapshots_before(folder, Until(from_ms - 1)), 0)):
+        if not until.includes(chain.start.position.index, chain.start.time_ms):
+            return
+        if reached[0]:
+            warn(f"jobs deleted between {time_text(reached[0])} and {time_text(chain.start.time_ms)} are missing")
+        reached, is_over = yield from _ends_in(chain, reached, until)
+        if is_over:
+            return
+
+
+def _ends_in(
+    chain: Chain, reached: tuple[int, int], until: Until
+) -> Generator[Job, None, tuple[tuple[int, int], bool]]:
+    """See `_ends`. `reached` is the time and index of the last replayed entry; it is returned with whether to stop."""
+    machine = first_state(chain)
+    state, is_over = machine.state, False
+    yield from (job for job in state.jobs if (job.finished_ms, job.finished_index) > reached)
+    for entry in chain.entries():
+        if is_over := not until.includes(entry.index, time_after(entry, state.now_ms)):
+            break
+        if entry.command[:1] == REGULAR:
+            apply_all(machine, [entry])
+            ended = [
+                state.jobs.get(job_id) or state.gone_now.get(job_id) for job_id in dict.fromkeys(state.finished_now)
+            ]
+            yield from filter(None, ended)
+    yield from (job for job in state.jobs if job.status not in FINISHED)
+    return (state.now_ms, state.index), is_over
+
+
+def jobs_of(state: State, which: JobFilter) -> list[Job]:
+    """The jobs that match. Finished jobs match only if the filter names their status, as they must not run again."""
+    return [job for job in state.jobs if which.matches(job) and (which.statuses or job.status not in FINISHED)]
+
+
+def is_linked(job: Job) -> bool:
+    """Whether a new job would lose something that matters: steps, children, a parent, or dependencies to wait for."""
+    details = job.details or _NO_DETAILS
+    is_cleanup = job.cleanup.failed_id > 0
+    return bool(details.steps or details.origin or is_cleanup or (details.parents and details.parents.waits_for))
+
+
+def as_new_jobs(jobs: Iterable[Job]) -> Iterator[bytes]:
+    """Encode jobs as lines for `cqueue enqueue --file`, with their options and without their history."""
+    for job in jobs:
+        details = job.details or _NO_DETAILS
+        options = Options(
+            priority=job.priority,
+            expires_in_ms=max(details.expires_in_ms, 0),
+            lease_ms=job.lease_ms,
+            max_attempts=job.max_attempts,
+            backoff=details.backoff,
+            unique=details.unique,
+            tags=details.tags,
+            group_keys=job.group_keys,
+            order_key=details.order.key if details.order else "",
+            attributes=details.attributes,
+            on_failure=job.cleanup.type,
+            cost=job.cost,
+            cleanup_max_attempts=job.cleanup.max_attempts,
+            cleanup_backoff=job.cleanup.backoff,
+        )
+        fields = template_fields(NewJob(job.type, job.payload, job.queue, options))
+        if run_at_ms := job.due_ms if job.status == SCHEDULED else details.run_at_ms:
+            fields["run_at"] = time_text(run_at_ms)
+        yield _line(msgspec.json.encode({name: value for name, value in fields.items() if value is not None}))

@@ -1,0 +1,161 @@
+"""Rebuilds the state of a cluster at a moment in the past from a backup folder, and adjusts a state for a restore."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager, suppress
+from math import inf
+from typing import NamedTuple
+
+from cqueue.archive.folder import Chain, DamagedFile, Folder, Reader, time_after
+from cqueue.core.snapshots import UnreadableSnapshot
+from cqueue.core.state_machine import StateMachine
+from cqueue.core.types import operations as ops
+from cqueue.core.types.log_entry import UnreadableEntry
+from cqueue.errors import Unusable
+from cqueue.raft import snapshots
+from cqueue.replica.bugs import EntryFailed, apply_all
+from cqueue.web.schemas.fields import time_text
+
+Warn = Callable[[str], None]
+
+
+class Until(NamedTuple):
+    """A moment, as the last log time or the last log index that belongs to it. By default, the end of a folder."""
+
+    time_ms: float = inf
+    log_index: float = inf
+
+    def includes(self, index: int, time_ms: int) -> bool:
+        """Whether the entry with this index and time has happened at this moment."""
+        return index <= self.log_index and time_ms <= self.time_ms
+
+
+class Moment(NamedTuple):
+    """A state, and the last log entry that it contains."""
+
+    index: int  # type: ignore[assignment] # hides a method of tuples
+    term: int
+    machine: StateMachine
+
+
+class Span(NamedTuple):
+    """A period in which every moment can be restored. cause: why the period does not continue the previous one."""
+
+    first_index: int
+    last_index: int
+    first_time: str
+    last_time: str
+    cause: str
+
+
+def spans(folder: Folder) -> tuple[list[Span], list[str]]:
+    """Verify all files. Returns the periods that can be restored, and the files that cannot be used."""
+    found: list[Span] = []
+    problems: list[str] = []
+    for chain in folder.chains(problems):
+        chain.verify()
+        start = chain.start
+        indexes = start.position.index, max(start.position.index, chain.position.index)
+        times = time_text(start.time_ms), time_text(max(start.time_ms, chain.time_ms))
+        found.append(Span(*indexes, *times, start.cause or ("a file is damaged" if problems else "")))
+    for path in folder.snapshots.values():
+        try:
+            Reader(path).verify()
+        except DamagedFile as error:
+            problems.append(error.detail)
+    return found, list(dict.fromkeys(problems))
+
+
+def snapshots_before(folder: Folder, until: Until) -> Iterator[int]:
+    """The numbers of the snapshots that are not later than a moment, newest first, and of those that cannot be read."""
+    for number, path in reversed(folder.snapshots.items()):
+        with suppress(DamagedFile):
+            head = Reader(path).head()
+            if not until.includes(head.position.index, head.time_ms):
+                continue
+        yield number
+
+
+@contextmanager
+def replaying(folder: Folder) -> Iterator[None]:
+    """Give the errors of a replay a message that says what the operator can do."""
+    try:
+        yield
+    except EntryFailed as error:
+        raise Unusable(f"{error.detail}. The last moment before that entry is the index {error.index - 1}") from error
+    except (UnreadableEntry, UnreadableSnapshot) as error:
+        raise Unusable(f"{folder.path}: {error}. Use the version of cqueue that the cluster ran") from error
+
+
+def first_state(chain: Chain) -> StateMachine:
+    """Load the snapshot with which a chain begins."""
+    frames, data = chain.snapshot.frames(), bytearray()
+    next(frames)
+    for piece in frames:
+        data += piece
+    state_bytes = int.from_bytes(data[24:32])
+    return StateMachine.restore(memoryview(data)[snapshots.HEADER_BYTES : snapshots.HEADER_BYTES + state_bytes])
+
+
+def rebuild(folder: Folder, until: Until, warn: Warn) -> Moment:
+    """The state at a moment. Without a moment, it is the last state that the undamaged files lead to.
+
+    Raises:
+        Unusable: the folder does not have this moment.
+    """
+    for number in snapshots_before(folder, until):
+        try:
+            chain = Chain(folder, number)
+        except DamagedFile as error:
+            warn(error.detail)  # an older snapshot may lead to the same moment
+        else:
+            with replaying(folder):
+                return _replay(folder, chain, until, warn)
+    raise Unusable(f"{folder.path}: the folder has no usable snapshot from that moment or before; see `cqueue inspect`")
+
+
+def _replay(folder: Folder, chain: Chain, until: Until, warn: Warn) -> Moment:
+    machine = first_state(chain)
+    index, term, time_ms = chain.start.position.index, chain.start.position.term, chain.start.time_ms
+    for entry in chain.entries():
+        if not until.includes(entry.index, time_after(entry, time_ms)):
+            return Moment(index, term, machine)
+        apply_all(machine, [entry])
+        index, term, time_ms = entry.index, entry.term, time_after(entry, time_ms)
+    if (chain.damage or chain.number < folder.last) and until.log_index != index and until.time_ms != time_ms:
+        why = chain.damage or f"{folder.file(chain.number + 1, 'log')}: the log continues only after a gap"
+        reached = f"the last moment before that is {time_text(time_ms)}, at index {index}"
+        if until != Until():
+            raise Unusable(f"{why}; {reached}")
+        warn(f"{why}; {reached}")
+    elif index < until.log_index < inf:
+        raise Unusable(f"{folder.path}: the folder ends at index {index}")
+    return Moment(index, term, machine)
+
+
+def pause(machine: StateMachine) -> list[str]:
+    """Pause all that acts without a worker: the schedules, and the queues that push their jobs. Returns their names."""
+    queues = [name for name, settings in machine.state.pushed.items() if not settings.paused]
+    schedules = [each.name for each in machine.state.schedules if not each.paused]
+    machine.repair([ops.SetQueue(name, paused=True) for name in queues])
+    machine.repair([ops.ChangeSchedule(name, "pause") for name in schedules])
+    return [*(f"queue {name}" for name in queues), *(f"schedule {name}" for name in schedules)]
+
+
+def leave_out(machine: StateMachine, job_ids: Collection[int], queues: Collection[str]) -> None:
+    """Delete jobs, and queues with their jobs, without running a timer.
+
+    Raises:
+        Unusable: the state lacks one of them, or one of them cannot be deleted.
+    """
+    state = machine.state
+    missing = [f"job {each}" for each in job_ids if state.jobs.get(each) is None]
+    if missing := missing + [f"queue {name}" for name in queues if name not in state.queues]:
+        raise Unusable(f"the backup has no {missing[0]}")
+    ids = [job.id for job in state.jobs if job.id in job_ids or job.queue in queues]
+    machine.repair([ops.Purge([job_id], force=True) for job_id in ids])
+    machine.repair([ops.DropQueue(name) for name in queues])
+    left = [f"job {each}" for each in ids if state.jobs.get(each) is not None]
+    if left := left + [f"queue {name}" for name in queues if name in state.queues]:
+        raise Unusable(f"the {left[0]} cannot be left out")
