@@ -97,6 +97,7 @@ def simulate(  # noqa: PLR0917 - click passes them by name
         faults=kinds,
         without=without,
         with_calls=True,
+        with_archiver=True,
         with_progress=not safety_only,
     )
     verdicts: list[Verdict] = []

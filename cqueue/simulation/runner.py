@@ -8,6 +8,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from itertools import combinations
 from operator import itemgetter
+from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Final
 
 import pysyncobj.syncobj as pysyncobj_module
@@ -16,7 +18,7 @@ from msgspec.structs import replace
 from cqueue.core.types import constants, log_entry
 from cqueue.core.types.feature_level import LEVEL, LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6, V0_7, V0_8
 from cqueue.node import ipc
-from cqueue.raft import raft_log
+from cqueue.raft import compaction, raft_log
 from cqueue.simulation import (  # noqa: F401 - the scenarios and faults are registered
     backlogs,
     checkers,
@@ -28,6 +30,7 @@ from cqueue.simulation import (  # noqa: F401 - the scenarios and faults are reg
     safety_scenarios,
     slips,
 )
+from cqueue.simulation.archiving import Archiving
 from cqueue.simulation.calls import Program, simulated_client
 from cqueue.simulation.checkers import Undecided
 from cqueue.simulation.cluster import Cluster, Setup, SimNode
@@ -45,6 +48,8 @@ SETTLE_S: Final = 15.0
 """Time after all repairs in which the nodes must agree and become ready."""
 STALLED_S: Final = 1.5
 """Replaces `raft_log.STALLED_S`, so that short runs have nodes that are behind their disks."""
+ARCHIVE_BYTES_MAX: Final = 8_000
+"""Replaces `compaction.ARCHIVE_BYTES_MAX`, so that the archiver meets gaps, and followers still need snapshots."""
 RECHECK_S: Final = 0.05
 RECHECKS: Final = 20
 """How many times the final check that all nodes agree is repeated, in case a change was still in progress."""
@@ -109,6 +114,7 @@ def run(
     without: str | None = None,
     with_children: bool = True,
     with_calls: bool = False,
+    with_archiver: bool = False,
     with_progress: bool = False,
 ) -> Verdict:
     """Simulate a cluster under random faults, repair the faults, wait for the nodes to agree, and check the run.
@@ -121,6 +127,7 @@ def run(
         without: a fix to switch off, see `cqueue.simulation.mutations`.
         with_children: whether consumers also add child jobs and follow-up jobs, and odd seeds have quotas.
         with_calls: whether a program also calls the cluster through the shipped client, unless the run is short.
+        with_archiver: whether an archiver follows the cluster, and restores from its folder are checked.
         with_progress: whether to check afterwards that every job gets its turn; see `backlogs` and `draining`.
     """
     world = World(seed)
@@ -140,7 +147,7 @@ def run(
     )
     if "restored-again" in faults and setup.durable and setup.level_max == LEVEL:
         setup = replace(setup, is_restored=rng.random() < RESTORED_SHARE)
-    with simulated(without), simulated_client(world):
+    with simulated(without), simulated_client(world), TemporaryDirectory() as folder:
         cluster = Cluster(world, setup)
         injector = Faults(world, cluster, faults)
         leases_ms = LEASES_MS[-1:] if is_short else LEASES_MS
@@ -153,6 +160,7 @@ def run(
         )
         workload = Workload(world, cluster, generator)
         program = Program(cluster) if with_calls and not is_short else None
+        archiving = Archiving(cluster, seed, Path(folder)) if with_archiver else None
         world.run_until(START_S + seconds)
         injector.stop()
         world.run_until(START_S + seconds + 2.0)
@@ -160,6 +168,7 @@ def run(
         if program:
             program.stop()
         verdict = judge(seed, cluster, workload.history, program)
+        verdict.violations += archiving.violations() if archiving else []
         if is_short and not cluster.lost_entries:
             levels = {log_entry.RULES[data[0] - 1] for data in cluster.log.values()} or {LEVEL}
             try:
@@ -190,6 +199,7 @@ def simulated(without: str | None) -> Iterator[None]:
             mutations.without(without),
             replaced(constants, **LIMITS),
             replaced(raft_log, STALLED_S=STALLED_S),
+            replaced(compaction, ARCHIVE_BYTES_MAX=ARCHIVE_BYTES_MAX),
             replaced(pysyncobj_module, **sources),
         ):
             yield

@@ -1,0 +1,120 @@
+"""An exception is planted in each kind of handler, in timers, in reads and in snapshots of a simulated node."""
+
+import re
+import shlex
+
+import pytest
+
+from cqueue.cli.backup import read_backup
+from cqueue.core import state_machine
+from cqueue.core.state.change_feed import ChangeFilter, Feed
+from cqueue.core.state_machine import StateMachine
+from cqueue.core.types import log_entry
+from cqueue.core.types import operations as ops
+from cqueue.core.types.jobs import Options
+from cqueue.core.types.queries import GetStats
+from cqueue.node import ipc
+from cqueue.replica import backups, replica
+from cqueue.replica.bugs import EntryFailed, apply_entry
+from tests.archive.conftest import command
+from tests.cluster.machines import commands_of
+from tests.replica.simulated import ENQUEUE, Asked, answered, operate, until
+from tests.replica.test_replica import OPERATIONS
+
+pytestmark = pytest.mark.slow
+
+PAYLOAD = "a customer's payload"
+ONE_OF_EACH = {type(each): each for each in OPERATIONS if type(each) in state_machine._HANDLERS}
+
+
+def bug(state, _subject, *_others):
+    """Change the state halfway, and raise."""
+    state.next_id += 1_000
+    raise KeyError(PAYLOAD)
+
+
+def raising(*_arguments, **_options):
+    raise KeyError(PAYLOAD)
+
+
+def stops(archived):
+    """Wait until the node has stopped, and return its message."""
+    until(archived.cluster, lambda: archived.cluster.nodes[archived.node].replica is None)
+    (message,) = archived.cluster.violations
+    assert PAYLOAD not in message
+    return message
+
+
+def follow(archived, *containing):
+    """Run the commands of the how-to that have these words. Returns the restored state."""
+    directory = archived.cluster.nodes[archived.node].disk.path
+    for words in containing:
+        text = commands_of("survive-a-bug", words).replace("/var/lib/cqueue", str(directory)).replace(" 17", " 1")
+        assert command(*shlex.split(text)[1:]).exit_code == 0
+    return backups.read_directory(directory, pytest.fail)[2]
+
+
+@pytest.mark.parametrize("kind", sorted(state_machine._HANDLERS, key=str), ids=lambda kind: kind.__name__)
+def test_the_how_to_saves_the_state_before_an_operation_that_raises(archived, kind, monkeypatch, tmp_path):
+    monkeypatch.chdir(tmp_path)
+    index = archived.do(ops.Enqueue([ops.NewJob("B", b"1")]), ops.Dequeue(1, 60_000, queues=("default",)))
+    before, correct, operation = archived.replica.machine.snapshot(), state_machine._HANDLERS[kind], ONE_OF_EACH[kind]
+    planted = lambda state, given: (bug if given == operation else correct)(state, given)  # noqa: E731
+    monkeypatch.setitem(state_machine._HANDLERS, kind, planted)
+    archived.cluster.nodes[archived.node].consensus.propose(log_entry.encode(0, 0, 0, [ipc.encode(operation)]))
+
+    assert {str(index + 1), type(log_entry.inner_of(operation)).__name__} <= {*re.findall(r"\w+", stops(archived))}
+    machine = follow(archived, "--stale", "--force")
+    assert read_backup("saved.cqueue")[2].snapshot() == before
+    assert [job.id for job in machine.state.jobs] == [1]
+
+
+@pytest.mark.parametrize("timer", ["run_out", "requeue", "finish"])
+def test_the_how_to_leaves_out_the_job_whose_timer_raises(archived, timer, monkeypatch, tmp_path):
+    monkeypatch.chdir(tmp_path)
+    options = {"run_out": None, "requeue": Options(delay_ms=500), "finish": Options(expires_in_ms=500)}[timer]
+    archived.do(ops.Enqueue([ops.NewJob("A", b"1", "mail", options)]), ENQUEUE)
+    if timer == "run_out":
+        archived.do(ops.Dequeue(1, 500, queues=("mail",)))
+    monkeypatch.setattr(state_machine, timer, bug)
+
+    assert re.findall(r"\((job .*?)\)", stops(archived)) == ["job 1, queue mail"]
+    machine = follow(archived, "--stale", "--without-job")
+    machine.apply(100, log_entry.stamp(log_entry.TICK, machine.now_ms + 10_000, 9))
+    assert [job.id for job in machine.state.jobs] == [2]
+
+
+def test_a_queue_can_be_left_out(archived, tmp_path):
+    archived.do(ops.Enqueue([ops.NewJob("A", b"1", "mail")] * 2), ops.Dequeue(1, queues=("mail",)), ENQUEUE)
+    archived.catch_up()
+    command("restore", archived.path, "--data-dir", tmp_path / "new", "--without-queue", "mail")
+    state = backups.read_directory(tmp_path / "new", pytest.fail)[2].state
+    assert ([job.id for job in state.jobs], list(state.queues)) == ([3], ["default"])
+
+
+def test_a_failed_batch_names_its_operation_and_queue(monkeypatch):
+    monkeypatch.setitem(state_machine._BATCH_HANDLERS, ops.Enqueue, bug)
+    with pytest.raises(EntryFailed) as failed:
+        apply_entry(StateMachine(), 5, log_entry.encode(0, 0, 0, [ipc.encode(ENQUEUE)] * 2))
+    assert {"5", "Enqueue", "default"} <= {*re.findall(r"\w+", failed.value.detail)}
+
+
+@pytest.mark.parametrize("archived", [3], indirect=True)
+@pytest.mark.parametrize(
+    ("kind", "body", "owner", "name"),
+    [
+        (ipc.QUERY, GetStats(), StateMachine, "query"),
+        (ipc.PEEK, GetStats(), StateMachine, "query"),
+        (ipc.STATUS, None, replica, "node_status"),
+        (ipc.FOLLOW, ChangeFilter(), Feed, "look"),
+    ],
+)
+def test_a_read_that_raises_fails_alone(archived, monkeypatch, kind, body, owner, name):  # noqa: PLR0917
+    archived.replica.guard.is_on = True
+    with monkeypatch.context() as patches:
+        patches.setattr(owner, name, raising)
+        asked = Asked(archived.cluster, archived.node, kind, ipc.encode(body))
+        answered(archived.cluster, asked)
+    written = operate(archived.cluster, archived.node, ENQUEUE)
+    answered(archived.cluster, written)
+    assert (asked.failure, written.answer[0], archived.cluster.violations) == ("internal", ipc.RESULT, [])
