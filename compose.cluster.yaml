@@ -5,6 +5,7 @@
 # them by the other one. Each node keeps its journal in a volume of its own.
 #
 #   --profile proxy        one address for all of them, localhost:3000 (deploy/haproxy)
+#   --profile archive      the archiver, with a backup folder in a volume (docs/how-to/recover-to-any-moment.md)
 #   --profile monitoring   Prometheus on localhost:9090, and Grafana with the dashboard on localhost:3030
 
 x-contained: &contained
@@ -110,6 +111,19 @@ services:
       - node3:/var/lib/cqueue
       - secret:/etc/cqueue:ro
 
+  archiver:
+    <<: *node
+    profiles: [archive]
+    command: ["backup", "--follow", "/var/lib/cqueue/archive", "--keep", "30d"]
+    environment:
+      CQUEUE_NODE: http://node1:3000,http://node2:3000,http://node3:3000
+    healthcheck:
+      disable: true # the image's check asks a node; `cqueue status` reports an archiver that has stopped
+    networks:
+      clients: {}
+    volumes:
+      - archive:/var/lib/cqueue
+
   proxy:
     <<: *contained
     image: docker.io/library/haproxy:3.0
@@ -174,5 +188,6 @@ volumes:
   node2: {}
   node3: {}
   secret: {}
+  archive: {}
   prometheus: {}
   grafana: {}

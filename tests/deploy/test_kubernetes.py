@@ -72,7 +72,9 @@ def given_environment(pod_name: str, tmp_path: Path) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("release", RELEASES)
-@pytest.mark.parametrize("folder", ["base", "components/monitoring", "components/backup", "components/keda"])
+@pytest.mark.parametrize(
+    "folder", ["base", "components/monitoring", "components/archiver", "components/backup", "components/keda"]
+)
 def test_every_resource_matches_its_schema(folder: str, release: str) -> None:
     """Fields that Kubernetes does not know are errors."""
     own = [one for one in given_resources(folder) if one["kind"] not in FOREIGN]

@@ -96,6 +96,22 @@ def test_an_overlay_builds_valid_resources(overlays, name):
     assert images == {f"registry.example.org/cqueue:{__version__}"}
 
 
+def test_the_archiver_runs_the_version_of_the_nodes_and_trusts_their_ca(overlays):
+    (overlays / "archived").mkdir()
+    (overlays / "archived" / "kustomization.yaml").write_text(
+        "resources: [../three-zones]\ncomponents: [../../components/archiver, ../../components/tls]\n"
+    )
+    (container,) = render(overlays / "archived")["Deployment", "cqueue-archiver"]["spec"]["template"]["spec"][
+        "containers"
+    ]
+
+    assert container["image"] == f"registry.example.org/cqueue:{__version__}"
+    assert {entry["name"]: entry["value"] for entry in container["env"]} == {
+        "CQUEUE_NODE": "https://cqueue:3000",
+        "CQUEUE_CA": "/etc/cqueue-tls/ca.crt",
+    }
+
+
 def test_the_backup_job_is_a_client_and_no_node(overlays):
     resources = render(overlays / "tls")
     node, job = (template["metadata"]["labels"] for template in templates_of(resources))
