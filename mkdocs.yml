@@ -102,7 +102,9 @@ nav:
           - how-to/add-or-remove-a-node.md
           - how-to/upgrade-a-cluster.md
           - how-to/back-up-and-restore.md
+          - how-to/recover-to-any-moment.md
           - how-to/recover-a-cluster.md
+          - how-to/survive-a-bug.md
           - how-to/change-the-cluster-secret.md
   - Reference:
       - Jobs:
@@ -148,6 +150,7 @@ nav:
           - reference/settings.md
           - reference/metrics.md
           - reference/operations.md
+          - reference/backup-folders.md
           - reference/deployment.md
           - reference/systems.md
           - reference/security.md
