@@ -9,6 +9,7 @@ from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import click
+from msgspec.structs import replace
 
 from cqueue.cli import output
 from cqueue.cli.command import Command, Exit, has_server, needs_server
@@ -24,6 +25,8 @@ if TYPE_CHECKING:
     from cqueue.worker.findings import Report
 
 UNFINISHED: Final[tuple[Status, ...]] = ("SCHEDULED", "BLOCKED", "QUEUED", "IN_PROGRESS")
+TYPES_PER_LIST: Final = 64
+"""Source: docs/reference/protocol.md#filters."""
 PAGE_JOBS: Final = 1_000
 GROUPS_MAX: Final = 50
 """How many groups of findings are printed, unless `--json` asks for all."""
@@ -83,7 +86,7 @@ def check(
     all its stored steps.
     """
     from cqueue.client.sync_client import Client  # noqa: PLC0415 - not needed for --help
-    from cqueue.worker.findings import Report  # noqa: PLC0415
+    from cqueue.worker.findings import Finding, Report  # noqa: PLC0415
 
     worker, report = find_worker(*module_and_name(target)), Report()
     configure_worker(worker, **connection)
@@ -99,10 +102,18 @@ def check(
             source = BackupJobs(backup)
         counts = source.counts()
         chosen = [name for name in dict.fromkeys(queues or worker.settings["queues"]) if name in counts]
-        jobs = (job for name in chosen for page in _pages(source.jobs(name, types)) for job in page.jobs)
+        jobs = (job for name in chosen for job in _jobs_in(source, name, types))
         worker._replay(_with_progress(jobs, sum([counts[name] for name in chosen])), _Relatives(source), report)
+        others = [] if queues else [name for name in counts if name not in chosen]
+        known = [name for name in worker._entries if name is not None and (not types or name in types)]
+        for name in others:
+            stranded = Finding("harmed", f"would never run, because the worker does not take the queue {name}")
+            for at in range(0, len(known), TYPES_PER_LIST):
+                for job in _jobs_in(source, name, tuple(known[at : at + TYPES_PER_LIST])):
+                    if not job.dead_letter_source:
+                        report.add(job, stranded)
     _print(report, as_json=as_json)
-    if others := [] if queues else [name for name in counts if name not in chosen]:
+    if others:
         output.words(f"not checked, because the worker does not take them: the queues {output.first(others, 10)}")
     is_risky = report.counts["changed_steps"] and not accept_changed_steps
     if is_risky:
@@ -112,6 +123,12 @@ def check(
         )
     if is_risky or report.counts["harmed"]:
         click.get_current_context().exit(Exit.REFUSED)
+
+
+def _jobs_in(source: _Source, queue: str, types: tuple[str, ...]) -> Iterator[Job]:
+    """The unfinished jobs of a queue. With `types`, other programs may run the clean-ups of all other types."""
+    for page in _pages(source.jobs(queue, types)):
+        yield from (job if not types or job.on_failure in types else replace(job, on_failure=None) for job in page.jobs)
 
 
 def _with_progress(jobs: Iterable[Job], total: int) -> Iterator[Job]:

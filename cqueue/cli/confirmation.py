@@ -26,7 +26,7 @@ SKIPPED: Final = {
     "needed_by_parent": "to purge child jobs that their parent job still needs, select them by ID, or purge the parent",
     "given_up": "child jobs are skipped if an ancestor is cancelled, has expired, has a clean-up, or has replaced them;"
     " to run such a job anyway, redrive it by ID",
-    "handled": "child jobs are skipped if their parent has continued after their failure; to run them, pass"
+    "handled": "jobs are skipped if they or their parent have continued after the failure; to run them, pass"
     " --include-handled",
 }
 """Advice for the jobs that a change leaves alone on purpose, by the code of their refusal. They are no failure."""
@@ -137,7 +137,7 @@ def _choose(client: Client, change: Change) -> tuple[Change, Swept]:
     asks_for_handled = may_ask and change.restarts_jobs and change.skip_handled is None
     found = preview(client, change._replace(skip_handled=True) if asks_for_handled else change)
     if asks_for_handled and (handled := found.refused.get("handled")):
-        output.words(f"child jobs whose parent has continued after their failure, perhaps with a refund: {handled:,}")
+        output.words(f"jobs whose failure they or their parent have handled, perhaps with a refund: {handled:,}")
         change = change._replace(skip_handled=_ask("skip or include these jobs?", "skip", "include") == "skip")
         found = found if change.skip_handled else preview(client, change)
     if may_ask and change.drop_answers is None and found.kept_answers:

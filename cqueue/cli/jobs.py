@@ -172,6 +172,11 @@ def _print_other_jobs(outcomes: Sequence[Job | Outcome | Swept]) -> None:
     """Print how many dependents were cancelled, answers ignored, and children skipped, and the kept answers."""
     if kept := dict.fromkeys([name for each in outcomes for name in each.kept_answers]):
         output.words(f"answers kept for the repeated steps: {output.shown(', '.join(kept))}")
+        if any("#" in name for name in kept):
+            output.words(
+                "an answer such as NAME#2 belongs to a later wait; to end the earlier wait as if its time were over,"
+                " run `cqueue update ID --delay-seconds 0` once the job waits"
+            )
     if cancelled := sum([each.cancelled_dependents for each in outcomes]):
         output.words(f"dependents cancelled as well: {cancelled:,}")
     if repeated := sum([each.repeated_answers for each in outcomes]):
@@ -435,7 +440,7 @@ _repair_options: Final = (
     click.option(
         "--skip-handled/--include-handled",
         default=None,
-        help="Whether to skip failed child jobs whose parent has continued, for example with a refund. Without either "
+        help="Whether to skip jobs whose failure was handled, for example with a refund. Without either "
         "option, a terminal asks, and --yes includes them.",
     ),
     _json_option("--payload", "New payload, a JSON value."),

@@ -452,7 +452,7 @@ def redrive_where(
     given up, as by a cancel, are skipped, and counted in `refused` as `given_up`.
 
     from_step, drop_answers: see `redrive`.
-    skip_handled: also skip the children whose parent has continued after their failure, for example with a refund.
+    skip_handled: also skip the jobs whose failure they or a parent have handled, for example with a refund.
     """
     fields = _chosen(from_step=from_step, drop_answers=drop_answers, skip_handled=skip_handled, dry_run=dry_run)
     return sweep(path("jobs", "redrive"), {"filter": which, **fields})

@@ -117,7 +117,9 @@ class Check:
             self._report.add(job, findings.UNKNOWN_TYPE)
             return
         stored = StoredSteps(job, lambda _step: done(result=False))
-        if is_undone(job):
+        if job.on_failure and not job.cleanup_id and not {job.on_failure, None} & self._plan.entries.keys():
+            self._report.add(job, findings.without_cleanup(job.on_failure))
+        elif is_undone(job):
             self._report.add(job, findings.unchecked("the work of these dead letters was undone or given up"))
         elif entry.batching is None and stored.unreached(of_any_handler=True):
             unleased = structs.replace(job, expires_at=None, lease_token=None)

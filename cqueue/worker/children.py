@@ -236,8 +236,9 @@ def check_same(name: str, news: NewChildren, children: Sequence[Child]) -> None:
         if has_moved or not is_same:
             raise Parked(
                 f"the list of child jobs of the step {name} has changed on replay: the child at position {at} now"
-                f" differs in type or payload from job {child_id}. Build the list in an earlier step, or redrive the"
-                " job from this step"
+                f" differs in type or payload from job {child_id}. Build the list in an earlier step. To repair this"
+                " job, redrive that child with the new payload, or redrive the job from this step, which runs all"
+                " children again"
             )
 
 

@@ -37,7 +37,7 @@ REPORT_BYTES_MAX: Final = 524_288
 """The size limit of all results, errors or new jobs in one request: half of a node's default. More is sent alone."""
 LOG_AGAIN_S: Final = 10.0
 """Failed requests of one kind are logged at most this often."""
-NEW_FIELDS: Final = ("run_seconds", "used", "begun", "step_errors")
+NEW_FIELDS: Final = ("run_seconds", "answers_read", "used", "begun", "step_errors")
 """The fields that a report can do without, in the order in which they are left out for older nodes."""
 OLDER_S: Final = 60.0
 """How long a lane leaves out `run_seconds` after a node has refused that field, which almost every outcome has."""

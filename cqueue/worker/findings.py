@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+import shlex
 from collections import Counter
 from dataclasses import dataclass
 from typing import Final, Literal, NamedTuple
@@ -31,6 +33,13 @@ class Finding(NamedTuple):
 
 
 UNKNOWN_TYPE: Final = Finding("harmed", "would never run, because the code has no handler for the type")
+
+
+def without_cleanup(kind: str) -> Finding:
+    """The finding for a job whose clean-up has a type that the code does not know."""
+    return Finding(
+        "harmed", f"could not be undone after a failure, because the code has no handler for the clean-up {kind}"
+    )
 
 
 def unchecked(why: str) -> Finding:
@@ -72,9 +81,13 @@ def of_skipped(stored: StoredSteps, new_names: list[str], *, has_returned: bool)
     waits = [name for name in skipped if name not in stored.errors and not _is_result(stored, name)]
     name = (waits or skipped)[0] if has_returned else skipped[0]
     what = f"began the wait {name}" if name in waits else f"stored the step {name}"
-    if new := [each for each in new_names if not stored.has_begun(each)]:
-        return Finding("changed_steps", f"{what}, which the code does not reach before its new step {new[0]}")
-    return Finding("harmless" if has_returned and not waits else "changed_steps", f"{what}, which the code skips")
+    new = [each for each in new_names if not stored.has_begun(each)]
+    how = f"does not reach before its new step {new[0]}" if new else "skips"
+    if name in waits and name not in stored.results:  # No worker sees such a job before its wait has ended.
+        wake = f"cqueue update --waiting-for {shlex.quote(re.sub(r'#[0-9]+$', '', name))} --delay-seconds 0"
+        how += f"; if that wait is gone, end it after the deployment with `{wake}`"
+    is_harmless = has_returned and not waits and not new
+    return Finding("harmless" if is_harmless else "changed_steps", f"{what}, which the code {how}")
 
 
 def _is_result(stored: StoredSteps, name: str) -> bool:
@@ -93,7 +106,7 @@ class Group:
     def __str__(self) -> str:
         count = "1 job" if self.jobs == 1 else f"{self.jobs:,} jobs"
         example = f"job {self.job_id}" if self.jobs == 1 else f"for example job {self.job_id}"
-        return f"{self.type}: {count} {self.finding.text} ({example})"
+        return f"{self.type}: {count} {' '.join(self.finding.text.split())} ({example})"
 
 
 class Report:

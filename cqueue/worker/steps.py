@@ -32,7 +32,7 @@ from cqueue.worker.outcomes import RETRY_S_MAX, Cancelled, Dead, Parked, Retry, 
 from cqueue.worker.step_callers import POLL_S, BlockingCaller, Branches, Caller, Returned
 from cqueue.worker.step_errors import ErrorRecord, causes_of, rebuild, record_of
 from cqueue.worker.step_flow import ASKED_S, Flow, Host, inside, running_step
-from cqueue.worker.stored_steps import NewStep, StoredSteps, errors_name, listed
+from cqueue.worker.stored_steps import HANDLED, NewStep, StoredSteps, errors_name, listed
 from cqueue.worker.waits import Waits
 
 CANCELLED_WITHIN_S: Final = 1.0
@@ -111,7 +111,7 @@ class Steps:
         self._raised: list[_Raised] = []
         self._thrown_in_step: BaseException | None = None
         self._has_run_a_step = False
-        self._has_job = job is not None
+        self._job_id = None if job is None else job.id
         self._patches: dict[str, Future[bool]] = {}
         """What `patched` returns for each change. The future is pending while a branch finds that out."""
         self._begun_s = time.monotonic()
@@ -193,7 +193,7 @@ class Steps:
         flow, outcomes, until_s = self.flow, None, 0.0
         with flow.adding(name):
             await caller.let_others_begin()
-            while self.stored.unreached(of_any_handler=True):
+            while self.stored.has_work_ahead(has_branches=flow.has_branches):
                 if outcomes != flow.outcomes or flow.replaying or flow.reading:
                     outcomes, until_s = flow.outcomes, time.monotonic() + ASKED_S
                 if not flow.has_branches or time.monotonic() >= until_s:
@@ -322,7 +322,7 @@ class Steps:
         except (msgspec.ValidationError, TypeError) as error:
             other_way = "replace the answer" if is_answer else "redrive the job from this step"
             why = _unfit(name, error, f"Deploy code whose type accepts the stored value, or {other_way}")
-            raise (self.flow.park if self._has_job else self.flow.dead)(why) from error
+            raise (self.flow.dead if self._job_id is None else self.flow.park)(why) from error
         if request_id and is_api_model(type(converted)):
             cast("Any", converted)._request_id = request_id
         return converted
@@ -390,11 +390,15 @@ class Steps:
                     f"run again: {listed(sorted(replayed))}"
                 )
                 names, ending = replayed, Suspended(min(replayed), 0, [])
-            sent = [self.stored.store(NewStep(name, error=b"null")) for name in names]
+            is_handled = isinstance(ending, Dead) and any(map(self.stored.has_continued_after, names))
+            news = [*[NewStep(HANDLED, b"null")] * is_handled, *(NewStep(name, error=b"null") for name in names)]
+            sent = [*self.stored.send_answers_read(), *map(self.stored.store, news)]
         await self.flow.until(lambda: all(each.done() for each in sent), sleep)
         if ending is None and (unused := self.stored.unused()):
             self.flow.host.log(f"the handler finished without using these stored steps: {listed(unused)}")
             skipped = [name for name, step in self.stored.results.items() if step.attempt and name in unused]
+            if answers := [name for name in unused if name in self.stored.results and name not in skipped]:
+                log.warning("answers_unread", id=self._job_id, answers=listed(answers))
             if self._has_run_a_step and skipped:
                 logs.warn_once(
                     log,

@@ -20,18 +20,22 @@ NAME_CHARS_MAX: Final = 128
 """The longest name of a step. Source: docs/reference/api/jobs.md#report-on-a-job."""
 NAMED_MAX: Final = 10
 """How many names of steps an error or a log line lists at most."""
+HANDLED: Final = "failure#handled"
+"""The step which records that a job has died of an error after which it had run other steps, such as a refund."""
 
 
 class NewStep(NamedTuple):
     """The result or the error of a step, as JSON to be stored in the job.
 
     An `error` of `null` removes the stored error. Beside a `result`, `error` is that of earlier calls of the step.
+    answers_read: the field of that name in a progress report, which is sent instead of a result or an error.
     """
 
     name: str
     result: bytes | None = None
     error: bytes | None = None
     will_retry: bool = False
+    answers_read: Sequence[dict[str, str]] = ()
 
 
 class StoredSteps:
@@ -54,8 +58,12 @@ class StoredSteps:
         self.begun_waits = [] if job is None else [wait.names for wait in job.waits]
         """The names of each wait that an earlier call of the handler has begun, and that has not ended."""
         self._work = dict.fromkeys(self._names_of_work())
-        self._unasked = self._work | dict.fromkeys(self.results)
+        self._unasked = self._work | dict.fromkeys([name for name in self.results if not self._may_be_skipped(name)])
         """The names of the stored work and of the early answers that this call of the handler has not come to."""
+        self._last, self._last_wait = "", (-1, 0)
+        """The last stored step that the handler has come to, and the position of the newest such wait."""
+        self._answers_read: list[dict[str, str]] = []
+        """The early answers that the handler has read. The queue has yet to learn their places among the steps."""
         self.of_old_workers = {step.name for step in steps if step.attempt and not step.with_errors}
         """The results that version 0.5 has stored."""
         self._names = {*self.results, *self.errors}
@@ -73,17 +81,49 @@ class StoredSteps:
 
     def _names_of_work(self) -> Iterator[str]:
         """Yield the names of all that shows how far the handler has come. An answer that came early shows nothing."""
-        yield from (name for name, step in self.results.items() if step.attempt or step.timed_out or step.was_awaited)
+        for name, step in self.results.items():
+            if (step.attempt or step.timed_out or step.was_awaited) and not self._may_be_skipped(name):
+                yield name
         yield from self.errors
         for name in chain(*self.begun_waits):
             if name not in self.errors and not (name in self.results and self.results[name].has_children):
                 yield next(each for number in count(1) if (each := numbered(name, number)) not in self.results)
 
+    def _may_be_skipped(self, name: str) -> bool:
+        """Whether a stored step is no work that the code has to come to: `HANDLED`, or a deprecated marker."""
+        value = self.results[name].value if name.endswith("#patched") else None
+        return name == HANDLED or (isinstance(value, dict) and value.get("required") is False)
+
     def reach(self, *names: str) -> None:
         """Record that the handler has come to the steps or waits with these names."""
         for name in names:
             self._is_own = self._is_own or name in self._work
+            if (step := self.results.get(name)) is not None:
+                if name in self._unasked and name not in self._work:
+                    self._answers_read.append({"name": name, "after": self._last} if self._last else {"name": name})
+                elif name in self._work and (step.has_children or not step.attempt):
+                    self._last_wait = max(self._last_wait, self.positions[name])
+                self._last = name
             self._unasked.pop(name, None)
+
+    def has_work_ahead(self, *, has_branches: bool) -> bool:
+        """Whether the job has stored work after the place to which the handler has come.
+
+        Without branches, work from before a wait that the handler has passed is not ahead: a deployment has removed it.
+        """
+        return any(
+            has_branches or self._position(name) > self._last_wait for name in self.unreached(of_any_handler=True)
+        )
+
+    def _position(self, name: str) -> Position:
+        """The position of a piece of work. A wait that has not ended is the newest."""
+        if name in self.errors:
+            return self.position_of(self.errors[name])
+        return self.positions.get(name, (STEPS_MAX, 0))
+
+    def has_continued_after(self, name: str) -> bool:
+        """Whether the handler has begun other steps after the error of the step `name`, and has stored a result."""
+        return name not in self._unsent and self.errors[name].after != self._newest
 
     def unreached(self, *, of_any_handler: bool = False) -> list[str]:
         """The names of the stored work that this call of the handler has not come to yet, oldest first."""
@@ -118,7 +158,7 @@ class StoredSteps:
         earlier = last.before if last is not None and last.tries else None
         self._names.update([errors_name(name)] if last is not None and last.calls else ())
         self.has_advanced |= await caller.wait(self.store(NewStep(name, data, encode(earlier) if earlier else None)))
-        self._newest = name
+        self._newest = self._last = name
         self.errors.pop(name, None)
 
     def add_error(self, name: str, record: ErrorRecord, calls: int) -> None:
@@ -133,8 +173,14 @@ class StoredSteps:
         """Send the errors of steps that are not sent yet, and return the futures of all that are not stored yet."""
         with self._lock:
             unsent, self._unsent = self._unsent, {}
-            self._sent = [*(sent for sent in self._sent if not _is_stored(sent)), *map(self.store, unsent.values())]
+            pending = [sent for sent in self._sent if not _is_stored(sent)]
+            self._sent = [*pending, *self.send_answers_read(), *map(self.store, unsent.values())]
             return self._sent
+
+    def send_answers_read(self) -> list[Future[bool]]:
+        """Tell the queue where the handler has read early answers, so that a rewind knows their places."""
+        read, self._answers_read = self._answers_read, []
+        return [self.store(NewStep(read[0]["name"], answers_read=read))] if read else []
 
     async def store_errors(self, caller: Caller) -> None:
         """Store all errors so far: the handler has gone on, and what it does next may depend on them."""

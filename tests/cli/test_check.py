@@ -119,6 +119,18 @@ def test_an_unknown_type_fails_the_check_unless_it_is_left_out(checked) -> None:
     assert checked(app, "--type", "other").exit_code == 0
 
 
+def test_a_renamed_cleanup_and_a_moved_task_fail_the_check(q: LocalQueue, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Unless the types or the queues of this code are named, because other programs may run the rest."""
+    monkeypatch.setitem(sys.modules, "checked_shop", module := ModuleType("checked_shop"))
+    monkeypatch.setattr(sys, "path", [*sys.path])
+    vars(module)["app"] = app_of(released)
+    q.enqueue({"cents": 1}, type="order", on_failure="refund")
+    q.enqueue({"cents": 1}, type="order", queue="old")
+    q.enqueue(type="foreign", queue="old")
+    for words, harmed in (((), [1, 2]), (("--type", "order"), [2]), (("--queue", "default"), [1])):
+        assert [each["job_id"] for each in at(q, "check", "checked_shop:app", "--json", *words).values] == harmed
+
+
 def test_the_lifespan_and_the_middleware_run_and_calls_outside_of_steps_are_dropped(checked) -> None:
     events = []
     app = app_of(lambda cents: [app.tasks["part"].enqueue(7), step("charge"), gather(), context().wait_for("paid")])

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 import pytest
 
+from cqueue.core.lifecycle.given_up import HANDLED_STEP, is_handled
 from cqueue.core.types import operations as ops
 from cqueue.core.types.feature_level import V0_8, V0_9, level_of, without_ignorable
 from tests.core.driver import Driver, given_a_job
@@ -113,3 +114,12 @@ def test_a_redrive_whose_payload_does_not_fit_changes_nothing(shop: Compared) ->
     shop.perform(ops.SetBounds(9, shop.machine.state.taken_bytes))
     assert words(shop, ops.Redrive([job_id], payload=b"1" * 9_000)) == ["queue_full"]
     assert shop.status(job_id) == "DEAD"
+
+
+def test_a_job_that_has_recorded_a_handled_failure_is_skipped() -> None:
+    queue = Driver()
+    queue.enqueue("order", max_attempts=1)
+    queue.dequeue()
+    queue.progress(1, **{HANDLED_STEP: b"null"})
+    queue.fail(1)
+    assert is_handled(queue.machine.state, queue.machine.state.jobs.get(1))

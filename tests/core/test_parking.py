@@ -7,7 +7,7 @@ import pytest
 from cqueue.core.types import constants
 from cqueue.core.types.feature_level import V0_8, level_of
 from cqueue.core.types.jobs import Parking
-from cqueue.core.types.operations import Held, NewWait, Release
+from cqueue.core.types.operations import Held, NewWait, Progress, Release, Report
 from cqueue.core.types.queries import Diagnose
 from tests.core.driver import START_MS, Driver
 
@@ -122,3 +122,20 @@ def test_an_answer_shows_whether_it_ended_a_wait_until_a_rewind(level: int) -> N
     assert [name for name, step in queue.details(1).steps.items() if step.was_awaited] == ["paid"] * (level > V0_8)
     queue.update(1, from_step="charge")
     assert [step.was_awaited for step in queue.details(1).steps.values()] == [False, False]
+
+
+def test_an_early_answer_has_its_place_where_the_program_has_read_it() -> None:
+    """Two answers that were read one after the other follow the same step. A result is no answer, and stays."""
+    queue = Driver()
+    queue.enqueue("order")
+    queue.answer(1, "address", b"1")
+    queue.answer(1, "approval", b"1")
+    queue.dequeue()
+    queue.progress(1, quote=b"1", book=b"1")
+    queue.settle(Progress([Report(1, answers_read=(("address", "quote"), ("approval", "address"), ("book", "")))]))
+    queue.release(1)
+    assert [step.follows for step in queue.details(1).steps.values() if step.was_awaited] == ["quote", "quote"]
+    queue.update(1, from_step="approval")
+    assert list(queue.details(1).steps) == ["address", "quote"]
+    queue.update(1, from_step="quote", drop_answers=True)
+    assert not queue.details(1).steps

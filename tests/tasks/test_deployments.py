@@ -312,3 +312,15 @@ def test_a_worker_warns_of_options_that_only_a_producer_can_set(app: App, q: Loc
     q.enqueue(type="order")
     q.run_due(app)
     assert (q.get(1).status, "task_options_missing" in caplog.text) == ("CONCLUDED", True)
+
+
+@pytest.mark.parametrize("removed", ["step", "marker"])
+def test_work_that_was_removed_before_a_wait_hides_no_later_review(shop: Shop, q: LocalQueue, removed: str) -> None:
+    def older() -> None:
+        shop.step("count") if removed == "step" else context().patched("count", deprecated=True)
+        context().wait_for("packed")
+
+    shop.deploy(older)
+    q.answer(1, "packed", value=True)
+    shop.deploy(lambda: [context().wait_for("packed"), context().patched("review")])
+    assert q.get(1).result == [True, True]

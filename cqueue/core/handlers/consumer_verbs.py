@@ -16,6 +16,7 @@ from cqueue.core.handlers.queue_settings import closes_circle
 from cqueue.core.handlers.spawn import bring
 from cqueue.core.handlers.steps import (
     begin_waits,
+    store_answers_read,
     store_report,
     wanted_waits,
 )
@@ -290,6 +291,7 @@ def _progress(state: State, job: Job, item: ops.Report) -> Refusal | None:
     details.progress_ms = state.now_ms
     if item.defaults is not None:
         take_defaults(state, job, item.defaults)
+    store_answers_read(state, job, item)
     if item.used is not None and state.rules.progress_charges_costs:
         queue_limits.charge_overrun(state, job, item.used)
     if item.percent is not None:

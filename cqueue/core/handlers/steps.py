@@ -112,6 +112,13 @@ def _new_steps(state: State, job: Job, report: Report) -> dict[str, Step] | Refu
     return new
 
 
+def store_answers_read(state: State, job: Job, report: Report) -> None:
+    """Give the early answers that a consumer has read their places among the steps."""
+    if report.answers_read:
+        steps = rewinds.with_answers_read(steps_of(job), report.answers_read)
+        replace_steps(state, job, steps, job.with_details().waits)
+
+
 def wanted_waits(held: Held) -> tuple[NewWait, ...]:
     """All waits that a release asks for: `held.waits`, and the wait that `held.wait_for` abbreviates."""
     return (NewWait((held.wait_for,), held.delay_ms), *held.waits) if held.wait_for else held.waits
@@ -167,7 +174,8 @@ def is_repeated(state: State, job: Job, answer: AnswerStep) -> bool:
     if not state.rules.timeout_is_no_answer:
         return answer.name in steps and steps[answer.name].value == answer.value
     earlier = [steps[name] for name in outcomes_of(steps, answer.name)]
-    return any(not step.is_timeout and _is_same_answer(state, step.value, answer.value) for step in earlier)
+    values = [value for step in earlier if not step.is_timeout for value in (step.value, step.former) if value]
+    return any(_is_same_answer(state, value, answer.value) for value in values)
 
 
 def _check_repetition(state: State, job: Job, name: str) -> Refusal | None:
@@ -231,7 +239,8 @@ def store_answer(state: State, job: Job, answer: AnswerStep) -> bool | Refusal:
         return eviction.cluster_full(state)
     waits = tuple([wait for wait in job.with_details().waits if wait not in ended])
     if answer.replace:
-        change_steps(state, job, {**steps, name: replace(steps[name], value=answer.value)}, waits)
+        step = replace(steps[name], value=answer.value, former=steps[name].former or steps[name].value)
+        change_steps(state, job, {**steps, name: step}, waits)
     else:
         names = ended[0].names if ended and state.rules.answers_stay_with_waits else ()
         step = Step(answer.value, state.now_ms, kind="answer" if state.rules.timeout_is_no_answer else "", wait=names)

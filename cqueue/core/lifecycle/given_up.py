@@ -1,7 +1,8 @@
 """Says which child jobs must not run again by accident, because of what their ancestors have done since.
 
     given up    an ancestor is cancelled, has expired or has a clean-up, or has replaced or lost its link to the child
-    handled     an ancestor has seen the failure and has continued, as with a refund, or has concluded
+    handled     an ancestor has seen the failure and has continued, as with a refund, or has concluded; or the job or
+                an ancestor has continued after a failure, and has then died of that failure
 
 Only a person can tell whether a handled child is still wanted, so a request chooses whether to skip such children.
 """
@@ -10,14 +11,19 @@ from __future__ import annotations
 
 from collections.abc import Container
 from itertools import zip_longest
+from typing import Final
 
 from msgspec.structs import replace
 
+from cqueue.core.lifecycle.steps import steps_of
 from cqueue.core.state.children import open_groups
 from cqueue.core.state.state import State
 from cqueue.core.types.jobs import CANCELLED, CONCLUDED, EXPIRED, Job
 from cqueue.core.types.operations import Redrive, Update
 from cqueue.core.types.results import Refusal
+
+HANDLED_STEP: Final = "failure#handled"
+"""The step that a worker stores if a job dies of an error after which it has run other steps, such as a refund."""
 
 
 def given_up_by(state: State, job: Job, revived: Container[int] = ()) -> int:
@@ -39,9 +45,11 @@ def with_given_up_by(state: State, job: Job) -> Job:
 
 
 def is_handled(state: State, job: Job) -> bool:
-    """Whether the parent of a job, or the parent of one of its ancestors, no longer waits for that child's outcome."""
+    """Whether a job or one of its ancestors has `HANDLED_STEP`, or is a child whose parent no longer waits for it."""
     line = state.family_line(job)
     for child, parent in zip_longest(line, line[1:]):
+        if HANDLED_STEP in steps_of(child):
+            return True
         awaited = open_groups(parent).values() if parent is not None and parent.status != CONCLUDED else ()
         if child.origin is not None and child.origin.group not in [ranges[0][0] for ranges in awaited]:
             return True
@@ -55,5 +63,5 @@ def check_wanted(state: State, job: Job, operation: Redrive | Update, revived: C
     if operation.by_filter and state.rules.families_give_up_work and (ancestor_id := given_up_by(state, job, revived)):
         return Refusal("given_up", f"job {ancestor_id} has given up its descendant, job {job.id}")
     if operation.skip_handled and is_handled(state, job):
-        return Refusal("handled", f"an ancestor of job {job.id} has continued without that job")
+        return Refusal("handled", f"job {job.id} or one of its ancestors has continued after the failure")
     return None

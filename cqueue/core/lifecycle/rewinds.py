@@ -9,6 +9,7 @@ the name `yes#kept`, and the answer returns when the second wait for `yes` or `n
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from itertools import count, dropwhile
 from typing import Final
 
@@ -23,9 +24,19 @@ _NUMBER: Final = re.compile(r"#[0-9]+$")
 
 
 def _in_order(steps: StoredSteps) -> list[str]:
-    """The names of the steps, oldest first. An answer that a rewind has kept comes after the step that it follows."""
+    """The names of the steps, oldest first. A kept or early answer comes after the step that it follows."""
     at = {name: position for position, name in enumerate(steps)}
     return sorted(steps, key=lambda name: (at.get(steps[name].follows or name, len(at)), bool(steps[name].follows)))
+
+
+def with_answers_read(steps: StoredSteps, read: Iterable[tuple[str, str]]) -> dict[str, Step]:
+    """The steps after a program has read these answers, each after another step. An awaited answer keeps its place."""
+    new = dict(steps)
+    for name, earlier in read:
+        if name in new and new[name].is_answer and not (new[name].was_awaited or new[name].turn):
+            follows = (new[earlier].follows or earlier) if earlier in new and earlier != name else ""
+            new[name] = replace(new[name], follows=follows, is_read=True)
+    return new
 
 
 def steps_from(steps: StoredSteps, first: str) -> list[str]:
@@ -69,12 +80,12 @@ def _kept_answers(steps: StoredSteps, forgotten: set[str]) -> dict[str, tuple[st
         if name in forgotten:
             follows = name
         elif follows:
-            kept[name] = name, replace(step, follows=follows)
+            kept[name] = name, replace(step, follows=follows, is_read=False)
             if not step.turn and any(len(wait) > 1 or len(reopened[each]) > 1 for each in reopened.keys() & wait):
                 free = (numbered(awaited + _KEPT, number) for number in count(1))
                 aside, is_reopened = next(each for each in free if each not in used_names), True
                 used_names.add(aside)
-                kept[name] = aside, replace(step, follows=follows, wait=wait, turn=_next_turn(earlier, wait))
+                kept[name] = aside, replace(kept[name][1], wait=wait, turn=_next_turn(earlier, wait))
         if is_reopened:
             reopened.update({each: max(reopened.get(each, ()), wait, key=len) for each in wait})
         earlier[name] = step

@@ -104,6 +104,7 @@ ADDITIONS: Final = (
     Added(V0_8, ops.Report, "used", "ignored", is_hashed=False),
     Added(V0_9, ops.Held, "parked"),
     Added(V0_9, ops.Report, "defaults"),
+    Added(V0_9, ops.Report, "answers_read", "dropped"),
     *(Added(V0_9, kind, "by_filter", "dropped") for kind in (ops.Redrive, ops.Update)),
     Added(V0_9, ops.Redrive, "skip_handled drop_answers payload"),
     Added(V0_9, ops.Update, "skip_handled"),

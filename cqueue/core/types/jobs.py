@@ -255,9 +255,12 @@ class Step(Struct, array_like=True, frozen=True, gc=False):
     a result of a consumer that stores no errors. `children` has the ids of jobs: see `cqueue.core.state.children`.
 
     wait: for an answer or a timeout, the names of the wait that it has ended; empty if an answer came before its wait.
-    follows: for an answer that a rewind has kept, the forgotten step that came before the answer.
+    follows: for an answer that was not stored in its place, the step that comes before it in the program. That is an
+    answer that a rewind has kept, or one that came early and that a consumer has reported as read (`is_read`).
     turn: for an answer that a rewind has set aside, which of the waits for these names it belongs to, from 1.
-    `cqueue.core.lifecycle.rewinds` uses these three fields.
+    `cqueue.core.lifecycle.rewinds` uses these fields.
+
+    former: the first value of an answer that an operator has replaced. Its sender may still repeat that value.
     """
 
     value: bytes
@@ -267,16 +270,18 @@ class Step(Struct, array_like=True, frozen=True, gc=False):
     wait: tuple[str, ...] = ()
     follows: str = ""
     turn: int = 0
+    is_read: bool = False
+    former: bytes = b""
 
     @property
     def wait_chars(self) -> int:
-        """The length of the names in `wait` and `follows`."""
-        return sum(map(len, self.wait)) + len(self.follows)
+        """The length of the names in `wait` and `follows`, and of the `former` value."""
+        return sum(map(len, self.wait)) + len(self.follows) + len(self.former)
 
     @property
     def was_awaited(self) -> bool:
         """Whether the step is an answer whose wait the program has reached. After a rewind, it has yet to reach it."""
-        return self.is_answer and bool(self.wait) and not self.follows
+        return self.is_read or (self.is_answer and bool(self.wait) and not self.follows)
 
     @property
     def is_error(self) -> bool:

@@ -402,6 +402,7 @@ class Report(Struct, array_like=True, frozen=True, gc=False):
     a repeated report adds nothing; 0: the consumer does not count.
     used: the cost that the job has had under this lease so far.
     defaults: the options that the consumer's code declares for this type of job; see `handlers.defaults`.
+    answers_read: the names of early answers that the program has read, each with the step that it had got before.
     """
 
     id: int
@@ -415,6 +416,7 @@ class Report(Struct, array_like=True, frozen=True, gc=False):
     output_number: Amount = 0
     used: Cost | None = None
     defaults: Options | None = None
+    answers_read: tuple[tuple[str, str], ...] = ()
 
     @property
     def is_only_output(self) -> bool:

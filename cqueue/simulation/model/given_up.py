@@ -30,7 +30,9 @@ def show(state: State, job: Record) -> Record:
 
 
 def is_handled(state: State, job: Record) -> bool:
-    """Whether a job, or one of its ancestors, is a child whose parent no longer waits for its outcome."""
+    """Whether a job, or one of its ancestors, has handled a failure, or is a child that its parent no longer awaits."""
+    if "failure#handled" in dict(job["steps"]):
+        return True
     if not job["origin"]:
         return False
     parent = state.find(job["origin"].parent_id)

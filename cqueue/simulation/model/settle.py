@@ -560,6 +560,8 @@ def progress(state: State, job: Record, item: Any) -> str | None:
         return code
     if item.defaults is not None:
         deployments.take_defaults(state, job, item.defaults)
+    for name, earlier in item.answers_read:
+        steps.note_read(job, name, earlier)
     job["percent"] = job["percent"] if item.percent is None else item.percent
     if item.note is not None and not state.full_quota([(job["queue"], len(item.note))], FULL):
         job["note"] = item.note
@@ -681,7 +683,7 @@ def replace_answer(state: State, job: Record, operation: AnswerStep) -> str | No
         return "queue_full"
     room.make_room(state, len(operation.value), only_concluded=job["status"] in FINISHED)
     enter_again(state, job)
-    steps.put_in_place(job, name, name, replace(step, value=operation.value))
+    steps.put_in_place(job, name, name, replace(step, value=operation.value, former=step.former or step.value))
     has_run, job["waits_for"] = job["lease_token"] or job["waits_for"], ""
     if has_run and job["status"] in WAITING:
         change(state, job, Changes(delay_ms=0), None, "answer")
@@ -695,6 +697,7 @@ def store_answer(state: State, job: Record, operation: AnswerStep) -> str | None
     earlier, name = (earlier, name) if state.rules >= V0_6 else (earlier[:1], operation.name)
     is_open = [step.is_timeout and state.rules >= V0_6 for _, step in earlier]
     answers = [step.value for (_, step), is_timeout in zip(earlier, is_open, strict=True) if not is_timeout]
+    answers += [step.former for _, step in earlier if step.former]
     if any(steps.is_same_answer(value, operation.value, state.rules) for value in answers):
         has_asked_again = job["status"] != "CONCLUDED" and (is_open[-1] or operation.name in steps.awaited(job))
         return "step_exists" if has_asked_again and state.rules >= V0_8 else None

@@ -100,6 +100,14 @@ def split_at(job: Record, first: str) -> tuple[list[tuple[str, Step]], list[tupl
     return line[: min(starts, default=len(line))], line[min(starts, default=len(line)) :]
 
 
+def note_read(job: Record, name: str, earlier: str) -> None:
+    """Put an answer that no wait has taken after the step `earlier`, or after the step which that one follows."""
+    step, before = step_of(job, name), step_of(job, earlier)
+    if step is not None and step.is_answer and not step.is_read and not step.turn and (step.follows or not step.wait):
+        follows = "" if before is None or earlier == name else before.follows or earlier
+        put_in_place(job, name, name, replace(step, follows=follows, is_read=True))
+
+
 def later_answers(job: Record, first: str) -> tuple[str, ...]:
     """The names of the answers that come after the step `first`."""
     return tuple(name for name, step in split_at(job, first)[1] if step.is_answer and name != first)
@@ -123,7 +131,7 @@ def keep_answers(job: Record, first: str, answers: tuple[str, ...]) -> None:
             open_waits += [] if step.attempt else [wait]
             continue
         follows = [known for known, _ in later[:at] if known not in answers][-1]
-        new[name] = name, replace(step, follows=follows)
+        new[name] = name, replace(step, follows=follows, is_read=False)
         if not step.turn and any({*each} & {*wait} and max(len(each), len(wait)) > 1 for each in open_waits):
             taken = [known for known, _ in (*job["steps"], *new.values())]
             free = [f"{base}#kept", *(f"{base}#kept#{number}" for number in range(2, len(taken) + 2))]

@@ -196,7 +196,7 @@ def purge_of(queue: str, body: PurgeQueueBody) -> Filter:
 
 
 class RedriveQueueBody(Struct, forbid_unknown_fields=True):
-    """`skip_handled` skips the child jobs whose parent has continued after their failure."""
+    """`skip_handled` skips the jobs whose failure they or a parent have handled."""
 
     skip_handled: fields.Flag = False
 
@@ -271,7 +271,7 @@ OneBody = Annotated[
 class UpdateManyBody(Struct, forbid_unknown_fields=True):
     """Changes to many jobs, chosen by `ids` or by `filter`. With `after`, the filter matches only higher ids.
 
-    skip_handled: do not move dead letters whose parent has continued after their failure.
+    skip_handled: do not move dead letters whose failure they or a parent have handled.
     dry_run: change nothing, and respond with what the request would do.
     """
 

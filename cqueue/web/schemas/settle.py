@@ -156,6 +156,13 @@ class OutputBody(Struct, forbid_unknown_fields=True, gc=False):
     step: fields.StepName | UnsetType = UNSET
 
 
+class ReadBody(Struct, forbid_unknown_fields=True, gc=False):
+    """An answer without `was_awaited` that the program has read. after: the step that the program had got before it."""
+
+    name: fields.StepName
+    after: fields.StepName | UnsetType = UNSET
+
+
 class DefaultsBody(Struct, forbid_unknown_fields=True, gc=False):
     """The options that the consumer's code declares for this type of job.
 
@@ -189,6 +196,7 @@ class ProgressBody(HeldBody):
     output_number: Annotated[int, Meta(ge=1, le=fields.ID_MAX, examples=[1])] | UnsetType = UNSET
     used: fields.Cost | UnsetType = UNSET
     defaults: DefaultsBody | UnsetType = UNSET
+    answers_read: Annotated[list[ReadBody], Meta(max_length=constants.STEPS_MAX)] | UnsetType = UNSET
 
 
 def _token(body: HeldBody) -> int | None:
@@ -294,7 +302,8 @@ def report(job_id: int, body: ProgressBody, array: str | None, position: int) ->
     steps = ((), None) if body.steps is UNSET and body.step_errors is UNSET else _steps(body, pointer)
     output = tuple([_written(part, f"{pointer}/output/{at}") for at, part in enumerate(body.output or ())])
     number, defaults = body.output_number or 0, _defaults(body.defaults, pointer) if body.defaults else None
-    return Report(job_id, _token(body), percent, note, log, *steps, output, number, _used(body), defaults)
+    read = tuple([(each.name, each.after or "") for each in body.answers_read or ()])
+    return Report(job_id, _token(body), percent, note, log, *steps, output, number, _used(body), defaults, read)
 
 
 def _defaults(body: DefaultsBody, pointer: str) -> Options:
@@ -687,7 +696,7 @@ def _ids_or_filter(body: type[NothingBody]) -> type[ManyOrFilterBody]:
     doc = f"Ids, jobs, or a filter. With `dry_run`, nothing is changed. {body.__doc__}"
     if body is RedriveBody:
         options.append(("skip_handled", fields.Flag, False))
-        doc += "skip_handled: skip the child jobs whose parent has continued after their failure."
+        doc += "skip_handled: skip the jobs whose failure they or a parent have handled."
     many: type[ManyOrFilterBody] = msgspec.defstruct(  # type: ignore[assignment]
         body.__name__.replace("Body", "ManyBody"),
         options,

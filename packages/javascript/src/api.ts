@@ -1276,6 +1276,7 @@ export interface ProgressBody {
   /** a cost, in the unit of the cost limits, such as tokens */
   used?: number;
   defaults?: DefaultsBody;
+  answers_read?: ReadBody[];
   /** jobs to enqueue atomically with this report */
   enqueue?: EnqueueBody[];
   /** makes the enqueued jobs children of the step with this name */
@@ -1306,6 +1307,7 @@ export interface ProgressBodyOfMany {
   /** a cost, in the unit of the cost limits, such as tokens */
   used?: number;
   defaults?: DefaultsBody;
+  answers_read?: ReadBody[];
   /** a job's id */
   id: number;
 }
@@ -1497,6 +1499,14 @@ export interface QuotasAnswer {
   quotas: QuotaAnswer[];
 }
 
+/** An answer without `was_awaited` that the program has read. after: the step that the program had got before it. */
+export interface ReadBody {
+  /** the name of a step */
+  name: string;
+  /** the name of a step */
+  after?: string;
+}
+
 /**
  * With `from_step`, the job forgets that stored step and all later steps, except answers sent to the job.
  *
@@ -1519,7 +1529,7 @@ export interface RedriveBody {
  * drop_answers: with `from_step`, the job forgets the later answers, too.
  * force: start a job again even if its clean-up has started.
  * payload: a corrected payload. Neither `force` nor `payload` can be combined with a filter.
- * skip_handled: skip the child jobs whose parent has continued after their failure.
+ * skip_handled: skip the jobs whose failure they or a parent have handled.
  */
 export interface RedriveManyBody {
   ids?: number[];
@@ -1537,7 +1547,7 @@ export interface RedriveManyBody {
   skip_handled?: boolean;
 }
 
-/** `skip_handled` skips the child jobs whose parent has continued after their failure. */
+/** `skip_handled` skips the jobs whose failure they or a parent have handled. */
 export interface RedriveQueueBody {
   skip_handled?: boolean;
 }
@@ -2060,7 +2070,7 @@ export interface TransferBody {
 /**
  * Changes to many jobs, chosen by `ids` or by `filter`. With `after`, the filter matches only higher ids.
  *
- * skip_handled: do not move dead letters whose parent has continued after their failure.
+ * skip_handled: do not move dead letters whose failure they or a parent have handled.
  * dry_run: change nothing, and respond with what the request would do.
  */
 export interface UpdateManyBody {

@@ -150,7 +150,8 @@ export function checkSame(name: string, jobs: readonly string[], children: reado
     if (job.type === type && (job.payload_updated || (!hasMoved && agree(job.exact.payload, payload)))) continue;
     throw new Parked(
       `the list of child jobs of the step ${name} has changed on replay: the child at position ${at} now differs in` +
-        ` type or payload from job ${id}. Build the list in an earlier step, or redrive the job from this step`,
+        ` type or payload from job ${id}. Build the list in an earlier step. To repair this job, redrive that child` +
+        " with the new payload, or redrive the job from this step, which runs all children again",
     );
   }
 }

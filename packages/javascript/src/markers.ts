@@ -31,6 +31,6 @@ export function missedMarkers(stored: StoredSteps): { change: string; isInBranch
 export function parkedAt(change: string, instead: string): Parked {
   return new Parked(
     `newer code has passed the job through patched('${change}'), but this code ${instead} without coming to that` +
-      ` marker. Deploy code that has the marker, or redrive the job from the step ${markerName(change)}`,
+      " marker. Deploy code that has the marker, or cancel the job",
   );
 }

@@ -49,7 +49,7 @@ export async function checkJobs(plan: Plan, { types, acceptChangedSteps }: Check
     const work = async () => {
       for await (const job of jobs) {
         const { id, type } = job; // a handler may change its job
-        const verdict = await verdictOn(plan, job);
+        const verdict = await verdictOn(plan, job, types);
         count++;
         if (!verdict) continue;
         const key = `${type} ${verdict.text.replace(/\d+/g, "0")}`;
@@ -73,9 +73,15 @@ function sentenceOf({ type, jobs, text, job_id }: Omit<Finding, "message">): str
 }
 
 /** Replay one job; undefined: the job can go on. Without stored work, its handler would do new work, and is not called. */
-async function verdictOn(plan: Plan, job: Job): Promise<Verdict | undefined> {
+async function verdictOn(plan: Plan, job: Job, types: CheckOptions["types"]): Promise<Verdict | undefined> {
   const handler = (plan.handlers.get(job.type) ?? plan.handlers.get(undefined))?.handler;
   if (!handler) return { kind: "harmed", text: "would never run, because the code has no handler for the type" };
+  // With `types`, other programs may run the clean-ups of all other types.
+  const cleanup = !job.cleanup_id && (!types?.length || types.includes(job.on_failure ?? "")) && job.on_failure;
+  if (cleanup && !plan.handlers.has(cleanup) && !plan.handlers.has(undefined)) {
+    const text = `could not be undone after a failure, because the code has no handler for the clean-up ${cleanup}`;
+    return { kind: "harmed", text };
+  }
   if (isUndone(job)) return unchecked("the work of these dead letters was undone or given up");
   if (new StoredSteps(job).unreached({ ofAnyHandler: true }).length === 0) return undefined;
   if (job.parent_id) job.payload = job.exact.payload;
@@ -150,6 +156,12 @@ function ofSkipped({ stored, newNames }: Steps, { hasReturned }: { hasReturned: 
   const name = (hasReturned && waits[0]) || skipped[0]!;
   const what = waits.includes(name) ? `began the wait ${name}` : `stored the step ${name}`;
   const begun = newNames.find((each) => !stored.hasBegun(each));
-  if (begun) return { kind: "changed_steps", text: `${what}, which the code does not reach before its new step ${begun}` };
-  return { kind: hasReturned && waits.length === 0 ? "harmless" : "changed_steps", text: `${what}, which the code skips` };
+  let how = begun ? `does not reach before its new step ${begun}` : "skips";
+  // No worker sees a job before its wait has ended.
+  if (waits.includes(name) && !stored.results.has(name)) {
+    const wake = `cqueue update --waiting-for ${JSON.stringify(name.replace(/#\d+$/, ""))} --delay-seconds 0`;
+    how += `; if that wait is gone, end it after the deployment with \`${wake}\``;
+  }
+  const isHarmless = hasReturned && waits.length === 0 && !begun;
+  return { kind: isHarmless ? "harmless" : "changed_steps", text: `${what}, which the code ${how}` };
 }

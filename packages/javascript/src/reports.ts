@@ -139,12 +139,12 @@ export class Reports {
   /** Write the JSON of a report for nodes of this version. Returns false if the report has none, and is rejected. */
   #encode(report: Report, version: number): boolean {
     const { attempt, verb } = report;
-    const given = version < 9 && "parked" in report.fields ? { delay_seconds: PARKED_BEFORE_SECONDS } : report.fields;
+    const given = version < 9 ? beforeVersion9(report.fields) : report.fields;
     const known = version < 7 ? withoutCost(given) : given;
     const fields = version < 6 ? olderFields(known) : known;
     const run_seconds = version < 7 || isKept(verb) ? undefined : this.#runSecondsOf(attempt);
     const hasCost = run_seconds !== undefined || withoutCost(fields) !== fields;
-    report.needs = "parked" in fields ? 9 : hasCost ? 7 : olderFields(fields) !== fields ? 6 : 5;
+    report.needs = beforeVersion9(fields) !== fields ? 9 : hasCost ? 7 : olderFields(fields) !== fields ? 6 : 5;
     try {
       report.json = encode({ id: attempt.lease.id, lease_token: attempt.lease.lease_token, ...fields, run_seconds });
       return true;
@@ -264,6 +264,12 @@ function olderFields(fields: object): object {
   if (!("waits" in fields)) return fields;
   const simple = (fields.waits as WaitBody[]).find(isSimple);
   return simple ? waiting([simple]) : { delay_seconds: UPGRADE_SECONDS };
+}
+
+/** The fields for nodes before version 0.9; the same object if it has none of that version. */
+function beforeVersion9(fields: object): object {
+  if ("parked" in fields) return { delay_seconds: PARKED_BEFORE_SECONDS };
+  return "answers_read" in fields ? {} : fields;
 }
 
 /** The fields for nodes before version 0.7, which know no cost. A pause becomes the delay of this one job. */

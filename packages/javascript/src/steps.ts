@@ -38,7 +38,7 @@ import {
   rebuild,
   recordOf,
 } from "./step-errors.js";
-import { listed, numbered, partName, STEPS_MAX, StoredSteps } from "./stored-steps.js";
+import { HANDLED, listed, numbered, partName, STEPS_MAX, StoredSteps } from "./stored-steps.js";
 
 /** What steps need of their worker. */
 export interface StepHost {
@@ -239,7 +239,7 @@ export class Steps {
     if (last?.calls) this.#names.add(partName(name, "errors"));
     const errors = error ? [{ name: partName(name, "errors"), error }] : [];
     const isStored = await this.#store(name, { steps: [{ name, value }], step_errors: errors });
-    this.#newest = name;
+    this.#newest = this.stored.last = name;
     this.stored.errors.delete(name);
     this.hasAdvanced ||= isStored;
     return isStored;
@@ -298,7 +298,7 @@ export class Steps {
 
   /** Whether the job has stored work that no branch comes to while this branch stands at a new marker. */
   async #hasPassed(): Promise<boolean> {
-    const hasMore = () => this.stored.unreached({ ofAnyHandler: true }).length > 0;
+    const hasMore = () => this.stored.hasWorkAhead(this.hasBranches);
     await this.#waitForBranches(() => hasMore() && this.hasBranches);
     return hasMore();
   }
@@ -367,8 +367,14 @@ export class Steps {
       return this.#store(name, { step_errors: [{ name, error, will_retry: Boolean(error.tries) }] });
     });
     this.#unsent.clear();
-    await (this.#sent = Promise.all([this.#sent, ...sent]).then(() => undefined));
+    await (this.#sent = Promise.all([this.#sent, ...sent, this.#storeAnswersRead()]).then(() => undefined));
     return !this.#isAnswered;
+  }
+
+  /** Tell the queue where the handler has read early answers, so that a rewind knows which steps came after them. */
+  async #storeAnswersRead(): Promise<void> {
+    const answers_read = this.stored.answersRead.splice(0);
+    if (answers_read[0]) await this.#store(answers_read[0].name, { answers_read });
   }
 
   // -- children
@@ -634,6 +640,8 @@ export class Steps {
     if ("result" in outcome && unused.length > 0) {
       this.#owner.log(`the handler finished without using these stored steps: ${listed(unused)}`);
       const skipped = unused.filter((name) => this.stored.isResult(name));
+      const answers = unused.filter((name) => this.stored.results.has(name) && !skipped.includes(name));
+      if (answers.length > 0) this.#host.warnOnce("answers_unread", { id: `${this.#job.id}`, answers: listed(answers) });
       if (this.#hasRunAStep && skipped.length > 0) {
         const hint = "these stored steps were not used; if they were renamed, their work may have run twice";
         this.#host.warnOnce("stored_steps_skipped", { steps: listed(skipped), hint });
@@ -673,7 +681,13 @@ export class Steps {
       );
     }
     if (ending instanceof Throttled) ending.isReplayed = mayBeReplayed && names.size > 0;
-    await Promise.allSettled([...names].map((name) => this.#store(name, { step_errors: [{ name, error: null }] })));
+    const hasContinued = (name: string) => !this.#unsent.has(name) && this.stored.errors.get(name)!.after !== this.#newest;
+    const isHandled = ending instanceof Dead && [...names].some(hasContinued);
+    await Promise.allSettled([
+      this.#storeAnswersRead(),
+      isHandled && this.#store(HANDLED, { steps: [{ name: HANDLED, value: null }], step_errors: [] }),
+      ...[...names].map((name) => this.#store(name, { step_errors: [{ name, error: null }] })),
+    ]);
   }
 }
 

@@ -2,11 +2,14 @@
  * `StoredSteps`: what a job had stored when its handler was called, and how much of that the handler has come to.
  * cqueue/worker/stored_steps.py has the same rules.
  */
-import type { StepAnswer } from "./api.js";
+import type { ReadBody, StepAnswer } from "./api.js";
+import { isObject } from "./checks.js";
 import type { Job } from "./jobs.js";
 import { type ErrorRecord, readRecord } from "./step-errors.js";
 
 export const STEPS_MAX = 1_000;
+/** The step that tells operators that a job has died of an error after which it had run other steps, such as a refund. */
+export const HANDLED = "failure#handled";
 const NAME_CHARS_MAX = 128;
 const NAMED_MAX = 10; // in a message
 
@@ -21,12 +24,18 @@ export class StoredSteps {
   readonly #unasked: Set<string>;
   /** Whether the steps are those of this handler. A dead letter may have another one, which ignores the steps. */
   #isOwn: boolean;
+  /** The last stored step that the handler has come to, and the position of the newest such wait. */
+  last = "";
+  #lastWait = -1;
+  /** The early answers that the handler has read. The queue has yet to learn their places among the steps. */
+  readonly answersRead: ReadBody[] = [];
 
   constructor(job: Job) {
     const { steps = [], step_errors: errors = [] } = job.steps ? job.exact : job;
     this.results = new Map(steps.map((step, position) => [step.name, { ...step, position }]));
     this.errors = new Map(errors.map(({ name, error }) => [name, readRecord(error)]));
-    const done = steps.filter((step) => step.attempt || step.timed_out || step.was_awaited);
+    const needed = steps.filter((step) => !mayBeSkipped(step));
+    const done = needed.filter((step) => step.attempt || step.timed_out || step.was_awaited);
     this.#work = new Set([...done, ...errors].map(({ name }) => name));
     for (const name of job.waits?.flatMap(({ names }) => names) ?? []) {
       if (this.errors.has(name) || this.results.get(name)?.has_children) continue;
@@ -34,7 +43,7 @@ export class StoredSteps {
       while (this.results.has(numbered(name, number))) number++;
       this.#work.add(numbered(name, number));
     }
-    this.#unasked = new Set([...this.#work, ...this.results.keys()]);
+    this.#unasked = new Set([...this.#work, ...needed.map(({ name }) => name)]);
     this.#isOwn = job.dead_letter_source === undefined;
   }
 
@@ -42,8 +51,25 @@ export class StoredSteps {
   reach(...names: string[]): void {
     for (const name of names) {
       this.#isOwn ||= this.#work.has(name);
+      const step = this.results.get(name);
+      if (step && this.#unasked.has(name) && !this.#work.has(name)) {
+        this.answersRead.push(this.last ? { name, after: this.last } : { name });
+      } else if (step && this.#work.has(name) && (step.has_children || !step.attempt)) {
+        this.#lastWait = Math.max(this.#lastWait, step.position);
+      }
+      if (step) this.last = name;
       this.#unasked.delete(name);
     }
+  }
+
+  /**
+   * Whether the job has stored work after the place to which the handler has come. Without branches, work from before a
+   * wait that the handler has passed is not ahead: a deployment has removed it.
+   */
+  hasWorkAhead(hasBranches: boolean): boolean {
+    const positionOf = (name: string) =>
+      this.errors.has(name) ? this.positionOf(this.errors.get(name)!) : (this.results.get(name)?.position ?? Infinity);
+    return this.unreached({ ofAnyHandler: true }).some((name) => hasBranches || positionOf(name) > this.#lastWait);
   }
 
   /** The names of the stored work that this call of the handler has not come to yet, oldest first. */
@@ -77,6 +103,11 @@ export class StoredSteps {
   positionOf(record: ErrorRecord): number {
     return (this.results.get(record.after ?? "")?.position ?? -1) + ((record.number ?? 0) + 1) / (STEPS_MAX + 2);
   }
+}
+
+/** Whether a stored step is no work that the code has to come to: `HANDLED`, or a deprecated marker. */
+function mayBeSkipped({ name, value }: StepAnswer): boolean {
+  return name === HANDLED || (name.endsWith("#patched") && isObject(value) && value["required"] === false);
 }
 
 /** The name of an outcome of a wait. Source: docs/reference/api/jobs.md#steps. */

@@ -13,7 +13,7 @@ const OTHER_JOBS = {
 };
 const REASONS = {
   given_up: "given up by an ancestor, for example a cancelled one",
-  handled: "the parent has continued after the failure",
+  handled: "the job or its parent has continued after the failure",
   needed_by_parent: "still needed by a parent job",
   cleanup_begun: "a clean-up has started",
 };
@@ -61,7 +61,7 @@ async function dryRun(route, body) {
  */
 export function preview() {
   const lines = h("div", { class: "hint", "aria-live": "polite" });
-  const handled = choice("Handled child jobs", { skip: "skip them", include: "run them again" }, "their parent has continued after their failure, perhaps with a refund");
+  const handled = choice("Handled child jobs", { skip: "skip them", include: "run them again" }, "they or their parent have continued after the failure, perhaps with a refund");
   const answers = choice("Later answers", { keep: "keep them", drop: "drop them, and wait for new answers" }, "a kept answer still counts if the repeated steps give other results");
   let newest = null;
 
