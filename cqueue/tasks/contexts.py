@@ -6,7 +6,9 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextvars import ContextVar
 from functools import partial
 from inspect import Parameter
+from types import FunctionType, MethodType
 from typing import TYPE_CHECKING, Any, Final, Literal, ParamSpec, TypeVar, cast, get_origin, overload
+from weakref import WeakKeyDictionary
 
 import msgspec
 
@@ -58,7 +60,7 @@ class TypedSteps(StepMethods):
 
     def _expect(self, name: str, function: Callable[..., Any]) -> Any:
         """Return the type of a step, and have a new result of the step checked against that type."""
-        kind = _result_type_of(name, function)
+        kind = _known_result_type(name, function)
         self._own_steps().encoders[name] = partial(_encode_result, kind)
         return Any if kind is Parameter.empty else kind
 
@@ -72,6 +74,21 @@ def _encode_result(kind: Any, result: Any) -> bytes:
     return encode_checked(
         result, decoder_of(Any if kind is Parameter.empty else kind), "the result", keeps_classes=True
     )
+
+
+_result_types: WeakKeyDictionary[Any, Any] = WeakKeyDictionary()
+
+
+def _known_result_type(name: str, function: Callable[..., Any]) -> Any:
+    """`_result_type_of`, remembered for each function, because reading an annotation is slow."""
+    plain = function.__func__ if isinstance(function, MethodType) else function
+    if not isinstance(plain, FunctionType):
+        return _result_type_of(name, function)
+    if plain.__name__ == "<lambda>":
+        return Parameter.empty
+    if plain not in _result_types:
+        _result_types[plain] = _result_type_of(name, function)
+    return _result_types[plain]
 
 
 def _result_type_of(name: str, function: Callable[..., Any]) -> Any:

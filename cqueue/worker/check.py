@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from dataclasses import replace
+from functools import partial
 from typing import Any, Final, Protocol
 
 from msgspec import structs
@@ -35,6 +36,8 @@ STALLED_S: Final = 3 * REPLAY_S_MAX
 HELD_MAX: Final = 2_000
 """How many jobs wait for their replay at most. Handlers work on these while the next page of jobs is read."""
 WATCH_S: Final = 0.5
+COLLECT_S: Final = 0.05
+"""How long outcomes are collected. A switch of threads for each outcome would cost as much as its replay."""
 
 
 class Relatives(Protocol):
@@ -76,6 +79,16 @@ class _ReadOnlyLink(NoWorker):
             raise
 
 
+def _stored_steps_of(job: Job) -> StoredSteps:
+    return StoredSteps(job, lambda _step: done(result=False))
+
+
+def _has_work(job: Job) -> bool:
+    """Whether a job has stored work. A plain result shows that without a look at all other steps."""
+    has_result = any(step.attempt and "#" not in step.name for step in job.steps)
+    return has_result or bool(_stored_steps_of(job).unreached(of_any_handler=True))
+
+
 class Check:
     """Checks jobs against the handlers of `plan`, and adds the findings to `report`. It can run only once."""
 
@@ -92,7 +105,8 @@ class Check:
         descriptor = lease_keeper.create(HELD_MAX)
         self._held = Attempts(self._plan, lease_keeper.HeldJobs(descriptor))
         os.close(descriptor)
-        self._executors = Executors(self._plan, self._held, self._take_outcomes)
+        take_later = partial(asyncio.get_running_loop().call_later, COLLECT_S, self._take_outcomes)
+        self._executors = Executors(self._plan, self._held, take_later)
         lifespan = HeldLifespan(self._plan.lifespan, self._executors.coroutines)
         try:
             opening = asyncio.create_task(lifespan.opened.wait())
@@ -116,12 +130,11 @@ class Check:
         if entry is None:
             self._report.add(job, findings.UNKNOWN_TYPE)
             return
-        stored = StoredSteps(job, lambda _step: done(result=False))
         if job.on_failure and not job.cleanup_id and not {job.on_failure, None} & self._plan.entries.keys():
             self._report.add(job, findings.without_cleanup(job.on_failure))
         elif is_undone(job):
             self._report.add(job, findings.unchecked("the work of these dead letters was undone or given up"))
-        elif entry.batching is None and stored.unreached(of_any_handler=True):
+        elif entry.batching is None and _has_work(job):
             unleased = structs.replace(job, expires_at=None, lease_token=None)
             self._executors.put([self._held.add(unleased, self._link, asyncio.get_running_loop().time())])
         else:
@@ -130,7 +143,7 @@ class Check:
             except Exception as error:  # noqa: BLE001 - converting runs code of the program
                 self._report.add(job, findings.of_error(error, entry.final))
             else:
-                self._report.add(job, findings.of_skipped(stored, [], has_returned=False))
+                self._report.add(job, findings.of_skipped(_stored_steps_of(job), [], has_returned=False))
 
     @contextmanager
     def _judging(self, job: Job, context: Context) -> Iterator[None]:

@@ -56,7 +56,7 @@ class Executors:
     on_outcomes: is called in the engine's thread when there is something for `take_outcomes`.
     """
 
-    def __init__(self, plan: Plan, held: Attempts, on_outcomes: Callable[[], None]) -> None:
+    def __init__(self, plan: Plan, held: Attempts, on_outcomes: Callable[[], object]) -> None:
         self._plan, self.held, self._on_outcomes = plan, held, on_outcomes
         self._loop = asyncio.get_running_loop()
         self.coroutines = LoopExecutor(plan, self)

@@ -124,10 +124,9 @@ def is_branch() -> bool:
 
 def may_have_siblings() -> bool:
     """Whether the current task or thread was started by a handler, so that other branches may run beside it."""
-    with suppress(RuntimeError):  # no event loop runs in this thread
-        if (task := asyncio.current_task()) is not None:
-            return task.get_name() != HANDLER_THREADS
-    return is_branch()
+    loop = asyncio._get_running_loop()  # unlike the public function, this raises no slow exception outside of a loop
+    task = loop and asyncio.current_task(loop)
+    return is_branch() if task is None else task.get_name() != HANDLER_THREADS
 
 
 class _CatchableSuspended(Suspended, Exception):

@@ -423,7 +423,7 @@ class Steps:
 
         passed: the steps whose errors are known to have caused `ending`.
         """
-        throttles = [each for each in causes_of(ending) if isinstance(each, Throttled)]
+        throttles = [each for each in causes_of(ending) if isinstance(each, Throttled)] if self._raised else []
         if self._has_run_a_step or not throttles or outcomes.raised(ending).verb != "release":
             return set()
         if any(each.__cause__ or each.__context__ for each in throttles):
@@ -438,6 +438,8 @@ class Steps:
         Raises:
             Parked: such an error could not be rebuilt as its stored class, which the handler might have caught.
         """
+        if not self._raised:
+            return set()
         causes = {id(cause) for cause in causes_of(ending)}
         # `except TimeoutError: raise Retry` asks for just that, although another branch may have stored the error.
         causes |= {id(each.__context__) for each in causes_of(ending) if isinstance(each, Retry)} - self.flow.dealt_with

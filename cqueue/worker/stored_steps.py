@@ -8,6 +8,7 @@ from concurrent.futures import Future
 from itertools import chain, count
 from typing import Final, NamedTuple, NoReturn
 
+from cqueue.client.job_fields import Step
 from cqueue.client.models import Job
 from cqueue.client.values import encode
 from cqueue.worker.outcomes import Dead
@@ -57,8 +58,9 @@ class StoredSteps:
         """Whether the steps are those of this handler. A dead letter may have another one, which ignores the steps."""
         self.begun_waits = [] if job is None else [wait.names for wait in job.waits]
         """The names of each wait that an earlier call of the handler has begun, and that has not ended."""
-        self._work = dict.fromkeys(self._names_of_work())
-        self._unasked = self._work | dict.fromkeys([name for name in self.results if not self._may_be_skipped(name)])
+        needed = [step for step in steps if not _may_be_skipped(step)]
+        self._work = dict.fromkeys(self._names_of_work(needed))
+        self._unasked = self._work | {step.name: None for step in needed}
         """The names of the stored work and of the early answers that this call of the handler has not come to."""
         self._last, self._last_wait = "", (-1, 0)
         """The last stored step that the handler has come to, and the position of the newest such wait."""
@@ -79,20 +81,13 @@ class StoredSteps:
         """The last error of a step, even if the step has a result by now."""
         return self.errors.get(name) or self.errors.get(errors_name(name))
 
-    def _names_of_work(self) -> Iterator[str]:
+    def _names_of_work(self, steps: list[Step]) -> Iterator[str]:
         """Yield the names of all that shows how far the handler has come. An answer that came early shows nothing."""
-        for name, step in self.results.items():
-            if (step.attempt or step.timed_out or step.was_awaited) and not self._may_be_skipped(name):
-                yield name
+        yield from [step.name for step in steps if step.attempt or step.timed_out or step.was_awaited]
         yield from self.errors
         for name in chain(*self.begun_waits):
             if name not in self.errors and not (name in self.results and self.results[name].has_children):
                 yield next(each for number in count(1) if (each := numbered(name, number)) not in self.results)
-
-    def _may_be_skipped(self, name: str) -> bool:
-        """Whether a stored step is no work that the code has to come to: `HANDLED`, or a deprecated marker."""
-        value = self.results[name].value if name.endswith("#patched") else None
-        return name == HANDLED or (isinstance(value, dict) and value.get("required") is False)
 
     def reach(self, *names: str) -> None:
         """Record that the handler has come to the steps or waits with these names."""
@@ -218,6 +213,13 @@ def numbered(name: str, number: int) -> str:
 def part_name(name: str, part: str) -> str:
     """The name of a step that belongs to the step `name`, such as `NAME#gathered`."""
     return f"{name}#{part}"[-NAME_CHARS_MAX:]
+
+
+def _may_be_skipped(step: Step) -> bool:
+    """Whether a stored step is no work that the code has to come to: `HANDLED`, or a deprecated marker."""
+    if step.name.endswith("#patched"):
+        return isinstance(step.value, dict) and step.value.get("required") is False
+    return step.name == HANDLED
 
 
 def _is_stored(sent: Future[bool]) -> bool:

@@ -178,7 +178,8 @@ class Waits:
             while self._flow.left is None:
                 if self._flow.running or self._flow.replaying or outcomes != self._flow.outcomes:
                     outcomes, until_s = self._flow.outcomes, time.monotonic() + quiet_s
-                await caller.let_others_begin()
+                if not self._flow.is_check or self._flow.has_branches or self._stored.unreached():
+                    await caller.let_others_begin()
                 self._flow.check_not_over()
                 may_reach_more = self._flow.is_check and self._flow.has_branches and self._stored.unreached()
                 if self._flow.running or time.monotonic() < until_s + (CHECK_QUIET_S if may_reach_more else 0.0):

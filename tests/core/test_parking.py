@@ -139,3 +139,10 @@ def test_an_early_answer_has_its_place_where_the_program_has_read_it() -> None:
     assert list(queue.details(1).steps) == ["address", "quote"]
     queue.update(1, from_step="quote", drop_answers=True)
     assert not queue.details(1).steps
+
+
+def test_a_parked_job_without_an_order_key_holds_up_no_job(queue: Driver) -> None:
+    queue.enqueue("order")
+    park(queue)
+    [finding] = queue.machine.query(Diagnose()).findings
+    assert "behind" not in finding.detail

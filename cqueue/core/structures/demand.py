@@ -55,11 +55,10 @@ class Demand:
         """Add a SCHEDULED job (`sign` 1), or subtract it (`sign` -1) before its due time or its keys change."""
         slot, group_keys = job.due_ms // SLOT_MS, job.group_keys
         self.due.change(slot, sign)
-        if job.details is not None:
-            if job.details.throttles > 1:
-                (self.throttled.add if sign > 0 else self.throttled.discard)(job.id)
-            if job.details.parking is not None:
-                self.count_parked(job, sign)
+        if job.details is not None and job.details.throttles > 1:
+            (self.throttled.add if sign > 0 else self.throttled.discard)(job.id)
+        if job.details is not None and job.details.parking is not None:
+            self.count_parked(job, sign)
         if group_keys is not None and group_keys.shared:
             self.due.change((slot, group_keys.shared), sign)
             share = self.count_shared(group_keys, sign)
