@@ -101,9 +101,10 @@ def failure_of(status: int, headers: Mapping[str, str], body: bytes) -> CqueueEr
         problem = _read(body)
     except msgspec.DecodeError:
         request_id = headers.get("x-request-id")
+        doubt = ", so a change may still take effect" if status >= _SERVER_FAULT else ""
         problem = _Problem(
-            f"the server responded with status {status}, but not in cqueue's error format; check the address and any"
-            " proxy",
+            f"the server responded with status {status}, but not in cqueue's error format{doubt}; check the address and"
+            " any proxy",
             f"{FOREIGN}{status}",
             request_id,
         )
@@ -476,6 +477,7 @@ class RetryPolicy:
                 result = self._read(call, reply, node, keys)
                 if not isinstance(result, CqueueError):
                     self._succeeded_s = began_s
+                    _check_empty_dequeue(call, reply, doubt)
                     return result
                 error: CqueueError = result
                 is_renewed = self.has_new_token(error, headers)
@@ -572,6 +574,19 @@ def _is_harmless_late(call: Request[Any]) -> bool:
         return True
     is_listed = call.method == "POST" and call.target.endswith(_HARMLESS_LATE)
     return call.again is RetryMode.ALWAYS and (call.leases or is_listed)
+
+
+def _check_empty_dequeue(call: Request[Any], reply: Response, doubt: CqueueError | None) -> None:
+    """Raise `OutcomeUnknown` if a request with the caller's key has leased no job, but an earlier try still may.
+
+    The cluster does not store an empty result under a key, and such a request has no `Dequeue-Key` to outdate a try.
+    """
+    if doubt is None or call.key is None or not call.leases:
+        return
+    fields = msgspec.json.decode(reply.body or b"{}")
+    if not fields.get("next", fields.get("jobs", fields)):
+        why = "no job was available, but an earlier try may still lease one: repeat the call with the same key"
+        raise OutcomeUnknown(f"{doubt.detail}; {why}", code=doubt.code, request_id=doubt.request_id)
 
 
 def _despite(refusal: CqueueError, doubt: CqueueError | None) -> CqueueError:

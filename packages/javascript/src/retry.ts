@@ -234,17 +234,18 @@ export class RetryPolicy {
       if (keys) headers["Dequeue-Key"] = keys.next();
       let error: unknown;
       let reply: Reply | undefined;
+      let answer: Answer | undefined;
       try {
         const queueMs = Math.max(untilMs - now(), silenceMs);
         const request = { target, method, headers, body, silenceMs, queueMs, signal, waits: waitMs > 0 };
         reply = await hedging.send(this.#nodes[at]!, request, watch);
-        const answer = this.#read(reply, keys);
+        answer = this.#read(reply, keys);
         this.#succeededMs = dueMs - waitMs;
         this.#acceptedToken = current;
-        return answer;
       } catch (caught) {
         error = caught;
       }
+      if (answer) return checkedForEmptyDequeue(call, answer, doubt);
       signal?.throwIfAborted();
       if (error instanceof Refused && reply && isStored(headers, reply)) throw error;
       if (kept && error instanceof Refused) {
@@ -358,6 +359,20 @@ function isHarmlessLate({ method, target, again, takes, leases = Boolean(takes) 
   return method === "GET" || (again === "always" && (leases || HARMLESS_LATE.test(target)));
 }
 
+/**
+ * Return the answer, but throw if a request with the caller's key has leased no job, and an earlier try still may.
+ *
+ * The cluster does not store an empty result under a key, and such a request has no `Dequeue-Key` to outdate a try.
+ */
+function checkedForEmptyDequeue({ key, takes }: Call, answer: Answer, doubt: OutcomeUnknown | undefined): Answer {
+  if (!doubt || key === undefined || !takes) return answer;
+  const fields = (answer.value ?? {}) as { next?: object | null; jobs?: object };
+  const leased = "next" in fields ? fields.next : (fields.jobs ?? fields);
+  if (Object.keys(leased ?? {}).length > 0) return answer;
+  const why = "no job was available, but an earlier try may still lease one: repeat the call with the same key";
+  throw new OutcomeUnknown(`${doubt.message}; ${why}`, doubt.code, doubt);
+}
+
 /** The error for a refusal that is not stored: an unknown outcome, if an earlier request may still take effect. */
 function despite(refusal: CqueueError, doubt: OutcomeUnknown | undefined): CqueueError {
   if (!doubt) return refusal;
@@ -399,8 +414,9 @@ async function tokenOf(get: () => string | Promise<string>, seconds: number, sig
 function errorOf({ status, headers, text }: Reply): CqueueError {
   const problem = parsed(text) as Partial<ProblemBody> | null | undefined;
   const isForeign = typeof problem?.code !== "string" || typeof problem.detail !== "string";
+  const doubt = status >= 500 ? ", so a change may still take effect" : "";
   const detail = isForeign
-    ? `the server responded with status ${status}, but not in cqueue's error format; check the address and any proxy`
+    ? `the server responded with status ${status}, but not in cqueue's error format${doubt}; check the address and any proxy`
     : problem.detail!;
   const code = isForeign ? `http_${status}` : problem.code!;
   const requestId = (problem?.request_id ?? headers["x-request-id"]) as string | undefined;

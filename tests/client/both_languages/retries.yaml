@@ -163,7 +163,7 @@
   settings: {keys: false}
   steps:
     - {proxy: {refusals: [{status: 502, headers: {Retry-After: "0"}}, {status: 503, headers: {Retry-After: "0"}}]}}
-    - {enqueue_many: [[{queue: $queue}]], raises: {error: OutcomeUnknown, code: http_502}}
+    - {enqueue_many: [[{queue: $queue}]], raises: {error: OutcomeUnknown, code: http_502, message: {like: may still take effect}}}
     - {enqueue_many: [[{queue: $queue}]], raises: {error: OutcomeUnknown, code: http_503}}
 
 - name: A change whose route takes no key is not repeated after an unknown outcome
@@ -203,6 +203,20 @@
     - {proxy: {losing: 1, refusals: [*no_leader]}}
     - {dequeue: [{queue: $queue}], raises: *unknown}
     - {dequeue_many: [5, {queue: $queue}], gives: [{attempt: 1}]}
+
+- name: A dequeue with the caller's key does not report an empty queue while an earlier try may still lease a job
+  nodes: [lossy]
+  steps:
+    - {dequeue: [{queue: $queue, key: $queue}], gives: null}
+    - &bad_gateway {proxy: {refusals: [{status: 502}]}}
+    - {dequeue: [{queue: $queue, key: $queue}], raises: *unknown}
+    - *bad_gateway
+    - {dequeue_many: [5, {queue: $queue, key: $queue}], raises: *unknown}
+    - *bad_gateway
+    - {dequeue: [{queue: $queue}], gives: null}
+    - {enqueue: [1, {queue: $queue}]}
+    - *bad_gateway
+    - {dequeue: [{queue: $queue, key: $queue}], gives: {payload: 1}}
 
 - name: A dequeue that is stopped returns the job that is on its way
   nodes: [lossy]
