@@ -1,4 +1,4 @@
-"""What the processes of one node record about their own health: errors that recur, and whether the replica runs.
+"""What the processes of one node record about their own health: errors that recur, and processes that hang.
 
 The records are in shared memory, because a process that hangs or keeps dying cannot send a message. They have no locks,
 which such a process could hold: if two processes write at once, one occurrence of an error may go uncounted.
@@ -19,6 +19,8 @@ QUIET_S_MIN: Final = 30.0
 """An error is over after this time without it, or after as long as its last `REPEATS` occurrences took, if longer."""
 ERRORS_MAX: Final = 32
 """For how many kinds of errors the times are kept. Beyond this number, the error that was quiet longest is dropped."""
+WEB_SILENT_S_MAX: Final = 10.0
+"""How long all web processes may miss their heartbeats. This is longer than they may take to shut down."""
 
 _NAME_BYTES: Final = 40
 _ALIVE: Final = struct.Struct("d")
@@ -31,6 +33,7 @@ class Vitals:
 
     def __init__(self) -> None:
         self._alive = mmap.mmap(-1, _ALIVE.size)
+        self._web_beat = mmap.mmap(-1, _ALIVE.size)
         self._errors = mmap.mmap(-1, ERRORS_MAX * _ERROR.size)
         self.vouch_for_replica(inf)  # it may take long to read its data
 
@@ -42,6 +45,15 @@ class Vitals:
     def is_replica_hung(self) -> bool:
         """Whether the time for which the replica counts as running is over; see `cqueue.replica.watchdog`."""
         return bool(_ALIVE.unpack_from(self._alive)[0] < time.monotonic())
+
+    def note_web_heartbeat(self) -> None:
+        """Record that the event loop of a web process runs."""
+        _ALIVE.pack_into(self._web_beat, 0, time.monotonic())
+
+    @property
+    def is_web_hung(self) -> bool:
+        """Whether the node has served requests before, but none of its web processes runs now."""
+        return bool(0 < _ALIVE.unpack_from(self._web_beat)[0] < time.monotonic() - WEB_SILENT_S_MAX)
 
     def note_error(self, event: str) -> None:
         """Record that a process has logged this error."""

@@ -87,6 +87,7 @@ class MemberWatch:
         self._recovering = self._recovering + 1 if consensus.recovering and consensus.leader_id else 0
         self._duplicated -= Counter(self._duplicated.keys())
         problems = {
+            "member_down": vitals.of_node.is_web_hung,  # the member still votes, but no client can use it
             "member_behind": self._recovering >= LASTING_ROUNDS,
             "disk_slow": is_slow or consensus.is_behind_disk,
             "disk_low": self._checks.disk_reserve.is_low,

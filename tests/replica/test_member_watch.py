@@ -1,5 +1,7 @@
 """Every member reports what keeps the cluster from surviving the loss of one member."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from cqueue.node import vitals
@@ -62,3 +64,16 @@ def test_an_error_that_recurs_is_named_by_all_members(watched):
         vitals.of_node.note_error("snapshot_failed")
     all_find(watched, *[("errors_recur", node_id) for node_id in watched.ids])
     assert {each.detail for each in replicas(watched)[0].status().findings} == {"snapshot_failed"}
+
+
+def test_a_member_whose_web_processes_hang_is_down(watched, monkeypatch):
+    """The simulated nodes share one process, and so the web processes of all of them hang."""
+    clock = SimpleNamespace(now_s=100.0, monotonic=lambda: clock.now_s)
+    monkeypatch.setattr(vitals, "time", clock)
+    assert not vitals.of_node.is_web_hung  # the node is still starting
+    vitals.of_node.note_web_heartbeat()
+    clock.now_s += vitals.WEB_SILENT_S_MAX + 1
+    watched.world.run_until(watched.world.now_s + 2)
+    all_find(watched, *[("member_down", node_id) for node_id in watched.ids])
+    vitals.of_node.note_web_heartbeat()
+    all_find(watched)

@@ -59,6 +59,17 @@ def test_a_node_is_ready_unless_the_replica_reports_a_reason(web: Web, path: str
     assert reply.headers["Retry-After"] == "1"
 
 
+def test_a_node_whose_replica_is_silent_soon_says_that_it_is_not_ready(
+    link: ReplicaLink, own_replica: StandInReplica, monkeypatch: pytest.MonkeyPatch, wording
+) -> None:
+    """Health checks give up long before the request timeout."""
+    monkeypatch.setattr("cqueue.web.routes.cluster.READY_S_MAX", 0.01)
+    own_replica.silent = True
+    answer = create_app(link, Settings(body_bytes_max=1024)).test_client().get("/readyz")
+    assert (answer.status_code, answer.get_json(force=True)["code"]) == (503, "not_ready")
+    assert answer.get_json(force=True)["detail"] == wording
+
+
 def test_a_web_process_is_alive_even_if_its_replica_is_silent(web: Web) -> None:
     """Liveness does not depend on the replica."""
     web.replica.silent = True

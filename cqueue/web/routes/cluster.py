@@ -12,6 +12,7 @@ from operator import attrgetter
 from typing import IO, TYPE_CHECKING, Annotated, Any, Final, Literal
 from urllib.parse import parse_qs
 
+import gevent
 import msgspec
 from flask import Response
 from msgspec import Meta, Struct
@@ -102,6 +103,9 @@ ROOT: Final = node_spec(
     ResponseSpec("the server's name and version", (GreetingAnswer,), headers=()), "invalid_field", roles=EVERYONE
 )
 
+READY_S_MAX: Final = 1.5
+"""How long `/readyz` waits for the replica. Health checks commonly give up after 2 seconds, and then show no reason."""
+
 _encode = msgspec.json.Encoder().encode
 _ALIVE: Final = _encode(HealthAnswer("alive"))
 _READY: Final = _encode(HealthAnswer("ready"))
@@ -134,7 +138,8 @@ def add_routes(app: Application, replica: ReplicaClient, *, spool_dir: str | Non
         """Whether this node is ready to serve requests."""
         if replica.link.draining:
             raise Problem("shutting_down", "this node is shutting down")
-        data, index = replica.ask(ipc.STATUS)
+        with gevent.Timeout(READY_S_MAX, Problem("not_ready", "this node's replica process is busy or hangs")):
+            data, index = replica.ask(ipc.STATUS)
         not_ready = ipc.decode_status(data).not_ready
         if not_ready is not None:
             raise Problem("not_ready", not_ready, index=index)
