@@ -145,6 +145,8 @@ def cluster(start_cluster: StartCluster) -> Cluster:
     three.nodes.sort(key=lambda node: str(node.settings["raft_addr"]))
     assert three.nodes[0].ask("POST", "/cluster/transfer", {"to": three.nodes[1].settings["raft_addr"]}).status == 200
     assert three.leader() is three.nodes[1]
+    # A majority elects the leader, so the link between the followers may open later.
+    eventually(lambda: all(member["version"] for member in three.nodes[0].status()["members"]))
     return three
 
 

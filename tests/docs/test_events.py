@@ -11,6 +11,7 @@ from typing import Final
 import pytest
 
 from cqueue import logs
+from cqueue.client.status_problems import KINDS
 from tests.docs.pages import ROOT, sections_of
 
 PAGE: Final = ROOT / "docs" / "reference/operations.md"
@@ -43,7 +44,8 @@ def calls() -> list[tuple[Path, ast.Call]]:
 
 def events() -> set[tuple[str, str]]:
     """(event, level) of all log events; the level is empty if it is chosen at run time."""
-    found = {(logs.FOREIGN, "any")}
+    # The log's handler writes `log_lines_dropped` itself, without a logger.
+    found = {(logs.FOREIGN, "any"), ("log_lines_dropped", "error")}
     for path, call in calls():
         assert isinstance(call.func, ast.Attribute)
         event = call.args[1] if call.func.attr == "log" else call.args[0]
@@ -76,6 +78,15 @@ def test_events_have_names_in_snake_case_and_separate_fields() -> None:
         names = {keyword.arg for keyword in call.keywords}
         assert not names & {*logs.RESERVED}, path
         assert len(call.args) <= 2, path
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("code", ["member_down", "reload_failed"])
+def test_the_advice_of_a_problem_names_events_that_exist(code: str) -> None:
+    """Only the log shows the cause of these problems, such as a wrong cluster secret."""
+    named = set(re.findall(r"\w+_\w+", KINDS[code].advice))
+    assert named
+    assert named <= {event for event, _ in events()}
 
 
 def test_the_common_fields_of_log_lines_are_documented() -> None:

@@ -26,7 +26,7 @@ from cqueue.core.types.operations import (
     Update,
 )
 from cqueue.core.types.queries import GetJob, GetStats, ListJobs
-from cqueue.errors import Refused, Unavailable
+from cqueue.errors import OutcomeUnknown, Refused, Unavailable
 from cqueue.node import clusters
 from cqueue.node.config import load
 from cqueue.web.clusters.dequeues import Receiving, _parts, receive_jobs
@@ -286,3 +286,34 @@ def test_queues_are_asked_in_their_order_or_by_weight() -> None:
 
     assert parts() == [("north", ["a", "b"], 6), ("south", ["s"], 6), ("north", ["c"], 6)]
     assert parts(weights=(1, 1, 3, 1))[:2] == [("north", ["a", "b", "c"], 3), ("south", ["s"], 3)]
+
+
+OWN_KEY = {"HTTP_IDEMPOTENCY_KEY": '"mine"'}
+SESSION_KEY = OWN_KEY | {"HTTP_IDEMPOTENCY_AWAITED": "1"}
+
+
+@pytest.mark.parametrize(
+    ("fields", "status", "index", "counts"),
+    [
+        ({}, 200, 7, False),
+        (OWN_KEY, 200, 7, True),
+        (OWN_KEY, 409, 7, False),
+        (SESSION_KEY, 409, 7, True),
+        (SESSION_KEY, 401, None, False),
+        (SESSION_KEY, 503, None, False),
+        ({"REQUEST_METHOD": "GET"}, 404, None, True),
+    ],
+)
+def test_after_an_unknown_outcome_of_a_change_only_a_success_or_a_stored_refusal_counts(
+    router, fields, status, index, counts
+):
+    def lose(_request, _client):
+        raise OutcomeUnknown("the connection broke")
+
+    answer, request = Answer(status, b"{}", index), environ("/queues/s-mail/pause", **fields)
+    router.links["south"] = [SimpleNamespace(is_open=True, ask=ask) for ask in (lose, lambda *_: answer)]
+    if counts:
+        assert router.ask("south", request) is answer
+    else:
+        with pytest.raises(OutcomeUnknown):
+            router.ask("south", request)
