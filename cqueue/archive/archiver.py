@@ -22,6 +22,7 @@ from cqueue.archive.folder import (
     END,
     LOG,
     OPEN,
+    REPLACED,
     SNAPSHOT,
     Block,
     Chain,
@@ -74,6 +75,7 @@ class Archiver:
     _end: the last entry in the folder and its time; None if the folder has no chain that can be continued.
     _cause: why the next chain has to begin. _log: the open log, whose number is `_number`.
     _replay_s, _snapshot_ms: the time to replay the entries since the last snapshot, and that snapshot's log time.
+    _idle_ms: the log time of the last read, if that read found no new entries and the folder does not say so yet.
 
     Args:
         keep_ms: how far back moments stay restorable; None deletes nothing.
@@ -106,7 +108,7 @@ class Archiver:
         self._snapshot: Future[None] | None = None
         self._replay_s = self._snapshot_at_s = 0.0
         self._finish_at_s: float | None = None
-        self._snapshot_ms = self._misses = 0
+        self._snapshot_ms = self._misses = self._idle_ms = 0
         if self._folder.snapshots:
             self._resume()
 
@@ -135,6 +137,8 @@ class Archiver:
     def close(self) -> None:
         """Release the folder. The open log stays open for the next archiver."""
         if self._log is not None:
+            with suppress(OSError):
+                self._record_idle_time()
             self._log.close()
         self._lock.close()
 
@@ -157,6 +161,7 @@ class Archiver:
             self._miss(page, end.position)
             return True
         self._misses, entries, now_s = 0, page.entries[1:], self._clock.monotonic_s()
+        self._idle_ms = 0 if entries else page.time_ms
         if entries:
             self._append(frame(msgspec.msgpack.encode(Block(entries, page.replay_s))))
             time_ms = max([time_after(entry, end.time_ms) for entry in entries])
@@ -178,7 +183,7 @@ class Archiver:
         if self._misses > MISSES_MAX:
             is_same = page.origin == position.origin and not page.entries and page.applied_index >= position.index
             gap = "the nodes no longer had the next entries"
-            self._cause = gap if is_same else "the cluster was restored, rolled back, bootstrapped or replaced"
+            self._cause = gap if is_same else REPLACED
             self._end, self._misses = None, 0
             log.warning("archive_gap", index=position.index, why=self._cause)
 
@@ -200,9 +205,16 @@ class Archiver:
             self._log.flush()
             files.sync(self._log.fileno())
 
+    def _record_idle_time(self) -> None:
+        """Record how long the cluster was idle after the last entry, so that this time does not count as a gap."""
+        idle_ms, self._idle_ms = self._idle_ms, 0
+        if idle_ms:
+            self._append(frame(msgspec.msgpack.encode(Block([], 0.0, idle_ms))))
+
     def _begin_log(self, head: Head, number: int) -> None:
         """Finish the open log, and open the log `number`."""
         if self._log is not None:
+            self._record_idle_time()
             self._append(END)
             self._log.close()
             self._folder.file(self._number, OPEN).rename(self._folder.file(self._number, LOG))

@@ -10,7 +10,6 @@ from msgspec import Struct
 
 from cqueue.archive.folder import Chain, Folder, time_after
 from cqueue.archive.moments import Until, Warn, first_state, replaying, snapshots_before
-from cqueue.core.state.state import State
 from cqueue.core.types.jobs import CONCLUDED, FINISHED, SCHEDULED, Details, Job, Options
 from cqueue.core.types.operations import NewJob
 from cqueue.errors import Unusable
@@ -104,16 +103,15 @@ def _ends_in(
     return (state.now_ms, state.index), is_over
 
 
-def jobs_of(state: State, which: JobFilter) -> list[Job]:
-    """The jobs that match. Finished jobs match only if the filter names their status, as they must not run again."""
-    return [job for job in state.jobs if which.matches(job) and (which.statuses or job.status not in FINISHED)]
+def _run_at_ms(job: Job) -> int:
+    """The end of the delay that a producer or an operator has asked for; 0 if there is none.
 
-
-def is_linked(job: Job) -> bool:
-    """Whether a new job would lose something that matters: steps, children, a parent, or dependencies to wait for."""
+    A job that has run may sleep, wait for an answer or back off. A new job has no reason to wait that long.
+    """
     details = job.details or _NO_DETAILS
-    is_cleanup = job.cleanup.failed_id > 0
-    return bool(details.steps or details.origin or is_cleanup or (details.parents and details.parents.waits_for))
+    if job.lease_token:
+        return details.run_at_ms if details.is_postponed and not job.has_steps else 0
+    return job.due_ms if job.status == SCHEDULED else details.run_at_ms
 
 
 def as_new_jobs(jobs: Iterable[Job]) -> Iterator[bytes]:
@@ -137,6 +135,6 @@ def as_new_jobs(jobs: Iterable[Job]) -> Iterator[bytes]:
             cleanup_backoff=job.cleanup.backoff,
         )
         fields = template_fields(NewJob(job.type, job.payload, job.queue, options))
-        if run_at_ms := job.due_ms if job.status == SCHEDULED else details.run_at_ms:
+        if run_at_ms := _run_at_ms(job):
             fields["run_at"] = time_text(run_at_ms)
         yield _line(msgspec.json.encode({name: value for name, value in fields.items() if value is not None}))

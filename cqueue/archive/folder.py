@@ -28,6 +28,8 @@ from cqueue.raft.raft_log import Entry
 
 MAGIC: Final = b"cqarch1\n"
 LOG, OPEN, SNAPSHOT = "log", "open", "snapshot"
+REPLACED: Final = "the cluster was restored, rolled back, bootstrapped or replaced"
+"""The `Head.cause` of a chain that has another history than the chain before it."""
 _FRAME: Final = struct.Struct(">II")
 END: Final = _FRAME.pack(0, 0xFFFFFFFF)
 _FRAME_BYTES_MAX: Final = 1 << 28
@@ -60,10 +62,14 @@ class Head(Struct, frozen=True):
 
 
 class Block(Struct, array_like=True):
-    """Consecutive log entries, and how long a node took to apply them."""
+    """Consecutive log entries, and how long a node took to apply them.
+
+    idle_ms: in a block without entries, the log time at which the archiver last found that there were no new entries.
+    """
 
     entries: list[Entry]
     replay_s: float
+    idle_ms: int = 0
 
 
 class DamagedFile(Unusable):
@@ -186,6 +192,7 @@ class Chain:
 
     start: the head of the snapshot. number: the last log that `entries` has reached.
     position, time_ms: the end of the blocks that were read. replay_s: how long their replay takes.
+    idle_ms: the last `Block.idle_ms` that was read.
     damage: names the file at which the chain breaks off; empty if there is no such file.
     valid_bytes: the length of the undamaged part of the last log.
 
@@ -198,8 +205,13 @@ class Chain:
         self.snapshot.verify()
         self.start = self.snapshot.head()
         self.number, self.position, self.time_ms = number, self.start.position, self.start.time_ms
-        self.replay_s, self.damage, self.valid_bytes = 0.0, "", 0
+        self.replay_s, self.damage, self.valid_bytes, self.idle_ms = 0.0, "", 0, 0
         self._folder = folder
+
+    @property
+    def last_ms(self) -> int:
+        """The last time that the chain can restore, once its entries have been read."""
+        return max(self.start.time_ms, self.time_ms, self.idle_ms)
 
     def entries(self, last: int | None = None) -> Iterator[Entry]:
         """Yield the entries after the snapshot, up to a gap, a damaged file, or the end of the log `last`."""
@@ -214,6 +226,8 @@ class Chain:
                     self.position, self.time_ms = head.position, head.time_ms
                 elif head.cause:
                     self.number = before
+                    if head.cause != REPLACED:  # the node that seemed idle may have been cut off from the others
+                        self.idle_ms = 0
                     return
                 elif head.position != self.position:
                     raise DamagedFile(f"{reader.path}: does not continue {folder.logs[before].name}")  # noqa: TRY301
@@ -228,6 +242,9 @@ class Chain:
     def _new_in(self, block: Block, path: Path) -> list[Entry]:
         """Move to the end of a block, and return its entries that the snapshot does not contain."""
         start, origin, entries = self.start.position, self.position.origin, block.entries
+        if not entries:
+            self.idle_ms = block.idle_ms
+            return []
         contained = start.index - self.position.index
         is_other = 0 < contained <= len(entries) and Position.of(origin, entries[contained - 1]) != start
         if is_other or entries[0].index != self.position.index + 1:

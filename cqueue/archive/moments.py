@@ -4,13 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
+from itertools import pairwise
 from math import inf
+from pathlib import Path
 from typing import NamedTuple
 
-from cqueue.archive.folder import Chain, DamagedFile, Folder, Reader, time_after
-from cqueue.core.snapshots import UnreadableSnapshot
+import msgspec
+
+from cqueue.archive.folder import REPLACED, Chain, DamagedFile, Folder, Head, Reader, time_after
+from cqueue.core.snapshots import Snapshot, UnreadableSnapshot
+from cqueue.core.state.state import State
 from cqueue.core.state_machine import StateMachine
 from cqueue.core.types import operations as ops
+from cqueue.core.types.id_ranges import number_of
+from cqueue.core.types.jobs import Job
 from cqueue.core.types.log_entry import UnreadableEntry
 from cqueue.errors import Unusable
 from cqueue.raft import snapshots
@@ -57,7 +64,7 @@ def spans(folder: Folder) -> tuple[list[Span], list[str]]:
         chain.verify()
         start = chain.start
         indexes = start.position.index, max(start.position.index, chain.position.index)
-        times = time_text(start.time_ms), time_text(max(start.time_ms, chain.time_ms))
+        times = time_text(start.time_ms), time_text(chain.last_ms)
         found.append(Span(*indexes, *times, start.cause or ("a file is damaged" if problems else "")))
     for path in folder.snapshots.values():
         try:
@@ -88,14 +95,18 @@ def replaying(folder: Folder) -> Iterator[None]:
         raise Unusable(f"{folder.path}: {error}. Use the version of cqueue that the cluster ran") from error
 
 
-def first_state(chain: Chain) -> StateMachine:
-    """Load the snapshot with which a chain begins."""
-    frames, data = chain.snapshot.frames(), bytearray()
+def _encoded_state(snapshot: Reader) -> memoryview:
+    frames, data = snapshot.frames(), bytearray()
     next(frames)
     for piece in frames:
         data += piece
     state_bytes = int.from_bytes(data[24:32])
-    return StateMachine.restore(memoryview(data)[snapshots.HEADER_BYTES : snapshots.HEADER_BYTES + state_bytes])
+    return memoryview(data)[snapshots.HEADER_BYTES : snapshots.HEADER_BYTES + state_bytes]
+
+
+def first_state(chain: Chain) -> StateMachine:
+    """Load the snapshot with which a chain begins."""
+    return StateMachine.restore(_encoded_state(chain.snapshot))
 
 
 def rebuild(folder: Folder, until: Until, warn: Warn) -> Moment:
@@ -123,28 +134,88 @@ def _replay(folder: Folder, chain: Chain, until: Until, warn: Warn) -> Moment:
             return Moment(index, term, machine)
         apply_all(machine, [entry])
         index, term, time_ms = entry.index, entry.term, time_after(entry, time_ms)
-    if (chain.damage or chain.number < folder.last) and until.log_index != index and until.time_ms != time_ms:
+    if (chain.damage or chain.number < folder.last) and until.log_index != index and until.time_ms > chain.last_ms:
         why = chain.damage or f"{folder.file(chain.number + 1, 'log')}: the log continues only after a gap"
-        reached = f"the last moment before that is {time_text(time_ms)}, at index {index}"
+        reached = f"the last moment before that is {time_text(chain.last_ms)}, at index {index}"
         if until != Until():
             raise Unusable(f"{why}; {reached}")
         warn(f"{why}; {reached}")
     elif index < until.log_index < inf:
-        raise Unusable(f"{folder.path}: the folder ends at index {index}")
+        raise Unusable(
+            f"{folder.path}: the number {until.log_index} means a log index, but the folder ends at index {index}. "
+            "Write `end` for the last moment, or a time such as 2026-12-29T06:00Z"
+        )
     return Moment(index, term, machine)
 
 
-def pause(machine: StateMachine) -> list[str]:
-    """Pause all that acts without a worker: the schedules, and the queues that push their jobs. Returns their names."""
+def _next_numbers(snapshot: Path) -> tuple[int, int]:
+    """The next job id and lease token in a snapshot, without decoding its jobs."""
+    values = msgspec.msgpack.decode(_encoded_state(Reader(snapshot)), type=list[msgspec.Raw])
+    fields = dict(zip(Snapshot.__struct_fields__, values, strict=False))
+    return msgspec.msgpack.decode(fields["next_id"]), msgspec.msgpack.decode(fields["next_token"])
+
+
+def skip_known_numbers(folder: Folder, state: State) -> None:
+    """Raise the next job id and lease token to those of each chain's newest snapshot.
+
+    An earlier restore has moved the numbers of its chain far ahead. The skip that every restore adds afterwards covers
+    the numbers that were given after these snapshots.
+    """
+    is_newest = True
+    for path in reversed(folder.snapshots.values()):
+        with suppress(DamagedFile):
+            if is_newest:
+                next_id, next_token = _next_numbers(path)
+                if number_of(next_id) == number_of(state.next_id):
+                    state.next_id = max(state.next_id, next_id)
+                state.next_token = max(state.next_token, next_token)
+            is_newest = bool(Reader(path).head().cause)
+
+
+def check_history(folder: Folder, until: Until, warn: Warn, *, is_chosen: bool) -> None:
+    """Name each place before a moment at which the cluster began another history, and the jobs that it had until then.
+
+    Raises:
+        Unusable: the cluster has lost unfinished jobs there, and the operator has not chosen a moment (`is_chosen`).
+    """
+    heads: dict[int, Head] = {}
+    for number in snapshots_before(folder, until):
+        with suppress(DamagedFile):
+            heads[number] = Reader(folder.snapshots[number]).head()
+    for later, earlier in pairwise(heads):
+        if heads[later].cause != REPLACED and heads[later].position.origin == heads[earlier].position.origin:
+            continue
+        text = f"{folder.path}: before {time_text(heads[later].time_ms)}, {REPLACED}"
+        try:
+            with replaying(folder):
+                chain = Chain(folder, earlier)
+                machine = first_state(chain)
+                apply_all(machine, chain.entries())
+            has_lost_data = _next_numbers(folder.snapshots[later])[0] < machine.state.next_id
+        except Unusable as error:
+            warn(f"{text}. Its jobs until then cannot be counted: {error.detail}")
+            continue
+        count = machine.state.live
+        text += f". Until then it had {count:,} unfinished jobs, which `--until {time_text(chain.last_ms)}` restores"
+        if count and has_lost_data and not is_chosen:
+            raise Unusable(f"{text}. The cluster has lost data there; to restore the last moment, add `--until end`")
+        warn(text)
+
+
+def pause(machine: StateMachine) -> list[tuple[str, str]]:
+    """Pause all that acts without a worker: the schedules, and the queues that push their jobs.
+
+    Returns the command that resumes each of them, and its name.
+    """
     queues = [name for name, settings in machine.state.pushed.items() if not settings.paused]
     schedules = [each.name for each in machine.state.schedules if not each.paused]
     machine.repair([ops.SetQueue(name, paused=True) for name in queues])
     machine.repair([ops.ChangeSchedule(name, "pause") for name in schedules])
-    return [*(f"queue {name}" for name in queues), *(f"schedule {name}" for name in schedules)]
+    return [("cqueue resume", name) for name in queues] + [("cqueue schedule resume", name) for name in schedules]
 
 
-def leave_out(machine: StateMachine, job_ids: Collection[int], queues: Collection[str]) -> None:
-    """Delete jobs, and queues with their jobs, without running a timer.
+def leave_out(machine: StateMachine, job_ids: Collection[int], queues: Collection[str]) -> list[Job]:
+    """Delete jobs, and queues with their jobs, without running a timer. Returns the deleted jobs.
 
     Raises:
         Unusable: the state lacks one of them, or one of them cannot be deleted.
@@ -153,9 +224,11 @@ def leave_out(machine: StateMachine, job_ids: Collection[int], queues: Collectio
     missing = [f"job {each}" for each in job_ids if state.jobs.get(each) is None]
     if missing := missing + [f"queue {name}" for name in queues if name not in state.queues]:
         raise Unusable(f"the backup has no {missing[0]}")
-    ids = [job.id for job in state.jobs if job.id in job_ids or job.queue in queues]
+    jobs = [job for job in state.jobs if job.id in job_ids or job.queue in queues]
+    ids = [job.id for job in jobs]
     machine.repair([ops.Purge([job_id], force=True) for job_id in ids])
     machine.repair([ops.DropQueue(name) for name in queues])
     left = [f"job {each}" for each in ids if state.jobs.get(each) is not None]
     if left := left + [f"queue {name}" for name in queues if name in state.queues]:
         raise Unusable(f"the {left[0]} cannot be left out")
+    return jobs

@@ -17,7 +17,7 @@ from urllib.parse import urlencode
 import msgspec
 
 from cqueue import logs
-from cqueue.archive import exports, moments
+from cqueue.archive import exports, losses, moments
 from cqueue.archive.archiver import Archiver
 from cqueue.archive.folder import Folder
 from cqueue.cli import output
@@ -26,6 +26,7 @@ from cqueue.core.state.state import State
 from cqueue.errors import CqueueError, Unavailable, Unusable
 from cqueue.raft.clock import SystemClock
 from cqueue.replica.log_readers import LogPage
+from cqueue.text_output import escaped
 
 log = logs.of(__name__)
 
@@ -54,6 +55,10 @@ class _Nodes:
             return msgspec.msgpack.decode(
                 b"".join(self._clients[0].download(f"/cluster/log?{query}", answer_s)), type=LogPage
             )
+        except CqueueError as error:
+            if error.code == "not_found":
+                raise Unavailable("the node does not serve its log: the archiver needs cqueue 0.9 or later") from error
+            raise
         except msgspec.DecodeError as error:
             raise Unavailable(f"the response is not a part of a log: {error}") from error
 
@@ -105,7 +110,7 @@ def follow(path: Path, nodes: NodeOptions, keep_ms: int | None) -> None:
 
 def warn(text: str) -> None:
     """Print a warning."""
-    output.words(f"warning: {text}")
+    output.words(f"warning: {escaped(text)}")
 
 
 def describe(folder: Folder, *, as_json: bool) -> None:
@@ -126,15 +131,13 @@ def describe(folder: Folder, *, as_json: bool) -> None:
         raise Unusable("; ".join(problems) or f"{folder.path}: the folder contains no backup")
 
 
-def print_new_jobs(state: State, which: exports.JobFilter, *, with_steps: bool) -> None:
-    """Print the matching jobs of a state for `cqueue enqueue --file`, and count the jobs that are left out."""
-    matching = exports.jobs_of(state, which)
-    jobs = [job for job in matching if with_steps or not exports.is_linked(job)]
+def print_new_jobs(path: Path, at: moments.Until, then: State, which: exports.JobFilter, *, with_steps: bool) -> None:
+    """Print jobs for `cqueue enqueue --file`: those lost since the moment `at`, or all of them if that is the end."""
+    if at == moments.Until():
+        jobs, last = [job for job in then.jobs if which.matches(job)], then
+    else:
+        jobs, last = losses.lost_since(Folder(path), at, then, which, warn)
+    jobs = losses.choose(jobs, last, which, warn, with_steps=with_steps)
     sys.stdout.buffer.writelines(exports.as_new_jobs(jobs))
     sys.stdout.buffer.flush()
-    output.words(f"{len(jobs):,} jobs written, as of index {state.index}")
-    if left_out := len(matching) - len(jobs):
-        warn(
-            f"{left_out:,} more jobs have steps, children, a parent or unfinished dependencies. As new jobs, they "
-            "would repeat their steps and lose these links; add --with-steps to write them anyway"
-        )
+    output.words(f"{len(jobs):,} jobs written, as of index {then.index}")

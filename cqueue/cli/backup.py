@@ -6,6 +6,7 @@ import hashlib
 import json
 import os
 import re
+import shlex
 import shutil
 import signal
 import sys
@@ -229,22 +230,28 @@ def restore(
     its own directory, and start the nodes with their --raft-addr and --peers. To repair one member of a running
     cluster, use `cqueue cluster rejoin` instead.
     """
-    from cqueue.archive import moments  # noqa: PLC0415 - as above
+    from cqueue.archive import losses, moments  # noqa: PLC0415 - as above
+    from cqueue.archive.folder import Folder  # noqa: PLC0415
+    from cqueue.cli.archive import warn  # noqa: PLC0415
     from cqueue.replica import backups  # noqa: PLC0415
     from cqueue.web.schemas.fields import time_text  # noqa: PLC0415
 
     if Path(file).is_dir() and Path(data_dir).resolve().is_relative_to(Path(file).resolve()):
         raise click.UsageError("--data-dir must be outside of the backup folder")
     (index, term, machine), state = _state_at(file, until)
-    if job_ids or queues:
-        moments.leave_out(machine, job_ids, queues)
-    names = moments.pause(machine) if paused else []
-    is_changed = job_ids or queues or names
+    if state is None:
+        folder = Folder(Path(file))
+        moments.check_history(folder, moments.Until(**until or {}), warn, is_chosen=until is not None)
+        moments.skip_known_numbers(folder, machine.state)
+    left_out = moments.leave_out(machine, job_ids, queues) if job_ids or queues else []
+    resumes = moments.pause(machine) if paused else []
+    is_changed = job_ids or queues or resumes
     backups.restore(
         index, term, machine.snapshot() if state is None or is_changed else state, Path(data_dir), force=force
     )
-    for name in names:
-        output.words(f"paused the {escaped(name)}")
+    losses.name_parents(machine.state, left_out, warn)
+    for command, name in resumes:
+        output.words(f"paused until you run: {command} {escaped(shlex.quote(name))}")
     moment = f" ({time_text(machine.now_ms)})" if state is None else ""
     output.words(f"{data_dir}: ready, with {len(machine.state.jobs):,} jobs as of index {index}{moment}")
 
@@ -271,7 +278,7 @@ def _state_at(file: str, until: dict[str, Any] | None) -> tuple[Moment, memoryvi
     examples=[
         ("cqueue inspect monday.cqueue", "check a backup and list its queues"),
         ("cqueue inspect backups --finished --from 2026-12-01", "export the jobs that have finished since that day"),
-        ("cqueue inspect backups --at 2026-12-29T06:00Z --queue mail", "write the jobs of one moment as new jobs"),
+        ("cqueue inspect backups --at 2026-12-29T06:00Z --queue mail", "write the jobs purged since then as new jobs"),
     ],
     ends=_LOCAL,
 )
@@ -287,8 +294,8 @@ def _state_at(file: str, until: dict[str, Any] | None) -> tuple[Moment, memoryvi
 @click.option("--finished", is_flag=True, help="Print the finished jobs of a backup folder as JSON lines.")
 @click.option("--from", "from_ms", metavar="TIME", callback=_time_ms, help="With --finished: the start of the period.")
 @_moment_option("--until", "With --finished, the end of the period")
-@_moment_option("--at", "Print the unfinished jobs of this moment for `cqueue enqueue --file`")
-@click.option("--with-steps", is_flag=True, help="With --at: also print jobs with steps, children or other links.")
+@_moment_option("--at", "Print the jobs lost since this moment (at the end, all) for `cqueue enqueue --file`")
+@click.option("--with-steps", is_flag=True, help="With --at: also print jobs that would repeat their steps.")
 @click.option("--id", "ids", type=JOB_ID, multiple=True, metavar="ID", help="Only this job; repeatable.")
 @partial(filter_options, names=("queue", "statuses", "types", "tags"))
 def inspect(file: str, after: tuple[str, ...], which: dict[str, Any], *, as_json: bool, **export: Any) -> None:
@@ -313,7 +320,8 @@ def inspect(file: str, after: tuple[str, ...], which: dict[str, Any], *, as_json
             raise click.UsageError(why)
     jobs = exports.JobFilter(list(export["ids"]), **which)
     if has_moment:
-        archive.print_new_jobs(_state_at(file, export["at"])[0].machine.state, jobs, with_steps=export["with_steps"])
+        state = _state_at(file, export["at"])[0].machine.state
+        archive.print_new_jobs(Path(file), moments.Until(**export["at"]), state, jobs, with_steps=export["with_steps"])
     elif export["finished"]:
         period = export["from_ms"] or 0, moments.Until(**export["until"] or {})
         sys.stdout.buffer.writelines(exports.finished_lines(Folder(Path(file)), *period, jobs, archive.warn))

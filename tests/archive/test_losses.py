@@ -1,0 +1,171 @@
+"""Lost jobs come back once and without a needless wait, and a restore says what it does not bring back."""
+
+import re
+from types import SimpleNamespace
+
+import pytest
+
+from cqueue.archive import moments
+from cqueue.archive.folder import Folder
+from cqueue.cli.archive import _Nodes
+from cqueue.core.snapshots import RESTORE_SKIPS
+from cqueue.core.types import operations as ops
+from cqueue.core.types.jobs import DependsOn, Options
+from cqueue.errors import Refused, Unavailable, Unusable
+from cqueue.replica import backups
+from cqueue.web.schemas.fields import time_text
+from tests.archive.conftest import Archived, command, lines
+from tests.replica.simulated import ENQUEUE
+
+pytestmark = pytest.mark.slow
+
+DAY_MS = 86_400_000
+
+
+def job(number, queue="default", **options):
+    """Enqueue a job whose payload is the id that it will get."""
+    return ops.Enqueue([ops.NewJob("A", b"%d" % number, queue, Options(**options))])
+
+
+def named(*arguments):
+    """The ids in each warning of `cqueue inspect` that lists jobs."""
+    return re.findall(r"jobs \(([\d, ]+)\)", command("inspect", *arguments).stderr)
+
+
+def written(*arguments):
+    return [line["payload"] for line in lines(*arguments)]
+
+
+def restored(archived, directory, *arguments):
+    """The restored state machine, and the messages."""
+    messages = command("restore", archived.path, "--data-dir", directory, "--force", *arguments).stderr
+    return backups.read_directory(directory, pytest.fail)[2], messages
+
+
+def replace_cluster(archived, next_number=1):
+    """Let the folder continue with another cluster, which has one job."""
+    archived.stop()
+    other = Archived(archived.path)
+    other.wait(archived.cluster.world.now_s + 5.0)
+    state = other.replica.machine.state
+    state.next_id = state.next_token = next_number
+    other.do(ops.SetQueue("other"), ENQUEUE)
+    other.catch_up()
+    other.stop()
+
+
+def test_a_new_job_keeps_a_requested_delay_but_no_sleep_backoff_or_parking(archived):
+    archived.do(job(1), job(2), job(3), job(4, delay_ms=DAY_MS), ops.Dequeue(3))
+    waits = [ops.Held(1, None, DAY_MS, "ok"), ops.Held(2, parked="the code has changed")]
+    archived.do(ops.Release(waits), ops.Fail([ops.FailedAttempt(3, retry_in_ms=DAY_MS)]))
+    archived.catch_up()
+    assert ["run_at" in line for line in lines(archived.path, "--at", "end", "--with-steps")] == [False] * 3 + [True]
+
+
+def test_a_left_out_child_is_not_written_and_the_named_command_repairs_its_parent(archived, tmp_path):
+    archived.do(job(1), ops.Dequeue(1))
+    lease = 1, archived.replica.machine.state.jobs[1].lease_token
+    children = [ops.NewJob("B", b"2"), ops.NewJob("B", b"3")]
+    archived.do(ops.Spawn([ops.Spawning(*lease, children, "g", held=ops.Held(*lease, DAY_MS, "g"))]))
+    archived.catch_up()
+
+    exported = command("inspect", archived.path, "--at", "end", "--id", 2, "--with-steps")
+    machine, messages = restored(archived, tmp_path / "new", "--without-job", 2)
+    assert exported.stdout == ""
+    for text in (exported.stderr, messages):
+        assert re.findall("cqueue .*", text) == ["cqueue redrive 1 --from-step g"]
+    machine.repair([ops.Redrive([1], from_step="g")])
+    assert (machine.state.jobs[1].status, machine.state.jobs[1].has_steps) == ("QUEUED", False)
+    assert written(archived.path, "--at", "end", "--with-steps") == [1]
+
+
+def test_only_purged_jobs_are_written_and_dead_ones_on_request(archived):
+    archived.do(job(1), job(2), job(3), job(4), ops.Dequeue(2))
+    before = archived.do(ops.Fail([ops.FailedAttempt(2, retryable=False)]))
+    archived.do(job(5), ops.Purge([1, 2, 3, 5]), ops.Conclude([ops.Conclusion(1)]))
+    archived.catch_up()
+
+    at = archived.path, "--at", before
+    assert (written(*at), named(*at)) == ([3], ["1, 4", "5", "2"])
+    assert written(*at, "--status", "DEAD") == [2]
+
+
+def test_dependents_are_named_and_written_only_on_request(archived):
+    before = archived.do(job(1), job(2, depends_on=DependsOn((1,))), job(3, "other", depends_on=DependsOn((2,))))
+    archived.do(ops.Purge([1, 2]))
+    archived.catch_up()
+
+    at = archived.path, "--at", before, "--with-steps"
+    assert (written(*at, "--queue", "default"), named(*at, "--queue", "default")) == ([1], ["3", "2"])
+    assert (written(*at, "--id", 3), named(*at, "--id", 3)) == ([3], ["3"])
+
+
+def test_no_job_overtakes_a_left_out_job_with_its_order_key(archived):
+    before = archived.do(job(1, order_key="k"), job(2, order_key="k"), job(3), ops.AnswerStep([1], "ok", b"1"))
+    archived.do(ops.Purge([1, 2, 3]))
+    archived.catch_up()
+
+    at = archived.path, "--at", before
+    assert (written(*at), named(*at), written(*at, "--with-steps")) == ([3], ["1", "2"], [1, 2, 3])
+
+
+def test_a_second_restore_skips_the_numbers_of_the_first(archived, tmp_path):
+    archived.do(ENQUEUE)
+    moment = time_text(archived.replica.machine.now_ms)
+    archived.catch_up()
+    replace_cluster(archived, RESTORE_SKIPS + 2)
+
+    state = restored(archived, tmp_path / "new", "--until", moment)[0].state
+    assert [each.id for each in state.jobs] == [1]
+    assert min(state.next_id, state.next_token) > 2 * RESTORE_SKIPS
+    assert "1 unfinished" in restored(archived, tmp_path / "new")[1]
+
+
+def test_after_a_loss_of_all_data_a_restore_needs_a_moment_and_names_the_one_with_the_jobs(archived, tmp_path):
+    archived.do(job(1), job(2), job(3))
+    archived.catch_up()
+    replace_cluster(archived)
+
+    with pytest.raises(Unusable, match="3 unfinished") as refused:
+        restored(archived, tmp_path / "new")
+    moments_named = re.findall("`--until (.*?)`", refused.value.detail)
+    assert [len(restored(archived, tmp_path / "new", "--until", each)[0].state.jobs) for each in moments_named] == [
+        3,
+        1,
+    ]
+    assert written(archived.path, "--at", moments_named[0]) == [1, 2, 3]
+
+
+def test_idle_time_is_no_gap_while_the_archiver_runs(archived):
+    index = archived.do(ENQUEUE)
+    last_ms = archived.replica.machine.now_ms
+    archived.catch_up()
+    archived.wait(2.0)
+    archived.catch_up()
+    replace_cluster(archived)
+
+    folder = Folder(archived.path)
+    assert moments.rebuild(folder, moments.Until(last_ms + 1_500), pytest.fail).index == index
+    with pytest.raises(Unusable, match="gap"):
+        moments.rebuild(folder, moments.Until(last_ms + 4_000), pytest.fail)
+
+
+def test_a_date_without_hyphens_is_refused(archived):
+    with pytest.raises(Unusable, match="20261229"):
+        command("inspect", archived.path, "--at", "20261229")
+
+
+def test_a_paused_restore_prints_the_commands_that_resume(archived, tmp_path):
+    schedule = ops.ScheduleSettings(ops.Rule(every_ms=60_000), ops.NewJob("A", b"1"))
+    archived.do(ops.SetQueue("hooks", push_url="http://localhost/"), ops.SetSchedule("s", schedule), ENQUEUE)
+    archived.catch_up()
+    messages = restored(archived, tmp_path / "new", "--paused")[1]
+    assert re.findall("cqueue .*", messages) == ["cqueue resume hooks", "cqueue schedule resume s"]
+
+
+def test_the_archiver_names_the_version_that_an_older_node_lacks():
+    def download(*_arguments):
+        raise Refused("unknown path /cluster/log", code="not_found")
+
+    with pytest.raises(Unavailable, match=r"0\.9"):
+        _Nodes([SimpleNamespace(download=download)]).read(0, is_linearizable=False, keeps=True)
