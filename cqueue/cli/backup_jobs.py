@@ -6,7 +6,8 @@ from collections.abc import Callable
 from typing import Any
 
 from cqueue.cli.backup import read_backup
-from cqueue.cli.check import PAGE_JOBS, UNFINISHED, Pager
+from cqueue.cli.check import PAGE_JOBS, Pager
+from cqueue.client.job_fields import Status
 from cqueue.client.job_reader import read_page
 from cqueue.client.models import Job, Page
 from cqueue.core.types import queries
@@ -16,17 +17,18 @@ from cqueue.web.schemas.job import page_json
 class BackupJobs:
     """Answers the queries of a check from the state in a backup file."""
 
-    def __init__(self, file: str) -> None:
-        self._machine = read_backup(file)[2]
+    def __init__(self, file: str, statuses: tuple[Status, ...]) -> None:
+        self._machine, self._statuses = read_backup(file)[2], statuses
 
     def counts(self) -> dict[str, int]:
-        """The number of unfinished jobs in each queue that has any."""
+        """The number of jobs to check in each queue that has any."""
         queues = self._machine.state.queues.values()
-        return {queue.name: queue.depth + queue.counts["IN_PROGRESS"] for queue in queues if not queue.is_idle}
+        counts = {queue.name: sum([queue.counts[each] for each in self._statuses]) for queue in queues}
+        return {name: count for name, count in counts.items() if count}
 
     def jobs(self, queue: str, types: tuple[str, ...]) -> Pager:
-        """Read the unfinished jobs of a queue; with `types`, only the jobs of these types."""
-        return self._pager(lambda after: queries.ListJobs(after, 0, PAGE_JOBS, queue, UNFINISHED, types))
+        """Read the jobs to check in a queue; with `types`, only the jobs of these types."""
+        return self._pager(lambda after: queries.ListJobs(after, 0, PAGE_JOBS, queue, self._statuses, types))
 
     def children(self, job: Job, name: str) -> Pager:
         """Read the children of a job under one step."""

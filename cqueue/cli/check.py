@@ -6,6 +6,7 @@ import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack
+from itertools import chain, product
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import click
@@ -57,6 +58,7 @@ PROGRESS_S: Final = 5.0
     is_flag=True,
     help="Pass even if jobs would continue before they have reached all their stored steps.",
 )
+@click.option("--include-dead", is_flag=True, help="Also check the DEAD jobs, as you should before you redrive them.")
 @click.option(
     "--node", metavar="URL", help="Nodes, separated by commas; by default, as set in the code or in CQUEUE_NODE."
 )
@@ -73,6 +75,7 @@ def check(
     types: tuple[str, ...],
     *,
     accept_changed_steps: bool,
+    include_dead: bool,
     as_json: bool,
     **connection: Any,
 ) -> None:
@@ -86,35 +89,32 @@ def check(
     all its stored steps.
     """
     from cqueue.client.sync_client import Client  # noqa: PLC0415 - not needed for --help
-    from cqueue.worker.findings import Finding, Report  # noqa: PLC0415
+    from cqueue.worker.findings import Report  # noqa: PLC0415
 
     worker, report = find_worker(*module_and_name(target)), Report()
     configure_worker(worker, **connection)
     with ExitStack() as stack:
+        statuses: tuple[Status, ...] = (*UNFINISHED, "DEAD") if include_dead else UNFINISHED
         source: _Source
         if backup is None:
-            source = _Nodes(stack.enter_context(Client(*worker.nodes, **worker.connection.credentials)))
+            source = _Nodes(stack.enter_context(Client(*worker.nodes, **worker.connection.credentials)), statuses)
         else:
             if not has_server():
                 raise needs_server("cqueue check --backup")
             from cqueue.cli.backup_jobs import BackupJobs  # noqa: PLC0415 - part of the server
 
-            source = BackupJobs(backup)
+            source = BackupJobs(backup, statuses)
         counts = source.counts()
         chosen = [name for name in dict.fromkeys(queues or worker.settings["queues"]) if name in counts]
-        jobs = (job for name in chosen for job in _jobs_in(source, name, types))
-        worker._replay(_with_progress(jobs, sum([counts[name] for name in chosen])), _Relatives(source), report)
         others = [] if queues else [name for name in counts if name not in chosen]
-        known = [name for name in worker._entries if name is not None and (not types or name in types)]
-        for name in others:
-            stranded = Finding("harmed", f"would never run, because the worker does not take the queue {name}")
-            for at in range(0, len(known), TYPES_PER_LIST):
-                for job in _jobs_in(source, name, tuple(known[at : at + TYPES_PER_LIST])):
-                    if not job.dead_letter_source:
-                        report.add(job, stranded)
+        known = tuple([name for name in worker._entries if name is not None and (not types or name in types)])
+        jobs = chain(*(_jobs_in(source, name, types) for name in chosen), _dead_letters(source, others, known, report))
+        worker._replay(_with_progress(jobs, sum([counts[name] for name in chosen])), _Relatives(source), report)
     _print(report, as_json=as_json)
     if others:
-        output.words(f"not checked, because the worker does not take them: the queues {output.first(others, 10)}")
+        output.words(
+            f"the worker does not take the queues {output.first(others, 10)}, so only its types were checked there"
+        )
     is_risky = report.counts["changed_steps"] and not accept_changed_steps
     if is_risky:
         output.words(
@@ -129,6 +129,20 @@ def _jobs_in(source: _Source, queue: str, types: tuple[str, ...]) -> Iterator[Jo
     """The unfinished jobs of a queue. With `types`, other programs may run the clean-ups of all other types."""
     for page in _pages(source.jobs(queue, types)):
         yield from (job if not types or job.on_failure in types else replace(job, on_failure=None) for job in page.jobs)
+
+
+def _dead_letters(source: _Source, queues: list[str], types: tuple[str, ...], report: Report) -> Iterator[Job]:
+    """The dead letters of these types in queues that the worker does not take. Other such jobs go into the report."""
+    from cqueue.worker.findings import Finding  # noqa: PLC0415 - as above
+
+    for queue, at in product(queues, range(0, len(types), TYPES_PER_LIST)):
+        for job in _jobs_in(source, queue, types[at : at + TYPES_PER_LIST]):
+            if job.dead_letter_source:
+                yield job
+            else:
+                report.add(
+                    job, Finding("harmed", f"would never run, because the worker does not take the queue {queue}")
+                )
 
 
 def _with_progress(jobs: Iterable[Job], total: int) -> Iterator[Job]:
@@ -170,7 +184,7 @@ def _pages(read: Pager) -> Iterator[Page]:
 
 class _Source(Protocol):
     def counts(self) -> dict[str, int]:
-        """The number of unfinished jobs in each queue that has any."""
+        """The number of jobs to check in each queue that has any."""
 
     def jobs(self, queue: str, types: tuple[str, ...]) -> Pager: ...
     def children(self, job: Job, name: str) -> Pager: ...
@@ -193,16 +207,18 @@ class _Relatives:
 
 
 class _Nodes:
-    def __init__(self, client: Client) -> None:
-        self._client = client
+    def __init__(self, client: Client, statuses: tuple[Status, ...]) -> None:
+        self._client, self._statuses = client, statuses
 
     def counts(self) -> dict[str, int]:
-        counts = {queue.name: sum([queue.jobs[each] for each in UNFINISHED]) for queue in self._client.iter_queues()}
+        counts = {
+            queue.name: sum([queue.jobs[each] for each in self._statuses]) for queue in self._client.iter_queues()
+        }
         return {name: count for name, count in counts.items() if count}
 
     def jobs(self, queue: str, types: tuple[str, ...]) -> Pager:
         list_jobs = self._client.list_jobs
-        return lambda cursor: list_jobs(queue=queue, status=UNFINISHED, type=types, limit=PAGE_JOBS, cursor=cursor)
+        return lambda cursor: list_jobs(queue=queue, status=self._statuses, type=types, limit=PAGE_JOBS, cursor=cursor)
 
     def children(self, job: Job, name: str) -> Pager:
         return lambda cursor: self._client.children(job, name, limit=PAGE_JOBS, cursor=cursor)

@@ -86,7 +86,8 @@ def _stored_steps_of(job: Job) -> StoredSteps:
 def _has_work(job: Job) -> bool:
     """Whether a job has stored work. A plain result shows that without a look at all other steps."""
     has_result = any(step.attempt and "#" not in step.name for step in job.steps)
-    return has_result or bool(_stored_steps_of(job).unreached(of_any_handler=True))
+    may_have_result_by_hand = bool(job.errors and job.steps)
+    return has_result or may_have_result_by_hand or bool(_stored_steps_of(job).unreached(of_any_handler=True))
 
 
 class Check:
@@ -135,7 +136,9 @@ class Check:
         elif is_undone(job):
             self._report.add(job, findings.unchecked("the work of these dead letters was undone or given up"))
         elif entry.batching is None and _has_work(job):
-            unleased = structs.replace(job, expires_at=None, lease_token=None)
+            # The handler of its own type will get a dead letter back, and must then fit all of its steps.
+            source = None if job.type in self._plan.entries else job.dead_letter_source
+            unleased = structs.replace(job, expires_at=None, lease_token=None, dead_letter_source=source)
             self._executors.put([self._held.add(unleased, self._link, asyncio.get_running_loop().time())])
         else:
             try:
@@ -155,7 +158,7 @@ class Check:
         except BaseException as raised:  # noqa: BLE001 - a finding
             error = raised
         entry = self._plan.entries.get(job.type) or self._plan.entries[None]
-        self._verdicts[job.id] = findings.of_replay(steps, error, entry.final)
+        self._verdicts[job.id] = findings.of_replay(job, steps, error, entry.final)
         raise Suspended("", 0, [])
 
     def _take_outcomes(self) -> None:

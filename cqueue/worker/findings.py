@@ -57,10 +57,13 @@ def of_error(error: BaseException, final: tuple[type[Exception], ...] = ()) -> F
     return Finding("harmed", f"would die: {summary_of(error).removeprefix('cqueue.worker.outcomes.Dead: ')}")
 
 
-def of_replay(steps: Steps, error: BaseException | None, final: tuple[type[Exception], ...]) -> Finding | None:
+def of_replay(
+    job: Job, steps: Steps, error: BaseException | None, final: tuple[type[Exception], ...]
+) -> Finding | None:
     """The finding for a job whose handler has ended with `error`, or has returned; None if the job can go on."""
     if error is None or isinstance(error, Suspended):
-        return of_skipped(steps.stored, steps.flow.new_names, has_returned=error is None)
+        skipped = of_skipped(steps.stored, steps.flow.new_names, has_returned=error is None)
+        return skipped or _of_unread(job, steps)
     is_from_steps = steps.flow.left is error
     if isinstance(error, Parked) or is_from_steps:
         return of_error(error)
@@ -85,9 +88,19 @@ def of_skipped(stored: StoredSteps, new_names: list[str], *, has_returned: bool)
     how = f"does not reach before its new step {new[0]}" if new else "skips"
     if name in waits and name not in stored.results:  # No worker sees such a job before its wait has ended.
         wake = f"cqueue update --waiting-for {shlex.quote(re.sub(r'#[0-9]+$', '', name))} --delay-seconds 0"
-        how += f"; if that wait is gone, end it after the deployment with `{wake}`"
+        how += f"; if that wait is gone, use `patched`, or end it with `{wake}`"
+        how += " once no older code can run, which would take that for a timeout"
     is_harmless = has_returned and not waits and not new
     return Finding("harmless" if is_harmless else "changed_steps", f"{what}, which the code {how}")
+
+
+def _of_unread(job: Job, steps: Steps) -> Finding | None:
+    """The finding for a job that has failed, and whose answer may be the result of the failed step, entered by hand."""
+    new, unread = steps.flow.new_names, steps.stored.unused()
+    if not (job.errors and unread and new and new[0] in steps.flow.asked):
+        return None
+    text = f"got the answer {unread[0]}, which the code does not read before its new step {new[0]}"
+    return Finding("changed_steps", text)
 
 
 def _is_result(stored: StoredSteps, name: str) -> bool:

@@ -56,5 +56,6 @@ def parked_at(change: str, instead: str) -> Parked:
     """The exception for a handler that does something else, `instead`, before it has reached a required marker."""
     return Parked(
         f"newer code has passed the job through patched({change!r}), but this code {instead} without coming to that"
-        " marker. Deploy code that has the marker, or cancel the job"
+        " marker. Deploy code that has the marker. If it has, but corrected data leads the job another way, redrive"
+        f" the job from the step {marker_name(change)}, which removes the protection against older code"
     )

@@ -125,7 +125,7 @@ def is_branch() -> bool:
 def may_have_siblings() -> bool:
     """Whether the current task or thread was started by a handler, so that other branches may run beside it."""
     loop = asyncio._get_running_loop()  # unlike the public function, this raises no slow exception outside of a loop
-    task = loop and asyncio.current_task(loop)
+    task = asyncio.current_task(loop) if loop else None
     return is_branch() if task is None else task.get_name() != HANDLER_THREADS
 
 

@@ -131,6 +131,25 @@ def test_a_renamed_cleanup_and_a_moved_task_fail_the_check(q: LocalQueue, monkey
         assert [each["job_id"] for each in at(q, "check", "checked_shop:app", "--json", *words).values] == harmed
 
 
+@pytest.mark.parametrize("failure", ["dead letter", "dead", "done by hand"])
+def test_a_failed_job_that_would_be_charged_again_fails_the_check(
+    q: LocalQueue, monkeypatch: pytest.MonkeyPatch, failure: str
+) -> None:
+    monkeypatch.setitem(sys.modules, "checked_shop", module := ModuleType("checked_shop"))
+    monkeypatch.setattr(sys, "path", [*sys.path])
+    if failure == "dead letter":
+        q.configure_queue("default", dead_letter_queue="failed")
+    q.enqueue({"cents": 1}, type="order")
+    q.run_due(app_of(lambda cents: [failure == "done by hand" or step("charge"), give_up()]))
+    if failure == "done by hand":
+        q.answer(1, "charge", "R-1")
+        q.redrive(1)
+    flags = ["--include-dead"] * (failure == "dead")
+    for name, exit_code in (("charge", 0), ("pay", 1)):
+        vars(module)["app"] = app_of(lambda cents: [step(name), step("ship")])  # noqa: B023 - it is called in the loop
+        assert at(q, "check", "checked_shop:app", *flags).exit_code == exit_code
+
+
 def test_the_lifespan_and_the_middleware_run_and_calls_outside_of_steps_are_dropped(checked) -> None:
     events = []
     app = app_of(lambda cents: [app.tasks["part"].enqueue(7), step("charge"), gather(), context().wait_for("paid")])

@@ -169,3 +169,15 @@ def test_a_worker_stores_what_a_safe_repair_needs(q: LocalQueue, deploy: Deploy)
     """)
     assert q.redrive_where(queue="default", skip_handled=True).refused == {"handled": 1}
     assert [step.name for step in q.redrive(1, from_step="address").steps] == ["charge"]
+
+
+@pytest.mark.parametrize("is_by_hand", [False, True])
+def test_the_check_of_dead_jobs_finds_a_second_charge(q: LocalQueue, deploy: Deploy, *, is_by_hand: bool) -> None:
+    """Also if the first charge was entered by hand."""
+    q.enqueue(type="order")
+    deploy(CHARGE * (not is_by_hand) + "throw new Dead();")
+    if is_by_hand:
+        q.answer(1, "charge", 1)
+    end = CHECK.replace("ACCEPT", "{ includeDead: true }")
+    reports = [deploy(CHARGE.replace("charge", name) + SHIP, end=end) for name in ("charge", "pay")]
+    assert [json.loads(report)["passed"] for report in reports] == [True, False]

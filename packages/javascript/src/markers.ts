@@ -31,6 +31,7 @@ export function missedMarkers(stored: StoredSteps): { change: string; isInBranch
 export function parkedAt(change: string, instead: string): Parked {
   return new Parked(
     `newer code has passed the job through patched('${change}'), but this code ${instead} without coming to that` +
-      " marker. Deploy code that has the marker, or cancel the job",
+      " marker. Deploy code that has the marker. If it has, but corrected data leads the job another way, redrive" +
+      ` the job from the step ${markerName(change)}, which removes the protection against older code`,
   );
 }

@@ -33,18 +33,22 @@ export interface CheckOptions {
   types?: readonly string[] | undefined;
   /** Pass although jobs would go on before they have reached all their stored steps. */
   acceptChangedSteps?: boolean | undefined;
+  /** Also check the DEAD jobs, as you should before you redrive them. */
+  includeDead?: boolean | undefined;
 }
 
 /** passed: whether the code may be deployed. jobs: how many were looked at. findings: the worst first. */
 export type CheckReport = { passed: boolean; jobs: number; findings: Finding[] };
 
 /** Check the unfinished jobs in the queues of a worker. */
-export async function checkJobs(plan: Plan, { types, acceptChangedSteps }: CheckOptions): Promise<CheckReport> {
+export async function checkJobs(plan: Plan, options: CheckOptions): Promise<CheckReport> {
+  const { types, acceptChangedSteps, includeDead } = options;
+  const status = [...UNFINISHED, ...(includeDead ? (["DEAD"] as const) : [])];
   const groups = new Map<string, Omit<Finding, "message">>();
   const { queues = [] } = plan.which;
   let count = 0;
   for (const queue of new Set(Array.isArray(queues) ? queues : Object.keys(queues))) {
-    const which = { queue, status: [...UNFINISHED], limit: PAGE_JOBS, ...(types?.length && { type: [...types] }) };
+    const which = { queue, status, limit: PAGE_JOBS, ...(types?.length && { type: [...types] }) };
     const jobs = plan.client.iterJobs(which);
     const work = async () => {
       for await (const job of jobs) {
@@ -83,7 +87,10 @@ async function verdictOn(plan: Plan, job: Job, types: CheckOptions["types"]): Pr
     return { kind: "harmed", text };
   }
   if (isUndone(job)) return unchecked("the work of these dead letters was undone or given up");
-  if (new StoredSteps(job).unreached({ ofAnyHandler: true }).length === 0) return undefined;
+  const mayHaveResultByHand = Boolean(job.errors?.length && job.steps?.length);
+  if (!mayHaveResultByHand && new StoredSteps(job).unreached({ ofAnyHandler: true }).length === 0) return undefined;
+  // The handler of its own type will get a dead letter back, and must then fit all of its steps.
+  if (plan.handlers.has(job.type)) delete job.dead_letter_source;
   if (job.parent_id) job.payload = job.exact.payload;
 
   let decide: (verdict: Verdict | undefined) => void;
@@ -102,7 +109,7 @@ async function verdictOn(plan: Plan, job: Job, types: CheckOptions["types"]): Pr
       if (wanted.stored < wanted.jobs.length) return undefined;
       return read(gather(plan.client, job, { ...wanted, mustRead: true }, (_, request) => request({}, undefined)));
     },
-    release: () => decide(ofSkipped(steps, { hasReturned: false })),
+    release: () => decide(ofSkipped(steps, { hasReturned: false }) ?? (mayHaveResultByHand ? ofUnread(steps) : undefined)),
   };
   const context = new Context(job, host);
   const steps = context.onlyReplay();
@@ -160,8 +167,17 @@ function ofSkipped({ stored, newNames }: Steps, { hasReturned }: { hasReturned: 
   // No worker sees a job before its wait has ended.
   if (waits.includes(name) && !stored.results.has(name)) {
     const wake = `cqueue update --waiting-for ${JSON.stringify(name.replace(/#\d+$/, ""))} --delay-seconds 0`;
-    how += `; if that wait is gone, end it after the deployment with \`${wake}\``;
+    how += `; if that wait is gone, use \`patched\`, or end it with \`${wake}\``;
+    how += " once no older code can run, which would take that for a timeout";
   }
   const isHarmless = hasReturned && waits.length === 0 && !begun;
   return { kind: isHarmless ? "harmless" : "changed_steps", text: `${what}, which the code ${how}` };
+}
+
+/** The verdict on a job that has failed, and whose answer may be the result of the failed step, entered by hand. */
+function ofUnread(steps: Steps): Verdict | undefined {
+  const [[unread], [begun]] = [steps.stored.unused(), steps.newNames];
+  if (!unread || !begun || !steps.isStep(begun)) return undefined;
+  const text = `got the answer ${unread}, which the code does not read before its new step ${begun}`;
+  return { kind: "changed_steps", text };
 }

@@ -178,6 +178,11 @@ export class Steps {
     }
   }
 
+  /** Whether the handler has called a step or gather of this name, as opposed to a wait. */
+  isStep(name: string): boolean {
+    return this.#asked.has(name);
+  }
+
   /** Record that the handler calls a step or gather. Its name must be unique, and must not have stood for another kind. */
   #askFor(name: string, kind: "step" | "gather"): void {
     if (this.#asked.has(name) || this.#waited.has(name)) {

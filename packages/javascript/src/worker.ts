@@ -134,7 +134,8 @@ export class Worker<Jobs extends JobTypes<Jobs> = Undeclared> {
    * role `viewer`. No step runs and no job changes, but code outside of steps does run, and so does the middleware.
    */
   async check(options: CheckOptions = {}): Promise<CheckReport> {
-    return checkJobs(this.#plan, checked("options of check", options, { types: ARRAY, acceptChangedSteps: BOOLEAN }));
+    const rules = { types: ARRAY, acceptChangedSteps: BOOLEAN, includeDead: BOOLEAN };
+    return checkJobs(this.#plan, checked("options of check", options, rules));
   }
 
   /**
