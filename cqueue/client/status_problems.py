@@ -47,8 +47,9 @@ KINDS: Final = {
         "Repair the network, firewall or DNS between the two members. Restart no other member until then."),
     "member_down": Kind("critical", "member", "Member down",
         "The member does not respond, which reduces the cluster's fault tolerance by one node.",
-        "Restart the member, or replace it if its machine is lost. If the member is running, search the members' logs "
-        "for link_refused, which shows a wrong cluster secret or certificate.", "cluster status"),
+        "Restart the member, or replace it if its machine is lost. If the member is running, check the network, "
+        "and search the members' logs for link_refused, which shows a wrong cluster secret or certificate.",
+        "cluster status"),
     "limit_full": Kind("critical", "limit", "Full",
         "Requests are refused because this limit is reached: {detail}.",
         "{remedy}"),

@@ -527,8 +527,8 @@ class OperationGenerator:
         report = ops.Report(job_id, token, percent, None, log, steps, errors or rng.choice(((), None)), used=used)
         if self._with_children and percent % 2:
             report = replace(report, answers_read=tuple([(name, STEPS[percent % len(STEPS)]) for name in STEPS[1:]]))
-        if self._with_children and percent % 19 == 0:
-            report = replace(report, steps=(*steps, ("failure#handled", b"null")))
+        if self._with_children and percent % 9 == 0:
+            report = replace(report, steps=(*steps, ("t#handled", b"null")))
         if self._with_children and percent % 5 == 0:
             backoff = Backoff("fixed", 300, 300) if percent % 3 else None
             defaults = Options(max_attempts=percent % 3, backoff=backoff, on_failure="B" * (percent % 4 > 0))

@@ -14,7 +14,7 @@ from cqueue.worker import outcomes
 from cqueue.worker.children import ChildrenFailed
 from cqueue.worker.outcomes import Parked, Suspended, summary_of
 from cqueue.worker.steps import Steps
-from cqueue.worker.stored_steps import StoredSteps
+from cqueue.worker.stored_steps import StoredSteps, handled_name
 
 Kind = Literal["harmed", "changed_steps", "harmless", "unchecked"]
 """The kinds of findings, the worst first.
@@ -79,7 +79,8 @@ def of_replay(
 
 def of_skipped(stored: StoredSteps, new_names: list[str], *, has_returned: bool) -> Finding | None:
     """The finding for the stored work that a handler has not reached. `new_names` are the steps at which it stopped."""
-    if not (skipped := stored.unreached()):
+    # If a failed step runs again, the work that the handler did after its error is not on the way.
+    if not (skipped := stored.unreached()) or any(handled_name(name) in stored.results for name in new_names):
         return None
     waits = [name for name in skipped if name not in stored.errors and not _is_result(stored, name)]
     name = (waits or skipped)[0] if has_returned else skipped[0]
@@ -96,8 +97,9 @@ def of_skipped(stored: StoredSteps, new_names: list[str], *, has_returned: bool)
 
 def _of_unread(job: Job, steps: Steps) -> Finding | None:
     """The finding for a job that has failed, and whose answer may be the result of the failed step, entered by hand."""
-    new, unread = steps.flow.new_names, steps.stored.unused()
-    if not (job.errors and unread and new and new[0] in steps.flow.asked):
+    stored, new = steps.stored, steps.flow.new_names
+    unread = [name for name in stored.unused() if name not in stored.unreached()]
+    if not (job.errors and unread and steps.flow.is_at_new_step):
         return None
     text = f"got the answer {unread[0]}, which the code does not read before its new step {new[0]}"
     return Finding("changed_steps", text)

@@ -50,6 +50,8 @@ class Flow:
         """Whether the handler is only replayed, by `cqueue check`. Its first new step then ends it, as a wait does."""
         self.new_names: list[str] = []
         """The steps and waits that the handler has come to, and for which the job has no outcome."""
+        self.is_at_new_step = False
+        """In a check, whether the handler has come to a new step, and not only to new waits."""
         self.has_branches = False
         """Whether the handler has called a step or wait in a task or thread of its own, or two at the same time."""
         self._under_way: list[None] = []

@@ -32,7 +32,7 @@ from cqueue.worker.outcomes import RETRY_S_MAX, Cancelled, Dead, Parked, Retry, 
 from cqueue.worker.step_callers import POLL_S, BlockingCaller, Branches, Caller, Returned
 from cqueue.worker.step_errors import ErrorRecord, causes_of, rebuild, record_of
 from cqueue.worker.step_flow import ASKED_S, Flow, Host, inside, running_step
-from cqueue.worker.stored_steps import HANDLED, NewStep, StoredSteps, errors_name, listed
+from cqueue.worker.stored_steps import NewStep, StoredSteps, errors_name, handled_name, listed
 from cqueue.worker.waits import Waits
 
 CANCELLED_WITHIN_S: Final = 1.0
@@ -320,7 +320,9 @@ class Steps:
         try:
             converted: T = decoder_of(kind, with_classes=not is_answer)(encode(value))
         except (msgspec.ValidationError, TypeError) as error:
-            other_way = "replace the answer" if is_answer else "redrive the job from this step"
+            other_way = (
+                "replace the answer" if is_answer else "redrive the job from this step, which repeats later steps"
+            )
             why = _unfit(name, error, f"Deploy code whose type accepts the stored value, or {other_way}")
             raise (self.flow.dead if self._job_id is None else self.flow.park)(why) from error
         if request_id and is_api_model(type(converted)):
@@ -390,8 +392,8 @@ class Steps:
                     f"run again: {listed(sorted(replayed))}"
                 )
                 names, ending = replayed, Suspended(min(replayed), 0, [])
-            is_handled = isinstance(ending, Dead) and any(map(self.stored.has_continued_after, names))
-            news = [*[NewStep(HANDLED, b"null")] * is_handled, *(NewStep(name, error=b"null") for name in names)]
+            news = [NewStep(handled_name(name), b"null") for name in names if self.stored.has_continued_after(name)]
+            news += [NewStep(name, error=b"null") for name in names]
             sent = [*self.stored.send_answers_read(), *map(self.stored.store, news)]
         await self.flow.until(lambda: all(each.done() for each in sent), sleep)
         if ending is None and (unused := self.stored.unused()):
@@ -454,6 +456,6 @@ class Steps:
                 raise Parked(
                     f"the step {name} failed in an earlier run with {record.kind} ({record.message}), and the handler"
                     f" caught the error. That error cannot be rebuilt for the replay: {flaw}. Fix the code, or redrive"
-                    " the job from this step to run the step again"
+                    " the job from this step, which repeats later steps"
                 ) from error
         return {raised.name for raised in passed} & self.stored.errors.keys()

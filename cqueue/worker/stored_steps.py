@@ -21,8 +21,6 @@ NAME_CHARS_MAX: Final = 128
 """The longest name of a step. Source: docs/reference/api/jobs.md#report-on-a-job."""
 NAMED_MAX: Final = 10
 """How many names of steps an error or a log line lists at most."""
-HANDLED: Final = "failure#handled"
-"""The step which records that a job has died of an error after which it had run other steps, such as a refund."""
 
 
 class NewStep(NamedTuple):
@@ -205,6 +203,11 @@ def errors_name(name: str) -> str:
     return part_name(name, "errors")
 
 
+def handled_name(name: str) -> str:
+    """The step which records that the error of a step has ended an attempt after other steps, such as a refund."""
+    return part_name(name, "handled")
+
+
 def numbered(name: str, number: int) -> str:
     """The name under which the n-th wait for `name` stores its outcome. Source: docs/reference/api/jobs.md#steps."""
     return name if number == 1 else f"{name}#{number}"
@@ -216,10 +219,10 @@ def part_name(name: str, part: str) -> str:
 
 
 def _may_be_skipped(step: Step) -> bool:
-    """Whether a stored step is no work that the code has to come to: `HANDLED`, or a deprecated marker."""
+    """Whether a stored step is no work that the code has to come to: `NAME#handled`, or a deprecated marker."""
     if step.name.endswith("#patched"):
         return isinstance(step.value, dict) and step.value.get("required") is False
-    return step.name == HANDLED
+    return step.name.endswith("#handled")
 
 
 def _is_stored(sent: Future[bool]) -> bool:

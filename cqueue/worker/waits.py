@@ -168,6 +168,7 @@ class Waits:
     async def stop_if_check(self, name: str, caller: Caller) -> None:
         """In `cqueue check`, end the handler before it runs the new step `name`."""
         if self._flow.is_check:
+            self._flow.is_at_new_step = True
             await self._suspend({"names": [name], "seconds": 0.0}, 0.0, caller)
 
     async def _suspend(self, wait: Wait, quiet_s: float, caller: Caller) -> None:

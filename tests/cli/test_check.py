@@ -41,15 +41,20 @@ def app_of(order) -> App:
 
 
 @pytest.fixture
-def checked(q: LocalQueue, monkeypatch: pytest.MonkeyPatch) -> Iterator:
+def module(monkeypatch: pytest.MonkeyPatch) -> ModuleType:
+    """The module `checked_shop`, which is empty."""
+    monkeypatch.setitem(sys.modules, "checked_shop", ModuleType("checked_shop"))
+    monkeypatch.setattr(sys, "path", [*sys.path])
+    return sys.modules["checked_shop"]
+
+
+@pytest.fixture
+def checked(q: LocalQueue, module: ModuleType) -> Iterator:
     """Two orders of `released` wait, and a third has not begun. Yields a function that checks other code."""
     for _ in range(2):  # one after the other, so that their children always get the same ids
         q.enqueue({"cents": 1}, type="order")
         q.run_due(app_of(released))
     q.enqueue({"cents": 1}, type="order")
-    module = ModuleType("checked_shop")
-    monkeypatch.setitem(sys.modules, module.__name__, module)
-    monkeypatch.setattr(sys, "path", [*sys.path])
 
     def check_code(order, *words: object) -> Said:
         vars(module)["app"] = order if isinstance(order, App) else app_of(order)
@@ -119,10 +124,8 @@ def test_an_unknown_type_fails_the_check_unless_it_is_left_out(checked) -> None:
     assert checked(app, "--type", "other").exit_code == 0
 
 
-def test_a_renamed_cleanup_and_a_moved_task_fail_the_check(q: LocalQueue, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_renamed_cleanup_and_a_moved_task_fail_the_check(q: LocalQueue, module: ModuleType) -> None:
     """Unless the types or the queues of this code are named, because other programs may run the rest."""
-    monkeypatch.setitem(sys.modules, "checked_shop", module := ModuleType("checked_shop"))
-    monkeypatch.setattr(sys, "path", [*sys.path])
     vars(module)["app"] = app_of(released)
     q.enqueue({"cents": 1}, type="order", on_failure="refund")
     q.enqueue({"cents": 1}, type="order", queue="old")
@@ -131,13 +134,11 @@ def test_a_renamed_cleanup_and_a_moved_task_fail_the_check(q: LocalQueue, monkey
         assert [each["job_id"] for each in at(q, "check", "checked_shop:app", "--json", *words).values] == harmed
 
 
-@pytest.mark.parametrize("failure", ["dead letter", "dead", "done by hand"])
+@pytest.mark.parametrize("failure", ["moved", "dead", "done by hand"])
 def test_a_failed_job_that_would_be_charged_again_fails_the_check(
-    q: LocalQueue, monkeypatch: pytest.MonkeyPatch, failure: str
+    q: LocalQueue, module: ModuleType, failure: str
 ) -> None:
-    monkeypatch.setitem(sys.modules, "checked_shop", module := ModuleType("checked_shop"))
-    monkeypatch.setattr(sys, "path", [*sys.path])
-    if failure == "dead letter":
+    if failure == "moved":
         q.configure_queue("default", dead_letter_queue="failed")
     q.enqueue({"cents": 1}, type="order")
     q.run_due(app_of(lambda cents: [failure == "done by hand" or step("charge"), give_up()]))
@@ -148,6 +149,23 @@ def test_a_failed_job_that_would_be_charged_again_fails_the_check(
     for name, exit_code in (("charge", 0), ("pay", 1)):
         vars(module)["app"] = app_of(lambda cents: [step(name), step("ship")])  # noqa: B023 - it is called in the loop
         assert at(q, "check", "checked_shop:app", *flags).exit_code == exit_code
+
+
+def test_unchanged_code_passes_for_a_job_that_has_handled_a_failure(q: LocalQueue, module: ModuleType) -> None:
+    """Its failed step comes before the stored step `alert`, and runs again."""
+
+    def order(cents: int) -> None:
+        try:
+            context().step("ship", lambda: 1 / 0)
+        except ZeroDivisionError:
+            step("alert")
+            raise
+
+    vars(module)["app"] = app_of(order)
+    q.enqueue({"cents": 1}, type="order", max_attempts=1)
+    q.run_due(app_of(order))
+    assert q.redrive_where(queue="default", skip_handled=True).refused == {"handled": 1}
+    assert at(q, "check", "checked_shop:app", "--include-dead").exit_code == 0
 
 
 def test_the_lifespan_and_the_middleware_run_and_calls_outside_of_steps_are_dropped(checked) -> None:

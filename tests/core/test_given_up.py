@@ -7,7 +7,6 @@ from typing import Any, Final
 
 import pytest
 
-from cqueue.core.lifecycle.given_up import HANDLED_STEP, is_handled
 from cqueue.core.types import operations as ops
 from cqueue.core.types.feature_level import V0_8, V0_9, level_of, without_ignorable
 from tests.core.driver import Driver, given_a_job
@@ -116,10 +115,21 @@ def test_a_redrive_whose_payload_does_not_fit_changes_nothing(shop: Compared) ->
     assert shop.status(job_id) == "DEAD"
 
 
-def test_a_job_that_has_recorded_a_handled_failure_is_skipped() -> None:
+@pytest.mark.parametrize("has_succeeded_since", [False, True])
+def test_a_handled_failure_keeps_the_job_and_its_parent_from_a_redrive(*, has_succeeded_since: bool) -> None:
+    """A redrive of the parent would run the child again."""
     queue = Driver()
-    queue.enqueue("order", max_attempts=1)
-    queue.dequeue()
-    queue.progress(1, **{HANDLED_STEP: b"null"})
-    queue.fail(1)
-    assert is_handled(queue.machine.state, queue.machine.state.jobs.get(1))
+    queue.enqueue("batch")
+    gather(queue, "batch", "order")
+    take(queue, "order")
+    queue.progress(2, **{"ship#handled": b"null", "ship" if has_succeeded_since else "refund": b"1"})
+    queue.fail(2, retryable=False)
+    kill(queue, "batch")
+    found = words(queue, ops.Redrive([2, 1], skip_handled=True))
+    assert found == ["QUEUED" if has_succeeded_since else "handled"] * 2
+
+
+def test_a_parent_is_redriven_if_its_failed_children_have_handled_nothing() -> None:
+    queue = Driver()
+    order_with_dead_child(queue)
+    assert words(queue, ops.Redrive([1], skip_handled=True)) == ["SCHEDULED"]

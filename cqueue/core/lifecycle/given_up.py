@@ -2,7 +2,7 @@
 
     given up    an ancestor is cancelled, has expired or has a clean-up, or has replaced or lost its link to the child
     handled     an ancestor has seen the failure and has continued, as with a refund, or has concluded; or the job or
-                an ancestor has continued after a failure, and has then died of that failure
+                an ancestor has continued after a failure, and has then ended with that failure
 
 Only a person can tell whether a handled child is still wanted, so a request chooses whether to skip such children.
 """
@@ -15,15 +15,15 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cqueue.core.lifecycle.steps import steps_of
+from cqueue.core.lifecycle.steps import outcomes_of, steps_of
 from cqueue.core.state.children import open_groups
 from cqueue.core.state.state import State
 from cqueue.core.types.jobs import CANCELLED, CONCLUDED, EXPIRED, Job
 from cqueue.core.types.operations import Redrive, Update
 from cqueue.core.types.results import Refusal
 
-HANDLED_STEP: Final = "failure#handled"
-"""The step that a worker stores if a job dies of an error after which it has run other steps, such as a refund."""
+_HANDLED: Final = "#handled"
+"""A worker stores `NAME#handled` if the error of `NAME` ends an attempt after other steps, such as a refund."""
 
 
 def given_up_by(state: State, job: Job, revived: Container[int] = ()) -> int:
@@ -45,14 +45,31 @@ def with_given_up_by(state: State, job: Job) -> Job:
 
 
 def is_handled(state: State, job: Job) -> bool:
-    """Whether a job or one of its ancestors has `HANDLED_STEP`, or is a child whose parent no longer waits for it."""
+    """Whether a job or one of its ancestors has handled a failure, or is a child that is no longer awaited."""
     line = state.family_line(job)
     for child, parent in zip_longest(line, line[1:]):
-        if HANDLED_STEP in steps_of(child):
+        if _has_handled_failure(child):
             return True
         awaited = open_groups(parent).values() if parent is not None and parent.status != CONCLUDED else ()
         if child.origin is not None and child.origin.group not in [ranges[0][0] for ranges in awaited]:
             return True
+    return False
+
+
+def _has_handled_failure(job: Job) -> bool:
+    """Whether a job has run other steps after the failure of a step, which still has no result."""
+    steps = steps_of(job)
+    return any(name.endswith(_HANDLED) and not outcomes_of(steps, name.removesuffix(_HANDLED)) for name in steps)
+
+
+def _restarts_handled_job(state: State, job: Job) -> bool:
+    """Whether a job has handled a failure among the failed descendants that would run again with `job`."""
+    parents = [job]
+    while parents:
+        failed = state.jobs.some(state.children.failed(open_groups(parents.pop()).values()))
+        if any(map(_has_handled_failure, failed)):
+            return True
+        parents += failed
     return False
 
 
@@ -62,6 +79,6 @@ def check_wanted(state: State, job: Job, operation: Redrive | Update, revived: C
         return None
     if operation.by_filter and state.rules.families_give_up_work and (ancestor_id := given_up_by(state, job, revived)):
         return Refusal("given_up", f"job {ancestor_id} has given up its descendant, job {job.id}")
-    if operation.skip_handled and is_handled(state, job):
-        return Refusal("handled", f"job {job.id} or one of its ancestors has continued after the failure")
+    if operation.skip_handled and (is_handled(state, job) or _restarts_handled_job(state, job)):
+        return Refusal("handled", f"job {job.id} or a job of its family has continued after the failure")
     return None

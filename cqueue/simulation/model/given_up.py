@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from cqueue.core.types.feature_level import V0_9
 from cqueue.core.types.operations import Redrive, Update
 from cqueue.simulation.model import children
-from cqueue.simulation.model.jobs import Record, cleanup_of, show_job
+from cqueue.simulation.model.jobs import REDRIVABLE, Record, cleanup_of, show_job
 
 if TYPE_CHECKING:
     from cqueue.simulation.model.state import State
@@ -29,9 +29,22 @@ def show(state: State, job: Record) -> Record:
     return show_job(job) | {"origin": job["origin"] and replace(job["origin"], given_up_by=ancestor_of(state, job))}
 
 
+def has_handled_failure(job: Record) -> bool:
+    """Whether a job has the step `NAME#handled`, and no result for `NAME`."""
+    results = [f"{name}#handled" for name, step in job["steps"] if not step.is_error]
+    return any(name.endswith("#handled") and name not in results for name, _ in job["steps"])
+
+
+def has_handled_below(state: State, job: Record) -> bool:
+    """Whether a failed child that the job still awaits has handled a failure, or has such a child itself."""
+    found = [state.find(child_id) for name in children.unused(job) for child_id in children.groups_of(job)[name]]
+    failed = [child for child in found if child and (child["dead_letter_source"] or child["status"] in REDRIVABLE)]
+    return any(has_handled_failure(child) or has_handled_below(state, child) for child in failed)
+
+
 def is_handled(state: State, job: Record) -> bool:
     """Whether a job, or one of its ancestors, has handled a failure, or is a child that its parent no longer awaits."""
-    if "failure#handled" in dict(job["steps"]):
+    if has_handled_failure(job):
         return True
     if not job["origin"]:
         return False
@@ -46,4 +59,5 @@ def why_skipped(state: State, job: Record, operation: Redrive | Update | None) -
     """The error code if an operation that would run a job again has to skip the job."""
     if operation and operation.by_filter and state.rules >= V0_9 and ancestor_of(state, job):
         return "given_up"
-    return "handled" if operation and operation.skip_handled and is_handled(state, job) else None
+    is_skipped = operation and operation.skip_handled and (is_handled(state, job) or has_handled_below(state, job))
+    return "handled" if is_skipped else None

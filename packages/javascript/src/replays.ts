@@ -12,7 +12,7 @@ import type { Job } from "./jobs.js";
 import { throughMiddleware } from "./middleware.js";
 import { type Outcome, outcomeOf } from "./outcomes.js";
 import { isUndone, type Steps } from "./steps.js";
-import { StoredSteps } from "./stored-steps.js";
+import { partName, StoredSteps } from "./stored-steps.js";
 
 /** The kinds of findings, the worst first. docs/reference/deployments.md#the-check describes them. */
 const KINDS = ["harmed", "changed_steps", "harmless", "unchecked"] as const;
@@ -158,7 +158,8 @@ function ofOutcome(steps: Steps, outcome: Outcome): Verdict | undefined {
 /** The verdict on the stored work that a handler has not reached. */
 function ofSkipped({ stored, newNames }: Steps, { hasReturned }: { hasReturned: boolean }): Verdict | undefined {
   const skipped = stored.unreached();
-  if (skipped.length === 0) return undefined;
+  // If a failed step runs again, the work that the handler did after its error is not on the way.
+  if (skipped.length === 0 || newNames.some((name) => stored.results.has(partName(name, "handled")))) return undefined;
   const waits = skipped.filter((name) => !stored.errors.has(name) && !stored.isResult(name));
   const name = (hasReturned && waits[0]) || skipped[0]!;
   const what = waits.includes(name) ? `began the wait ${name}` : `stored the step ${name}`;
@@ -176,7 +177,8 @@ function ofSkipped({ stored, newNames }: Steps, { hasReturned }: { hasReturned: 
 
 /** The verdict on a job that has failed, and whose answer may be the result of the failed step, entered by hand. */
 function ofUnread(steps: Steps): Verdict | undefined {
-  const [[unread], [begun]] = [steps.stored.unused(), steps.newNames];
+  const unread = steps.stored.unused().find((name) => !steps.stored.unreached().includes(name));
+  const [begun] = steps.newNames;
   if (!unread || !begun || !steps.isStep(begun)) return undefined;
   const text = `got the answer ${unread}, which the code does not read before its new step ${begun}`;
   return { kind: "changed_steps", text };

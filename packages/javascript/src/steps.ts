@@ -38,7 +38,7 @@ import {
   rebuild,
   recordOf,
 } from "./step-errors.js";
-import { HANDLED, listed, numbered, partName, STEPS_MAX, StoredSteps } from "./stored-steps.js";
+import { listed, numbered, partName, STEPS_MAX, StoredSteps } from "./stored-steps.js";
 
 /** What steps need of their worker. */
 export interface StepHost {
@@ -671,7 +671,7 @@ export class Steps {
       this.park(
         `the step ${name} failed in an earlier run with ${record.class} (${record.message}), and the handler caught` +
           " the error. That error cannot be rebuilt for the replay: the error's class is not among the `errors` of the" +
-          " worker. Add the class to that setting, or redrive the job from this step to run the step again",
+          " worker. Add the class to that setting, or redrive the job from this step, which repeats later steps",
       );
     }
     // If no step has run, a stored error may be the 429 behind a `Throttled` that names no cause.
@@ -687,10 +687,11 @@ export class Steps {
     }
     if (ending instanceof Throttled) ending.isReplayed = mayBeReplayed && names.size > 0;
     const hasContinued = (name: string) => !this.#unsent.has(name) && this.stored.errors.get(name)!.after !== this.#newest;
-    const isHandled = ending instanceof Dead && [...names].some(hasContinued);
+    // These steps tell operators that the handler has dealt with an error before, perhaps with a refund.
+    const handled = [...names].filter(hasContinued).map((name) => partName(name, "handled"));
     await Promise.allSettled([
       this.#storeAnswersRead(),
-      isHandled && this.#store(HANDLED, { steps: [{ name: HANDLED, value: null }], step_errors: [] }),
+      ...handled.map((name) => this.#store(name, { steps: [{ name, value: null }], step_errors: [] })),
       ...[...names].map((name) => this.#store(name, { step_errors: [{ name, error: null }] })),
     ]);
   }

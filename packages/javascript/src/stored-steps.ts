@@ -8,8 +8,6 @@ import type { Job } from "./jobs.js";
 import { type ErrorRecord, readRecord } from "./step-errors.js";
 
 export const STEPS_MAX = 1_000;
-/** The step that tells operators that a job has died of an error after which it had run other steps, such as a refund. */
-export const HANDLED = "failure#handled";
 const NAME_CHARS_MAX = 128;
 const NAMED_MAX = 10; // in a message
 
@@ -105,9 +103,9 @@ export class StoredSteps {
   }
 }
 
-/** Whether a stored step is no work that the code has to come to: `HANDLED`, or a deprecated marker. */
+/** Whether a stored step is no work that the code has to come to: `NAME#handled`, or a deprecated marker. */
 function mayBeSkipped({ name, value }: StepAnswer): boolean {
-  return name === HANDLED || (name.endsWith("#patched") && isObject(value) && value["required"] === false);
+  return name.endsWith("#handled") || (name.endsWith("#patched") && isObject(value) && value["required"] === false);
 }
 
 /** The name of an outcome of a wait. Source: docs/reference/api/jobs.md#steps. */
