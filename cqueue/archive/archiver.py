@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
-from itertools import chain
+from itertools import chain, pairwise
 from pathlib import Path
 from typing import BinaryIO, Final, Protocol
 
@@ -253,29 +253,43 @@ class Archiver:
         return head
 
     def _delete_old(self) -> None:
-        """Delete the files before the newest snapshot that is older than `keep_ms`, if its chain is intact."""
+        """Delete the files before the newest snapshot that is older than `keep_ms`, if its chain is intact.
+
+        The last state of a history that was replaced may be the only copy of lost jobs, so it is set aside instead.
+        """
         if self._keep_ms is None:
             return
-        folder, times_ms = Folder(self._folder.path), {}
+        folder, heads = Folder(self._folder.path), {}
         for number, path in folder.snapshots.items():
             with suppress(DamagedFile):
-                times_ms[number] = Reader(path).head().time_ms
+                heads[number] = Reader(path).head()
         oldest_ms = min(self._clock.wall_ms(), self._snapshot_ms) - self._keep_ms  # one wrong clock deletes nothing
-        first = max([number for number, time_ms in times_ms.items() if time_ms <= oldest_ms], default=0)
-        old = sorted(path for number, path in (*folder.snapshots.items(), *folder.logs.items()) if number < first)
+        first = max([number for number, head in heads.items() if head.time_ms <= oldest_ms], default=0)
+        old = {path: number for number, path in (*folder.logs.items(), *folder.snapshots.items()) if number < first}
         if not old:
             return
         try:
             kept = Chain(folder, first)
-            kept.verify(last=min([number for number in times_ms if number > first], default=None))
+            kept.verify(last=min([number for number in heads if number > first], default=None))
             damage = kept.damage
         except DamagedFile as error:
             damage = error.detail
         if damage:
             log.warning("archive_damaged", why=damage)
             return
-        for path in old:
+        for earlier, later in pairwise(heads):
+            if later <= first and heads[later].replaces(heads[earlier]):
+                aside = folder.path / f"before-{later:010}"
+                make_directory(aside, 0o700)
+                # The snapshot moves last, so that the next archiver completes an interrupted move.
+                for path in [path for path, number in old.items() if earlier <= number < later]:
+                    path.rename(aside / path.name)
+                    del old[path]
+                files.sync_directory(aside)
+                log.info("archive_set_aside", folder=str(aside), why=REPLACED)
+        for path in sorted(old):
             path.unlink()
+            log.info("archive_deleted", file=str(path))
 
 
 def _checked(parts: Iterator[bytes]) -> Iterator[bytes]:

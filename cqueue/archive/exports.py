@@ -25,7 +25,7 @@ _NO_DETAILS: Final = Details()
 class JobFilter(Struct, frozen=True):
     """Selects jobs. An empty field matches every job."""
 
-    ids: list[int] = []
+    ids: frozenset[int] = frozenset()
     queue: str = ""
     statuses: list[str] = []
     types: list[str] = []
@@ -134,7 +134,7 @@ def as_new_jobs(jobs: Iterable[Job]) -> Iterator[bytes]:
             cleanup_max_attempts=job.cleanup.max_attempts,
             cleanup_backoff=job.cleanup.backoff,
         )
-        fields = template_fields(NewJob(job.type, job.payload, job.queue, options))
+        fields = template_fields(NewJob(job.type, job.payload, details.dead_letter_source or job.queue, options))
         if run_at_ms := _run_at_ms(job):
             fields["run_at"] = time_text(run_at_ms)
         yield _line(msgspec.json.encode({name: value for name, value in fields.items() if value is not None}))

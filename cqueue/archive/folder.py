@@ -60,6 +60,10 @@ class Head(Struct, frozen=True):
     time_ms: int
     cause: str = ""
 
+    def replaces(self, earlier: Head) -> bool:
+        """Whether this snapshot has another history than the snapshot before it."""
+        return self.cause == REPLACED or self.position.origin != earlier.position.origin
+
 
 class Block(Struct, array_like=True):
     """Consecutive log entries, and how long a node took to apply them.

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import shlex
 from collections import defaultdict
-from collections.abc import Container, Iterable
+from collections.abc import Container, Sequence
 from contextlib import suppress
+from itertools import groupby
 from typing import Final
 
 from cqueue.archive.exports import JobFilter
@@ -18,11 +19,7 @@ from cqueue.core.types.jobs import CONCLUDED, FINISHED, Job
 from cqueue.replica.bugs import apply_all
 from cqueue.web.schemas.fields import time_text
 
-_IDS_SHOWN_MAX: Final = 20
-_DEPENDS: Final = (
-    "they depend on other jobs, which a file cannot express. Add those jobs first, then select these with --id or "
-    "--status BLOCKED, and enqueue them with --depends-on"
-)
+_CHILDREN: Final = "they are children, which only their parents can start again"
 
 
 class _Losses(Feed):
@@ -65,7 +62,10 @@ class _Losses(Feed):
 
 
 def lost_since(folder: Folder, until: Until, then: State, which: JobFilter, warn: Warn) -> tuple[list[Job], State]:
-    """The matching jobs of the state `then` that the rest of a folder shows as lost, and the folder's last state."""
+    """The jobs of the state `then` that the rest of a folder shows as lost, and the folder's last state.
+
+    These are the jobs that match, and the dependents that were cancelled because a matching job was purged.
+    """
     losses, last = _Losses(then), then
     problems: list[str] = []
     with replaying(folder):
@@ -80,13 +80,11 @@ def lost_since(folder: Folder, until: Until, then: State, which: JobFilter, warn
             last = machine.state
     for problem in problems:
         warn(problem)
-    lost, causes = losses.lost, losses.cancelled_by
-    others = [job for job in then.jobs if job.id not in lost and job.status not in FINISHED]
-    _name(filter(which.matches, others), "not written, because they still exist or have ended by themselves", warn)
-    _name(filter(which.matches, losses.newer), "purged, but not written, because they were added later", warn)
-    cancelled = [lost[each] for each in lost if each in causes and which.matches(causes[each])]
-    _name(cancelled, f"cancelled by the purge, as {_DEPENDS}", warn)
-    return [lost[each] for each in sorted(lost) if which.matches(lost[each])], last
+    if newer := [job.id for job in losses.newer if which.matches(job)]:
+        warn(f"{counted(newer)} were purged, but are not written, because they were added later")
+    causes = losses.cancelled_by
+    lost = [job for _, job in sorted(losses.lost.items())]
+    return [job for job in lost if which.matches(job) or which.matches(causes.get(job.id, job))], last
 
 
 def _first_snapshot(folder: Folder, until: Until) -> int:
@@ -97,40 +95,60 @@ def _first_snapshot(folder: Folder, until: Until) -> int:
     return 0
 
 
-def choose(jobs: list[Job], state: State, which: JobFilter, warn: Warn, *, with_steps: bool) -> list[Job]:
-    """The jobs that can be added again to `state` as new jobs. Other work that is not done is named."""
-    ids, is_asked_for = {job.id for job in jobs}, bool(which.ids or which.statuses)
+def choose(jobs: list[Job], state: State, which: JobFilter, warn: Warn) -> list[Job]:
+    """The jobs that can be added again to `state` as new jobs.
+
+    A job that would not simply continue is chosen only if `which` has its id. Each job that is left out is in one
+    warning, so the files that the warnings lead to do not overlap.
+    """
+    ids = {job.id for job in jobs}
     chosen: list[Job] = []
-    left_out: dict[str, list[Job]] = defaultdict(list)
-    held_keys: set[tuple[str, str]] = set()
+    left_out: dict[str, list[int]] = defaultdict(list)
+    held_keys: dict[tuple[str, str], str] = {}
     for job in jobs:
-        if job.status == CONCLUDED and not which.statuses:
+        if job.status == CONCLUDED and not which.statuses and job.id not in which.ids:
             continue
-        if job.status in FINISHED and not which.statuses:
-            why = f"they were {job.status}; select them with --status {job.status} to run them again"
-        elif job.origin and (job.origin.parent_id in ids or _needing_parent(state, job)):
-            why = "they are children, which only their parents can start again"
-        elif _depends(job) and not is_asked_for:
-            why = _DEPENDS
-        elif (job.has_steps or job.origin or job.cleanup.failed_id) and not with_steps:
-            why = "as new jobs, they would repeat their steps and lose their links; add --with-steps to write them"
-        elif (job.queue, job.order_key) in held_keys:
-            why = "an earlier job with their order key is not written"
+        key = job.queue, job.order_key
+        is_in_line = bool(job.order_key) and job.status not in FINISHED and not job.is_dead_letter
+        if job.origin and (job.origin.parent_id in ids or _needing_parent(state, job)):
+            why = _CHILDREN
+        elif job.id in which.ids:
+            why = ""
         else:
+            why = held_keys[key] if is_in_line and key in held_keys else _obstacle(job, which)
+        if not why:
             chosen.append(job)
             continue
-        left_out[why].append(job)
-        if job.order_key and job.status not in FINISHED:
-            held_keys.add((job.queue, job.order_key))
+        left_out[why].append(job.id)
+        if is_in_line:
+            held_keys.setdefault(key, "a child with their order key comes first" if why == _CHILDREN else why)
     for why, alike in left_out.items():
-        _name(alike, f"not written, because {why}", warn)
-    _name(filter(_depends, chosen), "written without depends_on, so enqueue them with --depends-on", warn)
+        options = " ".join(f"--id {each}" for each in alike)
+        advice = "" if why == _CHILDREN else f". To write exactly these jobs, replace the filters with: {options}"
+        warn(f"{counted(alike)} are not written, because {why}{advice}")
+    for job in chosen:
+        if job.parents:
+            warn(f"job {job.id} is written without its dependency on {_dependencies(job.parents.ids)}")
     name_parents(state, jobs, warn, also_lost=ids)
     return chosen
 
 
-def _depends(job: Job) -> bool:
-    return bool(job.parents and job.parents.waits_for)
+def _obstacle(job: Job, which: JobFilter) -> str:
+    """Why a new job would not simply continue the work of a job; empty if it would."""
+    if job.status in FINISHED and not which.statuses:
+        return f"they were {job.status}, and would run again from their start"
+    if job.is_dead_letter:
+        return "they were dead letters, and would run again from their start, in the queues in which they failed"
+    behind = "they, or earlier jobs with their order key,"
+    if job.parents:
+        return f"{behind} depend on {_dependencies(job.parents.ids)}"
+    if job.has_steps or job.origin or job.cleanup.failed_id:
+        return f"{behind} would repeat their steps and lose their links"
+    return ""
+
+
+def _dependencies(ids: Sequence[int]) -> str:
+    return f"{counted(ids)}. Enqueue with --depends-on, and use the new id of each job that you have added again"
 
 
 def _needing_parent(state: State, child: Job) -> tuple[int, str] | None:
@@ -155,7 +173,8 @@ def name_parents(state: State, lost: list[Job], warn: Warn, also_lost: Container
             )
 
 
-def _name(jobs: Iterable[Job], what: str, warn: Warn) -> None:
-    if ids := [str(job.id) for job in jobs]:
-        shown = ", ".join(ids[:_IDS_SHOWN_MAX]) + (", …" if len(ids) > _IDS_SHOWN_MAX else "")
-        warn(f"{len(ids):,} jobs ({shown}) were {what}")
+def counted(ids: Sequence[int]) -> str:
+    """Count jobs and list their ids in the given order, such as `4 jobs (1-3, 7)`."""
+    runs = [[each for _, each in run] for _, run in groupby(enumerate(ids), lambda pair: pair[1] - pair[0])]
+    listed = ", ".join(f"{run[0]}-{run[-1]}" if len(run) > 1 else str(run[0]) for run in runs)
+    return f"{len(ids):,} jobs ({listed})" if ids else "0 jobs"

@@ -173,7 +173,7 @@ def skip_known_numbers(folder: Folder, state: State) -> None:
 
 
 def check_history(folder: Folder, until: Until, warn: Warn, *, is_chosen: bool) -> None:
-    """Name each place before a moment at which the cluster began another history, and the jobs that it had until then.
+    """Name each place before a moment at which the cluster lost its data, and the jobs that it had until then.
 
     Raises:
         Unusable: the cluster has lost unfinished jobs there, and the operator has not chosen a moment (`is_chosen`).
@@ -183,7 +183,7 @@ def check_history(folder: Folder, until: Until, warn: Warn, *, is_chosen: bool) 
         with suppress(DamagedFile):
             heads[number] = Reader(folder.snapshots[number]).head()
     for later, earlier in pairwise(heads):
-        if heads[later].cause != REPLACED and heads[later].position.origin == heads[earlier].position.origin:
+        if not heads[later].replaces(heads[earlier]):
             continue
         text = f"{folder.path}: before {time_text(heads[later].time_ms)}, {REPLACED}"
         try:
@@ -195,11 +195,11 @@ def check_history(folder: Folder, until: Until, warn: Warn, *, is_chosen: bool) 
         except Unusable as error:
             warn(f"{text}. Its jobs until then cannot be counted: {error.detail}")
             continue
-        count = machine.state.live
-        text += f". Until then it had {count:,} unfinished jobs, which `--until {time_text(chain.last_ms)}` restores"
-        if count and has_lost_data and not is_chosen:
-            raise Unusable(f"{text}. The cluster has lost data there; to restore the last moment, add `--until end`")
-        warn(text)
+        if has_lost_data and (count := machine.state.live):
+            text += f", and lost its data. `--until {time_text(chain.last_ms)}` restores its {count:,} unfinished jobs"
+            if not is_chosen:
+                raise Unusable(f"{text}; to restore the last moment instead, add `--until end`")
+            warn(text)
 
 
 def pause(machine: StateMachine) -> list[tuple[str, str]]:

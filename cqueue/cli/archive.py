@@ -23,6 +23,7 @@ from cqueue.archive.folder import Folder
 from cqueue.cli import output
 from cqueue.cli.client import AdminClient, NodeOptions, administer
 from cqueue.core.state.state import State
+from cqueue.core.types.jobs import FINISHED
 from cqueue.errors import CqueueError, Unavailable, Unusable
 from cqueue.raft.clock import SystemClock
 from cqueue.replica.log_readers import LogPage
@@ -131,13 +132,16 @@ def describe(folder: Folder, *, as_json: bool) -> None:
         raise Unusable("; ".join(problems) or f"{folder.path}: the folder contains no backup")
 
 
-def print_new_jobs(path: Path, at: moments.Until, then: State, which: exports.JobFilter, *, with_steps: bool) -> None:
+def print_new_jobs(path: Path, at: moments.Until, then: State, which: exports.JobFilter) -> None:
     """Print jobs for `cqueue enqueue --file`: those lost since the moment `at`, or all of them if that is the end."""
     if at == moments.Until():
         jobs, last = [job for job in then.jobs if which.matches(job)], then
     else:
         jobs, last = losses.lost_since(Folder(path), at, then, which, warn)
-    jobs = losses.choose(jobs, last, which, warn, with_steps=with_steps)
+        unfinished = {job.id for job in then.jobs if job.status not in FINISHED and which.matches(job)}
+        if healthy := unfinished - {job.id for job in jobs}:
+            output.words(f"{len(healthy):,} jobs need no recovery: they still exist or have ended by themselves")
+    jobs = losses.choose(jobs, last, which, warn)
     sys.stdout.buffer.writelines(exports.as_new_jobs(jobs))
     sys.stdout.buffer.flush()
-    output.words(f"{len(jobs):,} jobs written, as of index {then.index}")
+    output.words(f"{losses.counted([job.id for job in jobs])} written in this order, as of index {then.index}")

@@ -295,7 +295,6 @@ def _state_at(file: str, until: dict[str, Any] | None) -> tuple[Moment, memoryvi
 @click.option("--from", "from_ms", metavar="TIME", callback=_time_ms, help="With --finished: the start of the period.")
 @_moment_option("--until", "With --finished, the end of the period")
 @_moment_option("--at", "Print the jobs lost since this moment (at the end, all) for `cqueue enqueue --file`")
-@click.option("--with-steps", is_flag=True, help="With --at: also print jobs that would repeat their steps.")
 @click.option("--id", "ids", type=JOB_ID, multiple=True, metavar="ID", help="Only this job; repeatable.")
 @partial(filter_options, names=("queue", "statuses", "types", "tags"))
 def inspect(file: str, after: tuple[str, ...], which: dict[str, Any], *, as_json: bool, **export: Any) -> None:
@@ -312,16 +311,15 @@ def inspect(file: str, after: tuple[str, ...], which: dict[str, Any], *, as_json
     for is_wrong, why in (
         (export["finished"] and (has_moment or not is_folder), "--finished needs a backup folder, and excludes --at"),
         (has_period and not export["finished"], "--from and --until need --finished"),
-        (export["with_steps"] and not has_moment, "--with-steps needs --at"),
         ((which or export["ids"]) and not (has_moment or export["finished"]), "a filter needs --at or --finished"),
         (after and (is_folder or has_moment), "--after compares two backup files, and excludes --at"),
     ):
         if is_wrong:
             raise click.UsageError(why)
-    jobs = exports.JobFilter(list(export["ids"]), **which)
+    jobs = exports.JobFilter(frozenset(export["ids"]), **which)
     if has_moment:
         state = _state_at(file, export["at"])[0].machine.state
-        archive.print_new_jobs(Path(file), moments.Until(**export["at"]), state, jobs, with_steps=export["with_steps"])
+        archive.print_new_jobs(Path(file), moments.Until(**export["at"]), state, jobs)
     elif export["finished"]:
         period = export["from_ms"] or 0, moments.Until(**export["until"] or {})
         sys.stdout.buffer.writelines(exports.finished_lines(Folder(Path(file)), *period, jobs, archive.warn))

@@ -187,7 +187,7 @@ def test_purged_jobs_are_written_with_their_options_and_jobs_with_steps_only_on_
 
     (line,) = lines(archived.path, "--at", before, "--queue", "mail")
     assert operation_of(json.dumps(line, separators=(",", ":")).encode())[0].jobs == [job]
-    assert len(lines(archived.path, "--at", before, "--queue", "mail", "--with-steps")) == 2
+    assert len(lines(archived.path, "--at", before, "--id", 2)) == 1
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from cqueue.archive import moments
+from cqueue.archive import archiver, moments
 from cqueue.archive.folder import Folder
 from cqueue.cli.archive import _Nodes
 from cqueue.core.snapshots import RESTORE_SKIPS
@@ -29,7 +29,13 @@ def job(number, queue="default", **options):
 
 def named(*arguments):
     """The ids in each warning of `cqueue inspect` that lists jobs."""
-    return re.findall(r"jobs \(([\d, ]+)\)", command("inspect", *arguments).stderr)
+    return re.findall(r"warning: \d+ jobs \((.*?)\)", command("inspect", *arguments).stderr)
+
+
+def advised(*at, filters=()):
+    """The jobs in the first file, and in the file that each warning leads to."""
+    advice = re.findall("filters with: (.*)", command("inspect", *at, *filters).stderr)
+    return [written(*at, *options) for options in (filters, *map(str.split, advice))]
 
 
 def written(*arguments):
@@ -59,7 +65,8 @@ def test_a_new_job_keeps_a_requested_delay_but_no_sleep_backoff_or_parking(archi
     waits = [ops.Held(1, None, DAY_MS, "ok"), ops.Held(2, parked="the code has changed")]
     archived.do(ops.Release(waits), ops.Fail([ops.FailedAttempt(3, retry_in_ms=DAY_MS)]))
     archived.catch_up()
-    assert ["run_at" in line for line in lines(archived.path, "--at", "end", "--with-steps")] == [False] * 3 + [True]
+    ids = [f"--id={each}" for each in (1, 2, 3, 4)]
+    assert ["run_at" in line for line in lines(archived.path, "--at", "end", *ids)] == [False] * 3 + [True]
 
 
 def test_a_left_out_child_is_not_written_and_the_named_command_repairs_its_parent(archived, tmp_path):
@@ -69,14 +76,14 @@ def test_a_left_out_child_is_not_written_and_the_named_command_repairs_its_paren
     archived.do(ops.Spawn([ops.Spawning(*lease, children, "g", held=ops.Held(*lease, DAY_MS, "g"))]))
     archived.catch_up()
 
-    exported = command("inspect", archived.path, "--at", "end", "--id", 2, "--with-steps")
+    exported = command("inspect", archived.path, "--at", "end", "--id", 2)
     machine, messages = restored(archived, tmp_path / "new", "--without-job", 2)
     assert exported.stdout == ""
     for text in (exported.stderr, messages):
         assert re.findall("cqueue .*", text) == ["cqueue redrive 1 --from-step g"]
     machine.repair([ops.Redrive([1], from_step="g")])
     assert (machine.state.jobs[1].status, machine.state.jobs[1].has_steps) == ("QUEUED", False)
-    assert written(archived.path, "--at", "end", "--with-steps") == [1]
+    assert advised(archived.path, "--at", "end") == [[], [1]]
 
 
 def test_only_purged_jobs_are_written_and_dead_ones_on_request(archived):
@@ -86,7 +93,8 @@ def test_only_purged_jobs_are_written_and_dead_ones_on_request(archived):
     archived.catch_up()
 
     at = archived.path, "--at", before
-    assert (written(*at), named(*at)) == ([3], ["1, 4", "5", "2"])
+    assert (written(*at), named(*at)) == ([3], ["5", "2"])
+    assert "\n2 jobs need no recovery" in command("inspect", *at).stderr
     assert written(*at, "--status", "DEAD") == [2]
 
 
@@ -95,9 +103,30 @@ def test_dependents_are_named_and_written_only_on_request(archived):
     archived.do(ops.Purge([1, 2]))
     archived.catch_up()
 
-    at = archived.path, "--at", before, "--with-steps"
-    assert (written(*at, "--queue", "default"), named(*at, "--queue", "default")) == ([1], ["3", "2"])
-    assert (written(*at, "--id", 3), named(*at, "--id", 3)) == ([3], ["3"])
+    at = archived.path, "--at", before
+    assert advised(*at) == advised(*at, filters=("--queue", "default")) == [[1], [2], [3]]
+    messages = command("inspect", *at).stderr
+    assert re.findall(r"depend on 1 jobs \((\d)\)", messages) == ["1", "2"]
+    assert "1 jobs (1) written" in messages
+
+
+def test_a_job_whose_dependency_has_concluded_is_left_out(archived):
+    archived.do(job(1), job(2, depends_on=DependsOn((1,))), ops.Dequeue(1))
+    before = archived.do(ops.Conclude([ops.Conclusion(1)]))
+    archived.do(ops.Purge([2]))
+    archived.catch_up()
+    assert advised(archived.path, "--at", before) == [[], [2]]
+
+
+def test_a_dead_letter_is_written_only_on_request_and_for_its_source_queue(archived):
+    archived.do(ops.SetQueue("default", dead_letter_queue="dead"), job(1), ops.Dequeue(1))
+    before = archived.do(ops.Fail([ops.FailedAttempt(1, retryable=False)]))
+    archived.do(ops.Purge([1]))
+    archived.catch_up()
+
+    at = archived.path, "--at", before
+    assert advised(*at, filters=("--queue", "dead")) == [[], [1]]
+    assert [line.get("queue", "default") for line in lines(*at, "--id", 1)] == ["default"]
 
 
 def test_no_job_overtakes_a_left_out_job_with_its_order_key(archived):
@@ -106,7 +135,7 @@ def test_no_job_overtakes_a_left_out_job_with_its_order_key(archived):
     archived.catch_up()
 
     at = archived.path, "--at", before
-    assert (written(*at), named(*at), written(*at, "--with-steps")) == ([3], ["1", "2"], [1, 2, 3])
+    assert (advised(*at), named(*at)) == ([[3], [1, 2]], ["1-2"])
 
 
 def test_a_second_restore_skips_the_numbers_of_the_first(archived, tmp_path):
@@ -118,7 +147,7 @@ def test_a_second_restore_skips_the_numbers_of_the_first(archived, tmp_path):
     state = restored(archived, tmp_path / "new", "--until", moment)[0].state
     assert [each.id for each in state.jobs] == [1]
     assert min(state.next_id, state.next_token) > 2 * RESTORE_SKIPS
-    assert "1 unfinished" in restored(archived, tmp_path / "new")[1]
+    assert "warning" not in restored(archived, tmp_path / "new")[1]
 
 
 def test_after_a_loss_of_all_data_a_restore_needs_a_moment_and_names_the_one_with_the_jobs(archived, tmp_path):
@@ -134,6 +163,28 @@ def test_after_a_loss_of_all_data_a_restore_needs_a_moment_and_names_the_one_wit
         1,
     ]
     assert written(archived.path, "--at", moments_named[0]) == [1, 2, 3]
+
+
+def test_keep_sets_the_last_state_before_a_loss_aside_and_logs_each_deletion(archived, monkeypatch):
+    events = []
+    archived.do(job(1), job(2))
+    archived.catch_up()
+    archived.stop()
+    other = Archived(archived.path)
+    other.keep_ms = 2_000
+    other.do(ops.SetQueue("other"))
+    other.catch_up()
+    monkeypatch.setattr(archiver, "log", SimpleNamespace(info=lambda event, **_fields: events.append(event)))
+    for _ in range(3):
+        other.wait(3.0)
+        other.do(ENQUEUE)
+        other.catch_up()
+    other.stop()
+
+    (aside,) = archived.path.glob("before-*")
+    assert written(aside, "--at", "end") == [1, 2]
+    assert lines(archived.path, "--json")[0]["problems"] == []
+    assert (events.count("archive_set_aside"), events.count("archive_deleted")) == (1, 4)
 
 
 def test_idle_time_is_no_gap_while_the_archiver_runs(archived):
