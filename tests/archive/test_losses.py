@@ -94,7 +94,7 @@ def test_only_purged_jobs_are_written_and_dead_ones_on_request(archived):
 
     at = archived.path, "--at", before
     assert (written(*at), named(*at)) == ([3], ["5", "2"])
-    assert "\n2 jobs need no recovery" in command("inspect", *at).stderr
+    assert re.findall(r"(?m)^\d+", command("inspect", *at).stderr) == ["2", "1"]  # healthy, and written
     assert written(*at, "--status", "DEAD") == [2]
 
 
@@ -107,7 +107,7 @@ def test_dependents_are_named_and_written_only_on_request(archived):
     assert advised(*at) == advised(*at, filters=("--queue", "default")) == [[1], [2], [3]]
     messages = command("inspect", *at).stderr
     assert re.findall(r"depend on 1 jobs \((\d)\)", messages) == ["1", "2"]
-    assert "1 jobs (1) written" in messages
+    assert re.findall(r"\((\d)\) written", messages) == ["1"]
 
 
 def test_a_job_whose_dependency_has_concluded_is_left_out(archived):
