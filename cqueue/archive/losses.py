@@ -15,7 +15,7 @@ from cqueue.archive.moments import Until, Warn, first_state, replaying, snapshot
 from cqueue.core.state.change_feed import Feed, FeedEvent
 from cqueue.core.state.children import groups_of
 from cqueue.core.state.state import State
-from cqueue.core.types.jobs import CONCLUDED, FINISHED, Job
+from cqueue.core.types.jobs import BLOCKED, CONCLUDED, FINISHED, IN_PROGRESS, Job
 from cqueue.replica.bugs import apply_all
 from cqueue.web.schemas.fields import time_text
 
@@ -73,7 +73,10 @@ def lost_since(folder: Folder, until: Until, then: State, which: JobFilter, warn
             machine = first_state(chain)
             if last is not then:
                 losses.cross_gap(last, machine.state)
-                warn(f"jobs that disappeared in the gap before {time_text(chain.start.time_ms)} count as lost")
+                warn(
+                    f"jobs that disappeared in the gap before {time_text(chain.start.time_ms)} count as lost. After a"
+                    " restore, remove the lines of jobs that a restored job adds again when it runs"
+                )
             for entry in chain.entries():
                 machine.state.feed = losses if last is not then or entry.index > then.index else None
                 apply_all(machine, [entry])
@@ -130,7 +133,15 @@ def choose(jobs: list[Job], state: State, which: JobFilter, warn: Warn) -> list[
         if job.parents:
             warn(f"job {job.id} is written without its dependency on {_dependencies(job.parents.ids)}")
     name_parents(state, jobs, warn, also_lost=ids)
+    _name_blocked(state, ids, warn)
     return chosen
+
+
+def _name_blocked(state: State, lost_ids: set[int], warn: Warn) -> None:
+    """Name the jobs that wait for a lost job, which comes back under another id."""
+    blocked = [job for job in state.jobs if job.status == BLOCKED and job.id not in lost_ids]
+    if ids := [job.id for job in blocked if job.parents and not lost_ids.isdisjoint(job.parents.ids)]:
+        warn(f"{counted(ids)} stay blocked by a lost job: once its work is done, start them with `cqueue redrive ID`")
 
 
 def _obstacle(job: Job, which: JobFilter) -> str:
@@ -144,7 +155,9 @@ def _obstacle(job: Job, which: JobFilter) -> str:
         return f"{behind} depend on {_dependencies(job.parents.ids)}"
     if job.has_steps or job.origin or job.cleanup.failed_id:
         return f"{behind} would repeat their steps and lose their links"
-    return ""
+    if job.details is not None and job.details.slot_ms:
+        return f"{behind} would lose their slot_at, and after a restore their schedule may add them again"
+    return f"{behind} were running, and may have done their work" if job.status == IN_PROGRESS else ""
 
 
 def _dependencies(ids: Sequence[int]) -> str:

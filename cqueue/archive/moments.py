@@ -145,6 +145,8 @@ def _replay(folder: Folder, chain: Chain, until: Until, warn: Warn) -> Moment:
             f"{folder.path}: the number {until.log_index} means a log index, but the folder ends at index {index}. "
             "Write `end` for the last moment, or a time such as 2026-12-29T06:00Z"
         )
+    elif chain.last_ms < until.time_ms < inf:
+        warn(f"the folder ends at {time_text(chain.last_ms)}, before that moment, so any later changes are missing")
     return Moment(index, term, machine)
 
 

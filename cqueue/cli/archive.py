@@ -28,6 +28,7 @@ from cqueue.errors import CqueueError, Unavailable, Unusable
 from cqueue.raft.clock import SystemClock
 from cqueue.replica.log_readers import LogPage
 from cqueue.text_output import escaped
+from cqueue.web.schemas.fields import time_text
 
 log = logs.of(__name__)
 
@@ -128,6 +129,8 @@ def describe(folder: Folder, *, as_json: bool) -> None:
             output.echo(f"gap         {span.cause}")
         indexes = f"index {span.first_index} to {span.last_index}"
         output.echo(f"restorable  {span.first_time} to {span.last_time} ({indexes})")
+    for older in [] if as_json else sorted(folder.path.glob("before-*")):
+        output.echo(f"set aside   {older} is a backup folder with earlier moments")
     if problems or not spans:
         raise Unusable("; ".join(problems) or f"{folder.path}: the folder contains no backup")
 
@@ -140,7 +143,10 @@ def print_new_jobs(path: Path, at: moments.Until, then: State, which: exports.Jo
         jobs, last = losses.lost_since(Folder(path), at, then, which, warn)
         unfinished = {job.id for job in then.jobs if job.status not in FINISHED and which.matches(job)}
         if healthy := unfinished - {job.id for job in jobs}:
-            output.words(f"{len(healthy):,} jobs need no recovery: they still exist or have ended by themselves")
+            output.words(
+                f"{len(healthy):,} jobs still existed or had ended by themselves at {time_text(last.now_ms)}, the last"
+                " change in the folder. If the purge came later, let the archiver catch up first"
+            )
     jobs = losses.choose(jobs, last, which, warn)
     sys.stdout.buffer.writelines(exports.as_new_jobs(jobs))
     sys.stdout.buffer.flush()

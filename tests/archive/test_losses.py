@@ -220,3 +220,18 @@ def test_the_archiver_names_the_version_that_an_older_node_lacks():
 
     with pytest.raises(Unavailable, match=r"0\.9"):
         _Nodes([SimpleNamespace(download=download)]).read(0, is_linearizable=False, keeps=True)
+
+
+def test_a_running_job_is_left_out_and_a_blocked_dependent_is_named(archived):
+    before = archived.do(job(1), job(2), ops.Dequeue(1), job(3, depends_on=DependsOn((2,), "block")))
+    archived.do(ops.Purge([1, 2], force=True))
+    archived.catch_up()
+    at = archived.path, "--at", before
+    assert (written(*at), named(*at)) == ([2], ["1", "3"])
+
+
+def test_a_time_after_the_end_of_the_folder_gets_a_warning(archived, tmp_path):
+    archived.do(job(1))
+    archived.catch_up()
+    messages = [restored(archived, tmp_path / until, "--until", until)[1] for until in ("end", "2999-01-01")]
+    assert ["warning" in text for text in messages] == [False, True]
