@@ -186,9 +186,10 @@ def test_an_answer_finds_jobs_by_a_key_or_a_filter(web: Web) -> None:
         web.given_jobs(unique_key=key)
     assert [answer(unique_key=key)["matched"] for key in ("order-1", "order-3")] == [1, 0]
     _say(web, "conclude", web.send("POST", "/jobs/dequeue").json["id"])
-    assert answer(queue="default", unique_key="order-1") == {"matched": 1, "done": True, "repeated_answers": 1}
+    repeated = answer(queue="default", unique_key="order-1")
+    assert repeated == {"matched": 1, "done": True, "repeated_answers": 1, "receivers": 1}
     assert answer(2, unique_key="order-1")["refused"] == {"already_finished": 1}
-    assert answer(2, filter={"queue": "default"}) == {"matched": 1, "done": True}
+    assert answer(2, filter={"queue": "default"}) == {"matched": 1, "done": True, "receivers": 1}
     wrong = ({}, {"ids": [1], "unique_key": "k"}, {"ids": [1], "queue": "q"}, {"ids": [1], "after": 1})
     assert [answer(**which)["pointer"] for which in wrong] == ["", "", "/queue", "/after"]
 
