@@ -216,7 +216,7 @@ def test_a_job_shows_its_steps_and_takes_the_answer_that_it_waits_for(open_page:
         dialog.get_by_role("button", name="Answer").click()
         expect_status(page, "Queued")
         expect(steps.nth(3)).to_contain_text(f'{{"by":{BIG}}}')
-        expect(page.get_by_role("button", name="Answer…")).to_have_count(0)
+        expect(page.get_by_role("button", name="Answer…", exact=True)).to_have_count(0)
         assert BIG.encode() in queue.get(1).steps[3].value_json
 
 
