@@ -44,7 +44,7 @@
     - {release: [$one]}
     - {release: [$two]}
     - {work: {queues: $queue}, types: {"*": [{gather: [parts, [{queue: $queue-parts, payload: 1}, {queue: $queue-parts, payload: 2}]]}]}}
-    - {get: [$other], gives: {status: DEAD}}
+    - {get: [$other], gives: {parked: {reason: {like: parts}}}}
     - {iter_jobs: [{queue: $queue-parts}], gives: [{payload: 1}, {payload: 7}, {payload: 2}]}
 
 - name: A parent gets the same errors again, whatever became of its children, and with the line that names the error

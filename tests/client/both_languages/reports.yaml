@@ -427,4 +427,4 @@
     - {enqueue: [1, {queue: $queue, type: asks, max_attempts: 1}], as: added}
     - work: {queues: $queue}
       types: {asks: [{rethrow: [[{step_of: [ask, [{fail_once: "429"}]]}], [{step: [notify, 1]}], throttled]}]}
-    - {get: [$added], gives: {status: CONCLUDED, steps: [{name: notify}, {name: ask}]}}
+    - {get: [$added], gives: {status: CONCLUDED, steps: [{name: notify}, {name: ask#handled}, {name: ask}]}}

@@ -41,7 +41,7 @@ def test_a_deployment_harms_no_job_unnoticed(tmp_path: Path) -> None:
     [
         (1, "began before the errors"),
         (2, "DEAD"),
-        (3, "DEAD"),
+        (3, "Parking"),
         (4, "ran 2 times"),
         (5, "'caught', 'another'"),
         (6, "CONCLUDED with"),

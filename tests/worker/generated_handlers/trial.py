@@ -55,7 +55,7 @@ class _Trial:
         self._seeds = {added.id: seed for added, seed in zip(q.enqueue_many(jobs), seeds, strict=True)}
 
     def run(self, command: Sequence[str], rule: int) -> None:
-        """Start workers one after the other, until all jobs have ended. Time passes only when no answer is due."""
+        """Start workers in turn, until each job has ended or is parked. Answers come before time passes."""
         q = self._q
         for number in range(ROUNDS_MAX):
             chances = self._chance.randint(1, CHANCES_MAX) if self._is_interrupted else 0
@@ -66,7 +66,7 @@ class _Trial:
             if held := list(q.iter_jobs(status="IN_PROGRESS")):
                 q.release_many(held)  # Their leases would end, too, but that costs attempts.
             jobs = list(q.iter_jobs(status=["SCHEDULED", "QUEUED"]))
-            if not jobs:
+            if all(job.parked for job in jobs):
                 return
             if not sum(answer_waits(q, job, self._seeds[job.id]) for job in jobs) and any(job.waits for job in jobs):
                 q.advance(WAIT_S)
@@ -84,7 +84,8 @@ class _Trial:
         for job in self._q.iter_jobs(type=TYPES[:3]):
             seed, expected = self._seeds[job.id], Expected(self._seeds[job.id], job.payload)
             if job.status != "CONCLUDED" or job.result != expected.trace:
-                yield f"seed {seed}: {job.status} with {job.result or job.errors[-1:]}, instead of {expected.trace}"
+                got = job.result or job.parked or job.errors[-1:]
+                yield f"seed {seed}: {job.status} with {got}, instead of {expected.trace}"
             if (own := sorted(each.payload[0] for each in children if each.parent_id == job.id)) != sorted(
                 expected.children
             ):
