@@ -203,9 +203,9 @@ def child(job: Job, _context: Context) -> str:
     return name
 
 
-@worker.job("part of str", "part of int")
+@worker.job("part of str", "part of int", "clean-up")
 def part(_job: Job, _context: Context) -> None:
-    """Be the child of a changed place."""
+    """Be the child of a changed place, or a clean-up."""
 
 
 @worker.job(*(name for name in TYPES if name.startswith("threads")))
