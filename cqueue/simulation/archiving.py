@@ -117,6 +117,12 @@ class Archiving:
                 file.seek(0, os.SEEK_END)
                 file.write(b"\0\0\1\0torn, and short"[: self._random.randrange(16)])
 
+    def _final_states(self) -> dict[int, int]:
+        """The checksum of the leader's state by its index. The recorded states may be those of lost entries."""
+        nodes = self._cluster.nodes.values()
+        leading = [node.replica for node in nodes if node.replica and node.consensus and node.consensus.is_leader]
+        return {replica.index: crc32(replica.machine.snapshot()) for replica in leading}
+
     def violations(self) -> list[str]:
         """Stop the archiver, and restore its folder at random indexes at which the members' state is known."""
         self._is_stopped = True
@@ -125,13 +131,14 @@ class Archiving:
         spans, problems = moments.spans(folder)
         if cluster.lost_entries or forks.number(cluster):
             spans = spans[-1:]  # earlier chains may have entries that the cluster has lost since
-        known = {at for span in spans for at in range(span.first_index, span.last_index + 1) if at in cluster.states}
+        states = self._final_states() if cluster.lost_entries else cluster.states
+        known = {at for span in spans for at in range(span.first_index, span.last_index + 1) if at in states}
         for index in self._random.sample(sorted(known), min(RESTORES, len(known))):
             try:
                 machine = moments.rebuild(folder, moments.Until(log_index=index), problems.append).machine
             except Unusable as error:
                 problems.append(error.detail)
             else:
-                if crc32(machine.snapshot()) != cluster.states[index]:
+                if crc32(machine.snapshot()) != states[index]:
                     problems.append(f"the restore at index {index} differs from the state of the members")
         return [f"the backup folder is wrong: {each.replace(str(self._path), 'DIR')}" for each in problems]
