@@ -9,6 +9,8 @@ from __future__ import annotations
 
 import asyncio
 import random
+import sys
+import threading
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable
@@ -88,6 +90,7 @@ class _Raised(NamedTuple):
     name: str
     error: BaseException
     flaw: str | None = None
+    thread: int = 0
 
 
 def _unfit(name: str, why: Exception, advice: str) -> str:
@@ -179,14 +182,19 @@ class Steps:
             with self.flow.guarded(change):
                 is_new = name in self.stored.results or not await self._has_passed(name, caller)
             if is_new:
-                caught = sorted({raised.name for raised in self._raised})
-                marker = Marker(not is_deprecated, self.flow.has_branches, caught)
+                marker = Marker(not is_deprecated, self.flow.has_branches, self._caught_here())
                 (await self.step(name, lambda: marker, None, caller)).result()
         except BaseException:
             del self._patches[change]
             raise
         deciding.set_result(is_new)
         return is_new
+
+    def _caught_here(self) -> list[str]:
+        """The steps whose errors may have led to this place. Another thread's error counts only while it is handled."""
+        handled = {id(each) for each in causes_of(error)} if (error := sys.exception()) else set()
+        here = [each for each in self._raised if each.thread == threading.get_ident() or id(each.error) in handled]
+        return sorted({each.name for each in here})
 
     async def _has_passed(self, name: str, caller: Caller) -> bool:
         """Whether the job has stored work that no branch comes to while this branch stands at the marker `name`."""
@@ -351,7 +359,7 @@ class Steps:
 
     def _note_raised(self, raised: _Raised) -> None:
         self._failed[raised.name] += 1
-        self._raised.append(raised)
+        self._raised.append(raised._replace(thread=threading.get_ident()))
         self.flow.outcomes += 1
 
     def _lacks(self, name: str, attribute: str) -> NoReturn:
@@ -450,7 +458,7 @@ class Steps:
         caught = [each.__context__ for each in throttles if each.__context__ and each is not self._thrown_in_step]
         causes |= {id(cause) for each in caught for cause in causes_of(each)}
         passed = [raised for raised in self._raised if id(raised.error) in causes]
-        for name, error, flaw in passed:
+        for name, error, flaw, _ in passed:
             if flaw is not None:
                 record = self.stored.errors.get(name) or self.stored.errors[errors_name(name)]
                 raise Parked(

@@ -324,3 +324,21 @@ def test_work_that_was_removed_before_a_wait_hides_no_later_review(shop: Shop, q
     q.answer(1, "packed", value=True)
     shop.deploy(lambda: [context().wait_for("packed"), context().patched("review")])
     assert q.get(1).result == [True, True]
+
+
+def test_the_failure_of_another_thread_does_not_lift_a_marker(shop: Shop, q: LocalQueue) -> None:
+    """That error ends the attempt, and is removed."""
+
+    def give_up() -> None:
+        raise Dead("no address")
+
+    def order() -> None:
+        with ThreadPoolExecutor(1) as pool:
+            failing = pool.submit(context().step, "mail", give_up)
+        context().patched("review")
+        failing.result()
+
+    shop.deploy(order)
+    q.redrive(1, force=True)
+    shop.deploy(lambda: shop.step("ship"))
+    assert ("ship" in shop.done, bool(q.get(1).parked)) == (False, True)
