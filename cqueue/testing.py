@@ -62,11 +62,11 @@ from cqueue.tasks.contexts import TaskContext
 from cqueue.tasks.current_task import current
 from cqueue.web.replica.link import ReplicaLink
 from cqueue.web.server.app import create_app
-from cqueue.worker.children import Child, Gathering
 from cqueue.worker.context import NoWorker, done, made_up_job
 from cqueue.worker.findings import Report
 from cqueue.worker.settings import QUEUES_MAX, Connection
-from cqueue.worker.stored_steps import NewStep
+from cqueue.worker.steps.children import Child, Gathering
+from cqueue.worker.steps.stored_steps import NewStep
 
 if TYPE_CHECKING:
     from _typeshed.wsgi import StartResponse, WSGIEnvironment

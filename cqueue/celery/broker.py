@@ -32,7 +32,7 @@ from cqueue.client.retry import TIMEOUT_S_MAX
 from cqueue.client.streams import EventFilter, EventReader
 from cqueue.client.sync_client import Client
 from cqueue.errors import CqueueError
-from cqueue.worker.lease_keeper import JOBS_MAX, PAUSE_S
+from cqueue.worker.engine.lease_keeper import JOBS_MAX, PAUSE_S
 from cqueue.worker.settings import Connection
 
 log = logs.of(__package__)

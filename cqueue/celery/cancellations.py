@@ -26,7 +26,7 @@ from cqueue.celery.store import search
 from cqueue.client import queries, queues
 from cqueue.client.models import Job
 from cqueue.errors import Refused
-from cqueue.worker.lease_keeper import JOBS_MAX
+from cqueue.worker.engine.lease_keeper import JOBS_MAX
 
 log = logs.of(__package__)
 

@@ -27,8 +27,8 @@ import cqueue
 from cqueue import system
 from cqueue.celery import frames
 from cqueue.celery.frames import Begun, Ended, Frame, Leased, Retried, Start
-from cqueue.worker import lease_keeper
-from cqueue.worker.lease_keeper import FREE, JOBS_MAX, SETTLE_S_MAX, HeldJobs
+from cqueue.worker.engine import lease_keeper
+from cqueue.worker.engine.lease_keeper import FREE, JOBS_MAX, SETTLE_S_MAX, HeldJobs
 from cqueue.worker.outcomes import UNBEGUN, AttemptOutcome
 
 HELD_MAX: Final = 10_000

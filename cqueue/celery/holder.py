@@ -46,22 +46,22 @@ from cqueue.client.models import Job
 from cqueue.errors import CqueueError, Refused
 from cqueue.system.signals import ENDING_SIGNALS
 from cqueue.worker import outcomes
-from cqueue.worker.attempts import Attempt, Attempts
 from cqueue.worker.context import Entry, Plan, Reason
-from cqueue.worker.courier import Courier, Undelivered
-from cqueue.worker.intake import Intake, Prefetch
-from cqueue.worker.keeper_process import answer_s_of
-from cqueue.worker.lease_keeper import HeldJobs, KeeperNotice
-from cqueue.worker.leases import Leases
+from cqueue.worker.engine.attempts import Attempt, Attempts
+from cqueue.worker.engine.courier import Courier, Undelivered
+from cqueue.worker.engine.intake import Intake, Prefetch
+from cqueue.worker.engine.keeper_process import answer_s_of
+from cqueue.worker.engine.lease_keeper import HeldJobs, KeeperNotice
+from cqueue.worker.engine.leases import Leases
+from cqueue.worker.engine.reporter import Reporter
+from cqueue.worker.engine.watched_client import WatchedClient
 from cqueue.worker.outcomes import UNBEGUN, AttemptOutcome, Cancelled, Dead, Suspended
-from cqueue.worker.reporter import Reporter
-from cqueue.worker.stored_steps import NewStep
-from cqueue.worker.watched_client import WatchedClient
+from cqueue.worker.steps.stored_steps import NewStep
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from cqueue.worker.executors import Executors
+    from cqueue.worker.engine.executors import Executors
 
 log = logs.of(__package__)
 

@@ -19,7 +19,7 @@ from kombu.exceptions import OperationalError
 
 from cqueue.celery.store import Value
 from cqueue.errors import Refused
-from cqueue.worker.lease_keeper import JOBS_MAX
+from cqueue.worker.engine.lease_keeper import JOBS_MAX
 
 POLL_S_MIN: Final = 0.005
 POLL_SHARE: Final = 0.25

@@ -23,7 +23,7 @@ from cqueue.client.job_fields import NewJob
 from cqueue.client.job_reader import read_page
 from cqueue.client.models import Job
 from cqueue.client.request import Request, encode_fields, path, without_none
-from cqueue.worker.lease_keeper import JOBS_MAX
+from cqueue.worker.engine.lease_keeper import JOBS_MAX
 from cqueue.worker.outcomes import RETRY_S_MAX
 
 log = logs.of(__package__)

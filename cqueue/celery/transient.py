@@ -31,8 +31,8 @@ from cqueue.client import jobs
 from cqueue.client.job_fields import OWNER_LABEL, JobOptions
 from cqueue.client.streams import EventFilter
 from cqueue.errors import CqueueError, Refused
-from cqueue.worker.courier import REPORT_BYTES_MAX
-from cqueue.worker.lease_keeper import JOBS_MAX, PAUSE_S
+from cqueue.worker.engine.courier import REPORT_BYTES_MAX
+from cqueue.worker.engine.lease_keeper import JOBS_MAX, PAUSE_S
 
 log = logs.of(__package__)
 

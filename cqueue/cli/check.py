@@ -22,8 +22,8 @@ if TYPE_CHECKING:
     from cqueue.client.job_fields import Job, Status
     from cqueue.client.models import Page
     from cqueue.client.sync_client import Client
-    from cqueue.worker.children import Child
     from cqueue.worker.findings import Report
+    from cqueue.worker.steps.children import Child
 
 UNFINISHED: Final[tuple[Status, ...]] = ("SCHEDULED", "BLOCKED", "QUEUED", "IN_PROGRESS")
 TYPES_PER_LIST: Final = 64
@@ -198,7 +198,7 @@ class _Relatives:
         self._source = source
 
     def children(self, job: Job, name: str) -> list[Child]:
-        from cqueue.worker.children import children_in  # noqa: PLC0415 - as above
+        from cqueue.worker.steps.children import children_in  # noqa: PLC0415 - as above
 
         return [child for page in _pages(self._source.children(job, name)) for child in children_in(page)]
 

@@ -19,7 +19,7 @@ from cqueue.cli.job_selection import queues_option, types_option
 from cqueue.client.request import Request, nothing
 from cqueue.errors import CqueueError, Refused, Unusable
 from cqueue.system.sessions import RunningSessions
-from cqueue.worker.supervisor import Supervisor
+from cqueue.worker.processes.supervisor import Supervisor
 
 if TYPE_CHECKING:
     from cqueue.worker.worker import Worker

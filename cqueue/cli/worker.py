@@ -103,7 +103,7 @@ def worker(target: str, *, no_schedules: bool, until_empty: bool, reload: bool, 
     option or its environment variable overrides the setting in the code.
     """
     from cqueue.tasks.app_worker import AppWorker  # noqa: PLC0415 - only this command loads the worker
-    from cqueue.worker import reloader  # noqa: PLC0415
+    from cqueue.worker.processes import reloader  # noqa: PLC0415
 
     module, name = module_and_name(target)
     if not reloader.join_reloader() and reload:

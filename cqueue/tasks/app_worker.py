@@ -20,7 +20,7 @@ from cqueue.tasks.rivals import consumer_suffix, find_rivals
 from cqueue.tasks.schedules import NAME_DEFAULT, set_schedules
 from cqueue.tasks.task import BaseTask
 from cqueue.worker.databases import is_django_set_up
-from cqueue.worker.processes import start
+from cqueue.worker.processes.this_process import start
 from cqueue.worker.settings import Connection, WorkerSettings
 from cqueue.worker.worker import Worker
 

@@ -18,11 +18,12 @@ from cqueue.client.values import decoder_of, encode, pydantic_hint
 from cqueue.tasks.calls import Call, Handle
 from cqueue.tasks.current_task import current
 from cqueue.tasks.signatures import result_type
-from cqueue.worker.children import ChildFailed, NewChildren
+from cqueue.worker.children import ChildFailed
 from cqueue.worker.context import Context
 from cqueue.worker.outcomes import Dead, Parked
-from cqueue.worker.step_methods import RetryingSteps, StepMethods
-from cqueue.worker.steps import Retries
+from cqueue.worker.steps.children import NewChildren
+from cqueue.worker.steps.methods import RetryingSteps, StepMethods
+from cqueue.worker.steps.steps import Retries
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -15,7 +15,7 @@ from sqlalchemy.util import ScopedRegistry
 
 from cqueue import logs
 from cqueue.worker.context import Middleware, is_async
-from cqueue.worker.step_callers import calling_tasks
+from cqueue.worker.steps.callers import calling_tasks
 
 log = logs.of(__name__)
 

@@ -28,7 +28,7 @@ from cqueue.tasks.kept_calls import kept_calls
 from cqueue.tasks.outbox_jobs import OutboxJob
 from cqueue.tasks.unsent import Unsent, send, send_async, with_parent_ids
 from cqueue.worker.settings import Connection
-from cqueue.worker.step_flow import inside
+from cqueue.worker.steps.flow import inside
 
 T = TypeVar("T")
 

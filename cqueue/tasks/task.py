@@ -24,8 +24,8 @@ from cqueue.tasks.defaults import Defaults
 from cqueue.tasks.producer import OnCommit, Producer
 from cqueue.tasks.signatures import Signature
 from cqueue.tasks.unsent import with_parent_ids
-from cqueue.worker.batches import BatchContext
 from cqueue.worker.context import Batching, Entry, is_async
+from cqueue.worker.engine.batches import BatchContext
 from cqueue.worker.outcomes import Dead
 
 log = logs.of(__name__)

@@ -20,15 +20,16 @@ from msgspec import structs
 from cqueue.client.codecs import Codecs
 from cqueue.client.models import Job
 from cqueue.error_lines import last_line
-from cqueue.worker import findings, lease_keeper
-from cqueue.worker.attempts import Attempt, Attempts
-from cqueue.worker.children import Child, Gathering
+from cqueue.worker import findings
 from cqueue.worker.context import Context, NoWorker, Plan, done
-from cqueue.worker.executors import Executors
+from cqueue.worker.engine import lease_keeper
+from cqueue.worker.engine.attempts import Attempt, Attempts
+from cqueue.worker.engine.executors import Executors
+from cqueue.worker.engine.lifespans import HeldLifespan
 from cqueue.worker.findings import Finding, Report
-from cqueue.worker.lifespans import HeldLifespan
 from cqueue.worker.outcomes import Parked, Suspended, require_decoded, summary_of
-from cqueue.worker.stored_steps import StoredSteps, is_undone
+from cqueue.worker.steps.children import Child, Gathering
+from cqueue.worker.steps.stored_steps import StoredSteps, is_undone
 
 REPLAY_S_MAX: Final = 10.0
 """A job counts as not checked if its replay takes longer."""

@@ -1,40 +1,15 @@
-"""Runs `Context.gather`: decides when child jobs are added and read, and gives the handler their outcomes.
-
-Children are stored under the name of their step. These steps belong to it, too:
-
-    NAME#of-N        stored before a list of N children that takes several requests, so that it can be continued
-    NAME#timeout     stored by the queue at the timeout, when the queue also cancels the unfinished children
-    NAME#gathered    the handler has got the outcomes; if children had failed, it is an error that says which and why
-
-docs/reference/steps.md is the guide, and packages/javascript/src/children.ts has the same rules.
-"""
+"""The exceptions about failed child jobs. Jobs store the name of this module, so it stays outside of `steps`."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
-from concurrent.futures import Future
-from dataclasses import dataclass
+from collections.abc import Sequence
 from datetime import datetime
-from functools import cached_property, partial
-from itertools import accumulate
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
-import msgspec
-
-from cqueue.client.job_fields import TYPE_DEFAULT, NewJob, Step
-from cqueue.client.models import Job, Page, Tally
-from cqueue.client.request import Seconds, encode_fields
-from cqueue.client.values import encode
+from cqueue.client.models import Job
 from cqueue.error_lines import last_line
-from cqueue.worker.outcomes import Dead, Parked, Wait, require_decoded, summary_of
-from cqueue.worker.step_callers import Caller, Returned
-from cqueue.worker.steps import Steps
-from cqueue.worker.stored_steps import part_name
-from cqueue.worker.waits import wait_seconds
+from cqueue.worker.outcomes import Dead
 
-CHILDREN_MAX: Final = 10_000
-REPORT_JOBS_MAX: Final = 1_000
-"""The maximum number of new jobs in one report on a job. Source: docs/reference/api/jobs.md#new-jobs-with-a-report."""
 NAMED_MAX: Final = 5
 """How many failed children the message of `ChildrenFailed` names."""
 REASONS_BYTES_MAX: Final = 65_536
@@ -53,7 +28,7 @@ class ChildFailed(Dead):
     """
 
     def __init__(self, id: int, position: int, job: Job | None, reason: str = "") -> None:  # noqa: A002 - as the field of a job
-        self._reason = reason or _reason_of(job)
+        self._reason = reason or reason_of(job)
         super().__init__(f"job {id} {self._reason}")
         self.id, self.position, self.job, self.timed_out = id, position, job, reason == TIMED_OUT
 
@@ -61,7 +36,7 @@ class ChildFailed(Dead):
         return type(self), (self.id, self.position, self.job, self._reason)
 
 
-def _reason_of(job: Job | None, timed_out_at: datetime | None = None) -> str:
+def reason_of(job: Job | None, timed_out_at: datetime | None = None) -> str:
     """Why a child has no result, as the end of a sentence that begins with the child's id."""
     if job is None:
         return "is no longer kept, or is in a queue that the worker's token does not allow"
@@ -114,275 +89,3 @@ class FailedPositions(Exception):
             return dict.fromkeys(positions, "")
         texts = [str(self.reasons[each] if isinstance(each, int) else each) for each in self.reasons]
         return dict.fromkeys(positions, UNKNOWN) | dict(zip(positions, texts, strict=False))
-
-
-class Child(NamedTuple):
-    """A child job as it was read from the queue. `job` is None if the queue no longer keeps the job."""
-
-    id: int
-    job: Job | None
-
-    @property
-    def has_result(self) -> bool:
-        """Whether the child has succeeded. A child in a dead-letter queue has not, whatever its status."""
-        return self.job is not None and self.job.status == "CONCLUDED" and self.job.dead_letter_source is None
-
-
-def children_in(page: Page) -> list[Child]:
-    """The children on a page of a list of children, in their order, with those that are no longer kept."""
-    found = [*(Child(job.id, job) for job in page.jobs), *(Child(job_id, None) for job_id in page.gone)]
-    return sorted(found, key=lambda child: child.id)
-
-
-class NewChildren(NamedTuple):
-    """The children that a handler passes to `gather`.
-
-    jobs: the JSON of each child.
-    convert: gets the list of each child's result or `ChildFailed`, and returns the list for the handler.
-    without_defaults: gets the position and the payload of a child, and omits the fields that have their defaults.
-    """
-
-    jobs: Sequence[bytes]
-    convert: Callable[[list[Any]], list[Any]] = list
-    without_defaults: Callable[[int, Any], Any] = lambda _position, payload: payload
-
-
-@dataclass(frozen=True)
-class Gathering:
-    """The child jobs that one call of `gather` needs added or read.
-
-    jobs: the JSON of each child.
-    stored: how many of the children were added already.
-    must_read: whether to read them even if some are unfinished, as after a timeout or after a redrive of a child.
-    """
-
-    name: str
-    jobs: Sequence[bytes]
-    stored: int
-    must_read: bool
-
-    @cached_property
-    def is_linked(self) -> bool:
-        """Whether children depend on each other. Positions count within one request, so these cannot be divided."""
-        return any(b'"depends_on":' in job and _decode_new(job).depends_on for job in self.jobs)
-
-    def part_from(self, offset: int, count_max: int, bytes_max: int) -> Sequence[bytes]:
-        """The children from `offset` on that fit into one request: at least one, unless none is left."""
-        if offset == len(self.jobs) or self.is_linked:
-            return self.jobs[offset:]
-        sizes = accumulate(map(len, self.jobs[offset : offset + count_max]))
-        return self.jobs[offset : offset + max(sum(size <= bytes_max for size in sizes), 1)]
-
-
-RequestChildren = Callable[[Gathering], Future[list[Child] | None]]
-"""Adds the children that are missing. The future has all children once they have ended, and until then None."""
-
-
-def encoded(news: Iterable[NewJob], count_max: int) -> list[bytes]:
-    """The JSON of each new job.
-
-    Raises:
-        Dead: there are too many, or one cannot be encoded. Another attempt would not change that.
-    """
-    listed = list(news)
-    if len(listed) > count_max:
-        raise Dead(f"too many jobs to enqueue: expected up to {count_max:,} new jobs, but got {len(listed):,}")
-    try:
-        return [encode_fields(new) for new in listed]
-    except Exception as error:  # encoding runs code of the payload
-        raise Dead(f"a new job cannot be encoded: {summary_of(error)}") from error
-
-
-def check_all(children: Sequence[Child], timed_out_at: datetime | None, room_bytes: int) -> None:
-    """Raise `FailedPositions` if a child has no result, with as many reasons as fit into `room_bytes`."""
-    failed = {at: child for at, child in enumerate(children) if not child.has_result}
-    if not failed:
-        return
-    ids = tuple([child.id for child in failed.values()])
-    tally = Tally(len(children), len(children) - len(ids), len(ids), 0, ids[:10])
-    error = FailedPositions(str(tally), f"{sum(1 << at for at in failed):x}")
-    error.reasons = []
-    first_with: dict[str, int] = {}
-    for number, child in enumerate(failed.values()):
-        reason = _reason_of(child.job, timed_out_at)
-        item = first_with.get(reason, reason)
-        first_with.setdefault(reason, number)
-        room_bytes -= len(encode(item)) + 1
-        if room_bytes < 0:
-            break
-        error.reasons.append(item)
-    raise error
-
-
-def check_same(name: str, news: NewChildren, children: Sequence[Child]) -> None:
-    """Raise `Parked` if the jobs that a handler passes to `gather` ask for other work than the stored children do.
-
-    It is raised, too, if a child could not be decoded.
-    """
-    for child in children:
-        if child.job is not None:
-            require_decoded(child.job)
-    pairs = [*zip(map(_decode_new, news.jobs), children, strict=False)]
-    changed = {
-        at: (_sorted_json(job.payload), _sorted_json(new.payload))
-        for at, (new, (_, job)) in enumerate(pairs)
-        if job is not None and not job.payload_updated and job.payload != new.payload
-    }
-    # Payloads without a common field agree, so a payload that has only changed its position needs a check of its own.
-    moved = {before for before, _ in changed.values()} & {now for _, now in changed.values()}
-    for at, (new, (child_id, job)) in enumerate(pairs):
-        if job is None:
-            continue
-        has_moved = at in changed and moved.issuperset(changed[at])
-        is_same = job.type == new.type and (
-            at not in changed
-            or _agree(job.payload, new.payload)
-            or _agree(job.payload, news.without_defaults(at, new.payload))
-        )
-        if has_moved or not is_same:
-            raise Parked(
-                f"the list of child jobs of the step {name} has changed on replay: the child at position {at} now"
-                f" differs in type or payload from job {child_id}. Build the list in an earlier step. To repair this"
-                " job, redrive that child with the new payload, or redrive the job from this step, which runs all"
-                " children again"
-            )
-
-
-def _agree(one: Any, other: Any) -> bool:
-    """Whether two payloads are equal in the fields that both have, as a deployment may add and remove fields."""
-    if isinstance(one, dict) and isinstance(other, dict):
-        return all(_agree(one[key], other[key]) for key in one.keys() & other.keys())
-    if isinstance(one, list) and isinstance(other, list):
-        return len(one) == len(other) and all(map(_agree, one, other))
-    return bool(one == other)
-
-
-class _New(msgspec.Struct):
-    """The fields of a new job that the worker reads, to compare children and to find dependencies between them."""
-
-    type: Any = TYPE_DEFAULT
-    payload: Any = None
-    depends_on: Any = None
-
-
-_sorted_json: Final = msgspec.json.Encoder(order="sorted").encode
-_decode_new: Final = msgspec.json.Decoder(_New).decode
-
-
-def outcomes_of(name: str, children: Sequence[Child], failed: FailedPositions | None) -> list[Any]:
-    """The result or the `ChildFailed` of each child, as the handler got them the first time.
-
-    Raises:
-        Parked: a child that is stored as successful was purged or erased. To count it as failed now could send the
-            handler down a second path, such as a refund after a shipment.
-    """
-    outcomes, reasons = [], {} if failed is None else failed.by_position()
-    for at, child in enumerate(children):
-        if at in reasons:
-            outcomes.append(ChildFailed(child.id, at, child.job, reasons[at]))
-        elif child.job is None or not child.has_result:
-            raise Parked(
-                f"job {child.id}, a child of the step {name}, is gone, but the handler has already got its result. To"
-                f" count that child as failed, redrive this job with --from-step '{part_name(name, 'gathered')}'. That"
-                " repeats no successful child, but it repeats the steps after the gather, if there are any"
-            )
-        else:
-            outcomes.append(child.job.result)
-    return outcomes
-
-
-def outcomes_so_far(children: Sequence[Child]) -> list[Any]:
-    """The result of each child that has one, and a `ChildFailed` for each other child."""
-    return [
-        child.job.result if child.job and child.has_result else ChildFailed(child.id, at, child.job)
-        for at, child in enumerate(children)
-    ]
-
-
-async def gather(  # noqa: PLR0917 - `partial` fills them in
-    steps: Steps,
-    request: RequestChildren,
-    name: str,
-    news: NewChildren,
-    timeout: Seconds | None,  # noqa: ASYNC109 - of the job
-    caller: Caller,
-) -> Returned:
-    """Add these child jobs once, and return their results, or `ChildrenFailed` as the error if some failed.
-
-    Raises:
-        Cancelled, Dead, GivenBack, Suspended: the attempt ends.
-        ValueError: the name is invalid, or `timeout` is too long.
-    """
-    timeout_name = part_name(name, "timeout")
-    wait: Wait = {"names": [name] if timeout is None else [name, timeout_name], "seconds": wait_seconds(timeout)}
-    with steps.flow.guarded(name):
-        children = await _children(steps, request, wait, news, caller)
-        check_same(name, news, children)
-        if steps.flow.is_check:  # The results would be converted only after a new step.
-            news.convert(outcomes_so_far(children))
-    timed_out = steps.stored.results.get(timeout_name)
-    room_bytes = REASONS_BYTES_MAX - len(encode(list(steps.stored.errors.values())))
-    check = partial(check_all, children, timed_out.at if timed_out else None, room_bytes)
-    failed = (await steps.step(part_name(name, "gathered"), check, None, caller)).error
-    with steps.flow.guarded(name):
-        if failed is not None and not isinstance(failed, FailedPositions):
-            raise Parked(
-                f"cannot replay the step {name}: its failed children were recorded by a worker in another language"
-            )
-        outcomes = news.convert(outcomes_of(name, children, failed))
-    if failed is None:
-        return Returned(outcomes)
-    error = ChildrenFailed(name, outcomes)
-    error.__cause__ = failed  # If this error ends the attempt, the stored one is removed.
-    return Returned(error=error)
-
-
-async def _children(
-    steps: Steps, request: RequestChildren, wait: Wait, news: NewChildren, caller: Caller
-) -> list[Child]:
-    """Add the child jobs that are missing, and return all children. Suspends the job until its `wait` has ended."""
-    stored, flow, name, jobs = steps.stored, steps.flow, wait["names"][0], news.jobs
-    step, gathered = stored.results.get(name), part_name(name, "gathered")
-    steps.ask_for(name, is_gather=True)
-    added = 0 if step is None else sum(last - first + 1 for first, last in step.value)
-    position = (
-        stored.position_of(stored.errors[gathered]) if gathered in stored.errors else stored.positions.get(gathered)
-    )
-    lengths = {each.name for each in stored.results.values() if _is_length(name, each)}
-    stored.reach(*lengths, part_name(name, "timeout"))
-    # Version 0.6 stored no length, and added children in full requests.
-    is_begun = length_name(name, len(jobs)) in lengths if lengths else added % REPORT_JOBS_MAX == 0
-    if added > len(jobs) or (added < len(jobs) and (position is not None or (added and not is_begun))):
-        raise Parked(
-            f"the step {name} has {added:,} children, but the handler now passes {len(jobs):,} on replay. Build the"
-            " list of child jobs in an earlier step, so that it cannot change"
-        )
-    if not jobs:
-        return []
-    if step is None:
-        await flow.check_new(wait["names"], caller)
-    must_read = position is not None or part_name(name, "timeout") in stored.results
-    flow.reading.update([position] if position else [])
-    try:
-        with flow.adding(name):
-            await stored.store_errors(caller)
-            if 0 < added < len(jobs):
-                earlier = await caller.wait(request(Gathering(name, jobs[:added], added, must_read=True)))
-                check_same(name, news, earlier or [])
-            children = await caller.wait(request(Gathering(name, jobs, added, must_read)))
-    finally:
-        flow.reading.discard(position or (-1, -1))
-    caller.check()
-    stored.has_advanced |= added < len(jobs)
-    if children is None:
-        await steps.waits.leave(wait, caller)
-    return children or []
-
-
-def length_name(name: str, length: int) -> str:
-    """The name of the step which stores that the handler has begun to add a list of so many children."""
-    return part_name(name, f"of-{length}")
-
-
-def _is_length(name: str, step: Step) -> bool:
-    return step.value_json.isdigit() and step.name == part_name(name, f"of-{step.value_json.decode()}")

@@ -28,12 +28,12 @@ from cqueue.client.models import Job
 from cqueue.client.options import DequeueOptions
 from cqueue.client.request import without_none
 from cqueue.client.values import encode, well_formed
-from cqueue.worker.children import REPORT_JOBS_MAX, Child, Gathering, NewChildren, encoded
 from cqueue.worker.outcomes import Cancelled, Dead, text_of
-from cqueue.worker.step_callers import complete, sleep_blocking, sleep_to_the_end
-from cqueue.worker.step_methods import StepAndWaitMethods
-from cqueue.worker.steps import Steps
-from cqueue.worker.stored_steps import NewStep
+from cqueue.worker.steps.callers import complete, sleep_blocking, sleep_to_the_end
+from cqueue.worker.steps.children import REPORT_JOBS_MAX, Child, Gathering, NewChildren, encoded
+from cqueue.worker.steps.methods import StepAndWaitMethods
+from cqueue.worker.steps.steps import Steps
+from cqueue.worker.steps.stored_steps import NewStep
 from cqueue.worker.unsent_output import UnsentOutput
 
 log = logs.of(__name__)

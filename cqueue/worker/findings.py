@@ -13,8 +13,8 @@ from cqueue.error_lines import failure_id
 from cqueue.worker import outcomes
 from cqueue.worker.children import ChildrenFailed
 from cqueue.worker.outcomes import Parked, Suspended, summary_of
-from cqueue.worker.steps import Steps
-from cqueue.worker.stored_steps import StoredSteps, handled_name
+from cqueue.worker.steps.steps import Steps
+from cqueue.worker.steps.stored_steps import StoredSteps, handled_name
 
 Kind = Literal["harmed", "changed_steps", "harmless", "unchecked"]
 """The kinds of findings, the worst first.

@@ -330,5 +330,5 @@ def traceback_of(error: BaseException) -> str:
 
 _FOLDER: Final = Path(__file__).parent
 _OWN: Final = (f"{_FOLDER}{os.sep}", f"{_FOLDER.with_name('tasks')}{os.sep}", values.__file__)
-_CALLER: Final = str(_FOLDER / "executors.py")
+_CALLER: Final = str(_FOLDER / "engine" / "executors.py")
 """The file that calls handlers. Tracebacks leave out its frames and all frames of its callers."""

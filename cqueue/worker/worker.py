@@ -26,15 +26,16 @@ from cqueue.system.programs import mark_programs
 from cqueue.system.signals import STOP_SIGNALS
 from cqueue.worker import databases
 from cqueue.worker.context import Around, Entry, Handler, Lifespan, Middleware, Plan, is_async
-from cqueue.worker.engine import Engine
-from cqueue.worker.intake import slots_of
-from cqueue.worker.interrupts import interruptible
-from cqueue.worker.keeper_process import KeeperProcess, answer_s_of
-from cqueue.worker.lifespans import opened_if_plain
+from cqueue.worker.engine.engine import Engine
+from cqueue.worker.engine.intake import slots_of
+from cqueue.worker.engine.interrupts import interruptible
+from cqueue.worker.engine.keeper_process import KeeperProcess, answer_s_of
+from cqueue.worker.engine.lifespans import opened_if_plain
+from cqueue.worker.engine.watched_client import WatchedClient
 from cqueue.worker.middleware import around_of
 from cqueue.worker.outcomes import Cancelled
-from cqueue.worker.process_pool import DONE, RETIRES, Processes
-from cqueue.worker.processes import (
+from cqueue.worker.processes.pool import DONE, RETIRES, Processes
+from cqueue.worker.processes.this_process import (
     EXIT_S,
     BlockingCalls,
     StopSignals,
@@ -45,7 +46,6 @@ from cqueue.worker.processes import (
     start,
 )
 from cqueue.worker.settings import RANGES, Connection, WorkerSettings, absolute, time_limit_of
-from cqueue.worker.watched_client import WatchedClient
 
 if TYPE_CHECKING:
     from cqueue.client.models import Job

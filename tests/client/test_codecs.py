@@ -32,7 +32,7 @@ from cqueue.client.coded_requests import encode_row
 from cqueue.core.memory.job_memory import tail
 from cqueue.core.types import constants
 from cqueue.error_lines import last_line
-from cqueue.worker import courier
+from cqueue.worker.engine import courier
 from tests.docs.examples import DOCS
 from tests.harness.log_entries import recorded_entries
 

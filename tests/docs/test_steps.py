@@ -18,8 +18,8 @@ import pytest
 
 from cqueue import testing
 from cqueue.testing import LocalQueue
-from cqueue.worker import stored_steps
 from cqueue.worker.outcomes import RETRY_S_MAX
+from cqueue.worker.steps import stored_steps
 from tests.docs.examples import DOCS, said, steps_of
 from tests.docs.pages import unstated
 from tests.harness.fixtures import StartCommand

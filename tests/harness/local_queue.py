@@ -10,7 +10,7 @@ import pytest
 
 from cqueue import testing
 from cqueue.testing import LocalQueue
-from cqueue.worker.time_limits import TimeLimits
+from cqueue.worker.engine.time_limits import TimeLimits
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ from cqueue.errors import Unusable
 from cqueue.node import clusters
 from cqueue.node.clusters import Clusters
 from cqueue.node.config import EXIT_CONFIG, load
-from cqueue.worker.lease_keeper import by_cluster
+from cqueue.worker.engine.lease_keeper import by_cluster
 
 TEXT = """
 [clusters]

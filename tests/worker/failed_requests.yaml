@@ -1,5 +1,5 @@
 # What a worker does after a request about its jobs has failed. The workers in Python and in JavaScript are both tested
-# with this table. cqueue/worker/decisions.py explains the rules.
+# with this table. cqueue/worker/engine/decisions.py explains the rules.
 #
 #   error           the class of the client's error and its code; `detail` is its text
 #   parts           how many parts the request can be split into; 1 unless given

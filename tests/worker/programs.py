@@ -19,7 +19,7 @@ from typing import Final
 
 from cqueue import Context, Dead, Worker
 from cqueue.client.models import Job
-from cqueue.worker import processes as ending_process
+from cqueue.worker.processes import this_process as ending_process
 from tests.harness.patches import patch
 
 LONG_S: Final = 600.0

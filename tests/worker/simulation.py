@@ -28,11 +28,11 @@ from cqueue.node import ipc
 from cqueue.web.auth.principal import ANYBODY, PRINCIPAL
 from cqueue.web.schemas import dequeue, enqueue, job, outcomes, parameters
 from cqueue.web.schemas.settle import VERBS
-from cqueue.worker import engine, executors, lease_keeper
 from cqueue.worker.context import Entry, Plan
-from cqueue.worker.intake import slots_of
-from cqueue.worker.keeper_process import answer_s_of
-from cqueue.worker.watched_client import WatchedClient
+from cqueue.worker.engine import engine, executors, lease_keeper
+from cqueue.worker.engine.intake import slots_of
+from cqueue.worker.engine.keeper_process import answer_s_of
+from cqueue.worker.engine.watched_client import WatchedClient
 
 BLOCKED = "forbidden"
 """The word that the proxy does not pass on."""
@@ -308,7 +308,9 @@ def simulate(seed):
     try:
         with (
             patch.multiple(executors, LoopExecutor=Coroutines, ThreadExecutor=Functions),
-            patch("cqueue.worker.processes.is_fork", new=False),  # the tests themselves run in a forked process
+            patch(
+                "cqueue.worker.processes.this_process.is_fork", new=False
+            ),  # the tests themselves run in a forked process
             asyncio.Runner(loop_factory=VirtualLoop) as runner,
         ):
             runner.run(run())

@@ -8,7 +8,8 @@ from pathlib import Path
 from typing import get_args
 
 from cqueue import Context, Worker
-from cqueue.worker import context, courier, intake, lease_keeper, outcomes, subprocess_handler, time_limits, worker
+from cqueue.worker import context, outcomes, subprocess_handler, worker
+from cqueue.worker.engine import courier, intake, lease_keeper, time_limits
 from cqueue.worker.settings import RANGES
 from tests.docs.examples import run_examples
 from tests.docs.pages import unstated

@@ -18,7 +18,7 @@ import pytest
 from cqueue import Context, Retry, Worker
 from cqueue.client.models import Job
 from cqueue.testing import LocalQueue
-from cqueue.worker import time_limits
+from cqueue.worker.engine import time_limits
 from tests.worker.running import eventually, running
 
 PATIENCE_S = 60

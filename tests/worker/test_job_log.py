@@ -7,7 +7,7 @@ from cqueue.client.models import Job
 from cqueue.core.types import constants as limits
 from cqueue.testing import LocalQueue
 from cqueue.worker import context as constants
-from cqueue.worker.courier import REPORT_BYTES_MAX
+from cqueue.worker.engine.courier import REPORT_BYTES_MAX
 
 
 def lines_of(q: LocalQueue, job_id: int) -> list[str]:

@@ -11,9 +11,9 @@ import pytest
 
 from cqueue.client.models import Job
 from cqueue.testing import LocalQueue
-from cqueue.worker import lease_keeper
-from cqueue.worker import lease_keeper as held_jobs
-from cqueue.worker.lease_keeper import BEGUN, STOPPING, TAKEN, HeldJobs, KeeperNotice, LeaseKeeper
+from cqueue.worker.engine import lease_keeper
+from cqueue.worker.engine import lease_keeper as held_jobs
+from cqueue.worker.engine.lease_keeper import BEGUN, STOPPING, TAKEN, HeldJobs, KeeperNotice, LeaseKeeper
 
 LEASE_S = 60
 

@@ -14,9 +14,9 @@ import pytest
 from cqueue import Context, Worker
 from cqueue.client.models import Event, Job
 from cqueue.testing import LocalQueue
-from cqueue.worker.attempts import Attempt
-from cqueue.worker.executors import Executors
-from cqueue.worker.keeper_process import KeeperProcess
+from cqueue.worker.engine.attempts import Attempt
+from cqueue.worker.engine.executors import Executors
+from cqueue.worker.engine.keeper_process import KeeperProcess
 from tests.worker.running import eventually, running
 
 LEASE_S = 3

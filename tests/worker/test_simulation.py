@@ -9,9 +9,9 @@ import yaml
 
 import cqueue
 from cqueue.core.state.outages import Grace
-from cqueue.worker import courier
 from cqueue.worker.context import Context
-from cqueue.worker.decisions import decide
+from cqueue.worker.engine import courier
+from cqueue.worker.engine.decisions import decide
 from tests.worker.simulation import simulate
 
 CASES = yaml.safe_load(Path(__file__).with_name("failed_requests.yaml").read_text(encoding="utf-8"))

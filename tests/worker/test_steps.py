@@ -23,8 +23,9 @@ from cqueue.client.models import Job
 from cqueue.client.request import Request
 from cqueue.core.types import constants
 from cqueue.testing import LocalQueue
-from cqueue.worker import courier, stored_steps
-from cqueue.worker.watched_client import WatchedClient
+from cqueue.worker.engine import courier
+from cqueue.worker.engine.watched_client import WatchedClient
+from cqueue.worker.steps import stored_steps
 from tests.harness.fixtures import StartCommand
 from tests.worker.running import eventually, running
 from tests.worker.test_leases import PATIENCE_S

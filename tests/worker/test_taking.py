@@ -6,7 +6,7 @@ import time
 
 from cqueue import Context, Job, Worker
 from cqueue.testing import LocalQueue
-from cqueue.worker.intake import AHEAD_JOBS_MAX, Prefetch
+from cqueue.worker.engine.intake import AHEAD_JOBS_MAX, Prefetch
 from cqueue.worker.options import tags_of
 from tests.worker.running import eventually
 

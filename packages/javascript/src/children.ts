@@ -1,6 +1,6 @@
 /**
  * Adds the children of a job in as many reports as it takes, and reads how they have ended. `Steps.gather` decides
- * when. cqueue/worker/children.py has the same rules.
+ * when. cqueue/worker/steps/children.py has the same rules.
  */
 import type { EnqueueBody, Json } from "./api.js";
 import type { Client } from "./client.js";

@@ -1,5 +1,5 @@
 /**
- * Decides what follows from a failed request of a worker. cqueue/worker/decisions.py has the same rules, and
+ * Decides what follows from a failed request of a worker. cqueue/worker/engine/decisions.py has the same rules, and
  * tests/worker/failed_requests.yaml has the cases for both.
  */
 import { NEW_JOB_FIELDS } from "./api.js";

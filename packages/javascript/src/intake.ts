@@ -91,7 +91,7 @@ export class Intake {
     }
   }
 
-  /** cqueue/worker/intake.py says how a job is found whose response a proxy blocks. */
+  /** cqueue/worker/engine/intake.py says how a job is found whose response a proxy blocks. */
   async #dequeue(takes: DequeueBody & { count: number }, closing: AbortSignal): Promise<Job[]> {
     const { client, log } = this.#plan;
     const how = { signal: this.#stopping, closing, timeoutSeconds: this.#singles ? PAUSE_MS / 1000 : TAKE_SECONDS };

@@ -1,6 +1,6 @@
 /**
  * The markers that `context.patched` stores as steps, so that older code cannot continue a job of newer code.
- * cqueue/worker/markers.py has the same rules, and describes the fields of a marker.
+ * cqueue/worker/steps/markers.py has the same rules, and describes the fields of a marker.
  */
 import { isObject } from "./checks.js";
 import { Parked } from "./errors.js";

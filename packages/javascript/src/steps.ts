@@ -7,7 +7,7 @@
  *     children  are stored under their name; that the handler has got their outcomes is the step `NAME#gathered`
  *     marker    is the step `NAME#patched`; no new step begins, and the job does not end, before the handler reaches it
  *
- * `Context` has the methods for handlers. cqueue/worker/steps.py has the same rules.
+ * `Context` has the methods for handlers. cqueue/worker/steps/steps.py has the same rules.
  */
 import { AsyncLocalStorage } from "node:async_hooks";
 import type { BackoffBody, Json, ProgressBody, WaitBody } from "./api.js";
@@ -515,7 +515,7 @@ export class Steps {
     }
   }
 
-  /** Number a wait in the order of the calls. cqueue/worker/waits.py says when it takes over an open wait. */
+  /** Number a wait in the order of the calls. cqueue/worker/steps/waits.py says when it takes over an open wait. */
   #numberWait(names: readonly string[], isSleep: boolean) {
     const call = { numbers: new Map<string, number>(), outcomes: this.#outcomes, givenUp: 0 };
     for (const name of names) {

@@ -1,6 +1,6 @@
 /**
  * `StoredSteps`: what a job had stored when its handler was called, and how much of that the handler has come to.
- * cqueue/worker/stored_steps.py has the same rules.
+ * cqueue/worker/steps/stored_steps.py has the same rules.
  */
 import type { ReadBody, StepAnswer } from "./api.js";
 import { isObject } from "./checks.js";

@@ -23,10 +23,10 @@ from typing import Any, Final
 
 from cqueue import Cancelled, ChildFailed, ChildrenFailed, Client, Context, Dead, Encryption, Job, Worker
 from cqueue.cli import main
-from cqueue.worker import waits
-from cqueue.worker.step_callers import complete
-from cqueue.worker.step_flow import Flow
-from cqueue.worker.stored_steps import StoredSteps
+from cqueue.worker.steps import waits
+from cqueue.worker.steps.callers import complete
+from cqueue.worker.steps.flow import Flow
+from cqueue.worker.steps.stored_steps import StoredSteps
 from tests.worker.generated_handlers.programs import TYPES, Program
 
 WAIT_S: Final = 3_600

@@ -26,8 +26,8 @@ from cqueue.django.runner import TaskRunner
 from cqueue.django.tasks import NoTask, base, result_of, signals, task_backends
 from cqueue.errors import CqueueError, Unusable
 from cqueue.system.terminal import use_utf8
-from cqueue.worker import reloader
 from cqueue.worker.options import OPTIONS, tags_of
+from cqueue.worker.processes import reloader
 from cqueue.worker.settings import QUEUES_MAX
 from cqueue.worker.worker import Worker
 

@@ -1,7 +1,7 @@
 """The lease keeper: a process that extends the leases of a worker, and reports the worker's jobs if the worker dies.
 
 A handler that holds the GIL stops every thread of its process, so leases need a process of their own. It reads
-`HeldJobs`, is started by `cqueue.worker.keeper_process`, and ends after the worker.
+`HeldJobs`, is started by `cqueue.worker.engine.keeper_process`, and ends after the worker.
 
     every sixth of a lease      extend leases older than a sixth of their length, so each is renewed within a third
     no node has answered        try again every second, for as long as the worker holds the jobs
@@ -215,7 +215,7 @@ class LeaseKeeper:
 
         if self._logs and not logs.configured():
             logs.configure(*self._logs)
-        return logs.of(__name__)
+        return logs.of("cqueue.worker.lease_keeper")
 
     def _is_worker_stopped(self) -> bool:
         """Whether the worker is suspended, as by SIGSTOP: its loop stands, and it used no CPU since the last call."""
@@ -298,7 +298,7 @@ class LeaseKeeper:
                 lines = [{"id": lease.id, "lease_token": lease.token, **each.get(lease, _NONE)} for lease in some]
                 answered += zip(some, verb_many(lines, **fields), strict=True)
             except Exception as error:  # noqa: BLE001 - the next tick retries, whatever the error
-                from cqueue.worker.decisions import decide  # noqa: PLC0415 - only when needed, like the client
+                from cqueue.worker.engine.decisions import decide  # noqa: PLC0415 - only when needed, like the client
 
                 log, code = self._log(), getattr(error, "code", str(error))
                 if decide(error, has_new_fields="begun" in fields) == "leave_out":

@@ -26,9 +26,9 @@ from cqueue.client.models import Outcome
 from cqueue.client.request import Request
 from cqueue.client.retry import NOT_UPGRADED
 from cqueue.errors import Refused
-from cqueue.worker.attempts import Attempt
-from cqueue.worker.decisions import FAILURES, Decision, IfNever, code_of, decide, is_unclear
-from cqueue.worker.lease_keeper import JOBS_MAX, PAUSE_S
+from cqueue.worker.engine.attempts import Attempt
+from cqueue.worker.engine.decisions import FAILURES, Decision, IfNever, code_of, decide, is_unclear
+from cqueue.worker.engine.lease_keeper import JOBS_MAX, PAUSE_S
 
 log = logs.of("cqueue.worker.reporter")
 

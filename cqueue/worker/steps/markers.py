@@ -12,7 +12,7 @@ import msgspec
 from msgspec import Struct
 
 from cqueue.worker.outcomes import Parked
-from cqueue.worker.stored_steps import StoredSteps, part_name
+from cqueue.worker.steps.stored_steps import StoredSteps, part_name
 
 _PART: Final = "patched"
 

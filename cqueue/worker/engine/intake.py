@@ -22,12 +22,12 @@ from cqueue.client import jobs as requests
 from cqueue.client.models import Job, Left
 from cqueue.client.options import DequeueOptions
 from cqueue.errors import Refused
-from cqueue.worker.attempts import Attempts
 from cqueue.worker.context import Plan
-from cqueue.worker.decisions import BAD_TOKEN, FAILURES, code_of, is_decided, is_unclear
-from cqueue.worker.executors import Executors
-from cqueue.worker.lease_keeper import JOBS_MAX, PAUSE_S
-from cqueue.worker.watched_client import WatchedClient
+from cqueue.worker.engine.attempts import Attempts
+from cqueue.worker.engine.decisions import BAD_TOKEN, FAILURES, code_of, is_decided, is_unclear
+from cqueue.worker.engine.executors import Executors
+from cqueue.worker.engine.lease_keeper import JOBS_MAX, PAUSE_S
+from cqueue.worker.engine.watched_client import WatchedClient
 
 log = logs.of("cqueue.worker.engine")
 

@@ -1,7 +1,7 @@
 """The engine of a worker process: connects the parts that lease, run and report jobs, and starts and stops them.
 
 The engine is an event loop in a thread of its own. It runs no handler, so a blocking handler cannot stall it. A worker
-with several processes has a parent, too: see `process_pool`. One job goes this way, through the phases of `attempts`:
+with several processes has a parent, too: see `processes.pool`. One job goes this way, through the phases of `attempts`:
 
     intake          leases as many jobs as there is room for
     executors       run the handler: a `def` handler in a pool of threads, an `async def` handler in a second loop
@@ -30,22 +30,22 @@ from typing import Any, Final
 from cqueue import logs
 from cqueue.client.models import Job, Outcome
 from cqueue.system.processes import resident_bytes
-from cqueue.worker.attempts import Attempt, Attempts
 from cqueue.worker.context import Plan
-from cqueue.worker.courier import Courier
-from cqueue.worker.executors import Executors
-from cqueue.worker.intake import Intake
-from cqueue.worker.keeper_process import KeeperProcess
-from cqueue.worker.lease_keeper import STOPPING, KeeperNotice
-from cqueue.worker.leases import Leases
-from cqueue.worker.lifespans import HeldLifespan
+from cqueue.worker.engine.attempts import Attempt, Attempts
+from cqueue.worker.engine.courier import Courier
+from cqueue.worker.engine.executors import Executors
+from cqueue.worker.engine.intake import Intake
+from cqueue.worker.engine.keeper_process import KeeperProcess
+from cqueue.worker.engine.lease_keeper import STOPPING, KeeperNotice
+from cqueue.worker.engine.leases import Leases
+from cqueue.worker.engine.lifespans import HeldLifespan
+from cqueue.worker.engine.reporter import Reporter
+from cqueue.worker.engine.time_limits import TimeLimits
+from cqueue.worker.engine.watched_client import WatchedClient
 from cqueue.worker.outcomes import RELEASED, UNBEGUN
-from cqueue.worker.processes import exit_if_patched
-from cqueue.worker.reporter import Reporter
-from cqueue.worker.time_limits import TimeLimits
-from cqueue.worker.watched_client import WatchedClient
+from cqueue.worker.processes.this_process import exit_if_patched
 
-log = logs.of(__name__)
+log = logs.of("cqueue.worker.engine")
 
 LAST_ANSWER_S: Final = 0.3
 """When stopping: how long to wait for a pending dequeue. Jobs that arrive later wait for their lease to expire."""

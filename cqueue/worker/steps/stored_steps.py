@@ -12,8 +12,8 @@ from cqueue.client.job_fields import Step
 from cqueue.client.models import Job
 from cqueue.client.values import encode
 from cqueue.worker.outcomes import Dead
-from cqueue.worker.step_callers import Caller, Position
-from cqueue.worker.step_errors import ErrorRecord, read_record
+from cqueue.worker.steps.callers import Caller, Position
+from cqueue.worker.steps.error_records import ErrorRecord, read_record
 
 STEPS_MAX: Final = 1_000
 STEP_LIMITS: Final = "a job can store at most 1,000 steps, of at most max_steps_bytes in total (16 MiB by default)"

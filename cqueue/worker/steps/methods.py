@@ -18,9 +18,10 @@ from cqueue.client.job_fields import BackoffOptions, NewJob
 from cqueue.client.request import Seconds
 from cqueue.client.round_trip import encode_checked
 from cqueue.client.values import decoder_of, encode
-from cqueue.worker.children import CHILDREN_MAX, Child, ChildrenFailed, Gathering, NewChildren, encoded, gather
-from cqueue.worker.step_callers import Returned, TaskCaller, complete
-from cqueue.worker.steps import Retries, Steps
+from cqueue.worker.children import ChildrenFailed
+from cqueue.worker.steps.callers import Returned, TaskCaller, complete
+from cqueue.worker.steps.children import CHILDREN_MAX, Child, Gathering, NewChildren, encoded, gather
+from cqueue.worker.steps.steps import Retries, Steps
 
 P = ParamSpec("P")
 T = TypeVar("T")

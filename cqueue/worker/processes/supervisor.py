@@ -28,9 +28,9 @@ from cqueue import logs
 from cqueue.processes import fork
 from cqueue.system.processes import adopt_orphans, outlive_parent
 from cqueue.system.sessions import POLL_S, RunningSessions
-from cqueue.worker.processes import SAME_SIGNAL_S, do_nothing
+from cqueue.worker.processes.this_process import SAME_SIGNAL_S, do_nothing
 
-log = logs.of(__name__)
+log = logs.of("cqueue.worker.supervisor")
 
 OVERTIME_S: Final = 15.0
 """After the grace period: time for the worker to end commands (`--kill-after`, at most 9 s), release jobs and exit."""

@@ -29,20 +29,20 @@ from cqueue.client.models import Job
 from cqueue.client.request import seconds_of
 from cqueue.client.values import decoder_of, encode, has_classes, well_formed
 from cqueue.worker import outcomes
-from cqueue.worker.markers import Marker, marker_name, missed_markers, parked_at
 from cqueue.worker.outcomes import RETRY_S_MAX, Cancelled, Dead, Parked, Retry, Suspended, Throttled, summary_of
-from cqueue.worker.step_callers import POLL_S, BlockingCaller, Branches, Caller, Returned
-from cqueue.worker.step_errors import ErrorRecord, causes_of, rebuild, record_of
-from cqueue.worker.step_flow import ASKED_S, Flow, Host, inside, running_step
-from cqueue.worker.stored_steps import NewStep, StoredSteps, errors_name, handled_name, listed
-from cqueue.worker.waits import Waits
+from cqueue.worker.steps.callers import POLL_S, BlockingCaller, Branches, Caller, Returned
+from cqueue.worker.steps.error_records import ErrorRecord, causes_of, rebuild, record_of
+from cqueue.worker.steps.flow import ASKED_S, Flow, Host, inside, running_step
+from cqueue.worker.steps.markers import Marker, marker_name, missed_markers, parked_at
+from cqueue.worker.steps.stored_steps import NewStep, StoredSteps, errors_name, handled_name, listed
+from cqueue.worker.steps.waits import Waits
 
 CANCELLED_WITHIN_S: Final = 1.0
 """A step that the handler once cancelled waits this much longer for the same cancellation, and then runs again."""
 _REQUEST_ID: Final = "$cqueue_request_id"
 """The key for the `_request_id` of a response of `openai` or `anthropic`, which is not one of its fields."""
 
-log = logs.of(__name__)
+log = logs.of("cqueue.worker.steps")
 
 T = TypeVar("T")
 

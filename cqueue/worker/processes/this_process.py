@@ -1,6 +1,6 @@
 """Handles the stop signals, the threads and the exit of one worker process.
 
-`cqueue.worker.process_pool` runs several such processes.
+`cqueue.worker.processes.pool` runs several such processes.
 """
 
 from __future__ import annotations

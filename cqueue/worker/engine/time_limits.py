@@ -7,8 +7,8 @@ from collections.abc import Callable
 from typing import Final
 
 from cqueue import logs
-from cqueue.worker.attempts import Attempt
-from cqueue.worker.executors import Executors, timed_out
+from cqueue.worker.engine.attempts import Attempt
+from cqueue.worker.engine.executors import Executors, timed_out
 from cqueue.worker.outcomes import AttemptOutcome
 
 log = logs.of("cqueue.worker.engine")

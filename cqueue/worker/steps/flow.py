@@ -13,10 +13,10 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any, Final, Protocol
 
-from cqueue.worker.markers import missed_markers, parked_at
 from cqueue.worker.outcomes import Cancelled, Dead, GivenBack, Parked, Suspended
-from cqueue.worker.step_callers import POLL_S, Caller, Position, is_branch, may_have_siblings
-from cqueue.worker.stored_steps import NAME_CHARS_MAX, StoredSteps, listed
+from cqueue.worker.steps.callers import POLL_S, Caller, Position, is_branch, may_have_siblings
+from cqueue.worker.steps.markers import missed_markers, parked_at
+from cqueue.worker.steps.stored_steps import NAME_CHARS_MAX, StoredSteps, listed
 
 ASKED_S: Final = 1.0
 """How long a new step or marker waits for other branches to come to the steps that have to be replayed first."""

@@ -18,7 +18,7 @@ from typing import Final
 
 from cqueue.system import signals
 from cqueue.system.processes import die_with_parent
-from cqueue.worker.processes import StopSignals
+from cqueue.worker.processes.this_process import StopSignals
 
 _PARENT_VARIABLE: Final = "_CQUEUE_RELOADER"
 """The environment variable in which the reloader passes its own pid to the worker that it starts."""

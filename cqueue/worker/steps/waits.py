@@ -20,9 +20,9 @@ from typing import Any, Final
 from cqueue.client.models import Job
 from cqueue.client.request import Seconds, seconds_of
 from cqueue.worker.outcomes import RETRY_S_MAX, Dead, Parked, Wait
-from cqueue.worker.step_callers import POLL_S, BlockingCaller, Caller, suspended_class
-from cqueue.worker.step_flow import Flow
-from cqueue.worker.stored_steps import STEPS_MAX, StoredSteps, numbered
+from cqueue.worker.steps.callers import POLL_S, BlockingCaller, Caller, suspended_class
+from cqueue.worker.steps.flow import Flow
+from cqueue.worker.steps.stored_steps import STEPS_MAX, StoredSteps, numbered
 
 LOST_RACE_S: Final = 1.0
 """How long a wait that was already open lets other branches reach their next step before the job sleeps again.

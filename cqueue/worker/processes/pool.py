@@ -25,7 +25,7 @@ from cqueue.system import signals
 from cqueue.system.processes import avoid_frameworks
 from cqueue.system.programs import kill_with_programs
 from cqueue.system.signals import STOP_SIGNALS
-from cqueue.worker.processes import StopSignals, begin_anew, leave, wait_for_threads
+from cqueue.worker.processes.this_process import StopSignals, begin_anew, leave, wait_for_threads
 
 log = logs.of("cqueue.worker.processes")
 

@@ -16,9 +16,9 @@ from typing import Any, Final
 
 from cqueue import logs
 from cqueue.worker.context import Lifespan
-from cqueue.worker.executors import LoopExecutor
+from cqueue.worker.engine.executors import LoopExecutor
 
-log = logs.of(__name__)
+log = logs.of("cqueue.worker.lifespans")
 
 CLOSE_S_MIN: Final = 0.5
 

@@ -22,10 +22,10 @@ from cqueue.client.retry import ANSWER_S_DEFAULT
 from cqueue.system.files import memory_file
 from cqueue.system.processes import IS_FORK_SAFE
 from cqueue.system.signals import ENDING_SIGNALS
-from cqueue.worker import lease_keeper
-from cqueue.worker.lease_keeper import SETTLE_S_MAX, SHORT_LEASE_S, HeldJobs, LeaseKeeper
+from cqueue.worker.engine import lease_keeper
+from cqueue.worker.engine.lease_keeper import SETTLE_S_MAX, SHORT_LEASE_S, HeldJobs, LeaseKeeper
 
-log = logs.of(__name__)
+log = logs.of("cqueue.worker.keeper_process")
 
 ANSWER_S_MIN: Final = 2.0
 READY_CHECK_S: Final = 0.005
@@ -34,7 +34,7 @@ _DESCRIPTOR: Final = 3
 _BOOT: Final = """
 import json, sys
 sys.path[:], descriptor, worker_pid, settings = json.loads(sys.stdin.buffer.read())
-from cqueue.worker.lease_keeper import HeldJobs, LeaseKeeper
+from cqueue.worker.engine.lease_keeper import HeldJobs, LeaseKeeper
 LeaseKeeper(HeldJobs(descriptor), worker_pid, **settings).run()
 """
 

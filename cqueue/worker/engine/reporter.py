@@ -28,12 +28,20 @@ from cqueue.client.retry import FOREIGN, NOT_UPGRADED
 from cqueue.client.values import encode
 from cqueue.errors import Refused
 from cqueue.worker import outcomes
-from cqueue.worker.attempts import Attempt, Attempts
-from cqueue.worker.children import REPORT_JOBS_MAX, Child, Gathering, children_in, length_name
-from cqueue.worker.courier import NEW_FIELDS, NO_ROOM, OLDER_S, REPORT_BYTES_MAX, Courier, Lane, Report, Undelivered
-from cqueue.worker.intake import Intake
-from cqueue.worker.lease_keeper import IDS_EACH
-from cqueue.worker.leases import Leases
+from cqueue.worker.engine.attempts import Attempt, Attempts
+from cqueue.worker.engine.courier import (
+    NEW_FIELDS,
+    NO_ROOM,
+    OLDER_S,
+    REPORT_BYTES_MAX,
+    Courier,
+    Lane,
+    Report,
+    Undelivered,
+)
+from cqueue.worker.engine.intake import Intake
+from cqueue.worker.engine.lease_keeper import IDS_EACH
+from cqueue.worker.engine.leases import Leases
 from cqueue.worker.outcomes import (
     RELEASED,
     UNBEGUN,
@@ -44,9 +52,10 @@ from cqueue.worker.outcomes import (
     ParentsGone,
     Suspended,
 )
-from cqueue.worker.stored_steps import STEP_LIMITS, NewStep, errors_name
+from cqueue.worker.steps.children import REPORT_JOBS_MAX, Child, Gathering, children_in, length_name
+from cqueue.worker.steps.stored_steps import STEP_LIMITS, NewStep, errors_name
 
-log = logs.of(__name__)
+log = logs.of("cqueue.worker.reporter")
 
 NO_ROOM_S: Final = 5.0
 """How long a job is delayed before it runs again, if the queue had no room for the jobs that it adds."""

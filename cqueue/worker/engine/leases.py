@@ -17,11 +17,11 @@ from typing import Any, Final
 from cqueue import logs
 from cqueue.client import queries
 from cqueue.client.models import Change, Job, Outcome
-from cqueue.worker.attempts import Attempt, Attempts
-from cqueue.worker.courier import Courier
-from cqueue.worker.decisions import FAILURES
-from cqueue.worker.executors import Executors
-from cqueue.worker.lease_keeper import JOBS_MAX, PAUSE_S, by_cluster
+from cqueue.worker.engine.attempts import Attempt, Attempts
+from cqueue.worker.engine.courier import Courier
+from cqueue.worker.engine.decisions import FAILURES
+from cqueue.worker.engine.executors import Executors
+from cqueue.worker.engine.lease_keeper import JOBS_MAX, PAUSE_S, by_cluster
 
 _logger: Final = logging.getLogger("cqueue.worker.engine")
 log = logs.of(_logger.name)

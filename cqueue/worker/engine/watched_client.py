@@ -15,7 +15,7 @@ from cqueue.client.request import Request
 from cqueue.client.retry import Response, Send, SendOutcome, failure_of
 from cqueue.errors import CqueueError, Refused
 
-log = logs.of(__name__)
+log = logs.of("cqueue.worker.watched_client")
 
 WARN_AFTER_S: Final = 1.5
 WARN_AGAIN_S: Final = 30.0

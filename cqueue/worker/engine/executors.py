@@ -26,16 +26,17 @@ from typing import Any, Final, NoReturn, cast
 
 from cqueue import logs
 from cqueue.processes import EXIT_FAILED, exit_now
-from cqueue.worker import failures, outcomes, processes
-from cqueue.worker.attempts import Attempt, Attempts
-from cqueue.worker.batches import Collector
+from cqueue.worker import failures, outcomes
 from cqueue.worker.context import Around, Batching, Plan, Reason
+from cqueue.worker.engine.attempts import Attempt, Attempts
+from cqueue.worker.engine.batches import Collector
 from cqueue.worker.middleware import held_in_loop
 from cqueue.worker.outcomes import CONCLUDED, RELEASED, UNBEGUN, AttemptOutcome, Cancelled
-from cqueue.worker.processes import BlockingCalls
-from cqueue.worker.step_callers import HANDLER_THREADS
+from cqueue.worker.processes import this_process
+from cqueue.worker.processes.this_process import BlockingCalls
+from cqueue.worker.steps.callers import HANDLER_THREADS
 
-log = logs.of(__name__)
+log = logs.of("cqueue.worker.executors")
 
 _NOTHING: Final = ExitStack()
 """An empty `ExitStack` for all handlers without middleware: making one takes longer than the rest of `run_function`."""
@@ -372,7 +373,7 @@ class LoopExecutor:
         if self._loop.time() >= attempt.expires_s:
             return UNBEGUN
         if self._decodes_late:  # In a thread of its own, because the pool of this loop belongs to the handlers.
-            decoding = processes.start(partial(self._owner.held.decode, attempt), "cqueue-codec")
+            decoding = this_process.start(partial(self._owner.held.decode, attempt), "cqueue-codec")
             try:
                 await asyncio.shield(asyncio.wrap_future(decoding))
             except asyncio.CancelledError as cancellation:
@@ -419,13 +420,13 @@ def run_function(attempt: Attempt, middleware: Sequence[Around], loop: LoopExecu
                     stack.enter_context(manager if hasattr(manager, "__enter__") else held_in_loop(manager, loop.start))
                 try:
                     result = attempt.entry.handler(job, context)
-                    if processes.is_fork:
+                    if this_process.is_fork:
                         sys.exit()
                     if type(result) is CoroutineType:
                         result = loop.wait_for(attempt, result)
                     context.result = result
                 finally:
-                    if not processes.is_fork:
+                    if not this_process.is_fork:
                         context.end_steps()
         except BaseException as error:  # noqa: BLE001 - any exception ends only this attempt
             return _ending_of(error, attempt)
@@ -456,10 +457,10 @@ async def run_coroutine(attempt: Attempt, middleware: Sequence[Around], batches:
                     if batches is not None:
                         result = await batches.join(attempt, result)
                     context.result = result
-                    if processes.is_fork:
+                    if this_process.is_fork:
                         sys.exit()
                 finally:
-                    if not processes.is_fork:
+                    if not this_process.is_fork:
                         await context.end_steps_async()
         except BaseException as error:  # noqa: BLE001 - any exception ends only this attempt
             return _ending_of(error, attempt)
@@ -490,7 +491,7 @@ def _ending_with(result: Any, attempt: Attempt) -> AttemptOutcome:
 
 def _ending_of(error: BaseException, attempt: Attempt) -> AttemptOutcome:
     """Turn the exception that a handler has raised into the outcome to report, and log it if it is a failure."""
-    if processes.is_fork:
+    if this_process.is_fork:
         _leave(error)
     if attempt.watched.has_seen_doubt:
         return RELEASED

@@ -17,10 +17,10 @@ from copy import copy
 from inspect import isawaitable
 from typing import Any
 
-from cqueue.worker import processes
-from cqueue.worker.attempts import Attempt, Attempts
 from cqueue.worker.context import Batching, Context
+from cqueue.worker.engine.attempts import Attempt, Attempts
 from cqueue.worker.outcomes import Cancelled, Dead
+from cqueue.worker.processes import this_process
 
 
 class BatchContext(Context):
@@ -178,7 +178,9 @@ class Collector:
             if self._batching.is_async:
                 returned = function(items, context)
             else:
-                returned = await asyncio.wrap_future(processes.start(lambda: function(items, context), "cqueue-batch"))
+                returned = await asyncio.wrap_future(
+                    this_process.start(lambda: function(items, context), "cqueue-batch")
+                )
             if isawaitable(returned):
                 returned = await returned
             batch.outcomes = dict(zip(batch.items, _outcomes_of(returned, len(batch.items)), strict=True))

@@ -1,0 +1,1 @@
+"""The processes of a worker: their start, their signals, their replacement and their exit."""
