@@ -27,9 +27,10 @@ import cqueue
 from cqueue import system
 from cqueue.celery import frames
 from cqueue.celery.frames import Begun, Ended, Frame, Leased, Retried, Start
-from cqueue.worker.engine import lease_keeper
-from cqueue.worker.engine.lease_keeper import FREE, JOBS_MAX, SETTLE_S_MAX, HeldJobs
+from cqueue.worker.engine.lease_keeper import JOBS_MAX, SETTLE_S_MAX
 from cqueue.worker.outcomes import UNBEGUN, AttemptOutcome
+from cqueue.worker.processes import held_jobs
+from cqueue.worker.processes.held_jobs import FREE, HeldJobs
 
 HELD_MAX: Final = 10_000
 """The most tasks that a worker holds, whatever its concurrency and prefetch multiplier."""
@@ -51,7 +52,7 @@ def started_tasks() -> tuple[int, HeldJobs]:
     A task can wait long inside the pool `prefork`. So the process that really starts the task writes the lease token
     into the job's slot here, where the holder finds it even if the worker is killed in that moment.
     """
-    memory = lease_keeper.create(_SLOTS)
+    memory = held_jobs.create(_SLOTS)
     return memory, HeldJobs(memory)
 
 
@@ -114,7 +115,7 @@ class Deliveries:
         self.lock, self._unread, self._is_closed = threading.RLock(), bytearray(), False
         self.socket, theirs = socket.socketpair()
         self.socket.settimeout(None)
-        memory = lease_keeper.create(_SLOTS)
+        memory = held_jobs.create(_SLOTS)
         try:
             self._slots = HeldJobs(memory)
             numbers = theirs.fileno(), memory, started_tasks()[0], self._pid

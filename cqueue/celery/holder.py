@@ -51,11 +51,11 @@ from cqueue.worker.engine.attempts import Attempt, Attempts
 from cqueue.worker.engine.courier import Courier, Undelivered
 from cqueue.worker.engine.intake import Intake, Prefetch
 from cqueue.worker.engine.keeper_process import answer_s_of
-from cqueue.worker.engine.lease_keeper import HeldJobs, KeeperNotice
 from cqueue.worker.engine.leases import Leases
 from cqueue.worker.engine.reporter import Reporter
 from cqueue.worker.engine.watched_client import WatchedClient
 from cqueue.worker.outcomes import UNBEGUN, AttemptOutcome, Cancelled, Dead, Suspended
+from cqueue.worker.processes.held_jobs import HeldJobs, KeeperNotice
 from cqueue.worker.steps.stored_steps import NewStep
 
 if TYPE_CHECKING:

@@ -22,12 +22,12 @@ from cqueue.client.models import Job
 from cqueue.error_lines import last_line
 from cqueue.worker import findings
 from cqueue.worker.context import Context, NoWorker, Plan, done
-from cqueue.worker.engine import lease_keeper
 from cqueue.worker.engine.attempts import Attempt, Attempts
 from cqueue.worker.engine.executors import Executors
 from cqueue.worker.engine.lifespans import HeldLifespan
 from cqueue.worker.findings import Finding, Report
 from cqueue.worker.outcomes import Parked, Suspended, require_decoded, summary_of
+from cqueue.worker.processes import held_jobs
 from cqueue.worker.steps.children import Child, Gathering
 from cqueue.worker.steps.stored_steps import StoredSteps, is_undone
 
@@ -113,8 +113,8 @@ class Check:
 
     async def run(self, jobs: Iterable[Job]) -> None:
         """Check these jobs. Reading them may block."""
-        descriptor = lease_keeper.create(HELD_MAX)
-        self._held = Attempts(self._plan, lease_keeper.HeldJobs(descriptor))
+        descriptor = held_jobs.create(HELD_MAX)
+        self._held = Attempts(self._plan, held_jobs.HeldJobs(descriptor))
         os.close(descriptor)
         take_later = partial(asyncio.get_running_loop().call_later, COLLECT_S, self._take_outcomes)
         self._executors = Executors(self._plan, self._held, take_later)

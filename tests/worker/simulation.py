@@ -29,10 +29,11 @@ from cqueue.web.auth.principal import ANYBODY, PRINCIPAL
 from cqueue.web.schemas import dequeue, enqueue, job, outcomes, parameters
 from cqueue.web.schemas.settle import VERBS
 from cqueue.worker.context import Entry, Plan
-from cqueue.worker.engine import engine, executors, lease_keeper
+from cqueue.worker.engine import engine, executors
 from cqueue.worker.engine.intake import slots_of
 from cqueue.worker.engine.keeper_process import answer_s_of
 from cqueue.worker.engine.watched_client import WatchedClient
+from cqueue.worker.processes import held_jobs
 
 BLOCKED = "forbidden"
 """The word that the proxy does not pass on."""
@@ -86,8 +87,8 @@ class NoKeeper:
     """The shared memory of a worker without a lease keeper."""
 
     def __init__(self, plan):
-        descriptor = lease_keeper.create(slots_of(plan))
-        self.held = lease_keeper.HeldJobs(descriptor)
+        descriptor = held_jobs.create(slots_of(plan))
+        self.held = held_jobs.HeldJobs(descriptor)
         os.close(descriptor)
 
     def ensure(self):

@@ -12,8 +12,9 @@ import pytest
 from cqueue.client.models import Job
 from cqueue.testing import LocalQueue
 from cqueue.worker.engine import lease_keeper
-from cqueue.worker.engine import lease_keeper as held_jobs
-from cqueue.worker.engine.lease_keeper import BEGUN, STOPPING, TAKEN, HeldJobs, KeeperNotice, LeaseKeeper
+from cqueue.worker.engine.lease_keeper import LeaseKeeper
+from cqueue.worker.processes import held_jobs
+from cqueue.worker.processes.held_jobs import BEGUN, STOPPING, TAKEN, HeldJobs, KeeperNotice
 
 LEASE_S = 60
 

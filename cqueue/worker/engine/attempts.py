@@ -24,8 +24,8 @@ from cqueue.client.job_reader import stored_payload
 from cqueue.client.models import Job
 from cqueue.worker import failures
 from cqueue.worker.context import Context, Entry, Link, Plan
-from cqueue.worker.engine.lease_keeper import BEGUN, COLLECTED, FREE, TAKEN, HeldJobs, KeeperNotice
 from cqueue.worker.outcomes import AttemptOutcome, Parked, parked_for_codec, raised, require_decoded
+from cqueue.worker.processes.held_jobs import BEGUN, COLLECTED, FREE, TAKEN, HeldJobs, KeeperNotice
 from cqueue.worker.steps.stored_steps import is_undone, refuse_undone
 
 Phase = Literal["waiting", "running", "collected", "ended", "settled", "lost"]

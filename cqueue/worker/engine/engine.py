@@ -36,13 +36,13 @@ from cqueue.worker.engine.courier import Courier
 from cqueue.worker.engine.executors import Executors
 from cqueue.worker.engine.intake import Intake
 from cqueue.worker.engine.keeper_process import KeeperProcess
-from cqueue.worker.engine.lease_keeper import STOPPING, KeeperNotice
 from cqueue.worker.engine.leases import Leases
 from cqueue.worker.engine.lifespans import HeldLifespan
 from cqueue.worker.engine.reporter import Reporter
 from cqueue.worker.engine.time_limits import TimeLimits
 from cqueue.worker.engine.watched_client import WatchedClient
 from cqueue.worker.outcomes import RELEASED, UNBEGUN
+from cqueue.worker.processes.held_jobs import STOPPING, KeeperNotice
 from cqueue.worker.processes.this_process import exit_if_patched
 
 log = logs.of("cqueue.worker.engine")

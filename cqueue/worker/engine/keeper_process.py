@@ -22,8 +22,9 @@ from cqueue.client.retry import ANSWER_S_DEFAULT
 from cqueue.system.files import memory_file
 from cqueue.system.processes import IS_FORK_SAFE
 from cqueue.system.signals import ENDING_SIGNALS
-from cqueue.worker.engine import lease_keeper
-from cqueue.worker.engine.lease_keeper import SETTLE_S_MAX, SHORT_LEASE_S, HeldJobs, LeaseKeeper
+from cqueue.worker.engine.lease_keeper import SETTLE_S_MAX, SHORT_LEASE_S, LeaseKeeper
+from cqueue.worker.processes import held_jobs
+from cqueue.worker.processes.held_jobs import HeldJobs
 
 log = logs.of("cqueue.worker.keeper_process")
 
@@ -34,7 +35,8 @@ _DESCRIPTOR: Final = 3
 _BOOT: Final = """
 import json, sys
 sys.path[:], descriptor, worker_pid, settings = json.loads(sys.stdin.buffer.read())
-from cqueue.worker.engine.lease_keeper import HeldJobs, LeaseKeeper
+from cqueue.worker.processes.held_jobs import HeldJobs
+from cqueue.worker.engine.lease_keeper import LeaseKeeper
 LeaseKeeper(HeldJobs(descriptor), worker_pid, **settings).run()
 """
 
@@ -54,7 +56,7 @@ class KeeperProcess:
     def __init__(
         self, slots: int, lease_seconds: int, connection: dict[str, Any], consumer: str | None, *, is_replaceable: bool
     ) -> None:
-        self._descriptor = lease_keeper.create(slots)
+        self._descriptor = held_jobs.create(slots)
         self.held = HeldJobs(self._descriptor)
         answer_s = answer_s_of(lease_seconds)
         self._settings: dict[str, Any] = {

@@ -14,19 +14,17 @@ The HTTP client is imported with the first request, so that workers with short j
 
 from __future__ import annotations
 
-import mmap
 import os
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from enum import IntEnum
 from itertools import islice
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
-from cqueue.system.files import memory_file
 from cqueue.system.processes import processor_time
 from cqueue.system.programs import kill_with_programs, spare_this_process
+from cqueue.worker.processes.held_jobs import BEGUN, COLLECTED, STOPPING, TAKEN, HeldJobs, KeeperNotice
 
 if TYPE_CHECKING:
     from cqueue.client.models import Outcome
@@ -319,81 +317,3 @@ def by_cluster(jobs: Iterable[T], id_of: Callable[[T], int]) -> dict[int, list[T
     for job in jobs:
         found.setdefault(id_of(job) // IDS_EACH, []).append(job)
     return found
-
-
-# -- shared memory ---------------------------------------------------------------------------------
-
-
-FREE: Final = 0
-TAKEN: Final = 1
-BEGUN: Final = 2
-COLLECTED: Final = 3
-"""The state of a job that waits for the function of its batch to be called. Before and after, the job is `BEGUN`."""
-
-STOPPING: Final = 1
-
-_HEADER_BYTES: Final = 64
-_SLOT_BYTES: Final = 10 * 8
-
-
-class KeeperNotice(IntEnum):
-    """What the lease keeper tells the worker about a job. `CLAIMED` means that the keeper is about to release it."""
-
-    CANCEL_REQUESTED = 1
-    LOST = 2
-    TIMED_OUT = 3
-    CLAIMED = 4
-
-
-def create(slots: int) -> int:
-    """Create the shared memory with room for `slots` held jobs, and return its file descriptor."""
-    descriptor = memory_file()
-    os.ftruncate(descriptor, _HEADER_BYTES + slots * _SLOT_BYTES)
-    return descriptor
-
-
-class HeldJobs:
-    """The table of a worker's leased jobs, in memory that the worker shares with its lease keeper process.
-
-    Each field is an array, and each job has one index in them, its slot. The worker writes a job's slot, at the cost of
-    a few assignments. The keeper reads the slots, and writes notices there. Neither waits for the other or the GIL.
-
-        states      FREE → TAKEN → BEGUN → FREE    written by the worker; a job in a batch is also COLLECTED for a time
-        answers     0 → a `KeeperNotice`           written by the keeper; 0 means that there is no notice
-
-    To release a job that has not started, the keeper first writes a claim, and checks the state again later. The worker
-    first marks a job as started, and then checks for a claim. At least one of them sees the other, so at most one
-    proceeds.
-
-    clock: [0] is the time when the worker's event loop last ran, in monotonic seconds.
-    flags: [0] is `STOPPING` once the worker stops; [1] is incremented, modulo 256, for every new notice; [2] is 1 once
-    the keeper can extend leases.
-    taken_s: when the job was received, or its lease last extended.
-    due_s, limit_s: when the time limit of the job's handler is over, or 0 if it has none; and the limit's length.
-    may_retry: 1 if the job is retried after it has exceeded its time limit, and otherwise 0.
-    about: the lease token that the notice in `answers` refers to.
-    done: the lease token of a job whose handler has returned None, so that the keeper can conclude the job.
-    """
-
-    def __init__(self, descriptor: int) -> None:
-        memory = memoryview(mmap.mmap(descriptor, 0))
-        self.clock = memory[:8].cast("d")
-        self.flags = memory[8:_HEADER_BYTES]
-        self.slots = (len(memory) - _HEADER_BYTES) // _SLOT_BYTES
-        size = 8 * self.slots
-        arrays = [memory[start : start + size] for start in range(_HEADER_BYTES, len(memory), size)]
-        self.taken_s, self.due_s, self.limit_s = (array.cast("d") for array in arrays[:3])
-        self.ids, self.tokens, self.about, self.done, self.may_retry, self.states, self.answers = (
-            array.cast("Q") for array in arrays[3:]
-        )
-
-    def answer(self, slot: int, token: int, answer: KeeperNotice) -> None:
-        """Leave a notice for the worker about the job that has this slot and this lease token."""
-        self.about[slot] = token
-        self.answers[slot] = answer
-        self.flags[1] = (self.flags[1] + 1) % 256
-
-    def answer_to(self, slot: int, token: int) -> KeeperNotice | None:
-        """The keeper's notice about the job that has this slot and this lease token; None if there is no notice."""
-        answer = self.answers[slot]
-        return KeeperNotice(answer) if answer and self.about[slot] == token else None
