@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 import msgspec
 from msgspec import Raw
@@ -30,6 +30,8 @@ Steps = Generator[Any, Any, T]
 """Yields the sends and pauses of `retry.Attempts`."""
 Fields = dict[str, Any]
 """A JSON object whose members are still `Raw`, unless they have been replaced."""
+_Groups = dict[bytes, list[int]]
+"""{an encoded value: the ids of the jobs that get it}."""
 
 READABLE_REASON: Final = "a codec or key is not available: "
 """An error or a reason for parking that starts like this is not encoded, so that it can name a missing key."""
@@ -70,6 +72,38 @@ def require_keys(codecs: Codecs, creator_id: int, news: Iterable[bytes]) -> None
             keys = codecs.keys_for(creator)
             for new in news:
                 encode_job(codecs, _fields(new) | {"payload": _NULL}, keys)
+
+
+class _Change(NamedTuple):
+    """The value that an answer, an update or a redrive sends to jobs.
+
+    field, plain: the name and JSON of the value. answer: the answer's name, or None for a payload.
+    changes: the request's field `changes`, if the value stands there.
+    """
+
+    verb: str
+    field: str
+    plain: bytes
+    answer: str | None
+    changes: Fields
+
+    @classmethod
+    def of(cls, body: Fields, verb: str) -> _Change | None:
+        """The value in a request; None if the request has nothing to encode."""
+        changes = _fields(body["changes"]) if "changes" in body else {}
+        field = "value" if verb == "answer" else "payload"
+        plain = (changes or body).get(field)
+        if plain is None:
+            return None
+        answer = _decode(body["name"]) if verb == "answer" else None
+        return cls(verb, field, bytes(plain), answer, changes)
+
+    def put_into(self, body: Fields, encoded: bytes) -> bytes:
+        """The JSON of `body`, with the encoded value in the place of the plain value."""
+        value = {self.field: Raw(encoded)}
+        if self.changes:
+            return encode(body | {"changes": self.changes | value})
+        return encode(body | value)
 
 
 class CodedRequests:
@@ -191,42 +225,61 @@ class CodedRequests:
 
     def _change(self, call: Request[Any], body: Fields, job_id: int | None, verb: str) -> Steps[Any]:
         """Send one value to one job or to many. Jobs with different keys need a request for each key."""
-        changes = _fields(body["changes"]) if "changes" in body else None
-        name = "value" if verb == "answer" else "payload"
-        if (plain := (changes or body).get(name)) is None:
+        change = _Change.of(body, verb)
+        if change is None:
             return (yield from self._send(call))
-        answer = _decode(body["name"]) if verb == "answer" else None
+        if job_id:
+            job = yield from self._stored(call, job_id)
+            encoded = yield from self._encoded_for(call, change, job)
+            return (yield from self._send(call._replace(body=change.put_into(body, encoded))))
+        has_filter = "filter" in body
+        listed = (yield from self._matching(call, _decode(body["filter"]))) if has_filter else {}
+        ids: list[int] = _decode(body["ids"]) if "ids" in body else list(listed)
+        groups, outcomes = yield from self._group_by_key(call, change, ids, listed)
+        if ids and has_filter and verb == "update":
+            encoded = _common_value(groups, outcomes)
+            return (yield from self._send(call._replace(body=change.put_into(body, encoded))))
+        outcomes |= yield from self._send_groups(call, change, body, groups)
+        if has_filter:
+            return _summed(outcomes.values())
+        return [outcomes[each] for each in ids]
 
-        def with_value(encoded: bytes, fields: Fields) -> bytes:
-            return encode(fields | ({"changes": changes | {name: Raw(encoded)}} if changes else {name: Raw(encoded)}))
+    def _encoded_for(self, call: Request[Any], change: _Change, job: Job) -> Steps[bytes]:
+        """The value of a change, encoded with the key of `job`."""
+        owner = yield from self._owner_of(call, job)
+        return (yield from self._work(self._encoded_change, change.plain, job, owner, change.answer))
 
-        listed = (yield from self._matching(call, _decode(body["filter"]))) if "filter" in body else {}
-        ids: list[int] = [job_id] if job_id else _decode(body["ids"]) if "ids" in body else list(listed)
-        groups: dict[bytes, list[int]] = {}
-        outcomes: dict[int, Outcome] = {}
-        for each in ids:
+    def _group_by_key(
+        self, call: Request[Any], change: _Change, ids: list[int], listed: Mapping[int, Job]
+    ) -> Steps[tuple[_Groups, dict[int, Outcome]]]:
+        """Group the jobs by their encoded value. Also returns the outcomes of the jobs that are gone or lack a key."""
+        groups: _Groups = {}
+        refused: dict[int, Outcome] = {}
+        for job_id in ids:
             try:
-                job = listed.get(each) or (yield from self._stored(call, each))
-                owner = yield from self._owner_of(call, job)
-                encoded = yield from self._work(self._encoded_change, bytes(plain), job, owner, answer)
+                job = listed.get(job_id) or (yield from self._stored(call, job_id))
+                encoded = yield from self._encoded_for(call, change, job)
             except Refused as error:
-                if job_id or not (error.code in _GONE or isinstance(error, MissingKey)):
+                if not _concerns_one_job(error):
                     raise
-                outcomes[each] = Outcome(each, code=error.code)
+                refused[job_id] = Outcome(job_id, code=error.code)
             else:
-                groups.setdefault(encoded, []).append(each)
-        if job_id or (ids and verb == "update" and "filter" in body):
-            if len(groups) != 1 or outcomes:
-                raise Refused("payload: the matching jobs have different keys, or a missing one; change them by id")
-            return (yield from self._send(call._replace(body=with_value(next(iter(groups)), body))))
-        # An answer by filter goes to the listed jobs, because a job that is added meanwhile may have another key.
+                groups.setdefault(encoded, []).append(job_id)
+        return groups, refused
+
+    def _send_groups(
+        self, call: Request[Any], change: _Change, body: Fields, groups: _Groups
+    ) -> Steps[dict[int, Outcome]]:
+        """Send each group its value. Ids replace a filter, as a job that is added meanwhile may have another key."""
         others = {field: value for field, value in body.items() if field != "filter"}
-        parts = [(it, own[at : at + IDS_MAX]) for it, own in groups.items() for at in range(0, len(own), IDS_MAX)]
-        for number, (encoded, own) in enumerate(parts):
-            request = jobs.by_ids((), verb, call.key and f"{call.key}/{number}" if number else call.key)
-            found = yield from self._send(request._replace(body=with_value(encoded, others | {"ids": own})))
+        parts = [(it, ids[at : at + IDS_MAX]) for it, ids in groups.items() for at in range(0, len(ids), IDS_MAX)]
+        outcomes: dict[int, Outcome] = {}
+        for number, (encoded, ids) in enumerate(parts):
+            key = f"{call.key}/{number}" if call.key and number else call.key
+            request = jobs.by_ids((), change.verb, key)
+            found = yield from self._send(request._replace(body=change.put_into(others | {"ids": ids}, encoded)))
             outcomes |= {outcome.id: outcome for outcome in found}
-        return _summed(outcomes.values()) if "filter" in body else [outcomes[each] for each in ids]
+        return outcomes
 
     def _matching(self, call: Request[Any], which: dict[str, Any]) -> Steps[dict[int, Job]]:
         """Read the jobs that an answer or an update with this filter would reach."""
@@ -262,6 +315,18 @@ class CodedRequests:
                 if not isinstance(earlier, CodecError) and _encode_sorted(earlier) == plain:
                     return step.value_json
         return self._codecs.encode(plain, owner)
+
+
+def _concerns_one_job(error: Refused) -> bool:
+    """Whether the other jobs of a request can still be changed after this error."""
+    return error.code in _GONE or isinstance(error, MissingKey)
+
+
+def _common_value(groups: _Groups, refused: Mapping[int, Outcome]) -> bytes:
+    """The encoded payload for an update by filter, which is one request, and so needs one key for all jobs."""
+    if len(groups) != 1 or refused:
+        raise Refused("payload: the matching jobs have different keys, or a missing one; change them by id")
+    return next(iter(groups))
 
 
 def _summed(outcomes: Iterable[Outcome]) -> Swept:

@@ -221,6 +221,7 @@ AVOID_S: Final = 10.0
 
 _HARMLESS_LATE: Final = (
     *("/conclude", "/jobs/left", "/lookup", "/output-ticket", "/declarations/compare", "/cluster/verify"),
+    "/consumers/check-in",
 )
 """The ends of the paths to which a late POST does no harm: it only reads, or its lease token has been used up."""
 _KEYS_FULL: Final = "keys_full"
@@ -281,6 +282,63 @@ class Lost(NamedTuple):
 SendOutcome = Response | NotSent | Lost
 Attempts = Generator[Send | Pause, Any, T]
 """The generator that runs a request. It yields `Send` or `Pause`, and must get a `SendOutcome` after each `Send`."""
+
+
+class _Tries(Struct):
+    """What the failed tries of one request have shown.
+
+    until_s: the deadline. has_key: whether the request has an idempotency key.
+    doubt: the last error after which the request may have taken effect.
+    errors, pauses_s: the errors of this round with their nodes, and the pauses that the nodes have asked for.
+    """
+
+    until_s: float
+    has_key: bool
+    watch: Watch | None
+    doubt: CqueueError | None = None
+    rounds: int = 0
+    errors: list[tuple[str, CqueueError]] = []
+    pauses_s: list[float] = []
+
+    @property
+    def keeps_token(self) -> bool:
+        """Whether the token must stay. A new token may name another caller, for whom the idempotency key is unknown."""
+        return self.doubt is not None and self.has_key
+
+    def note(self, node: str, reply: SendOutcome, error: CqueueError, *, is_renewed: bool) -> None:
+        """Record a failed try. The refusal of a token that has been renewed since does not count."""
+        if not is_renewed:
+            self.errors.append((node, error))
+        if isinstance(error, OutcomeUnknown):
+            self.doubt = error
+            if self.watch is not None:
+                # The delay grows, so that a call does not hop between nodes that are all slow.
+                self.watch = self.watch._replace(delay_s=max(self.watch.delay_s, HEDGE_WAITING_S))
+        elif isinstance(reply, Response) and isinstance(error, Unavailable):
+            self.pauses_s.append(error.retry_after_s)
+
+    def end_round(self) -> float:
+        """End a round, and return the seconds to pause: the shortest `Retry-After`, or else an exponential backoff."""
+        asked_s = min(self.pauses_s, default=0.0)
+        self.rounds += 1
+        self.errors.clear()
+        self.pauses_s.clear()
+        if asked_s:
+            return asked_s
+        backoff_s: float = min(PAUSE_S_MIN * 2**self.rounds, PAUSE_S_MAX)
+        return uniform(0.5, 1) * backoff_s  # noqa: S311 - not for cryptography
+
+    def outcome(self, error: CqueueError) -> CqueueError:
+        """The error of a call that gives up: an unknown outcome outweighs any later `error`."""
+        return self.doubt or error
+
+    def error_for(self, refusal: CqueueError) -> CqueueError:
+        """The error for a refusal that is not stored: an unknown outcome, if an earlier try may still take effect."""
+        doubt = self.doubt
+        if doubt is None or not self.has_key:
+            return refusal
+        why = f"the request may still take effect, although its repetition was refused: {refusal.detail}"
+        return OutcomeUnknown(f"{doubt.detail}; {why}", code=doubt.code, request_id=doubt.request_id)
 
 
 class RetryPolicy:
@@ -462,69 +520,69 @@ class RetryPolicy:
         return result
 
     def _tries_of(self, call: Request[T], headers: dict[str, str], keys: DequeueKeys | None) -> Attempts[T]:
+        """Try all nodes in rounds, with a pause after each round, until a result, a final error or the deadline."""
         began_s = self.clock()
-        until_s = began_s + call.wait_s + (self.timeout_s if call.timeout_s is None else call.timeout_s)
+        timeout_s = self.timeout_s if call.timeout_s is None else call.timeout_s
         has_key = KEY in headers
-        may_repeat, watch = has_key or _is_harmless_late(call), self._watch_of(call, has_key=has_key)
-        rounds = 0
-        doubt: CqueueError | None = None
+        tries = _Tries(began_s + call.wait_s + timeout_s, has_key, self._watch_of(call, has_key=has_key))
         while True:
-            pauses_s: list[float] = []
-            errors: list[tuple[str, CqueueError]] = []
             for node in self.in_order():
-                # Another token may name another caller, for whom the node would not recognize the idempotency key.
-                keeps_token = doubt is not None and has_key
-                headers = headers if keeps_token else self.with_token(headers)
+                if not tries.keeps_token:
+                    headers = self.with_token(headers)
                 named = headers if keys is None else {**headers, HEADER: keys.next()}
-                reply = yield Send(node, call.method, call.target, named, call.body, self.answer_s + call.wait_s, watch)
+                answer_s = self.answer_s + call.wait_s
+                reply = yield Send(node, call.method, call.target, named, call.body, answer_s, tries.watch)
                 result = self._read(call, reply, node, keys)
                 if not isinstance(result, CqueueError):
                     self._succeeded_s = began_s
-                    _check_empty_dequeue(call, reply, doubt)
+                    _check_empty_dequeue(call, reply, tries.doubt)
                     return result
                 error: CqueueError = result
                 is_renewed = self.has_new_token(error, headers)
-                errors += [] if is_renewed else [(node, error)]
-                if isinstance(error, OutcomeUnknown):
-                    # The delay grows, so that a call does not hop between nodes that are all slow.
-                    doubt, watch = error, watch and watch._replace(delay_s=max(watch.delay_s, HEDGE_WAITING_S))
-                elif isinstance(error, Refused) and is_stored(headers, reply):
+                if isinstance(error, Refused) and is_stored(headers, reply):
                     raise error
-                elif (isinstance(error, Refused) and error.code not in NODE_CODES) or error.code == call.final_code:
-                    raise _despite(error, doubt) if has_key else error
-                elif isinstance(reply, Response) and isinstance(error, Unavailable):
-                    pauses_s.append(error.retry_after_s)
-                is_late = self.is_over(until_s) and (is_renewed or not isinstance(error, Refused))
-                if (doubt and not may_repeat) or (is_renewed and keeps_token) or is_late:
+                if _is_final(call, error):
+                    raise tries.error_for(error)
+                tries.note(node, reply, error, is_renewed=is_renewed)
+                if not self._may_continue(call, tries, error, is_renewed=is_renewed):
                     self._given_up_on = node
-                    error = self._weigh(errors, doubt, has_key=has_key) or error
-                    raise doubt or error
-            error = self._weigh(errors, doubt, has_key=has_key) or error
+                    raise tries.outcome(self._weigh(tries, error))
+            error = self._weigh(tries, error)
             self.warn(error, began_s + call.wait_s)
             self.move_on()
-            rounds += 1
-            pause_s = min(pauses_s, default=0.0) or uniform(0.5, 1) * min(PAUSE_S_MIN * 2**rounds, PAUSE_S_MAX)  # noqa: S311
-            if self.is_over(until_s, pause_s):
-                raise doubt or error
+            pause_s = tries.end_round()
+            if self.is_over(tries.until_s, pause_s):
+                raise tries.outcome(error)
             yield Pause(pause_s)
 
-    def _weigh(
-        self, errors: list[tuple[str, CqueueError]], doubt: CqueueError | None, *, has_key: bool
-    ) -> CqueueError | None:
+    def _may_continue(self, call: Request[Any], tries: _Tries, error: CqueueError, *, is_renewed: bool) -> bool:
+        """Whether the next node may get the request. `is_renewed`: the token was refused, but there is a new one."""
+        may_repeat = tries.has_key or _is_harmless_late(call)
+        if tries.doubt is not None and not may_repeat:
+            return False
+        if is_renewed and tries.keeps_token:
+            return False
+        if isinstance(error, Refused) and not is_renewed:
+            return True  # Even after the deadline, only the other nodes can show whether the refusal counts.
+        return not self.is_over(tries.until_s)
+
+    def _weigh(self, tries: _Tries, last_error: CqueueError) -> CqueueError:
         """Raise the first refusal of a round if it counts as the cluster's. Otherwise return the error to report.
 
         A refusal does not count if another node has only put the request off. If the request may have taken effect,
         most nodes have to refuse it.
         """
-        refusals = [(node, error) for node, error in errors if isinstance(error, Refused)]
+        refusals = [(node, error) for node, error in tries.errors if isinstance(error, Refused)]
         if not refusals:
-            return None
-        put_off = next((error for _, error in errors if is_put_off(error)), None)
-        if put_off is None and (doubt is None or 2 * len(refusals) > len(self.nodes)):
+            return last_error
+        for _, error in tries.errors:
+            if is_put_off(error):
+                return error
+        if tries.doubt is None or 2 * len(refusals) > len(self.nodes):
             node, refusal = refusals[0]
             self._preferred = self.nodes.index(node)
-            raise _despite(refusal, doubt) if has_key else refusal
-        return put_off
+            raise tries.error_for(refusal)
+        return last_error
 
     def _read(self, call: Request[T], reply: SendOutcome, node: str, keys: DequeueKeys | None) -> T | CqueueError:
         """Return the decoded result of a successful `Response`, or the exception for any other `SendOutcome`."""
@@ -592,12 +650,13 @@ def _check_empty_dequeue(call: Request[Any], reply: Response, doubt: CqueueError
         raise OutcomeUnknown(f"{doubt.detail}; {why}", code=doubt.code, request_id=doubt.request_id)
 
 
-def _despite(refusal: CqueueError, doubt: CqueueError | None) -> CqueueError:
-    """The error for a refusal that is not stored: an unknown outcome, if an earlier request may still take effect."""
-    if doubt is None:
-        return refusal
-    detail = f"{doubt.detail}; the request may still take effect, although its repetition was refused: {refusal.detail}"
-    return OutcomeUnknown(detail, code=doubt.code, request_id=doubt.request_id)
+def _is_final(call: Request[Any], error: CqueueError) -> bool:
+    """Whether an error ends the call at once, because every other node would respond in the same way."""
+    if isinstance(error, OutcomeUnknown):
+        return False
+    if error.code == call.final_code:
+        return True
+    return isinstance(error, Refused) and error.code not in NODE_CODES
 
 
 def _urls_of(nodes: Iterable[str]) -> Iterator[str]:
