@@ -97,6 +97,18 @@ def _unfit(name: str, why: Exception, advice: str) -> str:
     return f"the value of the step {name} does not fit its type: {why}. {advice}"
 
 
+def _overrides(error: BaseException | None, left: BaseException) -> bool:
+    """Whether the handler's `error` counts instead of the exception `left`, with which a step or wait has ended it.
+
+    Only `Suspended` is overridden, and only by another kind of error, such as the error of a parallel step.
+    """
+    if not isinstance(left, Suspended):
+        return False
+    if isinstance(error, BaseExceptionGroup):
+        _, error = error.split(Suspended)
+    return error is not None and not isinstance(error, Suspended)
+
+
 class Steps:
     """Runs the steps of one call of a handler. `job` is None outside of a worker; `store` is for `StoredSteps`."""
 
@@ -382,42 +394,58 @@ class Steps:
             return
         self.flow.is_over = True
         await self.flow.until(lambda: not self.flow.running, sleep)
-        # Only `Suspended` is overridden by another error of the handler, such as the error of a parallel step.
-        others = error.split(Suspended)[1] if isinstance(error, BaseExceptionGroup) else error
-        gives_way = isinstance(self.flow.left, Suspended) and others is not None and not isinstance(others, Suspended)
-        ending = error if self.flow.left is None or gives_way else self.flow.left
-        is_stopped = isinstance(ending, Cancelled | asyncio.CancelledError) and self.flow.host.reason
-        if (self.flow.left is None or gives_way) and not is_stopped:
-            ending = self._parked_at_marker(error) or ending
-        if ending is None or is_stopped or isinstance(ending, Parked):
+        ending = self._ending_of(error)
+        if ending is None or self._is_stop(ending) or isinstance(ending, Parked):
             sent = self.stored.send_errors()
         else:
-            names = self._passed_errors(ending)
-            self.has_passed_error = bool(names)
-            if replayed := self._replayed_throttling(ending, names):
+            passed = self._passed_errors(ending)
+            self.has_passed_error = bool(passed)
+            replayed = self._replayed_throttling(ending, passed)
+            if replayed:
                 self.flow.host.log(
                     "the handler reported throttling because of a stored error from an earlier run, so these steps "
                     f"run again: {listed(sorted(replayed))}"
                 )
-                names, ending = replayed, Suspended(min(replayed), 0, [])
-            news = [NewStep(handled_name(name), b"null") for name in names if self.stored.has_continued_after(name)]
-            news += [NewStep(name, error=b"null") for name in names]
-            sent = [*self.stored.send_answers_read(), *map(self.stored.store, news)]
+                ending = Suspended(min(replayed), 0, [])
+            sent = self._remove_errors(replayed or passed)
         await self.flow.until(lambda: all(each.done() for each in sent), sleep)
-        if ending is None and (unused := self.stored.unused()):
-            self.flow.host.log(f"the handler finished without using these stored steps: {listed(unused)}")
-            skipped = [name for name, step in self.stored.results.items() if step.attempt and name in unused]
-            if answers := [name for name in unused if name in self.stored.results and name not in skipped]:
-                log.warning("answers_unread", id=self._job_id, answers=listed(answers))
-            if self._has_run_a_step and skipped:
-                logs.warn_once(
-                    log,
-                    "stored_steps_skipped",
-                    steps=listed(skipped),
-                    hint="these stored steps were not used; if they were renamed, their work may have run twice",
-                )
-        if ending is not None and ending is not error:
+        if ending is None:
+            self._log_unused()
+        elif ending is not error:
             raise ending
+
+    def _ending_of(self, error: BaseException | None) -> BaseException | None:
+        """The exception that ends the attempt, given the handler's own `error`. None concludes the job."""
+        left = self.flow.left
+        if left is not None and not _overrides(error, left):
+            return left
+        if self._is_stop(error):
+            return error
+        return self._parked_at_marker(error) or error
+
+    def _is_stop(self, ending: BaseException | None) -> bool:
+        """Whether the exception means that the worker has stopped the handler."""
+        return isinstance(ending, Cancelled | asyncio.CancelledError) and bool(self.flow.host.reason)
+
+    def _remove_errors(self, names: set[str]) -> list[Future[bool]]:
+        """Remove the stored errors of these steps, so that the steps run again. Returns the pending reports."""
+        news = [NewStep(handled_name(name), b"null") for name in names if self.stored.has_continued_after(name)]
+        news += [NewStep(name, error=b"null") for name in names]
+        return [*self.stored.send_answers_read(), *map(self.stored.store, news)]
+
+    def _log_unused(self) -> None:
+        """Log the stored steps and answers that a finished handler has not used."""
+        unused = self.stored.unused()
+        if not unused:
+            return
+        self.flow.host.log(f"the handler finished without using these stored steps: {listed(unused)}")
+        skipped = [name for name, step in self.stored.results.items() if step.attempt and name in unused]
+        answers = [name for name in unused if name in self.stored.results and name not in skipped]
+        if answers:
+            log.warning("answers_unread", id=self._job_id, answers=listed(answers))
+        if self._has_run_a_step and skipped:
+            hint = "these stored steps were not used; if they were renamed, their work may have run twice"
+            logs.warn_once(log, "stored_steps_skipped", steps=listed(skipped), hint=hint)
 
     def _parked_at_marker(self, error: BaseException | None) -> Parked | None:
         """The exception that parks the job if the handler has ended, with `error` or None, before a required marker.
