@@ -173,6 +173,10 @@ def _print_outcomes(outcomes: Sequence[Job | Outcome], raw: Sequence[bytes | Raw
     output.table(("id", "outcome"), rows, json=raw if as_json else None)
     if not as_json:
         _print_other_jobs(outcomes)
+        if asked := [each.id for each in outcomes if each.cancel_requested and each.status == "IN_PROGRESS"]:
+            output.words(
+                f"running jobs that were only asked to stop: {output.first(asked, 5)}; {output.CANCEL_ONLY_ASKS}"
+            )
     for each in outcomes:
         if each.given_up_by and each.status in {"SCHEDULED", "BLOCKED", "QUEUED"}:
             output.words(
@@ -538,8 +542,9 @@ cancel = _for_selected(
     "cancel",
     """Cancel jobs.
 
-    Waiting jobs are cancelled at once; consumers that hold a job are asked to stop. Select jobs by ID (- reads IDs
-    from stdin) or with options; with options, prints how many jobs matched.
+    Waiting jobs are cancelled at once; consumers that hold a job are only asked to stop. A Python worker forces a
+    handler to stop if it has interrupt="always". Select jobs by ID (- reads IDs from stdin)
+    or with options; with options, prints how many jobs matched.
     """,
     ("cqueue cancel 17", "cancel a job; if a consumer holds it, ask the consumer to stop"),
     ("cqueue cancel --queue mail --tag campaign:spring --yes", "cancel a queue's jobs that have the given tag"),

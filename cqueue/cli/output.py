@@ -38,6 +38,9 @@ COLOURS: Final = {
     "EXPIRED": "magenta",
 }
 """Colours of job statuses. Other text, such as error codes, has none."""
+CANCEL_ONLY_ASKS: Final = (
+    'a plain Python function runs on until it returns or checks its context, unless it has interrupt="always"'
+)
 
 
 def for_person() -> bool:

@@ -330,7 +330,7 @@ _REASONS: Final = {
     "children": "it waits for its children",
     "backing_off": "an attempt failed; the job is waiting for its retry",
     "held": "a consumer holds it",
-    "cancel_requested": "its consumer was asked to stop",
+    "cancel_requested": f"its consumer was asked to stop; {output.CANCEL_ONLY_ASKS}",
     "finished": "it is finished",
 }
 

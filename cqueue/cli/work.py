@@ -19,6 +19,7 @@ from cqueue.cli.job_selection import queues_option, types_option
 from cqueue.client.request import Request, nothing
 from cqueue.errors import CqueueError, Refused, Unusable
 from cqueue.system.sessions import RunningSessions
+from cqueue.worker.options import HEARTBEAT_HELP
 from cqueue.worker.processes.supervisor import Supervisor
 
 if TYPE_CHECKING:
@@ -61,6 +62,7 @@ if TYPE_CHECKING:
     is_flag=True,
     help="Exit when no job is ready. Jobs held back only by a rate or concurrency limit count as ready.",
 )
+@click.option("--heartbeat-file", metavar="FILE", help=HEARTBEAT_HELP)
 @log_level_option("info")
 @nodes_option
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
@@ -73,6 +75,7 @@ def work(  # noqa: PLR0917 - click passes them by name
     timeout: float | None,
     kill_after: float,
     grace: float,
+    heartbeat_file: str | None,
     log_level: str,
     command: tuple[str, ...],
     *,
@@ -108,6 +111,7 @@ def work(  # noqa: PLR0917 - click passes them by name
             lease_seconds=lease_seconds,
             timeout_s=timeout,
             grace_s=grace,
+            heartbeat_file=heartbeat_file,
             cleanup_s=kill_after + 1,
             token=nodes.token,
             token_file=nodes.token_file,

@@ -23,7 +23,7 @@ from cqueue.cli.command import Command, Decorator, Exit, Function, with_options
 from cqueue.cli.job_selection import QUEUE, parse_queues
 from cqueue.errors import Unusable
 from cqueue.system import register_at_fork
-from cqueue.worker.options import OPTIONS, Option, tags_of
+from cqueue.worker.options import OPTIONS, Option, settings_of, tags_of
 
 if TYPE_CHECKING:
     from cqueue.client.codecs import Codecs
@@ -108,7 +108,6 @@ def worker(target: str, *, no_schedules: bool, until_empty: bool, reload: bool, 
     module, name = module_and_name(target)
     if not reloader.join_reloader() and reload:
         sys.exit(reloader.run_and_reload([sys.executable, "-m", "cqueue", *sys.argv[1:]], _folders_of(module)))
-    options["interrupt"] = options["interrupt"] or None  # without the flag, the setting of the code stays
     # Handle SIGTERM until the worker installs its own handlers: without a handler, pid 1 of a container ignores it.
     handler = partial(_exit_at_signal, os.getpid())
     signal.signal(signal.SIGTERM, handler)
@@ -117,7 +116,7 @@ def worker(target: str, *, no_schedules: bool, until_empty: bool, reload: bool, 
     log_level = options.pop("log_level")
     if log_level or not logging.getLogger().handlers:
         _set_up_logging(log_level or "info")
-    configure_worker(found, **options)
+    configure_worker(found, **settings_of(options))
     if isinstance(found, AppWorker):
         found.sets_schedules = not no_schedules
     try:

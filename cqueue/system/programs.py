@@ -1,4 +1,4 @@
-"""Ends the programs that a worker process has started, when that process is ended because a handler hangs.
+"""Ends the programs that a worker process has started, when that process ends or crashes while a handler runs.
 
 A program belongs to the process if it is a descendant, or if it has inherited the mark of the process in its
 environment, as an orphan has. A program that has started its own Unix session, as daemons do, is left alone.
@@ -46,6 +46,11 @@ def kill_with_programs(workers: Collection[int]) -> None:
     for pid in workers:
         signals.kill(pid)
     _end(workers, programs)
+
+
+def end_programs_of(worker: int) -> None:
+    """End the programs of a worker process that has ended."""
+    _end([worker], set())
 
 
 def end_programs_after_exit() -> None:

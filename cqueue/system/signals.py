@@ -39,6 +39,14 @@ _taken_by_threads: Final[set[int]] = set()
 """Held signals that reached a thread other than the main one, and that `wait` has not returned yet."""
 
 
+def name_of(number: int) -> str:
+    """The name of a signal, such as SIGKILL."""
+    try:
+        return signal.Signals(number).name
+    except ValueError:
+        return f"signal {number}"
+
+
 def interrupter_of_main_thread(handle: Callable[[], None]) -> Callable[[], object]:
     """Return a function with which another thread makes the main thread call `handle`. Call this in the main thread.
 

@@ -16,8 +16,8 @@ from cqueue.client.retry import TIMEOUT_S_DEFAULT
 from cqueue.tasks.producer import OnCommit, Producer
 from cqueue.tasks.schedules import NAME_DEFAULT, SCHEDULE_OPTIONS, timetable_of
 from cqueue.tasks.task import JOB_OPTIONS, AsyncTask, BaseTask, BatchTask, Running, Task, checked_options
-from cqueue.worker.context import Lifespan, Middleware, is_async
-from cqueue.worker.settings import Connection, WorkerSettings, absolute, time_limit_of
+from cqueue.worker.context import Interrupt, Lifespan, Middleware, is_async
+from cqueue.worker.settings import Connection, WorkerSettings, absolute, checked_interrupt, time_limit_of
 
 if TYPE_CHECKING:
     from cqueue.tasks.app_worker import AppWorker
@@ -40,8 +40,8 @@ class TaskOptions(JobOptions, total=False):
     """The name of the task, which is the `type` of its jobs. The default is the name of the function."""
     timeout_s: Seconds | None
     """The time limit of one attempt, in seconds. By default, the worker's `timeout_s` applies."""
-    interrupt: bool
-    """Whether the time limit raises `Cancelled` inside a plain function. By default, the worker's setting applies."""
+    interrupt: Interrupt
+    """Whether the time limit, and with "always" a cancel, interrupts a plain function. The default is the worker's."""
     final: type[Exception] | tuple[type[Exception], ...]
     """Exceptions that make the job DEAD at once, without a retry."""
     cron: str
@@ -161,7 +161,8 @@ class App(Producer):
             raise ValueError(f"two tasks have the name {name}: {places}; rename one of them with name=")
         of_jobs = cast("JobOptions", {"queue": self._queue} | {k: v for k, v in options.items() if k in JOB_OPTIONS})
         rule = {option: value for option, value in options.items() if option in SCHEDULE_OPTIONS}
-        running = Running(*_checked(options), options.get("interrupt"), timetable_of(rule, self.name, name, of_jobs))
+        interrupt = checked_interrupt(options.get("interrupt"))
+        running = Running(*_checked(options), interrupt, timetable_of(rule, self.name, name, of_jobs))
         kind = BatchTask if running.batch else AsyncTask if is_async(function) else Task
         self.tasks[name] = kind(self, function, name, of_jobs, running)
         return self.tasks[name]

@@ -20,6 +20,7 @@ from cqueue.tasks.rivals import consumer_suffix, find_rivals
 from cqueue.tasks.schedules import NAME_DEFAULT, set_schedules
 from cqueue.tasks.task import BaseTask
 from cqueue.worker.databases import is_django_set_up
+from cqueue.worker.processes import heartbeat
 from cqueue.worker.processes.this_process import start
 from cqueue.worker.settings import Connection, WorkerSettings
 from cqueue.worker.worker import Worker
@@ -137,5 +138,7 @@ class AppWorker(Worker):
                     if error.code in {"queue_full", CODEC_FAILED} and not in_background:
                         return False
                     log.warning("schedules_not_set", why=error.detail)
+                    if not in_background:
+                        heartbeat.touch(self.settings["heartbeat_file"])
                     stop.wait(SCHEDULES_S)
         return True

@@ -24,7 +24,7 @@ from cqueue.tasks.defaults import Defaults
 from cqueue.tasks.producer import OnCommit, Producer
 from cqueue.tasks.signatures import Signature
 from cqueue.tasks.unsent import with_parent_ids
-from cqueue.worker.context import Batching, Entry, is_async
+from cqueue.worker.context import Batching, Entry, Interrupt, is_async
 from cqueue.worker.engine.batches import BatchContext
 from cqueue.worker.outcomes import Dead
 
@@ -109,7 +109,7 @@ class Running:
     final: tuple[type[Exception], ...]
     batch: int
     wait_s: float
-    interrupt: bool | None
+    interrupt: Interrupt | None
     schedule: Timetable | None
 
 

@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import partial
 from inspect import iscoroutinefunction
-from typing import Any, Final, Literal, NamedTuple, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Protocol, TypeVar, cast
 
 from cqueue import logs
 from cqueue.client.codecs import Codecs, MissingKey
@@ -35,6 +35,9 @@ from cqueue.worker.steps.methods import StepAndWaitMethods
 from cqueue.worker.steps.steps import Steps
 from cqueue.worker.steps.stored_steps import NewStep
 from cqueue.worker.unsent_output import UnsentOutput
+
+if TYPE_CHECKING:
+    from cqueue.worker.processes.handover import Handover
 
 log = logs.of(__name__)
 
@@ -59,6 +62,10 @@ T = TypeVar("T")
 
 Reason = Literal["cancelled", "lease_lost", "timed_out", "stopping"]
 """Why a handler must stop: the job was cancelled, its lease was lost, its time limit passed, or the worker stops."""
+CALLED_OFF: Final = frozenset(("cancelled", "lease_lost"))
+"""The reasons that force a handler to stop only with `interrupt="always"`."""
+Interrupt = bool | Literal["always"]
+"""When to raise `Cancelled` inside a plain function: never, at its time limit, or also when its job is called off."""
 
 
 class Link(Protocol):
@@ -147,7 +154,7 @@ class Context(StepAndWaitMethods):
 
     __slots__ = (
         *("_cancelled", "_is_log_due", "_job", "_link", "_log", "_progress", "_sent", "_slot", "_steps"),
-        *("_is_in_doubt", "at_time_limit", "firm_reason", "has_seen_doubt", "next_jobs", "result", "used_cost"),
+        *("_is_in_doubt", "on_stop", "firm_reason", "has_seen_doubt", "next_jobs", "result", "used_cost"),
         *("codecs", "max_attempts", "unsent_output"),
     )
 
@@ -178,8 +185,8 @@ class Context(StepAndWaitMethods):
         """For the worker: the job's `max_attempts` after it has taken defaults; 0 if it has not."""
         self.result: Any = None
         """For middleware, after its `yield`: what the handler has returned."""
-        self.at_time_limit: Callable[[], None] | None = None
-        """For the worker: the function that interrupts the handler when its time limit has passed."""
+        self.on_stop: Callable[[Reason], None] | None = None
+        """For the worker: the function that interrupts the handler, if the reason allows that."""
         self._progress: Mapping[str, Any] | None = None
         self._sent: Mapping[str, Any] | None = None
         self._log: deque[str] | None = None
@@ -428,9 +435,8 @@ class Context(StepAndWaitMethods):
             with _creating:
                 self.firm_reason = reason
                 self._update_event()
-        if reason == "timed_out" and (interrupt := self.at_time_limit) is not None:
-            self.at_time_limit = None  # only once, so that the handler can clean up
-            interrupt()
+        if (on_stop := self.on_stop) is not None:
+            on_stop(reason)
         return is_new
 
     def doubt_lease(self, *, is_in_doubt: bool) -> None:
@@ -512,7 +518,8 @@ class Entry:
     may_retry: says whether a job may be retried after its handler has exceeded the time limit.
     on_timeout: is called with the job and the error when an attempt fails by its time limit. It must not block.
     may_report: whether the handler has the lease token, and may report the outcome to a node itself.
-    interrupt: whether the time limit raises `Cancelled` in a plain function. With None, the worker's setting applies.
+    interrupt: when `Cancelled` is raised inside a plain function. With None, the worker's setting applies.
+    can_be_forced: whether a time limit or a cancel can force the handler to stop.
     read_arguments: converts the payload of a job as the handler does, without running it. It raises if that fails.
     """
 
@@ -525,8 +532,13 @@ class Entry:
     may_retry: Callable[[Job], bool] = lambda _job: True
     on_timeout: Callable[[Job, str], None] = lambda _job, _error: None
     may_report: bool = False
-    interrupt: bool | None = None
+    interrupt: Interrupt | None = None
     read_arguments: Callable[[Job], object] = lambda _job: None
+    can_be_forced: bool = field(init=False)
+
+    def __post_init__(self) -> None:
+        # Not a property, because the engine reads it three times for each job.
+        object.__setattr__(self, "can_be_forced", self.timeout_s is not None or self.interrupt == "always")
 
 
 @dataclass(frozen=True, slots=True)
@@ -542,6 +554,7 @@ class Plan:
     in_main_thread: has the main thread call a function, to run `def` handlers there. With None, they get new threads.
     idle_loops: the handlers take their event loop from this list, and put it back. With None, their loop is closed.
     codecs: decode each job before its handler begins. With None, the jobs are decoded already.
+    handover, is_solo: in a forked process, the link to its solo process, and whether this process is that solo process.
     """
 
     options: DequeueOptions
@@ -561,6 +574,20 @@ class Plan:
     in_main_thread: Callable[[Callable[[], object]], None] | None = None
     idle_loops: list[asyncio.AbstractEventLoop] | None = None
     codecs: Codecs | None = None
+    heartbeat_file: str | None = None
+    handover: Handover | None = None
+    is_solo: bool = False
+
+    @property
+    def overtime_s(self) -> float:
+        """How long a handler that is forced to stop may hold the GIL, before the lease keeper ends its attempt."""
+        return self.cleanup_s if self.replace else max(self.cleanup_s, self.grace_s)
+
+    @property
+    def runs_one_at_a_time(self) -> bool:
+        """Whether no job can have a neighbour in its process."""
+        kinds = {entry.is_async for entry in self.entries.values()}
+        return self.concurrency == 1 and len(kinds) == 1 and not self.batched_jobs_max
 
     @property
     def decodes_late(self) -> bool:

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import Final, NamedTuple
+from collections.abc import Iterable, Mapping
+from typing import Any, Final, NamedTuple
 
 
 class Option(NamedTuple):
     """An option of a command that runs a worker. If it is not given, the worker's own setting stays.
 
-    name: the setting in `WorkerSettings`; `until_empty` is an argument of `Worker.run`.
+    name: the setting in `WorkerSettings`; see `settings_of`. `until_empty` is an argument of `Worker.run`.
     kind: the type of its value: `bool` for a flag, and `list` for texts from a repeatable option.
     """
 
@@ -20,6 +20,7 @@ class Option(NamedTuple):
     help: str
 
 
+HEARTBEAT_HELP: Final = "Touch this file every second while the worker is alive, for a liveness probe."
 OPTIONS: Final = (
     Option(
         "--queue",
@@ -31,6 +32,9 @@ OPTIONS: Final = (
     Option("--tag", "tags", list, "NAME:VALUE", "Take only jobs with this tag; repeatable."),
     Option("--concurrency", "concurrency", int, None, "Concurrent jobs in each process; by default, 8."),
     Option("--processes", "processes", int, None, "Number of processes; by default, 1."),
+    Option(
+        "--fork", "fork", bool, None, "Run jobs in a child process, which is replaced if a handler hangs or crashes."
+    ),
     Option("--prefetch", "prefetch", int, None, "Extra jobs to lease in advance; by default, based on throughput."),
     Option(
         "--lease-seconds",
@@ -46,6 +50,13 @@ OPTIONS: Final = (
         bool,
         None,
         "Interrupt a non-async handler at its time limit, by raising Cancelled in it.",
+    ),
+    Option(
+        "--interrupt-always",
+        "interrupt_always",
+        bool,
+        None,
+        "Like --interrupt, and also stop the handler of a cancelled job.",
     ),
     Option(
         "--grace", "grace_s", float, "SECONDS", "Time for running jobs to finish when the worker stops; by default, 20."
@@ -72,8 +83,17 @@ OPTIONS: Final = (
         "NAME",
         "Consumer name recorded on the jobs that this worker takes; by default, based on the host name and process id.",
     ),
+    Option("--heartbeat-file", "heartbeat_file", str, "FILE", HEARTBEAT_HELP),
     Option("--until-empty", "until_empty", bool, None, "Exit when no job is ready."),
 )
+
+
+def settings_of(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Turn the values of options into settings. A flag that is not given becomes None, so that the code decides."""
+    settings = {name: None if value is False else value for name, value in options.items()}
+    if settings.pop("interrupt_always"):
+        settings["interrupt"] = "always"
+    return settings
 
 
 def tags_of(texts: Iterable[str]) -> dict[str, str]:

@@ -5,9 +5,10 @@ from __future__ import annotations
 import math
 import os
 from collections.abc import Mapping, Sequence
-from typing import Any, Final, NamedTuple, TypedDict
+from typing import Any, Final, NamedTuple, TypedDict, cast
 
 from cqueue.client.request import Seconds, WholeSeconds, seconds_of
+from cqueue.worker.context import Interrupt
 
 QUEUES_MAX: Final = 64
 """The maximum number of queues that one worker takes jobs from. Source: docs/reference/api/jobs.md#post-jobsdequeue."""
@@ -40,7 +41,9 @@ class WorkerSettings(TypedDict, total=False):
     prefetch: int | None
     lease_seconds: WholeSeconds | None
     timeout_s: Seconds | None
-    interrupt: bool | None
+    interrupt: Interrupt | None
+    fork: bool | None
+    heartbeat_file: str | os.PathLike[str] | None
     grace_s: Seconds | None
     cleanup_s: Seconds | None
     max_jobs: int | None
@@ -83,3 +86,10 @@ def time_limit_of(timeout: Seconds | None) -> float | None:
     if timeout_s is not None and not timeout_s > 0:
         raise ValueError("timeout_s: expected more than 0 seconds, or None to set no time limit here")
     return timeout_s
+
+
+def checked_interrupt(interrupt: Any) -> Interrupt | None:
+    """Return the option `interrupt`, or raise `ValueError` for a misspelt "always", which would count as True."""
+    if isinstance(interrupt, str) and interrupt != "always":
+        raise ValueError(f'interrupt: expected False, True or "always", but got {interrupt!r}')
+    return cast("Interrupt | None", interrupt)

@@ -19,7 +19,6 @@ import codecs
 import errno
 import os
 import shutil
-import signal
 import sys
 from asyncio import SubprocessTransport
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -244,7 +243,7 @@ def _result_of(code: int, output: bytes, error_text: str) -> Any:
     if code == EXIT_DEAD:
         raise Dead(error_text)
     if code != 0:
-        how = f"exit code {code}" if code > 0 else f"ended by {_name_of(-code)}"
+        how = f"exit code {code}" if code > 0 else f"ended by {signals.name_of(-code)}"
         raise Retry(f"{how}: {error_text}" if error_text else how)
     if len(output) > RESULT_BYTES_MAX:
         raise Dead(f"the command's output has more than {RESULT_BYTES_MAX:,} bytes")
@@ -269,10 +268,3 @@ def _text_of(tail: bytes) -> str:
         return codecs.getincrementaldecoder("utf-8")().decode(tail)
     except UnicodeDecodeError:
         return tail.decode(_BYTES)
-
-
-def _name_of(number: int) -> str:
-    try:
-        return signal.Signals(number).name
-    except ValueError:
-        return f"signal {number}"

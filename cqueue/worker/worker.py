@@ -20,12 +20,13 @@ from cqueue import logs, system
 from cqueue.client.codecs import CodecOption, Codecs
 from cqueue.client.options import DequeueOptions
 from cqueue.client.request import Seconds, WholeSeconds, seconds_of
+from cqueue.errors import Unusable
 from cqueue.processes import EXIT_FAILED
 from cqueue.system.files import raise_low_limit_of_open_files
 from cqueue.system.programs import mark_programs
 from cqueue.system.signals import STOP_SIGNALS
 from cqueue.worker import databases
-from cqueue.worker.context import Around, Entry, Handler, Lifespan, Middleware, Plan, is_async
+from cqueue.worker.context import Around, Entry, Handler, Interrupt, Lifespan, Middleware, Plan, is_async
 from cqueue.worker.engine.engine import Engine
 from cqueue.worker.engine.intake import slots_of
 from cqueue.worker.engine.interrupts import interruptible
@@ -34,7 +35,8 @@ from cqueue.worker.engine.lifespans import opened_if_plain
 from cqueue.worker.engine.watched_client import WatchedClient
 from cqueue.worker.middleware import around_of
 from cqueue.worker.outcomes import Cancelled
-from cqueue.worker.processes.pool import DONE, RETIRES, Processes
+from cqueue.worker.processes import heartbeat, held_jobs
+from cqueue.worker.processes.pool import DONE, RETIRES, Child, Processes
 from cqueue.worker.processes.this_process import (
     EXIT_S,
     BlockingCalls,
@@ -45,7 +47,7 @@ from cqueue.worker.processes.this_process import (
     require_real_threads,
     start,
 )
-from cqueue.worker.settings import RANGES, Connection, WorkerSettings, absolute, time_limit_of
+from cqueue.worker.settings import RANGES, Connection, WorkerSettings, absolute, checked_interrupt, time_limit_of
 
 if TYPE_CHECKING:
     from cqueue.client.models import Job
@@ -93,7 +95,11 @@ class Worker:
         prefetch: jobs to lease ahead of the running jobs, 0 to 10,000. By default, as many as finish in 0.25 s.
         lease_seconds: how long a job stays leased if its worker is killed, 1 to 86,400.
         timeout_s: default time limit of a handler, in seconds. With None, handlers have no time limit.
-        interrupt: whether a time limit raises `Cancelled` inside a plain function, which otherwise runs on.
+        interrupt: whether a time limit raises `Cancelled` inside a plain function, which otherwise runs on. With
+            "always", a cancel does so, too.
+        fork: run the handlers in a child process even if `processes` is 1, so that the worker can replace the process
+            if a handler hangs or crashes.
+        heartbeat_file: a file that the worker touches every second, for the liveness probe of a platform.
         grace_s: how long running handlers may take to finish when the worker stops, 0 to 86,400 seconds.
         cleanup_s: how long handlers may take to end after they were asked to stop, 0 to 86,400 seconds.
         max_jobs: replace a worker process after it has run this many jobs. With None, there is no limit.
@@ -116,7 +122,9 @@ class Worker:
         prefetch: int | None = None,
         lease_seconds: WholeSeconds | None = LEASE_S_DEFAULT,
         timeout_s: Seconds | None = None,
-        interrupt: bool | None = False,
+        interrupt: Interrupt | None = False,
+        fork: bool | None = None,
+        heartbeat_file: str | os.PathLike[str] | None = None,
         grace_s: Seconds | None = GRACE_S_DEFAULT,
         cleanup_s: Seconds | None = CLEANUP_S_DEFAULT,
         max_jobs: int | None = None,
@@ -152,6 +160,8 @@ class Worker:
             lease_seconds=lease_seconds,
             timeout_s=timeout_s,
             interrupt=interrupt,
+            fork=fork,
+            heartbeat_file=heartbeat_file,
             grace_s=grace_s,
             cleanup_s=cleanup_s,
             max_jobs=max_jobs,
@@ -176,6 +186,8 @@ class Worker:
             if value is not None and not least <= value <= most:
                 raise ValueError(f"{name}: expected {least} " + ("or more" if most == math.inf else f"to {most:,}"))
         time_limit_of(settings["timeout_s"])
+        checked_interrupt(settings["interrupt"])
+        settings["heartbeat_file"] = absolute(settings["heartbeat_file"])
         queues = [settings["queues"]] if isinstance(settings["queues"], str) else settings["queues"]
         settings["queues"] = dict(queues) if isinstance(queues, Mapping) else list(queues)
         self.connection, self.settings = connection or self.connection, settings
@@ -184,14 +196,16 @@ class Worker:
     @overload
     def job(self, handler: H, /) -> H: ...
     @overload
-    def job(self, *types: str, timeout_s: Seconds | None = None, interrupt: bool | None = None) -> Callable[[H], H]: ...
-    def job(self, *types: Any, timeout_s: Seconds | None = None, interrupt: bool | None = None) -> Any:
+    def job(
+        self, *types: str, timeout_s: Seconds | None = None, interrupt: Interrupt | None = None
+    ) -> Callable[[H], H]: ...
+    def job(self, *types: Any, timeout_s: Seconds | None = None, interrupt: Interrupt | None = None) -> Any:
         """Register the decorated function as the handler of these job types. It is called with a job and a context.
 
         Without types, the function handles all types that have no handler of their own.
 
         timeout_s: the handler's time limit in seconds. With None, the worker's `timeout_s` applies.
-        interrupt: whether the limit raises `Cancelled` in a plain function. With None, the worker's setting applies.
+        interrupt: as for `Worker`. With None, the worker's setting applies.
 
         Raises:
             TypeError: the function cannot be called with a job and a context.
@@ -200,6 +214,7 @@ class Worker:
         if len(types) == 1 and callable(types[0]):
             return self.job()(types[0])
         limit_s = time_limit_of(timeout_s)
+        checked_interrupt(interrupt)
 
         def add(handler: H) -> H:
             _check_handler(handler)
@@ -281,11 +296,13 @@ class Worker:
 
         drop_inherited_connections = databases.prepare_for_forks()
 
-        def run_child(retire: Callable[..., None]) -> None:
+        def run_child(child: Child) -> None:
             drop_inherited_connections()
-            self._run_process(plan, retire)
+            self._run_process(
+                replace(plan, replace=child.report, handover=child.handover, is_solo=child.is_solo), child
+            )
 
-        code = Processes(processes, run_child, plan.grace_s + plan.cleanup_s).run()
+        code = Processes(processes, run_child, plan.grace_s + plan.cleanup_s, slots_of(plan), plan.heartbeat_file).run()
         if code:
             sys.exit(code)
 
@@ -298,7 +315,12 @@ class Worker:
             raise ValueError("the worker has no handler: register one with `Worker.job`")
         require_real_threads()
         if self.has_children:
-            system.require_unix("A worker with several processes, max_jobs or max_memory_mib")
+            system.require_unix("A worker with fork, several processes, max_jobs or max_memory_mib")
+        if (path := self.settings["heartbeat_file"]) is not None:
+            try:
+                heartbeat.create(path)
+            except OSError as error:
+                raise Unusable(f"the heartbeat file {path} cannot be written: {error.strerror}", exit_code=2) from None
 
     def _replay(self, jobs: Iterable[Job], relatives: Relatives, report: Report, *around: Around) -> None:
         """For `cqueue check`: report what the handlers would do with these jobs, within the middleware `around`."""
@@ -315,12 +337,13 @@ class Worker:
     def has_children(self) -> bool:
         """Whether the settings make this worker run its jobs in forked processes."""
         settings = self.settings
-        return settings["processes"] > 1 or settings["max_jobs"] is not None or settings["max_memory_mib"] is not None
+        has_limit = settings["max_jobs"] is not None or settings["max_memory_mib"] is not None
+        return bool(settings["fork"] or settings["processes"] > 1 or has_limit)
 
     def stop(self) -> None:
         """Stop the worker gracefully, from any thread. If it is not running, its next `run` stops at once.
 
-        This works only if the worker forks no processes: with `processes=1`, and without `max_jobs` and
+        This works only if the worker forks no processes: with `processes=1`, and without `fork`, `max_jobs` and
         `max_memory_mib`. Send SIGTERM to stop any other worker.
         """
         self._stop_asked.set()
@@ -329,7 +352,7 @@ class Worker:
     def add_queue(self, name: str) -> None:
         """Also take jobs from this queue, from the next dequeue on. May be called from any thread.
 
-        During `run`, this works only with `processes=1`, and without `max_jobs` and `max_memory_mib`.
+        During `run`, this works only if the worker forks no processes.
         """
         queues = self.settings["queues"]
         if isinstance(queues, dict):
@@ -359,6 +382,7 @@ class Worker:
             has_token_file=self.connection.token_file is not None,
             idle_loops=self._idle_loops if until_empty and not self.has_children else None,
             codecs=self._codecs,
+            heartbeat_file=settings["heartbeat_file"],
         )
 
     def _client(self, nodes: Sequence[str], name: str | None = None) -> WatchedClient:
@@ -367,26 +391,22 @@ class Worker:
             *nodes, **self.connection.credentials, consumer=name, answer_s=answer_s, codecs=self._codecs
         )
 
-    def _run_process(self, plan: Plan, retire: Callable[..., None] | None = None) -> None:
-        """Run jobs in this process. `retire` asks the parent process for a replacement; None means no parent."""
+    def _run_process(self, plan: Plan, child: Child | None = None) -> None:
+        """Run jobs in this process. `child` is what a forked process shares with its parent."""
         consumer = self.settings["consumer"]
         unique = f"{socket.gethostname()}:{os.getpid()}:{os.urandom(4).hex()}{self._consumer_suffix}"
-        keeper = KeeperProcess(
-            slots_of(plan),
-            plan.lease_seconds,
-            {**self.connection.credentials, "nodes": self.nodes},
-            unique if consumer is None else None,
-            is_replaceable=retire is not None,
-        )
-        if retire is not None:
+        memory = held_jobs.create(slots_of(plan)) if child is None else child.descriptor
+        connection = {**self.connection.credentials, "nodes": self.nodes}
+        keeper = KeeperProcess(plan, memory, connection, unique if consumer is None else None)
+        if child is not None:
             keeper.fork()
         mark_programs()
         is_worn_out = has_to_end = False
 
         def give_up_closing() -> None:
-            if retire is not None:
-                retire(RETIRES if is_worn_out else DONE)
-            if has_to_end or retire is not None:  # otherwise the program goes on after `run`, in its own time
+            if child is not None:
+                child.report(RETIRES if is_worn_out else DONE)
+            if has_to_end or child is not None:  # otherwise the program goes on after `run`, in its own time
                 leave(0)
 
         with ExitStack() as stack:
@@ -395,14 +415,14 @@ class Worker:
             logs.enable()  # the lifespan may have set up logging, or Django
             # The jobs of a test have to see the rows of its transaction, so they take turns on the test's connections.
             shared = databases.open_transactions() if plan.until_empty else []
-            for connection in shared:
-                connection.inc_thread_sharing()
-                stack.callback(connection.dec_thread_sharing)
+            for database in shared:
+                database.inc_thread_sharing()
+                stack.callback(database.dec_thread_sharing)
             plan = databases.with_django(replace(plan, concurrency=1) if shared else plan, shared)
-            plan = replace(plan, replace=retire, lifespan=lifespan)
+            plan = replace(plan, lifespan=lifespan)
             has_to_end, is_worn_out = self._run_engine(plan, self._client(self.nodes, consumer or unique), keeper)
-        if is_worn_out and retire is not None:
-            retire()
+        if is_worn_out and child is not None:
+            child.report()
 
     def _run_engine(self, plan: Plan, client: WatchedClient, keeper: KeeperProcess) -> tuple[bool, bool]:
         """Run an engine in a new thread, because the calling thread may have an event loop, as in a notebook.
@@ -484,7 +504,10 @@ class Worker:
                 self._stop_asked.clear()
         if obeying is not None:
             obeying.cancel()
-        return end_s or (loop.time() if engine.has_left_handlers else None), engine.is_worn_out
+        if end_s is None and engine.has_left_handlers:
+            # A forked process ends right after a timeout, which a thread may still be passing on to the program.
+            end_s = loop.time() + (plan.cleanup_s if plan.replace else 0.0)
+        return end_s, engine.is_worn_out
 
 
 def _check_handler(handler: Handler) -> None:
@@ -502,10 +525,12 @@ def _check_handler(handler: Handler) -> None:
 def _with_time_limit(entry: Entry, settings: Mapping[str, Any]) -> Entry:
     """Copy a handler's entry with its own or the default time limit, plus the time its jobs may wait for a batch."""
     limit_s = entry.timeout_s or settings["timeout_s"]
-    if limit_s is None:
-        return entry
     interrupt = settings["interrupt"] if entry.interrupt is None else entry.interrupt
-    entry = replace(entry, timeout_s=limit_s + (entry.batching.wait_s if entry.batching else 0), interrupt=interrupt)
+    if limit_s is None and interrupt != "always":
+        return entry
+    if limit_s is not None and entry.batching:
+        limit_s += entry.batching.wait_s
+    entry = replace(entry, timeout_s=limit_s, interrupt=interrupt)
     if interrupt and issubclass(Cancelled, entry.final):
         entry = replace(entry, may_retry=lambda _job: False)
     return interruptible(entry) if interrupt else entry

@@ -20,3 +20,6 @@ UNKNOWN_TASK: Final = "there is no such task in the code of this worker"
 
 CHILD_TIMED_OUT: Final = "had not ended at the timeout"
 """The reason that a worker stores with the steps of a job. A replay sets `ChildFailed.timed_out` by it."""
+
+CRASHED: Final = "the worker's process ended while this job ran, with "
+"""Begins the error of a crash in a forked process. The worker that gets the job next runs it alone."""

@@ -184,7 +184,8 @@ def test_a_signal_ends_a_server_unless_the_program_listens(run: Run, own: str, s
 def test_middleware_sees_a_time_limit_and_cannot_lose_a_job(run: Run) -> None:
     """Middleware that does not await `next` still gets the job its outcome."""
     timed_out, (limit, result, error) = run("""
-        const worker = new Worker(undefined, { log, timeoutSeconds: 0.05 }).middleware((job, context, next) =>
+        const settings = { log, timeoutSeconds: 0.05, graceSeconds: 0 };
+        const worker = new Worker(undefined, settings).middleware((job, context, next) =>
           next().catch((error) => show(error.name)),
         );
         const [limit] = await outcomesOf([() => new Promise(() => {})], worker);
@@ -192,6 +193,38 @@ def test_middleware_sees_a_time_limit_and_cannot_lose_a_job(run: Run) -> None:
         show([limit, ...(await outcomesOf([() => pause(20, "late"), () => { throw new Dead("spoilt"); }], hasty))]);
     """)
     assert (timed_out, "0.05 s" in limit, result, error) == ("TimeoutError", True, "late", "spoilt")
+    assert "context.signal" in limit
+
+
+def test_a_job_is_held_until_its_handler_has_ended_and_other_jobs_get_the_slot(run: Run) -> None:
+    status, (error, _) = run("""
+        const worker = new Worker(undefined, { log, concurrency: 1, timeoutSeconds: 0.05, graceSeconds: 600 });
+        let hasNextRun = false;
+        const slow = async (context, job) => {
+          await until(() => hasNextRun);
+          await pause(100);
+          show((await client.get(job)).status);
+        };
+        show(await outcomesOf([slow, () => (hasNextRun = true)], worker));
+    """)
+    assert (status, error.endswith("0.05 s")) == ("IN_PROGRESS", True)
+
+
+def test_a_worker_gives_heartbeats_and_names_the_jobs_of_its_stop(run: Run, tmp_path: Path) -> None:
+    program = """
+        const { existsSync, rmSync } = await import("node:fs");
+        const named = (event, { jobs }) => jobs && show([event, jobs]);
+        const worker = new Worker(undefined, { log: named, heartbeatFile, graceSeconds: 0, cleanupSeconds: 0 });
+        await client.enqueue(null, { type: "export" });
+        await worker.job(async () => {
+          rmSync(heartbeatFile);
+          await until(() => existsSync(heartbeatFile));
+          void worker.stop();
+          await new Promise(() => {});
+        }).run();
+    """
+    events = run(f"const heartbeatFile = {json.dumps(str(tmp_path / 'alive'))};{program}")
+    assert events == [["worker_waits_for_jobs", "export #1"], ["jobs_handed_back", "export #1"]]
 
 
 def test_a_loop_that_catches_the_end_of_its_attempt_does_not_block_the_process(run: Run) -> None:

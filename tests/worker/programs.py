@@ -7,14 +7,16 @@ from __future__ import annotations
 
 import asyncio
 import atexit
+import fcntl
 import logging
 import os
 import signal
 import sys
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 from cqueue import Context, Dead, Worker
@@ -158,6 +160,34 @@ def blocked(address: str) -> Worker:
     return worker
 
 
+def forked(address: str) -> Worker:
+    """One forked process. Each attempt writes its process id to a file in the folder that the variable FOLDER names."""
+    folder, grace_s = Path(os.environ["FOLDER"]), float(os.environ.get("GRACE_S", LONG_S))
+    worker = Worker(
+        address, fork=True, interrupt="always", grace_s=grace_s, cleanup_s=0.5, heartbeat_file=folder / "alive"
+    )
+
+    @worker.lifespan
+    def locked() -> Iterator[None]:
+        with (folder / "lock").open("w") as file:
+            if "EXCLUSIVE" in os.environ:
+                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            yield
+
+    @worker.job
+    def handle(job: Job, _context: Context) -> int:
+        (folder / f"{job.id}-{job.attempt}").write_text(str(os.getpid()))
+        if job.type == "crashes":
+            os.kill(os.getpid(), signal.SIGKILL)
+        if job.type == "blocked":
+            time.sleep(LONG_S)
+        while job.type == "waits" and not (folder / "go").exists():
+            time.sleep(0.02)
+        return os.getpid()
+
+    return worker
+
+
 def refused(address: str) -> Worker:
     """Two processes whose requests every node refuses."""
     worker = Worker(address, processes=2, queues=["/"])
@@ -176,6 +206,7 @@ WORKERS: Final[dict[str, Callable[[str], Worker]]] = {
     "exits": exits,
     "exits-2": partial(exits, processes=2),
     "blocked": blocked,
+    "forked": forked,
     "refused": refused,
 }
 

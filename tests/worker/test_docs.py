@@ -29,7 +29,7 @@ def test_every_name_is_documented() -> None:
     """Arguments, attributes of the context, reasons to stop, and environment variables."""
     names = set(inspect.signature(Worker).parameters) - {"nodes"}
     names |= {f"context.{name}" for name in ("cancelled", "reason", *vars(Context)) if not name.startswith("_")} - {
-        "context.at_time_limit",
+        "context.on_stop",
         "context.codecs",
         "context.doubt_lease",
         "context.end_steps",

@@ -26,9 +26,9 @@ PATIENCE_S = 60
 
 @pytest.mark.parametrize("kind", ["thread", "catches its end"])
 def test_a_hanging_handler_is_replaced(q: LocalQueue, ready_for_limit: threading.Event, kind: str, wording) -> None:
-    """Its attempt fails at the time limit, and the next job runs while it still hangs. Its result is discarded."""
+    """Its attempt fails after the grace period, and the next job runs while it still hangs. Its result is discarded."""
     go, told = threading.Event(), []
-    worker = Worker(q.address, concurrency=1, prefetch=0, timeout_s=0.05, cleanup_s=0)
+    worker = Worker(q.address, concurrency=1, prefetch=0, timeout_s=0.05, grace_s=0, cleanup_s=0)
 
     async def catches(_job: Job, _context: Context) -> None:
         ready_for_limit.set()
@@ -65,7 +65,7 @@ def test_a_hanging_handler_is_replaced(q: LocalQueue, ready_for_limit: threading
 def test_a_coroutine_that_blocks_the_event_loop_harms_no_other(q: LocalQueue, way: str) -> None:
     """Only its own attempt fails. The others wait, and share their connections as before."""
     go = threading.Event()
-    worker = Worker(q.address, concurrency=2, prefetch=0, timeout_s=0.5, cleanup_s=0)
+    worker = Worker(q.address, concurrency=2, prefetch=0, timeout_s=0.5, grace_s=0, cleanup_s=0)
     pool: list[asyncio.Queue[str]] = []
 
     @worker.job("query")

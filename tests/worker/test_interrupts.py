@@ -1,5 +1,6 @@
 """The option `interrupt`, with which a time limit stops a plain function."""
 
+import asyncio
 import threading
 import time
 from datetime import timedelta
@@ -65,11 +66,52 @@ def test_a_function_that_finishes_late_is_logged(
     worker = Worker(q.address, timeout_s=0.05)
 
     @worker.job
-    def late(job: Job, _context: Context) -> None:
+    def late(_job: Job, context: Context) -> None:
         ready_for_limit.set()
-        eventually(lambda: q.get(job).status == "DEAD")
+        context.cancelled.wait(LONG_S)
 
     q.enqueue(max_attempts=1)
     with running(worker):
         eventually(lambda: "handler_finished_late" in caplog.text)
     assert "interrupt=True" in caplog.text
+
+
+def test_with_always_a_cancel_raises_inside_a_function_without_a_time_limit(q: LocalQueue) -> None:
+    worker, begun = Worker(q.address, interrupt="always", grace_s=LONG_S), threading.Event()
+    worker.job(lambda _job, _context: spin(begun))
+    job = q.enqueue()
+    with running(worker):
+        eventually(begun.is_set)
+        q.cancel(job)
+        eventually(lambda: q.get(job).status == "CANCELLED")
+
+
+def test_a_misspelt_always_is_refused(wording) -> None:
+    with pytest.raises(ValueError) as raised:
+        App().task(interrupt="allways")(spin)
+    assert str(raised.value) == wording
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_job_is_held_until_its_handler_has_ended_and_other_jobs_get_the_slot(
+    q: LocalQueue, ready_for_limit: threading.Event, caplog: pytest.LogCaptureFixture, *, is_async: bool
+) -> None:
+    worker, go = Worker(q.address, concurrency=1, grace_s=LONG_S, cleanup_s=0), threading.Event()
+
+    def slow(_job: Job, _context: Context) -> None:
+        ready_for_limit.set()
+        go.wait(LONG_S)
+
+    async def slow_in_thread(job: Job, context: Context) -> None:
+        await asyncio.to_thread(slow, job, context)
+
+    worker.job("slow", timeout_s=0.05)(slow_in_thread if is_async else slow)
+    worker.job("next")(lambda _job, _context: "done")
+    first, second = q.enqueue_many([{"type": "slow", "max_attempts": 1}, {"type": "next"}])
+    with running(worker):
+        eventually(lambda: "handler_hangs" in caplog.text)
+        assert (q.result(second), q.get(first).status) == ("done", "IN_PROGRESS")
+        go.set()
+        eventually(lambda: q.get(first).status == "DEAD")
+    assert q.get(first).errors[0].error.endswith("0.05 s")
+    assert caplog.text.count("job_failed") == 1

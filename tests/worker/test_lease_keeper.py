@@ -80,7 +80,7 @@ def test_jobs_in_a_response_that_a_dead_worker_never_read_are_released(q: LocalQ
     assert q.get(other.id).status == "IN_PROGRESS"
 
 
-def test_jobs_that_may_have_crashed_their_process_are_retried_apart(q: LocalQueue, held: HeldJobs) -> None:
+def test_jobs_that_may_have_crashed_a_worker_without_a_parent_are_retried_apart(q: LocalQueue, held: HeldJobs) -> None:
     """Each at another time."""
     q.configure_queue("default", max_attempts=2)
     jobs = q.enqueue_many([{}, {}, {}])
@@ -133,3 +133,19 @@ def test_leases_are_extended_and_cancellations_are_passed_on(q: LocalQueue, held
     assert q.index == before + 1
     assert held.taken_s[0] == now_s
     assert held.answer_to(1, held.tokens[1]) is KeeperNotice.CANCEL_REQUESTED
+
+
+@pytest.mark.parametrize("computes", [False, True])
+def test_the_keeper_gives_heartbeats_for_a_silent_worker_only_while_a_handler_computes(
+    q, held, tmp_path, monkeypatch, computes
+):
+    hold(held, q, BEGUN)
+    times, path = itertools.count(step=int(computes)), tmp_path / "alive"
+    monkeypatch.setattr(lease_keeper, "processor_time", lambda _pid: next(times))
+    keeper = LeaseKeeper(
+        held, 0, lease_seconds=LEASE_S, consumer=None, is_replaceable=False, client={}, heartbeat_file=str(path)
+    )
+    for _ in range(lease_keeper.SILENT_TICKS + 2):
+        path.unlink(missing_ok=True)
+        keeper.tick(0.0)
+    assert path.exists() == computes

@@ -1,13 +1,15 @@
 """`Attempt`, a job that a worker has leased, with its phases; and `Attempts`, the jobs that a worker holds.
 
     waiting      the job is leased, and its handler has not begun
+    apart        the job waits for the solo process
     running      the handler runs
     collected    the job waits for the function of its batch to be called
     ended        the attempt has an outcome, which is being reported
-    settled      the queue has responded to the outcome, or the worker has given the report up
+    settled      the queue has responded to the outcome, the worker has given the report up, or the solo process has
+                 the job
     lost         the queue has said that the lease is over, before the attempt had an outcome
 
-A job is *held* until it is settled or lost. Its handler may run for longer, because a thread cannot be interrupted.
+A job is *held* until it is settled or lost. `time_limits` says when its handler may run for longer.
 """
 
 from __future__ import annotations
@@ -15,6 +17,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Iterator, Mapping
+from concurrent.futures import Future
 from typing import Any, Final, Literal
 
 from msgspec import Struct
@@ -23,15 +26,16 @@ from cqueue.client.envelopes import is_envelope
 from cqueue.client.job_reader import stored_payload
 from cqueue.client.models import Job
 from cqueue.worker import failures
-from cqueue.worker.context import Context, Entry, Link, Plan
+from cqueue.worker.context import CALLED_OFF, Context, Entry, Link, Plan
 from cqueue.worker.outcomes import AttemptOutcome, Parked, parked_for_codec, raised, require_decoded
 from cqueue.worker.processes.held_jobs import BEGUN, COLLECTED, FREE, TAKEN, HeldJobs, KeeperNotice
 from cqueue.worker.steps.stored_steps import is_undone, refuse_undone
 
-Phase = Literal["waiting", "running", "collected", "ended", "settled", "lost"]
+Phase = Literal["waiting", "apart", "running", "collected", "ended", "settled", "lost"]
 
 TRANSITIONS: Final[Mapping[Phase, set[Phase]]] = {
-    "waiting": {"running", "ended", "lost"},
+    "waiting": {"apart", "running", "ended", "lost"},
+    "apart": {"waiting", "ended", "settled", "lost"},
     "running": {"collected", "ended", "lost"},
     "collected": {"running", "ended", "lost"},
     "ended": {"settled"},
@@ -40,7 +44,7 @@ TRANSITIONS: Final[Mapping[Phase, set[Phase]]] = {
 }
 """The phases that may follow each phase. So the first outcome counts, and none is reported after a lost lease."""
 
-_FOR_KEEPER: Final = {"running": BEGUN, "collected": COLLECTED, "settled": FREE, "lost": FREE}
+_FOR_KEEPER: Final = {"apart": COLLECTED, "running": BEGUN, "collected": COLLECTED, "settled": FREE, "lost": FREE}
 """The state that the lease keeper sees in each phase. For the keeper, an attempt that has ended keeps its state."""
 
 
@@ -54,6 +58,9 @@ class Attempt(Struct, eq=False):
     due_s: when the handler's time limit is over, if it has one.
     requests, asked_s: how many steps and gathers of the handler wait for the queue, and since when none was answered.
     ending: the outcome to report, from the phase `ended` on.
+    forced: the outcome that replaces the handler's own, because the handler was forced to stop.
+    batch: the context of the job's batch, once the batch has begun.
+    threads: the unfinished calls that an `async def` handler has passed to threads, as with `asyncio.to_thread`.
     parked: the outcome that takes the place of the handler's call, because the job could not be decoded.
     """
 
@@ -72,6 +79,9 @@ class Attempt(Struct, eq=False):
     asked_s: float = 0.0
     ending: AttemptOutcome | None = None
     parked: AttemptOutcome | None = None
+    forced: AttemptOutcome | None = None
+    batch: Context | None = None
+    threads: set[Future[Any]] | None = None
 
     @property
     def is_held(self) -> bool:
@@ -79,9 +89,10 @@ class Attempt(Struct, eq=False):
         return bool(TRANSITIONS[self.phase])
 
     @property
-    def fails_after_cleanup(self) -> bool:
-        """Whether the attempt fails only when its handler has ended, and not right at its time limit."""
-        return bool(self.job.order_key or self.entry.interrupt)
+    def is_called_off(self) -> bool:
+        """Whether the handler is forced to stop because its job is cancelled or lost. A batch stops only as a whole."""
+        reason = (self.batch or self.context).firm_reason
+        return self.entry.interrupt == "always" and reason in CALLED_OFF and self.context.firm_reason in CALLED_OFF
 
     def line(self, fields: Mapping[str, Any]) -> dict[str, Any]:
         """The item for this job in a request about many jobs: its id, its lease token, and these fields."""
@@ -90,7 +101,7 @@ class Attempt(Struct, eq=False):
     def log_failure(self, ending: AttemptOutcome, error: BaseException | None = None) -> None:
         """Log a failure as a warning, or if the job will not be retried, as an error that also goes to Sentry."""
         # The queue ignores what a handler reports after the attempt has ended, or after the job was cancelled.
-        counts = self.ending is None or self.ending is ending
+        counts = (self.ending or self.forced or ending) is ending
         counts = counts and self.context.firm_reason not in {"cancelled", "lease_lost"}
         is_last = counts and not (ending.fields.get("retryable", True) and self.context.has_attempts_left)
         failures.report_job(self.job, ending.fields.get("error", ""), error, is_last=is_last)
@@ -104,6 +115,7 @@ class Attempts:
         self._free = list(range(slots.slots - 1, -1, -1))
         self._by_slot: dict[int, Attempt] = {}
         self._news = 0
+        self._overtime_s = plan.overtime_s
         self.changed = asyncio.Event()
         """Set when a job is no longer held, or when there may be room for another job."""
 
@@ -157,14 +169,16 @@ class Attempts:
         if now_s >= attempt.expires_s or attempt.context.reason is not None or not self.move(attempt, "running"):
             return False
         # First the state was written, and now the keeper's notice is read: see `HeldJobs`.
-        slots, slot, limit_s = self.slots, attempt.slot, attempt.entry.timeout_s
+        slots, slot, entry = self.slots, attempt.slot, attempt.entry
         if slots.answers[slot] and slots.answer_to(slot, attempt.job.lease_token or 0) is not None:
             return False
         attempt.begun_s = now_s
-        if limit_s is not None:
-            slots.limit_s[slot], attempt.due_s = limit_s, now_s + limit_s
-            slots.may_retry[slot] = attempt.entry.may_retry(attempt.job)
-            slots.due_s[slot] = attempt.due_s + (self._plan.cleanup_s if attempt.fails_after_cleanup else 0.0)
+        if entry.timeout_s is not None:
+            slots.limit_s[slot], attempt.due_s = entry.timeout_s, now_s + entry.timeout_s
+            slots.may_retry[slot] = entry.may_retry(attempt.job)
+        if entry.can_be_forced:
+            slots.ends_at_cancel[slot] = entry.interrupt == "always" and entry.batching is None
+            slots.due_s[slot] = attempt.due_s + self._overtime_s
         return True
 
     def decode(self, attempt: Attempt) -> None:

@@ -166,6 +166,7 @@ class Collector:
             batch.context = self._batching.context_class([attempt.context for attempt in batch.items])
             for attempt in batch.items:
                 self._held.move(attempt, "running")
+                attempt.batch = batch.context
                 attempt.begun_s = asyncio.get_running_loop().time()
                 if not self._batching.is_async and attempt.context.reason is None:
                     attempt.watched = batch.context

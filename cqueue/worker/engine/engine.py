@@ -7,23 +7,24 @@ with several processes has a parent, too: see `processes.pool`. One job goes thi
     executors       run the handler: a `def` handler in a pool of threads, an `async def` handler in a second loop
     lease keeper    meanwhile extends the lease, from a child process, and reports the job if the worker dies
     leases          asks the handler to stop if its job is cancelled, or its lease is lost or in doubt
-    time_limits     fails the attempt if the handler takes too long
+    time_limits     forces the handler to stop if it takes too long
     reporter        sends progress, steps and the outcome, through the `courier`, which deals with failed requests
 
 The engine goes through these states, in this order. It can go to stopping from any of them.
 
     starting    waits until the program's lifespan is open, and with short leases until the lease keeper is ready
     running     takes jobs, and runs them
-    retiring    after `max_jobs`, `max_memory_mib` or a hanging handler: takes no jobs, and waits until none is held.
+    retiring    after `max_jobs`, `max_memory_mib` or a hanging handler: takes no jobs, and waits for the healthy ones.
                 A new process replaces this one: at once if a handler hangs, and otherwise afterwards
     stopping    after `stop`, a fatal error, retiring, or empty queues with `until_empty`: releases the jobs that have
-                not started, waits `grace_s`, asks the handlers to stop, waits `cleanup_s`, and releases all other jobs
+                not started, waits `grace_s`, asks the handlers to stop, waits `cleanup_s`, and releases all other jobs.
+                A forked process leaves those jobs to its lease keeper, which releases them when the process has ended
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
@@ -39,10 +40,13 @@ from cqueue.worker.engine.keeper_process import KeeperProcess
 from cqueue.worker.engine.leases import Leases
 from cqueue.worker.engine.lifespans import HeldLifespan
 from cqueue.worker.engine.reporter import Reporter
+from cqueue.worker.engine.solo import Suspects, next_suspect
 from cqueue.worker.engine.time_limits import TimeLimits
 from cqueue.worker.engine.watched_client import WatchedClient
 from cqueue.worker.outcomes import RELEASED, UNBEGUN
-from cqueue.worker.processes.held_jobs import STOPPING, KeeperNotice
+from cqueue.worker.processes import heartbeat
+from cqueue.worker.processes.handover import Handover
+from cqueue.worker.processes.held_jobs import ENDING, STOPPING, KeeperNotice
 from cqueue.worker.processes.this_process import exit_if_patched
 
 log = logs.of("cqueue.worker.engine")
@@ -51,6 +55,10 @@ LAST_ANSWER_S: Final = 0.3
 """When stopping: how long to wait for a pending dequeue. Jobs that arrive later wait for their lease to expire."""
 LAST_WORD_S: Final = 1.5
 """When stopping: how long to wait for the release of jobs whose handlers did not end."""
+EXIT_S_MAX: Final = 5.0
+"""The lease keeper kills a process that ends with handlers in it, if the exit takes this much more than `cleanup_s`."""
+NAMED_MAX: Final = 20
+"""How many jobs a line of the log names."""
 WATCH_S: Final = 0.1
 """The pause between two checks of the time limits and of the lease keeper's notices."""
 
@@ -66,7 +74,10 @@ class Engine:
         self._intake = Intake(plan, held, self._executors, self._put)
         self._leases = Leases(self._courier, held, self._executors, plan.lease_seconds)
         self._reporter = Reporter(self._courier, held, self._leases, self._intake)
-        self._limits = TimeLimits(self._executors, self._reporter.end, self._replace, plan.cleanup_s)
+        self._limits = TimeLimits(plan, self._executors, self._reporter.end, self._replace)
+        self._suspects: Suspects | None = None
+        if plan.handover is not None and not plan.is_solo and not plan.runs_one_at_a_time:
+            self._suspects = Suspects(plan.handover, held, self._release, self._executors.put)
         self._has_jobs, self._retiring, self._stop_asked = asyncio.Event(), asyncio.Event(), asyncio.Event()
         self._is_replaced = False
         self.is_worn_out = False
@@ -79,7 +90,9 @@ class Engine:
 
     def stop(self) -> None:
         """Stop gracefully."""
-        self._held.slots.flags[0] = STOPPING
+        self._held.slots.flags[0] = self._held.slots.flags[0] or STOPPING
+        if self._suspects is not None:
+            self._suspects.release_all()
         self._intake.jobs_allowed = 0
         self._stop_asked.set()
         self._held.changed.set()
@@ -96,6 +109,8 @@ class Engine:
         steps = (self._take(lifespan), self._courier.run(), self._watch(), self._retired(), self._stop_asked.wait())
         tasks: list[asyncio.Task[Any]] = [asyncio.create_task(step) for step in steps]
         others = []
+        if plan.heartbeat_file is not None:
+            others.append(asyncio.create_task(self._beat(plan.heartbeat_file)))
         if not plan.until_empty:
             others.append(asyncio.create_task(self._client.warn_of_mistyped(plan.options["queues"])))
         try:
@@ -110,7 +125,8 @@ class Engine:
         ended = asyncio.wrap_future(self._executors.coroutines.ended)
         await asyncio.wait([ended], timeout=0 if self.has_left_handlers else plan.cleanup_s)
         left = self._intake.left
-        (log.announce if left else log.info)("worker_stopped", jobs_left=len(self._held), **left)
+        unreported = sum(attempt.ending is not None for attempt in self._held)
+        (log.announce if left else log.info)("worker_stopped", jobs_left=unreported, **left)
         for future in (*tasks, lifespan.ended):
             if future.done() and not future.cancelled():
                 future.result()
@@ -118,7 +134,22 @@ class Engine:
     async def _take(self, lifespan: HeldLifespan) -> None:
         await lifespan.opened.wait()
         await self._keeper.ready()
-        await self._intake.run(self._client, self._stop_asked)
+        if self._plan.handover is not None and self._plan.is_solo:
+            await self._take_suspects(self._plan.handover)
+        else:
+            await self._intake.run(self._client, self._stop_asked)
+
+    async def _take_suspects(self, handover: Handover) -> None:
+        self._intake.begin_taking()  # This reservation never ends, so no report takes further jobs.
+        while self._intake.jobs_allowed and (job := await next_suspect(handover)):
+            self._put([job])
+            self._executors.coroutines.hurry_batches()
+            await self._until_done()
+
+    async def _beat(self, path: str) -> None:
+        while True:
+            heartbeat.beat(path, self._held.slots, has_parent=self._plan.replace is not None)
+            await asyncio.sleep(heartbeat.BEAT_S)
 
     def _put(self, jobs: Sequence[Job]) -> None:
         now_s = self._held.slots.clock[0] = self._courier.loop.time()
@@ -129,6 +160,8 @@ class Engine:
         if not self._intake.jobs_allowed:
             self._release(attempts)
             return
+        if self._suspects is not None:
+            attempts = self._suspects.set_apart(attempts)
         self._executors.put(attempts)
         self._intake.jobs_allowed -= len(jobs)
         if not self._intake.jobs_allowed:
@@ -141,7 +174,7 @@ class Engine:
             # A job of a batch is counted once, when it gives up its room.
             count += ending is None or attempt.entry.batching is None
             if ending is not None:
-                if attempt.entry.timeout_s is not None:
+                if attempt.entry.can_be_forced:
                     self._limits.end(attempt)
                 self._reporter.end(attempt, ending)
         self._intake.note_ended(count)
@@ -182,6 +215,8 @@ class Engine:
         self._intake.jobs_allowed = 0
         self._retiring.set()
         self._release(self._executors.take_back())
+        if self._suspects is not None:
+            self._suspects.release_all()
 
     async def _retired(self) -> None:
         """Wait until this process takes no more jobs because it is to be replaced, and all its jobs have ended.
@@ -191,22 +226,16 @@ class Engine:
         """
         await self._retiring.wait()
         self._executors.coroutines.hurry_batches()
-        await self._held.until_none()
+        await self._until_done()
         self.is_worn_out = not self._is_replaced
 
-    def _replace(self, hanging: Attempt) -> bool:
-        """Have a new process replace this one now, because a handler hangs. Returns False if that is impossible."""
-        if self._plan.replace is None:
-            return False
-        if not self._is_replaced:
+    def _replace(self) -> None:
+        """Have a new process replace this one now, because a handler hangs."""
+        if self._plan.replace is not None and not self._is_replaced:
             self._is_replaced = True
             self._plan.replace()
             self._retire()
-        if hanging is self._executors.blocking:  # the other coroutines cannot continue here
-            for attempt in self._executors.coroutines.running():
-                self._executors.interrupt(attempt, "stopping")
-                self._reporter.end(attempt, RELEASED)
-        return True
+        self._held.changed.set()
 
     async def _stop(self, taking: asyncio.Task[Any]) -> None:
         self.stop()
@@ -215,23 +244,61 @@ class Engine:
         await asyncio.wait([taking], timeout=LAST_ANSWER_S)
         taking.cancel()
         self._release(self._executors.take_back())
-        await self._until_none_is_held(self._plan.grace_s)
-        for attempt in list(self._held):
-            if attempt.ending is None:
-                self._executors.interrupt(attempt, "stopping")
-        await self._until_none_is_held(self._plan.cleanup_s)
-        for attempt in list(self._held):
-            self._reporter.end(attempt, RELEASED)
-        await self._until_none_is_held(LAST_WORD_S)
+        grace_s = self._plan.grace_s
+        if awaited := self._unfinished() - self._limits.end_with_process():
+            log.announce("worker_waits_for_jobs", jobs=_names_of(awaited), grace_s=grace_s)
+        await self._until_done(grace_s)
+        asked = self._unfinished()
+        for attempt in sorted(asked, key=lambda each: each.job.id):
+            self._executors.interrupt(attempt, "stopping")
+        await self._until_done(self._plan.cleanup_s)
+        if handed_back := [attempt for attempt in asked - self._limits.end_with_process() if _runs_again(attempt)]:
+            remedy = "these jobs will start again; to let such jobs finish, raise --grace (grace_s)"
+            log.warning("jobs_handed_back", jobs=_names_of(handed_back), grace_s=grace_s, remedy=remedy)
+        self._abandon_handlers()
+        await self._until_done(LAST_WORD_S, self._unfinished)
         for attempt in self._held:
-            verb = attempt.ending and attempt.ending.verb
-            log.warning("outcome_not_reported", id=attempt.job.id, type=attempt.job.type, verb=verb)
+            if attempt.ending is not None:
+                log.warning("outcome_not_reported", id=attempt.job.id, type=attempt.job.type, verb=attempt.ending.verb)
+
+    def _unfinished(self) -> set[Attempt]:
+        return {attempt for attempt in self._held if attempt.ending is None}
+
+    def _abandon_handlers(self) -> None:
+        """Leave the jobs of running handlers to the lease keeper if this process ends now, or else report them."""
+        slots = self._held.slots
+        for attempt in [each for each in self._held if each.ending is None]:
+            if self._plan.replace is None or not self._keeper.ensure():
+                self._limits.give_up(attempt)
+                continue
+            used = attempt.context.used_cost
+            slots.used[attempt.slot] = 0 if used is None else used + 1
+            slots.due_s[attempt.slot] = self._courier.loop.time() + self._plan.cleanup_s + EXIT_S_MAX
+            slots.flags[0] = ENDING
 
     def _release(self, attempts: Sequence[Attempt]) -> None:
         for attempt in attempts:
             self._reporter.end(attempt, UNBEGUN)
 
-    async def _until_none_is_held(self, within_s: float) -> None:
+    async def _until_done(
+        self, within_s: float | None = None, ignored: Callable[[], set[Attempt]] | None = None
+    ) -> None:
+        """Wait until no job is held but the `ignored` ones, which by default are those that end with the process."""
+        ignored = ignored or self._limits.end_with_process
         with suppress(TimeoutError):
             async with asyncio.timeout(within_s):
-                await self._held.until_none()
+                while not ignored().issuperset(self._held):
+                    self._held.changed.clear()
+                    await self._held.changed.wait()
+
+
+def _runs_again(attempt: Attempt) -> bool:
+    """Whether the stop of the worker has cut the handler of an attempt short."""
+    is_released = attempt.ending is None or attempt.ending is RELEASED
+    return is_released and attempt.context.firm_reason == "stopping"
+
+
+def _names_of(attempts: Collection[Attempt]) -> str:
+    jobs = sorted((attempt.job for attempt in attempts), key=lambda job: job.id)
+    names = ", ".join(f"{job.type} #{job.id}" for job in jobs[:NAMED_MAX])
+    return names if len(jobs) <= NAMED_MAX else f"{names} and {len(jobs) - NAMED_MAX} more"

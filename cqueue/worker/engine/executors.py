@@ -38,6 +38,9 @@ from cqueue.worker.steps.callers import HANDLER_THREADS
 
 log = logs.of("cqueue.worker.executors")
 
+THREADS_CHECK_S: Final = 0.05
+"""The pause between two checks whether the threads of a stopped `async def` handler have ended."""
+
 _NOTHING: Final = ExitStack()
 """An empty `ExitStack` for all handlers without middleware: making one takes longer than the rest of `run_function`."""
 
@@ -65,7 +68,7 @@ class Executors:
         self._rooms: dict[Attempt, None] = {}
         """The attempts that count, until their handlers end or are written off."""
         self.limited: dict[Attempt, None] = {}
-        """The attempts that have a time limit, while their handlers run."""
+        """The attempts that can be forced to stop, while their handlers run."""
         self.blocking: Attempt | None = None
         """The attempt whose handler blocks the event loop of the `async def` handlers; None if no handler does."""
         self.outcomes: deque[tuple[Attempt, AttemptOutcome | None]] = deque()
@@ -132,7 +135,7 @@ class Executors:
     def begin(self, attempt: Attempt) -> bool:
         """Record, in the handler's thread, that the handler is about to start. Returns False if it must not run."""
         may_run = self.held.begin(attempt, self._loop.time())
-        if may_run and attempt.entry.timeout_s is not None:
+        if may_run and attempt.entry.can_be_forced:
             self.limited[attempt] = None
         return may_run
 
@@ -226,6 +229,18 @@ class ThreadExecutor:
             taken.append(UNBEGUN)
 
 
+class _CallsOfHandlers(BlockingCalls):
+    """Records the calls that handlers pass to threads, because these continue when their handler is cancelled."""
+
+    def submit(self, call: Callable[..., Any], /, *args: Any, **kwargs: Any) -> futures.Future[Any]:
+        future = super().submit(call, *args, **kwargs)
+        if (attempt := _current.get(None)) is not None:
+            attempt.threads = attempt.threads or set()
+            attempt.threads.add(future)
+            future.add_done_callback(attempt.threads.discard)
+        return future
+
+
 class LoopExecutor:
     """Runs up to `plan.concurrency` handlers as tasks of an event loop in a separate thread.
 
@@ -252,7 +267,7 @@ class LoopExecutor:
 
     def _start_loop(self) -> None:
         self._loop = self._idle_loops.pop() if self._idle_loops else asyncio.new_event_loop()
-        self._loop.set_default_executor(BlockingCalls())
+        self._loop.set_default_executor(_CallsOfHandlers())
         self._thread = threading.Thread(target=self._run, name="cqueue-handlers", daemon=True)
         self._thread.start()
 
@@ -461,10 +476,19 @@ async def run_coroutine(attempt: Attempt, middleware: Sequence[Around], batches:
                         sys.exit()
                 finally:
                     if not this_process.is_fork:
+                        if attempt.threads:
+                            await _wait_for_threads(attempt)
                         await context.end_steps_async()
         except BaseException as error:  # noqa: BLE001 - any exception ends only this attempt
             return _ending_of(error, attempt)
         return _ending_with(result, attempt)
+
+
+async def _wait_for_threads(attempt: Attempt) -> None:
+    """Wait for the calls that a handler has passed to threads, if its stop has a deadline that ends this wait."""
+    has_deadline = attempt.context.firm_reason in {"timed_out", "stopping"} or attempt.is_called_off
+    while has_deadline and attempt.threads:  # noqa: ASYNC110 - threads change the set
+        await asyncio.sleep(THREADS_CHECK_S)
 
 
 def timed_out(attempt: Attempt) -> AttemptOutcome:
@@ -506,7 +530,7 @@ def _ending_of(error: BaseException, attempt: Attempt) -> AttemptOutcome:
     if reason != "timed_out":
         return RELEASED  # the queue makes a cancelled job CANCELLED whatever is reported
     ending = timed_out(attempt)
-    if attempt.entry.is_async and attempt.ending is None:  # `TimeLimits` reports the time limits of functions
+    if attempt.entry.is_async and attempt.forced is None:  # otherwise `TimeLimits` logs the failure
         attempt.log_failure(ending)
     return ending
 

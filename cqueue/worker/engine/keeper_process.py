@@ -22,9 +22,9 @@ from cqueue.client.retry import ANSWER_S_DEFAULT
 from cqueue.system.files import memory_file
 from cqueue.system.processes import IS_FORK_SAFE
 from cqueue.system.signals import ENDING_SIGNALS
+from cqueue.worker.context import Plan
 from cqueue.worker.engine.lease_keeper import SETTLE_S_MAX, SHORT_LEASE_S, LeaseKeeper
-from cqueue.worker.processes import held_jobs
-from cqueue.worker.processes.held_jobs import HeldJobs
+from cqueue.worker.processes.held_jobs import ENDING, HeldJobs
 
 log = logs.of("cqueue.worker.keeper_process")
 
@@ -49,20 +49,20 @@ def answer_s_of(lease_seconds: int) -> float:
 class KeeperProcess:
     """A worker's handle on its lease keeper, the child process that extends its leases.
 
-    slots: how many jobs the worker can hold.
-    consumer, is_replaceable: passed on to `LeaseKeeper`, which describes them.
+    descriptor: the file of the `HeldJobs`, which this object closes.
+    consumer: passed on to `LeaseKeeper`, which describes it.
     """
 
-    def __init__(
-        self, slots: int, lease_seconds: int, connection: dict[str, Any], consumer: str | None, *, is_replaceable: bool
-    ) -> None:
-        self._descriptor = held_jobs.create(slots)
-        self.held = HeldJobs(self._descriptor)
-        answer_s = answer_s_of(lease_seconds)
+    def __init__(self, plan: Plan, descriptor: int, connection: dict[str, Any], consumer: str | None) -> None:
+        self._descriptor = descriptor
+        self.held = HeldJobs(descriptor)
+        answer_s = answer_s_of(plan.lease_seconds)
         self._settings: dict[str, Any] = {
-            "lease_seconds": lease_seconds,
+            "lease_seconds": plan.lease_seconds,
             "consumer": consumer,
-            "is_replaceable": is_replaceable,
+            "is_replaceable": plan.replace is not None,
+            "overtime_s": plan.overtime_s,
+            "heartbeat_file": plan.heartbeat_file,
             "logs": logs.configured(),
             "client": {**connection, "timeout_s": min(SETTLE_S_MAX, answer_s), "answer_s": answer_s},
         }
@@ -92,10 +92,10 @@ class KeeperProcess:
                 os._exit(0)
         signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
-    def ensure(self) -> None:
-        """Start the lease keeper as a new program, unless it is running or cannot run on this system."""
+    def ensure(self) -> bool:
+        """Start the lease keeper as a new program, unless it is running. Returns False if it cannot run here."""
         if not self._is_possible or (self._pid is not None and _is_running(self._pid)):
-            return
+            return self._is_possible
         if self._pid is not None:
             log.warning("lease_keeper_ended", pid=self._pid)
         try:
@@ -104,6 +104,7 @@ class KeeperProcess:
             # The worker then extends the leases itself, which fails only while a handler holds the GIL.
             log.warning("lease_keeper_not_started", error=str(error))
             self._is_possible = False
+        return self._is_possible
 
     async def ready(self) -> None:
         """With short leases, start the keeper and wait until it can extend them: a busy machine starts it slowly."""
@@ -113,8 +114,8 @@ class KeeperProcess:
                 await asyncio.sleep(READY_CHECK_S)
 
     def close(self) -> None:
-        """Kill the lease keeper, so that it extends no more leases, and close the file of the shared memory."""
-        if self._pid is not None and _is_running(self._pid):
+        """Kill the lease keeper, unless it has yet to report jobs, and close the file of the shared memory."""
+        if self._pid is not None and self.held.flags[0] != ENDING and _is_running(self._pid):
             os.kill(self._pid, signal.SIGKILL)
             with suppress(ChildProcessError):
                 os.waitpid(self._pid, 0)

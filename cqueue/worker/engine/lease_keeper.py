@@ -7,6 +7,7 @@ A handler that holds the GIL stops every thread of its process, so leases need a
     no node has answered        try again every second, for as long as the worker holds the jobs
     the worker is silent        its event loop is blocked: release jobs not started, fail those over their time limit
     the worker is stopped       silent, and using no CPU time: extend nothing, so that its leases expire
+    the worker has ended        on purpose, with handlers in it: fail the jobs over their time limit, release the others
     the worker is dead          release the jobs that had not started, and fail the running ones
 
 The HTTP client is imported with the first request, so that workers with short jobs do not pay for it.
@@ -23,8 +24,20 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from cqueue.system.processes import processor_time
-from cqueue.system.programs import kill_with_programs, spare_this_process
-from cqueue.worker.processes.held_jobs import BEGUN, COLLECTED, STOPPING, TAKEN, HeldJobs, KeeperNotice
+from cqueue.system.programs import end_programs_of, kill_with_programs, spare_this_process
+from cqueue.system.signals import name_of
+from cqueue.worker.processes import heartbeat
+from cqueue.worker.processes.held_jobs import (
+    BEGUN,
+    COLLECTED,
+    ENDING,
+    FREE,
+    NO_EXIT_CODE,
+    STOPPING,
+    TAKEN,
+    HeldJobs,
+    KeeperNotice,
+)
 
 if TYPE_CHECKING:
     from cqueue.client.models import Outcome
@@ -45,13 +58,18 @@ LISTED_JOBS_MAX: Final = 10_000
 JOBS_MAX: Final = 1_000
 """The maximum number of jobs in one request. Source: docs/reference/api/jobs.md#many-jobs."""
 APART_S: Final = 2.0
-"""The gap between the retries of jobs that were running when their process died: any of them may have crashed it."""
+"""The gap between the retries of the jobs that were running when a whole worker died, which no solo process follows."""
 APART_S_MAX: Final = 60.0
-"""The retries of the jobs that were running when their process died are spread over at most this time."""
+"""These retries are spread over at most this time."""
 SETTLE_S_MAX: Final = 10.0
 """How long to keep trying to reach a node after the worker's death."""
 IDS_EACH: Final = 10**14
 """How many ids a cluster has: each job's id begins with the number of its cluster (docs/reference/clusters.md)."""
+EXIT_CODE_S: Final = 2.0
+"""How long to wait until the parent says how the worker's process has ended. The parent may have died, too."""
+ENDED: Final = "the worker's process ended while this job ran"
+CRASHED: Final = f"{ENDED}, with "
+"""How the error of a crash in a forked process begins. Workers recognize it, so it must never be reworded."""
 
 _NONE: Final[Mapping[Any, Any]] = MappingProxyType({})
 
@@ -69,6 +87,7 @@ class LeaseKeeper:
 
     consumer: the worker's consumer name, or None if other workers may use the same name.
     is_replaceable: whether the keeper may kill a worker whose handler hangs, because a new process replaces it.
+    overtime_s, heartbeat_file: as in `Plan`.
     client: the keyword arguments for `Client`, and the addresses under the key `nodes`.
     logs: the worker's logging settings, as `logs.configured` returns them.
     """
@@ -83,6 +102,8 @@ class LeaseKeeper:
         is_replaceable: bool,
         client: dict[str, Any],
         logs: tuple[str, str] | None = None,
+        overtime_s: float = 0.0,
+        heartbeat_file: str | None = None,
     ) -> None:
         self._held, self._worker_pid, self._lease_seconds = held, worker_pid, lease_seconds
         self._consumer, self._is_replaceable, self._client_options, self._logs = consumer, is_replaceable, client, logs
@@ -92,7 +113,8 @@ class LeaseKeeper:
         self._silent_ticks = 0
         self._processor_time: int | None = None
         self._claimed: dict[_Lease, bool] = {}
-        self._overdue: set[_Lease] = set()
+        self._overtime_s, self._heartbeat_file = overtime_s, heartbeat_file
+        self._processor_time_at_beat: int | None = None
         self._silent_clusters: set[int] = set()
 
     def run(self) -> None:
@@ -105,6 +127,8 @@ class LeaseKeeper:
         while self._worker_pid == os.getppid():
             time.sleep(pause_s)
             self.tick(time.monotonic())
+        if self._is_replaceable and self._leases(BEGUN):
+            end_programs_of(self._worker_pid)
         self.settle()
 
     def tick(self, now_s: float) -> None:
@@ -116,6 +140,7 @@ class LeaseKeeper:
             self._silent_ticks = 0
         elif self._silent_ticks >= SILENT_TICKS:
             self._act_for_worker(now_s)
+            self._beat_for_worker()
         if now_s >= self._next_round_s:
             self._next_round_s = now_s + self._lease_seconds / 6
             if not self._is_worker_stopped():
@@ -123,26 +148,29 @@ class LeaseKeeper:
 
     def settle(self) -> None:
         """Conclude, release or fail each job that a dead worker still held, according to how far the job had got."""
+        held = self._held
         waiting, begun = self._leases(TAKEN, COLLECTED), self._leases(BEGUN)
-        done = [lease for lease in begun if self._held.done[lease.slot] == lease.token]
-        begun = [lease for lease in begun if lease not in done]
-        overdue = [lease for lease in begun if lease in self._overdue]
-        others = [lease for lease in begun if lease not in self._overdue]
+        overdue = [lease for lease in begun if held.timed_out[lease.slot] == lease.token]
+        done = [lease for lease in begun if held.done[lease.slot] == lease.token and lease not in overdue]
+        others = [lease for lease in begun if lease not in overdue and lease not in done]
         stopped: list[_Lease] = []
-        if overdue or self._held.flags[0] == STOPPING:
-            # The process was ended on purpose, so the other jobs did not crash it: release them.
+        if held.flags[0]:  # The process was ended on purpose, so the other jobs did not crash it.
             stopped, others = others, []
-        if done or waiting or begun:
+        has_died = held.flags[0] != ENDING
+        if has_died and (waiting or begun):
             failed = len(overdue) + len(others)
             log = self._log()
             log.warning("worker_process_died", concluded=len(done), released=len(waiting + stopped), failed=failed)
         self._send("conclude", done)
         self._send("release", waiting, begun=False)
-        self._send("release", stopped)
-        self._time_out(overdue)
-        self._fail_suspects(others)
-        if self._consumer is not None:
-            self._release_unread({lease.token for lease in (*done, *waiting, *begun)})
+        self._send("release", stopped, {lease: self._cost_of(lease) for lease in stopped})
+        timed_out = self._send("fail", overdue, {lease: self._timeout_of(lease) for lease in overdue})
+        if has_died:
+            self._report_dead(timed_out + self._fail_suspects(others))
+        if has_died and self._consumer is not None:
+            self._release_unread({held.handed_over[0], *(lease.token for lease in waiting + begun)})
+        for lease in waiting + begun:
+            held.states[lease.slot] = FREE
 
     def _release_unread(self, known: set[int]) -> None:
         """Release jobs that were leased to the worker in a response that it never read."""
@@ -155,18 +183,30 @@ class LeaseKeeper:
         mine = [job for job in jobs if job.consumer == self._consumer and job.lease_token not in known]
         self._send("release", [_Lease(0, job.id, job.lease_token or 0) for job in mine], begun=False)
 
-    def _fail_suspects(self, leases: Sequence[_Lease]) -> None:
-        """Fail the jobs that were running when the process ended, and retry them at different times.
+    def _fail_suspects(self, leases: Sequence[_Lease]) -> list[tuple[_Lease, Outcome]]:
+        """Fail the jobs that were running when the process ended. One of them may have crashed it.
 
-        One of them may have crashed the process, and should not crash the others again.
+        After the error `CRASHED`, each job runs alone. Without a parent, the retries can only be staggered.
         """
-        error = "the worker's process ended while this job ran"
-        each = {}
-        if len(leases) > 1:
-            error += ", along with other jobs"
-            apart_s = min(APART_S, APART_S_MAX / len(leases))
-            each = {lease: {"retry_in_seconds": number * apart_s} for number, lease in enumerate(leases, 1)}
-        self._report_dead(self._send("fail", leases, each, error=error))
+        if not leases:
+            return []
+        cause = self._cause_of_crash()
+        error = ENDED if cause is None else CRASHED + cause
+        if len(leases) == 1:
+            return self._send("fail", leases, error=error)
+        apart_s = min(APART_S, APART_S_MAX / len(leases)) if cause is None else 0
+        each = {lease: {"retry_in_seconds": number * apart_s} for number, lease in enumerate(leases, 1)}
+        return self._send("fail", leases, each, error=f"{error}, along with other jobs")
+
+    def _cause_of_crash(self) -> str | None:
+        """The signal or exit code with which the worker's process has ended; None if no parent tells."""
+        until_s = time.monotonic() + EXIT_CODE_S
+        while self._is_replaceable and time.monotonic() < until_s:
+            code = self._held.exit_code[0]
+            if code != NO_EXIT_CODE:
+                return name_of(-code) if code < 0 else f"exit code {code}"
+            time.sleep(TICK_S)
+        return None
 
     def _report_dead(self, failed: Sequence[tuple[_Lease, Outcome]]) -> None:
         """Log, and send to Sentry, each of these failed jobs that has become DEAD, as the worker would."""
@@ -207,6 +247,8 @@ class LeaseKeeper:
                     held.taken_s[lease.slot] = now_s
                 if outcome.cancel_requested:
                     held.answer(lease.slot, lease.token, KeeperNotice.CANCEL_REQUESTED)
+                    if held.tokens[lease.slot] == lease.token and held.ends_at_cancel[lease.slot]:
+                        held.due_s[lease.slot] = min(held.due_s[lease.slot], now_s + self._overtime_s)
 
     def _log(self) -> Log:
         from cqueue import logs  # noqa: PLC0415 - imported only when needed, like the client
@@ -217,7 +259,7 @@ class LeaseKeeper:
 
     def _is_worker_stopped(self) -> bool:
         """Whether the worker is suspended, as by SIGSTOP: its loop stands, and it used no CPU since the last call."""
-        if not self._silent_ticks:
+        if not self._silent_ticks or self._held.flags[0] == ENDING:
             self._processor_time = None
             return False
         before, self._processor_time = self._processor_time, processor_time(self._worker_pid)
@@ -227,19 +269,33 @@ class LeaseKeeper:
 
     def _act_for_worker(self, now_s: float) -> None:
         held = self._held
-        overdue = [
-            lease
-            for lease in self._leases(BEGUN)
-            if 0 < held.due_s[lease.slot] < now_s - LIMIT_MARGIN_S and lease not in self._overdue
-        ]
-        self._overdue.update(overdue)
-        if overdue and self._is_replaceable and self._worker_pid == os.getppid():
-            kill_with_programs([self._worker_pid])
+        overdue = [lease for lease in self._leases(BEGUN) if 0 < held.due_s[lease.slot] < now_s - LIMIT_MARGIN_S]
+        errors = {lease: {"error": "the job was cancelled"} for lease in overdue}
+        for lease in overdue:
+            held.due_s[lease.slot] = 0.0
+            is_cancelled = held.answer_to(lease.slot, lease.token) is KeeperNotice.CANCEL_REQUESTED
+            if held.flags[0] != ENDING and not is_cancelled:
+                held.timed_out[lease.slot] = lease.token
+                errors[lease] = self._timeout_of(lease)
+        if overdue and self._is_replaceable:
+            held.flags[0] = held.flags[0] or STOPPING
+            if self._worker_pid == os.getppid():
+                kill_with_programs([self._worker_pid])
             return
-        self._time_out(overdue)
+        for fields in errors.values():
+            fields["error"] = still_runs(fields["error"], forks=False)
+        self._report_dead(self._send("fail", overdue, errors))
         for lease in overdue:
             held.answer(lease.slot, lease.token, KeeperNotice.TIMED_OUT)
         self._release_waiting()
+
+    def _beat_for_worker(self) -> None:
+        """Give a heartbeat while a handler computes without releasing the GIL: a long job must not fail the probe."""
+        if self._heartbeat_file is None or not self._leases(BEGUN):
+            return
+        before, self._processor_time_at_beat = self._processor_time_at_beat, processor_time(self._worker_pid)
+        if self._processor_time_at_beat != before:
+            heartbeat.beat(self._heartbeat_file, self._held, has_parent=self._is_replaceable)
 
     def _release_waiting(self) -> None:
         """Release a blocked worker's unstarted jobs in two calls: one claims a job, and the next releases it.
@@ -266,12 +322,14 @@ class LeaseKeeper:
             _Lease(slot, held.ids[slot], held.tokens[slot]) for slot, each in enumerate(held.states) if each in states
         ]
 
-    def _time_out(self, leases: Sequence[_Lease]) -> None:
-        errors: dict[_Lease, dict[str, Any]] = {}
-        for lease in leases:
-            final = {} if self._held.may_retry[lease.slot] else {"retryable": False}
-            errors[lease] = {"error": f"timed out after {self._held.limit_s[lease.slot]:g} s", **final}
-        self._report_dead(self._send("fail", leases, errors))
+    def _timeout_of(self, lease: _Lease) -> dict[str, Any]:
+        """The fields of the failure of a job that has exceeded its time limit."""
+        final = {} if self._held.may_retry[lease.slot] else {"retryable": False}
+        return {"error": f"timed out after {self._held.limit_s[lease.slot]:g} s", **final, **self._cost_of(lease)}
+
+    def _cost_of(self, lease: _Lease) -> dict[str, Any]:
+        used = self._held.used[lease.slot]
+        return {"used": used - 1} if used else {}
 
     def _connect(self) -> Client:
         if self._client is None:
@@ -306,6 +364,17 @@ class LeaseKeeper:
                 elif some[0].id // IDS_EACH not in self._silent_clusters:  # once for each outage
                     log.warning("extending_failed", jobs=len(some), code=code)
         return answered
+
+
+def still_runs(error: str, *, forks: bool) -> str:
+    """Extend the error of an attempt that is reported before its handler has ended."""
+    if forks:
+        remedy = (
+            "other jobs need its process. To avoid that, raise --grace, or use --concurrency 1 with more --processes"
+        )
+    else:
+        remedy = "only a worker that forks can end it. To avoid that, start the worker with --fork (fork=True)"
+    return f"{error}, and its handler still runs, because {remedy}"
 
 
 def by_cluster(jobs: Iterable[T], id_of: Callable[[T], int]) -> dict[int, list[T]]:

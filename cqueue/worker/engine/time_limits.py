@@ -1,4 +1,16 @@
-"""Enforces the time limits of handlers for the engine."""
+"""Forces handlers to stop: at their time limit, and with `interrupt="always"`, when their job is cancelled or lost.
+
+    at once              ask the handler to stop, interrupt it if that is allowed, and give its slot to other jobs
+    `cleanup_s` later    the handler *hangs*. In a worker that forks, a new process replaces this process, which ends as
+                         soon as only hanging handlers remain. The lease keeper then reports their jobs
+    `grace_s` later      report the attempt although its handler still runs, and say so in the error
+
+Until then the worker keeps the lease, so that no retry, clean-up, or next job of an order key or a limit starts beside
+the handler. If the handler ends earlier, the attempt is reported at that moment.
+
+While a coroutine blocks the event loop, the limits of other coroutines are paused. A limit is also paused while a step
+or gather waits for a node that does not respond.
+"""
 
 from __future__ import annotations
 
@@ -7,9 +19,12 @@ from collections.abc import Callable
 from typing import Final
 
 from cqueue import logs
+from cqueue.worker import outcomes
+from cqueue.worker.context import Plan
 from cqueue.worker.engine.attempts import Attempt
 from cqueue.worker.engine.executors import Executors, timed_out
-from cqueue.worker.outcomes import AttemptOutcome
+from cqueue.worker.engine.lease_keeper import still_runs
+from cqueue.worker.outcomes import RELEASED, AttemptOutcome
 
 log = logs.of("cqueue.worker.engine")
 
@@ -26,42 +41,55 @@ _Step = Callable[[Attempt, float], None]
 
 
 class TimeLimits:
-    """Enforces the time limits of handlers: the attempt fails, and a handler that does not end is replaced.
-
-        at the limit         ask the handler to stop; the attempt of a blocking one fails, and its thread is replaced
-        `cleanup_s` later    a handler that is still running hangs; the attempt of an `async def` fails now
-
-    The next job of an order key must not run beside the handler. So an attempt with such a key fails only when its
-    handler has ended, or hangs. The same holds with the option `interrupt`, so that no retry begins during a cleanup.
-
-    Only the end of its process ends a thread that hangs, so the process is replaced where that is possible. The same
-    holds for an event loop that a coroutine blocks. While it is blocked, the limits of other coroutines are paused.
-    A limit is also paused while a step or gather waits for a node that does not answer.
+    """Takes the handlers of one engine through the stages above.
 
     end: gives an attempt its outcome.
-    replace: has a new process replace this one because of a hanging handler, and returns whether that is possible.
+    replace: has a new process replace this one, if the worker forks.
     """
 
     def __init__(
         self,
+        plan: Plan,
         executors: Executors,
         end: Callable[[Attempt, AttemptOutcome], None],
-        replace: Callable[[Attempt], bool],
-        cleanup_s: float,
+        replace: Callable[[], None],
     ) -> None:
         self._executors, self._end_attempt, self._replace = executors, end, replace
-        self._cleanup_s = max(cleanup_s, CLEANUP_S_MIN)
+        self._forks = plan.replace is not None
+        self._cleanup_s = max(plan.cleanup_s, CLEANUP_S_MIN)
+        self._grace_s = plan.grace_s
         self._next: dict[Attempt, tuple[float, _Step]] = {}
         """For each running attempt that has a limit: its next deadline, and the method to call then."""
         self._checked_s = 0.0
-        self._failing: set[Attempt] = set()
-        """Attempts that have exceeded their limit, and fail when their handler ends."""
+        self._hanging: dict[Attempt, float] = {}
+        """The attempts whose handlers hang, and since when."""
 
     def end(self, attempt: Attempt) -> None:
-        """Record that a handler has ended."""
+        """Record that a handler has ended. If it was forced to stop, its attempt gets the outcome of that."""
         self._next.pop(attempt, None)
-        if attempt in self._failing:
-            self._fail(attempt)
+        if attempt.forced is not None:
+            if self._hanging.pop(attempt, None) is None:
+                self._log_failure(attempt)
+            self._end_attempt(attempt, attempt.forced)
+
+    def end_with_process(self) -> set[Attempt]:
+        """The attempts for which a forked process does not wait: their handlers hang, or wait for a blocked loop."""
+        if not self._forks:
+            return set()
+        if self._executors.blocking in self._hanging:
+            return {*self._hanging, *self._executors.coroutines.running()}
+        return {*self._hanging}
+
+    def give_up(self, attempt: Attempt) -> None:
+        """Report an attempt although its handler still runs."""
+        if attempt.forced is None:
+            self._end_attempt(attempt, RELEASED)
+            return
+        fields = dict(attempt.forced.fields)
+        error = still_runs(fields.pop("error", "the job was cancelled"), forks=self._forks)
+        if attempt.phase == "running":
+            log.warning("handler_still_runs", id=attempt.job.id, type=attempt.job.type, error=error)
+        self._end_attempt(attempt, outcomes.failed(error, **fields))
 
     def enforce(self, now_s: float) -> None:
         """Act on all deadlines that have passed.
@@ -79,43 +107,55 @@ class TimeLimits:
                 self._next[attempt] = due_s + now_s - self._checked_s, step
                 if is_stalled:
                     self._executors.held.slots.due_s[attempt.slot] += now_s - self._checked_s
-            elif due_s <= now_s:
+            elif due_s <= now_s or (step == self._stop and attempt.is_called_off):
                 step(attempt, now_s)
         self._checked_s = now_s
+        if blocking is not None and not self._forks and now_s >= self._hanging.get(blocking, math.inf) + BLOCKED_S_MAX:
+            raise RuntimeError(f"a handler of {blocking.job.type} blocks the event loop: restart this process")
 
     def _stop(self, attempt: Attempt, now_s: float) -> None:
         self._next[attempt] = now_s + self._cleanup_s, self._hang
-        # Look first: an interrupted coroutine may end at once in its own thread, and then reports the failure itself.
-        is_coroutine = attempt in self._executors.coroutines.running()
-        self._executors.interrupt(attempt, "timed_out")
-        if is_coroutine:
+        # A coroutine that ends in time has its own outcome.
+        if attempt not in self._executors.coroutines.running():
+            self._force(attempt)
+        if not attempt.is_called_off:
+            self._executors.interrupt(attempt, "timed_out")
+
+    def _force(self, attempt: Attempt) -> None:
+        """Decide the outcome of an attempt, whatever its handler does, and let another job start in its place."""
+        self._executors.write_off(attempt)
+        if attempt.is_called_off:
+            attempt.forced = RELEASED
             return
-        if attempt.fails_after_cleanup:
-            self._failing.add(attempt)
-            self._executors.write_off(attempt)
-        else:
-            self._fail(attempt)
+        attempt.forced = timed_out(attempt)
+        if attempt.is_held:
+            self._executors.held.slots.timed_out[attempt.slot] = attempt.job.lease_token or 0
 
     def _hang(self, attempt: Attempt, now_s: float) -> None:
-        self._next[attempt] = now_s + BLOCKED_S_MAX, self._end
-        self._fail(attempt)
-        hanging = sum(step == self._end for _, step in self._next.values())
+        self._next[attempt] = now_s + self._grace_s - self._cleanup_s, self._overrun
+        self._hanging[attempt] = now_s
+        self._force(attempt)
+        self._log_failure(attempt)
         job = attempt.job
-        log.warning("handler_hangs", id=job.id, type=job.type, attempt=job.attempt, hanging=hanging)
-        if not self._replace(attempt) and hanging >= HUNG_MAX:
+        log.warning("handler_hangs", id=job.id, type=job.type, attempt=job.attempt, hanging=len(self._hanging))
+        if self._forks:
+            self._replace()
+        elif len(self._hanging) >= HUNG_MAX:
             raise RuntimeError(f"{HUNG_MAX} handlers hang and cannot be stopped: restart this process")
 
-    def _end(self, attempt: Attempt, _now_s: float) -> None:
-        self._next[attempt] = math.inf, self._end
-        if attempt is self._executors.blocking and not self._replace(attempt):
-            raise RuntimeError(f"a handler of {attempt.job.type} blocks the event loop: restart this process")
+    def _overrun(self, attempt: Attempt, _now_s: float) -> None:
+        unfinished = {each for each in self._executors.held if each.ending is None}
+        if self._forks and unfinished <= self.end_with_process():
+            self._replace()  # which lets the process end
+            return
+        self._next[attempt] = math.inf, self._overrun
+        self.give_up(attempt)
+        if self._forks and attempt is self._executors.blocking:  # The other coroutines cannot continue here.
+            for blocked in self._executors.coroutines.running():
+                self._executors.interrupt(blocked, "stopping")
+                self.give_up(blocked)
 
-    def _fail(self, attempt: Attempt) -> None:
-        """Fail an attempt that is over its time limit, and let another job start in place of its handler."""
-        self._failing.discard(attempt)
-        if attempt.ending is None:
-            ending = timed_out(attempt)
-            attempt.log_failure(ending)
-            self._end_attempt(attempt, ending)
-            attempt.entry.on_timeout(attempt.job, ending.fields["error"])
-        self._executors.write_off(attempt)
+    def _log_failure(self, attempt: Attempt) -> None:
+        if attempt.forced is not None and attempt.forced.verb == "fail" and attempt.ending is None:
+            attempt.log_failure(attempt.forced)
+            attempt.entry.on_timeout(attempt.job, attempt.forced.fields["error"])

@@ -1,4 +1,4 @@
-"""`HeldJobs`: the memory that a worker process shares with its lease keeper."""
+"""`HeldJobs`: the memory that a worker process shares with its lease keeper, and with its parent if it has one."""
 
 from __future__ import annotations
 
@@ -13,12 +13,15 @@ FREE: Final = 0
 TAKEN: Final = 1
 BEGUN: Final = 2
 COLLECTED: Final = 3
-"""The state of a job that waits for the function of its batch to be called. Before and after, the job is `BEGUN`."""
+"""The state of a job that waits for the function of its batch to be called, or for the solo process."""
 
 STOPPING: Final = 1
+ENDING: Final = 2
+"""The worker's process ends on purpose with handlers in it. The keeper reports their jobs afterwards."""
+NO_EXIT_CODE: Final = 256
 
 _HEADER_BYTES: Final = 64
-_SLOT_BYTES: Final = 10 * 8
+_SLOT_BYTES: Final = 13 * 8
 
 
 class KeeperNotice(IntEnum):
@@ -51,10 +54,17 @@ class HeldJobs:
     proceeds.
 
     clock: [0] is the time when the worker's event loop last ran, in monotonic seconds.
-    flags: [0] is `STOPPING` once the worker stops; [1] is incremented, modulo 256, for every new notice; [2] is 1 once
-    the keeper can extend leases.
+    alive_s: [0] is the time of the last `heartbeat` of a forked process, or 0 before the first.
+    exit_code: [0] is written by the parent when the process has ended. A signal is negative.
+    handed_over: [0] is the lease token of the last job that the process has passed to its solo process.
+    flags: [0] is `STOPPING` once the worker stops, and then perhaps `ENDING`; [1] is incremented, modulo 256, for every
+    new notice; [2] is 1 once the keeper can extend leases.
     taken_s: when the job was received, or its lease last extended.
-    due_s, limit_s: when the time limit of the job's handler is over, or 0 if it has none; and the limit's length.
+    due_s: when the keeper ends the attempt if the worker is silent; 0 if nothing can force the handler to stop.
+    limit_s: the length of the handler's time limit.
+    ends_at_cancel: 1 if a cancel forces the handler to stop.
+    timed_out: the lease token of a job whose handler has exceeded its time limit.
+    used: with `ENDING`, 1 more than the cost that the handler has reported, or 0.
     may_retry: 1 if the job is retried after it has exceeded its time limit, and otherwise 0.
     about: the lease token that the notice in `answers` refers to.
     done: the lease token of a job whose handler has returned None, so that the keeper can conclude the job.
@@ -63,14 +73,18 @@ class HeldJobs:
     def __init__(self, descriptor: int) -> None:
         memory = memoryview(mmap.mmap(descriptor, 0))
         self.clock = memory[:8].cast("d")
-        self.flags = memory[8:_HEADER_BYTES]
+        self.alive_s = memory[8:16].cast("d")
+        self.exit_code = memory[16:24].cast("q")
+        self.handed_over = memory[24:32].cast("Q")
+        self.flags = memory[32:_HEADER_BYTES]
         self.slots = (len(memory) - _HEADER_BYTES) // _SLOT_BYTES
         size = 8 * self.slots
         arrays = [memory[start : start + size] for start in range(_HEADER_BYTES, len(memory), size)]
         self.taken_s, self.due_s, self.limit_s = (array.cast("d") for array in arrays[:3])
         self.ids, self.tokens, self.about, self.done, self.may_retry, self.states, self.answers = (
-            array.cast("Q") for array in arrays[3:]
+            array.cast("Q") for array in arrays[3:10]
         )
+        self.ends_at_cancel, self.timed_out, self.used = (array.cast("Q") for array in arrays[10:])
 
     def answer(self, slot: int, token: int, answer: KeeperNotice) -> None:
         """Leave a notice for the worker about the job that has this slot and this lease token."""

@@ -9,7 +9,7 @@ import { causesOf } from "./step-errors.js";
 /**
  *     waiting    the handler has not begun
  *     running    the handler runs, and takes up one of the worker's places
- *     overdue    the handler has passed its time limit and given up its place, but its order key still waits for it
+ *     overdue    the handler has passed its time limit and given up its place, and the worker keeps its lease
  *     lost       a node has said that the lease is lost, and the handler still takes up its place
  *     reporting  the attempt has an outcome, which the queue does not have yet
  *     done       nothing is left to do
@@ -52,6 +52,10 @@ export class Attempt {
   /** Lets the middleware go on without the handler, if the attempt ends while the handler has not. */
   leave?: ((outcome: Outcome) => void) | undefined;
   isLeft = false;
+  /** Whether the attempt has ended by returning its job to the queue, without a wait. */
+  isGivenBack = false;
+  /** The error of the time limit, once that has passed. */
+  timeout: DOMException | undefined;
 
   constructor(
     readonly job: Job,
@@ -108,6 +112,7 @@ export function leavable(attempt: Attempt, call: () => unknown): () => Promise<u
       attempt.leave = resolve;
       void outcomeOf(call).then(resolve);
     });
+    if (attempt.timeout) throw attempt.timeout;
     if ("error" in outcome) throw outcome.error;
     return outcome.result;
   };

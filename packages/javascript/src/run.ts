@@ -27,6 +27,11 @@ const TURN_MS_MAX = 1;
 /** After a turn of this length, leases are looked at before the next handler begins. */
 const BLOCKED_MS = 10;
 const UNBEGUN = { begun: false };
+const STILL_RUNS = ", and its handler still runs. To avoid that, pass context.signal to whatever the handler awaits";
+/** A stop that is over within this time is not logged. */
+const QUIET_STOP_MS = 500;
+/** How many jobs a line of the log names. */
+const NAMED_MAX = 20;
 
 export class Run {
   readonly #plan: Plan;
@@ -111,14 +116,23 @@ export class Run {
     const isReported = () => attempts.size === 0 && (hasStoppedTaking() || now() >= beganMs + GIVE_BACK_MS);
     const haveEnded = () =>
       this.#held.running + this.#leaving.size === 0 && [...attempts.values()].every(({ hasEnded }) => hasEnded);
-    await this.#until(() => haveEnded() && isReported(), beganMs + graceSeconds * 1000);
+    const isDone = () => haveEnded() && isReported();
+    const unfinished = () => [...attempts.values()].filter(({ hasEnded }) => !hasEnded);
+    await this.#until(isDone, beganMs + Math.min(QUIET_STOP_MS, graceSeconds * 1000));
+    this.#logJobs("worker_waits_for_jobs", unfinished(), { graceSeconds });
+    await this.#until(isDone, beganMs + graceSeconds * 1000);
     if (!haveEnded()) {
-      for (const attempt of attempts.values()) if (!attempt.hasEnded) attempt.context.stop("stopping");
-      await this.#until(() => haveEnded() && isReported(), now() + cleanupSeconds * 1000);
+      const asked = unfinished();
+      for (const attempt of asked) attempt.context.stop("stopping");
+      await this.#until(isDone, now() + cleanupSeconds * 1000);
       for (const attempt of attempts.values()) {
+        if (attempt.phase === "overdue") this.#timeOut(attempt, STILL_RUNS);
         this.#leave(attempt, { error: new Cancelled("stopping") });
         this.#settler.end(attempt, "release");
       }
+      const handedBack = asked.filter(({ isGivenBack, context }) => isGivenBack && context.firmReason === "stopping");
+      const remedy = "these jobs will start again; to let such jobs finish, raise graceSeconds";
+      this.#logJobs("jobs_handed_back", handedBack, { graceSeconds, remedy });
       this.#lastEndedMs = now();
     }
     await this.#until(isReported, Math.max(beganMs, this.#lastEndedMs) + LAST_WORD_MS);
@@ -128,6 +142,13 @@ export class Run {
     attempts.clear();
     this.#closing.abort();
     this.#plan.client.close();
+  }
+
+  #logJobs(event: string, attempts: readonly Attempt[], fields: object): void {
+    if (attempts.length === 0) return;
+    const names = attempts.slice(0, NAMED_MAX).map(({ job, lease }) => `${job.type} #${lease.id}`);
+    const more = attempts.length > NAMED_MAX ? ` and ${attempts.length - NAMED_MAX} more` : "";
+    this.#plan.log(event, { jobs: names.join(", ") + more, ...fields });
   }
 
   async #until(isDone: () => boolean, untilMs: number): Promise<void> {
@@ -201,7 +222,7 @@ export class Run {
     const codecs = this.#plan.client.codecs!;
     if (codecs.concerns(job)) {
       const decoded = await outcomeOf(() => codecs.decodeForHandler(job));
-      if (attempt.phase === "overdue") return this.#timeOut(attempt, timeoutSeconds!);
+      if (attempt.phase === "overdue") return this.#timeOut(attempt);
       if ("error" in decoded) return this.#settler.endWith(attempt, decoded);
       if (attempt.hasEnded || context.firmReason) return this.#settler.end(attempt, "release");
     }
@@ -225,27 +246,28 @@ export class Run {
     }
     const conclusion = context.conclusionOf(outcome);
     if (conclusion) outcome = await conclusion.catch((error: unknown) => ({ error }));
-    if (attempt.phase === "overdue") this.#timeOut(attempt, timeoutSeconds!);
+    if (attempt.phase === "overdue") this.#timeOut(attempt);
     else this.#settler.endWith(attempt, outcome);
   }
 
-  /** Stop the handler of an attempt after this time, and fail the attempt. */
+  /** Ask the handler of an attempt to stop after this time. The attempt fails when the handler has ended. */
   #limitTime(attempt: Attempt, seconds: number, inMs = seconds * 1000): void {
     attempt.timer = setTimeout(() => {
       const leftMs = attempt.beganMs! + attempt.stalledMs + seconds * 1000 - now();
       if (attempt.stalledMs > 0 && leftMs > 0) return this.#limitTime(attempt, seconds, Math.max(leftMs, WATCH_MS));
+      attempt.timeout = new DOMException(`timed out after ${seconds} s`, "TimeoutError");
       attempt.context.stop("timed_out");
-      if (!attempt.job.order_key || attempt.hasEnded) return this.#timeOut(attempt, seconds);
-      // The next job of an order key must not run beside the handler. Other jobs take its place at once.
-      attempt.timer = setTimeout(() => this.#timeOut(attempt, seconds), this.#plan.cleanupSeconds * 1000);
+      if (attempt.hasEnded) return this.#timeOut(attempt);
+      // No retry, clean-up, or next job of an order key or a limit may start beside the handler. Other jobs do.
+      const holdSeconds = Math.max(this.#plan.graceSeconds, this.#plan.cleanupSeconds);
+      attempt.timer = setTimeout(() => this.#timeOut(attempt, STILL_RUNS), holdSeconds * 1000).unref();
       this.#held.move(attempt, "overdue");
     }, inMs);
   }
 
-  #timeOut(attempt: Attempt, seconds: number): void {
-    const why = `timed out after ${seconds} s`;
-    this.#leave(attempt, { error: new DOMException(why, "TimeoutError") });
-    this.#settler.fail(attempt, why);
+  #timeOut(attempt: Attempt, note = ""): void {
+    this.#leave(attempt, { error: attempt.timeout });
+    this.#settler.fail(attempt, attempt.timeout!.message + note);
   }
 
   /** Let the middleware of an attempt go on with this outcome, which no longer counts for the job. */

@@ -47,10 +47,12 @@ export interface WorkerSettings extends Omit<
   leaseSeconds?: number | undefined;
   /** Time limit of a handler, up to 24 days; default: none. */
   timeoutSeconds?: number | undefined;
-  /** How long handlers may go on when the worker stops; default 20. */
+  /** How long handlers may go on when the worker stops, or hold their job after their time limit; default 20. */
   graceSeconds?: number | undefined;
   /** How long they may take after they were asked to stop; default 2. */
   cleanupSeconds?: number | undefined;
+  /** A file that the worker touches every second, for the liveness probe of a platform. */
+  heartbeatFile?: string | undefined;
   /** The classes of errors that steps throw, so that `instanceof` works when a job goes on. */
   errors?: readonly ErrorClass[] | undefined;
   /** Whether SIGTERM and SIGINT stop the worker; default true. Without them, the program calls `stop`. */
@@ -121,6 +123,7 @@ const WORKER_RULES: Record<string, Rule> = {
   timeoutSeconds: TIME_LIMIT,
   graceSeconds: between(0, DAY_SECONDS),
   cleanupSeconds: between(0, DAY_SECONDS),
+  heartbeatFile: TEXT,
   errors: { expected: "an array of classes", fits: (value) => Array.isArray(value) && value.every(FUNCTION.fits) },
   signals: BOOLEAN,
   ...CONNECTION_RULES,

@@ -91,6 +91,7 @@ export class Settler {
     this.#held.move(attempt, "reporting");
     // A job that the worker only gives back has done nothing wrong, so it must not become DEAD.
     const isGivenBack = verb === "release" && !("waits" in fields || "wait_for" in fields);
+    attempt.isGivenBack = isGivenBack;
     const used = attempt.context.usedCost;
     void this.#report(attempt, verb, used === undefined ? fields : { ...fields, used }, isGivenBack ? "give_up" : "fail_job");
   }

@@ -5,6 +5,7 @@ import type { BackoffBody, DefaultsBody, DequeueBody, Json } from "./api.js";
 import { ARRAY, BOOLEAN, check, checked, FUNCTION, NAME, OBJECT, wholeBetween } from "./checks.js";
 import { Client } from "./client.js";
 import { BACKOFF_RULES, type Context } from "./context.js";
+import { startHeartbeat } from "./heartbeat.js";
 import type { Plan } from "./held.js";
 import type { AsJson, IfDeclared, JobTypes, PayloadOf, ResultOf, TypeOf, Undeclared } from "./job-types.js";
 import type { Job } from "./jobs.js";
@@ -45,6 +46,7 @@ export class Worker<Jobs extends JobTypes<Jobs> = Undeclared> {
   readonly #plan: Plan;
   readonly #timeoutSeconds: number | undefined;
   readonly #takesSignals: boolean;
+  readonly #heartbeatFile: string | undefined;
   /** The last run; undefined: there was none. */
   #run: Run | undefined;
   /** Resolves when that run has ended. */
@@ -62,6 +64,7 @@ export class Worker<Jobs extends JobTypes<Jobs> = Undeclared> {
       cleanupSeconds = 2,
       errors = [],
       signals = true,
+      heartbeatFile,
       ...connection
     } = others;
     const client = new Client(nodes, {
@@ -87,6 +90,7 @@ export class Worker<Jobs extends JobTypes<Jobs> = Undeclared> {
     };
     this.#timeoutSeconds = timeoutSeconds;
     this.#takesSignals = signals;
+    this.#heartbeatFile = heartbeatFile;
   }
 
   /** Register the handler of all job types that have no handler of their own. */
@@ -148,11 +152,12 @@ export class Worker<Jobs extends JobTypes<Jobs> = Undeclared> {
     const { untilEmpty = false } = checked("options of run", options, { untilEmpty: BOOLEAN });
     if (this.#plan.handlers.size === 0) throw new Error("the worker has no handler: register one with `job`");
     if (this.#run && !this.#run.isStopping) throw new Error("the worker is already running: `stop` it before another `run`");
+    const endHeartbeat = this.#heartbeatFile === undefined ? undefined : startHeartbeat(this.#heartbeatFile);
     const run = new Run(this.#plan);
     if (!this.#run && this.#isStoppedEarly) run.stop();
     this.#run = run;
     const forgetSignals = this.#takesSignals ? stopOnSignals(() => run.stop()) : undefined;
-    const working = this.#ended.then(() => run.work(untilEmpty)).finally(forgetSignals);
+    const working = this.#ended.then(() => run.work(untilEmpty)).finally(forgetSignals).finally(endHeartbeat);
     this.#ended = working.catch(() => undefined);
     await working;
   }

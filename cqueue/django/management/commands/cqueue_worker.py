@@ -26,7 +26,7 @@ from cqueue.django.runner import TaskRunner
 from cqueue.django.tasks import NoTask, base, result_of, signals, task_backends
 from cqueue.errors import CqueueError, Unusable
 from cqueue.system.terminal import use_utf8
-from cqueue.worker.options import OPTIONS, tags_of
+from cqueue.worker.options import OPTIONS, settings_of, tags_of
 from cqueue.worker.processes import reloader
 from cqueue.worker.settings import QUEUES_MAX
 from cqueue.worker.worker import Worker
@@ -75,7 +75,7 @@ class Command(BaseCommand):  # type: ignore[misc] # Django has no types of its o
         }
         try:
             given |= {"queues": queues, "tags": tags_of(given["tags"])}
-            worker = Worker(*connection.pop("nodes"), **connection, **given)
+            worker = Worker(*connection.pop("nodes"), **connection, **settings_of(given))
             worker.register(None, TaskRunner(backend).entry())
             worker.check()
         except (TypeError, ValueError, Unusable) as error:

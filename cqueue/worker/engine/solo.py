@@ -1,0 +1,84 @@
+"""Runs the jobs of a crash one by one in a process of their own, so that the job at fault harms no other job again.
+
+Each job that ran in a process when the process crashed is a *suspect*. A worker process that leases a suspect holds it,
+and passes it to its *solo process*, which the parent starts on demand. The worker process runs other jobs meanwhile.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from cqueue.client.models import Job
+from cqueue.worker.engine.attempts import Attempt, Attempts
+from cqueue.worker.engine.lease_keeper import CRASHED
+from cqueue.worker.processes.handover import FULL, READY, UNAVAILABLE, WANTED, Handover
+
+CHECK_S: Final = 0.01
+"""The pause between two checks of the handover, while a job or the solo process waits."""
+
+_Take = Callable[[Sequence[Attempt]], None]
+
+
+def is_suspect(job: Job) -> bool:
+    """Whether the last failure of a job was a crash, and no handler has stored a step of the job since."""
+    if not job.errors:
+        return False
+    last = job.errors[-1]
+    has_advanced = any(step.attempt and step.at > last.at for step in job.steps)
+    return (last.error or "").startswith(CRASHED) and not has_advanced
+
+
+class Suspects:
+    """The suspects that a worker process holds until its solo process is free.
+
+    release: returns jobs to the queue.
+    run_here: runs jobs in this process after all.
+    """
+
+    def __init__(self, handover: Handover, held: Attempts, release: _Take, run_here: _Take) -> None:
+        self._handover, self._held, self._release, self._run_here = handover, held, release, run_here
+        self._loop = asyncio.get_running_loop()
+        self._waiting: list[Attempt] = []
+
+    def set_apart(self, attempts: Sequence[Attempt]) -> list[Attempt]:
+        """Keep the suspects among these new attempts, and return the other attempts."""
+        for attempt in attempts:
+            if attempt.job.errors and is_suspect(attempt.job):  # The first condition spares most jobs a call.
+                self._held.move(attempt, "apart")
+                self._waiting.append(attempt)
+        if self._waiting and not self._handover.flags[WANTED]:
+            self._handover.flags[WANTED] = 1
+            self._loop.call_soon(self._offer)
+        return [attempt for attempt in attempts if attempt.phase == "waiting"]
+
+    def release_all(self) -> None:
+        """Return the suspects to the queue, because this process stops or retires."""
+        self._release(self._waiting)
+
+    def _offer(self) -> None:
+        now_s = self._loop.time()
+        self._release([each for each in self._waiting if each.context.reason or now_s >= each.expires_s])
+        if self._handover.flags[UNAVAILABLE]:
+            self._run_here([attempt for attempt in self._waiting if self._held.move(attempt, "waiting")])
+            self._waiting = []
+        self._waiting = [attempt for attempt in self._waiting if attempt.phase == "apart"]
+        if self._waiting and self._handover.can_send:
+            attempt = self._waiting.pop(0)
+            self._held.slots.handed_over[0] = attempt.job.lease_token or 0
+            self._held.move(attempt, "settled")
+            self._handover.send(attempt.job)
+        if self._waiting:
+            self._loop.call_later(CHECK_S, self._offer)
+        else:
+            self._handover.flags[WANTED] = 0
+
+
+async def next_suspect(handover: Handover) -> Job | None:
+    """In a solo process: wait for the next job. Returns None if the worker process has no more."""
+    handover.flags[READY] = 1
+    while handover.flags[WANTED] and not handover.flags[FULL]:  # noqa: ASYNC110 - written by another process
+        await asyncio.sleep(CHECK_S)
+    handover.flags[READY] = 0
+    return handover.receive() if handover.flags[FULL] else None

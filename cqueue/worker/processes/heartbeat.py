@@ -1,0 +1,44 @@
+"""The setting `heartbeat_file`: a file whose modification time tells a platform's probe that a worker is alive.
+
+A process is alive while the event loop of its engine runs. A handler that computes without releasing the GIL stops that
+loop, so the lease keeper then gives the heartbeats. A worker that forks is alive while all of its processes are.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from contextlib import suppress
+from typing import Final
+
+from cqueue.worker.processes.held_jobs import HeldJobs
+
+BEAT_S: Final = 1.0
+SILENT_S_MAX: Final = 15.0
+"""The parent stops touching the file when one of its children has given no heartbeat for this long."""
+
+
+def create(path: str) -> None:
+    """Create the file, or set its modification time. Raises `OSError` if that is impossible."""
+    os.close(os.open(path, os.O_WRONLY | os.O_CREAT, 0o644))
+    os.utime(path)
+
+
+def touch(path: str | None) -> None:
+    """Touch the file, if there is one. An error stops no job, and shows as a failing probe."""
+    if path is not None:
+        with suppress(OSError):
+            create(path)
+
+
+def beat(path: str, held: HeldJobs, *, has_parent: bool) -> None:
+    """Record that a worker process is alive."""
+    if has_parent:
+        held.alive_s[0] = time.monotonic()
+    else:
+        touch(path)
+
+
+def is_alive(held: HeldJobs) -> bool:
+    """Whether a forked process is still starting, or has given a heartbeat lately."""
+    return not held.alive_s[0] or time.monotonic() - held.alive_s[0] < SILENT_S_MAX

@@ -1,0 +1,54 @@
+# An example of workers. Put in your own image and module; see docs/how-to/run-workers.md#run-a-worker-as-a-service.
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: shop-worker
+spec:
+  replicas: 2
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: shop-worker
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: shop-worker
+        # The network policy of the nodes admits pods with this label.
+        cqueue.io/client: "true"
+    spec:
+      # --grace plus 10 seconds.
+      terminationGracePeriodSeconds: 70
+      # The pod's first process then collects the processes that a crashed worker process leaves behind.
+      shareProcessNamespace: true
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      containers:
+        - name: worker
+          image: shop
+          command: ["cqueue", "worker", "shop.tasks:app", "--fork", "--grace", "60", "--heartbeat-file", "/run/worker/alive"]
+          env:
+            - name: CQUEUE_NODE
+              value: http://cqueue:3000
+            - name: CQUEUE_TOKEN
+              valueFrom:
+                secretKeyRef:
+                  name: shop-worker
+                  key: token
+          # The application has five minutes for its imports.
+          startupProbe:
+            exec:
+              command: ["sh", "-c", "find /run/worker/alive -mmin -1 | grep -q ."]
+            periodSeconds: 5
+            timeoutSeconds: 5
+            failureThreshold: 60
+          livenessProbe:
+            exec:
+              command: ["sh", "-c", "find /run/worker/alive -mmin -1 | grep -q ."]
+            periodSeconds: 20
+            timeoutSeconds: 5
+          volumeMounts:
+            - name: run
+              mountPath: /run/worker
+      volumes:
+        - name: run
+          emptyDir:
+            medium: Memory

@@ -1,0 +1,118 @@
+"""A worker that forks ends stopped handlers, runs the jobs of a crash alone, and gives heartbeats."""
+
+import os
+import signal
+import sys
+from pathlib import Path
+
+import pytest
+
+from cqueue import Worker
+from cqueue.errors import Unusable
+from cqueue.worker.processes import heartbeat, held_jobs
+from tests.compatibility.matched_texts import CRASHED
+from tests.worker.running import eventually, running
+
+
+@pytest.fixture
+def start(q, start_command, tmp_path):
+    """Start the worker `forked`, whose files are in `tmp_path`."""
+    arguments = [sys.executable, "-m", "tests.worker.programs", "forked", q.address]
+    return lambda **variables: start_command(arguments, {"FOLDER": str(tmp_path), **variables})
+
+
+def pid_of(job, folder, attempt=1):
+    """The process of an attempt, once that attempt has begun."""
+    return int(eventually((folder / f"{job.id}-{attempt}").read_text, ignoring=FileNotFoundError))
+
+
+def has_ended(pid):
+    try:
+        return not Path(f"/proc/{pid}/cmdline").read_bytes()
+    except OSError:
+        return True
+
+
+def test_a_cancel_ends_the_process_of_a_blocked_handler_after_its_neighbours(q, start, tmp_path):
+    worker = start()
+    blocked, neighbour = q.enqueue_many([{"type": "blocked"}, {"type": "waits"}])
+    old = pid_of(blocked, tmp_path)
+    q.cancel(blocked)
+    eventually(lambda: "handler_hangs" in worker.log)
+    assert q.result(q.enqueue(type="quick")) != old
+    assert q.get(blocked).status == "IN_PROGRESS"
+    (tmp_path / "go").touch()
+    eventually(lambda: q.get(blocked).status == "CANCELLED")
+    assert has_ended(old)
+    assert (q.result(neighbour), q.get(neighbour).attempt) == (old, 1)
+
+
+def test_the_jobs_of_a_crash_run_alone_while_other_jobs_continue(q, start, tmp_path):
+    start()
+    neighbour = q.enqueue(type="waits", max_attempts=2)
+    pid_of(neighbour, tmp_path)
+    culprit = q.enqueue(type="crashes", max_attempts=3, backoff={"seconds": 0.01})
+    solo = pid_of(neighbour, tmp_path, attempt=2)
+    usual = q.result(q.enqueue(type="quick"))
+    (tmp_path / "go").touch()
+    eventually(lambda: q.get(culprit).status == "DEAD")
+    assert q.result(neighbour) == solo != usual
+    assert q.get(culprit).errors[-1].error == f"{CRASHED}SIGKILL"
+    assert q.result(q.enqueue(type="quick")) == usual
+
+
+def test_the_jobs_of_a_crash_run_although_the_lifespan_allows_only_one_process(q, start, tmp_path):
+    worker = start(EXCLUSIVE="1")
+    job = q.enqueue(type="waits", backoff={"seconds": 0.01})
+    os.kill(pid_of(job, tmp_path), signal.SIGKILL)
+    (tmp_path / "go").touch()
+    eventually(lambda: q.get(job).status == "CONCLUDED")
+    assert "solo_process_not_started" in worker.log
+
+
+def test_a_stopping_worker_names_its_jobs_and_hands_them_back_after_their_process(q, start, tmp_path):
+    worker = start(GRACE_S="0")
+    job = q.enqueue(type="blocked")
+    pid = pid_of(job, tmp_path)
+    worker.send_signal(signal.SIGTERM)
+    eventually(lambda: q.get(job).status == "QUEUED")
+    assert has_ended(pid)
+    assert (worker.wait(), q.get(job).attempt) == (0, 0)
+    for event in ("worker_waits_for_jobs", "jobs_handed_back"):
+        assert f"{event} jobs='blocked #{job.id}'" in worker.log
+
+
+def expect_heartbeats(path):
+    for _ in range(2):
+        eventually(path.exists)
+        path.unlink()
+
+
+def test_the_parent_gives_heartbeats(start, tmp_path):
+    start()
+    expect_heartbeats(tmp_path / "alive")
+
+
+def test_a_worker_gives_heartbeats_while_no_node_responds(tmp_path):
+    worker = Worker("127.0.0.1:1", heartbeat_file=tmp_path / "alive")
+    worker.job(print)
+    with running(worker):
+        expect_heartbeats(tmp_path / "alive")
+
+
+def test_a_process_whose_loop_is_silent_is_not_alive():
+    descriptor = held_jobs.create(1)
+    held = held_jobs.HeldJobs(descriptor)
+    os.close(descriptor)
+    heartbeat.beat("", held, has_parent=True)
+    assert heartbeat.is_alive(held)
+    held.alive_s[0] -= heartbeat.SILENT_S_MAX
+    assert not heartbeat.is_alive(held)
+
+
+def test_a_heartbeat_file_that_cannot_be_written_stops_the_start(wording):
+    worker = Worker(heartbeat_file="/missing/alive")
+    worker.job(print)
+    with pytest.raises(Unusable) as raised:
+        worker.run()
+    assert raised.value.detail == wording

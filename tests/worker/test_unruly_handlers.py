@@ -1,0 +1,106 @@
+"""Generated handlers meet time limits, cancels, crashes and SIGTERM. Their own records show that none overlaps.
+
+`UNRULY_JOBS=500` runs more jobs.
+"""
+
+import os
+import random
+import sys
+from collections import defaultdict
+from contextlib import suppress
+from typing import NamedTuple
+
+import pytest
+
+from cqueue import Job, Refused
+from tests import support
+from tests.worker import unruly
+
+JOBS = int(os.environ.get("UNRULY_JOBS", "30"))
+KEY_LIMIT = 2
+RUNS_BETWEEN_STOPS = 25
+
+
+class Run(NamedTuple):
+    begun_s: float
+    ended_s: float
+    job: Job
+
+
+def generated_job(rng):
+    key = rng.choice([{}, {"order_key": str(rng.randrange(JOBS // 10))}, {"limit_key": str(rng.randrange(JOBS // 30))}])
+    payload = {"act": rng.choices(unruly.ACTS, [4, 4, 4, 4, 1])[0], "seconds": rng.choice([0.05, 0.05, 0.6, 1.5, 4])}
+    retries = {"max_attempts": 2, "backoff": {"seconds": 0.01}, "on_failure": "undo"}
+    return {"type": rng.choice(unruly.TYPES), "payload": payload, **retries, **key}
+
+
+def runs_in(folder, jobs):
+    """The runs of all handlers, but for those whose error says that the handler still runs."""
+    runs = []
+    for path in folder.iterdir():
+        job_id, attempt, _ = map(int, path.name.split("-"))
+        times = [float(line) for line in path.read_text().split()]
+        job = jobs[job_id]
+        if times and not any(each.attempt == attempt and "still runs" in (each.error or "") for each in job.errors):
+            runs.append(Run(times[0], times[-1], job))
+    return runs
+
+
+def overfull(runs, key_of, limit):
+    """The keys of which more than `limit` handlers ran at a time."""
+    groups = defaultdict(list)
+    for run in runs:
+        groups[key_of(run.job)].append(run)
+    groups.pop(None, None)
+    return {
+        key
+        for key, group in groups.items()
+        if any(sum(other.begun_s <= run.begun_s <= other.ended_s for other in group) > limit for run in group)
+    }
+
+
+@pytest.mark.usefixtures("subprocesses")
+def test_no_handler_runs_beside_its_retry_its_clean_up_or_beyond_a_limit(q, start_command, tmp_path):
+    rng, folder = random.Random(support.SEED), tmp_path / "runs"  # noqa: S311 - a seed has to repeat its jobs
+    folder.mkdir()
+    q.configure_queue("default", key_max_in_progress=KEY_LIMIT)
+    added = q.enqueue_many([generated_job(rng) for _ in range(JOBS)])
+    to_cancel = {job.id for job in rng.sample(added, JOBS // 6)}
+
+    def start(concurrency):
+        return start_command([sys.executable, "-m", "tests.worker.unruly", q.address, str(folder), str(concurrency)])
+
+    def is_over():
+        counts = q.stats().jobs
+        return not any(counts.get(status) for status in ("QUEUED", "SCHEDULED", "BLOCKED", "IN_PROGRESS"))
+
+    def cancel_and_count_runs():
+        begun = [int(path.name.partition("-")[0]) for path in folder.iterdir()]
+        for job_id in to_cancel.intersection(begun):
+            to_cancel.remove(job_id)
+            with suppress(Refused):  # The job has finished.
+                q.cancel(job_id)
+        return len(begun)
+
+    workers = [start(4), start(1)]
+    while not is_over():
+        goal = cancel_and_count_runs() + RUNS_BETWEEN_STOPS
+        support.eventually(lambda goal=goal: cancel_and_count_runs() >= goal or is_over(), within_s=300)
+        workers.append(start(rng.choice([1, 4, 8])))
+        workers.pop(0).stop()
+    for worker in workers:
+        worker.stop()
+        worker.wait_gone()
+    jobs = {job.id: job for job in q.iter_jobs()}
+    runs = runs_in(folder, jobs)
+    undone_s = {run.job.cleanup_of: run.begun_s for run in runs if run.job.cleanup_of}
+    print(f"{len(runs)} of {cancel_and_count_runs()} runs were checked, with {len(undone_s)} clean-ups")  # noqa: T201
+    faults = {
+        "jobs": overfull(runs, lambda job: job.id, 1),
+        "order keys": overfull(runs, lambda job: job.order_key, 1),
+        "limit keys": overfull(runs, lambda job: job.limit_key, KEY_LIMIT),
+        "clean-ups": {run.job.id for run in runs if run.ended_s > undone_s.get(run.job.id, run.ended_s)},
+    }
+    assert not any(faults.values()), faults
+    assert undone_s
+    assert len(runs) > JOBS
