@@ -103,7 +103,7 @@ def url_of(node: Node) -> str:
 @pytest.fixture
 def node(start_node: StartNode, tmp_path: Path) -> Node:
     """A node that keeps its jobs through a restart."""
-    return start_node(data_dir=str(tmp_path / "data"), fsync="never")
+    return start_node(data_dir=str(tmp_path / "data"))
 
 
 @pytest.fixture

@@ -80,7 +80,7 @@ def run(tasks: int, folder: Path, stack: ExitStack, *, in_chords: bool) -> dict[
         name = f"{pool}@{next(names)}"
         return name, shop.worker(pool, "--concurrency", "6", "--hostname", name)
 
-    cluster = Cluster(Ports(), folder, 3, durable=True, settings={"fsync": "always"})
+    cluster = Cluster(Ports(), folder, 3, durable=True, settings={}, patient=False)
     stack.callback(cluster.close)
     cluster.start()
     cluster.wait_ready()

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from tests.docs.pages import DOCS, ROOT
 from tests.harness.client import CALL_S, Client, NotSent, Unreachable
-from tests.harness.processes import CQUEUE, HOST, START_S, Command, environment
+from tests.harness.processes import CQUEUE, HOST, PATIENT, START_S, Command, environment
 from tests.harness.served import Served
 from tests.support import eventually
 
@@ -92,7 +92,7 @@ class Machine(Served):
 
     def _start(self, line):
         self.node.arguments = ["env", "-C", str(self.home), *CQUEUE, *shlex.split(line)[1:]]
-        self.node.variables = {"CQUEUE_PORT": str(self.port), **self.version}
+        self.node.variables = {**PATIENT, "CQUEUE_PORT": str(self.port), **self.version}
         self.node.start()
 
     def stop(self):

@@ -9,7 +9,7 @@ from typing import Final
 from cqueue.core.types.jobs import STATUSES
 from tests.harness.fixtures import StartCluster
 from tests.harness.load import told_by_all
-from tests.harness.processes import PATIENT, Node
+from tests.harness.processes import Node
 
 SINGLE: Final = 60
 BATCHES: Final = 5
@@ -73,7 +73,7 @@ def test_a_consumer_waiting_on_one_node_gets_the_job_enqueued_on_another(start_c
 
 def test_all_nodes_report_the_same_members_mode_and_leader(start_cluster: StartCluster) -> None:
     """Exactly one of them is the leader."""
-    cluster = start_cluster(variables=PATIENT)
+    cluster = start_cluster()
     leader = cluster.leader()
 
     views = [node.status() for node in cluster.nodes]

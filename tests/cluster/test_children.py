@@ -25,7 +25,7 @@ pytestmark = [pytest.mark.long, pytest.mark.timeout(300 + math.prod(WIDTHS) // 2
 
 def test_every_parent_has_the_right_sum(start_cluster: StartCluster, start_command: StartCommand) -> None:
     """A worker and the leader are killed in turn."""
-    cluster = start_cluster(3)
+    cluster = start_cluster(3, patient=False)
     nodes = ",".join(f"{node.host}:{node.port}" for node in cluster.nodes)
     command = [*CQUEUE, "worker", "tests.cluster.families:app", "--node", nodes, "--lease-seconds", "5"]
     workers = [start_command(command) for _ in range(2)]

@@ -61,7 +61,7 @@ def test_every_job_is_concluded_once_despite_unreliable_consumers(
     """By the last holder of its lease; afterwards no node has more open files, threads or connections than before."""
     seed = str(SEED)
     chance = random.Random(seed)  # noqa: S311 - it has to be repeatable
-    cluster = start_cluster(durable=True, request_timeout_s=5, log_level="debug")
+    cluster = start_cluster(durable=True, patient=False, request_timeout_s=5, log_level="debug")
     before = {node: _levels_alone(node) for node in cluster.nodes}
 
     crowds: list[Command] = []

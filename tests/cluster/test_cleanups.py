@@ -50,7 +50,7 @@ def test_every_order_is_concluded_or_undone(
 ) -> None:
     """A failed order has one clean-up, and no charge or shipment follows its first call."""
     calls_path, deployed = tmp_path / "calls", tmp_path / "deployed"
-    cluster = start_cluster(3)
+    cluster = start_cluster(3, patient=False)
     nodes = ",".join(f"{node.host}:{node.port}" for node in cluster.nodes)
     command = ["env", f"SHOP_CALLS={calls_path}", f"SHOP_DEPLOYED={deployed}", *CQUEUE, "worker"]
     command += ["tests.cluster.shop:app", "--node", nodes, "--lease-seconds", "5", "--concurrency", "4"]

@@ -96,7 +96,7 @@ def test_every_job_is_concluded_once_while_leaders_die_and_its_queue_moves(
     clusters = {}
     for name in ("north", "south"):
         (tmp_path / name).mkdir()
-        clusters[name] = Cluster(ports, tmp_path / name, 3, durable=True, settings={})
+        clusters[name] = Cluster(ports, tmp_path / name, 3, durable=True, settings={}, patient=False)
         cleanup.callback(clusters[name].close)
 
     def restart(home: str) -> None:

@@ -22,7 +22,7 @@ PAUSE_S: Final = 5
 @pytest.mark.quick
 def test_no_acknowledged_job_is_lost_when_the_leader_is_killed(start_cluster: StartCluster) -> None:
     """Under load: the other nodes continue, no job is handed out twice, and the killed node catches up."""
-    cluster = start_cluster()
+    cluster = start_cluster(patient=False)
     leader = cluster.leader()
     survivors = cluster.others(leader)
     load = Load(cluster.nodes)
@@ -43,7 +43,7 @@ def test_no_acknowledged_job_is_lost_when_the_leader_is_killed(start_cluster: St
 
 def test_a_suspended_leader_serves_no_stale_reads_when_it_resumes(start_cluster: StartCluster) -> None:
     """Another node has led since; requests that arrived meanwhile get a current answer or an error."""
-    cluster = start_cluster()
+    cluster = start_cluster(patient=False)
     old = cluster.leader()
     rest = cluster.others(old)
     before = old.status()["term"]
@@ -88,7 +88,7 @@ def test_a_suspended_leader_serves_no_stale_reads_when_it_resumes(start_cluster:
 
 def test_a_restarted_follower_catches_up_before_it_is_ready(start_cluster: StartCluster) -> None:
     """Without a data directory, it gets all entries from the other nodes."""
-    cluster = start_cluster()
+    cluster = start_cluster(patient=False)
     leader = cluster.leader()
     follower, _ = cluster.others(leader)
     first = leader.call("PUT", "/jobs/enqueue", [{"payload": number} for number in range(500)]).body["ids"]
@@ -107,7 +107,7 @@ def test_a_node_without_a_majority_serves_only_stale_reads(
     start_cluster: StartCluster,
 ) -> None:
     """It is not ready; other reads are refused with 503, and writes with 503 or 504."""
-    cluster = start_cluster(request_timeout_s=2)
+    cluster = start_cluster(patient=False, request_timeout_s=2)
     last = cluster.leader()
     job_id = last.call("PUT", "/jobs/enqueue").body["id"]
 

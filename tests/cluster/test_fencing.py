@@ -1,7 +1,6 @@
 """Workers and nodes are killed, suspended and disconnected: every job has its effect exactly once.
 
-`FENCING_SECONDS` is the duration (`make fencing`: 300), `TEST_SEED` determines the faults. Cutting links requires
-root; without it, the other faults are injected.
+`FENCING_SECONDS` is the duration (`make fencing`: 300), `TEST_SEED` determines the faults.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ from cqueue.client.models import Job
 from cqueue.testing import LocalQueue
 from tests.cluster.fencing import LEASE_S, Ledger
 from tests.harness.fixtures import StartCluster, StartCommand
-from tests.harness.network import Network, NoNetwork
+from tests.harness.network import Network
 from tests.harness.processes import Cluster, Command
 from tests.harness.trouble import faults_of, some_nodes, trouble
 from tests.support import SEED, eventually
@@ -39,31 +38,26 @@ LONG_S: Final = 60
 
 
 @pytest.fixture
-def network(cleanup: ExitStack) -> Network | None:
-    """A virtual network for the nodes, followed by the workers; None if it cannot be created."""
-    try:
-        network = Network(3 + WORKERS)
-    except NoNetwork:
-        return None
+def network(cleanup: ExitStack) -> Network:
+    """A virtual network for the nodes, followed by the workers."""
+    network = Network(3 + WORKERS)
     cleanup.callback(network.close)
     return network
 
 
-@pytest.mark.long
+@pytest.mark.root
 @pytest.mark.timeout(SECONDS * 2 + 400)
 def test_every_effect_happens_once_despite_faults_of_workers_and_nodes(
-    start_cluster: StartCluster, start_command: StartCommand, network: Network | None, tmp_path: Path
+    start_cluster: StartCluster, start_command: StartCommand, network: Network, tmp_path: Path
 ) -> None:
     """Guarded by fencing tokens; every job is concluded by the last holder of its lease."""
     seed = str(SEED)
     chance = random.Random(seed)  # noqa: S311 - it has to be repeatable
-    cluster = start_cluster(durable=True, network=network, request_timeout_s=2)
+    cluster = start_cluster(durable=True, patient=False, network=network, request_timeout_s=2)
     addresses = [f"{node.host}:{node.port}" for node in cluster.nodes]
     ledger = Ledger(str(tmp_path / "ledger.sqlite"))
     command = [sys.executable, "-m", "tests.cluster.fencing", str(tmp_path / "ledger.sqlite"), *addresses]
-    workers = [
-        start_command([*(network.command(3 + number) if network else ()), *command]) for number in range(WORKERS)
-    ]
+    workers = [start_command([*network.command(3 + number), *command]) for number in range(WORKERS)]
 
     def victims() -> list[Command]:
         some = some_nodes(cluster.nodes, chance) if chance.random() < 0.5 else []

@@ -12,8 +12,10 @@ import pytest
 from tests.harness.client import Unreachable
 from tests.harness.fixtures import StartCluster, StartNode
 from tests.harness.processes import Node
-from tests.harness.volumes import NoVolume, Volume
-from tests.support import do_without, eventually
+from tests.harness.volumes import Volume
+from tests.support import eventually
+
+pytestmark = pytest.mark.root
 
 VOLUME_BYTES: Final = 48 * 1024 * 1024
 BATCH: Final = [{"payload": "x" * 100_000}] * 8
@@ -27,10 +29,7 @@ def make_volume(cleanup: ExitStack, tmp_path: Path) -> MakeVolume:
     """Mounts a small volume as the data directory with this name."""
 
     def make(name: str) -> Volume:
-        try:
-            volume = Volume(tmp_path / name, VOLUME_BYTES)
-        except NoVolume as error:
-            do_without(f"no volume can be mounted: {error}")
+        volume = Volume(tmp_path / name, VOLUME_BYTES)
         cleanup.callback(volume.close)
         return volume
 
@@ -61,7 +60,7 @@ def test_a_cluster_with_full_disks_accepts_jobs_after_a_purge(
     """Before that, it still concludes jobs, and keeps every accepted one across a restart."""
     for name in ("node1", "node2", "node3"):
         make_volume(name)
-    cluster = start_cluster(durable=True)
+    cluster = start_cluster(durable=True, patient=False)
     first = cluster.nodes[0]
     accepted = fill_with_jobs(cluster.nodes)
     assert len(accepted) > len(BATCH)
@@ -88,7 +87,7 @@ def test_a_node_stopped_by_a_full_disk_can_be_restarted_and_purged(
 ) -> None:
     """Although another program's file still fills the disk."""
     volume = make_volume("data")
-    node = start_node(data_dir=str(tmp_path / "data"))
+    node = start_node(data_dir=str(tmp_path / "data"), patient=False)
     eventually((tmp_path / "data" / "ballast").exists)
     assert len(fill_with_jobs([node])) > len(BATCH)
     job = node.call("POST", "/jobs/dequeue", {}).body

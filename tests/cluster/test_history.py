@@ -1,7 +1,6 @@
 """Real nodes under SIGKILL, SIGSTOP and cut links; the simulator's checkers verify the answers.
 
-`FAULTS_SECONDS` is the duration (`make faults`: 60), `TEST_SEED` determines the faults. Cutting links requires root;
-without it, the other faults are injected.
+`FAULTS_SECONDS` is the duration (`make faults`: 60), `TEST_SEED` determines the faults.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ from cqueue.simulation.workload import Request as Asked
 from tests.harness.fixtures import StartCluster
 from tests.harness.history import Clients, told
 from tests.harness.journals import log_of
-from tests.harness.network import Network, NoNetwork
+from tests.harness.network import Network
 from tests.harness.trouble import faults_of, some_nodes, trouble
 from tests.support import SEED
 
@@ -29,23 +28,20 @@ SECONDS: Final = float(os.environ.get("FAULTS_SECONDS", "12"))
 
 
 @pytest.fixture
-def network(cleanup: ExitStack) -> Network | None:
-    """A virtual network for the nodes; None if it cannot be created."""
-    try:
-        network = Network(3)
-    except NoNetwork:
-        return None
+def network(cleanup: ExitStack) -> Network:
+    """A virtual network for the nodes."""
+    network = Network(3)
     cleanup.callback(network.close)
     return network
 
 
-@pytest.mark.long
+@pytest.mark.root
 @pytest.mark.timeout(10 * SECONDS + 240)  # The naive model takes several times as long as the nodes.
-def test_real_nodes_stay_consistent_under_faults(start_cluster: StartCluster, network: Network | None) -> None:
+def test_real_nodes_stay_consistent_under_faults(start_cluster: StartCluster, network: Network) -> None:
     """All answers agree with the log: no acknowledged operation is lost or applied twice, and no read is stale."""
     seed = SEED
     chance = random.Random(seed)  # noqa: S311 - it has to be repeatable
-    cluster = start_cluster(durable=True, network=network, request_timeout_s=2)
+    cluster = start_cluster(durable=True, patient=False, network=network, request_timeout_s=2)
     clients = Clients(cluster.nodes, random.Random(seed))  # noqa: S311
 
     with clients.running():
@@ -66,11 +62,10 @@ def test_real_nodes_stay_consistent_under_faults(start_cluster: StartCluster, ne
     assert _is_missed(log, clients.history), "the checkers see nothing"
 
 
-def test_a_leader_whose_messages_are_lost_is_replaced(start_cluster: StartCluster, network: Network | None) -> None:
+@pytest.mark.root
+def test_a_leader_whose_messages_are_lost_is_replaced(start_cluster: StartCluster, network: Network) -> None:
     """It still receives messages; once it can send again, it follows the new leader."""
-    if network is None:
-        pytest.skip("cutting links takes root and iproute2")
-    cluster = start_cluster(network=network)
+    cluster = start_cluster(patient=False, network=network)
     old = cluster.leader()
 
     with network.losing(network.links_from(cluster.nodes.index(old))):

@@ -31,8 +31,7 @@ def site(ports, tmp_path, cleanup, monkeypatch):
     made.variables["CQUEUE_TOKEN"] = (made.machines[0].home / "admin.token").read_text().strip()
     for machine in made.machines:
         machine.type(commands_of("deploy-with-systemd", "install -d"))
-        # A busy machine must not cause an election while a page expects a leader.
-        machine.configure(made.machines[:3], "election_ms_min = 1500\nelection_ms_max = 2500\n")
+        machine.configure(made.machines[:3])
     return made
 
 

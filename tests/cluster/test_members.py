@@ -9,7 +9,6 @@ import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -20,18 +19,12 @@ from cqueue.cli import main
 from tests.harness.client import Answer, Unreachable
 from tests.harness.fixtures import StartCluster, StartNode
 from tests.harness.load import told_by_all
-from tests.harness.processes import HOST, PATIENT, Cluster, Node, Ports
+from tests.harness.processes import HOST, Cluster, Node, Ports
 from tests.harness.wording import without_numbers
 from tests.support import eventually
 
 WITHIN_S: Final = 60
 CLIENTS: Final = 4
-
-
-@pytest.fixture
-def start_cluster(start_cluster: StartCluster) -> StartCluster:
-    """Starts clusters that wait for a member which stalls for a moment."""
-    return partial(start_cluster, variables=PATIENT)
 
 
 class Stubborn:

@@ -113,7 +113,7 @@ def test_no_job_dies_at_a_provider_with_limits(
     provider = cleanup.enter_context(Provider())
     threading.Thread(target=provider.serve_forever).start()
     cleanup.callback(provider.shutdown)
-    cluster = start_cluster(3)
+    cluster = start_cluster(3, patient=False)
     nodes = ",".join(f"{node.host}:{node.port}" for node in cluster.nodes)
     command = ["env", f"PROVIDER_URL=http://127.0.0.1:{provider.server_port}", *CQUEUE, "worker"]
     command.insert(1, f"PROVIDER_CORRECTS={os.environ.get('PROVIDER_CORRECTS', '1')}")

@@ -36,7 +36,7 @@ def test_no_step_runs_again_once_its_result_is_stored(
     """And all jobs finish. Only a step whose worker was killed before may run twice."""
     seed = str(SEED)
     chance = random.Random(seed)  # noqa: S311 - it has to be repeatable
-    cluster = start_cluster(durable=True, request_timeout_s=2)
+    cluster = start_cluster(durable=True, patient=False, request_timeout_s=2)
     addresses = [f"{node.host}:{node.port}" for node in cluster.nodes]
     command = [sys.executable, "-m", "tests.cluster.steps", str(tmp_path / "runs"), *addresses]
     workers = [start_command(command) for _ in range(WORKERS)]

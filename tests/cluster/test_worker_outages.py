@@ -25,7 +25,7 @@ LEASE_S: Final = int(os.environ.get("OUTAGE_LEASE_SECONDS", "6"))
 @pytest.mark.timeout(8 * LEASE_S + 200)
 def test_no_running_job_runs_again_after_an_outage(start_cluster: StartCluster) -> None:
     """A third of the handlers end during each outage, and the others afterwards. Each job has only one attempt."""
-    cluster = start_cluster(durable=True)
+    cluster = start_cluster(durable=True, patient=False)
     addresses = [f"{node.host}:{node.port}" for node in cluster.nodes]
     worker = Worker(*addresses, concurrency=JOBS, lease_seconds=LEASE_S)
     runs: list[int] = []

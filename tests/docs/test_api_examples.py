@@ -140,8 +140,8 @@ def given_stream() -> str:
 
 @pytest.fixture
 def cluster(start_cluster: StartCluster) -> Cluster:
-    """Three nodes in the order of their names, led by the second, which a stall of a second must not depose."""
-    three = start_cluster(election_ms_min=3_000, election_ms_max=4_000)
+    """Three nodes in the order of their names, led by the second."""
+    three = start_cluster()
     three.nodes.sort(key=lambda node: str(node.settings["raft_addr"]))
     assert three.nodes[0].ask("POST", "/cluster/transfer", {"to": three.nodes[1].settings["raft_addr"]}).status == 200
     assert three.leader() is three.nodes[1]

@@ -1,6 +1,7 @@
 """Fixtures that start real processes.
 
-All processes are killed at the end of the test. If it failed, pytest shows their output.
+All processes are killed at the end of the test. If it failed, pytest shows their output. Nodes have long timeouts
+and do not sync. A test of elections, disks or readiness passes `patient=False`, for the defaults of production.
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ class StartNode(Protocol):
         wait: bool = True,
         variables: Mapping[str, str] | None = None,
         tls: ssl.SSLContext | None = None,
+        patient: bool = True,
         **settings: str | int,
     ) -> Node:
         """Start it with these settings, by their names; `tls` is the TLS context of its clients."""
@@ -43,6 +45,7 @@ class StartCluster(Protocol):
         durable: bool = False,
         network: Network | None = None,
         variables: Mapping[str, str] | None = None,
+        patient: bool = True,
         **settings: str | int,
     ) -> Cluster:
         """Start `count` nodes with these settings, by their names; `durable` ones have a data directory.
@@ -85,11 +88,12 @@ def start_node(subprocesses: None, ports: Ports, cleanup: ExitStack, tmp_path: P
         wait: bool = True,
         variables: Mapping[str, str] | None = None,
         tls: ssl.SSLContext | None = None,
+        patient: bool = True,
         **settings: str | int,
     ) -> Node:
         nonlocal count
         count += 1
-        node = Node(ports, tmp_path / f"single{count}.log", settings, variables, tls=tls)
+        node = Node(ports, tmp_path / f"single{count}.log", settings, variables, patient=patient, tls=tls)
         cleanup.callback(_end, node)
         node.start()
         if wait:
@@ -109,10 +113,18 @@ def start_cluster(subprocesses: None, ports: Ports, cleanup: ExitStack, tmp_path
         durable: bool = False,
         network: Network | None = None,
         variables: Mapping[str, str] | None = None,
+        patient: bool = True,
         **settings: str | int,
     ) -> Cluster:
         cluster = Cluster(
-            ports, tmp_path, count, durable=durable, settings=settings, network=network, variables=variables
+            ports,
+            tmp_path,
+            count,
+            durable=durable,
+            settings=settings,
+            network=network,
+            variables=variables,
+            patient=patient,
         )
         for node in cluster.nodes:
             cleanup.callback(_end, node)

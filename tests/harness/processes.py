@@ -37,11 +37,16 @@ START_S: Final = 120
 """Until a node takes requests; far above what it needs, as the machine may be busy with something else."""
 STOP_S: Final = 60
 """Until a node that was told to stop is gone; it takes 10 s by its own clock and kills what is left."""
-PATIENT: Final = {"CQUEUE_ELECTION_MS_MIN": "2000", "CQUEUE_ELECTION_MS_MAX": "4000"}
-"""Environment variables for a cluster whose test changes the members, or relies on which node leads.
+PATIENT: Final = {
+    "CQUEUE_ELECTION_MS_MIN": "3000",
+    "CQUEUE_ELECTION_MS_MAX": "4000",
+    "CQUEUE_REQUEST_TIMEOUT_S": "30",
+    "CQUEUE_FSYNC": "never",
+}
+"""The environment variables that keep a busy machine or disk from failing a test.
 
-By default, a node that stalls for a second causes an election. A membership change or a transfer of the leadership is
-refused, too, if a member does not respond within the longest election timeout.
+With the defaults of production, a stall of one second causes an election, or refuses a change of the members. Without
+syncs, the data still survives a kill of the node.
 """
 
 Settings = Mapping[str, str | int]
@@ -252,8 +257,9 @@ class Command:
 
 
 class Node(Command, Mortal):
-    """One `cqueue serve`. Except for its address, settings that are not given have their defaults.
+    """One `cqueue serve`. Settings that are not given come from `PATIENT`, or else have their defaults.
 
+    patient: False leaves out `PATIENT`, for a test of elections, disks or readiness.
     prefix: a command that starts it elsewhere, such as in a network namespace.
     tls: the TLS context of its clients.
     """
@@ -265,6 +271,7 @@ class Node(Command, Mortal):
         settings: Settings,
         variables: Mapping[str, str] | None = None,
         *,
+        patient: bool = True,
         host: str = HOST,
         prefix: Sequence[str] = (),
         tls: ssl.SSLContext | None = None,
@@ -272,6 +279,8 @@ class Node(Command, Mortal):
         self.host, self.port = host, ports.reserve()
         elsewhere = {} if host == HOST else {"addr": host}
         self.settings: dict[str, str | int] = {"port": self.port, **elsewhere, **settings}
+        if patient:
+            variables = {**PATIENT, **(variables or {})}
         Mortal.__init__(self, log_path.stem, Client(host, self.port, tls=tls))
         Command.__init__(self, [*prefix, *CQUEUE, "serve", *flags(self.settings)], log_path, variables)
 
@@ -331,6 +340,7 @@ class Cluster:
         settings: more settings, the same for every node.
         network: the network of the nodes, if it is not 127.0.0.1.
         variables: environment variables, the same for every node.
+        patient: see `Node`.
     """
 
     def __init__(
@@ -343,6 +353,7 @@ class Cluster:
         settings: Settings,
         network: Network | None = None,
         variables: Mapping[str, str] | None = None,
+        patient: bool = True,
     ) -> None:
         hosts = [HOST if network is None else network.host(number) for number in range(count)]
         raft_addrs = [f"{host}:{ports.reserve()}" for host in hosts]
@@ -358,7 +369,8 @@ class Cluster:
                 **settings,
             }
             prefix = () if network is None else network.command(number - 1)
-            self.nodes.append(Node(ports, directory / f"node{number}.log", own, shared, host=host, prefix=prefix))
+            log_path = directory / f"node{number}.log"
+            self.nodes.append(Node(ports, log_path, own, shared, patient=patient, host=host, prefix=prefix))
         # The URLs are known only after all nodes have their ports.
         urls = flags({"node_urls": ",".join(node.url for node in self.nodes)})
         for node in self.nodes:

@@ -16,10 +16,12 @@ from typing import Any, Final
 import pytest
 
 from tests.harness.patches import patch
+from tests.support import do_without
 
 QUICK: Final = "quick"
 TIERS: Final = {
     "realtime": "needs a machine that keeps up with the clock, and so runs beside no other tier (`make realtime`)",
+    "root": "cuts links or mounts volumes, which only root may do (`make root`)",
     "long": "takes many seconds of processor time (`make long`)",
     "browser": "needs Chromium (`make browser` installs it where it can)",
     "celery": "needs Celery (`make celery` installs several versions)",
@@ -84,7 +86,9 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 @pytest.hookimpl(tryfirst=True)
-def pytest_runtest_setup() -> None:
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    if item.get_closest_marker("root") and os.geteuid() != 0:
+        do_without("this test needs root")
     _started.clear()
 
 

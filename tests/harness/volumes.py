@@ -7,24 +7,13 @@ from contextlib import suppress
 from pathlib import Path
 
 
-class NoVolume(Exception):
-    """This process may not mount a volume."""
-
-
 class Volume:
-    """A file system of `size_bytes` in memory, mounted at `path`, which is created.
-
-    Raises:
-        NoVolume: it cannot be mounted here.
-    """
+    """A file system of `size_bytes` in memory, mounted at `path`, which is created."""
 
     def __init__(self, path: Path, size_bytes: int) -> None:
         self.path = path
         path.mkdir()
-        try:
-            _run("mount", "-t", "tmpfs", "-o", f"size={size_bytes},mode=0700", "cqueue-test", str(path))
-        except (FileNotFoundError, subprocess.CalledProcessError) as error:
-            raise NoVolume(str(error)) from error
+        _run("mount", "-t", "tmpfs", "-o", f"size={size_bytes},mode=0700", "cqueue-test", str(path))
 
     def fill(self) -> Path:
         """Fill the free space with a file, as another program might; returns the file."""

@@ -22,7 +22,7 @@ from tests.harness import preloaded
 from tests.harness.client import Unreachable
 from tests.harness.fixtures import StartCluster, StartNode
 from tests.harness.load import Load, told_by_all
-from tests.harness.processes import CQUEUE, HOST, PATIENT, START_S, Cluster, Node, Ports, environment
+from tests.harness.processes import CQUEUE, HOST, START_S, Cluster, Node, Ports, environment
 from tests.raft import images
 from tests.support import eventually
 
@@ -118,7 +118,7 @@ def test_a_cluster_grows_from_one_restored_node(
     done("backup", tmp_path / "b", "--node", url_of(single))
     done("restore", tmp_path / "b", "--data-dir", tmp_path / "node1")
 
-    cluster = Cluster(ports, tmp_path, 3, durable=True, settings={}, variables=PATIENT)
+    cluster = Cluster(ports, tmp_path, 3, durable=True, settings={})
     cleanup.callback(cluster.close)
     cluster.start()
     first, *others = cluster.nodes

@@ -37,7 +37,7 @@ def test_the_counts_of_a_dead_worker_are_kept(start_node: StartNode) -> None:
 
 def test_a_restart_resets_only_the_nodes_own_counters(start_node: StartNode, tmp_path: Path) -> None:
     """Entries that are applied again count for the queue, and not for the node."""
-    node = start_node(data_dir=str(tmp_path / "data"))
+    node = start_node(data_dir=str(tmp_path / "data"), patient=False)
     node.call("PUT", "/jobs/enqueue", [{}, {}])
     node.call("POST", "/jobs/dequeue")
     node.call("POST", "/jobs/1/conclude")

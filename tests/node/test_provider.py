@@ -45,13 +45,7 @@ def test_a_node_serves_through_an_outage_of_its_provider(start_node, tmp_path, c
         client.enqueue({"to": MARKER}, queue="mail", type="send", tags={"to": MARKER})
     metrics = node.ask("GET", "/metrics", headers=callers.header("monitor")).data
     assert (b'queue="mail"' in metrics, MARKER.encode() in metrics) == (True, False)
-
-    def check_status():
-        """The result of the command, unless a sync of the last ten seconds was slow, as on a busy machine."""
-        done = CliRunner().invoke(main, ["status", "--check", "--node", node.url], env={"CQUEUE_TOKEN": monitor})
-        return None if "[disk_slow]" in done.output else done
-
-    done = eventually(check_status)
+    done = CliRunner().invoke(main, ["status", "--check", "--node", node.url], env={"CQUEUE_TOKEN": monitor})
     assert done.exit_code == 0, done.output
 
     # A new web process, and then a new node, start with the last good keys.

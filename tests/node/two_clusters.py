@@ -18,9 +18,6 @@ class Two:
 
     def __init__(self, directory: Path, ports: Ports, ca: DevCa | None = None, **settings: str) -> None:
         self.file = path = directory / "clusters.toml"
-        # A cluster that takes two seconds to respond is left out for five, and a sync of a busy disk can take as long.
-        # Without syncs, the data still survives a kill of the node.
-        settings = {"fsync": "never", **settings}
         self.north, self.south = (
             Node(
                 ports,

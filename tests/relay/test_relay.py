@@ -207,7 +207,7 @@ def test_no_row_is_lost_or_doubled_under_faults(
     """Relays and programs are killed at any moment, database and nodes restart. RELAY_ROUNDS=200 takes longer."""
     with outbox.transaction() as connection:
         connection.execute("CREATE TABLE orders (program INTEGER, number INTEGER)")
-    nodes = start_cluster(count, durable=True).nodes
+    nodes = start_cluster(count, durable=True, patient=False).nodes
     urls = [node.url for node in nodes]
     command = [sys.executable, "-m", "cqueue", "relay", "--node", ",".join(urls)]
     program = [sys.executable, "-m", "tests.relay.program", outbox.url]

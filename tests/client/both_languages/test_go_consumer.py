@@ -58,7 +58,7 @@ def run(start_cluster: StartCluster, tmp_path: Path, cleanup: ExitStack) -> Call
     """Runs scenarios one after the other. They share the cluster and the compiled program, which cost the most."""
     callers = Callers(tmp_path)
     admin, consumer = callers.add("admin", "admin"), callers.add("go", "consumer")
-    cluster = start_cluster(tokens=str(callers.path))
+    cluster = start_cluster(patient=False, tokens=str(callers.path))
     for node in cluster.nodes:
         node.client.token = admin
     driver = GoDriver(tmp_path, consumer, cleanup)

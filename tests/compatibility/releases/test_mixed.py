@@ -20,7 +20,7 @@ from cqueue.core.types.id_ranges import TIMED_TOKENS
 from tests.cli.running import run
 from tests.harness.fixtures import StartCluster, StartNode
 from tests.harness.load import Load
-from tests.harness.processes import HOST, PATIENT, Cluster, Node, Ports
+from tests.harness.processes import HOST, Cluster, Node, Ports
 from tests.harness.wording import without_numbers
 from tests.node.test_id_ranges import clusters
 from tests.support import eventually
@@ -75,7 +75,7 @@ def test_a_cluster_with_two_versions_can_be_upgraded_under_load(
     start_cluster: StartCluster, start_node: StartNode, ports: Ports, older: Mapping[str, str]
 ) -> None:
     """The history stays consistent. A node can go back until the last one is upgraded, and an older one can join."""
-    cluster = start_cluster(durable=True, variables={**older, **PATIENT})
+    cluster = start_cluster(durable=True, variables=older)
     before = cluster.nodes[0].status()["level"]
     assert before < LEVEL
     load = Load(cluster.nodes, is_older=True)

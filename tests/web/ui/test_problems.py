@@ -191,7 +191,7 @@ def a_disk_stalls(scene, megabytes=1):
     delays = Delays(scene.fixture("tmp_path"), 1, 0)
     # With a variable of Python, the nodes are not forked, and so load the library.
     variables = {"LD_PRELOAD": str(delays.directory / "delays.so"), "PYTHONUNBUFFERED": "1"}
-    member = scene.member(durable=True, variables=variables)
+    member = scene.member(durable=True, variables=variables, fsync="always")
     with delays.stalled(member.name):
         for _ in range(megabytes):
             scene.asked.call("PUT", "/jobs/enqueue", {"payload": "x" * 1_000_000, "delay_seconds": DAY_S})

@@ -543,7 +543,7 @@ def test_the_page_continues_with_another_node_if_its_own_is_killed(
     start_cluster: StartCluster, open_page: OpenPage
 ) -> None:
     """Here it is the leader. Events and new jobs go through the other node, without a reload."""
-    cluster = start_cluster()
+    cluster = start_cluster(patient=False)
     leader = cluster.leader()
     page = open_ui(open_page, leader)
     enqueue_by_hand(page, "mail", "1")
@@ -574,8 +574,8 @@ def test_the_page_continues_with_another_node_if_its_own_is_killed(
 
 
 def test_leadership_can_be_transferred(start_cluster: StartCluster, open_page: OpenPage) -> None:
-    """To the node of that row, after confirmation. With these timeouts, a short stall changes no leader."""
-    cluster = start_cluster(election_ms_min=3_000, election_ms_max=4_000)
+    """To the node of that row, after confirmation."""
+    cluster = start_cluster()
     leader = cluster.leader()
     chosen = str(cluster.others(leader)[0].settings["raft_addr"])
     page = open_ui(open_page, cluster.nodes[0], "#/cluster")

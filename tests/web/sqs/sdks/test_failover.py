@@ -29,7 +29,7 @@ FINISHED_S: Final = 240
 @pytest.fixture
 def cluster(start_cluster: StartCluster) -> Cluster:
     """Three nodes."""
-    return start_cluster(3)
+    return start_cluster(3, patient=False)
 
 
 @pytest.fixture
