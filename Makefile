@@ -44,6 +44,13 @@ slow: $(DEV) ## seeds of the simulators, generated examples and very large input
 lint: $(DEV)
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
+	$(BIN)/python -m tools.complexity
+
+lint-javascript: $(SDKS)/biome/.ready ## the linter and the formatter for new JavaScript and TypeScript files
+	$(BIOME)
+
+format-javascript: $(SDKS)/biome/.ready ## format those files, and mend what Biome can mend
+	$(BIOME) --write
 
 format: $(DEV) ## format the code and mend what ruff can mend
 	$(BIN)/ruff format .
@@ -71,6 +78,9 @@ realtime: $(DEV) javascript-build ## tests that need a machine that keeps up wit
 
 long: $(DEV) postgresql javascript-build ## longer tests: the state machine against its model, hundreds of simulated faults, real clusters under faults, a moment of each benchmark
 	$(PYTEST) -n 4 --dist worksteal --tier long $(call files_with,long)
+
+root: $(DEV) ## the tests that cut links or mount volumes; as root
+	$(PYTEST) -n 2 --dist loadfile --tier root $(call files_with,root)
 
 contract: $(DEV) ## write docs/openapi.json anew, and what is made from it
 	$(BIN)/python -m tests.compatibility.api.write
@@ -156,7 +166,7 @@ bench-celery: $(DEV) $(SDKS)/celery-suite/.client redis ## measure Celery with c
 # These longer runs draw a new seed, which they print.
 faults fuzz churn fencing endurance: export TEST_SEED ?= $(shell date +%s)
 
-faults: $(DEV) ## real nodes under kill -9, SIGSTOP and cut links for a minute; as root, or without cut links
+faults: $(DEV) ## real nodes under kill -9, SIGSTOP and cut links for a minute; as root
 	env FAULTS_SECONDS=60 $(BIN)/pytest -s tests/cluster/test_history.py
 
 fuzz: $(DEV) ## odd input on every port of real nodes, so many of each kind: FUZZ=100000
@@ -165,7 +175,7 @@ fuzz: $(DEV) ## odd input on every port of real nodes, so many of each kind: FUZ
 churn: $(DEV) ## consumers that hang up and are killed, and leaders that change, for ten minutes: CHURN_SECONDS=600
 	env CHURN_SECONDS=$(CHURN_SECONDS) $(BIN)/pytest -s tests/cluster/test_churn.py
 
-fencing: $(DEV) ## workers and nodes under kill -9, SIGSTOP and cut links, effects counted, for five minutes: FENCING_SECONDS=300
+fencing: $(DEV) ## workers and nodes under kill -9, SIGSTOP and cut links, effects counted, for five minutes, as root: FENCING_SECONDS=300
 	env FENCING_SECONDS=$(FENCING_SECONDS) $(BIN)/pytest -s tests/cluster/test_fencing.py
 
 endurance: $(DEV) ## workers that are killed, and handlers that hang, exit and block, for five minutes: ENDURANCE_SECONDS=300

@@ -27,7 +27,7 @@ QUICK_PYTEST = $(PYTEST) -q --tier quick --disable-plugin-autoload \
 	$(addprefix -p ,cqueue.pytest_plugin pytest_cov.plugin pytest_randomly pytest_timeout syrupy)
 # These files have only tests of other tiers, and their libraries take seconds to import.
 OTHER_TIERS = $(addprefix --ignore=,$(shell grep -rlE --include='test_*.py' \
-	'^pytestmark = .*mark\.(browser|celery|contract|docker|frameworks|javascript|long|lowest|package|relay|sqs)\b' tests))
+	'^pytestmark = .*mark\.(browser|celery|contract|docker|frameworks|javascript|long|lowest|package|relay|root|sqs)\b' tests))
 WORKER_TESTS := $(addprefix tests/,cli tasks worker)
 STATE_TESTS := $(addprefix tests/,core raft replica simulation)
 # $(call files_with,WORDS): each process of pytest would take seconds to collect the tests of all other files.
@@ -63,6 +63,7 @@ LABELS = --build-arg VERSION=$(VERSION) --build-arg REVISION=$$(git rev-parse HE
 	$(if $(SOURCE),--label org.opencontainers.image.source=$(SOURCE))
 DOCS := $(VENV)/.docs
 SDKS := .sdks
+BIOME := $(SDKS)/biome/node_modules/.bin/biome check --error-on-warnings --no-errors-on-unmatched
 CELERY_VERSIONS := 5.2 5.3 5.4 5.5 5.6 5.7
 LOCK := $(BIN)/uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-header
 
@@ -70,7 +71,7 @@ LOCK := $(BIN)/uv pip compile -q --universal --python-version 3.11 --generate-ha
 # many containers, forbids to keep them compiled.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help venv run cluster test test-all quick-workers quick-state quick-others processes slow snapshots bytecode linux lint format types layers systems core realtime long contract manual probe simulate docker containers browser sqs celery celery-suite javascript javascript-build frameworks relay screenshots faults fuzz churn fencing endurance bench bench-peers bench-celery scale soak simulate-workers nightly instructions audit lock changelog clean \
+.PHONY: help venv run cluster test test-all quick-workers quick-state quick-others processes slow snapshots bytecode linux lint lint-javascript format format-javascript root types layers systems core realtime long contract manual probe simulate docker containers browser sqs celery celery-suite javascript javascript-build frameworks relay screenshots faults fuzz churn fencing endurance bench bench-peers bench-celery scale soak simulate-workers nightly instructions audit lock changelog clean \
 	docs docs-serve tools environments postgresql pgbouncer redis package test-package publish login image push-image github-release check-tag check-figures check-image
 
 FIRST_TARGETS := run cluster venv test test-all format docs-serve bench clean

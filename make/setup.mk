@@ -104,12 +104,13 @@ $(SDKS)/node_modules/.ready: tests/web/sqs/sdks/package-lock.json
 	@npm ci --silent --prefix $(SDKS)
 	@touch $@
 
+$(SDKS)/biome/.ready: tools/biome/package-lock.json
 $(SDKS)/pyright/.ready: tests/compatibility/libraries/package-lock.json
 $(SDKS)/javascript/.ready: packages/javascript/package-lock.json
 $(SDKS)/javascript-projects/.ready: tests/javascript/projects/package-lock.json
 $(SDKS)/provider/.ready: tests/web/ui/provider/package-lock.json
 $(SDKS)/typescript-generator/.ready: tests/compatibility/api/generators/package-lock.json
-$(patsubst %,$(SDKS)/%/.ready,pyright javascript javascript-projects provider typescript-generator):
+$(patsubst %,$(SDKS)/%/.ready,biome pyright javascript javascript-projects provider typescript-generator):
 	@command -v npm >/dev/null || { $(APT) update; $(APT) install -y npm; }
 	@mkdir -p $(@D)
 	@cp $(<D)/package.json $< $(@D)
