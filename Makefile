@@ -1,6 +1,6 @@
 # Short targets; everything they need they make. `make help` lists them.
 .DEFAULT_GOAL := help
-include make/settings.mk make/setup.mk make/libraries.mk make/release.mk
+include make/settings.mk make/setup.mk make/gate.mk make/libraries.mk make/release.mk
 
 venv: $(READY) ## make .venv, with the command `cqueue` in it
 
@@ -104,17 +104,14 @@ simulate-workers: $(DEV) ## run simulated workers against the real state machine
 	$(BIN)/python -m tests.worker.simulation $(subst -, ,$(SEEDS))
 
 nightly: $(DEV) ## new seeds for both simulators and for the tests, `faults`, `soak` and `instructions`; takes hours
-	$(MAKE) --no-print-directory -k -j 1 simulate simulate-workers test-all long celery faults soak instructions \
+	$(MAKE) --no-print-directory -k -j 1 simulate simulate-workers test-all long root celery faults soak instructions \
 		SEEDS=$(NIGHT_SEEDS) SECONDS=20 TEST_SEED=$(NIGHT) STEPS_PROGRAMS=2000 CELERY_PROGRAMS=100
 
 instructions: $(DEV) ## fail if a node needs over 3 % more instructions for a job than the last release; needs valgrind
 	$(BIN)/python -m benchmarks.node.instructions
 
 docker: $(DEV) ## tests with a real Docker engine
-	$(BIN)/python -m benchmarks.guard tests/deploy/containers/engine.sh $(MAKE) --no-print-directory containers
-
-containers: $(DEV) # with the engine that answers
-	$(PYTEST) --tier docker tests/deploy/containers
+	$(WITH_ENGINE) $(PYTEST) --tier docker tests/deploy/containers
 
 browser: $(DEV) $(SDKS)/provider/.ready ## tests with pages in a real browser
 	tests/web/ui/chromium.sh

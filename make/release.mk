@@ -28,9 +28,6 @@ test-package: export DIST = dist
 test-package: package $(SDKS)/python/.ready ## install them as users do, and follow the first guides
 	$(PYTEST) -n 2 --dist loadfile --tier package tests/packages
 
-publish: $(DEV) ## put dist/ on PyPI; in a workflow that PyPI trusts, without a password
-	$(BIN)/uv publish --trusted-publishing automatic
-
 image: check-tag ## build the image for this machine
 	docker build -t $(IMAGE):$(VERSION) $(LABELS) .
 

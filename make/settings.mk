@@ -20,8 +20,10 @@ define install
 @$(BIN)/uv pip install --python $(BIN)/python --no-deps --no-build-isolation $(1) \
 	|| $(PIP) --use-pep517 --no-build-isolation $(1)
 endef
+# `make celery PHASE=release` runs only those tests of a tier that belong to a phase.
+PHASE :=
 # A line with quotes begins with `exec`, and one with variables with `env`: a shell would not pass on make's SIGTERM.
-PYTEST = $(BIN)/pytest --durations=15 -o cache_dir=.pytest_cache/$@
+PYTEST = $(BIN)/pytest --durations=15 -o cache_dir=.pytest_cache/$@ $(PHASE:%=--phase %)
 # pytest rewrites all modules of a plugin that it finds by itself. For Hypothesis, that takes seconds in a fresh clone.
 QUICK_PYTEST = $(PYTEST) -q --tier quick --disable-plugin-autoload \
 	$(addprefix -p ,cqueue.pytest_plugin pytest_cov.plugin pytest_randomly pytest_timeout syrupy)
@@ -47,8 +49,10 @@ FUZZ ?= 100000
 # The seeds of a night follow from the date, so each night has new ones, and NIGHT=20270131 repeats those of that day.
 NIGHT ?= $(shell date -u +%Y%m%d)
 NIGHT_SEEDS = $(NIGHT)0000-$(NIGHT)1999
+IS_ROOT := $(filter 0,$(shell id -u))
+WITH_ENGINE := $(BIN)/python -m benchmarks.guard tests/deploy/containers/engine.sh
 # Targets that run side by side wait for each other's installations.
-APT := $(shell [ $$(id -u) = 0 ] || echo sudo) apt-get -q -o DPkg::Lock::Timeout=600
+APT := $(if $(IS_ROOT),,sudo) apt-get -q -o DPkg::Lock::Timeout=600
 NODES ?= 3
 CHURN_SECONDS ?= 600
 FENCING_SECONDS ?= 300
@@ -71,12 +75,12 @@ LOCK := $(BIN)/uv pip compile -q --universal --python-version 3.11 --generate-ha
 # many containers, forbids to keep them compiled.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help venv run cluster test test-all quick-workers quick-state quick-others processes slow snapshots bytecode linux lint lint-javascript format format-javascript root types layers systems core realtime long contract manual probe simulate docker containers browser sqs celery celery-suite javascript javascript-build frameworks relay screenshots faults fuzz churn fencing endurance bench bench-peers bench-celery scale soak simulate-workers nightly instructions audit lock changelog clean \
-	docs docs-serve tools environments postgresql pgbouncer redis package test-package publish login image push-image github-release check-tag check-figures check-image
+.PHONY: help venv run cluster test test-all quick-workers quick-state quick-others processes slow snapshots bytecode linux lint lint-javascript format format-javascript root types layers systems core realtime long contract manual probe simulate docker browser sqs celery celery-suite javascript javascript-build frameworks relay screenshots faults fuzz churn fencing endurance bench bench-peers bench-celery scale soak simulate-workers nightly instructions audit lock changelog clean \
+	docs docs-serve tools environments postgresql pgbouncer redis package test-package login image push-image github-release check-tag check-figures check-image
 
 FIRST_TARGETS := run cluster venv test test-all format docs-serve bench clean
 # $(call described,NAME) prints the targets whose names match this pattern, with what stands behind their `##`.
-described = grep -hE "^$(1):.*$(HASHES) " $(MAKEFILE_LIST) | awk -F ':.*$(HASHES) ' '{printf "  make %-16s %s\n", $$1, $$2}'
+described = grep -hE "^$(1):.*$(HASHES) " $(MAKEFILE_LIST) | awk -F ':.*$(HASHES) ' '{printf "  make %-17s %s\n", $$1, $$2}'
 HASHES := \#\#
 
 help:

@@ -5,7 +5,7 @@ tools: ## install what some tests and the site ask for beside Python: Go, Graphv
 	$(APT) install -y --no-install-recommends graphviz haproxy iproute2 jq nginx prometheus python3-venv valgrind \
 		$$(command -v go >/dev/null || echo golang-go)
 
-# What the tiers of .ci/run would install by themselves.
+# What the tiers of `make release-check` would install by themselves.
 ENVIRONMENTS := sqs sqs-query node_modules javascript-projects provider django django-backport examples libraries pyright \
 	lowest-client lowest-below generators typescript-generator
 environments: $(DEV) postgresql pgbouncer redis javascript-build $(ENVIRONMENTS:%=$(SDKS)/%/.ready) \

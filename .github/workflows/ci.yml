@@ -49,7 +49,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [realtime, long, lowest, newest, probe, browser, javascript, sqs, celery, frameworks, relay, docker, docs, audit]
+        target: [realtime, long, lowest, newest, probe, browser, javascript, sqs, celery, frameworks, relay, docker, docs, audit, lint-javascript]
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
@@ -58,7 +58,21 @@ jobs:
       - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
         with:
           python-version: "3.11"
+      - run: make tools
       - run: make ${{ matrix.target }}
+
+  root: # the tests that cut links or mount volumes; all other jobs run their tests as an ordinary user
+    runs-on: ubuntu-24.04
+    timeout-minutes: 40
+    permissions:
+      contents: read
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - run: make tools
+      - run: make root CI=true # sudo drops the environment
+        shell: sudo bash -e {0}
 
   macos:
     runs-on: macos-15

@@ -29,15 +29,11 @@ jobs:
           persist-credentials: false
       - run: make check-figures
 
-  package:
-    needs: [ci, figures]
+  build: # with pinned tools only; `ci` tests the installation, which takes unpinned libraries
     runs-on: ubuntu-24.04
     timeout-minutes: 20
-    environment: pypi
     permissions:
       contents: read
-      id-token: write # PyPI and the attestation know this workflow by it
-      attestations: write
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
@@ -45,11 +41,30 @@ jobs:
       - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
         with:
           python-version: "3.11"
-      - run: make test-package TAG="$GITHUB_REF_NAME"
+      - run: make package TAG="$GITHUB_REF_NAME"
+      - uses: actions/upload-artifact@043fb46d1a93c77aae656e7c1c64a875d1fc6a0a # v7.0.1
+        with:
+          name: dist
+          path: dist/
+          if-no-files-found: error
+
+  package: # may publish, so it installs nothing and runs no code of the repository
+    needs: [ci, figures, build]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    environment: pypi
+    permissions:
+      id-token: write # PyPI and the attestation know this workflow by it
+      attestations: write
+    steps:
+      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
+        with:
+          name: dist
+          path: dist/
       - uses: actions/attest-build-provenance@a2bbfa25375fe432b6a289bc6b6cd05ecd0c4c32 # v4.1.0
         with:
           subject-path: dist/*
-      - run: make publish
+      - uses: pypa/gh-action-pypi-publish@cef221092ed1bacb1cc03d23a2d87d1d172e277b # v1.14.0
 
   image:
     needs: [ci, figures]

@@ -117,6 +117,27 @@ def test_ci_runs_the_tests_on_every_python_version_of_the_classifiers() -> None:
     assert given_workflow(GITHUB / "workflows" / "ci.yml")["jobs"]["test"]["strategy"]["matrix"]["python"] == named
 
 
+def test_ci_runs_every_tier_of_a_release_and_only_one_as_root() -> None:
+    jobs = given_workflow(GITHUB / "workflows" / "ci.yml")["jobs"]
+    steps = [step for job in jobs.values() for step in job["steps"] if step.get("run", "").startswith("make ")]
+    made = {step["run"].split()[1] for step in steps} | set(jobs["tier"]["strategy"]["matrix"]["target"])
+    [tiers] = re.findall(r"RELEASE_TIERS := (.*)", (ROOT / "make/gate.mk").read_text())
+
+    assert set(tiers.split()) - {"processes", "slow"} | {"test-all"} <= made
+    assert [step["run"].split()[1] for step in steps if "sudo" in step.get("shell", "")] == ["root"]
+
+
+def test_the_job_that_may_publish_to_pypi_only_downloads_the_built_files() -> None:
+    jobs = given_workflow(GITHUB / "workflows" / "release.yml")["jobs"].values()
+    [job] = [job for job in jobs if "id-token" in job["permissions"]]
+
+    assert [step.get("uses", "").partition("@")[0] for step in job["steps"]] == [
+        "actions/download-artifact",
+        "actions/attest-build-provenance",
+        "pypa/gh-action-pypi-publish",
+    ]
+
+
 def test_every_hook_runs_a_command_of_the_makefile() -> None:
     """With the programs of the development environment."""
     makefile = (ROOT / "Makefile").read_text()

@@ -1,4 +1,4 @@
-"""Puts each test into exactly one tier, by what the test needs, and selects a tier for `--tier NAME`.
+"""Puts each test into exactly one tier, by what the test needs, and selects tests for `--tier` and `--phase`.
 
 A test that starts processes gets the mark `processes` from the fixture `subprocesses`, usually through a fixture such
 as `start_node`. A test that starts a process without that fixture fails, so that the quick tier stays quick.
@@ -16,6 +16,7 @@ from typing import Any, Final
 import pytest
 
 from tests.harness.patches import patch
+from tests.harness.phases import PHASES, phase_of
 from tests.support import do_without
 
 QUICK: Final = "quick"
@@ -39,7 +40,8 @@ TIERS: Final = {
 }
 """The marks that name a tier. A test belongs to the first tier whose mark it has, and without any to the quick one."""
 
-_TIER: Final = pytest.StashKey[str]()
+TIER: Final = pytest.StashKey[str]()
+PHASE: Final = pytest.StashKey[str]()
 _started: Final[list[str]] = []
 """The calls with which the current test has started processes."""
 
@@ -51,6 +53,7 @@ def subprocesses() -> None:
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--tier", action="append", choices=list(TIERS), help="run only the tests of this tier")
+    parser.addoption("--phase", action="append", choices=PHASES, help="run only the tests of this phase")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -76,13 +79,15 @@ def pytest_itemcollected(item: pytest.Function) -> None:
     if getattr(item.obj, "is_hypothesis_test", False):
         item.add_marker("slow")
     marks = {mark.name for mark in item.iter_markers()}
-    item.stash[_TIER] = next((name for name in TIERS if name in marks), QUICK)
+    item.stash[TIER] = next((name for name in TIERS if name in marks), QUICK)
+    item.stash[PHASE] = phase_of(item.nodeid, item.stash[TIER], starts_cluster="start_cluster" in item.fixturenames)
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    if chosen := config.getoption("--tier"):
-        config.hook.pytest_deselected(items=[item for item in items if item.stash[_TIER] not in chosen])
-        items[:] = [item for item in items if item.stash[_TIER] in chosen]
+    for option, key in (("--tier", TIER), ("--phase", PHASE)):
+        if chosen := config.getoption(option):
+            config.hook.pytest_deselected(items=[item for item in items if item.stash[key] not in chosen])
+            items[:] = [item for item in items if item.stash[key] in chosen]
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -95,5 +100,5 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_call(item: pytest.Function) -> Generator[None]:
     yield
-    if _started and item.stash[_TIER] in {QUICK, "slow"} and "subprocesses" not in item.fixturenames:
+    if _started and item.stash[TIER] in {QUICK, "slow"} and "subprocesses" not in item.fixturenames:
         pytest.fail(f"the test has called {_started[0]}, so it has to use the fixture `subprocesses`", pytrace=False)
