@@ -1,6 +1,7 @@
-# The phases of .ci/run, and the check before a release. tests/harness/phases.py says which test runs where.
+# The phases of .ci/run, the check before a release, and the search for what the gate misses.
+# tests/harness/phases.py says which test runs where.
 
-.PHONY: gate-in-process gate-nodes gate-clusters gate-environments gate-programs simulations release-check
+.PHONY: gate-in-process gate-nodes gate-clusters gate-environments gate-programs simulations release-check mutants
 
 # This phase follows `make test`. Its tests use the processors while the downloads for the later phases wait.
 gate-in-process: $(DEV)
@@ -27,3 +28,12 @@ RELEASE_TIERS := long root docker processes browser probe javascript test-packag
 
 release-check: environments ## all that .ci/run leaves out, one tier after another; as root
 	$(MAKE) --no-print-directory -k -j 1 CI=true PHASE=release audit lowest newest $(RELEASE_TIERS)
+
+BUGS ?= 50
+BUGS_IN ?= $(addprefix cqueue/,archive raft replica worker)
+
+mutants: gate-programs ## plant bugs in a clone of the last commit, and list those that the gate misses: BUGS=50 BUGS_IN=cqueue/raft
+	rm -rf $(SDKS)/mutants
+	git clone -q . $(SDKS)/mutants
+	$(MAKE) -C $(SDKS)/mutants gate-environments
+	cd $(SDKS)/mutants && exec $(BIN)/python -u -m tools.mutants $(or $(SEED),$(NIGHT)) $(BUGS) $(BUGS_IN)
