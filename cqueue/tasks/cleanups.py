@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Final
 
 from cqueue.client.job_fields import Job, Status
 from cqueue.client.model_classes import without_classes
 from cqueue.tasks.calls import TaskOfCall
 from cqueue.worker.context import Context, is_async
 from cqueue.worker.outcomes import Dead
+
+_BOOKKEEPING: Final = re.compile(r"#(handled|patched|kept(#[0-9]+)?)$")
+"""The names of records that are no work to undo. packages/javascript/src/stored-steps.ts has the same rule."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,6 +26,7 @@ class FailedJob:
     arguments: its arguments by name, in the types of its task. They are plain JSON if they do not fit these types.
     error: the text of its last error, or why it was cancelled; None if there is no text.
     steps: the results of its stored steps by name, as plain JSON. A step can have had its effect without being stored.
+        cqueue's records `NAME#handled`, `NAME#patched` and `NAME#kept` are not listed, but can be looked up by name.
     """
 
     id: int
@@ -30,6 +35,21 @@ class FailedJob:
     arguments: dict[str, Any] = field(default_factory=dict)
     error: str | None = None
     steps: dict[str, Any] = field(default_factory=dict)
+
+
+class _Steps(dict[str, Any]):
+    """The steps of a failed job. The records in `unlisted` are found only by their names."""
+
+    unlisted: Mapping[str, Any] = {}
+
+    def __missing__(self, name: str) -> Any:
+        return self.unlisted[name]
+
+    def __contains__(self, name: object) -> bool:
+        return super().__contains__(name) or name in self.unlisted
+
+    def get(self, name: str, default: Any = None, /) -> Any:
+        return super().get(name, self.unlisted.get(name, default))
 
 
 def clean_up(function: Callable[..., Any], context: Context, tasks: Mapping[str, TaskOfCall]) -> Any:
@@ -48,5 +68,7 @@ def _failed_job(job: Job, tasks: Mapping[str, TaskOfCall]) -> FailedJob:
         with suppress(Dead):
             arguments = tasks[job.type].signature().arguments_of(job.payload)
     error = job.errors[-1].error if job.errors else None
-    steps = {step.name: without_classes(step.value) for step in job.steps if not step.timed_out}
+    stored = {step.name: without_classes(step.value) for step in job.steps if not step.timed_out}
+    steps = _Steps({name: value for name, value in stored.items() if not _BOOKKEEPING.search(name)})
+    steps.unlisted = {name: value for name, value in stored.items() if _BOOKKEEPING.search(name)}
     return FailedJob(job.id, job.type, "DEAD" if job.dead_letter_source else job.status, arguments, error, steps)

@@ -52,6 +52,27 @@ def run(q: LocalQueue, project: Path, cleanup: ExitStack) -> Run:
     return run
 
 
+def test_a_cleanup_finds_the_records_of_the_worker_only_by_name(q: LocalQueue, run: Run) -> None:
+    q.enqueue(type="order", on_failure="undo", max_attempts=1)
+    _, printed = run("""
+        if (job.type === "order") {
+          await context.patched("vat");
+          await context.step("charge", () => 7);
+          try {
+            await context.step("ship", () => fail(new Error("nowhere")));
+          } finally {
+            await context.step("alert", () => 8);
+          }
+        } else if (job.type === "undo") {
+          const [{ steps }] = await context.parents();
+          console.log(...steps.map(({ name }) => name), steps.findLast(() => true).name);
+          console.log(steps.some(({ name }) => name === "ship#handled"));
+          console.log(steps.find(({ name }) => name === "vat#patched").value.required);
+        }
+    """)
+    assert printed.split() == ["charge", "alert", "alert", "true", "true"]
+
+
 def test_a_cancel_does_not_wait_for_the_lease_to_need_an_extension(
     q: LocalQueue, project: Path, cleanup: ExitStack
 ) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import asdict
 from datetime import timedelta
 from decimal import Decimal
 
@@ -40,6 +41,39 @@ def test_a_cleanup_gets_the_arguments_error_and_steps_of_the_failed_job(app: App
     assert (first.error or "").rstrip().endswith("LookupError: out of stock")
     assert second == FailedJob(cancelled.id, "order", "CANCELLED", {"price": Decimal(8)})
     assert (third.id, third.arguments) == (unfit.id, {"price": "much"})
+
+
+def test_a_cleanup_finds_the_records_of_the_worker_only_by_name(app: App) -> None:
+    """A clean-up that undoes each step knows only the steps of its task. They still pass as plain JSON."""
+    seen: list[FailedJob] = []
+
+    @app.task
+    def report(steps, failed: FailedJob) -> None: ...
+
+    @app.task
+    def undo(failed: FailedJob) -> None:
+        context().step("audit", lambda: failed.steps)
+        report.enqueue(failed.steps, failed)
+        seen.append(failed)
+
+    @app.task(on_failure=undo, max_attempts=1)
+    def order() -> None:
+        context().patched("vat")
+        context().step("charge", str, 7)
+        try:
+            context().step("ship", int, "nowhere")
+        except ValueError:
+            context().step("alert", str, 8)
+            raise
+
+    order.enqueue()
+    app.worker().run(until_empty=True)
+
+    [failed] = seen
+    assert failed.steps == asdict(failed)["steps"] == {"charge": "7", "alert": "8"}
+    assert [name in failed.steps for name in ("ship#handled", "vat#patched", "ship")] == [True, True, False]
+    assert [failed.steps.get(name, 0) for name in ("ship#handled", "charge", "ship")] == [None, "7", 0]
+    assert failed.steps["vat#patched"]["required"]
 
 
 def test_a_task_that_cannot_be_a_cleanup_is_refused_at_once(app: App, wording) -> None:

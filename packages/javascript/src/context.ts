@@ -23,6 +23,7 @@ import { decode, encode, encodeWellFormed, type Job } from "./jobs.js";
 import { isAwaitedByHandler, type Outcome } from "./outcomes.js";
 import { checkFields } from "./routes.js";
 import { type Answered, type Retries, type StepHost, Steps } from "./steps.js";
+import { unlistBookkeeping } from "./stored-steps.js";
 import { UnsentOutput } from "./unsent-output.js";
 
 /** Why a handler has to stop. */
@@ -319,7 +320,11 @@ export class Context<Jobs = Undeclared> {
 
   /** The jobs that this one depends on, with their results. Throws `ParentsGone` if some are no longer kept. */
   parents(): Promise<Job[]> {
-    return this.watched(() => this.#host.parents(this.#job));
+    return this.watched(async () => {
+      const parents = await this.#host.parents(this.#job);
+      if (this.#job.cleanup_of) parents.forEach(unlistBookkeeping);
+      return parents;
+    });
   }
 
   get #ownSteps(): Steps {

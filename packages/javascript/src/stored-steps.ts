@@ -10,6 +10,8 @@ import { type ErrorRecord, readRecord } from "./step-errors.js";
 export const STEPS_MAX = 1_000;
 const NAME_CHARS_MAX = 128;
 const NAMED_MAX = 10; // in a message
+/** The names of records that are no work to undo. cqueue/tasks/cleanups.py has the same rule. */
+const BOOKKEEPING = /#(handled|patched|kept(#\d+)?)$/;
 
 export class StoredSteps {
   /** The results, answers and children that the job had when it was handed out, with their order. */
@@ -123,4 +125,18 @@ export function listed(names: readonly string[]): string {
   return (
     names.slice(0, NAMED_MAX).join(", ") + (names.length > NAMED_MAX ? ` and ${names.length - NAMED_MAX} more` : "")
   );
+}
+
+/** For a clean-up: take cqueue's own records out of the failed job's steps. A search still finds them, as a last choice. */
+export function unlistBookkeeping(failed: Job): void {
+  const all = failed.steps ?? [];
+  const unlisted = all.filter(({ name }) => BOOKKEEPING.test(name));
+  if (unlisted.length === 0) return;
+  const steps = all.filter(({ name }) => !BOOKKEEPING.test(name));
+  for (const method of ["find", "findLast", "some"] as const) {
+    const search = Array.prototype[method];
+    const value = (...given: unknown[]): unknown => Reflect.apply(search, steps, given) || Reflect.apply(search, unlisted, given);
+    Object.defineProperty(steps, method, { value });
+  }
+  Object.assign(failed, { steps });
 }
