@@ -34,8 +34,10 @@ def type_of(schema: Schema, *, is_sent: bool = False) -> str:  # noqa: PLR0911 -
     """The type of the values that a schema describes. is_sent: by a program, which may give a time as a `Date`."""
     if "$ref" in schema:
         return name_of(schema["$ref"].rpartition("/")[2])
-    if "anyOf" in schema:
-        return " | ".join(dict.fromkeys(type_of(each, is_sent=is_sent) for each in schema["anyOf"]))
+    if schema.get("type") == "boolean":
+        schema = schema | schema.get("then", {})  # its `enum`
+    if union := schema.get("anyOf", schema.get("oneOf")):
+        return " | ".join(dict.fromkeys(type_of(each, is_sent=is_sent) for each in union))
     if "enum" in schema:
         return " | ".join(json.dumps(value) for value in schema["enum"])
     match schema.get("type"):

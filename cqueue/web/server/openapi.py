@@ -51,6 +51,8 @@ _VARIABLES: Final[dict[str, Any]] = {
 """The types of path variables, keyed by the variable's name, or by the whole path where the name is ambiguous."""
 _TITLES: Final = {"cqueue.web.schemas.statistics.HistoryAnswer": "StatisticsHistoryAnswer"}
 """The titles of structs whose own name is taken. Generators name their classes by the titles, which must be unique."""
+_FORMATS: Final = {"integer": "int64", "number": "double"}
+"""Without a format, OpenAPI Generator gives a number 32 bits, which is too few for ids, lease tokens and sizes."""
 _TAGS: Final = ("jobs", "queues", "limits", "quotas", "schedules", "events", "stream", "cluster", "sqs")
 _HEADERS: Final[dict[str, Any]] = {
     route_spec.INDEX: Index,
@@ -70,7 +72,7 @@ _PROBLEM_HEADERS: Final[dict[str, dict[str, Any]]] = {
     },
     "Retry-After": {
         "description": "seconds to wait before retrying",
-        "schema": {"type": "integer", "minimum": 1},
+        "schema": {"type": "integer", "minimum": 1, "format": "int64"},
         "example": 1,
     },
     "Allow": {"description": "the supported methods", "required": True, "schema": {"type": "string"}},
@@ -140,6 +142,8 @@ class _Schemas:
         from cqueue.web.schemas.answer_types import on_wire  # noqa: PLC0415 - only needed for the document
 
         schemas, components = msgspec.json.schema_components(list(map(on_wire, shapes)), ref_template=_REF)
+        for schema in (*schemas, *components.values()):
+            _adapt_to_generators(schema)
         for name, component in components.items():
             component["title"] = _TITLES.get(name, component["title"])
             if "Body" in name and name != ProblemBody.__name__:
@@ -160,6 +164,29 @@ class _Schemas:
         if shape.__name__ not in self._taken:
             self._taken[shape.__name__] = self.components.pop(shape.__name__)
         return self._taken[shape.__name__]
+
+
+def _adapt_to_generators(schema: dict[str, Any]) -> None:
+    """Rewrite a schema and its parts in place, so that generators find the right types. The same values stay valid."""
+    if schema.get("type") in _FORMATS:
+        schema["format"] = _FORMATS[schema["type"]]
+    if "$ref" in schema and "oneOf" in schema:
+        # This `oneOf` only says which fields are required, but OpenAPI Generator would take it for a union of types.
+        _hide_rule(schema, "oneOf", "object")
+    if schema.get("type") == "boolean" and "enum" in schema:
+        _hide_rule(schema, "enum", "boolean")  # For an enum of booleans, OpenAPI Generator writes invalid Java.
+    parts = [schema.get("items"), schema.get("additionalProperties"), *schema.get("properties", {}).values()]
+    for part in (*parts, *schema.get("anyOf", ()), *schema.get("prefixItems", ())):
+        if isinstance(part, dict):
+            _adapt_to_generators(part)
+    if [choice.get("type") for choice in schema.get("anyOf", ())] == ["array", "object"]:
+        schema["oneOf"] = schema.pop("anyOf")  # For a map in an `anyOf`, OpenAPI Generator writes invalid Java.
+
+
+def _hide_rule(schema: dict[str, Any], keyword: str, own_type: str) -> None:
+    """Move a keyword behind a condition that always holds. Validators still apply the rule; generators ignore it."""
+    schema["if"] = {"type": own_type}
+    schema["then"] = {keyword: schema.pop(keyword)}
 
 
 def _as_optional(field: dict[str, Any]) -> dict[str, Any]:

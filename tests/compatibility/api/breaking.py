@@ -18,6 +18,8 @@ _MOST: Final = {"maximum", "exclusiveMaximum", "maxLength", "maxItems", "maxProp
 _LEAST: Final = {"minimum", "exclusiveMinimum", "minLength", "minItems", "minProperties"}
 _WHOLE: Final = {"pattern", "format", "not", "dependentRequired", "propertyNames"}
 """What is not compared in parts: it is the same, or gone, or narrower."""
+_WIDEST_FORMATS: Final = ("int64", "double")
+"""These formats restrict nothing: they only make generators choose their widest types."""
 
 
 def breaks(old: dict[str, Any], new: dict[str, Any]) -> list[str]:
@@ -139,7 +141,7 @@ def _bounded(where: str, old: Schema, new: Schema) -> Iterator[str]:
         if new[word] > old.get(word, -inf):
             yield f"{where}: {word} {new[word]}"
     for word in new.keys() & _WHOLE:
-        if new[word] != old.get(word):
+        if new[word] != old.get(word) and new[word] not in _WIDEST_FORMATS:
             yield f"{where}: another {word}"
 
 
@@ -151,9 +153,10 @@ def _choices(document: dict[str, Any], schema: Schema) -> list[Schema]:
             target = target[step]
         beside = {word: value for word, value in schema.items() if word != "$ref"}
         return _choices(document, target | beside)
-    if "anyOf" in schema:
-        return [choice for each in schema["anyOf"] for choice in _choices(document, each)]
-    return [schema]
+    union = schema.get("anyOf", schema.get("oneOf"))
+    if union and "properties" not in schema:  # beside properties, a `oneOf` only lists required fields
+        return [choice for each in union for choice in _choices(document, each)]
+    return [schema | schema.get("then", {})]  # in this contract, the `if` of a `then` always holds
 
 
 def _types(schema: Schema) -> set[str]:

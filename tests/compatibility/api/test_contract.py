@@ -134,7 +134,8 @@ def has_example(schema: Document) -> bool:
     """Whether the schema has an example, or a default, a list of values or a reference instead."""
     if schema.get("default") is not None or not {"examples", "enum", "const", "$ref"}.isdisjoint(schema):
         return True
-    return any(map(has_example, schema.get("anyOf", [schema["items"]] if "items" in schema else [])))
+    parts = [schema["items"]] if "items" in schema else schema.get("anyOf", schema.get("oneOf", []))
+    return any(map(has_example, parts))
 
 
 def test_every_field_has_an_example() -> None:

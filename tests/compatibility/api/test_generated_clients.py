@@ -1,7 +1,8 @@
-"""Two popular generators make clients from the contract without a warning, and these clients work with a node."""
+"""Popular generators make clients from the contract, and these clients work with a node."""
 
 from __future__ import annotations
 
+import re
 import shutil
 import subprocess
 from pathlib import Path
@@ -12,13 +13,14 @@ import pytest
 from tests.compatibility.api.documents import COPY
 from tests.compatibility.libraries.environments import SDKS
 from tests.harness.fixtures import StartNode
+from tests.node.test_id_ranges import clusters
 from tests.support import do_without
 
 pytestmark = pytest.mark.contract
 
 PROGRAMS: Final = Path(__file__).parent / "generators"
 ROUND_TRIP: Final = ["HELLO", "not_found", "CONCLUDED", "hour"]
-"""What both programs print: the result, the code of an error, and a field of each of the two histories."""
+"""What the Python and TypeScript programs print: the result, an error's code, and a field of each history."""
 
 
 def installed(name: str) -> Path:
@@ -52,3 +54,27 @@ def test_openapi_typescript(start_node: StartNode, tmp_path: Path) -> None:
     options = ["--strict", "--skipLibCheck", "--target", "es2022", "--module", "node16"]
     run(tmp_path, modules / ".bin" / "tsc", *options, program)
     assert run(tmp_path, "node", "round_trip.mjs", start_node().url).split() == ROUND_TRIP
+
+
+def test_openapi_generator_for_go_with_an_id_and_a_token_above_32_bits(start_node: StartNode, tmp_path: Path) -> None:
+    """The options are those of the manual. A cluster with the number 1 has large ids and tokens from its start."""
+    if shutil.which("go") is None:
+        do_without("no Go (`make tools` installs it)")
+    manual = (COPY.parent / "reference" / "protocol.md").read_text(encoding="utf-8")
+    manual = manual.partition("## Generated clients")[2].partition("\n## ")[0]
+    options = " ".join(re.findall(r"^\| (?:for Go: )?`(--[a-z-]+ \S+)`", manual, re.MULTILINE))
+    generator = installed("generators") / "bin" / "openapi-generator-cli"
+    command = [generator, "generate", "-g", "go", "-i", COPY, *options.split()]
+    subprocess.run(command, cwd=tmp_path, check=True)
+    (tmp_path / "program").mkdir()
+    shutil.copy(PROGRAMS / "round_trip.go", tmp_path / "program")
+    # The client needs only the standard library, so Go need not download a newer toolchain or a test library.
+    (tmp_path / "go.mod").write_text("module github.com/GIT_USER_ID/GIT_REPO_ID\ngo 1.18\n")
+    node = start_node(variables=clusters(tmp_path, "south"))
+
+    job_id, token = map(int, run(tmp_path, "go", "run", "-trimpath", "./program", node.url).split())
+
+    assert min(job_id, token) > 2**32
+    first, second = (node.call("GET", f"/jobs/{each}").body for each in (job_id, job_id + 1))
+    assert (first["type"], first["result"]) == ("greet", "hello")
+    assert first["status"] == second["status"] == "CONCLUDED"
