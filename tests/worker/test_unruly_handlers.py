@@ -13,10 +13,12 @@ from typing import NamedTuple
 import pytest
 
 from cqueue import Job, Refused
+from cqueue.worker.engine.lease_keeper import still_runs
 from tests import support
 from tests.worker import unruly
 
 JOBS = int(os.environ.get("UNRULY_JOBS", "30"))
+STILL_RUNS = still_runs("", forks=True)
 KEY_LIMIT = 2
 RUNS_BETWEEN_STOPS = 25
 
@@ -41,7 +43,7 @@ def runs_in(folder, jobs):
         job_id, attempt, _ = map(int, path.name.split("-"))
         times = [float(line) for line in path.read_text().split()]
         job = jobs[job_id]
-        if times and not any(each.attempt == attempt and "still runs" in (each.error or "") for each in job.errors):
+        if times and not any(each.attempt == attempt and STILL_RUNS in (each.error or "") for each in job.errors):
             runs.append(Run(times[0], times[-1], job))
     return runs
 
