@@ -5,6 +5,7 @@ from __future__ import annotations
 from itertools import islice
 from typing import Final
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from cqueue.core.handlers.blocking import find_parents, hold_back_new, register_parents
@@ -35,6 +36,28 @@ from cqueue.core.types.results import Enqueued, Refusal
 _NO_OPTIONS: Final = Options()
 
 
+class _Plan(Struct, gc=False):
+    """What an enqueue does unless it is refused.
+
+    requested, ids: all jobs of the request, with the default times of their queues, and their ids for the response.
+    options: the options of the requested jobs that have any.
+    known, debounced: the duplicates by position; see `_find_duplicates` and `_debounced`.
+    news, new_ids, new_keys: the jobs that are no duplicates, their ids, and how many of them have a unique key.
+    stored: the jobs that need memory, which are the new and the debounced ones.
+    """
+
+    requested: list[NewJob]
+    ids: list[int]
+    options: list[Options]
+    has_dependencies: bool
+    known: dict[int, int]
+    debounced: dict[int, Options]
+    news: list[NewJob]
+    new_ids: list[int]
+    new_keys: int
+    stored: list[NewJob]
+
+
 def enqueue(
     state: State,
     operation: Enqueue,
@@ -58,52 +81,95 @@ def enqueue(
     ignores_depth: the queue's `max_depth` does not apply; see `check_capacity`.
     share: how much of their quotas the jobs may fill.
     """
-    requested = _with_default_times(state, operation.jobs) if state.default_times else operation.jobs
-    options = [new.options for new in requested if new.options is not None]
-    keys = sum([each.unique is not None for each in options]) if options else 0
-    known = _find_duplicates(state, requested, replaced) if keys else {}
-    news = [new for position, new in enumerate(requested) if position not in known] if known else requested
-    new_ids = state.id_stock.ids_from(state.next_id, len(news), state.live)
-    ids = _ids(len(requested), known, new_ids) if known else new_ids
-    debounced = _debounced(requested, known) if known else {}
-    stored = [*news, *(requested[position] for position in debounced)] if debounced else news
-    share = _share_of(state, stored, share) if stored and stored[0].queue.endswith(TRANSIENT) else share
-    replaces_options = debounced and state.rules.debounce_replaces_options
-    refusal = _check_debounce(state, requested, known, debounced) if replaces_options else None
-    if refusal is None and news:
-        refusal = check_capacity(
-            state, news, keys - len(known), replaced, reach, ignores_depth=ignores_depth, percent=share.cluster_percent
-        )
-    if refusal is None and not state.rules.jobs_have_cleanups and any(each.on_failure for each in options):
-        refusal = Refusal("not_upgraded", "the cluster is about to change to feature level 7: try again")
-    if refusal is None and stored:
-        are_linked = origin is not None or creator_id > 0
-        refusal = eviction.check_memory(state, stored, has_options=bool(options), are_linked=are_linked, share=share)
+    plan = _plan(state, operation.jobs, replaced)
+    share = _share_of(state, plan.stored, share)
+    are_linked = origin is not None or creator_id > 0
+    refusal = _refusal_of(state, plan, reach, replaced, share, ignores_depth=ignores_depth, are_linked=are_linked)
     if refusal is not None:
         return refusal
-    depend = bool(options) and any(each.depends_on is not None for each in options)
-    parents = find_parents(state, requested, ids, known, reach) if depend else {}
+    parents = find_parents(state, plan.requested, plan.ids, plan.known, reach) if plan.has_dependencies else {}
     if isinstance(parents, Refusal):
         return parents
-    added = _new_jobs(state, new_ids, news, origin, creator_id)
-    if options:
+
+    added = _new_jobs(state, plan.new_ids, plan.news, origin, creator_id)
+    if plan.options:
         _spread(state, added)
         hold_back_new(state, added, parents)
     if added:
-        add_jobs(state, new_ids, added)
+        add_jobs(state, plan.new_ids, added)
     if parents:
         register_parents(state, parents)
-    _share_jobs(state, known, creator_id)
-    enqueued = Enqueued(ids, list(known), _debounce(state, requested, ids, debounced) if known else [])
-    if stored and (state.accounts.overfull or state.taken_bytes > state.max_bytes):
-        eviction.trim(state, {new.queue for new in stored}, share)
-    return enqueued
+    debounced: list[int] = []
+    if plan.known:
+        _share_jobs(state, plan.known, creator_id)
+        debounced = _debounce(state, plan.requested, plan.ids, plan.debounced)
+    is_overfull = state.accounts.overfull or state.taken_bytes > state.max_bytes
+    if plan.stored and is_overfull:
+        eviction.trim(state, {new.queue for new in plan.stored}, share)
+    return Enqueued(plan.ids, list(plan.known), debounced)
+
+
+def _plan(state: State, requested: list[NewJob], replaced: Job | None) -> _Plan:
+    """Decide which of the requested jobs are new, which are duplicates, and which ids they get."""
+    if state.default_times:
+        requested = _with_default_times(state, requested)
+    options = [new.options for new in requested if new.options is not None]
+    keys = 0
+    has_dependencies = False
+    for each in options:
+        if each.unique is not None:
+            keys += 1
+        if each.depends_on is not None:
+            has_dependencies = True
+    known = _find_duplicates(state, requested, replaced) if keys else {}
+    new_ids = state.id_stock.ids_from(state.next_id, len(requested) - len(known), state.live)
+    if known:
+        news = [new for position, new in enumerate(requested) if position not in known]
+        ids = _ids(len(requested), known, new_ids)
+        debounced = _debounced(requested, known)
+        stored = news + [requested[position] for position in debounced]
+    else:
+        news = stored = requested
+        ids = new_ids
+        debounced = {}
+    return _Plan(requested, ids, options, has_dependencies, known, debounced, news, new_ids, keys - len(known), stored)
+
+
+def _refusal_of(
+    state: State,
+    plan: _Plan,
+    reach: Reach | None,
+    replaced: Job | None,
+    share: eviction.Share,
+    *,
+    ignores_depth: bool,
+    are_linked: bool,
+) -> Refusal | None:
+    """The first reason to refuse the request, if any. Results are replicated, so the order of the checks is fixed."""
+    if plan.debounced and state.rules.debounce_replaces_options:
+        refusal = _check_debounce(state, plan.requested, plan.known, plan.debounced)
+        if refusal is not None:
+            return refusal
+    if plan.news:
+        refusal = check_capacity(
+            state, plan.news, plan.new_keys, replaced, reach, ignores_depth=ignores_depth, percent=share.cluster_percent
+        )
+        if refusal is not None:
+            return refusal
+    if not state.rules.jobs_have_cleanups and any(each.on_failure for each in plan.options):
+        return Refusal("not_upgraded", "the cluster is about to change to feature level 7: try again")
+    if not plan.stored:
+        return None
+    return eviction.check_memory(state, plan.stored, has_options=bool(plan.options), are_linked=are_linked, share=share)
 
 
 def _share_of(state: State, stored: list[NewJob], share: eviction.Share) -> eviction.Share:
     """Transient jobs get a margin. Otherwise a backlog of Celery that fills a limit could store no result, and stay."""
-    if not state.rules.transient_jobs_are_no_work or not all(new.queue.endswith(TRANSIENT) for new in stored):
+    if not stored or not state.rules.transient_jobs_are_no_work:
         return share
+    for new in stored:
+        if not new.queue.endswith(TRANSIENT):
+            return share
     return eviction.OF_TRANSIENT if state.rules.full_cluster_takes_results else eviction.MARGIN
 
 
