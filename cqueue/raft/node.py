@@ -26,6 +26,7 @@ from cqueue.raft.clock import Clock, LeaderClock
 from cqueue.raft.compaction import COMPACT_BYTES, TRAILING_ENTRIES, LogCompaction
 from cqueue.raft.configuration import MEMBERS, ORIGINS_LEVEL, Configuration, Origin, short_digest
 from cqueue.raft.elections import Recovery
+from cqueue.raft.lag import Lag
 from cqueue.raft.origins import WITH_LOG_END, Origins
 from cqueue.raft.outages import SILENCE_S
 from cqueue.raft.pysyncobj_base import LEADER, NO_OP, PYSYNCOBJ_VERSION, REGULAR, LoopPoller, Message, Peer, Timing
@@ -105,6 +106,7 @@ class Consensus(Origins):
             journal, snapshots, state, state_bytes, compact_bytes=compact_bytes, trailing_entries=trailing_entries
         )
         self._leader_clock = LeaderClock(clock)
+        self._lag = Lag(timing.election_s_max)
         self._has_voted = not journal.was_empty
         self._voters = set()
         self._window_from, self._sent_commit, self._sent_synced, self._outgoing = {}, {}, {}, {}
@@ -232,6 +234,15 @@ class Consensus(Origins):
         return known is not None and self.applied_index >= known
 
     @property
+    def keeps_up(self) -> bool:
+        """Whether this node is current, or is a follower that applies committed entries within an election timeout."""
+        return self.is_current or (self._is_following and self._lag.is_short(self._clock.monotonic_s()))
+
+    @property
+    def _is_following(self) -> bool:
+        return self._leader is not None and not self.is_leader and not self.recovering
+
+    @property
     def lacks_committed(self) -> bool:
         """Whether the leader has committed entries that this node has not received."""
         return (self._leader_commit_index or 0) > self.last_index
@@ -308,6 +319,8 @@ class Consensus(Origins):
             self._pre_vote()
             self._advance_change()
             self.doTick(0)
+            commit_index = self._leader_commit_index if self._is_following else None
+            self._lag.note(self.applied_index, commit_index, self._clock.monotonic_s())
         elif self._peers:
             if self._unsent_commit and self.is_leader:
                 self._commit_replicated()

@@ -74,7 +74,7 @@ class LogReaders:
         """Answer a request at once. `time_ms` is the time of the last applied entry."""
         consensus, wanted = self._consensus, request.body
         applied = consensus.applied_index
-        if not consensus.is_current:
+        if not consensus.keeps_up:
             failure = ipc.Failure("not_ready", "this node has no leader, or has not caught up with its leader", 1)
             request.answer(ipc.UNAVAILABLE, applied, ipc.encode(failure))
             return

@@ -77,7 +77,7 @@ def why_not_ready(consensus: Consensus) -> str | None:
         or consensus.is_majority_without_data
     ):
         return why_no_leader(consensus)
-    if not consensus.is_current:
+    if not consensus.keeps_up:
         return "this node has not caught up with its leader yet"
     return None
 
