@@ -57,10 +57,12 @@ def nginx(directory: Path, port: int, servers: list[str]) -> list[str]:
     )
     text = re.sub(r" +server node\d:3000;\n", "", text).replace("listen 3000", f"listen 127.0.0.1:{port}")
     text = text.replace("upstream cqueue {", f"upstream cqueue {{ server {'; server '.join(servers)};")
+    # Only root may create the default folders for temporary files.
+    kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
+    folders = " ".join(f"{kind}_temp_path {directory}/{kind};" for kind in kinds)
     path = directory / "nginx.conf"
     path.write_text(
-        f"daemon off; pid {directory}/pid; error_log stderr; events {{}} http {{ access_log off;"
-        f" client_body_temp_path {directory}/body; {text} }}"
+        f"daemon off; pid {directory}/pid; error_log stderr; events {{}} http {{ access_log off; {folders} {text} }}"
     )
     return ["nginx", "-p", str(directory), "-c", str(path)]
 
