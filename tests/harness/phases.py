@@ -14,9 +14,12 @@ OF_TIER: Final = {"quick": IN_PROCESS, "slow": IN_PROCESS, "processes": NODES}
 
 EXCEPTIONS: Final = {
     "long": {
+        "simulation/test_old_rules.py": RELEASE,
         "simulation/": IN_PROCESS,
         "compatibility/releases/test_recorded.py": IN_PROCESS,
-        "worker/generated_handlers/": NODES,
+        "worker/generated_handlers/test_programs.py::test_a_program_returns": NODES,
+        "worker/generated_handlers/test_programs.py::test_a_deployment_harms_no_job": NODES,
+        "worker/generated_handlers/test_repairs.py::test_the_advised_repairs": NODES,
         "compatibility/releases/test_mixed.py": CLUSTERS,
     },
     "processes": {
@@ -29,7 +32,14 @@ EXCEPTIONS: Final = {
     "root": {"cluster/test_history.py": CLUSTERS, "cluster/test_full_disks.py": CLUSTERS},
     "docker": {"deploy/containers/test_cluster.py::test_consumers_can_be_added": CLUSTERS},
     # The main paths of the other tiers.
-    "browser": {"web/ui/test_ui.py": NODES},
+    "browser": {
+        "web/ui/test_ui.py::test_the_page_follows_a_job": NODES,
+        "web/ui/test_ui.py::test_the_page_asks_for_a_token": NODES,
+        "web/ui/test_ui.py::test_a_queue_can_be_paused": NODES,
+        "web/ui/test_ui.py::test_a_schedule_can_be_created": NODES,
+        "web/ui/test_ui.py::test_a_job_shows_its_steps": NODES,
+        "web/ui/test_ui.py::test_no_field_of_a_job_is_interpreted": NODES,
+    },
     "celery": {
         "celery/test_transport.py::test_jobs_end_as_their_tasks_do[5.7": NODES,
         "celery/test_transport.py::test_a_killed_worker_loses_no_task": NODES,
