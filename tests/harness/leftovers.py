@@ -42,6 +42,7 @@ def _leave_nothing_behind() -> Iterator[None]:
     os.environ.pop(programs._MARK, None)
     for thread in set(threading.enumerate()) - threads:
         if thread.name != SHARED and not isinstance(thread, threading._DummyThread):
+            thread._started.wait(WITHIN_S)  # another thread may be starting it, and `join` would then raise
             thread.join(WITHIN_S)
             assert not thread.is_alive(), f"the test has left the thread {thread.name} behind"
     changed = {name for name, _ in _settings_of_the_process() ^ settings} - {b"PYTEST_CURRENT_TEST"}

@@ -50,3 +50,24 @@ def test_a_failed_write_never_counts(journal, monkeypatch):
         with pytest.raises(NotWritten):
             journal.commit()
     assert (journal.stored_index, journal.writes_done) == (0, 0)
+
+
+def test_a_finished_write_wakes_the_event_loop_only_once(journal):
+    """Otherwise the loop would spin, and the thread would block for ever once its pipe is full."""
+    writer = journal.writer
+    journal.add(b"entry", 1, 1)
+    journal.begin_write()
+    writer.on_idle()
+    assert select.select([writer.descriptor], [], [], 60)[0]
+    writer.on_readable(writer.descriptor, select.POLLIN)
+    assert not select.select([writer.descriptor], [], [], 0)[0]
+
+
+def test_a_journal_takes_further_entries_during_a_write_up_to_its_limit(journal, monkeypatch):
+    monkeypatch.setattr("cqueue.raft.raft_log.UNWRITTEN_BYTES_MAX", 10_000)
+    journal.add(b"first", 1, 1)
+    journal.commit()
+    journal.add(b"small", 2, 1)
+    journal.begin_write()
+    journal.add(bytes(20_000), 3, 1)
+    assert [journal.lacks_too_much(index) for index in (2, 3)] == [False, True]

@@ -17,3 +17,12 @@ def test_a_failed_backup_reports_the_reason(cluster: Cluster) -> None:
         answered(cluster, asked)
         assert asked.failure == "backup_failed"
         assert "No such file" in ipc.decode_failure(asked.answer[2]).detail
+
+
+def test_a_second_backup_is_refused_while_the_first_goes_on(cluster: Cluster, tmp_path) -> None:
+    (tmp_path / "first").touch()
+    first, second = (
+        Asked(cluster, cluster.ids[0], ipc.BACKUP, bytes(tmp_path / name), 5_000) for name in ("first", "second")
+    )
+    answered(cluster, first, second)
+    assert (first.answer[0], second.failure) == (ipc.RESULT, "busy")

@@ -1,4 +1,4 @@
-"""Comparing the states of all nodes of a simulated cluster."""
+"""Commands of operators for a simulated cluster, such as comparing the states of all nodes."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from cqueue.core.types.operations import Dequeue
 from cqueue.node import ipc
 from cqueue.node.ipc import Verdict
 from cqueue.replica import consistency_check
+from cqueue.replica.admin_commands import ORDER
 from cqueue.replica.consistency_check import compare_digests
 from cqueue.simulation.cluster import Cluster
 from tests.replica.simulated import (
@@ -158,3 +159,12 @@ def test_members_can_be_compared_more_often_than_they_keep_digests(cluster: Clus
         asked = Asked(cluster, cluster.ids[0], ipc.VERIFY, b"", 5_000)
         answered(cluster, asked)
         assert verdict_of(asked).result == "equal"
+
+
+def test_a_follower_repeats_an_open_order_about_once_a_second(cluster: Cluster) -> None:
+    leader, follower, _ = leader_and_others(cluster)
+    received = []
+    cluster.nodes[leader].consensus.on_message(ORDER, lambda _sender, message: received.append(message["attempt"]))
+    Asked(cluster, follower, ipc.ORDER, ipc.encode(ipc.Order("transfer")))
+    cluster.world.run_until(cluster.world.now_s + 2.7)
+    assert received == [1, 2, 3]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import os
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
@@ -234,6 +235,8 @@ def test_the_ballast_is_released_at_start_if_the_disk_is_full(disks: Disks, tmp_
     disks.fill(leader)
     reserve.prepare()
     assert not ballast.exists()
+    # A deleted file keeps its space while it is open.
+    assert not any(str(ballast) in os.path.realpath(link) for link in Path("/proc/self/fd").iterdir())
 
 
 @pytest.fixture
@@ -315,3 +318,13 @@ def test_a_leader_reads_its_whole_log_before_it_moves_the_job_ids(wording) -> No
             cluster.start(node_id)
         until(cluster, lambda: bool(cluster.violations))
         assert cluster.violations[0] == wording
+
+
+def test_the_status_blames_only_the_member_with_the_wrong_clock(cluster: Cluster) -> None:
+    leader, wrong, _ = leader_and_others(cluster)
+    for replica in replicas(cluster):
+        replica.member_watch.has_reload_failed = lambda: False
+    watch = replica_of(cluster, leader).member_watch
+    cluster.nodes[wrong].clock.skew_ms = -HOUR_MS
+    cluster.world.run_until(cluster.world.now_s + 10)
+    assert [each.subject for each in watch.findings(()) if each.code == "clock_off"] == [wrong]

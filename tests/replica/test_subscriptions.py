@@ -1,15 +1,17 @@
-"""Push targets, which web workers request from their replica: it answers when the targets change."""
+"""Push targets and events, which web workers request from their replica: it answers when they change."""
 
 from __future__ import annotations
 
 from msgspec.structs import replace
 
+from cqueue.core.state.change_feed import ChangeFilter
 from cqueue.core.state.queues import DEFAULTS
 from cqueue.core.types.settings import QueueSettings
 from cqueue.node import ipc
 from cqueue.node.ipc import Pushed, Target
 from cqueue.replica.requests import Request
 from cqueue.replica.subscriptions import PushTargets
+from tests.replica.simulated import Asked, answered, leader_and_others, replica_of, until
 
 MAIL = Target("mail", "http://a/", "s", 10_000, 10)
 
@@ -71,3 +73,19 @@ def test_a_stopping_worker_is_answered_at_once() -> None:
     node.leads = False
     node.targets.advance(4, 0.0)
     assert len(node.answers) == 1
+
+
+def test_only_a_current_node_refuses_a_position_ahead_of_its_log(cluster) -> None:
+    """A subscriber that comes from another node must not be told by a lagging node that its events are gone."""
+    leader, lagging, other = leader_and_others(cluster)
+    ahead = ipc.encode(ChangeFilter(after=(1_000, 0)))
+    refused = Asked(cluster, leader, ipc.FOLLOW, ahead, 3_000)
+    answered(cluster, refused)
+    assert refused.failure == "events_gone"
+
+    for node_id in (leader, other):
+        cluster.crash(node_id, wipe=False)
+    until(cluster, lambda: replica_of(cluster, lagging).status().leader is None)
+    waiting = Asked(cluster, lagging, ipc.FOLLOW, ahead, 3_000)
+    answered(cluster, waiting)
+    assert waiting.answer[0] == ipc.RESULT

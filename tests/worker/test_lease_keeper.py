@@ -149,3 +149,11 @@ def test_the_keeper_gives_heartbeats_for_a_silent_worker_only_while_a_handler_co
         path.unlink(missing_ok=True)
         keeper.tick(0.0)
     assert path.exists() == computes
+
+
+def test_the_worker_learns_of_a_lease_that_the_keeper_could_not_extend(q: LocalQueue, held: HeldJobs) -> None:
+    lost, _ = hold(held, q, BEGUN, BEGUN)
+    q.release(lost)
+    now_s = held.clock[0] = time.monotonic() + LEASE_S / 6
+    keeper_of(held, q).tick(now_s)
+    assert [held.answer_to(slot, held.tokens[slot]) for slot in range(2)] == [KeeperNotice.LOST, None]

@@ -179,3 +179,14 @@ def test_until_empty_fails_without_a_node(ports: Ports, wording) -> None:
     said = run("work", "--until-empty", "--retry", "0.1", "--", "true", node=f"127.0.0.1:{ports.reserve()}")
     assert said.exit_code == Exit.UNAVAILABLE
     assert said.stderr == wording
+
+
+def test_sigquit_kills_the_commands_without_a_last_chance(
+    q: LocalQueue, start_command: StartCommand, tmp_path: Path
+) -> None:
+    q.enqueue()
+    started = start_command(command(q, f"trap '' TERM; echo $$ > {tmp_path}/pid; sleep 600"))
+    pid = read(tmp_path / "pid")
+    assert started.stop(signal.SIGQUIT) == 128 + signal.SIGQUIT
+    eventually(lambda: not is_there(pid))
+    assert "worker_process_ended" not in started.log

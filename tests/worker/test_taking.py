@@ -8,6 +8,7 @@ from cqueue import Context, Job, Worker
 from cqueue.testing import LocalQueue
 from cqueue.worker.engine.intake import AHEAD_JOBS_MAX, Prefetch
 from cqueue.worker.options import tags_of
+from cqueue.worker.settings import Connection
 from tests.worker.running import eventually
 
 
@@ -57,3 +58,19 @@ def test_a_coroutine_does_not_begin_after_its_deadline_if_another_blocks_the_eve
 
 def test_the_value_of_a_tag_may_contain_colons() -> None:
     assert tags_of(["host:db:5432", "team:mail"]) == {"host": "db:5432", "team": "mail"}
+
+
+def test_a_worker_with_fast_jobs_takes_more_than_it_can_run(q: LocalQueue, monkeypatch) -> None:
+    """With these constants, the jobs count as fast on any machine."""
+    monkeypatch.setattr("cqueue.worker.engine.intake.WINDOW_S", 1e-9)
+    monkeypatch.setattr("cqueue.worker.engine.intake.AHEAD_S", 3_600)
+    worker, left = Worker(q.address, concurrency=1), []
+    worker.job()(lambda _job, _context: left.append(len(q.list_jobs(status="QUEUED").jobs)))
+    q.enqueue_many([{}] * 20)
+    worker.run(until_empty=True)
+    assert left.count(0) > 1
+
+
+def test_a_worker_takes_its_token_from_the_environment_unless_it_has_a_token_file(monkeypatch) -> None:
+    monkeypatch.setenv("CQUEUE_TOKEN", "t")
+    assert [Connection(token_file=file).completed().token for file in (None, "token")] == ["t", None]

@@ -50,7 +50,7 @@ def _bug_at(path: Path, node: ast.AST) -> Bug | None:
     match node:
         case ast.Expr(ast.Call(function) as call) if not ast.unparse(function).startswith(("log.", "super()")):
             return Bug(path, call, "skip")
-        case ast.BoolOp(operator, [*_, last]):
+        case ast.BoolOp(operator, [*_, last]) if not isinstance(last, ast.Constant):
             return Bug(path, last, "always" if isinstance(operator, ast.And) else "never")
         case ast.If(condition) if not isinstance(condition, ast.BoolOp):
             return Bug(path, condition, "never")
