@@ -127,6 +127,7 @@ nav:
       - Programs:
           - reference/tasks.md
           - reference/worker.md
+          - reference/fleets.md
           - reference/client.md
           - reference/python-api.md
           - reference/javascript.md

@@ -12,8 +12,9 @@ import ssl
 import subprocess
 import sys
 import time
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from importlib.metadata import version
 from itertools import cycle, islice
 from pathlib import Path
@@ -45,8 +46,11 @@ ARGUMENT: Final = [{"id": 1000 + n, "sku": f"SKU-{n:06}", "price": 19.5, "labels
 _ENQUEUE, _ADDED, _RUN = "a lone enqueue, ms", f"added a second by {THREADS} threads", "run a second by one worker"
 
 
-class _System(NamedTuple):
+class System(NamedTuple):
+    """How to call the 60 tasks and `programs.timed`, and the command of a worker."""
+
     tasks: list[programs.Add]
+    timed: Callable[[int, float], object]
     worker: list[str]
 
 
@@ -58,6 +62,18 @@ class _System(NamedTuple):
 @scale.options
 def main(*, jobs: int, rounds: int, alone: bool, directory: Path, file: Path, check: bool) -> None:
     """Add and run tasks of 60 types with arguments of 2 kB, retries with a backoff, a time limit and a tag."""
+
+    def measure() -> list[Figure]:
+        with started(directory, alone=alone) as systems:
+            return _figures([{name: _round(each, jobs) for name, each in systems.items()} for _ in range(rounds)])
+
+    about = f"{rounds} rounds of {jobs:,} tasks, with syncs of {SYNC_MS} ms and round trips of {ROUND_TRIP_MS} ms."
+    scale.conclude("production", about, measure, file, check=check)
+
+
+@contextmanager
+def started(directory: Path, *, alone: bool) -> Iterator[dict[str, System]]:
+    """Run the servers of cqueue and, unless `alone`, of Celery. Yields the systems by their names."""
     starts = {"cqueue": _start_cqueue}
     if not alone:
         os.environ["PATH"] = f"{INSTALLED / 'bin'}:{os.environ['PATH']}"
@@ -67,21 +83,15 @@ def main(*, jobs: int, rounds: int, alone: bool, directory: Path, file: Path, ch
                 "RabbitMQ or Celery is missing: run benchmarks/peers/install.sh, or pass --alone"
             )
         starts[f"Celery {version('celery')} on RabbitMQ {RabbitMQ().version()}"] = _start_celery
-
-    def measure() -> list[Figure]:
-        with ExitStack() as stack:
-            delays = Delays(Path(stack.enter_context(TemporaryDirectory(dir=directory))), SYNC_MS, ROUND_TRIP_MS)
-            place = delays.directory
-            subprocess.run([sys.executable, "-m", "cqueue", "tls", "dev-ca", place], check=True, capture_output=True)
-            os.environ.update(CQUEUE_CA=str(place / "ca.pem"), PRODUCTION_RUNS=str(place / "runs"))
-            systems = {name: start(delays, stack) for name, start in starts.items()}
-            return _figures([{name: _round(each, jobs) for name, each in systems.items()} for _ in range(rounds)])
-
-    about = f"{rounds} rounds of {jobs:,} tasks, with syncs of {SYNC_MS} ms and round trips of {ROUND_TRIP_MS} ms."
-    scale.conclude("production", about, measure, file, check=check)
+    with ExitStack() as stack:
+        delays = Delays(Path(stack.enter_context(TemporaryDirectory(dir=directory))), SYNC_MS, ROUND_TRIP_MS)
+        place = delays.directory
+        subprocess.run([sys.executable, "-m", "cqueue", "tls", "dev-ca", place], check=True, capture_output=True)
+        os.environ.update(CQUEUE_CA=str(place / "ca.pem"), PRODUCTION_RUNS=str(place / "runs"))
+        yield {name: start(delays, stack) for name, start in starts.items()}
 
 
-def _start_cqueue(delays: Delays, stack: ExitStack) -> _System:
+def _start_cqueue(delays: Delays, stack: ExitStack) -> System:
     place, tokens = delays.directory, {}
     for name, roles, queues in (
         ("shop", ["producer", "consumer"], [f"{programs.QUEUE}*"]),
@@ -102,10 +112,14 @@ def _start_cqueue(delays: Delays, stack: ExitStack) -> _System:
         leader = urls.get(client.cluster().leader or "")
     os.environ["CQUEUE_NODE"] = ",".join(sorted(urls.values(), key=lambda url: url == leader))
     os.environ["CQUEUE_TOKEN"] = tokens["shop"]
-    return _System(programs.cqueue_tasks, [sys.executable, "-m", "cqueue", "worker", f"{programs.__name__}:app"])
+    return System(
+        programs.cqueue_tasks,
+        programs.timed_task.enqueue,
+        [sys.executable, "-m", "cqueue", "worker", f"{programs.__name__}:app"],
+    )
 
 
-def _start_celery(delays: Delays, stack: ExitStack) -> _System:
+def _start_celery(delays: Delays, stack: ExitStack) -> System:
     rabbit, ports = RabbitMQ(), [servers.free_port() for _ in range(3)]
     files = {"cacertfile": "ca.pem", "certfile": "localhost.pem", "keyfile": "localhost.key"}
     tls = "".join(f"ssl_options.{option} = {delays.directory / name}\n" for option, name in files.items())
@@ -113,10 +127,10 @@ def _start_celery(delays: Delays, stack: ExitStack) -> _System:
     delayed_rabbitmq(delays, stack, rabbit)
     os.environ["PRODUCTION_BROKER"] = f"amqp://127.0.0.1:{ports[0]}"
     worker = ["env", f"PYTHONPATH={LIBRARIES}", sys.executable, "-m", programs.__name__]
-    return _System(programs.celery_tasks(), worker)
+    return System(programs.celery_tasks(), programs.celery_app().tasks["timed"].delay, worker)
 
 
-def _round(system: _System, jobs: int) -> dict[str, float]:
+def _round(system: System, jobs: int) -> dict[str, float]:
     tasks, runs = list(islice(cycle(system.tasks), jobs)), Path(os.environ["PRODUCTION_RUNS"])
     alone, together = tasks[: jobs // LONE_SHARE], tasks[jobs // LONE_SHARE :]
     runs.write_bytes(b"")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import random
 import ssl
+import time
 from collections.abc import Callable
 from functools import cache
 from typing import Any, Final
@@ -33,6 +34,14 @@ def work(lines: list[dict[str, Any]]) -> None:
     os.write(_runs_file(), b".")
 
 
+def timed(number: int, seconds: float) -> None:
+    """Sleep, and note the number of the call with its start and its end."""
+    begun_s = time.monotonic()
+    if seconds:
+        time.sleep(seconds)
+    os.write(_runs_file(), f"{number} {begun_s} {time.monotonic()}\n".encode())
+
+
 def short_text() -> str:
     """The work of a step."""
     return "x" * 10
@@ -52,6 +61,9 @@ def _cqueue_task(name: str) -> Add:
 
 
 cqueue_tasks: Final = [_cqueue_task(name) for name in TASK_NAMES]
+timed_task: Final = app.task(
+    name="timed", max_attempts=ATTEMPTS, backoff={"seconds": BACKOFF_S}, timeout_s=TIME_LIMIT_S
+)(timed)
 
 
 @app.task
@@ -83,6 +95,7 @@ def celery_app() -> Any:
             retry_backoff=BACKOFF_S,
             time_limit=TIME_LIMIT_S,
         )(work)
+    celery.task(name="timed", shared=False, time_limit=TIME_LIMIT_S)(timed)
     return celery
 
 
@@ -99,5 +112,12 @@ def celery_tasks() -> list[Add]:
 if __name__ == "__main__":
     # As many slots as a worker of cqueue has by default. The three features need queues that RabbitMQ 4 deprecates.
     celery_app().worker_main(
-        ["worker", "--concurrency=8", "--without-mingle", "--without-gossip", "--without-heartbeat"]
+        [
+            "worker",
+            "--concurrency=8",
+            f"--hostname={os.getpid()}@localhost",
+            "--without-mingle",
+            "--without-gossip",
+            "--without-heartbeat",
+        ]
     )

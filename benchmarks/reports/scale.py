@@ -29,6 +29,7 @@ END: Final = "<!-- scale: end -->"
 EXIT_MISSED: Final = 1
 
 RUNS: Final = {
+    "waits": "benchmarks.production.waits",
     "production": "benchmarks.production",
     "durable_steps": "benchmarks.production.steps",
     "deep": "benchmarks.node.deep",

@@ -62,6 +62,9 @@ if TYPE_CHECKING:
     is_flag=True,
     help="Exit when no job is ready. Jobs held back only by a rate or concurrency limit count as ready.",
 )
+@click.option(
+    "--never-step-back", is_flag=True, help="Keep taking jobs of a type that fails here but not at other workers."
+)
 @click.option("--heartbeat-file", metavar="FILE", help=HEARTBEAT_HELP)
 @log_level_option("info")
 @nodes_option
@@ -80,6 +83,7 @@ def work(  # noqa: PLR0917 - click passes them by name
     command: tuple[str, ...],
     *,
     until_empty: bool,
+    never_step_back: bool,
 ) -> None:
     """Run COMMAND for each job, until Ctrl-C or SIGTERM.
 
@@ -108,6 +112,7 @@ def work(  # noqa: PLR0917 - click passes them by name
             queues=queues,
             concurrency=concurrency,
             prefetch=0,
+            never_step_back=never_step_back,
             lease_seconds=lease_seconds,
             timeout_s=timeout,
             grace_s=grace,

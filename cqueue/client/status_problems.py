@@ -107,6 +107,10 @@ KINDS: Final = {
     "push_failing": Kind("warning", "queue", "Push target failing",
         "The push target does not accept jobs: {detail}.",
         "Repair the target, or correct its settings with `cqueue push`."),
+    "worker_stepped_back": Kind("warning", "queue", "Worker stepped back",
+        "These workers fail types of jobs that other workers run, and now take only an occasional one: {detail}.",
+        "Repair or stop these workers. A worker takes its share again as soon as such a job succeeds there.",
+        "failures --queue {subject}"),
     "jobs_parked": Kind("warning", "queue", "Jobs parked",
         "{detail}.",
         "Deploy code that can continue the jobs, or roll back. The jobs are tried again by themselves, or at once with "

@@ -22,7 +22,7 @@ from cqueue.django import contexts, tasks
 from cqueue.django.backend import Backend
 from cqueue.django.tasks import base, signals
 from cqueue.worker.context import Context, Entry
-from cqueue.worker.outcomes import Cancelled, Dead, GivenBack, Retry, Suspended, summary_of
+from cqueue.worker.outcomes import Cancelled, Dead, GivenBack, Retry, Suspended, as_fault, summary_of
 
 log = logs.of(__name__)
 
@@ -146,12 +146,14 @@ class TaskRunner:
         in_seconds = max(waited_s / 60, GIVEN_BACK_S_MIN, self._given_back_s - now_s)
         return GivenBack(min(in_seconds, GIVEN_BACK_S_MAX))
 
-    def _failure_of(self, error: BaseException, job: Job) -> _Retry | _Dead:
+    def _failure_of(self, error: BaseException, job: Job) -> Retry | Dead:
         """Turn a task's exception into the `Retry` or `Dead` to raise, whose text becomes the job's stored error."""
         text = tasks.error_text(error)
         if isinstance(error, Retry):
             return _Retry(text, in_seconds=error.in_seconds)
-        return _Retry(text) if self.may_retry(job) and not isinstance(error, Dead) else _Dead(text)
+        if isinstance(error, Dead):
+            return _Dead(text)
+        return as_fault(_Retry(text) if self.may_retry(job) else _Dead(text))
 
 
 class _Retry(Retry):

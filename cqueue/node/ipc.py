@@ -32,6 +32,8 @@ since it started.
     WAITS     empty, or a list of job types       which consumers wait for a job: Waits
     LOG       encoded LogWanted                   LogPage (cqueue.replica.log_readers)
     ERASED    empty                               Unconfirmed, once no member is pending or the wait is over
+    LOAD      encoded Load                        none
+    CHECK_IN  encoded CheckIn                     Advice
 
 If only the first operation of a NEXT has a result, the outcome is FIRST, and the body is an encoded First. If the
 first operation has no result, the reply reports only that operation's failure.
@@ -50,11 +52,12 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterator
-from typing import Annotated, Final
+from typing import Annotated, Final, Literal
 
 import msgspec
 from msgspec import Meta, Struct
 
+from cqueue.core.types.operations import Dequeue
 from cqueue.core.types.results import Finding, Refusal
 
 OPERATE: Final = 1
@@ -76,6 +79,8 @@ NEXT: Final = 16
 WAITS: Final = 17
 LOG: Final = 18
 ERASED: Final = 19
+LOAD: Final = 20
+CHECK_IN: Final = 21
 
 RESULT: Final = 0
 UNAVAILABLE: Final = 1
@@ -186,7 +191,7 @@ class NodeStatus(Struct, frozen=True):
     origin: where this node's data comes from.
     is_excluded: whether a majority has other data, so that it serves nothing.
     differing: the reachable members whose data has another origin or state than this node's.
-    findings: the problems of the members.
+    findings: the problems of the members. of_workers: those of workers, by queue.
     """
 
     node: NodeId
@@ -215,6 +220,7 @@ class NodeStatus(Struct, frozen=True):
     is_excluded: bool = False
     differing: list[NodeId] = []
     findings: list[Finding] = []
+    of_workers: list[Finding] = []
 
 
 class MemberDigest(Struct, frozen=True):
@@ -248,6 +254,42 @@ class Unconfirmed(Struct, frozen=True):
 
 Waits = list[tuple[str | None, str]]
 """Pairs of a consumer's name and a queue in which it waits for a job. The name is None for unnamed consumers."""
+
+
+Health = Literal["ok", "flaky", "failing", "stepped_back"]
+"""How a type of jobs fares at a worker. Source: docs/reference/api/statistics.md#post-consumerscheck-in."""
+HEALTH_TYPES_MAX: Final = 1_000
+
+
+class Load(Struct, array_like=True, frozen=True):
+    """How many jobs a consumer's worker process has, and how many it can run at a time.
+
+    key: the name in the `Dequeue-Key` of the dequeue that follows, if one does.
+    ended: how many jobs are reported along with that dequeue.
+    """
+
+    worker: str
+    busy: Annotated[int, Meta(ge=0)]
+    slots: Annotated[int, Meta(ge=0)]
+    key: str | None = None
+    ended: Annotated[int, Meta(ge=0)] = 0
+
+
+class CheckIn(Struct, array_like=True, frozen=True):
+    """A worker's check-in; see `web.schemas.check_in`. `wanted` has the worker's name, queues and tags."""
+
+    load: Load
+    wanted: Dequeue
+    health: dict[str, Health] = {}
+    waiting: list[tuple[str, str]] = []
+
+
+class Advice(Struct):
+    """The reply to a `CheckIn`; see `web.schemas.check_in`."""
+
+    give_back: bool = False
+    ok_elsewhere: list[str] = []
+    ready_types: list[str] = []
 
 
 class LogWanted(Struct, array_like=True, frozen=True):

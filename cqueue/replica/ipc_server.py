@@ -26,7 +26,7 @@ log = logs.of(__name__)
 _ARRAY_OF_TWO: Final = b"\x92"
 """The first byte of an array of two items in msgpack."""
 
-_NOTICES: Final = frozenset((ipc.CANCEL, ipc.DRAIN, ipc.REPORT, ipc.STOP))
+_NOTICES: Final = frozenset((ipc.CANCEL, ipc.DRAIN, ipc.LOAD, ipc.REPORT, ipc.STOP))
 _RECEIVED: Final = memoryview(bytearray(256 * 1024))
 """One receive buffer for all workers: allocating one for each read costs three system calls."""
 
@@ -115,8 +115,8 @@ class Connection:
 
     def _on_notice(self, request_id: int, kind: int, _wait_ms: int, body: bytes) -> None:
         """Handle a message that has no reply."""
-        if kind == ipc.REPORT:
-            self._report(body)
+        if kind in {ipc.REPORT, ipc.LOAD}:
+            self._report(kind, body)
         elif kind == ipc.CANCEL:
             request = self._requests.pop(request_id, None)
             if request is not None:
@@ -131,9 +131,12 @@ class Connection:
                 if request is not None:
                     self._replica.stop_waiting(request)
 
-    def _report(self, tally: bytes) -> None:
+    def _report(self, kind: int, body: bytes) -> None:
         try:
-            self._replica.metrics.report(self, tally)
+            if kind == ipc.LOAD:
+                self._replica.roster.note_load(decode_request(kind, body))
+            else:
+                self._replica.metrics.report(self, body)
         except InvalidRequest as error:
             log.warning("worker_request_refused", why=str(error))
 

@@ -18,6 +18,7 @@ from typing import Final
 
 import msgspec
 from msgspec import Raw, Struct
+from msgspec.structs import replace
 
 from cqueue.core.handlers.settle import is_quick_purge
 from cqueue.core.snapshots import Piece
@@ -51,6 +52,8 @@ from cqueue.replica.metrics import ReplicaMetrics
 from cqueue.replica.node_status import node_status, why_no_leader
 from cqueue.replica.proposals import Batch, Proposals
 from cqueue.replica.requests import IndexWaiters, LongRequest, ReplyCallback, Request, Timeouts, decode_request
+from cqueue.replica.roster import Roster, Worker
+from cqueue.replica.shares import Shares, ready_kinds
 from cqueue.replica.subscriptions import PushTargets, Subscriptions
 from cqueue.replica.wait_queue import NOTHING, WaitQueue, with_default_wait
 
@@ -113,7 +116,9 @@ class Replica:
         self._mode = mode
         self._request_timeout_s = request_timeout_s
         self._consensus: Consensus
-        self._waiting = WaitQueue(waiting_max)
+        self.roster = Roster(clock)
+        self._shares = Shares(self.roster)
+        self._waiting = WaitQueue(waiting_max, self._shares)
         self._proposals = Proposals(session, self._waiting.settle)
         self._timeouts = Timeouts()
         self._request_number = 0
@@ -144,6 +149,7 @@ class Replica:
         self._consensus = consensus
         consensus.is_awaited = self._is_awaited
         self._proposals.attach(consensus)
+        self.roster.attach(consensus)
         self._host_checks.attach(consensus)
         self._log_readers = LogReaders(consensus)
         self.member_watch = MemberWatch(consensus, self._host_checks, self.metrics.journal_syncs, self._session)
@@ -193,6 +199,8 @@ class Replica:
             self._queue(request)
         elif kind in {ipc.STATUS, ipc.TALLY}:
             request.answer(ipc.RESULT, self.index, self._report(kind))
+        elif kind == ipc.CHECK_IN:
+            self._check_in(request)
         elif kind == ipc.LOG:
             self._log_readers.read(request, self.machine.now_ms)
         elif kind == ipc.PEEK or (kind == ipc.QUERY and self._is_latest):
@@ -214,17 +222,42 @@ class Replica:
             self._fail(request, ipc.UNAVAILABLE, Failure("not_ready", why, 1))
         elif request.kind == ipc.OPERATE and (failure := self._why_not_now(request.body)):
             self._fail(request, ipc.UNAVAILABLE, failure)
-        elif (
-            isinstance(request.body, _MAY_BE_DEQUEUES)
-            and self.is_idle  # an operation on its way may make a job available
-            and self._is_latest
-            and self.guard.run(None, self.machine.finds_nothing, request.body, self._consensus.now_ms())
-        ):
+        elif self.roster.by_key and (worker := self._shares.sender_of(request)):
+            self._queue_of_worker(request, worker)
+        elif isinstance(request.body, _MAY_BE_DEQUEUES) and self._finds_nothing(request):
             self._settle(request, Dequeued([]))
         else:
             self._proposals.queue.append(request)
             if self._consensus.leader_id is not None:
                 self._proposals.queue.extend(self._waiting.join(request, self.machine))
+
+    def _finds_nothing(self, request: Request) -> bool:
+        if not (self.is_idle and self._is_latest):  # an operation on its way may make a job available
+            return False
+        return bool(self.guard.run(None, self.machine.finds_nothing, request.body, self._consensus.now_ms()))
+
+    def _queue_of_worker(self, request: Request, worker: Worker) -> None:
+        """Queue the dequeue of a worker for its share of the jobs, or let the dequeue wait for a share."""
+        if (earlier := worker.request) is not None:
+            self.stop_waiting(earlier)
+            self._waiting.unfollow(earlier)
+        # Only the log can release the jobs of a lost response.
+        has_lost_nothing = self._shares.begin(request, worker)
+        if (has_lost_nothing and request.wait_until_s and self._consensus.is_current) or self._finds_nothing(request):
+            self._settle(request, Dequeued([]))
+        else:
+            self.guard.run(None, self._shares.limit, request, self.machine, self._clock.monotonic_s())
+            self._proposals.queue.append(request)
+
+    def _check_in(self, request: Request) -> None:
+        worker = self.roster.note_load(request.body.load)
+        advice = ipc.Advice() if worker is None else self.roster.check_in(worker, request.body)
+        if worker is not None and worker.request is not None and not worker.record.slots:
+            self.stop_waiting(worker.request)
+        if advice.ok_elsewhere:
+            types = {kind for _, kind in ready_kinds(self.machine, request.body.wanted.queues)}
+            advice.ready_types = sorted(types)[: ipc.HEALTH_TYPES_MAX]
+        request.answer(ipc.RESULT, self.index, ipc.encode(advice))
 
     def _check_fitness(self, now_s: float) -> None:
         """Decide whether this node refuses the requests that need the log, and why (`_why_unfit`)."""
@@ -242,7 +275,7 @@ class Replica:
 
     def _report(self, kind: int) -> bytes:
         if kind == ipc.STATUS:
-            return ipc.encode(self.status())
+            return ipc.encode(replace(self.status(), of_workers=list(self.roster.findings())))
         return self.metrics.encoded(self.machine.state.schedules, self._clock.wall_ms())
 
     @property
@@ -266,6 +299,7 @@ class Replica:
         """Drop a request whose client is gone. If it is not proposed yet, it will not be."""
         request.end()
         self._waiting.leave(request)
+        self._waiting.unfollow(request)
 
     def stop_waiting(self, request: Request) -> None:
         """End a request's wait, because the web worker that sent it is about to stop, or because its time is up.
@@ -279,6 +313,7 @@ class Replica:
         if request.parked:
             self._waiting.leave(request)
             if request.kind == ipc.OPERATE:
+                self._shares.end(request, request.empty_index)
                 request.answer(ipc.RESULT, request.empty_index, NOTHING)
             else:
                 self._answer_query(request)
@@ -332,7 +367,9 @@ class Replica:
             self._proposals.propose_again(now_s)
             self.metrics.observe_leader(consensus.epoch)
             self._leader_duties.perform(consensus, self.machine)
-        if (self._proposals.queue or self._waiting.candidates) and consensus.leader_id is not None:
+        self.roster.advance(now_s)
+        has_work = self._proposals.queue or self._waiting.candidates or self._waiting.held_back
+        if has_work and consensus.leader_id is not None:
             self._wake(now_s)
             while self._proposals.due_s(self.machine.sessions) <= now_s:
                 self._proposals.propose(now_s)
@@ -352,6 +389,13 @@ class Replica:
 
     def wait_s_max(self) -> float:
         """How long the event loop may wait for messages before this replica needs the next iteration, in seconds."""
+        due_s = self.roster.due_s
+        if self._waiting.held_back and self._consensus.leader_id is not None:
+            due_s = min(due_s, *self._waiting.held_back.values())
+        wait_s = self._wait_s_for_requests()
+        return wait_s if due_s == inf else max(0.0, min(wait_s, due_s - self._clock.monotonic_s()))
+
+    def _wait_s_for_requests(self) -> float:
         if self._subscriptions.open and self._subscriptions.has_changes:
             return 0.0
         if self._consensus.leader_id is not None:
@@ -465,16 +509,19 @@ class Replica:
 
     def _settle(self, request: Request, result: Result) -> None:
         request.proposed = False
-        if request.woken:
-            self._waiting.settle(request)
+        self._waiting.settle(request)
         may_wait = request.wait_until_s and not request.done and isinstance(result, Dequeued) and not result.jobs
         if may_wait and request.wait_until_s > self._clock.monotonic_s():
             request.empty_index = self.index
             if self._waiting.admits(request, self.index):
                 self._waiting.park(request)
+            else:
+                self._shares.end(request)
         elif self._may_try_again(request, result):
             self._proposals.queue.append(request)
         elif not request.done:
+            if request in self._shares.worker_of:
+                self._shares.end(request, self.index, result.jobs if isinstance(result, Dequeued) else ())
             request.answer(ipc.RESULT, self.index, ipc.encode(result))
 
     def _may_try_again(self, request: Request, result: Result) -> bool:
@@ -483,9 +530,9 @@ class Replica:
             return False
         operation = request.body.operation if isinstance(request.body, Idempotent) else request.body
         waited_s = self._clock.monotonic_s() - request.deadline_s + self._request_timeout_s
-        return (
-            isinstance(operation, Dequeue) and waited_s < _TRIES_S and self.machine.makes_ready_soon(operation.queues)
-        )
+        if not isinstance(operation, Dequeue) or not operation.count:
+            return False
+        return waited_s < _TRIES_S and self.machine.makes_ready_soon(operation.queues)
 
     def _give_back_unwanted(self, result: Result, operation: Operation) -> None:
         """Release jobs dequeued for a client that is gone, unless it can get them again with its idempotency key."""
@@ -495,7 +542,7 @@ class Replica:
 
     def _wake(self, now_s: float) -> None:
         """Let waiting dequeues for which there are jobs try again, ahead of requests that arrived since."""
-        woken = self._waiting.wake(self.machine)
+        woken = self._waiting.wake(self.machine, now_s)
         for request in woken:
             request.deadline_s = now_s + self._request_timeout_s
         self._proposals.queue.extendleft(reversed(woken))
@@ -517,6 +564,7 @@ class Replica:
 
     def _fail(self, request: Request, outcome: int, failure: Failure) -> None:
         self._waiting.settle(request)
+        self._shares.end(request)
         request.answer(outcome, self.index, ipc.encode(failure))
 
     def status(self) -> NodeStatus:

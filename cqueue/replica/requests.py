@@ -131,6 +131,8 @@ _DECODERS: Final[Mapping[int, Callable[[bytes], Any]]] = {
     ipc.ORDER: _order,
     ipc.PUSH: ipc.decode_index,
     ipc.LOG: msgspec.msgpack.Decoder(ipc.LogWanted).decode,
+    ipc.LOAD: msgspec.msgpack.Decoder(ipc.Load).decode,
+    ipc.CHECK_IN: msgspec.msgpack.Decoder(ipc.CheckIn).decode,
     ipc.NEXT: ipc.decode_next,
     ipc.WAITS: lambda body: msgspec.msgpack.decode(body, type=list[str]) if body else [],
 }

@@ -1,7 +1,9 @@
 """Parked requests: dequeues that wait for a job to arrive, and queries that wait for a job to finish or to write.
 
-This module knows which request waits for what, and selects those to try again. It knows neither time nor the log: the
+This module knows which request waits for what, and selects those to try again. It does not know the log: the
 replica decides when a wait ends, and a dequeue that tries again is proposed like any other operation.
+
+The dequeues of workers that state their load are selected by `shares`, and all other dequeues by their age.
 """
 
 from __future__ import annotations
@@ -12,6 +14,7 @@ from collections.abc import Iterable, Iterator
 from functools import partial
 from heapq import merge
 from itertools import product
+from math import inf
 from typing import Any, Final
 
 from cqueue.core.state.state import Ready
@@ -22,12 +25,13 @@ from cqueue.core.types.results import Dequeued
 from cqueue.node import ipc
 from cqueue.node.ipc import Failure
 from cqueue.replica.requests import ReplyCallback, Request
+from cqueue.replica.shares import PATIENCE_S, Kind, Shares
 
 NOTHING: Final = ipc.encode(Dequeued([]))
 """The result of a dequeue that found no job."""
 
-Criteria = tuple[tuple[str, ...], tuple[str, ...] | None, tuple[tuple[str, str], ...], bool]
-"""(queues, types, tags, knows_step_errors) of a dequeue, which determine the jobs it can get."""
+Criteria = tuple[tuple[str, ...], tuple[str, ...] | None, tuple[tuple[str, str], ...], bool, bool]
+"""(queues, types, tags, knows_step_errors) of a dequeue, which determine its jobs, and whether a worker has sent it."""
 
 What = str | tuple[str | None, tuple[str, str]] | tuple[str, str] | None
 """The key under which a group of waiting dequeues is indexed within a queue.
@@ -78,10 +82,11 @@ class _Group:
     parked: the dequeues that wait, oldest first. woken: how many other dequeues of the group are trying again now.
     """
 
-    __slots__ = ("criteria", "keys", "operation", "parked", "woken")
+    __slots__ = ("criteria", "is_shared", "keys", "operation", "parked", "woken")
 
     def __init__(self, criteria: Criteria, operation: Dequeue, rarest_tag: tuple[str, str] | None) -> None:
         self.criteria = criteria
+        self.is_shared = criteria[-1]
         self.keys = _keys_of(criteria, rarest_tag)
         self.operation = operation
         self.parked: list[Request] = []
@@ -89,7 +94,7 @@ class _Group:
 
 
 def _keys_of(criteria: Criteria, rarest_tag: tuple[str, str] | None) -> list[tuple[str, What]]:
-    queues, types, tags, _ = criteria
+    queues, types, tags, *_ = criteria
     names = dict.fromkeys(queues)
     whats: list[What] = list(types or (None,))
     if rarest_tag is not None:
@@ -114,14 +119,18 @@ class WaitQueue:
     _found_by: the index {queue: {job type or tag (`What`): groups}}.
     candidates: the groups for which a job may have become available. Other groups are skipped, so that the cost of an
         iteration depends on what changed and not on how many requests wait.
+    held_back: the groups of workers that leave ready jobs to other workers, and until when they do so at most.
+        With infinity, dequeues of this node are about to get those jobs, and the group is checked again after them.
     _watched: {job id: the queries waiting for that job}. _job_of: {query: the id of its job}.
 
     Args:
         limit: maximum number of waiting requests, of both kinds together.
     """
 
-    def __init__(self, limit: int) -> None:
+    def __init__(self, limit: int, shares: Shares) -> None:
         self._limit = limit
+        self._shares = shares
+        self.held_back: dict[_Group, float] = {}
         self._groups: dict[Criteria, _Group] = {}
         self._group_of: dict[Request, _Group] = {}
         self._found_by: dict[str, dict[What, dict[_Group, None]]] = {}
@@ -173,7 +182,8 @@ class WaitQueue:
         if not isinstance(operation, Dequeue):
             raise TypeError(operation)
         tags = tuple(sorted((operation.tags or {}).items()))
-        criteria = (operation.queues, operation.types, tags, operation.knows_step_errors)
+        is_shared = request in self._shares.worker_of
+        criteria = (operation.queues, operation.types, tags, operation.knows_step_errors, is_shared)
         group = self._groups.get(criteria)
         if group is None:
             group = self._groups[criteria] = _Group(criteria, operation, self._rarest(criteria))
@@ -182,10 +192,12 @@ class WaitQueue:
         request.parked = True
         insort(group.parked, request)
         self._group_of[request] = group
+        if is_shared:
+            self.candidates[group] = None
 
     def _rarest(self, criteria: Criteria) -> tuple[str, str] | None:
         """Choose the tag with the fewest groups as a new group's index key, so that a common tag finds few groups."""
-        queues, _, tags, _ = criteria
+        queues, _, tags, *_ = criteria
         found = self._found_by.get(queues[0], {})
         return min(tags, key=lambda tag: len(found.get(tag, ())), default=None)
 
@@ -202,14 +214,17 @@ class WaitQueue:
                 for key in groups if what is None else _keys_for(what):
                     self.candidates.update(groups.get(key, {}))
 
-    def wake(self, machine: StateMachine) -> list[Request]:
+    def wake(self, machine: StateMachine, now_s: float) -> list[Request]:
         """Select the dequeues that should try again, oldest first: per group, as many as it has jobs available."""
-        if not self.candidates:
+        if not self.candidates and not self.held_back:
             return []
-        groups, self.candidates = self.candidates, {}
+        waiting = [group for group, until_s in self.held_back.items() if until_s < inf]
+        groups, self.candidates = self.candidates | dict.fromkeys(waiting), {}
         woken: list[Request] = []
         for group in groups:
-            if group.parked:
+            if group.is_shared:
+                woken += self._wake_workers(group, machine, now_s)
+            elif group.parked:
                 count = machine.available(group.operation, group.woken + len(group.parked)) - group.woken
                 chosen = group.parked[: max(count, 0)]
                 del group.parked[: len(chosen)]
@@ -219,27 +234,59 @@ class WaitQueue:
             request.parked, request.woken = False, True
         return sorted(woken)
 
+    def _wake_workers(self, group: _Group, machine: StateMachine, now_s: float) -> list[Request]:
+        """Take the dequeues of the workers that get a share of the ready jobs."""
+        shares, until_s = self._shares, self.held_back.pop(group, inf)
+        if not group.parked or not shares.has_jobs(group.parked[0], machine):
+            return []
+        offer = shares.offer(group.parked[0], machine)
+        if not offer.left:
+            self.held_back[group] = inf
+            return []
+        among = [shares.worker_of[request] for request in group.parked] if now_s >= until_s else None
+        chosen = []
+        for worker, count in offer.counts(now_s, among=among).items():
+            request = worker.request
+            if request is not None and request.parked and self._group_of[request] is group:
+                shares.grant(request, count, offer)
+                del group.parked[bisect_left(group.parked, request)]
+                chosen.append(request)
+        group.woken += len(chosen)
+        if sum([shares.worker_of[request].promised for request in chosen]) >= offer.left:
+            self.held_back[group] = inf
+        else:
+            self.held_back[group] = now_s + PATIENCE_S if among else min(until_s, now_s + PATIENCE_S)
+        return chosen
+
     def join(self, request: Request, machine: StateMachine) -> list[Request]:
         """Wake the dequeues that may get a job through `request`, to propose them in the same log entry."""
-        if not self._found_by:
+        if not self._found_by and self._shares.is_unused:
             return []
         operation = _operation_of(request)
-        joined = self._join_enqueue(operation, machine) if isinstance(operation, Enqueue) else []
+        joined = self._join_enqueue(request, machine) if isinstance(operation, Enqueue) else []
         for dequeue in joined:
             dequeue.parked, dequeue.woken = False, True
             dequeue.deadline_s = request.deadline_s
         return joined
 
-    def _join_enqueue(self, operation: Enqueue, machine: StateMachine) -> list[Request]:
+    def _join_enqueue(self, request: Request, machine: StateMachine) -> list[Request]:
         """Take the oldest dequeues that can get the new jobs, which saves these dequeues a log entry of their own.
 
-        `wake` handles the jobs that cannot be handed out at once, and the dequeues that ask for tags.
+        `wake` handles the jobs that cannot be handed out at once, and the dequeues that ask for tags. It also selects
+        the workers for the remaining jobs, in time for the same entry.
         """
-        jobs = [job for job in operation.jobs if job.options is None or job.options.is_ready_at_once]
+        jobs = [job for job in _operation_of(request).jobs if job.options is None or job.options.is_ready_at_once]
         joined: list[Request] = []
+        left: Counter[Kind] = Counter()
         for (queue, kind), count in Counter((job.queue, job.type) for job in jobs).items():
             if machine.hands_out_at_once(queue):
-                joined += self._take(self._groups_for(queue, kind), count)
+                groups = self._groups_for(queue, kind)
+                taken = self._take(groups, count)
+                joined += taken
+                left[queue, kind] = count - sum([_operation_of(each).count for each in taken])
+                self.candidates.update({group: None for group in groups if group.is_shared})
+        if not self._shares.is_unused:
+            self._shares.expect(request, +left)
         return joined
 
     def _groups_for(self, queue: str, kind: str) -> list[_Group]:
@@ -251,12 +298,15 @@ class WaitQueue:
         return [group for group in groups if group.operation.types is None or kind in group.operation.types]
 
     def _take(self, groups: list[_Group], count: int) -> list[Request]:
-        """Remove and return the oldest dequeues of these groups, as many as are needed to take `count` jobs."""
+        """Remove and return the oldest dequeues of these groups, as many as `count` jobs need. Workers' ones stay."""
         taken: list[Request] = []
         room = 0
         for request in merge(*(group.parked for group in groups)):
-            taken.append(request)
-            room += _operation_of(request).count
+            if worker := self._shares.worker_of.get(request):
+                room += worker.count
+            else:
+                taken.append(request)
+                room += _operation_of(request).count
             if room >= count:
                 break
         for group, oldest in Counter(self._group_of[request] for request in taken).items():
@@ -266,6 +316,8 @@ class WaitQueue:
 
     def settle(self, request: Request) -> None:
         """Remove a woken dequeue from its group once its new attempt is over or dropped, and recheck the group."""
+        if self._shares.settle(request):
+            self.candidates.update(dict.fromkeys(self.held_back))
         if request.woken:
             request.woken = False
             group = self._group_of.pop(request)
@@ -274,6 +326,11 @@ class WaitQueue:
             # themselves.
             self.candidates[group] = None
             self._drop_if_empty(group)
+
+    def unfollow(self, request: Request) -> None:
+        """Stop counting on a dequeue that its worker has given up, and offer its share to the other workers."""
+        self._shares.end(request)
+        self.candidates.update(dict.fromkeys(self.held_back))
 
     def watch(self, request: Request, job_id: int) -> None:
         """Park a query until the job is finished, or its output changes."""
@@ -313,6 +370,7 @@ class WaitQueue:
         if not group.parked and not group.woken:
             del self._groups[group.criteria]
             self.candidates.pop(group, None)
+            self.held_back.pop(group, None)
             for queue, what in group.keys:
                 groups = self._found_by[queue]
                 del groups[what][group]

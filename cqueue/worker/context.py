@@ -574,6 +574,7 @@ class Plan:
     in_main_thread: Callable[[Callable[[], object]], None] | None = None
     idle_loops: list[asyncio.AbstractEventLoop] | None = None
     codecs: Codecs | None = None
+    never_step_back: bool = False
     heartbeat_file: str | None = None
     handover: Handover | None = None
     is_solo: bool = False

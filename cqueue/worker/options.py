@@ -83,6 +83,13 @@ OPTIONS: Final = (
         "NAME",
         "Consumer name recorded on the jobs that this worker takes; by default, based on the host name and process id.",
     ),
+    Option(
+        "--never-step-back",
+        "never_step_back",
+        bool,
+        None,
+        "Keep taking jobs of a type that fails here but not at other workers.",
+    ),
     Option("--heartbeat-file", "heartbeat_file", str, "FILE", HEARTBEAT_HELP),
     Option("--until-empty", "until_empty", bool, None, "Exit when no job is ready."),
 )

@@ -188,16 +188,26 @@ class Suspended(BaseException):
         self.waits: Sequence[Wait] = [{"names": [name], "seconds": seconds}] if waits is None else waits
 
 
+def as_fault(error: Retry | Dead) -> Retry | Dead:
+    """Mark an exception that stands for an unexpected error, and not for a decision of the handler."""
+    vars(error)["is_fault"] = True
+    return error
+
+
 class Cancelled(Exception):
     """Raised by `Context.check`, `Context.progress`, steps and waits when the handler must stop."""
 
 
 class AttemptOutcome(NamedTuple):
-    """How an attempt has ended: the operation to send, its fields, and their approximate size in a request."""
+    """How an attempt has ended: the operation to send, its fields, and their approximate size in a request.
+
+    is_fault: whether it is a failure that the handler has not asked for, and that may be due to this worker.
+    """
 
     verb: Verb
     fields: Mapping[str, Any] = {}  # a `dict`, because that is merged fastest
     weight_bytes: int = 0
+    is_fault: bool = False
 
 
 RELEASED: Final = AttemptOutcome("release")
@@ -213,18 +223,18 @@ def concluded(result: Any) -> AttemptOutcome:
     try:
         encoded = encode(result)
     except Exception as error:  # noqa: BLE001 - encoding runs code of the result
-        return failed(f"the result was refused: {traceback_of(error)}", retryable=False)
+        return failed(f"the result was refused: {traceback_of(error)}", is_fault=False, retryable=False)
     return AttemptOutcome("conclude", {"result": msgspec.Raw(encoded)}, len(encoded))
 
 
-def failed(error: str, **fields: Any) -> AttemptOutcome:
+def failed(error: str, *, is_fault: bool = True, **fields: Any) -> AttemptOutcome:
     """The outcome of a failed attempt.
 
     `fields` are further fields of the report: docs/reference/api/jobs.md#report-on-a-job.
     """
     encode(fields)  # a field that cannot be encoded must fail here, not in a batch with other attempts
     text = tail(text_of(error), ERROR_CHARS_MAX)
-    return AttemptOutcome("fail", fields | ({"error": text} if text else {}), len(text.encode()))
+    return AttemptOutcome("fail", fields | ({"error": text} if text else {}), len(text.encode()), is_fault)
 
 
 def waiting(waits: Sequence[Wait]) -> AttemptOutcome:
@@ -291,20 +301,21 @@ def raised(error: BaseException, final: tuple[type[Exception], ...] = ()) -> Att
 
 
 def _failed_by(error: BaseException, final: tuple[type[Exception], ...]) -> AttemptOutcome:
+    is_fault = "is_fault" in vars(error)
     match parked_for_codec(error) if isinstance(error, CodecError) else error:
         case Retry(in_seconds=None):
-            return failed(str(error))
+            return failed(str(error), is_fault=is_fault)
         case Retry(in_seconds=seconds):
-            return failed(str(error), retry_in_seconds=float(seconds or 0))
+            return failed(str(error), is_fault=is_fault, retry_in_seconds=float(seconds or 0))
         case GivenBack(fields=fields):
             return AttemptOutcome("release", fields)
         case Suspended(waits=waits):
             return waiting(waits)
         case Dead() | DecodeError():  # a payload that cannot be decoded now never can be
-            return failed(str(error), retryable=False)
+            return failed(str(error), is_fault=is_fault, retryable=False)
         case _:
             is_final = BaseExceptionGroup("", [error]).split((*final, Dead))[1] is None
-            return failed(traceback_of(error), **({"retryable": False} if is_final else {}))
+            return failed(traceback_of(error), is_fault=not is_final, **({"retryable": False} if is_final else {}))
 
 
 def summary_of(error: BaseException) -> str:

@@ -49,6 +49,7 @@ class WorkerSettings(TypedDict, total=False):
     max_jobs: int | None
     max_memory_mib: int | None
     consumer: str | None
+    never_step_back: bool | None
 
 
 class Connection(NamedTuple):

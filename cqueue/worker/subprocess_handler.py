@@ -33,7 +33,7 @@ from cqueue.client.models import Job
 from cqueue.system import signals, terminal
 from cqueue.system.sessions import POLL_S
 from cqueue.worker.context import Context, Entry
-from cqueue.worker.outcomes import ERROR_CHARS_MAX, Dead, Retry
+from cqueue.worker.outcomes import ERROR_CHARS_MAX, Dead, Retry, as_fault
 from cqueue.worker.worker import Worker
 
 EXIT_RETRY: Final = 75
@@ -244,7 +244,7 @@ def _result_of(code: int, output: bytes, error_text: str) -> Any:
         raise Dead(error_text)
     if code != 0:
         how = f"exit code {code}" if code > 0 else f"ended by {signals.name_of(-code)}"
-        raise Retry(f"{how}: {error_text}" if error_text else how)
+        raise as_fault(Retry(f"{how}: {error_text}" if error_text else how))
     if len(output) > RESULT_BYTES_MAX:
         raise Dead(f"the command's output has more than {RESULT_BYTES_MAX:,} bytes")
     try:

@@ -105,6 +105,7 @@ class Worker:
         max_jobs: replace a worker process after it has run this many jobs. With None, there is no limit.
         max_memory_mib: replace a process that has this much resident memory when a job ends. None sets no limit.
         consumer: consumer name under which jobs are leased; default: host, process id and a random part.
+        never_step_back: keep taking jobs of a type that fails here but not at other workers.
         codec: as in `Client`. A job that the worker cannot decode, as for lack of a key, is parked.
 
     Raises:
@@ -135,6 +136,7 @@ class Worker:
         cert_file: str | None = None,
         key_file: str | None = None,
         consumer: str | None = None,
+        never_step_back: bool | None = False,
         codec: CodecOption = None,
     ) -> None:
         if queue is not None and queues is not None:
@@ -167,6 +169,7 @@ class Worker:
             max_jobs=max_jobs,
             max_memory_mib=max_memory_mib,
             consumer=consumer,
+            never_step_back=never_step_back,
         )
 
     def configure(self, connection: Connection | None = None, **changes: Unpack[WorkerSettings]) -> None:
@@ -382,6 +385,7 @@ class Worker:
             has_token_file=self.connection.token_file is not None,
             idle_loops=self._idle_loops if until_empty and not self.has_children else None,
             codecs=self._codecs,
+            never_step_back=bool(settings["never_step_back"]),
             heartbeat_file=settings["heartbeat_file"],
         )
 

@@ -32,8 +32,11 @@ from cqueue.core.types.operations import (
 from cqueue.node import ipc
 from cqueue.node.ipc import OPERATE, QUERY, encode
 from cqueue.replica.requests import Request
+from cqueue.replica.roster import Roster
+from cqueue.replica.shares import Shares
 from cqueue.replica.wait_queue import NOTHING, WaitQueue
 from cqueue.simulation.cluster import Cluster
+from cqueue.simulation.virtual_time import NodeClock, World
 from tests.replica.simulated import Asked, answered, leader_and_others, operate, replica_of, until
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -69,7 +72,7 @@ class Driver:
 
     def __init__(self) -> None:
         self.machine = Machine()
-        self.waiting = WaitQueue(1_000)
+        self.waiting = WaitQueue(1_000, Shares(Roster(NodeClock(World(1), 0))))
         self.requests: list[Request] = []
 
     def apply(self, *operations: Operation, after_ms: int = 0) -> None:
@@ -102,7 +105,7 @@ class Driver:
     def woken(self) -> list[int]:
         """The numbers of the requests that are woken now."""
         may_wake = self.waiting.may_wake
-        woken = [request.number for request in self.waiting.wake(self.machine)]
+        woken = [request.number for request in self.waiting.wake(self.machine, 0.0)]
         assert may_wake or not woken
         assert not self.waiting.may_wake
         return woken
@@ -308,7 +311,7 @@ def test_a_dequeue_with_many_queues_and_types_is_indexed_by_queue(driver: Driver
 
 def test_finished_requests_leave_nothing_behind(driver: Driver) -> None:
     """However many there were, and whatever they waited for."""
-    before = vars(Driver().waiting)
+    before = vars(Driver().waiting) | {"_shares": driver.waiting._shares}
     requests = [driver.parked(**wish(number)) for number, wish in enumerate(NEIGHBOURS.values())]
     driver.given_jobs(1, "queue0")
     assert driver.woken() == [0]

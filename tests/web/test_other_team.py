@@ -45,6 +45,7 @@ BODIES: Final[dict[str, Any]] = {
     "POST /jobs/erase": {"ids": IDS},
     "PUT /jobs/enqueue": {"queue": "mail", "depends_on": [HELD]},
     "POST /jobs/dequeue": {"queue": QUEUE},
+    "POST /consumers/check-in": {"queues": [QUEUE]},
     "POST /jobs/left": {"queue": QUEUE},
     "POST /queues/{name}/lookup": {"unique_keys": [PRIVATE]},
     "PATCH /queues/{name}": {"paused": True},

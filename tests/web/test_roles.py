@@ -32,6 +32,7 @@ TABLE: Final = """
     PUT /jobs/enqueue              -      yes      -        -       -      -         -         yes      -      yes
     GET /clusters/queues/{name}    -      yes      -        -       -      -         -         yes      -      yes
     POST /jobs/dequeue             -      -        yes      -       -      -         -         yes      -      yes
+    POST /consumers/check-in       -      -        yes      -       -      -         -         yes      -      yes
     POST /jobs/left                -      -        yes      -       -      -         -         yes      -      yes
     POST /jobs/conclude/{id}       -      -        yes      -       -      -         -         yes      -      yes
     POST /jobs/{id}/conclude       -      -        yes      -       -      -         -         yes      -      yes

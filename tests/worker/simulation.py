@@ -121,6 +121,8 @@ class Node:
         match request.target.split("/")[2:]:
             case ["dequeue"]:
                 return 200, job.jobs_json(self.apply(dequeue.read(environ, request.body).operation).jobs)
+            case ["check-in"]:
+                return 200, b"{}"
             case [job_id, verb]:
                 (outcome,) = self.apply(VERBS[verb].of_one(request.body, int(job_id)).operation).outcomes
                 if isinstance(outcome, Refusal):
@@ -299,11 +301,11 @@ class World:
             assert waited_s < 8, f"the result of {name} has waited for {waited_s:.0f} s"
 
 
-def simulate(seed):
-    """Run one seed. Raises `AssertionError` if a check fails."""
+def simulate(seed, scenario=lambda seed: World(seed).run()):
+    """Run one seed, and return the result of its scenario. Raises `AssertionError` if a check fails."""
 
     async def run():
-        await World(seed).run()
+        return await scenario(seed)
 
     logging.disable()
     try:
@@ -312,9 +314,10 @@ def simulate(seed):
             patch(
                 "cqueue.worker.processes.this_process.is_fork", new=False
             ),  # the tests themselves run in a forked process
+            patch("cqueue.worker.engine.engine.log"),  # it announces some lines even while logging is off
             asyncio.Runner(loop_factory=VirtualLoop) as runner,
         ):
-            runner.run(run())
+            return runner.run(run())
     except AssertionError as error:
         raise AssertionError(f"seed {seed}: {error}") from error
     finally:

@@ -15,7 +15,7 @@ from cqueue.worker.engine.decisions import decide
 from tests.worker.simulation import simulate
 
 CASES = yaml.safe_load(Path(__file__).with_name("failed_requests.yaml").read_text(encoding="utf-8"))
-SEEDS = range(1, 41)
+SEEDS = range(41, 81)
 
 
 def test_each_failed_request_gets_the_decision_of_the_table() -> None:

@@ -42,7 +42,11 @@ EMPTY_JOB_BYTES: Final = BASE_BYTES + RESERVED_FOR_NEW_BYTES + len(b"null")
 UNSEEN_MS_MAX: Final = 300_000
 """After this time without a status, a problem counts as new, because it may have ended in between."""
 _NO_REASON: Final = "your token may not read the reason"
-_NEUTRAL_DETAILS: Final = {"jobs_parked": "Jobs are parked", "throttled": "the queue, a limit key or a job"}
+_NEUTRAL_DETAILS: Final = {
+    "jobs_parked": "Jobs are parked",
+    "throttled": "the queue, a limit key or a job",
+    "worker_stepped_back": "your token may not read their names",
+}
 """For callers who may not read jobs, these texts or else `_NO_REASON` replace the details of a queue's problems."""
 
 
@@ -144,7 +148,7 @@ def _problems(
     report = msgspec.json.decode(statistics.encode(report), type=StatusReport)
     report = replace(report, refused=None) if node.refused_by_queue else report
     problems = list(problems_in(report, _time(diagnosis.now_ms), EMPTY_JOB_BYTES))
-    findings = list(diagnosis.findings)
+    findings = [*diagnosis.findings, *[each for each in node.of_workers if caller.has_queue(each.subject)]]
     full = tuple([each.subject for each in problems if each.code in {"quota_full", "queue_full"}])
     for queue, refusal in node.refused_by_queue.items():
         if caller.has_queue(queue) and not reaches(full, queue):

@@ -403,6 +403,16 @@ Knowledge = Annotated[
     str,
     about("send `step-errors` to also receive jobs with stored step errors", "step-errors", pattern="^[^\r\n]*$"),
 ]
+LOAD_PATTERN: Final = r"([A-Za-z0-9_-]{1,64})\.([0-9]{1,5})\.([0-9]{1,5})"
+Load = Annotated[
+    str,
+    about(
+        "lets the nodes divide jobs between workers. Format: `name.busy.slots`, with a random name for the process, "
+        "the number of jobs that it has, and the number that it can run at a time",
+        "b7.3.8",
+        pattern=f"^{LOAD_PATTERN}$",
+    ),
+]
 _WITH_NEXT: Final = "the same header as in a dequeue request; applies only if the body sets `next`"
 _ANY: Final = "^[^\r\n]*$"
 Awaited = Annotated[
@@ -437,10 +447,18 @@ class DequeueHeaders(KeyHeaders):
     consumer: ConsumerName | UnsetType = field(default=UNSET, name="Consumer-Id")
     prefer: Preference | UnsetType = field(default=UNSET, name="Prefer")
     knows: Knowledge | UnsetType = field(default=UNSET, name="Consumer-Knows")
+    load: Load | UnsetType = field(default=UNSET, name="Consumer-Load")
+
+
+class CheckInHeaders(Struct):
+    """Headers of a worker's check-in."""
+
+    consumer: ConsumerName | UnsetType = field(default=UNSET, name="Consumer-Id")
+    load: Load | UnsetType = field(default=UNSET, name="Consumer-Load")
 
 
 class SettleHeaders(KeyHeaders):
-    """Headers of calls that may also dequeue with the field `next`. Without `next`, only `Idempotency-*` apply."""
+    """Headers of calls that may also dequeue with the field `next`. Most of them apply only with that field."""
 
     dequeue_key: Annotated[str, about(_WITH_NEXT, "b7.2.1045", pattern=_ANY)] | UnsetType = field(
         default=UNSET, name="Dequeue-Key"
@@ -450,6 +468,7 @@ class SettleHeaders(KeyHeaders):
     )
     prefer: Preference | UnsetType = field(default=UNSET, name="Prefer")
     knows: Knowledge | UnsetType = field(default=UNSET, name="Consumer-Knows")
+    load: Load | UnsetType = field(default=UNSET, name="Consumer-Load")
 
 
 class EventsHeaders(Struct):

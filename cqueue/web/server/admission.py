@@ -212,6 +212,7 @@ REQUEST_HEADERS: Final = (
     "Authorization",
     "Consumer-Id",
     "Consumer-Knows",
+    "Consumer-Load",
     "Content-Type",
     "Dequeue-Key",
     "Idempotency-Awaited",

@@ -26,6 +26,7 @@ from cqueue.web.routes import (
     quotas,
     schedules,
     statistics,
+    workers,
 )
 from cqueue.web.routes.route_spec import Application
 from cqueue.web.server import openapi
@@ -47,6 +48,7 @@ def create_app(
     router = None if known is None else Router(known, settings, link)
     replica = ReplicaClient(link, body_bytes_max=body_bytes_max, router=router)
     jobs.add_routes(app, replica)
+    workers.add_routes(app, replica)
     erasure.add_routes(app, replica)
     job_queries.add_routes(app, replica)
     queues.add_routes(app, replica, PushHosts(settings.push_hosts))

@@ -4,6 +4,7 @@ The engine is an event loop in a thread of its own. It runs no handler, so a blo
 with several processes has a parent, too: see `processes.pool`. One job goes this way, through the phases of `attempts`:
 
     intake          leases as many jobs as there is room for
+    check_ins       leaves jobs to other workers that are idle, or that do not fail them
     executors       run the handler: a `def` handler in a pool of threads, an `async def` handler in a second loop
     lease keeper    meanwhile extends the lease, from a child process, and reports the job if the worker dies
     leases          asks the handler to stop if its job is cancelled, or its lease is lost or in doubt
@@ -33,6 +34,7 @@ from cqueue.client.models import Job, Outcome
 from cqueue.system.processes import resident_bytes
 from cqueue.worker.context import Plan
 from cqueue.worker.engine.attempts import Attempt, Attempts
+from cqueue.worker.engine.check_ins import CheckIns
 from cqueue.worker.engine.courier import Courier
 from cqueue.worker.engine.executors import Executors
 from cqueue.worker.engine.intake import Intake
@@ -71,7 +73,9 @@ class Engine:
         self._held = held = Attempts(plan, keeper.held)
         self._courier = Courier(client, plan.lease_seconds)
         self._executors = Executors(plan, held, self._take_outcomes)
-        self._intake = Intake(plan, held, self._executors, self._put)
+        self._check_ins = CheckIns(plan, held, self._executors, self._courier, self._release)
+        self._intake = Intake(plan, held, self._executors, self._put, self._check_ins)
+        client.load = lambda: self._check_ins.load(takes_jobs=self._intake.jobs_allowed > 0 and not plan.is_solo)
         self._leases = Leases(self._courier, held, self._executors, plan.lease_seconds)
         self._reporter = Reporter(self._courier, held, self._leases, self._intake)
         self._limits = TimeLimits(plan, self._executors, self._reporter.end, self._replace)
@@ -107,7 +111,7 @@ class Engine:
         plan = self._plan
         lifespan = HeldLifespan(plan.lifespan, self._executors.coroutines)
         steps = (self._take(lifespan), self._courier.run(), self._watch(), self._retired(), self._stop_asked.wait())
-        tasks: list[asyncio.Task[Any]] = [asyncio.create_task(step) for step in steps]
+        tasks: list[asyncio.Task[Any]] = [asyncio.create_task(step) for step in (*steps, self._check_ins.run())]
         others = []
         if plan.heartbeat_file is not None:
             others.append(asyncio.create_task(self._beat(plan.heartbeat_file)))
@@ -160,10 +164,11 @@ class Engine:
         if not self._intake.jobs_allowed:
             self._release(attempts)
             return
+        attempts = self._check_ins.admit(attempts)
+        self._intake.jobs_allowed -= len(attempts)
         if self._suspects is not None:
             attempts = self._suspects.set_apart(attempts)
         self._executors.put(attempts)
-        self._intake.jobs_allowed -= len(jobs)
         if not self._intake.jobs_allowed:
             log.info("worker_process_retires", why="max_jobs")
             self._retiring.set()
@@ -241,7 +246,9 @@ class Engine:
         self.stop()
         log.info("worker_stopping", jobs=len(self._held))
         self._executors.coroutines.hurry_batches()
-        await asyncio.wait([taking], timeout=LAST_ANSWER_S)
+        leaving = asyncio.create_task(self._check_ins.leave())
+        await asyncio.wait([taking, leaving], timeout=LAST_ANSWER_S)
+        leaving.cancel()
         taking.cancel()
         self._release(self._executors.take_back())
         grace_s = self._plan.grace_s

@@ -1,6 +1,7 @@
 """Leases jobs for the engine: as many as there is *room* for, which is `concurrency` to run and `prefetch` to wait.
 
 Only one request for jobs is in flight at a time, a dequeue or a report, so the worker never gets more than its room.
+The nodes may give it fewer jobs, to leave some for other workers.
 
 A proxy may block the response that has one job in it. The node releases the jobs of a lost response, and would hand
 them out in the same way for ever. So the worker then takes these jobs one by one, and lets the lease of the blocked job
@@ -24,6 +25,7 @@ from cqueue.client.options import DequeueOptions
 from cqueue.errors import Refused
 from cqueue.worker.context import Plan
 from cqueue.worker.engine.attempts import Attempts
+from cqueue.worker.engine.check_ins import CheckIns
 from cqueue.worker.engine.decisions import BAD_TOKEN, FAILURES, code_of, is_decided, is_unclear
 from cqueue.worker.engine.executors import Executors
 from cqueue.worker.engine.lease_keeper import JOBS_MAX, PAUSE_S
@@ -33,6 +35,8 @@ log = logs.of("cqueue.worker.engine")
 
 WAIT_S: Final = 20.0
 """How long a node may hold a dequeue that finds no job."""
+STEPPED_BACK_WAIT_S: Final = 0.5
+"""The same while the dequeue leaves out a type, which the worker may want again at any time."""
 HELD_BACK_S: Final = 1.0
 """With `until_empty`: how long a dequeue waits while a limit holds back jobs, before the jobs are counted again."""
 NEW_JOBS_S: Final = 5.0
@@ -55,13 +59,24 @@ AHEAD_JOBS_MAX: Final = 1_000
 
 
 class Intake:
-    """Takes jobs while there is room, and passes them to `put`."""
+    """Takes jobs while there is room, and passes them to `put`. Without `check_ins`, it ignores other workers."""
 
-    def __init__(self, plan: Plan, held: Attempts, executors: Executors, put: Callable[[Sequence[Job]], None]) -> None:
+    def __init__(
+        self,
+        plan: Plan,
+        held: Attempts,
+        executors: Executors,
+        put: Callable[[Sequence[Job]], None],
+        check_ins: CheckIns | None = None,
+    ) -> None:
         self._plan, self.options, self._held, self._executors, self._put = plan, plan.options, held, executors, put
         self._loop = asyncio.get_running_loop()
         self._prefetch = Prefetch(self._loop.time())
-        self._is_taking = False
+        self.check_ins = check_ins
+        self.wanted = self.options
+        """The options of the dequeue in flight."""
+        self._is_taking = self._has_backlog = False
+        self._count = 0
         self._lost_answers = self._singles = 0
         """How many dequeues in a row have failed although a node answers, and how many jobs to take one by one."""
         self._stalled_until_s = 0.0
@@ -83,7 +98,9 @@ class Intake:
         may_renew, refused_s = False, math.inf
         while not stop_asked.is_set():
             changed.clear()
-            room = self.begin_taking()
+            # Only a backlog is prefetched: a worker without a free slot does not wait for new jobs.
+            is_full = self._is_full()
+            room = 0 if is_full and not self._has_backlog else self.begin_taking()
             if not room:
                 await changed.wait()
                 continue
@@ -101,9 +118,8 @@ class Intake:
                 self._is_taking = False
             may_renew, refused_s = self._plan.has_token_file, math.inf
             wait_s = 0.0 if until_empty else WAIT_S
-            if jobs:
-                self._put(jobs)
-            elif until_empty:
+            self._accept(jobs)
+            if until_empty and not jobs and not is_full:
                 self._executors.coroutines.hurry_batches()
                 left = await self._count_left(client)
                 if left is None or left.ready:
@@ -116,11 +132,18 @@ class Intake:
                     self.left = {name: jobs for name, jobs in asdict(left).items() if jobs}
                     return
 
+    def _is_full(self) -> bool:
+        return self._plan.prefetch is None and self._executors.busy >= self._plan.concurrency
+
     async def _dequeue(self, client: WatchedClient, count: int, wait_s: float) -> list[Job]:
         def send(count: int, wait_s: float, timeout_s: float) -> Awaitable[list[Job]]:
-            options: DequeueOptions = {**self.options, "wait": wait_s}
+            options: DequeueOptions = {**self.wanted, "wait": wait_s}
             return client.run(requests.dequeue_many(count, **options)._replace(timeout_s=timeout_s))
 
+        if self._is_full():
+            wait_s = 0.0
+        elif self.wanted is not self.options:
+            wait_s = min(wait_s, STEPPED_BACK_WAIT_S)
         try:
             jobs = await (send(1, 0, PAUSE_S) if self._singles else send(count, wait_s, TAKE_S))
         except FAILURES as error:
@@ -150,15 +173,26 @@ class Intake:
     def begin_taking(self) -> int:
         """Reserve the only dequeue in flight, and return how many jobs it may ask for; 0 means not to dequeue."""
         count = 0 if self._is_taking else self._room()
-        self._is_taking = self._is_taking or count > 0
+        if not count:
+            return 0
+        wanted = self.options if self.check_ins is None else self.check_ins.narrow(self.options)
+        if wanted is None:
+            return 0
+        self._is_taking, self._count, self.wanted = True, count, wanted
         return count
 
     def end_taking(self, jobs: Sequence[Job]) -> None:
         """Accept the jobs that a report has dequeued, and allow the next dequeue."""
         self._is_taking = False
+        self._accept(jobs)
+        self._held.changed.set()
+
+    def _accept(self, jobs: Sequence[Job]) -> None:
+        self._has_backlog = len(jobs) == self._count
+        if self._has_backlog and self.check_ins is not None:
+            self.check_ins.backlog_s = self._loop.time()
         if jobs:
             self._put(jobs)
-        self._held.changed.set()
 
     def _room(self) -> int:
         plan, now_s, running = self._plan, self._loop.time(), self._executors.busy

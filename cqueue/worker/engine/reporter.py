@@ -130,7 +130,7 @@ class Reporter:
         if takes_next and (count := self._intake.begin_taking()):
             taken: Sequence[Job] = ()
             try:
-                options = {**self._intake.options, "wait": 0, "count": count}
+                options = {**self._intake.wanted, "wait": 0, "count": count}
                 concluded = await self._courier.send(jobs.with_next(request, options, _read_concluded))
             except Refused as error:  # The dequeue may be the reason, so send the report alone.
                 if (error.pointer or "").startswith("/next"):
@@ -165,6 +165,8 @@ class Reporter:
         """Give an attempt its outcome and report it, unless the attempt has an outcome or has lost its lease."""
         if self._held.move(attempt, "ended"):
             attempt.ended_s = attempt.ended_s or self._courier.loop.time()
+            if self._intake.check_ins is not None:
+                self._intake.check_ins.note(attempt, ending)
             self._report(attempt, ending)
 
     def _report(self, attempt: Attempt, ending: AttemptOutcome, *, is_last: bool = False) -> None:

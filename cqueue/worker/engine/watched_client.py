@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from difflib import get_close_matches
 from typing import Any, Final, TypeVar
 
@@ -34,6 +34,8 @@ class WatchedClient(AsyncClient):
     _why = "no response yet"
     _timer: asyncio.TimerHandle | None = None
     _has_warned = False
+    load: Callable[[], str] | None = None
+    """Returns the header `Consumer-Load`, by which the nodes divide jobs between workers."""
 
     def __init__(self, *nodes: str, codecs: Codecs | None = None, **settings: Any) -> None:
         super().__init__(*nodes, **settings)
@@ -65,6 +67,8 @@ class WatchedClient(AsyncClient):
         await super().close()
 
     async def _send(self, request: Send) -> SendOutcome:
+        if self.load is not None:
+            request = request._replace(headers={**request.headers, "Consumer-Load": self.load()})
         reply = await self._http.send(request)
         if isinstance(reply, Response) and reply.status < _SERVER_FAULT:
             if self._timer is not None:

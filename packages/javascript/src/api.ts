@@ -11,6 +11,19 @@ export interface AddBody {
   wait?: number;
 }
 
+/**
+ * How a worker compares with the other workers.
+ *
+ * give_back: whether an idle worker could run one of the jobs in `waiting`.
+ * ok_elsewhere: the types that are not `ok` here, and that a worker with the same queues and tags runs well.
+ * ready_types: if there is such a type, the types of the ready jobs in the worker's queues.
+ */
+export interface AdviceAnswer {
+  give_back: boolean;
+  ok_elsewhere: string[];
+  ready_types: string[];
+}
+
 /** An answer: a `value` that the job stores as its step `name`. With `replace`, it corrects a stored answer. */
 export interface AnswerBody {
   /** the name of a step */
@@ -197,6 +210,23 @@ export interface ChangesBody {
   from_step?: string;
   /** default: `false` */
   drop_answers?: boolean;
+}
+
+/**
+ * The state of a worker.
+ *
+ * queues: the queues of the worker's dequeues.
+ * health: how each type of job fares that the worker has run lately.
+ * waiting: the jobs that the worker would give back for an idle worker.
+ */
+export interface CheckInBody {
+  queues?: string[];
+  /** printable characters; tag names must not contain `:` */
+  tags?: Record<string, string>;
+  /** default: `{}` */
+  health?: Record<string, "failing" | "flaky" | "ok" | "stepped_back">;
+  /** default: `[]` */
+  waiting?: WaitingBody[];
 }
 
 /**
@@ -2228,6 +2258,14 @@ export interface WaitBody {
   number?: number;
 }
 
+/** The queue and type of jobs that the worker has taken ahead. */
+export interface WaitingBody {
+  /** printable characters except `/`; must not start with `$`, or be `.` or `..` */
+  queue: string;
+  /** printable */
+  type: string;
+}
+
 /**
  * The caller. queues: patterns of the queues it may use; null: all queues. routes: the routes it may call.
  *
@@ -2357,6 +2395,12 @@ export interface Routes {
     parameters: { consistency?: "linearizable" | "stale"; min_index?: number; type?: string[]; };
     body: undefined;
     answer: ConsumersAnswer;
+  };
+  /** Records how a worker's jobs fare, and compares the worker with the other workers. */
+  "POST /consumers/check-in": {
+    parameters: Record<string, never>;
+    body: CheckInBody;
+    answer: AdviceAnswer;
   };
   /** Lists the settings of queues, shared limits, quotas or schedules that differ from the defaults. */
   "GET /declarations": {

@@ -41,6 +41,8 @@ export class Attempt {
   /** When the handler began, and for how long it ran. */
   beganMs: number | undefined;
   runSeconds: number | undefined;
+  /** What the outcome says about this worker. A fault is a failure that the handler has not asked for. */
+  verdict: "success" | "fault" | undefined;
   /** The timer of its time limit. */
   timer?: NodeJS.Timeout;
   /** How many steps and gathers wait for the queue, and since when none was answered. */

@@ -148,6 +148,17 @@ export class Client<Jobs extends JobTypes<Jobs> = Undeclared> {
     return jobsIn(await this.#send("POST", "/jobs/dequeue", takes, how));
   }
 
+  /** @internal For the worker: send the result of this function as the header `Consumer-Load`. */
+  stateLoad(load: () => string): void {
+    this.#policy.load = load;
+  }
+
+  /** @internal For the worker. */
+  async checkIn(body: api.CheckInBody, options: Partial<Call>): Promise<api.AdviceAnswer> {
+    const { value } = await this.#send("POST", "/consumers/check-in", body, { ...options, again: "always" });
+    return value as api.AdviceAnswer;
+  }
+
   /** Mark a job as done. */
   readonly conclude = this.#reporter<api.ConcludeBody>("conclude");
   /** Report that this attempt failed. `retryable: false` makes the job DEAD at once. */

@@ -24,6 +24,7 @@ export interface Plan {
   which: DequeueBody;
   concurrency: number;
   prefetch: number | undefined;
+  neverStepBack: boolean;
   leaseSeconds: number;
   graceSeconds: number;
   cleanupSeconds: number;

@@ -1,6 +1,7 @@
 /** `Intake`: takes jobs while the worker has room, and decides how many to take ahead. */
 import type { DequeueBody, LeftAnswer } from "./api.js";
 import type { Attempt } from "./attempts.js";
+import type { CheckIns } from "./check-ins.js";
 import { now } from "./clock.js";
 import { causeOf, codeOf } from "./decisions.js";
 import { messageOf } from "./error-text.js";
@@ -13,6 +14,8 @@ import { isFinal } from "./retry.js";
 const TAKEN_JOBS_MAX = 1_000;
 /** How long a node may hold a dequeue that finds no job. */
 const WAIT_SECONDS = 20;
+/** The same while the dequeue leaves out a type, which the worker may want again at any time. */
+const STEPPED_BACK_SECONDS = 0.5;
 /** The same with `untilEmpty`, while a limit holds back jobs. */
 const HELD_BACK_SECONDS = 1;
 /** With `untilEmpty`, how often to ask for new jobs while handlers run, because a handler may wait for such a job. */
@@ -30,9 +33,13 @@ const LOST_MAX = 3;
 export class Intake {
   readonly #plan: Plan;
   readonly #held: Held;
+  readonly #checkIns: CheckIns;
   readonly #stopping: AbortSignal;
   readonly #accept: (jobs: readonly Job[]) => void;
   #isTaking = false;
+  /** How many jobs the last request has asked for, and whether it has got them all. */
+  #count = 0;
+  #hasBacklog = false;
   #measuredMs = now();
   /** Attempts that have ended since then. */
   #ended = 0;
@@ -46,9 +53,10 @@ export class Intake {
   #singles = 0;
 
   /** accept: gets the jobs that were taken. */
-  constructor(plan: Plan, held: Held, stopping: AbortSignal, accept: (jobs: readonly Job[]) => void) {
+  constructor(plan: Plan, held: Held, checkIns: CheckIns, stopping: AbortSignal, accept: (jobs: readonly Job[]) => void) {
     this.#plan = plan;
     this.#held = held;
+    this.#checkIns = checkIns;
     this.#stopping = stopping;
     this.#accept = accept;
   }
@@ -56,10 +64,12 @@ export class Intake {
   /** Take jobs until the worker stops; with `untilEmpty`, until none is left. */
   async run(untilEmpty: boolean, closing: AbortSignal): Promise<void> {
     const signal = this.#stopping;
-    const { log } = this.#plan;
+    const { log, prefetch, concurrency } = this.#plan;
     let wait = 0; // the first answer shows quickly whether a node can be reached
     while (!signal.aborted) {
-      const takes = this.takes();
+      // Only a backlog is prefetched: a worker without a free slot does not wait for new jobs.
+      const isFull = prefetch === undefined && this.#held.running + this.#held.waiting.length >= concurrency;
+      const takes = isFull && !this.#hasBacklog ? undefined : this.takes();
       if (!takes) {
         await this.#held.change(PAUSE_MS); // a report that is stuck leaves room, but wakes nothing
         continue;
@@ -67,8 +77,9 @@ export class Intake {
       // A job that is held may return to the queue just after the node has looked.
       const wasIdle = this.#held.attempts.size === 0;
       let jobs: Job[] | undefined;
+      if (this.#checkIns.hasSteppedBack) wait = Math.min(wait, STEPPED_BACK_SECONDS);
       try {
-        jobs = await this.#dequeue({ ...takes, wait }, closing);
+        jobs = await this.#dequeue({ ...takes, wait: isFull ? 0 : wait }, closing);
       } catch (error) {
         if (isFinal(error)) throw error;
         if (!signal.aborted) log("taking_failed", { code: codeOf(error), why: messageOf(error) });
@@ -78,8 +89,8 @@ export class Intake {
       wait = untilEmpty ? 0 : WAIT_SECONDS;
       if (signal.aborted) return;
       if (!jobs) await this.#held.change(PAUSE_MS);
-      else if (untilEmpty && jobs.length === 0) {
-        const left = await this.#countLeft(takes, signal);
+      else if (untilEmpty && jobs.length === 0 && !isFull) {
+        const left = await this.#countLeft({ ...takes, types: this.#types() }, signal);
         if (signal.aborted) return;
         if (left.ready) wait = HELD_BACK_SECONDS;
         else if (this.#held.attempts.size > 0) await this.#held.change(NEW_JOBS_MS);
@@ -130,9 +141,15 @@ export class Intake {
     if (this.#held.attempts.size - active > TAKEN_JOBS_MAX) return undefined; // too many wait to be reported
     const count = Math.min(Math.floor(concurrency + prefetch) - active, TAKEN_JOBS_MAX);
     if (count <= 0) return undefined;
+    const types = this.#checkIns.narrow(this.#types());
+    if (types?.length === 0) return undefined;
     this.#isTaking = true;
-    const types = this.#plan.handlers.has(undefined) ? undefined : ([...this.#plan.handlers.keys()] as string[]);
+    this.#count = count;
     return { ...which, types, count, wait: 0 };
+  }
+
+  #types(): string[] | undefined {
+    return this.#plan.handlers.has(undefined) ? undefined : ([...this.#plan.handlers.keys()] as string[]);
   }
 
   #defaultPrefetch(): number {
@@ -142,6 +159,8 @@ export class Intake {
 
   took(jobs: readonly Job[]): void {
     this.#isTaking = false;
+    this.#hasBacklog = jobs.length === this.#count;
+    if (this.#hasBacklog) this.#checkIns.backlogMs = now();
     this.#accept(jobs);
   }
 

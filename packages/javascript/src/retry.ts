@@ -84,7 +84,7 @@ const MISDIRECTED = new Set(["http_200", "http_404"]);
 const TOO_LARGE = "http_413";
 const SILENCE = new Set(["unreachable", "no_answer"]);
 /** The paths to which a late request does no harm: it only reads, or its lease token has been used up. */
-const HARMLESS_LATE = /^\/(jobs\/((\d+\/)?conclude|left|\d+\/output-ticket)|declarations\/compare|cluster\/verify)(\?|$)/;
+const HARMLESS_LATE = /^\/(jobs\/((\d+\/)?conclude|left|\d+\/output-ticket)|declarations\/compare|consumers\/check-in|cluster\/verify)(\?|$)/;
 /** Refusals of a token from a function whose earlier tokens were accepted. Its next token may be valid again. */
 const renewable = new WeakSet<Refused>();
 
@@ -115,6 +115,8 @@ class DequeueKeys {
 export class RetryPolicy {
   /** The highest `X-Cqueue-Index` seen. */
   index = 0;
+  /** Gives the header `Consumer-Load`, by which the nodes divide jobs between workers. */
+  load: (() => string) | undefined;
   readonly #log: Log;
   readonly timeoutSeconds: number;
   readonly #nodes: readonly Address[];
@@ -232,6 +234,7 @@ export class RetryPolicy {
       if (current) headers["Authorization"] = `Bearer ${current}`;
       else delete headers["Authorization"];
       if (keys) headers["Dequeue-Key"] = keys.next();
+      if (this.load) headers["Consumer-Load"] = this.load();
       let error: unknown;
       let reply: Reply | undefined;
       let answer: Answer | undefined;

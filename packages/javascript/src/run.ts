@@ -1,6 +1,7 @@
 /** `Run`: one call of `worker.run`. It calls the handlers of the jobs that `Intake` takes, and stops. */
 import { AsyncResource } from "node:async_hooks";
 import { Attempt, hasExpired, leavable } from "./attempts.js";
+import { CheckIns } from "./check-ins.js";
 import { clearInterval, now, setInterval, setTimeout, sharedController } from "./clock.js";
 import { requireDecoded } from "./codecs.js";
 import { Context, type Host } from "./context.js";
@@ -36,6 +37,7 @@ const NAMED_MAX = 20;
 export class Run {
   readonly #plan: Plan;
   readonly #held = new Held((attempt) => this.#moved(attempt));
+  readonly #checkIns: CheckIns;
   readonly #intake: Intake;
   readonly #leases: Leases;
   readonly #settler: Settler;
@@ -57,7 +59,8 @@ export class Run {
     const plan: Plan = { ...given, log: (...event) => this.#scope.runInAsyncScope(given.log, undefined, ...event) };
     const { attempts } = this.#held;
     this.#plan = plan;
-    this.#intake = new Intake(plan, this.#held, this.#stopping.signal, (jobs) => this.#accept(jobs));
+    this.#checkIns = new CheckIns(plan, this.#held, this.#closing.signal, () => this.#releaseWaiting());
+    this.#intake = new Intake(plan, this.#held, this.#checkIns, this.#stopping.signal, (jobs) => this.#accept(jobs));
     const reports = new Reports(plan, this.#intake, this.#closing.signal);
     this.#leases = new Leases(plan, this.#held, reports);
     this.#settler = new Settler(plan, this.#held, reports, this.#leases);
@@ -81,6 +84,7 @@ export class Run {
   /** Run jobs until `stop`; with `untilEmpty`, until no job that the worker could take is QUEUED. */
   async work(untilEmpty: boolean): Promise<void> {
     if (this.isStopping) return;
+    this.#plan.client.stateLoad(() => this.#checkIns.load(!this.isStopping));
     const watch = setInterval(() => this.#watch(), WATCH_MS);
     const stopped = new Promise((resolve) => this.#stopping.signal.addEventListener("abort", resolve));
     let taken: Outcome | undefined;
@@ -93,7 +97,12 @@ export class Run {
       .finally(() => this.stop());
     // The grace begins with the stop, and not when a silent node has let the last dequeue end.
     await stopped;
-    await this.#finish(() => taken !== undefined);
+    let hasLeft = false;
+    void this.#checkIns.leave().then(() => {
+      hasLeft = true;
+      this.#held.wake();
+    });
+    await this.#finish(() => taken !== undefined && hasLeft);
     clearInterval(watch);
     if (taken && "error" in taken) throw taken.error;
   }
@@ -157,7 +166,11 @@ export class Run {
 
   #accept(jobs: readonly Job[]): void {
     const takenMs = now();
-    for (const job of jobs) this.#held.add(new Attempt(job, new Context(job, this.#host), takenMs));
+    const refused = this.#checkIns.refused(jobs, takenMs);
+    for (const job of jobs) {
+      this.#held.add(new Attempt(job, new Context(job, this.#host), takenMs));
+      if (refused.has(job)) this.#settler.end(this.#held.waiting.pop()!, "release", UNBEGUN);
+    }
     if (this.isStopping) this.#releaseWaiting();
     this.#begin();
     this.#held.wake();
@@ -165,7 +178,8 @@ export class Run {
 
   #moved(attempt: Attempt): void {
     if (attempt.phase === "reporting") {
-      this.#intake.countEnded(attempt);
+      if (attempt.beganMs !== undefined) this.#intake.countEnded(attempt);
+      this.#checkIns.note(attempt);
       if (this.isStopping) this.#lastEndedMs = now();
     }
     if (!attempt.hasPlace) this.#begin();
@@ -174,6 +188,7 @@ export class Run {
   #watch(): void {
     this.#leases.watch();
     if (this.#intake.adapt()) this.#releaseWaiting();
+    void this.#checkIns.checkInIfDue();
   }
 
   #releaseWaiting(): void {
@@ -267,6 +282,7 @@ export class Run {
 
   #timeOut(attempt: Attempt, note = ""): void {
     this.#leave(attempt, { error: attempt.timeout });
+    attempt.verdict = "fault";
     this.#settler.fail(attempt, attempt.timeout!.message + note);
   }
 

@@ -43,6 +43,8 @@ export interface WorkerSettings extends Omit<
   concurrency?: number | undefined;
   /** Jobs held beside those that run, up to 10,000; default: as many as end in 0.25 s. */
   prefetch?: number | undefined;
+  /** Keep taking jobs of a type that fails here but not at other workers; default false. */
+  neverStepBack?: boolean | undefined;
   /** How long a job stays leased if this process is killed, 1 to 86,400; default 30. */
   leaseSeconds?: number | undefined;
   /** Time limit of a handler, up to 24 days; default: none. */
@@ -119,6 +121,7 @@ const WORKER_RULES: Record<string, Rule> = {
   },
   concurrency: wholeBetween(1, 1_000),
   prefetch: wholeBetween(0, 10_000),
+  neverStepBack: BOOLEAN,
   leaseSeconds: wholeBetween(1, DAY_SECONDS),
   timeoutSeconds: TIME_LIMIT,
   graceSeconds: between(0, DAY_SECONDS),

@@ -60,6 +60,7 @@ export class Settler {
     } catch {
       // Even a look at what was thrown may throw, for example if that is a revoked proxy.
     }
+    attempt.verdict = "fault";
     this.fail(attempt, traceOf(error));
   }
 
@@ -88,6 +89,7 @@ export class Settler {
     if (attempt.phase === "lost") this.#held.move(attempt, "done");
     if (attempt.hasEnded) return;
     if (attempt.beganMs !== undefined) attempt.runSeconds = Math.round(now() - attempt.beganMs) / 1000;
+    if (verb === "conclude") attempt.verdict = "success";
     this.#held.move(attempt, "reporting");
     // A job that the worker only gives back has done nothing wrong, so it must not become DEAD.
     const isGivenBack = verb === "release" && !("waits" in fields || "wait_for" in fields);

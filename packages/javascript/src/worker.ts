@@ -64,6 +64,7 @@ export class Worker<Jobs extends JobTypes<Jobs> = Undeclared> {
       cleanupSeconds = 2,
       errors = [],
       signals = true,
+      neverStepBack = false,
       heartbeatFile,
       ...connection
     } = others;
@@ -84,6 +85,7 @@ export class Worker<Jobs extends JobTypes<Jobs> = Undeclared> {
       which: which as DequeueBody,
       concurrency,
       prefetch,
+      neverStepBack,
       leaseSeconds,
       graceSeconds,
       cleanupSeconds,

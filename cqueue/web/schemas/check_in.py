@@ -1,0 +1,67 @@
+"""What a worker says about itself: its load in the header `Consumer-Load`, and the body of its check-in."""
+
+from __future__ import annotations
+
+import re
+from typing import Annotated, Any, Final
+
+import msgspec
+from msgspec import Meta, Struct
+
+from cqueue.core.types.constants import TYPE_CHARS_MAX
+from cqueue.errors import Refused
+from cqueue.node import ipc
+from cqueue.web.auth.principal import principal_of
+from cqueue.web.schemas import dequeue, fields, parameters
+
+LOAD: Final = "HTTP_CONSUMER_LOAD"
+_load: Final = re.compile(parameters.LOAD_PATTERN).fullmatch
+
+
+class WaitingBody(Struct, forbid_unknown_fields=True):
+    """The queue and type of jobs that the worker has taken ahead."""
+
+    queue: fields.QueueName
+    type: fields.TypeName
+
+
+class CheckInBody(Struct, forbid_unknown_fields=True):
+    """The state of a worker.
+
+    queues: the queues of the worker's dequeues.
+    health: how each type of job fares that the worker has run lately.
+    waiting: the jobs that the worker would give back for an idle worker.
+    """
+
+    queues: dequeue.QueueNames | msgspec.UnsetType = msgspec.UNSET
+    tags: fields.Tags | msgspec.UnsetType = msgspec.UNSET
+    health: Annotated[dict[str, ipc.Health], Meta(max_length=ipc.HEALTH_TYPES_MAX, examples=[{"mail": "ok"}])] = {}
+    waiting: Annotated[list[WaitingBody], Meta(max_length=ipc.HEALTH_TYPES_MAX)] = []
+
+
+class AdviceAnswer(Struct):
+    """How a worker compares with the other workers.
+
+    give_back: whether an idle worker could run one of the jobs in `waiting`.
+    ok_elsewhere: the types that are not `ok` here, and that a worker with the same queues and tags runs well.
+    ready_types: if there is such a type, the types of the ready jobs in the worker's queues.
+    """
+
+    give_back: fields.Flag
+    ok_elsewhere: list[fields.TypeName]
+    ready_types: list[fields.TypeName]
+
+
+def load_of(environ: dict[str, Any], key: str | None = None, ended: int = 0) -> ipc.Load:
+    """Parse the header `Consumer-Load`. The worker's id gets the caller's identity in front, to separate callers."""
+    match = _load(environ.get(LOAD, "unnamed.0.0"))
+    if match is None:
+        raise Refused("the header Consumer-Load must consist of a name and two numbers, such as b7.3.8")
+    return ipc.Load(f"{principal_of(environ).identity}.{match[1]}", int(match[2]), int(match[3]), key, ended)
+
+
+def read(environ: dict[str, Any], body: CheckInBody) -> ipc.CheckIn:
+    """Convert a check-in for the replica. Names that are too long for a type are left out."""
+    wanted = dequeue.wish(dequeue.WishBody(queues=body.queues, tags=body.tags), 0, parameters.consumer(environ))
+    health = {kind: each for kind, each in body.health.items() if len(kind) <= TYPE_CHARS_MAX and kind.isprintable()}
+    return ipc.CheckIn(load_of(environ), wanted, health, [(each.queue, each.type) for each in body.waiting])

@@ -1,0 +1,189 @@
+"""Keeps a worker in step with the other workers of its queues: docs/reference/fleets.md.
+
+A check-in tells a node how the worker's jobs fare. The response says whether an idle worker could run the jobs that
+wait here, and which of the types that fail here run well elsewhere. Without responses, the worker acts as if alone.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import os
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from itertools import islice
+from typing import Final
+
+from msgspec import Struct
+
+from cqueue.client.options import DequeueOptions
+from cqueue.client.request import Request, reader, without_none
+from cqueue.client.values import encode
+from cqueue.errors import Refused
+from cqueue.worker.context import Plan
+from cqueue.worker.engine.attempts import Attempt, Attempts
+from cqueue.worker.engine.courier import Courier
+from cqueue.worker.engine.decisions import FAILURES
+from cqueue.worker.engine.executors import Executors
+from cqueue.worker.engine.health import TYPES_MAX, Health
+from cqueue.worker.outcomes import AttemptOutcome
+
+TICK_S: Final = 0.1
+"""How often a worker with jobs decides whether to check in."""
+WAITED_S: Final = 0.05
+"""A prefetched job that has waited for this long is offered to idle workers."""
+STEPPED_BACK_S: Final = 0.25
+ALIVE_S: Final = 5.0
+"""The time between two check-ins of a worker that has stepped back, and of any worker that holds jobs."""
+HOLD_AGAIN_S: Final = 1.0
+"""A worker that has waited for a response in vain, because it need not step back, does not wait again for this long."""
+REFUSED_S: Final = 60.0
+"""The pause after a check-in was refused, as by a node before version 1.0."""
+
+
+class Advice(Struct):
+    """The response to a check-in."""
+
+    give_back: bool = False
+    ok_elsewhere: list[str] = []
+    ready_types: list[str] = []
+
+
+class CheckIns:
+    """Checks in when there is a reason, and acts on the responses. release: gives back jobs that have not begun."""
+
+    def __init__(
+        self,
+        plan: Plan,
+        held: Attempts,
+        executors: Executors,
+        courier: Courier,
+        release: Callable[[Sequence[Attempt]], None],
+    ) -> None:
+        self._plan, self._held, self._executors, self._courier, self._release = plan, held, executors, courier, release
+        self._loop = courier.loop
+        self._name = os.urandom(8).hex()
+        self._health = Health(may_step_back=not plan.never_step_back)
+        self._wake = asyncio.Event()
+        self._ready_types: list[str] = []
+        self._troubles: dict[str, str] = {}
+        """The states other than `ok` in the last check-in."""
+        self._sent_s = self._loop.time()
+        self._may_hold_s = -math.inf
+        self._has_suspect = self._is_holding = self._is_resting = self._is_known = False
+        self.backlog_s = -math.inf
+        """When the worker last got all the jobs that it had asked for, which shows that no other worker was idle."""
+
+    def load(self, *, takes_jobs: bool) -> str:
+        """The value of the header `Consumer-Load`."""
+        slots = self._plan.concurrency + (self._plan.prefetch or 0) if takes_jobs else 0
+        return f"{self._name}.{self._executors.busy}.{slots}"
+
+    @property
+    def has_stepped_back(self) -> bool:
+        """Whether the worker takes only an occasional job of some type."""
+        return bool(self._health.probes_s)
+
+    def narrow(self, options: DequeueOptions) -> DequeueOptions | None:
+        """The options of a dequeue without the types that the worker avoids now; None if it wants no job at all."""
+        if self._is_holding:
+            return None
+        health, now_s = self._health, self._loop.time()
+        if not any(health.avoids(kind, now_s) for kind in health.probes_s):
+            return options
+        types = [kind for kind in options.get("types", self._ready_types) if not health.avoids(kind, now_s)]
+        return {**options, "types": types} if types else None
+
+    def admit(self, attempts: list[Attempt]) -> list[Attempt]:
+        """Return the new attempts that may run, and release the others."""
+        self._is_known = True
+        if self._is_resting:
+            self._wake.set()
+        if not self.has_stepped_back:
+            return attempts
+        now_s = self._loop.time()
+        refused = dict.fromkeys([attempt for attempt in attempts if not self._health.admits(attempt.job, now_s)])
+        for attempt in refused:
+            self._health.put_off(attempt.job.type, now_s)
+        self._release(list(refused))
+        return [attempt for attempt in attempts if attempt not in refused]
+
+    def note(self, attempt: Attempt, ending: AttemptOutcome) -> None:
+        """Count an outcome. A worker that may have to step back takes no jobs until a node has said whether it must."""
+        if ending.verb == "conclude":
+            self._health.note(attempt.job.type, attempt.ended_s, has_failed=False)
+        elif ending.is_fault and attempt.context.firm_reason != "cancelled":
+            self._health.note(attempt.job.type, attempt.ended_s, has_failed=True)
+            if self._health.is_suspect(attempt.job.type):
+                self._has_suspect = True
+                if attempt.ended_s >= self._may_hold_s:
+                    self._is_holding = True
+                    self._wake.set()
+
+    async def run(self) -> None:
+        """Check in whenever there is a reason, until cancelled."""
+        while True:
+            self._is_resting = not self._held and not self.has_stepped_back and not self._has_suspect
+            timer = self._loop.call_later(ALIVE_S if self._is_resting else TICK_S, self._wake.set)
+            await self._wake.wait()
+            timer.cancel()
+            self._wake.clear()
+            try:
+                await self._check_in_if_due()
+            except Refused:
+                self._follow(Advice())
+                self._end_hold(REFUSED_S)
+                await asyncio.sleep(REFUSED_S)
+            except FAILURES:
+                self._end_hold(REFUSED_S)
+
+    async def _check_in_if_due(self) -> None:
+        now_s = self._loop.time()
+        states, waiting = self._health.states(now_s), self._waiting(now_s)
+        troubles = {kind: state for kind, state in states.items() if state != "ok"}
+        pause_s = STEPPED_BACK_S if self.has_stepped_back else ALIVE_S if self._held else math.inf
+        if not (waiting or self._has_suspect or troubles != self._troubles or now_s >= self._sent_s + pause_s):
+            return
+        was_holding, self._has_suspect, self._sent_s = self._is_holding, False, now_s
+        for attempt in self._held:
+            states.setdefault(attempt.job.type, "ok")
+        advice = await self._send(health=dict(islice(states.items(), TYPES_MAX)), waiting=waiting)
+        self._troubles = troubles
+        steps_back = self._follow(advice)
+        if was_holding:
+            self._end_hold(0.0 if steps_back else HOLD_AGAIN_S)
+
+    def _waiting(self, now_s: float) -> list[dict[str, str]]:
+        """The queues and types of the jobs that the worker would give back for an idle worker."""
+        if self._plan.prefetch is not None or self._executors.busy <= self._plan.concurrency:
+            return []
+        if now_s < self.backlog_s + WAITED_S:
+            return []
+        waited = [each.job for each in self._held if each.phase == "waiting" and now_s >= each.taken_s + WAITED_S]
+        kinds = dict.fromkeys([(job.queue, job.type) for job in waited])
+        return [{"queue": queue, "type": kind} for queue, kind in islice(kinds, TYPES_MAX)]
+
+    async def _send(self, **fields: object) -> Advice:
+        options = self._plan.options
+        body = without_none({"queues": list(options["queues"]), "tags": options.get("tags"), **fields})
+        return await self._courier.send(Request("POST", "/consumers/check-in", reader(Advice), encode(body)))
+
+    def _follow(self, advice: Advice) -> bool:
+        """Act on a response. Returns whether the worker steps back from another type."""
+        if self.has_stepped_back:  # a probe may be due, or the worker may resume
+            self._held.changed.set()
+        self._ready_types = advice.ready_types
+        steps_back = self._health.compare(advice.ok_elsewhere, self._loop.time())
+        if steps_back or advice.give_back:
+            self._release(self._executors.take_back())
+        return steps_back
+
+    def _end_hold(self, pause_s: float) -> None:
+        self._is_holding, self._may_hold_s = False, self._loop.time() + pause_s
+        self._held.changed.set()
+
+    async def leave(self) -> None:
+        """Tell a node that this worker takes no more jobs, so that no other worker relies on it."""
+        if self._is_known or not self._plan.until_empty:
+            with suppress(*FAILURES):
+                await self._send()

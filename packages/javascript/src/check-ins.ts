@@ -1,0 +1,148 @@
+/** `CheckIns`: keeps a worker in step with other workers. cqueue/worker/engine/check_ins.py explains the numbers. */
+import { randomBytes } from "node:crypto";
+import type { AdviceAnswer, CheckInBody } from "./api.js";
+import type { Attempt } from "./attempts.js";
+import { now } from "./clock.js";
+import { Refused } from "./errors.js";
+import { Health, TYPES_MAX } from "./health.js";
+import type { Held, Plan } from "./held.js";
+import type { Job } from "./jobs.js";
+
+const WAITED_MS = 50;
+const STEPPED_BACK_MS = 250;
+const ALIVE_MS = 5_000;
+const HOLD_AGAIN_MS = 1_000;
+const REFUSED_MS = 60_000;
+const TRY_SECONDS = 1;
+const ALONE: AdviceAnswer = { give_back: false, ok_elsewhere: [], ready_types: [] };
+
+export class CheckIns {
+  readonly #plan: Plan;
+  readonly #held: Held;
+  readonly #closing: AbortSignal;
+  readonly #releaseWaiting: () => void;
+  readonly #health: Health;
+  readonly #name = randomBytes(8).toString("hex");
+  #readyTypes: readonly string[] = [];
+  /** The states other than `ok` in the last check-in, as JSON. */
+  #troubles = "[]";
+  #sentMs = now();
+  /** When the next check-in may be sent; Infinity while one is under way. */
+  #maySendMs = 0;
+  #mayHoldMs = 0;
+  #hasSuspect = false;
+  #isHolding = false;
+  /** When the worker last got all the jobs that it had asked for, which shows that no other worker was idle. */
+  backlogMs = -Infinity;
+
+  constructor(plan: Plan, held: Held, closing: AbortSignal, releaseWaiting: () => void) {
+    this.#plan = plan;
+    this.#held = held;
+    this.#closing = closing;
+    this.#releaseWaiting = releaseWaiting;
+    this.#health = new Health(!plan.neverStepBack, plan.log);
+  }
+
+  /** The value of the header `Consumer-Load`. */
+  load(takesJobs: boolean): string {
+    const slots = takesJobs ? this.#plan.concurrency + (this.#plan.prefetch ?? 0) : 0;
+    return `${this.#name}.${this.#held.running + this.#held.waiting.length}.${slots}`;
+  }
+
+  get hasSteppedBack(): boolean {
+    return this.#health.probesMs.size > 0;
+  }
+
+  /** The types of a dequeue without those that the worker avoids now; undefined stands for all types. */
+  narrow(types: string[] | undefined): string[] | undefined {
+    if (this.#isHolding) return [];
+    const avoids = (type: string) => this.#health.avoids(type, now());
+    if (![...this.#health.probesMs.keys()].some(avoids)) return types;
+    return (types ?? this.#readyTypes).filter((type) => !avoids(type));
+  }
+
+  /** Those of the new jobs that must not run here. */
+  refused(jobs: readonly Job[], nowMs: number): Set<Job> {
+    const refused = this.hasSteppedBack ? jobs.filter((job) => !this.#health.admits(job, nowMs)) : [];
+    for (const { type } of refused) this.#health.putOff(type, nowMs);
+    return new Set(refused);
+  }
+
+  /** Count an outcome. A worker that may have to step back takes no jobs until a node has said whether it must. */
+  note({ job, context, verdict }: Attempt): void {
+    if (!verdict || context.firmReason === "cancelled") return;
+    const nowMs = now();
+    this.#health.note(job.type, nowMs, verdict === "fault");
+    if (verdict !== "fault" || !this.#health.isSuspect(job.type)) return;
+    this.#hasSuspect = true;
+    if (nowMs < this.#mayHoldMs) return;
+    this.#isHolding = true;
+    void this.checkInIfDue();
+  }
+
+  /** Check in if there is a reason, and act on the response. This never rejects. */
+  async checkInIfDue(): Promise<void> {
+    const nowMs = now();
+    if (nowMs < this.#maySendMs) return;
+    const states = this.#health.states(nowMs);
+    const waiting = this.#waiting(nowMs);
+    const troubles = JSON.stringify([...states].filter(([, state]) => state !== "ok"));
+    const hasNews = waiting.length > 0 || this.#hasSuspect || troubles !== this.#troubles;
+    if (!hasNews && nowMs < this.#sentMs + this.#pauseMs()) return;
+    const wasHolding = this.#isHolding;
+    this.#hasSuspect = false;
+    this.#sentMs = nowMs;
+    this.#maySendMs = Infinity;
+    for (const { type } of this.#held.attempts.keys()) if (!states.has(type)) states.set(type, "ok");
+    try {
+      const advice = await this.#send({ health: Object.fromEntries([...states].slice(0, TYPES_MAX)), waiting });
+      const stepsBack = this.#follow(advice);
+      this.#troubles = troubles;
+      this.#maySendMs = 0;
+      if (wasHolding) this.#endHold(stepsBack ? 0 : HOLD_AGAIN_MS);
+    } catch (error) {
+      if (error instanceof Refused) this.#follow(ALONE);
+      this.#maySendMs = error instanceof Refused ? now() + REFUSED_MS : 0;
+      this.#endHold(REFUSED_MS);
+    }
+  }
+
+  #pauseMs(): number {
+    if (this.hasSteppedBack) return STEPPED_BACK_MS;
+    return this.#held.attempts.size > 0 ? ALIVE_MS : Infinity;
+  }
+
+  /** The queues and types of the jobs that the worker would give back for an idle worker. */
+  #waiting(nowMs: number): { queue: string; type: string }[] {
+    if (this.#plan.prefetch !== undefined || nowMs < this.backlogMs + WAITED_MS) return [];
+    const waited = this.#held.waiting.filter(({ takenMs }) => nowMs >= takenMs + WAITED_MS);
+    const kinds = new Map(waited.map(({ job: { queue, type } }) => [`${queue} ${type}`, { queue, type }]));
+    return [...kinds.values()].slice(0, TYPES_MAX);
+  }
+
+  #send(fields: CheckInBody): Promise<AdviceAnswer> {
+    const { queues = [], tags } = this.#plan.which;
+    const body = { queues: Array.isArray(queues) ? queues : Object.keys(queues), tags, ...fields };
+    return this.#plan.client.checkIn(body, { signal: this.#closing, timeoutSeconds: TRY_SECONDS });
+  }
+
+  /** Act on a response. Returns whether the worker steps back from another type. */
+  #follow(advice: AdviceAnswer): boolean {
+    if (this.hasSteppedBack) this.#held.wake(); // a probe may be due, or the worker may resume
+    const stepsBack = this.#health.compare(advice.ok_elsewhere, now());
+    this.#readyTypes = advice.ready_types;
+    if (stepsBack || advice.give_back) this.#releaseWaiting();
+    return stepsBack;
+  }
+
+  #endHold(pauseMs: number): void {
+    this.#isHolding = false;
+    this.#mayHoldMs = now() + pauseMs;
+    this.#held.wake();
+  }
+
+  /** Tell a node that this worker takes no more jobs, so that no other worker relies on it. This never rejects. */
+  async leave(): Promise<void> {
+    await this.#send({}).catch(() => undefined);
+  }
+}

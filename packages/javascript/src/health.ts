@@ -1,0 +1,114 @@
+/** `Health`: how each type of job fares in this worker. cqueue/worker/engine/health.py explains the rules and numbers. */
+import type { Job } from "./jobs.js";
+import type { Log } from "./settings.js";
+
+const FAILING_STREAK = 2;
+const FAILING_MS = 30_000;
+const SUSPECT_STREAK = 5;
+const WINDOW = 20;
+const FLAKY_SHARE = 0.25;
+const PROBE_MS_MIN = 1_000;
+const PROBE_MS_MAX = 10_000;
+const LATELY_MS = 60_000;
+const FORGET_MS = 600_000;
+export const TYPES_MAX = 1_000;
+
+export type State = "ok" | "flaky" | "failing" | "stepped_back";
+
+/** failures: a bit for each of the last attempts. streak: the failures since the last success. */
+interface Outcomes {
+  attempts: number;
+  failures: number;
+  streak: number;
+  endedMs: number;
+  pauseMs: number;
+}
+
+export class Health {
+  readonly #mayStepBack: boolean;
+  readonly #log: Log;
+  readonly #records = new Map<string, Outcomes>();
+  /** When the next probe is due, for each type from which the worker has stepped back. */
+  readonly probesMs = new Map<string, number>();
+
+  constructor(mayStepBack: boolean, log: Log) {
+    this.#mayStepBack = mayStepBack;
+    this.#log = log;
+  }
+
+  /** Count a success, or a failure that the handler has not asked for. */
+  note(type: string, nowMs: number, hasFailed: boolean): void {
+    let record = this.#records.get(type);
+    if (!record) {
+      if (this.#records.size >= TYPES_MAX) return;
+      record = { attempts: 0, failures: 0, streak: 0, endedMs: 0, pauseMs: 0 };
+      this.#records.set(type, record);
+    }
+    record.attempts++;
+    record.endedMs = nowMs;
+    record.failures = ((record.failures << 1) | Number(hasFailed)) & ((1 << WINDOW) - 1);
+    record.streak = hasFailed ? record.streak + 1 : 0;
+    if (!hasFailed) this.#resume(type, "a job has succeeded");
+  }
+
+  /** Whether the worker has to step back from a type, if another worker runs that type well. */
+  isSuspect(type: string): boolean {
+    return this.#mayStepBack && (this.#records.get(type)?.streak ?? 0) >= SUSPECT_STREAK && !this.probesMs.has(type);
+  }
+
+  /** Step back or resume, by the types that other workers run well. Returns whether the worker steps back now. */
+  compare(okElsewhere: readonly string[], nowMs: number): boolean {
+    for (const type of this.probesMs.keys()) {
+      if (!okElsewhere.includes(type)) this.#resume(type, "no other worker runs the type without failing");
+    }
+    const suspects = [...this.#records].filter(([type]) => this.isSuspect(type) && okElsewhere.includes(type));
+    for (const [type, record] of suspects) {
+      this.#log("worker_steps_back", { type, failures: record.streak });
+      record.pauseMs = PROBE_MS_MIN;
+      this.probesMs.set(type, nowMs + PROBE_MS_MIN);
+    }
+    return suspects.length > 0;
+  }
+
+  #resume(type: string, why: string): void {
+    if (this.probesMs.delete(type)) this.#log("worker_resumes", { type, why });
+  }
+
+  /** Whether the worker wants no job of this type now. */
+  avoids(type: string, nowMs: number): boolean {
+    return nowMs < (this.probesMs.get(type) ?? -Infinity);
+  }
+
+  /** Whether a job that has arrived may run. A probe never uses up the last retry of a job. */
+  admits(job: Job, nowMs: number): boolean {
+    const record = this.#records.get(job.type);
+    if (!record || !this.probesMs.has(job.type)) return true;
+    if (this.avoids(job.type, nowMs) || (job.attempt > 1 && job.attempt >= job.max_attempts)) return false;
+    record.pauseMs = Math.min(2 * record.pauseMs, PROBE_MS_MAX);
+    this.probesMs.set(job.type, nowMs + record.pauseMs);
+    return true;
+  }
+
+  /** Delay the next probe after a job was not admitted, because the worker would get the same job again. */
+  putOff(type: string, nowMs: number): void {
+    const record = this.#records.get(type);
+    if (record && !this.avoids(type, nowMs)) this.probesMs.set(type, nowMs + record.pauseMs);
+  }
+
+  /** The state of each type, for a check-in. Old records are forgotten. */
+  states(nowMs: number): Map<string, State> {
+    for (const [type, record] of this.#records) {
+      if (nowMs <= record.endedMs + (record.streak ? FORGET_MS : LATELY_MS)) continue;
+      this.#resume(type, "no job of the type has ended for a long time");
+      this.#records.delete(type);
+    }
+    return new Map([...this.#records].map(([type, record]) => [type, this.#stateOf(type, record, nowMs)]));
+  }
+
+  #stateOf(type: string, { attempts, failures, streak, endedMs }: Outcomes, nowMs: number): State {
+    if (this.probesMs.has(type)) return "stepped_back";
+    if (streak >= FAILING_STREAK) return this.#mayStepBack && nowMs < endedMs + FAILING_MS ? "failing" : "flaky";
+    const failed = failures.toString(2).replaceAll("0", "").length;
+    return failed >= FLAKY_SHARE * Math.min(attempts, WINDOW) ? "flaky" : "ok";
+  }
+}

@@ -1,0 +1,67 @@
+"""How workers in Node.js share jobs. tests/worker/fleet has the nodes' side of these rules."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.javascript.test_worker import Run, run
+
+__all__ = ["run"]
+pytestmark = pytest.mark.javascript
+
+FLEET = """
+const workers = [];
+const start = (handler, settings) => {
+  workers.push(new Worker(undefined, { log, ...settings }).job("a", handler));
+  void workers.at(-1).run();
+};
+let open;
+const gate = new Promise((resolve) => (open = resolve));
+const end = () => (open(), Promise.all(workers.map((worker) => worker.stop())));
+const add = (length, options) => client.enqueueMany(Array.from({ length }, () => ({ type: "a", ...options })));
+"""
+
+
+def test_idle_workers_share_a_burst(run: Run) -> None:
+    program = """
+        const counts = [0, 0];
+        for (const at of [0, 1]) start(() => (counts[at]++, gate));
+        await until(async () => (await client.call("GET /cluster", {})).consumers_waiting === 2);
+        await add(6);
+        await until(() => counts[0] + counts[1] === 6);
+        show(counts);
+        await end();
+    """
+    assert run(FLEET + program) == [[3, 3]]
+
+
+def test_a_failing_worker_steps_back_until_a_job_succeeds(run: Run) -> None:
+    program = """
+        let hasBegun, isRepaired, failures = 0;
+        const events = [];
+        await add(200, { max_attempts: 100 });
+        start(() => ((hasBegun = true), gate), { concurrency: 1 });
+        await until(() => hasBegun);
+        const broken = () => isRepaired || (failures++, fail("full")());
+        start(broken, { log: (event) => event.startsWith("worker_") && events.push(event) });
+        await until(() => events.length === 1);
+        isRepaired = true;
+        await until(() => events.length === 2);
+        show([events, failures < 50]);
+        await end();
+    """
+    assert run(FLEET + program) == [[["worker_steps_back", "worker_resumes"], True]]
+
+
+@pytest.mark.parametrize("failing", ['fail("full"), { neverStepBack: true }', '() => { throw new Retry("busy"); }'])
+def test_a_worker_goes_on_if_the_rule_is_off_or_its_handler_asks_for_retries(run: Run, failing: str) -> None:
+    program = f"""
+        let hasBegun;
+        await add(200, {{ max_attempts: 1 }});
+        start(() => ((hasBegun = true), gate), {{ concurrency: 1 }});
+        await until(() => hasBegun);
+        start({failing});
+        show((await client.wait(200)).status);
+        await end();
+    """
+    assert run(FLEET + program) == ["DEAD"]

@@ -1,0 +1,1 @@
+"""Many workers at a simulated cluster."""

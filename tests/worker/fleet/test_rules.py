@@ -1,0 +1,196 @@
+"""How workers share jobs, at simulated nodes."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from functools import partial
+
+import pytest
+
+from cqueue import Dead, Retry
+from cqueue.core.types.jobs import CONCLUDED, DEAD
+from cqueue.core.types.operations import Dequeue
+from cqueue.node import ipc
+from cqueue.replica import roster, shares
+from cqueue.web.schemas import dequeue
+from cqueue.worker.engine import check_ins, health
+from tests.worker.fleet import scenarios
+from tests.worker.fleet.scenarios import SETTLED_S, simulate
+from tests.worker.fleet.world import Fleet, Member
+
+at_three_nodes = partial(simulate, 1, nodes=3)
+
+
+async def started(fleet: Fleet, *nodes: int, **settings: object) -> list[Member]:
+    """Start a worker at each of these nodes."""
+    workers = [fleet.start(node=fleet.nodes[node], **settings) for node in nodes]
+    await asyncio.sleep(SETTLED_S)
+    return workers
+
+
+@pytest.mark.slow
+def test_fleets_keep_the_three_rules() -> None:
+    """`make simulate-workers` runs more seeds."""
+    for seed in range(1, 17):
+        simulate(seed)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("scenario", "owner", "name", "broken"),
+    [
+        (scenarios.no_job_waits_beside_a_free_slot, check_ins, "WAITED_S", 10),
+        (scenarios.new_work_goes_to_the_least_busy, shares.Shares, "sender_of", lambda *_: None),
+        (scenarios.a_broken_machine_steps_back, health, "SUSPECT_STREAK", 10_000),
+        (scenarios.bad_jobs_hold_up_nothing, roster, "_runs_well", lambda *_: True),
+    ],
+)
+def test_a_seed_fails_without_a_rule(
+    monkeypatch: pytest.MonkeyPatch, scenario: object, owner: object, name: str, broken: object
+) -> None:
+    monkeypatch.setattr(owner, name, broken)
+    with pytest.raises(AssertionError, match="seed"):
+        list(map(partial(simulate, scenario=scenario), range(1, 20)))
+
+
+@pytest.mark.parametrize(("workers", "each"), [(1, 8), (4, 2)])
+def test_a_burst_reaches_the_workers_of_its_node_evenly_in_one_log_entry(workers: int, each: int) -> None:
+    async def scenario(fleet: Fleet) -> None:
+        node, members = fleet.nodes[0], await started(fleet, *[0] * workers)
+        index = node.replica.index
+        await fleet.add(*[10] * 8, node=node)
+        await asyncio.sleep(0.1)
+        assert [member.running for member in members] == [each] * workers
+        assert node.replica.index == index + 1
+
+    at_three_nodes(scenario)
+
+
+@pytest.mark.slow
+def test_more_workers_than_are_compared_share_a_backlog_and_are_forgotten_afterwards() -> None:
+    async def scenario(fleet: Fleet) -> None:
+        workers = await started(fleet, *[0] * (shares.COMPARED_MAX + 1), slots=2)
+        await fleet.add(*[1] * 6 * len(workers))
+        await fleet.until(lambda: fleet.queue.is_idle, 3.5)
+        for worker in workers:
+            worker.engine.stop()
+        await asyncio.sleep(roster.GONE_S + 3)
+        for part in [part for node in fleet.nodes for part in (node.replica.roster, node.replica._shares)]:
+            assert not [kept for kept in vars(part).values() if isinstance(kept, dict | set) and kept]
+
+    at_three_nodes(scenario)
+
+
+def test_single_jobs_reach_the_workers_of_other_nodes() -> None:
+    async def scenario(fleet: Fleet) -> None:
+        workers = await started(fleet, 0, 1, 2)
+        for _ in range(6):
+            await fleet.add(10, node=fleet.nodes[0])
+            await asyncio.sleep(0.1)
+        assert [worker.running for worker in workers] == [2, 2, 2]
+
+    at_three_nodes(scenario)
+
+
+def test_a_frozen_worker_delays_only_its_own_jobs() -> None:
+    async def scenario(fleet: Fleet) -> None:
+        frozen, other = await started(fleet, 0, 0)
+        frozen.is_frozen = True
+        for _ in range(6):
+            await fleet.add(10, node=fleet.nodes[0])
+            await asyncio.sleep(0.01)
+        assert (frozen.running, other.running) == (1, 5)
+
+    at_three_nodes(scenario)
+
+
+def test_jobs_wait_only_a_moment_for_the_worker_of_a_frozen_node() -> None:
+    async def scenario(fleet: Fleet) -> None:
+        here, frozen = [at for at, node in enumerate(fleet.nodes) if node.replica.status().role == "follower"]
+        worker, _ = await started(fleet, here, frozen)
+        fleet.cluster.nodes[fleet.cluster.ids[frozen]].paused_until_s = fleet.cluster.world.now_s + 60
+        await fleet.add(*[10] * 8, node=worker.node)
+        await fleet.until(lambda: worker.running == 8, 2 * shares.PATIENCE_S)
+
+    at_three_nodes(scenario)
+
+
+def test_a_plain_dequeue_gets_its_whole_count_beside_idle_workers() -> None:
+    async def scenario(fleet: Fleet) -> None:
+        reply = asyncio.create_task(fleet.nodes[0].ask(ipc.OPERATE, ipc.encode(Dequeue(6)), 10_000))
+        await started(fleet, 0, 0)
+        await fleet.add(*[10] * 8, node=fleet.nodes[0])
+        assert len(dequeue.decode((await reply)[3]).jobs) == 6
+
+    at_three_nodes(scenario)
+
+
+def test_a_worker_keeps_the_jobs_of_an_explicit_prefetch() -> None:
+    async def scenario(fleet: Fleet) -> None:
+        (worker,) = await started(fleet, 0, slots=1, prefetch=3)
+        await fleet.add(*[10] * 4)
+        await asyncio.sleep(0.1)
+        await started(fleet, 0)
+        assert len(worker.waiting) == 3
+
+    at_three_nodes(scenario)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("seconds", "jobs"), [(0.01, 2_000), (30, 100)])
+def test_no_job_dies_of_a_broken_machine_and_the_repaired_one_gets_its_share(seconds: float, jobs: int) -> None:
+    async def scenario(fleet: Fleet) -> None:
+        broken, *_ = await started(fleet, 0, 1, 2)
+        broken.fails = ("a",)
+        await fleet.add(*[seconds] * jobs)
+        await fleet.until(lambda: fleet.queue.is_idle, 20 + seconds * jobs / 12)
+        assert fleet.queue.counts[CONCLUDED] == jobs
+        broken.fails = ()
+        await fleet.add(*[max(seconds, 1)] * 1_000)
+        await fleet.until(lambda: broken.running == broken.slots, 60)
+
+    at_three_nodes(scenario)
+
+
+def test_a_retry_goes_to_a_busier_worker_if_the_idle_one_fails() -> None:
+    async def scenario(fleet: Fleet) -> None:
+        await started(fleet, 0)
+        await fleet.add(100, type="b")
+        (broken,) = await started(fleet, 1)
+        broken.fails = ("a",)
+        await fleet.add(0, max_attempts=3)
+        await fleet.until(lambda: fleet.queue.counts[CONCLUDED], 5)
+
+    at_three_nodes(scenario)
+
+
+@pytest.mark.parametrize(
+    ("error", "settings", "others"),
+    [(Retry, {}, "a"), (Dead, {}, "a"), (OSError, {"never_step_back": True}, "a"), (OSError, {}, "b")],
+)
+def test_a_worker_does_not_step_back_without_cause(error: type, settings: dict[str, bool], others: str) -> None:
+    """Its handler fails on purpose, the rule is off, or no other worker has the type."""
+
+    async def scenario(fleet: Fleet) -> None:
+        (failing,) = await started(fleet, 0, **settings)
+        await started(fleet, 0, types=[others])
+        failing.fails, failing.error = ("a",), error
+        await fleet.add(*[10] * 100, max_attempts=1)
+        await fleet.until(lambda: fleet.queue.counts[DEAD] >= 92, 1)
+
+    at_three_nodes(scenario)
+
+
+def test_a_worker_resumes_when_the_healthy_worker_has_vanished() -> None:
+    async def scenario(fleet: Fleet) -> None:
+        broken, healthy = await started(fleet, 0, 1)
+        broken.fails = ("a",)
+        await fleet.add(*[100] * 30)
+        await asyncio.sleep(2 * roster.GONE_S)
+        assert Counter(run.worker for run in fleet.runs)[broken] < 30
+        assert broken.has_stepped_back
+        healthy.is_frozen = True
+        await fleet.until(lambda: not broken.has_stepped_back, roster.GONE_S + 2)
+
+    at_three_nodes(scenario)
