@@ -204,7 +204,7 @@ class Roster:
         able = [each for each in idle if each.tags in {(), wish.tags}]
         troubled = [kind for kind, health in given.health.items() if health != "ok"]
         alike = self.workers_with(
-            [each for each in self.wishes_beside(wish) if troubled and each.queues == wish.queues]
+            [each for each in self.wishes_beside(wish) if troubled and each.queues >= wish.queues]
         )
         return ipc.Advice(
             give_back=any(each.takes(queue, kind) for each in able for queue, kind in given.waiting),

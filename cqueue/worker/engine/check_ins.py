@@ -108,6 +108,11 @@ class CheckIns:
         self._release(list(refused))
         return [attempt for attempt in attempts if attempt not in refused]
 
+    def count_probes(self, attempts: list[Attempt]) -> int:
+        """How many of these are probes, which do not count for `max_jobs`: a new process would not step back."""
+        probed = self._health.probes_s
+        return sum([attempt.job.type in probed for attempt in attempts]) if probed else 0
+
     def note(self, attempt: Attempt, ending: AttemptOutcome) -> None:
         """Count an outcome. A worker that may have to step back takes no jobs until a node has said whether it must."""
         if ending.verb == "conclude":

@@ -165,7 +165,7 @@ class Engine:
             self._release(attempts)
             return
         attempts = self._check_ins.admit(attempts)
-        self._intake.jobs_allowed -= len(attempts)
+        self._intake.jobs_allowed -= len(attempts) - self._check_ins.count_probes(attempts)
         if self._suspects is not None:
             attempts = self._suspects.set_apart(attempts)
         self._executors.put(attempts)

@@ -182,6 +182,19 @@ def test_a_worker_does_not_step_back_without_cause(error: type, settings: dict[s
     at_three_nodes(scenario)
 
 
+def test_a_worker_stays_back_despite_max_jobs_for_a_worker_with_more_queues() -> None:
+    async def scenario(fleet: Fleet) -> None:
+        (broken,) = await started(fleet, 0, max_jobs=10)
+        await started(fleet, 0, queues=["default", "other"])
+        broken.fails = ("a",)
+        await fleet.add(*[100] * 30)
+        await fleet.until(lambda: sum(run.worker is broken for run in fleet.runs) > 10, 10)
+        assert broken.has_stepped_back
+        assert not broken.task.done()
+
+    at_three_nodes(scenario)
+
+
 def test_a_worker_resumes_when_the_healthy_worker_has_vanished() -> None:
     async def scenario(fleet: Fleet) -> None:
         broken, healthy = await started(fleet, 0, 1)

@@ -100,11 +100,11 @@ class Run(NamedTuple):
 class Member:
     """A worker. It fails the types in `fails` with `error`, and while `is_frozen`, it sends no request."""
 
-    def __init__(self, fleet, node, slots, types=TYPES, prefetch=None, **settings):
+    def __init__(self, fleet, node, slots, *, types=TYPES, queues=("default",), prefetch=None, **settings):
         self._fleet, self.node, self.slots, self.types = fleet, node, slots, types
         self.reports_to = node
         self.fails, self.error, self.is_frozen, self.running = (), OSError, False, 0
-        options = {"queues": ["default"], "lease_seconds": LEASE_S} | ({"types": list(types)} if types else {})
+        options = {"queues": list(queues), "lease_seconds": LEASE_S} | ({"types": list(types)} if types else {})
         entries = dict.fromkeys(types or [None], Entry(self._handle, is_async=True, timeout_s=None))
         plan = Plan(options, LEASE_S, slots, prefetch, 60, 1, entries=entries, **settings)
         client = WatchedClient("node", consumer=f"worker-{len(fleet.workers)}")
