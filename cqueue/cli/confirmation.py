@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from collections import Counter
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import click
@@ -30,6 +31,7 @@ SKIPPED: Final = {
     " --include-handled",
 }
 """Advice for the jobs that a change leaves alone on purpose, by the code of their refusal. They are no failure."""
+_HANDLED: Final = "jobs whose failure they or their parent have handled, perhaps with a refund"
 _WAITING: Final = ("SCHEDULED", "BLOCKED", "QUEUED")
 _DEFAULTS: Final[dict[str, dict[str, Any]]] = {
     "update": {"status": _WAITING},
@@ -102,6 +104,15 @@ def print_preview(found: Swept) -> None:
     print_left(found.left_descendants, "would stay")
 
 
+def warn_of_handled(client: Client, change: Change) -> None:
+    """Say how many jobs of a redrive by filter have handled their failure, unless the redrive skips these jobs."""
+    if change.verb != "redrive" or not change.which or change.skip_handled:
+        return
+    with suppress(CqueueError):  # Nodes of older versions do not know dry runs.
+        if handled := preview(client, change._replace(skip_handled=True)).refused.get("handled"):
+            output.words(f"warning: the redrive includes {_HANDLED}: {handled:,}; --skip-handled leaves such jobs out")
+
+
 def print_left(number: int, verb: str = "stay") -> None:
     """Print how many jobs that derive from purged jobs are left."""
     if number:
@@ -153,7 +164,7 @@ def _choose(client: Client, change: Change) -> tuple[Change, Swept]:
     asks_for_handled = may_ask and change.restarts_jobs and change.skip_handled is None
     found = preview(client, change._replace(skip_handled=True) if asks_for_handled else change)
     if asks_for_handled and (handled := found.refused.get("handled")):
-        output.words(f"jobs whose failure they or their parent have handled, perhaps with a refund: {handled:,}")
+        output.words(f"{_HANDLED}: {handled:,}")
         change = change._replace(skip_handled=_ask("skip or include these jobs?", "skip", "include") == "skip")
         found = found if change.skip_handled else preview(client, change)
     if may_ask and change.drop_answers is None and found.kept_answers:

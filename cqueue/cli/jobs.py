@@ -400,6 +400,8 @@ def _for_selected(
         _check(change)
         with connect(nodes, codecs=codecs) as client:
             _warn_of_plain_value(client, change)
+            if dry_run or yes or change.skip_handled is False:  # Otherwise the confirmation asks about these jobs.
+                confirmation.warn_of_handled(client, change)
             if dry_run:
                 _print_dry_run(client, change, as_json=as_json)
             else:

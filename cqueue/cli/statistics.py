@@ -16,6 +16,7 @@ from cqueue.cli.command import Command, Exit, number_option
 from cqueue.cli.job_selection import queue_option
 from cqueue.cli.show import LIST_DEFAULT
 from cqueue.client import queries
+from cqueue.client.models import StatusReport
 from cqueue.client.status_problems import problems_in, shared_text, with_problems
 from cqueue.errors import Refused
 
@@ -45,10 +46,19 @@ def status(nodes: NodeOptions, freshness: Any, *, check: bool, as_json: bool) ->
     if as_json:
         output.line(body)
     else:
-        lines = [found.summary, *(line for problem in found.problems for line in _lines(problem))]
+        lines = [found.summary, *(line for problem in found.problems for line in _lines(problem)), *_of_dead(found)]
         output.echo("\n".join(map(output.shown, lines)))
     if check and found.problems:
         click.get_current_context().exit(Exit.REFUSED)
+
+
+def _of_dead(report: StatusReport) -> Iterator[str]:
+    """The lines about all dead jobs, including those that are too old to count as a problem."""
+    if report.dead:
+        until = f"; the first will be deleted at {_clock(report.dead_kept_until)}" if report.dead_kept_until else ""
+        yield f"Dead jobs: {report.dead:,}{until}"
+    if report.dead_letters:
+        yield f"Jobs in dead-letter queues: {report.dead_letters:,}"
 
 
 def _lines(problem: StatusProblem) -> Iterator[str]:

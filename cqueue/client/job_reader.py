@@ -128,6 +128,7 @@ class _RawSchedule(Schedule, frozen=True):
 class _RawSchedules(Struct):
     schedules: tuple[_RawSchedule, ...]
     next: str | None
+    log_name: str = ""
 
 
 class _UndecodedStep(Step, frozen=True):
@@ -246,5 +247,7 @@ read_jobs: Final = reader_of(Jobs, _RawJobs, lambda raw: Jobs(list(jobs_of(raw.j
 read_page: Final = reader_of(Page, _RawJobs, lambda raw: Page(jobs_of(raw.jobs), raw.next, raw.gone, raw.unfinished))
 read_schedule: Final = reader_of(Schedule, _RawSchedule, _schedule_of)
 read_schedules: Final = reader_of(
-    SchedulePage, _RawSchedules, lambda raw: SchedulePage(tuple(map(_schedule_of, raw.schedules)), raw.next)
+    SchedulePage,
+    _RawSchedules,
+    lambda raw: SchedulePage(tuple(map(_schedule_of, raw.schedules)), raw.next, raw.log_name),
 )

@@ -49,6 +49,7 @@ class EnqueuedIds(Struct):
     ids: list[int]
     duplicates: list[int] = []
     replaced: list[int] = []
+    other_types: dict[int, str] = {}
 
 
 class _Results(Struct):
@@ -82,7 +83,10 @@ def enqueue_many(jobs: Iterable[NewJob], *, key: str | None = None) -> Request[l
 def _enqueued(body: bytes) -> list[Enqueued]:
     answer = _read_ids(body)
     duplicates, replaced = frozenset(answer.duplicates), frozenset(answer.replaced)
-    return [Enqueued(job_id, at in duplicates, at in replaced) for at, job_id in enumerate(answer.ids)]
+    return [
+        Enqueued(job_id, at in duplicates, at in replaced, answer.other_types.get(at))
+        for at, job_id in enumerate(answer.ids)
+    ]
 
 
 def dequeue(

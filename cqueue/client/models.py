@@ -25,11 +25,13 @@ class Enqueued(Struct, frozen=True):
 
     duplicate: no job was added, because the existing job `id` held the `unique_key`.
     replaced: that existing job got the new payload and delay.
+    other_type: the type that the existing job had, if that is not the type of the new job.
     """
 
     id: int
     duplicate: bool = False
     replaced: bool = False
+    other_type: str | None = None
 
 
 _S = TypeVar("_S", bound=Struct)
@@ -401,10 +403,14 @@ class Schedule(Struct, frozen=True):
 
 
 class SchedulePage(Struct, frozen=True):
-    """One page of schedules by name. `next` is the cursor of the next page, or None on the last page."""
+    """One page of schedules by name. `next` is the cursor of the next page, or None on the last page.
+
+    log_name: changes when the cluster loses its state or is restored, so that programs can set their schedules again.
+    """
 
     schedules: tuple[Schedule, ...]
     next: str | None
+    log_name: str = ""
 
 
 AnyPage = TypeVar("AnyPage", Page, QueuePage, SchedulePage)
@@ -621,6 +627,7 @@ class StatusReport(Struct, frozen=True):
     clusters: the clusters that the report covers, if there are several.
     dead_letters: how many jobs wait in dead-letter queues; with several clusters, only in the first cluster.
     is_partial: the node did not examine all jobs, so there may be more dead jobs than reported.
+    dead, dead_kept_until: how many jobs are DEAD, however old, and when retention deletes the first of them.
     """
 
     failing: tuple[Failing, ...]
@@ -633,6 +640,8 @@ class StatusReport(Struct, frozen=True):
     is_partial: bool = False
     summary: str = ""
     problems: tuple[StatusProblem, ...] = ()
+    dead: int = 0
+    dead_kept_until: datetime | None = None
 
 
 class Failure(Struct, frozen=True):

@@ -325,7 +325,7 @@ class _Tries(Struct):
         self.pauses_s.clear()
         if asked_s:
             return asked_s
-        backoff_s: float = min(PAUSE_S_MIN * 2**self.rounds, PAUSE_S_MAX)
+        backoff_s: float = min(PAUSE_S_MIN * 2 ** min(self.rounds, 64), PAUSE_S_MAX)  # a float would overflow
         return uniform(0.5, 1) * backoff_s  # noqa: S311 - not for cryptography
 
     def outcome(self, error: CqueueError) -> CqueueError:

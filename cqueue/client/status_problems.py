@@ -115,6 +115,10 @@ KINDS: Final = {
         "{detail}.",
         "Deploy code that can continue the jobs, or roll back. The jobs are tried again by themselves, or at once with "
         "this command.", "update --queue {subject} --parked --delay-seconds 0"),
+    "jobs_retrying": Kind("warning", "queue", "Jobs keep failing",
+        "{detail}, and will be retried.",
+        "Fix the cause of the error. The jobs are then retried after their backoff, or at once with this command.",
+        "update --queue {subject} --status SCHEDULED --failure {failure} --delay-seconds 0"),
     "jobs_dead": Kind("warning", "queue", "Jobs died",
         "{count} dead after failing within the last hour.",
         "Fix the cause of the errors, and then redrive the jobs with --skip-handled, or purge them.", "list --errors"),

@@ -69,7 +69,7 @@ def hold(unsent: Unsent, rows: Iterable[bytes] | None, alias: str) -> bool:
     """
     connection = connections[alias]
     is_manual = connection.connection is not None and not (connection.autocommit or connection.in_atomic_block)
-    blocks = _own_blocks(connection)
+    blocks = own_blocks(connection)
     if rows is not None:
         try:
             _outbox().store(rows, alias, None)
@@ -88,7 +88,7 @@ def hold(unsent: Unsent, rows: Iterable[bytes] | None, alias: str) -> bool:
     return True
 
 
-def _own_blocks(connection: Any) -> list[Any]:
+def own_blocks(connection: Any) -> list[Any]:
     """The open `atomic` blocks of a connection, without those that Django opens around a test."""
     with explain_old("Django", "enqueuing in a transaction"):
         return [block for block in connection.atomic_blocks if not block._from_testcase]

@@ -192,6 +192,7 @@ class NodeStatus(Struct, frozen=True):
     is_excluded: whether a majority has other data, so that it serves nothing.
     differing: the reachable members whose data has another origin or state than this node's.
     findings: the problems of the members. of_workers: those of workers, by queue.
+    log_name: stays the same across restarts, unless the state is lost or restored.
     """
 
     node: NodeId
@@ -221,6 +222,7 @@ class NodeStatus(Struct, frozen=True):
     differing: list[NodeId] = []
     findings: list[Finding] = []
     of_workers: list[Finding] = []
+    log_name: str = ""
 
 
 class MemberDigest(Struct, frozen=True):

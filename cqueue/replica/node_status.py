@@ -60,6 +60,7 @@ def node_status(
         refused=checks.refused_lately,
         refused_by_queue=checks.refused_lately_by_queue,
         origin=consensus.origin_name,
+        log_name=consensus.log_name,
         is_excluded=consensus.why_excluded is not None,
         differing=sorted(differing | consensus.other_origins.keys()),
         findings=watch.findings(differing) + of_archiver,

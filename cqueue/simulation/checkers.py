@@ -222,7 +222,9 @@ def _is_repeated(earlier: Result, again: Result) -> bool:
         )
     if isinstance(again, Refusal) and isinstance(earlier, ScheduleFound):
         return again.code == "schedule_not_found"  # the schedule was paused or resumed, and then deleted
-    return type(again) is type(earlier) and (again == earlier or not isinstance(earlier, Enqueued))
+    if isinstance(again, Enqueued) and isinstance(earlier, Enqueued):
+        return replace(again, other_types={}) == replace(earlier, other_types={})
+    return type(again) is type(earlier)
 
 
 def _is_dequeue(operation: Operation) -> bool:

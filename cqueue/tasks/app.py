@@ -17,6 +17,7 @@ from cqueue.tasks.producer import OnCommit, Producer
 from cqueue.tasks.schedules import NAME_DEFAULT, SCHEDULE_OPTIONS, timetable_of
 from cqueue.tasks.task import JOB_OPTIONS, AsyncTask, BaseTask, BatchTask, Running, Task, checked_options
 from cqueue.worker.context import Interrupt, Lifespan, Middleware, is_async
+from cqueue.worker.default_values import DefaultsVersion, values_of
 from cqueue.worker.settings import Connection, WorkerSettings, absolute, checked_interrupt, time_limit_of
 
 if TYPE_CHECKING:
@@ -83,9 +84,12 @@ class App(Producer):
 
     Args:
         nodes: addresses of the nodes, as for `Client`; default: `CQUEUE_NODE`, or `http://localhost:3000`.
+        defaults: "1.0" chooses safer defaults: 25 attempts, tasks that a time limit or a cancel interrupts, a worker
+            that forks, `on_commit` with `django`, and an `enqueue_timeout_s` of 10.
         name: the name of the app, which keeps its schedules apart from those of other apps on the same nodes.
         queue: the queue for tasks that have no `queue` option.
-        timeout_s: for how many seconds a request to the nodes is retried.
+        timeout_s: for how many seconds a request to the nodes is retried; default: 60.
+        enqueue_timeout_s: the same for an enqueue outside of tasks that waits for no commit; default: `timeout_s`.
         token, ca_file, cert_file, key_file: as for `Client`; default: `CQUEUE_TOKEN`, `CQUEUE_CA`, `CQUEUE_CERT` and
             `CQUEUE_KEY`.
         token_file: as for `Client`, a file with the token, which may change while the program runs.
@@ -103,9 +107,11 @@ class App(Producer):
     def __init__(
         self,
         *nodes: str,
+        defaults: DefaultsVersion | None = None,
         name: str | None = NAME_DEFAULT,
         queue: str | None = "default",
-        timeout_s: Seconds | None = TIMEOUT_S_DEFAULT,
+        timeout_s: Seconds | None = None,
+        enqueue_timeout_s: Seconds | None = None,
         token: str | None = None,
         token_file: str | os.PathLike[str] | None = None,
         ca_file: str | None = None,
@@ -118,10 +124,24 @@ class App(Producer):
         codec: CodecOption = None,
     ) -> None:
         self.codec = list(Codecs(codec).chain.values())  # reports an invalid codec now, not at the first call
+        self._defaults, values = defaults, values_of(defaults)
+        if enqueue_timeout_s is None and timeout_s is None:
+            enqueue_timeout_s = values.enqueue_timeout_s
         timeout_s = TIMEOUT_S_DEFAULT if timeout_s is None else timeout_s
         connection = Connection(nodes, token, ca_file, cert_file, key_file, absolute(token_file))
-        on_commit = bool(django and outbox) if on_commit is None else on_commit
-        super().__init__(connection, timeout_s, on_commit, seconds_of(keep_unsent_s or 0), has_outbox=bool(outbox))
+        watches_rollbacks = False
+        if on_commit is None:
+            on_commit = bool(django and (outbox or values.on_commit))
+            watches_rollbacks = bool(django) and not on_commit
+        super().__init__(
+            connection,
+            timeout_s,
+            on_commit,
+            seconds_of(keep_unsent_s or 0),
+            has_outbox=bool(outbox),
+            enqueue_timeout_s=enqueue_timeout_s,
+            watches_rollbacks=watches_rollbacks,
+        )
         self._has_django = bool(django)
         if isinstance(django, str):
             os.environ.setdefault("DJANGO_SETTINGS_MODULE", django)
@@ -193,7 +213,7 @@ class App(Producer):
         from cqueue.tasks.app_worker import AppWorker  # noqa: PLC0415 - a program that only enqueues needs no worker
 
         self.find_tasks()
-        worker = AppWorker(self, self.name, list(self.tasks.values()), **settings)
+        worker = AppWorker(self, self.name, list(self.tasks.values()), self._defaults, **settings)
         if hasattr(self._on_commit, "registry"):
             worker.middleware(import_module("cqueue.tasks.job_sessions").middleware_for(self._on_commit))
         for middleware in self._middleware:

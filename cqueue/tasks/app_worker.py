@@ -17,9 +17,10 @@ from cqueue.errors import CqueueError, Refused
 from cqueue.system import signals
 from cqueue.tasks.producer import Producer
 from cqueue.tasks.rivals import consumer_suffix, find_rivals
-from cqueue.tasks.schedules import NAME_DEFAULT, set_schedules
+from cqueue.tasks.schedules import NAME_DEFAULT, DeclaredSchedules
 from cqueue.tasks.task import BaseTask
 from cqueue.worker.databases import is_django_set_up
+from cqueue.worker.default_values import DefaultsVersion
 from cqueue.worker.processes import heartbeat
 from cqueue.worker.processes.this_process import start
 from cqueue.worker.settings import Connection, WorkerSettings
@@ -43,13 +44,18 @@ class AppWorker(Worker):
     """Runs the tasks of an app. Set `sets_schedules` to False if another worker or an operator sets the schedules."""
 
     def __init__(
-        self, app: Producer, name: str, tasks: list[BaseTask[..., Any]], **settings: Unpack[WorkerSettings]
+        self,
+        app: Producer,
+        name: str,
+        tasks: list[BaseTask[..., Any]],
+        defaults: DefaultsVersion | None,
+        **settings: Unpack[WorkerSettings],
     ) -> None:
         if not tasks:
             raise ValueError("the app has no tasks: import the modules that define them before creating the worker")
         self._app, self._name, self._tasks = app, name, tasks
         self.sets_schedules = True
-        super().__init__(codec=app.codec)
+        super().__init__(defaults=defaults, codec=app.codec)
         self._consumer_suffix = consumer_suffix(name)
         queues = {task.options["queue"]: 1 for task in self._tasks}
         self.configure(app.connection.completed(), queues=queues if len(queues) > 1 else list(queues))
@@ -64,6 +70,7 @@ class AppWorker(Worker):
                 job = task.running.schedule["job"]
                 job = job | {"payload": task.signature().payload_of_schedule(job["payload"])}
                 self._schedules[prefix + task.name] = task.running.schedule | {"job": job}
+        self._declared = DeclaredSchedules(name, self._schedules, self._schedules_client)
 
     def configure(self, connection: Connection | None = None, **changes: Unpack[WorkerSettings]) -> None:
         """Change the connection or settings before `run`. The app gets the connection, too, as tasks may enqueue."""
@@ -103,6 +110,7 @@ class AppWorker(Worker):
 
     def _run_with_schedules(self, *, until_empty: bool) -> None:
         has_ended = threading.Event()
+        self._chores = [self._declared.check] if self.sets_schedules and self._schedules else []
         if self.sets_schedules and not self._set_schedules(self._stop_asked, in_background=False):
             # Jobs run meanwhile: they make room in a quota, and may not need the codec that is down.
             # The thread must not take the worker's signals.
@@ -125,12 +133,15 @@ class AppWorker(Worker):
                 remedy = "two apps run each other's tasks: give each app its own queue, as in App(queue=...)"
                 log.error("other_app_takes_tasks", app=app, queue=queue, type=kind, remedy=remedy)
 
+    def _schedules_client(self) -> Client:
+        return Client(*self.nodes, **self.connection.credentials, timeout_s=SCHEDULES_S, codec=self._app.codec)
+
     def _set_schedules(self, stop: threading.Event, *, in_background: bool) -> bool:
         """Set the app's schedules, and retry until `stop`. Returns False if a full quota or a codec is in the way."""
-        with Client(*self.nodes, **self.connection.credentials, timeout_s=SCHEDULES_S, codec=self._app.codec) as client:
+        with self._schedules_client() as client:
             while not stop.is_set():
                 try:
-                    set_schedules(client, self._name, self._schedules)
+                    self._declared.declare(client)
                     break
                 except CqueueError as error:
                     if isinstance(error, Refused) and not in_background:

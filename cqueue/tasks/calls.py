@@ -21,7 +21,7 @@ from cqueue.errors import CqueueError
 from cqueue.tasks.clients import Clients
 from cqueue.tasks.current_task import is_in_job
 from cqueue.tasks.signatures import Signature
-from cqueue.tasks.unsent import NotSent, Unsent
+from cqueue.tasks.unsent import NotSent, Unsent, warn_of_shared_key
 
 log = logs.of(__name__)
 
@@ -231,4 +231,6 @@ class Call(Generic[T_co]):
 
     def handle(self, added: Enqueued) -> Handle[T_co]:
         """The handle of the job that was added for this call."""
+        if added.other_type:
+            warn_of_shared_key({self.task.name, added.other_type})
         return Handle(added.id, self.task, added.duplicate)

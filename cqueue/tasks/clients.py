@@ -6,7 +6,7 @@ from typing import Any, ClassVar, TypeVar, cast
 
 from cqueue.client.async_client import AsyncClient
 from cqueue.client.codecs import CodecOption
-from cqueue.client.request import Seconds
+from cqueue.client.request import Seconds, seconds_of
 from cqueue.client.retry import ANSWER_S_DEFAULT
 from cqueue.client.sync_client import Client
 from cqueue.worker.settings import Connection
@@ -60,3 +60,15 @@ class Clients:
             )
             known = self._clients[kind] = connection, made
         return cast("C", known[1])
+
+
+class HurriedClients(Clients):
+    """The clients of an app with a shorter `timeout_s`, for callers that can still tell their user of a failure."""
+
+    def __init__(self, app: Clients, timeout_s: Seconds) -> None:
+        super().__init__(app.connection, timeout_s, min(seconds_of(timeout_s), ANSWER_S_DEFAULT))
+        self._app, self._client_types, self.codec = app, app._client_types, app.codec
+
+    def _client_of(self, kind: type[C]) -> C:
+        self._connection = self._app.connection
+        return super()._client_of(kind)

@@ -10,6 +10,7 @@ The first line that applies decides:
 from __future__ import annotations
 
 import os
+import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextvars import ContextVar
@@ -22,7 +23,7 @@ from cqueue.client.job_fields import NewJob
 from cqueue.client.request import Seconds, encode_fields, seconds_of
 from cqueue.client.retry import ANSWER_S_DEFAULT
 from cqueue.tasks.calls import Call, Handle, WaitingHandle
-from cqueue.tasks.clients import Clients
+from cqueue.tasks.clients import Clients, HurriedClients
 from cqueue.tasks.current_task import is_in_job
 from cqueue.tasks.kept_calls import kept_calls
 from cqueue.tasks.outbox_jobs import OutboxJob
@@ -42,11 +43,21 @@ class Producer(Clients):
     """Adds the calls of an app's tasks as jobs, now or later. `App` explains the arguments."""
 
     def __init__(
-        self, connection: Connection, timeout_s: Seconds, on_commit: OnCommit, keep_s: float, *, has_outbox: bool
+        self,
+        connection: Connection,
+        timeout_s: Seconds,
+        on_commit: OnCommit,
+        keep_s: float,
+        *,
+        has_outbox: bool,
+        enqueue_timeout_s: Seconds | None,
+        watches_rollbacks: bool,
     ) -> None:
         # A call that can be kept need not wait for nodes that are silent.
         answer_s = min(seconds_of(timeout_s), ANSWER_S_DEFAULT) if keep_s else ANSWER_S_DEFAULT
         super().__init__(connection, timeout_s, answer_s)
+        self._hurried = None if enqueue_timeout_s is None else HurriedClients(self, enqueue_timeout_s)
+        self._watches_rollbacks = watches_rollbacks
         self._kept = kept_calls(keep_s)
         self._on_commit, self._has_outbox = on_commit, has_outbox
         self.django_outbox = django_alias(on_commit) if has_outbox else None
@@ -55,6 +66,11 @@ class Producer(Clients):
             import_module("cqueue.tasks.sessions").watch(on_commit)
         self._hooks: list[EnqueueHook] = []
         self._block: ContextVar[Block | None] = ContextVar("cqueue_block", default=None)
+
+    @property
+    def sender(self) -> Clients:
+        """For tasks: the clients for the calls that wait for no commit."""
+        return self if self._hurried is None or is_in_job() else self._hurried
 
     def on_enqueue(self, hook: E) -> E:
         """Register a function that returns texts by name, such as a request id, for the `attributes` of each new job.
@@ -88,7 +104,7 @@ class Producer(Clients):
         listed = list(calls)
         if (handles := self.hold(listed, key, on_commit)) is not None:
             return handles
-        added = self.client.enqueue_many([with_parent_ids(call.job) for call in listed], key=key)
+        added = self.sender.client.enqueue_many([with_parent_ids(call.job) for call in listed], key=key)
         return list(map(Call.handle, listed, added))
 
     async def enqueue_many_async(
@@ -98,7 +114,7 @@ class Producer(Clients):
         listed = list(calls)
         if (handles := await self.hold_async(listed, key, on_commit)) is not None:
             return handles
-        added = await self.async_client.enqueue_many([with_parent_ids(call.job) for call in listed], key=key)
+        added = await self.sender.async_client.enqueue_many([with_parent_ids(call.job) for call in listed], key=key)
         return list(map(Call.handle, listed, added))
 
     def hold(self, calls: Sequence[Call[T]], key: str | None, on_commit: OnCommit | None) -> list[Handle[T]] | None:
@@ -129,9 +145,11 @@ class Producer(Clients):
         database, block = self._on_commit if on_commit is None else on_commit, self._block.get()
         # A job that fails is retried, which is safer than the memory of its worker.
         kept = self._kept.get() if self._kept and on_commit is not False and not is_in_job() else None
+        if on_commit is None and block is None:
+            self._watch_for_rollback(calls[0])
         if database is False and block is None and kept is None:
             return None, []
-        unsent = Unsent(self, [call.job for call in calls], key, kept=kept)
+        unsent = Unsent(self.sender, [call.job for call in calls], key, kept=kept)
         is_held = database is not False and self._hold_for(database, unsent, is_named=on_commit is not None)
         is_held = is_held or (block is not None and block.add([unsent]))
         if not is_held and database is not False and django_alias(database) is None:
@@ -139,6 +157,10 @@ class Producer(Clients):
         if not is_held and kept is None:
             return None, []
         return [WaitingHandle(call.task, unsent, at) for at, call in enumerate(calls)], [] if is_held else [unsent]
+
+    def _watch_for_rollback(self, call: Call[T]) -> None:
+        if self._watches_rollbacks and "django.db" in sys.modules:
+            import_module("cqueue.django.rollbacks").note_sent(call.task.name)
 
     def _hold_for(self, database: OnCommit, unsent: Unsent, *, is_named: bool) -> bool:
         """Give calls to the transaction or the outbox of a database. Returns False if they need not wait.
@@ -155,6 +177,7 @@ class Producer(Clients):
             is_held = import_module("cqueue.django.commits").hold(unsent, rows and list(rows), alias)
         if is_held:
             unsent.in_outbox = jobs
+            unsent.sender = self  # After a commit, a failure loses the call, so it is worth a longer wait.
         return is_held
 
 

@@ -1,10 +1,13 @@
-"""Sets the schedules that the tasks of an app declare, and finds those that the code no longer has."""
+"""Sets the schedules that the tasks of an app declare, also after the cluster has lost its state."""
 
 from __future__ import annotations
 
+import mmap
 import shlex
-from collections.abc import Mapping
+import time
+from collections.abc import Callable, Mapping
 from contextlib import suppress
+from hashlib import sha256
 from typing import Any, Final, cast
 
 from cqueue import logs
@@ -19,6 +22,11 @@ log = logs.of(__name__)
 NAME_DEFAULT: Final = "default"
 """The name of an app that was given none. The names of its schedules have no prefix."""
 SCHEDULE_OPTIONS: Final = frozenset(Timetable.__annotations__) - {"job"} | {"arguments"}
+CHECK_S: Final = 10.0
+"""How often a worker checks whether the cluster has lost its state."""
+PAGE_MAX: Final = 1_000
+_UNNAMED: Final = sha256().digest()
+"""Nodes before version 1.0 do not name their log."""
 
 
 def timetable_of(rule: Mapping[str, Any], app: str, task: str, options: JobOptions) -> Timetable | None:
@@ -37,8 +45,60 @@ def timetable_of(rule: Mapping[str, Any], app: str, task: str, options: JobOptio
     return cast("Timetable", {**rule, "job": job})
 
 
-def set_schedules(client: Client, app: str, schedules: Mapping[str, Timetable]) -> None:
-    """Create or update these schedules, and warn of stored schedules of this app that its code no longer declares.
+class DeclaredSchedules:
+    """The schedules in the code of the app `app`. All processes of a worker share what they have last seen of them."""
+
+    def __init__(self, app: str, schedules: Mapping[str, Timetable], connect: Callable[[], Client]) -> None:
+        self._app, self._schedules, self._connect = app, schedules, connect
+        self._log_digest = mmap.mmap(-1, sha256().digest_size)
+        self._is_deleted = mmap.mmap(-1, len(schedules) or 1)
+        self._next_check_s = memoryview(mmap.mmap(-1, 8)).cast("d")
+
+    def declare(self, client: Client) -> None:
+        """Set all schedules, and warn of those that the code no longer has. Raises the errors of `_set_schedules`."""
+        _set_schedules(client, self._schedules)
+        with suppress(CqueueError):  # the token of a consumer may not list them
+            self._log_digest[:], stored = _read(client)
+            for name, app in stored.items():
+                if app == self._app and name not in self._schedules:
+                    remedy = f"cqueue schedule delete {shlex.quote(name)}"
+                    log.warning("schedule_not_in_code", schedule=name, remove_with=remedy)
+
+    def check(self) -> None:
+        """Set the schedules that were lost with the cluster's log. Within one log, a missing schedule was deleted."""
+        if time.monotonic() < self._next_check_s[0]:
+            return
+        self._next_check_s[0] = time.monotonic() + CHECK_S
+        with self._connect() as client, suppress(CqueueError):  # The next check tries again.
+            digest, stored = _read(client, consistency="stale")
+            if (digest, self._missing_in(stored)) == (self._log_digest[:], self._is_deleted[:]):
+                return
+            digest, stored = _read(client)  # The node may have been behind.
+            if digest == self._log_digest[:] or _UNNAMED in {digest, self._log_digest[:]}:
+                self._log_digest[:] = digest
+                self._is_deleted[:] = self._missing_in(stored)
+                return
+            kept = [name for at, name in enumerate(self._schedules) if not self._is_deleted[at]]
+            if lost := {name: self._schedules[name] for name in kept if name not in stored}:
+                _set_schedules(client, lost)
+                log.warning("schedules_set_again", schedules=list(lost), why="the cluster has lost its state")
+            self._log_digest[:] = digest
+
+    def _missing_in(self, stored: Mapping[str, object]) -> bytes:
+        return bytes(name not in stored for name in self._schedules)
+
+
+def _read(client: Client, **options: Any) -> tuple[bytes, dict[str, str | None]]:
+    """Return a digest of the name of the cluster's log, and the app of each stored schedule."""
+    pages = [client.list_schedules(limit=PAGE_MAX, **options)]
+    while pages[-1].next is not None:
+        pages.append(client.list_schedules(limit=PAGE_MAX, cursor=pages[-1].next, **options))
+    apps = {each.name: each.job.get("tags", {}).get(APP_TAG) for page in pages for each in page.schedules}
+    return sha256(pages[-1].log_name.encode()).digest(), apps
+
+
+def _set_schedules(client: Client, schedules: Mapping[str, Timetable]) -> None:
+    """Create or update these schedules.
 
     Setting a schedule again keeps the times at which it is due, and keeps it paused if it was. A schedule whose key is
     missing is logged and left as it is stored, because the key of one tenant must not stop the work for all others.
@@ -62,8 +122,3 @@ def set_schedules(client: Client, app: str, schedules: Mapping[str, Timetable]) 
             raise Refused(f"the schedule {name} cannot be set: {error.detail}{hint}", code=error.code) from None
     if codec_failure is not None:
         raise codec_failure
-    with suppress(CqueueError):  # the token of a consumer may not list them
-        for schedule in client.iter_schedules():
-            if schedule.name not in schedules and schedule.job.get("tags", {}).get(APP_TAG) == app:
-                remedy = f"cqueue schedule delete {shlex.quote(schedule.name)}"
-                log.warning("schedule_not_in_code", schedule=schedule.name, remove_with=remedy)

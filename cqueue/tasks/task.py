@@ -10,7 +10,6 @@ from functools import cache, lru_cache, partial, update_wrapper
 from types import CoroutineType
 from typing import Any, Final, Generic, ParamSpec, Self, TypeVar, Unpack, cast
 
-from cqueue import logs
 from cqueue.client.job_fields import Job, JobOptions, NewJob
 from cqueue.client.queues import Timetable
 from cqueue.client.request import without_none
@@ -23,12 +22,10 @@ from cqueue.tasks.current_task import current
 from cqueue.tasks.defaults import Defaults
 from cqueue.tasks.producer import OnCommit, Producer
 from cqueue.tasks.signatures import Signature
-from cqueue.tasks.unsent import with_parent_ids
+from cqueue.tasks.unsent import warn_of_shared_key, with_parent_ids
 from cqueue.worker.context import Batching, Entry, Interrupt, is_async
 from cqueue.worker.engine.batches import BatchContext
 from cqueue.worker.outcomes import Dead
-
-log = logs.of(__name__)
 
 P = ParamSpec("P")
 A = TypeVar("A")
@@ -171,16 +168,16 @@ class BaseTask(Generic[P, T]):
         call: Call[T] = Call(self, self._job_of(args, kwargs))
         if held := self.app.hold([call], self._key, self._on_commit):
             return held[0]
-        added = self.app.client.enqueue(key=self._key, **with_parent_ids(call.job))
-        return Handle(added.id, self, added.duplicate)
+        added = self.app.sender.client.enqueue(key=self._key, **with_parent_ids(call.job))
+        return call.handle(added)
 
     async def enqueue_async(self, /, *args: P.args, **kwargs: P.kwargs) -> Handle[T]:
         """Add a job that calls the task with these arguments, from async code. It raises the errors of `enqueue`."""
         call: Call[T] = Call(self, self._job_of(args, kwargs))
         if held := await self.app.hold_async([call], self._key, self._on_commit):
             return held[0]
-        added = await self.app.async_client.enqueue(key=self._key, **with_parent_ids(call.job))
-        return Handle(added.id, self, added.duplicate)
+        added = await self.app.sender.async_client.enqueue(key=self._key, **with_parent_ids(call.job))
+        return call.handle(added)
 
     def handle(self, job_id: int) -> Handle[T]:
         """The handle of a job of this task that was added earlier, for example by another process."""
@@ -191,11 +188,7 @@ class BaseTask(Generic[P, T]):
         if key := self.options.get("unique_key"):
             (names := _tasks_with_key(str(self.options.get("queue")), str(key))).add(self.name)
             if len(names) > 1:
-                hint = (
-                    "these tasks use the same unique_key, so a call of one task counts as a duplicate of a call of the"
-                    " other; put the task's name into the key"
-                )
-                logs.warn_once(log, "unique_key_shared", tasks=", ".join(sorted(names)), hint=hint)
+                warn_of_shared_key(names)
         return self.app.with_context({**self.options, "type": self.name, "payload": payload})
 
     def _call_here(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
@@ -265,6 +258,7 @@ class BaseTask(Generic[P, T]):
             final=running.final,
             context_class=TaskContext,
             interrupt=running.interrupt,
+            max_attempts=0 if "max_attempts" in self.options else None,  # `defaults` stores the number of the task
             read_arguments=lambda job: job.cleanup_of or arguments_of(job),
         )
         if running.batch:

@@ -14,6 +14,7 @@ from itertools import groupby, islice
 from secrets import token_hex
 from typing import Any, Final, Protocol
 
+from cqueue import logs
 from cqueue.client import jobs as requests
 from cqueue.client.async_client import AsyncClient
 from cqueue.client.codecs import CODEC_FAILED
@@ -23,6 +24,8 @@ from cqueue.client.request import Request
 from cqueue.client.sync_client import Client
 from cqueue.errors import CqueueError, OutcomeUnknown, Refused
 from cqueue.tasks.outbox_jobs import OutboxJob
+
+log = logs.of("cqueue.tasks.task")
 
 JOBS_MAX: Final = 10_000
 BYTES_MAX: Final = 1_000_000
@@ -93,6 +96,15 @@ def with_parent_ids(job: NewJob) -> NewJob:
     if "depends_on" not in job:
         return job
     return {**job, "depends_on": [getattr(parent, "id", parent) for parent in job["depends_on"]]}
+
+
+def warn_of_shared_key(tasks: set[str]) -> None:
+    """Warn once that the calls of these tasks have used the same unique key."""
+    hint = (
+        "these tasks use the same unique_key, so a call of one task counts as a duplicate of a call of the"
+        " other; put the task's name into the key"
+    )
+    logs.warn_once(log, "unique_key_shared", tasks=", ".join(sorted(tasks)), hint=hint)
 
 
 def send(waiting: Iterable[Unsent], *, are_kept: bool = False) -> None:
@@ -207,7 +219,11 @@ def _may_concern_a_part(error: CqueueError) -> bool:
 def _note_sent(group: list[Unsent], added: list[Enqueued]) -> None:
     answers = iter(added)
     for unsent in group:
-        unsent.added, unsent.jobs = list(islice(answers, len(unsent.jobs))), []
+        unsent.added = list(islice(answers, len(unsent.jobs)))
+        for job, answer in zip(unsent.jobs, unsent.added, strict=True):
+            if answer.other_type:
+                warn_of_shared_key({job["type"], answer.other_type})
+        unsent.jobs = []
         if unsent.on_sent is not None:
             unsent.on_sent()
 

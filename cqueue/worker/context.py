@@ -519,6 +519,8 @@ class Entry:
     on_timeout: is called with the job and the error when an attempt fails by its time limit. It must not block.
     may_report: whether the handler has the lease token, and may report the outcome to a node itself.
     interrupt: when `Cancelled` is raised inside a plain function. With None, the worker's setting applies.
+    max_attempts: the attempts of a job that has none of its own or of its queue. None means the worker's setting, and
+    0 that the engine stores no number.
     can_be_forced: whether a time limit or a cancel can force the handler to stop.
     read_arguments: converts the payload of a job as the handler does, without running it. It raises if that fails.
     """
@@ -534,6 +536,7 @@ class Entry:
     may_report: bool = False
     interrupt: Interrupt | None = None
     read_arguments: Callable[[Job], object] = lambda _job: None
+    max_attempts: int | None = None
     can_be_forced: bool = field(init=False)
 
     def __post_init__(self) -> None:
@@ -554,6 +557,7 @@ class Plan:
     in_main_thread: has the main thread call a function, to run `def` handlers there. With None, they get new threads.
     idle_loops: the handlers take their event loop from this list, and put it back. With None, their loop is closed.
     codecs: decode each job before its handler begins. With None, the jobs are decoded already.
+    chores: blocking functions that the engine calls every few seconds, in a thread.
     handover, is_solo: in a forked process, the link to its solo process, and whether this process is that solo process.
     """
 
@@ -576,6 +580,7 @@ class Plan:
     codecs: Codecs | None = None
     never_step_back: bool = False
     heartbeat_file: str | None = None
+    chores: Sequence[Callable[[], None]] = ()
     handover: Handover | None = None
     is_solo: bool = False
 

@@ -35,6 +35,7 @@ OPTIONS: Final = (
     Option(
         "--fork", "fork", bool, None, "Run jobs in a child process, which is replaced if a handler hangs or crashes."
     ),
+    Option("--no-fork", "no_fork", bool, None, 'Do not fork only because the app has defaults="1.0".'),
     Option("--prefetch", "prefetch", int, None, "Extra jobs to lease in advance; by default, based on throughput."),
     Option(
         "--lease-seconds",
@@ -68,6 +69,7 @@ OPTIONS: Final = (
         "SECONDS",
         "Time that a cancelled handler gets to clean up and return; by default, 2.",
     ),
+    Option("--max-attempts", "max_attempts", int, None, "Attempts of jobs whose task, producer and queue set none."),
     Option("--max-jobs", "max_jobs", int, None, "Replace a process after this many jobs."),
     Option(
         "--max-memory-mib",
@@ -100,6 +102,8 @@ def settings_of(options: Mapping[str, Any]) -> dict[str, Any]:
     settings = {name: None if value is False else value for name, value in options.items()}
     if settings.pop("interrupt_always"):
         settings["interrupt"] = "always"
+    if settings.pop("no_fork"):
+        settings["fork"] = False
     return settings
 
 

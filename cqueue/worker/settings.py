@@ -19,6 +19,7 @@ RANGES: Final[Mapping[str, tuple[int, float]]] = {
     "lease_seconds": (1, 86_400),
     "grace_s": (0, 86_400),
     "cleanup_s": (0, 86_400),
+    "max_attempts": (1, 1_000),
     "max_jobs": (1, math.inf),
     "max_memory_mib": (1, math.inf),
 }
@@ -46,6 +47,7 @@ class WorkerSettings(TypedDict, total=False):
     heartbeat_file: str | os.PathLike[str] | None
     grace_s: Seconds | None
     cleanup_s: Seconds | None
+    max_attempts: int | None
     max_jobs: int | None
     max_memory_mib: int | None
     consumer: str | None

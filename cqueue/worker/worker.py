@@ -27,6 +27,7 @@ from cqueue.system.programs import mark_programs
 from cqueue.system.signals import STOP_SIGNALS
 from cqueue.worker import databases
 from cqueue.worker.context import Around, Entry, Handler, Interrupt, Lifespan, Middleware, Plan, is_async
+from cqueue.worker.default_values import DefaultsVersion, values_of
 from cqueue.worker.engine.engine import Engine
 from cqueue.worker.engine.intake import slots_of
 from cqueue.worker.engine.interrupts import interruptible
@@ -66,7 +67,6 @@ _DEFAULTS: Final[Mapping[str, Any]] = {
     "concurrency": CONCURRENCY_DEFAULT,
     "processes": 1,
     "lease_seconds": LEASE_S_DEFAULT,
-    "interrupt": False,
     "grace_s": GRACE_S_DEFAULT,
     "cleanup_s": CLEANUP_S_DEFAULT,
 }
@@ -86,6 +86,7 @@ class Worker:
 
     Args:
         nodes: addresses of the nodes. These, `token`, `token_file` and the three files for TLS work as in `Client`.
+        defaults: with "1.0", `max_attempts` is 25 and `interrupt` is "always", and `cqueue worker` forks.
         queues: the name of a queue; or a list, in which a queue is used only while all earlier queues are empty; or
             names with weights, such as `{"urgent": 5, "mail": 1}`. The default is the queue `default`.
         queue: one queue; use either this or `queues`.
@@ -102,6 +103,7 @@ class Worker:
         heartbeat_file: a file that the worker touches every second, for the liveness probe of a platform.
         grace_s: how long running handlers may take to finish when the worker stops, 0 to 86,400 seconds.
         cleanup_s: how long handlers may take to end after they were asked to stop, 0 to 86,400 seconds.
+        max_attempts: the attempts of jobs for which neither their producer nor their queue has set a number.
         max_jobs: replace a worker process after it has run this many jobs. With None, there is no limit.
         max_memory_mib: replace a process that has this much resident memory when a job ends. None sets no limit.
         consumer: consumer name under which jobs are leased; default: host, process id and a random part.
@@ -115,6 +117,7 @@ class Worker:
     def __init__(
         self,
         *nodes: str,
+        defaults: DefaultsVersion | None = None,
         queues: str | Sequence[str] | Mapping[str, int] | None = None,
         queue: str | None = None,
         tags: Mapping[str, str] | None = None,
@@ -123,11 +126,12 @@ class Worker:
         prefetch: int | None = None,
         lease_seconds: WholeSeconds | None = LEASE_S_DEFAULT,
         timeout_s: Seconds | None = None,
-        interrupt: Interrupt | None = False,
+        interrupt: Interrupt | None = None,
         fork: bool | None = None,
         heartbeat_file: str | os.PathLike[str] | None = None,
         grace_s: Seconds | None = GRACE_S_DEFAULT,
         cleanup_s: Seconds | None = CLEANUP_S_DEFAULT,
+        max_attempts: int | None = None,
         max_jobs: int | None = None,
         max_memory_mib: int | None = None,
         token: str | None = None,
@@ -142,6 +146,8 @@ class Worker:
         if queue is not None and queues is not None:
             raise ValueError("queue and queues: pass only one of them")
         self.codec, self._codecs = codec, Codecs(codec, is_for_worker=True)
+        self._default_values = values_of(defaults)
+        self._chores: list[Callable[[], None]] = []
         self._entries: dict[str | None, Entry] = {}
         self._middleware: list[Around] = []
         self._lifespan: Lifespan | None = None
@@ -166,6 +172,7 @@ class Worker:
             heartbeat_file=heartbeat_file,
             grace_s=grace_s,
             cleanup_s=cleanup_s,
+            max_attempts=max_attempts,
             max_jobs=max_jobs,
             max_memory_mib=max_memory_mib,
             consumer=consumer,
@@ -181,8 +188,10 @@ class Worker:
         if unknown := changes.keys() - WorkerSettings.__optional_keys__:
             raise TypeError(f"{min(unknown)}: a worker has no such setting")
         given: Mapping[str, Any] = changes
+        values = self._default_values
+        defaults = {**_DEFAULTS, "interrupt": values.interrupt, "max_attempts": values.max_attempts}
         settings = self.settings | {
-            name: _DEFAULTS.get(name) if value is None else seconds_of(value) for name, value in given.items()
+            name: defaults.get(name) if value is None else seconds_of(value) for name, value in given.items()
         }
         for name, (least, most) in RANGES.items():
             value = settings.get(name)
@@ -380,12 +389,13 @@ class Worker:
             settings["max_jobs"],
             settings["max_memory_mib"],
             until_empty,
-            entries={name: _with_time_limit(entry, settings) for name, entry in self._entries.items()},
+            entries={name: _with_settings(entry, settings) for name, entry in self._entries.items()},
             middleware=self._middleware,
             has_token_file=self.connection.token_file is not None,
             idle_loops=self._idle_loops if until_empty and not self.has_children else None,
             codecs=self._codecs,
             never_step_back=bool(settings["never_step_back"]),
+            chores=self._chores,
             heartbeat_file=settings["heartbeat_file"],
         )
 
@@ -526,8 +536,10 @@ def _check_handler(handler: Handler) -> None:
         raise TypeError(f"{name}: a handler must accept the two arguments (job, context): {error}") from None
 
 
-def _with_time_limit(entry: Entry, settings: Mapping[str, Any]) -> Entry:
-    """Copy a handler's entry with its own or the default time limit, plus the time its jobs may wait for a batch."""
+def _with_settings(entry: Entry, settings: Mapping[str, Any]) -> Entry:
+    """Complete a handler's entry with the worker's settings. Its time limit includes the wait for a batch."""
+    if entry.max_attempts is None:
+        entry = replace(entry, max_attempts=settings["max_attempts"])
     limit_s = entry.timeout_s or settings["timeout_s"]
     interrupt = settings["interrupt"] if entry.interrupt is None else entry.interrupt
     if limit_s is None and interrupt != "always":

@@ -54,7 +54,7 @@ def test_the_status_begins_with_what_fails(q: LocalQueue, wording) -> None:
         q.fail(job, error=f"card {job.id} declined", retryable=False)
     q.enqueue(queue="mail")
     q.pause_queue("mail")
-    title, payments, message, error, _, command, *mail = run("status", node=q.address).stdout.splitlines()
+    title, payments, message, error, _, command, *mail, _dead = run("status", node=q.address).stdout.splitlines()
     assert [title, without_numbers(payments), without_numbers(message)] == wording
     assert "release:2.41.0" in message
     assert (error, mail[-1]) == ("    card 3 declined", "    cqueue resume mail")  # no message: a command
@@ -109,8 +109,8 @@ def test_the_command_for_jobs_that_died_lists_those_that_were_counted(q: LocalQu
         q.enqueue()
         q.fail(q.dequeue(), error="broken")
         q.advance(seconds)
-    _, _, line, _, command = run("status", node=q.address).stdout.splitlines()
-    assert line == wording
+    _, _, line, _, command, dead, letters = run("status", node=q.address).stdout.splitlines()
+    assert (line, without_numbers(dead), letters) == wording
     assert [row[0] for row in run(*command.split()[1:], node=q.address).rows] == ["2", "3"]
 
 

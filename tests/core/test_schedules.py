@@ -192,7 +192,7 @@ def test_the_last_job_is_not_cancelled_if_it_cannot_be_replaced(queue: Driver, *
     given_a_last_job(queue, is_held=is_held)
     queue.enqueue("mail", queue="reports", unique=Unique("k"))
     given_schedule(queue, job=NewJob("report", b"1", "reports", Options(unique=Unique("k"))), overlap="replace")
-    assert change(queue, "run") == Enqueued([2], [0])
+    assert change(queue, "run") == Enqueued([2], [0], other_types={0: "mail"})
     assert queue.statuses(1, 2) == ["IN_PROGRESS" if is_held else "QUEUED", "QUEUED"]
     assert not queue.job(1).cancel_requested
 

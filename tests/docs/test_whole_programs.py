@@ -103,16 +103,20 @@ def test_the_webhooks_recipe_retries_until_the_hook_is_delivered(q: LocalQueue, 
         threading.Thread(target=server.serve_forever, daemon=True).start()
         url = f"http://127.0.0.1:{server.server_port}"
         start(sys.executable, "-c", program_of("send-webhooks", "python"))
-        hook = q.enqueue({"url": f"{url}/hook", "body": {"n": 1}}, queue="hooks", max_attempts=20)
+        hook = q.enqueue({"event_id": 7, "url": f"{url}/hook", "body": {"n": 1}}, queue="hooks", max_attempts=20)
         for attempts in (1, 2):
             eventually(lambda attempts=attempts: len(q.get(hook.id).errors) == attempts, within_s=START_S)
             q.advance(60)
         concluded(q, hook.id)
-        gone = q.enqueue({"url": f"{url}/gone", "body": 2}, queue="hooks")
-        for dead in (gone, q.enqueue("text", queue="hooks"), q.enqueue({"url": "nowhere", "body": 3}, queue="hooks")):
+        gone = q.enqueue({"event_id": 8, "url": f"{url}/gone", "body": 2}, queue="hooks")
+        for dead in (
+            gone,
+            q.enqueue("text", queue="hooks"),
+            q.enqueue({"event_id": 9, "url": "nowhere", "body": 3}, queue="hooks"),
+        ):
             eventually(lambda dead=dead: q.get(dead.id).status == "DEAD", within_s=START_S)
         server.shutdown()
-    assert seen == [(f"job-{hook.id}", '{"n": 1}')] * 3 + [(f"job-{gone.id}", "2")]
+    assert seen == [("event-7", '{"n": 1}')] * 3 + [("event-8", "2")]
 
 
 def test_the_fan_out_recipe_collects_the_results_of_all_jobs(q: LocalQueue, start: Start) -> None:

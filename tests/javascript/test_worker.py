@@ -323,3 +323,13 @@ def test_a_failed_request_has_the_same_consequence_as_in_python(run: Run) -> Non
         }}
     """)
     assert decided == cases
+
+
+def test_with_the_new_defaults_a_job_that_fails_gets_more_attempts(run: Run) -> None:
+    assert run("""
+        const backoff = { seconds: 600 };
+        const jobs = await client.enqueueMany([{ backoff }, { backoff, max_attempts: 2 }, { type: "healthy" }]);
+        const worker = new Worker(undefined, { log, defaults: "1.0" }).job("healthy", () => {}).job(fail("down"));
+        await worker.run({ untilEmpty: true });
+        for (const job of jobs) show((await client.get(job)).max_attempts);
+    """) == [25, 2, 5]

@@ -63,7 +63,7 @@ def test_new_connections_use_a_renewed_certificate(start_tls: Callable[..., Node
         waiting = node.send_waiting({"wait": WAIT_S})
         new = DevCa(ca.directory).trust()
         node.send_signal(signal.SIGHUP)
-        eventually(lambda: node.log.count("tls_loaded") == 2)
+        eventually(lambda: node.log.count("tls_loaded") >= 2)
         eventually(lambda: shown(node, new) == ca.der, ignoring=ssl.SSLError)
         assert ca.der != before
         connection.sendall(request("PUT", "/jobs/enqueue"))
@@ -73,6 +73,12 @@ def test_new_connections_use_a_renewed_certificate(start_tls: Callable[..., Node
         os.kill(pid, signal.SIGKILL)
     eventually(lambda: shown(node, new) == ca.der, within_s=START_S, ignoring=OSError)
     assert "tls_kept" not in node.log
+
+
+def test_a_renewed_certificate_needs_no_signal(start_tls: Callable[..., Node], ca: DevCa) -> None:
+    node, before = start_tls(), ca.der
+    new = DevCa(ca.directory)
+    assert shown(node, new.trust()) == new.der != before
 
 
 def test_an_unusable_certificate_leaves_the_old_one_in_use(start_tls: Callable[..., Node], ca: DevCa, wording) -> None:
@@ -90,7 +96,7 @@ def test_an_unusable_certificate_leaves_the_old_one_in_use(start_tls: Callable[.
     reason = re.findall(r" tls_kept reason='(.*)", node.log)[0]
     assert ": ".join(reason.split(": ")[:3]) == wording  # the rest is from the library
     Path(new.key).write_bytes(key)
-    eventually(lambda: node.log.count("tls_loaded") == 2, within_s=START_S)
+    eventually(lambda: node.log.count("tls_loaded") >= 2, within_s=START_S)
     eventually(lambda: shown(node, new.trust()) == new.der, within_s=START_S, ignoring=OSError)
 
 
@@ -154,7 +160,7 @@ def test_old_client_certificates_are_refused_after_a_change_of_the_ca(
     node = start_node(tls=before, **ca.flags, tls_client_ca=clients.ca)
     after = ca.trust(DevCa(clients.directory))
     node.send_signal(signal.SIGHUP)
-    eventually(lambda: node.log.count("tls_loaded") == 2)
+    eventually(lambda: node.log.count("tls_loaded") >= 2)
     eventually(lambda: is_let_in(node, after), ignoring=OSError)
     with pytest.raises(ssl.SSLError, match="unknown ca"):
         is_let_in(node, before)

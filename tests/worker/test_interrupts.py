@@ -115,3 +115,17 @@ def test_a_job_is_held_until_its_handler_has_ended_and_other_jobs_get_the_slot(
         eventually(lambda: q.get(first).status == "DEAD")
     assert q.get(first).errors[0].error.endswith("0.05 s")
     assert caplog.text.count("job_failed") == 1
+
+
+def test_a_step_that_finishes_after_the_time_limit_is_stored_and_not_repeated(q, ready_for_limit) -> None:
+    worker, charges = Worker(q.address, timeout_s=0.05, grace_s=LONG_S), []
+
+    def charge(context: Context) -> None:
+        ready_for_limit.set()
+        charges.append(context.cancelled.wait(LONG_S))
+        ready_for_limit.clear()
+
+    worker.job(lambda _job, context: context.step("charge", charge, context))
+    job = q.enqueue(backoff={"seconds": 0})
+    q.run_due(worker)
+    assert (q.get(job).status, charges) == ("CONCLUDED", [True])

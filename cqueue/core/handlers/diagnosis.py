@@ -7,13 +7,14 @@ from itertools import islice
 from typing import Final
 
 from cqueue.core.lifecycle.queue_limits import limits_reached
+from cqueue.core.lifecycle.retention import first_deletion_of_dead
 from cqueue.core.state.queues import Queue
 from cqueue.core.state.state import State
 from cqueue.core.structures.budgets import PARTS
 from cqueue.core.structures.fair_queue import FairQueue
 from cqueue.core.types import constants
 from cqueue.core.types.histograms import MINUTE_MS
-from cqueue.core.types.jobs import BLOCKED, BY_CONSUMERS, EXPIRED, FAILURES, IN_PROGRESS, QUEUED, TRANSIENT, Job
+from cqueue.core.types.jobs import BLOCKED, BY_CONSUMERS, DEAD, EXPIRED, FAILURES, IN_PROGRESS, QUEUED, TRANSIENT, Job
 from cqueue.core.types.operations import Reach, reaches
 from cqueue.core.types.results import Diagnosis, Finding, QueueHealth
 
@@ -80,6 +81,8 @@ def _health(state: State, queue: Queue, now_ms: int, *, takes_dead_letters: bool
         queue.expired_ms,
         queue.pauses[-1][0] if queue.pauses else 0,
         limited_by,
+        0 if is_transient else counts[DEAD],
+        0 if is_transient else first_deletion_of_dead(state, queue),
     )
 
 

@@ -100,13 +100,15 @@ def enqueue(
     if parents:
         register_parents(state, parents)
     debounced: list[int] = []
+    other_types: dict[int, str] = {}
     if plan.known:
         _share_jobs(state, plan.known, creator_id)
+        other_types = _other_types(state, plan)
         debounced = _debounce(state, plan.requested, plan.ids, plan.debounced)
     is_overfull = state.accounts.overfull or state.taken_bytes > state.max_bytes
     if plan.stored and is_overfull:
         eviction.trim(state, {new.queue for new in plan.stored}, share)
-    return Enqueued(plan.ids, list(plan.known), debounced)
+    return Enqueued(plan.ids, list(plan.known), debounced, other_types)
 
 
 def _plan(state: State, requested: list[NewJob], replaced: Job | None) -> _Plan:
@@ -224,6 +226,12 @@ def _check_debounce(
             detail = "a waiting job holds the unique key, and its dependencies and order key cannot change"
             return Refusal("unique_key_taken", detail)
     return None
+
+
+def _other_types(state: State, plan: _Plan) -> dict[int, str]:
+    """By position, the types of the jobs that hold the unique keys of duplicates of another type."""
+    holders = {position: state.jobs.get(plan.ids[position]) for position in plan.known}
+    return {at: job.type for at, job in holders.items() if job is not None and job.type != plan.requested[at].type}
 
 
 def _debounce(state: State, news: list[NewJob], ids: list[int], debounced: dict[int, Options]) -> list[int]:

@@ -100,6 +100,14 @@ def plan_check(state: State, queue: Queue) -> None:
     queue.retention_due_ms = state.retention.move(queue.name, queue.retention_due_ms, due_ms)
 
 
+def first_deletion_of_dead(state: State, queue: Queue) -> int:
+    """When a queue's list for DEAD jobs loses its first job by age; 0 if the queue has no such job to delete."""
+    line = queue.finished[_LINES[DEAD]]
+    if not (queue.counts[DEAD] and line):
+        return 0
+    return state.jobs[line.first].finished_ms + queue.settings.retention_ms
+
+
 def check(state: State, queue: Queue) -> None:
     """Delete the finished jobs that are too old or too many, up to `constants.SWEEP_JOBS_MAX`."""
     settings = queue.settings

@@ -32,11 +32,13 @@ class Enqueued(Struct, array_like=True, frozen=True, tag=2):
     duplicates: positions (from 0) of jobs that were not added because their unique key was taken. At these positions,
     `ids` has the job that holds the key.
     replaced: positions of the duplicates whose payload and options were given to the job that holds the key.
+    other_types: by position, the type that the job with the key had, if the duplicate has another. No receipt keeps it.
     """
 
     ids: list[int]
     duplicates: list[int] = []
     replaced: list[int] = []
+    other_types: dict[int, str] = {}
 
 
 class Dequeued(Struct, array_like=True, frozen=True, tag=3):
@@ -220,6 +222,7 @@ class QueueHealth(Struct, array_like=True, frozen=True, gc=False):
 
     reasons: why the queue needs attention. paused_ms: when its last pause began.
     failed, concluded: its attempts in `Diagnosis.minute` and in the minute before.
+    dead_until_ms: when retention deletes its first DEAD job; 0 if it deletes none.
     """
 
     queue: str
@@ -235,6 +238,8 @@ class QueueHealth(Struct, array_like=True, frozen=True, gc=False):
     expired_ms: int
     paused_ms: int
     limited_by: dict[str, int]
+    dead: int
+    dead_until_ms: int
 
 
 class Diagnosis(Struct, array_like=True, frozen=True, tag=31):

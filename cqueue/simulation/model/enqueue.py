@@ -93,9 +93,16 @@ def enqueue(
             statuses = {parent_id: state.outcome(parent_id) for parent_id in parents_of(job)}
             update_child(state, job, {parent_id: each for parent_id, each in statuses.items() if each in FINISHED})
     share_jobs([state.find(ids[at]) for at in duplicates], creator_id)
+    other_types = types_of_other_holders(state, news, {at: ids[at] for at in duplicates})
     replaced_now = [at for at in duplicates if debounce(state, news[at], state.find(ids[at]))]
     room.trim(state, [new.queue for new in stored], share)
-    return {"ids": ids, "duplicates": duplicates, "replaced": replaced_now}
+    return {"ids": ids, "duplicates": duplicates, "replaced": replaced_now, "other_types": other_types}
+
+
+def types_of_other_holders(state: State, news: list[NewJob], holders: dict[int, int]) -> dict[int, str]:
+    """By position, the types of the kept jobs that hold the unique keys of new jobs of another type."""
+    jobs = {at: state.find(holder) for at, holder in holders.items()}
+    return {at: job["type"] for at, job in jobs.items() if job and job["type"] != news[at].type}
 
 
 def share_jobs(holders: list[Record | None], asker_id: int) -> None:

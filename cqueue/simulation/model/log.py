@@ -261,6 +261,8 @@ class Model(State):
             kept = [(job, now) for job, now in kept if is_within(now["queue"], reach)]
             shown = [(job, given_up.show(self, now)) for job, now in kept]
             return {"jobs": [{**job, **{name: now[name] for name in CHANGEABLE}} for job, now in shown]}
+        if "other_types" in response:
+            return {**response, "other_types": {}}
         if "name" in response or "limit" in response:
             return self.repeat_settings(response, operation)
         if response.get("job"):

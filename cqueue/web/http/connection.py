@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import math
 import re
 import socket
 import ssl
@@ -52,6 +53,7 @@ HANDSHAKE_S_MAX: Final = 5.0
 """Time limit for the whole handshake, in seconds."""
 CIPHERS: Final = "ECDHE+AESGCM:ECDHE+CHACHA20"
 """The cipher suites allowed with TLS 1.2. All cipher suites of TLS 1.3 are acceptable."""
+_RENEW_AGAIN_S: Final = 60.0
 _PARTING_S_MAX: Final = 1.0
 """Seconds that a client whose handshake failed has to read the reason."""
 _RECORD_BYTES_MAX: Final = 16_384
@@ -166,8 +168,8 @@ def _as_socket_error(error: ssl.SSLError) -> OSError:
 class Tls:
     """The TLS configuration of the HTTP port: TLS 1.3, or 1.2 with forward secrecy and authenticated encryption.
 
-    Certificates are loaded at the start and on SIGHUP. Open connections keep those they started with.
-    `valid_until` is when the certificate in use expires.
+    Certificates are loaded at the start, on SIGHUP, and when a new connection finds their files changed. Open
+    connections keep those they started with. `valid_until` is when the certificate in use expires.
 
     Raises:
         Unusable: the files are invalid. The message names the option and the file.
@@ -175,14 +177,18 @@ class Tls:
 
     def __init__(self, files: TlsFiles) -> None:
         self._files = files
+        self._seen = files.look()
+        self._retry_s = math.inf
         self._context = self._load()
         self._refusals = Refusals("handshake", time.monotonic)
 
     def renew(self) -> bool:
         """Reload the certificate and key. Return False, and keep the previous ones, if the files are invalid."""
+        self._seen, self._retry_s = self._files.look(), math.inf
         try:
             self._context = self._load()
         except Unusable as error:
+            self._retry_s = time.monotonic() + _RENEW_AGAIN_S  # The certificate may not be valid yet.
             log.warning("tls_kept", reason=error.detail)
             return False
         return True
@@ -193,6 +199,9 @@ class Tls:
 
     def accept(self, client: Any) -> TlsSocket:
         """Wrap a new connection in a TLS socket, without a handshake yet. `client` must not be used afterwards."""
+        is_due = self._files.look() != self._seen or time.monotonic() >= self._retry_s
+        if is_due and self.renew():
+            self.log_certificate()
         return TlsSocket(client, server_side=True, do_handshake_on_connect=False, _context=self._context)
 
     def shake_hands(self, connection: TlsSocket, host: str) -> bool:

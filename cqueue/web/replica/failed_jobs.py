@@ -10,7 +10,7 @@ from gevent.lock import RLock
 from msgspec.structs import replace
 
 from cqueue.core.types import constants
-from cqueue.core.types.jobs import BLOCKED, CONCLUDED, DEAD, FINISHED, STATUSES, WAITING, Job
+from cqueue.core.types.jobs import BLOCKED, CONCLUDED, DEAD, FINISHED, SCHEDULED, STATUSES, WAITING, Job
 from cqueue.core.types.operations import Reach
 from cqueue.core.types.queries import Diagnose, ListJobs
 from cqueue.core.types.results import Diagnosis
@@ -130,7 +130,10 @@ class FailedJobsReader:
         is_dead = bool(source) or job.status == DEAD
         traits = _traits_of(job, change.consumer)
         queue, cleanup_id = source or job.queue, job.id if job.cleanup.failed_id else 0
-        return statistics.FailedJob(failure, queue, is_dead, bool(source), line, change.at_ms, traits, cleanup_id)
+        attempts = job.counted_attempts if job.status == SCHEDULED and not is_dead else 0
+        return statistics.FailedJob(
+            failure, queue, is_dead, bool(source), line, change.at_ms, traits, cleanup_id, attempts
+        )
 
     def _usual(self, environ: Environ, queue: str) -> frozenset[statistics.Trait]:
         """Return the tags and consumers that most of the queue's newest concluded jobs have."""

@@ -6,9 +6,10 @@ Callers with only the role `monitor` get no text that comes from a job, a consum
 from __future__ import annotations
 
 from collections import Counter, defaultdict
+from collections.abc import Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
-from typing import Final
+from typing import Any, Final
 
 import gevent
 import msgspec
@@ -41,6 +42,8 @@ EMPTY_JOB_BYTES: Final = BASE_BYTES + RESERVED_FOR_NEW_BYTES + len(b"null")
 """A quota with fewer free bytes refuses every job."""
 UNSEEN_MS_MAX: Final = 300_000
 """After this time without a status, a problem counts as new, because it may have ended in between."""
+RETRYING_ATTEMPTS: Final = 5
+"""After this many failed attempts, a job that waits for its retry is a problem."""
 _NO_REASON: Final = "your token may not read the reason"
 _NEUTRAL_DETAILS: Final = {
     "jobs_parked": "Jobs are parked",
@@ -92,8 +95,10 @@ class StatusReader:
             _refused(node, caller),
             dead_letters=sum([job.is_dead_letter for job in found.jobs]),
             is_partial=not found.is_all,
+            dead=sum([each.dead for each in states]),
+            dead_kept_until=_first_deletion(states),
         )
-        problems = _problems(report, node, caller, diagnosis, found)
+        problems = [*_problems(report, node, caller, diagnosis, found), *_retrying(found, caller)]
         return with_problems(report, self._dated(problems, caller.queues, diagnosis)), index
 
     def _catch_up(self) -> bool:
@@ -165,6 +170,28 @@ def _problems(
         error = job.error if _reads_jobs(caller) else None
         problems.append(problem("cleanup_dead", queue, _time(job.at_ms), job_id=job.cleanup_id, error=error))
     return [each for each in problems if caller.queues is None or each.code != "limit_near"]
+
+
+def _retrying(found: statistics.FailedJobs, caller: Principal) -> Iterator[StatusProblem]:
+    """For each queue, the largest group of jobs that keep failing with one error. Their long backoff hides them."""
+    groups: defaultdict[tuple[str, str], list[statistics.FailedJob]] = defaultdict(list)
+    for job in found.jobs:
+        if job.attempts >= RETRYING_ATTEMPTS:
+            groups[job.queue, job.failure].append(job)
+    largest = {jobs[0].queue: jobs for jobs in sorted(groups.values(), key=len)}
+    for queue, jobs in largest.items():
+        which = {"status": ["SCHEDULED"], "failure": [jobs[0].failure]}
+        detail = "1 job has" if len(jobs) == 1 else f"{len(jobs):,} jobs have"
+        detail += f" failed {min(job.attempts for job in jobs)} times or more"
+        since = _time(min(job.at_ms for job in jobs))
+        each = problem(
+            "jobs_retrying", queue, since, which, detail=detail, failure=jobs[0].failure, error=jobs[0].error
+        )
+        yield each if _reads_jobs(caller) else replace(each, error=None, command=None, jobs={})
+
+
+def _first_deletion(states: list[QueueHealth]) -> Any:
+    return time_if(min([each.dead_until_ms for each in states if each.dead_until_ms], default=0))
 
 
 def _time(at_ms: int) -> datetime:

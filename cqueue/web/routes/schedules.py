@@ -8,6 +8,7 @@ from typing import Final, Literal
 from cqueue.core.types.operations import ChangeSchedule
 from cqueue.core.types.queries import GetSchedule, ListSchedules
 from cqueue.core.types.results import ScheduleFound
+from cqueue.node import ipc
 from cqueue.web.auth.principal import SCHEDULERS, VIEWERS, principal_of
 from cqueue.web.http import Environ
 from cqueue.web.http.problems import Problem
@@ -68,7 +69,8 @@ def add_routes(app: Application, replica: ReplicaClient) -> None:
         given = parameters.read(environ, PageParameters)
         query = ListSchedules(parameters.cursor(given.cursor) or "", given.limit)
         page, index = replica.query(environ, schedules.decode_schedules, query, given)
-        return Answer(200, schedules.schedules_json(page.schedules, parameters.cursor_of(page.next)), index)
+        log_name = ipc.decode_status(replica.ask(ipc.STATUS)[0]).log_name
+        return Answer(200, schedules.schedules_json(page.schedules, parameters.cursor_of(page.next), log_name), index)
 
     @route(app, "GET /schedules/<name>", read_spec(_SCHEDULE, "schedule_not_found", "not_found", roles=_READERS))
     def get_schedule(environ: Environ, name: str) -> Answer:

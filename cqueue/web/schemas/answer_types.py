@@ -87,6 +87,7 @@ _TYPES: Final[dict[str, Any]] = {
     "time_zone": schedules.TimeZone,
     "totals": _like(dict[str, int], None, dict.fromkeys(EVENTS, 43)),
     "type": fields.TypeName,
+    "other_type": fields.TypeName,
     "waits_for": fields.Id,
     # Where a name means something else:
     "AttentionAnswer.reasons": Annotated[str, fields.one_of(statistics.REASONS)],

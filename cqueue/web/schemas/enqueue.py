@@ -388,11 +388,13 @@ class EnqueuedManyAnswer(Struct, omit_defaults=True):
 
     duplicates: the positions, from 0, of the jobs that already existed.
     replaced: the positions of the duplicates whose existing job got the new payload and delay.
+    other_types: by position, the type that an existing job had, if that is not the type of its duplicate.
     """
 
     ids: list[fields.Id]
     duplicates: list[fields.Count] = []
     replaced: list[fields.Count] = []
+    other_types: dict[str, str] = {}
 
 
 decode = msgspec.msgpack.Decoder(Refusal | Enqueued).decode
@@ -403,8 +405,11 @@ def answer(enqueued: Enqueued, *, many: bool) -> tuple[int, bytes]:
     """The status and body of the response: 201 if a job was added, 200 if all existed already."""
     status = 201 if len(enqueued.duplicates) < len(enqueued.ids) else 200
     if many:
-        return status, _encode(EnqueuedManyAnswer(enqueued.ids, enqueued.duplicates, enqueued.replaced))
-    return status, _encode(EnqueuedAnswer(enqueued.ids[0], bool(enqueued.duplicates), bool(enqueued.replaced)))
+        others = {str(at): kind for at, kind in enqueued.other_types.items()}
+        return status, _encode(EnqueuedManyAnswer(enqueued.ids, enqueued.duplicates, enqueued.replaced, others))
+    return status, _encode(
+        EnqueuedAnswer(enqueued.ids[0], bool(enqueued.duplicates), bool(enqueued.replaced), enqueued.other_types.get(0))
+    )
 
 
 def template_fields(job: NewJob) -> dict[str, Any]:

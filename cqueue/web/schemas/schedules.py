@@ -142,9 +142,9 @@ def schedule_json(schedule: Schedule) -> bytes:
     return _encode(schedule_answer(schedule, NEXT_MAX))
 
 
-def schedules_json(schedules: list[Schedule], cursor: str | None) -> bytes:
+def schedules_json(schedules: list[Schedule], cursor: str | None, log_name: str) -> bytes:
     """One page of schedules."""
-    return _encode(SchedulesAnswer(tuple([schedule_answer(schedule, 1) for schedule in schedules]), cursor))
+    return _encode(SchedulesAnswer(tuple([schedule_answer(schedule, 1) for schedule in schedules]), cursor, log_name))
 
 
 def schedule_answer(schedule: Schedule, next_max: int) -> models.Schedule:

@@ -45,6 +45,7 @@ class FailedJob(NamedTuple):
     is_dead, is_dead_letter: whether no attempt follows, and whether the job was moved to a dead-letter queue.
     error: the line of the error text that names the error.
     cleanup_id: the job's own id if it is a clean-up; otherwise 0.
+    attempts: if the job waits for its retry, how many of its attempts have counted; otherwise 0.
     """
 
     failure: str
@@ -55,6 +56,7 @@ class FailedJob(NamedTuple):
     at_ms: int
     traits: tuple[Trait, ...]
     cleanup_id: int = 0
+    attempts: int = 0
 
 
 class FailedJobs(NamedTuple):
@@ -408,6 +410,8 @@ def of_clusters(reports: Mapping[str, models.StatusReport | str]) -> models.Stat
         tuple([CoveredClusterAnswer(name, None if name in known else str(reports[name])) for name in reports]),
         next(iter(known.values())).dead_letters,
         any(report.is_partial for report in known.values()),
+        dead=sum([report.dead for report in known.values()]),
+        dead_kept_until=min(filter(None, [report.dead_kept_until for report in known.values()]), default=None),
     )
     now = datetime.now(UTC)
     problems = list(problems_in(models.StatusReport((), (), 0, clusters=answer.clusters), now))

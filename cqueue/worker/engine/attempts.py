@@ -44,6 +44,9 @@ TRANSITIONS: Final[Mapping[Phase, set[Phase]]] = {
 }
 """The phases that may follow each phase. So the first outcome counts, and none is reported after a lost lease."""
 
+NODES_ATTEMPTS: Final = 5
+"""The attempts of a job in a queue that sets none. Source: docs/reference/api/queues.md#settings."""
+
 _FOR_KEEPER: Final = {"apart": COLLECTED, "running": BEGUN, "collected": COLLECTED, "settled": FREE, "lost": FREE}
 """The state that the lease keeper sees in each phase. For the keeper, an attempt that has ended keeps its state."""
 
@@ -59,6 +62,7 @@ class Attempt(Struct, eq=False):
     requests, asked_s: how many steps and gathers of the handler wait for the queue, and since when none was answered.
     ending: the outcome to report, from the phase `ended` on.
     forced: the outcome that replaces the handler's own, because the handler was forced to stop.
+    unstored_attempts: the worker's `max_attempts`, while the job lacks that number; otherwise 0.
     batch: the context of the job's batch, once the batch has begun.
     threads: the unfinished calls that an `async def` handler has passed to threads, as with `asyncio.to_thread`.
     parked: the outcome that takes the place of the handler's call, because the job could not be decoded.
@@ -80,6 +84,7 @@ class Attempt(Struct, eq=False):
     ending: AttemptOutcome | None = None
     parked: AttemptOutcome | None = None
     forced: AttemptOutcome | None = None
+    unstored_attempts: int = 0
     batch: Context | None = None
     threads: set[Future[Any]] | None = None
 
@@ -137,6 +142,9 @@ class Attempts:
             # Only durations are used, because the clock of this machine may differ from that of the queue.
             after_lease_s = (job.expires_at - job.lease_expires_at).total_seconds()
             attempt.expires_s = now_s + self._plan.lease_seconds + after_lease_s
+        if entry.max_attempts and _lacks_attempts(job, entry.max_attempts):
+            attempt.unstored_attempts = context.max_attempts = entry.max_attempts
+        slots.max_attempts[slot] = attempt.unstored_attempts
         slots.ids[slot] = job.id
         slots.tokens[slot] = job.lease_token or 0
         slots.taken_s[slot] = now_s
@@ -217,3 +225,9 @@ class Attempts:
         while self._by_slot:
             self.changed.clear()
             await self.changed.wait()
+
+
+def _lacks_attempts(job: Job, wanted: int) -> bool:
+    """Whether the nodes would give a job the attempts that its worker wants, in place of their own default."""
+    has_default = job.max_attempts == NODES_ATTEMPTS and "max_attempts" not in job.own_values
+    return has_default and wanted != NODES_ATTEMPTS and not job.dead_letter_source

@@ -49,7 +49,7 @@ from cqueue.worker.outcomes import RELEASED, UNBEGUN
 from cqueue.worker.processes import heartbeat
 from cqueue.worker.processes.handover import Handover
 from cqueue.worker.processes.held_jobs import ENDING, STOPPING, KeeperNotice
-from cqueue.worker.processes.this_process import exit_if_patched
+from cqueue.worker.processes.this_process import exit_if_patched, start
 
 log = logs.of("cqueue.worker.engine")
 
@@ -59,6 +59,7 @@ LAST_WORD_S: Final = 1.5
 """When stopping: how long to wait for the release of jobs whose handlers did not end."""
 EXIT_S_MAX: Final = 5.0
 """The lease keeper kills a process that ends with handlers in it, if the exit takes this much more than `cleanup_s`."""
+CHORES_S: Final = 5.0
 NAMED_MAX: Final = 20
 """How many jobs a line of the log names."""
 WATCH_S: Final = 0.1
@@ -112,7 +113,7 @@ class Engine:
         lifespan = HeldLifespan(plan.lifespan, self._executors.coroutines)
         steps = (self._take(lifespan), self._courier.run(), self._watch(), self._retired(), self._stop_asked.wait())
         tasks: list[asyncio.Task[Any]] = [asyncio.create_task(step) for step in (*steps, self._check_ins.run())]
-        others = []
+        others = [asyncio.create_task(_repeat(chore)) for chore in plan.chores]
         if plan.heartbeat_file is not None:
             others.append(asyncio.create_task(self._beat(plan.heartbeat_file)))
         if not plan.until_empty:
@@ -166,6 +167,9 @@ class Engine:
             return
         attempts = self._check_ins.admit(attempts)
         self._intake.jobs_allowed -= len(attempts) - self._check_ins.count_probes(attempts)
+        for attempt in attempts:
+            if attempt.unstored_attempts and attempt.job.errors:  # as after an expired lease
+                self._reporter.store_attempts(attempt)
         if self._suspects is not None:
             attempts = self._suspects.set_apart(attempts)
         self._executors.put(attempts)
@@ -297,6 +301,13 @@ class Engine:
                 while not ignored().issuperset(self._held):
                     self._held.changed.clear()
                     await self._held.changed.wait()
+
+
+async def _repeat(chore: Callable[[], None]) -> None:
+    while True:
+        await asyncio.sleep(CHORES_S)
+        # In a daemon thread, so that a node that does not respond cannot delay the exit.
+        await asyncio.shield(asyncio.wrap_future(start(chore, "cqueue-chore")))
 
 
 def _runs_again(attempt: Attempt) -> bool:

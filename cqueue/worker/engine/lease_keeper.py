@@ -164,7 +164,7 @@ class LeaseKeeper:
         self._send("conclude", done)
         self._send("release", waiting, begun=False)
         self._send("release", stopped, {lease: self._cost_of(lease) for lease in stopped})
-        timed_out = self._send("fail", overdue, {lease: self._timeout_of(lease) for lease in overdue})
+        timed_out = self._fail(overdue, {lease: self._timeout_of(lease) for lease in overdue})
         if has_died:
             self._report_dead(timed_out + self._fail_suspects(others))
         if has_died and self._consumer is not None:
@@ -193,10 +193,10 @@ class LeaseKeeper:
         cause = self._cause_of_crash()
         error = ENDED if cause is None else CRASHED + cause
         if len(leases) == 1:
-            return self._send("fail", leases, error=error)
+            return self._fail(leases, error=error)
         apart_s = min(APART_S, APART_S_MAX / len(leases)) if cause is None else 0
         each = {lease: {"retry_in_seconds": number * apart_s} for number, lease in enumerate(leases, 1)}
-        return self._send("fail", leases, each, error=f"{error}, along with other jobs")
+        return self._fail(leases, each, error=f"{error}, along with other jobs")
 
     def _cause_of_crash(self) -> str | None:
         """The signal or exit code with which the worker's process has ended; None if no parent tells."""
@@ -284,7 +284,7 @@ class LeaseKeeper:
             return
         for fields in errors.values():
             fields["error"] = still_runs(fields["error"], forks=False)
-        self._report_dead(self._send("fail", overdue, errors))
+        self._report_dead(self._fail(overdue, errors))
         for lease in overdue:
             held.answer(lease.slot, lease.token, KeeperNotice.TIMED_OUT)
         self._release_waiting()
@@ -321,6 +321,15 @@ class LeaseKeeper:
         return [
             _Lease(slot, held.ids[slot], held.tokens[slot]) for slot, each in enumerate(held.states) if each in states
         ]
+
+    def _fail(
+        self, leases: Sequence[_Lease], each: Mapping[_Lease, Mapping[str, Any]] = _NONE, **fields: Any
+    ) -> list[tuple[_Lease, Outcome]]:
+        """Fail these attempts, after storing the worker's `max_attempts` in the jobs that lack it."""
+        wanted = self._held.max_attempts
+        lacking = {lease: {"defaults": {"max_attempts": wanted[lease.slot]}} for lease in leases if wanted[lease.slot]}
+        self._send("progress", list(lacking), lacking)
+        return self._send("fail", leases, each, **fields)
 
     def _timeout_of(self, lease: _Lease) -> dict[str, Any]:
         """The fields of the failure of a job that has exceeded its time limit."""

@@ -72,6 +72,7 @@ _LANES: Final = {
     "release": jobs.release_many(()),
     "steps": jobs.progress_many(()),
     "progress": jobs.progress_many(()),
+    "defaults": jobs.progress_many(()),
     "output": jobs.progress_many(()),
 }
 """For each kind of report, its request without jobs.
@@ -178,6 +179,9 @@ class Reporter:
         if attempt.context.has_reports or attempt in self._telling or (output is not None and output.is_pending):
             self._tell(attempt)  # which sends the outcome afterwards
             return
+        if ending.verb == "fail" and attempt.unstored_attempts:
+            self.store_attempts(attempt, partial(self._report, attempt, ending, is_last=is_last))
+            return
         line = attempt.line(ending.fields)
         if attempt.begun_s and ending is not UNBEGUN:
             line["run_seconds"] = int((attempt.ended_s - attempt.begun_s) * 1000 + 0.5) / 1000
@@ -230,6 +234,16 @@ class Reporter:
         attempt, loop = self._held.find(slot, job), self._courier.loop
         if attempt is not None and not loop.is_closed():
             loop.call_soon_threadsafe(loop.call_later, seconds, lambda: None if attempt.ending else self._tell(attempt))
+
+    def store_attempts(self, attempt: Attempt, then: Callable[[], object] = int) -> None:
+        """Store the worker's `max_attempts` in a job, and `then` go on, even if the nodes are too old for that."""
+
+        def stored(*_: object) -> None:
+            attempt.unstored_attempts = 0
+            then()
+
+        line = attempt.line({"defaults": {"max_attempts": attempt.unstored_attempts}})
+        self._add("defaults", Report(attempt, line, stored, if_never="drop"))
 
     def _tell(self, attempt: Attempt) -> None:
         if attempt not in self._telling:
@@ -335,7 +349,7 @@ class Reporter:
                 raise Dead(f"the options of the task were {why}") from None
             self._without_defaults_until_s = self._courier.loop.time() + OLDER_S
         else:
-            attempt.context.max_attempts = job.max_attempts
+            attempt.context.max_attempts = attempt.unstored_attempts or job.max_attempts
             self._leases.answered(attempt, Outcome(job.id, cancel_requested=job.cancel_requested))
 
     # -- other jobs --------------------------------------------------------------------------------

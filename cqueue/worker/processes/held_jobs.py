@@ -21,7 +21,7 @@ ENDING: Final = 2
 NO_EXIT_CODE: Final = 256
 
 _HEADER_BYTES: Final = 64
-_SLOT_BYTES: Final = 13 * 8
+_SLOT_BYTES: Final = 14 * 8
 
 
 class KeeperNotice(IntEnum):
@@ -65,6 +65,7 @@ class HeldJobs:
     ends_at_cancel: 1 if a cancel forces the handler to stop.
     timed_out: the lease token of a job whose handler has exceeded its time limit.
     used: with `ENDING`, 1 more than the cost that the handler has reported, or 0.
+    max_attempts: the attempts to store in the job before its failure is reported, or 0.
     may_retry: 1 if the job is retried after it has exceeded its time limit, and otherwise 0.
     about: the lease token that the notice in `answers` refers to.
     done: the lease token of a job whose handler has returned None, so that the keeper can conclude the job.
@@ -84,7 +85,7 @@ class HeldJobs:
         self.ids, self.tokens, self.about, self.done, self.may_retry, self.states, self.answers = (
             array.cast("Q") for array in arrays[3:10]
         )
-        self.ends_at_cancel, self.timed_out, self.used = (array.cast("Q") for array in arrays[10:])
+        self.ends_at_cancel, self.timed_out, self.used, self.max_attempts = (array.cast("Q") for array in arrays[10:])
 
     def answer(self, slot: int, token: int, answer: KeeperNotice) -> None:
         """Leave a notice for the worker about the job that has this slot and this lease token."""

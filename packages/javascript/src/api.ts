@@ -527,12 +527,15 @@ export interface EnqueueBody {
  *
  * duplicate: no job was added, because the existing job `id` held the `unique_key`.
  * replaced: that existing job got the new payload and delay.
+ * other_type: the type that the existing job had, if that is not the type of the new job.
  */
 export interface EnqueuedAnswer {
   /** a job's id */
   id: number;
   duplicate?: boolean;
   replaced?: boolean;
+  /** printable */
+  other_type?: string;
 }
 
 /**
@@ -540,11 +543,13 @@ export interface EnqueuedAnswer {
  *
  * duplicates: the positions, from 0, of the jobs that already existed.
  * replaced: the positions of the duplicates whose existing job got the new payload and delay.
+ * other_types: by position, the type that an existing job had, if that is not the type of its duplicate.
  */
 export interface EnqueuedManyAnswer {
   ids: number[];
   duplicates?: number[];
   replaced?: number[];
+  other_types?: Record<string, string>;
 }
 
 /**
@@ -1837,10 +1842,15 @@ export interface ScheduleBody {
   overlap?: "start" | "skip" | "replace";
 }
 
-/** One page of schedules by name. `next` is the cursor of the next page, or null on the last page. */
+/**
+ * One page of schedules by name. `next` is the cursor of the next page, or null on the last page.
+ *
+ * log_name: changes when the cluster loses its state or is restored, so that programs can set their schedules again.
+ */
 export interface SchedulesAnswer {
   schedules: ScheduleAnswer[];
   next: string | null;
+  log_name?: string;
 }
 
 /**
@@ -1974,6 +1984,7 @@ export interface StatsAnswer {
  * clusters: the clusters that the report covers, if there are several.
  * dead_letters: how many jobs wait in dead-letter queues; with several clusters, only in the first cluster.
  * is_partial: the node did not examine all jobs, so there may be more dead jobs than reported.
+ * dead, dead_kept_until: how many jobs are DEAD, however old, and when retention deletes the first of them.
  */
 export interface StatusAnswer {
   failing: FailingAnswer[];
@@ -1989,6 +2000,10 @@ export interface StatusAnswer {
   is_partial?: boolean;
   summary?: string;
   problems?: StatusProblemAnswer[];
+  /** a count */
+  dead?: number;
+  /** RFC 3339 */
+  dead_kept_until?: string;
 }
 
 /**

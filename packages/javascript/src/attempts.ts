@@ -54,6 +54,8 @@ export class Attempt {
   /** Lets the middleware go on without the handler, if the attempt ends while the handler has not. */
   leave?: ((outcome: Outcome) => void) | undefined;
   isLeft = false;
+  /** The worker's `maxAttempts`, while the job lacks that number. */
+  unstoredAttempts: number | undefined;
   /** Whether the attempt has ended by returning its job to the queue, without a wait. */
   isGivenBack = false;
   /** The error of the time limit, once that has passed. */

@@ -365,10 +365,11 @@ export class Client<Jobs extends JobTypes<Jobs> = Undeclared> {
   async #add(jobs: string, options: Partial<Call>): Promise<api.EnqueuedAnswer[]> {
     const { value } = await this.#send("PUT", "/jobs/enqueue", jobs, options);
     if ("id" in (value as object)) return [value as api.EnqueuedAnswer];
-    const { ids, duplicates = [], replaced = [] } = value as api.EnqueuedManyAnswer;
+    const { ids, duplicates = [], replaced = [], other_types = {} } = value as api.EnqueuedManyAnswer;
     const added: api.EnqueuedAnswer[] = ids.map((id) => ({ id }));
     for (const at of duplicates) added[at]!.duplicate = true;
     for (const at of replaced) added[at]!.replaced = true;
+    for (const [at, type] of Object.entries(other_types)) added[Number(at)]!.other_type = type;
     return added;
   }
 
@@ -487,7 +488,7 @@ function broughtBy(job: WhichJob, verb: string): object {
 /** The fields of one item of a report on many jobs. Of an item that is no job, all are sent, also misspelt ones. */
 function fieldsOfItem(item: WhichJob, verb: string): object {
   if (isObject(item) && "status" in item) return broughtBy(item, verb);
-  return definedFields(item, (name) => name !== "duplicate" && name !== "replaced"); // `enqueue` returns those
+  return definedFields(item, (name) => !["duplicate", "replaced", "other_type"].includes(name)); // `enqueue` returns those
 }
 
 function definedFields(job: WhichJob, isWanted: (name: string) => boolean): object {

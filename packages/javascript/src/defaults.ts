@@ -15,3 +15,16 @@ export function defaultsFor(job: Job, defaults: DefaultsBody, handlers: Plan["ha
   const cleanup = { cleanup_max_attempts: ofCleanup.max_attempts, cleanup_backoff: ofCleanup.backoff };
   return { ...defaults, ...cleanup } as DefaultsBody;
 }
+
+/** The setting `defaults`: a version's values for the settings that a program leaves out. */
+export const DEFAULT_VALUES = { "1.0": { maxAttempts: 25 } };
+
+/** The attempts of a job in a queue that sets none. Source: docs/reference/api/queues.md#settings. */
+const NODES_ATTEMPTS = 5;
+
+/** The worker's `maxAttempts`, if neither the job nor its handler nor its queue has a number. */
+export function attemptsFor(job: Job, ofHandler: DefaultsBody, plan: Plan): number | undefined {
+  const hasDefault = job.max_attempts === NODES_ATTEMPTS && !job.own_values?.includes("max_attempts");
+  const lacks = hasDefault && ofHandler.max_attempts === undefined && job.dead_letter_source === undefined;
+  return lacks ? plan.maxAttempts : undefined;
+}

@@ -28,6 +28,7 @@ export interface Plan {
   leaseSeconds: number;
   graceSeconds: number;
   cleanupSeconds: number;
+  maxAttempts: number | undefined;
 }
 
 export class Held {

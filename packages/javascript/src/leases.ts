@@ -88,6 +88,12 @@ export class Leases {
     return (output.sending = output.sending.then(sendAll));
   }
 
+  /** Store the worker's `maxAttempts` in a job that has failed. */
+  async storeAttempts(attempt: Attempt): Promise<void> {
+    await this.#send(attempt, "progress", { defaults: { max_attempts: attempt.unstoredAttempts } });
+    attempt.unstoredAttempts = undefined;
+  }
+
   /** Returns whether a node has answered. */
   async #send(attempt: Attempt, verb: "extend" | "progress", fields: object): Promise<boolean> {
     try {

@@ -5,7 +5,7 @@ import { CheckIns } from "./check-ins.js";
 import { clearInterval, now, setInterval, setTimeout, sharedController } from "./clock.js";
 import { requireDecoded } from "./codecs.js";
 import { Context, type Host } from "./context.js";
-import { defaultsFor } from "./defaults.js";
+import { attemptsFor, defaultsFor } from "./defaults.js";
 import { Cancelled, Dead } from "./errors.js";
 import { Held, type Plan } from "./held.js";
 import { Intake } from "./intake.js";
@@ -230,7 +230,11 @@ export class Run {
     const { job, context } = attempt;
     const { handlers } = this.#plan;
     const { handler, timeoutSeconds, defaults } = (handlers.get(job.type) ?? handlers.get(undefined))!;
-    const lacking = defaultsFor(job, defaults, handlers);
+    let lacking = defaultsFor(job, defaults, handlers);
+    attempt.unstoredAttempts = attemptsFor(job, defaults, this.#plan);
+    job.max_attempts = attempt.unstoredAttempts ?? job.max_attempts;
+    // A worker that has crashed could not store the attempts, and the handler may crash this worker, too.
+    if (attempt.unstoredAttempts && job.errors?.length) lacking = { ...lacking, max_attempts: attempt.unstoredAttempts };
     this.#held.move(attempt, "running");
     attempt.beganMs = nowMs;
     if (timeoutSeconds !== undefined) this.#limitTime(attempt, timeoutSeconds);

@@ -55,6 +55,10 @@ export interface WorkerSettings extends Omit<
   cleanupSeconds?: number | undefined;
   /** A file that the worker touches every second, for the liveness probe of a platform. */
   heartbeatFile?: string | undefined;
+  /** With "1.0", `maxAttempts` is 25 by default. */
+  defaults?: "1.0" | undefined;
+  /** The attempts of jobs whose handler, producer and queue set none; default: those of the nodes, 5. */
+  maxAttempts?: number | undefined;
   /** The classes of errors that steps throw, so that `instanceof` works when a job goes on. */
   errors?: readonly ErrorClass[] | undefined;
   /** Whether SIGTERM and SIGINT stop the worker; default true. Without them, the program calls `stop`. */
@@ -127,6 +131,8 @@ const WORKER_RULES: Record<string, Rule> = {
   graceSeconds: between(0, DAY_SECONDS),
   cleanupSeconds: between(0, DAY_SECONDS),
   heartbeatFile: TEXT,
+  defaults: { expected: 'the string "1.0"', fits: (value) => value === "1.0" },
+  maxAttempts: wholeBetween(1, 1_000),
   errors: { expected: "an array of classes", fits: (value) => Array.isArray(value) && value.every(FUNCTION.fits) },
   signals: BOOLEAN,
   ...CONNECTION_RULES,

@@ -103,6 +103,7 @@ export class Settler {
     if (attempt.sending) await attempt.sending;
     if (this.#leases.sendProgress(attempt)) await attempt.sending;
     if (attempt.context.unsentOutput) await this.#leases.sendOutput(attempt);
+    if (verb === "fail" && attempt.unstoredAttempts) await this.#leases.storeAttempts(attempt);
     const jobs = verb === "conclude" && attempt.context.nextJobs?.length ? attempt.context.nextJobs : undefined;
     let code: ResultAnswer["code"];
     let detail: string | undefined;
@@ -178,7 +179,7 @@ export class Settler {
     attempt.waitsFor(request);
     try {
       const { max_attempts, cancel_requested = false } = (await request)!;
-      attempt.job.max_attempts = max_attempts;
+      attempt.job.max_attempts = attempt.unstoredAttempts ?? max_attempts;
       this.#leases.heed(attempt, { cancel_requested });
     } catch (error) {
       if (error instanceof Undeliverable) throw new Dead(error.textOf("the options of the handler were"));

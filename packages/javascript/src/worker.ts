@@ -5,6 +5,7 @@ import type { BackoffBody, DefaultsBody, DequeueBody, Json } from "./api.js";
 import { ARRAY, BOOLEAN, check, checked, FUNCTION, NAME, OBJECT, wholeBetween } from "./checks.js";
 import { Client } from "./client.js";
 import { BACKOFF_RULES, type Context } from "./context.js";
+import { DEFAULT_VALUES } from "./defaults.js";
 import { startHeartbeat } from "./heartbeat.js";
 import type { Plan } from "./held.js";
 import type { AsJson, IfDeclared, JobTypes, PayloadOf, ResultOf, TypeOf, Undeclared } from "./job-types.js";
@@ -66,6 +67,8 @@ export class Worker<Jobs extends JobTypes<Jobs> = Undeclared> {
       signals = true,
       neverStepBack = false,
       heartbeatFile,
+      defaults,
+      maxAttempts = defaults && DEFAULT_VALUES[defaults].maxAttempts,
       ...connection
     } = others;
     const client = new Client(nodes, {
@@ -89,6 +92,7 @@ export class Worker<Jobs extends JobTypes<Jobs> = Undeclared> {
       leaseSeconds,
       graceSeconds,
       cleanupSeconds,
+      maxAttempts,
     };
     this.#timeoutSeconds = timeoutSeconds;
     this.#takesSignals = signals;

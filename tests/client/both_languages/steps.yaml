@@ -160,10 +160,10 @@
     - {work: {queues: $queue}, types: {order: [{sleep: [night, 3600]}]}}
     - {get: [$added], gives: {status: DEAD, errors: [{error: {like: max_steps_bytes}}]}}
 
-- name: A step that ends after the time limit of its attempt is not stored
+- name: A step that ends after its attempt was given up is not stored
   steps:
     - {enqueue: [1, {queue: $queue, type: slow, max_attempts: 1}], as: added}
-    - work: {queues: $queue, timeout_s: 0.5, cleanup_s: 600, until_empty: false}
+    - work: {queues: $queue, timeout_s: 0.5, grace_s: 0, cleanup_s: 0, until_empty: false}
       types: {slow: [{catch: [{step_of: [slow, [{wait_for_go: true}]]}]}, {say: left}]}
     - {wait: [$added], gives: {status: DEAD}}
     - {go: true}

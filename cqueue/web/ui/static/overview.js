@@ -121,14 +121,16 @@ const isPaused = (seen, queue) => seen.attention.some((one) => one.queue === que
 function tilesOf({ jobs, oldest_ready_at: readyAt }) {
   const later = jobs.SCHEDULED + jobs.BLOCKED;
   const letters = statusNow()?.dead_letters ?? 0;
+  const keptUntil = statusNow()?.dead_kept_until;
+  const deletion = keptUntil && `the first is deleted in ${span(Math.max(0, Math.round((Date.parse(keptUntil) - Date.now()) / 1000)))}`;
   const oldest = readyAt && knowsLeader() ? Math.max(0, (Date.now() - Date.parse(readyAt)) / 1000) : null;
   const consumers = may("GET /cluster") && !isElsewhere() ? views().reduce((sum, one) => sum + one.consumers_waiting, 0) : null;
   return [
     tile("Waiting", count(jobs.QUEUED + later), later ? `${count(later)} delayed or blocked` : "ready to run", to(["jobs"], { status: ["QUEUED", "SCHEDULED", "BLOCKED"] })),
     tile("In progress", count(jobs.IN_PROGRESS), "held by consumers", to(["jobs"], { status: "IN_PROGRESS" })),
     letters
-      ? tile("Dead", `${count(jobs.DEAD + letters)}${orMore()}`, `${count(letters)}${orMore()} in dead-letter queues`, to(["jobs"], { died_from: EVER }), "bad")
-      : tile("Dead", count(jobs.DEAD), jobs.DEAD ? "no attempts left" : "no dead jobs", to(["jobs"], { status: "DEAD" }), jobs.DEAD ? "bad" : ""),
+      ? tile("Dead", `${count(jobs.DEAD + letters)}${orMore()}`, `${count(letters)}${orMore()} in dead-letter queues${deletion ? `; of the others, ${deletion}` : ""}`, to(["jobs"], { died_from: EVER }), "bad")
+      : tile("Dead", count(jobs.DEAD), jobs.DEAD ? deletion || "no attempts left" : "no dead jobs", to(["jobs"], { status: "DEAD" }), jobs.DEAD ? "bad" : ""),
     tile("Oldest waiting", oldest === null ? "–" : span(oldest < 10 ? oldest : Math.floor(oldest)), !knowsLeader() ? "not known without a leader" : oldest === null ? "no job is ready" : "since it became ready", to(["queues"], { order: "oldest" })),
     tile("Ready consumers", consumers === null ? "–" : count(consumers), consumers === null ? "not known" : consumers ? "wait for a job" : "none waits for a job now", to(["consumers"])),
     tile("Concluded", short(jobs.CONCLUDED), "jobs that are still stored", to(["jobs"], { status: "CONCLUDED" })),

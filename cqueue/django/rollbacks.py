@@ -1,0 +1,41 @@
+"""Warns if a call has left a transaction of Django at once, and that transaction is then rolled back."""
+
+from __future__ import annotations
+
+import weakref
+
+from django.db import DEFAULT_DB_ALIAS
+
+from cqueue import logs
+from cqueue.django.commits import own_blocks
+from cqueue.worker.databases import open_transactions
+
+log = logs.of(__name__)
+
+
+class _Witness:
+    """A function for `on_commit`. Django has no hook for a rollback, but drops such functions without calling them."""
+
+    def __init__(self, task: str) -> None:
+        self._warning = weakref.finalize(self, _warn, task)
+        self._warning.atexit = False
+
+    def __call__(self) -> None:
+        self._warning.detach()
+
+
+def note_sent(task: str) -> None:
+    """Note that a call of this task does not wait for the open transaction of the default database, if there is one."""
+    for connection in open_transactions():
+        blocks = own_blocks(connection)
+        is_test = len(blocks) < len(connection.atomic_blocks)  # Each test ends with a rollback.
+        if connection.alias == DEFAULT_DB_ALIAS and not is_test:
+            connection.on_commit(_Witness(task))
+
+
+def _warn(task: str) -> None:
+    hint = (
+        "the task runs although the transaction of its call was rolled back: give the App on_commit=True or"
+        ' defaults="1.0", or add using(on_commit=False) if this is intended'
+    )
+    logs.warn_once(log, "call_survived_rollback", type=task, hint=hint)

@@ -1,0 +1,117 @@
+"""`defaults="1.0"`, and what keeps the work of a task without options in sight."""
+
+import shlex
+
+import pytest
+
+from cqueue import App, Client, Unavailable, context
+from cqueue.tasks import schedules
+from tests.cli.running import run
+from tests.worker.running import eventually
+
+HOUR_S = 3_600
+
+
+def fail():
+    raise ConnectionError
+
+
+def test_a_job_gets_the_default_attempts_only_if_it_fails_and_has_no_others(q):
+    app = App(defaults="1.0")
+    q.configure_queue("few", max_attempts=3)
+    plain = app.task(name="plain")(fail)
+    app.task(name="five", max_attempts=5)(fail)
+    jobs = [
+        plain.enqueue(),
+        app.task(name="with_backoff", backoff={"seconds": 60})(fail).enqueue(),
+        plain.using(max_attempts=2).enqueue(),
+        app.task(name="in_queue", queue="few")(fail).enqueue(),
+        q.enqueue({}, type="five"),
+        app.task(name="healthy")(lambda: None).enqueue(),
+    ]
+    q.run_due(app)
+    assert [q.get(job.id).max_attempts for job in jobs] == [25, 25, 2, 3, 5, 5]
+
+
+def test_a_job_whose_leases_have_expired_gets_the_default_attempts_while_it_runs(q):
+    app = App(defaults="1.0")
+
+    @app.task
+    def survives():
+        eventually(lambda: q.get(context().job).max_attempts == 25)
+        return context().is_last_attempt
+
+    handle = survives.enqueue()
+    for _ in range(4):
+        q.dequeue(lease_seconds=1)
+        q.advance(2)
+    q.run_due(app)
+    assert handle.result(0) is False
+
+
+def test_an_option_wins_over_the_defaults(wording):
+    app = App(defaults="1.0")
+    app.task(fail)
+    assert [app.worker(**given).settings["interrupt"] for given in ({}, {"interrupt": False})] == ["always", False]
+    with pytest.raises(ValueError) as raised:
+        App(defaults=1.0)
+    assert str(raised.value) == wording
+
+
+def test_an_enqueue_has_a_timeout_of_its_own():
+    app = App("127.0.0.1:1", timeout_s=300, enqueue_timeout_s=0.01)
+    task = app.task(fail)
+    with pytest.raises(Unavailable):
+        task.enqueue()
+    with pytest.raises(Unavailable), app.collect():
+        task.enqueue()
+    assert (app.sender._timeout_s, app._timeout_s) == (0.01, 300)
+
+
+def test_jobs_that_keep_failing_show_in_the_status_with_a_command_that_retries_only_them(q, still_clock):
+    app = App(defaults="1.0")
+    handle, delayed = app.task(fail).enqueue(), q.enqueue(delay_seconds=100 * HOUR_S)
+    for _ in range(5):
+        assert "jobs_retrying" not in [each.code for each in q.status().problems]
+        q.advance(60)
+        q.run_due(app)
+    [problem] = [each for each in q.status().problems if each.code == "jobs_retrying"]
+    assert run(*shlex.split(problem.command)[1:], "--yes", node=q.address).exit_code == 0
+    assert (handle.status(), q.get(delayed).status) == ("QUEUED", "SCHEDULED")
+
+
+def test_old_dead_jobs_stay_in_the_status_and_are_no_problem(q):
+    q.enqueue()
+    job = q.fail(q.dequeue(), retryable=False)
+    q.advance(2 * HOUR_S)
+    status, said = q.status(), run("status", "--check", node=q.address)
+    assert (status.dead, (status.dead_kept_until - job.finished_at).days) == (1, 7)
+    assert (said.exit_code, f"{status.dead_kept_until.astimezone():%Y-%m-%d}" in said.stdout) == (0, True)
+
+
+@pytest.mark.parametrize("replaces", [False, True])
+def test_a_duplicate_of_a_job_of_another_task_gives_a_warning(q, caplog, replaces):
+    app, key = App(), f"order-{replaces}"
+    q.enqueue(type="bill", unique_key=key)
+    ship = app.task(name=f"ship_{replaces}", unique_key=key, unique_scope="queued", unique_replace=replaces)(fail)
+    assert ship.enqueue().duplicate
+    assert [record.fields["tasks"] for record in caplog.records] == [f"bill, {ship.name}"]
+    [_, again] = q.enqueue_many([{}, {"type": ship.name, "unique_key": key}])
+    assert again.other_type == (None if replaces else "bill")
+
+
+@pytest.mark.parametrize("is_durable", [False, True])
+def test_lost_schedules_are_set_again_and_deleted_ones_are_not(start_node, tmp_path, monkeypatch, is_durable):
+    monkeypatch.setattr(schedules, "CHECK_S", 0)
+    node = start_node(**({"data_dir": str(tmp_path / "data")} if is_durable else {}))
+    hourly = {"every_seconds": HOUR_S, "job": {}}
+    declared = schedules.DeclaredSchedules("shop", {"kept": hourly, "deleted": hourly}, lambda: Client(node.url))
+    with Client(node.url) as client:
+        declared.declare(client)
+        client.delete_schedule("deleted")
+        if not is_durable:
+            declared.check()
+        node.stop()
+        node.start()
+        declared.check()
+        assert [each.name for each in client.iter_schedules()] == ["kept"]
