@@ -132,6 +132,7 @@ class Status(NamedTuple):
     has_ended: bool
     parent: int
     processor_ticks: int
+    started_ticks: int
 
 
 def status_of(pid: int) -> Status | None:
@@ -140,7 +141,7 @@ def status_of(pid: int) -> Status | None:
         fields = read_file(f"/proc/{pid}/stat").rpartition(b")")[2].split()
     except OSError:
         return None
-    return Status(fields[0] in {b"Z", b"X"}, int(fields[1]), int(fields[11]) + int(fields[12]))
+    return Status(fields[0] in {b"Z", b"X"}, int(fields[1]), int(fields[11]) + int(fields[12]), int(fields[19]))
 
 
 def all_pids() -> list[int] | None:

@@ -48,6 +48,15 @@ def kill_with_programs(workers: Collection[int]) -> None:
     _end(workers, programs)
 
 
+def starts_of_programs() -> dict[int, float]:
+    """By pid, when each running program of this process was started, in monotonic seconds and rounded up."""
+    if sys.platform != "linux":
+        return {}
+    boot_s, tick_s = time.monotonic() - time.clock_gettime(time.CLOCK_BOOTTIME), 1 / os.sysconf("SC_CLK_TCK")
+    statuses = {pid: status_of(pid) for pid in _programs_of([os.getpid()], set())}
+    return {pid: boot_s + (status.started_ticks + 1) * tick_s for pid, status in statuses.items() if status}
+
+
 def end_programs_of(worker: int) -> None:
     """End the programs of a worker process that has ended."""
     _end([worker], set())

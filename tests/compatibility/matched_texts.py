@@ -23,3 +23,6 @@ CHILD_TIMED_OUT: Final = "had not ended at the timeout"
 
 CRASHED: Final = "the worker's process ended while this job ran, with "
 """Begins the error of a crash in a forked process. The worker that gets the job next runs it alone."""
+
+BLOCKED: Final = ", and blocked its process"
+"""Follows the error of a time limit. The worker that gets the job next runs it alone, too."""

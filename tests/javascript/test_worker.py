@@ -333,3 +333,17 @@ def test_with_the_new_defaults_a_job_that_fails_gets_more_attempts(run: Run) -> 
         await worker.run({ untilEmpty: true });
         for (const job of jobs) show((await client.get(job)).max_attempts);
     """) == [25, 2, 5]
+
+
+def test_a_cancelled_job_is_held_until_its_parallel_steps_have_ended(run: Run) -> None:
+    assert run("""
+        await outcomesOf([(context, job) => Promise.all([
+          context.step("obeys", () => pause(600_000, null, { signal: context.signal })),
+          context.step("ignores", async () => {
+            await client.cancel(job);
+            await until(() => context.reason);
+            await pause(300);
+            show((await client.get(job)).status);
+          }),
+        ])]);
+    """) == ["IN_PROGRESS"]

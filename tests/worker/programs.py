@@ -11,6 +11,7 @@ import fcntl
 import logging
 import os
 import signal
+import subprocess
 import sys
 import threading
 import time
@@ -18,6 +19,8 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
 from typing import Final
+
+from msgspec.structs import replace
 
 from cqueue import Context, Dead, Worker
 from cqueue.client.models import Job
@@ -145,7 +148,7 @@ def exits(address: str, processes: int = 1) -> Worker:
 
 def blocked(address: str) -> Worker:
     """Two processes. A coroutine blocks the event loop in its first attempt."""
-    worker = Worker(address, concurrency=2, prefetch=0, processes=2, timeout_s=1)
+    worker = Worker(address, concurrency=2, prefetch=0, processes=2, timeout_s=1, grace_s=0)
 
     @worker.job("beside")
     async def beside(_job: Job, _context: Context) -> str:
@@ -179,11 +182,21 @@ def forked(address: str) -> Worker:
         (folder / f"{job.id}-{job.attempt}").write_text(str(os.getpid()))
         if job.type == "crashes":
             os.kill(os.getpid(), signal.SIGKILL)
+        if job.type == "starts":
+            subprocess.Popen(["sh", "-c", f"echo $$ > {folder}/program; exec sleep {LONG_S}"])
         if job.type == "blocked":
             time.sleep(LONG_S)
-        while job.type == "waits" and not (folder / "go").exists():
+        while job.type in {"waits", "starts"} and not (folder / "go").exists():
             time.sleep(0.02)
         return os.getpid()
+
+    @worker.job("awaits")
+    async def awaits(job: Job, context: Context) -> int:
+        return await asyncio.to_thread(handle, replace(job, type="waits"), context)
+
+    @worker.job("blocks_loop", timeout_s=1)
+    async def blocks_loop(job: Job, context: Context) -> int:
+        return handle(replace(job, type="waits"), context)
 
     return worker
 

@@ -10,7 +10,7 @@ import pytest
 from cqueue import Worker
 from cqueue.errors import Unusable
 from cqueue.worker.processes import heartbeat, held_jobs
-from tests.compatibility.matched_texts import CRASHED
+from tests.compatibility.matched_texts import BLOCKED, CRASHED
 from tests.worker.running import eventually, running
 
 
@@ -45,6 +45,28 @@ def test_a_cancel_ends_the_process_of_a_blocked_handler_after_its_neighbours(q, 
     eventually(lambda: q.get(blocked).status == "CANCELLED")
     assert has_ended(old)
     assert (q.result(neighbour), q.get(neighbour).attempt) == (old, 1)
+
+
+def test_the_program_of_an_interrupted_handler_ends_before_its_attempt(q, start, tmp_path):
+    start()
+    job = q.enqueue(type="starts")
+    program = int(eventually((tmp_path / "program").read_text, ignoring=FileNotFoundError))
+    q.cancel(job)
+    eventually(lambda: q.get(job).status == "CANCELLED")
+    assert has_ended(program)
+
+
+def test_a_coroutine_that_blocks_for_a_while_restarts_no_neighbour_and_then_runs_alone(q, start, tmp_path):
+    worker = start()
+    neighbour = q.enqueue(type="awaits")
+    old = pid_of(neighbour, tmp_path)
+    culprit = q.enqueue(type="blocks_loop", backoff={"seconds": 0})
+    eventually(lambda: "handler_hangs" in worker.log)
+    new = q.result(q.enqueue(type="quick"))
+    (tmp_path / "go").touch()
+    assert q.result(neighbour) == old
+    assert q.result(culprit) not in {old, new}
+    assert q.get(culprit).errors[0].error.endswith(BLOCKED)
 
 
 def test_the_jobs_of_a_crash_run_alone_while_other_jobs_continue(q, start, tmp_path):

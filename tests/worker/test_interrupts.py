@@ -1,6 +1,7 @@
 """The option `interrupt`, with which a time limit stops a plain function."""
 
 import asyncio
+import logging
 import threading
 import time
 from datetime import timedelta
@@ -129,3 +130,23 @@ def test_a_step_that_finishes_after_the_time_limit_is_stored_and_not_repeated(q,
     job = q.enqueue(backoff={"seconds": 0})
     q.run_due(worker)
     assert (q.get(job).status, charges) == ("CONCLUDED", [True])
+
+
+def test_an_interrupt_waits_until_the_function_has_left_logging(q, ready_for_limit, caplog) -> None:
+    """An exception there is swallowed, or leaves the lock of the log taken."""
+    worker, written = Worker(q.address, timeout_s=0.05, interrupt=True, cleanup_s=0, grace_s=LONG_S), []
+
+    class Slow(logging.Handler):
+        def emit(self, record: logging.LogRecord) -> None:
+            ready_for_limit.set()
+            eventually(lambda: "handler_hangs" in caplog.text)
+            written.append(record.msg)
+
+    @worker.job
+    def logs(_job: Job, _context: Context) -> None:
+        Slow().handle(logging.makeLogRecord({"msg": "line"}))
+        spin(ready_for_limit)
+
+    job = q.enqueue(max_attempts=1)
+    q.run_due(worker)
+    assert (written, q.get(job).status) == (["line"], "DEAD")

@@ -63,6 +63,7 @@ class Attempt(Struct, eq=False):
     ending: the outcome to report, from the phase `ended` on.
     forced: the outcome that replaces the handler's own, because the handler was forced to stop.
     unstored_attempts: the worker's `max_attempts`, while the job lacks that number; otherwise 0.
+    is_failure_logged: whether the failure that counts for the job is in the log.
     batch: the context of the job's batch, once the batch has begun.
     threads: the unfinished calls that an `async def` handler has passed to threads, as with `asyncio.to_thread`.
     parked: the outcome that takes the place of the handler's call, because the job could not be decoded.
@@ -85,6 +86,7 @@ class Attempt(Struct, eq=False):
     parked: AttemptOutcome | None = None
     forced: AttemptOutcome | None = None
     unstored_attempts: int = 0
+    is_failure_logged: bool = False
     batch: Context | None = None
     threads: set[Future[Any]] | None = None
 
@@ -107,6 +109,7 @@ class Attempt(Struct, eq=False):
         """Log a failure as a warning, or if the job will not be retried, as an error that also goes to Sentry."""
         # The queue ignores what a handler reports after the attempt has ended, or after the job was cancelled.
         counts = (self.ending or self.forced or ending) is ending
+        self.is_failure_logged |= counts
         counts = counts and self.context.firm_reason not in {"cancelled", "lease_lost"}
         is_last = counts and not (ending.fields.get("retryable", True) and self.context.has_attempts_left)
         failures.report_job(self.job, ending.fields.get("error", ""), error, is_last=is_last)

@@ -184,8 +184,9 @@ class Engine:
             count += ending is None or attempt.entry.batching is None
             if ending is not None:
                 if attempt.entry.can_be_forced:
-                    self._limits.end(attempt)
-                self._reporter.end(attempt, ending)
+                    self._limits.end(attempt, ending)
+                else:
+                    self._reporter.end(attempt, ending)
         self._intake.note_ended(count)
         limit_mib = self._plan.max_memory_mib
         if limit_mib is not None and self._intake.jobs_allowed and (used_mib := resident_bytes() >> 20) >= limit_mib:

@@ -491,10 +491,10 @@ async def _wait_for_threads(attempt: Attempt) -> None:
         await asyncio.sleep(THREADS_CHECK_S)
 
 
-def timed_out(attempt: Attempt) -> AttemptOutcome:
+def timed_out(attempt: Attempt, note: str = "") -> AttemptOutcome:
     """The failure to report after a time limit."""
     final = {} if attempt.entry.may_retry(attempt.job) else {"retryable": False}
-    return outcomes.failed(f"timed out after {attempt.entry.timeout_s:g} s", **final)
+    return outcomes.failed(f"timed out after {attempt.entry.timeout_s:g} s{note}", **final)
 
 
 def _ending_with(result: Any, attempt: Attempt) -> AttemptOutcome:

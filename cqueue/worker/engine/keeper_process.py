@@ -62,6 +62,7 @@ class KeeperProcess:
             "consumer": consumer,
             "is_replaceable": plan.replace is not None,
             "overtime_s": plan.overtime_s,
+            "grace_s": plan.grace_s,
             "heartbeat_file": plan.heartbeat_file,
             "logs": logs.configured(),
             "client": {**connection, "timeout_s": min(SETTLE_S_MAX, answer_s), "answer_s": answer_s},

@@ -70,6 +70,8 @@ EXIT_CODE_S: Final = 2.0
 ENDED: Final = "the worker's process ended while this job ran"
 CRASHED: Final = f"{ENDED}, with "
 """How the error of a crash in a forked process begins. Workers recognize it, so it must never be reworded."""
+BLOCKED: Final = ", and blocked its process"
+"""Follows the error of a time limit if the handler has held up its neighbours. Workers recognize it, too."""
 
 _NONE: Final[Mapping[Any, Any]] = MappingProxyType({})
 
@@ -87,7 +89,7 @@ class LeaseKeeper:
 
     consumer: the worker's consumer name, or None if other workers may use the same name.
     is_replaceable: whether the keeper may kill a worker whose handler hangs, because a new process replaces it.
-    overtime_s, heartbeat_file: as in `Plan`.
+    overtime_s, grace_s, heartbeat_file: as in `Plan`.
     client: the keyword arguments for `Client`, and the addresses under the key `nodes`.
     logs: the worker's logging settings, as `logs.configured` returns them.
     """
@@ -103,6 +105,7 @@ class LeaseKeeper:
         client: dict[str, Any],
         logs: tuple[str, str] | None = None,
         overtime_s: float = 0.0,
+        grace_s: float = 0.0,
         heartbeat_file: str | None = None,
     ) -> None:
         self._held, self._worker_pid, self._lease_seconds = held, worker_pid, lease_seconds
@@ -113,7 +116,7 @@ class LeaseKeeper:
         self._silent_ticks = 0
         self._processor_time: int | None = None
         self._claimed: dict[_Lease, bool] = {}
-        self._overtime_s, self._heartbeat_file = overtime_s, heartbeat_file
+        self._overtime_s, self._grace_s, self._heartbeat_file = overtime_s, grace_s, heartbeat_file
         self._processor_time_at_beat: int | None = None
         self._silent_clusters: set[int] = set()
 
@@ -158,9 +161,7 @@ class LeaseKeeper:
             stopped, others = others, []
         has_died = held.flags[0] != ENDING
         if has_died and (waiting or begun):
-            failed = len(overdue) + len(others)
-            log = self._log()
-            log.warning("worker_process_died", concluded=len(done), released=len(waiting + stopped), failed=failed)
+            self._log_death(len(done), len(waiting), len(overdue + others), stopped)
         self._send("conclude", done)
         self._send("release", waiting, begun=False)
         self._send("release", stopped, {lease: self._cost_of(lease) for lease in stopped})
@@ -171,6 +172,12 @@ class LeaseKeeper:
             self._release_unread({held.handed_over[0], *(lease.token for lease in waiting + begun)})
         for lease in waiting + begun:
             held.states[lease.slot] = FREE
+
+    def _log_death(self, concluded: int, unbegun: int, failed: int, stopped: Sequence[_Lease]) -> None:
+        log = self._log()
+        log.warning("worker_process_died", concluded=concluded, released=unbegun + len(stopped), failed=failed)
+        if stopped:
+            log.warning("jobs_handed_back", jobs=[lease.id for lease in stopped])
 
     def _release_unread(self, known: set[int]) -> None:
         """Release jobs that were leased to the worker in a response that it never read."""
@@ -269,7 +276,7 @@ class LeaseKeeper:
 
     def _act_for_worker(self, now_s: float) -> None:
         held = self._held
-        overdue = [lease for lease in self._leases(BEGUN) if 0 < held.due_s[lease.slot] < now_s - LIMIT_MARGIN_S]
+        overdue = self._overdue(now_s)
         errors = {lease: {"error": "the job was cancelled"} for lease in overdue}
         for lease in overdue:
             held.due_s[lease.slot] = 0.0
@@ -278,6 +285,7 @@ class LeaseKeeper:
                 held.timed_out[lease.slot] = lease.token
                 errors[lease] = self._timeout_of(lease)
         if overdue and self._is_replaceable:
+            held.flags[3] |= held.flags[0] != ENDING
             held.flags[0] = held.flags[0] or STOPPING
             if self._worker_pid == os.getppid():
                 kill_with_programs([self._worker_pid])
@@ -288,6 +296,14 @@ class LeaseKeeper:
         for lease in overdue:
             held.answer(lease.slot, lease.token, KeeperNotice.TIMED_OUT)
         self._release_waiting()
+
+    def _overdue(self, now_s: float) -> list[_Lease]:
+        """The attempts of a silent worker that have to end now. Healthy neighbours get the whole grace period."""
+        begun, due_s = self._leases(BEGUN), self._held.due_s
+        late_s = now_s - LIMIT_MARGIN_S
+        overdue = [lease for lease in begun if 0 < due_s[lease.slot] < late_s]
+        is_grace_over = any(due_s[lease.slot] + self._grace_s - self._overtime_s < late_s for lease in overdue)
+        return overdue if is_grace_over or overdue == begun else []
 
     def _beat_for_worker(self) -> None:
         """Give a heartbeat while a handler computes without releasing the GIL: a long job must not fail the probe."""
@@ -334,7 +350,8 @@ class LeaseKeeper:
     def _timeout_of(self, lease: _Lease) -> dict[str, Any]:
         """The fields of the failure of a job that has exceeded its time limit."""
         final = {} if self._held.may_retry[lease.slot] else {"retryable": False}
-        return {"error": f"timed out after {self._held.limit_s[lease.slot]:g} s", **final, **self._cost_of(lease)}
+        note = BLOCKED if self._held.flags[3] else ""
+        return {"error": f"timed out after {self._held.limit_s[lease.slot]:g} s{note}", **final, **self._cost_of(lease)}
 
     def _cost_of(self, lease: _Lease) -> dict[str, Any]:
         used = self._held.used[lease.slot]

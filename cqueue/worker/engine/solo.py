@@ -12,22 +12,26 @@ from typing import Final
 
 from cqueue.client.models import Job
 from cqueue.worker.engine.attempts import Attempt, Attempts
-from cqueue.worker.engine.lease_keeper import CRASHED
+from cqueue.worker.engine.lease_keeper import BLOCKED, CRASHED
 from cqueue.worker.processes.handover import FULL, READY, UNAVAILABLE, WANTED, Handover
 
 CHECK_S: Final = 0.01
 """The pause between two checks of the handover, while a job or the solo process waits."""
+WAIT_S_MAX: Final = 5.0
+"""A suspect that has waited for a busy solo process for this long returns to the queue, for another worker."""
 
 _Take = Callable[[Sequence[Attempt]], None]
 
 
 def is_suspect(job: Job) -> bool:
-    """Whether the last failure of a job was a crash, and no handler has stored a step of the job since."""
+    """Whether the last failure of a job was a crash or a blocked process, and the job has stored no step since."""
     if not job.errors:
         return False
     last = job.errors[-1]
     has_advanced = any(step.attempt and step.at > last.at for step in job.steps)
-    return (last.error or "").startswith(CRASHED) and not has_advanced
+    error = last.error or ""
+    has_blocked = error.startswith("timed out") and BLOCKED in error
+    return (error.startswith(CRASHED) or has_blocked) and not has_advanced
 
 
 class Suspects:
@@ -60,6 +64,8 @@ class Suspects:
     def _offer(self) -> None:
         now_s = self._loop.time()
         self._release([each for each in self._waiting if each.context.reason or now_s >= each.expires_s])
+        if self._held.slots.handed_over[0] and not self._handover.can_send:
+            self._release([each for each in self._waiting if now_s >= each.taken_s + WAIT_S_MAX])
         if self._handover.flags[UNAVAILABLE]:
             self._run_here([attempt for attempt in self._waiting if self._held.move(attempt, "waiting")])
             self._waiting = []

@@ -6,7 +6,8 @@
     `grace_s` later      report the attempt although its handler still runs, and say so in the error
 
 Until then the worker keeps the lease, so that no retry, clean-up, or next job of an order key or a limit starts beside
-the handler. If the handler ends earlier, the attempt is reported at that moment.
+the handler. If the handler ends earlier, the attempt is reported at that moment. In a worker that forks, the
+programs that were started while a stopped handler ran count as a part of that handler.
 
 While a coroutine blocks the event loop, the limits of other coroutines are paused. A limit is also paused while a step
 or gather waits for a node that does not respond.
@@ -19,11 +20,12 @@ from collections.abc import Callable
 from typing import Final
 
 from cqueue import logs
+from cqueue.system.programs import starts_of_programs
 from cqueue.worker import outcomes
 from cqueue.worker.context import Plan
 from cqueue.worker.engine.attempts import Attempt
 from cqueue.worker.engine.executors import Executors, timed_out
-from cqueue.worker.engine.lease_keeper import still_runs
+from cqueue.worker.engine.lease_keeper import BLOCKED, still_runs
 from cqueue.worker.outcomes import RELEASED, AttemptOutcome
 
 log = logs.of("cqueue.worker.engine")
@@ -32,6 +34,8 @@ CLEANUP_S_MIN: Final = 0.5
 """Time for an event loop to cancel a task; a loop that needs longer is blocked."""
 STALLED_S: Final = 1.0
 """Only this much of a handler's wait for an answer of the queue counts for its time limit."""
+START_S: Final = 0.01
+"""How much too late the start time of a program can be."""
 HUNG_MAX: Final = 100
 """With this many hanging handlers, a worker process that no other process can replace ends with an error."""
 BLOCKED_S_MAX: Final = 30.0
@@ -63,20 +67,42 @@ class TimeLimits:
         self._checked_s = 0.0
         self._hanging: dict[Attempt, float] = {}
         """The attempts whose handlers hang, and since when."""
+        self._is_loop_given_up = False
+        """Whether a coroutine has blocked the event loop of a forked process for the whole grace period."""
+        self._outlived: set[Attempt] = set()
+        """The attempts whose handlers were stopped and have ended, but may have left programs running."""
 
-    def end(self, attempt: Attempt) -> None:
-        """Record that a handler has ended. If it was forced to stop, its attempt gets the outcome of that."""
+    def end(self, attempt: Attempt, ending: AttemptOutcome) -> None:
+        """Report an attempt whose handler has ended, unless the handler was forced to stop and has left programs."""
+        was_stopped = attempt.context.firm_reason == "timed_out" or attempt.is_called_off
+        has_failed = attempt.forced is not None or ending.verb != "conclude"
+        if was_stopped and has_failed and self._forks and attempt.begun_s:
+            attempt.forced = attempt.forced or ending
+            self._outlived.add(attempt)
+            self._executors.limited[attempt] = None
+        else:
+            self._report(attempt, ending)
+
+    def _report(self, attempt: Attempt, ending: AttemptOutcome) -> None:
         self._next.pop(attempt, None)
         if attempt.forced is not None:
-            if self._hanging.pop(attempt, None) is None:
-                self._log_failure(attempt)
-            self._end_attempt(attempt, attempt.forced)
+            self._hanging.pop(attempt, None)
+            self._log_failure(attempt)
+        self._end_attempt(attempt, attempt.forced or ending)
+
+    def _check_programs(self) -> None:
+        starts_s = starts_of_programs().values()
+        for attempt in list(self._outlived):
+            if not any(attempt.begun_s <= start_s <= attempt.ended_s + START_S for start_s in starts_s):
+                self._outlived.remove(attempt)
+                del self._executors.limited[attempt]
+                self._report(attempt, RELEASED)
 
     def end_with_process(self) -> set[Attempt]:
         """The attempts for which a forked process does not wait: their handlers hang, or wait for a blocked loop."""
         if not self._forks:
             return set()
-        if self._executors.blocking in self._hanging:
+        if self._is_loop_given_up and self._executors.blocking in self._hanging:
             return {*self._hanging, *self._executors.coroutines.running()}
         return {*self._hanging}
 
@@ -97,6 +123,8 @@ class TimeLimits:
         Raises:
             RuntimeError: too many handlers hang, or one blocks the others for too long.
         """
+        if self._outlived:
+            self._check_programs()
         coroutines = self._executors.coroutines
         blocking = self._executors.blocking = coroutines.blocking()
         waiting = set() if blocking is None else {*coroutines.running()} - {blocking}
@@ -135,6 +163,9 @@ class TimeLimits:
         self._next[attempt] = now_s + self._grace_s - self._cleanup_s, self._overrun
         self._hanging[attempt] = now_s
         self._force(attempt)
+        if self._forks and attempt is self._executors.blocking and not attempt.is_called_off:
+            attempt.forced = timed_out(attempt, BLOCKED)
+            self._executors.held.slots.flags[3] = 1
         self._log_failure(attempt)
         job = attempt.job
         log.warning("handler_hangs", id=job.id, type=job.type, attempt=job.attempt, hanging=len(self._hanging))
@@ -144,6 +175,8 @@ class TimeLimits:
             raise RuntimeError(f"{HUNG_MAX} handlers hang and cannot be stopped: restart this process")
 
     def _overrun(self, attempt: Attempt, _now_s: float) -> None:
+        if self._forks and attempt is self._executors.blocking:
+            self._give_up_loop(attempt)
         unfinished = {each for each in self._executors.held if each.ending is None}
         if self._forks and unfinished <= self.end_with_process():
             self._replace()  # which lets the process end
@@ -155,7 +188,15 @@ class TimeLimits:
                 self._executors.interrupt(blocked, "stopping")
                 self.give_up(blocked)
 
+    def _give_up_loop(self, blocking: Attempt) -> None:
+        blocked = [each.job.id for each in self._executors.coroutines.running() if each not in self._hanging]
+        if blocked and not self._is_loop_given_up:
+            remedy = "these jobs will start again; write the handler that blocks the event loop without `async`"
+            log.warning("jobs_handed_back", jobs=blocked, blocked_by=blocking.job.id, remedy=remedy)
+        self._is_loop_given_up = True
+
     def _log_failure(self, attempt: Attempt) -> None:
-        if attempt.forced is not None and attempt.forced.verb == "fail" and attempt.ending is None:
+        is_new = attempt.ending is None and not attempt.is_failure_logged
+        if is_new and attempt.forced is not None and attempt.forced.verb == "fail":
             attempt.log_failure(attempt.forced)
-            attempt.entry.on_timeout(attempt.job, attempt.forced.fields["error"])
+            attempt.entry.on_timeout(attempt.job, attempt.forced.fields.get("error", ""))

@@ -58,7 +58,8 @@ class HeldJobs:
     exit_code: [0] is written by the parent when the process has ended. A signal is negative.
     handed_over: [0] is the lease token of the last job that the process has passed to its solo process.
     flags: [0] is `STOPPING` once the worker stops, and then perhaps `ENDING`; [1] is incremented, modulo 256, for every
-    new notice; [2] is 1 once the keeper can extend leases.
+    new notice; [2] is 1 once the keeper can extend leases; [3] is 1 if a handler over its time limit has blocked the
+    other handlers of a forked process.
     taken_s: when the job was received, or its lease last extended.
     due_s: when the keeper ends the attempt if the worker is silent; 0 if nothing can force the handler to stop.
     limit_s: the length of the handler's time limit.

@@ -66,6 +66,11 @@ class Child:
         """[0] is RETIRES, DONE, FAILED, REPLACED, or 0 for no report."""
         self._parent = os.getpid()
 
+    @property
+    def only_exits(self) -> bool:
+        """Whether the child runs nothing but its exit functions, which may take their time."""
+        return self.reported[0] == DONE and self.held.flags[0] != held_jobs.ENDING
+
     def report(self, report: int = RETIRES) -> None:
         """In the child: send the parent a report, by default "replace me". Only the first report counts."""
         self.reported[0] = self.reported[0] or report
@@ -167,7 +172,7 @@ class Processes:
 
     def _kill_late(self) -> None:
         self._kill_s = math.inf
-        if late := [pid for pid, child in self._living.items() if child.reported[0] != DONE]:
+        if late := [pid for pid, child in self._living.items() if not child.only_exits]:
             log.warning("worker_processes_killed", count=len(late))
             kill_with_programs(late)
 

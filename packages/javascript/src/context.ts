@@ -371,6 +371,11 @@ export class Context<Jobs = Undeclared> {
     return outcome;
   }
 
+  /** @internal Whether the attempt has ended. */
+  get isClosed(): boolean {
+    return this.#isClosed;
+  }
+
   /** @internal For the worker: the attempt has ended. */
   close(): void {
     this.#isClosed = true;

@@ -56,6 +56,7 @@ export interface StepHost {
 
 /** What steps need of the context of their handler. */
 interface Owner {
+  readonly isClosed: boolean;
   /** To read this is to see a request to stop, so read it only where the handler then gets `Cancelled`. */
   readonly reason: string | undefined;
   readonly firmReason: string | undefined;
@@ -623,6 +624,9 @@ export class Steps {
   async settle(): Promise<void> {
     this.refuseMore();
     while (this.#running + this.#replays.length > 0 && this.#mayStore) await sleep(POLL_MS, { ref: false });
+    // A step is a part of its handler, so no retry or clean-up may start beside it.
+    const isHeld = () => !this.#owner.isClosed && this.#owner.firmReason !== "lease_lost";
+    while (this.#running > 0 && isHeld()) await sleep(POLL_MS, { ref: false });
   }
 
   get #mayStore(): boolean {
