@@ -117,8 +117,7 @@ def worker(target: str, *, no_schedules: bool, until_empty: bool, reload: bool, 
     if log_level or not logging.getLogger().handlers:
         _set_up_logging(log_level or "info")
     configure_worker(found, **settings_of(options))
-    if found.settings["fork"] is None:
-        found.configure(fork=found._default_values.fork)
+    found._fork_if_safe()
     if isinstance(found, AppWorker):
         found.sets_schedules = not no_schedules
     try:

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import weakref
 
-from django.db import DEFAULT_DB_ALIAS
-
 from cqueue import logs
 from cqueue.django.commits import own_blocks
 from cqueue.worker.databases import open_transactions
@@ -16,8 +14,8 @@ log = logs.of(__name__)
 class _Witness:
     """A function for `on_commit`. Django has no hook for a rollback, but drops such functions without calling them."""
 
-    def __init__(self, task: str) -> None:
-        self._warning = weakref.finalize(self, _warn, task)
+    def __init__(self, task: str, alias: str) -> None:
+        self._warning = weakref.finalize(self, _warn, task, alias)
         self._warning.atexit = False
 
     def __call__(self) -> None:
@@ -25,17 +23,17 @@ class _Witness:
 
 
 def note_sent(task: str) -> None:
-    """Note that a call of this task does not wait for the open transaction of the default database, if there is one."""
+    """Note that a call of this task does not wait for the open transactions, if there are any."""
     for connection in open_transactions():
         blocks = own_blocks(connection)
         is_test = len(blocks) < len(connection.atomic_blocks)  # Each test ends with a rollback.
-        if connection.alias == DEFAULT_DB_ALIAS and not is_test:
-            connection.on_commit(_Witness(task))
+        if not is_test:
+            connection.on_commit(_Witness(task, connection.alias))
 
 
-def _warn(task: str) -> None:
+def _warn(task: str, alias: str) -> None:
     hint = (
-        "the task runs although the transaction of its call was rolled back: give the App on_commit=True or"
-        ' defaults="1.0", or add using(on_commit=False) if this is intended'
+        f"the task runs although the transaction of its call was rolled back: pass on_commit={alias!r} to the App or"
+        " to `using`, or on_commit=False if this is intended"
     )
     logs.warn_once(log, "call_survived_rollback", type=task, hint=hint)

@@ -129,10 +129,9 @@ class App(Producer):
             enqueue_timeout_s = values.enqueue_timeout_s
         timeout_s = TIMEOUT_S_DEFAULT if timeout_s is None else timeout_s
         connection = Connection(nodes, token, ca_file, cert_file, key_file, absolute(token_file))
-        watches_rollbacks = False
+        watches_rollbacks = bool(django) and on_commit is None
         if on_commit is None:
             on_commit = bool(django and (outbox or values.on_commit))
-            watches_rollbacks = bool(django) and not on_commit
         super().__init__(
             connection,
             timeout_s,

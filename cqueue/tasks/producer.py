@@ -145,22 +145,25 @@ class Producer(Clients):
         database, block = self._on_commit if on_commit is None else on_commit, self._block.get()
         # A job that fails is retried, which is safer than the memory of its worker.
         kept = self._kept.get() if self._kept and on_commit is not False and not is_in_job() else None
-        if on_commit is None and block is None:
-            self._watch_for_rollback(calls[0])
         if database is False and block is None and kept is None:
+            self._note_sent(calls[0].task.name, on_commit)
             return None, []
         unsent = Unsent(self.sender, [call.job for call in calls], key, kept=kept)
         is_held = database is not False and self._hold_for(database, unsent, is_named=on_commit is not None)
         is_held = is_held or (block is not None and block.add([unsent]))
-        if not is_held and database is not False and django_alias(database) is None:
-            import_module("cqueue.tasks.sessions").note_sent(unsent.jobs[0]["type"], database)
+        if not is_held:
+            self._note_sent(calls[0].task.name, on_commit)
         if not is_held and kept is None:
             return None, []
         return [WaitingHandle(call.task, unsent, at) for at, call in enumerate(calls)], [] if is_held else [unsent]
 
-    def _watch_for_rollback(self, call: Call[T]) -> None:
-        if self._watches_rollbacks and "django.db" in sys.modules:
-            import_module("cqueue.django.rollbacks").note_sent(call.task.name)
+    def _note_sent(self, task: str, on_commit: OnCommit | None) -> None:
+        """Prepare the warning for a call that leaves at once, although it may belong to a transaction."""
+        database = self._on_commit if on_commit is None else on_commit
+        if database is not False and django_alias(database) is None:
+            import_module("cqueue.tasks.sessions").note_sent(task, database)
+        elif self._watches_rollbacks and on_commit is None and "django.db" in sys.modules:
+            import_module("cqueue.django.rollbacks").note_sent(task)
 
     def _hold_for(self, database: OnCommit, unsent: Unsent, *, is_named: bool) -> bool:
         """Give calls to the transaction or the outbox of a database. Returns False if they need not wait.

@@ -36,7 +36,7 @@ from cqueue.worker.engine.lifespans import opened_if_plain
 from cqueue.worker.engine.watched_client import WatchedClient
 from cqueue.worker.middleware import around_of
 from cqueue.worker.outcomes import Cancelled
-from cqueue.worker.processes import heartbeat, held_jobs
+from cqueue.worker.processes import heartbeat, held_jobs, inheritance
 from cqueue.worker.processes.pool import DONE, RETIRES, Child, Processes
 from cqueue.worker.processes.this_process import (
     EXIT_S,
@@ -307,9 +307,11 @@ class Worker:
         import cqueue.client.sync_client  # noqa: F401, PLC0415
 
         drop_inherited_connections = databases.prepare_for_forks()
+        close_http_connections = inheritance.find_http_connections()
 
         def run_child(child: Child) -> None:
             drop_inherited_connections()
+            close_http_connections()
             self._run_process(
                 replace(plan, replace=child.report, handover=child.handover, is_solo=child.is_solo), child
             )
@@ -333,6 +335,18 @@ class Worker:
                 heartbeat.create(path)
             except OSError as error:
                 raise Unusable(f"the heartbeat file {path} cannot be written: {error.strerror}", exit_code=2) from None
+
+    def _fork_if_safe(self) -> None:
+        """For `cqueue worker`: apply the default of `fork`, unless the handlers may need threads of this process."""
+        threads = inheritance.lost_threads()
+        wants_fork = self.settings["fork"] is None and self._default_values.fork
+        remedy = "a forked process lacks the threads that an import has started: start them in a lifespan"
+        if threads and self.has_children:
+            log.warning("threads_not_forked", threads=threads, remedy=remedy)
+        elif threads and wants_fork:
+            log.warning("worker_does_not_fork", threads=threads, remedy=f"{remedy}, or pass --fork or --no-fork")
+        elif wants_fork:
+            self.configure(fork=True)
 
     def _replay(self, jobs: Iterable[Job], relatives: Relatives, report: Report, *around: Around) -> None:
         """For `cqueue check`: report what the handlers would do with these jobs, within the middleware `around`."""

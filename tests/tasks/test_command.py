@@ -178,6 +178,31 @@ def test_a_forked_process_renews_the_connections_of_sqlalchemy(start: Start, q: 
     assert q.result(added) == [True, True]
 
 
+IMPORTS = """
+import http.client, os
+from concurrent.futures import ThreadPoolExecutor
+from cqueue import App
+
+app, pool, importer = App(defaults="1.0"), ThreadPoolExecutor(1), os.getpid()
+connection = http.client.HTTPConnection("{address}")
+connection.connect()
+if {starts_thread}:
+    pool.submit(int).result()
+
+@app.task
+def look():
+    return dict(is_fork=pool.submit(os.getpid).result() != importer, is_connected=connection.sock is not None)
+"""
+
+
+@pytest.mark.parametrize("starts_thread", [False, True])
+def test_the_new_defaults_fork_unless_an_import_has_started_a_thread(start, q, tmp_path, starts_thread) -> None:
+    (tmp_path / "stock.py").write_text(IMPORTS.format(address=q.address, starts_thread=starts_thread))
+    added, worker = q.enqueue(type="look"), start("stock:app", "--until-empty")
+    assert (worker.wait(END_S), "worker_does_not_fork" in worker.log) == (0, starts_thread)
+    assert q.result(added) == {"is_fork": not starts_thread, "is_connected": starts_thread}
+
+
 def test_a_worker_ends_with_its_killed_reloader(start: Start, q: LocalQueue) -> None:
     """As when an IDE stops it."""
     reloader = start("shop:app", "--reload")
