@@ -102,6 +102,7 @@ simulate: $(READY) ## run thousands of simulated clusters: SEEDS=1-2000 SECONDS=
 
 simulate-workers: $(DEV) ## run simulated workers against the real state machine: SEEDS=1-2000
 	$(BIN)/python -m tests.worker.simulation $(subst -, ,$(SEEDS))
+	$(BIN)/python -m tests.worker.fleet.scenarios $(subst -, ,$(SEEDS))
 
 nightly: $(DEV) ## new seeds for both simulators and for the tests, `faults`, `soak` and `instructions`; takes hours
 	$(MAKE) --no-print-directory -k -j 1 simulate simulate-workers test-all long root celery faults soak instructions \
@@ -155,6 +156,7 @@ bench-peers: $(DEV) $(SDKS)/sqs/.ready $(SDKS)/run/.ready ## measure cqueue besi
 	$(BIN)/python -m benchmarks.task_queues
 	$(BIN)/python -m benchmarks.cluster.slow_disks
 	$(BIN)/python -m benchmarks.production
+	$(BIN)/python -m benchmarks.production.waits
 	$(BIN)/python -m benchmarks.production.steps
 
 bench-celery: $(DEV) $(SDKS)/celery-suite/.client redis ## measure Celery with cqueue and with Redis as its broker; writes scale-results.json

@@ -146,6 +146,7 @@ def test_the_page_and_its_charts_match_the_results_of_the_long_runs() -> None:
         assert (DOCS / "images" / name).read_text(encoding="utf-8") == picture
 
 
+@pytest.mark.slow
 def test_more_groups_are_used_less_evenly() -> None:
     """Queues are assigned to groups by name, and the busiest group is full before the others."""
     parts = [limits.evenness(groups) for groups in limits.GROUPS]

@@ -130,6 +130,7 @@ def test_two_full_disks_of_three_stop_new_jobs(disks: Disks) -> None:
     assert is_done(disks.do(second, ENQUEUE))
 
 
+@pytest.mark.slow
 def test_a_schedule_waits_until_there_is_space(disks: Disks) -> None:
     """Its slot is tried again."""
     leader, first, second = leader_and_others(disks.cluster)
@@ -265,6 +266,7 @@ def clock_events(caplog: pytest.LogCaptureFixture) -> list[str]:
     return [record.getMessage().split()[0] for record in caplog.records if record.name == "cqueue.replica.host_checks"]
 
 
+@pytest.mark.slow
 def test_only_the_node_with_the_wrong_clock_reports_an_offset(
     cluster: Cluster, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -320,6 +322,7 @@ def test_a_leader_reads_its_whole_log_before_it_moves_the_job_ids(wording) -> No
         assert cluster.violations[0] == wording
 
 
+@pytest.mark.slow
 def test_the_status_blames_only_the_member_with_the_wrong_clock(cluster: Cluster) -> None:
     leader, wrong, _ = leader_and_others(cluster)
     for replica in replicas(cluster):

@@ -117,6 +117,7 @@ def test_the_wait_of_a_job_is_counted_once(cluster: Cluster) -> None:
     assert tally.counts["cqueue_deduplicated_total", "idempotency_key"] == 1
 
 
+@pytest.mark.slow
 def test_the_wait_of_a_delayed_job_begins_after_its_delay(cluster: Cluster) -> None:
     """The requested delay does not count."""
     leader, _, _ = leader_and_others(cluster)
@@ -128,6 +129,7 @@ def test_the_wait_of_a_delayed_job_begins_after_its_delay(cluster: Cluster) -> N
     assert 4 <= waited_s < 8
 
 
+@pytest.mark.slow
 def test_the_wait_of_a_blocked_job_begins_when_it_is_unblocked(cluster: Cluster) -> None:
     """No consumer could get it before."""
     # This gives the members time to agree on a feature level that includes dependencies.
@@ -187,6 +189,7 @@ def test_operations_after_a_lost_lease_are_counted_by_kind(cluster: Cluster) -> 
     assert fenced == {"conclude": 2, "extend": 1, "release": 1}
 
 
+@pytest.mark.slow
 def test_schedule_slots_are_counted_by_the_leader(cluster: Cluster) -> None:
     """Although all nodes apply the entry; the next leader continues."""
     let_pass(cluster, 5)

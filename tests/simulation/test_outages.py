@@ -77,6 +77,7 @@ def test_without_the_rule_the_lease_expires() -> None:
         assert status_after_two_outages(3, crash, 1) == "QUEUED"
 
 
+@pytest.mark.slow
 def test_a_quiet_time_before_an_election_is_no_outage() -> None:
     """The lease would gain 20 seconds if the time since the last entry counted."""
     with simulated(None):

@@ -45,6 +45,7 @@ def test_the_design_lists_every_fix_that_can_be_switched_off() -> None:
     assert sorted(named) == sorted(FIXES)
 
 
+@pytest.mark.slow
 def test_the_command_prints_the_violations_of_a_scenario(wording) -> None:
     """Exit code 0 without violations; otherwise 1, with the trace."""
     name = "known-entries-stay"

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from cqueue.core.state_machine import StateMachine
 from cqueue.core.types import constants, log_entry
 from cqueue.core.types.feature_level import LEVEL
@@ -43,6 +45,7 @@ def slots(cluster: Cluster, node_id: str) -> list[int]:
     return [job.details.slot_ms for job in replica.machine.state.jobs if job.details is not None]
 
 
+@pytest.mark.slow
 def test_each_slot_has_one_job_when_leaders_crash(world: World) -> None:  # noqa: F811
     """Their wall clocks differ; missed slots get their jobs later."""
     cluster = given_cluster(world)

@@ -126,6 +126,7 @@ def test_a_node_may_restart_before_its_cluster_has_formed():
 
 @pytest.mark.parametrize("is_busy", [False, True])
 @pytest.mark.parametrize("altered", [N1, N3])
+@pytest.mark.slow
 def test_a_member_whose_state_differs_from_a_majority_is_excluded_until_it_is_repaired(
     stage, altered, is_busy, wording
 ):

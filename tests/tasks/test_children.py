@@ -40,6 +40,7 @@ def shop(app: App) -> Shop:
 
 
 @pytest.mark.parametrize(("count", "padding"), [(0, 0), (3, 0), (2_100, 0), (30, 100_000)])
+@pytest.mark.slow
 def test_the_results_are_typed_and_in_order(app: App, q: LocalQueue, shop: Shop, count: int, padding: int) -> None:
     """Many or large children take several reports."""
 

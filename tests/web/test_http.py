@@ -291,6 +291,7 @@ def parsed(heads: KnownHeads | None, data: bytes) -> Any:
         return type(error), str(error)
 
 
+@pytest.mark.slow
 def test_a_known_head_gives_the_same_request_as_a_new_one(heads: KnownHeads) -> None:
     """And the same as gunicorn's parser; an invalid head is refused each time."""
     for (first, lines), _ in itertools.product(itertools.product(FIRSTS, LINES), range(3)):

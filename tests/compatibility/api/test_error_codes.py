@@ -8,6 +8,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+import pytest
+
 from cqueue.web.http.problems import KINDS
 
 ROOT: Final = Path(__file__).parents[3]
@@ -33,6 +35,7 @@ def compared_codes(source: str) -> Iterator[str]:
             yield from strings_in(node.comparators[0], constants)
 
 
+@pytest.mark.slow
 def test_clients_compare_only_with_codes_that_exist() -> None:
     """A comparison with a wrong code is never true, so the case that it is meant for would go unhandled."""
     python = [path.read_text() for pattern in CLIENTS for path in (ROOT / "cqueue").glob(pattern)]

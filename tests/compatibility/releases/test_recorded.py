@@ -43,6 +43,7 @@ TOO_RARE: Final = (
 
 @pytest.mark.parametrize("restores", [False, True])
 @pytest.mark.parametrize("level", RELEASES)
+@pytest.mark.slow
 def test_results_feed_and_snapshots_are_those_of_the_release(level, restores):
     for recording in recorded_by(level):
         assert replay(recording, level, restores=restores) == []
