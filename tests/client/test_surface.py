@@ -36,6 +36,7 @@ NOT_CALLED = {
     "POST /cluster/bootstrap": "concerns one node alone",
     "GET /cluster/backup": "concerns one node alone",
     "GET /cluster/log": "only the archiver can use the entries",
+    "POST /consumers/check-in": "for workers",
     "POST /tickets": "for browsers",
     "GET /events": "not a call",
     "GET /jobs/{id}/output-events": "for browsers",

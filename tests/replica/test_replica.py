@@ -54,7 +54,7 @@ def test_an_idempotent_request_is_answered_after_a_snapshot_skipped_its_entry(cl
 
     outcome, index, body = with_key.answer
     # Within an entry, operations with an idempotency key come after those of their type without.
-    assert (outcome, msgspec.msgpack.decode(body)) == (ipc.RESULT, [2, [2], [], []])
+    assert (outcome, msgspec.msgpack.decode(body)) == (ipc.RESULT, [2, [2], [], [], {}])
     assert index == replica_of(cluster, asked).index > 60
     assert without.failure == "outcome_unknown"
 
