@@ -1,7 +1,8 @@
 """Ends the programs that a worker process has started, when that process ends or crashes while a handler runs.
 
 A program belongs to the process if it is a descendant, or if it has inherited the mark of the process in its
-environment, as an orphan has. A program that has started its own Unix session, as daemons do, is left alone.
+environment or its memory, as an orphan has. A program that has started its own Unix session, as daemons do, is left
+alone.
 
 The programs end after the process. Otherwise a handler that waits for a program would go on as if the work were done.
 
@@ -10,13 +11,14 @@ Only Linux lists processes in /proc. On macOS and Windows, such programs keep ru
 
 from __future__ import annotations
 
+import mmap
 import os
 import signal
 import sys
 import time
 from collections.abc import Collection
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 from cqueue.system import signals
 from cqueue.system.processes import all_pids, read_file, status_of
@@ -27,11 +29,21 @@ _POLL_S: Final = 0.02
 _MARK: Final = "_CQUEUE_WORKER"
 _SPARED: Final = b"cqueue-keeper"
 _BOOT: Final = "import sys; sys.path[:] = {}; from cqueue.system.programs import _end_after; _end_after({}, {})"
+_mappings: Final[list[mmap.mmap]] = []
 
 
 def mark_programs() -> None:
     """Mark the programs that this process starts from now on."""
     os.environ[_MARK] = str(os.getpid())
+
+
+def mark_forks() -> None:
+    """Mark the forks of this process, such as those of a process pool. /proc shows only their old environment."""
+    if sys.platform == "linux" and hasattr(os, "memfd_create"):
+        descriptor = os.memfd_create(f"{_MARK}={os.getpid()}")
+        os.ftruncate(descriptor, 1)
+        _mappings.append(mmap.mmap(descriptor, 1))
+        os.close(descriptor)
 
 
 def spare_this_process() -> None:
@@ -48,18 +60,43 @@ def kill_with_programs(workers: Collection[int]) -> None:
     _end(workers, programs)
 
 
-def starts_of_programs() -> dict[int, float]:
-    """By pid, when each running program of this process was started, in monotonic seconds and rounded up."""
+class Program(NamedTuple):
+    """A running program of this process.
+
+    started_s: when it was started, in monotonic seconds and rounded up.
+    thread: the native id of the thread that has started it or its ancestor; None for an orphan. When a thread ends, the
+    main thread takes its place.
+    """
+
+    started_s: float
+    thread: int | None
+
+
+def own_programs() -> list[Program]:
+    """The running programs of this process."""
     if sys.platform != "linux":
-        return {}
+        return []
     boot_s, tick_s = time.monotonic() - time.clock_gettime(time.CLOCK_BOOTTIME), 1 / os.sysconf("SC_CLK_TCK")
-    statuses = {pid: status_of(pid) for pid in _programs_of([os.getpid()], set())}
-    return {pid: boot_s + (status.started_ticks + 1) * tick_s for pid, status in statuses.items() if status}
+    statuses = {pid: status for pid in _programs_of([os.getpid()], set()) if (status := status_of(pid))}
+    threads: dict[int, int] = {}
+    for thread in os.listdir("/proc/self/task") if statuses else ():  # noqa: PTH208 - pathlib is slow to import
+        with suppress(OSError):
+            threads |= {int(pid): int(thread) for pid in read_file(f"/proc/self/task/{thread}/children").split()}
+
+    def thread_of(pid: int) -> int | None:
+        return thread_of(statuses[pid].parent) if statuses[pid].parent in statuses else threads.get(pid)
+
+    return [Program(boot_s + (each.started_ticks + 1) * tick_s, thread_of(pid)) for pid, each in statuses.items()]
 
 
 def end_programs_of(worker: int) -> None:
     """End the programs of a worker process that has ended."""
-    _end([worker], set())
+    mark, forks = f"{_MARK}={worker} ".encode(), set()
+    for pid in all_pids() or ():
+        with suppress(OSError):
+            if sys.platform == "linux" and os.getsid(pid) == os.getsid(0) and mark in read_file(f"/proc/{pid}/maps"):
+                forks.add(pid)
+    _end([worker], forks)
 
 
 def end_programs_after_exit() -> None:

@@ -23,7 +23,7 @@ from cqueue.client.request import Seconds, WholeSeconds, seconds_of
 from cqueue.errors import Unusable
 from cqueue.processes import EXIT_FAILED
 from cqueue.system.files import raise_low_limit_of_open_files
-from cqueue.system.programs import mark_programs
+from cqueue.system.programs import mark_forks, mark_programs
 from cqueue.system.signals import STOP_SIGNALS
 from cqueue.worker import databases
 from cqueue.worker.context import Around, Entry, Handler, Interrupt, Lifespan, Middleware, Plan, is_async
@@ -428,6 +428,7 @@ class Worker:
         keeper = KeeperProcess(plan, memory, connection, unique if consumer is None else None)
         if child is not None:
             keeper.fork()
+            mark_forks()
         mark_programs()
         is_worn_out = has_to_end = False
 

@@ -163,6 +163,27 @@ def blocked(address: str) -> Worker:
     return worker
 
 
+def handle(job: Job, context: Context) -> int:
+    """The handler of the worker `forked`, which acts by the type of its job."""
+    folder = Path(os.environ["FOLDER"])
+    (folder / f"{job.id}-{job.attempt}").write_text(str(os.getpid()))
+    if job.type == "crashes":
+        os.kill(os.getpid(), signal.SIGKILL)
+    if job.type == "starts":
+        subprocess.Popen(["sh", "-c", f"echo $$ > {folder}/program; exec sleep {LONG_S}"])
+    if job.type == "forks":
+        if pid := os.fork():
+            (folder / "program").write_text(str(pid))
+        time.sleep(LONG_S)
+    if job.type == "blocked":
+        time.sleep(LONG_S)
+    while job.type in {"waits", "starts"} and not (folder / "go").exists():
+        time.sleep(0.02)
+        if job.type == "starts":
+            context.check()
+    return os.getpid()
+
+
 def forked(address: str) -> Worker:
     """One forked process. Each attempt writes its process id to a file in the folder that the variable FOLDER names."""
     folder, grace_s = Path(os.environ["FOLDER"]), float(os.environ.get("GRACE_S", LONG_S))
@@ -177,18 +198,7 @@ def forked(address: str) -> Worker:
                 fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
             yield
 
-    @worker.job
-    def handle(job: Job, _context: Context) -> int:
-        (folder / f"{job.id}-{job.attempt}").write_text(str(os.getpid()))
-        if job.type == "crashes":
-            os.kill(os.getpid(), signal.SIGKILL)
-        if job.type == "starts":
-            subprocess.Popen(["sh", "-c", f"echo $$ > {folder}/program; exec sleep {LONG_S}"])
-        if job.type == "blocked":
-            time.sleep(LONG_S)
-        while job.type in {"waits", "starts"} and not (folder / "go").exists():
-            time.sleep(0.02)
-        return os.getpid()
+    worker.job(handle)
 
     @worker.job("awaits")
     async def awaits(job: Job, context: Context) -> int:

@@ -47,13 +47,30 @@ def test_a_cancel_ends_the_process_of_a_blocked_handler_after_its_neighbours(q, 
     assert (q.result(neighbour), q.get(neighbour).attempt) == (old, 1)
 
 
-def test_the_program_of_an_interrupted_handler_ends_before_its_attempt(q, start, tmp_path):
-    start()
-    job = q.enqueue(type="starts")
+@pytest.mark.parametrize(("way", "status"), [("cancel", "CANCELLED"), ("stop", "QUEUED"), ("crash", "DEAD")])
+def test_the_program_of_a_handler_ends_before_its_attempt(q, start, tmp_path, way, status):
+    worker = start(GRACE_S="0")
+    job = q.enqueue(type="forks" if way == "crash" else "starts", max_attempts=1)
     program = int(eventually((tmp_path / "program").read_text, ignoring=FileNotFoundError))
-    q.cancel(job)
-    eventually(lambda: q.get(job).status == "CANCELLED")
+    ways = {
+        "cancel": lambda: q.cancel(job),
+        "stop": lambda: worker.send_signal(signal.SIGTERM),
+        "crash": lambda: os.kill(pid_of(job, tmp_path), signal.SIGKILL),
+    }
+    ways[way]()
+    eventually(lambda: q.get(job).status == status)
     assert has_ended(program)
+
+
+def test_the_program_of_a_neighbour_does_not_hold_a_cancelled_job(q, start, tmp_path):
+    start()
+    job = q.enqueue(type="waits")
+    pid_of(job, tmp_path)
+    neighbour = q.enqueue(type="starts")
+    eventually((tmp_path / "program").exists)
+    for each in (job, neighbour):
+        q.cancel(each)
+        eventually(lambda each=each: q.get(each).status == "CANCELLED")
 
 
 def test_a_coroutine_that_blocks_for_a_while_restarts_no_neighbour_and_then_runs_alone(q, start, tmp_path):

@@ -150,3 +150,33 @@ def test_an_interrupt_waits_until_the_function_has_left_logging(q, ready_for_lim
     job = q.enqueue(max_attempts=1)
     q.run_due(worker)
     assert (written, q.get(job).status) == (["line"], "DEAD")
+
+
+@pytest.mark.parametrize("part", ["thread", "step"])
+def test_a_cancelled_job_is_held_while_a_part_of_its_handler_runs(q, part) -> None:
+    worker, has_left, seen = Worker(q.address, grace_s=LONG_S), threading.Event(), []
+    worker.job("other")(lambda _job, _context: None)
+
+    def outlive(job: Job) -> None:
+        q.cancel(job)
+        has_left.wait(LONG_S)
+        q.result(q.enqueue(type="other"))  # The worker has had time for a report.
+        seen.append(q.get(job).status)
+
+    @worker.job("thread")
+    async def in_thread(job: Job, _context: Context) -> None:
+        try:
+            await asyncio.to_thread(outlive, job)
+        finally:
+            has_left.set()
+
+    @worker.job("step")
+    def in_step(job: Job, context: Context) -> None:
+        threading.Thread(target=context.step, args=("outlive", outlive, job)).start()
+        context.cancelled.wait(LONG_S)
+        has_left.set()
+
+    job = q.enqueue(type=part)
+    with running(worker):
+        eventually(lambda: seen and q.get(job).status == "CANCELLED")
+    assert seen == ["IN_PROGRESS"]

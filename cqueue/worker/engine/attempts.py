@@ -64,6 +64,7 @@ class Attempt(Struct, eq=False):
     forced: the outcome that replaces the handler's own, because the handler was forced to stop.
     unstored_attempts: the worker's `max_attempts`, while the job lacks that number; otherwise 0.
     is_failure_logged: whether the failure that counts for the job is in the log.
+    stopped_in: once a handler has ended after a request to stop, the native id of its thread; otherwise 0.
     batch: the context of the job's batch, once the batch has begun.
     threads: the unfinished calls that an `async def` handler has passed to threads, as with `asyncio.to_thread`.
     parked: the outcome that takes the place of the handler's call, because the job could not be decoded.
@@ -87,6 +88,7 @@ class Attempt(Struct, eq=False):
     forced: AttemptOutcome | None = None
     unstored_attempts: int = 0
     is_failure_logged: bool = False
+    stopped_in: int = 0
     batch: Context | None = None
     threads: set[Future[Any]] | None = None
 
@@ -97,9 +99,15 @@ class Attempt(Struct, eq=False):
 
     @property
     def is_called_off(self) -> bool:
-        """Whether the handler is forced to stop because its job is cancelled or lost. A batch stops only as a whole."""
-        reason = (self.batch or self.context).firm_reason
-        return self.entry.interrupt == "always" and reason in CALLED_OFF and self.context.firm_reason in CALLED_OFF
+        """Whether the handler is forced to stop because its job is cancelled or lost. A batch stops only as a whole.
+
+        If a handler has obeyed the request to stop, the threads and programs that it has left are always forced.
+        """
+        if self.context.firm_reason not in CALLED_OFF:
+            return False
+        if self.stopped_in:
+            return True
+        return self.entry.interrupt == "always" and (self.batch or self.context).firm_reason in CALLED_OFF
 
     def line(self, fields: Mapping[str, Any]) -> dict[str, Any]:
         """The item for this job in a request about many jobs: its id, its lease token, and these fields."""

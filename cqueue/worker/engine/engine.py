@@ -183,7 +183,7 @@ class Engine:
             # A job of a batch is counted once, when it gives up its room.
             count += ending is None or attempt.entry.batching is None
             if ending is not None:
-                if attempt.entry.can_be_forced:
+                if attempt.entry.can_be_forced or attempt.stopped_in:
                     self._limits.end(attempt, ending)
                 else:
                     self._reporter.end(attempt, ending)

@@ -147,6 +147,8 @@ class Executors:
             self.held.slots.done[attempt.slot] = attempt.job.lease_token or 0
         if ending is not None:
             attempt.ended_s = self._loop.time()
+            if attempt.context.firm_reason is not None:
+                attempt.stopped_in = threading.get_native_id()
             self.limited.pop(attempt, None)
         self.outcomes.append((attempt, ending))
         # Schedule one call for all attempts that end before the loop runs it. `take_outcomes` clears the flag first.
@@ -411,6 +413,7 @@ class LoopExecutor:
     def _cancel(self, attempt: Attempt) -> None:
         task = self._tasks.get(attempt)
         if task is not None and attempt.context.reason is not None:
+            self._owner.limited[attempt] = None  # because it may leave threads
             task.cancel()
 
     def _close(self) -> None:
@@ -485,9 +488,11 @@ async def run_coroutine(attempt: Attempt, middleware: Sequence[Around], batches:
 
 
 async def _wait_for_threads(attempt: Attempt) -> None:
-    """Wait for the calls that a handler has passed to threads, if its stop has a deadline that ends this wait."""
-    has_deadline = attempt.context.firm_reason in {"timed_out", "stopping"} or attempt.is_called_off
-    while has_deadline and attempt.threads:  # noqa: ASYNC110 - threads change the set
+    """Wait for the calls that a stopped handler has passed to threads. `TimeLimits` bounds this wait."""
+    if attempt.context.firm_reason is None:
+        return
+    attempt.stopped_in = threading.get_native_id()
+    while attempt.threads:  # noqa: ASYNC110 - threads change the set
         await asyncio.sleep(THREADS_CHECK_S)
 
 

@@ -16,17 +16,19 @@ or gather waits for a node that does not respond.
 from __future__ import annotations
 
 import math
+import threading
 from collections.abc import Callable
 from typing import Final
 
 from cqueue import logs
-from cqueue.system.programs import starts_of_programs
+from cqueue.system.programs import own_programs
 from cqueue.worker import outcomes
 from cqueue.worker.context import Plan
 from cqueue.worker.engine.attempts import Attempt
 from cqueue.worker.engine.executors import Executors, timed_out
 from cqueue.worker.engine.lease_keeper import BLOCKED, still_runs
 from cqueue.worker.outcomes import RELEASED, AttemptOutcome
+from cqueue.worker.steps.callers import HANDLER_THREADS
 
 log = logs.of("cqueue.worker.engine")
 
@@ -73,10 +75,9 @@ class TimeLimits:
         """The attempts whose handlers were stopped and have ended, but may have left programs running."""
 
     def end(self, attempt: Attempt, ending: AttemptOutcome) -> None:
-        """Report an attempt whose handler has ended, unless the handler was forced to stop and has left programs."""
-        was_stopped = attempt.context.firm_reason == "timed_out" or attempt.is_called_off
-        has_failed = attempt.forced is not None or ending.verb != "conclude"
-        if was_stopped and has_failed and self._forks and attempt.begun_s:
+        """Report an attempt whose handler has ended, unless the handler was stopped and has left programs."""
+        is_cut_short = attempt.forced is not None or ending is RELEASED or ending.verb == "fail"
+        if attempt.stopped_in and is_cut_short and self._forks:
             attempt.forced = attempt.forced or ending
             self._outlived.add(attempt)
             self._executors.limited[attempt] = None
@@ -91,8 +92,11 @@ class TimeLimits:
         self._end_attempt(attempt, attempt.forced or ending)
 
     def _check_programs(self) -> None:
-        starts_s = starts_of_programs().values()
+        programs = own_programs()
+        handlers = {thread.native_id for thread in threading.enumerate() if thread.name.startswith(HANDLER_THREADS)}
         for attempt in list(self._outlived):
+            neighbours = handlers - {attempt.stopped_in, None}
+            starts_s = [program.started_s for program in programs if program.thread not in neighbours]
             if not any(attempt.begun_s <= start_s <= attempt.ended_s + START_S for start_s in starts_s):
                 self._outlived.remove(attempt)
                 del self._executors.limited[attempt]
@@ -108,7 +112,7 @@ class TimeLimits:
 
     def give_up(self, attempt: Attempt) -> None:
         """Report an attempt although its handler still runs."""
-        if attempt.forced is None:
+        if attempt.forced is None or (attempt.forced is RELEASED and not attempt.is_called_off):
             self._end_attempt(attempt, RELEASED)
             return
         fields = dict(attempt.forced.fields)

@@ -191,6 +191,12 @@ class Flow:
             await sleep(pause_s)
             pause_s = min(2 * pause_s, POLL_S)
 
+    async def until_no_step_runs(self, sleep: Callable[[float], Awaitable[None]]) -> None:
+        """Wait for the running steps while the job is held, so that no retry or clean-up starts beside them."""
+        await self.until(lambda: not self.running, sleep)
+        while self.running and self.host.firm_reason != "lease_lost":
+            await sleep(POLL_S)
+
 
 def _is_name(name: object) -> bool:
     return isinstance(name, str) and 0 < len(name) <= NAME_CHARS_MAX and name.isprintable()

@@ -393,7 +393,7 @@ class Steps:
         if self.flow.is_over:  # a framework has called this within the handler
             return
         self.flow.is_over = True
-        await self.flow.until(lambda: not self.flow.running, sleep)
+        await self.flow.until_no_step_runs(sleep)
         ending = self._ending_of(error)
         if ending is None or self._is_stop(ending) or isinstance(ending, Parked):
             sent = self.stored.send_errors()
