@@ -13,6 +13,7 @@ from typing import Any, Final, cast
 from cqueue import logs
 from cqueue.client.codecs import CODEC_FAILED, MissingKey
 from cqueue.client.job_fields import APP_TAG, JobOptions, Template
+from cqueue.client.models import Schedule
 from cqueue.client.queues import Timetable
 from cqueue.client.sync_client import Client
 from cqueue.errors import CqueueError, Refused, Unavailable
@@ -25,6 +26,7 @@ SCHEDULE_OPTIONS: Final = frozenset(Timetable.__annotations__) - {"job"} | {"arg
 CHECK_S: Final = 10.0
 """How often a worker checks whether the cluster has lost its state."""
 PAGE_MAX: Final = 1_000
+_ACTIVE, _PAUSED, _DELETED = range(3)
 _UNNAMED: Final = sha256().digest()
 """Nodes before version 1.0 do not name their log."""
 
@@ -51,7 +53,8 @@ class DeclaredSchedules:
     def __init__(self, app: str, schedules: Mapping[str, Timetable], connect: Callable[[], Client]) -> None:
         self._app, self._schedules, self._connect = app, schedules, connect
         self._log_digest = mmap.mmap(-1, sha256().digest_size)
-        self._is_deleted = mmap.mmap(-1, len(schedules) or 1)
+        self._states = mmap.mmap(-1, len(schedules) or 1)
+        """For each schedule, whether it is `_ACTIVE`, `_PAUSED` or `_DELETED`."""
         self._next_check_s = memoryview(mmap.mmap(-1, 8)).cast("d")
 
     def declare(self, client: Client) -> None:
@@ -59,8 +62,8 @@ class DeclaredSchedules:
         _set_schedules(client, self._schedules)
         with suppress(CqueueError):  # the token of a consumer may not list them
             self._log_digest[:], stored = _read(client)
-            for name, app in stored.items():
-                if app == self._app and name not in self._schedules:
+            for name, schedule in stored.items():
+                if schedule.job.get("tags", {}).get(APP_TAG) == self._app and name not in self._schedules:
                     remedy = f"cqueue schedule delete {shlex.quote(name)}"
                     log.warning("schedule_not_in_code", schedule=name, remove_with=remedy)
 
@@ -71,30 +74,37 @@ class DeclaredSchedules:
         self._next_check_s[0] = time.monotonic() + CHECK_S
         with self._connect() as client, suppress(CqueueError):  # The next check tries again.
             digest, stored = _read(client, consistency="stale")
-            if (digest, self._missing_in(stored)) == (self._log_digest[:], self._is_deleted[:]):
+            if (digest, self._states_in(stored)) == (self._log_digest[:], self._states[:]):
                 return
             digest, stored = _read(client)  # The node may have been behind.
             if digest == self._log_digest[:] or _UNNAMED in {digest, self._log_digest[:]}:
                 self._log_digest[:] = digest
-                self._is_deleted[:] = self._missing_in(stored)
+                self._states[:] = self._states_in(stored)
                 return
-            kept = [name for at, name in enumerate(self._schedules) if not self._is_deleted[at]]
-            if lost := {name: self._schedules[name] for name in kept if name not in stored}:
-                _set_schedules(client, lost)
-                log.warning("schedules_set_again", schedules=list(lost), why="the cluster has lost its state")
+            self._set_lost(client, stored)
             self._log_digest[:] = digest
 
-    def _missing_in(self, stored: Mapping[str, object]) -> bytes:
-        return bytes(name not in stored for name in self._schedules)
+    def _set_lost(self, client: Client, stored: Mapping[str, Schedule]) -> None:
+        for name, state in zip(self._schedules, self._states[:], strict=True):
+            if name in stored or state == _DELETED:
+                continue
+            _set_schedules(client, {name: self._schedules[name]})
+            if state == _PAUSED:
+                client.pause_schedule(name)
+            log.warning("schedule_set_again", schedule=name, why="the cluster has lost its state")
+
+    def _states_in(self, stored: Mapping[str, Schedule]) -> bytes:
+        states = {name: _PAUSED if schedule.paused else _ACTIVE for name, schedule in stored.items()}
+        return bytes(states.get(name, _DELETED) for name in self._schedules)
 
 
-def _read(client: Client, **options: Any) -> tuple[bytes, dict[str, str | None]]:
-    """Return a digest of the name of the cluster's log, and the app of each stored schedule."""
+def _read(client: Client, **options: Any) -> tuple[bytes, dict[str, Schedule]]:
+    """Return a digest of the name of the cluster's log, and the stored schedules by name."""
     pages = [client.list_schedules(limit=PAGE_MAX, **options)]
     while pages[-1].next is not None:
         pages.append(client.list_schedules(limit=PAGE_MAX, cursor=pages[-1].next, **options))
-    apps = {each.name: each.job.get("tags", {}).get(APP_TAG) for page in pages for each in page.schedules}
-    return sha256(pages[-1].log_name.encode()).digest(), apps
+    stored = {each.name: each for page in pages for each in page.schedules}
+    return sha256(pages[-1].log_name.encode()).digest(), stored
 
 
 def _set_schedules(client: Client, schedules: Mapping[str, Timetable]) -> None:

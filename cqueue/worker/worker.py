@@ -307,11 +307,11 @@ class Worker:
         import cqueue.client.sync_client  # noqa: F401, PLC0415
 
         drop_inherited_connections = databases.prepare_for_forks()
-        close_http_connections = inheritance.find_http_connections()
+        renew_inherited_pools = inheritance.prepare_for_forks()
 
         def run_child(child: Child) -> None:
             drop_inherited_connections()
-            close_http_connections()
+            renew_inherited_pools()
             self._run_process(
                 replace(plan, replace=child.report, handover=child.handover, is_solo=child.is_solo), child
             )

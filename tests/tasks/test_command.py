@@ -203,6 +203,26 @@ def test_the_new_defaults_fork_unless_an_import_has_started_a_thread(start, q, t
     assert q.result(added) == {"is_fork": not starts_thread, "is_connected": starts_thread}
 
 
+EXECUTORS = """
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+from cqueue import App
+
+app, threads, processes = App(), ThreadPoolExecutor(1), ProcessPoolExecutor(1)
+threads.submit(int).result()
+
+@app.task
+def echo(number: int):
+    return [pool.submit(int, number).result() for pool in (threads, processes)]
+"""
+
+
+def test_each_forked_process_gets_executors_of_its_own(start, q, tmp_path) -> None:
+    (tmp_path / "stock.py").write_text(EXECUTORS)
+    added = [q.enqueue({"number": number}, type="echo") for number in range(3)]
+    assert start("stock:app", "--max-jobs", "1", "--until-empty").wait(END_S) == 0
+    assert [q.result(job) for job in added] == [[0, 0], [1, 1], [2, 2]]
+
+
 def test_a_worker_ends_with_its_killed_reloader(start: Start, q: LocalQueue) -> None:
     """As when an IDE stops it."""
     reloader = start("shop:app", "--reload")

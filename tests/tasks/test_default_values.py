@@ -109,9 +109,10 @@ def test_lost_schedules_are_set_again_and_deleted_ones_are_not(start_node, tmp_p
     with Client(node.url) as client:
         declared.declare(client)
         client.delete_schedule("deleted")
+        client.pause_schedule("kept")
         if not is_durable:
             declared.check()
         node.stop()
         node.start()
         declared.check()
-        assert [each.name for each in client.iter_schedules()] == ["kept"]
+        assert [(each.name, each.paused) for each in client.iter_schedules()] == [("kept", True)]

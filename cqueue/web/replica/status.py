@@ -178,11 +178,14 @@ def _retrying(found: statistics.FailedJobs, caller: Principal) -> Iterator[Statu
     for job in found.jobs:
         if job.attempts >= RETRYING_ATTEMPTS:
             groups[job.queue, job.failure].append(job)
+    totals = Counter([job.queue for jobs in groups.values() for job in jobs])
     largest = {jobs[0].queue: jobs for jobs in sorted(groups.values(), key=len)}
     for queue, jobs in largest.items():
         which = {"status": ["SCHEDULED"], "failure": [jobs[0].failure]}
         detail = "1 job has" if len(jobs) == 1 else f"{len(jobs):,} jobs have"
         detail += f" failed {min(job.attempts for job in jobs)} times or more"
+        if others := totals[queue] - len(jobs):
+            detail += f" with this error (and {others:,} with other errors, which `cqueue failures` lists)"
         since = _time(min(job.at_ms for job in jobs))
         each = problem(
             "jobs_retrying", queue, since, which, detail=detail, failure=jobs[0].failure, error=jobs[0].error
