@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
+from cqueue.core.lifecycle.retention import first_deletion_of_dead
 from cqueue.core.memory import job_memory
 from cqueue.core.types import constants
 from cqueue.core.types.feature_level import V0_6
@@ -332,3 +333,12 @@ def test_a_snapshot_contains_the_limits_of_the_cluster(queue: Driver) -> None:
     queue.restart()
     assert (queue.machine.state.max_jobs, queue.machine.state.max_bytes) == (1, constants.BYTES_MAX_DEFAULT)
     assert refusal(queue, JOB) == "queue_full"
+
+
+def test_the_first_dead_job_is_deleted_when_its_retention_ends(queue: Driver) -> None:
+    queue.set_queue(retention_ms=5_000)
+    state = queue.machine.state
+    assert first_deletion_of_dead(state, state.queues["default"]) == 0
+    dead = queue.job(given_a_dead_job(queue))
+    state = queue.machine.state
+    assert first_deletion_of_dead(state, state.queues["default"]) == dead.finished_ms + 5_000

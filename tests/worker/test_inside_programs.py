@@ -74,7 +74,7 @@ worker.run(until_empty=True)
 
 
 @pytest.mark.realtime
-@pytest.mark.parametrize("how", ["one process", "a forked process", "holding the GIL"])
+@pytest.mark.parametrize("how", ["one process", "forked", "holding the GIL"])
 def test_the_programs_of_a_hung_handler_end_with_its_process(q: LocalQueue, how: str) -> None:
     """Also an orphan, and a program that ignores SIGTERM and has an environment of its own; but no daemon."""
     q.enqueue(max_attempts=1)
