@@ -16,7 +16,7 @@ readonly policy=/usr/sbin/policy-rc.d
     echo "install.sh: the other task queues cannot be installed" >&2
 
 [ -d .sdks/peers/bin ] ||
-    micromamba create -y -q -p .sdks/peers -c conda-forge --override-channels "${newest[@]}" >/dev/null 2>&1 ||
+    micromamba create -y -q -p "$PWD/.sdks/peers" -c conda-forge --override-channels "${newest[@]}" >/dev/null 2>&1 ||
     packages+=("${newest[@]}")
 
 # Debian's stable release has an old NATS, so unpack the package of the unstable one. The system's lists stay as they are.

@@ -82,6 +82,7 @@ def celery_app() -> Any:
         broker_use_ssl={"ca_certs": os.environ["CQUEUE_CA"], "cert_reqs": ssl.CERT_REQUIRED},
         broker_transport_options={"confirm_publish": True},
         broker_pool_limit=64,
+        broker_connection_timeout=60,
         task_default_queue=QUEUE,
         task_default_queue_type="quorum",
         task_acks_late=True,
