@@ -116,9 +116,9 @@ class CheckIns:
     def note(self, attempt: Attempt, ending: AttemptOutcome) -> None:
         """Count an outcome. A worker that may have to step back takes no jobs until a node has said whether it must."""
         if ending.verb == "conclude":
-            self._health.note(attempt.job.type, attempt.ended_s, has_failed=False)
+            self._health.note(attempt.job, attempt.ended_s, has_failed=False)
         elif ending.is_fault and attempt.context.firm_reason != "cancelled":
-            self._health.note(attempt.job.type, attempt.ended_s, has_failed=True)
+            self._health.note(attempt.job, attempt.ended_s, has_failed=True)
             if self._health.is_suspect(attempt.job.type):
                 self._has_suspect = True
                 if attempt.ended_s >= self._may_hold_s:

@@ -22,9 +22,11 @@ FAILING_S: Final = 30.0
 """After so many failures in a row, the nodes prefer other workers for this long."""
 SUSPECT_STREAK: Final = 5
 """After so many failures in a row, the worker steps back if another worker runs the type well."""
-WINDOW: Final = 20
-FLAKY_SHARE: Final = 0.25
-"""The worker does not run a type well if at least this share of the last `WINDOW` attempts has failed."""
+MIXED_STREAK: Final = 20
+"""Replaces both numbers while a type has mixed outcomes: from a success after a failure, until so many successes.
+
+Such a type has jobs that fail everywhere. Their retries come in waves, and so do not count.
+"""
 PROBE_S_MIN: Final = 1.0
 PROBE_S_MAX: Final = 10.0
 """The pause between two probes, the jobs that a worker takes after it has stepped back. Each pause is twice as long."""
@@ -33,14 +35,12 @@ FORGET_S: Final = 600.0
 """A type is forgotten if no attempt has ended for `LATELY_S`, or for `FORGET_S` if the last attempt has failed."""
 TYPES_MAX: Final = 1_000
 """Further types are not tracked. Source: docs/reference/api/statistics.md#post-consumerscheck-in."""
-_WINDOW_BITS: Final = (1 << WINDOW) - 1
 
 
 class _Record(Struct, gc=False):
-    """failures: a bit for each of the last attempts. streak: the failures since the last success."""
+    """streak: the failures since the last success. mixed: for how many more successes the outcomes count as mixed."""
 
-    attempts: int = 0
-    failures: int = 0
+    mixed: int = 0
     streak: int = 0
     ended_s: float = 0.0
     pause_s: float = 0.0
@@ -54,25 +54,29 @@ class Health:
         self._records: dict[str, _Record] = {}
         self.probes_s: dict[str, float] = {}
 
-    def note(self, kind: str, now_s: float, *, has_failed: bool) -> None:
+    def note(self, job: Job, now_s: float, *, has_failed: bool) -> None:
         """Count a success, or a failure that the handler has not asked for."""
+        kind = job.type
         record = self._records.get(kind)
         if record is None:
             if len(self._records) >= TYPES_MAX:
                 return
             record = self._records[kind] = _Record()
-        record.attempts += 1
+        if has_failed and record.mixed and job.attempt > 1 and record.streak < MIXED_STREAK:
+            return
         record.ended_s = now_s
-        if has_failed or record.failures:
-            record.failures = (record.failures << 1 | has_failed) & _WINDOW_BITS
-            record.streak = record.streak + 1 if has_failed else 0
-            if not has_failed:
-                self._resume(kind, "a job has succeeded")
+        if has_failed:
+            record.streak += 1
+        elif record.streak:
+            record.streak, record.mixed = 0, MIXED_STREAK
+            self._resume(kind, "a job has succeeded")
+        elif record.mixed:
+            record.mixed -= 1
 
     def is_suspect(self, kind: str) -> bool:
         """Whether the worker has to step back from a type, if another worker runs that type well."""
         record = self._records.get(kind)
-        has_streak = record is not None and record.streak >= SUSPECT_STREAK
+        has_streak = record is not None and record.streak >= (MIXED_STREAK if record.mixed else SUSPECT_STREAK)
         return has_streak and self._may_step_back and kind not in self.probes_s
 
     def compare(self, ok_elsewhere: Collection[str], now_s: float) -> bool:
@@ -123,6 +127,6 @@ class Health:
     def _state_of(self, kind: str, record: _Record, now_s: float) -> str:
         if kind in self.probes_s:
             return "stepped_back"
-        if record.streak >= FAILING_STREAK:
+        if record.streak >= (MIXED_STREAK if record.mixed else FAILING_STREAK):
             return "failing" if self._may_step_back and now_s < record.ended_s + FAILING_S else "flaky"
-        return "flaky" if record.failures.bit_count() >= FLAKY_SHARE * min(record.attempts, WINDOW) else "ok"
+        return "ok"

@@ -72,7 +72,7 @@ export class CheckIns {
   note({ job, context, verdict }: Attempt): void {
     if (!verdict || context.firmReason === "cancelled") return;
     const nowMs = now();
-    this.#health.note(job.type, nowMs, verdict === "fault");
+    this.#health.note(job, nowMs, verdict === "fault");
     if (verdict !== "fault" || !this.#health.isSuspect(job.type)) return;
     this.#hasSuspect = true;
     if (nowMs < this.#mayHoldMs) return;

@@ -5,8 +5,7 @@ import type { Log } from "./settings.js";
 const FAILING_STREAK = 2;
 const FAILING_MS = 30_000;
 const SUSPECT_STREAK = 5;
-const WINDOW = 20;
-const FLAKY_SHARE = 0.25;
+const MIXED_STREAK = 20;
 const PROBE_MS_MIN = 1_000;
 const PROBE_MS_MAX = 10_000;
 const LATELY_MS = 60_000;
@@ -15,10 +14,9 @@ export const TYPES_MAX = 1_000;
 
 export type State = "ok" | "flaky" | "failing" | "stepped_back";
 
-/** failures: a bit for each of the last attempts. streak: the failures since the last success. */
+/** streak: the failures since the last success. mixed: for how many more successes the outcomes count as mixed. */
 interface Outcomes {
-  attempts: number;
-  failures: number;
+  mixed: number;
   streak: number;
   endedMs: number;
   pauseMs: number;
@@ -37,23 +35,24 @@ export class Health {
   }
 
   /** Count a success, or a failure that the handler has not asked for. */
-  note(type: string, nowMs: number, hasFailed: boolean): void {
+  note({ type, attempt }: Job, nowMs: number, hasFailed: boolean): void {
     let record = this.#records.get(type);
     if (!record) {
       if (this.#records.size >= TYPES_MAX) return;
-      record = { attempts: 0, failures: 0, streak: 0, endedMs: 0, pauseMs: 0 };
+      record = { mixed: 0, streak: 0, endedMs: 0, pauseMs: 0 };
       this.#records.set(type, record);
     }
-    record.attempts++;
+    if (hasFailed && record.mixed && attempt > 1 && record.streak < MIXED_STREAK) return;
     record.endedMs = nowMs;
-    record.failures = ((record.failures << 1) | Number(hasFailed)) & ((1 << WINDOW) - 1);
+    if (!hasFailed) record.mixed = record.streak ? MIXED_STREAK : Math.max(record.mixed - 1, 0);
     record.streak = hasFailed ? record.streak + 1 : 0;
     if (!hasFailed) this.#resume(type, "a job has succeeded");
   }
 
   /** Whether the worker has to step back from a type, if another worker runs that type well. */
   isSuspect(type: string): boolean {
-    return this.#mayStepBack && (this.#records.get(type)?.streak ?? 0) >= SUSPECT_STREAK && !this.probesMs.has(type);
+    const { streak = 0, mixed = 0 } = this.#records.get(type) ?? {};
+    return this.#mayStepBack && streak >= (mixed ? MIXED_STREAK : SUSPECT_STREAK) && !this.probesMs.has(type);
   }
 
   /** Step back or resume, by the types that other workers run well. Returns whether the worker steps back now. */
@@ -105,10 +104,9 @@ export class Health {
     return new Map([...this.#records].map(([type, record]) => [type, this.#stateOf(type, record, nowMs)]));
   }
 
-  #stateOf(type: string, { attempts, failures, streak, endedMs }: Outcomes, nowMs: number): State {
+  #stateOf(type: string, { mixed, streak, endedMs }: Outcomes, nowMs: number): State {
     if (this.probesMs.has(type)) return "stepped_back";
-    if (streak >= FAILING_STREAK) return this.#mayStepBack && nowMs < endedMs + FAILING_MS ? "failing" : "flaky";
-    const failed = failures.toString(2).replaceAll("0", "").length;
-    return failed >= FLAKY_SHARE * Math.min(attempts, WINDOW) ? "flaky" : "ok";
+    if (streak < (mixed ? MIXED_STREAK : FAILING_STREAK)) return "ok";
+    return this.#mayStepBack && nowMs < endedMs + FAILING_MS ? "failing" : "flaky";
   }
 }

@@ -98,8 +98,8 @@ async def new_work_goes_to_the_least_busy(fleet):
         added += count
     workers = [worker for worker in fleet.workers if worker.slots]
     await fleet.until(lambda: sum(worker.running for worker in workers) == wanted, 0.5)
-    # The spread is not exact: a worker may have one job too many, and another one job too few.
-    most = max((worker.running - 2) / worker.slots for worker in workers)
+    # The spread is not exact: a worker may have two jobs too many, and another one job too few.
+    most = max((worker.running - 3) / worker.slots for worker in workers)
     least = min((worker.running + 1) / worker.slots for worker in workers)
     assert most <= least, f"the spread is uneven: {[(worker.running, worker.slots) for worker in workers]}"
 

@@ -153,6 +153,20 @@ def test_no_job_dies_of_a_broken_machine_and_the_repaired_one_gets_its_share(sec
     at_three_nodes(scenario)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("share", [0.1, 0.3])
+def test_jobs_that_fail_everywhere_do_not_hide_a_broken_worker(share: float) -> None:
+    async def scenario(fleet: Fleet) -> None:
+        broken, _ = await started(fleet, 0, 0)
+        broken.fails = ("a",)
+        times = [None if fleet.random.random() < share else 0.2 for _ in range(600)]
+        await fleet.add(*times, max_attempts=3)
+        await fleet.until(lambda: fleet.queue.is_idle, 30)
+        assert fleet.queue.counts[DEAD] == times.count(None)
+
+    simulate(1, scenario, nodes=1)
+
+
 def test_a_retry_goes_to_a_busier_worker_if_the_idle_one_fails() -> None:
     async def scenario(fleet: Fleet) -> None:
         await started(fleet, 0)
