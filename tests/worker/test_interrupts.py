@@ -4,6 +4,7 @@ import asyncio
 import logging
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 
 import pytest
@@ -152,7 +153,7 @@ def test_an_interrupt_waits_until_the_function_has_left_logging(q, ready_for_lim
     assert (written, q.get(job).status) == (["line"], "DEAD")
 
 
-@pytest.mark.parametrize("part", ["thread", "step"])
+@pytest.mark.parametrize("part", ["thread", "pool", "step"])
 def test_a_cancelled_job_is_held_while_a_part_of_its_handler_runs(q, part) -> None:
     worker, has_left, seen = Worker(q.address, grace_s=LONG_S), threading.Event(), []
     worker.job("other")(lambda _job, _context: None)
@@ -163,10 +164,10 @@ def test_a_cancelled_job_is_held_while_a_part_of_its_handler_runs(q, part) -> No
         q.result(q.enqueue(type="other"))  # The worker has had time for a report.
         seen.append(q.get(job).status)
 
-    @worker.job("thread")
+    @worker.job("thread", "pool")
     async def in_thread(job: Job, _context: Context) -> None:
         try:
-            await asyncio.to_thread(outlive, job)
+            await asyncio.get_running_loop().run_in_executor(pool if part == "pool" else None, outlive, job)
         finally:
             has_left.set()
 
@@ -177,6 +178,6 @@ def test_a_cancelled_job_is_held_while_a_part_of_its_handler_runs(q, part) -> No
         has_left.set()
 
     job = q.enqueue(type=part)
-    with running(worker):
+    with ThreadPoolExecutor() as pool, running(worker):
         eventually(lambda: seen and q.get(job).status == "CANCELLED")
     assert seen == ["IN_PROGRESS"]

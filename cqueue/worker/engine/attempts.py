@@ -66,7 +66,7 @@ class Attempt(Struct, eq=False):
     is_failure_logged: whether the failure that counts for the job is in the log.
     stopped_in: once a handler has ended after a request to stop, the native id of its thread; otherwise 0.
     batch: the context of the job's batch, once the batch has begun.
-    threads: the unfinished calls that an `async def` handler has passed to threads, as with `asyncio.to_thread`.
+    threads: the unfinished calls that an `async def` handler has passed to a pool, as with `asyncio.to_thread`.
     parked: the outcome that takes the place of the handler's call, because the job could not be decoded.
     """
 

@@ -231,16 +231,27 @@ class ThreadExecutor:
             taken.append(UNBEGUN)
 
 
-class _CallsOfHandlers(BlockingCalls):
-    """Records the calls that handlers pass to threads, because these continue when their handler is cancelled."""
+class _RecordedPool(futures.Executor):
+    """Records the calls that handlers pass to a pool, because these calls continue when their handler is cancelled."""
+
+    def __init__(self, pool: futures.Executor) -> None:
+        self._pool = pool
 
     def submit(self, call: Callable[..., Any], /, *args: Any, **kwargs: Any) -> futures.Future[Any]:
-        future = super().submit(call, *args, **kwargs)
+        future = self._pool.submit(call, *args, **kwargs)
         if (attempt := _current.get(None)) is not None:
             attempt.threads = attempt.threads or set()
             attempt.threads.add(future)
             future.add_done_callback(attempt.threads.discard)
         return future
+
+
+def _run_in_executor(
+    loop: Any, default: futures.Executor, executor: futures.Executor | None, func: Callable[..., Any], *args: Any
+) -> Any:
+    """Replaces the method of the handlers' event loop, which `asyncio.to_thread` calls, too."""
+    pool = executor or getattr(loop, "_default_executor", default)  # uvloop does not show its default executor
+    return type(loop).run_in_executor(loop, _RecordedPool(pool), func, *args)
 
 
 class LoopExecutor:
@@ -269,7 +280,9 @@ class LoopExecutor:
 
     def _start_loop(self) -> None:
         self._loop = self._idle_loops.pop() if self._idle_loops else asyncio.new_event_loop()
-        self._loop.set_default_executor(_CallsOfHandlers())
+        default = BlockingCalls()
+        self._loop.set_default_executor(default)
+        vars(self._loop)["run_in_executor"] = partial(_run_in_executor, self._loop, default)
         self._thread = threading.Thread(target=self._run, name="cqueue-handlers", daemon=True)
         self._thread.start()
 
