@@ -411,7 +411,7 @@ def of_clusters(reports: Mapping[str, models.StatusReport | str]) -> models.Stat
         next(iter(known.values())).dead_letters,
         any(report.is_partial for report in known.values()),
         dead=sum([report.dead for report in known.values()]),
-        dead_kept_until=min(filter(None, [report.dead_kept_until for report in known.values()]), default=None),
+        dead_kept_until=_earliest([report.dead_kept_until for report in known.values()]),
     )
     now = datetime.now(UTC)
     problems = list(problems_in(models.StatusReport((), (), 0, clusters=answer.clusters), now))
@@ -419,6 +419,11 @@ def of_clusters(reports: Mapping[str, models.StatusReport | str]) -> models.Stat
         listed = report.problems if report.summary else problems_in(report, now)  # versions before 0.8 make no list
         problems += [replace(each, cluster=name) for each in listed]
     return with_problems(answer, problems)
+
+
+def _earliest(times: list[Any]) -> Any:
+    """The earliest of these times, if any. Those of this cluster are strings, and those of others were decoded."""
+    return min(filter(None, times), key=lambda at: msgspec.convert(at, datetime), default=None)
 
 
 def _place_of(reason: Any) -> int:

@@ -54,9 +54,9 @@ class _Handler(BaseHTTPRequestHandler):
         """Log nothing."""
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def browser() -> Iterator[Browser]:
-    """Headless Chromium with a temporary profile."""
+    """Headless Chromium with a temporary profile. Playwright's event loop must not outlast these tests."""
     if CHROMIUM is None:
         pytest.fail("no Chromium: `make browser` installs it where it can", pytrace=False)
     with sync_playwright() as playwright:
