@@ -16,6 +16,7 @@ from benchmarks.cluster import limits
 from benchmarks.node import memory
 from benchmarks.peers import report as peers
 from benchmarks.peers.results import CQUEUE, STREAMED
+from benchmarks.production import waits
 from benchmarks.reports import report, scale
 from benchmarks.reports.results import ONE_BY_ONE
 
@@ -201,7 +202,13 @@ def _production_row(name: str) -> str:
     return _row(name, f"{enqueue_ms:.1f}", *(_near(rate, 10) for rate in rates))
 
 
+def _waits_row(what: str) -> str:
+    return _row(what, *(_one("waits", f"{name}.*: {what}") for name in ("cqueue", "Celery", "an ideal")))
+
+
+WAITS = (*(what for what, *_ in waits.BARS), f"{waits._BURST}, median ms", waits._IN_USE)
 CLAIMS: dict[str, Callable[[], str]] = {
+    **{f"waits: {what}": partial(_waits_row, what) for what in WAITS},
     **{f"production: {name}": partial(_production_row, name) for name in ("cqueue", "Celery")},
     "steps": lambda: f"stores {_one('durable_steps', 'cqueue, 32', 100)} [steps](steps.md) a second",
     "steps of DBOS": lambda: f"on PostgreSQL 18 stores {_one('durable_steps', 'DBOS.*, 32', 10)}.",
