@@ -235,7 +235,14 @@ class Refusals:
         self._until_s = now_s + REFUSALS_S
 
 
-@lru_cache(1_000)
+_WARNED_MAX: Final = 1_000
+warned: Final[dict[tuple[object, ...], object]] = {}
+
+
 def warn_once(log: Any, event: str, **fields: str) -> None:
     """Warn of a probable mistake in the program, unless this process has recently logged the same warning."""
-    log.warning(event, **fields)
+    if len(warned) >= _WARNED_MAX:
+        warned.clear()
+    mark = object()
+    if warned.setdefault((log, event, *fields.items()), mark) is mark:  # atomic, so that only one thread warns
+        log.warning(event, **fields)

@@ -217,7 +217,7 @@ def test_half_an_emoji_in_the_result_of_a_step_is_replaced(app: App, q: LocalQue
 
 def test_probable_mistakes_are_logged_once(app: App, q: LocalQueue, caplog: pytest.LogCaptureFixture) -> None:
     """Correct calls log nothing."""
-    logs.warn_once.cache_clear()
+    logs.warned.clear()
     events = ("debounce_without_scope", "unique_key_shared", "result_awaited_in_task", "stored_steps_skipped")
     note = task_of(app).using(unique_key="mistake", unique_replace=True)
     first = note.using(unique_scope="queued").enqueue(1)
@@ -315,7 +315,7 @@ def test_a_child_that_leaves_its_parents_queue_by_omission_warns_once(
     q: LocalQueue, caplog: pytest.LogCaptureFixture, queue: str, child: Any, warnings: int
 ) -> None:
     """The call of a task always has a queue."""
-    logs.warn_once.cache_clear()
+    logs.warned.clear()
     app = App()
     children = [task_of(app).call(1), child]
     parent = app.task(name="parent", queue=queue)(lambda: context().gather("all", iter(children)))

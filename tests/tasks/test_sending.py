@@ -238,7 +238,7 @@ def test_a_call_that_is_sent_before_the_changes_of_its_transaction_warns_once(
     engine: Engine, caplog: pytest.LogCaptureFixture, case: str
 ) -> None:
     """Correct programs log nothing."""
-    logs.warn_once.cache_clear()
+    logs.warned.clear()
     sessions = scoped_session(sessionmaker(engine))
     app = App(on_commit=sessions)
     note = task_of(app).using(on_commit=False) if case == "intended" else task_of(app)
