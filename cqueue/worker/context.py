@@ -155,7 +155,7 @@ class Context(StepAndWaitMethods):
     __slots__ = (
         *("_cancelled", "_is_log_due", "_job", "_link", "_log", "_progress", "_sent", "_slot", "_steps"),
         *("_is_in_doubt", "on_stop", "firm_reason", "has_seen_doubt", "next_jobs", "result", "used_cost"),
-        *("codecs", "max_attempts", "unsent_output"),
+        *("codecs", "max_attempts", "thread", "unsent_output"),
     )
 
     def __init__(
@@ -185,8 +185,10 @@ class Context(StepAndWaitMethods):
         """For the worker: the job's `max_attempts` after it has taken defaults; 0 if it has not."""
         self.result: Any = None
         """For middleware, after its `yield`: what the handler has returned."""
-        self.on_stop: Callable[[Reason], None] | None = None
+        self.on_stop: Callable[[Context, Reason], None] | None = None
         """For the worker: the function that interrupts the handler, if the reason allows that."""
+        self.thread = 0
+        """For the worker: the id of the thread in which the handler can be interrupted now, or 0."""
         self._progress: Mapping[str, Any] | None = None
         self._sent: Mapping[str, Any] | None = None
         self._log: deque[str] | None = None
@@ -436,7 +438,7 @@ class Context(StepAndWaitMethods):
                 self.firm_reason = reason
                 self._update_event()
         if (on_stop := self.on_stop) is not None:
-            on_stop(reason)
+            on_stop(self, reason)
         return is_new
 
     def doubt_lease(self, *, is_in_doubt: bool) -> None:

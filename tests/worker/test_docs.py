@@ -46,6 +46,7 @@ def test_every_name_is_documented() -> None:
         "context.request_defaults",
         "context.stop",
         "context.take_reports",
+        "context.thread",
         "context.unsent_output",
         "context.used_cost",
     }

@@ -153,8 +153,9 @@ class Attempts:
             # Only durations are used, because the clock of this machine may differ from that of the queue.
             after_lease_s = (job.expires_at - job.lease_expires_at).total_seconds()
             attempt.expires_s = now_s + self._plan.lease_seconds + after_lease_s
-        if entry.max_attempts and _lacks_attempts(job, entry.max_attempts):
-            attempt.unstored_attempts = context.max_attempts = entry.max_attempts
+        may_lack_attempts = entry.max_attempts and job.max_attempts == NODES_ATTEMPTS
+        if may_lack_attempts and "max_attempts" not in job.own_values and not job.dead_letter_source:
+            attempt.unstored_attempts = context.max_attempts = entry.max_attempts or 0
         slots.max_attempts[slot] = attempt.unstored_attempts
         slots.ids[slot] = job.id
         slots.tokens[slot] = job.lease_token or 0
@@ -236,9 +237,3 @@ class Attempts:
         while self._by_slot:
             self.changed.clear()
             await self.changed.wait()
-
-
-def _lacks_attempts(job: Job, wanted: int) -> bool:
-    """Whether the nodes would give a job the attempts that its worker wants, in place of their own default."""
-    has_default = job.max_attempts == NODES_ATTEMPTS and "max_attempts" not in job.own_values
-    return has_default and wanted != NODES_ATTEMPTS and not job.dead_letter_source

@@ -167,15 +167,20 @@ class Engine:
             return
         attempts = self._check_ins.admit(attempts)
         self._intake.jobs_allowed -= len(attempts) - self._check_ins.count_probes(attempts)
-        for attempt in attempts:
-            if attempt.unstored_attempts and attempt.job.errors:  # as after an expired lease
-                self._reporter.store_attempts(attempt)
-        if self._suspects is not None:
-            attempts = self._suspects.set_apart(attempts)
+        if retried := [attempt for attempt in attempts if attempt.job.errors]:
+            self._prepare_retries(retried)
+            attempts = [attempt for attempt in attempts if attempt.phase == "waiting"]
         self._executors.put(attempts)
         if not self._intake.jobs_allowed:
             log.info("worker_process_retires", why="max_jobs")
             self._retiring.set()
+
+    def _prepare_retries(self, attempts: Sequence[Attempt]) -> None:
+        for attempt in attempts:
+            if attempt.unstored_attempts:  # as after an expired lease
+                self._reporter.store_attempts(attempt)
+        if self._suspects is not None:
+            self._suspects.set_apart(attempts)
 
     def _take_outcomes(self) -> None:
         count = 0
@@ -183,7 +188,7 @@ class Engine:
             # A job of a batch is counted once, when it gives up its room.
             count += ending is None or attempt.entry.batching is None
             if ending is not None:
-                if attempt.entry.can_be_forced or attempt.stopped_in:
+                if attempt.entry.timeout_s is not None or attempt.context.firm_reason is not None:
                     self._limits.end(attempt, ending)
                 else:
                     self._reporter.end(attempt, ending)

@@ -250,7 +250,7 @@ def _run_in_executor(
     loop: Any, default: futures.Executor, executor: futures.Executor | None, func: Callable[..., Any], *args: Any
 ) -> Any:
     """Replaces the method of the handlers' event loop, which `asyncio.to_thread` calls, too."""
-    pool = executor or getattr(loop, "_default_executor", default)  # uvloop does not show its default executor
+    pool = executor or getattr(loop, "_default_executor", None) or default  # uvloop hides its default executor
     return type(loop).run_in_executor(loop, _RecordedPool(pool), func, *args)
 
 

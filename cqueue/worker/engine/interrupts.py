@@ -20,8 +20,6 @@ from functools import partial
 from traceback import walk_stack
 from typing import Any, Final
 
-from msgspec import Struct
-
 from cqueue.system import signals
 from cqueue.worker.context import CALLED_OFF, Context, Entry, Reason
 from cqueue.worker.databases import cancel_queries
@@ -39,60 +37,64 @@ def interruptible(entry: Entry) -> Entry:
     """Return an entry whose plain function can be interrupted. An `async def` is cancelled anyway."""
     reasons = {"timed_out", *CALLED_OFF} if entry.interrupt == "always" else {"timed_out"}
     if (batching := entry.batching) is not None and not batching.is_async:
-        return replace(entry, batching=batching._replace(function=partial(_call, batching.function, reasons)))
-    return entry if entry.is_async else replace(entry, handler=partial(_call, entry.handler, reasons))
+        return replace(entry, batching=batching._replace(function=_Interruptible(batching.function, reasons).call))
+    return entry if entry.is_async else replace(entry, handler=_Interruptible(entry.handler, reasons).call)
 
 
-def _call(function: Callable[[Any, Any], Any], reasons: Container[str | None], work: Any, context: Context) -> Any:
-    """Call the function of a job or a batch. The exception is raised only meanwhile, and never in the next job."""
-    call = _Call(context, reasons, threading.get_ident(), threading.Lock())
-    if call.thread == threading.main_thread().ident:
-        call.signal_main_thread = signals.interrupter_of_main_thread(call.raise_if_running)
-    try:
-        context.on_stop = call.interrupt
-        if context.firm_reason in reasons:  # during a slow middleware
-            raise Cancelled(context.firm_reason)
-        return function(work, context)
-    finally:
-        call.is_running = False
-        with call.lock:
-            context.on_stop = None
+class _Interruptible:
+    """The function of jobs or batches, which a stop for one of the `reasons` interrupts.
 
+    A call creates no objects, because with `interrupt="always"` every job passes here.
+    """
 
-class _Call(Struct):
-    """A running call of a function, which a stop for one of the `reasons` interrupts."""
+    def __init__(self, function: Callable[[Any, Any], Any], reasons: Container[str | None]) -> None:
+        self._function, self._reasons = function, reasons
+        self._main_thread = threading.get_ident()  # The thread that runs the worker is the main thread of its forks.
+        self._sending = threading.Lock()
+        self._signal_main_thread: Callable[[], object] = int
+        self._on_stop = self._interrupt
 
-    context: Context
-    reasons: Container[str | None]
-    thread: int
-    lock: threading.Lock
-    signal_main_thread: Callable[[], object] | None = None
-    is_running: bool = True
+    def call(self, work: Any, context: Context) -> Any:
+        """Call the function. The exception is raised only meanwhile, and never in the next job."""
+        thread = context.thread = threading.get_ident()
+        if thread == self._main_thread:
+            self._signal_main_thread = signals.interrupter_of_main_thread(partial(_raise_if_running, context))
+        try:
+            context.on_stop = self._on_stop
+            if context.firm_reason in self._reasons:  # during a slow middleware
+                raise Cancelled(context.firm_reason)
+            return self._function(work, context)
+        finally:
+            context.thread = 0
+            if context.firm_reason is not None:
+                with self._sending:  # An exception that is being sent arrives here.
+                    context.on_stop = None
 
-    def interrupt(self, reason: Reason) -> None:
-        if reason in self.reasons:
-            self.reasons = ()  # only once, so that the handler can clean up
-            start(self._send_when_safe, "cqueue-interrupt")
+    def _interrupt(self, context: Context, reason: Reason) -> None:
+        if reason in self._reasons:
+            context.on_stop = None  # only once, so that the handler can clean up
+            start(partial(self._send_when_safe, context), "cqueue-interrupt")
 
-    def raise_if_running(self) -> None:
-        if self.is_running:
-            cancel_queries()
-            raise Cancelled(self.context.firm_reason)
-
-    def _send_when_safe(self) -> None:
+    def _send_when_safe(self, context: Context) -> None:
         # At each try, this thread has just got the GIL, so the handler stands still between the check and the sending.
-        while self.is_running:
-            with self.lock:
-                if self.is_running and not _is_cleaning_up(self.thread) and not _is_fragile(self.thread):
-                    self._send()
+        while thread := context.thread:
+            with self._sending:
+                if context.thread and not _is_cleaning_up(thread) and not _is_fragile(thread):
+                    self._send(thread)
                     return
             time.sleep(AGAIN_S)
 
-    def _send(self) -> None:
-        if self.signal_main_thread is not None:
-            self.signal_main_thread()
+    def _send(self, thread: int) -> None:
+        if thread == self._main_thread:
+            self._signal_main_thread()
         else:
-            ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(self.thread), ctypes.py_object(Cancelled))
+            ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread), ctypes.py_object(Cancelled))
+
+
+def _raise_if_running(context: Context) -> None:
+    if context.thread:
+        cancel_queries()
+        raise Cancelled(context.firm_reason)
 
 
 def _is_cleaning_up(thread: int) -> bool:
@@ -108,7 +110,7 @@ def _is_fragile(thread: int) -> bool:
     if innermost.f_code.co_filename == threading.__file__ and innermost.f_code.co_name not in _WAITS:
         return True
     for frame, _ in walk_stack(innermost):
-        if frame.f_code is _call.__code__:  # The worker itself may run within an import.
+        if frame.f_code is _Interruptible.call.__code__:  # The worker itself may run within an import.
             break
         if frame.f_code.co_filename in _FRAGILE_FILES:
             return True

@@ -46,16 +46,15 @@ class Suspects:
         self._loop = asyncio.get_running_loop()
         self._waiting: list[Attempt] = []
 
-    def set_apart(self, attempts: Sequence[Attempt]) -> list[Attempt]:
-        """Keep the suspects among these new attempts, and return the other attempts."""
+    def set_apart(self, attempts: Sequence[Attempt]) -> None:
+        """Keep the suspects among these new attempts."""
         for attempt in attempts:
-            if attempt.job.errors and is_suspect(attempt.job):  # The first condition spares most jobs a call.
+            if is_suspect(attempt.job):
                 self._held.move(attempt, "apart")
                 self._waiting.append(attempt)
         if self._waiting and not self._handover.flags[WANTED]:
             self._handover.flags[WANTED] = 1
             self._loop.call_soon(self._offer)
-        return [attempt for attempt in attempts if attempt.phase == "waiting"]
 
     def release_all(self) -> None:
         """Return the suspects to the queue, because this process stops or retires."""

@@ -134,6 +134,8 @@ class TimeLimits:
         waiting = set() if blocking is None else {*coroutines.running()} - {blocking}
         for attempt in list(self._executors.limited):
             due_s, step = self._next.get(attempt) or (attempt.due_s, self._stop)
+            if due_s == math.inf and not attempt.is_called_off:
+                continue
             is_stalled = attempt.requests and attempt.phase == "running" and now_s > attempt.asked_s + STALLED_S
             if attempt in waiting or is_stalled:
                 self._next[attempt] = due_s + now_s - self._checked_s, step
