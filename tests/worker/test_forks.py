@@ -6,10 +6,12 @@ import sys
 from pathlib import Path
 
 import pytest
+from msgspec import Raw
 
 from cqueue import Worker
 from cqueue.errors import Unusable
 from cqueue.worker.processes import heartbeat, held_jobs
+from cqueue.worker.processes.handover import Handover
 from tests.compatibility.matched_texts import BLOCKED, CRASHED
 from tests.worker.running import eventually, running
 
@@ -119,6 +121,20 @@ def test_a_stopping_worker_names_its_jobs_and_hands_them_back_after_their_proces
     assert (worker.wait(), q.get(job).attempt) == (0, 0)
     for event in ("worker_waits_for_jobs", "jobs_handed_back"):
         assert f"{event} jobs='blocked #{job.id}'" in worker.log
+
+
+def test_a_job_reaches_the_solo_process_unchanged(q):
+    handover = Handover()
+    for payload in ({"large": 2**70, "text": "é" * 100}, Raw(b"1e400")):
+        q.enqueue(
+            payload, tags={"shop": "north"}, backoff={"seconds": 0}, attributes={"a": "b"}, expires_in_seconds=600
+        )
+        job = q.dequeue()
+        q.progress(job, percent=5, steps=[{"name": "charge", "value": [1.5]}])
+        q.fail(job, error="crashed")
+        job = q.dequeue()
+        handover.send(job)
+        assert handover.receive() == job
 
 
 def expect_heartbeats(path):

@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import mmap
 import os
-import pickle
-from typing import Final, cast
+from typing import Final
 
+import msgspec
+
+from cqueue.client.job_reader import read_job
 from cqueue.client.models import Job
 from cqueue.system.files import memory_file
 
@@ -48,14 +50,15 @@ class Handover:
         """Pass a job on, with its lease."""
         with os.fdopen(self._descriptor, "wb", closefd=False) as file:
             file.seek(0)
-            pickle.dump(job, file)
+            file.write(msgspec.json.encode(job))
+            file.truncate()
         self.flags[FULL] = 1
 
     def receive(self) -> Job:
         """Take the job that was sent."""
         with os.fdopen(self._descriptor, "rb", closefd=False) as file:
             file.seek(0)
-            job = pickle.load(file)  # noqa: S301 - only the processes of this worker can write the file
+            job = read_job(file.read())
         self.flags[READY] = 0
         self.flags[FULL] = 0
-        return cast("Job", job)
+        return job

@@ -20,8 +20,10 @@ SILENT_S_MAX: Final = 15.0
 
 def create(path: str) -> None:
     """Create the file, or set its modification time. Raises `OSError` if that is impossible."""
-    os.close(os.open(path, os.O_WRONLY | os.O_CREAT, 0o644))
-    os.utime(path)
+    try:
+        os.utime(path)
+    except FileNotFoundError:
+        os.close(os.open(path, os.O_WRONLY | os.O_CREAT, 0o644))
 
 
 def touch(path: str | None) -> None:
