@@ -130,7 +130,7 @@ def test_a_job_reaches_the_solo_process_unchanged(q):
             payload, tags={"shop": "north"}, backoff={"seconds": 0}, attributes={"a": "b"}, expires_in_seconds=600
         )
         job = q.dequeue()
-        q.progress(job, percent=5, steps=[{"name": "charge", "value": [1.5]}])
+        q.progress(job, percent=5, steps={"charge": [1.5]})
         q.fail(job, error="crashed")
         job = q.dequeue()
         handover.send(job)
