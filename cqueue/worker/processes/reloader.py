@@ -60,6 +60,8 @@ def run_and_reload(command: Sequence[str], code: Collection[Path], templates: Co
     files = dict(_files(code, templates))
     while not stops.count:
         child = subprocess.Popen(command, env=environment, **signals.stoppable())  # noqa: S603 - this same command
+        if stops.count:  # The signal may have come while the child was being started.
+            signals.ask_to_stop(child)
         changed = _wait_for_change(child, stops, files, code, templates)
         if changed is None:
             break
@@ -67,8 +69,6 @@ def run_and_reload(command: Sequence[str], code: Collection[Path], templates: Co
         signals.ask_to_stop(child)
         signals.wait_for_child(child)
         files = dict(_files(code, templates))
-    if child is not None and stops.count:
-        signals.ask_to_stop(child)  # the signal may have come while the child was being started
     exit_code = 0 if child is None else abs(signals.wait_for_child(child))
     return 128 + stops.last if stops.count > 1 else exit_code
 
