@@ -179,15 +179,18 @@ def test_a_forked_process_renews_the_connections_of_sqlalchemy(start: Start, q: 
 
 
 IMPORTS = """
-import http.client, os
+import http.client, os, sys, threading, time
 from concurrent.futures import ThreadPoolExecutor
 from cqueue import App
 
 app, pool, importer = App(defaults="1.0"), ThreadPoolExecutor(1), os.getpid()
 connection = http.client.HTTPConnection("{address}")
 connection.connect()
+thread = pool.submit(threading.get_ident).result()
+while sys._current_frames()[thread].f_code.co_name != "_worker":
+    time.sleep(0.01)
 if {starts_thread}:
-    pool.submit(int).result()
+    threading.Thread(target=threading.Event().wait, daemon=True).start()
 
 @app.task
 def look():

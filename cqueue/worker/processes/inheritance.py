@@ -22,9 +22,11 @@ _HTTP_CONNECTIONS: Final = {"http.client": "HTTPConnection", "httpcore": "HTTP11
 
 
 def lost_threads() -> list[str]:
-    """The names of the threads that a forked process would lack."""
+    """The names of the threads that a forked process would lack. A fork replaces the idle threads of executors."""
     others = set(threading.enumerate()) - {threading.current_thread(), threading.main_thread()}
-    return sorted(thread.name for thread in others if not _FORK_AWARE.match(thread.name))
+    modules = {ident: frame.f_globals.get("__name__") for ident, frame in sys._current_frames().items()}
+    needed = [thread for thread in others if modules.get(thread.ident or 0) != ThreadPoolExecutor.__module__]
+    return sorted(thread.name for thread in needed if not _FORK_AWARE.match(thread.name))
 
 
 def prepare_for_forks() -> Callable[[], None]:
