@@ -184,7 +184,7 @@ def switch_off(rule: int) -> None:
     broken: dict[int, tuple[Any, str, Any]] = {
         1: (StoredSteps, "send_errors", lambda _: []),
         3: (StoredSteps, "__init__", as_old_steps),
-        4: (Flow, "until", lambda *_: steps_not_awaited()),
+        4: (Flow, "until_no_step_runs", lambda *_: steps_not_awaited()),
         5: (Flow, "left", property(lambda own: own._ending, left_unless_stopped)),
         6: (waits, "numbered", lambda name, _: name),
     }
