@@ -60,7 +60,7 @@ def run_and_reload(command: Sequence[str], code: Collection[Path], templates: Co
     files = dict(_files(code, templates))
     while not stops.count:
         child = subprocess.Popen(command, env=environment, **signals.stoppable())  # noqa: S603 - this same command
-        if stops.count:  # The signal may have come while the child was being started.
+        if stops.last:  # A signal may have come while the child was being started.
             signals.ask_to_stop(child)
         changed = _wait_for_change(child, stops, files, code, templates)
         if changed is None:
