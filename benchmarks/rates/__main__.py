@@ -14,7 +14,7 @@ from benchmarks.harness import servers
 from benchmarks.harness.load import WrongAnswer
 from benchmarks.harness.servers import NotServed
 from benchmarks.rates import file as of_file
-from benchmarks.rates.stages import Stand, plan
+from benchmarks.rates.stages import Stand, measure_in_turns, plan
 from benchmarks.reports import report
 from benchmarks.reports.results import Machine, Results, Row, judge
 
@@ -94,21 +94,17 @@ def _measure(
     stages = plan(only, durable)
     if not stages:
         raise click.UsageError(f"no row holds or matches {' or '.join(map(repr, only))}")
-    rows: list[Row] = []
-    leader_changed: list[str] = []
     length = sum(stage.slices(repetitions) for stage in stages)
     reference = servers.start_reference()
     try:
         reference.wait_until_ready()
         with click.progressbar(length=length, label="measuring", file=sys.stderr) as bar:
-            for stage in stages:
-                stand = Stand(reference, stage, slice_s, lambda: bar.update(1))
-                rows += stand.run(repetitions)
-                if stand.leader_changed:
-                    leader_changed.append(stage.name)
+            stands = [Stand(reference, stage, slice_s, lambda: bar.update(1)) for stage in stages]
+            measure_in_turns(stands, repetitions)
     finally:
         reference.stop()
-    return rows, leader_changed
+    rows = [row for stand in stands for row in stand.rows()]
+    return rows, [stand.stage.name for stand in stands if stand.leader_changed]
 
 
 if __name__ == "__main__":

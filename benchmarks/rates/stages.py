@@ -2,8 +2,9 @@
 
 A stage is one queue with the reference beside it. In each repetition every row's slice of load lies
 between two slices of the reference, and its ratio is taken to their mean: what slows the machine
-down for seconds slows both. The repetitions go over the whole stage one after the other, so that a
-longer disturbance spoils one ratio of many rows and not all ratios of one; medians drop it.
+down for seconds slows both. The stages take turns, so that the rates of one node and of three can be
+compared. The repetitions go over all rows one after the other, so that a longer disturbance spoils
+one ratio of many rows and not all ratios of one; medians drop it.
 """
 
 from __future__ import annotations
@@ -11,7 +12,9 @@ from __future__ import annotations
 import fnmatch
 import tempfile
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
+from itertools import zip_longest
 from pathlib import Path
 from statistics import fmean, median
 from typing import Final
@@ -140,51 +143,47 @@ class Stand:
 
     def __init__(self, reference: Server, stage: Stage, slice_s: float, on_slice: Callable[[], None]) -> None:
         self._reference = reference
-        self._stage = stage
+        self.stage = stage
         self._slice_s = slice_s
         self._on_slice = on_slice
         self._nodes: list[Server] = []
         self._books: workload.Books
+        self._series = {cell: _Series() for group in stage.groups for cell in group.cells}
         self._bare_per_s = 0.0
         self.leader_changed = False
 
-    def run(self, repetitions: int) -> list[Row]:
-        """Start the queue, measure, check the books, end it.
+    @contextmanager
+    def serving(self) -> Iterator[None]:
+        """Start the queue and warm it up. At the end of the block, check the books and end the queue.
 
         Raises:
             NotServed: it did not start.
             WrongAnswer: it answered what it should not have.
         """
-        with tempfile.TemporaryDirectory(prefix="bench-data-", dir=self._stage.data_root) as directory:
-            nodes = servers.start_nodes(self._stage.nodes, Path(directory) if self._stage.data_root else None)
-            try:
-                for node in nodes:
-                    node.wait_until_ready()
+        with tempfile.TemporaryDirectory(prefix="bench-data-", dir=self.stage.data_root) as directory:
+            data = Path(directory) if self.stage.data_root else None
+            with servers.running(servers.start_nodes(self.stage.nodes, data)) as nodes:
                 self._nodes = servers.leader_last(nodes)
                 self._books = workload.Books([node.address for node in self._nodes])
-                series = self._repeat(repetitions)
+                self._warm_up()
+                yield
                 self._books.close()
                 self.leader_changed = servers.leader_last(nodes) != self._nodes
-            finally:
-                for node in nodes:
-                    node.ask_to_stop()
-                for node in nodes:
-                    node.stop()
-        return [_row(self._stage, group, cell, series[cell]) for group in self._stage.groups for cell in group.cells]
 
-    def _repeat(self, repetitions: int) -> dict[Cell, _Series]:
-        series = {cell: _Series() for group in self._stage.groups for cell in group.cells}
-        self._warm_up()
-        for _ in range(repetitions):
-            for group in self._stage.groups:
-                before = self._bare(group.bare_clients)
-                samples = [self._cell(cell) for cell in group.cells]
-                self._books.settle()
-                after = self._bare(group.bare_clients)
-                for cell, sample in zip(group.cells, samples, strict=True):
-                    series[cell].samples.append(sample)
-                    series[cell].bare.append((before, after))
-        return series
+    def measure(self, group: Group) -> None:
+        """Take one slice of each cell of the group, between two slices of the reference."""
+        before = self._bare(group.bare_clients)
+        samples = [self._cell(cell) for cell in group.cells]
+        self._books.settle()
+        after = self._bare(group.bare_clients)
+        for cell, sample in zip(group.cells, samples, strict=True):
+            self._series[cell].samples.append(sample)
+            self._series[cell].bare.append((before, after))
+
+    def rows(self) -> list[Row]:
+        """The results of all slices so far."""
+        groups = self.stage.groups
+        return [_row(self.stage, group, cell, self._series[cell]) for group in groups for cell in group.cells]
 
     def _warm_up(self) -> None:
         """Let caches fill, and learn roughly how fast this machine is; what is measured here is dropped."""
@@ -285,6 +284,18 @@ class Stand:
             sum(one[i : i + requests]) for one in found.latencies_s for i in range(0, len(one) - requests + 1, requests)
         ]
         return Sample(found.jobs, found.rate_per_s, sorted(latencies_s), server_cpu, found.cpu_s), found.kept
+
+
+def measure_in_turns(stands: list[Stand], repetitions: int) -> None:
+    """Start the queues of all stands, and measure each group of cells on one stand right after the other."""
+    with ExitStack() as stack:
+        for stand in stands:
+            stack.enter_context(stand.serving())
+        turns = list(zip_longest(*(stand.stage.groups for stand in stands)))
+        for groups in turns * repetitions:
+            for stand, group in zip(stands, groups, strict=True):
+                if group is not None:
+                    stand.measure(group)
 
 
 def _bare_scripts() -> load.Scripts:
