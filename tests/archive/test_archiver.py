@@ -8,10 +8,12 @@ import pytest
 from msgspec.structs import replace
 
 from cqueue.archive import archiver, exports, moments
-from cqueue.archive.folder import OPEN, Block, Folder, beginning, frame
+from cqueue.archive.folder import OPEN, Block, Folder, Reader, beginning, frame
 from cqueue.errors import Unavailable, Unusable
 from cqueue.simulation import runner
 from cqueue.system import files
+from cqueue.web.schemas.fields import time_text
+from tests.archive.test_losses import leave_a_gap
 from tests.replica.simulated import ENQUEUE
 
 pytestmark = pytest.mark.slow
@@ -122,3 +124,88 @@ def test_an_export_across_a_damaged_log_fails(archived):
     archived.catch_up()
     with pytest.raises(Unusable, match=OPEN):
         list(exports.finished_lines(Folder(archived.path), 0, moments.Until(), exports.JobFilter(), Mock()))
+
+
+def test_a_new_archiver_cuts_off_the_half_block_of_a_power_cut(archived):
+    archived.do(ENQUEUE)
+    archived.catch_up()
+    archived.stop()
+    with Folder(archived.path).logs[1].open("ab") as file:
+        file.write(frame(b"a block that was not written to its end")[:-5])
+    assert_restorable(archived)
+    assert (len(snapshots_of(archived)), moments.spans(Folder(archived.path))[1]) == (1, [])
+
+
+def test_a_new_archiver_does_not_continue_a_chain_whose_snapshot_is_missing(archived):
+    leave_a_gap(archived, ENQUEUE)
+    archived.stop()
+    snapshots_of(archived)[-1].unlink()
+    assert_restorable(archived)
+    assert len(snapshots_of(archived)) == 2
+
+
+def test_the_time_to_replay_the_log_counts_across_a_restart_of_the_archiver(archived, monkeypatch):
+    monkeypatch.setattr(archiver, "REPLAY_S_MAX", 3.0)
+    for snapshots in (1, 2):
+        archived.do(ENQUEUE)
+        archived.cluster.nodes[archived.node].consensus.applying_s += 2.0
+        archived.catch_up()
+        archived.stop()
+        assert len(snapshots_of(archived)) == snapshots
+
+
+def test_a_cluster_that_stays_paused_needs_no_further_snapshot(archived):
+    moments.pause_all(archived.replica.machine.state)
+    archived.archiver._replay_s = archiver.REPLAY_S_MAX + 1
+    for _ in range(3):
+        archived.catch_up()
+    assert len(snapshots_of(archived)) == 2
+
+
+@pytest.mark.parametrize("end", ["stop", "next log"])
+def test_the_folder_knows_how_long_the_cluster_was_idle(archived, monkeypatch, end):
+    monkeypatch.setattr(archiver, "FILE_S_MAX", 5 if end == "next log" else 60)
+    archived.stop()
+    archived.do(ENQUEUE)
+    last_ms = archived.replica.machine.now_ms
+    archived.catch_up()
+    archived.wait(6.0)
+    archived.catch_up()
+    if end == "stop":
+        archived.stop()
+    [span], _ = moments.spans(Folder(archived.path))
+    assert span.last_time > time_text(last_ms + 5_000)
+
+
+def test_old_files_stay_if_a_log_after_the_kept_snapshot_is_damaged(archived):
+    archived.archiver._keep_ms = 2_000
+    archived.wait(3.0)
+    archived.do(ENQUEUE)
+    archived.catch_up()
+    with Folder(archived.path).logs[2].open("r+b") as file:
+        file.write(b"noise")
+    archived.wait(3.0)
+    archived.do(ENQUEUE)
+    archived.catch_up()
+    assert archived.names()[0] == "1.log"
+
+
+def test_a_missing_entry_is_asked_of_another_node_each_time(archived):
+    source = archived.archiver._source
+    source.change_node = Mock()
+    archived.archiver._end = replace(archived.archiver._end, position=replace(archived.archiver._end.position, term=99))
+    for _ in range(archiver.MISSES_MAX):
+        archived.archiver.step()
+    assert (source.change_node.call_count, len(snapshots_of(archived))) == (archiver.MISSES_MAX, 1)
+
+
+def test_a_large_snapshot_is_written_in_pieces(archived, monkeypatch):
+    """The archiver must not hold a whole snapshot in memory."""
+    monkeypatch.setattr(archiver, "_PIECE_BYTES", 128)
+    source = archived.archiver._source
+    backup = source.backup
+    source.backup = lambda: (bytes([byte]) for byte in next(backup()))
+    archived.archiver._replay_s = archiver.REPLAY_S_MAX + 1
+    archived.catch_up()
+    _head, *pieces = Reader(snapshots_of(archived)[-1]).frames()
+    assert max(map(len, pieces)) == 128

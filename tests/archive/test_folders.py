@@ -4,15 +4,17 @@ import json
 
 import pytest
 
-from cqueue.archive import archiver, moments
-from cqueue.archive.folder import Folder
+from cqueue.archive import archiver, moments, sources
+from cqueue.archive.folder import MAGIC, Folder
 from cqueue.core.types import operations as ops
 from cqueue.core.types.jobs import GroupKeys, Options, Unique
 from cqueue.errors import Unusable
 from cqueue.replica import log_readers
 from cqueue.simulation import runner
 from cqueue.web.schemas.enqueue import operation_of
+from cqueue.web.schemas.fields import time_text
 from tests.archive.conftest import Archived, command, lines, machine_in
+from tests.archive.test_losses import job, leave_a_gap, replace_cluster
 from tests.replica.simulated import ENQUEUE, replicas
 
 pytestmark = pytest.mark.slow
@@ -178,15 +180,109 @@ def test_the_export_has_each_finished_job_once_with_its_last_end_although_retent
     assert [job["id"] for job in lines(archived.path, "--finished", *period)] == [2, 3]
 
 
+@pytest.mark.parametrize("words", [("--type", "B"), ("--tag", "to:eve"), ("--queue", "mail"), ("--status", "DEAD")])
+def test_the_export_has_only_the_jobs_that_match_its_filter(archived, words):
+    chosen = ops.NewJob("B", b"2", "mail", Options(tags={"to": "eve"}))
+    archived.do(ENQUEUE, ops.Cancel([1]), ops.Enqueue([chosen]), ops.Dequeue(1, queues=("mail",)))
+    archived.do(ops.Fail([ops.FailedAttempt(2, retryable=False)]))
+    archived.catch_up()
+    assert [job["id"] for job in lines(archived.path, "--finished", *words)] == [2]
+
+
+def test_the_export_has_a_job_that_was_deleted_as_it_ended_and_failed_jobs_come_last(archived):
+    archived.do(ops.SetQueue("default", retention_jobs=0), ENQUEUE, ENQUEUE, ops.Dequeue(2))
+    archived.do(ops.Fail([ops.FailedAttempt(1, retryable=False)]), ops.Conclude([ops.Conclusion(2)]))
+    archived.catch_up()
+    assert [job["id"] for job in lines(archived.path, "--finished")] == [2, 1]
+
+
+def test_the_export_warns_of_a_gap_only_within_its_period(archived):
+    archived.do(job(1), job(2), ops.Cancel([1]))
+    before = time_text(archived.replica.machine.now_ms)
+    archived.catch_up()
+    leave_a_gap(archived, ops.Cancel([2]))
+    for period, ids, warnings in (((), [1, 2], 1), (("--until", before), [1], 0)):
+        assert [each["id"] for each in lines(archived.path, "--finished", *period)] == ids
+        assert command("inspect", archived.path, "--finished", *period).stderr.count("warning") == warnings
+
+
+def test_a_folder_without_a_backup_has_no_export_and_no_end(tmp_path):
+    with pytest.raises(Unusable, match=tmp_path.name):
+        command("inspect", tmp_path, "--finished")
+    with pytest.raises(Unusable, match=tmp_path.name):
+        sources.ends_of(tmp_path, pytest.fail)
+
+
+def test_a_gap_does_not_end_a_history_but_another_cluster_does(archived):
+    leave_a_gap(archived, ENQUEUE)
+    assert [end.is_last for end in sources.ends_of(archived.path, pytest.fail)] == [True]
+    replace_cluster(archived)
+    assert [end.is_last for end in sources.ends_of(archived.path, pytest.fail)] == [False, True]
+
+
+def snapshot_between_two_logs(archived):
+    """Returns the last index, and the folder, whose second snapshot continues the chain of the first."""
+    archived.do(ENQUEUE)
+    archived.archiver._replay_s = archiver.REPLAY_S_MAX + 1
+    archived.catch_up()
+    last = archived.do(ENQUEUE)
+    archived.catch_up()
+    archived.stop()
+    return last, Folder(archived.path)
+
+
+def test_a_damaged_snapshot_within_a_chain_is_a_problem_although_no_moment_is_lost(archived):
+    last, folder = snapshot_between_two_logs(archived)
+    folder.snapshots[2].write_bytes(folder.snapshots[2].read_bytes()[:-20])
+    [span], [problem] = moments.spans(folder)
+    assert (span.last_index, folder.snapshots[2].name in problem) == (last, True)
+
+
+@pytest.mark.parametrize("kind", ["log", "snapshot"])
+def test_after_a_damaged_file_the_next_snapshot_begins_a_period_and_each_reader_names_the_file(archived, kind, wording):
+    last, folder = snapshot_between_two_logs(archived)
+    path = folder.file(1, kind)
+    path.write_bytes(b"noise" * 20)
+    found, problems = moments.spans(folder)
+    assert (found[-1].last_index, found[-1].cause) == (last, wording)
+    warnings = []
+    sources.ends_of(archived.path, warnings.append)
+    assert (warnings, [path.name in each for each in problems]) == (problems, [True])
+
+
+def test_a_damaged_log_beside_a_snapshot_does_not_hide_that_snapshot(archived):
+    _, folder = snapshot_between_two_logs(archived)
+    folder.logs[2].write_bytes(b"noise" * 20)
+    assert len(moments.spans(folder)[0]) == 2
+
+
+def test_a_file_of_a_later_version_is_not_read(archived):
+    path = Folder(archived.path).snapshots[1]
+    path.write_bytes(path.read_bytes().replace(MAGIC, b"cqarch2\n"))
+    assert moments.spans(Folder(archived.path))[0] == []
+
+
+def test_a_moment_in_a_gap_is_refused_but_the_index_before_the_gap_is_restored(archived):
+    index = archived.do(ENQUEUE)
+    archived.catch_up()
+    archived.stop()
+    archived.wait(5.0)
+    in_gap_ms = archived.replica.machine.now_ms + 3_000
+    leave_a_gap(archived, ENQUEUE)
+    assert rebuilt(archived, log_index=index)[0].index == index
+    with pytest.raises(Unusable, match="gap"):
+        rebuilt(archived, time_ms=in_gap_ms)
+
+
 def test_purged_jobs_are_written_with_their_options_and_jobs_with_steps_only_on_request(archived):
     options = Options(7, max_attempts=3, unique=Unique("k"), tags={"to": "eve"}, group_keys=GroupKeys("f"), cost=2)
-    job = ops.NewJob("A", b'{"n":1}', "mail", options)
-    before = archived.do(ops.Enqueue([job, ops.NewJob("A", b"2", "mail")]), ENQUEUE, ops.AnswerStep([2], "ok", b"1"))
+    mail = ops.NewJob("A", b'{"n":1}', "mail", options)
+    before = archived.do(ops.Enqueue([mail, ops.NewJob("A", b"2", "mail")]), ENQUEUE, ops.AnswerStep([2], "ok", b"1"))
     archived.do(ops.Purge([1, 2]))
     archived.catch_up()
 
     (line,) = lines(archived.path, "--at", before, "--queue", "mail")
-    assert operation_of(json.dumps(line, separators=(",", ":")).encode())[0].jobs == [job]
+    assert operation_of(json.dumps(line, separators=(",", ":")).encode())[0].jobs == [mail]
     assert len(lines(archived.path, "--at", before, "--id", 2)) == 1
 
 

@@ -12,6 +12,7 @@ from cqueue.core.snapshots import RESTORE_SKIPS
 from cqueue.core.types import operations as ops
 from cqueue.core.types.jobs import DependsOn, Options
 from cqueue.errors import Refused, Unavailable, Unusable
+from cqueue.replica.erasures import ARCHIVER_WAIT_S
 from cqueue.web.schemas.fields import time_text
 from tests.archive.conftest import Archived, command, lines, machine_in
 from tests.replica.simulated import ENQUEUE
@@ -60,6 +61,20 @@ def replace_cluster(archived, next_number=1, *later):
         other.do(*later)
         other.catch_up()
     other.stop()
+
+
+def lease_of(archived, job_id):
+    return job_id, archived.replica.machine.state.jobs[job_id].lease_token
+
+
+def leave_a_gap(archived, *operations):
+    """Apply operations that the archiver misses, because the node compacts its log before the archiver returns."""
+    archived.stop()
+    filler = ops.Enqueue([ops.NewJob("A", b"1" * 1_000, "filler.transient")] * 30)
+    archived.do(*operations, filler, ops.SetQueue("filler.transient"))
+    archived.wait(ARCHIVER_WAIT_S + 2.0 if any(type(each) is ops.Erase for each in operations) else 2.0)
+    archived.catch_up()
+    assert len(Folder(archived.path).snapshots) == 2
 
 
 def test_a_new_job_keeps_a_requested_delay_but_no_sleep_backoff_or_parking(archived):
@@ -237,3 +252,141 @@ def test_a_time_after_the_end_of_the_folder_gets_a_warning(archived, tmp_path):
     archived.catch_up()
     messages = [restored(archived, tmp_path / until, "--until", until)[1] for until in ("end", "2999-01-01")]
     assert ["warning" in text for text in messages] == [False, True]
+
+
+def test_transient_jobs_and_the_markers_of_relays_are_no_lost_work(archived):
+    markers = [
+        ops.NewJob("marker", b"%d" % at, options=Options(tags=tags)) for at, tags in enumerate([{"group": "0"}, {}])
+    ]
+    before = archived.do(ops.Enqueue(markers), job(3, "replies.transient"))
+    archived.do(ops.Purge([1, 2, 3]))
+    archived.catch_up()
+    assert written(archived.path, "--at", before) == [1]
+
+
+def test_a_dependent_that_was_redriven_or_cancelled_for_another_reason_is_not_lost(archived):
+    archived.do(job(1), job(2, depends_on=DependsOn((1,))), job(3))
+    before = archived.do(job(4, depends_on=DependsOn((3,))))
+    archived.do(ops.Purge([1]), ops.Redrive([2]), ops.Cancel([3]))
+    archived.catch_up()
+    assert advised(archived.path, "--at", before) == [[1]]
+
+
+def test_a_job_that_is_written_without_its_dependency_gets_a_warning(archived, wording):
+    before = archived.do(job(1), job(2, depends_on=DependsOn((1,))))
+    archived.do(ops.Purge([2]))
+    archived.catch_up()
+    assert re.findall("warning: (.*)", command("inspect", archived.path, "--at", before, "--id", 2).stderr) == wording
+
+
+def test_only_the_surviving_dependents_of_a_lost_job_stay_blocked(archived):
+    """Job 3 is lost itself, and job 5 waits for a job that is not lost."""
+    blocked = [job(number, depends_on=DependsOn((on,), "block")) for number, on in ((2, 1), (3, 1), (5, 4))]
+    before = archived.do(job(1), *blocked[:2], job(4), blocked[2])
+    archived.do(ops.Purge([3, 1]))
+    archived.catch_up()
+    assert named(archived.path, "--at", before) == ["3", "2"]
+
+
+def test_a_concluded_job_is_written_only_by_its_id_or_status(archived):
+    before = archived.do(job(1), ops.Dequeue(1), ops.Conclude([ops.Conclusion(1)]))
+    archived.do(ops.Purge([1]))
+    archived.catch_up()
+    at = archived.path, "--at", before
+    assert [written(*at, *words) for words in ((), ("--id", 1), ("--status", "CONCLUDED"))] == [[], [1], [1]]
+
+
+def test_a_dead_letter_holds_back_no_job_with_its_order_key(archived):
+    archived.do(ops.SetQueue("default", dead_letter_queue="dead"), job(1, order_key="k"), ops.Dequeue(1))
+    before = archived.do(ops.Fail([ops.FailedAttempt(1, retryable=False)]), job(2, "dead", order_key="k"))
+    archived.do(ops.Purge([1, 2]))
+    archived.catch_up()
+    assert advised(archived.path, "--at", before) == [[2], [1]]
+
+
+def test_a_cleanup_is_written_only_on_request(archived):
+    archived.do(job(1, max_attempts=1, on_failure="undo"), ops.Dequeue(1))
+    before = archived.do(ops.Fail([ops.FailedAttempt(1)]))
+    archived.do(ops.Purge([2], force=True))
+    archived.catch_up()
+    at = archived.path, "--at", before
+    assert (written(*at), named(*at)) == ([], ["2"])
+
+
+def test_a_purged_next_job_is_written(archived):
+    """Only after a gap may its creator run again, and add the job a second time."""
+    archived.do(job(1), ops.Dequeue(1))
+    before = archived.do(ops.Spawn([ops.Spawning(*lease_of(archived, 1), [ops.NewJob("B", b"2")])]))
+    archived.do(ops.Purge([2]))
+    archived.catch_up()
+    assert written(archived.path, "--at", before) == [2]
+
+
+@pytest.mark.parametrize(("purged", "repairs"), [([2, 3], 1), ([2, 3, 1], 0)])
+def test_a_parent_of_lost_children_is_named_once_unless_it_is_lost_too(archived, purged, repairs):
+    archived.do(job(1), ops.Dequeue(1))
+    lease, children = lease_of(archived, 1), [ops.NewJob("B", b"2"), ops.NewJob("B", b"3")]
+    before = archived.do(ops.Spawn([ops.Spawning(*lease, children, "g", held=ops.Held(*lease, DAY_MS, "g"))]))
+    archived.do(ops.Purge(purged, force=True))
+    archived.catch_up()
+    exported = command("inspect", archived.path, "--at", before)
+    assert (exported.stdout, exported.stderr.count("--from-step")) == ("", repairs)
+
+
+def test_a_child_whose_parent_has_concluded_is_written_by_its_id(archived):
+    archived.do(job(1), ops.Dequeue(1))
+    lease = lease_of(archived, 1)
+    archived.do(ops.Spawn([ops.Spawning(*lease, [ops.NewJob("B", b"2")], "g")]))
+    before = archived.do(ops.Conclude([ops.Conclusion(1)]))
+    archived.do(ops.Purge([2], force=True))
+    archived.catch_up()
+    assert written(archived.path, "--at", before, "--id", 2) == [2]
+
+
+def test_a_job_that_disappears_in_a_gap_is_lost_unless_it_was_erased(archived, wording):
+    archived.do(job(1), job(2), job(3))
+    before = time_text(archived.replica.machine.now_ms)
+    archived.catch_up()
+    leave_a_gap(archived, ops.Purge([1]), ops.Erase([2]))
+    assert written(archived.path, "--at", before) == [1]
+    assert re.findall("warning: (.*)", command("inspect", archived.path, "--at", before).stderr) == wording
+
+
+def test_a_purged_job_is_not_lost_if_it_was_erased_with_its_creator(archived):
+    archived.do(job(1), ops.Dequeue(1))
+    news = [ops.NewJob("B", b"2"), ops.NewJob("B", b"3")]
+    before = archived.do(ops.Spawn([ops.Spawning(*lease_of(archived, 1), news)]), job(4))
+    archived.do(ops.Purge([4]))
+    archived.catch_up()
+    archived.do(ops.Erase([1]))
+    archived.catch_up()
+    assert written(archived.path, "--at", before) == [4]
+
+
+def test_a_postponed_job_keeps_its_delay_unless_it_has_steps(archived):
+    archived.do(
+        job(1), job(2), ops.Dequeue(2), ops.Release([ops.Held(1), ops.Held(2)]), ops.AnswerStep([2], "ok", b"1")
+    )
+    archived.do(ops.Update([1, 2], ops.Changes(delay_ms=DAY_MS)))
+    archived.catch_up()
+    assert ["run_at" in line for line in lines(archived.path, "--at", "end", "--id=1", "--id=2")] == [True, False]
+
+
+@pytest.mark.parametrize("option", [("--without-job", 9), ("--without-queue", "typo")])
+def test_what_a_backup_lacks_cannot_be_left_out(archived, tmp_path, option):
+    with pytest.raises(Unusable, match=str(option[1])):
+        restored(archived, tmp_path / "new", *option)
+
+
+def test_a_queue_that_is_left_out_loses_its_settings(archived, tmp_path):
+    archived.do(ops.SetQueue("mail", max_attempts=2), job(1, "mail"))
+    archived.catch_up()
+    assert "mail" not in restored(archived, tmp_path / "new", "--without-queue", "mail")[0].state.queues
+
+
+@pytest.mark.parametrize("had_jobs", [False, True])
+def test_a_restore_of_the_end_warns_of_a_loss_only_if_jobs_were_unfinished(archived, tmp_path, had_jobs):
+    archived.do(job(1), job(2), job(3), *[] if had_jobs else [ops.Cancel([1, 2, 3])])
+    archived.catch_up()
+    replace_cluster(archived)
+    assert ("--until" in restored(archived, tmp_path / "new", "--until", "end")[1]) == had_jobs
