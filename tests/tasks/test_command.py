@@ -152,7 +152,7 @@ def test_a_forked_process_interrupts_a_sleep(start: Start, q: LocalQueue, wordin
 
 DATABASE = """
 import os
-from sqlalchemy import create_engine, event
+from sqlalchemy import StaticPool, create_engine, event
 from sqlalchemy.orm import Session
 from cqueue import App
 
@@ -160,22 +160,27 @@ app, engine = App(), create_engine("sqlite:///shop.db")
 event.listen(engine, "connect", lambda connection, _: connection.create_function("opener", 0, os.getpid().__int__))
 session = Session(engine)
 session.connection()
-engine.connect().close()
+kept, closed = engine.connect(), engine.connect()
+kept.exec_driver_sql("SELECT 1")
+closed.close()
+in_memory = create_engine("sqlite://", poolclass=StaticPool, connect_args={"check_same_thread": False}).connect()
+in_memory.exec_driver_sql("CREATE TABLE stock AS SELECT 5")
 
 @app.task
 def are_own() -> list[bool]:
+    assert in_memory.exec_driver_sql("SELECT * FROM stock").scalar() == 5
     with engine.connect() as pooled:
-        both = pooled, session.connection()
-        return [each.exec_driver_sql("SELECT opener()").scalar() == os.getpid() for each in both]
+        connections = pooled, kept, session.connection()
+        return [each.exec_driver_sql("SELECT opener()").scalar() == os.getpid() for each in connections]
 """
 
 
 def test_a_forked_process_renews_the_connections_of_sqlalchemy(start: Start, q: LocalQueue, tmp_path: Path) -> None:
-    """Those in the pool, and that of an open session."""
+    """Those in the pool, and those that are open. A database in memory would be lost with its connection."""
     (tmp_path / "stock.py").write_text(DATABASE)
     added = q.enqueue(type="are_own", max_attempts=1)
     assert start("stock:app", "--processes", "2", "--until-empty").wait(END_S) == 0
-    assert q.result(added) == [True, True]
+    assert q.result(added) == [True] * 3
 
 
 IMPORTS = """

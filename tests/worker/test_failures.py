@@ -4,11 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import deque
+from datetime import UTC, datetime
+from types import SimpleNamespace
 
 import pytest
 
-from cqueue import Context, Dead, Job, Worker
+from cqueue import Context, Dead, Job, Retry, Worker, logs
+from cqueue.client.job_fields import Parking
 from cqueue.testing import LocalQueue
+from cqueue.worker import failures
+from cqueue.worker.context import made_up_job
 from tests.worker.running import END_S
 
 
@@ -52,3 +58,63 @@ def test_only_the_last_failure_is_an_error(
     assert q.get(added).status == "DEAD"
     levels = [record.levelno for record in caplog.records if record.event == "job_failed"]
     assert levels == [*[logging.WARNING] * (attempts - 1), logging.ERROR]
+
+
+def caused(error: Exception, cause: Exception) -> Exception:
+    error.__cause__ = cause
+    return error
+
+
+@pytest.mark.parametrize(
+    ("error", "has_traceback"),
+    [(None, False), (Retry("busy"), False), (caused(Dead("gone"), KeyError()), True), (KeyError("card"), True)],
+    ids=repr,
+)
+def test_an_exception_that_a_handler_raises_on_purpose_is_logged_without_a_traceback(caplog, error, has_traceback):
+    failures.report_job(made_up_job(), "stored text", error, is_last=False)
+    [record] = caplog.records
+    assert (bool(record.exc_info), record.fields["error"] != "stored text") == (has_traceback, has_traceback)
+
+
+def test_a_failure_that_a_framework_has_logged_is_not_logged_again(caplog):
+    error = Dead("gone")
+    error.is_logged = True
+    failures.report_job(made_up_job(), "gone", error, is_last=True)
+    assert caplog.records == []
+
+
+def test_a_parking_is_logged_again_only_for_another_reason(caplog):
+    job = made_up_job(parked=Parking("old", datetime.now(UTC), datetime.now(UTC)))
+    for reason in ("old", "new"):
+        failures.report_parked(job, reason)
+    assert [record.fields["reason"] for record in caplog.records] == ["new"]
+
+
+@pytest.mark.parametrize(("has_other_handler", "counts"), [(False, [10, 10, 20]), (True, [15, 30, 45])])
+def test_a_terminal_gets_ten_failures_a_second_unless_the_program_has_a_log_handler(
+    monkeypatch, has_other_handler, counts
+):
+    shown, clock = [], SimpleNamespace(now_s=0.0)
+    handler = logging.Handler()
+    monkeypatch.setattr(handler, "emit", shown.append)
+    monkeypatch.setattr(logging.root, "handlers", [handler, *[logging.NullHandler()] * has_other_handler])
+    monkeypatch.setattr(logs, "is_terminal", lambda: True)
+    monkeypatch.setattr(logs, "configured", lambda: ("INFO", "console"))
+    monkeypatch.setattr(failures, "time", SimpleNamespace(monotonic=lambda: clock.now_s))
+    monkeypatch.setattr(failures, "_shown_s", deque(maxlen=10))
+    found = []
+    for clock.now_s in (0.0, 0.5, 1.0):
+        for _ in range(15):
+            failures.report_job(made_up_job(), "failed", is_last=False)
+        found.append(len(shown))
+    assert found == counts
+
+
+@pytest.mark.slow
+def test_the_records_of_a_handler_name_its_job_but_those_of_cqueue_do_not(q, caplog):
+    worker = Worker(q.address)
+    worker.job()(lambda *_: [logging.getLogger(name).warning("text") for name in ("shop", "cqueue.client")])
+    q.enqueue(type="order")
+    worker.run(until_empty=True)
+    records = [vars(record) for record in caplog.records if record.msg == "text"]
+    assert [(each.get("job_id"), each.get("job_type")) for each in records] == [(1, "order"), (None, None)]
