@@ -389,4 +389,4 @@ def test_a_restore_of_the_end_warns_of_a_loss_only_if_jobs_were_unfinished(archi
     archived.do(job(1), job(2), job(3), *[] if had_jobs else [ops.Cancel([1, 2, 3])])
     archived.catch_up()
     replace_cluster(archived)
-    assert ("--until" in restored(archived, tmp_path / "new", "--until", "end")[1]) == had_jobs
+    assert ("`--until" in restored(archived, tmp_path / "new", "--until", "end")[1]) == had_jobs

@@ -373,3 +373,31 @@ def test_the_checklist_tells_undone_failed_released_and_successful_jobs_apart(ar
     assert re.findall(r"release (\d+):", messages) == ["3"]
     machine.repair([ops.Release([ops.Held(1), ops.Held(2)]), ops.Purge([1])])
     assert [each.id for each in machine.state.jobs if each.status == "QUEUED"] == [2, 5, 6]
+
+
+def test_an_index_beyond_the_log_of_a_data_directory_is_refused(archived, tmp_path):
+    last = archived.do(job(1))
+    with pytest.raises(Unusable, match=f"index {last}"):
+        command("restore", stopped(archived), "--until", last + 50, "--output", tmp_path / "file")
+
+
+def test_an_export_of_lost_jobs_names_the_damaged_log_at_which_it_ends(archived):
+    before = archived.do(job(1))
+    archived.catch_up()
+    archived.stop()
+    archived.do(ops.Purge([1]))
+    archived.catch_up()
+    archived.stop()
+    path = folder.Folder(archived.path).logs[2]
+    path.write_bytes(b"noise" * 20)
+    assert path.name in command("inspect", archived.path, "--at", before).stderr
+
+
+def test_an_erasure_before_the_moment_needs_no_warning(archived, tmp_path):
+    archived.do(job(1), job(2), ops.Erase([1]))
+    archived.catch_up()
+    before = archived.do(job(3))
+    archived.do(job(4))
+    archived.catch_up()
+    assert "erase" not in command("inspect", archived.path, "--at", before).stderr
+    assert "erase" not in restored(archived, tmp_path / "new", "--until", before)[1].replace(str(tmp_path), "")

@@ -72,6 +72,10 @@ async def late_branch():
     await asyncio.gather(context().wait_for_async("paid"), charge())
 
 
+async def no_second_branch():
+    await asyncio.gather(context().wait_for_async("paid"))
+
+
 ADDED = "--accept-added", "fraud"
 CASES = {
     "an unknown result that is passed on": (charged, lambda: [step("fraud"), charged()], ADDED),
@@ -110,6 +114,18 @@ CASES = {
         lambda: [wait("review", 0), step("new")],
         (),
     ),
+    "an unknown result without stored work behind it": (
+        lambda: [step("old"), step("charge"), wait("night", 0), 1 / 0],
+        lambda: [raw(), step("charge"), wait("night", 0), raw("late").score],
+        ("--accept-added", "fraud", "--accept-added", "late", "--accept-removed", "old"),
+    ),
+    "a retry before the stored work": (charged, lambda: throw(Retry()), ()),
+    "a removed sleep before a passed wait at the end": (
+        lambda: [wait("night", 0), wait("review", 0), 1 / 0],
+        lambda: wait("review", 0),
+        (),
+    ),
+    "a branch that never comes": (charged, no_second_branch, ()),
     "a branch that comes late": (charged, late_branch, ()),
 }
 

@@ -96,9 +96,10 @@ def test_a_pool_that_one_job_has_created_passes_on_the_tags_of_each_caller(q):
     assert [job.tags == job.payload for job in q.iter_jobs(queue="later")] == [True, True]
 
 
-def test_one_name_is_no_list_of_names():
+@pytest.mark.parametrize("names", ["tenant", [["tenant"]]])
+def test_only_a_list_of_names_is_taken(names):
     with pytest.raises(ValueError, match="inherit_tags"):
-        App(inherit_tags="tenant")
+        App(inherit_tags=names)
 
 
 def billing(codec=None):

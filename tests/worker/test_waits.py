@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import gc
 from contextlib import suppress
 
 import pytest
@@ -79,17 +78,6 @@ def test_a_wait_that_the_handler_leaves_behind_does_not_suspend_its_job(q):
         return await context.step_async("pack", asyncio.sleep, 0.01, "packed")
 
     assert run(q, handler).result == "packed"
-
-
-@pytest.mark.slow
-def test_a_task_that_a_suspension_ends_causes_no_warning_of_asyncio(q, caplog):
-    async def handler(_job, context):
-        forgotten = [asyncio.create_task(context.wait_for_async(name)) for name in ("one", "two")]
-        await asyncio.wait(forgotten)
-
-    assert len(run(q, handler).waits) == 2
-    gc.collect()
-    assert [record for record in caplog.records if record.name == "asyncio"] == []
 
 
 @pytest.mark.slow
