@@ -50,6 +50,7 @@ def fail():
     raise KeyError
 
 
+@pytest.mark.slow
 def test_threads_get_their_stored_results_in_the_stored_order(monkeypatch):
     monkeypatch.setattr(callers, "POLL_S", END_S)
     context = Context(job=made_up_job(steps=(stored("first", 1), stored("second", 2))))
@@ -108,20 +109,28 @@ def test_a_cancellation_during_a_request_arrives_after_the_request_and_no_step_f
     assert (asyncio.run(cancel()), effects) == (True, [])
 
 
-def test_a_step_whose_lease_is_lost_does_not_wait_until_it_is_stored():
-    context = Context(Unanswered(), 0, made_up_job())
+@pytest.mark.slow
+def test_a_step_whose_lease_is_lost_does_not_wait_for_its_request_whose_failure_causes_no_warning():
+    problems = []
 
     async def cancel():
+        asyncio.get_running_loop().set_exception_handler(lambda _loop, problem: problems.append(problem))
+        link = Unanswered()
+        context = Context(link, 0, made_up_job())
         task = asyncio.create_task(context.step_async("charge", int))
         await some_iterations()
         context.stop("lease_lost")
         task.cancel()
         await some_iterations()
-        return task.cancelled()
+        assert task.cancelled()
+        link.response.set_exception(Cancelled())
+        await some_iterations()
+        with pytest.raises(Cancelled):
+            await context.end_steps_async()
 
-    assert asyncio.run(cancel())
-    with pytest.raises(Cancelled):
-        context.end_steps()
+    asyncio.run(cancel())
+    gc.collect()
+    assert problems == []
 
 
 @pytest.mark.parametrize("failure", ["caught", "long ago", "now, but the job is cancelled"])
@@ -183,6 +192,7 @@ def test_a_wait_that_outlives_its_handler_ends():
     assert asyncio.run(handler()) is Cancelled
 
 
+@pytest.mark.slow
 def test_a_forgotten_task_that_is_suspended_causes_no_warning_of_asyncio():
     context, problems = Context(job=made_up_job()), []
 

@@ -156,6 +156,12 @@ def complete(coroutine: Coroutine[Any, Any, T]) -> T:
     raise AssertionError("a step function tried to await, although the step is not async")
 
 
+def _retrieve_exception(ended: asyncio.Future[Any]) -> None:
+    """Keep asyncio from logging the exception of a future that is no longer awaited."""
+    if not ended.cancelled():
+        ended.exception()
+
+
 class Branches:
     """Coordinates the asyncio tasks that run steps of one attempt. `reason` says why the handler must stop, if so."""
 
@@ -203,7 +209,7 @@ class Branches:
             yield
         except (Suspended, Cancelled):
             if (task := asyncio.current_task()) is not None:
-                task.add_done_callback(lambda ended: ended.cancelled() or ended.exception())
+                task.add_done_callback(_retrieve_exception)
             raise
 
     def _ended(self, task: asyncio.Task[Any]) -> None:
@@ -274,6 +280,7 @@ class TaskCaller:
             return await asyncio.shield(stored)
         except asyncio.CancelledError as cancellation:
             if self._branches.reason() == "lease_lost":
+                stored.add_done_callback(_retrieve_exception)
                 raise
             self._put_off(cancellation)
             return await asyncio.shield(stored)
