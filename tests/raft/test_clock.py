@@ -81,3 +81,7 @@ def test_a_delayed_message_does_not_set_the_time_back() -> None:
     machine.now_s += 2
     clock.follow(1_000_500)
     assert clock.now_ms() == 1_002_000 - 2_000 // SLEW
+
+
+def test_a_clock_that_knows_no_leader_shows_its_wall_time() -> None:
+    assert LeaderClock(WallClock(HOUR_MS)).now_ms() == 1_000_000 + HOUR_MS

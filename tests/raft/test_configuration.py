@@ -5,7 +5,15 @@ from __future__ import annotations
 import pytest
 
 from cqueue.core.types.log_entry import UnreadableEntry
-from cqueue.raft.configuration import CatchUp, Configuration, decode_members, encode_members, forced_term, history_of
+from cqueue.raft.configuration import (
+    CatchUp,
+    Configuration,
+    Origin,
+    decode_members,
+    encode_members,
+    forced_term,
+    history_of,
+)
 
 ME = "n1:1"
 OTHERS = ("n2:1", "n3:1")
@@ -65,3 +73,8 @@ def test_a_forced_cluster_has_unique_terms() -> None:
     assert len(histories) == 3
     assert 7 < forced < 2**53
     assert history_of(forced_term(forced + 9, ME, 1_700_000_000_000)) > history_of(forced)
+
+
+def test_the_name_of_an_origin_has_only_the_parts_that_are_known() -> None:
+    origins = [Origin(), Origin("backup-1"), Origin("", "2"), Origin("backup-1", "2")]
+    assert [str(origin) for origin in origins] == ["unnamed", "backup-1", "cluster-2", "backup-1/cluster-2"]

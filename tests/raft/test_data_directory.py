@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import pwd
 import resource
 import sqlite3
 import tempfile
@@ -11,6 +12,7 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Final
 
 import pytest
@@ -333,3 +335,48 @@ def test_a_damaged_journal_is_replaced(tmp_path: Path) -> None:
         (tmp_path / name).write_bytes(b"nothing that SQLite knows" * 100)
     backups.restore(*images.decode(OLD), tmp_path, force=True)
     assert started(tmp_path) == ("old", 500)
+
+
+@pytest.mark.slow
+def test_the_files_of_an_incomplete_restore_are_deleted_if_the_node_has_earlier_data(tmp_path: Path) -> None:
+    given_old_data(tmp_path)
+    (tmp_path / data_directory.PREPARED_PART).mkdir()
+    assert started(tmp_path) == ("old", 510)
+    assert not (tmp_path / data_directory.PREPARED_PART).exists()
+
+
+@pytest.mark.parametrize(("user", "owner", "is_given"), [(0, 1000, True), (0, 0, False), (1001, 1000, False)])
+def test_only_root_gives_its_files_to_the_owner_of_the_directory(tmp_path, monkeypatch, user, owner, is_given) -> None:
+    given = {}
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "geteuid", lambda: user)
+        patch.setattr(os, "lchown", lambda path, *ids: given.update({path: ids}))
+        patch.setattr(Path, "stat", lambda *_, **__: SimpleNamespace(st_uid=owner, st_gid=50))
+        data_directory.give_to(data_directory.owner_for(tmp_path), [tmp_path / "file"])
+    assert given == ({tmp_path / "file": (owner, 50)} if is_given else {})
+
+
+@pytest.mark.parametrize("free_bytes", [0, data_directory.ROOM_BYTES_MIN])
+def test_a_lack_of_inodes_is_reported_only_if_the_disk_has_free_space(tmp_path, monkeypatch, free_bytes, wording):
+    system = SimpleNamespace(
+        f_files=9, f_favail=0, f_bavail=free_bytes, f_bfree=free_bytes, f_blocks=1 << 30, f_frsize=1
+    )
+    monkeypatch.setattr(os, "statvfs", lambda _path: system)
+    cause = cause_of(tmp_path, OSError(errno.ENOSPC, ""))
+    assert cause == wording
+    assert cause_of(tmp_path, sqlite3.OperationalError()) == (None if free_bytes else cause)
+
+
+def test_an_error_without_a_number_is_reported_as_it_is(tmp_path: Path) -> None:
+    assert cause_of(tmp_path, OSError("odd")) == "odd"
+
+
+@pytest.mark.parametrize("is_own", [False, True])
+def test_a_refused_directory_is_reported_with_its_owner_or_its_mode(tmp_path, monkeypatch, is_own, wording) -> None:
+    owner = tmp_path.stat().st_uid
+    tmp_path.chmod(0o700)
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "geteuid", lambda: owner if is_own else owner + 1)
+        patch.setattr(pwd, "getpwuid", lambda user: SimpleNamespace(pw_name="alice" if user == owner else "bob"))
+        cause = cause_of(tmp_path, PermissionError(errno.EACCES, ""))
+    assert cause == wording

@@ -85,3 +85,8 @@ def test_answers_to_earlier_rounds_are_ignored() -> None:
     assert recovery.ask_again(10.2)
     assert not recovery.answered("n2:1", given_answer(leads=True), 1)
     assert not recovery.is_over(ME, OTHERS, (5, 101), (5, 101))
+
+
+def test_a_deposed_leader_does_not_name_the_members() -> None:
+    deposed = given_answer(leads=True, term=4, members=["n2:1", "n3:1"])
+    assert given_recovery(n2=given_answer(leads=True), n3=deposed).is_over(ME, OTHERS, (5, 101), (5, 101))

@@ -20,7 +20,7 @@ from cqueue.errors import Unusable
 from cqueue.node.config import FSYNC_MODES
 from cqueue.raft import file_log_store, segment
 from cqueue.raft.configuration import MEMBERS, Configuration, encode_members
-from cqueue.raft.data_directory import EXIT_DATA
+from cqueue.raft.data_directory import EXIT_DATA, Damaged
 from cqueue.raft.file_log_store import SYNC_AFTER_S, SYNC_AFTER_S_MAX, FileStore
 from cqueue.raft.raft_log import Entry, Journal, Meta, NotWritten
 from tests.harness.wording import without_numbers
@@ -502,3 +502,55 @@ def test_with_fsync_never_the_journal_is_synced_within_half_a_minute(tmp_path: P
         eventually(lambda: synced)
 
         assert at_first == []
+
+
+@pytest.mark.slow
+def test_an_entry_that_replaced_another_is_read_instead_of_it(directory: Path) -> None:
+    with closing(opened(directory)) as store:
+        assert store.read(40).term == 1
+        store.delete_from(40)
+        store.append(Entry(b"new", 40, 2))
+        store.commit()
+        assert store.read(40) == (b"new", 40, 2)
+
+
+@pytest.mark.slow
+def test_a_store_that_is_closed_twice_leaves_the_files_to_their_next_owner(directory: Path) -> None:
+    store = opened(directory)
+    store.close()
+    with closing(opened(directory)) as second:
+        second.append(Entry(b"later", 61, 1))
+        second.commit()
+    store.close()
+    assert kept_in(directory)[1][-1] == (b"later", 61, 1)
+
+
+@pytest.mark.slow
+def test_a_journal_whose_first_file_was_never_written_is_new(tmp_path: Path) -> None:
+    (tmp_path / "journal").mkdir()
+    (tmp_path / FILE).touch()
+    assert kept_in(tmp_path) == (Meta(NODE), [])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_synced", [False, True])
+@pytest.mark.parametrize("lost", ["record", "file"])
+def test_files_after_a_gap_are_deleted_unless_the_gap_was_synced(directory: Path, lost: str, is_synced, caplog) -> None:
+    """A power failure may keep a later file, and lose what was written before it."""
+    wanted = kept_in(directory)
+    (last,) = file_log_store.read_journal(directory / "journal").segments
+    if lost == "record":
+        last.end += 100
+    else:
+        last.number += 1
+    later = segment.Segment.create(directory / "journal", last, is_synced=is_synced)
+    later.append(b"record")
+    later.close()
+
+    if is_synced:
+        with pytest.raises(Damaged):
+            kept_in(directory)
+    else:
+        assert kept_in(directory) == wanted
+        assert "bytes=14" in caplog.text
+    assert later.path.exists() == is_synced

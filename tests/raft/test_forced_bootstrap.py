@@ -8,8 +8,10 @@ import pytest
 
 from cqueue.core.types.feature_level import LEVEL
 from cqueue.errors import Unusable
-from cqueue.raft import forced_bootstrap
+from cqueue.raft import forced_bootstrap, rejoin
 from cqueue.raft.clock import SystemClock
+from cqueue.raft.configuration import TERMS_OF_HISTORY
+from cqueue.raft.data_directory import REJOIN
 from cqueue.raft.file_log_store import FileStore
 from cqueue.raft.raft_log import Journal
 
@@ -44,3 +46,27 @@ def test_the_address_must_be_clear_among_several_members(tmp_path: Path, wording
         forced_bootstrap.force(tmp_path, [NEW, "10.1.0.2:4000"])
     assert str(raised.value) == wording
     assert forced_bootstrap.inspect(tmp_path).members == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_empty", [False, True])
+def test_a_forced_directory_begins_a_history_and_an_origin_of_its_own(tmp_path: Path, *, is_empty: bool) -> None:
+    """It also keeps its data, although `cluster rejoin` was run before."""
+    if is_empty:
+        FileStore(tmp_path, NEW, "always", SystemClock()).close()
+    else:
+        given_directory(tmp_path, NEW)
+    rejoin.request(tmp_path)
+    found = forced_bootstrap.force(tmp_path, [NEW])
+    with forced_bootstrap.stored_data(tmp_path) as (_, journal, _):
+        assert [entry.index for entry in journal[:]] == [1, 2]
+        assert journal.getCurrentTerm() == found.last_term >= TERMS_OF_HISTORY
+        assert journal.origin.source.startswith("survivor-")
+    assert not (tmp_path / REJOIN).exists()
+
+
+def test_a_directory_without_a_journal_is_refused_and_stays_empty(tmp_path: Path, wording) -> None:
+    with pytest.raises(Unusable) as raised:
+        forced_bootstrap.force(tmp_path, [NEW])
+    assert str(raised.value) == wording
+    assert not list(tmp_path.iterdir())

@@ -14,12 +14,13 @@ import pytest
 
 from cqueue.errors import Unusable
 from cqueue.node.config import FSYNC_MODES
-from cqueue.raft import file_log_store
-from cqueue.raft.data_directory import JOURNAL
+from cqueue.raft import file_log_store, rejoin
+from cqueue.raft.data_directory import JOURNAL, REJOIN, node_secret
 from cqueue.raft.file_log_store import SYNC_AFTER_S, FileStore
 from cqueue.raft.raft_log import Entry, NotWritten
 from cqueue.simulation.disk import Crashed, Disk
 from cqueue.simulation.virtual_time import World
+from cqueue.system.files import sync_directory
 from tests.raft.media import NODE, ManualClock, Stored, stored_in
 
 SEEDS = 12
@@ -120,3 +121,51 @@ def _load(disk: Disk, fsync: str) -> Stored:
         found = stored_in(FileStore(disk.path, NODE, fsync, ManualClock()))
     disk.crash()
     return found
+
+
+def _cut_power(disk: Disk) -> None:
+    disk.crash()
+    disk.lose_power(0)
+
+
+@pytest.mark.slow
+def test_a_file_that_begins_during_a_background_sync_does_not_vouch_for_the_file_before() -> None:
+    """Neither `maintain` nor a commit waits for that sync, so its records may still be lost."""
+    clock, disk = ManualClock(), Disk(World(1))
+    with disk.in_use():
+        store = FileStore(disk.path, NODE, "interval", clock)
+        store.append(Entry(b"entry", 1, 1))
+        store.commit()
+        clock.now_s += SYNC_AFTER_S
+        store.maintain()
+        store.maintain()
+        store.begin_file()
+        store.commit()
+        sync_directory(disk.path / JOURNAL)
+    newest = max((disk.path / JOURNAL).iterdir())
+    disk.replace(newest, newest.read_bytes())
+    _cut_power(disk)
+    assert _load(disk, "interval")[1] == []
+
+
+@pytest.mark.slow
+def test_a_request_to_rejoin_and_its_withdrawal_survive_a_power_failure() -> None:
+    disk = Disk(World(1))
+    _load(disk, "always")
+    with disk.in_use():
+        rejoin.request(disk.path)
+    _cut_power(disk)
+    assert (disk.path / REJOIN).exists()
+    with disk.in_use():
+        FileStore(disk.path, NODE, "always", ManualClock()).cancel_rejoin()
+    _cut_power(disk)
+    assert not (disk.path / REJOIN).exists()
+
+
+def test_the_secret_of_a_node_survives_a_power_failure() -> None:
+    """An empty file in its place would invalidate all tickets."""
+    disk = Disk(World(1))
+    with disk.in_use():
+        secret = node_secret(disk.path)
+    _cut_power(disk)
+    assert node_secret(disk.path) == secret != ""

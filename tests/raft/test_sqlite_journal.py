@@ -142,3 +142,12 @@ def test_the_journal_of_another_node_is_refused_before_anything_is_deleted(direc
     assert str(raised.value) == wording
 
     assert (directory / "journal/000000000001").exists()
+
+
+@pytest.mark.slow
+def test_a_long_journal_is_converted_into_several_files(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A single file could be deleted only when all of its entries are obsolete."""
+    monkeypatch.setattr("cqueue.raft.file_log_store.SEGMENT_BYTES", 500)
+    earlier = sqlite_journal.read(directory)
+    assert log_in(directory) == earlier
+    assert len(list((directory / "journal").iterdir())) > 2
