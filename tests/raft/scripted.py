@@ -83,6 +83,7 @@ class Member:
     """The node `ME`. It starts without data and without connections.
 
     applied: the indexes of the entries that were applied since the last start. state: what a snapshot holds.
+    apply_s: how long it takes to apply an entry. peers, options: the settings for the next start.
     """
 
     def __init__(self, *peers: str, durable: bool = True, fsync: str = "always", **options: Any) -> None:
@@ -91,8 +92,9 @@ class Member:
         self.disk = disk.Disk(self.world)
         self.disk.making_s = 0.0001
         self.state = b"own state"
+        self.apply_s = 0.0
         self.options = {"incarnation": LIVES[ME], **options}
-        self._peers, self._durable, self._fsync = peers, durable, fsync
+        self.peers, self._durable, self._fsync = peers, durable, fsync
         self.start()
 
     def start(self) -> None:
@@ -107,19 +109,23 @@ class Member:
             self.snapshots = FileSnapshots(self.disk.path if self._durable else None)
             self.raft = Consensus(
                 ME,
-                self._peers,
+                self.peers,
                 journal=self.journal,
                 snapshots=self.snapshots,
                 timing=TIMING,
                 clock=self.clock,
                 transport=Wire,
-                on_apply=lambda index, _data: self.applied.append(index),
+                on_apply=self._apply,
                 on_install=lambda state: setattr(self, "state", bytes(state)),
                 state=lambda: [self.state],
                 restored=self.snapshots.load(),
                 **self.options,
             )
         self.wire: Wire = self.raft._transport
+
+    def _apply(self, index: int, _data: bytes) -> None:
+        self.applied.append(index)
+        self.world.now_s += self.apply_s
 
     def restart(self) -> None:
         """Cut the power, so that only synced data is left, and start again."""

@@ -135,6 +135,7 @@ def test_a_node_can_start_wherever_the_replacement_of_its_history_is_interrupted
         except Crashed:
             follower.restart()
             assert follower.raft.applied_index in {9, index}
+            assert follower.raft.applied_term == follower.snapshots.latest.term
         else:
             break
     follower.restart()

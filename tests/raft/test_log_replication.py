@@ -5,10 +5,12 @@ from __future__ import annotations
 import pytest
 
 from cqueue.core.types.log_entry import TICK
+from cqueue.node.ipc import ADD, REMOVE, Order
 from cqueue.raft import log_replication, raft_log
 from cqueue.raft.configuration import Origin
 from cqueue.raft.data_directory import SNAPSHOT
 from cqueue.raft.log_replication import ANNOUNCE_AFTER_S
+from cqueue.raft.member_changes import REMOVED_GRACE_S
 from tests.raft.scripted import (
     CLUSTER,
     JOB,
@@ -195,6 +197,15 @@ def pieces(leader):
 def test_a_transfer_begins_again_on_a_new_connection(sender):
     sender.wire.close(C)
     sender.run(TIMING.heartbeat_s, B)
+    sender.connect(C)
+    sender.run(1.5 * TIMING.heartbeat_s, B)
+    assert pieces(sender) == [(4, 0)]
+
+
+def test_a_transfer_begins_again_for_a_node_that_was_removed_and_is_added(sender):
+    sender.raft.execute(Order(REMOVE, C), (B, 1, 1), lambda _failure: None)
+    sender.run(REMOVED_GRACE_S + 0.2, B)
+    sender.raft.execute(Order(ADD, C, 1_000), (B, 1, 2), lambda _failure: None)
     sender.connect(C)
     sender.run(1.5 * TIMING.heartbeat_s, B)
     assert pieces(sender) == [(4, 0)]

@@ -217,3 +217,11 @@ def test_unsubscribing_twice_is_allowed(pair: tuple[socket.socket, socket.socket
     """Callers need not know whether a descriptor was subscribed."""
     one, _ = pair
     LoopPoller().unsubscribe(one.fileno())
+
+
+def test_an_unsubscribed_descriptor_does_not_wake_the_loop(pair: tuple[socket.socket, socket.socket]) -> None:
+    """The loop would spin, because no callback reads it."""
+    poller = LoopPoller()
+    poller.subscribe(pair[0].fileno(), print, WRITE)
+    poller.unsubscribe(pair[0].fileno())
+    assert poller._poll.poll(0) == []

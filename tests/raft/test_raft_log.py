@@ -14,9 +14,10 @@ from cqueue.raft import file_log_store, raft_log
 from cqueue.raft.clock import SystemClock
 from cqueue.raft.compaction import REPLAY_S, LogCompaction
 from cqueue.raft.configuration import MEMBERS, Configuration, encode_members
+from cqueue.raft.data_directory import Damaged
 from cqueue.raft.file_log_store import FileStore
 from cqueue.raft.raft_log import Journal, Store
-from cqueue.raft.snapshots import Snapshots
+from cqueue.raft.snapshots import Image, Snapshots
 from cqueue.simulation.cluster import Setup
 from cqueue.simulation.runner import simulated
 from cqueue.simulation.scenario_steps import Stage, is_done
@@ -378,3 +379,26 @@ def test_an_unreadable_configuration_is_not_skipped(each_medium: Medium) -> None
     journal = given_members(each_medium)
     with pytest.raises(UnreadableEntry):
         journal.add(MEMBERS + b"\x80\x04", 21, 1)
+
+
+def given_entries(first: int, last: int) -> Journal:
+    """A log in memory with entries of term 1, of 10 bytes each."""
+    journal = Journal(Store())
+    for index in range(first, last + 1):
+        journal.add(bytes(10), index, 1)
+    return journal
+
+
+@pytest.mark.parametrize(("index", "term", "indexes"), [(6, 1, [5, 6, 7]), (6, 2, [6]), (9, 1, [9])])
+def test_at_a_start_the_log_is_kept_only_if_it_has_the_last_entry_of_the_snapshot(index, term, indexes) -> None:
+    journal = given_entries(5, 7)
+    journal.reconcile(Image(index, term, 0))
+    assert [entry.index for entry in journal[:]] == indexes
+    journal.add(bytes(1_000), indexes[-1] + 1, term)
+    assert journal.bytes_between(indexes[-1], indexes[-1] + 1) == 1_000
+
+
+@pytest.mark.parametrize("restored", [None, Image(4, 1, 0)])
+def test_a_log_that_begins_after_the_snapshot_is_refused(restored) -> None:
+    with pytest.raises(Damaged):
+        given_entries(5, 7).reconcile(restored)

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
+import tempfile
 import threading
+from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
@@ -12,7 +14,7 @@ from cqueue.errors import Unusable
 from cqueue.processes import Failed
 from cqueue.raft import rejoin, snapshots
 from cqueue.raft.clock import SystemClock
-from cqueue.raft.data_directory import LOCK_NAME, SNAPSHOT
+from cqueue.raft.data_directory import LOCK_NAME, PREPARED, PREPARED_PART, REJOIN, SNAPSHOT
 from cqueue.raft.snapshots import FileSnapshots
 from cqueue.simulation.virtual_time import Inline
 from cqueue.system import files
@@ -93,8 +95,37 @@ def test_only_the_directory_of_a_member_can_rejoin(tmp_path):
     assert (tmp_path / SNAPSHOT).exists()
 
 
+@pytest.mark.parametrize(("restore", "set_aside"), [(PREPARED_PART, []), (PREPARED, [b"state"])])
+def test_a_rejoin_overrides_an_interrupted_restore_and_happens_once(tmp_path, restore, set_aside):
+    (tmp_path / LOCK_NAME).touch()
+    (tmp_path / restore).mkdir()
+    (tmp_path / restore / SNAPSHOT).write_bytes(b"state")
+    rejoin.request(tmp_path)
+    rejoin.carry_out(tmp_path, SystemClock(), is_cluster=True)
+    assert not any((tmp_path / name).exists() for name in (restore, REJOIN, SNAPSHOT))
+    assert [path.read_bytes() for path in tmp_path.glob(f"*/{SNAPSHOT}")] == set_aside
+
+
 def test_a_leader_steps_down_when_it_hears_of_a_newer_term(cluster):  # noqa: F811
     leader = cluster.nodes[leader_and_others(cluster)[0]].consensus
     term = leader.term + 1
     leader._on_newer_term(next(iter(leader._peers)), {"term": term})
     assert (leader.term, leader.is_leader, leader.leader_id) == (term, False, None)
+
+
+def test_the_duration_of_each_snapshot_is_reported(monkeypatch):
+    seconds, now = [], SimpleNamespace(monotonic=lambda: 100.0)
+    monkeypatch.setattr(snapshots, "Child", lambda body, **_: Inline(body))
+    monkeypatch.setattr(snapshots, "time", now)
+    made = FileSnapshots(None, seconds.append)
+    made.begin(5, 1, state)
+    now.monotonic = lambda: 102.5
+    assert (made.finished().index, seconds) == (5, [2.5])
+    os.close(made._file)
+
+
+def test_a_node_without_a_data_directory_names_the_folder_that_cannot_take_a_snapshot(tmp_path, monkeypatch, wording):
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "missing"))
+    with pytest.raises(Unusable) as raised:
+        FileSnapshots(None).receive(b"piece")
+    assert str(raised.value) == wording

@@ -299,3 +299,23 @@ def test_messages_after_a_modification_are_not_accepted(data: st.DataObject) -> 
             changed = changed[size:]
             assert len(victim._buffer) <= 4 + (10_000 if victim.is_open else HANDSHAKE_BYTES_MAX)
     assert got == sent[: len(got)]
+
+
+@pytest.mark.parametrize("secrets", [(SECRET, b"w" * 32), (b"w" * 32, SECRET)], ids=["first", "fallback"])
+def test_a_connector_with_two_secrets_uses_that_of_the_acceptor(secrets: tuple[bytes, bytes]) -> None:
+    _, acceptor = given_two_ends()
+    connector = Link(
+        secrets[0], "b:1", {}, private_key=b"a" * 32, frame_bytes_max=100, connect_to="a:1", fallback_secret=secrets[1]
+    )
+    with pytest.raises(RuntimeError):
+        connector.seal(HELLO)
+    for one, other in ((connector, acceptor), (acceptor, connector), (connector, acceptor)):
+        pass_on(one, other)
+    assert list(acceptor.receive(connector.seal(HELLO))) == [HELLO]
+
+
+def test_a_length_on_an_open_link_is_not_mistaken_for_tls(wording) -> None:
+    _, acceptor = given_an_open_link()
+    with pytest.raises(LinkRefused) as raised:
+        list(acceptor.receive(b"\x16\x03\x01\x00"))
+    assert str(raised.value) == wording

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import errno
+import json
 import os
 import shutil
 import sqlite3
+import zlib
 from contextlib import closing
 from functools import partial
 from pathlib import Path
@@ -17,6 +19,7 @@ import pytest
 from cqueue.errors import Unusable
 from cqueue.raft import sqlite_journal
 from cqueue.raft.clock import SystemClock
+from cqueue.raft.data_directory import Damaged
 from cqueue.raft.file_log_store import ANY_NODE, FileStore
 from tests.compatibility.releases.write import KEPT
 from tests.harness.wording import without_numbers
@@ -151,3 +154,22 @@ def test_a_long_journal_is_converted_into_several_files(directory: Path, monkeyp
     earlier = sqlite_journal.read(directory)
     assert log_in(directory) == earlier
     assert len(list((directory / "journal").iterdir())) > 2
+
+
+@pytest.mark.slow
+def test_an_empty_file_is_no_empty_journal(tmp_path: Path, wording) -> None:
+    (tmp_path / FILE).touch()
+    with pytest.raises(Damaged) as raised:
+        log_in(tmp_path)
+    assert str(raised.value) == wording
+
+
+@pytest.mark.slow
+def test_a_journal_of_an_unknown_format_is_refused(directory: Path, wording) -> None:
+    with closing(sqlite3.connect(directory / FILE)) as db:
+        value = json.dumps({**json.loads(db.execute("SELECT value FROM meta").fetchone()[0]), "format": 7}).encode()
+        db.execute("UPDATE meta SET crc = ?, value = ?", (zlib.crc32(value), value))
+        db.commit()
+    with pytest.raises(Damaged) as raised:
+        log_in(directory)
+    assert str(raised.value) == wording
