@@ -44,7 +44,7 @@ def test_a_new_node_catches_up_and_answers_a_probe_before_it_becomes_a_member():
     leader.connect(D)
     leader.acknowledge(D, term=1, life=LIVES[D])
     leader.hear(C, "other_history", why="another cluster")
-    assert leader.raft.change.phase == "catching up"
+    assert leader.raft.change.phase == "catching up"  # no message: a value of the API
     leader.acknowledge(D, life=LIVES[D])
     assert leader.raft.change.phase == "committing"
     probe = leader.raft.last_index

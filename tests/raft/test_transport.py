@@ -361,6 +361,7 @@ def test_a_link_is_closed_when_its_buffer_is_full(nodes: Pair, caplog: Logs, wor
     closed = [line for line in caplog.messages if line.startswith("link_closed")]
     assert without_numbers(closed[0]) == wording
     assert len(link._unwritten) == 0
+    assert link._descriptor not in a.transport.poller._callbacks
     assert_they_talk(nodes)
 
 

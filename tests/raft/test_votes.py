@@ -46,7 +46,7 @@ def test_a_leader_grants_a_pre_vote_only_after_the_majority_fell_silent():
 
 
 @pytest.mark.parametrize("kind", ["pre_vote_granted", "response_vote"])
-@pytest.mark.parametrize("second", ["the same voter", "no member", "outdated data", "earlier request"])
+@pytest.mark.parametrize("second", ["the same voter", "no member", "outdated", "earlier request"])
 def test_a_majority_consists_of_different_members_with_their_newest_data(kind, second):
     member = given_follower(B, C, D, E)
     member.connect(F)
@@ -59,7 +59,7 @@ def test_a_majority_consists_of_different_members_with_their_newest_data(kind, s
     if second == "earlier request":
         member.hear(C, kind, round=earlier, term=1)
     else:
-        member.hear({"the same voter": B, "no member": F, "outdated data": D}[second], kind, round=number)
+        member.hear({"the same voter": B, "no member": F, "outdated": D}[second], kind, round=number)
     assert (member.raft.role, member.raft.term) == (role, term)
     member.hear(C, kind, round=number)
     assert member.raft.role == {"follower": "candidate", "candidate": "leader"}[role]

@@ -10,6 +10,7 @@ from cqueue.raft.file_log_store import FileStore, read_journal
 from cqueue.raft.raft_log import Journal, NotWritten
 from cqueue.raft.writer import ThreadWriter
 from cqueue.system import files
+from tests.raft.test_rare_faults import open_descriptors
 
 
 @pytest.fixture
@@ -71,3 +72,11 @@ def test_a_journal_takes_further_entries_during_a_write_up_to_its_limit(journal,
     journal.begin_write()
     journal.add(bytes(20_000), 3, 1)
     assert [journal.lacks_too_much(index) for index in (2, 3)] == [False, True]
+
+
+def test_a_closed_writer_has_ended_its_write_and_keeps_no_descriptor():
+    before, writer, written = open_descriptors(), ThreadWriter(), []
+    writer.begin(lambda: written.append(True))
+    writer.close()
+    assert written
+    assert len(open_descriptors()) <= len(before)
