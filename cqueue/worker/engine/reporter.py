@@ -160,6 +160,11 @@ class Reporter:
         finally:
             attempt.requests, attempt.asked_s = attempt.requests - 1, self._courier.loop.time()
 
+    def _lost(self, attempt: Attempt, why: Undelivered) -> Cancelled:
+        """Record that the lease is over, and return the exception for the handler, which then counts as no failure."""
+        self._leases.answered(attempt, Outcome(attempt.job.id, code=why.code))
+        return Cancelled("lease_lost")
+
     # -- outcomes ----------------------------------------------------------------------------------
 
     def end(self, attempt: Attempt, ending: AttemptOutcome) -> None:
@@ -344,7 +349,7 @@ class Reporter:
             job = await self._courier.deliver(attempt, jobs.progress(attempt.job)._replace(body=body), "progress")
         except Undelivered as why:
             if why.code in LOST:
-                raise Cancelled("lease_lost") from None
+                raise self._lost(attempt, why) from None
             if why.code != NOT_UPGRADED:
                 raise Dead(f"the options of the task were {why}") from None
             self._without_defaults_until_s = self._courier.loop.time() + OLDER_S
@@ -399,7 +404,7 @@ class Reporter:
                 offset += len(part)
             except Undelivered as why:
                 if why.code in LOST:
-                    raise Cancelled("lease_lost") from None
+                    raise self._lost(attempt, why) from None
                 if why.code in NO_ROOM:
                     raise _given_back(attempt, why) from None
                 if why.code == KEY_MISSING:
