@@ -11,6 +11,10 @@ import pytest
 
 from cqueue import App, Cancelled, Context, Job, Worker
 from cqueue.testing import LocalQueue
+from cqueue.worker.context import Batching, Entry
+from cqueue.worker.engine import interrupts
+from cqueue.worker.engine.batches import BatchContext
+from cqueue.worker.engine.interrupts import interruptible
 from tests.worker.running import eventually, running
 
 LONG_S = 600
@@ -181,3 +185,37 @@ def test_a_cancelled_job_is_held_while_a_part_of_its_handler_runs(q, part) -> No
     with ThreadPoolExecutor() as pool, running(worker):
         eventually(lambda: seen and q.get(job).status == "CANCELLED")
     assert seen == ["IN_PROGRESS"]
+
+
+def test_a_function_does_not_begin_if_its_limit_has_passed_during_a_middleware() -> None:
+    context = Context()
+    context.stop("timed_out")
+    with pytest.raises(Cancelled):
+        interruptible(Entry(lambda *_: None, False, 1, interrupt=True)).handler(None, context)
+
+
+def test_an_async_batch_function_is_left_to_its_cancellation() -> None:
+    entry = Entry(print, True, 1, batching=Batching(print, True, 2, 1, BatchContext), interrupt=True)
+    assert interruptible(entry).batching.function is print
+
+
+@pytest.mark.parametrize("is_within_logging", [False, True])
+def test_an_interrupt_ends_a_wait_and_the_queries_of_the_main_thread(monkeypatch, is_within_logging) -> None:
+    """It is no reason to wait that the worker itself runs within a fragile part of Python, such as an import."""
+    context, begun, cancelled = Context(), threading.Event(), []
+    monkeypatch.setattr(interrupts, "cancel_queries", lambda: cancelled.append(threading.current_thread()))
+
+    def wait(*_):
+        begun.set()
+        for _ in range(10):  # Python misses a signal that arrives just before a wait
+            threading.Event().wait(1)
+
+    def call(_record):
+        interruptible(Entry(wait, False, 1, interrupt=True)).handler(None, context)
+
+    threading.Thread(target=lambda: begun.wait(LONG_S) and context.stop("timed_out")).start()
+    filters = logging.Filterer()
+    filters.addFilter(call)
+    with pytest.raises(Cancelled, match="timed_out"):
+        (filters.filter if is_within_logging else call)(None)
+    assert cancelled == [threading.main_thread()]

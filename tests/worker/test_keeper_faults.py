@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import itertools
 import os
+import signal
+from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
@@ -12,7 +15,7 @@ from cqueue.client.models import Outcome
 from cqueue.worker.engine import lease_keeper
 from cqueue.worker.engine.lease_keeper import BLOCKED, IDS_EACH, PAUSE_S, SILENT_TICKS, LeaseKeeper
 from cqueue.worker.processes import held_jobs
-from cqueue.worker.processes.held_jobs import BEGUN, ENDING, TAKEN, HeldJobs
+from cqueue.worker.processes.held_jobs import BEGUN, ENDING, FREE, NO_EXIT_CODE, STOPPING, TAKEN, HeldJobs, KeeperNotice
 
 pytestmark = pytest.mark.slow
 
@@ -20,7 +23,7 @@ pytestmark = pytest.mark.slow
 class Kept:
     """A keeper of running jobs, and its client. sent: (verb, ids) of each request. errors: of the next requests."""
 
-    def __init__(self, *ids, is_replaceable=False, **options):
+    def __init__(self, *ids, is_replaceable=False, lease_seconds=60, **options):
         descriptor = held_jobs.create(4)
         self.held = held = HeldJobs(descriptor)
         os.close(descriptor)
@@ -28,7 +31,13 @@ class Kept:
             held.ids[slot], held.tokens[slot], held.states[slot] = job_id, slot + 1, BEGUN
         self.sent, self.errors, self.lines, self.is_cancelled = [], [], [], False
         self.keeper = LeaseKeeper(
-            held, os.getppid(), lease_seconds=60, consumer=None, is_replaceable=is_replaceable, client={}, **options
+            held,
+            os.getppid(),
+            lease_seconds=lease_seconds,
+            consumer=None,
+            is_replaceable=is_replaceable,
+            client={},
+            **options,
         )
         self.keeper._client = self
 
@@ -71,7 +80,7 @@ def test_a_silent_cluster_is_asked_again_soon_but_after_the_others(caplog):
 
 def test_a_lost_lease_is_not_extended_again():
     kept = Kept(1, 2)
-    kept.held.answer(0, 1, held_jobs.KeeperNotice.LOST)
+    kept.held.answer(0, 1, KeeperNotice.LOST)
     assert kept.tick(10) == [("extend", 2)]
 
 
@@ -111,3 +120,94 @@ def test_a_cancel_ends_a_blocking_handler_only_if_it_may_be_interrupted(ends_at_
     kept.tick(10)
     assert kept.tick(12, is_silent=True) == [("fail", 1)] * ends_at_cancel
     assert not kept.held.timed_out[0]
+
+
+def test_the_leases_of_a_worker_that_computes_are_extended(monkeypatch):
+    times = itertools.count()
+    monkeypatch.setattr(lease_keeper, "processor_time", lambda _pid: next(times))
+    kept = Kept(1)
+    assert [kept.tick(now_s, is_silent=True) for now_s in (10, 20, 30)] == [[("extend", 1)]] * 3
+
+
+def test_a_blocked_worker_without_healthy_jobs_is_killed_before_the_grace_is_over(kill):
+    kept = Kept(1, is_replaceable=True, grace_s=50)
+    kept.held.due_s[0] = 1
+    kept.tick(3, is_silent=True)
+    assert (kill.call_count, kept.held.flags[0]) == (1, STOPPING)
+
+
+def test_the_silence_of_an_idle_worker_does_not_count_against_its_next_job():
+    kept = Kept()
+    kept.tick(1, is_silent=True)
+    kept.held.states[0] = TAKEN
+    kept.keeper.tick(1)
+    assert not kept.held.answers[0]
+
+
+def test_a_withdrawn_claim_leaves_the_notice_for_the_next_job_of_the_slot():
+    kept = Kept(1)
+    held = kept.held
+    held.states[0] = TAKEN
+    for _ in range(SILENT_TICKS):
+        kept.keeper.tick(1)
+    assert held.answer_to(0, 1) is KeeperNotice.CLAIMED
+    held.tokens[0], held.states[0] = 2, BEGUN
+    assert held.answer_to(0, 2) is None, "the claim is about the job that had the slot before"
+    held.answer(0, 2, KeeperNotice.LOST)
+    kept.keeper.tick(1)
+    assert held.answer_to(0, 2) is KeeperNotice.LOST
+
+
+def test_a_silent_worker_that_runs_no_handler_gets_no_heartbeat(tmp_path):
+    kept = Kept(1, heartbeat_file=str(tmp_path / "alive"))
+    kept.held.states[0] = TAKEN
+    kept.tick(1, is_silent=True)
+    assert not (tmp_path / "alive").exists()
+
+
+class Clock:
+    """Stands in for the module `time`. events: {a time: what happens then}."""
+
+    def __init__(self, events):
+        self.now_s, self._events, self._looks = 0.0, events, 0
+
+    def monotonic(self):
+        self._looks += 1
+        assert self._looks < 1_000, "the keeper never pauses"
+        return self.now_s
+
+    def sleep(self, seconds):
+        self.now_s += seconds
+        self._events.pop(self.now_s, int)()
+
+
+@pytest.mark.parametrize(("is_replaceable", "state"), [(True, BEGUN), (True, TAKEN), (False, BEGUN)])
+def test_a_keeper_extends_leases_until_its_worker_ends_and_then_reports_its_jobs(monkeypatch, is_replaceable, state):
+    """The programs of a forked process end first, so that they do not run beside the next attempt."""
+    kept, parents = Kept(1, is_replaceable=is_replaceable, lease_seconds=6), [os.getppid()]
+    kept.held.states[0] = state
+    monkeypatch.setattr(lease_keeper, "time", Clock({2: lambda: parents.append(0)}))
+    monkeypatch.setattr(lease_keeper, "os", SimpleNamespace(getppid=lambda: parents[-1]))
+    monkeypatch.setattr(lease_keeper, "processor_time", lambda _pid: None)
+    monkeypatch.setattr(lease_keeper, "spare_this_process", lambda: kept.sent.append("spared"))
+    monkeypatch.setattr(lease_keeper, "end_programs_of", lambda _pid: kept.sent.append("programs"))
+    kept.keeper.run()
+    programs = ["programs"] * (is_replaceable and state == BEGUN)
+    assert kept.sent == ["spared", ("extend", 1), *programs, ("fail" if state == BEGUN else "release", 1)]
+    assert kept.held.states[0] == FREE
+
+
+@pytest.mark.parametrize("code", [-signal.SIGSEGV, 3, NO_EXIT_CODE])
+def test_the_error_of_a_crash_has_the_exit_code_if_the_parent_tells_it_in_time(monkeypatch, code, wording):
+    kept = Kept(1, is_replaceable=True)
+    exit_code = kept.held.exit_code
+    exit_code[0] = NO_EXIT_CODE
+    monkeypatch.setattr(lease_keeper, "time", Clock({0.5: lambda: exit_code.__setitem__(0, code)}))
+    kept.keeper.settle()
+    assert kept.lines[0]["error"] == wording
+
+
+def test_the_end_of_a_worker_without_jobs_costs_no_request_and_no_warning(caplog):
+    kept = Kept()
+    kept.keeper.settle()
+    assert (kept.sent, "worker_process_died" in caplog.text) == ([], False)

@@ -9,8 +9,10 @@ from collections.abc import Iterator
 
 import pytest
 
+from cqueue import logs
 from cqueue.client.models import Job
 from cqueue.testing import LocalQueue
+from cqueue.worker import failures
 from cqueue.worker.engine import lease_keeper
 from cqueue.worker.engine.lease_keeper import LeaseKeeper
 from cqueue.worker.processes import held_jobs
@@ -157,3 +159,30 @@ def test_the_worker_learns_of_a_lease_that_the_keeper_could_not_extend(q: LocalQ
     now_s = held.clock[0] = time.monotonic() + LEASE_S / 6
     keeper_of(held, q).tick(now_s)
     assert [held.answer_to(slot, held.tokens[slot]) for slot in range(2)] == [KeeperNotice.LOST, None]
+
+
+def test_a_job_that_a_dead_worker_has_handed_to_its_solo_process_stays_leased(q: LocalQueue, held: HeldJobs) -> None:
+    jobs = hold(held, q, held_jobs.FREE, held_jobs.FREE)
+    held.handed_over[0] = held.tokens[0]
+    keeper_of(held, q, consumer="dead").settle()
+    assert statuses(q, jobs) == ["IN_PROGRESS", "QUEUED"]
+
+
+@pytest.mark.parametrize("is_fork", [False, True])
+@pytest.mark.parametrize("is_dead", [False, True])
+def test_the_keeper_reports_a_dead_job_as_its_worker_would(q, held, monkeypatch, is_fork, is_dead) -> None:
+    """With the worker's settings for the log, which a fork has already. Sentry gets its events before the exit."""
+    calls, settings = [], ("info", "json")
+    monkeypatch.setattr(logs, "configured", lambda: settings if is_fork or calls else None)
+    monkeypatch.setattr(logs, "configure", lambda *given: calls.append(given))
+    monkeypatch.setattr(failures, "report_job", lambda job, _text, is_last: calls.append((job.id, is_last)))
+    monkeypatch.setattr(failures, "flush", lambda: calls.append("flush"))
+    hold(held, q, BEGUN)
+    held.due_s[0], client = 1, {"nodes": [q.address]}
+    keeper = LeaseKeeper(held, 0, lease_seconds=5, consumer=None, is_replaceable=False, client=client, logs=settings)
+    if is_dead:
+        keeper.settle()
+    else:
+        for _ in range(lease_keeper.SILENT_TICKS):
+            keeper.tick(5)
+    assert calls == [settings] * (not is_fork) + [(1, True), "flush"]

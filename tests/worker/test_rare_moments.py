@@ -145,20 +145,27 @@ def test_the_retries_of_a_later_call_keep_the_error_of_an_earlier_call() -> None
 PROGRAM = """
 import os, sys, cqueue
 
-worker = cqueue.Worker(sys.argv[1])
+worker = cqueue.Worker(sys.argv[1], concurrency=1)
 
-@worker.job("forks")
+@worker.job("plain")
 def forks(job, context):
     if child := os.fork():
-        return os.waitpid(child, 0)[1]
+        return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+    if job.payload is not None:
+        sys.exit(job.payload)
     return "child"
+
+@worker.job("async")
+async def forks_in_the_loop(job, context):
+    return forks(job, context)
 
 worker.run()
 """
 
 
-def test_a_fork_that_returns_from_its_handler_exits(q: LocalQueue, start_command) -> None:
+def test_a_fork_that_leaves_its_handler_exits_as_python_would(q: LocalQueue, start_command) -> None:
     worker = start_command([sys.executable, "-c", PROGRAM, q.address])
-    job = q.enqueue(type="forks")
-    eventually(lambda: q.get(job).status == "CONCLUDED")
-    assert (q.result(job), worker.stop()) == (0, 0)
+    for kind in ("plain", "async"):
+        codes = [q.result(q.enqueue(payload, type=kind), timeout_s=END_S) for payload in (None, 3, f"{kind}-farewell")]
+        assert (codes, f"{kind}-farewell" in worker.log) == ([0, 3, 1], True)
+    assert worker.stop() == 0

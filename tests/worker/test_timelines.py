@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-from asyncio import CancelledError, sleep, wrap_future
-from contextlib import suppress
-from functools import partial, wraps
-from inspect import signature
+from asyncio import sleep, wrap_future
 
 import pytest
 
@@ -17,35 +14,9 @@ from cqueue.worker.engine.lease_keeper import CRASHED
 from cqueue.worker.engine.solo import next_suspect
 from cqueue.worker.processes.handover import UNAVAILABLE, Handover
 from cqueue.worker.processes.held_jobs import KeeperNotice
-from tests.worker.timeline import play
+from tests.worker.timeline import DONE, FULL, INVALID, LOST, TOO_OLD, played, stubborn, work
 
 pytestmark = pytest.mark.slow
-
-DONE = "CONCLUDED"
-INVALID, LOST, FULL = (400, "invalid_field"), (409, "lease_lost"), (429, "queue_full")
-TOO_OLD = (400, "invalid_field", "/new: unknown field")  # no message: what older nodes say
-
-
-def played(script):
-    """Turn a script into a test, which gets the fixture `wording` in place of the script's first argument."""
-
-    @wraps(script)
-    def test(wording, **arguments):
-        assert play(partial(script, **arguments)) == wording
-
-    first, *others = signature(script).parameters.values()
-    test.__signature__ = signature(script).replace(parameters=[first.replace(name="wording"), *others])
-    return test
-
-
-async def work(job, _context):
-    await sleep(job.payload)
-
-
-async def stubborn(job, _context):
-    for _ in range(job.payload):
-        with suppress(CancelledError):
-            await sleep(1)
 
 
 async def report(job, context):

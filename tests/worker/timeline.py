@@ -10,21 +10,43 @@ import asyncio
 import json
 import logging
 import random
+from contextlib import suppress
 from dataclasses import replace
+from functools import partial, wraps
+from inspect import signature
 from itertools import groupby
 from unittest.mock import patch
 
-from cqueue.client.transport.retry import NotSent, Response
+import msgspec
+
+from cqueue.client.models import Outcome
+from cqueue.client.transport.retry import NotSent, Response, Send
 from cqueue.web.schemas import enqueue, job
 from cqueue.web.schemas.settle import VERBS
 from cqueue.worker.context import Entry, Plan
 from cqueue.worker.engine import engine, executors
+from cqueue.worker.engine.lease_keeper import LeaseKeeper
 from cqueue.worker.engine.watched_client import WatchedClient
 from tests.worker.simulation import Coroutines, Functions, Node, NoKeeper, VirtualLoop
 
 LEASE_S, DELAY_S, END_S = 6, 0.0137, 200
 UNTOLD = frozenset(("lease_token", "lease_seconds", "queues", "consumer", "knows_step_errors"))
 """The fields that are the same in all requests, or differ between runs."""
+DONE = "CONCLUDED"
+INVALID, LOST, FULL = (400, "invalid_field"), (409, "lease_lost"), (429, "queue_full")
+TOO_OLD = (400, "invalid_field", "/new: unknown field")  # no message: what older nodes say
+
+
+async def work(job, _context):
+    """A handler that takes as many seconds as its payload says."""
+    await asyncio.sleep(job.payload)
+
+
+async def stubborn(job, _context):
+    """The same, but the handler ignores requests to stop."""
+    for _ in range(job.payload):
+        with suppress(asyncio.CancelledError):
+            await asyncio.sleep(1)
 
 
 def outline(value):
@@ -36,6 +58,36 @@ def outline(value):
     return "" if isinstance(value, str) else str(round(value, 1) if isinstance(value, float) else value)
 
 
+class Keeper(NoKeeper):
+    """A lease keeper that extends no lease, and only reports the jobs that the engine has left at its end."""
+
+    def __init__(self, plan, line):
+        super().__init__(plan)
+        self._line, self.is_possible, self.has_ended = line, True, False
+
+    def ensure(self):
+        """Start the keeper again, if a test has ended it."""
+        if self.has_ended:
+            self._line.note("(the keeper starts)")
+            self.has_ended = False
+        return self.is_possible
+
+    def settle(self):
+        """Do what the keeper does when its worker's process has ended."""
+        keeper = LeaseKeeper(self.held, 0, lease_seconds=LEASE_S, consumer=None, is_replaceable=False, client={})
+        keeper._client = self
+        keeper.settle()
+
+    def _send(self, verb, lines, **fields):
+        body = {"jobs": [line | fields for line in lines]}
+        self._line.note(f"(the keeper: {verb} {outline(body)})")
+        _, answer = self._line.node.answer(Send("node", "POST", f"/jobs/{verb}", {}, json.dumps(body).encode(), 0))
+        return msgspec.convert(json.loads(answer)["results"], list[Outcome])
+
+    def __getattr__(self, name):
+        return partial(self._send, name.removesuffix("_many"))
+
+
 class Timeline(logging.Handler):
     """A node, a network and an engine. refusals: {bytes: the status and code for requests that have these bytes}."""
 
@@ -45,12 +97,30 @@ class Timeline(logging.Handler):
         self.advice = {}
         """The response to check-ins."""
         self.notes, self.refusals, self.ids, self.is_down = [], {}, [], False
+        self.responses = {}
+        """{the end of a path: a function that returns the JSON of the response}, for the routes that `Node` lacks."""
+        self.proxy = lambda request, forward: forward(request)
+        """A test's own faults: gets each request, and the function that passes a request to the node."""
+        self.delays_s = {}
+        """{a part of a path: how much longer such requests take to reach the node}."""
+        self.checked_queues = []
+        """The queues whose names the engine has checked for typos."""
+        self.records, self.requests, self.has_exited = [], [], False
 
     def note(self, text):
         self.notes.append((self.loop.time() - 1, text))
 
     def emit(self, record):
+        self.records.append(record)
         self.note(f"{record.levelname} {record.event}")
+
+    def logged(self, event):
+        """The fields of each line of the log with this event."""
+        return [record.fields for record in self.records if record.event == event]
+
+    def sent(self, verb):
+        """The bodies of the requests with this verb."""
+        return [body for each, body in self.requests if each == verb]
 
     def add(self, *payloads, **options):
         for payload in payloads:
@@ -72,28 +142,42 @@ class Timeline(logging.Handler):
 
     async def send(self, request):
         """Respond in place of the worker's HTTP connections."""
-        body, verb = json.loads(request.body), request.target.split("/", 2)[2]
+        body, verb = json.loads(request.body or b"{}"), request.target.split("/", 2)[2]
         if not self.is_down:
+            self.requests.append((verb, body))
             self.note(f"{verb} {outline(body)}".rstrip())
-        await asyncio.sleep(DELAY_S)
+        await asyncio.sleep(DELAY_S + sum(s for part, s in self.delays_s.items() if part in request.target))
         if self.is_down:
             return NotSent("refused")
+        return await self.proxy(request, partial(self._respond, verb, body))
+
+    async def _respond(self, verb, body, request):
         headers = {"content-type": "application/json"}
         for part, (status, code, *detail) in self.refusals.items():
-            if part in request.body:
+            if part in (request.body or request.target.encode()):
                 return Response(status, headers, json.dumps({"code": code, "detail": "".join(detail)}).encode())
         if verb == "check-in":
             return Response(200, headers, json.dumps(self.advice).encode())
+        if respond := self.responses.get(verb.rpartition("/")[2].partition("?")[0]):
+            return Response(200, headers, json.dumps(respond()).encode())
+        if verb.isdigit():
+            return Response(200, headers, json.dumps(self.job(int(verb))).encode())
         if verb == "dequeue" and "QUEUED" not in self.statuses:
             self.node.changed.clear()
             timer = self.loop.call_later(body.get("wait", 0), self.node.changed.set)
             await self.node.changed.wait()
             timer.cancel()
         status, answer = self.node.answer(request)
+        if status == 200 and verb.endswith("/progress"):
+            answer = json.dumps(self.job(int(verb.partition("/")[0]))).encode()
         return Response(status, {**headers, "x-cqueue-index": str(self.node.index)}, answer)
 
-    def start(self, handler, entry=(), **settings):
-        """Start the engine. entry: fields of the handler's `Entry`. settings: fields of the `Plan`."""
+    def start(self, handler, entry=(), types=(), **settings):
+        """Start the engine.
+
+        entry: fields of the handler's `Entry`. types: {type: such fields}, for the types with an entry of their own.
+        settings: fields of the `Plan`.
+        """
 
         async def noted(held, context):
             self.note(f"(job {held.id} begins)")
@@ -103,14 +187,44 @@ class Timeline(logging.Handler):
                 if context.reason:
                     self.note(f"(job {held.id} ends: {context.reason})")
 
-        entries = {None: replace(Entry(noted, True, None), **dict(entry))}
+        fields = {None: entry, **dict(types)}
+        entries = {name: replace(Entry(noted, True, None), **dict(each)) for name, each in fields.items()}
         plan = Plan({"queues": ["default"], "lease_seconds": LEASE_S}, LEASE_S, 2, 0, 3, 1, entries=entries)
         plan = replace(plan, **{"log_jobs": False, **settings})
-        client = WatchedClient("node", answer_s=2)
+        self.client = client = WatchedClient("node", answer_s=2, codecs=plan.codecs)
         client._http, client._policy.clock = self, self.loop.time
-        client.warn_of_mistyped = lambda _: asyncio.sleep(0)
-        self.engine = engine.Engine(plan, client, NoKeeper(plan))
+        client.warn_of_mistyped = self._check_names
+        self.keeper = Keeper(plan, self)
+        self.engine = engine.Engine(plan, client, self.keeper)
         self.task = asyncio.create_task(self.engine.run())
+
+    async def _check_names(self, queues):
+        self.checked_queues += queues
+
+    def start_forked(self, *arguments, **settings):
+        """Start the engine of a forked process, which a new process can replace."""
+        self.start(*arguments, replace=lambda: self.note("(a new process starts)"), **settings)
+
+    def attempt(self, job_id):
+        """The engine's record of a held job."""
+        return next(attempt for attempt in self.engine._held if attempt.job.id == job_id)
+
+    def notify(self, job_id, notice):
+        """Leave a notice of the lease keeper about a held job."""
+        attempt = self.attempt(job_id)
+        self.keeper.held.answer(attempt.slot, attempt.job.lease_token, notice)
+
+    def block_loop(self, job_id):
+        """Let the engine find that the handler of this job blocks the handlers' loop. None: no handler does."""
+        blocking = job_id and self.attempt(job_id)
+        self.engine._executors.coroutines.blocking = lambda: blocking
+
+    async def exit(self):
+        """Wait for the engine, and end its process with the handlers that still run. Returns the jobs' statuses."""
+        await self.task
+        self.has_exited = True
+        self.keeper.settle()
+        return self.statuses
 
     async def stop_after(self, seconds):
         """Stop the engine, and return the statuses of the jobs."""
@@ -150,7 +264,7 @@ def play(script):
             async with asyncio.timeout(END_S):
                 await script(timeline)
             await asyncio.sleep(0.01)
-        assert not timeline.leftovers(), timeline.leftovers()
+        assert timeline.has_exited or not timeline.leftovers(), timeline.leftovers()
         return str(timeline)
 
     random.seed(0)  # for the pauses of the client
@@ -160,3 +274,15 @@ def play(script):
         asyncio.Runner(loop_factory=VirtualLoop) as runner,
     ):
         return runner.run(run())
+
+
+def played(script):
+    """Turn a script into a test, which gets the fixture `wording` in place of the script's first argument."""
+
+    @wraps(script)
+    def test(wording, **arguments):
+        assert play(partial(script, **arguments)) == wording
+
+    first, *others = signature(script).parameters.values()
+    test.__signature__ = signature(script).replace(parameters=[first.replace(name="wording"), *others])
+    return test

@@ -1,0 +1,161 @@
+"""What the settings of a `Worker` and its calls before `run` mean."""
+
+from __future__ import annotations
+
+import logging
+import os
+import threading
+from inspect import signature
+from types import SimpleNamespace
+
+import pytest
+
+from cqueue import Cancelled, Worker, system
+from cqueue.errors import Unusable
+from cqueue.worker import databases
+from cqueue.worker import worker as module
+from cqueue.worker.context import Batching, Entry, made_up_job
+from cqueue.worker.engine.batches import BatchContext
+from cqueue.worker.processes import inheritance
+
+
+def worker_with_handler(*nodes, **settings):
+    worker = Worker(*nodes, **settings)
+    worker.job(lambda _job, _context: None)
+    return worker
+
+
+@pytest.mark.parametrize("settings", [{"fork": True}, {"processes": 2}, {"max_jobs": 9}, {"max_memory_mib": 9}])
+def test_a_worker_that_has_to_fork_needs_unix(monkeypatch, settings):
+    monkeypatch.setattr(system, "IS_UNIX", False)
+    worker_with_handler().check()
+    with pytest.raises(Unusable):
+        worker_with_handler(**settings).check()
+
+
+@pytest.mark.parametrize(
+    ("settings", "threads", "forks", "events"),
+    [
+        ({}, [], False, []),
+        ({}, ["poller"], False, []),
+        ({"defaults": "1.0"}, [], True, []),
+        ({"defaults": "1.0", "fork": False}, [], False, []),
+        ({"defaults": "1.0"}, ["poller"], False, ["worker_does_not_fork"]),
+        ({"fork": True}, ["poller"], True, ["threads_not_forked"]),
+    ],
+)
+def test_the_command_forks_by_default_unless_an_import_has_started_threads(  # noqa: PLR0917 - a table of cases
+    monkeypatch, caplog, settings, threads, forks, events
+):
+    monkeypatch.setattr(inheritance, "lost_threads", lambda: threads)
+    worker = Worker(**settings)
+    worker._fork_if_safe()
+    logged = [record.event for record in caplog.records if record.name == module.__name__]
+    assert (worker.has_children, logged) == (forks, events)
+
+
+@pytest.mark.parametrize(
+    ("settings", "queues"), [({"queue": "mail"}, ["mail", "new"]), ({"queues": {"mail": 5}}, {"mail": 5, "new": 1})]
+)
+def test_a_queue_that_is_added_comes_last_and_has_the_least_weight(settings, queues):
+    worker = Worker(**settings)
+    worker.add_queue("new")
+    assert worker.settings["queues"] == queues
+
+
+@pytest.mark.parametrize(
+    ("mistake", "error"),
+    [
+        (lambda worker: worker.configure(concurency=1), TypeError),
+        (lambda worker: worker.configure(concurrency="1"), TypeError),
+        (lambda worker: worker.configure(timeout_s=0), ValueError),
+        (lambda worker: worker.configure(interrupt="allways"), ValueError),
+        (lambda worker: worker.job("mail", interrupt="allways"), ValueError),
+        (lambda worker: worker.lifespan(worker.lifespan(print)), ValueError),
+        (lambda worker: worker.job("a", "b", "c")(print), ValueError),
+        (lambda worker: worker.run(), ValueError),
+    ],
+    ids=["name", "string", "timeout", "interrupt", "own interrupt", "lifespans", "types", "no handler"],
+)
+def test_a_mistake_is_refused_where_it_is_made(monkeypatch, mistake, error, wording):
+    monkeypatch.setattr(module, "TYPES_MAX", 2)
+    with pytest.raises(error) as raised:
+        mistake(Worker("127.0.0.1:1"))
+    assert str(raised.value) == wording
+
+
+def test_a_function_with_a_signature_of_its_own_is_not_checked():
+    """Only a call shows what such a function takes."""
+
+    def handler(*_):
+        pass
+
+    handler.__signature__ = signature(lambda: None)
+    assert Worker().job(handler) is handler
+
+
+@pytest.mark.parametrize(
+    ("settings", "entry", "expected"),
+    [
+        ({"timeout_s": 5, "max_attempts": 9}, {}, (5, 9, True)),
+        ({"timeout_s": 5, "max_attempts": 9}, {"timeout_s": 7, "max_attempts": 0}, (7, 0, True)),
+        ({"timeout_s": 5}, {"batching": Batching(print, True, 2, 3, BatchContext)}, (8, None, True)),
+        ({"timeout_s": 5, "interrupt": True}, {"final": (KeyError,)}, (5, None, True)),
+        ({"timeout_s": 5, "interrupt": True}, {"final": (Cancelled,)}, (5, None, False)),
+    ],
+)
+def test_a_handler_gets_the_settings_of_its_worker_unless_it_has_its_own(settings, entry, expected):
+    worker = Worker(**settings)
+    worker.register("mail", Entry(**{"handler": print, "is_async": False, "timeout_s": None, **entry}))
+    found = worker._plan(until_empty=False).entries["mail"]
+    assert (found.timeout_s, found.max_attempts, found.may_retry(made_up_job())) == expected
+
+
+@pytest.mark.slow
+def test_a_stop_before_the_run_ends_only_that_run(q):
+    worker = worker_with_handler(q.address)
+    added = q.enqueue()
+    worker.stop()
+    worker.run(until_empty=True)
+    assert q.get(added).status == "QUEUED"
+    worker.run(until_empty=True)
+    assert q.get(added).status == "CONCLUDED"
+
+
+@pytest.mark.slow
+def test_a_worker_takes_only_jobs_with_its_tags_under_a_name_of_its_own(q):
+    worker = Worker(q.address, tags={"zone": "a"})
+    worker.job(lambda job, _context: job.consumer)
+    own, other = q.enqueue(tags={"zone": "a"}), q.enqueue()
+    worker.run(until_empty=True)
+    assert (q.get(own).result.split(":")[1], q.get(other).status) == (str(os.getpid()), "QUEUED")
+
+
+@pytest.mark.slow
+def test_a_worker_logs_although_the_program_and_its_lifespan_have_disabled_its_loggers(q, monkeypatch, caplog):
+    """`logging.config.dictConfig` does that by default."""
+    caplog.set_level(logging.INFO)
+    worker = worker_with_handler(q.address)
+    monkeypatch.setattr(logging.getLogger(module.__name__), "disabled", True)
+
+    @worker.lifespan
+    def set_up_logging():
+        monkeypatch.setattr(logging.getLogger("cqueue.worker.engine"), "disabled", True)
+        yield
+
+    worker.stop()
+    worker.run()
+    assert ("worker_started" in caplog.text, "worker_stopped" in caplog.text) == (True, True)
+
+
+@pytest.mark.slow
+def test_the_jobs_of_a_test_take_turns_on_its_open_connections(q, monkeypatch):
+    sharing, threads = [], set()
+    database = SimpleNamespace(inc_thread_sharing=lambda: sharing.append(1), dec_thread_sharing=sharing.pop)
+    monkeypatch.setattr(databases, "open_transactions", lambda: [database])
+    monkeypatch.setattr(databases, "with_django", lambda plan, _shared: plan)
+    worker = Worker(q.address)
+    worker.job(lambda _job, _context: threads.add(threading.get_ident()) or len(sharing))
+    added = q.enqueue_many([{}] * 3)
+    worker.run(until_empty=True)
+    assert ([q.get(job).result for job in added], len(threads), sharing) == ([1] * 3, 1, [])
