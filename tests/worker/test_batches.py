@@ -10,7 +10,7 @@ from cqueue import Cancelled, Context
 from cqueue.worker.context import Batching
 from cqueue.worker.engine.batches import BatchContext
 from cqueue.worker.processes.held_jobs import KeeperNotice
-from tests.worker.timeline import DONE, played, work
+from tests.worker.timeline import DONE, NOTHING_LEFT, played, work
 
 pytestmark = pytest.mark.slow
 
@@ -93,7 +93,7 @@ async def test_each_job_of_a_batch_fails_with_an_exception_of_its_own(line):
 
 @played
 async def test_a_worker_that_drains_its_queue_waits_again_for_full_batches_when_new_jobs_come(line):
-    line.responses["left"] = lambda: dict.fromkeys(("ready", "paused", "scheduled", "blocked", "in_progress"), 0)
+    line.responses["left"] = lambda: NOTHING_LEFT
     line.add(0)
     batches = start(line, 0.5, until_empty=True)
     await sleep(0.3)

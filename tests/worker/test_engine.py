@@ -12,11 +12,9 @@ from cqueue.core.types.operations import Dequeue, Outage
 from cqueue.worker.engine import engine, lifespans
 from cqueue.worker.outcomes import GivenBack
 from cqueue.worker.processes.held_jobs import STOPPING
-from tests.worker.timeline import DONE, LEASE_S, played, stubborn, work
+from tests.worker.timeline import DONE, LEASE_S, NOTHING_LEFT, played, stubborn, work
 
 pytestmark = pytest.mark.slow
-
-NOTHING_LEFT = dict.fromkeys(("ready", "paused", "scheduled", "blocked", "in_progress"), 0)
 
 
 @played
@@ -275,3 +273,11 @@ async def test_a_coroutine_that_swallows_its_sleep_still_sleeps(line):
     line.add(None)
     line.start(handle)
     assert await line.stop_after(0.5) == ["SCHEDULED"]
+
+
+@played
+async def test_a_stop_does_not_wait_for_a_check_in_that_hangs(line):
+    line.delays_s["check-in"] = 50
+    line.start(work)
+    await line.stop_after(0.1)
+    assert line.loop.time() < 2

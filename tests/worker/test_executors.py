@@ -158,3 +158,21 @@ def test_the_threads_of_blocking_calls_end_with_the_loop():
 
     asyncio.run(run())
     assert not kept[1].is_alive()
+
+
+def test_blocking_calls_work_in_a_loop_that_hides_its_default_executor():
+    """As uvloop does."""
+
+    async def call(_job, _context):
+        loop = asyncio.get_running_loop()
+        hidden, loop._default_executor = loop._default_executor, None
+        try:
+            await asyncio.to_thread(int)
+        finally:
+            loop.set_default_executor(hidden)
+
+    async def run():
+        async with bench_of(call) as bench:
+            assert await bench.outcome_of(bench.put()) is CONCLUDED
+
+    asyncio.run(run())

@@ -98,3 +98,10 @@ def test_a_forked_keeper_ignores_stop_signals_and_holds_no_pipe_of_its_worker(st
     program = start_command([sys.executable, "-c", FORKING])
     assert program.wait() == 0
     assert program.log.splitlines() == ["keeper True False True True", "worker False True False False"]
+
+
+def test_with_short_leases_a_worker_waits_until_its_keeper_can_extend_them(q):
+    keeper = KeeperProcess(Plan({}, 1, 1, 0, 1, 1), held_jobs.create(1), {"nodes": [q.address]}, None)
+    with closing(keeper):
+        asyncio.run(asyncio.wait_for(keeper.ready(), END_S))
+        assert keeper.held.flags[2]

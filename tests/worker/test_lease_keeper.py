@@ -186,3 +186,13 @@ def test_the_keeper_reports_a_dead_job_as_its_worker_would(q, held, monkeypatch,
         for _ in range(lease_keeper.SILENT_TICKS):
             keeper.tick(5)
     assert calls == [settings] * (not is_fork) + [(1, True), "flush"]
+
+
+@pytest.mark.parametrize(("lease_s", "is_loaded"), [(1, True), (LEASE_S, False)])
+def test_only_a_keeper_of_short_leases_loads_its_client_at_once(q, held, monkeypatch, lease_s, is_loaded) -> None:
+    monkeypatch.setattr(lease_keeper, "spare_this_process", lambda: None)
+    keeper = LeaseKeeper(
+        held, -1, lease_seconds=lease_s, consumer=None, is_replaceable=False, client={"nodes": [q.address]}
+    )
+    keeper.run()
+    assert (keeper._client is not None) == is_loaded

@@ -12,7 +12,7 @@ import pytest
 from cqueue import Worker, testing
 from cqueue.client.transport.retry import Response
 from cqueue.testing import LocalQueue
-from cqueue.worker.engine import watched_client
+from cqueue.worker.engine import lifespans, watched_client
 from cqueue.worker.engine.attempts import Attempts
 from cqueue.worker.engine.watched_client import WatchedClient
 from cqueue.worker.processes.held_jobs import KeeperNotice
@@ -121,6 +121,45 @@ def test_only_a_missing_queue_with_a_similar_name_counts_as_mistyped(q: LocalQue
     assert [line for line in caplog.messages if "queue_without_jobs" in line] == [
         "queue_without_jobs queue=mails similar=mail"
     ]
+
+
+def test_the_search_for_a_similar_name_reads_a_limited_number_of_queues(q: LocalQueue, monkeypatch, caplog) -> None:
+    monkeypatch.setattr(watched_client, "QUEUES_MAX", 1)
+    q.enqueue_many([{"queue": "archive"}, {"queue": "mail"}])
+
+    async def warn() -> None:
+        async with WatchedClient(q.address) as client:
+            await client.warn_of_mistyped(["mails"])
+
+    asyncio.run(warn())
+    assert "queue_without_jobs" not in caplog.text
+
+
+def test_a_closed_client_warns_no_more(q: LocalQueue, monkeypatch, caplog) -> None:
+    monkeypatch.setattr(watched_client, "WARN_AFTER_S", 0)
+
+    async def close() -> None:
+        async with WatchedClient(q.address) as client:
+            client.expect()
+        await asyncio.sleep(0.001)
+
+    asyncio.run(close())
+    assert "no_node_reached" not in caplog.text
+
+
+@pytest.mark.parametrize("hangs", [False, True])
+def test_a_worker_gives_up_on_a_plain_lifespan_only_if_it_does_not_close(monkeypatch, hangs) -> None:
+    monkeypatch.setattr(lifespans, "CLOSE_S_MIN", 0)
+    given_up, before = threading.Event(), set(threading.enumerate())
+
+    def lifespan():
+        yield
+        given_up.wait(END_S * hangs)
+
+    with lifespans.opened_if_plain(lifespan, 0 if hangs else 2 * END_S, given_up.set):
+        pass
+    eventually(lambda: set(threading.enumerate()) <= before)
+    assert given_up.is_set() == hangs
 
 
 def test_a_wait_after_a_cancelled_wait_gets_the_same_answer() -> None:

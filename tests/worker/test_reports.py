@@ -11,7 +11,8 @@ from cqueue.client.codecs import CODEC_FAILED, KEY_MISSING
 from cqueue.client.transport.retry import Response
 from cqueue.worker.engine import reporter
 from cqueue.worker.outcomes import Cancelled, Parked, Retry
-from tests.worker.timeline import DONE, FULL, INVALID, TOO_OLD, played, work
+from cqueue.worker.steps.children import Gathering
+from tests.worker.timeline import DONE, FULL, INVALID, TOO_OLD, play, played, work
 
 pytestmark = pytest.mark.slow
 
@@ -375,3 +376,60 @@ async def test_a_function_does_not_go_on_after_a_step_that_was_not_stored(line):
     line.add(None)
     line.start(handle, {"is_async": False})
     await line.stop_after(0.5)
+
+
+@played
+async def test_an_error_that_a_proxy_blocks_is_replaced_and_keeps_its_delay(line):
+    async def handle(_job, _context):
+        raise Retry("forbidden", in_seconds=70)
+
+    async def proxy(request, forward):
+        return Response(403, {}, b"") if b"forbidden" in request.body else await forward(request)
+
+    line.add(None)
+    line.proxy = proxy
+    line.start(handle)
+    assert await line.stop_after(9) == ["SCHEDULED"]
+    assert line.sent("fail")[-1]["jobs"][0]["retry_in_seconds"] == 70
+
+
+@pytest.mark.parametrize(("count", "must_read", "limit"), [(2, False, 2), (3, False, 1), (3, True, 2)])
+@played
+async def test_unfinished_children_are_read_only_if_the_handler_needs_them(line, monkeypatch, count, must_read, limit):
+    async def handle(job, context):
+        wanted = Gathering("all", [b"{}"] * count, count, must_read)
+        return await wrap_future(context._link.gather_children(context._slot, job, wanted))
+
+    monkeypatch.setattr(reporter, "REPORT_JOBS_MAX", 2)
+    line.responses["children"] = lambda: {"jobs": [], "next": None, "unfinished": 1}
+    line.add(None)
+    line.start(handle)
+    await line.stop_after(0.1)
+    assert line.job(1).get("result") == ([] if must_read else None)
+    assert f"1/children?name=all&limit={limit}" in dict(line.requests)
+
+
+@played
+async def test_a_job_without_parents_costs_no_request_for_them(line):
+    line.add(None)
+    line.start(lambda _job, context: context.parents_async())
+    assert (await line.stop_after(0.1), line.job(1)["result"]) == ([DONE], [])
+
+
+def test_a_handler_that_outlives_its_engine_can_still_call_its_context():
+    contexts = []
+
+    async def script(line):
+        line.add(50)
+        line.start_forked(work, {"is_async": False}, grace_s=0, cleanup_s=0)
+        await sleep(0.1)
+        contexts.append(line.attempt(1).context)
+        await line.stop_after(0)
+        line.has_exited = True
+
+    play(script)
+    [context] = contexts
+    context.reason = None
+    context.log("line")
+    context.write("chunk")
+    assert isinstance(context.request_defaults({"max_attempts": 9}).exception(), Cancelled)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import os
+import resource
 import threading
 from inspect import signature
 from types import SimpleNamespace
@@ -12,6 +13,7 @@ import pytest
 
 from cqueue import Cancelled, Worker, system
 from cqueue.errors import Unusable
+from cqueue.system import files, programs
 from cqueue.worker import databases
 from cqueue.worker import worker as module
 from cqueue.worker.context import Batching, Entry, made_up_job
@@ -63,6 +65,7 @@ def test_a_queue_that_is_added_comes_last_and_has_the_least_weight(settings, que
     assert worker.settings["queues"] == queues
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("mistake", "error"),
     [
@@ -73,14 +76,14 @@ def test_a_queue_that_is_added_comes_last_and_has_the_least_weight(settings, que
         (lambda worker: worker.job("mail", interrupt="allways"), ValueError),
         (lambda worker: worker.lifespan(worker.lifespan(print)), ValueError),
         (lambda worker: worker.job("a", "b", "c")(print), ValueError),
-        (lambda worker: worker.run(), ValueError),
+        (lambda worker: worker.run(until_empty=True), ValueError),
     ],
     ids=["name", "string", "timeout", "interrupt", "own interrupt", "lifespans", "types", "no handler"],
 )
-def test_a_mistake_is_refused_where_it_is_made(monkeypatch, mistake, error, wording):
+def test_a_mistake_is_refused_where_it_is_made(q, monkeypatch, mistake, error, wording):
     monkeypatch.setattr(module, "TYPES_MAX", 2)
     with pytest.raises(error) as raised:
-        mistake(Worker("127.0.0.1:1"))
+        mistake(Worker(q.address))
     assert str(raised.value) == wording
 
 
@@ -159,3 +162,20 @@ def test_the_jobs_of_a_test_take_turns_on_its_open_connections(q, monkeypatch):
     added = q.enqueue_many([{}] * 3)
     worker.run(until_empty=True)
     assert ([q.get(job).result for job in added], len(threads), sharing) == ([1] * 3, 1, [])
+
+
+@pytest.mark.slow
+def test_the_programs_of_a_handler_have_the_mark_of_its_process_and_enough_files(q, monkeypatch):
+    """Only macOS has too low a limit of open files."""
+    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+    monkeypatch.setattr(files, "sys", SimpleNamespace(platform="darwin"))
+    monkeypatch.setattr(files, "OPEN_FILES_MAX", limits[0])
+    worker = Worker(q.address)
+    worker.job(lambda _job, _context: [os.environ[programs._MARK], resource.getrlimit(resource.RLIMIT_NOFILE)[0]])
+    added = q.enqueue()
+    resource.setrlimit(resource.RLIMIT_NOFILE, (limits[0] - 1, limits[1]))
+    try:
+        worker.run(until_empty=True)
+    finally:
+        resource.setrlimit(resource.RLIMIT_NOFILE, limits)
+    assert q.get(added).result == [str(os.getpid()), limits[0]]

@@ -96,7 +96,7 @@ def test_a_fork_has_the_signal_handlers_of_the_program(run):
 
 EXITS = """
 case = sys.argv[1]
-patch(this_process, EXIT_S=0 if case == "thread hangs" else 600)
+patch(this_process, EXIT_S=0.1 if case == "thread hangs" else 600)
 pool = ThreadPoolExecutor(1)
 left = start_thread(0.1 if case == "ends" else 600, "left", daemon=case == "handler hangs")
 this_process.limit_exit([left], 0, 7, lambda: case != "ends")
@@ -104,7 +104,7 @@ time.sleep(0.05)
 pool.submit(int).result()
 if case == "thread hangs":
     pool.shutdown()
-    start_thread(0.1, "own")
+    start_thread(0.3, "own")
 atexit.register(tell, "atexit")
 sys.exit(3)
 """

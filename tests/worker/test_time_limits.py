@@ -59,6 +59,7 @@ async def test_a_hanging_handler_is_reported_after_the_grace_if_its_process_cann
 async def test_a_coroutine_that_blocks_a_forked_process_hands_the_other_coroutines_back(line):
     line.add(50, type="blocks")
     line.add(50)
+    line.delays_s["check-in"] = 1
     line.start_forked(stubborn, {"timeout_s": 1}, {"blocks": LIMITED})
     await sleep(0.1)
     line.block_loop(1)

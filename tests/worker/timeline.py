@@ -33,6 +33,7 @@ LEASE_S, DELAY_S, END_S = 6, 0.0137, 200
 UNTOLD = frozenset(("lease_token", "lease_seconds", "queues", "consumer", "knows_step_errors"))
 """The fields that are the same in all requests, or differ between runs."""
 DONE = "CONCLUDED"
+NOTHING_LEFT = dict.fromkeys(("ready", "paused", "scheduled", "blocked", "in_progress"), 0)
 INVALID, LOST, FULL = (400, "invalid_field"), (409, "lease_lost"), (429, "queue_full")
 TOO_OLD = (400, "invalid_field", "/new: unknown field")  # no message: what older nodes say
 
@@ -245,6 +246,7 @@ class Timeline(logging.Handler):
             "limits": [*limits._next, *limits._hanging, *limits._outlived],
             "telling": running._reporter._telling,
             "leases": [*running._leases._extending, *running._leases.warnings],
+            "lines": running._leases.lines and running._leases.lines._lookups,
             "tasks": asyncio.all_tasks() - {asyncio.current_task()},
         }
         return {name: value for name, value in kept.items() if value}
