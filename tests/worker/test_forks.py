@@ -13,7 +13,7 @@ from cqueue.errors import Unusable
 from cqueue.worker.processes import heartbeat, held_jobs
 from cqueue.worker.processes.handover import Handover
 from tests.compatibility.matched_texts import BLOCKED, CRASHED
-from tests.worker.running import eventually, running
+from tests.worker.running import END_S, eventually, running
 
 
 @pytest.fixture
@@ -171,3 +171,70 @@ def test_a_heartbeat_file_that_cannot_be_written_stops_the_start(wording):
     with pytest.raises(Unusable) as raised:
         worker.run()
     assert raised.value.detail == wording
+
+
+INHERITING = """
+import atexit, os, sys, threading, time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from cqueue import Worker
+from cqueue.system.processes import all_pids, status_of
+from cqueue.worker import databases, worker as worker_module
+from cqueue.worker.engine import engine
+from cqueue.worker.processes import pool
+from tests.harness.patches import patch
+
+connections, threads = ["inherited"], ThreadPoolExecutor(1)
+threads.submit(int).result()
+patch(databases, prepare_for_forks=lambda: connections.clear)
+patch(engine, EXIT_S_MAX=600)
+patch(pool, KILL_AFTER_S=600)
+patch(worker_module, EXIT_S=0 if "hangs" in sys.argv else 600)
+cleanup_s = 0 if "hangs" in sys.argv else 600
+worker = Worker(sys.argv[1], fork=True, concurrency=int(sys.argv[2]), grace_s=0, cleanup_s=cleanup_s)
+
+@worker.lifespan
+def outlast_the_engine():
+    yield
+    for thread in threading.enumerate():
+        if thread.name == "cqueue-worker":
+            thread.join()
+
+@worker.job("looks")
+def looks(job, context):
+    own = Path("/proc/self")
+    children = [pid for pid in all_pids() if (status := status_of(pid)) and status.parent == os.getpid()]
+    commands = [Path(f"/proc/{pid}/cmdline").read_bytes() for pid in children]
+    return {
+        "connections": connections,
+        "executor": threads.submit(abs, -1).result(),
+        "forked keeper": commands == [(own / "cmdline").read_bytes()],
+        "marked forks": f"_CQUEUE_WORKER={os.getpid()}" in (own / "maps").read_text(),
+        "main thread": threading.current_thread() is threading.main_thread(),
+    }
+
+@worker.job("hangs")
+def hangs(job, context):
+    atexit.register(print, "farewell")
+    print("begun")
+    time.sleep(600)
+
+worker.run()
+"""
+
+
+@pytest.mark.parametrize("concurrency", [1, 2])
+def test_a_forked_process_has_its_own_connections_threads_and_keeper(q, start_command, concurrency):
+    worker = start_command([sys.executable, "-c", INHERITING, q.address, str(concurrency)])
+    found = q.result(q.enqueue(type="looks"), timeout_s=END_S)
+    assert found.pop("main thread") == (concurrency == 1)
+    assert found == {"connections": [], "executor": 1, "forked keeper": True, "marked forks": True}
+    assert worker.stop() == 0
+
+
+def test_a_process_whose_main_thread_hangs_runs_its_exit_functions_and_ends(q, start_command):
+    added = q.enqueue(type="hangs")
+    worker = start_command([sys.executable, "-c", INHERITING, q.address, "1", "hangs"])
+    eventually(lambda: "begun" in worker.log)
+    assert (worker.stop(), "farewell" in worker.log) == (0, True)
+    eventually(lambda: q.get(added).status == "QUEUED")

@@ -6,6 +6,7 @@ import json
 from asyncio import sleep, wrap_future
 
 import pytest
+from msgspec.structs import replace
 
 from cqueue.client.codecs import CODEC_FAILED, KEY_MISSING
 from cqueue.client.transport.retry import Response
@@ -433,3 +434,14 @@ def test_a_handler_that_outlives_its_engine_can_still_call_its_context():
     context.log("line")
     context.write("chunk")
     assert isinstance(context.request_defaults({"max_attempts": 9}).exception(), Cancelled)
+
+
+@played
+async def test_a_job_whose_parents_are_gone_is_dead(line):
+    async def handle(job, context):
+        await wrap_future(context._link.read_parents(replace(job, depends_on=(7,))))
+
+    line.responses["parents"] = lambda: {"jobs": [], "next": None}
+    line.add(None)
+    line.start(handle)
+    assert await line.stop_after(0.1) == ["DEAD"]

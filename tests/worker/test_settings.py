@@ -18,7 +18,7 @@ from cqueue.worker import databases
 from cqueue.worker import worker as module
 from cqueue.worker.context import Batching, Entry, made_up_job
 from cqueue.worker.engine.batches import BatchContext
-from cqueue.worker.processes import inheritance
+from cqueue.worker.processes import inheritance, this_process
 
 
 def worker_with_handler(*nodes, **settings):
@@ -126,12 +126,14 @@ def test_a_stop_before_the_run_ends_only_that_run(q):
 
 
 @pytest.mark.slow
-def test_a_worker_takes_only_jobs_with_its_tags_under_a_name_of_its_own(q):
+def test_a_worker_takes_only_jobs_with_its_types_and_tags_under_a_name_of_its_own(q):
     worker = Worker(q.address, tags={"zone": "a"})
-    worker.job(lambda job, _context: job.consumer)
-    own, other = q.enqueue(tags={"zone": "a"}), q.enqueue()
+    worker.job("mail")(lambda job, _context: job.consumer)
+    own = q.enqueue(type="mail", tags={"zone": "a"})
+    others = q.enqueue(type="mail"), q.enqueue(type="video", tags={"zone": "a"})
     worker.run(until_empty=True)
-    assert (q.get(own).result.split(":")[1], q.get(other).status) == (str(os.getpid()), "QUEUED")
+    assert q.get(own).result.split(":")[1] == str(os.getpid())
+    assert [(q.get(job).status, q.get(job).attempt) for job in others] == [("QUEUED", 0)] * 2
 
 
 @pytest.mark.slow
@@ -179,3 +181,21 @@ def test_the_programs_of_a_handler_have_the_mark_of_its_process_and_enough_files
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, limits)
     assert q.get(added).result == [str(os.getpid()), limits[0]]
+
+
+def test_always_applies_to_a_handler_without_a_time_limit():
+    assert worker_with_handler(interrupt="always")._plan(until_empty=False).entries[None].can_be_forced
+
+
+@pytest.mark.parametrize("forks", [False, True])
+def test_only_a_worker_that_does_not_fork_keeps_its_event_loop_between_the_runs_of_a_test(forks):
+    worker = worker_with_handler(fork=forks)
+    worker._idle_loops = []
+    assert (worker._plan(until_empty=True).idle_loops is None) == forks
+
+
+def test_a_worker_cannot_run_with_the_queues_of_gevent(monkeypatch):
+    patched = type("SimpleQueue", (), {"__module__": "gevent.queue"})
+    monkeypatch.setattr(this_process, "queue", SimpleNamespace(SimpleQueue=patched))
+    with pytest.raises(Unusable):
+        worker_with_handler().check()

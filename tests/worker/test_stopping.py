@@ -2,18 +2,25 @@
 
 from __future__ import annotations
 
+import io
 import signal
+import socket
 import sys
 import threading
+import time
 
 import pytest
 
 from cqueue import Context, Refused, Worker
 from cqueue.client.models import Job
+from cqueue.system.processes import status_of
 from cqueue.testing import LocalQueue
+from cqueue.worker import worker as worker_module
+from cqueue.worker.engine import lifespans, watched_client
+from cqueue.worker.engine.keeper_process import KeeperProcess
 from tests.harness.fixtures import StartCommand
 from tests.harness.processes import Command
-from tests.worker.running import eventually, running
+from tests.worker.running import END_S, eventually, running
 
 
 def start(start_command: StartCommand, name: str, q: LocalQueue) -> Command:
@@ -88,6 +95,71 @@ def test_a_permanent_refusal_ends_the_worker(q: LocalQueue) -> None:
     worker.job()(lambda _job, _context: None)
     with pytest.raises(Refused, match="/queues"):
         worker.run()
+
+
+@pytest.fixture
+def exits(monkeypatch: pytest.MonkeyPatch) -> list[object]:
+    """Gets each deadline that a worker sets for the exit of the program, and "now" if the worker ends the program."""
+    found: list[object] = []
+    monkeypatch.setattr(worker_module, "limit_exit", lambda _threads, until_s, *_: found.append(until_s))
+    monkeypatch.setattr(worker_module, "leave", lambda *_: found.append("now"))
+    return found
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_signal", [False, True])
+def test_only_a_signal_gives_the_program_a_deadline_for_its_exit(q: LocalQueue, exits, is_signal) -> None:
+    worker, begun_s = Worker(q.address, grace_s=600), time.monotonic()
+    worker.job(lambda _job, _context: signal.raise_signal(signal.SIGTERM) if is_signal else worker.stop())
+    q.enqueue()
+    worker.run()
+    assert [until_s > begun_s + 600 for until_s in exits] == [True] * is_signal
+
+
+@pytest.mark.slow
+def test_a_worker_in_a_thread_leaves_the_exit_to_its_program(q: LocalQueue, exits, monkeypatch, caplog) -> None:
+    """Even if a handler and the lifespan hang."""
+    monkeypatch.setattr(lifespans, "CLOSE_S_MIN", 0)
+    worker, begun, may_end = Worker(q.address, grace_s=0, cleanup_s=0), threading.Event(), threading.Event()
+    worker.job(lambda _job, _context: begun.set() or may_end.wait(2 * END_S))
+
+    @worker.lifespan
+    def close_late():
+        yield
+        eventually(lambda: "lifespan_not_closed" in caplog.text)
+        eventually(lambda: not any(isinstance(thread, threading.Timer) for thread in threading.enumerate()))
+
+    q.enqueue()
+    with running(worker):
+        assert begun.wait(END_S)
+    may_end.set()
+    assert not exits
+
+
+@pytest.mark.slow
+def test_a_run_prints_by_the_line_and_leaves_no_keeper_behind(q: LocalQueue, monkeypatch) -> None:
+    keepers, stdout = [], io.TextIOWrapper(io.BytesIO())
+    for name in ("stdout", "__stdout__"):
+        monkeypatch.setattr(sys, name, stdout)
+    monkeypatch.setattr(
+        worker_module, "KeeperProcess", lambda *given: keepers.append(KeeperProcess(*given)) or keepers[0]
+    )
+    worker = Worker(q.address)
+    worker.job(lambda _job, _context: stdout.line_buffering)
+    added = q.enqueue()
+    worker.run(until_empty=True)
+    assert (q.get(added).result, status_of(keepers[0]._pid)) == (True, None)
+
+
+@pytest.mark.slow
+def test_a_worker_warns_of_a_silent_node_before_its_first_request_fails(monkeypatch, caplog) -> None:
+    monkeypatch.setattr(watched_client, "WARN_AFTER_S", 0)
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        worker = Worker(f"127.0.0.1:{silent.getsockname()[1]}")
+        worker.job(print)
+        worker.stop()
+        worker.run()
+    assert "no_node_reached" in caplog.text
 
 
 # -- several processes -----------------------------------------------------------------------------

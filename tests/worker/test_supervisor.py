@@ -22,7 +22,7 @@ def tell(*words):
     os.write(1, (" ".join(map(str, words)) + "\\n").encode())
 
 def work():
-    tell("worker", os.getpid(), "leads" if os.getsid(0) == os.getpid() else "follows")
+    tell("worker", os.getpid(), os.getsid(0) == os.getpid(), signal.getsignal(signal.SIGUSR2) is signal.SIG_IGN)
     asked.wait()
     while "deaf" in sys.argv:
         time.sleep(1)
@@ -35,6 +35,7 @@ def stop():
 asked = threading.Event()
 patch(supervisor, SAME_SIGNAL_S=0 if "impatient" in sys.argv else 600, OVERTIME_S=0.01, REPORT_S=0.5)
 signal.signal(signal.SIGCHLD, signal.SIG_IGN)
+signal.signal(signal.SIGUSR2, signal.SIG_IGN)
 signal.signal(signal.SIGHUP, signal.SIG_IGN if "nohup" in sys.argv else signal.SIG_DFL)
 commands = SimpleNamespace(end=lambda seconds: tell("commands", seconds))
 grace_s = 0 if "hurried" in sys.argv else 600
@@ -48,8 +49,9 @@ def start(start_command):
 
     def start(*words):
         started = start_command([sys.executable, "-c", PROGRAM, *words])
-        _, pid, role = eventually(lambda: started.log).split()[:3]
-        assert role == "leads", "a signal to the terminal's group would reach the worker"
+        _, pid, has_own_session, ignores_signal = eventually(lambda: started.log).split()[:4]
+        assert has_own_session == "True", "a signal to the terminal's group would reach the worker"
+        assert ignores_signal == "False", "the commands would ignore that signal, too"
         return started, int(pid)
 
     return start

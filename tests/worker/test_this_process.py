@@ -96,13 +96,13 @@ def test_a_fork_has_the_signal_handlers_of_the_program(run):
 
 EXITS = """
 case = sys.argv[1]
-patch(this_process, EXIT_S=0.1 if case == "thread hangs" else 600)
+patch(this_process, EXIT_S=0.1 if case == "thread" else 600)
 pool = ThreadPoolExecutor(1)
-left = start_thread(0.1 if case == "ends" else 600, "left", daemon=case == "handler hangs")
-this_process.limit_exit([left], 0, 7, lambda: case != "ends")
+left = start_thread(0.1 if case == "nothing" else 600, "left", daemon=case == "handler")
+this_process.limit_exit([left], 0, 7, lambda: case != "nothing")
 time.sleep(0.05)
 pool.submit(int).result()
-if case == "thread hangs":
+if case == "thread":
     pool.shutdown()
     start_thread(0.3, "own")
 atexit.register(tell, "atexit")
@@ -113,13 +113,13 @@ sys.exit(3)
 @pytest.mark.parametrize(
     ("case", "code", "lines"),
     [
-        ("ends", 3, ["left", "atexit"]),
-        ("handler hangs", 3, ["programs", "atexit"]),
-        ("thread hangs", 7, ["own", "atexit", "programs"]),
+        ("nothing", 3, ["left", "atexit"]),
+        ("handler", 3, ["programs", "atexit"]),
+        ("thread", 7, ["own", "atexit", "programs"]),
     ],
-    ids=["ends", "handler", "thread"],
 )
 def test_an_exit_waits_for_the_threads_of_the_program_but_not_for_ever_for_those_of_handlers(run, case, code, lines):
+    """case: what hangs."""
     assert run(EXITS, case) == (code, lines)
 
 
