@@ -1,16 +1,20 @@
-"""The simulated cluster that several tests share."""
+"""The simulated clusters that several tests share, and their log."""
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterator
+from typing import Any
 
 import pytest
 
+from cqueue import logs
 from cqueue.simulation.cluster import Cluster, Setup
 from cqueue.simulation.runner import simulated
 from cqueue.simulation.virtual_time import World
 from tests.replica.simulated import (
     replicas,
+    start_calm,
     until,
 )
 
@@ -25,3 +29,18 @@ def cluster() -> Iterator[Cluster]:
         until(made, lambda: all(replica.status().origin != "unnamed" for replica in replicas(made)))
         world.run_until(world.now_s + 0.3)  # until the members are all in the log
         yield made
+
+
+@pytest.fixture
+def calm(request: pytest.FixtureRequest) -> Iterator[Cluster]:
+    """Nodes that take no snapshot by themselves, and whose messages are never late. The parameter is their `Setup`."""
+    with simulated(None):
+        yield start_calm(getattr(request, "param", Setup(3)))
+
+
+@pytest.fixture
+def logged(monkeypatch: pytest.MonkeyPatch) -> defaultdict[str, list[dict[str, Any]]]:
+    """The fields of the logged lines by their event. `caplog` gets no lines, because a simulation turns logging off."""
+    lines = defaultdict(list)
+    monkeypatch.setattr(logs.Log, "log", lambda _log, _level, event, /, **fields: lines[event].append(fields))
+    return lines

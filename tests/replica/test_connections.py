@@ -9,7 +9,7 @@ import pytest
 
 from cqueue.core.types.operations import Dequeue, Enqueue, NewJob
 from cqueue.node import ipc
-from cqueue.raft.pysyncobj_base import READ, WRITE
+from cqueue.raft.pysyncobj_base import ERROR, READ, WRITE
 from cqueue.replica.ipc_server import IpcServer
 from cqueue.replica.wait_queue import NOTHING
 from tests.replica.simulated import ENQUEUE, answered, operate, replicas, until
@@ -97,3 +97,14 @@ def test_a_large_reply_continues_when_the_socket_has_room(web, cluster):
         assert web.watched[web.accepted.fileno()][1] == READ | WRITE
         web.notify(WRITE)
     assert (payload in replies[0][2], web.watched[web.accepted.fileno()][1]) == (True, READ)
+
+
+def test_the_load_of_a_worker_reaches_the_roster(web):
+    web.send(ipc.request(0, ipc.LOAD, ipc.encode(ipc.Load("worker", busy=1, slots=4, key="series"))))
+    record = web.replica.roster.by_key["series"].worker.record
+    assert (record.id, record.busy, record.slots) == ("worker", 1, 4)
+
+
+def test_an_error_of_the_socket_closes_the_connection(web):
+    web.notify(ERROR)
+    assert (web.server.connections, web.replica.status().consumers_waiting) == (set(), 0)

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 import msgspec
 import pytest
 
+from cqueue.core.state_machine import StateMachine
 from cqueue.core.types import operations as ops
 from cqueue.node import ipc
 from cqueue.raft import compaction
@@ -14,7 +15,18 @@ from cqueue.replica import erasures
 from cqueue.simulation.cluster import Cluster, Setup
 from cqueue.simulation.runner import simulated
 from cqueue.simulation.virtual_time import World
-from tests.replica.simulated import Asked, answered, leader_and_others, operate, replicas, until
+from tests.replica.simulated import (
+    Asked,
+    Tap,
+    answered,
+    consensus_of,
+    do,
+    leader_and_others,
+    let_pass,
+    replica_of,
+    replicas,
+    until,
+)
 
 SECRET = b'"ada@example.org"'
 WITH_SECRET = ops.Enqueue([ops.NewJob("a", SECRET)])
@@ -28,11 +40,6 @@ def lazy(request: pytest.FixtureRequest) -> Iterator[Cluster]:
         until(cluster, lambda: all(replica.status().not_ready is None for replica in replicas(cluster)))
         cluster.world.run_until(cluster.world.now_s + 0.5)  # until the members have agreed on their level
         yield cluster
-
-
-def do(cluster: Cluster, node_id: str, *operations: ops.Operation) -> None:
-    for operation in operations:
-        answered(cluster, operate(cluster, node_id, operation))
 
 
 def unconfirmed(cluster: Cluster, node_id: str, wait_ms: int = 8_000) -> ipc.Unconfirmed:
@@ -99,3 +106,42 @@ def test_late_answers_wait_for_the_end_of_a_rest_or_for_a_check(lazy: Cluster) -
         lazy.world.run_until(lazy.world.now_s + 2)
         assert logs_with_secret(lazy) == lazy.ids
         assert (unconfirmed(lazy, leader), logs_with_secret(lazy)) == (ipc.Unconfirmed([], []), [])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("end", ["answer", "cancel"])
+def test_a_node_asks_ten_times_a_second_and_only_while_a_client_waits(lazy: Cluster, end: str) -> None:
+    leader, follower, _ = leader_and_others(lazy)
+    do(lazy, leader, WITH_SECRET, ops.Erase([1]))
+    questions, answers = Tap(lazy, follower, erasures.OLDEST_WANTED), Tap(lazy, leader, erasures.OLDEST, holds=True)
+    asked = Asked(lazy, leader, ipc.ERASED, b"", 8_000)
+    let_pass(lazy, 1)
+    assert 5 <= len(questions.seen) <= 11
+    if end == "answer":
+        answers.release()
+        answered(lazy, asked)
+    else:
+        replica_of(lazy, leader).cancel(asked.request)
+    let_pass(lazy, 0.5)
+    questions.seen.clear()
+    let_pass(lazy, 0.5)
+    assert questions.seen == []
+
+
+@pytest.mark.slow
+def test_a_frozen_member_is_unreachable_although_it_is_connected(lazy: Cluster) -> None:
+    leader, frozen, _ = leader_and_others(lazy)
+    lazy.nodes[frozen].paused_until_s = lazy.world.now_s + 60
+    do(lazy, leader, WITH_SECRET, ops.Erase([1]))
+    assert unconfirmed(lazy, leader) == ipc.Unconfirmed([], [frozen])
+
+
+@pytest.mark.parametrize("lazy", [Setup(1)], indirect=True)
+def test_an_erasure_ends_with_the_state_that_had_it(lazy: Cluster) -> None:
+    """Its index means nothing in the log of another cluster, whose snapshot a node may get after a forced bootstrap."""
+    (node_id,) = lazy.ids
+    do(lazy, node_id, WITH_SECRET, ops.Erase([1]))
+    compacting = consensus_of(lazy, node_id).compaction
+    until(lazy, lambda: compacting.keep_from)
+    replica_of(lazy, node_id).restore(StateMachine().snapshot())
+    until(lazy, lambda: not compacting.keep_from, 0.5)

@@ -8,11 +8,14 @@ from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
+from cqueue.core.state_machine import StateMachine
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import LEVEL
+from cqueue.core.types.feature_level import LEVEL, V0_3
+from cqueue.core.types.id_ranges import TIMED_TOKENS, number_of
 from cqueue.core.types.operations import (
     ChangeSchedule,
     Conclude,
@@ -24,19 +27,27 @@ from cqueue.core.types.operations import (
     Purge,
     Rule,
     ScheduleSettings,
+    SetBounds,
     SetQueue,
     SetSchedule,
 )
+from cqueue.core.types.results import Refusal
 from cqueue.node import ipc
 from cqueue.node.ipc import encode
+from cqueue.replica import host_checks
 from cqueue.replica.host_checks import (
+    ASK_TIME_S,
     BALLAST_NAME,
+    CLOCK_OFF_MS,
+    CLOCK_RIGHT_MS,
     DISK_FULL,
     REPORT_S_MAX,
+    Bounds,
     ClockOffset,
     DiskReserve,
     default_reserve_bytes,
     median_offset,
+    with_reason,
 )
 from cqueue.simulation.cluster import Cluster, Setup
 from cqueue.simulation.runner import simulated
@@ -44,13 +55,20 @@ from cqueue.simulation.virtual_time import World
 from tests.harness.wording import without_numbers
 from tests.replica.simulated import (
     ENQUEUE,
+    PATIENCE_S,
     Asked,
+    Tap,
     answered,
+    consensus_of,
+    do,
     keyed,
     leader_and_others,
+    let_pass,
     operate,
+    operations_after,
     replica_of,
     replicas,
+    start_calm,
     until,
 )
 
@@ -82,9 +100,10 @@ class Disks:
         """Leave no free space on these nodes."""
         self.free_bytes.update(dict.fromkeys(node_ids, 0))
 
-    def all_say(self, *, accepts_jobs: bool) -> None:
+    def all_say(self, *, accepts_jobs: bool, within_s: float = PATIENCE_S) -> None:
         """Advance time until every node reports this value."""
-        until(self.cluster, lambda: all(each.status().accepts_jobs == accepts_jobs for each in replicas(self.cluster)))
+        members = replicas(self.cluster)
+        until(self.cluster, lambda: all(each.status().accepts_jobs == accepts_jobs for each in members), within_s)
 
     def do(self, node_id: str, operation: Operation) -> Asked:
         """Send an operation to a node, and wait for the reply."""
@@ -107,7 +126,12 @@ def is_done(asked: Asked) -> bool:
     return asked.answer[0] == ipc.RESULT and asked.answer[2][1] != 1
 
 
-def test_two_full_disks_of_three_stop_new_jobs(disks: Disks) -> None:
+def refusal_code(asked: Asked) -> str:
+    """The code with which the state machine has refused an operation."""
+    return msgspec.msgpack.decode(asked.answer[2], type=Refusal).code
+
+
+def test_two_full_disks_of_three_stop_new_jobs(disks: Disks, logged) -> None:
     """One does not. All other operations continue, and refusals give the reason."""
     leader, first, second = leader_and_others(disks.cluster)
     assert is_done(disks.do(first, ENQUEUE))
@@ -122,11 +146,17 @@ def test_two_full_disks_of_three_stop_new_jobs(disks: Disks) -> None:
     for node_id in disks.cluster.ids:
         for adding in (ENQUEUE, keyed("k", ENQUEUE), SetSchedule("s", rule), ChangeSchedule("s", "run")):
             assert disks.do(node_id, adding).failure == DISK_FULL
+    status = replica_of(disks.cluster, leader).status()
+    assert status.capacity["disk"] == (status.disk_required_bytes, 0)
+    assert status.capacity["jobs"] == (2, constants.JOBS_MAX_DEFAULT)
     for going_on in (Dequeue(1), Conclude([Conclusion(1)]), Purge([1, 2]), SetQueue("default", retention_jobs=1)):
         assert is_done(disks.do(leader, going_on))
+    assert refusal_code(disks.do(leader, ChangeSchedule("s", "pause"))) == "schedule_not_found"
+    let_pass(disks.cluster, 0.3)
+    assert (len(logged["new_jobs_refused"]), len(logged["new_jobs_accepted"])) == (3, 0)
 
     disks.free_bytes[first] = AMPLE
-    disks.all_say(accepts_jobs=True)
+    disks.all_say(accepts_jobs=True, within_s=1)
     assert is_done(disks.do(second, ENQUEUE))
 
 
@@ -202,7 +232,7 @@ def test_a_snapshot_is_taken_early_if_it_frees_space(disks: Disks) -> None:
     disks.cluster.world.run_until(disks.cluster.world.now_s + 3)
     assert consensus._snapshots.latest is None
     assert is_done(disks.do(leader, Purge([1])))
-    until(disks.cluster, lambda: consensus._snapshots.latest is not None)
+    until(disks.cluster, lambda: consensus._snapshots.latest is not None, 2)
 
 
 @pytest.mark.parametrize(
@@ -249,9 +279,9 @@ def cluster() -> Iterator[Cluster]:
         for node in made.nodes.values():
             node.clock.skew_ms = 0
             assert node.consensus is not None
-            offset = ClockOffset(node.clock)
-            offset.attach(node.consensus)
-            replica_of(made, node.id)._host_checks.clock_offset = offset
+            checks = replica_of(made, node.id)._host_checks
+            checks.clock_offset = ClockOffset(node.clock)
+            checks.attach(node.consensus)
         yield made
 
 
@@ -331,3 +361,111 @@ def test_the_status_blames_only_the_member_with_the_wrong_clock(cluster: Cluster
     cluster.nodes[wrong].clock.skew_ms = -HOUR_MS
     cluster.world.run_until(cluster.world.now_s + 10)
     assert [each.subject for each in watch.findings(()) if each.code == "clock_off"] == [wrong]
+
+
+@pytest.mark.slow
+def test_a_clock_must_be_nearly_right_to_recover_and_old_answers_expire(cluster: Cluster, logged, monkeypatch) -> None:
+    monkeypatch.setattr(host_checks, "OFFSET_KEPT_S", ASK_TIME_S + 1)
+    leader, wrong, other = leader_and_others(cluster)
+    let_pass(cluster, ASK_TIME_S + 1)
+    queries = Tap(cluster, leader, host_checks.TIME_QUERY)
+    for skew_ms in (CLOCK_OFF_MS + 1_000, CLOCK_RIGHT_MS + 1_000):
+        cluster.nodes[wrong].clock.skew_ms = skew_ms
+        let_pass(cluster, ASK_TIME_S + 1)
+    assert (len(logged["clock_off"]), len(logged["clock_right"])) == (1, 0)
+    assert [sender for sender, _ in queries.seen].count(wrong) == 2
+
+    for node_id in (leader, other):
+        cluster.crash(node_id, wipe=False)
+    until(cluster, lambda: replica_of(cluster, wrong).status().clock_offset_ms is None, 3 * ASK_TIME_S)
+
+
+@pytest.mark.parametrize("calm", [Setup(1)], indirect=True)
+def test_a_single_node_refuses_jobs_when_its_own_disk_is_full(calm: Cluster, tmp_path: Path) -> None:
+    disks, (node_id,) = Disks(calm, tmp_path), calm.ids
+    let_pass(calm, 0.5)
+    assert replica_of(calm, node_id).status().capacity["disk"] == (RESERVE, AMPLE + RESERVE // 2)
+    disks.fill(node_id)
+    disks.all_say(accepts_jobs=False, within_s=1)
+
+
+@pytest.mark.parametrize("calm", [Setup(1)], indirect=True)
+def test_the_disk_is_measured_ten_times_a_second_against_the_default_reserve(calm: Cluster, tmp_path: Path) -> None:
+    (node_id,), free_bytes = calm.ids, iter([0, 0, 60 * MIB])
+    reserve = DiskReserve(tmp_path, 0, calm.nodes[node_id].clock, lambda _: (4_000 * MIB, 0, next(free_bytes)))
+    reserve.attach(consensus_of(calm, node_id))
+    for now_s in (1.0, 1.05, 1.11, 1.15, 1.2, 1.22):
+        reserve.advance(StateMachine(), now_s)
+    assert (reserve.required_bytes, reserve.free_bytes, reserve.is_low) == (200 * MIB, 60 * MIB, True)
+    assert not (tmp_path / BALLAST_NAME).exists(), "the ballast must not take the last space"
+
+
+@pytest.mark.slow
+def test_a_member_that_a_new_leader_has_never_seen_counts_as_full_only_later(calm: Cluster, tmp_path: Path) -> None:
+    leader, low, down = leader_and_others(calm)
+    disks = Disks(calm, tmp_path)
+    calm.crash(down, wipe=False)
+    calm.network.disconnect(leader, down)
+    disks.fill(low)
+    let_pass(calm, REPORT_S_MAX - 1)
+    assert replica_of(calm, leader).status().accepts_jobs
+    let_pass(calm, 2)
+    assert not replica_of(calm, leader).status().accepts_jobs
+
+
+@pytest.mark.slow
+def test_a_node_that_ran_low_without_a_leader_tells_the_next_leader_at_once(calm: Cluster, tmp_path: Path) -> None:
+    disks, (leader, low, _) = Disks(calm, tmp_path), leader_and_others(calm)
+    reports = Tap(calm, leader, host_checks.DISK_SPACE)
+    disks.fill(low)
+    until(calm, lambda: reports.seen)
+    calm.network.stall(leader, low)
+    until(calm, lambda: consensus_of(calm, low).leader_id is None)
+    disks.free_bytes[low] = AMPLE
+    let_pass(calm, 0.3)
+    calm.network.heal_all()
+    until(calm, lambda: not reports.seen[-1][1]["is_low"], 2)
+
+
+def test_only_a_refusal_at_the_limit_for_jobs_is_blamed_on_the_disks() -> None:
+    codes = [with_reason(Refusal(code, "")).code for code in ("queue_full", "not_found")]
+    assert codes == [DISK_FULL, "not_found"]
+
+
+@pytest.mark.parametrize("calm", [Setup(1, bounds=(1, constants.BYTES_MAX_DEFAULT))], indirect=True)
+def test_the_status_has_the_last_refusals_at_a_limit_by_queue(calm: Cluster, monkeypatch) -> None:
+    monkeypatch.setattr(host_checks, "REFUSED_QUEUES_MAX", 2)
+    (node_id,) = calm.ids
+    do(calm, node_id, ChangeSchedule("unknown", "pause"))
+    assert replica_of(calm, node_id).status().refused is None
+    do(calm, node_id, *[Enqueue([NewJob("A", b"1", queue)] * 2) for queue in "abac"])
+    status = replica_of(calm, node_id).status()
+    assert (status.refused, list(status.refused_by_queue)) == ("queue_full", ["a", "c"])
+
+
+@pytest.mark.slow
+def test_a_leader_repeats_its_limits_once_a_second_and_proposes_new_limits_at_once(calm: Cluster) -> None:
+    leader, *_ = leader_and_others(calm)
+    consensus, machine = consensus_of(calm, leader), replica_of(calm, leader).machine
+    bounds, before = Bounds((1, 1), None), consensus.last_index
+    for now_s, max_jobs in ((1.0, 5), (1.5, 5), (2.0, 5), (2.1, 0)):
+        bounds.keep(consensus, machine, now_s, SetBounds(max_jobs, 9))
+    assert operations_after(calm, leader, before) == [[SetBounds(5, 9)], [SetBounds(5, 9)], [SetBounds(0, 9)]]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("number", [0, 1])
+def test_a_cluster_with_a_number_takes_its_ids_from_its_range_and_its_tokens_from_the_time(number: int) -> None:
+    with simulated(None):
+        cluster = start_calm(Setup(3, number=number))
+        do(cluster, cluster.ids[0], ENQUEUE, Dequeue(1))
+        (job,) = replica_of(cluster, cluster.ids[0]).machine.state.jobs
+        assert (number_of(job.id), job.lease_token >= TIMED_TOKENS) == (number, True)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("calm", [Setup(3, level_max=V0_3, number=1, bounds=(5, 50_000))], indirect=True)
+def test_old_members_with_a_number_get_their_limits_and_are_ready_but_add_no_job(calm: Cluster) -> None:
+    """They cannot log the first id of their range."""
+    assert {(each.machine.state.max_jobs, each.machine.state.next_id) for each in replicas(calm)} == {(5, 1)}
+    assert operate(calm, calm.ids[0], ENQUEUE).failure == "not_ready"

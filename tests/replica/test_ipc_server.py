@@ -14,10 +14,11 @@ from cqueue.replica import ipc_server
 from cqueue.replica.replica import Replica
 from cqueue.replica.requests import InvalidRequest, Request
 from cqueue.simulation.cluster import Cluster
-from tests.replica.simulated import answered, leader_and_others, operate, replica_of, until
+from tests.replica.simulated import Tap, answered, leader_and_others, let_pass, operate, replica_of, until
 
 WAIT_MS = 20_000
 JOB = NewJob("A", b"null")
+FULL = ipc.Failure("queue_full", "full", 5)
 
 _decode_both = msgspec.msgpack.Decoder(tuple[Refusal | Settled, Refusal | Dequeued]).decode
 
@@ -128,3 +129,39 @@ def test_the_first_operation_may_be_about_no_job(cluster: Cluster) -> None:
     both = Both(cluster, follower, Enqueue([JOB]), wait_ms=WAIT_MS)
     until(cluster, lambda: both.replies)
     assert [outcome for outcome, _, _ in both.replies] == [ipc.RESULT]
+
+
+@pytest.mark.slow
+def test_no_job_is_taken_if_the_report_is_refused_at_once(calm: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The consumer gets only that failure, and so would never learn of the job."""
+    node_id = given_jobs(calm, 2)
+    monkeypatch.setattr(Replica, "_why_not_now", lambda _, operation: FULL if isinstance(operation, Conclude) else None)
+    both = Both(calm, node_id, Conclude([Conclusion(1)]))
+    let_pass(calm, 0.5)
+    assert ([ipc.decode_failure(body) for _, _, body in both.replies], queued(calm, node_id)) == ([FULL], 1)
+
+
+@pytest.mark.slow
+def test_a_report_has_its_result_although_the_dequeue_fails(calm: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    node_id = given_jobs(calm, 2)
+    monkeypatch.setattr(Replica, "_why_not_now", lambda _, operation: FULL if isinstance(operation, Dequeue) else None)
+    both = Both(calm, node_id, Conclude([Conclusion(1)]))
+    until(calm, lambda: both.replies)
+    [(outcome, _, body)] = both.replies
+    first = ipc.decode_first(body)
+    assert (outcome, first.outcome, ipc.decode_failure(first.body)) == (ipc.FIRST, ipc.UNAVAILABLE, FULL)
+    assert msgspec.msgpack.decode(first.result, type=Settled).job.status == "CONCLUDED"
+
+
+@pytest.mark.slow
+def test_the_dequeue_stops_waiting_when_the_report_times_out(calm: Cluster) -> None:
+    """Its consumer has got the failure, and would never learn of a job."""
+    node_id = given_jobs(calm, 2)
+    leader = leader_and_others(calm)[0]
+    proposals = Tap(calm, leader, "apply_command", holds=True)
+    both = Both(calm, node_id, Conclude([Conclusion(1)]), wait_ms=WAIT_MS)
+    both.request.deadline_s += 10  # as after a wait
+    until(calm, lambda: both.replies)
+    proposals.release()
+    let_pass(calm, 1)
+    assert ([outcome for outcome, _, _ in both.replies], queued(calm, node_id)) == ([ipc.UNKNOWN], 1)

@@ -6,12 +6,26 @@ from collections.abc import Iterator
 from datetime import datetime, timedelta, timezone
 
 import pytest
+from msgspec.structs import replace
 
 from cqueue import testing
-from cqueue.core.types.operations import NewJob, Rule, ScheduleSettings
+from cqueue.core.types.operations import Enqueue, NewJob, Options, Plan, Rule, ScheduleSettings, SetSchedule
 from cqueue.core.types.schedules import Schedule
 from cqueue.node import cron
+from cqueue.raft.clock import SLEW
+from cqueue.replica import leader_duties
+from cqueue.simulation.cluster import Setup
 from cqueue.testing import LocalQueue
+from tests.replica.simulated import (
+    consensus_of,
+    do,
+    leader_and_others,
+    let_pass,
+    operate,
+    operations_after,
+    replica_of,
+    until,
+)
 
 MINUTE = timedelta(minutes=1)
 
@@ -99,3 +113,79 @@ def test_the_first_slot_after_a_change_of_the_rule_is_kept() -> None:
     settings = ScheduleSettings(Rule("* * * * *", "UTC"), NewJob("send", b"1"))
     schedule = Schedule("s", settings, changed_index=2, planned_ms=31_500, last_id=1, last_ms=31_500)
     assert cron.plan_end_ms(schedule) == 31_500
+
+
+MINUTE_MS = 60_000
+HOURLY = ScheduleSettings(Rule(every_ms=60 * MINUTE_MS), NewJob("send", b"1"))
+
+
+@pytest.mark.parametrize(
+    ("fields", "minutes"),
+    [
+        ({}, [1, 99, 100]),
+        ({"slots": (1,)}, []),
+        ({"came_up_ms": 10 * MINUTE_MS}, [1, 11, 12]),
+    ],
+    ids=["one outage", "a logged slot comes up first", "a second outage has its own missed slots"],
+)
+def test_of_the_missed_slots_only_those_are_planned_that_the_log_has_to_see(fields, minutes) -> None:
+    settings = ScheduleSettings(Rule(every_ms=MINUTE_MS), NewJob("send", b"1"), missed_max=0)
+    planned = leader_duties._next_slots(Schedule("s", settings, 1, 1, **fields), 100 * MINUTE_MS)
+    assert [slot_ms // MINUTE_MS for slot_ms in planned[:3]] == minutes
+
+
+@pytest.mark.slow
+def test_the_time_of_the_log_approaches_the_wall_clock_of_the_leader(calm) -> None:
+    leader, _, _ = leader_and_others(calm)
+    consensus, clock = consensus_of(calm, leader), calm.nodes[leader].clock
+    clock.skew_ms += 3_600_000
+    behind_ms = clock.wall_ms() - consensus.now_ms()
+    let_pass(calm, 2)
+    assert behind_ms - (clock.wall_ms() - consensus.now_ms()) == pytest.approx(2_000 / SLEW, rel=0.5)
+
+
+@pytest.mark.slow
+def test_a_timer_gets_one_tick_however_slow_the_commit_is(calm) -> None:
+    leader, *followers = leader_and_others(calm)
+    do(calm, leader, Enqueue([NewJob("A", b"1", options=Options(delay_ms=50))]))
+    before = replica_of(calm, leader).index
+    for follower in followers:
+        calm.network.stall(follower, leader)
+    let_pass(calm, 0.25)
+    assert operations_after(calm, leader, before) == [[]]
+
+
+@pytest.mark.slow
+def test_only_the_leader_plans_and_it_plans_each_change_once_and_at_once(calm) -> None:
+    leader, *followers = leader_and_others(calm)
+    before = replica_of(calm, leader).index
+    for node_id in followers:
+        calm.network.slow[node_id, leader] = 0.1
+    for hours in (1, 2):
+        do(calm, leader, SetSchedule("s", replace(HOURLY, rule=Rule(every_ms=hours * 60 * MINUTE_MS))))
+        until(calm, lambda: replica_of(calm, leader).machine.state.schedules["s"].slots, 0.4)
+    let_pass(calm, 0.3)
+    assert [type(each) for [each] in operations_after(calm, leader, before)] == [SetSchedule, Plan] * 2
+
+
+@pytest.mark.parametrize("calm", [Setup(1)], indirect=True)
+def test_a_lost_plan_is_proposed_again(calm) -> None:
+    (node_id,) = calm.ids
+    consensus, schedules = consensus_of(calm, node_id), replica_of(calm, node_id).machine.state.schedules
+    asked = operate(calm, node_id, SetSchedule("s", HOURLY))
+    until(calm, lambda: asked.request.proposed or asked.reply, step_s=0.0001)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(consensus, "propose", lambda _data: None)
+        let_pass(calm, 0.5)
+    assert not schedules["s"].slots
+    until(calm, lambda: schedules["s"].slots, leader_duties.PROPOSE_AGAIN_S)
+
+
+@pytest.mark.parametrize("calm", [Setup(1)], indirect=True)
+def test_the_schedules_that_exceed_the_time_for_planning_follow_in_later_entries(calm, monkeypatch) -> None:
+    monkeypatch.setattr(leader_duties, "PLANNING_S_MAX", 0)
+    (node_id,) = calm.ids
+    asked = [operate(calm, node_id, SetSchedule(name, HOURLY)) for name in "abc"]
+    let_pass(calm, 0.5)
+    plans = [plan.plans for [plan] in operations_after(calm, node_id, asked[-1].answer[1])]
+    assert [[each.name for each in plan] for plan in plans] == [["a"], ["b"], ["c"]]

@@ -4,9 +4,21 @@ from types import SimpleNamespace
 
 import pytest
 
+from cqueue.core.types.feature_level import V0_7
 from cqueue.node import vitals
-from cqueue.replica.member_watch import REPORT
-from tests.replica.simulated import leader_and_others, replica_of, replicas, until
+from cqueue.replica.member_watch import REPORT, SILENT_ROUNDS, WINDOW_ROUNDS
+from cqueue.simulation.cluster import Setup
+from tests.replica.simulated import (
+    ENQUEUE,
+    consensus_of,
+    do,
+    leader_and_others,
+    let_pass,
+    replica_of,
+    replicas,
+    until,
+    upgrade,
+)
 
 
 @pytest.fixture
@@ -77,3 +89,57 @@ def test_a_member_whose_web_processes_hang_is_down(watched, monkeypatch):
     all_find(watched, *[("member_down", node_id) for node_id in watched.ids])
     vitals.of_node.note_web_heartbeat()
     all_find(watched)
+
+
+def codes_at(cluster, node_id, differing=()):
+    return [(each.code, each.subject) for each in replica_of(cluster, node_id).member_watch.findings(differing)]
+
+
+@pytest.mark.slow
+def test_a_frozen_member_is_down_since_the_round_that_noticed_it(watched):
+    leader, frozen, _ = leader_and_others(watched)
+    let_pass(watched, 1.5)
+    watched.nodes[frozen].paused_until_s = watched.world.now_s + 60
+    frozen_ms = consensus_of(watched, leader).now_ms()
+    let_pass(watched, SILENT_ROUNDS + 5)
+    (finding,) = replica_of(watched, leader).status().findings
+    assert (finding.code, finding.subject) == ("member_down", frozen)
+    assert finding.since_ms == pytest.approx(frozen_ms + SILENT_ROUNDS * 1000, abs=2_000)
+
+
+@pytest.mark.slow
+def test_a_member_whose_disk_stalls_is_named_by_the_others(watched):
+    leader, stalled, other = leader_and_others(watched)
+    watched.nodes[stalled].disk.stalled_until_s = watched.world.now_s + 60
+    do(watched, leader, ENQUEUE)
+    all_find(watched, ("disk_slow", stalled), node_ids=(leader, other))
+
+
+@pytest.mark.slow
+def test_the_broken_links_of_a_diverged_member_are_no_further_problem(watched):
+    leader, one, other = leader_and_others(watched)
+    watched.network.stall(one, other)
+    watched.network.disconnect(one, other)
+    all_find(watched, ("link_down", f"{one} and {other}"), node_ids=[leader])
+    assert codes_at(watched, leader, differing=[one]) == [("member_diverged", one)]
+
+
+@pytest.mark.slow
+def test_a_member_that_is_cut_off_from_the_leader_is_behind_only_for_the_members_with_a_leader(watched):
+    leader, cut_off, other = leader_and_others(watched)
+    watched.network.stall(leader, cut_off)
+    watched.network.disconnect(leader, cut_off)
+    do(watched, leader, ENQUEUE)
+    until(watched, lambda: ("member_behind", cut_off) in codes_at(watched, other), WINDOW_ROUNDS + 3)
+    let_pass(watched, 2)
+    assert [code for code, _ in codes_at(watched, cut_off)] == ["no_leader", "link_down"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("calm", [Setup(3, level_max=V0_7)], indirect=True)
+def test_an_unfinished_upgrade_names_the_versions_of_members_that_send_no_reports(calm, wording):
+    _, upgraded, _ = leader_and_others(calm)
+    assert codes_at(calm, upgraded) == []
+    upgrade(calm, upgraded)
+    (finding,) = replica_of(calm, upgraded).status().findings
+    assert (finding.code, finding.detail) == ("upgrade_unfinished", wording)

@@ -6,6 +6,7 @@ import gc
 import logging
 import resource
 import weakref
+from collections import Counter
 from collections.abc import Iterator
 from functools import partial
 
@@ -23,15 +24,30 @@ from cqueue.core.types.operations import (
     FailedAttempt,
     NewJob,
     Progress,
+    Purge,
     Report,
+    StepError,
 )
 from cqueue.node import ipc
 from cqueue.replica.ipc_server import submit_next
-from cqueue.replica.memory import COLLECT_JOBS, MIB, Memory, MemoryWatch, measure
+from cqueue.replica.memory import COLLECT_JOBS, MEMORY, MIB, Memory, MemoryWatch, measure
 from cqueue.simulation.cluster import Cluster, Setup
 from cqueue.simulation.runner import simulated
 from cqueue.simulation.virtual_time import World
-from tests.replica.simulated import ENQUEUE, answered, leader_and_others, operate, replica_of, replicas, until
+from tests.replica.simulated import (
+    ENQUEUE,
+    Tap,
+    answered,
+    consensus_of,
+    do,
+    leader_and_others,
+    let_pass,
+    lose_leader,
+    operate,
+    replica_of,
+    replicas,
+    until,
+)
 from tests.replica.test_host_checks import is_done
 
 LARGE = Memory(64_000 * MIB, 100 * MIB, 60_000 * MIB)
@@ -143,6 +159,7 @@ def test_reports_cannot_enlarge_the_jobs_until_a_member_dies(machines: Machines)
 
     assert not machines.does(Conclude([Conclusion(2, result=b"1")]))
     assert not machines.does(Progress([Report(3, steps=(("charge", b"1"),))]))
+    assert not machines.does(Progress([Report(3, step_errors=(StepError("charge", b"1"),))]))
     assert not machines.does(Fail([FailedAttempt(3)]))
     assert machines.does(Fail([FailedAttempt(3, retryable=False)]))
     assert machines.does(Conclude([Conclusion(4, result=b"1")]))
@@ -200,3 +217,69 @@ def test_a_resource_limit_counts_as_the_memory_of_the_process(monkeypatch: pytes
     monkeypatch.setattr(resource, "getrlimit", lambda kind: (limited.get(kind, resource.RLIM_INFINITY),) * 2)
     memory = measure()
     assert (memory.limit_bytes, memory.free_bytes < 64 * MIB, memory.used_bytes > 0) == (64 * MIB, True, True)
+
+
+@pytest.mark.slow
+def test_a_shortage_its_end_and_each_new_limit_are_logged_once(machines: Machines, logged) -> None:
+    for memory in (ONE_GIB, ONE_GIB._replace(free_bytes=10 * MIB), ONE_GIB):
+        machines.limit_with(memory)
+    assert (len(logged["memory_low"]), len(logged["memory_recovered"])) == (3, 3)
+    assert [line["max_bytes"] for line in logged["max_bytes_chosen"]][-3:] == [556 * MIB, 0, 556 * MIB]
+
+
+@pytest.mark.slow
+def test_a_member_that_is_short_reports_each_measurement_and_counts_only_while_it_runs(machines: Machines) -> None:
+    cluster, short = machines.cluster, machines.follower
+    machines.limit_with(LARGE._replace(free_bytes=MIB), LARGE)
+    reports = Tap(cluster, machines.leader, MEMORY)
+    let_pass(cluster, 1.2)
+    counts = Counter(sender for sender, _ in reports.seen)
+    assert (counts[short] >= 3, counts[machines.other] <= 2) == (True, True)
+    status = replica_of(cluster, machines.leader).status
+    assert [(each.code, each.subject) for each in status().findings] == [("memory_low", short)]
+    cluster.crash(short, wipe=False)
+    let_pass(cluster, 1.5)
+    assert [(each.code, each.subject) for each in status().findings] == [("member_down", short)]
+
+
+@pytest.mark.slow
+def test_jobs_near_the_limit_are_no_problem_of_the_members_that_fit_it(machines: Machines) -> None:
+    small = Memory(8 * MIB, MIB, 7 * MIB)
+    assert machines.limit_with(small) == MIB
+    assert machines.does(Enqueue([NewJob("A", b"1" * 900_000)]))
+    watch = MemoryWatch(0, lambda: small)
+    watch.attach(consensus_of(machines.cluster, machines.leader))
+    state = replica_of(machines.cluster, machines.leader).machine.state
+    for max_bytes, is_low in ((MIB, False), (2 * MIB, True)):
+        state.max_bytes = max_bytes
+        watch.advance(state, max_bytes)
+        assert watch.is_low(machines.leader) == is_low
+
+
+@pytest.mark.parametrize("calm", [Setup(1, durable=False)], indirect=True)
+def test_memory_is_measured_as_soon_as_the_jobs_grow_and_returned_when_they_shrink(calm, monkeypatch) -> None:
+    (node_id,), events = calm.ids, []
+    monkeypatch.setattr("cqueue.replica.memory.STEP_BYTES", MIB)
+    monkeypatch.setattr("cqueue.replica.memory.return_freed_memory", lambda: events.append("returned"))
+    watch, state = MemoryWatch(0, lambda: events.append("measured") or LARGE), replica_of(calm, node_id).machine.state
+    watch.attach(consensus_of(calm, node_id))
+    for now_s, operation, expected in (
+        (1.0, ENQUEUE, ["measured"]),
+        (1.1, ENQUEUE, []),
+        (1.2, Enqueue([NewJob("A", b"1" * MIB)]), ["measured"]),
+        (3.0, Purge([3]), ["returned", "measured"]),
+        (5.0, Purge([2]), ["measured"]),
+    ):
+        events.clear()
+        do(calm, node_id, operation)
+        watch.advance(state, now_s)
+        assert events == expected, now_s
+
+
+@pytest.mark.slow
+def test_a_node_that_has_not_applied_its_log_leaves_the_limit_alone(calm) -> None:
+    """A lower limit could delete finished jobs that it does not know yet."""
+    watch, state = MemoryWatch(0, lambda: ONE_GIB), State(max_bytes=900 * MIB)
+    watch.attach(consensus_of(calm, lose_leader(calm)))
+    watch.advance(state, 1.0)
+    assert watch.max_bytes(state) == 900 * MIB

@@ -9,6 +9,8 @@ import pytest
 from cqueue.core.state.schedules import Schedules
 from cqueue.core.types.jobs import DependsOn, Unique
 from cqueue.core.types.operations import (
+    Cancel,
+    Changes,
     ChangeSchedule,
     Conclude,
     Conclusion,
@@ -19,13 +21,13 @@ from cqueue.core.types.operations import (
     Held,
     Idempotent,
     NewJob,
-    Operation,
     Options,
     Release,
     Rule,
     ScheduleSettings,
     Scoped,
     SetSchedule,
+    Update,
 )
 from cqueue.core.types.schedules import Schedule
 from cqueue.node import ipc, metrics
@@ -36,7 +38,7 @@ from cqueue.replica.metrics import ReplicaMetrics
 from cqueue.simulation.cluster import Cluster, Setup
 from cqueue.simulation.runner import simulated
 from cqueue.simulation.virtual_time import World
-from tests.replica.simulated import Asked, answered, leader_and_others, replica_of, replicas, until
+from tests.replica.simulated import Asked, answered, do, leader_and_others, let_pass, replica_of, replicas, until
 
 ONE = NewJob("A", b"null")
 WAIT: Series = ("cqueue_job_wait_seconds", "default", "A")
@@ -53,14 +55,6 @@ def cluster() -> Iterator[Cluster]:
         yield made
 
 
-def do(cluster: Cluster, node_id: str, *operations: Operation) -> None:
-    """Send operations to a node, one after another."""
-    for operation in operations:
-        asked = Asked(cluster, node_id, ipc.OPERATE, encode(operation))
-        answered(cluster, asked)
-        assert asked.answer[0] == ipc.RESULT
-
-
 def tally_of(cluster: Cluster, node_id: str) -> Tally:
     """The metrics of a node."""
     asked = Asked(cluster, node_id, ipc.TALLY, b"")
@@ -71,11 +65,6 @@ def observed(tally: Tally, series: Series) -> tuple[int, float]:
     """The number of observed values, and their sum."""
     histogram = tally.histograms.get(series, Histogram.of(series[0]))
     return sum(histogram.counts), histogram.sum
-
-
-def let_pass(cluster: Cluster, seconds: float) -> None:
-    """Advance simulated time."""
-    cluster.world.run_until(cluster.world.now_s + seconds)
 
 
 def test_wait_and_run_times_are_counted_on_the_requesting_node(cluster: Cluster) -> None:
@@ -146,6 +135,28 @@ def test_the_wait_of_a_blocked_job_begins_when_it_is_unblocked(cluster: Cluster)
     assert 4 <= waited_s < 8
 
 
+@pytest.mark.parametrize("calm", [Setup(1)], indirect=True)
+def test_a_changed_job_waits_since_its_enqueue_and_a_cancelled_job_has_no_run_time(calm: Cluster) -> None:
+    (node_id,) = calm.ids
+    do(calm, node_id, Enqueue([ONE, ONE]))
+    let_pass(calm, 1)
+    do(calm, node_id, Update([1], Changes(priority=1)), Dequeue(1), Cancel([2]))
+    assert observed(tally_of(calm, node_id), WAIT) == (1, pytest.approx(1, abs=0.2))
+    assert observed(tally_of(calm, node_id), RUN) == (0, 0)
+
+
+@pytest.mark.parametrize("calm", [Setup(1)], indirect=True)
+def test_a_short_delay_is_no_wait_and_each_slot_is_counted(calm: Cluster) -> None:
+    (node_id,) = calm.ids
+    do(calm, node_id, Enqueue([NewJob("A", b"null", options=Options(delay_ms=1_000))]))
+    do(calm, node_id, SetSchedule("tick", ScheduleSettings(Rule(every_ms=1_000), NewJob("B", b"null", "other"))))
+    let_pass(calm, 1.5)
+    do(calm, node_id, Dequeue(1))
+    tally = tally_of(calm, node_id)
+    assert observed(tally, WAIT) == (1, pytest.approx(0.5, abs=0.2))
+    assert tally.counts[ENQUEUED] == len(replica_of(calm, node_id).machine.state.jobs) - 1
+
+
 def test_queues_and_types_beyond_the_limit_are_counted_together(cluster: Cluster) -> None:
     """The first pairs keep their labels, so that a series never changes its meaning."""
     leader, _, _ = leader_and_others(cluster)
@@ -167,6 +178,8 @@ def test_duplicates_of_a_unique_key_are_counted(cluster: Cluster) -> None:
     """Jobs that were added are not."""
     leader, _, _ = leader_and_others(cluster)
     unique = NewJob("A", b"null", options=Options(unique=Unique("order-1")))
+    do(cluster, leader, Enqueue([ONE]))
+    assert ("cqueue_deduplicated_total", "unique_key") not in tally_of(cluster, leader).counts
     do(cluster, leader, Enqueue([unique, unique, ONE]), Enqueue([unique]))
     assert tally_of(cluster, leader).counts["cqueue_deduplicated_total", "unique_key"] == 2
 

@@ -1,0 +1,64 @@
+"""An exception in cqueue's own code: a node survives it in a read, and names what a failed log entry was about."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from cqueue.core import state_machine
+from cqueue.core.handlers import schedules
+from cqueue.core.state_machine import StateMachine
+from cqueue.core.types import log_entry
+from cqueue.core.types import operations as ops
+from cqueue.core.types.feature_level import LEVEL
+from cqueue.errors import Unusable
+from cqueue.node import ipc
+from cqueue.replica.bugs import EntryFailed, ReadGuard, apply_entry
+
+JOB = ops.NewJob("A", b"1", "mail")
+
+
+def apply(machine: StateMachine, *operations: ops.Operation, at_ms: int = 1) -> None:
+    entry = log_entry.encode(0, 0, 0, list(map(ipc.encode, operations)))
+    apply_entry(machine, machine.applied_index + 1, log_entry.stamp(entry, at_ms, LEVEL))
+
+
+def subjects_of(error: EntryFailed) -> list[str]:
+    """The jobs, schedules and queues that the error names."""
+    return re.findall(r"(?:job|schedule|queue) \w+", error.detail)
+
+
+def test_a_node_does_not_survive_a_read_that_finds_its_data_unusable():
+    def read():
+        raise Unusable("damaged")
+
+    with pytest.raises(Unusable):
+        ReadGuard(lambda: 1).run(None, read)
+
+
+def test_a_failed_slot_names_its_schedule(monkeypatch):
+    machine = StateMachine()
+    apply(machine, ops.SetSchedule("nightly", ops.ScheduleSettings(ops.Rule(every_ms=1_000), JOB)))
+    apply(machine, ops.Plan([ops.Planned("nightly", 1, 1, (1_000,))]))
+    monkeypatch.setattr(schedules, "enqueue", lambda *_, **__: 1 / 0)
+    with pytest.raises(EntryFailed) as failed:
+        apply(machine, at_ms=1_000)
+    assert subjects_of(failed.value) == ["schedule nightly", "queue mail"]
+
+
+@pytest.mark.parametrize(
+    ("operation", "subjects"),
+    [(ops.Dequeue(1, queues=("scan", "mail")), ["queue scan", "queue mail"]), (ops.ResumeAll(), ["queue mail"])],
+)
+def test_a_failed_operation_names_its_own_queues_or_else_the_queue_in_work(monkeypatch, operation, subjects):
+    def handle(state, _operation):
+        queue = state.queues["mail"]
+        raise KeyError(queue.name)
+
+    machine = StateMachine()
+    apply(machine, ops.Enqueue([JOB]))
+    monkeypatch.setitem(state_machine._HANDLERS, type(operation), handle)
+    with pytest.raises(EntryFailed) as failed:
+        apply(machine, operation)
+    assert subjects_of(failed.value) == subjects

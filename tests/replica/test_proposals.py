@@ -1,0 +1,71 @@
+"""Which requests share a log entry, and what becomes of the requests of an entry that is lost."""
+
+from __future__ import annotations
+
+import pytest
+
+from cqueue.core.types.operations import Dequeue
+from cqueue.node import ipc
+from cqueue.simulation.cluster import REQUEST_TIMEOUT_S, Setup
+from tests.replica.simulated import (
+    ENQUEUE,
+    Tap,
+    answered,
+    do,
+    job_ids,
+    leader_and_others,
+    let_pass,
+    operate,
+    replica_of,
+    until,
+    waiting_dequeue,
+)
+
+alone = pytest.mark.parametrize("calm", [Setup(1)], indirect=True)
+
+
+@alone
+def test_the_requests_that_arrive_while_a_single_node_writes_share_its_next_entry(calm):
+    (node_id,), asked = calm.ids, []
+    do(calm, node_id, ENQUEUE)
+    calm.nodes[node_id].disk.stalled_until_s = calm.world.now_s + 0.2
+    for _ in range(4):
+        asked.append(operate(calm, node_id, ENQUEUE))
+        let_pass(calm, 0.02)
+    answered(calm, *asked)
+    assert [each.answer[1] - asked[0].answer[1] for each in asked] == [0, 1, 1, 1]
+
+
+@pytest.mark.slow
+def test_a_dequeue_gets_the_job_of_a_later_request_in_its_entry(calm):
+    dequeue, enqueue = (operate(calm, calm.ids[0], operation) for operation in (Dequeue(1), ENQUEUE))
+    answered(calm, dequeue, enqueue)
+    assert job_ids(dequeue) == [1]
+
+
+@alone
+def test_the_job_of_a_consumer_that_leaves_just_before_the_proposal_goes_to_the_next(calm):
+    (node_id,) = calm.ids
+    waiting_dequeue(calm, node_id, Dequeue(1, queues=("other",)))
+    leaving, staying = (waiting_dequeue(calm, node_id) for _ in range(2))
+    operate(calm, node_id, ENQUEUE)
+    replica_of(calm, node_id).cancel(leaving.request)
+    until(calm, lambda: staying.reply, 0.1)
+    assert job_ids(staying) == [1]
+
+
+@pytest.mark.slow
+def test_each_withdrawal_is_recognised_although_an_earlier_one_was_applied_first(calm):
+    leader, follower, _ = leader_and_others(calm)
+    do(calm, follower, ENQUEUE)
+    proposals = Tap(calm, leader, "apply_command", holds=True)
+    operate(calm, follower, ENQUEUE)
+    until(calm, lambda: proposals.seen)
+    _, patient = (operate(calm, follower, ENQUEUE) for _ in range(2))
+    patient.request.deadline_s += 10
+    let_pass(calm, REQUEST_TIMEOUT_S + 1.5)
+    proposals.holds = False
+    for withdrawal in proposals.seen[-2:]:
+        proposals.deliver(*withdrawal)
+        let_pass(calm, 0.2)
+    assert (patient.answer[0], len(replica_of(calm, follower).machine.state.jobs)) == (ipc.RESULT, 2)
