@@ -7,6 +7,7 @@ from hashlib import sha256
 from typing import Any
 
 import msgspec
+import pytest
 
 from cqueue.core.types.operations import Dequeue, Enqueue, Idempotent, NewJob, Operation
 from cqueue.core.types.results import Dequeued
@@ -24,6 +25,10 @@ from tests.harness.patches import patch
 ENQUEUE = Enqueue([NewJob("A", b"null")])
 DEQUEUE = Dequeue(1)
 PATIENCE_S = 10.0
+
+alone = pytest.mark.parametrize("calm", [Setup(1, durable=False)], indirect=True, ids=["alone"])
+"""Gives the fixture `calm` a single node without a disk, whose id is `NODE`."""
+NODE = "n1:1"
 
 
 class Asked:
@@ -85,7 +90,7 @@ def leader_and_others(cluster: Cluster) -> tuple[str, str, str]:
     return leader, first, second
 
 
-def keyed(key: str, operation: Enqueue) -> Idempotent:
+def keyed(key: str, operation: Enqueue | Dequeue) -> Idempotent:
     """The operation with an idempotency key."""
     return Idempotent(key, sha256(encode(operation)).digest(), operation)
 

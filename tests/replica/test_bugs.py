@@ -14,7 +14,11 @@ from cqueue.core.types import operations as ops
 from cqueue.core.types.feature_level import LEVEL
 from cqueue.errors import Unusable
 from cqueue.node import ipc
+from cqueue.replica.admin_commands import AdminCommands
 from cqueue.replica.bugs import EntryFailed, ReadGuard, apply_entry
+from cqueue.replica.wait_queue import WaitQueue
+from cqueue.simulation.cluster import Setup
+from tests.replica.simulated import ENQUEUE, operate, replica_of, until
 
 JOB = ops.NewJob("A", b"1", "mail")
 
@@ -62,3 +66,16 @@ def test_a_failed_operation_names_its_own_queues_or_else_the_queue_in_work(monke
     with pytest.raises(EntryFailed) as failed:
         apply(machine, operation)
     assert subjects_of(failed.value) == subjects
+
+
+@pytest.mark.parametrize("calm", [Setup(1)], indirect=True)
+def test_a_node_does_not_survive_a_bug_in_a_change(calm, monkeypatch):
+    """It could not tell the client that nothing has changed."""
+    replica = replica_of(calm, calm.ids[0])
+    replica.guard.is_on = True
+    monkeypatch.setattr(WaitQueue, "join", lambda *_: 1 / 0)
+    with pytest.raises(ZeroDivisionError):
+        operate(calm, calm.ids[0], ENQUEUE)
+    monkeypatch.setattr(AdminCommands, "advance", lambda *_: 1 / 0)
+    until(calm, lambda: calm.nodes[calm.ids[0]].replica is None, 0.5)
+    assert "ZeroDivisionError" in calm.violations[0]

@@ -469,3 +469,4 @@ def test_old_members_with_a_number_get_their_limits_and_are_ready_but_add_no_job
     """They cannot log the first id of their range."""
     assert {(each.machine.state.max_jobs, each.machine.state.next_id) for each in replicas(calm)} == {(5, 1)}
     assert operate(calm, calm.ids[0], ENQUEUE).failure == "not_ready"
+    do(calm, calm.ids[0], Dequeue(1))

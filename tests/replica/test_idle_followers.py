@@ -5,7 +5,8 @@ import pytest
 from cqueue.core.types.operations import Dequeue
 from cqueue.node import ipc
 from cqueue.raft import log_replication
-from tests.replica.simulated import ENQUEUE, Asked, answered, leader_and_others, operate, replica_of
+from cqueue.simulation.cluster import Setup
+from tests.replica.simulated import ENQUEUE, Asked, answered, leader_and_others, let_pass, operate, replica_of
 
 
 def watch(cluster, leader, follower):
@@ -47,3 +48,14 @@ def test_a_follower_with_a_waiting_client_learns_of_a_commit_at_once(cluster, mo
         answered(cluster, operate(cluster, leader, ENQUEUE))
         cluster.world.run_until(cluster.world.now_s + 0.01)
         assert len(replica_of(cluster, follower).machine.state.jobs) == jobs
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("calm", [Setup(5)], indirect=True)
+def test_a_follower_learns_at_once_of_the_commit_of_its_own_entry(calm, monkeypatch):
+    monkeypatch.setattr(log_replication, "ANNOUNCE_AFTER_S", 1.0)
+    follower = next(node_id for node_id in calm.ids if replica_of(calm, node_id).status().role == "follower")
+    for _ in range(5):
+        asked = operate(calm, follower, ENQUEUE)
+        let_pass(calm, 0.03)
+        assert asked.answer[0] == ipc.RESULT

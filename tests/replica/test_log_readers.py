@@ -106,6 +106,7 @@ def test_a_retired_archiver_is_no_problem_at_once_and_does_not_count_against_its
     assert problems(calm, leader) == []
 
 
+@pytest.mark.parametrize("calm", [Setup(3, compact_bytes=1)], indirect=True)
 def test_an_expected_archiver_is_missed_only_after_the_node_has_been_ready_for_it_for_a_while(calm):
     leader, follower, other = leader_and_others(calm)
     let_pass(calm, LIMIT_S + 0.5)

@@ -7,6 +7,7 @@ import pytest
 from cqueue.core.types.operations import Cancel, Enqueue, Idempotent, NewJob, Operation, Purge
 from cqueue.node import ipc
 from cqueue.node.ipc import encode
+from cqueue.replica.replica import Replica
 from cqueue.simulation.cluster import Cluster
 from cqueue.web.schemas import outcomes
 from tests.replica.simulated import Asked, answered, leader_and_others, operate, replica_of, until
@@ -93,3 +94,12 @@ def test_a_request_of_which_nothing_was_done_is_refused(cluster: Cluster, node_i
     asked = Asked(cluster, node_id, ipc.OPERATE, encode(operation))
     until(cluster, lambda: asked.reply, within_s=60)
     assert asked.failure == "no_leader"
+
+
+@pytest.mark.slow
+def test_the_outcome_is_unknown_if_a_later_part_is_refused(cluster: Cluster, node_id: str, monkeypatch) -> None:
+    long = operate(cluster, node_id, CANCEL)
+    monkeypatch.setattr(Replica, "_why_not_now", lambda *_: ipc.Failure("not_ready", "later"))
+    until(cluster, lambda: long.reply, 1)
+    jobs = replica_of(cluster, node_id).machine.state.jobs
+    assert (long.failure, jobs[1].status, jobs[COUNT].status) == ("outcome_unknown", "CANCELLED", "QUEUED")

@@ -14,7 +14,18 @@ from cqueue.processes import Failed
 from cqueue.replica import subscriptions
 from cqueue.replica.roster import GONE_S, Wish
 from cqueue.replica.wait_queue import NOTHING
-from tests.replica.simulated import ENQUEUE, Asked, answered, leader_and_others, operate, replica_of, replicas, until
+from tests.replica.simulated import (
+    ENQUEUE,
+    Asked,
+    answered,
+    do,
+    leader_and_others,
+    let_pass,
+    operate,
+    replica_of,
+    replicas,
+    until,
+)
 
 pytestmark = pytest.mark.slow
 
@@ -95,13 +106,17 @@ def test_a_node_that_cannot_go_on_sends_its_consumers_away(cluster, cause):
     _, later = submit(replica, ipc.OPERATE, dequeue)
     until(cluster, lambda: later, 0.5)
     assert later[0] == (ipc.RESULT if cause == "drain" else ipc.UNAVAILABLE)
+    assert ipc.decode_status(submit(replica, ipc.STATUS, b"")[1][1]).not_ready
 
 
-def test_a_frozen_node_refuses_the_orders_that_have_waited_for_it(cluster):
+def test_a_frozen_node_refuses_the_requests_that_have_waited_for_it(cluster):
     leader, frozen, _ = leader_and_others(cluster)
     cluster.nodes[frozen].paused_until_s = cluster.world.now_s + 22
     cluster.world.run_until(cluster.world.now_s + 21)
     assert Asked(cluster, frozen, ipc.ORDER, ipc.encode(ipc.Order("remove", leader))).failure == "not_ready"
+    assert operate(cluster, frozen, ENQUEUE).failure == "not_ready"
+    let_pass(cluster, 4.5)
+    do(cluster, frozen, ENQUEUE)
 
 
 def test_a_withdrawn_entry_keeps_the_requests_that_still_have_time(cluster):

@@ -157,6 +157,18 @@ def test_a_short_delay_is_no_wait_and_each_slot_is_counted(calm: Cluster) -> Non
     assert tally.counts[ENQUEUED] == len(replica_of(calm, node_id).machine.state.jobs) - 1
 
 
+@pytest.mark.parametrize("calm", [Setup(1)], indirect=True)
+def test_slots_that_are_applied_again_after_a_restart_are_not_counted(calm: Cluster) -> None:
+    (node_id,) = calm.ids
+    do(calm, node_id, SetSchedule("tick", ScheduleSettings(Rule(every_ms=500), ONE)))
+    until(calm, lambda: replica_of(calm, node_id).machine.state.jobs)
+    do(calm, node_id, ChangeSchedule("tick", "pause"))
+    calm.crash(node_id, wipe=False)
+    calm.start(node_id)
+    until(calm, lambda: replica_of(calm, node_id).machine.state.jobs)
+    assert ENQUEUED not in tally_of(calm, node_id).counts
+
+
 def test_queues_and_types_beyond_the_limit_are_counted_together(cluster: Cluster) -> None:
     """The first pairs keep their labels, so that a series never changes its meaning."""
     leader, _, _ = leader_and_others(cluster)

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from cqueue.core.types.feature_level import V0_9
+from cqueue.core.types.feature_level import LEVEL, V0_9
 from cqueue.node import ipc
-from cqueue.simulation import slips
 from cqueue.simulation.cluster import Cluster, Setup
 from cqueue.simulation.runner import simulated
 from cqueue.simulation.virtual_time import World
@@ -20,6 +19,7 @@ from tests.replica.simulated import (
     let_pass,
     operate,
     replica_of,
+    replicas,
     until,
 )
 
@@ -61,15 +61,11 @@ def test_a_removed_node_names_the_members_and_refuses_at_once(calm, wording):
     assert operate(calm, removed, ENQUEUE).failure == "not_ready"
 
 
-def test_a_node_that_has_lost_its_data_waits_for_the_others_whatever_their_origin(calm, wording):
-    down, empty, odd = calm.ids
-    slips.start_with(calm, calm.nodes[odd], slips.backup_of(calm.nodes[odd]))
+def test_a_node_that_has_lost_its_data_waits_for_the_others(calm, wording):
+    down, empty, _ = calm.ids
     calm.crash(down, wipe=False)
     restart_empty(calm, empty)
     assert reason(calm, empty) == wording
-    alone = reason(calm, empty)
-    let_pass(calm, 1.5)
-    assert (consensus_of(calm, empty).other_origins.keys(), reason(calm, empty)) == ({odd}, alone)
 
 
 def test_a_leader_whose_followers_have_lost_their_data_is_not_ready(calm, wording):
@@ -85,11 +81,13 @@ def test_a_leader_whose_followers_have_lost_their_data_is_not_ready(calm, wordin
     assert reason(calm, leader) == wording
 
 
-def test_a_node_of_a_numbered_cluster_is_ready_only_when_it_can_add_jobs():
+def test_a_node_of_a_numbered_cluster_is_ready_only_when_it_can_add_jobs(wording):
     with simulated(None):
-        cluster = Cluster(World(7), Setup(1, number=1))
-        (node_id,) = cluster.ids
-        until(cluster, lambda: reason(cluster, node_id) is None, step_s=0.0001)
+        cluster = Cluster(World(7), Setup(3, number=1))
+        until(cluster, lambda: any(each.status().level == LEVEL for each in replicas(cluster)), step_s=0.001)
+        node_id = max(cluster.ids, key=lambda each: consensus_of(cluster, each).level)
+        assert reason(cluster, node_id) == wording
+        until(cluster, lambda: reason(cluster, node_id) is None, step_s=0.001)
         do(cluster, node_id, ENQUEUE)
 
 

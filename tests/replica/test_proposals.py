@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import pytest
 
+from cqueue.core.types import constants
 from cqueue.core.types.operations import Dequeue
 from cqueue.node import ipc
 from cqueue.simulation.cluster import REQUEST_TIMEOUT_S, Setup
 from tests.replica.simulated import (
     ENQUEUE,
     Tap,
+    alone,
     answered,
     do,
     job_ids,
@@ -21,10 +23,8 @@ from tests.replica.simulated import (
     waiting_dequeue,
 )
 
-alone = pytest.mark.parametrize("calm", [Setup(1)], indirect=True)
 
-
-@alone
+@pytest.mark.parametrize("calm", [Setup(1)], indirect=True)
 def test_the_requests_that_arrive_while_a_single_node_writes_share_its_next_entry(calm):
     (node_id,), asked = calm.ids, []
     do(calm, node_id, ENQUEUE)
@@ -69,3 +69,16 @@ def test_each_withdrawal_is_recognised_although_an_earlier_one_was_applied_first
         proposals.deliver(*withdrawal)
         let_pass(calm, 0.2)
     assert (patient.answer[0], len(replica_of(calm, follower).machine.state.jobs)) == (ipc.RESULT, 2)
+
+
+@pytest.mark.slow
+def test_the_outcome_is_unknown_at_once_if_the_log_has_dropped_the_session(calm, monkeypatch):
+    monkeypatch.setattr(constants, "SESSIONS_MAX", 1)
+    leader, follower, _ = leader_and_others(calm)
+    do(calm, follower, ENQUEUE)
+    proposals = Tap(calm, leader, "apply_command", holds=True)
+    late = operate(calm, follower, ENQUEUE)
+    do(calm, leader, ENQUEUE)
+    proposals.release()
+    until(calm, lambda: late.reply, 0.5)
+    assert (late.failure, len(replica_of(calm, follower).machine.state.jobs)) == ("outcome_unknown", 2)

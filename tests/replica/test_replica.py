@@ -7,14 +7,15 @@ from typing import get_args
 import msgspec
 import pytest
 
+from cqueue.core.state.change_feed import ChangeFilter
 from cqueue.core.state_machine import StateMachine
 from cqueue.core.types import constants, log_entry
 from cqueue.core.types import operations as ops
-from cqueue.core.types.feature_level import LEVEL
+from cqueue.core.types.feature_level import LEVEL, V0_9
 from cqueue.core.types.jobs import Backoff, DependsOn, GroupKeys, Unique
 from cqueue.core.types.operations import DropLimit, DropQueue, NotePush, ResumeLimit, SetBounds, SetLimit, SetQueue
-from cqueue.core.types.queries import ListQueues
-from cqueue.core.types.results import Queues
+from cqueue.core.types.queries import GetJob, ListQueues
+from cqueue.core.types.results import Found, Queues
 from cqueue.core.types.settings import LimitSettings
 from cqueue.node import ipc
 from cqueue.node.ipc import encode
@@ -26,12 +27,17 @@ from cqueue.simulation.cluster import Cluster, Setup
 from cqueue.simulation.runner import simulated
 from cqueue.simulation.virtual_time import World
 from tests.replica.simulated import (
+    DEQUEUE,
     ENQUEUE,
     Asked,
     answered,
+    do,
+    job_ids,
     keyed,
     leader_and_others,
+    let_pass,
     operate,
+    operations_after,
     replica_of,
     until,
 )
@@ -51,7 +57,7 @@ def test_an_idempotent_request_is_answered_after_a_snapshot_skipped_its_entry(cl
     cluster.network.stalled.clear()
     cluster.network.disconnect(leader, asked)
 
-    answered(cluster, with_key, without)
+    answered(cluster, with_key)
 
     outcome, index, body = with_key.answer
     # Within an entry, operations with an idempotency key come after those of their type without.
@@ -149,6 +155,21 @@ def test_a_dequeue_waits_for_jobs_that_are_about_to_become_ready(
     assert [job[0] for job in msgspec.msgpack.decode(last.answer[2])[1]] == [5]
     assert msgspec.msgpack.decode(other.answer[2])[1] == []
     assert last.answer[1] > other.answer[1]
+
+
+@pytest.mark.parametrize("calm", [Setup(1)], indirect=True)
+@pytest.mark.parametrize("cause", ["the node stops", "no job is wanted"])
+def test_a_dequeue_does_not_wait_for_such_jobs_without_need(calm: Cluster, monkeypatch, cause: str) -> None:
+    monkeypatch.setattr(constants, "INDEX_JOBS_MAX", 1)
+    monkeypatch.setattr(constants, "SWEEP_JOBS_MAX", 1)
+    (node,) = calm.ids
+    news = [ops.NewJob(kind, b"1", options=ops.Options(group_keys=GroupKeys("ann"))) for kind in "ABCDE"]
+    dequeue = ops.Dequeue(int(cause == "the node stops"), types=("E",), key=ops.DequeueKey("series", 1, 0))
+    enqueued, dequeued = operate(calm, node, ops.Enqueue(news)), operate(calm, node, dequeue)
+    if cause == "the node stops":
+        replica_of(calm, node).drain()
+    answered(calm, dequeued)
+    assert (job_ids(dequeued), dequeued.answer[1]) == ([], enqueued.answer[1])
 
 
 PLAN = ops.ScheduleSettings(ops.Rule(every_ms=60_000), ops.NewJob("A", b"1", "s", ops.Options(tags={"to": "ada"})))
@@ -264,3 +285,85 @@ def test_the_leader_ignores_a_proposal_that_was_under_way_for_too_long(cluster: 
     cluster.nodes[follower].consensus.send_message(leader, "apply_command", command=command, sent_ms=sent_ms)
     cluster.world.run_until(cluster.world.now_s + 0.5)
     assert len(replica_of(cluster, leader).machine.state.jobs) == jobs
+
+
+def read_and_dequeue(cluster: Cluster, node_id: str) -> tuple[Asked, Asked]:
+    return Asked(cluster, node_id, ipc.QUERY, encode(GetJob(1))), operate(cluster, node_id, ops.Dequeue(1))
+
+
+@pytest.mark.slow
+def test_a_follower_that_lags_reads_and_dequeues_the_job_that_the_leader_has_confirmed(calm: Cluster) -> None:
+    leader, lagging, _ = leader_and_others(calm)
+    calm.network.stall(leader, lagging)
+    do(calm, leader, ENQUEUE)
+    read, dequeue = read_and_dequeue(calm, lagging)
+    calm.network.heal_all()
+    answered(calm, read, dequeue)
+    assert (msgspec.msgpack.decode(read.answer[2], type=Found).job.id, job_ids(dequeue)) == (1, [1])
+
+
+@pytest.mark.parametrize("calm", [Setup(1)], indirect=True)
+def test_a_single_node_that_has_just_started_reads_and_dequeues_the_jobs_of_its_log(calm: Cluster) -> None:
+    (node_id,) = calm.ids
+    do(calm, node_id, ENQUEUE)
+    calm.crash(node_id, wipe=False)
+    calm.start(node_id)
+    read, dequeue = read_and_dequeue(calm, node_id)
+    answered(calm, read, dequeue)
+    assert (msgspec.msgpack.decode(read.answer[2], type=Found).job.id, job_ids(dequeue)) == (1, [1])
+
+
+@pytest.mark.slow
+def test_a_snapshot_answers_the_queries_whose_entries_it_skips_and_starts_a_new_feed(cluster: Cluster) -> None:
+    leader, behind, _ = leader_and_others(cluster)
+    do(cluster, behind, ENQUEUE)
+    watching = Asked(cluster, behind, ipc.QUERY, encode(GetJob(1)), 60_000)
+    until(cluster, lambda: watching.request.parked)
+    cluster.network.stall(leader, behind)
+    reading = Asked(cluster, behind, ipc.QUERY, encode(GetJob(1)))
+    do(cluster, leader, ops.Cancel([1]), *[ENQUEUE] * 60)
+    until(cluster, lambda: cluster.nodes[leader].disk.snapshot is not None)
+    cluster.network.stalled.clear()
+    cluster.network.disconnect(leader, behind)
+    until(cluster, lambda: len(replica_of(cluster, behind).machine.state.jobs) > 1)
+
+    assert {msgspec.msgpack.decode(each.answer[2], type=Found).job.status for each in (watching, reading)} == {
+        "CANCELLED"
+    }
+    assert Asked(cluster, behind, ipc.FOLLOW, encode(ChangeFilter(after=(1, 0)))).failure == "events_gone"
+
+
+@pytest.mark.parametrize("calm", [Setup(1)], indirect=True)
+def test_a_node_replaces_a_paused_snapshot_only_when_the_pause_has_ended(calm: Cluster) -> None:
+    """The previous version can read neither that snapshot, nor a log that ends with `ResumeAll`."""
+    (node_id,) = calm.ids
+    replica = replica_of(calm, node_id)
+    replica.machine.state.paused_ms = 1
+    replica.restore(replica.machine.snapshot())
+    let_pass(calm, 0.5)
+    assert calm.nodes[node_id].disk.snapshot is None
+    before = replica.index
+    do(calm, node_id, ops.ResumeAll())
+    until(calm, lambda: calm.nodes[node_id].disk.snapshot is not None, 2)
+    assert operations_after(calm, node_id, before) == [[ops.ResumeAll()], []]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("calm", [Setup(3, level_max=V0_9)], indirect=True)
+def test_without_a_pause_a_resume_is_refused_like_any_operation_that_members_cannot_read(calm: Cluster) -> None:
+    assert operate(calm, calm.ids[0], ops.ResumeAll()).failure == "not_upgraded"
+
+
+@pytest.mark.parametrize("calm", [Setup(1)], indirect=True)
+@pytest.mark.parametrize(("dequeue", "status"), [(DEQUEUE, "QUEUED"), (keyed("k", DEQUEUE), "IN_PROGRESS")])
+def test_the_job_of_a_client_that_is_gone_is_released_unless_a_retry_can_get_it(calm: Cluster, dequeue, status) -> None:
+    (node_id,) = calm.ids
+    do(calm, node_id, ENQUEUE)
+    asked = operate(calm, node_id, dequeue)
+    until(calm, lambda: asked.request.proposed, step_s=0.0001)
+    replica_of(calm, node_id).cancel(asked.request)
+    let_pass(calm, 0.1)
+    assert replica_of(calm, node_id).machine.state.jobs[1].status == status
+    again = operate(calm, node_id, dequeue)
+    answered(calm, again)
+    assert job_ids(again) == [1]

@@ -16,18 +16,24 @@ from cqueue.node import ipc, metrics
 from cqueue.node.ipc import Failure, encode
 from cqueue.node.metrics import Histogram, Tally
 from cqueue.replica.requests import InvalidRequest, decode_request
-from cqueue.simulation.cluster import REQUEST_TIMEOUT_S, Cluster
+from cqueue.simulation.cluster import REQUEST_TIMEOUT_S, Cluster, Setup
 from tests.replica.simulated import (
     ENQUEUE,
     Asked,
+    Tap,
     answered,
+    do,
+    job_ids,
     leader_and_others,
+    let_pass,
     operate,
     replica_of,
     until,
 )
 
 _encode = msgspec.msgpack.Encoder().encode
+
+COMMITS = ("cqueue_raft_commit_seconds",)
 
 UNSOUND: dict[str, tuple[int, Any]] = {
     "a kind there is not": (99, b""),
@@ -59,6 +65,7 @@ UNSOUND: dict[str, tuple[int, Any]] = {
     "a count of nothing": (ipc.REPORT, Tally(levels={(): 1})),
     "a count without its labels": (ipc.REPORT, Tally({("cqueue_fenced_total",): 1})),
     "other buckets": (ipc.REPORT, Tally(histograms={("cqueue_job_wait_seconds",): Histogram((1.0,), [1, 2])})),
+    "too few buckets": (ipc.REPORT, Tally(histograms={COMMITS: Histogram(Histogram.of(COMMITS[0]).bounds, [1])})),
     "an order there is not": (ipc.ORDER, ipc.Order("promote", "node4:4000")),
     "to add nobody": (ipc.ORDER, ipc.Order("add")),
     "to add who has no address": (ipc.ORDER, ipc.Order("add", "node4")),
@@ -160,3 +167,36 @@ def test_long_requests_end_when_their_worker_stops(cluster: Cluster) -> None:
     until(cluster, lambda: len(codes) == 2, within_s=1.0)
     assert codes == ["index_not_reached", "no_leader"]
     answered(cluster, Asked(cluster, cluster.ids[0], ipc.QUERY, encode(GetStats())))
+
+
+@pytest.mark.slow
+def test_the_entry_that_opens_a_term_ends_only_the_waits_for_its_index(calm: Cluster) -> None:
+    leader, follower, _ = leader_and_others(calm)
+    index = replica_of(calm, follower).index
+    near, far = (Asked(calm, follower, ipc.AWAIT, encode(index + ahead)) for ahead in (1, 5))
+    calm.leave(leader)
+    until(calm, lambda: near.reply, 2)
+    let_pass(calm, 0.1)
+    assert (near.answer[:2], far.reply) == ((ipc.RESULT, index + 1), None)
+    do(calm, follower, *[ENQUEUE] * 4)
+    assert far.answer[:2] == (ipc.RESULT, index + 5)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("calm", [Setup(1)], indirect=True)
+@pytest.mark.parametrize("wait_s", [0.3, REQUEST_TIMEOUT_S + 0.7])
+def test_a_wait_ends_on_time_whether_it_is_shorter_or_longer_than_the_time_limit(calm: Cluster, wait_s: float) -> None:
+    asked = Asked(calm, calm.ids[0], ipc.OPERATE, encode(Dequeue(1)), round(wait_s * 1000))
+    let_pass(calm, wait_s - 0.01)
+    assert asked.reply is None
+    let_pass(calm, 0.05)
+    assert job_ids(asked) == []
+
+
+@pytest.mark.slow
+def test_a_proposed_request_that_times_out_has_an_unknown_outcome_unless_it_is_a_query(calm: Cluster) -> None:
+    leader, follower, _ = leader_and_others(calm)
+    Tap(calm, leader, "apply_command", holds=True)
+    write, read = operate(calm, follower, ENQUEUE), Asked(calm, follower, ipc.QUERY, encode(GetStats()))
+    let_pass(calm, REQUEST_TIMEOUT_S + 0.1)
+    assert (write.failure, read.failure) == ("outcome_unknown", "no_leader")

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
-from msgspec.structs import replace
+import msgspec
+from msgspec.structs import astuple, replace
 
-from cqueue.core.state.change_feed import ChangeFilter
+from cqueue.core.state.change_feed import ChangeFilter, Followed
 from cqueue.core.state.queues import DEFAULTS
+from cqueue.core.types import constants
+from cqueue.core.types.operations import Enqueue, NewJob
 from cqueue.core.types.settings import QueueSettings
 from cqueue.node import ipc
 from cqueue.node.ipc import Pushed, Target
 from cqueue.replica.requests import Request
 from cqueue.replica.subscriptions import PushTargets
-from tests.replica.simulated import Asked, answered, leader_and_others, replica_of, until
+from tests.replica.simulated import ENQUEUE, NODE, Asked, alone, answered, do, leader_and_others, replica_of, until
 
 MAIL = Target("mail", "http://a/", "s", 10_000, 10)
 
@@ -89,3 +92,15 @@ def test_only_a_current_node_refuses_a_position_ahead_of_its_log(cluster) -> Non
     waiting = Asked(cluster, lagging, ipc.FOLLOW, ahead, 3_000)
     answered(cluster, waiting)
     assert waiting.answer[0] == ipc.RESULT
+
+
+@alone
+def test_a_subscriber_gets_a_new_position_when_a_search_has_read_its_most_changes(calm) -> None:
+    """Otherwise it would wait, although a later change may match."""
+    do(calm, NODE, Enqueue(ENQUEUE.jobs * constants.LOOK_JOBS_MAX), Enqueue([NewJob("B", b"1")]))
+    after, found = (0, 0), []
+    for _ in range(2):
+        asked = Asked(calm, NODE, ipc.FOLLOW, ipc.encode(ChangeFilter(after, types=("B",))), 20_000)
+        changes, after = astuple(msgspec.msgpack.decode(asked.answer[2], type=Followed))
+        found.append([change.type for change in changes])
+    assert found == [[], ["B"]]

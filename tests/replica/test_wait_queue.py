@@ -420,6 +420,7 @@ def given_slow_queue(cluster: Cluster) -> str:
     _, follower, _ = leader_and_others(cluster)
     until(cluster, lambda: replica_of(cluster, follower).status().level == LEVEL)
     assert done(cluster, operate(cluster, follower, SetQueue("slow", wait_ms=WAIT_MS)))[0] == ipc.RESULT
+    assert done(cluster, operate(cluster, follower, SetQueue("default")))[0] == ipc.RESULT
     return follower
 
 
