@@ -38,6 +38,7 @@ ENTRY_BYTES_MAX: Final = 1024 * 1024
 
 A single operation may be larger, up to the limit for request bodies.
 """
+_SESSION_MAX: Final = 2**63 - 1
 
 
 @dataclass(slots=True)
@@ -71,7 +72,7 @@ class Proposals:
     queue: the requests not proposed yet, in order. _batches: {number: batch in flight}, ascending.
 
     Args:
-        session: a random number, new at each start of the node.
+        session: a random number, new at each start of the node. If the log drops it, the next number takes its place.
         on_cancelled: called with each request that was cancelled before it was proposed.
     """
 
@@ -102,8 +103,11 @@ class Proposals:
         oldest, *_, newest = self._batches.values()
         return newest.begun_s + max(SPACING_S_MIN, (newest.begun_s - oldest.begun_s) / BATCHES_AT_ONCE_MAX)
 
-    def propose(self, now_s: float) -> None:
-        """Propose the next requests, as many as fit into an entry."""
+    def propose(self, sessions: Sessions, now_s: float) -> None:
+        """Propose the next requests, as many as fit into an entry. `due_s` must allow that."""
+        if self._number and self._session not in sessions:
+            # The log has dropped the session, and would refuse all its batches. None of them is in flight any more.
+            self._session, self._number = self._session % _SESSION_MAX + 1, 0
         requests: list[Request] = []
         queries: list[Request] = []
         entry_bytes = 0

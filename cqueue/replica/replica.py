@@ -384,7 +384,7 @@ class Replica:
         if has_work and consensus.leader_id is not None:
             self._wake(now_s)
             while self._proposals.due_s(self.machine.sessions) <= now_s:
-                self._proposals.propose(now_s)
+                self._proposals.propose(self.machine.sessions, now_s)
 
     def _replace_paused_snapshot(self) -> None:
         """Take a snapshot when the pause after a restore has ended, so that the previous version can read the data."""
