@@ -82,3 +82,19 @@ def test_the_outcome_is_unknown_at_once_if_the_log_has_dropped_the_session(calm,
     proposals.release()
     until(calm, lambda: late.reply, 0.5)
     assert (late.failure, len(replica_of(calm, follower).machine.state.jobs)) == ("outcome_unknown", 2)
+
+
+@pytest.mark.slow
+def test_an_idle_node_serves_requests_after_the_restarts_of_another_member_have_displaced_its_session(
+    calm, monkeypatch
+):
+    monkeypatch.setattr(constants, "SESSIONS_MAX", 2)
+    _, idle, restarting = leader_and_others(calm)
+    do(calm, idle, ENQUEUE)
+    for _ in range(constants.SESSIONS_MAX):
+        calm.crash(restarting, wipe=False)
+        calm.start(restarting)
+        do(calm, restarting, ENQUEUE)
+    let_pass(calm, 0.1)
+    do(calm, idle, ENQUEUE, ENQUEUE)
+    assert (len(replica_of(calm, idle).machine.state.jobs), calm.violations) == (5, [])
