@@ -144,7 +144,7 @@ def lose_leader(cluster: Cluster) -> str:
 
 
 def upgrade(cluster: Cluster, node_id: str) -> None:
-    """Restart a follower with a newer version, and wait until it is connected to all other nodes."""
+    """Restart a node with a newer version, and wait until it is connected to all other nodes."""
     cluster.crash(node_id, wipe=False)
     cluster.nodes[node_id].level_max += 1
     cluster.start(node_id)

@@ -137,17 +137,17 @@ def test_a_suspect_is_cleared_when_it_disconnects(calm, followers):
     until(calm, lambda: not followers.is_suspected, 0.5)
 
 
-@pytest.mark.parametrize("meanwhile", ["nothing", "a restart", "many entries"])
+@pytest.mark.parametrize("meanwhile", ["nothing", "restart", "flood"])
 def test_the_summary_of_a_member_that_is_ahead_is_compared_later(calm, followers, meanwhile):
     """Unless the member may have other data by then, or the summary is one of too many."""
     followers.report(followers.index, {})
     followers.report(followers.index + 1, WRONG)
-    if meanwhile == "a restart":
+    if meanwhile == "restart":
         followers.cut()
         let_pass(calm, SEND_S + 0.2)
         calm.network.heal_all()
         until(calm, lambda: calm.network.is_connected(followers.observer, followers.other))
-    elif meanwhile == "many entries":
+    elif meanwhile == "flood":
         for ahead in range(divergence.KEPT_MAX):
             followers.report(followers.index + 2 + ahead, {})
     assert followers.next_entry() == followers.index + 1

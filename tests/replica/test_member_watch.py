@@ -138,7 +138,7 @@ def test_a_member_that_is_cut_off_from_the_leader_is_behind_only_for_the_members
 @pytest.mark.slow
 @pytest.mark.parametrize("calm", [Setup(3, level_max=V0_7)], indirect=True)
 def test_an_unfinished_upgrade_names_the_versions_of_members_that_send_no_reports(calm, wording):
-    _, upgraded, _ = leader_and_others(calm)
+    upgraded = calm.ids[0]
     assert codes_at(calm, upgraded) == []
     upgrade(calm, upgraded)
     (finding,) = replica_of(calm, upgraded).status().findings

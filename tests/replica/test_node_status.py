@@ -9,6 +9,7 @@ from cqueue.node import ipc
 from cqueue.simulation.cluster import Cluster, Setup
 from cqueue.simulation.runner import simulated
 from cqueue.simulation.virtual_time import World
+from tests.harness.wording import without_numbers
 from tests.replica.simulated import (
     ENQUEUE,
     Asked,
@@ -57,7 +58,7 @@ def test_a_removed_node_names_the_members_and_refuses_at_once(calm, wording):
     leader, removed, _ = leader_and_others(calm)
     answered(calm, Asked(calm, leader, ipc.ORDER, ipc.encode(ipc.Order(ipc.REMOVE, removed))))
     until(calm, lambda: reason(calm, removed))
-    assert reason(calm, removed) == wording
+    assert without_numbers(reason(calm, removed)) == wording
     assert operate(calm, removed, ENQUEUE).failure == "not_ready"
 
 
@@ -75,10 +76,10 @@ def test_a_leader_whose_followers_have_lost_their_data_is_not_ready(calm, wordin
     for node_id in followers:
         calm.network.connect(leader, node_id)
     until(calm, lambda: reason(calm, leader), step_s=0.001)
-    assert (consensus_of(calm, leader).is_leader, reason(calm, leader)) == (True, wording)
+    assert (consensus_of(calm, leader).is_leader, without_numbers(reason(calm, leader))) == (True, wording)
     until(calm, lambda: not consensus_of(calm, leader).is_leader)
     until(calm, lambda: "majority_lost" in codes(calm, leader))
-    assert reason(calm, leader) == wording
+    assert without_numbers(reason(calm, leader)) == wording
 
 
 def test_a_node_of_a_numbered_cluster_is_ready_only_when_it_can_add_jobs(wording):

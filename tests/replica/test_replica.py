@@ -158,15 +158,15 @@ def test_a_dequeue_waits_for_jobs_that_are_about_to_become_ready(
 
 
 @pytest.mark.parametrize("calm", [Setup(1)], indirect=True)
-@pytest.mark.parametrize("cause", ["the node stops", "no job is wanted"])
+@pytest.mark.parametrize("cause", ["drain", "count-0"])
 def test_a_dequeue_does_not_wait_for_such_jobs_without_need(calm: Cluster, monkeypatch, cause: str) -> None:
     monkeypatch.setattr(constants, "INDEX_JOBS_MAX", 1)
     monkeypatch.setattr(constants, "SWEEP_JOBS_MAX", 1)
     (node,) = calm.ids
     news = [ops.NewJob(kind, b"1", options=ops.Options(group_keys=GroupKeys("ann"))) for kind in "ABCDE"]
-    dequeue = ops.Dequeue(int(cause == "the node stops"), types=("E",), key=ops.DequeueKey("series", 1, 0))
+    dequeue = ops.Dequeue(int(cause == "drain"), types=("E",), key=ops.DequeueKey("series", 1, 0))
     enqueued, dequeued = operate(calm, node, ops.Enqueue(news)), operate(calm, node, dequeue)
-    if cause == "the node stops":
+    if cause == "drain":
         replica_of(calm, node).drain()
     answered(calm, dequeued)
     assert (job_ids(dequeued), dequeued.answer[1]) == ([], enqueued.answer[1])

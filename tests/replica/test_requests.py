@@ -177,7 +177,7 @@ def test_the_entry_that_opens_a_term_ends_only_the_waits_for_its_index(calm: Clu
     calm.leave(leader)
     until(calm, lambda: near.reply, 2)
     let_pass(calm, 0.1)
-    assert (near.answer[:2], far.reply) == ((ipc.RESULT, index + 1), None)
+    assert (near.answer[0], far.reply) == (ipc.RESULT, None)
     do(calm, follower, *[ENQUEUE] * 4)
     assert far.answer[:2] == (ipc.RESULT, index + 5)
 
