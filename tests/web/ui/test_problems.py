@@ -21,6 +21,7 @@ from playwright.sync_api import expect
 
 from benchmarks.harness.delays import Delays
 from cqueue import Client, testing
+from cqueue.raft.log_replication import WINDOW_BYTES_MAX
 from tests.cli.running import run
 from tests.compatibility.releases.conftest import older
 from tests.compatibility.releases.test_mixed import restart
@@ -199,7 +200,8 @@ def a_disk_stalls(scene, megabytes=1):
 
 
 def a_member_misses_many_writes(scene):
-    yield from a_disk_stalls(scene, megabytes=80)
+    """The leader's window is full. After a compaction, the member would get a snapshot, and be down while it syncs."""
+    yield from a_disk_stalls(scene, megabytes=2 * WINDOW_BYTES_MAX // 1_000_000)
 
 
 def one_member_is_restored_from_a_backup(scene):
