@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from cqueue import Context, Dead, Parked, Retry, Throttled, logs
+from cqueue import Cancelled, Context, Dead, Parked, Retry, Throttled, logs
 from cqueue.client.job_fields import Step
 from cqueue.worker.context import done, made_up_job
 from cqueue.worker.steps import flow, stored_steps
@@ -19,19 +19,13 @@ from cqueue.worker.steps.error_records import ErrorRecord
 from cqueue.worker.steps.stored_steps import StoredSteps
 from tests.worker.running import eventually, running
 from tests.worker.test_step_errors import failing
-from tests.worker.test_steps import Effects, run, worker_of
+from tests.worker.test_steps import Effects, resume, run, worker_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("still_clock")]
 
 
 class RateLimited(Exception):
     pass
-
-
-def resume(q, handler, **settings):
-    """Run the handler for the due jobs, and return the first job."""
-    worker_of(q, handler, **settings).run(until_empty=True)
-    return q.get(1)
 
 
 def log_of(q):
@@ -355,6 +349,6 @@ def test_no_step_begins_after_the_end_of_its_handler():
     effects, context = Effects(), Context()
     context.step("charge", int)
     context.end_steps()
-    with pytest.raises(Exception, match="ended"):
+    with pytest.raises(Cancelled):
         context.step("ship", effects.add, "ship")
     assert effects == []

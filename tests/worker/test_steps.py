@@ -47,6 +47,12 @@ def run(q: LocalQueue, handler: Callable[[Job, Context], Any], payload: Any = No
     return q.get(added.id)
 
 
+def resume(q: LocalQueue, handler: Callable[[Job, Context], Any]) -> Job:
+    """Run a handler for the due jobs, and return the first job."""
+    worker_of(q, handler).run(until_empty=True)
+    return q.get(1)
+
+
 class Effects(list[str]):
     """Records what functions of steps have done."""
 

@@ -10,7 +10,7 @@ import pytest
 from cqueue import Context
 from cqueue.worker.steps import waits
 from cqueue.worker.steps.waits import WaitNumbers
-from tests.worker.test_steps import DAY_S, Effects, run, worker_of
+from tests.worker.test_steps import DAY_S, Effects, resume, run
 
 pytestmark = pytest.mark.usefixtures("still_clock")
 
@@ -18,12 +18,6 @@ pytestmark = pytest.mark.usefixtures("still_clock")
 @pytest.fixture(autouse=True)
 def _no_pause_for_lost_races(monkeypatch):
     monkeypatch.setattr(waits, "LOST_RACE_S", 0.0)
-
-
-def resume(q, handler):
-    """Run the handler for the due jobs, and return the first job."""
-    worker_of(q, handler).run(until_empty=True)
-    return q.get(1)
 
 
 @pytest.mark.parametrize(
