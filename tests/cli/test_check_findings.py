@@ -15,7 +15,9 @@ from cqueue.worker.context import made_up_job
 from cqueue.worker.findings import Finding, Report
 from cqueue.worker.steps.accepted import Accepted, UnknownResult
 from tests.cli.running import at
-from tests.cli.test_check import app_of, give_up, module, step  # noqa: F401 - `module` is a fixture
+from tests.cli.test_check import app_of, give_up, module, step
+
+__all__ = ["module"]
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("still_clock")]
 
@@ -25,7 +27,7 @@ def findings_of(q, module):  # noqa: F811 - the fixture
     """A function that checks code, and returns the kind and the text of each finding."""
 
     def check_code(code, *words):
-        module.app = code if isinstance(code, App | Worker) else app_of(code)
+        vars(module)["app"] = code if isinstance(code, App | Worker) else app_of(code)
         said = at(q, "check", "checked_shop:app", "--json", *words)
         return [(each["kind"], each["text"]) for each in said.values]
 
@@ -196,7 +198,7 @@ def test_a_lost_field_of_the_arguments_is_found_with_and_without_stored_work(q, 
     q.enqueue({"plan": {"cents": 1, "discount": 2}}, type="order")
     q.run_due(app_of(order))
     q.enqueue({"plan": {"cents": 1, "discount": 2}}, type="order")
-    module.app = app_of(order)
+    vars(module)["app"] = app_of(order)
     assert [(each["kind"], each["jobs"]) for each in at(q, "check", "checked_shop:app", "--json").values] == [
         ("unclaimed", 2)
     ]
@@ -222,8 +224,8 @@ def test_a_handler_for_all_types_is_checked_and_handles_each_cleanup(q, findings
 def test_a_dead_letter_whose_work_was_undone_is_not_checked_and_does_not_blind_the_check(q, module):  # noqa: F811
     q.configure_queue("default", dead_letter_queue="failed")
     q.enqueue(type="order", on_failure="part")
-    module.app = app_of(lambda: [step("charge"), give_up()])
-    q.run_due(module.app)
+    vars(module)["app"] = app_of(lambda: [step("charge"), give_up()])
+    q.run_due(vars(module)["app"])
     said = at(q, "check", "checked_shop:app", "--json")
     assert (said.exit_code, [each["kind"] for each in said.values]) == (0, ["unchecked"])
 
@@ -248,7 +250,7 @@ def test_more_jobs_than_the_check_holds_are_all_checked(q, module, monkeypatch):
     monkeypatch.setattr(check, "HELD_MAX", 2)
     q.enqueue_many([{"type": "order"}] * 7)
     q.run_due(app_of(charged))
-    module.app = app_of(lambda: step("pay"))
+    vars(module)["app"] = app_of(lambda: step("pay"))
     assert [each["jobs"] for each in at(q, "check", "checked_shop:app", "--json").values] == [7]
 
 

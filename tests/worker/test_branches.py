@@ -133,7 +133,7 @@ def test_a_step_whose_lease_is_lost_does_not_wait_for_its_request_whose_failure_
     assert problems == []
 
 
-@pytest.mark.parametrize("failure", ["caught", "long ago", "now, but the job is cancelled"])
+@pytest.mark.parametrize("failure", ["caught", "earlier", "now, but the job is cancelled"])
 def test_only_a_failure_that_spreads_just_now_lets_a_cancelled_step_finish(failure):
     context = Context(job=made_up_job())
 
@@ -144,7 +144,7 @@ def test_only_a_failure_that_spreads_just_now_lets_a_cancelled_step_finish(failu
     async def handler():
         flight = asyncio.create_task(context.step_async("flight", forever))
         await asyncio.gather(failing_branch(), return_exceptions=True)
-        if failure == "long ago":
+        if failure == "earlier":
             await some_iterations()
         if failure.startswith("now"):
             context.stop("cancelled")
