@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("still_clock")]
 
 
 @pytest.fixture
-def findings_of(q, module):  # noqa: F811 - the fixture
+def findings_of(q, module):
     """A function that checks code, and returns the kind and the text of each finding."""
 
     def check_code(code, *words):
@@ -191,7 +191,7 @@ class Plan:
     cents: int
 
 
-def test_a_lost_field_of_the_arguments_is_found_with_and_without_stored_work(q, module):  # noqa: F811 - the fixture
+def test_a_lost_field_of_the_arguments_is_found_with_and_without_stored_work(q, module):
     def order(plan: Plan) -> None:
         wait()
 
@@ -221,7 +221,7 @@ def test_a_handler_for_all_types_is_checked_and_handles_each_cleanup(q, findings
         assert len(findings_of(worker)) == count
 
 
-def test_a_dead_letter_whose_work_was_undone_is_not_checked_and_does_not_blind_the_check(q, module):  # noqa: F811
+def test_a_dead_letter_whose_work_was_undone_is_not_checked_and_does_not_blind_the_check(q, module):
     q.configure_queue("default", dead_letter_queue="failed")
     q.enqueue(type="order", on_failure="part")
     vars(module)["app"] = app_of(lambda: [step("charge"), give_up()])
@@ -246,7 +246,7 @@ def test_a_job_whose_dependency_is_not_saved_is_not_checked(q, tmp_path):
     assert "checked" in finding
 
 
-def test_more_jobs_than_the_check_holds_are_all_checked(q, module, monkeypatch):  # noqa: F811 - the fixture
+def test_more_jobs_than_the_check_holds_are_all_checked(q, module, monkeypatch):
     monkeypatch.setattr(check, "HELD_MAX", 2)
     q.enqueue_many([{"type": "order"}] * 7)
     q.run_due(app_of(charged))
