@@ -165,7 +165,7 @@ def test_the_level_rises_when_the_last_member_no_longer_holds_it(start_cluster: 
         restart(node, {})
     wait_level(nodes, LEVEL)
     assert nodes[0].call("DELETE", "/cluster/archiver").status == 204
-    assert "notes" not in nodes[0].call("GET", "/status").body
+    eventually(lambda: "notes" not in nodes[0].call("GET", "/status").body, within_s=WITHIN_S)
 
 
 @pytest.mark.long
