@@ -228,8 +228,14 @@ def test_the_data_of_an_older_version_opens_as_the_first_of_several_clusters(
     restart(node, clusters(tmp_path, "north"))
     assert node.call("PUT", "/jobs/enqueue").body == {"id": 3}
     assert node.call("POST", "/jobs/1/conclude", {"lease_token": held["lease_token"]}).body["status"] == "CONCLUDED"
-    job = node.call("POST", "/jobs/dequeue").body
-    assert (job["id"], job["payload"], job["lease_token"] > TIMED_TOKENS) == (2, "second", True)
+    assert node.call("POST", "/jobs/dequeue").body["payload"] == "second"
+
+    def next_token() -> int:
+        node.call("PUT", "/jobs/enqueue")
+        return node.call("POST", "/jobs/dequeue").body["lease_token"]
+
+    # The leader switches to such tokens with a log entry of its own, which the first requests may precede.
+    eventually(lambda: next_token() > TIMED_TOKENS, within_s=WITHIN_S)
 
 
 def test_a_client_dequeues_from_nodes_of_both_versions(
