@@ -10,10 +10,10 @@ run: $(READY) ## serve a queue on localhost:3000; PORT=4000 takes another port
 cluster: $(READY) ## serve a three-node cluster on ports 3001 to 3003; PORT=4001 takes others
 	@exec $(BIN)/cqueue dev $(PORT:%=--port %)
 
-# The tests run in three parts of similar length. Two would leave a core idle while tests wait for threads and sockets.
+# The tests run in four parts of similar length. Fewer would leave a core idle while tests wait for threads and sockets.
 test: linux ## the linter, the layers, the tests that need no other process, and a few that do
 	@$(MAKE) --no-print-directory -s -j 2 $(DEV) bytecode
-	@$(MAKE) --no-print-directory --output-sync -j 5 lint layers quick-workers quick-state quick-others
+	@$(MAKE) --no-print-directory --output-sync -j 6 lint layers quick-tasks quick-workers quick-state quick-others
 
 test-all: test ## `make test`, types, the coverage of the core, and the tests that are slow or start processes
 	@$(MAKE) --no-print-directory --output-sync -j 2 processes slow core types
@@ -26,6 +26,9 @@ bytecode:
 	@$(PYTHON) -m compileall -q cqueue
 
 # With pytest-xdist, each process would collect all tests. These parts collect only their own.
+quick-tasks: $(DEV)
+	exec $(QUICK_PYTEST) $(OTHER_TIERS) $(TASK_TESTS)
+
 quick-workers: $(DEV)
 	exec $(QUICK_PYTEST) $(OTHER_TIERS) $(WORKER_TESTS)
 
@@ -33,7 +36,7 @@ quick-state: $(DEV)
 	exec $(QUICK_PYTEST) $(STATE_TESTS)
 
 quick-others: $(DEV)
-	exec $(QUICK_PYTEST) $(OTHER_TIERS) $(addprefix --ignore=,$(WORKER_TESTS) $(STATE_TESTS)) tests
+	exec $(QUICK_PYTEST) $(OTHER_TIERS) $(addprefix --ignore=,$(TASK_TESTS) $(WORKER_TESTS) $(STATE_TESTS)) tests
 
 processes: $(DEV) ## the tests that start nodes, workers or commands
 	exec $(PYTEST) -q -n 4 --dist worksteal --tier processes $(OTHER_TIERS) tests
