@@ -53,6 +53,7 @@ RUNS: Final = {
     "output": "benchmarks.features.output",
     "batching": "benchmarks.features.batching",
     "encryption": "benchmarks.features.encryption",
+    "archive": "benchmarks.features.archive",
     "bullmq": "benchmarks.peers.bullmq",
     "task_queues": "benchmarks.task_queues",
     "celery_broker": "benchmarks.celery_broker",

@@ -40,6 +40,7 @@ MOMENTS = {
     "options": ["--rounds", "1"],
     "batching": ["--calls", "1000", "--pairs", "1"],
     "encryption": ["--tasks", "250", "--pairs", "1"],
+    "archive": ["--jobs", "100", "--repetitions", "1", "--late-s", "0.1"],
     "steps": ["--jobs", "10000"],
     "scrape": ["--jobs", "10000", "--queues", "10", "--scrapes", "1"],
     "output": ["--jobs", "2", "--seconds", "1"],
