@@ -192,6 +192,7 @@ scale: $(DEV) ## a million jobs, waiting consumers, failover, limits and the pri
 	$(BIN)/python -m benchmarks.node.auth
 	$(BIN)/python -m benchmarks.node.scrape
 	$(BIN)/python -m benchmarks.cluster.million
+	$(BIN)/python -m benchmarks.cluster.erase
 	$(BIN)/python -m benchmarks.cluster.purge
 	$(BIN)/python -m benchmarks.cluster.failover
 	$(BIN)/python -m benchmarks.cluster.fsync
@@ -202,9 +203,10 @@ scale: $(DEV) ## a million jobs, waiting consumers, failover, limits and the pri
 	$(BIN)/python -m benchmarks.features.output
 	$(BIN)/python -m benchmarks.features.batching
 	$(BIN)/python -m benchmarks.features.encryption
+	$(BIN)/python -m benchmarks.features.archive
 
 soak: $(DEV) ## three nodes under full load, whose leader is killed every ten minutes: SOAK_SECONDS=3600; writes scale-results.json
-	$(BIN)/python -m benchmarks.cluster.soak --seconds $(SOAK_SECONDS)
+	$(BIN)/python -m benchmarks.cluster.soak --check --seconds $(SOAK_SECONDS)
 
 audit: $(DEV) ## ask PyPI for known holes in pinned packages; STRICT=1 fails where it does not answer
 	$(BIN)/python requirements/audit.py $(if $(STRICT),--strict)
