@@ -95,8 +95,10 @@ class Proposals:
 
     def due_s(self, sessions: Sessions) -> float:
         """When the next batch may be proposed, on the monotonic clock; infinity if it needs a request or a commit."""
+        if not self.queue:
+            return inf
         limit = BATCHES_IN_FLIGHT_MAX if self._session in sessions else 1  # only one until the log knows this session
-        if not self.queue or len(self._batches) >= limit or not self._consensus.takes_proposals:
+        if len(self._batches) >= limit or not self._consensus.takes_proposals:
             return inf
         if len(self._batches) < BATCHES_AT_ONCE_MAX:
             return 0.0

@@ -379,10 +379,11 @@ class Replica:
             self._proposals.propose_again(now_s)
             self.metrics.observe_leader(consensus.epoch)
             self._leader_duties.perform(consensus, self.machine)
-        self.roster.advance(now_s)
-        has_work = self._proposals.queue or self._waiting.candidates or self._waiting.held_back
-        if has_work and consensus.leader_id is not None:
+        if self.roster.by_id:
+            self.roster.advance(now_s)
+        if (self._waiting.candidates or self._waiting.held_back) and consensus.leader_id is not None:
             self._wake(now_s)
+        if self._proposals.queue and consensus.leader_id is not None:
             while self._proposals.due_s(self.machine.sessions) <= now_s:
                 self._proposals.propose(self.machine.sessions, now_s)
 
@@ -408,11 +409,15 @@ class Replica:
 
     def wait_s_max(self) -> float:
         """How long the event loop may wait for messages before this replica needs the next iteration, in seconds."""
+        if self.roster.by_id or self._waiting.held_back:
+            return min(self._wait_s_for_requests(), self._wait_s_for_workers())
+        return self._wait_s_for_requests()
+
+    def _wait_s_for_workers(self) -> float:
         due_s = self.roster.due_s
         if self._waiting.held_back and self._consensus.leader_id is not None:
             due_s = min(due_s, *self._waiting.held_back.values())
-        wait_s = self._wait_s_for_requests()
-        return wait_s if due_s == inf else max(0.0, min(wait_s, due_s - self._clock.monotonic_s()))
+        return max(0.0, due_s - self._clock.monotonic_s())
 
     def _wait_s_for_requests(self) -> float:
         if self._subscriptions.open and self._subscriptions.has_changes:

@@ -135,7 +135,7 @@ class Roster:
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._consensus: Consensus
-        self._by_id: dict[str, Worker] = {}
+        self.by_id: dict[str, Worker] = {}
         self.by_key: dict[str, Channel] = {}
         self._teams: dict[Wish, dict[Worker, None]] = {}
         self._wishes: dict[tuple[str, Tags], dict[Wish, None]] = {}
@@ -179,9 +179,9 @@ class Roster:
         return worker.channels[name]
 
     def _find_or_add(self, worker_id: str) -> Worker | None:
-        if worker_id not in self._by_id and len(self._by_id) < WORKERS_MAX:
-            self._by_id[worker_id] = Worker(Record(worker_id))
-        return self._by_id.get(worker_id)
+        if worker_id not in self.by_id and len(self.by_id) < WORKERS_MAX:
+            self.by_id[worker_id] = Worker(Record(worker_id))
+        return self.by_id.get(worker_id)
 
     def touch(self, worker: Worker) -> None:
         """Note that a worker of this node is alive, and that its record has changed."""
@@ -292,15 +292,13 @@ class Roster:
 
     def advance(self, now_s: float) -> None:
         """Send the changed records to the other members, and forget the workers that are gone."""
-        if not self._by_id:
-            return
         if now_s >= self.due_s:
             self._told_s = now_s
             self._tell_changes()
         if now_s >= self._swept_s + SWEEP_S:
             self._swept_s = now_s
             reached = {None, *self._linked()}
-            for worker in [each for each in self._by_id.values() if not each.asking]:
+            for worker in [each for each in self.by_id.values() if not each.asking]:
                 gone_s = WAITING_GONE_S if worker.record.is_asking else GONE_S
                 if worker.member not in reached or now_s > worker.heard_s + gone_s:
                     self._forget(worker)
@@ -311,7 +309,7 @@ class Roster:
             self.by_key.pop(name, None)
         self._changed.pop(worker, None)
         self._idle.discard(worker)
-        del self._by_id[worker.record.id]
+        del self.by_id[worker.record.id]
         self.gone[worker.record.consumer] = None
         if len(self.gone) > WORKERS_MAX:
             del self.gone[next(iter(self.gone))]

@@ -216,8 +216,6 @@ class WaitQueue:
 
     def wake(self, machine: StateMachine, now_s: float) -> list[Request]:
         """Select the dequeues that should try again, oldest first: per group, as many as it has jobs available."""
-        if not self.candidates and not self.held_back:
-            return []
         waiting = [group for group, until_s in self.held_back.items() if until_s < inf]
         groups, self.candidates = self.candidates | dict.fromkeys(waiting), {}
         woken: list[Request] = []

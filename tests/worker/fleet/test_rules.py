@@ -231,7 +231,7 @@ def test_a_worker_of_all_types_that_has_stepped_back_asks_for_a_type_that_only_o
 def test_a_worker_that_stops_gets_no_job_for_its_waiting_dequeue() -> None:
     async def scenario(fleet: Fleet) -> None:
         (worker,) = await started(fleet, 0)
-        (known,) = worker.node.replica.roster._by_id
+        (known,) = worker.node.replica.roster.by_id
         leaving = ipc.CheckIn(ipc.Load(known, busy=0, slots=0), Dequeue(1))
         await worker.node.ask(ipc.CHECK_IN, ipc.encode(leaving))
         assert worker.node.replica.status().consumers_waiting == 0
