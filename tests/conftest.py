@@ -16,6 +16,7 @@ from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
 from benchmarks.guard import guard
+from cqueue.worker.processes import this_process
 from tests.harness.patches import patch
 from tests.support import SEED
 
@@ -62,6 +63,8 @@ def pytest_configure(config: pytest.Config) -> None:
         config.option.hypothesis_seed = str(SEED)
     if not hasattr(config, "workerinput"):
         guard()
+        # The guard has forked the run. Code of a worker would take the run for the child of a handler, and end it.
+        this_process.is_fork = False
 
 
 @pytest.hookimpl(wrapper=True)

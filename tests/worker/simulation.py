@@ -311,9 +311,6 @@ def simulate(seed, scenario=lambda seed: World(seed).run()):
     try:
         with (
             patch.multiple(executors, LoopExecutor=Coroutines, ThreadExecutor=Functions),
-            patch(
-                "cqueue.worker.processes.this_process.is_fork", new=False
-            ),  # the tests themselves run in a forked process
             patch("cqueue.worker.engine.engine.log"),  # it announces some lines even while logging is off
             asyncio.Runner(loop_factory=VirtualLoop) as runner,
         ):

@@ -67,11 +67,6 @@ def as_kind(function, kind):
     return function if kind == "async" else plain
 
 
-@pytest.fixture(autouse=True)
-def _is_no_fork(monkeypatch):
-    monkeypatch.setattr("cqueue.worker.processes.this_process.is_fork", False)
-
-
 @pytest.mark.parametrize("kind", ["async", "returned"])
 def test_a_coroutine_is_named_as_blocking_from_the_second_look_and_may_end_after_the_close(kind):
     begun, blocks, may_end, may_block = threading.Event(), threading.Event(), threading.Event(), asyncio.Event()

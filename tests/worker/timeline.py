@@ -272,7 +272,6 @@ def play(script):
     random.seed(0)  # for the pauses of the client
     with (
         patch.multiple(executors, LoopExecutor=Coroutines, ThreadExecutor=Functions),
-        patch("cqueue.worker.processes.this_process.is_fork", new=False),
         asyncio.Runner(loop_factory=VirtualLoop) as runner,
     ):
         return runner.run(run())
