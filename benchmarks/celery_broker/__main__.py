@@ -85,14 +85,16 @@ def _when_run(times: Path, count: int, *pids: int) -> list[float]:
 def main(*, jobs: int, rounds: int, only_results: bool, directory: Path, file: Path, check: bool) -> None:
     """Measure with brokers that keep their tasks in memory, that sync them to disk, and that also store results."""
 
+    def measure_both(keeps: str) -> dict[str, dict[str, float]]:
+        mode = MEMORY if keeps == MEMORY else FSYNC
+        return {name: measure(name, mode, jobs, directory, stores_results=keeps == RESULTS) for name in PEERS}
+
     def figures() -> list[Figure]:
+        stages = (RESULTS,) if only_results else (MEMORY, FSYNC, RESULTS)
+        turns = [{keeps: measure_both(keeps) for keeps in stages} for _ in range(rounds)]
         found = []
-        for keeps in (MEMORY, FSYNC, RESULTS) if not only_results else (RESULTS,):
-            mode = MEMORY if keeps == MEMORY else FSYNC
-            runs = [
-                {name: measure(name, mode, jobs, directory, stores_results=keeps == RESULTS) for name in PEERS}
-                for _ in range(rounds)
-            ]
+        for keeps in stages:
+            runs = [turn[keeps] for turn in turns]
             for what in runs[0]["cqueue"]:
                 found += [Figure(f"{keeps}, {name}: {what}", median(run[name][what] for run in runs)) for name in PEERS]
             for what, bar, check_bar in (

@@ -2,8 +2,7 @@
 
 Two programs add jobs as fast as they go, one singly and one in batches, and two workers conclude them. A program waits
 while its backlog is large. The run is divided into periods of ten minutes, and the leader is killed in the middle of
-each. Every job has a number, so that a lost one is found. With `--apart`, the two programs run one after the other,
-each on a new cluster, which shows what a cluster sustains of either kind.
+each. Every job has a number, so that a lost one is found.
 """
 
 from __future__ import annotations
@@ -115,23 +114,17 @@ class Period(NamedTuple):
 @click.command(context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100})
 @click.option("--seconds", default=3600.0, show_default=True, type=click.FloatRange(0.1, 86_400), help="How long.")
 @click.option("--durable/--in-memory", default=True, show_default=True, help="Whether nodes have data directories.")
-@click.option("--apart", is_flag=True, help="Run single jobs alone, and then batches alone, each for that long.")
 @scale.data_dir_option
 @scale.options
-def main(*, seconds: float, durable: bool, apart: bool, directory: Path, file: Path, check: bool) -> None:
+def main(*, seconds: float, durable: bool, directory: Path, file: Path, check: bool) -> None:
     """Load three nodes without a pause, and kill the leader every ten minutes."""
     flows = [Flow("singly", 1, SINGLE_THREADS, seconds), Flow("batches", BATCH_JOBS, 1, seconds)]
-    runs = [[flow] for flow in flows] if apart else [flows]
-
-    def measure() -> list[Figure]:
-        return [figure for run in runs for figure in _measure(run, seconds, directory if durable else None)]
-
     about = (
         f"Python clients and workers for {seconds:g} s on three nodes "
-        f"{'with data directories' if durable else 'in memory'}, single jobs and batches "
-        f"{'apart' if apart else 'together'}; leaders killed in a run: {math.ceil(seconds / PERIOD_S)}."
+        f"{'with data directories' if durable else 'in memory'}, single jobs and batches together; "
+        f"leaders killed: {math.ceil(seconds / PERIOD_S)}."
     )
-    scale.conclude("soak", about, measure, file, check=check)
+    scale.conclude("soak", about, partial(_measure, flows, seconds, directory if durable else None), file, check=check)
 
 
 def _measure(flows: list[Flow], seconds: float, directory: Path | None) -> list[Figure]:
