@@ -366,19 +366,7 @@ class Replica:
             if is_full_tick or handler.open:
                 self._advance_long(kind, now_s)
         if is_full_tick:
-            self._check_fitness(now_s)
-            for request in self._timeouts.overdue(now_s):
-                if request.parked:
-                    self.stop_waiting(request)
-                else:
-                    self._end(request)
-            self.guard.run(None, self._watch, now_s)
-            if consensus.why_excluded:
-                self._end_waits()
-            self._replace_paused_snapshot()
-            self._proposals.propose_again(now_s)
-            self.metrics.observe_leader(consensus.epoch)
-            self._leader_duties.perform(consensus, self.machine)
+            self._on_full_tick(now_s)
         if self.roster.by_id:
             self.roster.advance(now_s)
         if (self._waiting.candidates or self._waiting.held_back) and consensus.leader_id is not None:
@@ -386,6 +374,23 @@ class Replica:
         if self._proposals.queue and consensus.leader_id is not None:
             while self._proposals.due_s(self.machine.sessions) <= now_s:
                 self._proposals.propose(self.machine.sessions, now_s)
+
+    def _on_full_tick(self, now_s: float) -> None:
+        """Check the timers; see `Consensus.is_full_tick`."""
+        consensus = self._consensus
+        self._check_fitness(now_s)
+        for request in self._timeouts.overdue(now_s):
+            if request.parked:
+                self.stop_waiting(request)
+            else:
+                self._end(request)
+        self.guard.run(None, self._watch, now_s)
+        if consensus.why_excluded:
+            self._end_waits()
+        self._replace_paused_snapshot()
+        self._proposals.propose_again(now_s)
+        self.metrics.observe_leader(consensus.epoch)
+        self._leader_duties.perform(consensus, self.machine)
 
     def _replace_paused_snapshot(self) -> None:
         """Take a snapshot when the pause after a restore has ended, so that the previous version can read the data."""
