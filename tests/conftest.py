@@ -64,7 +64,7 @@ def pytest_configure(config: pytest.Config) -> None:
     if not hasattr(config, "workerinput"):
         guard()
         # The guard has forked the run. Code of a worker would take the run for the child of a handler, and end it.
-        this_process.is_fork = False
+        patch(this_process, is_fork=False)
 
 
 @pytest.hookimpl(wrapper=True)
