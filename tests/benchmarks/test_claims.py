@@ -148,6 +148,11 @@ def _longest_ms(what: str) -> str:
     return _near(max(_all("steps", f"({what}).*, longest iteration among 1,000,000")))
 
 
+def _rate_of_the_hour() -> str:
+    assert "for 3600 s" in _runs()["soak"].about
+    return _near(_all("soak", "jobs$")[0] / 3600, 100)
+
+
 def _node_memory() -> str:
     waiting_mb, idle_mb = _all("waiting", "memory of the whole node|the same before anybody")
     return f"{_near(idle_mb)} MB, and {_near((waiting_mb - idle_mb) * 1_000 / 5_000, 5)} kB for each waiting consumer"
@@ -218,12 +223,10 @@ CLAIMS: dict[str, Callable[[], str]] = {
     "slow disks": lambda: "takes {:.1f} ms, and {:.1f} ms with".format(*_all("slow_disks", ".*healthy: median")),
     "stalled disk": lambda: f"the p99 is at most {max(_all('slow_disks', '.*/ healthy p99')):.1f} times",
     "start": lambda: f"a task starts {_one('waits', f'cqueue: {waits._STEADY}, median')} ms after its call",
-    "headline": lambda: (
-        f"{_one('soak', 'singly', 100)} single jobs a second, or {_one('soak', 'batches', 100)} in batches"
-    ),
+    "headline": lambda: f"the nodes sustained {_rate_of_the_hour()} jobs a second",
     "sustained": lambda: (
-        f"{_one('soak', 'singly', 100)} jobs a second with single calls alone, "
-        f"or {_one('soak', 'batches', 100)} with batches of 1,000 alone"
+        f"{_rate_of_the_hour()} jobs a second for an hour; in its last ten minutes, "
+        f"{_one('soak', 'singly', 100)} with single calls and {_one('soak', 'batches', 100)} with batches of 1,000"
     ),
     "backlog": lambda: (
         f"Adding five million jobs took {_one('purge', 'adding')} s, and purging them {_one('purge', 'purging')} s. "
@@ -287,6 +290,18 @@ CLAIMS: dict[str, Callable[[], str]] = {
         " task with arguments of 2 kB"
     ),
     "encrypted rate": lambda: f"and runs {_all('encryption', 'tasks a second')[0]:.2f} times as many",
+    "erasure": lambda: (
+        f"took {_one('erase', '.* during .* longest')} ms and the median {_one('erase', '.* median')} ms. "
+        f"All members had confirmed the erasure after {_one('erase', 'the erasure')} s"
+    ),
+    "archiver": lambda: (
+        f"| {_one('archive', 'rate without', 100)} and {_one('archive', 'rate with ', 100)} jobs a second |"
+    ),
+    "archiver's CPU": lambda: f"| {_one('archive', 'CPU.* without')} and {_one('archive', 'CPU.* with ')} seconds |",
+    "lost with all disks": lambda: f"were killed | {_tenths('archive', 'oldest lost')} seconds",
+    "folder": lambda: f"size of the folder | {_tenths('archive', 'size')} MB",
+    "restore": lambda: f"restore of the last moment | {_one('archive', 'restore')} seconds",
+    "export": lambda: f"export of all jobs | {_one('archive', 'export')} seconds",
     "node": _node_memory,
     **{f"memory: {kind}": partial(_memory_row, kind) for kind in memory.KINDS},
     **{f"options: {name}": partial(_options_row, name) for name in OPTIONS},
