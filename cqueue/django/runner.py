@@ -21,8 +21,9 @@ from cqueue.client.models import Change, Job
 from cqueue.django import contexts, tasks
 from cqueue.django.backend import Backend
 from cqueue.django.tasks import base, signals
-from cqueue.worker.context import Context, Entry
+from cqueue.worker.context import Context
 from cqueue.worker.outcomes import Cancelled, Dead, GivenBack, Retry, Suspended, as_fault, summary_of
+from cqueue.worker.plan import Entry
 
 log = logs.of(__name__)
 

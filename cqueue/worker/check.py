@@ -23,12 +23,13 @@ from cqueue.client.models import Job
 from cqueue.client.values.lost_fields import lost_fields
 from cqueue.error_lines import last_line
 from cqueue.worker import findings
-from cqueue.worker.context import Context, Entry, NoWorker, Plan, done
+from cqueue.worker.context import Context, NoWorker, done
 from cqueue.worker.engine.attempts import Attempt, Attempts
 from cqueue.worker.engine.executors import Executors
 from cqueue.worker.engine.lifespans import HeldLifespan
 from cqueue.worker.findings import Finding, Report
 from cqueue.worker.outcomes import Parked, Suspended, require_decoded, summary_of
+from cqueue.worker.plan import Entry, Plan
 from cqueue.worker.processes import held_jobs
 from cqueue.worker.steps.children import Child, Gathering
 from cqueue.worker.steps.stored_steps import StoredSteps, is_undone

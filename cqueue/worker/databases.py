@@ -21,7 +21,8 @@ from types import CoroutineType
 from typing import Any, Final
 
 from cqueue.client.models import Job
-from cqueue.worker.context import Around, Context, Entry, Plan
+from cqueue.worker.context import Around, Context
+from cqueue.worker.plan import Entry, Plan
 
 _ACTIVE: Final = 1
 """The status of a connection whose query is in progress. Source: libpq, `PQtransactionStatus`."""

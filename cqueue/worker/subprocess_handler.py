@@ -32,8 +32,9 @@ from cqueue import system
 from cqueue.client.models import Job
 from cqueue.system import signals, terminal
 from cqueue.system.sessions import POLL_S
-from cqueue.worker.context import Context, Entry
+from cqueue.worker.context import Context
 from cqueue.worker.outcomes import ERROR_CHARS_MAX, Dead, Retry, as_fault
+from cqueue.worker.plan import Entry
 from cqueue.worker.worker import Worker
 
 EXIT_RETRY: Final = 75

@@ -27,7 +27,7 @@ from cqueue.system.programs import mark_forks, mark_programs
 from cqueue.system.signals import STOP_SIGNALS
 from cqueue.worker import databases, job_logs, tag_inheritance
 from cqueue.worker.claims import Claims
-from cqueue.worker.context import Around, Entry, Handler, Interrupt, Lifespan, Middleware, Plan, is_async
+from cqueue.worker.context import Around, Handler, Interrupt, Lifespan, Middleware, is_async
 from cqueue.worker.default_values import DefaultsVersion, values_of
 from cqueue.worker.engine.engine import Engine
 from cqueue.worker.engine.intake import slots_of
@@ -37,6 +37,7 @@ from cqueue.worker.engine.lifespans import opened_if_plain
 from cqueue.worker.engine.watched_client import WatchedClient
 from cqueue.worker.middleware import around_of
 from cqueue.worker.outcomes import Cancelled
+from cqueue.worker.plan import Entry, Plan
 from cqueue.worker.processes import heartbeat, held_jobs, inheritance
 from cqueue.worker.processes.pool import DONE, RETIRES, Child, Processes
 from cqueue.worker.processes.this_process import (

@@ -28,11 +28,11 @@ from cqueue.node import ipc
 from cqueue.web.auth.principal import ANYBODY, PRINCIPAL
 from cqueue.web.schemas import dequeue, enqueue, job, outcomes, parameters
 from cqueue.web.schemas.settle import VERBS
-from cqueue.worker.context import Entry, Plan
 from cqueue.worker.engine import engine, executors
 from cqueue.worker.engine.intake import slots_of
 from cqueue.worker.engine.keeper_process import answer_s_of
 from cqueue.worker.engine.watched_client import WatchedClient
+from cqueue.worker.plan import Entry, Plan
 from cqueue.worker.processes import held_jobs
 
 BLOCKED = "forbidden"

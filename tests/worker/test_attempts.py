@@ -9,10 +9,11 @@ import pytest
 
 from cqueue import Codec
 from cqueue.client.codecs import Codecs, MissingKey
-from cqueue.worker.context import Batching, Entry, NoWorker, Plan, made_up_job
+from cqueue.worker.context import NoWorker, made_up_job
 from cqueue.worker.engine import attempts
 from cqueue.worker.engine.attempts import Attempts
 from cqueue.worker.engine.batches import BatchContext
+from cqueue.worker.plan import Batching, Entry, Plan
 from cqueue.worker.processes.held_jobs import KeeperNotice
 from tests.worker.simulation import NoKeeper
 from tests.worker.timeline import played, work

@@ -7,8 +7,8 @@ from asyncio import sleep
 import pytest
 
 from cqueue import Cancelled, Context
-from cqueue.worker.context import Batching
 from cqueue.worker.engine.batches import BatchContext
+from cqueue.worker.plan import Batching
 from cqueue.worker.processes.held_jobs import KeeperNotice
 from tests.worker.timeline import DONE, NOTHING_LEFT, played, work
 

@@ -12,7 +12,8 @@ import pytest
 from cqueue import App, Cancelled, Context, Parked
 from cqueue.client.job_fields import Step
 from cqueue.worker import unsent_output
-from cqueue.worker.context import Entry, is_async, made_up_job
+from cqueue.worker.context import is_async, made_up_job
+from cqueue.worker.plan import Entry
 from cqueue.worker.steps.flow import Parks
 from cqueue.worker.unsent_output import UnsentOutput
 

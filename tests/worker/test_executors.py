@@ -9,10 +9,11 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from cqueue.worker.context import Entry, NoWorker, Plan, is_async, made_up_job
+from cqueue.worker.context import NoWorker, is_async, made_up_job
 from cqueue.worker.engine.attempts import Attempts
 from cqueue.worker.engine.executors import Executors
 from cqueue.worker.outcomes import CONCLUDED, RELEASED
+from cqueue.worker.plan import Entry, Plan
 from tests.worker.running import END_S
 from tests.worker.simulation import NoKeeper
 

@@ -11,10 +11,10 @@ import pytest
 
 from cqueue import App, Cancelled, Context, Job, Worker
 from cqueue.testing import LocalQueue
-from cqueue.worker.context import Batching, Entry
 from cqueue.worker.engine import interrupts
 from cqueue.worker.engine.batches import BatchContext
 from cqueue.worker.engine.interrupts import interruptible
+from cqueue.worker.plan import Batching, Entry
 from tests.worker.running import eventually, running
 
 LONG_S = 600

@@ -11,9 +11,9 @@ from contextlib import closing
 import pytest
 
 from cqueue.system.processes import status_of
-from cqueue.worker.context import Plan
 from cqueue.worker.engine import keeper_process
 from cqueue.worker.engine.keeper_process import KeeperProcess
+from cqueue.worker.plan import Plan
 from cqueue.worker.processes import held_jobs
 from tests.worker.running import END_S, eventually
 
@@ -75,7 +75,7 @@ def test_the_keeper_is_a_new_program_where_a_fork_is_not_safe(new_keeper, monkey
 
 FORKING = """
 import gc, os, signal, sys
-from cqueue.worker.context import Plan
+from cqueue.worker.plan import Plan
 from cqueue.worker.engine import keeper_process
 from cqueue.worker.processes import held_jobs
 from tests.harness.patches import patch

@@ -14,10 +14,10 @@ import pytest
 from cqueue import Context, Worker
 from cqueue.client.models import Event, Job
 from cqueue.testing import LocalQueue
-from cqueue.worker.context import Plan
 from cqueue.worker.engine.attempts import Attempt
 from cqueue.worker.engine.executors import Executors
 from cqueue.worker.engine.keeper_process import KeeperProcess
+from cqueue.worker.plan import Plan
 from cqueue.worker.processes import held_jobs
 from tests.worker.running import eventually, running
 

@@ -10,8 +10,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from cqueue.worker.context import Plan
 from cqueue.worker.engine import keeper_process
+from cqueue.worker.plan import Plan
 from cqueue.worker.processes import held_jobs, pool, reloader, supervisor
 from cqueue.worker.processes.handover import UNAVAILABLE, WANTED
 from cqueue.worker.processes.pool import DONE, FAILED, KEEPER_S, KILL_AFTER_S, RESTART_S, RETIRES

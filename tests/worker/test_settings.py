@@ -16,8 +16,9 @@ from cqueue.errors import Unusable
 from cqueue.system import files, programs
 from cqueue.worker import databases
 from cqueue.worker import worker as module
-from cqueue.worker.context import Batching, Entry, made_up_job
+from cqueue.worker.context import made_up_job
 from cqueue.worker.engine.batches import BatchContext
+from cqueue.worker.plan import Batching, Entry
 from cqueue.worker.processes import inheritance, this_process
 
 

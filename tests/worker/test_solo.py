@@ -12,10 +12,11 @@ import pytest
 from cqueue.client.job_reader import read_job
 from cqueue.core.types.operations import Dequeue
 from cqueue.web.schemas.job import job_json
-from cqueue.worker.context import Batching, made_up_job
+from cqueue.worker.context import made_up_job
 from cqueue.worker.engine.batches import BatchContext
 from cqueue.worker.engine.lease_keeper import BLOCKED, CRASHED, ENDED
 from cqueue.worker.engine.solo import is_suspect, next_suspect
+from cqueue.worker.plan import Batching
 from cqueue.worker.processes.handover import READY, UNAVAILABLE, WANTED, Handover
 from tests.worker.timeline import DONE, played, work
 

@@ -8,10 +8,10 @@ import pytest
 
 from cqueue.core.types.operations import Dequeue
 from cqueue.worker import unsent_output
-from cqueue.worker.context import Batching
 from cqueue.worker.engine.batches import BatchContext
 from cqueue.worker.engine.lease_keeper import CRASHED
 from cqueue.worker.engine.solo import next_suspect
+from cqueue.worker.plan import Batching
 from cqueue.worker.processes.handover import UNAVAILABLE, Handover
 from cqueue.worker.processes.held_jobs import KeeperNotice
 from tests.worker.timeline import DONE, FULL, INVALID, LOST, TOO_OLD, played, stubborn, work

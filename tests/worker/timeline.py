@@ -23,10 +23,10 @@ from cqueue.client.models import Outcome
 from cqueue.client.transport.retry import NotSent, Response, Send
 from cqueue.web.schemas import enqueue, job
 from cqueue.web.schemas.settle import VERBS
-from cqueue.worker.context import Entry, Plan
 from cqueue.worker.engine import engine, executors
 from cqueue.worker.engine.lease_keeper import LeaseKeeper
 from cqueue.worker.engine.watched_client import WatchedClient
+from cqueue.worker.plan import Entry, Plan
 from tests.worker.simulation import Coroutines, Functions, Node, NoKeeper, VirtualLoop
 
 LEASE_S, DELAY_S, END_S = 6, 0.0137, 200

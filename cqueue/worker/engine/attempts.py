@@ -26,8 +26,9 @@ from cqueue.client.job_reader import stored_payload
 from cqueue.client.models import Job
 from cqueue.client.values.envelopes import is_envelope
 from cqueue.worker import failures
-from cqueue.worker.context import CALLED_OFF, Context, Entry, Link, Plan
+from cqueue.worker.context import CALLED_OFF, Context, Link
 from cqueue.worker.outcomes import AttemptOutcome, Parked, parked_for_codec, raised, require_decoded
+from cqueue.worker.plan import Entry, Plan
 from cqueue.worker.processes.held_jobs import BEGUN, COLLECTED, FREE, TAKEN, HeldJobs, KeeperNotice
 from cqueue.worker.steps.stored_steps import is_undone, refuse_undone
 

@@ -17,9 +17,10 @@ from copy import copy
 from inspect import isawaitable
 from typing import Any
 
-from cqueue.worker.context import Batching, Context
+from cqueue.worker.context import Context
 from cqueue.worker.engine.attempts import Attempt, Attempts
 from cqueue.worker.outcomes import Cancelled, Dead
+from cqueue.worker.plan import Batching
 from cqueue.worker.processes import this_process
 
 

@@ -22,13 +22,13 @@ from cqueue.client.requests.options import DequeueOptions
 from cqueue.client.requests.request import Request, reader, without_none
 from cqueue.client.values.values import encode
 from cqueue.errors import Refused
-from cqueue.worker.context import Plan
 from cqueue.worker.engine.attempts import Attempt, Attempts
 from cqueue.worker.engine.courier import Courier
 from cqueue.worker.engine.decisions import FAILURES
 from cqueue.worker.engine.executors import Executors
 from cqueue.worker.engine.health import TYPES_MAX, Health
 from cqueue.worker.outcomes import AttemptOutcome
+from cqueue.worker.plan import Plan
 
 log = logs.of("cqueue.worker.engine")
 

@@ -32,7 +32,6 @@ from typing import Any, Final
 from cqueue import logs
 from cqueue.client.models import Job, Outcome
 from cqueue.system.processes import resident_bytes
-from cqueue.worker.context import Plan
 from cqueue.worker.engine.attempts import Attempt, Attempts
 from cqueue.worker.engine.check_ins import CheckIns
 from cqueue.worker.engine.courier import Courier
@@ -47,6 +46,7 @@ from cqueue.worker.engine.solo import Suspects, next_suspect
 from cqueue.worker.engine.time_limits import TimeLimits
 from cqueue.worker.engine.watched_client import WatchedClient
 from cqueue.worker.outcomes import RELEASED, UNBEGUN
+from cqueue.worker.plan import Plan
 from cqueue.worker.processes import heartbeat
 from cqueue.worker.processes.handover import Handover
 from cqueue.worker.processes.held_jobs import ENDING, STOPPING, KeeperNotice

@@ -27,11 +27,12 @@ from typing import Any, Final, NoReturn, cast
 from cqueue import logs
 from cqueue.processes import EXIT_FAILED, exit_now
 from cqueue.worker import failures, outcomes
-from cqueue.worker.context import Around, Batching, Plan, Reason
+from cqueue.worker.context import Around, Reason
 from cqueue.worker.engine.attempts import Attempt, Attempts
 from cqueue.worker.engine.batches import Collector
 from cqueue.worker.middleware import held_in_loop
 from cqueue.worker.outcomes import CONCLUDED, RELEASED, UNBEGUN, AttemptOutcome, Cancelled
+from cqueue.worker.plan import Batching, Plan
 from cqueue.worker.processes import this_process
 from cqueue.worker.processes.this_process import BlockingCalls
 from cqueue.worker.steps.callers import HANDLER_THREADS

@@ -26,13 +26,13 @@ from cqueue.client.models import Job, Left
 from cqueue.client.requests import jobs as requests
 from cqueue.client.requests.options import DequeueOptions
 from cqueue.errors import Refused
-from cqueue.worker.context import Plan
 from cqueue.worker.engine.attempts import Attempts
 from cqueue.worker.engine.check_ins import CheckIns
 from cqueue.worker.engine.decisions import BAD_TOKEN, FAILURES, code_of, is_decided, is_unclear
 from cqueue.worker.engine.executors import Executors
 from cqueue.worker.engine.lease_keeper import JOBS_MAX, PAUSE_S
 from cqueue.worker.engine.watched_client import WatchedClient
+from cqueue.worker.plan import Plan
 
 log = logs.of("cqueue.worker.engine")
 

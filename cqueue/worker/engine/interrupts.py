@@ -21,9 +21,10 @@ from traceback import walk_stack
 from typing import Any, Final
 
 from cqueue.system import signals
-from cqueue.worker.context import CALLED_OFF, Context, Entry, Reason
+from cqueue.worker.context import CALLED_OFF, Context, Reason
 from cqueue.worker.databases import cancel_queries
 from cqueue.worker.outcomes import Cancelled
+from cqueue.worker.plan import Entry
 from cqueue.worker.processes.this_process import start
 
 AGAIN_S: Final = 0.005

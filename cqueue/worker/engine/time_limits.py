@@ -23,11 +23,11 @@ from typing import Final
 from cqueue import logs
 from cqueue.system.programs import own_programs
 from cqueue.worker import outcomes
-from cqueue.worker.context import Plan
 from cqueue.worker.engine.attempts import Attempt
 from cqueue.worker.engine.executors import Executors, timed_out
 from cqueue.worker.engine.lease_keeper import BLOCKED, still_runs
 from cqueue.worker.outcomes import RELEASED, AttemptOutcome
+from cqueue.worker.plan import Plan
 from cqueue.worker.steps.callers import HANDLER_THREADS
 
 log = logs.of("cqueue.worker.engine")

@@ -24,9 +24,9 @@ from cqueue.web.http.request_body import BODY
 from cqueue.web.replica.client import ReplicaClient
 from cqueue.web.routes import jobs, workers
 from cqueue.web.schemas import enqueue
-from cqueue.worker.context import Entry, Plan
 from cqueue.worker.engine.engine import Engine
 from cqueue.worker.engine.watched_client import WatchedClient
+from cqueue.worker.plan import Entry, Plan
 from tests.worker.simulation import NoKeeper
 
 LEASE_S = 3_600
