@@ -65,7 +65,7 @@ from cqueue.web.replica.link import ReplicaLink
 from cqueue.web.server.app import create_app
 from cqueue.worker.context import NoWorker, done, made_up_job
 from cqueue.worker.findings import Finding, Report
-from cqueue.worker.settings import QUEUES_MAX, Connection
+from cqueue.worker.settings import IN_THIS_PROCESS, QUEUES_MAX, Connection
 from cqueue.worker.steps.accepted import Accepted
 from cqueue.worker.steps.children import Child, Gathering
 from cqueue.worker.steps.stored_steps import NewStep
@@ -131,7 +131,7 @@ class LocalQueue(Client):
         Delayed jobs, retries and scheduled jobs become due when you `advance` the clock to their time.
         """
         worker = target.worker() if isinstance(target, App) else target
-        worker.configure(Connection((self.address,)), processes=1, max_jobs=None, max_memory_mib=None)
+        worker.configure(Connection((self.address,)), **IN_THIS_PROCESS)
         worker._idle_loops = _idle_loops.get()
         self._has_run_due = True
         if not isinstance(target, App):

@@ -57,6 +57,7 @@ from cqueue.worker.engine.watched_client import WatchedClient
 from cqueue.worker.outcomes import UNBEGUN, AttemptOutcome, Cancelled, Dead, Suspended
 from cqueue.worker.plan import Entry, Plan
 from cqueue.worker.processes.held_jobs import HeldJobs, KeeperNotice
+from cqueue.worker.settings import Settings
 from cqueue.worker.steps.stored_steps import NewStep
 
 if TYPE_CHECKING:
@@ -100,11 +101,7 @@ class Holder:
         self._unsent: asyncio.Queue[bytes] = asyncio.Queue()
         plan = Plan(
             {"lease_seconds": start.lease_seconds},
-            start.lease_seconds,
-            concurrency=slots.slots,
-            prefetch=0,
-            grace_s=0,
-            cleanup_s=0,
+            Settings(lease_seconds=start.lease_seconds, concurrency=slots.slots, prefetch=0, grace_s=0, cleanup_s=0),
             entries={None: Entry(lambda _job, _context: None, is_async=False, timeout_s=None)},
             has_token_file=start.connection["token_file"] is not None,
         )

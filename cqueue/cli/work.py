@@ -19,7 +19,7 @@ from cqueue.cli.job_selection import queues_option, types_option
 from cqueue.client.requests.request import Request, nothing
 from cqueue.errors import CqueueError, Refused, Unusable
 from cqueue.system.sessions import RunningSessions
-from cqueue.worker.options import HEARTBEAT_HELP
+from cqueue.worker.options import help_of
 from cqueue.worker.processes.supervisor import Supervisor
 
 if TYPE_CHECKING:
@@ -65,7 +65,7 @@ if TYPE_CHECKING:
 @click.option(
     "--never-step-back", is_flag=True, help="Keep taking jobs of a type that fails here but not at other workers."
 )
-@click.option("--heartbeat-file", metavar="FILE", help=HEARTBEAT_HELP)
+@click.option("--heartbeat-file", metavar="FILE", help=help_of("heartbeat_file"))
 @log_level_option("info")
 @nodes_option
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)

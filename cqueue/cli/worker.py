@@ -23,7 +23,7 @@ from cqueue.cli.command import Command, Decorator, Exit, Function, with_options
 from cqueue.cli.job_selection import QUEUE, parse_queues
 from cqueue.errors import Unusable
 from cqueue.system import register_at_fork
-from cqueue.worker.options import OPTIONS, Option, settings_of, tags_of
+from cqueue.worker.options import OPTIONS, Option, name_of, settings_of, tags_of
 
 if TYPE_CHECKING:
     from cqueue.client.codecs import Codecs
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 def _setting(flag: str, name: str, text: str, **details: Any) -> Decorator:
     """Make an option that also reads a `CQUEUE_WORKER_*` variable. If neither is set, the worker's own value stays."""
-    variable = "CQUEUE_WORKER_" + flag.removeprefix("--").replace("-", "_").upper()
+    variable = "CQUEUE_WORKER_" + name_of(flag).upper()
     return click.option(flag, name, envvar=variable, show_envvar=True, help=text, **details)
 
 

@@ -19,9 +19,9 @@ from cqueue.tasks.producer import OnCommit, Producer
 from cqueue.tasks.schedules import NAME_DEFAULT, SCHEDULE_OPTIONS, timetable_of
 from cqueue.tasks.task import JOB_OPTIONS, AsyncTask, BaseTask, BatchTask, Running, Task, checked_options
 from cqueue.worker import tag_inheritance
-from cqueue.worker.context import Interrupt, Lifespan, Middleware, is_async
+from cqueue.worker.context import Lifespan, Middleware, is_async
 from cqueue.worker.default_values import DefaultsVersion, values_of
-from cqueue.worker.settings import Connection, WorkerSettings, absolute, checked_interrupt, time_limit_of
+from cqueue.worker.settings import Connection, Interrupt, WorkerSettings, absolute, checked_interrupt, time_limit_of
 
 if TYPE_CHECKING:
     from cqueue.tasks.app_worker import AppWorker

@@ -84,7 +84,7 @@ class AppWorker(Worker):
         lines = []
         for task in self._tasks:
             running, queue = task.running, task.options["queue"]
-            notes = [f"queue {queue}" + ("" if queue in self.settings["queues"] else " (not taken by this worker)")]
+            notes = [f"queue {queue}" + ("" if queue in self._settings.queues else " (not taken by this worker)")]
             if running.batch:
                 notes.append(f"batches of {running.batch}")
             notes += [f"{name} {value}" for name, value in (running.schedule or {}).items() if name != "job"]
@@ -134,7 +134,7 @@ class AppWorker(Worker):
         client = Client(*self.nodes, **self.connection.credentials, timeout_s=SCHEDULES_S)
         with client, suppress(CqueueError):
             types = [task.name for task in self._tasks]
-            for app, queue, kind in find_rivals(client, self._name, self.settings["queues"], types):
+            for app, queue, kind in find_rivals(client, self._name, self._settings.queues, types):
                 remedy = "two apps run each other's tasks: give each app its own queue, as in App(queue=...)"
                 log.error("other_app_takes_tasks", app=app, queue=queue, type=kind, remedy=remedy)
 
@@ -155,6 +155,6 @@ class AppWorker(Worker):
                         return False
                     log.warning("schedules_not_set", why=error.detail)
                     if not in_background:
-                        heartbeat.touch(self.settings["heartbeat_file"])
+                        heartbeat.touch(self._settings.heartbeat_file)
                     stop.wait(SCHEDULES_S)
         return True

@@ -25,10 +25,11 @@ from cqueue.tasks.producer import OnCommit, Producer
 from cqueue.tasks.signatures import Signature
 from cqueue.tasks.unsent import warn_of_shared_key, with_parent_ids
 from cqueue.worker import tag_inheritance
-from cqueue.worker.context import Interrupt, is_async
+from cqueue.worker.context import is_async
 from cqueue.worker.engine.batches import BatchContext
 from cqueue.worker.outcomes import Dead
 from cqueue.worker.plan import Batching, Entry
+from cqueue.worker.settings import Interrupt
 
 P = ParamSpec("P")
 A = TypeVar("A")

@@ -111,7 +111,7 @@ class Check:
         )
         self._codecs = plan.codecs or Codecs()
         self._report = report
-        self._readers = ThreadPoolExecutor(plan.concurrency, "cqueue-check")
+        self._readers = ThreadPoolExecutor(plan.settings.concurrency, "cqueue-check")
         self._link = _ReadOnlyLink(relatives, self._readers, self._codecs)
         self._verdicts: dict[int, Finding | None] = {}
         """The findings of the replays that have ended and are not in the report yet, by the id of the job."""
@@ -138,7 +138,7 @@ class Check:
             await self._until_at_most(0)
         finally:
             self._executors.take_back()
-            await lifespan.close(self._plan.cleanup_s)
+            await lifespan.close(self._plan.settings.cleanup_s)
             self._executors.close()
             self._readers.shutdown(wait=False)
 

@@ -60,8 +60,6 @@ Reason = Literal["cancelled", "lease_lost", "timed_out", "stopping"]
 """Why a handler must stop: the job was cancelled, its lease was lost, its time limit passed, or the worker stops."""
 CALLED_OFF: Final = frozenset(("cancelled", "lease_lost"))
 """The reasons that force a handler to stop only with `interrupt="always"`."""
-Interrupt = bool | Literal["always"]
-"""When to raise `Cancelled` inside a plain function: never, at its time limit, or also when its job is called off."""
 
 
 class Link(Protocol):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final, Literal, NamedTuple
 
 from cqueue.system.processes import IS_FORK_SAFE
-from cqueue.worker.context import Interrupt
+from cqueue.worker.settings import Interrupt, Settings
 
 DefaultsVersion = Literal["1.0"]
 
@@ -23,6 +23,11 @@ class DefaultValues(NamedTuple):
     on_commit: bool = False
     enqueue_timeout_s: float | None = None
     park_bugs: bool = False
+
+    @property
+    def settings(self) -> Settings:
+        """The settings of a worker that sets nothing itself."""
+        return Settings(max_attempts=self.max_attempts, interrupt=self.interrupt, park_bugs=self.park_bugs)
 
 
 _BY_VERSION: Final = {

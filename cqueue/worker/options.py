@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
+
+from cqueue.worker.settings import SETTINGS, Settings
 
 
 class Option(NamedTuple):
     """An option of a command that runs a worker. If it is not given, the worker's own setting stays.
 
-    name: the setting in `WorkerSettings`; see `settings_of`. `until_empty` is an argument of `Worker.run`.
+    name: the key of its value for `settings_of`. `until_empty` is an argument of `Worker.run`.
     kind: the type of its value: `bool` for a flag, and `list` for texts from a repeatable option.
     """
 
@@ -20,96 +22,35 @@ class Option(NamedTuple):
     help: str
 
 
-HEARTBEAT_HELP: Final = "Touch this file every second while the worker is alive, for a liveness probe."
+def help_of(name: str) -> str:
+    """The help for the flag of a setting."""
+    setting, default = SETTINGS[name], getattr(Settings, name)
+    parts = [setting.help]
+    if setting.kind is list:
+        parts.append("repeatable")
+    if setting.unset:
+        parts.append(f"by default, {setting.unset}")
+    elif default:
+        parts.append(f"by default, {default:g}")
+    return "; ".join(parts) + "."
+
+
+def name_of(flag: str) -> str:
+    """The identifier for a flag, such as `no_fork` for `--no-fork`."""
+    return flag.removeprefix("--").replace("-", "_")
+
+
+def _options_of_settings() -> Iterator[Option]:
+    for name, setting in SETTINGS.items():
+        flag, _, metavar = setting.flag.partition(" ")
+        yield Option(flag, name, setting.kind, metavar or None, help_of(name))
+        if setting.other_flag:
+            flag, _, text = setting.other_flag
+            yield Option(flag, name_of(flag), bool, None, f"{text}.")
+
+
 OPTIONS: Final = (
-    Option(
-        "--queue",
-        "queues",
-        list,
-        "NAME[/WEIGHT]",
-        "Queue to take jobs from; repeatable, in order of preference or with weights. By default, the tasks' queues.",
-    ),
-    Option("--tag", "tags", list, "NAME:VALUE", "Take only jobs with this tag; repeatable."),
-    Option("--concurrency", "concurrency", int, None, "Concurrent jobs in each process; by default, 8."),
-    Option("--processes", "processes", int, None, "Number of processes; by default, 1."),
-    Option(
-        "--fork", "fork", bool, None, "Run jobs in a child process, which is replaced if a handler hangs or crashes."
-    ),
-    Option("--no-fork", "no_fork", bool, None, 'Do not fork only because the app has defaults="1.0".'),
-    Option("--prefetch", "prefetch", int, None, "Extra jobs to lease in advance; by default, based on throughput."),
-    Option(
-        "--lease-seconds",
-        "lease_seconds",
-        int,
-        None,
-        "Time until a killed worker's jobs are redelivered; by default, 30.",
-    ),
-    Option("--timeout", "timeout_s", float, "SECONDS", "Time limit for jobs that set no timeout; by default, none."),
-    Option(
-        "--interrupt",
-        "interrupt",
-        bool,
-        None,
-        "Interrupt a non-async handler at its time limit, by raising Cancelled in it.",
-    ),
-    Option(
-        "--interrupt-always",
-        "interrupt_always",
-        bool,
-        None,
-        "Like --interrupt, and also stop the handler of a cancelled job.",
-    ),
-    Option(
-        "--grace", "grace_s", float, "SECONDS", "Time for running jobs to finish when the worker stops; by default, 20."
-    ),
-    Option(
-        "--cleanup",
-        "cleanup_s",
-        float,
-        "SECONDS",
-        "Time that a cancelled handler gets to clean up and return; by default, 2.",
-    ),
-    Option("--max-attempts", "max_attempts", int, None, "Attempts of jobs whose task, producer and queue set none."),
-    Option("--max-jobs", "max_jobs", int, None, "Replace a process after this many jobs."),
-    Option(
-        "--max-memory-mib",
-        "max_memory_mib",
-        int,
-        None,
-        "Replace a worker process if it uses this much memory when a job ends.",
-    ),
-    Option(
-        "--consumer",
-        "consumer",
-        str,
-        "NAME",
-        "Consumer name recorded on the jobs that this worker takes; by default, based on the host name and process id.",
-    ),
-    Option(
-        "--never-step-back",
-        "never_step_back",
-        bool,
-        None,
-        "Keep taking jobs of a type that fails here but not at other workers.",
-    ),
-    Option(
-        "--park-bugs",
-        "park_bugs",
-        bool,
-        None,
-        "Park a job with stored steps that would die of a KeyError or a similar bug outside of steps.",
-    ),
-    Option(
-        "--park-changed-steps",
-        "park_changed_steps",
-        bool,
-        None,
-        "Park a job that would begin a new step before it has reached its stored steps.",
-    ),
-    Option(
-        "--log-jobs", "log_jobs", bool, None, "Log a line for every job, also in JSON logs, and never sum lines up."
-    ),
-    Option("--heartbeat-file", "heartbeat_file", str, "FILE", HEARTBEAT_HELP),
+    *_options_of_settings(),
     Option("--until-empty", "until_empty", bool, None, "Exit when no job is ready."),
 )
 
@@ -117,10 +58,11 @@ OPTIONS: Final = (
 def settings_of(options: Mapping[str, Any]) -> dict[str, Any]:
     """Turn the values of options into settings. A flag that is not given becomes None, so that the code decides."""
     settings = {name: None if value is False else value for name, value in options.items()}
-    if settings.pop("interrupt_always"):
-        settings["interrupt"] = "always"
-    if settings.pop("no_fork"):
-        settings["fork"] = False
+    for name, setting in SETTINGS.items():
+        if setting.other_flag:
+            flag, value, _ = setting.other_flag
+            if settings.pop(name_of(flag)):
+                settings[name] = value
     return settings
 
 

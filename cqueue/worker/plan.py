@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from cqueue.client.codecs import Codecs
 from cqueue.client.models import Job
 from cqueue.client.requests.options import DequeueOptions
-from cqueue.worker.context import Around, Context, Interrupt
+from cqueue.worker.context import Around, Context
+from cqueue.worker.settings import Interrupt, Settings
 from cqueue.worker.steps.flow import PARKS_NOTHING, Parks
 
 if TYPE_CHECKING:
@@ -72,10 +73,9 @@ class Entry:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """The settings and handlers with which the engine of a worker process runs; see docs/reference/worker.md#settings.
+    """The settings, handlers and hooks with which the engine of a worker process runs.
 
     options: which jobs to dequeue.
-    prefetch: how many jobs to lease ahead. With None, that follows the rate at which jobs finish.
     lifespan: an async context manager around all jobs, entered in the handlers' event loop.
     entries: the handlers by job type. The key None has the handler for all other types.
     has_token_file: whether the token is read from a file, so that a refused token may be replaced.
@@ -88,13 +88,7 @@ class Plan:
     """
 
     options: DequeueOptions
-    lease_seconds: int
-    concurrency: int
-    prefetch: int | None
-    grace_s: float
-    cleanup_s: float
-    max_jobs: int | None = None
-    max_memory_mib: int | None = None
+    settings: Settings
     until_empty: bool = False
     lifespan: AbstractAsyncContextManager[Any] | None = None
     entries: dict[str | None, Entry] = field(default_factory=dict)
@@ -104,10 +98,7 @@ class Plan:
     in_main_thread: Callable[[Callable[[], object]], None] | None = None
     idle_loops: list[asyncio.AbstractEventLoop] | None = None
     codecs: Codecs | None = None
-    never_step_back: bool = False
     parks: Parks = PARKS_NOTHING
-    log_jobs: bool | None = None
-    heartbeat_file: str | None = None
     chores: Sequence[Callable[[], None]] = ()
     handover: Handover | None = None
     is_solo: bool = False
@@ -115,13 +106,13 @@ class Plan:
     @property
     def overtime_s(self) -> float:
         """How long a handler that is forced to stop may hold the GIL, before the lease keeper ends its attempt."""
-        return self.cleanup_s if self.replace else max(self.cleanup_s, self.grace_s)
+        return self.settings.cleanup_s if self.replace else max(self.settings.cleanup_s, self.settings.grace_s)
 
     @property
     def runs_one_at_a_time(self) -> bool:
         """Whether no job can have a neighbour in its process."""
         kinds = {entry.is_async for entry in self.entries.values()}
-        return self.concurrency == 1 and len(kinds) == 1 and not self.batched_jobs_max
+        return self.settings.concurrency == 1 and len(kinds) == 1 and not self.batched_jobs_max
 
     @property
     def decodes_late(self) -> bool:
@@ -132,4 +123,4 @@ class Plan:
     def batched_jobs_max(self) -> int:
         """How many jobs may be held for batches: for each handler, `concurrency` running batches and one more."""
         sizes = sum(entry.batching.size for entry in self.entries.values() if entry.batching)
-        return min(sizes * (self.concurrency + 1), BATCHED_JOBS_MAX)
+        return min(sizes * (self.settings.concurrency + 1), BATCHED_JOBS_MAX)

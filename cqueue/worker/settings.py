@@ -1,29 +1,22 @@
-"""The settings of a worker with their ranges, and its connection. `Worker` explains them, and has their defaults."""
+"""Declares the settings of a worker, and its connection.
+
+`Settings` gives the defaults, the checks, the flags of the commands, and the table in docs/reference/worker.md. To add
+a setting, add a field there and its keyword to `WorkerSettings`, read it from `Plan.settings`, and run `make manual`.
+"""
 
 from __future__ import annotations
 
 import math
 import os
 from collections.abc import Mapping, Sequence
-from typing import Any, Final, NamedTuple, TypedDict, cast
+from dataclasses import dataclass, field, fields
+from typing import Any, Final, Literal, NamedTuple, TypedDict, cast
 
+from cqueue import hints
 from cqueue.client.requests.request import Seconds, WholeSeconds, seconds_of
-from cqueue.worker.context import Interrupt
 
 QUEUES_MAX: Final = 64
 """The maximum number of queues that one worker takes jobs from. Source: docs/reference/api/jobs.md#post-jobsdequeue."""
-RANGES: Final[Mapping[str, tuple[int, float]]] = {
-    "concurrency": (1, 1_000),
-    "processes": (1, 256),
-    "prefetch": (0, 10_000),
-    "lease_seconds": (1, 86_400),
-    "grace_s": (0, 86_400),
-    "cleanup_s": (0, 86_400),
-    "max_attempts": (1, 1_000),
-    "max_jobs": (1, math.inf),
-    "max_memory_mib": (1, math.inf),
-}
-"""The least and the greatest value of each setting that is a number."""
 _VARIABLES: Final = {
     "token": "CQUEUE_TOKEN",
     "ca_file": "CQUEUE_CA",
@@ -32,8 +25,244 @@ _VARIABLES: Final = {
 }
 
 
+Interrupt = bool | Literal["always"]
+"""When to raise `Cancelled` inside a plain function: never, at its time limit, or also when its job is called off."""
+
+
+class Setting(NamedTuple):
+    """What the commands and the docs know about a field of `Settings`.
+
+    flag: the flag, and perhaps the name of its value, as in "--grace SECONDS".
+    kind: the type of the flag's value: `bool` if it has none, and `list` for a repeatable flag.
+    limits: the least and the greatest value of a number.
+    unset: the default in words, where the field's value does not explain it.
+    in_node: the name of the setting in the Node.js package.
+    see: a link to the rules, from docs/reference/worker.md.
+    other_flag: a second flag, the value that it gives the setting, and its help.
+    """
+
+    flag: str
+    kind: type
+    help: str
+    limits: tuple[int, float] | None = None
+    unset: str | None = None
+    in_node: str | None = None
+    see: str | None = None
+    other_flag: tuple[str, object, str] | None = None
+
+
+def _setting(default: Any, flag: str, kind: type, text: str, **details: Any) -> Any:
+    return field(default=default, metadata={Setting: Setting(flag, kind, text, **details)})
+
+
+@dataclass(frozen=True, kw_only=True)
+class Settings:
+    """The settings of a worker that are in force, with all times in seconds."""
+
+    queues: Sequence[str] | Mapping[str, int] = _setting(
+        ("default",),
+        "--queue NAME[/WEIGHT]",
+        list,
+        "The queues to take jobs from, in order of preference or with weights",
+        unset="the tasks' queues, or `default`",
+        in_node="queues",
+    )
+    tags: Mapping[str, str] | None = _setting(
+        None, "--tag NAME:VALUE", list, "Take only jobs that have all of these tags", in_node="tags"
+    )
+    concurrency: int = _setting(
+        8,
+        "--concurrency",
+        int,
+        "Concurrent jobs in each process",
+        limits=(1, 1_000),
+        in_node="concurrency",
+        see="#threads-tasks-processes",
+    )
+    processes: int = _setting(1, "--processes", int, "Number of processes that run handlers", limits=(1, 256))
+    fork: bool | None = _setting(
+        None,
+        "--fork",
+        bool,
+        "Run jobs in a child process, which is replaced if a handler hangs or crashes",
+        see="#threads-tasks-processes",
+        other_flag=("--no-fork", False, "Do not fork only because of the app's `defaults`"),
+    )
+    prefetch: int | None = _setting(
+        None,
+        "--prefetch",
+        int,
+        "Extra jobs that a process leases in advance",
+        limits=(0, 10_000),
+        unset="based on throughput",
+        in_node="prefetch",
+    )
+    lease_seconds: int = _setting(
+        30,
+        "--lease-seconds",
+        int,
+        "Time until a killed worker's jobs are redelivered",
+        limits=(1, 86_400),
+        in_node="leaseSeconds",
+        see="#leases",
+    )
+    timeout_s: float | None = _setting(
+        None,
+        "--timeout SECONDS",
+        float,
+        "Time limit of handlers that set none of their own",
+        unset="none",
+        in_node="timeoutSeconds",
+        see="#time-limits",
+    )
+    interrupt: Interrupt = _setting(  # noqa: RUF009 - returns a `field`
+        False,
+        "--interrupt",
+        bool,
+        "Interrupt a non-async handler at its time limit, by raising `Cancelled` in it",
+        see="#time-limits",
+        other_flag=("--interrupt-always", "always", "Like --interrupt, and also stop the handler of a cancelled job"),
+    )
+    # With the next two defaults, a worker ends within 25 s of SIGTERM. Kubernetes kills it after 30 s.
+    grace_s: float = _setting(
+        20.0,
+        "--grace SECONDS",
+        float,
+        "Time for running jobs to finish when the worker stops, and for which a job is held after its time limit",
+        limits=(0, 86_400),
+        in_node="graceSeconds",
+        see="#stopping",
+    )
+    cleanup_s: float = _setting(
+        2.0,
+        "--cleanup SECONDS",
+        float,
+        "Time that a handler gets to end after it was asked to stop",
+        limits=(0, 86_400),
+        in_node="cleanupSeconds",
+    )
+    max_attempts: int | None = _setting(
+        None,
+        "--max-attempts",
+        int,
+        "Attempts of jobs whose task, producer and queue set none",
+        limits=(1, 1_000),
+        unset="that of the nodes",
+        in_node="maxAttempts",
+    )
+    max_jobs: int | None = _setting(
+        None,
+        "--max-jobs",
+        int,
+        "Replace a process after this many jobs",
+        limits=(1, math.inf),
+        see="#handlers-that-leak-memory",
+    )
+    max_memory_mib: int | None = _setting(
+        None,
+        "--max-memory-mib",
+        int,
+        "Replace a process that uses this much memory when a job ends",
+        limits=(1, math.inf),
+        see="#handlers-that-leak-memory",
+    )
+    consumer: str | None = _setting(
+        None,
+        "--consumer NAME",
+        str,
+        "Consumer name recorded on the jobs that this worker takes",
+        unset="based on the host name and process id",
+        in_node="consumer",
+    )
+    never_step_back: bool = _setting(
+        False,
+        "--never-step-back",
+        bool,
+        "Keep taking jobs of a type that fails here but not at other workers",
+        in_node="neverStepBack",
+        see="fleets.md#a-failing-worker-steps-back",
+    )
+    park_bugs: bool = _setting(
+        False,
+        "--park-bugs",
+        bool,
+        "Park a job with stored steps that would die of a `KeyError` or a similar bug outside of steps",
+        in_node="parkBugs",
+        see="deployments.md#bugs-in-new-code",
+    )
+    park_changed_steps: bool = _setting(
+        False,
+        "--park-changed-steps",
+        bool,
+        "Park a job that would begin a new step before it has reached its stored steps",
+        in_node="parkChangedSteps",
+        see="deployments.md#changed-steps",
+    )
+    log_jobs: bool | None = _setting(
+        None,
+        "--log-jobs",
+        bool,
+        "Log a line for every job, also in JSON logs, and never sum lines up",
+        unset="only a terminal gets such lines",
+        in_node="logJobs",
+        see="#what-a-worker-logs",
+    )
+    heartbeat_file: str | None = _setting(
+        None,
+        "--heartbeat-file FILE",
+        str,
+        "Touch this file every second while the worker is alive, for a liveness probe",
+        in_node="heartbeatFile",
+        see="#liveness",
+    )
+
+    @property
+    def has_children(self) -> bool:
+        """Whether the jobs run in child processes."""
+        has_limit = self.max_jobs is not None or self.max_memory_mib is not None
+        return bool(self.fork or self.processes > 1 or has_limit)
+
+    def changed(self, changes: Mapping[str, Any], defaults: Settings) -> Settings:
+        """Return a copy with these `WorkerSettings`, in which None stands for the value in `defaults`.
+
+        Raises:
+            TypeError: a name is unknown, or a number is given as a string.
+            ValueError: a value is invalid.
+        """
+        if unknown := changes.keys() - SETTINGS.keys():
+            raise TypeError(f"{min(unknown)}: a worker has no such setting{hints.for_option(min(unknown), SETTINGS)}")
+        values = dict(vars(self))
+        for name, value in changes.items():
+            values[name] = getattr(defaults, name) if value is None else seconds_of(value)
+            _check_limits(name, values[name])
+        time_limit_of(values["timeout_s"])
+        checked_interrupt(values["interrupt"])
+        values["heartbeat_file"] = absolute(values["heartbeat_file"])
+        queues = [values["queues"]] if isinstance(values["queues"], str) else values["queues"]
+        values["queues"] = dict(queues) if isinstance(queues, Mapping) else list(queues)
+        return Settings(**values)
+
+
+SETTINGS: Final[Mapping[str, Setting]] = {each.name: each.metadata[Setting] for each in fields(Settings)}
+
+
+def _check_limits(name: str, value: Any) -> None:
+    limits = SETTINGS[name].limits
+    if limits is None or value is None:
+        return
+    if isinstance(value, str):
+        raise TypeError(f"{name}: expected a number, but got the string {value!r}")
+    if not limits[0] <= value <= limits[1]:
+        raise ValueError(f"{name}: expected {text_of_limits(*limits)}")
+
+
+def text_of_limits(least: int, most: float) -> str:
+    """A range in words, such as "1 to 1,000"."""
+    return f"{least} or more" if most == math.inf else f"{least} to {most:,}"
+
+
 class WorkerSettings(TypedDict, total=False):
-    """Which jobs a worker takes, and how it runs them. None means the default."""
+    """The fields of `Settings` as keyword arguments, with the types that a program may pass. None means the default."""
 
     queues: str | Sequence[str] | Mapping[str, int] | None
     tags: Mapping[str, str] | None
@@ -55,6 +284,10 @@ class WorkerSettings(TypedDict, total=False):
     park_bugs: bool | None
     park_changed_steps: bool | None
     log_jobs: bool | None
+
+
+IN_THIS_PROCESS: Final[WorkerSettings] = {"fork": False, "processes": 1, "max_jobs": None, "max_memory_mib": None}
+"""The changes after which `Settings.has_children` is false."""
 
 
 class Connection(NamedTuple):

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import math
 import os
 import socket
 import sys
 import threading
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import replace
 from inspect import signature
@@ -19,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar, Unpack, overload
 from cqueue import hints, logs, system
 from cqueue.client.codecs import CodecOption, Codecs
 from cqueue.client.requests.options import DequeueOptions
-from cqueue.client.requests.request import Seconds, WholeSeconds, seconds_of
+from cqueue.client.requests.request import Seconds
 from cqueue.errors import Unusable
 from cqueue.processes import EXIT_FAILED
 from cqueue.system.files import raise_low_limit_of_open_files
@@ -27,7 +26,7 @@ from cqueue.system.programs import mark_forks, mark_programs
 from cqueue.system.signals import STOP_SIGNALS
 from cqueue.worker import databases, job_logs, tag_inheritance
 from cqueue.worker.claims import Claims
-from cqueue.worker.context import Around, Handler, Interrupt, Lifespan, Middleware, is_async
+from cqueue.worker.context import Around, Handler, Lifespan, Middleware, is_async
 from cqueue.worker.default_values import DefaultsVersion, values_of
 from cqueue.worker.engine.engine import Engine
 from cqueue.worker.engine.intake import slots_of
@@ -50,7 +49,16 @@ from cqueue.worker.processes.this_process import (
     require_real_threads,
     start,
 )
-from cqueue.worker.settings import RANGES, Connection, WorkerSettings, absolute, checked_interrupt, time_limit_of
+from cqueue.worker.settings import (
+    SETTINGS,
+    Connection,
+    Interrupt,
+    Settings,
+    WorkerSettings,
+    absolute,
+    checked_interrupt,
+    time_limit_of,
+)
 from cqueue.worker.steps.flow import Parks
 
 if TYPE_CHECKING:
@@ -60,20 +68,6 @@ if TYPE_CHECKING:
 
 log = logs.of(__name__)
 
-CONCURRENCY_DEFAULT: Final = 8
-LEASE_S_DEFAULT: Final = 30
-GRACE_S_DEFAULT: Final = 20.0
-"""With `CLEANUP_S_DEFAULT` a worker ends within 25 s of SIGTERM; Kubernetes kills it after 30 s."""
-CLEANUP_S_DEFAULT: Final = 2.0
-_DEFAULTS: Final[Mapping[str, Any]] = {
-    "queues": "default",
-    "concurrency": CONCURRENCY_DEFAULT,
-    "processes": 1,
-    "lease_seconds": LEASE_S_DEFAULT,
-    "grace_s": GRACE_S_DEFAULT,
-    "cleanup_s": CLEANUP_S_DEFAULT,
-}
-"""What None means for a setting. For the other settings, None is a value of its own."""
 TYPES_MAX: Final = 10_000
 """The maximum number of job types that have their own handlers. Source: docs/reference/api/jobs.md#post-jobsdequeue."""
 SIGNALS_MAX: Final = 4_096
@@ -91,73 +85,32 @@ class Worker:
         nodes: addresses of the nodes. These, `token`, `token_file` and the three files for TLS work as in `Client`.
         defaults: with "1.0", `max_attempts` is 25, `interrupt` is "always", `park_bugs` is on, and
             `cqueue worker` forks.
-        queues: the name of a queue; or a list, in which a queue is used only while all earlier queues are empty; or
-            names with weights, such as `{"urgent": 5, "mail": 1}`. The default is the queue `default`.
         queue: one queue; use either this or `queues`.
-        tags: take only jobs that have all of these tags.
-        concurrency: jobs to run at a time, per kind of handler (`def`, `async def`) and per process; 1 to 1,000.
-        processes: worker processes, 1 to 256.
-        prefetch: jobs to lease ahead of the running jobs, 0 to 10,000. By default, as many as finish in 0.25 s.
-        lease_seconds: how long a job stays leased if its worker is killed, 1 to 86,400.
-        timeout_s: default time limit of a handler, in seconds. With None, handlers have no time limit.
-        interrupt: whether a time limit raises `Cancelled` inside a plain function, which otherwise runs on. With
-            "always", a cancel does so, too.
-        fork: run the handlers in a child process even if `processes` is 1, so that the worker can replace the process
-            if a handler hangs or crashes.
-        heartbeat_file: a file that the worker touches every second, for the liveness probe of a platform.
-        grace_s: how long running handlers may take to finish when the worker stops, 0 to 86,400 seconds.
-        cleanup_s: how long handlers may take to end after they were asked to stop, 0 to 86,400 seconds.
-        max_attempts: the attempts of jobs for which neither their producer nor their queue has set a number.
-        max_jobs: replace a worker process after it has run this many jobs. With None, there is no limit.
-        max_memory_mib: replace a process that has this much resident memory when a job ends. None sets no limit.
-        consumer: consumer name under which jobs are leased; default: host, process id and a random part.
-        never_step_back: keep taking jobs of a type that fails here but not at other workers.
-        park_bugs: park a job with stored work for up to seven days, where it would die of a `KeyError`,
-            `AttributeError`, `TypeError`, `NameError` or `ImportError` outside of steps.
-        park_changed_steps: park a job that would begin a new step before it has reached its stored steps.
-        log_jobs: whether to log a line for every job. By default, a terminal gets such lines, or sums of them.
         codec: as in `Client`. A job that the worker cannot decode, as for lack of a key, is parked.
         inherit_tags: names of tags. Every job that a handler adds gets these tags of its job, unless it has its own.
+        settings: which jobs the worker takes, and how it runs them, such as `queues`, `concurrency`, `processes` and
+            `timeout_s`. docs/reference/worker.md#settings lists them all.
 
     Raises:
         ValueError: an argument is invalid.
     """
 
-    @hints.for_keywords
     def __init__(
         self,
         *nodes: str,
         defaults: DefaultsVersion | None = None,
-        queues: str | Sequence[str] | Mapping[str, int] | None = None,
         queue: str | None = None,
-        tags: Mapping[str, str] | None = None,
-        concurrency: int | None = CONCURRENCY_DEFAULT,
-        processes: int | None = 1,
-        prefetch: int | None = None,
-        lease_seconds: WholeSeconds | None = LEASE_S_DEFAULT,
-        timeout_s: Seconds | None = None,
-        interrupt: Interrupt | None = None,
-        fork: bool | None = None,
-        heartbeat_file: str | os.PathLike[str] | None = None,
-        grace_s: Seconds | None = GRACE_S_DEFAULT,
-        cleanup_s: Seconds | None = CLEANUP_S_DEFAULT,
-        max_attempts: int | None = None,
-        max_jobs: int | None = None,
-        max_memory_mib: int | None = None,
         token: str | None = None,
         token_file: str | os.PathLike[str] | None = None,
         ca_file: str | None = None,
         cert_file: str | None = None,
         key_file: str | None = None,
-        consumer: str | None = None,
-        never_step_back: bool | None = False,
-        park_bugs: bool | None = None,
-        park_changed_steps: bool | None = False,
-        log_jobs: bool | None = None,
         codec: CodecOption = None,
         inherit_tags: Sequence[str] | None = None,
+        **settings: Unpack[WorkerSettings],
     ) -> None:
-        if queue is not None and queues is not None:
+        hints.refuse_unknown(settings, [*(Worker.__init__.__kwdefaults__ or ()), *SETTINGS])
+        if queue is not None and settings.get("queues") is not None:
             raise ValueError("queue and queues: pass only one of them")
         self.codec, self._codecs = codec, Codecs(codec, is_for_worker=True)
         self._default_values = values_of(defaults)
@@ -171,30 +124,14 @@ class Worker:
         self._stop_engine: Callable[[], object] = int
         self._has_left_handlers: Callable[[], bool] = bool
         self.connection = Connection(nodes, token, ca_file, cert_file, key_file, absolute(token_file))
-        self.settings: dict[str, Any] = {}
-        """The `WorkerSettings` in force, with all times in seconds."""
-        self.configure(
-            queues=queues or queue or "default",
-            tags=tags,
-            concurrency=concurrency,
-            processes=processes,
-            prefetch=prefetch,
-            lease_seconds=lease_seconds,
-            timeout_s=timeout_s,
-            interrupt=interrupt,
-            fork=fork,
-            heartbeat_file=heartbeat_file,
-            grace_s=grace_s,
-            cleanup_s=cleanup_s,
-            max_attempts=max_attempts,
-            max_jobs=max_jobs,
-            max_memory_mib=max_memory_mib,
-            consumer=consumer,
-            never_step_back=never_step_back,
-            park_bugs=park_bugs,
-            park_changed_steps=park_changed_steps,
-            log_jobs=log_jobs,
-        )
+        self._settings = self._default_values.settings
+        settings["queues"] = settings.get("queues") or queue or None
+        self.configure(**settings)
+
+    @property
+    def settings(self) -> dict[str, Any]:
+        """The settings in force, by name, with all times in seconds."""
+        return vars(self._settings)
 
     def configure(self, connection: Connection | None = None, **changes: Unpack[WorkerSettings]) -> None:
         """Change the connection or some settings before `run`, as `cqueue worker` does with its options.
@@ -202,32 +139,8 @@ class Worker:
         Raises:
             ValueError: a setting is invalid.
         """
-        if unknown := changes.keys() - WorkerSettings.__optional_keys__:
-            hint = hints.for_option(min(unknown), WorkerSettings.__optional_keys__)
-            raise TypeError(f"{min(unknown)}: a worker has no such setting{hint}")
-        given: Mapping[str, Any] = changes
-        values = self._default_values
-        defaults = {
-            **_DEFAULTS,
-            "interrupt": values.interrupt,
-            "max_attempts": values.max_attempts,
-            "park_bugs": values.park_bugs,
-        }
-        settings = self.settings | {
-            name: defaults.get(name) if value is None else seconds_of(value) for name, value in given.items()
-        }
-        for name, (least, most) in RANGES.items():
-            value = settings.get(name)
-            if isinstance(value, str):
-                raise TypeError(f"{name}: expected a number, but got the string {value!r}")
-            if value is not None and not least <= value <= most:
-                raise ValueError(f"{name}: expected {least} " + ("or more" if most == math.inf else f"to {most:,}"))
-        time_limit_of(settings["timeout_s"])
-        checked_interrupt(settings["interrupt"])
-        settings["heartbeat_file"] = absolute(settings["heartbeat_file"])
-        queues = [settings["queues"]] if isinstance(settings["queues"], str) else settings["queues"]
-        settings["queues"] = dict(queues) if isinstance(queues, Mapping) else list(queues)
-        self.connection, self.settings = connection or self.connection, settings
+        self._settings = self._settings.changed(changes, self._default_values.settings)
+        self.connection = connection or self.connection
         self.nodes = self._client(self.connection.nodes).nodes  # reports an invalid address now, not in `run`
 
     @overload
@@ -315,13 +228,13 @@ class Worker:
         raise_low_limit_of_open_files()
         logs.enable()
         job_logs.prepare()
-        plan, processes = self._plan(until_empty=until_empty), self.settings["processes"]
+        plan, processes = self._plan(until_empty=until_empty), self._settings.processes
         if not until_empty:  # such a worker may log nothing else for a long time
             log.announce(
                 "worker_started",
                 queues=list(plan.options["queues"]),
                 nodes=self.nodes,
-                concurrency=plan.concurrency,
+                concurrency=plan.settings.concurrency,
                 processes=processes,
             )
         if not self.has_children:
@@ -343,7 +256,13 @@ class Worker:
                 replace(plan, replace=child.report, handover=child.handover, is_solo=child.is_solo), child
             )
 
-        code = Processes(processes, run_child, plan.grace_s + plan.cleanup_s, slots_of(plan), plan.heartbeat_file).run()
+        code = Processes(
+            processes,
+            run_child,
+            plan.settings.grace_s + plan.settings.cleanup_s,
+            slots_of(plan),
+            plan.settings.heartbeat_file,
+        ).run()
         if code:
             sys.exit(code)
 
@@ -357,7 +276,7 @@ class Worker:
         require_real_threads()
         if self.has_children:
             system.require_unix("A worker with fork, several processes, max_jobs or max_memory_mib")
-        if (path := self.settings["heartbeat_file"]) is not None:
+        if (path := self._settings.heartbeat_file) is not None:
             try:
                 heartbeat.create(path)
             except OSError as error:
@@ -366,7 +285,7 @@ class Worker:
     def _fork_if_safe(self) -> None:
         """For `cqueue worker`: apply the default of `fork`, unless the handlers may need threads of this process."""
         threads = inheritance.lost_threads()
-        wants_fork = self.settings["fork"] is None and self._default_values.fork
+        wants_fork = self._settings.fork is None and self._default_values.fork
         remedy = "a forked process lacks the threads that an import has started: start them in a lifespan"
         if threads and self.has_children:
             log.warning("threads_not_forked", threads=threads, remedy=remedy)
@@ -380,7 +299,7 @@ class Worker:
         from cqueue.worker.check import Check  # noqa: PLC0415 - a running worker does not need it
 
         plan = self._plan(until_empty=False)
-        with opened_if_plain(self._lifespan, plan.cleanup_s, lambda: None) as lifespan:
+        with opened_if_plain(self._lifespan, plan.settings.cleanup_s, lambda: None) as lifespan:
             entries = {name: replace(entry, timeout_s=None) for name, entry in self._entries.items()}
             plan = replace(plan, entries=entries, middleware=[*around, *plan.middleware], lifespan=lifespan)
             check = Check(databases.with_django(plan, []), relatives, report)
@@ -388,14 +307,12 @@ class Worker:
 
     def _claims(self) -> Claims:
         """For `cqueue check`: what this code takes care of."""
-        return Claims(list(self.settings["queues"]), self._entries.keys())
+        return Claims(list(self._settings.queues), self._entries.keys())
 
     @property
     def has_children(self) -> bool:
         """Whether the settings make this worker run its jobs in forked processes."""
-        settings = self.settings
-        has_limit = settings["max_jobs"] is not None or settings["max_memory_mib"] is not None
-        return bool(settings["fork"] or settings["processes"] > 1 or has_limit)
+        return self._settings.has_children
 
     def stop(self) -> None:
         """Stop the worker gracefully, from any thread. If it is not running, its next `run` stops at once.
@@ -411,50 +328,41 @@ class Worker:
 
         During `run`, this works only if the worker forks no processes.
         """
-        queues = self.settings["queues"]
+        queues = self._settings.queues
         if isinstance(queues, dict):
             queues[name] = 1
         elif isinstance(queues, list):
             queues.append(name)
 
     def _plan(self, *, until_empty: bool) -> Plan:
-        settings = self.settings
-        options: DequeueOptions = {"queues": settings["queues"], "lease_seconds": settings["lease_seconds"]}
-        if settings["tags"]:
-            options["tags"] = dict(settings["tags"])
+        settings = self._settings
+        options: DequeueOptions = {"queues": settings.queues, "lease_seconds": settings.lease_seconds}
+        if settings.tags:
+            options["tags"] = dict(settings.tags)
         if None not in self._entries:
             options["types"] = [name for name in self._entries if name is not None]
         return Plan(
             options,
-            settings["lease_seconds"],
-            settings["concurrency"],
-            settings["prefetch"],
-            settings["grace_s"],
-            settings["cleanup_s"],
-            settings["max_jobs"],
-            settings["max_memory_mib"],
+            settings,
             until_empty,
             entries={name: _with_settings(entry, settings) for name, entry in self._entries.items()},
             middleware=self._middleware,
             has_token_file=self.connection.token_file is not None,
             idle_loops=self._idle_loops if until_empty and not self.has_children else None,
             codecs=self._codecs,
-            never_step_back=bool(settings["never_step_back"]),
-            parks=Parks(bool(settings["park_bugs"]), bool(settings["park_changed_steps"])),
-            log_jobs=settings["log_jobs"],
+            parks=Parks(settings.park_bugs, settings.park_changed_steps),
             chores=self._chores,
-            heartbeat_file=settings["heartbeat_file"],
         )
 
     def _client(self, nodes: Sequence[str], name: str | None = None) -> WatchedClient:
-        answer_s = answer_s_of(self.settings["lease_seconds"])
+        answer_s = answer_s_of(self._settings.lease_seconds)
         return WatchedClient(
             *nodes, **self.connection.credentials, consumer=name, answer_s=answer_s, codecs=self._codecs
         )
 
     def _run_process(self, plan: Plan, child: Child | None = None) -> None:
         """Run jobs in this process. `child` is what a forked process shares with its parent."""
-        consumer = self.settings["consumer"]
+        consumer = self._settings.consumer
         unique = f"{socket.gethostname()}:{os.getpid()}:{os.urandom(4).hex()}{self._consumer_suffix}"
         memory = held_jobs.create(slots_of(plan)) if child is None else child.descriptor
         connection = {**self.connection.credentials, "nodes": self.nodes}
@@ -473,14 +381,16 @@ class Worker:
 
         with ExitStack() as stack:
             stack.enter_context(closing(keeper))
-            lifespan = stack.enter_context(opened_if_plain(self._lifespan, plan.cleanup_s, give_up_closing))
+            lifespan = stack.enter_context(opened_if_plain(self._lifespan, plan.settings.cleanup_s, give_up_closing))
             logs.enable()  # the lifespan may have set up logging, or Django
             # The jobs of a test have to see the rows of its transaction, so they take turns on the test's connections.
             shared = databases.open_transactions() if plan.until_empty else []
             for database in shared:
                 database.inc_thread_sharing()
                 stack.callback(database.dec_thread_sharing)
-            plan = databases.with_django(replace(plan, concurrency=1) if shared else plan, shared)
+            if shared:
+                plan = replace(plan, settings=replace(plan.settings, concurrency=1))
+            plan = databases.with_django(plan, shared)
             plan = replace(plan, lifespan=lifespan)
             has_to_end, is_worn_out = self._run_engine(plan, self._client(self.nodes, consumer or unique), keeper)
         if is_worn_out and child is not None:
@@ -495,7 +405,7 @@ class Worker:
         """
         calls: SimpleQueue[Callable[[], object] | None] = SimpleQueue()
         """The functions that the calling thread runs while the engine runs; None says that the engine has ended."""
-        in_main_thread = calls.put if plan.replace is not None and plan.concurrency == 1 else None
+        in_main_thread = calls.put if plan.replace is not None and plan.settings.concurrency == 1 else None
         plan = replace(plan, in_main_thread=in_main_thread)
         others = set(threading.enumerate())
         end_s: float | None = 0.0
@@ -545,7 +455,7 @@ class Worker:
                 # Not with `add_reader`, which the event loop of Windows lacks.
                 while arrived := await loop.sock_recv(numbers, SIGNALS_MAX):
                     for number in set(arrived) & set(STOP_SIGNALS):
-                        end_s = end_s or loop.time() + plan.grace_s + plan.cleanup_s
+                        end_s = end_s or loop.time() + plan.settings.grace_s + plan.settings.cleanup_s
                         engine.stop()
                         # With several processes, their parent counts the signals.
                         if plan.replace is None and stops.add(number) and stops.count > 1 and task is not None:
@@ -568,7 +478,7 @@ class Worker:
             obeying.cancel()
         if end_s is None and engine.has_left_handlers:
             # A forked process ends right after a timeout, which a thread may still be passing on to the program.
-            end_s = loop.time() + (plan.cleanup_s if plan.replace else 0.0)
+            end_s = loop.time() + (plan.settings.cleanup_s if plan.replace else 0.0)
         return end_s, engine.is_worn_out
 
 
@@ -584,12 +494,12 @@ def _check_handler(handler: Handler) -> None:
         raise TypeError(f"{name}: a handler must accept the two arguments (job, context): {error}") from None
 
 
-def _with_settings(entry: Entry, settings: Mapping[str, Any]) -> Entry:
+def _with_settings(entry: Entry, settings: Settings) -> Entry:
     """Complete a handler's entry with the worker's settings. Its time limit includes the wait for a batch."""
     if entry.max_attempts is None:
-        entry = replace(entry, max_attempts=settings["max_attempts"])
-    limit_s = entry.timeout_s or settings["timeout_s"]
-    interrupt = settings["interrupt"] if entry.interrupt is None else entry.interrupt
+        entry = replace(entry, max_attempts=settings.max_attempts)
+    limit_s = entry.timeout_s or settings.timeout_s
+    interrupt = settings.interrupt if entry.interrupt is None else entry.interrupt
     if limit_s is None and interrupt != "always":
         return entry
     if limit_s is not None and entry.batching:

@@ -18,6 +18,7 @@ from cqueue.core.lifecycle.job_changes import PROPERTIES, RULES, Rule
 from cqueue.node import config
 from cqueue.node.metrics import METRICS
 from cqueue.web.http.problems import KINDS
+from cqueue.worker import settings as worker_settings
 from tests.compatibility.api.python_api import MODULES, WITH_FRAMEWORK, described, user_manual
 
 DOCS: Final = Path(__file__).parents[2] / "docs"
@@ -26,6 +27,9 @@ ERROR: Final = re.compile(r'^- <a id="(?P<code>\w+)"></a>[^:]*: (?P<by_hand>.*)$
 MANY: Final = 10
 """So many properties are listed by those that are missing."""
 CHANGE_ROWS: Final = re.compile(r"(?<=\n\|---\|---\|---\|\n)(?:\|.*\n)*")
+WORKER_ROWS: Final = re.compile(
+    r"(?<=\| setting \| default \| in Node.js \| meaning \|\n\|---\|---\|---\|---\|\n)(?:\|.*\n)*"
+)
 METRIC_ROWS: Final = re.compile(r"^\| `cqueue_.*\n(?:\|.*\n)*", re.MULTILINE)
 METRIC_ROW: Final = re.compile(r"^\| `(?P<name>cqueue_\w+)[^|]* \| (?P<by_hand>.*) \|$", re.MULTILINE)
 
@@ -62,6 +66,26 @@ def _range_of(metadata: Mapping[str, Any]) -> str:
     if metadata["high"] is None:
         return f" At least {metadata['low']:,}."
     return f" From {metadata['low']:,} to {metadata['high']:,}."
+
+
+def _worker(text: str) -> str:
+    """The table of a worker's settings."""
+    rows = []
+    for name, setting in worker_settings.SETTINGS.items():
+        linked = f"[`{name}`]({setting.see})" if setting.see else f"`{name}`"
+        limits = f": {worker_settings.text_of_limits(*setting.limits)}" if setting.limits else ""
+        in_node = f"`{setting.in_node}`" if setting.in_node else ""
+        rows.append([linked, setting.unset or _worker_default(name), in_node, setting.help + limits])
+    made, tables = WORKER_ROWS.subn(lambda _: "".join(_lines(rows)), text)
+    assert tables == 1, "the page has no table of settings"
+    return made
+
+
+def _worker_default(name: str) -> str:
+    default = getattr(worker_settings.Settings, name)
+    if worker_settings.SETTINGS[name].kind is bool:
+        return f"`{bool(default)}`"
+    return "none" if default is None else f"{default:g}"
 
 
 def _python_api(text: str) -> str:
@@ -147,6 +171,7 @@ def _lines(rows: list[list[Any]]) -> Iterator[str]:
 PAGES: Final[dict[str, Callable[[str], str]]] = {
     "reference/settings.md": _settings,
     "reference/python-api.md": _python_api,
+    "reference/worker.md": _worker,
     "reference/errors.md": _errors,
     "reference/metrics.md": _metrics,
     "reference/job-changes.md": _job_changes,

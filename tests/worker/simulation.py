@@ -34,6 +34,7 @@ from cqueue.worker.engine.keeper_process import answer_s_of
 from cqueue.worker.engine.watched_client import WatchedClient
 from cqueue.worker.plan import Entry, Plan
 from cqueue.worker.processes import held_jobs
+from cqueue.worker.settings import Settings
 
 BLOCKED = "forbidden"
 """The word that the proxy does not pass on."""
@@ -218,7 +219,17 @@ class World:
         entries = {kind: Entry(self.handle, kind == "async", None) for kind in ("plain", "checking", "async")}
         entries["limited"] = Entry(self.handle, self.random.random() < 0.5, LIMIT_S)
         options, prefetch = {"queues": ["default"], "lease_seconds": self.lease_s}, self.random.choice((None, 0, 3))
-        plan = Plan(options, self.lease_s, self.random.randint(1, 8), prefetch, GRACE_S, CLEANUP_S, entries=entries)
+        plan = Plan(
+            options,
+            Settings(
+                lease_seconds=self.lease_s,
+                concurrency=self.random.randint(1, 8),
+                prefetch=prefetch,
+                grace_s=GRACE_S,
+                cleanup_s=CLEANUP_S,
+            ),
+            entries=entries,
+        )
         client = WatchedClient("node", answer_s=answer_s_of(self.lease_s))
         client._http, client._policy.clock = Network(self), self.loop.time
         client.warn_of_mistyped = lambda _: asyncio.sleep(0)

@@ -15,6 +15,7 @@ from cqueue.worker.engine.attempts import Attempts
 from cqueue.worker.engine.batches import BatchContext
 from cqueue.worker.plan import Batching, Entry, Plan
 from cqueue.worker.processes.held_jobs import KeeperNotice
+from cqueue.worker.settings import Settings
 from tests.worker.simulation import NoKeeper
 from tests.worker.timeline import played, work
 
@@ -25,7 +26,12 @@ BATCHING = Batching(print, False, 2, 1, BatchContext)
 def hold(entry=(), job=(), kind=None, **settings):
     """Returns the held jobs of a worker, and the attempt for its first job."""
     entries = {kind: Entry(**{"handler": print, "is_async": False, "timeout_s": None, **dict(entry)})}
-    plan = Plan({}, 30, 1, 0, GRACE_S, 2, entries=entries, **settings)
+    plan = Plan(
+        {},
+        Settings(lease_seconds=30, concurrency=1, prefetch=0, grace_s=GRACE_S, cleanup_s=2),
+        entries=entries,
+        **settings,
+    )
     held = Attempts(plan, NoKeeper(plan).held)
     return held, held.add(made_up_job(type="mail", **dict(job)), NoWorker(), 100)
 

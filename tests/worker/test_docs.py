@@ -10,7 +10,6 @@ from typing import get_args
 from cqueue import Context, Worker
 from cqueue.worker import context, outcomes, subprocess_handler, worker
 from cqueue.worker.engine import courier, intake, lease_keeper, time_limits
-from cqueue.worker.settings import RANGES
 from tests.docs.examples import run_examples
 from tests.docs.pages import unstated
 from tests.harness.fixtures import StartNode
@@ -27,7 +26,7 @@ def test_the_examples_run(start_node: StartNode) -> None:
 
 def test_every_name_is_documented() -> None:
     """Arguments, attributes of the context, reasons to stop, and environment variables."""
-    names = set(inspect.signature(Worker).parameters) - {"nodes"}
+    names = set(inspect.signature(Worker).parameters) - {"nodes", "settings"}
     names |= {f"context.{name}" for name in ("cancelled", "reason", *vars(Context)) if not name.startswith("_")} - {
         "context.on_stop",
         "context.codecs",
@@ -61,12 +60,7 @@ def test_documented_defaults_and_limits_are_correct() -> None:
     settings, commands = "reference/worker.md#settings", "reference/worker.md#any-program-is-a-worker"
     assert not unstated(
         [
-            (settings, f"| `concurrency` | {worker.CONCURRENCY_DEFAULT} |", *RANGES["concurrency"]),
-            (settings, "| `processes` |", *RANGES["processes"]),
-            (settings, "| `prefetch` |", *RANGES["prefetch"], intake.AHEAD_S, intake.AHEAD_JOBS_MAX, intake.STRANDED_S),
-            (settings, f"| `lease_seconds` | {worker.LEASE_S_DEFAULT} |", *RANGES["lease_seconds"]),
-            (settings, f"| `grace_s` | {worker.GRACE_S_DEFAULT:g} |", *RANGES["grace_s"]),
-            (settings, f"| `cleanup_s` | {worker.CLEANUP_S_DEFAULT:g} |", *RANGES["cleanup_s"]),
+            (settings, "`prefetch`", intake.AHEAD_S, intake.AHEAD_JOBS_MAX, intake.STRANDED_S),
             (settings, lease_keeper.JOBS_MAX, courier.REPORT_BYTES_MAX),
             ("reference/worker.md", "types", worker.TYPES_MAX),
             ("reference/worker.md", "`context.progress(", context.NOTE_CHARS_MAX),

@@ -14,6 +14,7 @@ from cqueue.worker.engine.attempts import Attempts
 from cqueue.worker.engine.executors import Executors
 from cqueue.worker.outcomes import CONCLUDED, RELEASED
 from cqueue.worker.plan import Entry, Plan
+from cqueue.worker.settings import Settings
 from tests.worker.running import END_S
 from tests.worker.simulation import NoKeeper
 
@@ -22,7 +23,11 @@ class Bench:
     """The executors of a worker with one slot."""
 
     def __init__(self, handler):
-        plan = Plan({}, 30, 1, 0, 1, 1, entries={None: Entry(handler, is_async(handler), None)})
+        plan = Plan(
+            {},
+            Settings(lease_seconds=30, concurrency=1, prefetch=0, grace_s=1, cleanup_s=1),
+            entries={None: Entry(handler, is_async(handler), None)},
+        )
         self._held, self._outcomes = Attempts(plan, NoKeeper(plan).held), asyncio.Queue()
         self.executors = Executors(plan, self._held, self._take_outcomes)
         self._is_closed = False

@@ -15,6 +15,7 @@ from cqueue.worker.engine import keeper_process
 from cqueue.worker.engine.keeper_process import KeeperProcess
 from cqueue.worker.plan import Plan
 from cqueue.worker.processes import held_jobs
+from cqueue.worker.settings import Settings
 from tests.worker.running import END_S, eventually
 
 pytestmark = pytest.mark.usefixtures("subprocesses")
@@ -26,7 +27,7 @@ def new_keeper(monkeypatch, tmp_path):
         (path := tmp_path / "python").write_text(f"#!/bin/sh\n{script}\n")
         path.chmod(0o755)
         monkeypatch.setattr(sys, "executable", str(path))
-        return KeeperProcess(Plan({}, 1, 1, 0, 1, 1), held_jobs.create(1), {}, None)
+        return KeeperProcess(Plan({}, Settings(lease_seconds=1)), held_jobs.create(1), {}, None)
 
     return new_keeper
 
@@ -75,6 +76,7 @@ def test_the_keeper_is_a_new_program_where_a_fork_is_not_safe(new_keeper, monkey
 
 FORKING = """
 import gc, os, signal, sys
+from cqueue.worker.settings import Settings
 from cqueue.worker.plan import Plan
 from cqueue.worker.engine import keeper_process
 from cqueue.worker.processes import held_jobs
@@ -87,7 +89,7 @@ def tell(who):
 
 patch(keeper_process.LeaseKeeper, run=lambda _: tell("keeper"))
 os.dup2(os.pipe()[0], 0)
-keeper_process.KeeperProcess(Plan({}, 1, 1, 0, 1, 1), held_jobs.create(1), {}, None).fork()
+keeper_process.KeeperProcess(Plan({}, Settings(lease_seconds=1)), held_jobs.create(1), {}, None).fork()
 os.wait()
 tell("worker")
 """
@@ -101,7 +103,7 @@ def test_a_forked_keeper_ignores_stop_signals_and_holds_no_pipe_of_its_worker(st
 
 
 def test_with_short_leases_a_worker_waits_until_its_keeper_can_extend_them(q):
-    keeper = KeeperProcess(Plan({}, 1, 1, 0, 1, 1), held_jobs.create(1), {"nodes": [q.address]}, None)
+    keeper = KeeperProcess(Plan({}, Settings(lease_seconds=1)), held_jobs.create(1), {"nodes": [q.address]}, None)
     with closing(keeper):
         asyncio.run(asyncio.wait_for(keeper.ready(), END_S))
         assert keeper.held.flags[2]

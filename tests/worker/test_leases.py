@@ -19,6 +19,7 @@ from cqueue.worker.engine.executors import Executors
 from cqueue.worker.engine.keeper_process import KeeperProcess
 from cqueue.worker.plan import Plan
 from cqueue.worker.processes import held_jobs
+from cqueue.worker.settings import Settings
 from tests.worker.running import eventually, running
 
 LEASE_S = 3
@@ -42,7 +43,7 @@ def events_of(q: LocalQueue, kind: str, count: int, after: str = "0.0") -> list[
 def test_no_job_is_taken_before_its_lease_can_be_extended(q: LocalQueue, monkeypatch: pytest.MonkeyPatch) -> None:
     """A short lease could expire while the lease keeper starts on a busy machine, or with a long module path."""
     monkeypatch.setattr(sys, "path", [*sys.path, *(f"/external/{number:0100}" for number in range(1_000))])
-    keeper = KeeperProcess(Plan({}, LEASE_S, 1, 0, 0, 0), held_jobs.create(1), {"nodes": [q.address]}, None)
+    keeper = KeeperProcess(Plan({}, Settings(lease_seconds=LEASE_S)), held_jobs.create(1), {"nodes": [q.address]}, None)
     assert keeper.held.flags[2] == 0
     asyncio.run(keeper.ready())
     assert keeper.held.flags[2] == 1

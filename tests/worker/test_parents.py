@@ -15,6 +15,7 @@ from cqueue.worker.plan import Plan
 from cqueue.worker.processes import held_jobs, pool, reloader, supervisor
 from cqueue.worker.processes.handover import UNAVAILABLE, WANTED
 from cqueue.worker.processes.pool import DONE, FAILED, KEEPER_S, KILL_AFTER_S, RESTART_S, RETIRES
+from cqueue.worker.settings import Settings
 
 pytestmark = pytest.mark.slow
 
@@ -129,7 +130,7 @@ def test_a_supervisor_kills_a_worker_that_overruns_its_stop(monkeypatch):
 def test_a_keeper_is_started_again_until_that_is_impossible(monkeypatch, caplog):
     monkeypatch.setattr(keeper_process, "_is_running", lambda _pid: False)
     descriptor = held_jobs.create(1)
-    keeper = keeper_process.KeeperProcess(Plan({}, 5, 1, 0, 1, 1), descriptor, {}, None)
+    keeper = keeper_process.KeeperProcess(Plan({}, Settings(lease_seconds=5)), descriptor, {}, None)
     keeper._spawn = Mock(side_effect=[7, 8, OSError("memory")])
     asyncio.run(keeper.ready())
     assert [keeper.ensure() for _ in range(3)] == [True, False, False]

@@ -20,6 +20,7 @@ from cqueue.worker.context import made_up_job
 from cqueue.worker.engine.batches import BatchContext
 from cqueue.worker.plan import Batching, Entry
 from cqueue.worker.processes import inheritance, this_process
+from cqueue.worker.settings import SETTINGS, WorkerSettings
 
 
 def worker_with_handler(*nodes, **settings):
@@ -28,7 +29,23 @@ def worker_with_handler(*nodes, **settings):
     return worker
 
 
-@pytest.mark.parametrize("settings", [{"fork": True}, {"processes": 2}, {"max_jobs": 9}, {"max_memory_mib": 9}])
+FORKING = [{"fork": True}, {"processes": 2}, {"max_jobs": 9}, {"max_memory_mib": 9}]
+
+
+def test_each_setting_is_a_keyword():
+    assert WorkerSettings.__optional_keys__ == SETTINGS.keys()
+
+
+@pytest.mark.parametrize("settings", FORKING)
+def test_run_due_runs_the_handlers_in_the_process_of_the_test(q, settings):
+    worker, sent = Worker(**settings), []
+    worker.job(lambda job, _context: sent.append(job.payload))
+    q.enqueue("mail")
+    q.run_due(worker)
+    assert sent == ["mail"]
+
+
+@pytest.mark.parametrize("settings", FORKING)
 def test_a_worker_that_has_to_fork_needs_unix(monkeypatch, settings):
     monkeypatch.setattr(system, "IS_UNIX", False)
     worker_with_handler().check()

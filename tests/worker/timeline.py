@@ -27,6 +27,7 @@ from cqueue.worker.engine import engine, executors
 from cqueue.worker.engine.lease_keeper import LeaseKeeper
 from cqueue.worker.engine.watched_client import WatchedClient
 from cqueue.worker.plan import Entry, Plan
+from cqueue.worker.settings import SETTINGS, Settings
 from tests.worker.simulation import Coroutines, Functions, Node, NoKeeper, VirtualLoop
 
 LEASE_S, DELAY_S, END_S = 6, 0.0137, 200
@@ -177,7 +178,7 @@ class Timeline(logging.Handler):
         """Start the engine.
 
         entry: fields of the handler's `Entry`. types: {type: such fields}, for the types with an entry of their own.
-        settings: fields of the `Plan`.
+        settings: fields of the `Plan` and of its `Settings`.
         """
 
         async def noted(held, context):
@@ -190,8 +191,10 @@ class Timeline(logging.Handler):
 
         fields = {None: entry, **dict(types)}
         entries = {name: replace(Entry(noted, True, None), **dict(each)) for name, each in fields.items()}
-        plan = Plan({"queues": ["default"], "lease_seconds": LEASE_S}, LEASE_S, 2, 0, 3, 1, entries=entries)
-        plan = replace(plan, **{"log_jobs": False, **settings})
+        usual = Settings(lease_seconds=LEASE_S, concurrency=2, prefetch=0, grace_s=3, cleanup_s=1, log_jobs=False)
+        changes = {name: settings.pop(name) for name in SETTINGS if name in settings}
+        plan = Plan({"queues": ["default"], "lease_seconds": LEASE_S}, replace(usual, **changes), entries=entries)
+        plan = replace(plan, **settings)
         self.client = client = WatchedClient("node", answer_s=2, codecs=plan.codecs)
         client._http, client._policy.clock = self, self.loop.time
         client.warn_of_mistyped = self._check_names

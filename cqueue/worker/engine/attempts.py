@@ -154,7 +154,7 @@ class Attempts:
         if job.expires_at is not None and job.lease_expires_at is not None:
             # Only durations are used, because the clock of this machine may differ from that of the queue.
             after_lease_s = (job.expires_at - job.lease_expires_at).total_seconds()
-            attempt.expires_s = now_s + self._plan.lease_seconds + after_lease_s
+            attempt.expires_s = now_s + self._plan.settings.lease_seconds + after_lease_s
         may_lack_attempts = entry.max_attempts and job.max_attempts == NODES_ATTEMPTS
         if may_lack_attempts and "max_attempts" not in job.own_values and not job.dead_letter_source:
             attempt.unstored_attempts = context.max_attempts = entry.max_attempts or 0

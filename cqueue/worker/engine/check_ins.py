@@ -73,7 +73,7 @@ class CheckIns:
         self._plan, self._held, self._executors, self._courier, self._release = plan, held, executors, courier, release
         self._loop = courier.loop
         self._name = os.urandom(8).hex()
-        self._health = Health(may_step_back=not plan.never_step_back)
+        self._health = Health(may_step_back=not plan.settings.never_step_back)
         self._wake = asyncio.Event()
         self._advice = Advice()
         self._troubles: dict[str, str] = {}
@@ -86,7 +86,7 @@ class CheckIns:
 
     def load(self, *, takes_jobs: bool) -> str:
         """The value of the header `Consumer-Load`."""
-        slots = self._plan.concurrency + (self._plan.prefetch or 0) if takes_jobs else 0
+        slots = self._plan.settings.concurrency + (self._plan.settings.prefetch or 0) if takes_jobs else 0
         return f"{self._name}.{self._executors.busy}.{slots}"
 
     @property
@@ -177,7 +177,7 @@ class CheckIns:
 
     def _waiting(self, now_s: float) -> list[dict[str, str]]:
         """The queues and types of the jobs that the worker would give back for an idle worker."""
-        if self._plan.prefetch is not None or self._executors.busy <= self._plan.concurrency:
+        if self._plan.settings.prefetch is not None or self._executors.busy <= self._plan.settings.concurrency:
             return []
         is_stalled = now_s >= self._ended_s + STALL_S
         if not is_stalled and now_s < self._sent_s + TICK_S:

@@ -73,14 +73,14 @@ class Engine:
     def __init__(self, plan: Plan, client: WatchedClient, keeper: KeeperProcess) -> None:
         self._plan, self._client, self._keeper = plan, client, keeper
         self._held = held = Attempts(plan, keeper.held)
-        self._courier = Courier(client, plan.lease_seconds)
+        self._courier = Courier(client, plan.settings.lease_seconds)
         self._executors = Executors(plan, held, self._take_outcomes)
         self._check_ins = CheckIns(plan, held, self._executors, self._courier, self._release)
         self._intake = Intake(plan, held, self._executors, self._put, self._check_ins)
         client.load = lambda: self._check_ins.load(takes_jobs=self._intake.jobs_allowed > 0 and not plan.is_solo)
-        self._leases = Leases(self._courier, held, self._executors, plan.lease_seconds)
-        if plan.log_jobs or (plan.log_jobs is None and logs.is_terminal()):
-            self._leases.lines = JobLines(self._courier, sums_up=not plan.log_jobs)
+        self._leases = Leases(self._courier, held, self._executors, plan.settings.lease_seconds)
+        if plan.settings.log_jobs or (plan.settings.log_jobs is None and logs.is_terminal()):
+            self._leases.lines = JobLines(self._courier, sums_up=not plan.settings.log_jobs)
         self._reporter = Reporter(self._courier, held, self._leases, self._intake)
         self._limits = TimeLimits(plan, self._executors, self._reporter.end, self._replace)
         self._suspects: Suspects | None = None
@@ -117,8 +117,8 @@ class Engine:
         steps = (self._take(lifespan), self._courier.run(), self._watch(), self._retired(), self._stop_asked.wait())
         tasks: list[asyncio.Task[Any]] = [asyncio.create_task(step) for step in (*steps, self._check_ins.run())]
         others = [asyncio.create_task(_repeat(chore)) for chore in plan.chores]
-        if plan.heartbeat_file is not None:
-            others.append(asyncio.create_task(self._beat(plan.heartbeat_file)))
+        if plan.settings.heartbeat_file is not None:
+            others.append(asyncio.create_task(self._beat(plan.settings.heartbeat_file)))
         if not plan.until_empty:
             others.append(asyncio.create_task(self._client.warn_of_mistyped(plan.options["queues"])))
         try:
@@ -126,14 +126,14 @@ class Engine:
             await self._stop(tasks[0])
             if self._leases.lines is not None:
                 await self._leases.lines.close()
-            await lifespan.close(plan.cleanup_s)
+            await lifespan.close(plan.settings.cleanup_s)
         finally:
             self._executors.close()
             for task in tasks + others:
                 task.cancel()
             await asyncio.wait([*tasks, *self._leases.warnings])
         ended = asyncio.wrap_future(self._executors.coroutines.ended)
-        await asyncio.wait([ended], timeout=0 if self.has_left_handlers else plan.cleanup_s)
+        await asyncio.wait([ended], timeout=0 if self.has_left_handlers else plan.settings.cleanup_s)
         left = self._intake.left
         unreported = sum(attempt.ending is not None for attempt in self._held)
         (log.announce if left else log.info)("worker_stopped", jobs_left=unreported, **left)
@@ -198,7 +198,7 @@ class Engine:
                 else:
                     self._reporter.end(attempt, ending)
         self._intake.note_ended(count)
-        limit_mib = self._plan.max_memory_mib
+        limit_mib = self._plan.settings.max_memory_mib
         if limit_mib is not None and self._intake.jobs_allowed and (used_mib := resident_bytes() >> 20) >= limit_mib:
             log.info("worker_process_retires", why="max_memory_mib", memory_mib=used_mib)
             self._retire()
@@ -266,14 +266,14 @@ class Engine:
         leaving.cancel()
         taking.cancel()
         self._release(self._executors.take_back())
-        grace_s = self._plan.grace_s
+        grace_s = self._plan.settings.grace_s
         if awaited := self._unfinished() - self._limits.end_with_process():
             log.announce("worker_waits_for_jobs", jobs=_names_of(awaited), grace_s=grace_s)
         await self._until_done(grace_s)
         asked = self._unfinished()
         for attempt in sorted(asked, key=lambda each: each.job.id):
             self._executors.interrupt(attempt, "stopping")
-        await self._until_done(self._plan.cleanup_s)
+        await self._until_done(self._plan.settings.cleanup_s)
         if handed_back := [attempt for attempt in asked - self._limits.end_with_process() if _runs_again(attempt)]:
             remedy = "these jobs will start again; to let such jobs finish, raise --grace (grace_s)"
             log.warning("jobs_handed_back", jobs=_names_of(handed_back), grace_s=grace_s, remedy=remedy)
@@ -295,7 +295,7 @@ class Engine:
                 continue
             used = attempt.context.used_cost
             slots.used[attempt.slot] = 0 if used is None else used + 1
-            slots.due_s[attempt.slot] = self._courier.loop.time() + self._plan.cleanup_s + EXIT_S_MAX
+            slots.due_s[attempt.slot] = self._courier.loop.time() + self._plan.settings.cleanup_s + EXIT_S_MAX
             slots.flags[0] = ENDING
 
     def _release(self, attempts: Sequence[Attempt]) -> None:

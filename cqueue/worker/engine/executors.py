@@ -163,7 +163,7 @@ class Executors:
 
 
 class ThreadExecutor:
-    """Runs `def` handlers in `plan.concurrency` threads."""
+    """Runs `def` handlers in `plan.settings.concurrency` threads."""
 
     def __init__(self, plan: Plan, owner: Executors) -> None:
         self._plan, self._owner, self._decodes_late = plan, owner, plan.decodes_late
@@ -172,7 +172,7 @@ class ThreadExecutor:
 
     def put(self, attempts: Iterable[Attempt]) -> None:
         """Queue these attempts. Their handlers run in this order, as threads become free."""
-        while self._started < self._plan.concurrency:
+        while self._started < self._plan.settings.concurrency:
             self.add_room()
         for attempt in attempts:
             self._waiting.put(attempt)
@@ -196,7 +196,7 @@ class ThreadExecutor:
 
     def close(self) -> None:
         """Start no more handlers. Running handlers continue."""
-        for _ in range(self._plan.concurrency):
+        for _ in range(self._plan.settings.concurrency):
             self._waiting.put(None)
 
     def _run(self) -> None:
@@ -256,19 +256,20 @@ def _run_in_executor(
 
 
 class LoopExecutor:
-    """Runs up to `plan.concurrency` handlers as tasks of an event loop in a separate thread.
+    """Runs up to `plan.settings.concurrency` handlers as tasks of an event loop in a separate thread.
 
     It is not the engine's loop: a handler that blocks by mistake must not stop the worker from taking jobs.
     """
 
     def __init__(self, plan: Plan, owner: Executors) -> None:
-        self._room, self._middleware, self._owner = plan.concurrency, plan.middleware, owner
+        self._room, self._middleware, self._owner = plan.settings.concurrency, plan.middleware, owner
         self._decodes_late = plan.decodes_late
         self._waiting: deque[Attempt] = deque()
         self._tasks: dict[Attempt, asyncio.Task[Any]] = {}
         batchings = {entry.batching for entry in plan.entries.values() if entry.batching}
         self._batches: dict[Batching | None, Collector] = {
-            batching: Collector(batching, plan.concurrency, owner.held, self._give_up_room) for batching in batchings
+            batching: Collector(batching, plan.settings.concurrency, owner.held, self._give_up_room)
+            for batching in batchings
         }
         self._closing = self._is_over = False
         self._is_silent = False

@@ -91,7 +91,7 @@ class Intake:
         self._wants_spare = asyncio.Event()
         self._unreported_max = JOBS_MAX + plan.batched_jobs_max
         """No jobs are taken while more than this many held jobs wait for their report or their batch."""
-        self.jobs_allowed = math.inf if plan.max_jobs is None else plan.max_jobs
+        self.jobs_allowed = math.inf if plan.settings.max_jobs is None else plan.settings.max_jobs
         """How many more jobs this process may take; 0 once it stops or retires."""
         self.left: dict[str, int] = {}
         """With `until_empty`: the numbers of the unfinished jobs that the worker has left in its queues."""
@@ -175,7 +175,7 @@ class Intake:
     def _spare_room(self) -> int:
         """How many jobs a spare dequeue may ask for; 0 means not to send one."""
         plan, now_s = self._plan, self._loop.time()
-        if plan.prefetch is not None or plan.until_empty or plan.max_jobs is not None:
+        if plan.settings.prefetch is not None or plan.until_empty or plan.settings.max_jobs is not None:
             return 0
         if self._has_backlog or self._is_full() or now_s < self._no_spare_until_s:
             return 0
@@ -183,10 +183,10 @@ class Intake:
             return 0
         if self.check_ins is None or self.check_ins.narrow(self.options) is not self.options:
             return 0
-        return min(self._prefetch.ahead(now_s), plan.concurrency - self._executors.busy, self._room())
+        return min(self._prefetch.ahead(now_s), plan.settings.concurrency - self._executors.busy, self._room())
 
     def _is_full(self) -> bool:
-        return self._plan.prefetch is None and self._executors.busy >= self._plan.concurrency
+        return self._plan.settings.prefetch is None and self._executors.busy >= self._plan.settings.concurrency
 
     async def _dequeue(self, client: WatchedClient, count: int, wait_s: float) -> list[Job]:
         def send(count: int, wait_s: float, timeout_s: float) -> Awaitable[list[Job]]:
@@ -253,9 +253,9 @@ class Intake:
         plan, now_s, running = self._plan, self._loop.time(), self._executors.busy
         if len(self._held) - running > self._unreported_max or now_s < self._stalled_until_s:
             return 0
-        ahead = self._prefetch.ahead(now_s) if plan.prefetch is None else plan.prefetch
+        ahead = self._prefetch.ahead(now_s) if plan.settings.prefetch is None else plan.settings.prefetch
         free_slots = self._held.slots.slots - len(self._held)
-        return max(0, int(min(plan.concurrency + ahead - running, JOBS_MAX, free_slots, self.jobs_allowed)))
+        return max(0, int(min(plan.settings.concurrency + ahead - running, JOBS_MAX, free_slots, self.jobs_allowed)))
 
     def note_ended(self, jobs: int) -> None:
         """Count jobs that have given up their room, and take further jobs."""
@@ -267,7 +267,9 @@ class Intake:
     def stall_if_stranded(self, now_s: float) -> bool:
         """Whether prefetched jobs wait behind slow ones, and should go back. If so, take no jobs for a time."""
         oldest = next((attempt for attempt in self._held if attempt.phase == "waiting"), None)
-        is_stranded = self._plan.prefetch is None and oldest is not None and now_s - oldest.taken_s >= STRANDED_S
+        is_stranded = (
+            self._plan.settings.prefetch is None and oldest is not None and now_s - oldest.taken_s >= STRANDED_S
+        )
         if is_stranded:
             self._stalled_until_s = now_s + STALLED_S
             self._loop.call_later(STALLED_S, self.note_ended, 0)
@@ -295,4 +297,9 @@ class Prefetch:
 
 def slots_of(plan: Plan) -> int:
     """The maximum number of held jobs: running, waiting, being received, being reported, and in batches."""
-    return plan.concurrency + max(plan.prefetch or 0, AHEAD_JOBS_MAX) + 2 * JOBS_MAX + plan.batched_jobs_max
+    return (
+        plan.settings.concurrency
+        + max(plan.settings.prefetch or 0, AHEAD_JOBS_MAX)
+        + 2 * JOBS_MAX
+        + plan.batched_jobs_max
+    )

@@ -56,14 +56,14 @@ class KeeperProcess:
     def __init__(self, plan: Plan, descriptor: int, connection: dict[str, Any], consumer: str | None) -> None:
         self._descriptor = descriptor
         self.held = HeldJobs(descriptor)
-        answer_s = answer_s_of(plan.lease_seconds)
+        answer_s = answer_s_of(plan.settings.lease_seconds)
         self._settings: dict[str, Any] = {
-            "lease_seconds": plan.lease_seconds,
+            "lease_seconds": plan.settings.lease_seconds,
             "consumer": consumer,
             "is_replaceable": plan.replace is not None,
             "overtime_s": plan.overtime_s,
-            "grace_s": plan.grace_s,
-            "heartbeat_file": plan.heartbeat_file,
+            "grace_s": plan.settings.grace_s,
+            "heartbeat_file": plan.settings.heartbeat_file,
             "logs": logs.configured(),
             "client": {**connection, "timeout_s": min(SETTLE_S_MAX, answer_s), "answer_s": answer_s},
         }

@@ -62,8 +62,8 @@ class TimeLimits:
     ) -> None:
         self._executors, self._end_attempt, self._replace = executors, end, replace
         self._forks = plan.replace is not None
-        self._cleanup_s = max(plan.cleanup_s, CLEANUP_S_MIN)
-        self._grace_s = plan.grace_s
+        self._cleanup_s = max(plan.settings.cleanup_s, CLEANUP_S_MIN)
+        self._grace_s = plan.settings.grace_s
         self._next: dict[Attempt, tuple[float, _Step]] = {}
         """For each running attempt that has a limit: its next deadline, and the method to call then."""
         self._checked_s = 0.0

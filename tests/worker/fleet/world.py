@@ -27,6 +27,7 @@ from cqueue.web.schemas import enqueue
 from cqueue.worker.engine.engine import Engine
 from cqueue.worker.engine.watched_client import WatchedClient
 from cqueue.worker.plan import Entry, Plan
+from cqueue.worker.settings import Settings
 from tests.worker.simulation import NoKeeper
 
 LEASE_S = 3_600
@@ -106,7 +107,11 @@ class Member:
         self.fails, self.error, self.is_frozen, self.running = (), OSError, False, 0
         options = {"queues": list(queues), "lease_seconds": LEASE_S} | ({"types": list(types)} if types else {})
         entries = dict.fromkeys(types or [None], Entry(self._handle, is_async=True, timeout_s=None))
-        plan = Plan(options, LEASE_S, slots, prefetch, 60, 1, entries=entries, **settings)
+        plan = Plan(
+            options,
+            Settings(lease_seconds=LEASE_S, concurrency=slots, prefetch=prefetch, grace_s=60, cleanup_s=1, **settings),
+            entries=entries,
+        )
         client = WatchedClient("node", consumer=f"worker-{len(fleet.workers)}")
         client._http, client._policy.clock = self, fleet.loop.time
         client.warn_of_mistyped = lambda _: asyncio.sleep(0)

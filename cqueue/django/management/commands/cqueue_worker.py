@@ -26,7 +26,7 @@ from cqueue.django.runner import TaskRunner
 from cqueue.django.tasks import NoTask, base, result_of, signals, task_backends
 from cqueue.errors import CqueueError, Unusable
 from cqueue.system.terminal import use_utf8
-from cqueue.worker.options import OPTIONS, settings_of, tags_of
+from cqueue.worker.options import OPTIONS, name_of, settings_of, tags_of
 from cqueue.worker.processes import reloader
 from cqueue.worker.settings import QUEUES_MAX
 from cqueue.worker.worker import Worker
@@ -64,7 +64,7 @@ class Command(BaseCommand):  # type: ignore[misc] # Django has no types of its o
         """Run the worker."""
         use_utf8()
         backend = _backend(options["backend"])
-        given = {option.name: options[option.flag.removeprefix("--").replace("-", "_")] for option in OPTIONS}
+        given = {option.name: options[name_of(option.flag)] for option in OPTIONS}
         until_empty, is_reloading = given.pop("until_empty"), reloader.join_reloader()
         if not (is_reloading or until_empty) and (settings.DEBUG if options["reload"] is None else options["reload"]):
             sys.exit(_run_and_reload())
