@@ -146,6 +146,18 @@ def test_feature_level_9_erases_by_tag_unless_a_job_has_to_stay(start_node) -> N
         assert (raised.value.code, client.erase_where(tags={"customer": "bob"}).jobs) == ("not_upgraded", 1)
 
 
+def test_feature_level_9_refuses_an_erasure_that_would_kill_a_parent(start_node, wording) -> None:
+    with Client(start_node(hold_level=9).url) as client:
+        client.enqueue()
+        client.release(client.dequeue(), enqueue=[{"tags": TAGS}], children="invoices")
+        for dry_run in (True, False):
+            with pytest.raises(Unavailable) as raised:
+                client.erase_where(tags=TAGS, dry_run=dry_run)
+            assert raised.value.code == "not_upgraded"
+        assert raised.value.detail == wording
+        assert client.erase([1]).jobs == 2
+
+
 def test_the_advice_saves_a_parent_whose_child_depends_on_an_erased_child(q: LocalQueue, wording) -> None:
     worker = Worker(q.address)
     children = [{"type": "invoice", "tags": TAGS}, {"type": "sum", "depends_on": [{"position": 0}]}]

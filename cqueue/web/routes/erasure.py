@@ -16,6 +16,7 @@ from msgspec import UNSET, Meta, Struct, UnsetType, structs
 
 from cqueue.client.requests.erasure import Erased, ParkedParent, combined
 from cqueue.core.types import constants
+from cqueue.core.types.feature_level import V1_0
 from cqueue.core.types.jobs import QUEUED, SCHEDULED
 from cqueue.core.types.operations import Changes, Erase, Purge, Update
 from cqueue.core.types.queries import ListJobs
@@ -110,13 +111,16 @@ def _erase_jobs(replica: ReplicaClient, environ: Environ, body: EraseBody, query
         results, _ = _search(replica, environ, ListJobs(results_of=task_ids), inf)
     doomed = {*found.ids, *results}
     chords = {job_id: name for job_id, name in _chords(replica, environ, found.chords) if job_id not in doomed}
+    gathers = sorted({(job_id, step) for job_id, step in found.gathers if job_id not in doomed})
+    if ipc.decode_status(replica.ask(ipc.STATUS)[0]).level < V1_0:
+        _refuse_harm(found.spared, [job_id for job_id, _ in gathers])
+        tags = ()
     if not body.dry_run:
         # Chords and results go first: if the request fails in between, its repetition still finds their tasks.
         operations: list[Erase | Update] = [Update(part, Changes(delay_ms=0)) for part in _parts([*chords])]
         operations += [Erase(part, tags) for part in _parts([*results, *ids]) or [[]]]
         for number, operation in enumerate(operations):
-            _log(replica, operation, is_first=not number, needs_tags=bool(found.spared))
-    gathers = sorted({(job_id, step) for job_id, step in found.gathers if job_id not in doomed})
+            _log(replica, operation, is_first=not number)
     return Erased(
         matched=len(doomed.intersection(ids)),
         jobs=len(doomed),
@@ -129,6 +133,16 @@ def _erase_jobs(replica: ReplicaClient, environ: Environ, body: EraseBody, query
         parked=[ParkedParent(job_id, f"{step}#erased"[-constants.STEP_CHARS_MAX :]) for job_id, step in gathers],
         chords=sorted(chords.values()),
     )
+
+
+def _refuse_harm(spared: list[int], parents: list[int]) -> None:
+    """Below feature level 10, an erasure can neither spare a job nor park a parent. Refuse it if it would have to."""
+    remedy = f"upgrade all members, and remove --hold-level, so that the cluster reaches feature level {V1_0}"
+    if spared:
+        raise Problem("not_upgraded", f"this erasure would also delete job {spared[0]}, which has to stay: {remedy}")
+    if parents:
+        harm = f"job {parents[0]} would take its erased child for a failed one"
+        raise Problem("not_upgraded", f"{harm}: wait until that job is concluded, or erase it, too. Or {remedy}")
 
 
 def _parts(ids: list[int]) -> list[list[int]]:
@@ -147,14 +161,10 @@ def _chords(replica: ReplicaClient, environ: Environ, group_ids: list[str]) -> I
                 yield job.id, unique.key.partition("celery-task-meta-")[2].removesuffix(".chord")
 
 
-def _log(replica: ReplicaClient, operation: Erase | Update, *, is_first: bool, needs_tags: bool) -> None:
-    """Apply an operation. Members of version 0.9 cannot stop at tags, so they erase only if no job is to be spared."""
+def _log(replica: ReplicaClient, operation: Erase | Update, *, is_first: bool) -> None:
     try:
         result_of(_decode_result, replica.link.ask(ipc.OPERATE, ipc.encode(operation)))
     except (Problem, Unavailable) as error:
-        if error.code == "not_upgraded" and isinstance(operation, Erase) and operation.tags and not needs_tags:
-            _log(replica, Erase(operation.ids), is_first=is_first, needs_tags=False)
-            return
         if is_first:
             raise
         raise OutcomeUnknown(f"only some of the jobs were erased, so repeat the request: {error.detail}") from error
