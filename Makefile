@@ -88,6 +88,7 @@ root: $(DEV) ## the tests that cut links or mount volumes; as root
 contract: $(DEV) ## write docs/openapi.json anew, and what is made from it
 	$(BIN)/python -m tests.compatibility.api.write
 	$(BIN)/python -m tests.javascript.types
+	$(BIN)/python -m tools.job_rules
 
 manual: $(DEV) ## write anew what of docs/ is made from the code: commands, settings, errors, metrics, the Python API
 	$(BIN)/python -m tests.cli.manual

@@ -40,6 +40,9 @@ _MALFORMED: Final = re.compile(r"JSON is malformed: (?P<what>.*) \(byte (?P<at>\
 _LONE_SURROGATE: Final = re.compile(
     rb"\\u[dD][89aAbB][0-9a-fA-F]{2}(?!\\u[dD][c-fC-F])|(?<!\\u[dD][89aAbB][0-9a-fA-F]{2})\\u[dD][c-fC-F]"
 )
+NESTING_LEVELS_MAX: Final = 128
+"""Levels of arrays and objects in one payload or result: few enough for every JSON parser to read it back."""
+_NESTING_TOKEN: Final = re.compile(rb'"(?:[^"\\]|\\.)*"|[\[{]|[\]}]', re.DOTALL)
 
 
 class UnreadableText(ValueError):
@@ -128,3 +131,19 @@ def _why_not_utf8(data: bytes) -> str | None:
 
 def _has_old_mac_lines(data: bytes) -> bool:
     return b"\r" in data and b"\n" not in data
+
+
+def is_deeper_than(levels: int, value: bytes) -> bool:
+    """Whether valid JSON has more than this many levels of arrays and objects."""
+    if len(value) <= levels or value.count(b"[") + value.count(b"{") <= levels:
+        return False
+    level = 0
+    for token in _NESTING_TOKEN.finditer(value):
+        first = value[token.start()]
+        if first in b"[{":
+            level += 1
+            if level > levels:
+                return True
+        elif first in b"]}":
+            level -= 1
+    return False

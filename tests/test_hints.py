@@ -11,11 +11,8 @@ from urllib.request import Request, urlopen
 import pytest
 from click.testing import CliRunner
 
-from cqueue import App, Refused, Worker, hints
+from cqueue import App, Worker, hints
 from cqueue.cli import main
-from cqueue.client.requests.request import encode_fields
-from cqueue.tasks.option_values import RULES
-from cqueue.web.schemas import enqueue
 
 
 def test_python_gives_hints(wording):
@@ -109,28 +106,3 @@ def test_commands_give_hints(tmp_path, monkeypatch, wording):
         "worker",
     )
     assert [CliRunner().invoke(main, each).stderr.splitlines()[-1] for each in commands] == wording
-
-
-NUMBERS = [-1, 0, 0.5, 1, 5.0, 100, 101, 1_000, 1_001, 86_401, 10**10, float("nan"), timedelta(seconds=5)]
-SCALARS = [*NUMBERS, True, "", "5", "a\n", "fixed", "run", "queued"]
-BACKOFFS = [{name: each} for name in ("kind", "seconds", "cap_seconds", "jitter") for each in SCALARS]
-NEEDED = {
-    "limit_weight": {"shared_limit": "a"},
-    "on_parent_failure": {"depends_on": [1]},
-    "unique_max_wait_seconds": {"unique_replace": True, "unique_scope": "queued"},
-}
-
-
-@pytest.mark.parametrize("name", sorted(RULES.keys() - {"on_failure"}))
-def test_a_task_accepts_the_values_that_a_node_accepts(name):
-    def passes(call, *args, **options):
-        try:
-            call(*args, **options)
-        except (ValueError, Refused):
-            return False
-        return True
-
-    app = App()
-    for value in [*SCALARS, [1], *(BACKOFFS if "backoff" in name else [{"a": 1}, {"a": "b"}])]:
-        body = encode_fields({"unique_key": "a", "on_failure": "a", **NEEDED.get(name, {}), name: value})
-        assert passes(app.task, **{name: value}) == passes(enqueue.operation_of, body), value

@@ -14,7 +14,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import cache
 from threading import get_ident
-from typing import TYPE_CHECKING, Any, Final, Literal, TypedDict, TypeVar, cast, get_type_hints
+from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar, cast
 
 import msgspec
 from asgiref.sync import sync_to_async
@@ -26,6 +26,7 @@ from django.utils import timezone
 from django.utils.module_loading import import_string
 
 from cqueue.client.async_client import AsyncClient
+from cqueue.client.job_checks import check_declared
 from cqueue.client.job_fields import NewJob, RunOptions
 from cqueue.client.models import Job, Page
 from cqueue.client.requests import queries
@@ -40,7 +41,7 @@ from cqueue.django.tasks import BaseTaskBackend, DummyBackend, Task, exceptions,
 from cqueue.errors import OutcomeUnknown, Refused, Unavailable
 from cqueue.tasks.current_task import is_in_job
 from cqueue.tasks.kept_calls import KeptCalls, kept_calls
-from cqueue.tasks.unsent import Unsent, send
+from cqueue.tasks.unsent import Unsent, check_call, send
 
 if TYPE_CHECKING:
     from django.core.checks import CheckMessage
@@ -149,6 +150,7 @@ class Backend(BaseTaskBackend):  # type: ignore[misc] # Django has no types of i
         cursor = "" if database is None else self._newest_cursor(kept)
         tasks.update(result, id=f"{cursor}.{secrets.token_urlsafe(16)}")
         job = self._job(result, {tasks.RESULT_TAG: result.id})
+        check_call(self, [job])
         enqueued_at = result.enqueued_at
         tasks.update(result, enqueued_at=None)
 
@@ -218,7 +220,9 @@ class Backend(BaseTaskBackend):  # type: ignore[misc] # Django has no types of i
         from cqueue.django import outbox  # noqa: PLC0415 - it has models, which load after tasks
 
         tasks.update(result, id=f"{outbox.cursor_after_last(database)}.{secrets.token_urlsafe(16)}")
-        row = encode_fields(self._job(result, {tasks.RESULT_TAG: result.id}))
+        job = self._job(result, {tasks.RESULT_TAG: result.id})
+        check_call(self, [job])
+        row = encode_fields(job)
         outbox.store([encode_row(self.client.codecs, row)], database, result.id)
         signals.task_enqueued.send_robust(type(self), task_result=result)
         return result
@@ -363,13 +367,6 @@ def _missing(result_id: str) -> Iterator[None]:
 
 # -- checks ----------------------------------------------------------------------------------------
 
-QUEUE_CHARS_MAX: Final = 128
-"""The longest name of a queue. Source: docs/reference/protocol.md#bodies."""
-
-_hints: Final = get_type_hints(RunOptions, include_extras=True)
-_hints.pop("attributes")  # msgspec cannot check a union of dictionaries and structs
-_JobOptions: Any = TypedDict("_JobOptions", _hints, total=False)  # type: ignore[misc] # made from the other type
-
 
 def _check(backend: Backend) -> Iterator[checks.CheckMessage]:
     """Yield the messages of `manage.py check` for this backend: invalid options or queue names, and a missing app."""
@@ -381,8 +378,8 @@ def _check(backend: Backend) -> Iterator[checks.CheckMessage]:
         connection = backend.connection
         Client(*connection.pop("nodes"), **connection)
         backend._kept()
-        msgspec.convert(backend._job_options, _JobOptions)
-    except (ImportError, TypeError, ValueError, msgspec.ValidationError) as error:
+        check_declared(backend._job_options)
+    except (ImportError, TypeError, ValueError) as error:
         yield checks.Error(f"{place} has an invalid option: {error}.", id="cqueue.E002")
     for name in (ON_COMMIT, OUTBOX):
         database = options.get(name)
@@ -391,9 +388,10 @@ def _check(backend: Backend) -> Iterator[checks.CheckMessage]:
                 f"{place}: the option {name} is set to {database!r}, which is not in DATABASES.", id="cqueue.E003"
             )
     for name in sorted(map(backend.job_queue, backend.queues or ("default",))):
-        if not _is_queue(name):
-            hint = f"A queue name has 1 to {QUEUE_CHARS_MAX} printable characters without /, and does not start with $."
-            yield checks.Error(f"{place}: {name!r} cannot be the name of a queue.", hint, id="cqueue.E004")
+        try:
+            check_declared({"queue": name})
+        except ValueError as error:
+            yield checks.Error(f"{place}: {name!r} cannot be the name of a queue.", str(error), id="cqueue.E004")
     if not apps.is_installed("cqueue.django"):
         hint = "Add 'cqueue.django' to INSTALLED_APPS."
         kind = checks.Error if options.get(OUTBOX) else checks.Warning
@@ -402,8 +400,3 @@ def _check(backend: Backend) -> Iterator[checks.CheckMessage]:
             hint,
             id="cqueue.W001",
         )
-
-
-def _is_queue(name: str) -> bool:
-    is_name = 0 < len(name) <= QUEUE_CHARS_MAX and name.isprintable()
-    return is_name and "/" not in name and not name.startswith("$") and name not in {".", ".."}

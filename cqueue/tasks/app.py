@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Any, Final, Literal, ParamSpec, Protocol, Type
 
 from cqueue import hints
 from cqueue.client.codecs import CodecOption, Codecs
+from cqueue.client.job_checks import check_declared
 from cqueue.client.job_fields import JobOptions
 from cqueue.client.requests.request import Seconds, seconds_of
 from cqueue.client.transport.retry import TIMEOUT_S_DEFAULT
-from cqueue.tasks.option_values import check_values
 from cqueue.tasks.producer import OnCommit, Producer
 from cqueue.tasks.schedules import NAME_DEFAULT, SCHEDULE_OPTIONS, timetable_of
 from cqueue.tasks.task import JOB_OPTIONS, AsyncTask, BaseTask, BatchTask, Running, Task, checked_options
@@ -182,7 +182,7 @@ class App(Producer):
             ValueError: an option is invalid, or the app has a task of this name already.
         """
         options = checked_options(options, TaskOptions.__optional_keys__ - {"type"} | {"batch", "wait_s"})
-        check_values(options)
+        check_declared({name: options[name] for name in options if name in JOB_OPTIONS - {"depends_on"}})
         if function is None:
             return partial(self.task, **options)
         if not callable(function) or isgeneratorfunction(function) or isasyncgenfunction(function):

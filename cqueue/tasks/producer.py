@@ -27,7 +27,7 @@ from cqueue.tasks.clients import Clients, HurriedClients
 from cqueue.tasks.current_task import is_in_job
 from cqueue.tasks.kept_calls import kept_calls
 from cqueue.tasks.outbox_jobs import OutboxJob
-from cqueue.tasks.unsent import Unsent, send, send_async, with_parent_ids
+from cqueue.tasks.unsent import Unsent, check_call, send, send_async, with_parent_ids
 from cqueue.worker.settings import Connection
 from cqueue.worker.steps.flow import inside
 
@@ -151,6 +151,7 @@ class Producer(Clients):
             self._note_sent(calls[0].task.name, on_commit)
             return None, []
         unsent = Unsent(self.sender, [call.job for call in calls], key, kept=kept)
+        check_call(self.sender, unsent.jobs, key)
         is_held = database is not False and self._hold_for(database, unsent, is_named=on_commit is not None)
         is_held = is_held or (block is not None and block.add([unsent]))
         if not is_held:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cache, lru_cache, partial, update_wrapper
 from types import CoroutineType
@@ -47,6 +47,8 @@ def checked_options(options: Mapping[str, Any], known: frozenset[str]) -> dict[s
     given = without_none(options)
     for name in BACKOFFS.intersection(given):
         given[name] = backoff_of(given[name])
+    if isinstance(given.get("depends_on"), Iterator):  # it is read for the check of a call, and again for its request
+        given["depends_on"] = list(given["depends_on"])
     return given | _cleanup_options(given.get("on_failure"), given)
 
 
@@ -138,7 +140,8 @@ class BaseTask(Generic[P, T]):
 
         Raises:
             TypeError: the arguments do not fit the function. Nothing was sent.
-            Refused, Unavailable, OutcomeUnknown: as for `Client.enqueue`.
+            Refused, Unavailable, OutcomeUnknown: as for `Client.enqueue`. An invalid option is refused here, even if
+                the call is sent later.
         """
         call: Call[T] = Call(self, self._job_of(args, kwargs))
         if held := self.app.hold([call], self._key, self._on_commit):

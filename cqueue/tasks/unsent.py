@@ -7,6 +7,7 @@ request of its own, because a key, the positions of jobs, and the cluster of the
 
 from __future__ import annotations
 
+import re
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
@@ -17,13 +18,16 @@ from typing import Any, Final, Protocol
 from cqueue import logs
 from cqueue.client.async_client import AsyncClient
 from cqueue.client.codecs import CODEC_FAILED
+from cqueue.client.job_checks import check_jobs
 from cqueue.client.job_fields import NewJob
 from cqueue.client.models import Enqueued
 from cqueue.client.requests import jobs as requests
-from cqueue.client.requests.request import Request
+from cqueue.client.requests.inherited_tags import with_inherited_tags
+from cqueue.client.requests.request import Request, encode_fields
 from cqueue.client.sync_client import Client
 from cqueue.errors import CqueueError, OutcomeUnknown, Refused
 from cqueue.tasks.outbox_jobs import OutboxJob
+from cqueue.text_input import NESTING_LEVELS_MAX, is_deeper_than
 
 log = logs.of("cqueue.tasks.task")
 
@@ -35,6 +39,7 @@ NOT_RELAYED: Final = (
     "row of the table cqueue_outbox"
 )
 _FULL: Final = "queue_full"
+_KEY: Final = re.compile("[ -~]{1,255}")
 
 
 class Sender(Protocol):
@@ -96,6 +101,29 @@ def with_parent_ids(job: NewJob) -> NewJob:
     if "depends_on" not in job:
         return job
     return {**job, "depends_on": [getattr(parent, "id", parent) for parent in job["depends_on"]]}
+
+
+def check_call(sender: Sender, jobs: Sequence[NewJob], key: str | None = None) -> None:
+    """Raise `Refused` for a call that every node would refuse, while its caller can still roll back."""
+    if key is not None and not _KEY.fullmatch(str(key)):
+        raise Refused(f"key: expected 1 to 255 printable ASCII characters, but got {key!r}")
+    try:
+        bodies = [encode_fields(with_inherited_tags(_with_made_up_ids(job))) for job in jobs]
+    except (TypeError, ValueError, OverflowError) as error:
+        raise Refused(f"the call cannot be encoded: {error}") from None
+    check_jobs(bodies)
+    # The job itself is one level. A codec hides the levels of the payload from the node.
+    if any(is_deeper_than(NESTING_LEVELS_MAX + 1, body) for body in bodies) and sender.client.codecs is None:
+        what = f"payload: nested too deeply; the limit is {NESTING_LEVELS_MAX} levels of arrays and objects"
+        raise Refused(what, code="invalid_json", pointer="/payload")
+
+
+def _with_made_up_ids(job: NewJob) -> NewJob:
+    """Like `with_parent_ids`, but with the id 1 for each handle, whose call may be unsent, too."""
+    if "depends_on" not in job:
+        return job
+    parents = [1 if hasattr(type(parent), "is_sent") else parent for parent in job["depends_on"]]
+    return with_parent_ids({**job, "depends_on": parents})
 
 
 def warn_of_shared_key(tasks: set[str]) -> None:

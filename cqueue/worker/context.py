@@ -21,11 +21,13 @@ from typing import Any, Final, Literal, Protocol, TypeVar, cast
 
 from cqueue import logs
 from cqueue.client.codecs import Codecs, MissingKey
+from cqueue.client.job_checks import check_jobs
 from cqueue.client.job_fields import NewJob
 from cqueue.client.models import Job
 from cqueue.client.requests.coded_requests import require_keys
 from cqueue.client.requests.request import without_none
 from cqueue.client.values.values import encode, well_formed
+from cqueue.errors import Refused
 from cqueue.worker.bugs import parked_for_bug
 from cqueue.worker.outcomes import Cancelled, Dead, Parked, text_of
 from cqueue.worker.steps.accepted import Accepted
@@ -306,11 +308,15 @@ class Context(StepAndWaitMethods):
         """Enqueue these jobs together with the handler's result: exactly once, and only if this attempt succeeds.
 
         Raises:
-            Dead: the attempt has more than 1,000 such jobs, or one cannot be encoded; or this is called within a step.
+            Dead: the attempt has more than 1,000 such jobs, or one is invalid; or this is called within a step.
         """
         if self._steps is not None:
             self._steps.flow.check_outside("enqueue_next")
         news = encoded(jobs, REPORT_JOBS_MAX - len(self.next_jobs))
+        try:
+            check_jobs(news, len(self.next_jobs))
+        except Refused as error:
+            raise Dead(f"a new job is invalid: {error}") from None
         if self.codecs is not None:
             try:
                 require_keys(self.codecs, self.job.id, news)

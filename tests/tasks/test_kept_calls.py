@@ -40,7 +40,7 @@ def test_kept_calls_arrive_once_and_in_order(
     note = task_of(App(keep_unsent_s=600))
     with Session() as session, session.begin():
         handles = [note.using(on_commit=session).enqueue(number) for number in (1, 2)]
-    note.using(priority=-1).enqueue(3)
+    note.using(depends_on=[99]).enqueue(3)
     last = note.using(depends_on=handles).enqueue(4)
     with pytest.raises(NotSent) as raised:
         last.status()
@@ -49,7 +49,7 @@ def test_kept_calls_arrive_once_and_in_order(
     eventually(lambda: not note.app._kept.get().is_sending)
     assert (numbers_in(q), last.id, caplog.text.count("call_given_up")) == ([1, 2, 4], 3, 1)
     with pytest.raises(Refused):
-        note.using(priority=-1).enqueue(5)
+        note.using(depends_on=[99]).enqueue(5)
 
 
 @pytest.mark.usefixtures("q", "is_back")

@@ -132,7 +132,7 @@ def test_a_call_that_fails_does_not_take_the_others_with_it(q: LocalQueue, wordi
     def enqueue() -> None:
         with app.collect():
             note.enqueue(1)
-            wrong = note.using(priority=-1).enqueue(2)
+            wrong = note.using(attributes={"a": "a" * 2**20}).enqueue(2)
             note.using(depends_on=[wrong]).enqueue(3)
             for number in (4, 5):
                 note.using(queue="full").enqueue(number)
@@ -142,7 +142,7 @@ def test_a_call_that_fails_does_not_take_the_others_with_it(q: LocalQueue, wordi
         enqueue()
     assert (raised.value.code, numbers_in(q)) == ("queue_full", [1, 6])
     *refused, later = raised.value.__notes__
-    assert (["priority" in line for line in refused], later) == ([True, True], wording)
+    assert ([str(2**20) in line for line in refused], later) == ([True, True], wording)
 
 
 def test_more_calls_than_one_request_holds(app: App, note: Any, q: LocalQueue, monkeypatch: pytest.MonkeyPatch) -> None:

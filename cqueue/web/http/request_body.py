@@ -18,10 +18,8 @@ from msgspec import inspect
 
 from cqueue import hints
 from cqueue.errors import Refused
-from cqueue.text_input import UnreadableText, to_utf8, why_not_json
+from cqueue.text_input import NESTING_LEVELS_MAX, UnreadableText, is_deeper_than, to_utf8, why_not_json
 
-NESTING_LEVELS_MAX: Final = 128
-"""Levels of arrays and objects in one payload or result: few enough for every JSON parser to read it back."""
 SHALLOW_BYTES: Final = NESTING_LEVELS_MAX * 2
 """Each level takes two bytes, so values of at most this size cannot be nested too deeply and need no check."""
 
@@ -54,7 +52,6 @@ _WORDS = {
 }
 _WORD = re.compile("|".join(_WORDS))
 _NAME_CHARS_MAX = 128
-_NESTING_TOKEN = re.compile(rb'"(?:[^"\\]|\\.)*"|[\[{]|[\]}]', re.DOTALL)
 
 
 def read(environ: dict[str, Any], bytes_max: int, *, is_json: bool = True) -> bytes:
@@ -158,17 +155,8 @@ def _fields_at(kind: inspect.Type, steps: list[str]) -> list[str]:
 
 def check_nesting(value: bytes, pointer: str, name: str) -> None:
     """Refuse `value`, the valid JSON of field `name` in the object at `pointer`, if it is nested too deeply."""
-    if len(value) <= NESTING_LEVELS_MAX or value.count(b"[") + value.count(b"{") <= NESTING_LEVELS_MAX:
-        return
-    level = 0
-    for token in _NESTING_TOKEN.finditer(value):
-        first = value[token.start()]
-        if first in b"[{":
-            level += 1
-            if level > NESTING_LEVELS_MAX:
-                raise _nested_too_deeply(f"{pointer}/{name}")
-        elif first in b"]}":
-            level -= 1
+    if is_deeper_than(NESTING_LEVELS_MAX, value):
+        raise _nested_too_deeply(f"{pointer}/{name}")
 
 
 def invalid_field(pointer: str, what: str) -> Refused:

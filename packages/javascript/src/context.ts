@@ -21,6 +21,7 @@ import { messageOf } from "./error-text.js";
 import { Cancelled, type ChildFailed, ChildrenFailed, Dead } from "./errors.js";
 import { Floating } from "./floating.js";
 import { withInheritedTags } from "./inherited-tags.js";
+import { checkJobs } from "./job-checks.js";
 import type { AsJson, NewJob, Undeclared } from "./job-types.js";
 import { decode, encode, encodeWellFormed, type Job } from "./jobs.js";
 import { isAwaitedByHandler, type Outcome } from "./outcomes.js";
@@ -270,7 +271,13 @@ export class Context<Jobs = Undeclared> {
   enqueueNext(jobs: readonly NewJob<Jobs>[]): void {
     this.#steps?.checkOutside("enqueueNext");
     const before = this.nextJobs ?? [];
-    this.nextJobs = [...before, ...encoded(withInheritedTags(jobs, this), REPORT_JOBS_MAX - before.length)];
+    const news = encoded(withInheritedTags(jobs, this), REPORT_JOBS_MAX - before.length);
+    try {
+      checkJobs(news, before.length);
+    } catch (error) {
+      throw new Dead(`a new job is invalid: ${messageOf(error)}`);
+    }
+    this.nextJobs = [...before, ...news];
   }
 
   /**

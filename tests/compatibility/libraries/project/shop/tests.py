@@ -363,9 +363,14 @@ class CommitTests(CqueueTestCase):
         with self.assertRaises(exceptions.TaskResultDoesNotExist):
             self.add.get_result(added.id)
 
+    def test_an_invalid_option_is_refused_before_the_commit(self):
+        """So the transaction can still roll back."""
+        with transaction.atomic(), self.assertRaises(cqueue.Refused):
+            job_options(unique_key=17)(self.add).enqueue(1)
+
     def test_a_refused_task_does_not_affect_the_others(self):
         """Its error is raised after the last, also if a later one was rolled back."""
-        refused = job_options(unique_key="x" * 10_000)(self.add)
+        refused = job_options(attributes={"a": "x" * 2**20})(self.add)
         with self.assertRaises(cqueue.Refused) as raised, transaction.atomic():
             first, _, _, last = [task.enqueue(1) for task in (self.add, refused, refused, self.add)]
             with suppress(ZeroDivisionError), transaction.atomic():
@@ -412,11 +417,17 @@ class OutboxTests(TestCase):
 
     def test_a_refused_task_has_failed(self):
         """It stays in the table with its error."""
-        added = [job_options(max_attempts=attempts)(self.add).enqueue(1) for attempts in (0, 1)]
+        added = [job_options(attributes={"a": "x" * size})(self.add).enqueue(1) for size in (2**20, 1)]
         work(backend="outbox")
         results = [self.add.get_result(result.id) for result in added]
         assert [result.status for result in results] == [FAILED, SUCCESSFUL]
-        assert "max_attempts" in results[0].errors[0].traceback
+        assert str(2**20) in results[0].errors[0].traceback
+
+    def test_an_invalid_option_adds_no_row(self):
+        """The call raises instead."""
+        with self.assertRaises(cqueue.Refused):
+            job_options(max_attempts=0)(self.add).enqueue(1)
+        assert not models.Outbox.objects.exists()
 
     def test_the_migration_is_complete(self):
         """Django would make no other one."""

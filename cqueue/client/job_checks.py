@@ -1,0 +1,187 @@
+"""Refuses the options of new jobs that every node would refuse, for calls that reach a node only later.
+
+The rules are those of the node's schema, from which `make contract` generates job_rules.json. Whatever depends on a
+node's settings, level or jobs is left to the node. packages/javascript/src/job-checks.ts applies the same rules.
+"""
+
+from __future__ import annotations
+
+import re
+import reprlib
+import unicodedata
+from collections.abc import Mapping, Sequence
+from datetime import datetime
+from functools import cache
+from math import inf
+from pkgutil import get_data
+from typing import Annotated, Any, Final
+
+import msgspec
+from msgspec import Meta, Struct
+
+from cqueue import hints
+from cqueue.client.requests.request import BACKOFFS, encode_fields
+from cqueue.errors import Refused
+
+
+class Rule(Struct):
+    """What a JSON value must be.
+
+    expected: the words that follow "expected" in the error.
+    least, most: the range of a number or of a length. A time must be before the Unix time `most`.
+    pattern: a string must be printable, and match this expression.
+    fields, required: the fields that an object may have, and those that it must have.
+    names, items: the rules for the names and values of any other object, or for the items of an array.
+    otherwise: the rule that applies instead if the value is an object.
+    """
+
+    type: str
+    expected: str
+    least: int | float = 0
+    most: int | float = inf
+    pattern: str = ""
+    fields: dict[str, Rule] = {}
+    required: list[str] = []
+    names: Rule | None = None
+    items: Rule | None = None
+    otherwise: Rule | None = None
+
+
+class _Rules(Struct):
+    job: Rule
+    excludes: list[tuple[str, str]]
+    requires: dict[str, list[str]]
+    attribute_values: dict[str, Rule]
+    backoff_seconds: float
+    jobs_max: int
+    dependencies_max: int
+
+
+_CLASSES: Final[Mapping[str, tuple[type, ...]]] = {
+    "integer": (int,),
+    "number": (int, float),
+    "boolean": (bool,),
+    "string": (str,),
+    "array": (list,),
+    "object": (dict,),
+}
+_UNPRINTABLE: Final = frozenset(("Cc", "Cf", "Co", "Cs", "Zl", "Zp", "Zs"))
+"""Categories of Unicode. Unassigned characters pass, because a node with a newer Python may know them."""
+
+
+@cache
+def _rules() -> _Rules:
+    return msgspec.json.decode(get_data("cqueue.client", "job_rules.json") or b"", type=_Rules)
+
+
+def check_jobs(jobs: Sequence[bytes], first: int = 0) -> None:
+    """Check the JSON of new jobs, the first of which has the position `first` in its request. Raises `Refused`."""
+    rules = _rules()
+    if len(jobs) > rules.jobs_max:
+        raise Refused(f"expected up to {rules.jobs_max:,} jobs in one call, but got {len(jobs):,}")
+    dependencies = 0
+    for position, job in enumerate(jobs, first):
+        options = _options_of(job)
+        _check_values(options)
+        _check_combination(options, position)
+        dependencies += len(options.get("depends_on", ()))
+    if dependencies > rules.dependencies_max:
+        raise _refusal("/depends_on", f"expected up to {rules.dependencies_max:,} dependencies in one call")
+
+
+def check_declared(options: Mapping[str, Any]) -> None:
+    """Check each job option of a task by itself, because a call may add further options. Raises `ValueError`."""
+    for name, value in options.items():
+        # Without its scope, `encode_fields` would warn of a debounce.
+        alone = {"unique_scope": "queued", name: value}
+        try:
+            _check_values(_options_of(encode_fields(alone)))
+        except Refused as error:
+            raise ValueError(error.detail) from None
+        except (TypeError, ValueError, OverflowError) as error:
+            raise ValueError(f"{name}: {error}") from None
+
+
+def _options_of(job: bytes) -> dict[str, Any]:
+    try:
+        fields = msgspec.json.decode(job, type=dict[str, msgspec.Raw])
+        return {name: msgspec.json.decode(value) for name, value in fields.items() if name != "payload"}
+    except msgspec.DecodeError as error:
+        raise Refused(f"expected the fields of a job: {error}") from None
+
+
+def _check_values(options: dict[str, Any]) -> None:
+    rules = _rules()
+    _check_fields(options, rules.job, "")
+    for name in sorted(BACKOFFS.intersection(options)):
+        seconds = options[name].get("seconds", rules.backoff_seconds)
+        cap_seconds = options[name].get("cap_seconds", seconds)
+        if round(cap_seconds * 1000) < round(seconds * 1000):
+            raise _refusal(f"/{name}/cap_seconds", f"must not be less than `seconds`, which is {seconds:g}")
+    for name, attribute in options.get("attributes", {}).items():
+        if rule := rules.attribute_values.get(attribute["data_type"].partition(".")[0]):
+            _check(attribute["value"], rule, f"/attributes/{name}/value")
+
+
+def _check_combination(options: dict[str, Any], position: int) -> None:
+    rules = _rules()
+    for one, other in rules.excludes:
+        if one in options and other in options:
+            raise _refusal(f"/{one}", f"cannot be combined with `{other}`")
+    for name in options:
+        for needed in rules.requires.get(name, ()):
+            if options.get(needed, False) is False:
+                raise _refusal(f"/{name}", f"this option requires `{needed}`")
+    for dependency in options.get("depends_on", ()):
+        if isinstance(dependency, dict) and dependency["position"] >= position:
+            raise _refusal("/depends_on", "a position must name an earlier job of the same request")
+
+
+def _check(value: Any, rule: Rule, pointer: str) -> None:
+    if rule.otherwise and isinstance(value, dict):
+        rule = rule.otherwise
+    if not _fits(value, rule):
+        raise _refusal(pointer, f"expected {rule.expected}, but got {reprlib.repr(value)}")
+    if rule.fields:
+        _check_fields(value, rule, pointer)
+    elif rule.items:
+        for name, item in value.items() if rule.names else enumerate(value):
+            if rule.names:
+                _check(name, rule.names, pointer)
+            _check(item, rule.items, f"{pointer}/{name}")
+
+
+def _check_fields(given: dict[str, Any], rule: Rule, pointer: str) -> None:
+    for name in (*given, *rule.required):
+        if name not in rule.fields:
+            known = [*rule.fields] if pointer else [*rule.fields, "payload"]
+            raise _refusal(f"{pointer}/{name}", f"unknown field{hints.for_option(name, known)}")
+        _check(given.get(name), rule.fields[name], f"{pointer}/{name}")
+
+
+def _fits(value: Any, rule: Rule) -> bool:
+    if rule.type == "time":
+        return _unix_time_of(value) < rule.most
+    if type(value) not in _CLASSES[rule.type]:
+        return False
+    if rule.pattern and not (_is_printable(value) and re.match(rule.pattern, value)):
+        return False
+    size = value if isinstance(value, int | float) else len(value)
+    return rule.least <= size <= rule.most
+
+
+def _unix_time_of(value: Any) -> float:
+    """Whole seconds since the Unix epoch, or infinity if the value is no time with a zone."""
+    try:
+        time: datetime = msgspec.convert(value, Annotated[datetime, Meta(tz=True)])
+    except msgspec.ValidationError:
+        return inf
+    return time.replace(microsecond=0).timestamp()
+
+
+def _is_printable(text: str) -> bool:
+    return text.isprintable() or _UNPRINTABLE.isdisjoint(map(unicodedata.category, text.replace(" ", "")))
+
+
+def _refusal(pointer: str, what: str) -> Refused:
+    return Refused(f"{pointer[1:]}: {what}", pointer=pointer)
