@@ -76,7 +76,7 @@ core: $(DEV)
 	exec $(PYTEST) -q --tier quick --cov=cqueue.core --cov-report=term-missing:skip-covered --cov-fail-under=100 tests/core
 
 # These tests wait for four fifths of their time, so three at once still leave most of two cores idle.
-realtime: $(DEV) javascript-build ## tests that need a machine that keeps up with the clock; run nothing beside them
+realtime: $(DEV) javascript-build $(SDKS)/javascript-projects/.ready ## tests that need a machine that keeps up with the clock; run nothing beside them
 	$(PYTEST) -n 3 --dist worksteal --tier realtime $(call files_with,realtime)
 
 long: $(DEV) postgresql javascript-build ## longer tests: the state machine against its model, hundreds of simulated faults, real clusters under faults, a moment of each benchmark

@@ -37,12 +37,17 @@ for (const file of fileNames) {
   const types = `dist/cjs/${basename(file, ".ts")}.d.ts`;
   if (!entry.getSourceFile(types)) rmSync(types);
 }
+function compiled(text, module) {
+  const compilerOptions = { module, target: options.target, esModuleInterop: true, removeComments: true };
+  return ts.transpileModule(text, { compilerOptions }).outputText;
+}
 for (const file of fileNames) {
-  for (const [folder, module] of Object.entries({ dist: ts.ModuleKind.ES2022, "dist/cjs": ts.ModuleKind.CommonJS })) {
-    const compilerOptions = { module, target: options.target, esModuleInterop: true, removeComments: true };
-    const { outputText } = ts.transpileModule(program.getSourceFile(file).text, { compilerOptions });
-    writeFileSync(join(folder, `${basename(file, ".ts")}.js`), outputText);
-  }
+  const name = basename(file, ".ts");
+  let { text } = program.getSourceFile(file);
+  // The program of a thread becomes a string, because a bundle would lack its file.
+  if (name === "keeper-thread") text = `export const SOURCE = ${JSON.stringify(compiled(text, ts.ModuleKind.CommonJS))};`;
+  writeFileSync(`dist/${name}.js`, compiled(text, ts.ModuleKind.ES2022));
+  writeFileSync(`dist/cjs/${name}.js`, compiled(text, ts.ModuleKind.CommonJS));
 }
 writeFileSync("dist/cjs/package.json", '{ "type": "commonjs" }\n');
 writeFileSync("dist/index.d.ts", 'export * from "./cjs/index.js";\n');

@@ -116,6 +116,15 @@ def test_a_program_with_both_formats_runs_jobs(run: Run, runtime: str | Path) ->
     assert json.loads(run("bundle", runtime, "app.js")) == SEEN
 
 
+@pytest.mark.realtime
+@pytest.mark.parametrize("runtime", ["node", BIN / "bun"], ids=os.path.basename)
+def test_a_handler_that_computes_keeps_its_lease_in_a_bundle(folder: Path, run: Run, runtime: str | Path) -> None:
+    options = ["--bundle", "--minify", "--keep-names", "--platform=node", "--format=esm", "--outfile=out.mjs"]
+    run("bundle", BIN / "esbuild", "computes.js", *options)
+    shutil.rmtree(folder / "node_modules")
+    assert run("bundle", runtime, "out.mjs") == "CONCLUDED\n"
+
+
 def test_bun_runs_the_main_example(folder: Path, run: Run, q: LocalQueue) -> None:
     """As the guide has it."""
     (folder / "bundle" / "main.js").write_text(blocks_of(GUIDE, "js")[0].replace("localhost:3000", q.address))

@@ -159,6 +159,16 @@ export class Client<Jobs extends JobTypes<Jobs> = Undeclared> {
     this.#policy.load = load;
   }
 
+  /** @internal For the worker; see `RetryPolicy.onDequeue`. */
+  onDequeue(listener: (nextKey: string) => void): void {
+    this.#policy.onDequeue = listener;
+  }
+
+  /** @internal For the worker's thread. */
+  get access(): RetryPolicy["access"] {
+    return this.#policy.access;
+  }
+
   /** @internal For the worker. */
   async checkIn(body: api.CheckInBody, options: Partial<Call>): Promise<api.AdviceAnswer> {
     const { value } = await this.#send("POST", "/consumers/check-in", body, { ...options, again: "always" });

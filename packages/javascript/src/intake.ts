@@ -81,6 +81,7 @@ export class Intake {
       try {
         jobs = await this.#dequeue({ ...takes, wait: isFull ? 0 : wait }, closing);
       } catch (error) {
+        if (codeOf(error) === "key_reused") continue; // the keeper's thread has withdrawn the dequeue
         if (isFinal(error)) throw error;
         if (!signal.aborted) log("taking_failed", { code: codeOf(error), why: messageOf(error) });
       } finally {

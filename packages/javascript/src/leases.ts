@@ -3,6 +3,7 @@ import type { ResultAnswer } from "./api.js";
 import type { Attempt } from "./attempts.js";
 import { now } from "./clock.js";
 import type { Held, Plan } from "./held.js";
+import type { Keeper } from "./keeper.js";
 import { PAUSE_MS, type Reports } from "./reports.js";
 
 /** The output of all jobs is sent together, this often. */
@@ -14,15 +15,17 @@ export class Leases {
   readonly #plan: Plan;
   readonly #held: Held;
   readonly #reports: Reports;
+  readonly #keeper: Keeper;
   readonly #leaseMs: number;
   readonly #doubted = new WeakSet<Attempt>();
   #outputMs = 0;
   #runningMs = 0;
 
-  constructor(plan: Plan, held: Held, reports: Reports) {
+  constructor(plan: Plan, held: Held, reports: Reports, keeper: Keeper) {
     this.#plan = plan;
     this.#held = held;
     this.#reports = reports;
+    this.#keeper = keeper;
     this.#leaseMs = plan.leaseSeconds * 1000;
   }
 
@@ -41,6 +44,7 @@ export class Leases {
     const areRunningDue = nowMs - this.#runningMs >= RUNNING_EVERY_MS;
     if (areRunningDue) this.#runningMs = nowMs;
     for (const attempt of this.#held.attempts.values()) {
+      this.#keeper.shareExtension(attempt);
       const ageMs = nowMs - attempt.extendedMs;
       const asksForCancel = areRunningDue && !attempt.hasEnded && ageMs >= RUNNING_EVERY_MS / 2;
       const isDue = asksForCancel || ageMs >= this.#leaseMs / 4;
@@ -61,7 +65,7 @@ export class Leases {
     const isAnswered = await this.#send(attempt, "extend", { lease_seconds: this.#plan.leaseSeconds });
     attempt.extendableMs = sentMs + Math.min(PAUSE_MS, this.#leaseMs / 4);
     if (!isAnswered) return;
-    attempt.extendedMs = sentMs;
+    attempt.extendedMs = Math.max(attempt.extendedMs, sentMs);
     if (this.#doubted.delete(attempt)) attempt.context.setDoubt(false);
   }
 

@@ -24,7 +24,7 @@ export const NO_ROOM = new Set(["queue_full", "disk_full", NOT_UPGRADED]);
 export const LOST = new Set(["lease_lost", "gone", "not_found"]);
 const TOO_LARGE = new Set(["body_too_large", "http_413"]);
 /** Ids of a cluster. A request about the jobs of several clusters fails while one of them is down. */
-const IDS_EACH = 1e14;
+export const IDS_EACH = 1e14;
 /** How long `run_seconds` is left out after a node has refused it. */
 const UNTIMED_MS = 60_000;
 /** When to try a wait again that older nodes do not know. */

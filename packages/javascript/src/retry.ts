@@ -19,7 +19,7 @@ import { unescape } from "node:querystring";
 import type { DequeueBody, ProblemBody } from "./api.js";
 import { check, NAME, type Rule } from "./checks.js";
 import { clearTimeout, now, setTimeout, sleep } from "./clock.js";
-import { type Address, Connections, type Reply } from "./connections.js";
+import { type Address, Connections, type Reply, type Tls } from "./connections.js";
 import { messageOf } from "./error-text.js";
 import { CqueueError, OutcomeUnknown, Refused, Unavailable } from "./errors.js";
 import { HEDGE_ALONE_MS, HEDGE_MS, HEDGE_WAITING_MS, Hedging, isStored, NODE_CODES, type Watch } from "./hedging.js";
@@ -75,6 +75,12 @@ export interface Answer {
   text: string;
 }
 
+/** What another thread needs to reach the nodes. */
+export interface Access extends Tls {
+  nodes: readonly Address[];
+  token: string | undefined;
+}
+
 const PAUSE_MS_MIN = 50;
 const PAUSE_MS_MAX = 2_000;
 const WARN_AFTER_MS = 1_000;
@@ -106,6 +112,11 @@ class DequeueKeys {
     return `${this.#name}.${++this.#number}.${this.#seen}`;
   }
 
+  /** The key that follows the last one if its response does not arrive. */
+  get following(): string {
+    return `${this.#name}.${this.#number + 1}.${this.#seen}`;
+  }
+
   arrived(index: string | undefined): void {
     // Without an index, because a proxy removed it, the next request must release nothing.
     if (index === undefined) this.#name = randomBytes(8).toString("hex");
@@ -119,6 +130,8 @@ export class RetryPolicy {
   index = 0;
   /** Gives the header `Consumer-Load`, by which the nodes divide jobs between workers. */
   load: (() => string) | undefined;
+  /** Is called before each request that takes jobs, with the `Dequeue-Key` that would release those jobs. */
+  onDequeue: ((nextKey: string) => void) | undefined;
   readonly #log: Log;
   readonly timeoutSeconds: number;
   readonly #nodes: readonly Address[];
@@ -144,6 +157,11 @@ export class RetryPolicy {
   /** The URL of the node that has answered last, without a login. */
   get origin(): string {
     return this.#nodes[this.#hedging.preferred]!.origin;
+  }
+
+  get access(): Access {
+    const { caFile, certFile, keyFile } = this.#settings;
+    return { nodes: this.#nodes, token: this.#acceptedToken, caFile, certFile, keyFile };
   }
 
   close(): void {
@@ -237,6 +255,7 @@ export class RetryPolicy {
       if (current) headers["Authorization"] = `Bearer ${current}`;
       else delete headers["Authorization"];
       if (keys) headers["Dequeue-Key"] = keys.next();
+      if (keys) this.onDequeue?.(keys.following);
       if (this.load) headers["Consumer-Load"] = this.load();
       let error: unknown;
       let reply: Reply | undefined;

@@ -11,6 +11,7 @@ import { Cancelled, Dead } from "./errors.js";
 import { Held, type Plan } from "./held.js";
 import { Intake } from "./intake.js";
 import type { Job } from "./jobs.js";
+import { Keeper } from "./keeper.js";
 import { Leases } from "./leases.js";
 import { throughMiddleware } from "./middleware.js";
 import { type Outcome, outcomeOf } from "./outcomes.js";
@@ -40,6 +41,7 @@ export class Run {
   readonly #held = new Held((attempt) => this.#moved(attempt));
   readonly #checkIns: CheckIns;
   readonly #intake: Intake;
+  readonly #keeper: Keeper;
   readonly #leases: Leases;
   readonly #settler: Settler;
   readonly #host: Host;
@@ -63,7 +65,8 @@ export class Run {
     this.#checkIns = new CheckIns(plan, this.#held, this.#closing.signal, () => this.#releaseWaiting());
     this.#intake = new Intake(plan, this.#held, this.#checkIns, this.#stopping.signal, (jobs) => this.#accept(jobs));
     const reports = new Reports(plan, this.#intake, this.#closing.signal);
-    this.#leases = new Leases(plan, this.#held, reports);
+    this.#keeper = new Keeper(plan);
+    this.#leases = new Leases(plan, this.#held, reports, this.#keeper);
     this.#settler = new Settler(plan, this.#held, reports, this.#leases);
     const awaited = <Answer>(job: Job, request: Promise<Answer>) => (attempts.get(job)?.waitsFor(request), request);
     this.#host = {
@@ -87,6 +90,7 @@ export class Run {
   async work(untilEmpty: boolean): Promise<void> {
     if (this.isStopping) return;
     this.#plan.client.stateLoad(() => this.#checkIns.load(!this.isStopping));
+    this.#plan.client.onDequeue((nextKey) => this.#keeper.noteDequeue(nextKey));
     const watch = setInterval(() => this.#watch(), WATCH_MS);
     const stopped = new Promise((resolve) => this.#stopping.signal.addEventListener("abort", resolve));
     let taken: Outcome | undefined;
@@ -106,6 +110,7 @@ export class Run {
     });
     await this.#finish(() => taken !== undefined && hasLeft);
     clearInterval(watch);
+    this.#keeper.close();
     this.#settler.lines?.sumUp(true);
     if (taken && "error" in taken) throw taken.error;
   }
@@ -169,9 +174,11 @@ export class Run {
 
   #accept(jobs: readonly Job[]): void {
     const takenMs = now();
-    const refused = this.#checkIns.refused(jobs, takenMs);
+    const refused = this.#keeper.claimDequeue() ? this.#checkIns.refused(jobs, takenMs) : new Set(jobs);
     for (const job of jobs) {
-      this.#held.add(new Attempt(job, new Context(job, this.#host), takenMs));
+      const attempt = new Attempt(job, new Context(job, this.#host), takenMs);
+      this.#keeper.add(attempt);
+      this.#held.add(attempt);
       if (refused.has(job)) this.#settler.end(this.#held.waiting.pop()!, "release", UNBEGUN);
     }
     if (this.isStopping) this.#releaseWaiting();
@@ -180,6 +187,7 @@ export class Run {
   }
 
   #moved(attempt: Attempt): void {
+    this.#keeper.moved(attempt);
     if (attempt.phase === "reporting") {
       if (attempt.beganMs !== undefined) this.#intake.countEnded(attempt);
       this.#checkIns.note(attempt);
@@ -189,6 +197,8 @@ export class Run {
   }
 
   #watch(): void {
+    this.#keeper.beat();
+    if (this.#held.waiting.some((each) => this.#keeper.hasTakenAway(each))) this.#releaseWaiting();
     this.#leases.watch();
     this.#settler.lines?.sumUp();
     if (this.#intake.adapt()) this.#releaseWaiting();
@@ -214,7 +224,7 @@ export class Run {
       if (nowMs - this.#turnMs > TURN_MS_MAX) return;
       const attempt = this.#held.waiting.shift()!;
       const isUnfit = hasExpired(attempt, this.#plan.leaseSeconds) || this.#leases.isInDoubt(attempt, nowMs);
-      if (isUnfit || attempt.context.firmReason) this.#settler.end(attempt, "release", UNBEGUN);
+      if (isUnfit || attempt.context.firmReason || !this.#keeper.claim(attempt)) this.#settler.end(attempt, "release", UNBEGUN);
       else void this.#run(attempt, nowMs);
     }
   }
@@ -285,6 +295,7 @@ export class Run {
 
   /** Ask the handler of an attempt to stop after this time. The attempt fails when the handler has ended. */
   #limitTime(attempt: Attempt, seconds: number, inMs = seconds * 1000): void {
+    this.#keeper.limit(attempt, now() + inMs);
     attempt.timer = setTimeout(() => {
       const leftMs = attempt.beganMs! + attempt.stalledMs + seconds * 1000 - now();
       if (attempt.stalledMs > 0 && leftMs > 0) return this.#limitTime(attempt, seconds, Math.max(leftMs, WATCH_MS));
@@ -294,6 +305,7 @@ export class Run {
       // No retry, clean-up, or next job of an order key or a limit may start beside the handler. Other jobs do.
       const holdSeconds = Math.max(this.#plan.graceSeconds, this.#plan.cleanupSeconds);
       attempt.timer = setTimeout(() => this.#timeOut(attempt, STILL_RUNS), holdSeconds * 1000).unref();
+      this.#keeper.limit(attempt, now() + holdSeconds * 1000);
       this.#held.move(attempt, "overdue");
     }, inMs);
   }

@@ -1,0 +1,151 @@
+/**
+ * `Keeper`: shows the leases of a run to a thread, which keeps them while handlers block the event loop.
+ * keeper-thread.ts has the thread's rules. The two share memory, so a job costs no message.
+ */
+import { Worker as Thread } from "node:worker_threads";
+import type { DequeueBody } from "./api.js";
+import type { Attempt } from "./attempts.js";
+import { now } from "./clock.js";
+import { messageOf } from "./error-text.js";
+import type { Plan } from "./held.js";
+import { SOURCE } from "./keeper-thread.js";
+import { IDS_EACH } from "./reports.js";
+import type { Access } from "./retry.js";
+
+/** The states of a row. A WAITING row becomes BEGUN by the worker or TAKEN_AWAY by the thread, whichever is first. */
+const [FREE, WAITING, BEGUN, TAKEN_AWAY] = [0, 1, 2, 3];
+/** The positions of a row's numbers. Times are those of the worker's clock. */
+const [ID, TOKEN, LIMIT_MS, EXTENDED_MS] = [0, 1, 2, 3];
+const CONSTANTS = { FREE, WAITING, TAKEN_AWAY, ID, TOKEN, LIMIT_MS, EXTENDED_MS, IDS_EACH };
+const ROW_BYTES = 40;
+const NEW_ROWS = 128;
+const KEY_BYTES = 64;
+
+/** The shared memory for one attempt. */
+export interface Row {
+  state: Int32Array;
+  numbers: Float64Array;
+}
+
+/** What the thread starts with. Messages bring it new rows, and a new `access`. */
+export type Shared = typeof CONSTANTS & {
+  leaseMs: number;
+  which: DequeueBody;
+  access: Access;
+  /** When the event loop last ran. */
+  beat: Float64Array;
+  /** The request that takes jobs, which is WAITING until the worker has read its response. */
+  dequeue: { state: Int32Array; nextKey: Uint8Array };
+};
+
+const Memory = globalThis.SharedArrayBuffer ?? ArrayBuffer;
+
+export class Keeper {
+  readonly #plan: Plan;
+  readonly #beat = new Float64Array(new Memory(8));
+  readonly #dequeue = { state: new Int32Array(new Memory(4)), nextKey: Buffer.from(new Memory(KEY_BYTES)) };
+  readonly #free: Row[] = [];
+  #thread: Thread | undefined;
+  #mayStart = true;
+  #token: string | undefined;
+
+  constructor(plan: Plan) {
+    this.#plan = plan;
+  }
+
+  /** Show that the event loop runs, and pass on a new token. */
+  beat(): void {
+    this.#beat[0] = now();
+    const { access } = this.#plan.client;
+    if (access.token !== this.#token) this.#thread?.postMessage(access);
+    this.#token = access.token;
+  }
+
+  /** Note that a request for jobs is being sent. nextKey: the `Dequeue-Key` that would release those jobs. */
+  noteDequeue(nextKey: string): void {
+    Atomics.store(this.#dequeue.state, 0, FREE);
+    this.#dequeue.nextKey.write(nextKey.padEnd(KEY_BYTES));
+    Atomics.store(this.#dequeue.state, 0, WAITING);
+  }
+
+  /** Note that this request has ended. Returns false if the thread has withdrawn it, so that its jobs must not run. */
+  claimDequeue(): boolean {
+    this.beat();
+    return Atomics.exchange(this.#dequeue.state, 0, FREE) === WAITING;
+  }
+
+  add(attempt: Attempt): void {
+    if (this.#free.length === 0) this.#addRows();
+    const row = this.#free.pop() as Row;
+    row.numbers[ID] = attempt.lease.id;
+    row.numbers[TOKEN] = attempt.lease.lease_token as number;
+    row.numbers[LIMIT_MS] = Infinity;
+    row.numbers[EXTENDED_MS] = attempt.extendedMs;
+    Atomics.store(row.state, 0, WAITING);
+    attempt.row = row;
+  }
+
+  /** Note that a handler is to begin. Returns false if the thread has released the job. */
+  claim({ row }: Attempt): boolean {
+    return row !== undefined && Atomics.compareExchange(row.state, 0, WAITING, BEGUN) === WAITING;
+  }
+
+  /** Whether the thread has released the job, or tries to. */
+  hasTakenAway({ row, phase }: Attempt): boolean {
+    return phase === "waiting" && row?.state[0] !== WAITING;
+  }
+
+  /** Set the time after which a blocked event loop keeps no lease. */
+  limit({ row }: Attempt, untilMs: number): void {
+    if (row) row.numbers[LIMIT_MS] = untilMs;
+  }
+
+  /** Let the worker and the thread know of each other's last extension. */
+  shareExtension(attempt: Attempt): void {
+    if (!attempt.row) return;
+    attempt.extendedMs = Math.max(attempt.extendedMs, attempt.row.numbers[EXTENDED_MS] as number);
+    attempt.row.numbers[EXTENDED_MS] = attempt.extendedMs;
+  }
+
+  /** Follow an attempt into its new phase. */
+  moved(attempt: Attempt): void {
+    if (attempt.phase === "reporting") this.limit(attempt, Infinity);
+    if (attempt.isHeld || !attempt.row) return;
+    Atomics.store(attempt.row.state, 0, FREE);
+    this.#free.push(attempt.row);
+    attempt.row = undefined;
+  }
+
+  close(): void {
+    this.#mayStart = false;
+    void this.#thread?.terminate();
+    this.#thread = undefined;
+  }
+
+  #addRows(): void {
+    if (this.#mayStart) this.#start();
+    const memory = new Memory(NEW_ROWS * ROW_BYTES);
+    for (let at = 0; at < memory.byteLength; at += ROW_BYTES) {
+      this.#free.push({ state: new Int32Array(memory, at, 1), numbers: new Float64Array(memory, at + 8, 4) });
+    }
+    this.#thread?.postMessage(this.#free);
+  }
+
+  #start(): void {
+    const { client, leaseSeconds, which, log } = this.#plan;
+    const settings = { leaseMs: leaseSeconds * 1000, which, access: client.access };
+    const workerData: Shared = { ...CONSTANTS, ...settings, beat: this.#beat, dequeue: this.#dequeue };
+    const remedy = "a handler that blocks the event loop for longer than leaseSeconds now loses its job";
+    const warn = (error: unknown) => log("no_lease_thread", { why: messageOf(error), remedy });
+    this.#mayStart = false;
+    try {
+      if (!globalThis.SharedArrayBuffer) throw new Error("the runtime has no shared memory");
+      // The thread must not run the modules that the program preloads, such as the agent of a tracer.
+      const env = { ...process.env, NODE_OPTIONS: "" };
+      this.#thread = new Thread(SOURCE, { eval: true, workerData, env, execArgv: [] });
+      this.#thread.on("error", warn).unref();
+    } catch (error) {
+      warn(error);
+    }
+  }
+}
