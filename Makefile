@@ -132,7 +132,7 @@ celery-suite: $(DEV) $(SDKS)/celery-suite/.client redis ## Celery's own integrat
 	$(BIN)/python -m tests.celery.suite
 
 javascript: $(DEV) javascript-build $(SDKS)/javascript-projects/.ready ## build packages/javascript, and test it in projects and beside the Python client
-	exec $(PYTEST) -n 2 --tier javascript tests/javascript tests/client/both_languages
+	exec $(PYTEST) -n 2 --tier javascript tests/javascript tests/client/both_languages tests/worker
 
 TARBALL := $(SDKS)/javascript/cqueue-client-$(VERSION).tgz
 javascript-build: $(TARBALL)

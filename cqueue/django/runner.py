@@ -22,7 +22,7 @@ from cqueue.django import contexts, tasks
 from cqueue.django.backend import Backend
 from cqueue.django.tasks import base, signals
 from cqueue.worker.context import Context
-from cqueue.worker.outcomes import Cancelled, Dead, GivenBack, Retry, Suspended, as_fault, summary_of
+from cqueue.worker.outcomes import Cancelled, Dead, GivenBack, Parked, Retry, Suspended, as_fault, summary_of
 from cqueue.worker.plan import Entry
 
 log = logs.of(__name__)
@@ -95,13 +95,13 @@ class TaskRunner:
             finally:
                 context.end_steps()
         except BaseException as error:
-            if isinstance(error, Suspended | GivenBack) or (
-                isinstance(error, Cancelled) and context.reason is not None
-            ):
+            is_stopped = context.is_cut_short or (isinstance(error, Cancelled) and context.reason is not None)
+            if is_stopped or isinstance(error, Suspended | GivenBack):
                 raise
-            if parked := context.parked_for_bug(error):
-                raise parked from None
-            failure = self._failure_of(error, job)
+            for_bug = context.parked_for_bug(error)
+            if isinstance(for_bug, Parked):
+                raise for_bug from None
+            failure = _Dead(tasks.error_text(error)) if for_bug else self._failure_of(error, job)
             if isinstance(failure, Retry) and context.has_attempts_left:
                 fields = {"id": job.id, "type": job.type, "attempt": job.attempt}
                 log.warning("job_failed", **fields, error=summary_of(error), exc_info=error)
@@ -118,7 +118,8 @@ class TaskRunner:
 
     def _finish(self, job: Job, result: Any, context: Context, **fields: Any) -> None:
         """Set these fields of the result and send `task_finished`, unless the job was cancelled, lost or timed out."""
-        is_reported = context.firm_reason in {None, "stopping"} and not context.has_seen_doubt
+        may_be_half_done = context.has_seen_doubt or context.is_cut_short
+        is_reported = context.firm_reason in {None, "stopping"} and not may_be_half_done
         if is_reported and self._running.pop(job.id, None) is not None:
             tasks.update(result, finished_at=timezone.now(), **fields)
             signals.task_finished.send_robust(type(self._backend), task_result=result)

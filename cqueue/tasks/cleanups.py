@@ -14,7 +14,7 @@ from cqueue.tasks.calls import TaskOfCall
 from cqueue.worker.context import Context, is_async
 from cqueue.worker.outcomes import Dead
 
-_BOOKKEEPING: Final = re.compile(r"#(erased|handled|patched|kept(#[0-9]+)?)$")
+_BOOKKEEPING: Final = re.compile(r"#(erased|handled|patched|unsent|kept(#[0-9]+)?)$")
 """The names of records that are no work to undo. packages/javascript/src/stored-steps.ts has the same rule."""
 
 

@@ -9,15 +9,20 @@ from typing import Final
 
 from cqueue.client.models import Job
 from cqueue.worker import failures
-from cqueue.worker.outcomes import Parked, Suspended, parked_for_up_to, summary_of
+from cqueue.worker.outcomes import Dead, Parked, Suspended, parked_for_up_to, summary_of, traceback_of
 from cqueue.worker.steps.steps import Steps
 
 BUGS: Final = (KeyError, AttributeError, TypeError, NameError, ImportError)
 PARKED_S_MAX: Final = 7 * 86_400
+PARKED_AT_FAILURE: Final = 5
+"""A bug parks a job at this failure, or at the last one if that comes first. The job keeps its other attempts."""
 
 
-def parked_for_bug(job: Job, steps: Steps, error: BaseException) -> Parked | None:
-    """The exception that replaces the `error` of a job's last attempt, or None if the job has to die."""
+def parked_for_bug(job: Job, steps: Steps, error: BaseException) -> Parked | Dead | None:
+    """The exception that replaces the `error` of an attempt, or None if the error is an ordinary failure.
+
+    After seven days the exception is `Dead`, because a retry would end the parking, and start the seven days anew.
+    """
     bugs, others = BaseExceptionGroup("", [error]).split(BUGS)
     has_other_errors = others is not None and others.split(Suspended)[1] is not None
     if bugs is None or has_other_errors or not steps.stored.has_work or steps.is_involved_in(error):
@@ -30,6 +35,8 @@ def parked_for_bug(job: Job, steps: Steps, error: BaseException) -> Parked | Non
         f" {summary_of(first)}"
     )
     parked = parked_for_up_to(PARKED_S_MAX, job, reason)
-    if parked is not None and job.parked is None:
+    if parked is None:
+        return Dead(traceback_of(error))
+    if job.parked is None:
         failures.report_job(job, reason, error, is_last=True)  # with its traceback, and to Sentry
     return parked

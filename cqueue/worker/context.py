@@ -28,7 +28,7 @@ from cqueue.client.requests.coded_requests import require_keys
 from cqueue.client.requests.request import without_none
 from cqueue.client.values.values import encode, well_formed
 from cqueue.errors import Refused
-from cqueue.worker.bugs import parked_for_bug
+from cqueue.worker.bugs import PARKED_AT_FAILURE, parked_for_bug
 from cqueue.worker.outcomes import Cancelled, Dead, Parked, text_of
 from cqueue.worker.steps.accepted import Accepted
 from cqueue.worker.steps.callers import complete, sleep_blocking, sleep_to_the_end
@@ -151,7 +151,7 @@ class Context(StepAndWaitMethods):
     __slots__ = (
         *("_cancelled", "_is_log_due", "_job", "_link", "_log", "_progress", "_sent", "_slot", "_steps"),
         *("_is_in_doubt", "on_stop", "firm_reason", "has_seen_doubt", "next_jobs", "result", "used_cost"),
-        *("codecs", "max_attempts", "parks", "thread", "unsent_output"),
+        *("codecs", "has_returned", "is_cut_short", "max_attempts", "parks", "thread", "unsent_output"),
     )
 
     def __init__(
@@ -169,6 +169,10 @@ class Context(StepAndWaitMethods):
         self.firm_reason: Reason | None = None
         """For frameworks: `reason` without a lease that is only in doubt. Reading this has no effect on the job."""
         self.has_seen_doubt = self._is_in_doubt = False
+        self.is_cut_short = False
+        """For frameworks: whether a stop was raised in the handler, so that half of its work may be undone."""
+        self.has_returned = False
+        """For the worker: whether an `async def` handler has returned, so that a stop can no longer cut it short."""
         self.next_jobs: Sequence[bytes] = ()
         """The JSON of the jobs that the handler has passed to `enqueue_next`."""
         self.used_cost: int | None = None
@@ -236,23 +240,31 @@ class Context(StepAndWaitMethods):
     def check(self) -> None:
         """Raise `Cancelled` if the handler must stop."""
         if (reason := self.reason) is not None:
+            self.note_cut()
             raise Cancelled(reason)
 
-    def progress(self, percent: int | None = None, note: str | None = None) -> None:
+    def note_cut(self) -> None:
+        """For the worker: record that `Cancelled` is about to be raised in the current thread or task."""
+        self.is_cut_short = True
+        if self._steps is not None:
+            self._steps.flow.note_cut()
+
+    def progress(self, percent: float | None = None, note: str | None = None) -> None:
         """Report progress. Does not block; a newer report replaces one that was not sent yet.
 
-        percent: 0 to 100. note: up to 1,024 characters.
+        percent: is rounded, and clamped to the range from 0 to 100. NaN is ignored.
+        note: is cut to 1,024 characters.
 
         Raises:
             Cancelled: the handler must stop.
-            ValueError: an argument is out of range.
         """
         self.check()
-        if percent is not None and (type(percent) is not int or not 0 <= percent <= PERCENT_MAX):
-            raise ValueError(f"percent: expected a whole number from 0 to {PERCENT_MAX}")
-        if note is not None and len(note) > NOTE_CHARS_MAX:
-            raise ValueError(f"note: expected at most {NOTE_CHARS_MAX} characters")
-        self._progress = without_none({"percent": percent, "note": None if note is None else text_of(note)})
+        whole = _whole_percent(percent)
+        is_ignored = whole is None and percent is not None
+        if is_ignored and note is None:
+            return
+        text = None if note is None else text_of(str(note)[:NOTE_CHARS_MAX])
+        self._progress = without_none({"percent": whole, "note": text})
         self._link.send_within(0, self._slot, self._job)
 
     def log(self, text: str) -> None:
@@ -347,16 +359,22 @@ class Context(StepAndWaitMethods):
     @property
     def is_last_attempt(self) -> bool:
         """Whether the job would get no retry if the handler raised now. Storing a step gives all attempts back."""
+        if self.is_cut_short and self.firm_reason == "stopping":
+            return False
         return not self.has_attempts_left or (self._steps is not None and not self._steps.may_retry)
 
     @property
     def has_attempts_left(self) -> bool:
         """For a framework: whether the queue would retry the job if this attempt failed now."""
-        job = self._job
-        has_advanced = self._steps is not None and self._steps.stored.has_advanced
-        if job is None:
+        if self._job is None:
             return False
-        return (1 if has_advanced else job.attempt - job.uncounted_attempts) < (self.max_attempts or job.max_attempts)
+        return self._counted_attempt() < (self.max_attempts or self._job.max_attempts)
+
+    def _counted_attempt(self) -> int:
+        """The number of this attempt, counted from the job's last stored step."""
+        if self._steps is not None and self._steps.stored.has_advanced:
+            return 1
+        return self.job.attempt - self.job.uncounted_attempts
 
     def request_defaults(self, defaults: Mapping[str, Any]) -> Future[None] | None:
         """For frameworks: start to store those of a handler's options that the job lacks. None: it lacks none.
@@ -380,9 +398,11 @@ class Context(StepAndWaitMethods):
         """For frameworks: call `why_not` before the job sleeps or waits. If it returns a text, the job is DEAD."""
         self._own_steps().waits.why_no_wait = why_not
 
-    def parked_for_bug(self, error: BaseException) -> Parked | None:
-        """For frameworks: the exception that parks the job if it would die of this error, and `park_bugs` applies."""
-        if not self.parks.bugs or not self.is_last_attempt or self.firm_reason not in {None, "stopping"}:
+    def parked_for_bug(self, error: BaseException) -> Parked | Dead | None:
+        """For frameworks: the exception that replaces this error if `park_bugs` applies. See `bugs.parked_for_bug`."""
+        if not self.parks.bugs or self.firm_reason not in {None, "stopping"}:
+            return None
+        if self._counted_attempt() < PARKED_AT_FAILURE and not self.is_last_attempt:
             return None
         return parked_for_bug(self.job, self._own_steps(), error)
 
@@ -459,6 +479,17 @@ class Context(StepAndWaitMethods):
                 self._cancelled.clear()
             self._is_in_doubt = is_in_doubt
             self._update_event()
+
+
+def _whole_percent(percent: Any) -> int | None:
+    """The nearest whole number from 0 to 100, or None for NaN and other values that are no number."""
+    try:
+        number = float(percent)
+    except (TypeError, ValueError, OverflowError):
+        return None
+    if math.isnan(number):
+        return None
+    return int(min(max(number, 0), PERCENT_MAX) + 0.5)
 
 
 def _encode_chunk(chunk: Any) -> bytes:

@@ -42,6 +42,11 @@ PARKED_BEFORE_S: Final = 30.0
 PAUSE_S_DEFAULT: Final = 5.0
 PAUSE_S_MIN: Final = 0.1
 """The pause after a throttled job is at least this long, so that `Retry-After: 0` makes no worker spin."""
+RUNS_AGAIN: Final = frozenset(("stopping", "timed_out"))
+"""The reasons for a stop after which the job runs again, so that work which the stop has cut short must not count.
+
+A cancelled job keeps such a step, because its clean-up may have to undo the step.
+"""
 
 Verb = Literal["conclude", "fail", "release"]
 

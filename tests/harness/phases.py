@@ -57,6 +57,7 @@ EXCEPTIONS: Final = {
         "javascript/test_package.py::test_the_main_example": NODES,
         "javascript/test_steps.py": NODES,
         "javascript/test_worker.py": NODES,
+        "worker/": NODES,
     },
     "package": {"packages/test_installation.py::test_each_distribution_can_be_installed": NODES},
     "relay": {

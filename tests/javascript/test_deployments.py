@@ -208,6 +208,14 @@ def test_a_bug_outside_of_steps_parks_a_job_for_seven_days(q: LocalQueue, deploy
     assert [q.get(job_id).status for job_id in range(1, 9)] == ["CONCLUDED", *["DEAD"] * 7]
 
 
+def test_a_bug_parks_a_job_at_its_fifth_failure_and_only_once(q: LocalQueue, deploy: Deploy) -> None:
+    q.enqueue(type="order", backoff={"seconds": 0})
+    for seconds, status, errors in ((0, "SCHEDULED", 4), (7 * 86_400 + 1, "DEAD", 5)):
+        q.advance(seconds)
+        deploy(CHARGE + "typo", settings='defaults: "1.0", log() {}')
+        assert (q.get(1).status, len(q.get(1).errors)) == (status, errors)
+
+
 def test_a_worker_can_park_a_job_before_a_renamed_step(q: LocalQueue, deploy: Deploy) -> None:
     """A removed step parks nothing."""
     q.enqueue(type="order")

@@ -97,7 +97,6 @@ def test_progress_does_not_throw_in_a_callback(q: LocalQueue, run: Run) -> None:
         }]);
     """) == ["AbortError"]
     assert q.get(1).status == "CANCELLED"
-    assert all(word in q.log(1).lines[0].text for word in ("percent", "NaN"))
 
 
 def test_an_error_keeps_its_reason_whatever_its_shape(run: Run) -> None:

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from cqueue import hints
 from cqueue.client import explanations
+from cqueue.worker.engine import refusals
 from tests.compatibility.api.documents import COPY
 
 PACKAGE: Final = Path(__file__).parents[2] / "packages" / "javascript"
@@ -117,7 +118,8 @@ def made() -> str:
     parts = [HEAD, *interfaces(document["components"]["schemas"])]
     names = json.dumps(list(document["components"]["schemas"]["EnqueueBody"]["properties"]), indent=2)
     parts.append(f"{comment('@internal The fields of a new job.')}export const NEW_JOB_FIELDS = {names};\n")
-    for module, name in ((hints, "OURS"), (hints, "REMARKS"), (hints, "INSTEAD"), (explanations, "REASONS")):
+    tables = [(hints, "OURS"), (hints, "REMARKS"), (hints, "INSTEAD"), (explanations, "REASONS")]
+    for module, name in [*tables, (refusals, "REFUSALS"), (refusals, "REMEDIES")]:
         table = json.dumps(getattr(module, name), indent=2)
         parts.append(
             f"{comment(f'@internal From {module.__name__}.')}export const {name}: Record<string, string> = {table};\n"

@@ -46,11 +46,11 @@ async def buggy_in_a_group() -> None:
         group.create_task(branch())
 
 
-@pytest.mark.parametrize(("function", "attempts"), [(buggy, 1), (buggy, 3), (buggy_in_a_group, 1)])
+@pytest.mark.parametrize(("function", "attempts"), [(buggy, 1), (buggy, 3), (buggy, 25), (buggy_in_a_group, 1)])
 def test_a_bug_parks_a_job_until_the_rollback(q: LocalQueue, function, attempts: int) -> None:
     q.enqueue(type="order", max_attempts=attempts, on_failure="close")
     deploy(q, function)
-    assert ("KeyError" in q.get(1).parked.reason, len(q.get(1).errors)) == (True, attempts - 1)
+    assert ("KeyError" in q.get(1).parked.reason, len(q.get(1).errors)) == (True, min(attempts, 5) - 1)
     deploy(q, step)
     assert (q.get(1).status, q.get(1).cleanup_id) == ("CONCLUDED", None)
 
@@ -61,8 +61,9 @@ def test_a_package_that_the_deployment_lacks_parks_a_job(q: LocalQueue) -> None:
     assert ("ModuleNotFoundError" in q.get(1).parked.reason, q.get(1).cleanup_id) == (True, None)
 
 
-def test_a_job_dies_of_its_bug_after_seven_days(q: LocalQueue) -> None:
-    q.enqueue(type="order", max_attempts=1, on_failure="close")
+@pytest.mark.parametrize("attempts", [1, 25])
+def test_a_job_dies_of_its_bug_after_seven_days(q: LocalQueue, attempts: int) -> None:
+    q.enqueue(type="order", max_attempts=attempts, on_failure="close")
     for seconds, status in ((0, "SCHEDULED"), (PARKED_S_MAX - 1, "SCHEDULED"), (1, "DEAD")):
         q.advance(seconds)
         deploy(q, buggy)

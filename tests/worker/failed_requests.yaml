@@ -21,6 +21,13 @@
 - {error: [Refused, invalid_token], then: repeat}
 - {error: [Refused, unauthenticated], parts: 100, then: repeat}
 
+# -- An operator can fix the refusal.
+- {error: [Refused, insufficient_scope], then: repeat}
+- {error: [Refused, insufficient_scope], parts: 2, then: split}
+- {error: [Refused, insufficient_scope], if_never: drop, then: give_up}
+- {error: [Refused, headers_too_large], if_never: give_up, then: repeat}
+- {error: [OutcomeUnknown, unsupported_transfer_coding], blocked_leases: 5, then: repeat}
+
 # -- A node is too old for the request.
 - {error: [Unavailable, not_upgraded], has_new_fields: true, then: leave_out}
 - {error: [Unavailable, not_upgraded], has_new_fields: true, parts: 100, then: leave_out}

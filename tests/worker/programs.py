@@ -113,14 +113,7 @@ def steps(address: str) -> Worker:
 
     @worker.job("async")
     async def awaited(job: Job, context: Context) -> str:
-        async def until_cancelled() -> str:
-            tell("begun", job.id)
-            try:
-                await asyncio.Event().wait()
-            except asyncio.CancelledError:
-                return str(context.reason)
-
-        result = await context.step_async("work", until_cancelled)
+        result = await context.step_async("work", until_stopped, job, context)
         await context.sleep_async("night", 3600)
         return result
 

@@ -110,7 +110,7 @@ def test_a_job_whose_results_could_not_be_encoded_is_parked_with_a_warning(block
     """Only a codec that does not block is left to the handler, which may run in an event loop."""
     held, attempt = hold(codecs=Codecs(WithoutKey(blocks=blocks), is_for_worker=True))
     held.decode(attempt)
-    assert ("parked" in attempt.parked.fields, caplog.text.count("job_parked")) == (True, 1)
+    assert ("parked" in attempt.instead.fields, caplog.text.count("job_parked")) == (True, 1)
     assert (attempt.context.codecs is None) == blocks
 
 

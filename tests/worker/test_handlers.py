@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import re
 import subprocess
 import sys
@@ -111,9 +112,9 @@ def test_the_traceback_includes_causes_and_groups(q: LocalQueue) -> None:
 
     def handler(_job: Job, context: Context) -> None:
         errors: list[Exception] = []
-        for percent in (101, -1):
+        for cost in (-2, -1):
             try:
-                context.progress(percent)
+                context.used(cost)
             except ValueError as error:
                 errors.append(error)
         raise RuntimeError("no report") from ExceptionGroup("two reports", errors)
@@ -121,7 +122,7 @@ def test_the_traceback_includes_causes_and_groups(q: LocalQueue) -> None:
     told = done(q, handler).errors[0].error or ""
     assert told.endswith("RuntimeError: no report")
     assert "The above exception was the direct cause of the following exception" in told
-    assert told.count("ValueError: percent") == 2
+    assert told.count("ValueError: ") == 2
     assert told.count(__file__) == 3
     assert "cqueue/worker/" not in told
 
@@ -312,14 +313,11 @@ def test_an_invalid_address_is_refused_by_the_constructor(wording) -> None:
 
 
 @pytest.mark.parametrize(
-    ("arguments", "why"),
-    [({"percent": 101}, "percent"), ({"percent": True}, "percent"), ({"note": "x" * 1_025}, "note")],
+    ("given", "percent"), [(50.0, 50), (12.5, 13), (100.01, 100), (-1, 0), (math.inf, 100), (math.nan, 7), ("half", 7)]
 )
-def test_invalid_progress_is_refused(q: LocalQueue, arguments: dict[str, Any], why: str) -> None:
-    """In the handler: the request also contains the progress of other jobs."""
-    error = done(q, lambda _job, context: context.progress(**arguments)).errors[0].error
-    assert error is not None
-    assert f"\nValueError: {why}" in error
+def test_no_report_of_progress_fails_a_job(q: LocalQueue, given: Any, percent: int) -> None:
+    job = done(q, lambda _job, context: [context.progress(7), context.progress(given)])
+    assert (job.status, job.progress.percent) == ("CONCLUDED", percent)
 
 
 @pytest.mark.usefixtures("subprocesses")

@@ -1,6 +1,6 @@
-"""Generated handlers meet time limits, cancels, crashes and SIGTERM. Their own records show that none overlaps.
+"""Generated handlers meet time limits, cancels, crashes and SIGTERM.
 
-`UNRULY_JOBS=500` runs more jobs.
+Their own records show that none overlaps, and that no job is concluded half-done. `UNRULY_JOBS=500` runs more jobs.
 """
 
 import os
@@ -8,6 +8,7 @@ import random
 import sys
 from collections import defaultdict
 from contextlib import suppress
+from itertools import cycle, islice, product
 from typing import NamedTuple
 
 import pytest
@@ -15,7 +16,9 @@ import pytest
 from cqueue import Job, Refused
 from cqueue.worker.engine.lease_keeper import still_runs
 from tests import support
-from tests.worker import unruly
+from tests.worker import tolerant, unruly
+from tests.worker.languages import command_of, in_both_languages
+from tests.worker.running import eventually
 
 JOBS = int(os.environ.get("UNRULY_JOBS", "30"))
 STILL_RUNS = still_runs("", forks=True)
@@ -106,3 +109,31 @@ def test_no_handler_runs_beside_its_retry_its_clean_up_or_beyond_a_limit(q, star
     assert not any(faults.values()), faults
     assert undone_s
     assert len(runs) > JOBS
+
+
+def tolerant_jobs(rng):
+    """Jobs of all shapes, in a random order."""
+    shapes = cycle(product(["plain", "async", "untouched"], tolerant.CATCHES, [False, True]))
+    for kind, catches, in_step in rng.sample(list(islice(shapes, JOBS)), JOBS):
+        payload = {"catches": catches, "in_step": in_step, "waits_at": rng.randrange(tolerant.ITEMS)}
+        yield {"type": kind, "payload": payload, "max_attempts": 1}
+
+
+@in_both_languages
+def test_a_handler_that_catches_its_stop_concludes_no_half_done_job(q, start_command, tmp_path_factory, language):
+    """A handler that the stop has not touched runs only once."""
+    rng, folder = random.Random(support.SEED), tmp_path_factory.mktemp("items")  # noqa: S311 - as above
+    command = [*command_of("tolerant", language, tmp_path_factory), q.address, str(folder)]
+    news = list(tolerant_jobs(rng))
+    for start in range(0, JOBS, tolerant.SLOTS):
+        last = q.enqueue_many(news[start : start + tolerant.SLOTS])[-1]
+        worker = start_command(command)
+        eventually(lambda last=last: len(list(folder.glob("*.waited"))) == last.id)
+        worker.stop()
+    start_command(command)
+    eventually(lambda: all(job.is_finished for job in q.iter_jobs()))
+    items = {int(path.name): path.read_text().split() for path in folder.iterdir() if not path.suffix}
+    jobs = list(q.iter_jobs())
+    half_done = [job.id for job in jobs if len(set(items.get(job.id, ()))) < tolerant.ITEMS]
+    repeated = [job.id for job in jobs if job.type == "untouched" and len(items[job.id]) > tolerant.ITEMS]
+    assert (len(half_done), repeated, {job.status for job in jobs}) == (0, [], {"CONCLUDED"})

@@ -22,6 +22,7 @@ from typing import Any, Final, Literal
 
 from msgspec import Struct
 
+from cqueue.client.codecs import Codecs
 from cqueue.client.job_reader import stored_payload
 from cqueue.client.models import Job
 from cqueue.client.values.envelopes import is_envelope
@@ -31,6 +32,7 @@ from cqueue.worker.outcomes import AttemptOutcome, Parked, parked_for_codec, rai
 from cqueue.worker.plan import Entry, Plan
 from cqueue.worker.processes.held_jobs import BEGUN, COLLECTED, FREE, TAKEN, HeldJobs, KeeperNotice
 from cqueue.worker.steps.stored_steps import is_undone, refuse_undone
+from cqueue.worker.steps.unsent_report import unsent_report_of
 
 Phase = Literal["waiting", "apart", "running", "collected", "ended", "settled", "lost"]
 
@@ -68,7 +70,7 @@ class Attempt(Struct, eq=False):
     stopped_in: once a handler has ended after a request to stop, the native id of its thread; otherwise 0.
     batch: the context of the job's batch, once the batch has begun.
     threads: the unfinished calls that an `async def` handler has passed to a pool, as with `asyncio.to_thread`.
-    parked: the outcome that takes the place of the handler's call, because the job could not be decoded.
+    instead: the outcome that replaces the handler's call, because the job is finished already or cannot be decoded.
     """
 
     job: Job
@@ -85,7 +87,7 @@ class Attempt(Struct, eq=False):
     requests: int = 0
     asked_s: float = 0.0
     ending: AttemptOutcome | None = None
-    parked: AttemptOutcome | None = None
+    instead: AttemptOutcome | None = None
     forced: AttemptOutcome | None = None
     unstored_attempts: int = 0
     is_failure_logged: bool = False
@@ -109,6 +111,11 @@ class Attempt(Struct, eq=False):
         if self.stopped_in:
             return True
         return self.entry.interrupt == "always" and (self.batch or self.context).firm_reason in CALLED_OFF
+
+    @property
+    def is_cut_short(self) -> bool:
+        """Whether a stop was raised in the handler, or in the function of its batch."""
+        return (self.batch or self.context).is_cut_short
 
     def line(self, fields: Mapping[str, Any]) -> dict[str, Any]:
         """The item for this job in a request about many jobs: its id, its lease token, and these fields."""
@@ -204,11 +211,17 @@ class Attempts:
         return True
 
     def decode(self, attempt: Attempt) -> None:
-        """Decode the job of an attempt, or else set `attempt.parked`. This blocks if a codec does."""
+        """Decode a job, and set `attempt.instead` if its handler must not run. This blocks if a codec does."""
         job, codecs = attempt.job, self._plan.codecs
         may_be_encoded = job.steps or job.step_errors or job.errors or is_envelope(stored_payload(job))
-        if codecs is None or not (codecs.chain or may_be_encoded):
-            return
+        if codecs is not None and (codecs.chain or may_be_encoded):
+            self._decode_with(codecs, attempt)
+        if job.steps and attempt.instead is None and (report := unsent_report_of(attempt.job)):
+            attempt.context.next_jobs = [each.encode() for each in report.jobs]
+            attempt.instead = report.ending
+
+    def _decode_with(self, codecs: Codecs, attempt: Attempt) -> None:
+        job = attempt.job
         attempt.context.codecs = codecs if codecs.chain and not codecs.blocks else None
         try:
             job = attempt.job = attempt.context._job = require_decoded(codecs.decode_job(job))
@@ -216,7 +229,7 @@ class Attempts:
                 raise parked_for_codec(why)
         except Parked as parked:
             failures.report_parked(job, parked.fields["parked"])
-            attempt.parked = raised(parked)
+            attempt.instead = raised(parked)
             return
         if attempt.phase == "running" and attempt.entry.timeout_s is not None:
             self.slots.may_retry[attempt.slot] = attempt.entry.may_retry(job)  # which may depend on the payload

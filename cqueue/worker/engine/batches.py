@@ -34,11 +34,11 @@ class BatchContext(Context):
         super().__init__()
         self.members = members
 
-    def progress(self, percent: int | None = None, note: str | None = None) -> None:
+    def progress(self, percent: float | None = None, note: str | None = None) -> None:
         """Report this progress for each job of the batch. Raises `Cancelled` if all of the jobs have to stop."""
         self.check()
         for member in self.members:
-            if member.firm_reason is None:
+            with suppress(Cancelled):
                 member.progress(percent, note)
 
     def log(self, text: str) -> None:
@@ -142,7 +142,8 @@ class Collector:
         if reason is not None and all(each.context.reason for each in batch.items):
             batch.context.stop(reason)
             if self._batching.is_async and batch.running is not None:
-                batch.running.cancel()
+                is_cancelled = batch.running.cancel()
+                batch.context.is_cut_short |= is_cancelled and reason == "stopping"
         return reason is not None  # without a reason, the event loop is being closed
 
     def _is_full(self, batch: _Batch) -> bool:

@@ -29,6 +29,7 @@ from cqueue.errors import Refused
 from cqueue.worker.engine.attempts import Attempt
 from cqueue.worker.engine.decisions import FAILURES, Decision, IfNever, code_of, decide, is_unclear
 from cqueue.worker.engine.lease_keeper import JOBS_MAX, PAUSE_S
+from cqueue.worker.engine.refusals import NO_ROOM, REMEDIES
 
 log = logs.of("cqueue.worker.reporter")
 
@@ -42,8 +43,6 @@ NEW_FIELDS: Final = ("run_seconds", "answers_read", "used", "begun", "step_error
 """The fields that a report can do without, in the order in which they are left out for older nodes."""
 OLDER_S: Final = 60.0
 """How long a lane leaves out `run_seconds` after a node has refused that field, which almost every outcome has."""
-NO_ROOM: Final = frozenset(("queue_full", "disk_full", NOT_UPGRADED))
-"""The codes with which the queue refuses new jobs for the time being."""
 
 T = TypeVar("T")
 
@@ -114,6 +113,8 @@ class Courier:
             self._logged_s[kind] = self.loop.time()
             if kind == "extend":
                 log.warning("extending_failed", jobs=jobs, code=code_of(error))
+            elif remedy := REMEDIES.get(code_of(error)):
+                log.error("report_refused", verb=kind, jobs=jobs, code=code_of(error), why=str(error), remedy=remedy)
             elif code_of(error) == CODEC_FAILED:
                 log.warning("settling_failed", verb=kind, jobs=jobs, code=CODEC_FAILED, why=str(error))
             else:
@@ -138,13 +139,17 @@ class Courier:
         """Send a request about one job, and repeat it while the job is held. `kind` names it in the log.
 
         Raises:
-            Undelivered: the request is to be split or can never pass, the job is lost, or new jobs have no room.
+            Undelivered: the request is to be split or can never pass, the job is lost, new jobs have no room, or the
+                request needs an operator.
         """
         report = Report(attempt, {}, lambda *_: None)
         while attempt.is_held:
             try:
                 return await self.send(request)
             except FAILURES as error:
+                if code_of(error) in REMEDIES:
+                    self.log_failure(kind, error, 1)
+                    raise Undelivered("repeat", error) from error
                 blocked_leases = await self.blocked_leases(error, [report])
                 decision = decide(error, parts=parts, blocked_leases=blocked_leases)
                 if decision != "repeat" or code_of(error) in NO_ROOM:

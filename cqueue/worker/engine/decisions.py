@@ -3,6 +3,7 @@
     the failure                                     the decision
     a node is too old for the request               leave out its new fields
     no node can answer now, or accepts the token    repeat it, for as long as that lasts
+    an operator can fix the refusal (`refusals`)    split it; repeat a single part
     a node refuses it, or it is too large           split it; a single part can never pass
     unclear, and extensions of leases fail, too     repeat it, because this is an outage
     unclear, but extensions are answered            split it; a single part can never pass after a whole lease
@@ -21,6 +22,7 @@ import msgspec
 from cqueue.client.job_fields import NewJob
 from cqueue.client.transport.retry import FOREIGN, MISDIRECTED, NOT_UPGRADED
 from cqueue.errors import CqueueError, Refused, Unavailable
+from cqueue.worker.engine.refusals import REFUSALS
 
 Decision = Literal["repeat", "split", "leave_out", "fail_job", "give_up"]
 IfNever = Literal["fail_job", "give_up", "drop"]
@@ -55,11 +57,16 @@ def decide(
     has_new_fields: whether the request has fields that can be left out for older nodes.
     blocked_leases: for how many leases the request has failed although extensions are answered; None if they are not.
     """
+    kind = REFUSALS.get(code_of(error))
+    if kind == "outage":
+        return "repeat"
     if code_of(error) == NOT_UPGRADED:
         if has_new_fields:
             return "leave_out"
         is_hopeless = if_never == "drop"
-    elif is_decided(error) and error.code not in BAD_TOKEN:
+    elif kind == "fixable":
+        is_hopeless = if_never == "drop"
+    elif is_decided(error):
         is_hopeless = True
     elif is_unclear(error) and blocked_leases is not None:
         is_hopeless = blocked_leases > 0 if if_never == "drop" else blocked_leases >= 1

@@ -143,7 +143,8 @@ class Executors:
     def ended(self, attempt: Attempt, ending: AttemptOutcome | None) -> bool:
         """Pass an outcome from the handler's thread to the engine. Returns whether another job may start instead."""
         has_room = self._free_room(attempt)
-        if ending is CONCLUDED and attempt.context.unsent_output is None:  # The keeper cannot send the last chunks.
+        # The keeper can send neither the last chunks nor the next jobs.
+        if ending is CONCLUDED and attempt.context.unsent_output is None and not attempt.context.next_jobs:
             # Do not change the state: if the lease was lost, the slot may belong to another job by now.
             self.held.slots.done[attempt.slot] = attempt.job.lease_token or 0
         if ending is not None:
@@ -225,7 +226,7 @@ class ThreadExecutor:
             if self._decodes_late:
                 self._owner.held.decode(attempt)
             # Copy the context variables, so that a handler's settings, such as its language, end with the handler.
-            taken[1] = attempt.parked or copy_context().run(
+            taken[1] = attempt.instead or copy_context().run(
                 run_function, attempt, self._plan.middleware, self._owner.coroutines
             )
         else:
@@ -410,7 +411,7 @@ class LoopExecutor:
                 await asyncio.shield(asyncio.wrap_future(decoding))
             except asyncio.CancelledError as cancellation:
                 return _ending_of(cancellation, attempt)
-        return attempt.parked or await run_coroutine(
+        return attempt.instead or await run_coroutine(
             attempt, self._middleware, self._batches.get(attempt.entry.batching)
         )
 
@@ -429,6 +430,8 @@ class LoopExecutor:
         task = self._tasks.get(attempt)
         if task is not None and attempt.context.reason is not None:
             self._owner.limited[attempt] = None  # because it may leave threads
+            if attempt.context.firm_reason == "stopping" and not attempt.context.has_returned:
+                attempt.context.is_cut_short = True
             task.cancel()
 
     def _close(self) -> None:
@@ -489,6 +492,7 @@ async def run_coroutine(attempt: Attempt, middleware: Sequence[Around], batches:
                     result = await attempt.entry.handler(job, context)
                     if batches is not None:
                         result = await batches.join(attempt, result)
+                    context.has_returned = True
                     context.result = result
                     if this_process.is_fork:
                         sys.exit()
@@ -521,6 +525,8 @@ def _ending_with(result: Any, attempt: Attempt) -> AttemptOutcome:
     """The outcome of a handler that has returned. It is a failure if the result cannot be stored."""
     if attempt.watched.has_seen_doubt:  # It may have returned early, with half of its work done.
         return RELEASED
+    if attempt.context.firm_reason in outcomes.RUNS_AGAIN and attempt.is_cut_short:
+        return _ending_of(Cancelled(), attempt)
     entry, job = attempt.entry, attempt.job
     if attempt.context.firm_reason == "timed_out" and not entry.interrupt and not (entry.batching or entry).is_async:
         remedy = (
@@ -540,6 +546,8 @@ def _ending_of(error: BaseException, attempt: Attempt) -> AttemptOutcome:
     if attempt.watched.has_seen_doubt:
         return RELEASED
     reason = attempt.context.firm_reason
+    if reason == "stopping" and attempt.is_cut_short:  # The stop may have caused the error.
+        return RELEASED
     if reason is None or not isinstance(error, Cancelled | asyncio.CancelledError):
         ending = outcomes.raised(error, attempt.entry.final)
         if ending.is_fault and (parked := attempt.context.parked_for_bug(error)):

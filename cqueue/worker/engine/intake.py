@@ -96,6 +96,16 @@ class Intake:
         self.left: dict[str, int] = {}
         """With `until_empty`: the numbers of the unfinished jobs that the worker has left in its queues."""
 
+    @property
+    def concurrency(self) -> int:
+        """How many slots the worker has."""
+        return self._plan.settings.concurrency
+
+    @property
+    def is_ending(self) -> bool:
+        """Whether the worker only waits for its jobs before it ends, so that no job may wait in it for ever."""
+        return not self.jobs_allowed or self._plan.until_empty
+
     async def run(self, client: WatchedClient, stop_asked: asyncio.Event) -> None:
         """Take jobs until `stop_asked` is set, or with `until_empty`, until none are left.
 

@@ -27,11 +27,10 @@ from cqueue.client.requests.request import Request, encode_fields, reader
 from cqueue.client.transport.retry import FOREIGN, NOT_UPGRADED
 from cqueue.client.values.values import encode
 from cqueue.errors import Refused
-from cqueue.worker import outcomes
+from cqueue.worker import failures, outcomes
 from cqueue.worker.engine.attempts import Attempt, Attempts
 from cqueue.worker.engine.courier import (
     NEW_FIELDS,
-    NO_ROOM,
     OLDER_S,
     REPORT_BYTES_MAX,
     Courier,
@@ -42,6 +41,8 @@ from cqueue.worker.engine.courier import (
 from cqueue.worker.engine.intake import Intake
 from cqueue.worker.engine.lease_keeper import IDS_EACH
 from cqueue.worker.engine.leases import Leases
+from cqueue.worker.engine.refusals import LOST, NO_ROOM, REMEDIES
+from cqueue.worker.engine.refused_reports import RefusedReports
 from cqueue.worker.outcomes import (
     RELEASED,
     UNBEGUN,
@@ -50,18 +51,18 @@ from cqueue.worker.outcomes import (
     Dead,
     GivenBack,
     ParentsGone,
+    Parked,
     Suspended,
 )
 from cqueue.worker.steps.children import REPORT_JOBS_MAX, Child, Gathering, children_in, length_name
 from cqueue.worker.steps.stored_steps import STEP_LIMITS, NewStep, errors_name
+from cqueue.worker.steps.unsent_report import step_of, unsent_report_of
 
 log = logs.of("cqueue.worker.reporter")
 
 NO_ROOM_S: Final = 5.0
 """How long a job is delayed before it runs again, if the queue had no room for the jobs that it adds."""
 NOTE_CHARS: Final = 500
-LOST: Final = frozenset(("lease_lost", "gone", "not_found"))
-"""The error codes with which the queue refuses a report because the worker no longer holds the job."""
 _TOO_LARGE: Final = frozenset(("body_too_large", f"{FOREIGN}413"))
 
 T = TypeVar("T")
@@ -104,6 +105,7 @@ class Reporter:
 
     def __init__(self, courier: Courier, held: Attempts, leases: Leases, intake: Intake) -> None:
         self._courier, self._held, self._leases, self._intake = courier, held, leases, intake
+        self._refused = RefusedReports(courier, intake)
         self._lanes: dict[tuple[str, int], Lane] = {}
         """By kind of report and by cluster, so that a slow cluster does not delay the reports to other clusters."""
         self._without_next: set[int] = set()
@@ -159,6 +161,10 @@ class Reporter:
             return await work(attempt)
         finally:
             attempt.requests, attempt.asked_s = attempt.requests - 1, self._courier.loop.time()
+
+    async def _deliver(self, attempt: Attempt, request: Request[T], kind: str, parts: int = 1) -> T:
+        """Send a request for which a handler waits. Raises `Undelivered` or `Parked`, as `RefusedReports` says."""
+        return await self._refused.insist(attempt, partial(self._courier.deliver, attempt, request, kind, parts))
 
     def _lost(self, attempt: Attempt, why: Undelivered) -> Cancelled:
         """Record that the lease is over, and return the exception for the handler, which then counts as no failure."""
@@ -346,7 +352,7 @@ class Reporter:
         # A request of its own, because only that has the job in its response.
         body = encode_fields({"lease_token": attempt.job.lease_token, "defaults": defaults})
         try:
-            job = await self._courier.deliver(attempt, jobs.progress(attempt.job)._replace(body=body), "progress")
+            job = await self._deliver(attempt, jobs.progress(attempt.job)._replace(body=body), "progress")
         except Undelivered as why:
             if why.code in LOST:
                 raise self._lost(attempt, why) from None
@@ -365,7 +371,10 @@ class Reporter:
         # The answer has the job, or its outcome if it is no longer kept. `Outcome` reads both.
         request = Request("POST", f"/jobs/{attempt.job.id}/conclude", reader(Outcome), encode(body))
         try:
-            self._leases.settled(attempt, await self._courier.deliver(attempt, request, "conclude"))
+            self._leases.settled(attempt, await self._deliver_conclusion(attempt, request, fields.get("result")))
+        except Parked as parked:
+            failures.report_parked(attempt.job, str(parked))
+            self._report(attempt, outcomes.raised(parked))
         except Undelivered as why:
             older = {name: value for name, value in fields.items() if name not in NEW_FIELDS}
             if why.code == NOT_UPGRADED and older != fields:
@@ -377,6 +386,30 @@ class Reporter:
             else:
                 self._fail(attempt, f"the job's result or its follow-up jobs were {why}")
 
+    async def _deliver_conclusion(self, attempt: Attempt, request: Request[Outcome], result: Raw | None) -> Outcome:
+        """Send a conclude with next jobs. If it has to wait, keep it in the job, so that the handler runs only once."""
+        send = partial(self._courier.deliver, attempt, request, "conclude")
+        try:
+            return await send()
+        except Undelivered as why:
+            may_pass_later = why.code in REMEDIES or why.code in NO_ROOM
+            if not may_pass_later:
+                raise
+            is_kept = await self._keep_report(attempt, result)
+            if why.code in NO_ROOM:
+                raise
+        return await self._refused.insist(attempt, send, is_kept=is_kept)
+
+    async def _keep_report(self, attempt: Attempt, result: Raw | None) -> bool:
+        """Store the result and the next jobs as a step. Returns False if the job has no room for that step."""
+        if unsent_report_of(attempt.job) is not None:
+            return True
+        try:
+            await self._store(step_of(result, attempt.context.next_jobs), attempt)
+        except (Cancelled, Dead, Suspended):
+            return False
+        return not attempt.job.dead_letter_source
+
     def gather_children(self, slot: int, job: Job | None, wanted: Gathering) -> Future[list[Child] | None]:
         """Add the children that a job lacks. The future has all children once they have ended, and until then None.
 
@@ -384,7 +417,7 @@ class Reporter:
             Cancelled: the attempt is over.
             Dead: the children can never be added or read.
             GivenBack: the queue has no room for them now.
-            Parked: the key of a child is missing.
+            Parked: the key of a child is missing, or the children need an operator.
         """
         return self._run(slot, job, partial(self._gather, wanted))
 
@@ -400,7 +433,7 @@ class Reporter:
                     return await self._read_children(wanted, attempt) if offset == wanted.stored else None
                 news: Any = [*map(Raw, part)]
                 request = jobs.progress(attempt.job, enqueue=news, children=wanted.name, offset=offset)
-                await self._courier.deliver(attempt, request, "children", 1 if wanted.is_linked else len(part))
+                await self._deliver(attempt, request, "children", 1 if wanted.is_linked else len(part))
                 offset += len(part)
             except Undelivered as why:
                 if why.code in LOST:
@@ -422,7 +455,7 @@ class Reporter:
             # Most reads before the end only find out that the job has to wait again.
             limit = REPORT_JOBS_MAX if cursor or wanted.must_read or len(wanted.jobs) <= REPORT_JOBS_MAX else 1
             request = queries.children(attempt.job, wanted.name, cursor=cursor, limit=limit)
-            page = await self._courier.deliver(attempt, request, "children")
+            page = await self._deliver(attempt, request, "children")
             if page.unfinished and not wanted.must_read:
                 return None
             children += children_in(page)

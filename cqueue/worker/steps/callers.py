@@ -16,7 +16,7 @@ from heapq import heappop, heappush
 from inspect import isawaitable
 from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
-from cqueue.worker.outcomes import Cancelled, Suspended
+from cqueue.worker.outcomes import RUNS_AGAIN, Cancelled, Suspended
 
 POLL_S: Final = 0.02
 HANDLER_THREADS: Final = "cqueue-handler"
@@ -269,7 +269,10 @@ class TaskCaller:
                 while self._cancellation and not running.done() and self._branches.reason() is None:
                     await asyncio.wait([running], timeout=POLL_S)
             finally:
-                running.cancel()
+                is_cut_short = running.cancel()
+            if is_cut_short and self._branches.reason() in RUNS_AGAIN:
+                await running
+                raise  # The function has caught the stop, so its result may stand for half of the work.
         return await running
 
     async def wait(self, storing: Future[T]) -> T:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
+import threading
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -54,6 +55,7 @@ class Host(Protocol):
 
     firm_reason: Any
     has_seen_doubt: bool
+    is_cut_short: bool
     parks: Parks
 
     @property
@@ -90,6 +92,10 @@ class Flow:
         self.asked: set[str] = set()
         """The steps that run, or have returned."""
         self.running: set[str] = set()
+        self.cut_short: set[str] = set()
+        """The steps in whose functions `Cancelled` was raised."""
+        self._calling_threads: set[threading.Thread] = set()
+        """The threads that have called a step or wait."""
         self.replayed: list[str] = []
         """The stored steps whose results the handler has got, in this order."""
         self.replaying: set[Position] = set()
@@ -203,6 +209,16 @@ class Flow:
             return running_step.get()
         return min(list(self.running), default="") if is_branch() else ""
 
+    def note_cut(self) -> None:
+        """Record which steps are cut short by a `Cancelled` that is raised here and now.
+
+        A thread that has called no step may belong to the pool of any running step.
+        """
+        if inside.get() is self:
+            self.cut_short.add(running_step.get())
+        elif is_branch() and threading.current_thread() not in self._calling_threads:
+            self.cut_short.update(self.running)
+
     def check_outside(self, what: str) -> None:
         """Raise `Dead` if the method `what` is called inside a step: a stored step would not repeat that call."""
         if inside.get() is self:
@@ -221,6 +237,7 @@ class Flow:
         self.dealt_with[id(sys.exception())] = sys.exception()
         self.has_branches = self.has_branches or bool(self._under_way) or may_have_siblings()
         self._under_way.append(None)
+        self._calling_threads.add(threading.current_thread())
         try:
             if self.host.reason is not None:
                 raise Cancelled(self.host.reason)  # noqa: TRY301
@@ -231,6 +248,7 @@ class Flow:
             yield
         except (Cancelled, asyncio.CancelledError):
             if self.host.reason is not None:
+                self.host.is_cut_short = True
                 self.left = self.left or Cancelled(self.host.reason)
             raise
         except (Dead, Suspended, GivenBack) as error:

@@ -299,8 +299,9 @@ class Steps:
 
     async def _store_result(self, name: str, result: Any, caller: Caller) -> Any:
         """Store the result of a step, and return it decoded from JSON, as later calls of the handler will get it."""
-        if self.flow.host.has_seen_doubt:  # The function may have returned early, with half of its work done.
-            raise Cancelled("lease_lost")
+        is_cut_short = name in self.flow.cut_short and self.flow.host.firm_reason in outcomes.RUNS_AGAIN
+        if is_cut_short or self.flow.host.has_seen_doubt:  # The function may have done only half of its work.
+            raise Cancelled(self.flow.host.reason)
         if iscoroutine(result):
             result.close()
             raise Dead(f"the function of the step {name} is `async def`: await `step_async` instead of `step`")

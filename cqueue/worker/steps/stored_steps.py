@@ -21,6 +21,8 @@ NAME_CHARS_MAX: Final = 128
 """The longest name of a step. Source: docs/reference/api/jobs.md#report-on-a-job."""
 NAMED_MAX: Final = 10
 """How many names of steps an error or a log line lists at most."""
+UNSENT_REPORT: Final = "report#unsent"
+"""The name of the step that `unsent_report` describes."""
 
 
 class NewStep(NamedTuple):
@@ -244,10 +246,10 @@ def part_name(name: str, part: str) -> str:
 
 
 def _may_be_skipped(step: Step) -> bool:
-    """Whether a stored step is no work to come to: `NAME#handled`, `NAME#erased`, or a deprecated marker."""
+    """Whether a stored step is no work to come to: a record such as `NAME#handled`, or a deprecated marker."""
     if step.name.endswith("#patched"):
         return isinstance(step.value, dict) and step.value.get("required") is False
-    return step.name.endswith(("#handled", "#erased"))
+    return step.name.endswith(("#handled", "#erased", UNSENT_REPORT))
 
 
 def _is_stored(sent: Future[bool]) -> bool:

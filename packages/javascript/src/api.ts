@@ -2541,6 +2541,64 @@ export const REASONS: Record<string, string> = {
   "finished": "it is finished"
 };
 
+/** @internal From cqueue.worker.engine.refusals. */
+export const REFUSALS: Record<string, string> = {
+  "no_leader": "outage",
+  "not_ready": "outage",
+  "shutting_down": "outage",
+  "overloaded": "outage",
+  "index_not_reached": "outage",
+  "outcome_unknown": "outage",
+  "too_slow": "outage",
+  "keys_full": "outage",
+  "key_reused": "outage",
+  "too_many_requests": "outage",
+  "too_many_failures": "outage",
+  "unauthenticated": "outage",
+  "invalid_token": "outage",
+  "insufficient_scope": "fixable",
+  "too_many_queues": "fixable",
+  "several_clusters": "fixable",
+  "headers_too_large": "fixable",
+  "invalid_http": "fixable",
+  "method_not_allowed": "fixable",
+  "origin_not_allowed": "fixable",
+  "unsupported_media_type": "fixable",
+  "unsupported_transfer_coding": "fixable",
+  "uri_too_long": "fixable",
+  "queue_full": "no_room",
+  "disk_full": "no_room",
+  "not_upgraded": "no_room",
+  "unique_key_taken": "no_room",
+  "lease_lost": "lost",
+  "not_in_progress": "lost",
+  "gone": "lost",
+  "not_found": "lost",
+  "invalid_json": "content",
+  "invalid_field": "content",
+  "body_too_large": "content",
+  "steps_full": "content",
+  "parent_not_found": "content",
+  "token_required": "content",
+  "step_exists": "content",
+  "step_not_found": "content",
+  "internal": "content"
+};
+
+/** @internal From cqueue.worker.engine.refusals. */
+export const REMEDIES: Record<string, string> = {
+  "insufficient_scope": "give the worker's token the roles consumer and producer, and the queues of all jobs that its handlers add",
+  "too_many_queues": "delete the queues that you do not need",
+  "several_clusters": "move the queues of this job and of the jobs that it adds into one cluster",
+  "headers_too_large": "use a shorter token, or let the proxy in front of the nodes add fewer headers",
+  "invalid_http": "make the proxy in front of the nodes pass the worker's requests on unchanged",
+  "method_not_allowed": "make the proxy in front of the nodes pass the worker's requests on unchanged",
+  "origin_not_allowed": "make the proxy in front of the nodes pass the worker's requests on unchanged",
+  "unsupported_media_type": "make the proxy in front of the nodes pass the worker's requests on unchanged",
+  "unsupported_transfer_coding": "make the proxy in front of the nodes pass the worker's requests on unchanged",
+  "uri_too_long": "make the proxy in front of the nodes pass the worker's requests on unchanged"
+};
+
 /** The parameters in path and query, the body and the answer of each route. */
 export interface Routes {
   /** Identifies the server as cqueue. */

@@ -1,8 +1,11 @@
 /** Parks a job that has stored work, where a bug in its handler would make it die. See cqueue/worker/bugs.py. */
 import { isNativeError } from "node:util/types";
-import { Parked } from "./errors.js";
+import { traceOf } from "./error-text.js";
+import { Dead, Parked } from "./errors.js";
 import type { Job } from "./jobs.js";
 
+/** A bug parks a job at this failure, or at the last one if that comes first. The job keeps its other attempts. */
+export const PARKED_AT_FAILURE = 5;
 const PARKED_MS_MAX = 7 * 86_400_000;
 /** What the engine says about a value of another shape. `fetch` and `new URL` throw a `TypeError` for other reasons. */
 const OF_THE_ENGINE =
@@ -24,10 +27,11 @@ export function isBug(error: Error): boolean {
   }
 }
 
-/** The error that replaces that of a job's last attempt; undefined: the job has to die. */
-export function parkedForBug({ parked }: Job, error: unknown): Parked | undefined {
+/** The error that replaces a bug. After seven days it is `Dead`, because a retry would start the seven days anew. */
+export function parkedForBug({ parked }: Job, error: unknown): Parked | Dead | undefined {
   const parkedMs = parked ? Date.parse(parked.tried_at) - Date.parse(parked.since) : 0;
-  if (!isNativeError(error) || !isBug(error) || parkedMs >= PARKED_MS_MAX) return undefined;
+  if (!isNativeError(error) || !isBug(error)) return undefined;
+  if (parkedMs >= PARKED_MS_MAX) return new Dead(traceOf(error));
   const why = "the handler has a bug outside of its steps, so the job waits up to seven days for a fix or a rollback";
   return new Parked(`${why}: ${error.name}: ${error.message}`);
 }

@@ -2,11 +2,10 @@
 import { type Accepted, isUnknownResult } from "./accepted.js";
 import { format, types } from "node:util";
 import type { Json } from "./api.js";
-import { parkedForBug } from "./bugs.js";
+import { PARKED_AT_FAILURE, parkedForBug } from "./bugs.js";
 import { BACKOFF, backoffOf } from "./backoffs.js";
 import {
   ARRAY,
-  between,
   BOOLEAN,
   check,
   checked,
@@ -60,9 +59,7 @@ const WAIT_SECONDS: Rule = {
 };
 const GATHER_RULES = { parse: FUNCTION, returnErrors: BOOLEAN, timeoutSeconds: WAIT_SECONDS };
 const COST_MAX = 1_000_000_000;
-const PERCENT = between(0, 100);
 const NOTE_CHARS_MAX = 1_024;
-const NOTE_LENGTH = between(0, NOTE_CHARS_MAX);
 const LOG_LINES_MAX = 100; // in one report
 const LOG_LINE_CHARS_MAX = 1_000;
 const LOG_KEPT_LINES_MAX = 200;
@@ -76,7 +73,10 @@ export class Context<Jobs = Undeclared> {
   #doubt: "unseen" | "seen" | undefined;
   #controller: AbortController | undefined;
   #progress: Progress | undefined;
-  #hasDroppedProgress = false;
+  /** The steps whose functions have taken the signal. `undefined` stands for other code, which may pass it to any step. */
+  #signalUsers: Set<string | undefined> | undefined;
+  /** @internal Whether a stop was thrown in the handler or has aborted its signal, so that work may be left undone. */
+  isCutShort = false;
   #lines: string[] = [];
   #steps: Steps | undefined;
   #floating: Floating | undefined;
@@ -102,8 +102,27 @@ export class Context<Jobs = Undeclared> {
   get signal(): AbortSignal {
     // Made on demand: few handlers use it.
     this.#controller ??= sharedController();
-    if (this.reason) this.#controller.abort(new Cancelled(this.reason));
+    this.#signalUsers ??= new Set();
+    this.#signalUsers.add(this.#steps?.currentStep);
+    if (this.reason) this.#abort(this.reason);
     return this.#controller.signal;
+  }
+
+  /** Abort the signal, and record which work that cuts short. A step that has ended no longer uses the signal. */
+  #abort(reason: Reason): void {
+    if (!this.#signalUsers) return;
+    const isUsedOutside = this.#signalUsers.has(undefined);
+    if (isUsedOutside) this.#noteCut(undefined);
+    for (const step of this.#steps?.called ?? []) {
+      if (isUsedOutside || this.#signalUsers.has(step)) this.#noteCut(step);
+    }
+    this.#controller?.abort(new Cancelled(reason));
+  }
+
+  #noteCut(step: string | undefined): void {
+    if (!this.#hasEnded) this.isCutShort = true;
+    // A cancelled job keeps the step, because its clean-up may have to undo the step.
+    if (step !== undefined && this.#reason !== "cancelled") this.#steps?.cutShort.add(step);
   }
 
   /** Why the handler has to stop; undefined: it may go on. */
@@ -124,7 +143,9 @@ export class Context<Jobs = Undeclared> {
 
   /** Throw if the handler has to stop. */
   check(): void {
-    if (this.reason) throw new Cancelled(this.reason);
+    if (!this.reason) return;
+    this.#noteCut(this.#steps?.writingStep);
+    throw new Cancelled(this.reason);
   }
 
   /** Say what this attempt has really cost, such as the tokens of a call. The sum replaces the job's estimate. */
@@ -140,8 +161,14 @@ export class Context<Jobs = Undeclared> {
   }
 
   get #isLastAttempt(): boolean {
-    const { attempt, uncounted_attempts = 0, max_attempts } = this.#job;
-    return (this.#steps?.hasAdvanced ? 1 : attempt - uncounted_attempts) >= max_attempts;
+    if (this.isCutShort && this.#reason === "stopping") return false;
+    return this.#countedAttempt >= this.#job.max_attempts;
+  }
+
+  /** The number of this attempt, counted from the job's last stored step. */
+  get #countedAttempt(): number {
+    const { attempt, uncounted_attempts = 0 } = this.#job;
+    return this.#steps?.hasAdvanced ? 1 : attempt - uncounted_attempts;
   }
 
   /**
@@ -281,24 +308,19 @@ export class Context<Jobs = Undeclared> {
   }
 
   /**
-   * Report progress, within 0.1 s. percent: 0 to 100.
+   * Report progress, within 0.1 s. The percentage is rounded, and clamped to the range from 0 to 100; NaN is ignored.
+   * The note is cut to 1,024 characters.
    *
-   * Throws if the handler has to stop, or if an argument is invalid, but only in code that the handler awaits. In a
-   * callback, where an error would end the process, the report is left out instead.
+   * Throws if the handler has to stop, but only in code that the handler awaits directly, because an error in a
+   * callback would end the process. So use `check` to stop a loop.
    */
   progress(percent?: number, note?: string): void {
-    try {
-      if (this.firmReason || (this.#doubt && isAwaitedByHandler())) this.check();
-      check("percent", Number(percent ?? 0), PERCENT);
-      const text = note === undefined || note === null ? undefined : String(note).toWellFormed();
-      check("length of the note", text?.length ?? 0, NOTE_LENGTH);
-      this.#progress = { percent: percent && Math.round(percent), note: text };
-    } catch (error) {
-      if (isAwaitedByHandler()) throw error;
-      if (this.firmReason || this.#hasDroppedProgress) return;
-      this.#hasDroppedProgress = true;
-      this.log(`a progress report was skipped: ${messageOf(error)}`);
-    }
+    if ((this.firmReason || this.#doubt) && isAwaitedByHandler()) this.check();
+    if (this.firmReason) return;
+    const whole = wholePercent(percent);
+    const text = note === undefined || note === null ? undefined : format(note).slice(0, NOTE_CHARS_MAX).toWellFormed();
+    const isIgnored = whole === undefined && percent !== undefined;
+    if (!isIgnored || text !== undefined) this.#progress = { percent: whole, note: text };
   }
 
   /**
@@ -361,9 +383,10 @@ export class Context<Jobs = Undeclared> {
     return this.#ownSteps;
   }
 
-  /** @internal For `parkBugs`: the error that parks the job, if it would otherwise die of a bug outside of steps. */
+  /** @internal For `parkBugs`: the error that replaces a bug outside of steps; undefined: the attempt fails as usual. */
   parkedForBug(error: unknown): Error | undefined {
-    if (!this.#isLastAttempt || (this.firmReason ?? "stopping") !== "stopping") return undefined;
+    if (this.#countedAttempt < PARKED_AT_FAILURE && !this.#isLastAttempt) return undefined;
+    if (this.isCutShort || (this.firmReason ?? "stopping") !== "stopping") return undefined;
     const parked = parkedForBug(this.#job, error);
     if (!parked) return undefined;
     const steps = this.#ownSteps;
@@ -409,7 +432,7 @@ export class Context<Jobs = Undeclared> {
   stop(reason: Reason): void {
     if (this.#reason && reason !== "lease_lost") return;
     this.#reason = reason;
-    this.#controller?.abort(new Cancelled(reason));
+    this.#abort(reason);
   }
 
   /** @internal For the worker: whether no extension was answered for a whole lease. */
@@ -446,6 +469,12 @@ function encoded(jobs: readonly object[], countMax: number): string[] {
   } catch (error) {
     throw new Dead(`a new job cannot be encoded: ${messageOf(error)}`);
   }
+}
+
+/** The nearest whole number from 0 to 100; undefined for NaN and other values that are no number. */
+function wholePercent(percent: unknown): number | undefined {
+  const number = numberOf(percent);
+  return Number.isNaN(number) ? undefined : Math.round(Math.min(Math.max(number, 0), 100));
 }
 
 /** A number, also from a text. A setting that is null or empty is NaN, because 0 would end a wait at once. */

@@ -2,7 +2,7 @@
  * Decides what follows from a failed request of a worker. cqueue/worker/engine/decisions.py has the same rules, and
  * tests/worker/failed_requests.yaml has the cases for both.
  */
-import { NEW_JOB_FIELDS } from "./api.js";
+import { NEW_JOB_FIELDS, REFUSALS } from "./api.js";
 import { CqueueError, Refused, Unavailable } from "./errors.js";
 
 export type Decision = "repeat" | "split" | "leave_out" | "fail_job" | "give_up";
@@ -20,10 +20,10 @@ export interface Shape {
 
 export const NOT_UPGRADED = "not_upgraded";
 const UNKNOWN = new RegExp(`^(/enqueue/\\d+/(${NEW_JOB_FIELDS.join("|")})|(?!/enqueue/).*): unknown field(; did.*)?$`);
-const REFUSED_TOKEN = new Set(["unauthenticated", "invalid_token"]);
 
 /** blockedLeases: for how many leases the request has failed while nodes answer probes; undefined: none answers. */
 export function decide(error: unknown, { parts, hasNewFields, ifNever }: Shape, blockedLeases?: number): Decision {
+  if (REFUSALS[codeOf(error)] === "outage") return "repeat";
   const cause = causeOf(error);
   if (cause === "outage" || (cause === "unclear" && blockedLeases === undefined)) return "repeat";
   if (cause === "old_node" && hasNewFields) return "leave_out";
@@ -34,12 +34,13 @@ export function decide(error: unknown, { parts, hasNewFields, ifNever }: Shape, 
 }
 
 /** Why a request has failed. `unclear`: either no node can be reached, or a proxy blocks this very request. */
-export function causeOf(error: unknown): "old_node" | "outage" | "refusal" | "unclear" {
+export function causeOf(error: unknown): "old_node" | "outage" | "fixable" | "refusal" | "unclear" {
   if (!(error instanceof CqueueError)) return "refusal"; // for example a result that has no JSON
   const code = codeOf(error);
   if (code === NOT_UPGRADED) return "old_node";
   if (code.startsWith("http_")) return code === "http_413" ? "refusal" : "unclear";
-  if (error instanceof Unavailable || REFUSED_TOKEN.has(code)) return "outage";
+  if (REFUSALS[code] === "fixable") return "fixable";
+  if (error instanceof Unavailable) return "outage";
   return error instanceof Refused ? "refusal" : "unclear";
 }
 

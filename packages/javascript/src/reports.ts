@@ -4,7 +4,7 @@
  * If the cause of a failure is unclear, the worker sends a probe, which is an extension of one job of the request. If a
  * node answers the probe, there is no outage, so a proxy blocks the request.
  */
-import type { DequeueBody, ProgressBody, ResultAnswer, WaitBody } from "./api.js";
+import { type DequeueBody, type ProgressBody, REFUSALS, REMEDIES, type ResultAnswer, type WaitBody } from "./api.js";
 import type { Attempt } from "./attempts.js";
 import { halves, type Item, takeBatch } from "./batcher.js";
 import { clearTimeout, nextTurn, now, setTimeout, sleep } from "./clock.js";
@@ -19,9 +19,11 @@ import type { Call } from "./retry.js";
 /** Between two tries of a request. It is also how long the client retries, and how long newer reports wait. */
 export const PAUSE_MS = 1_000;
 /** The codes with which the queue refuses new jobs for the time being. */
-export const NO_ROOM = new Set(["queue_full", "disk_full", NOT_UPGRADED]);
+export const NO_ROOM = codesOf("no_room");
 /** The codes with which the queue refuses a request because the job is no longer held. */
-export const LOST = new Set(["lease_lost", "gone", "not_found"]);
+export const LOST = codesOf("lost");
+/** A remedy is logged at most this often. */
+const REMEDY_AGAIN_MS = 10_000;
 const TOO_LARGE = new Set(["body_too_large", "http_413"]);
 /** Ids of a cluster. A request about the jobs of several clusters fails while one of them is down. */
 export const IDS_EACH = 1e14;
@@ -106,7 +108,7 @@ export class Reports {
 
   /**
    * Like `send`, for a request of its own; undefined: the caller has to send fewer parts. The errors with the codes of
-   * `NO_ROOM` and `LOST` are left to the caller.
+   * `NO_ROOM`, `LOST` and `REMEDIES` are left to the caller.
    */
   async insist<Answer>(attempt: Attempt, verb: string, request: Request<Answer>, parts = 1) {
     const tried: Tried = { attempt, verb };
@@ -119,6 +121,10 @@ export class Reports {
         const hasNewFields = runSeconds !== undefined;
         const code = codeOf(error);
         if (LOST.has(code) || (NO_ROOM.has(code) && !(hasNewFields && code === NOT_UPGRADED))) throw error;
+        if (code in REMEDIES) {
+          this.#logFailure(error, [tried]);
+          throw error;
+        }
         if (this.#closing.aborted) break;
         // Fewer parts help only against a proxy or a limit of size. After another refusal, no part must be added.
         const maySplit = causeOf(error) === "unclear" || TOO_LARGE.has(code);
@@ -234,25 +240,35 @@ export class Reports {
   async #decide(error: unknown, tried: readonly Tried[], shape: Shape): Promise<Decision> {
     const first = tried[0]!;
     const cause = causeOf(error);
-    // At most once a second, because each half of a batch may fail again.
-    const mayLog = now() - (this.#loggedMs.get(first.verb) ?? -Infinity) >= PAUSE_MS;
-    if (mayLog && !(cause === "old_node" && shape.hasNewFields)) {
-      this.#loggedMs.set(first.verb, now());
-      const cause = codeOf(error) === CODEC_FAILED && { why: messageOf(error) };
-      this.#plan.log(`${first.verb}_failed`, { id: first.attempt.lease.id, jobs: tried.length, code: codeOf(error), ...cause });
-    }
-    const isBlocked = cause === "unclear" && (await this.#probe(first.attempt));
+    if (!(cause === "old_node" && shape.hasNewFields)) this.#logFailure(error, tried);
+    const isBlocked = cause === "unclear" && (await this.probe(first.attempt)) !== undefined;
     const nowMs = now();
     for (const each of tried) each.blockedMs = isBlocked ? (each.blockedMs ?? nowMs) : undefined;
     const blockedSeconds = (nowMs - (first.blockedMs ?? nowMs)) / 1000;
     return decide(error, shape, isBlocked ? blockedSeconds / this.#plan.leaseSeconds : undefined);
   }
 
-  /** Whether a node answers an extension of this job. */
-  #probe({ lease }: Attempt): Promise<boolean> {
-    const line = encode({ ...lease, lease_seconds: this.#plan.leaseSeconds });
-    return this.#settle("extend", [line]).then(Boolean, () => false);
+  /** Log a failed request, but at most once a second, because each half of a batch may fail again. */
+  #logFailure(error: unknown, tried: readonly Tried[]): void {
+    const { verb, attempt } = tried[0]!;
+    const code = codeOf(error);
+    const remedy = REMEDIES[code];
+    if (now() - (this.#loggedMs.get(verb) ?? -Infinity) < (remedy ? REMEDY_AGAIN_MS : PAUSE_MS)) return;
+    this.#loggedMs.set(verb, now());
+    const fields = { id: attempt.lease.id, jobs: tried.length, code };
+    if (remedy) this.#plan.log("report_refused", { verb, ...fields, why: messageOf(error), remedy });
+    else this.#plan.log(`${verb}_failed`, { ...fields, ...(code === CODEC_FAILED && { why: messageOf(error) }) });
   }
+
+  /** What a node answers to an extension of this job; undefined: no node answers. */
+  probe({ lease }: Attempt): Promise<ResultAnswer | undefined> {
+    const line = encode({ ...lease, lease_seconds: this.#plan.leaseSeconds });
+    return this.#settle("extend", [line]).then(({ results }) => results[0], () => undefined);
+  }
+}
+
+function codesOf(kind: string): Set<string> {
+  return new Set(Object.keys(REFUSALS).filter((code) => REFUSALS[code] === kind));
 }
 
 /** Whether the worker keeps the job after a report with this verb. */

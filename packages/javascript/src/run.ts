@@ -19,6 +19,7 @@ import { Reports, waiting } from "./reports.js";
 import { withoutRepeats } from "./settings.js";
 import { Settler } from "./settler.js";
 import { isUndone, whyUndone } from "./steps.js";
+import { unsentReportOf } from "./unsent-report.js";
 
 const WATCH_MS = 100;
 /** When stopping: time to return the jobs whose handlers did not end. */
@@ -89,6 +90,7 @@ export class Run {
   /** Run jobs until `stop`; with `untilEmpty`, until no job that the worker could take is QUEUED. */
   async work(untilEmpty: boolean): Promise<void> {
     if (this.isStopping) return;
+    if (untilEmpty) this.#settler.refused.end();
     this.#plan.client.stateLoad(() => this.#checkIns.load(!this.isStopping));
     this.#plan.client.onDequeue((nextKey) => this.#keeper.noteDequeue(nextKey));
     const watch = setInterval(() => this.#watch(), WATCH_MS);
@@ -122,6 +124,7 @@ export class Run {
   /** Take no more jobs, and give back those not begun. */
   stop(): void {
     this.#stopping.abort();
+    this.#settler.refused.end();
     this.#releaseWaiting();
     this.#held.wake();
   }
@@ -259,6 +262,11 @@ export class Run {
       if ("error" in decoded) return this.#settler.endWith(attempt, decoded);
       if (attempt.hasEnded || context.firmReason) return this.#settler.end(attempt, "release");
     }
+    const unsent = unsentReportOf(job);
+    if (unsent) {
+      context.nextJobs = unsent.jobs;
+      return this.#settler.end(attempt, "conclude", { result: unsent.result });
+    }
     const { middleware } = this.#plan;
     const mustNotRun = isUndone(job) && this.#plan.handlers.has(job.type);
     const withDefaults = async () => {
@@ -283,7 +291,7 @@ export class Run {
     else this.#settler.endWith(attempt, this.#parkedForBug(attempt, outcome) ?? outcome);
   }
 
-  /** With `parkBugs`, the outcome that replaces a bug in the last attempt. The first time, its stack trace is logged. */
+  /** With `parkBugs`, the outcome that replaces a bug. The first time, its stack trace is logged. */
   #parkedForBug({ job, context, hasEnded }: Attempt, outcome: Outcome): Outcome | undefined {
     if (!this.#plan.parkBugs || hasEnded || !("error" in outcome)) return undefined;
     const error = context.parkedForBug(outcome.error);

@@ -1,5 +1,5 @@
 /** `Settler`: reports the outcomes, steps and children of attempts, and fails a job whose report can never pass. */
-import type { DefaultsBody, ProgressBody, ResultAnswer } from "./api.js";
+import { type DefaultsBody, type ProgressBody, REMEDIES, type ResultAnswer } from "./api.js";
 import { type Attempt, isAbort } from "./attempts.js";
 import { type Child, gather, type Gathering } from "./children.js";
 import { clearTimeout, now } from "./clock.js";
@@ -11,7 +11,9 @@ import type { Held, Plan } from "./held.js";
 import { JobLines } from "./job-lines.js";
 import type { Leases } from "./leases.js";
 import type { Outcome } from "./outcomes.js";
-import { LOST, NO_ROOM, type Reports, Undeliverable } from "./reports.js";
+import { RefusedReports } from "./refused-reports.js";
+import { LOST, NO_ROOM, type Reports, type Request, Undeliverable } from "./reports.js";
+import { keeping, unsentReportOf } from "./unsent-report.js";
 
 type Verb = "conclude" | "fail" | "release";
 
@@ -33,6 +35,7 @@ export class Settler {
   readonly #held: Held;
   readonly #reports: Reports;
   readonly #leases: Leases;
+  readonly refused: RefusedReports;
   readonly lines: JobLines | undefined;
   #withoutDefaultsUntilMs = 0;
 
@@ -41,12 +44,15 @@ export class Settler {
     this.#held = held;
     this.#reports = reports;
     this.#leases = leases;
+    this.refused = new RefusedReports(reports, plan.concurrency);
     this.lines = plan.jobLines && new JobLines(plan);
   }
 
   /** Report what a handler has returned or thrown. */
   endWith(attempt: Attempt, outcome: Outcome): void {
-    if (attempt.context.hasSeenDoubt) return this.end(attempt, "release");
+    const { context } = attempt;
+    const mayBeHalfDone = context.hasSeenDoubt || (context.isCutShort && context.firmReason === "stopping");
+    if (mayBeHalfDone) return this.end(attempt, "release");
     if (!("error" in outcome)) return this.end(attempt, "conclude", outcome);
     const { error } = outcome;
     try {
@@ -116,6 +122,7 @@ export class Settler {
       else ({ code, status } = await this.#reports.send(attempt, verb, fields, ifNever));
     } catch (error) {
       if (error instanceof Cancelled) return; // the run has ended
+      if (error instanceof Parked) return this.#report(attempt, "release", this.#parking(attempt, error), "give_up");
       const isUndeliverable = error instanceof Undeliverable;
       if (isUndeliverable && error.cause instanceof MissingKey) {
         // The handler has run, so parking would repeat its work. This text needs no key.
@@ -142,10 +149,34 @@ export class Settler {
   }
 
   /** Conclude one job, and add the jobs that its handler has given to `enqueueNext`. */
-  #concludeWithJobs(attempt: Attempt, fields: object, jobs: readonly string[]): Promise<unknown> {
-    return this.#reports.insist(attempt, "conclude", (how, run_seconds) =>
-      this.#plan.client.bring(attempt.lease, "conclude", { ...fields, run_seconds }, jobs, how),
-    );
+  async #concludeWithJobs(attempt: Attempt, fields: { result?: unknown }, jobs: readonly string[]): Promise<unknown> {
+    const send = () =>
+      this.#reports.insist(attempt, "conclude", (how, run_seconds) =>
+        this.#plan.client.bring(attempt.lease, "conclude", { ...fields, run_seconds }, jobs, how),
+      );
+    try {
+      return await send();
+    } catch (error) {
+      const code = codeOf(error);
+      const mayPassLater = code in REMEDIES || NO_ROOM.has(code);
+      if (!mayPassLater) throw error;
+      const isKept = await this.#keepReport(attempt, fields.result, jobs);
+      if (NO_ROOM.has(code)) throw error;
+      return this.refused.insist(attempt, send, isKept);
+    }
+  }
+
+  /** Store the result and the next jobs as a step, so that the handler runs only once. Returns whether that worked. */
+  async #keepReport(attempt: Attempt, result: unknown, jobs: readonly string[]): Promise<boolean> {
+    if (unsentReportOf(attempt.job)) return true;
+    const fields = { ...keeping(result, jobs), used: attempt.context.usedCost };
+    const answer = await this.#reports.send(attempt, "progress", fields, "drop").catch(() => undefined);
+    return answer !== undefined && !answer.code && !attempt.job.dead_letter_source;
+  }
+
+  /** Send a request for which a handler waits. Throws as `Reports.insist` does, or `Parked`. */
+  #insist<Answer>(attempt: Attempt, verb: string, request: Request<Answer>, parts?: number) {
+    return this.refused.insist(attempt, () => this.#reports.insist(attempt, verb, request, parts));
   }
 
   /** Say that the queue has no room for new jobs, and return the fields of the release that gives their job back. */
@@ -178,7 +209,7 @@ export class Settler {
   /** Store the options that a job lacks, unless the nodes are too old. Only a request of its own returns the job. */
   async storeDefaults(attempt: Attempt, defaults: DefaultsBody): Promise<void> {
     if (now() < this.#withoutDefaultsUntilMs) return;
-    const request = this.#reports.insist(attempt, "progress", (how) =>
+    const request = this.#insist(attempt, "progress", (how) =>
       this.#plan.client.bring(attempt.lease, "progress", { defaults }, [], how),
     );
     attempt.waitsFor(request);
@@ -187,6 +218,7 @@ export class Settler {
       attempt.job.max_attempts = attempt.unstoredAttempts ?? max_attempts;
       this.#leases.heed(attempt, { cancel_requested });
     } catch (error) {
+      if (error instanceof Parked) throw error;
       if (error instanceof Undeliverable) throw new Dead(error.textOf("the options of the handler were"));
       const code = codeOf(error);
       if (LOST.has(code)) this.#leases.heed(attempt, { code }, messageOf(error));
@@ -201,8 +233,9 @@ export class Settler {
     return gather(this.#plan.client, attempt.job, wanted, async (what, request, parts) => {
       if (attempt.hasEnded) throw cancelled(attempt);
       try {
-        return await this.#reports.insist(attempt, "gathering", request, parts);
+        return await this.#insist(attempt, "gathering", request, parts);
       } catch (error) {
+        if (error instanceof Parked) throw error;
         if (error instanceof Undeliverable && error.cause instanceof MissingKey) throw parkedFor(error.textOf(what));
         if (error instanceof Undeliverable) throw new Dead(error.textOf(what));
         const code = codeOf(error);

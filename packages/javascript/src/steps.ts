@@ -100,6 +100,8 @@ export class Steps {
   readonly replayed: string[] = [];
   /** The steps whose functions run now. */
   readonly called = new Set<string>();
+  /** The steps in which a stop was thrown, or whose signal it has aborted. Their results are not stored. */
+  readonly cutShort = new Set<string>();
   readonly #host: StepHost;
   readonly #owner: Owner;
   readonly stored: StoredSteps;
@@ -210,6 +212,12 @@ export class Steps {
     this.stored.reach(name);
   }
 
+  /** The running step whose function has led to the calling code; undefined: none, as far as is known. */
+  get currentStep(): string | undefined {
+    const known = inside.getStore();
+    return known?.steps === this ? known.name : undefined;
+  }
+
   /**
    * The step to which output belongs that is written here and now; undefined: none. A callback of an emitter that is
    * older than a step does not know that step, so it writes for a running step.
@@ -236,6 +244,7 @@ export class Steps {
         const outcome = await inside.run(running, outcomeOf, act);
         this.called.delete(name);
         running.steps = undefined;
+        if (this.cutShort.has(name)) throw (this.#left ??= new Cancelled(this.#owner.firmReason));
         if ("error" in outcome) seconds = this.#noteFailure(name, outcome.error, retries);
         else if (await this.#storeResult(name, outcome.result ?? null)) return decode(encodeWellFormed(outcome.result));
       }

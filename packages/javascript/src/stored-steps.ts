@@ -11,7 +11,7 @@ export const STEPS_MAX = 1_000;
 const NAME_CHARS_MAX = 128;
 const NAMED_MAX = 10; // in a message
 /** The names of records that are no work to undo. cqueue/tasks/cleanups.py has the same rule. */
-const BOOKKEEPING = /#(erased|handled|patched|kept(#\d+)?)$/;
+const BOOKKEEPING = /#(erased|handled|patched|unsent|kept(#\d+)?)$/;
 
 export class StoredSteps {
   /** The results, answers and children that the job had when it was handed out, with their order. */
@@ -130,9 +130,9 @@ export class StoredSteps {
   }
 }
 
-/** Whether a stored step is no work to come to: `NAME#handled`, `NAME#erased`, or a deprecated marker. */
+/** Whether a stored step is no work to come to: a record such as `NAME#handled`, or a deprecated marker. */
 function mayBeSkipped({ name, value }: StepAnswer): boolean {
-  return /#(erased|handled)$/.test(name) || (name.endsWith("#patched") && isObject(value) && value["required"] === false);
+  return /#(erased|handled|unsent)$/.test(name) || (name.endsWith("#patched") && isObject(value) && value["required"] === false);
 }
 
 /** The name of an outcome of a wait. Source: docs/reference/api/jobs.md#steps. */

@@ -61,7 +61,7 @@
     - work: {queues: $queue}
       types: {circle: [{circle: true}], progress: [{progress: [101]}], twice: [{step: [a, 1]}, {step: [a, 2]}], later: [{later: 3600}], echo: [{echo: true}]}
     - {get: [$circle], gives: {status: DEAD, attempt: 1}}
-    - {get: [$progress], gives: {status: DEAD}}
+    - {get: [$progress], gives: {status: CONCLUDED, progress: {percent: 100}}}
     - {get: [$twice], gives: {status: DEAD, attempt: 1}}
     - {get: [$later], gives: {status: SCHEDULED, errors: [{error: later}]}}
     - {get: [$echo], gives: {status: CONCLUDED}}
@@ -110,7 +110,7 @@
       gives:
         - {status: CONCLUDED}
         - {status: SCHEDULED, progress: {percent: 50, note: {like: "^half .$"}}, errors: [{error: {like: '^(?=.{65536}$).*x. the end'}}]}
-        - {status: SCHEDULED, errors: [{error: {like: "note: expected"}}]}
+        - {status: CONCLUDED, progress: {note: {like: "^.{1024}$"}}}
         - {status: SCHEDULED, errors: [{error: {like: "in_?[sS]econds: expected"}}]}
         - {status: DEAD, errors: [{event: retry_now, error: null}, {event: give_up, error: null}]}
         - {status: CONCLUDED, attempt: 1, result: null}
@@ -161,7 +161,7 @@
     - {go: true}
     - {wait: [$answered], gives: {status: CONCLUDED, result: theirs, errors: []}}
 
-- name: A worker that is stopped stores the running steps, and returns a job whose handler catches the stop
+- name: A worker that is stopped returns a job whose handler or step catches the stop
   steps:
     - {enqueue_many: [[{queue: $queue, type: steps}, {queue: $queue, type: catches}, {queue: $queue, type: steps}]]}
     - work: {queues: $queue, concurrency: 2, prefetch: 0, grace_s: 0, cleanup_s: 600, until_empty: false}
@@ -172,7 +172,7 @@
     - {send: [POST, /jobs/left, '{"queue": "$queue"}'], gives: {ready: 1, in_progress: 2}}
     - {stop: []}
     - iter_jobs: [{queue: $queue}]
-      gives: [{status: QUEUED, attempt: 0, steps: [{name: work}]}, &unharmed {status: QUEUED, attempt: 0, steps: []}, *unharmed]
+      gives: [&unharmed {status: QUEUED, attempt: 0, steps: []}, *unharmed, *unharmed]
 
 - name: A worker takes jobs by the order of its queues and by tags
   steps:

@@ -1,0 +1,49 @@
+"""Keeps the result and the next jobs of a finished handler in its job, as a step, while a node refuses these jobs.
+
+A worker that gets a job with this step only sends the report again, and does not call the handler.
+packages/javascript/src/unsent-report.ts has the same format.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import msgspec
+from msgspec import Raw, Struct
+
+from cqueue.client.models import Job
+from cqueue.worker.outcomes import CONCLUDED, AttemptOutcome
+from cqueue.worker.steps.stored_steps import UNSENT_REPORT, NewStep
+
+
+class UnsentReport(Struct):
+    """The value of the step. Each part is JSON in a string, so that it comes back byte for byte in any language."""
+
+    jobs: list[str]
+    result: str | None = None
+
+    @property
+    def ending(self) -> AttemptOutcome:
+        """The outcome that the handler had."""
+        if self.result is None:
+            return CONCLUDED
+        return AttemptOutcome("conclude", {"result": Raw(self.result.encode())})
+
+
+def step_of(result: Raw | None, jobs: Sequence[bytes]) -> NewStep:
+    """The step that keeps this result and these next jobs."""
+    text = None if result is None else bytes(result).decode()
+    return NewStep(UNSENT_REPORT, msgspec.json.encode(UnsentReport([job.decode() for job in jobs], text)))
+
+
+def unsent_report_of(job: Job) -> UnsentReport | None:
+    """The report that an earlier attempt has kept in a decoded job. An answer of that name does not count."""
+    if job.dead_letter_source:
+        return None
+    for step in job.steps:
+        if step.name == UNSENT_REPORT and step.attempt:
+            try:
+                return msgspec.convert(step.value, UnsentReport)
+            except msgspec.ValidationError:  # a step of the program that has this name
+                return None
+    return None
