@@ -188,6 +188,7 @@ nav:
       - Programs:
           - reference/tasks.md
           - reference/worker.md
+          - reference/worker-processes.md
           - reference/fleets.md
           - reference/applications.md
           - reference/client.md

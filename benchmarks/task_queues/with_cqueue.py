@@ -3,7 +3,7 @@
 from benchmarks.task_queues import measured
 from cqueue import App
 
-app = App(f"127.0.0.1:{measured.PORT}", defaults="1.0")
+app = App(f"127.0.0.1:{measured.PORT}", defaults="1.1")
 
 
 @app.task

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from cqueue.cli import output
 from cqueue.cli.command import Command, Exit, has_server, needs_server
 from cqueue.cli.job_selection import QUEUE, types_option
-from cqueue.cli.worker import configure_worker, find_worker, module_and_name
+from cqueue.cli.worker import configure_worker, find_worker, module_and_name, read_token
 from cqueue.errors import Refused
 from cqueue.text_output import escaped
 
@@ -120,7 +120,7 @@ def check(
     from cqueue.worker.steps.accepted import Accepted  # noqa: PLC0415
 
     worker, report = find_worker(*module_and_name(target)), Report(Accepted(accept_added, accept_removed))
-    configure_worker(worker, **connection)
+    configure_worker(worker, token=read_token(connection.pop("token_file")), **connection)
     with ExitStack() as stack:
         statuses: tuple[Status, ...] = (*UNFINISHED, "DEAD") if include_dead else UNFINISHED
         source: _Source

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import logging
-import os
-import signal
 import sys
 import traceback
 from collections.abc import Iterator
@@ -22,7 +20,8 @@ from cqueue.cli.client import token_and_file
 from cqueue.cli.command import Command, Decorator, Exit, Function, with_options
 from cqueue.cli.job_selection import QUEUE, parse_queues
 from cqueue.errors import Unusable
-from cqueue.system import register_at_fork
+from cqueue.system import IS_UNIX
+from cqueue.system.processes import IS_FORK_SAFE
 from cqueue.worker.options import OPTIONS, Option, name_of, settings_of, tags_of
 
 if TYPE_CHECKING:
@@ -103,46 +102,53 @@ def worker(target: str, *, no_schedules: bool, until_empty: bool, reload: bool, 
     NAME is an App or a Worker in MODULE, which is imported from the current folder or from the installed packages. An
     option or its environment variable overrides the setting in the code.
     """
-    from cqueue.tasks.app_worker import AppWorker  # noqa: PLC0415 - only this command loads the worker
-    from cqueue.worker.processes import reloader  # noqa: PLC0415
+    # Only this command loads the worker. It does so before it forks, so that the processes share that memory.
+    import cqueue.tasks.app  # noqa: PLC0415
+    import cqueue.tasks.app_worker  # noqa: F401, PLC0415
+    from cqueue.worker.processes import importing, reloader, this_process  # noqa: PLC0415
 
     if extra := click.get_current_context().args:
         raise click.UsageError(f"expected only one argument; if {extra[0]} is a queue, write --queue {extra[0]}")
     module, name = module_and_name(target)
     if not reloader.join_reloader() and reload:
         sys.exit(reloader.run_and_reload([sys.executable, "-m", "cqueue", *sys.argv[1:]], _folders_of(module)))
-    # Handle SIGTERM until the worker installs its own handlers: without a handler, pid 1 of a container ignores it.
-    handler = partial(_exit_at_signal, os.getpid())
-    signal.signal(signal.SIGTERM, handler)
-    register_at_fork(after_in_child=partial(_remove_handler, handler))
+    this_process.exit_at_stop_signal()
+    given = settings_of(options)
+    given["token"] = read_token(given.pop("token_file"))  # only once, because the file may be a pipe
+    if module in sys.modules and given["preload"] is None:  # The application itself has called this command.
+        given["preload"] = True
+    run = partial(_import_and_run, module, name, no_schedules=no_schedules, until_empty=until_empty, **given)
+    may_fork = IS_FORK_SAFE if given["fork"] is None else given["fork"]
+    if IS_UNIX and may_fork and not given["preload"] and importing.parent is None:
+        importing.supervise(run, given["heartbeat_file"])
+    run()
+
+
+def _import_and_run(
+    module: str, name: str, *, no_schedules: bool, until_empty: bool, log_level: str | None, **given: Any
+) -> None:
+    """The part of `cqueue worker` that each process runs, unless the application is preloaded."""
+    from cqueue.tasks.app_worker import AppWorker  # noqa: PLC0415 - as above
+    from cqueue.worker import preloading  # noqa: PLC0415
+    from cqueue.worker.processes import importing  # noqa: PLC0415
+
     found = find_worker(module, name)
-    log_level = options.pop("log_level")
     if log_level or not logging.getLogger().handlers:
         _set_up_logging(log_level or "info")
-    configure_worker(found, **settings_of(options))
-    found._fork_if_safe()
+    configure_worker(found, **given)
+    found._settings = found._default_values.for_command(found._settings)
     if isinstance(found, AppWorker):
         found.sets_schedules = not no_schedules
     try:
         found.check()
     except ValueError as error:
         raise Unusable(str(error), exit_code=Exit.USAGE) from error
-    click.echo("\n  ".join([f"Running {module}:{name} with {', '.join(found.nodes)}:", *found.describe()]))
+    found._choose_way("cqueue")
+    if found.has_children and importing.parent is None:
+        preloading.warn_of_lost_threads()
+    if importing.is_first_process():
+        click.echo("\n  ".join([f"Running {module}:{name} with {', '.join(found.nodes)}:", *found.describe()]))
     found.run(until_empty=until_empty)
-
-
-def _exit_at_signal(own_pid: int, number: int, _frame: object) -> None:
-    """Signal handler: exit with code 0 in the process `own_pid`. In a fork made by a task, die of the signal."""
-    if os.getpid() == own_pid:
-        sys.exit(Exit.DONE)
-    signal.signal(number, signal.SIG_DFL)
-    signal.raise_signal(number)
-
-
-def _remove_handler(handler: object) -> None:
-    """Give SIGTERM its default action in a fork. A handler would miss a signal that comes just before a long sleep."""
-    if signal.getsignal(signal.SIGTERM) is handler:
-        signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
 
 def _set_up_logging(level: str) -> None:
@@ -248,14 +254,20 @@ app_option: Final = click.option(
 )
 
 
-def configure_worker(found: Worker, *, node: str | None, token_file: str | None, **settings: Any) -> None:
+def read_token(token_file: str | None) -> tuple[str | None, str | None] | None:
+    """The token and its file, for `configure_worker`; None without the option `--token-file`."""
+    return None if token_file is None else token_and_file(token_file)
+
+
+def configure_worker(
+    found: Worker, *, node: str | None, token: tuple[str | None, str | None] | None, **settings: Any
+) -> None:
     """Let the options of a command override the connection and the settings in the code."""
     connection = found.connection.completed()
     if node is not None:
         connection = connection._replace(nodes=(node,))
-    if token_file is not None:
-        token, token_file = token_and_file(token_file)
-        connection = connection._replace(token=token, token_file=token_file)
+    if token is not None:
+        connection = connection._replace(token=token[0], token_file=token[1])
     try:
         found.configure(connection, **{name: value for name, value in settings.items() if value not in (None, (), {})})
     except ValueError as error:

@@ -25,7 +25,8 @@ from cqueue.django.models import Outbox, OutboxPosition
 from cqueue.errors import CqueueError
 from cqueue.processes import fork
 from cqueue.relay import CHANNEL, Mover, listen, turn_limit, wait_for_rows
-from cqueue.worker.databases import prepare_for_forks
+from cqueue.worker import preloading
+from cqueue.worker.processes import importing
 
 log = logs.of(__name__)
 
@@ -119,11 +120,11 @@ def move_all(client: Client, alias: str) -> bool:
 
 
 def start_relay(client: Client, alias: str) -> None:
-    """Start the relay in a child that dies with this process. Windows cannot fork, so the relay is a thread there.
+    """Start the relay in a child that dies with this process. The relay may safely be killed at any moment.
 
-    The relay may safely be killed at any moment.
+    The relay is a thread on Windows, which cannot fork, and in a worker without preloading, which forks no application.
     """
-    run, drop_inherited_connections = partial(relay, client, alias), prepare_for_forks()
+    run = partial(relay, client, alias)
 
     def keep_up() -> NoReturn:
         drop_inherited_connections()
@@ -140,7 +141,8 @@ def start_relay(client: Client, alias: str) -> None:
             connections.close_all()  # those of this thread
             time.sleep(PAUSE_S)
 
-    if system.IS_UNIX:
+    if system.IS_UNIX and importing.parent is None:
+        drop_inherited_connections = preloading.prepare_databases()
         fork(keep_up, ignore_interrupt=True)
     else:
         threading.Thread(target=keep_up_in_thread, name="cqueue-relay", daemon=True).start()

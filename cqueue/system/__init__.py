@@ -7,6 +7,7 @@ users.
     files          syncing, allocating and locking files; files that processes share; the limit of open files
     sockets        options and state of TCP connections; the socket between the processes of a node
     processes      the end of a child with its parent; forks on macOS; the CPU time and memory of a process
+    cgroups        the limits of a container or a unit of systemd
     signals        waiting for signals; asking a child to stop; Ctrl-C during a wait
     terminal       encodings of the standard streams; single keys
     programs       ending the programs that a hanging handler has started

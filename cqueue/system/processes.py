@@ -135,7 +135,7 @@ class Status(NamedTuple):
     started_ticks: int
 
 
-def status_of(pid: int) -> Status | None:
+def status_of(pid: int | str) -> Status | None:
     """The status of a process; None if the process is gone, or if the system has no /proc."""
     try:
         fields = read_file(f"/proc/{pid}/stat").rpartition(b")")[2].split()
@@ -161,6 +161,14 @@ def processor_time(pid: int) -> int | None:
     return None if status is None else status.processor_ticks
 
 
+def thread_processor_s(native_id: int) -> float:
+    """The CPU time of a thread of this process; 0 if the thread has ended, or if the system has no /proc."""
+    status = status_of(f"self/task/{native_id}")
+    if sys.platform == "win32" or status is None:
+        return 0.0
+    return status.processor_ticks / os.sysconf("SC_CLK_TCK")
+
+
 def resident_bytes() -> int:
     """Return the resident memory of this process, or its peak if the current size is unknown. Windows returns 0."""
     if sys.platform == "win32":
@@ -184,6 +192,12 @@ def own_memory() -> dict[str, int]:
     return _sizes_in("/proc/self/status") or {"RssAnon": resident_bytes()}
 
 
+def peak_bytes_of_fork(pid: int) -> int:
+    """The most memory that a fork of this process has needed, without files and inherited memory; 0 without /proc."""
+    sizes = _sizes_in(f"/proc/{pid}/status")
+    return max(sizes.get("VmHWM", 0) - sizes.get("RssFile", 0) - own_memory().get("RssAnon", 0), 0)
+
+
 def machine_memory() -> dict[str, int]:
     """Sizes of the machine's memory in bytes, by their names in /proc/meminfo.
 
@@ -200,11 +214,13 @@ def allowed_cores() -> int:
 
 
 def _sizes_in(path: str) -> dict[str, int]:
-    """Read the sizes that a node needs from a file in /proc, in bytes. The result is empty on systems without /proc."""
+    """Read the sizes that cqueue needs from a file in /proc, in bytes. The result is empty on systems without /proc."""
     import re  # noqa: PLC0415 - see the module's docstring
 
     with suppress(OSError):
-        found = re.findall(rb"\n(RssAnon|VmData|VmSize|MemAvailable|SwapFree):\s+(\d+) kB", read_file(path))
+        found = re.findall(
+            rb"\n(RssAnon|RssFile|VmHWM|VmData|VmSize|MemAvailable|SwapFree):\s+(\d+) kB", read_file(path)
+        )
         return {name.decode(): int(kib) * 1024 for name, kib in found}
     return {}
 

@@ -14,7 +14,7 @@ import time
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 if TYPE_CHECKING:
     from socket import socket
@@ -30,6 +30,8 @@ STOP_SIGNALS: Final = _existing("SIGTERM", "SIGINT", "SIGBREAK")
 """The signals that ask a worker to stop."""
 ENDING_SIGNALS: Final = _existing("SIGTERM", "SIGINT", "SIGHUP")
 """The signals that reach all processes of a service that is stopped, or of a terminal that is closed."""
+APPLICATION_SIGNALS: Final = _existing("SIGHUP", "SIGQUIT", "SIGUSR1", "SIGUSR2")
+"""The signals that operators send to a program for purposes of its own, such as to reopen its log."""
 WAITS_IGNORE_CTRL_C: Final = sys.platform == "win32"
 """Whether Python raises `KeyboardInterrupt` only after a wait for a socket, a lock or a child has ended by itself."""
 CHECK_S: Final = 0.05
@@ -83,6 +85,21 @@ def kill(pid: int) -> None:
         os.kill(pid, signal.SIGTERM)
     else:
         os.kill(pid, signal.SIGKILL)
+
+
+def exit_like_child(code: int) -> NoReturn:
+    """End this process with a child's exit code, or if that is negative, by the signal that has ended the child."""
+    if code >= 0:
+        sys.exit(code)
+    if sys.platform != "win32":
+        import resource  # noqa: PLC0415 - only Unix has it
+
+        resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # A core dump would overwrite that of the child.
+        with suppress(OSError):  # SIGKILL has no handler
+            signal.signal(-code, signal.SIG_DFL)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, [-code])
+        signal.raise_signal(-code)
+    sys.exit(128 - code)  # The first process of a container is immune to its own signals.
 
 
 # -- waiting for signals: for Unix only ------------------------------------------------------------

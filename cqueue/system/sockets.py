@@ -7,11 +7,9 @@ import select
 import socket
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
-from typing import TYPE_CHECKING, Final
-
-if TYPE_CHECKING:
-    from pathlib import Path
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Final, NamedTuple
 
 DIRECTORY_BYTES_MAX: Final = 64
 """The longest directory path for Unix sockets, whose whole path has at most 103 bytes on macOS. Source: unix(4)."""
@@ -154,3 +152,47 @@ def bound_privately(listener: socket.socket) -> Iterator[str]:
         with TemporaryDirectory(prefix="cqueue-", dir=socket_directory()) as name:
             listener.bind(f"{name}/replica.sock")
             yield f"{name}/replica.sock"
+
+
+class OpenConnection(NamedTuple):
+    """A connection of this process. peer: the host and the port at its other end, or the path of a Unix socket."""
+
+    descriptor: int
+    inode: int
+    peer: str
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the descriptor still belongs to this connection."""
+        try:
+            return os.fstat(self.descriptor).st_ino == self.inode
+        except OSError:
+            return False
+
+
+def open_connections() -> list[OpenConnection]:
+    """The connected stream sockets of this process, also those of C libraries, but not the standard streams.
+
+    Windows has no /dev/fd, and gets an empty list. Source: fd(4) of macOS; proc(5).
+    """
+    descriptors = {int(path.name) for path in Path("/dev/fd").glob("*")} - {0, 1, 2}
+    found = []
+    for descriptor in sorted(descriptors):
+        with suppress(OSError):  # it is no socket, or is not connected
+            if peer := _peer_of(descriptor):
+                found.append(OpenConnection(descriptor, os.fstat(descriptor).st_ino, peer))
+    return found
+
+
+def _peer_of(descriptor: int) -> str:
+    """The other end of a stream socket. It is empty for other sockets, and for a pair within one program."""
+    if sys.platform == "win32":
+        return ""
+    is_blocking = os.get_blocking(descriptor)
+    borrowed = socket.socket(fileno=descriptor)
+    try:
+        peer = borrowed.getpeername() if borrowed.type == socket.SOCK_STREAM else ""
+    finally:
+        borrowed.detach()
+        os.set_blocking(descriptor, is_blocking)  # Python changes that after `socket.setdefaulttimeout`.
+    return f"{peer[0]}:{peer[1]}" if isinstance(peer, tuple) else os.fsdecode(peer)

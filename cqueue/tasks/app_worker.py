@@ -21,7 +21,7 @@ from cqueue.tasks.schedules import NAME_DEFAULT, DeclaredSchedules
 from cqueue.tasks.task import BaseTask
 from cqueue.worker.databases import is_django_set_up
 from cqueue.worker.default_values import DefaultsVersion
-from cqueue.worker.processes import heartbeat
+from cqueue.worker.processes import heartbeat, importing
 from cqueue.worker.processes.this_process import start
 from cqueue.worker.settings import Connection, WorkerSettings
 from cqueue.worker.worker import Worker
@@ -96,7 +96,7 @@ class AppWorker(Worker):
         self.check()
         logs.enable()
         for task in self._tasks:
-            if (why := task.signature().why_unusable) is not None:
+            if (why := task.signature().why_unusable) is not None and importing.is_first_process():
                 log.error("task_unusable", type=task.name, error=why)
         run = partial(self._run_with_schedules, until_empty=until_empty)
         if is_django_set_up():
@@ -116,14 +116,19 @@ class AppWorker(Worker):
     def _run_with_schedules(self, *, until_empty: bool) -> None:
         has_ended = threading.Event()
         self._chores = [self._declared.check] if self.sets_schedules and self._schedules else []
-        if self.sets_schedules and not self._set_schedules(self._stop_asked, in_background=False):
+        has_to_set = self.sets_schedules
+        if self._parent is not None:
+            self._declared.share(self._parent.schedules)
+            # A replacement must not undo what an operator or a newer worker has changed since the start.
+            has_to_set = has_to_set and not self._declared.is_declared
+        if has_to_set and not self._set_schedules(self._stop_asked, in_background=False):
             # Jobs run meanwhile: they make room in a quota, and may not need the codec that is down.
             # The thread must not take the worker's signals.
             blocked = signals.block(signal.valid_signals())
             start(partial(self._set_schedules, has_ended, in_background=True), "cqueue-schedules")
             signals.restore(blocked)
         try:
-            if not until_empty:
+            if not until_empty and importing.is_first_process():
                 self._report_rivals()
             super().run(until_empty=until_empty)
         finally:

@@ -27,6 +27,7 @@ CHECK_S: Final = 10.0
 """How often a worker checks whether the cluster has lost its state."""
 PAGE_MAX: Final = 1_000
 _ACTIVE, _PAUSED, _DELETED = range(3)
+_HEADER_BYTES: Final = 73
 _UNNAMED: Final = sha256().digest()
 """Nodes before version 1.0 do not name their log."""
 
@@ -52,14 +53,30 @@ class DeclaredSchedules:
 
     def __init__(self, app: str, schedules: Mapping[str, Timetable], connect: Callable[[], Client]) -> None:
         self._app, self._schedules, self._connect = app, schedules, connect
-        self._log_digest = mmap.mmap(-1, sha256().digest_size)
-        self._states = mmap.mmap(-1, len(schedules) or 1)
+        self.share(mmap.mmap(-1, _HEADER_BYTES + len(schedules)))
+
+    def share(self, shared: mmap.mmap) -> None:
+        """Keep the state in this memory, unless a process whose code has other schedules uses the memory."""
+        memory = memoryview(shared)
+        names = sha256(repr(list(self._schedules)).encode()).digest()
+        if any(memory[:32]) and memory[:32] != names:
+            return
+        memory[:32] = names
+        self._log_digest = memory[32:64]
+        self._next_check_s = memory[64:72].cast("d")
+        self._is_declared = memory[72:_HEADER_BYTES]
+        self._states = memory[_HEADER_BYTES : _HEADER_BYTES + len(self._schedules)]
         """For each schedule, whether it is `_ACTIVE`, `_PAUSED` or `_DELETED`."""
-        self._next_check_s = memoryview(mmap.mmap(-1, 8)).cast("d")
+
+    @property
+    def is_declared(self) -> bool:
+        """Whether a process of this worker has set the schedules."""
+        return bool(self._is_declared[0])
 
     def declare(self, client: Client) -> None:
         """Set all schedules, and warn of those that the code no longer has. Raises the errors of `_set_schedules`."""
         _set_schedules(client, self._schedules)
+        self._is_declared[0] = 1
         with suppress(CqueueError):  # the token of a consumer may not list them
             self._log_digest[:], stored = _read(client)
             for name, schedule in stored.items():
@@ -75,10 +92,10 @@ class DeclaredSchedules:
         self._next_check_s[0] = time.monotonic() + CHECK_S
         with self._connect() as client, suppress(CqueueError):  # The next check tries again.
             digest, stored = _read(client, consistency="stale")
-            if (digest, self._states_in(stored)) == (self._log_digest[:], self._states[:]):
+            if (digest, self._states_in(stored)) == (bytes(self._log_digest), bytes(self._states)):
                 return
             digest, stored = _read(client)  # The node may have been behind.
-            if digest == self._log_digest[:] or _UNNAMED in {digest, self._log_digest[:]}:
+            if digest == bytes(self._log_digest) or _UNNAMED in {digest, bytes(self._log_digest)}:
                 self._log_digest[:] = digest
                 self._states[:] = self._states_in(stored)
                 return
@@ -86,7 +103,7 @@ class DeclaredSchedules:
             self._log_digest[:] = digest
 
     def _set_lost(self, client: Client, stored: Mapping[str, Schedule]) -> None:
-        for name, state in zip(self._schedules, self._states[:], strict=True):
+        for name, state in zip(self._schedules, bytes(self._states), strict=True):
             if name in stored or state == _DELETED:
                 continue
             _set_schedules(client, {name: self._schedules[name]})

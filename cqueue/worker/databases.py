@@ -1,15 +1,11 @@
-"""Takes care of the database connections of Django and SQLAlchemy, which programs do not open and close themselves.
+"""Renews Django's database connections around each job, as Django does around each web request.
 
-    around each job    Django's connections are renewed, as Django does around each web request
-    after a fork       the new process drops the connections of both libraries that it has inherited
-
-Neither library is imported unless the program has imported it. The program may not use them with cqueue at all, so this
-module also works with versions below the lowest that cqueue supports.
+Django is not imported unless the program has imported it. The program may not use it with cqueue at all, so this module
+also works with versions below the lowest that cqueue supports.
 """
 
 from __future__ import annotations
 
-import gc
 import sys
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, nullcontext, suppress
@@ -26,8 +22,6 @@ from cqueue.worker.plan import Entry, Plan
 
 _ACTIVE: Final = 1
 """The status of a connection whose query is in progress. Source: libpq, `PQtransactionStatus`."""
-_inherited: Final[list[object]] = []
-"""The connections of the parent process. They are kept, because closing or freeing one would end it there, too."""
 
 
 def django_connections() -> list[Any]:
@@ -176,64 +170,3 @@ def _why_no_wait(blocks_before: int) -> str | None:
         "the task is inside a transaction: if the job is suspended, transaction.atomic would roll back the steps' "
         "writes. Open a transaction within each step, and redrive the job from the first step of this transaction"
     )
-
-
-# -- after a fork ----------------------------------------------------------------------------------
-
-
-def prepare_for_forks() -> Callable[[], None]:
-    """Return the function with which a fork of this process drops the connections that it has inherited."""
-    if "django.core.cache" in sys.modules and is_django_set_up():
-        sys.modules["django.core.cache"].close_caches()
-    found: list[Any] = []
-    if (sqlalchemy := sys.modules.get("sqlalchemy")) is not None:
-        # SQLAlchemy keeps no list of its engines. A search in a fork would make the fork copy all shared memory.
-        session = getattr(sys.modules.get("sqlalchemy.orm"), "Session", ())
-        kinds = (sqlalchemy.engine.Engine, sqlalchemy.engine.Connection, session)
-        found = [each for each in gc.get_objects() if issubclass(type(each), kinds)]
-
-    def drop_inherited() -> None:
-        _drop_those_of_django()
-        if found:
-            _drop_those_of_sqlalchemy(found)
-
-    return drop_inherited
-
-
-def _drop_those_of_django() -> None:
-    for connection in django_connections():
-        if connection.vendor != "sqlite" or not connection.is_in_memory_db():
-            _inherited.append(connection.connection)
-            connection.connection, connection.in_atomic_block = None, False
-    if (postgresql := sys.modules.get("django.db.backends.postgresql.base")) is not None:
-        pools = getattr(postgresql.DatabaseWrapper, "_connection_pools", {})
-        _inherited.extend(pools.values())
-        pools.clear()
-
-
-def _drop_those_of_sqlalchemy(found: Sequence[Any]) -> None:
-    """Make these engines, and the sessions and connections that use them, connect anew when they are next used."""
-    classes = sys.modules["sqlalchemy"].engine
-    engines = [each for each in found if isinstance(each, classes.Engine) and not _is_in_memory(each.url)]
-    for engine in engines:
-        _inherited.append(engine.pool)
-        # SQLAlchemy has no public way to give up a connection that is in use without closing it.
-        engine.pool._close_connection = lambda connection, **_: _inherited.append(connection)
-        try:
-            engine.dispose(close=False)
-        except TypeError:  # before SQLAlchemy 1.4.33
-            engine.pool = engine.pool.recreate()
-    in_use = [each for each in found if isinstance(each, classes.Connection) and not each.closed]
-    in_use = [each for each in in_use if each.engine in engines]
-    for connection in in_use:
-        connection.invalidate()
-    for session in (each for each in found if not isinstance(each, classes.Engine | classes.Connection)):
-        if in_use and (not hasattr(session, "in_transaction") or session.in_transaction()):  # new in version 1.4
-            session.rollback()  # sends nothing over an invalid connection
-    for connection in in_use:
-        if hasattr(connection, "rollback"):  # new in version 2.0
-            connection.rollback()
-
-
-def _is_in_memory(url: Any) -> bool:
-    return url.get_backend_name() == "sqlite" and url.database in {None, "", ":memory:"}

@@ -2,24 +2,27 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Final, Literal, NamedTuple
 
 from cqueue.system.processes import IS_FORK_SAFE
 from cqueue.worker.settings import Interrupt, Settings
 
-DefaultsVersion = Literal["1.0"]
+DefaultsVersion = Literal["1.0", "1.1"]
 
 
 class DefaultValues(NamedTuple):
     """Values for the options of the same names; see docs/reference/tasks.md#defaults.
 
     fork: holds only under `cqueue worker`, because a program that calls `run` itself may have threads by then.
+    preload: holds only under `cqueue worker`, with several processes, `max_jobs` or `max_memory_mib`.
     on_commit: holds only for an app with `django`.
     """
 
     max_attempts: int | None = None
     interrupt: Interrupt = False
     fork: bool = False
+    preload: bool = True
     on_commit: bool = False
     enqueue_timeout_s: float | None = None
     park_bugs: bool = False
@@ -29,17 +32,23 @@ class DefaultValues(NamedTuple):
         """The settings of a worker that sets nothing itself."""
         return Settings(max_attempts=self.max_attempts, interrupt=self.interrupt, park_bugs=self.park_bugs)
 
+    def for_command(self, settings: Settings) -> Settings:
+        """Complete the settings with the values that hold only under `cqueue worker`."""
+        if settings.fork is None:
+            settings = replace(settings, fork=self.fork)
+        if settings.preload is None:
+            settings = replace(settings, preload=self.preload and settings.needs_children)
+        return settings
 
-_BY_VERSION: Final = {
-    None: DefaultValues(),
-    "1.0": DefaultValues(
-        max_attempts=25, interrupt="always", fork=IS_FORK_SAFE, on_commit=True, enqueue_timeout_s=10, park_bugs=True
-    ),
-}
+
+_V1_0: Final = DefaultValues(
+    max_attempts=25, interrupt="always", fork=IS_FORK_SAFE, on_commit=True, enqueue_timeout_s=10, park_bugs=True
+)
+_BY_VERSION: Final = {None: DefaultValues(), "1.0": _V1_0, "1.1": _V1_0._replace(preload=False)}
 
 
 def values_of(version: DefaultsVersion | None) -> DefaultValues:
     """The default values of a version. Raises `ValueError` for an unknown version."""
     if not isinstance(version, str | None) or version not in _BY_VERSION:
-        raise ValueError(f'defaults: expected the string "1.0", but got {version!r}')
+        raise ValueError(f'defaults: expected the string "1.1" or "1.0", but got {version!r}')
     return _BY_VERSION[version]

@@ -79,7 +79,9 @@ class Plan:
     lifespan: an async context manager around all jobs, entered in the handlers' event loop.
     entries: the handlers by job type. The key None has the handler for all other types.
     has_token_file: whether the token is read from a file, so that a refused token may be replaced.
-    replace: starts a process to replace this one, which then only finishes its jobs. It is None if that is impossible.
+    replace: asks for a process to replace this one, and returns whether it is this one's turn to retire. It is None if
+    no process can replace this one.
+    on_started: is called when the lifespan is open.
     in_main_thread: has the main thread call a function, to run `def` handlers there. With None, they get new threads.
     idle_loops: the handlers take their event loop from this list, and put it back. With None, their loop is closed.
     codecs: decode each job before its handler begins. With None, the jobs are decoded already.
@@ -94,7 +96,8 @@ class Plan:
     entries: dict[str | None, Entry] = field(default_factory=dict)
     middleware: list[Around] = field(default_factory=list)
     has_token_file: bool = False
-    replace: Callable[[], None] | None = None
+    replace: Callable[[], bool] | None = None
+    on_started: Callable[[], None] = lambda: None
     in_main_thread: Callable[[Callable[[], object]], None] | None = None
     idle_loops: list[asyncio.AbstractEventLoop] | None = None
     codecs: Codecs | None = None

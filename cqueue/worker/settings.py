@@ -88,6 +88,15 @@ class Settings:
         see="#threads-tasks-processes",
         other_flag=("--no-fork", False, "Do not fork only because of the app's `defaults`"),
     )
+    preload: bool | None = _setting(
+        None,
+        "--preload",
+        bool,
+        "Import the application once, and fork the processes from it, so that they share its memory",
+        unset='on with several processes or a limit for them, unless `defaults` is "1.1"',
+        see="worker-processes.md#preloading",
+        other_flag=("--no-preload", False, "Let each process import the application itself"),
+    )
     prefetch: int | None = _setting(
         None,
         "--prefetch",
@@ -217,10 +226,19 @@ class Settings:
     )
 
     @property
+    def needs_children(self) -> bool:
+        """Whether the jobs run in child processes even without `fork`."""
+        return self.processes > 1 or self.max_jobs is not None or self.max_memory_mib is not None
+
+    @property
     def has_children(self) -> bool:
         """Whether the jobs run in child processes."""
-        has_limit = self.max_jobs is not None or self.max_memory_mib is not None
-        return bool(self.fork or self.processes > 1 or has_limit)
+        return bool(self.fork) or self.needs_children
+
+    @property
+    def imports_in_children(self) -> bool:
+        """Whether each child process imports the application itself."""
+        return self.has_children and self.preload is False
 
     def changed(self, changes: Mapping[str, Any], defaults: Settings) -> Settings:
         """Return a copy with these `WorkerSettings`, in which None stands for the value in `defaults`.
@@ -273,6 +291,7 @@ class WorkerSettings(TypedDict, total=False):
     timeout_s: Seconds | None
     interrupt: Interrupt | None
     fork: bool | None
+    preload: bool | None
     heartbeat_file: str | os.PathLike[str] | None
     grace_s: Seconds | None
     cleanup_s: Seconds | None

@@ -10,6 +10,7 @@ import threading
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import replace
+from functools import partial
 from inspect import signature
 from queue import SimpleQueue
 from types import FunctionType
@@ -24,7 +25,7 @@ from cqueue.processes import EXIT_FAILED
 from cqueue.system.files import raise_low_limit_of_open_files
 from cqueue.system.programs import mark_forks, mark_programs
 from cqueue.system.signals import STOP_SIGNALS
-from cqueue.worker import databases, job_logs, tag_inheritance
+from cqueue.worker import databases, job_logs, preloading, tag_inheritance
 from cqueue.worker.claims import Claims
 from cqueue.worker.context import Around, Handler, Lifespan, Middleware, is_async
 from cqueue.worker.default_values import DefaultsVersion, values_of
@@ -37,8 +38,9 @@ from cqueue.worker.engine.watched_client import WatchedClient
 from cqueue.worker.middleware import around_of
 from cqueue.worker.outcomes import Cancelled
 from cqueue.worker.plan import Entry, Plan
-from cqueue.worker.processes import heartbeat, held_jobs, inheritance
-from cqueue.worker.processes.pool import DONE, RETIRES, Child, Processes
+from cqueue.worker.processes import dead_jobs, heartbeat, held_jobs, importing
+from cqueue.worker.processes.child import DONE, EXITING, RETIRES, WORKING, Child
+from cqueue.worker.processes.pool import PoolSettings, Processes
 from cqueue.worker.processes.this_process import (
     EXIT_S,
     BlockingCalls,
@@ -70,6 +72,8 @@ log = logs.of(__name__)
 
 TYPES_MAX: Final = 10_000
 """The maximum number of job types that have their own handlers. Source: docs/reference/api/jobs.md#post-jobsdequeue."""
+REPORT_S: Final = 2.0
+"""How long a process tries to read a job that has died in the crash of another process."""
 SIGNALS_MAX: Final = 4_096
 """How many signal numbers one read from the signal socket returns at most."""
 
@@ -83,8 +87,8 @@ class Worker:
 
     Args:
         nodes: addresses of the nodes. These, `token`, `token_file` and the three files for TLS work as in `Client`.
-        defaults: with "1.0", `max_attempts` is 25, `interrupt` is "always", `park_bugs` is on, and
-            `cqueue worker` forks.
+        defaults: with "1.1", `max_attempts` is 25, `interrupt` is "always", `park_bugs` is on, and
+            `cqueue worker` runs jobs in child processes that each import the application.
         queue: one queue; use either this or `queues`.
         codec: as in `Client`. A job that the worker cannot decode, as for lack of a key, is parked.
         inherit_tags: names of tags. Every job that a handler adds gets these tags of its job, unless it has its own.
@@ -119,6 +123,8 @@ class Worker:
         self._middleware = tag_inheritance.middleware_for(tag_inheritance.checked_names(inherit_tags))
         self._lifespan: Lifespan | None = None
         self._consumer_suffix = ""
+        self._parent: importing.Parent | None = None
+        """Set if this process has imported the application as one process of a pool."""
         self._idle_loops: list[asyncio.AbstractEventLoop] | None = None
         self._stop_asked = threading.Event()
         self._stop_engine: Callable[[], object] = int
@@ -219,17 +225,19 @@ class Worker:
         When this returns, the program's own signal handlers are in place again.
 
         Raises:
-            ValueError: there is no handler.
+            ValueError: there is no handler, or the worker has to fork although `preload` is False.
             Refused: a node refuses to give jobs to this worker.
             Unusable: gevent or eventlet has patched this process, or the settings need to fork on Windows.
             SystemExit: a second signal arrived, or one of several processes ended with an error.
         """
         self.check()
+        if self._settings.imports_in_children and self._parent is None:
+            raise ValueError("preload=False: `run` can only fork this program; start the worker with `cqueue worker`")
         raise_low_limit_of_open_files()
         logs.enable()
         job_logs.prepare()
         plan, processes = self._plan(until_empty=until_empty), self._settings.processes
-        if not until_empty:  # such a worker may log nothing else for a long time
+        if not until_empty and importing.is_first_process():  # such a worker may log nothing else for a long time
             log.announce(
                 "worker_started",
                 queues=list(plan.options["queues"]),
@@ -237,33 +245,45 @@ class Worker:
                 concurrency=plan.settings.concurrency,
                 processes=processes,
             )
-        if not self.has_children:
+        pool = PoolSettings(processes, plan.settings.grace_s + plan.settings.cleanup_s, plan.settings.heartbeat_file)
+        if self._parent is not None:
+            self._run_in_pool(plan, pool, self._parent)
+        elif self.has_children:
+            self._run_preloaded(plan, pool)
+        else:
             self._run_process(plan)
-            return
 
+    def _run_in_pool(self, plan: Plan, pool: PoolSettings, parent: importing.Parent) -> None:
+        """Run jobs as one of the processes that each import the application."""
+        from cqueue.client.sync_client import Client  # noqa: PLC0415 - other workers do not need it
+
+        def report_dead_jobs() -> None:
+            if ids := parent.dead_jobs.take():
+                with Client(*self.nodes, **self.connection.credentials, timeout_s=REPORT_S) as client:
+                    dead_jobs.report(client, ids)
+
+        if parent.child.has_started:  # With `until_empty`, Django's outbox has had further jobs.
+            parent.child.report(RETIRES)
+            return
+        if importing.is_first_process():
+            parent.start_pool(pool)
+        self._run_process(replace(plan, chores=[*plan.chores, report_dead_jobs]), parent.child)
+        report_dead_jobs()
+
+    def _run_preloaded(self, plan: Plan, pool: PoolSettings) -> None:
+        """Run jobs in forks of this process."""
         # Import these before forking: once, and not in each process.
         import httptools  # noqa: F401, PLC0415
 
         import cqueue.client.sync_client  # noqa: F401, PLC0415
 
-        drop_inherited_connections = databases.prepare_for_forks()
-        renew_inherited_pools = inheritance.prepare_for_forks()
+        repair = preloading.prepare_for_forks()
 
         def run_child(child: Child) -> None:
-            drop_inherited_connections()
-            renew_inherited_pools()
-            self._run_process(
-                replace(plan, replace=child.report, handover=child.handover, is_solo=child.is_solo), child
-            )
+            repair(child)
+            self._run_process(plan, child)
 
-        code = Processes(
-            processes,
-            run_child,
-            plan.settings.grace_s + plan.settings.cleanup_s,
-            slots_of(plan),
-            plan.settings.heartbeat_file,
-        ).run()
-        if code:
+        if code := Processes(pool, run_child).run():
             sys.exit(code)
 
     def check(self) -> None:
@@ -282,17 +302,10 @@ class Worker:
             except OSError as error:
                 raise Unusable(f"the heartbeat file {path} cannot be written: {error.strerror}", exit_code=2) from None
 
-    def _fork_if_safe(self) -> None:
-        """For `cqueue worker`: apply the default of `fork`, unless the handlers may need threads of this process."""
-        threads = inheritance.lost_threads()
-        wants_fork = self._settings.fork is None and self._default_values.fork
-        remedy = "a forked process lacks the threads that an import has started: start them in a lifespan"
-        if threads and self.has_children:
-            log.warning("threads_not_forked", threads=threads, remedy=remedy)
-        elif threads and wants_fork:
-            log.warning("worker_does_not_fork", threads=threads, remedy=f"{remedy}, or pass --fork or --no-fork")
-        elif wants_fork:
-            self.configure(fork=True)
+    def _choose_way(self, module: str | None) -> None:
+        """For the commands, before `run`: see `importing.choose_way`."""
+        importing.choose_way(self._settings, module)
+        self._parent = importing.parent
 
     def _replay(self, jobs: Iterable[Job], relatives: Relatives, report: Report, *around: Around) -> None:
         """For `cqueue check`: report what the handlers would do with these jobs, within the middleware `around`."""
@@ -364,17 +377,16 @@ class Worker:
         """Run jobs in this process. `child` is what a forked process shares with its parent."""
         consumer = self._settings.consumer
         unique = f"{socket.gethostname()}:{os.getpid()}:{os.urandom(4).hex()}{self._consumer_suffix}"
-        memory = held_jobs.create(slots_of(plan)) if child is None else child.descriptor
-        connection = {**self.connection.credentials, "nodes": self.nodes}
-        keeper = KeeperProcess(plan, memory, connection, unique if consumer is None else None)
         if child is not None:
-            keeper.fork()
-            mark_forks()
+            plan = replace(plan, replace=child.ask_for_successor, on_started=partial(child.enter, WORKING))
+            plan = replace(plan, handover=child.handover, is_solo=child.is_solo)
+        keeper = self._keeper(plan, child, unique if consumer is None else None)
         mark_programs()
         is_worn_out = has_to_end = False
 
         def give_up_closing() -> None:
             if child is not None:
+                child.enter(EXITING)
                 child.report(RETIRES if is_worn_out else DONE)
             if has_to_end or child is not None:  # otherwise the program goes on after `run`, in its own time
                 leave(0)
@@ -393,8 +405,25 @@ class Worker:
             plan = databases.with_django(plan, shared)
             plan = replace(plan, lifespan=lifespan)
             has_to_end, is_worn_out = self._run_engine(plan, self._client(self.nodes, consumer or unique), keeper)
-        if is_worn_out and child is not None:
-            child.report()
+        if child is not None:
+            child.enter(EXITING)
+            if is_worn_out:
+                child.report(RETIRES)
+
+    def _keeper(self, plan: Plan, child: Child | None, consumer: str | None) -> KeeperProcess:
+        """Make the lease keeper of this process. In a child it starts now, and otherwise with the first job."""
+        connection = {**self.connection.credentials, "nodes": self.nodes}
+        if child is None:
+            return KeeperProcess(plan, held_jobs.create(slots_of(plan)), connection, consumer)
+        memory = held_jobs.create(slots_of(plan), child.descriptor)
+        if self._parent is None:
+            keeper = KeeperProcess(plan, memory, connection, consumer)
+            keeper.fork()
+        else:  # A fork would inherit the locks, the ports and the memory of the import.
+            keeper = KeeperProcess(plan, memory, connection, consumer, self._parent.dead_jobs.writer)
+            keeper.ensure()
+        mark_forks()
+        return keeper
 
     def _run_engine(self, plan: Plan, client: WatchedClient, keeper: KeeperProcess) -> tuple[bool, bool]:
         """Run an engine in a new thread, because the calling thread may have an event loop, as in a notebook.

@@ -201,7 +201,7 @@ def test_a_bug_outside_of_steps_parks_a_job_for_seven_days(q: LocalQueue, deploy
     cases = [*(CHARGE + each for each in bugs + others), "typo"]
     q.enqueue_many([{"type": "order", "max_attempts": 1}] * len(cases))
     handler = " ".join(f"if (job.id === {number}) {{ {case} }}" for number, case in enumerate(cases, 1))
-    deploy(handler, settings='defaults: "1.0", log() {}')
+    deploy(handler, settings='defaults: "1.1", log() {}')
     assert [bool(job.parked) for job in q.iter_jobs()] == [True] * 8 + [False] * 6
     q.advance(7 * 86_400 + 1)
     deploy(f"if (job.id > 1) {{ {handler} }}", settings="parkBugs: true, log() {}")

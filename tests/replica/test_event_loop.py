@@ -16,7 +16,7 @@ import pytest
 from cqueue.core.state_machine import StateMachine
 from cqueue.core.types import log_entry
 from cqueue.core.types.operations import Dequeue, Enqueue, NewJob
-from cqueue.node import cgroups, ipc
+from cqueue.node import ipc
 from cqueue.node.config import Settings
 from cqueue.raft.clock import SystemClock
 from cqueue.raft.configuration import MEMBERS, Configuration, encode_members
@@ -28,6 +28,7 @@ from cqueue.replica import backups, event_loop, memory
 from cqueue.replica.host_checks import BALLAST_NAME, DiskReserve
 from cqueue.replica.ipc_server import IpcServer
 from cqueue.replica.replica import Replica
+from cqueue.system import cgroups
 from tests.replica.simulated import ENQUEUE
 from tests.support import eventually
 

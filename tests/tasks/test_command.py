@@ -81,7 +81,7 @@ def start(start_command: StartCommand, q: LocalQueue, tmp_path: Path) -> Start:
 def test_it_prints_and_runs_the_tasks_of_an_app(start: Start, q: LocalQueue, wording) -> None:
     """A variable sets the queues, and `--node` also holds for the calls that tasks make."""
     report, other = q.enqueue(type="report"), q.enqueue(type="version", queue="other")
-    worker = start("shop:app", "--until-empty", CQUEUE_WORKER_QUEUE="default, spare")
+    worker = start("shop:app", "--until-empty", "--no-fork", CQUEUE_WORKER_QUEUE="default, spare")
     assert worker.wait(END_S) == 0
     lines = worker.log.splitlines()
     first = next(at for at, line in enumerate(lines) if "shop:app" in line and q.address in line)
@@ -194,8 +194,7 @@ connection.connect()
 thread = pool.submit(threading.get_ident).result()
 while sys._current_frames()[thread].f_code.co_name != "_worker":
     time.sleep(0.01)
-if {starts_thread}:
-    threading.Thread(target=threading.Event().wait, daemon=True).start()
+threading.Thread(target=threading.Event().wait, daemon=True).start()
 
 @app.task
 def look():
@@ -203,12 +202,13 @@ def look():
 """
 
 
-@pytest.mark.parametrize("starts_thread", [False, True])
-def test_the_new_defaults_fork_unless_an_import_has_started_a_thread(start, q, tmp_path, starts_thread) -> None:
-    (tmp_path / "stock.py").write_text(IMPORTS.format(address=q.address, starts_thread=starts_thread))
-    added, worker = q.enqueue(type="look"), start("stock:app", "--until-empty")
-    assert (worker.wait(END_S), "worker_does_not_fork" in worker.log) == (0, starts_thread)
-    assert q.result(added) == {"is_fork": not starts_thread, "is_connected": starts_thread}
+@pytest.mark.parametrize("flag", ["--preload", "--no-preload"])
+def test_only_preloading_loses_the_threads_and_connections_of_the_import(start, q, tmp_path, flag) -> None:
+    (tmp_path / "stock.py").write_text(IMPORTS.format(address=q.address))
+    added, worker = q.enqueue(type="look"), start("stock:app", "--until-empty", flag)
+    preloads = flag == "--preload"
+    assert (worker.wait(END_S), "threads_not_forked" in worker.log) == (0, preloads)
+    assert q.result(added) == {"is_fork": preloads, "is_connected": not preloads}
 
 
 EXECUTORS = """

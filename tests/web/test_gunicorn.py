@@ -14,8 +14,8 @@ import pytest
 import urllib3
 from gunicorn.config import Config
 
-from cqueue.node import cgroups
 from cqueue.node.config import Settings
+from cqueue.system import cgroups
 from cqueue.web.auth.authenticator import Access
 from cqueue.web.server.gunicorn import QuietLogger, _Application, gunicorn_options
 from tests.raft.authority import Authority

@@ -10,6 +10,7 @@ from typing import get_args
 from cqueue import Context, Worker
 from cqueue.worker import context, outcomes, subprocess_handler, worker
 from cqueue.worker.engine import courier, intake, lease_keeper, time_limits
+from cqueue.worker.processes import pool
 from tests.docs.examples import run_examples
 from tests.docs.pages import unstated
 from tests.harness.fixtures import StartNode
@@ -64,6 +65,8 @@ def test_documented_defaults_and_limits_are_correct() -> None:
     assert not unstated(
         [
             (settings, "`prefetch`", intake.AHEAD_S, intake.AHEAD_JOBS_MAX, intake.STRANDED_S),
+            ("reference/worker-processes.md#replacements", "pauses", pool.RESTART_S, pool.RESTART_S_MAX),
+            ("reference/worker-processes.md#replacements", "`worker_gives_up`", pool.FAILING_S_MAX),
             (settings, lease_keeper.JOBS_MAX, courier.REPORT_BYTES_MAX),
             ("reference/worker.md", "types", worker.TYPES_MAX),
             ("reference/worker.md", "`context.progress(", context.NOTE_CHARS_MAX),

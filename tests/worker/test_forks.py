@@ -37,11 +37,12 @@ def has_ended(pid):
 
 def test_a_cancel_ends_the_process_of_a_blocked_handler_after_its_neighbours(q, start, tmp_path):
     worker = start()
-    blocked, neighbour = q.enqueue_many([{"type": "blocked"}, {"type": "waits"}])
+    blocked, neighbour = q.enqueue_many([{"type": "starts"}, {"type": "waits"}])
     old = pid_of(blocked, tmp_path)
+    eventually((tmp_path / "program").exists)
     q.cancel(blocked)
     eventually(lambda: "handler_hangs" in worker.log)
-    assert q.result(q.enqueue(type="quick")) != old
+    eventually(lambda: q.result(q.enqueue(type="quick")) != old)
     assert q.get(blocked).status == "IN_PROGRESS"
     (tmp_path / "go").touch()
     eventually(lambda: q.get(blocked).status == "CANCELLED")
@@ -179,14 +180,15 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from cqueue import Worker
 from cqueue.system.processes import all_pids, status_of
-from cqueue.worker import databases, worker as worker_module
+from cqueue.worker import worker as worker_module
 from cqueue.worker.engine import engine
+from cqueue.worker import preloading
 from cqueue.worker.processes import pool
 from tests.harness.patches import patch
 
 connections, threads = ["inherited"], ThreadPoolExecutor(1)
 threads.submit(int).result()
-patch(databases, prepare_for_forks=lambda: connections.clear)
+patch(preloading, prepare_databases=lambda: connections.clear)
 patch(engine, EXIT_S_MAX=600)
 patch(pool, KILL_AFTER_S=600)
 patch(worker_module, EXIT_S=0 if "hangs" in sys.argv else 600)

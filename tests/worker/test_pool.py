@@ -8,10 +8,11 @@ from signal import SIGCHLD, SIGINT, SIGKILL, SIGTERM, Signals
 
 import pytest
 
-from cqueue.worker.processes import heartbeat, pool, this_process
+from cqueue.worker.processes import child, heartbeat, pool, this_process
+from cqueue.worker.processes.child import DONE, EXITING, FAILED, RETIRES, WORKING
 from cqueue.worker.processes.handover import READY, UNAVAILABLE, WANTED
 from cqueue.worker.processes.held_jobs import BEGUN, ENDING, FREE
-from cqueue.worker.processes.pool import DONE, FAILED, RETIRES, Processes
+from cqueue.worker.processes.pool import PoolSettings, Processes
 
 BEGIN_S, STOP_S = 100, 5
 
@@ -27,11 +28,12 @@ class System:
     def __init__(self):
         self.now_s, self.children, self.events = BEGIN_S, {}, []
         self._pending, self._codes, self._waits, self._is_holding = [], {}, 0, False
+        self.can_start, self.free_bytes = True, math.inf
 
     def run(self, count, script, heartbeat_file=None):
         """Run a parent until it returns, and return its exit code."""
         self._script, self._next_s = script(), BEGIN_S
-        code = Processes(count, None, STOP_S, 2, heartbeat_file).run()
+        code = Processes(PoolSettings(count, STOP_S, heartbeat_file), None).run()
         self._note("exit")
         assert (self._next_s, self._is_holding) == (math.inf, False)
         assert self._codes.keys() == self.children.keys(), "the parent has left a child behind"
@@ -62,6 +64,10 @@ class System:
         pid = len(self.children) + 1
         (self.children[pid],) = body.args
         self._note(f"solo {pid}" if self.children[pid].is_solo else f"start {pid}")
+        if self.can_start:
+            self.children[pid].stage[0] = WORKING
+        else:
+            self.end(pid, 1, FAILED)
         return pid
 
     def kill(self, pid, number):
@@ -81,7 +87,7 @@ class System:
 
     def wait(self, _numbers, timeout_s):
         self._waits += 1
-        assert self._waits < 200, "the parent never ends"
+        assert self._waits < 2_000, "the parent never ends"
         until_s = self.now_s + timeout_s
         while not self._pending and self._next_s <= until_s:
             self.now_s = self._next_s
@@ -97,6 +103,9 @@ def system(monkeypatch):
     system = System()
     for module, name in ((pool, "os"), (pool, "signals"), (pool, "time"), (heartbeat, "time"), (this_process, "time")):
         monkeypatch.setattr(module, name, system)
+    monkeypatch.setattr(child, "os", system)
+    monkeypatch.setattr(pool, "peak_bytes_of_fork", lambda _pid: 100)
+    monkeypatch.setattr(pool.cgroups, "free_bytes", lambda: system.free_bytes)
     monkeypatch.setattr(pool, "fork", system.fork)
     monkeypatch.setattr(pool, "kill_with_programs", lambda pids: [system.kill(pid, SIGKILL) for pid in pids])
     return system
@@ -109,7 +118,7 @@ def warnings_in(caplog):
 def test_a_child_is_replaced_at_once_if_it_retires_and_after_a_pause_if_it_crashes(system, caplog):
     def script():
         yield 0.3
-        system.children[1].report()
+        system.children[1].report(RETIRES)
         yield 0.3
         system.children[1].report(DONE)
         system.end(1)
@@ -124,6 +133,71 @@ def test_a_child_is_replaced_at_once_if_it_retires_and_after_a_pause_if_it_crash
     assert [child.held.exit_code[0] for child in system.children.values()] == [0, -SIGKILL, 0]
     with pytest.raises(OSError):
         os.fstat(system.children[3].descriptor)
+
+
+def test_a_child_retires_only_when_the_child_before_it_has_finished(system):
+    def script():
+        for pid in (1, 2):
+            assert not system.children[pid].ask_for_successor()
+            yield 5
+        assert [system.children[pid].ask_for_successor() for pid in (1, 2)] == [True, False]
+        system.children[1].enter(EXITING)
+        yield 1
+        assert system.children[2].ask_for_successor()
+        for pid in (1, 2, 3):
+            system.end(pid, report=DONE)
+
+    assert system.run(1, script) == 0
+    assert system.events == [(0, "start 1"), (0, "start 2"), (10, "start 3"), (11, "exit")]
+
+
+def test_no_process_starts_beside_another_if_it_does_not_fit_into_memory(system, caplog):
+    def script():
+        flags = system.children[1].handover.flags
+        flags[WANTED] = 1
+        system.children[1].report(RETIRES)
+        yield 4.5
+        assert flags[UNAVAILABLE]
+        system.end(1)
+        yield 1.5
+        system.end(2, report=DONE)
+
+    system.free_bytes = 99
+    assert system.run(1, script) == 0
+    assert system.events == [(0, "start 1"), (5, "start 2"), (6, "exit")]
+    assert warnings_in(caplog) == [("worker_process_delayed", None), ("solo_process_not_started", None)]
+
+
+def test_a_replacement_is_tried_for_as_long_as_the_old_child_works(system):
+    def script():
+        system.can_start = False
+        system.children[1].report(RETIRES)
+        yield 400
+        system.can_start = True
+        system.end(1)
+        yield 2
+        system.end(len(system.children), report=DONE)
+
+    assert system.run(1, script) == 0
+    assert [at_s for at_s, _ in system.events[1:]] == [0, 1, 3, 7, 15, *range(31, 400, 30), 401, 402]
+
+
+def test_the_worker_ends_after_five_minutes_of_failed_starts(system, caplog):
+    def script():
+        yield 1
+        system.can_start = False
+        system.end(1, -SIGKILL)
+
+    assert system.run(1, script) == 1
+    assert system.events[-1] == (303, "exit")
+    errors = [record.event for record in caplog.records if record.levelname == "ERROR"]
+    assert errors[-2:] == ["worker_process_not_started", "worker_gives_up"]
+
+
+def test_the_first_start_is_not_tried_again(system):
+    system.can_start = False
+    assert Processes(PoolSettings(1, STOP_S, None), None).run() == 1
+    assert system.events == [(0, "start 1")]
 
 
 def test_a_child_that_fails_stops_the_others_and_gives_the_exit_code(system):

@@ -19,7 +19,7 @@ from cqueue.worker import worker as module
 from cqueue.worker.context import made_up_job
 from cqueue.worker.engine.batches import BatchContext
 from cqueue.worker.plan import Batching, Entry
-from cqueue.worker.processes import inheritance, this_process
+from cqueue.worker.processes import this_process
 from cqueue.worker.settings import SETTINGS, WorkerSettings
 
 
@@ -54,24 +54,31 @@ def test_a_worker_that_has_to_fork_needs_unix(monkeypatch, settings):
 
 
 @pytest.mark.parametrize(
-    ("settings", "threads", "forks", "events"),
+    ("settings", "way"),
     [
-        ({}, [], False, []),
-        ({}, ["poller"], False, []),
-        ({"defaults": "1.0"}, [], True, []),
-        ({"defaults": "1.0", "fork": False}, [], False, []),
-        ({"defaults": "1.0"}, ["poller"], False, ["worker_does_not_fork"]),
-        ({"fork": True}, ["poller"], True, ["threads_not_forked"]),
+        ({}, "alone"),
+        ({"preload": True}, "alone"),
+        ({"defaults": "1.1", "fork": False}, "alone"),
+        ({"fork": True}, "imports"),
+        ({"defaults": "1.0"}, "imports"),
+        ({"defaults": "1.1", "processes": 2}, "imports"),
+        ({"defaults": "1.1", "max_jobs": 9}, "imports"),
+        ({"processes": 2, "preload": False}, "imports"),
+        ({"processes": 2}, "preloads"),
+        ({"max_memory_mib": 9}, "preloads"),
+        ({"defaults": "1.0", "max_jobs": 9}, "preloads"),
+        ({"defaults": "1.1", "preload": True}, "preloads"),
     ],
 )
-def test_the_command_forks_by_default_unless_an_import_has_started_threads(  # noqa: PLR0917 - a table of cases
-    monkeypatch, caplog, settings, threads, forks, events
-):
-    monkeypatch.setattr(inheritance, "lost_threads", lambda: threads)
+def test_only_the_settings_decide_how_the_command_starts_processes(settings, way):
     worker = Worker(**settings)
-    worker._fork_if_safe()
-    logged = [record.event for record in caplog.records if record.name == module.__name__]
-    assert (worker.has_children, logged) == (forks, events)
+    found = worker._default_values.for_command(worker._settings)
+    assert (found.has_children, found.imports_in_children) == (way != "alone", way == "imports")
+
+
+def test_a_program_that_runs_its_own_worker_cannot_fork_without_preloading():
+    with pytest.raises(ValueError, match="preload"):
+        worker_with_handler(processes=2, preload=False).run()
 
 
 @pytest.mark.parametrize(

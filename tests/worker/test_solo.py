@@ -17,7 +17,7 @@ from cqueue.worker.engine.batches import BatchContext
 from cqueue.worker.engine.lease_keeper import BLOCKED, CRASHED, ENDED
 from cqueue.worker.engine.solo import is_suspect, next_suspect
 from cqueue.worker.plan import Batching
-from cqueue.worker.processes.handover import READY, UNAVAILABLE, WANTED, Handover
+from cqueue.worker.processes.handover import READY, STARTING, UNAVAILABLE, WANTED, Handover
 from tests.worker.timeline import DONE, played, work
 
 FAILED_AT = datetime(2030, 1, 1, tzinfo=UTC)
@@ -125,6 +125,7 @@ async def test_a_suspect_waits_for_a_solo_process_that_starts_slowly(line):
     handover = Handover()
     add_suspects(line, 0, 0)
     line.start(work, handover=handover)
+    line.keeper.held.handed_over[0] = handover.flags[STARTING] = 1  # An earlier solo process has ended.
     await sleep(5.5)
     handover.flags[READY] = 1
     await sleep(0.005)

@@ -125,11 +125,11 @@ def test_an_exit_waits_for_the_threads_of_the_program_but_not_for_ever_for_those
 
 CHILDREN = """
 from cqueue.worker import failures
-from cqueue.worker.processes import inheritance
-from cqueue.worker.processes.pool import Processes
+from cqueue.worker import preloading
+from cqueue.worker.processes.pool import PoolSettings, Processes
 
-def work(_child):
-    renew()
+def work(child):
+    renew(child)
     try:
         closed.submit(int)
     except RuntimeError:
@@ -146,7 +146,7 @@ def count_files(_child):
     os.write(writer, bytes([len(os.listdir("/dev/fd"))]))
 
 reader, writer = os.pipe()
-Processes(2, count_files, 600, 1, None).run()
+Processes(PoolSettings(2, 600, None), count_files).run()
 tell("files", len(set(os.read(reader, 2))))
 
 patch(failures, flush=lambda: tell("sentry"))
@@ -159,8 +159,8 @@ processes.submit(int).result()
 threads.submit(int).result()
 closed.shutdown()
 atexit.register(tell, "atexit")
-renew = inheritance.prepare_for_forks()
-Processes(1, work, 600, 1, None).run()
+renew = preloading.prepare_for_forks()
+Processes(PoolSettings(1, 600, None), work).run()
 tell("parent", os.path.exists(folder.name), helper.is_alive())
 """
 

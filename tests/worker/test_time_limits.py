@@ -33,6 +33,32 @@ async def test_hanging_handlers_end_with_their_process_after_the_healthy_jobs(li
     assert (line.engine.is_worn_out, line.engine.has_left_handlers) == (False, True)
 
 
+@pytest.mark.parametrize(
+    ("run_s", "share", "retires"), [(4, 0, False), (4, 1, True), (50, 0, True)], ids=["waits", "computes", "hangs"]
+)
+@played
+async def test_a_cancelled_handler_that_only_waits_gets_the_grace_period(line, monkeypatch, run_s, share, retires):
+    monkeypatch.setattr(time_limits, "thread_processor_s", lambda _thread: share * line.loop.time())
+    monkeypatch.setattr(time_limits, "own_programs", list)
+    line.add(run_s)
+    line.start_forked(stubborn, PLAIN | ALWAYS)
+    await sleep(0.1)
+    line.intervene("cancel", 1)
+    await sleep(6)
+    assert line.task.done() == retires
+    assert await (line.exit() if retires else line.stop_after(0)) == ["CANCELLED"]
+
+
+@played
+async def test_a_process_that_waits_for_its_turn_works_until_it_has_no_healthy_job(line):
+    line.add(50, type="hangs")
+    line.add(3)
+    line.start(stubborn, PLAIN, {"hangs": LIMITED | PLAIN}, replace=lambda: False)
+    await sleep(2)
+    line.add(1)
+    assert await line.exit() == ["SCHEDULED", DONE, DONE]
+
+
 @played
 async def test_a_process_that_is_replaced_returns_its_prefetched_jobs_at_once(line):
     line.add(50, type="hangs")

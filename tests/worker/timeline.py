@@ -207,7 +207,7 @@ class Timeline(logging.Handler):
 
     def start_forked(self, *arguments, **settings):
         """Start the engine of a forked process, which a new process can replace."""
-        self.start(*arguments, replace=lambda: self.note("(a new process starts)"), **settings)
+        self.start(*arguments, replace=lambda: self.note("(a new process starts)") or True, **settings)
 
     def attempt(self, job_id):
         """The engine's record of a held job."""

@@ -16,7 +16,7 @@ The engine goes through these states, in this order. It can go to stopping from 
     starting    waits until the program's lifespan is open, and with short leases until the lease keeper is ready
     running     takes jobs, and runs them
     retiring    after `max_jobs`, `max_memory_mib` or a hanging handler: takes no jobs, and waits for the healthy ones.
-                A new process replaces this one: at once if a handler hangs, and otherwise afterwards
+                A new process replaces this one: beside it if a handler hangs, and otherwise afterwards
     stopping    after `stop`, a fatal error, retiring, or empty queues with `until_empty`: releases the jobs that have
                 not started, waits `grace_s`, asks the handlers to stop, waits `cleanup_s`, and releases all other jobs.
                 A forked process leaves those jobs to its lease keeper, which releases them when the process has ended
@@ -43,7 +43,7 @@ from cqueue.worker.engine.leases import Leases
 from cqueue.worker.engine.lifespans import HeldLifespan
 from cqueue.worker.engine.reporter import Reporter
 from cqueue.worker.engine.solo import Suspects, next_suspect
-from cqueue.worker.engine.time_limits import TimeLimits
+from cqueue.worker.engine.time_limits import HUNG_MAX, TimeLimits
 from cqueue.worker.engine.watched_client import WatchedClient
 from cqueue.worker.outcomes import RELEASED, UNBEGUN
 from cqueue.worker.plan import Plan
@@ -143,6 +143,7 @@ class Engine:
 
     async def _take(self, lifespan: HeldLifespan) -> None:
         await lifespan.opened.wait()
+        self._plan.on_started()
         await self._keeper.ready()
         if self._plan.handover is not None and self._plan.is_solo:
             await self._take_suspects(self._plan.handover)
@@ -250,12 +251,22 @@ class Engine:
         self.is_worn_out = not self._is_replaced
 
     def _replace(self) -> None:
-        """Have a new process replace this one now, because a handler hangs."""
+        """Have a new process replace this one, because a handler hangs."""
         if self._plan.replace is not None and not self._is_replaced:
             self._is_replaced = True
-            self._plan.replace()
-            self._retire()
+            self._retire_in_turn(self._plan.replace)
         self._held.changed.set()
+
+    def _retire_in_turn(self, is_turn: Callable[[], bool]) -> None:
+        """Keep working until the parent allows a successor, unless this process can end at once, or cannot work."""
+        hanging = self._limits.end_with_process()
+        has_healthy_jobs = any(attempt.phase == "running" for attempt in self._unfinished() - hanging)
+        can_work = self._executors.blocking not in hanging and len(hanging) < HUNG_MAX
+        if is_turn() or not has_healthy_jobs or not can_work:
+            log.info("worker_process_retires", why="handler_hangs")
+            self._retire()
+        elif not self._stop_asked.is_set():
+            self._courier.loop.call_later(WATCH_S, self._retire_in_turn, is_turn)
 
     async def _stop(self, taking: asyncio.Task[Any]) -> None:
         self.stop()

@@ -31,6 +31,8 @@ log = logs.of("cqueue.worker.keeper_process")
 ANSWER_S_MIN: Final = 2.0
 READY_CHECK_S: Final = 0.005
 
+_STDOUT: Final = 1
+"""A keeper that starts as a new program prints nothing, so its standard output can be the pipe for dead jobs."""
 _DESCRIPTOR: Final = 3
 _BOOT: Final = """
 import json, sys
@@ -50,11 +52,18 @@ class KeeperProcess:
     """A worker's handle on its lease keeper, the child process that extends its leases.
 
     descriptor: the file of the `HeldJobs`, which this object closes.
-    consumer: passed on to `LeaseKeeper`, which describes it.
+    consumer, dead_jobs: passed on to `LeaseKeeper`, which describes them.
     """
 
-    def __init__(self, plan: Plan, descriptor: int, connection: dict[str, Any], consumer: str | None) -> None:
-        self._descriptor = descriptor
+    def __init__(
+        self,
+        plan: Plan,
+        descriptor: int,
+        connection: dict[str, Any],
+        consumer: str | None,
+        dead_jobs: int | None = None,
+    ) -> None:
+        self._descriptor, self._dead_jobs = descriptor, dead_jobs
         self.held = HeldJobs(descriptor)
         answer_s = answer_s_of(plan.settings.lease_seconds)
         self._settings: dict[str, Any] = {
@@ -64,6 +73,7 @@ class KeeperProcess:
             "overtime_s": plan.overtime_s,
             "grace_s": plan.settings.grace_s,
             "heartbeat_file": plan.settings.heartbeat_file,
+            "dead_jobs": None if dead_jobs is None else _STDOUT,
             "logs": logs.configured(),
             "client": {**connection, "timeout_s": min(SETTLE_S_MAX, answer_s), "answer_s": answer_s},
         }
@@ -126,6 +136,9 @@ class KeeperProcess:
         if getattr(sys, "frozen", False) or not sys.executable:
             raise OSError("the Python executable was not found")
         path = [*sys.path, str(Path(cqueue.__file__).parents[1])]
+        output: tuple[Any, ...] = (os.POSIX_SPAWN_OPEN, _STDOUT, os.devnull, os.O_WRONLY, 0)
+        if self._dead_jobs is not None:
+            output = (os.POSIX_SPAWN_DUP2, self._dead_jobs, _STDOUT)
         # Arguments go through a file: other users can read a command line, and these may include a token. A pipe has no
         # room for the module path of a program that a build tool has put together.
         descriptor = memory_file()
@@ -141,7 +154,7 @@ class KeeperProcess:
                 os.environ,
                 file_actions=[
                     (os.POSIX_SPAWN_DUP2, descriptor, 0),
-                    (os.POSIX_SPAWN_OPEN, 1, os.devnull, os.O_WRONLY, 0),
+                    output,
                     (os.POSIX_SPAWN_DUP2, self._descriptor, _DESCRIPTOR),
                 ],
                 setsigmask=ENDING_SIGNALS,

@@ -18,7 +18,6 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
 from itertools import islice
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
@@ -27,6 +26,7 @@ from cqueue.system.processes import processor_time
 from cqueue.system.programs import end_programs_of, kill_with_programs, spare_this_process
 from cqueue.system.signals import name_of
 from cqueue.worker.processes import heartbeat
+from cqueue.worker.processes.dead_jobs import pass_on, report
 from cqueue.worker.processes.held_jobs import (
     BEGUN,
     COLLECTED,
@@ -90,6 +90,7 @@ class LeaseKeeper:
     consumer: the worker's consumer name, or None if other workers may use the same name.
     is_replaceable: whether the keeper may kill a worker whose handler hangs, because a new process replaces it.
     overtime_s, grace_s, heartbeat_file: as in `Plan`.
+    dead_jobs: the descriptor of the pipe of `DeadJobs`. With None, the keeper reports dead jobs itself.
     client: the keyword arguments for `Client`, and the addresses under the key `nodes`.
     logs: the worker's logging settings, as `logs.configured` returns them.
     """
@@ -107,10 +108,12 @@ class LeaseKeeper:
         overtime_s: float = 0.0,
         grace_s: float = 0.0,
         heartbeat_file: str | None = None,
+        dead_jobs: int | None = None,
     ) -> None:
         self._held, self._worker_pid, self._lease_seconds = held, worker_pid, lease_seconds
         self._consumer, self._is_replaceable, self._client_options, self._logs = consumer, is_replaceable, client, logs
         self._client: Client | None = None
+        self._dead_jobs = dead_jobs
         self._next_round_s = 0.0
         self._last_clock_s = 0.0
         self._silent_ticks = 0
@@ -217,14 +220,12 @@ class LeaseKeeper:
 
     def _report_dead(self, failed: Sequence[tuple[_Lease, Outcome]]) -> None:
         """Log, and send to Sentry, each of these failed jobs that has become DEAD, as the worker would."""
-        if dead := [lease.id for lease, outcome in failed if outcome.status == "DEAD"]:
-            from cqueue.worker import failures  # noqa: PLC0415 - imported only when needed, like the client
-
+        dead = [lease.id for lease, outcome in failed if outcome.status == "DEAD"]
+        if self._dead_jobs is not None:
+            dead = [job_id for job_id in dead if not pass_on(self._dead_jobs, job_id)]
+        if dead:
             self._log()
-            with suppress(Exception):  # the keeper has other jobs to settle, whatever the error
-                for job in map(self._connect().get, dead):
-                    failures.report_job(job, job.errors[-1].error or "", is_last=True)
-                failures.flush()
+            report(self._connect(), dead)
 
     # -- leases --------------------------------------------------------------------------------------
 

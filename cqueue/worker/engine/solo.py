@@ -7,13 +7,14 @@ and passes it to its *solo process*, which the parent starts on demand. The work
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable, Sequence
 from typing import Final
 
 from cqueue.client.models import Job
 from cqueue.worker.engine.attempts import Attempt, Attempts
 from cqueue.worker.engine.lease_keeper import BLOCKED, CRASHED
-from cqueue.worker.processes.handover import FULL, READY, UNAVAILABLE, WANTED, Handover
+from cqueue.worker.processes.handover import FULL, READY, STARTING, UNAVAILABLE, WANTED, Handover
 
 CHECK_S: Final = 0.01
 """The pause between two checks of the handover, while a job or the solo process waits."""
@@ -45,6 +46,8 @@ class Suspects:
         self._handover, self._held, self._release, self._run_here = handover, held, release, run_here
         self._loop = asyncio.get_running_loop()
         self._waiting: list[Attempt] = []
+        self._starting_s = -math.inf
+        """When the solo process was last seen starting. A slow import does not count as being busy."""
 
     def set_apart(self, attempts: Sequence[Attempt]) -> None:
         """Keep the suspects among these new attempts."""
@@ -63,7 +66,10 @@ class Suspects:
     def _offer(self) -> None:
         now_s = self._loop.time()
         self._release([each for each in self._waiting if each.context.reason or now_s >= each.expires_s])
-        if self._held.slots.handed_over[0] and not self._handover.can_send:
+        if self._handover.flags[STARTING]:
+            self._starting_s = now_s
+        is_busy = self._held.slots.handed_over[0] and not self._handover.can_send
+        if is_busy and now_s >= self._starting_s + WAIT_S_MAX:
             self._release([each for each in self._waiting if now_s >= each.taken_s + WAIT_S_MAX])
         if self._handover.flags[UNAVAILABLE]:
             self._run_here([attempt for attempt in self._waiting if self._held.move(attempt, "waiting")])
@@ -82,6 +88,7 @@ class Suspects:
 
 async def next_suspect(handover: Handover) -> Job | None:
     """In a solo process: wait for the next job. Returns None if the worker process has no more."""
+    handover.flags[STARTING] = 0
     handover.flags[READY] = 1
     while handover.flags[WANTED] and not handover.flags[FULL]:  # noqa: ASYNC110 - written by another process
         await asyncio.sleep(CHECK_S)

@@ -5,6 +5,8 @@
                          soon as only hanging handlers remain. The lease keeper then reports their jobs
     `grace_s` later      report the attempt although its handler still runs, and say so in the error
 
+A cancelled handler that only waits for a slow call hangs only after `grace_s`, because a new process is expensive.
+
 Until then the worker keeps the lease, so that no retry, clean-up, or next job of an order key or a limit starts beside
 the handler. If the handler ends earlier, the attempt is reported at that moment. In a worker that forks, the
 programs that were started while a stopped handler ran count as a part of that handler.
@@ -18,9 +20,11 @@ from __future__ import annotations
 import math
 import threading
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from cqueue import logs
+from cqueue.system.processes import thread_processor_s
 from cqueue.system.programs import own_programs
 from cqueue.worker import outcomes
 from cqueue.worker.engine.attempts import Attempt
@@ -38,6 +42,8 @@ STALLED_S: Final = 1.0
 """Only this much of a handler's wait for an answer of the queue counts for its time limit."""
 START_S: Final = 0.01
 """How much too late the start time of a program can be."""
+WAITING_SHARE: Final = 0.05
+"""A thread only waits if it uses less than this share of a core."""
 HUNG_MAX: Final = 100
 """With this many hanging handlers, a worker process that no other process can replace ends with an error."""
 BLOCKED_S_MAX: Final = 30.0
@@ -148,7 +154,11 @@ class TimeLimits:
             raise RuntimeError(f"a handler of {blocking.job.type} blocks the event loop: restart this process")
 
     def _stop(self, attempt: Attempt, now_s: float) -> None:
-        self._next[attempt] = now_s + self._cleanup_s, self._hang
+        step: _Step = self._hang
+        if self._forks and attempt.context.firm_reason == "cancelled":
+            thread = _thread_of(attempt)
+            step = partial(self._hang_unless_waiting, thread, thread_processor_s(thread))
+        self._next[attempt] = now_s + self._cleanup_s, step
         # A coroutine that ends in time has its own outcome.
         if attempt not in self._executors.coroutines.running():
             self._force(attempt)
@@ -164,6 +174,21 @@ class TimeLimits:
         attempt.forced = timed_out(attempt)
         if attempt.is_held:
             self._executors.held.slots.timed_out[attempt.slot] = attempt.job.lease_token or 0
+
+    def _hang_unless_waiting(self, thread: int, processor_s: float, attempt: Attempt, now_s: float) -> None:
+        """processor_s: the CPU time that the handler's thread had used at the cancel."""
+        computes = thread_processor_s(thread) - processor_s >= WAITING_SHARE * self._cleanup_s
+        is_in_the_way = attempt is self._executors.blocking or thread == threading.main_thread().native_id
+        programs = [each for each in own_programs() if thread in {0, each.thread}]
+        has_programs = attempt in self._outlived or any(each.started_s >= attempt.begun_s for each in programs)
+        if computes or is_in_the_way or has_programs:
+            self._hang(attempt, now_s)
+        else:
+            self._next[attempt] = now_s + self._grace_s - self._cleanup_s, self._hang_after_grace
+
+    def _hang_after_grace(self, attempt: Attempt, now_s: float) -> None:
+        self._hang(attempt, now_s)
+        self._next[attempt] = now_s, self._overrun
 
     def _hang(self, attempt: Attempt, now_s: float) -> None:
         self._next[attempt] = now_s + self._grace_s - self._cleanup_s, self._overrun
@@ -206,3 +231,9 @@ class TimeLimits:
         if is_new and attempt.forced is not None and attempt.forced.verb == "fail":
             attempt.log_failure(attempt.forced)
             attempt.entry.on_timeout(attempt.job, attempt.forced.fields.get("error", ""))
+
+
+def _thread_of(attempt: Attempt) -> int:
+    """The native id of the thread that runs an attempt's plain function; 0 for an `async def` handler."""
+    native_ids = {thread.ident: thread.native_id for thread in threading.enumerate()}
+    return native_ids.get(attempt.watched.thread) or 0

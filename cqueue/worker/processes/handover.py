@@ -22,12 +22,14 @@ READY: Final = 1
 FULL: Final = 2
 """The flag that says that a job was sent, and has not been received."""
 UNAVAILABLE: Final = 3
-"""The flag with which the parent says that the solo process has failed to start."""
-_FLAGS: Final = 4
+"""The flag with which the parent says that the solo process cannot start."""
+STARTING: Final = 4
+"""The flag that says that the solo process imports the application, or opens the lifespan."""
+_FLAGS: Final = 5
 
 
 class Handover:
-    """Four `flags`, and room for one job. The parent creates it before it forks."""
+    """Five `flags`, and room for one job. The parent creates it before it forks."""
 
     def __init__(self) -> None:
         self.flags = mmap.mmap(-1, _FLAGS)

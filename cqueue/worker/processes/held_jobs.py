@@ -33,9 +33,13 @@ class KeeperNotice(IntEnum):
     CLAIMED = 4
 
 
-def create(slots: int) -> int:
-    """Create the shared memory with room for `slots` held jobs, and return its file descriptor."""
-    descriptor = memory_file()
+def create(slots: int, descriptor: int | None = None) -> int:
+    """Create the shared memory with room for `slots` held jobs, and return its file descriptor.
+
+    descriptor: a memory without jobs to enlarge instead. A parent creates it before the number of slots is known.
+    """
+    if descriptor is None:
+        descriptor = memory_file()
     os.ftruncate(descriptor, _HEADER_BYTES + slots * _SLOT_BYTES)
     return descriptor
 

@@ -6,7 +6,11 @@ The parent runs no jobs. It waits for signals and for its children in a single p
     a child reports DONE             it was asked to stop, or the queue was empty; it runs its exit functions
     a child reports FAILED           a restart would fail, too: stop all children, and return its exit code
     a child ends without a report    a handler or the kernel ended it: start another child
+    a replacement fails to start     the old child may still hold a port or a GPU: try again after a pause
     a child has a job to run alone   start a solo process, which ends when the child has no more such jobs
+
+There is at most one retiring child for each configured process. A child beyond that bound keeps working until its turn.
+A child beyond the configured number starts only if it fits into the memory that is left.
 
 The lease keeper of a child reports the jobs that the child held at its end. The parent tells the keeper how the child
 has ended, and outlives the keeper's reports, because a container ends with its first process.
@@ -15,81 +19,64 @@ has ended, and outlives the keeper's reports, because a container ends with its 
 from __future__ import annotations
 
 import math
-import mmap
 import os
 import signal
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import Final
+from typing import ClassVar, Final, NamedTuple
 
 from cqueue import logs
-from cqueue.processes import fork
-from cqueue.system import signals
-from cqueue.system.processes import avoid_frameworks
+from cqueue.processes import EXIT_FAILED, fork
+from cqueue.system import cgroups, signals
+from cqueue.system.processes import avoid_frameworks, peak_bytes_of_fork
 from cqueue.system.programs import kill_with_programs
 from cqueue.system.signals import STOP_SIGNALS
-from cqueue.worker.processes import heartbeat, held_jobs
-from cqueue.worker.processes.handover import READY, UNAVAILABLE, WANTED, Handover
-from cqueue.worker.processes.this_process import StopSignals, begin_anew, leave, wait_for_threads
+from cqueue.worker.processes import heartbeat
+from cqueue.worker.processes.child import DONE, EXITING, FAILED, RETIRES, WORKING, Child, Role
+from cqueue.worker.processes.handover import READY, STARTING, UNAVAILABLE, WANTED, Handover
+from cqueue.worker.processes.this_process import StopSignals, leave, wait_for_threads
 
 log = logs.of("cqueue.worker.processes")
 
 RESTART_S: Final = 1.0
+RESTART_S_MAX: Final = 30.0
+"""The pause after a failed start doubles from `RESTART_S` up to this."""
+FAILING_S_MAX: Final = 300.0
+"""The worker ends when its starts have failed for this long, while no process has worked."""
 KILL_AFTER_S: Final = 2.0
 """A stopping child is killed when it has overrun its time to stop (`stop_s`) by this many seconds."""
 KEEPER_S: Final = 2.0
 """How long the parent waits for the reports of the lease keeper of a child that has ended."""
 KEEPER_CHECK_S: Final = 0.05
 
-RETIRES: Final = 1
-DONE: Final = 2
-FAILED: Final = 3
-REPLACED: Final = 4
-"""The parent overwrites a child's report RETIRES with this value when it schedules the child's replacement."""
 
+class PoolSettings(NamedTuple):
+    """What the parent needs of a worker's settings. stop_s: how long a child may take to stop after SIGTERM."""
 
-class Child:
-    """What a child shares with the parent.
-
-    slots: how many jobs the child can hold.
-    served: for a solo process, the handover of the child whose jobs it runs.
-    """
-
-    def __init__(self, slots: int, served: Handover | None) -> None:
-        self.descriptor = held_jobs.create(slots)
-        self.held = held_jobs.HeldJobs(self.descriptor)
-        self.held.exit_code[0] = held_jobs.NO_EXIT_CODE
-        self.is_solo = served is not None
-        self.handover = served or Handover()
-        self.reported = mmap.mmap(-1, 1)
-        """[0] is RETIRES, DONE, FAILED, REPLACED, or 0 for no report."""
-        self._parent = os.getpid()
-
-    @property
-    def only_exits(self) -> bool:
-        """Whether the child runs nothing but its exit functions, which may take their time."""
-        return self.reported[0] == DONE and self.held.flags[0] != held_jobs.ENDING
-
-    def report(self, report: int = RETIRES) -> None:
-        """In the child: send the parent a report, by default "replace me". Only the first report counts."""
-        self.reported[0] = self.reported[0] or report
-        os.kill(self._parent, signal.SIGCHLD)
+    processes: int
+    stop_s: float
+    heartbeat_file: str | None
 
 
 class Processes:
-    """Runs `count` children, each of which runs `body` and stops within `stop_s` seconds of SIGTERM."""
+    """Runs forks of this process, each of which calls `body`."""
 
-    def __init__(
-        self, count: int, body: Callable[[Child], None], stop_s: float, slots: int, heartbeat_file: str | None
-    ) -> None:
-        self._count, self._body, self._stop_s = count, body, stop_s
-        self._slots, self._heartbeat_file = slots, heartbeat_file
+    OTHER_SIGNALS: ClassVar[tuple[int, ...]] = ()
+    """The signals that `_on_signal` gets besides the stop signals."""
+
+    def __init__(self, settings: PoolSettings, body: Callable[[Child], object]) -> None:
+        self._settings, self._body = settings, body
+        self._watched = (*STOP_SIGNALS, signal.SIGCHLD, *self.OTHER_SIGNALS)
         self._living: dict[int, Child] = {}
         """The running children by pid."""
         self._settling: dict[Child, float] = {}
         """The children that have ended and may have left jobs behind, and until when to wait for their keepers."""
-        self._starts_s = [0.0] * count
+        self._starts_s: list[float] = []
+        """When each of the missing replacements is due."""
+        self._retry_s = RESTART_S
+        self._failing_since_s = math.inf
+        self._lacks_memory = False
         self._signals = StopSignals()
         self._is_stopping = False
         self._kill_s = math.inf
@@ -101,24 +88,26 @@ class Processes:
         Returns:
             The exit code of the first child that failed; after a second signal, 128 plus its number; else 0.
         """
-        watched = (*STOP_SIGNALS, signal.SIGCHLD)
-        release = signals.hold(watched)
+        self._release_signals = signals.hold(self._watched)
         try:
+            self._start_first()
+            for _ in range(0 if self._is_stopping else self._settings.processes - 1):
+                self._start("further")
             while self._living or self._starts_s or self._settling:
                 self._start_due()
                 self._start_solo_processes()
                 if all(heartbeat.is_alive(child.held) for child in self._living.values()):
-                    heartbeat.touch(self._heartbeat_file)
-                came = signals.wait(watched, self._pause_s())
-                if came is not None and came in STOP_SIGNALS and self._signals.add(came):
-                    self._stop(came)
+                    heartbeat.touch(self._settings.heartbeat_file)
+                if came := signals.wait(self._watched, self._pause_s()):
+                    self._on_signal(came)
                 if time.monotonic() >= self._kill_s:
-                    self._kill_late()
+                    self._kill_s = math.inf
+                    self._kill([pid for pid, child in self._living.items() if not child.only_exits])
                 for pid in list(self._living):
                     self._check(pid)
                 self._check_keepers()
         finally:
-            release()
+            self._release_signals()
         return self._code
 
     def _pause_s(self) -> float:
@@ -126,12 +115,24 @@ class Processes:
         check_s = now_s + (KEEPER_CHECK_S if self._settling else heartbeat.BEAT_S)
         return max(min(*self._starts_s, self._kill_s, check_s) - now_s, 0.0)
 
+    # -- starting ----------------------------------------------------------------------------------
+
+    def _start_first(self) -> None:
+        self._start("first")
+
     def _start_due(self) -> None:
         now_s = time.monotonic()
         due = [start_s for start_s in self._starts_s if start_s <= now_s]
         self._starts_s = [start_s for start_s in self._starts_s if start_s > now_s]
         for _ in due:
-            self._start()
+            fits = self._fits_another()
+            if fits:
+                self._start("replacement")
+            elif not self._is_stopping:
+                self._starts_s.append(now_s + RESTART_S)
+            if not fits and not self._lacks_memory:
+                log.warning("worker_process_delayed", why="a new process does not fit into memory beside the old one")
+            self._lacks_memory = not fits
 
     def _start_solo_processes(self) -> None:
         if self._is_stopping:
@@ -140,73 +141,131 @@ class Processes:
         served = [child.handover for child in children if child.is_solo]
         unserved = [child.handover for child in children if child.handover not in served]
         needy = [handover for handover in unserved if handover.needs_process]
-        for handover in needy[: self._count - len(served)]:
-            self._start(handover)
+        for handover in needy[: self._settings.processes - len(served)]:
+            if self._fits_another():
+                handover.flags[STARTING] = 1
+                self._start("solo", handover)
+            elif not any(child.is_solo or not child.has_started for child in self._living.values()):
+                _do_without_solo(handover, "it does not fit into memory")
 
-    def _start(self, served: Handover | None = None) -> None:
-        child = Child(self._slots, served)
-        self._living[fork(partial(self._be_child, child), leave=leave)] = child
-        os.close(child.descriptor)
+    def _fits_another(self) -> bool:
+        """Whether there is memory for one more child. It and the starting children may grow as large as the largest."""
+        if len(self._living) < self._settings.processes:
+            return True
+        starting = sum(not child.has_started for child in self._living.values())
+        return (starting + 1) * max(map(peak_bytes_of_fork, self._living)) <= cgroups.free_bytes()
+
+    def _start(self, role: Role, served: Handover | None = None) -> None:
+        child = Child(role, served)
+        self._living[self._fork(child)] = child
+
+    def _fork(self, child: Child) -> int:
+        return fork(partial(self._be_child, child), leave=leave)
 
     def _be_child(self, child: Child) -> int:
-        self._living.clear()  # closes the files of the other children
-        begin_anew()
+        while self._living:  # closes the files of the other children
+            os.close(self._living.popitem()[1].descriptor)
         avoid_frameworks()
+        pid = os.getpid()
         try:
             self._body(child)
             wait_for_threads()
         except BaseException:
-            child.reported[0] = FAILED
+            if os.getpid() == pid:  # and not a fork that the application has made
+                child.reported[0] = FAILED
             raise
         child.reported[0] = child.reported[0] or DONE
         return 0
+
+    # -- stopping ----------------------------------------------------------------------------------
+
+    def _on_signal(self, number: int) -> None:
+        if number in STOP_SIGNALS and self._signals.add(number):
+            self._stop(number)
+
+    def _fail(self, code: int) -> None:
+        self._code = code if code >= 0 else EXIT_FAILED
+        self._stop(signal.SIGTERM)
 
     def _stop(self, number: int) -> None:
         self._is_stopping, self._starts_s = True, []
         if self._signals.count > 1:
             self._code = 128 + number
         log.info("worker_processes_stopping", count=len(self._living), signals=self._signals.count)
-        self._kill_s = time.monotonic() + self._stop_s + KILL_AFTER_S
+        self._kill_s = time.monotonic() + self._settings.stop_s + KILL_AFTER_S
         for pid in self._living:
             os.kill(pid, signal.SIGTERM if self._signals.count <= 1 else signal.SIGKILL)
 
-    def _kill_late(self) -> None:
-        self._kill_s = math.inf
-        if late := [pid for pid, child in self._living.items() if not child.only_exits]:
+    def _kill(self, late: list[int]) -> None:
+        if late:
             log.warning("worker_processes_killed", count=len(late))
             kill_with_programs(late)
+
+    # -- replacing ---------------------------------------------------------------------------------
 
     def _check(self, pid: int) -> None:
         child = self._living[pid]
         # Before the report is read, because a child may write its report and end between the two.
+        code = self._reap(pid)
+        if child.has_started:
+            self._failing_since_s = math.inf
+        if code is not None:
+            self._after_exit(pid, code)
+        elif child.reported[0] == RETIRES and self._is_turn_of(child):
+            self._schedule_successor(child, 0.0)
+
+    def _reap(self, pid: int) -> int | None:
+        """The exit code of a child, or None while it runs."""
         ended, status = os.waitpid(pid, os.WNOHANG)
-        if child.reported[0] == RETIRES and not self._is_stopping:
-            child.reported[0] = REPLACED
-            if not child.is_solo:
-                self._starts_s.append(0.0)
-        if not ended:
-            return
-        del self._living[pid]
-        code = os.waitstatus_to_exitcode(status)
+        return os.waitstatus_to_exitcode(status) if ended else None
+
+    def _is_turn_of(self, child: Child) -> bool:
+        retiring = [each for each in self._living.values() if each.has_successor[0] and each.stage[0] == WORKING]
+        return child.stage[0] == EXITING or len(retiring) < self._settings.processes
+
+    def _schedule_successor(self, child: Child, pause_s: float) -> None:
+        if not (self._is_stopping or child.is_solo or child.has_successor[0]):
+            child.has_successor[0] = 1
+            self._starts_s.append(time.monotonic() + pause_s)
+
+    def _after_exit(self, pid: int, code: int) -> None:
+        child, now_s = self._living.pop(pid), time.monotonic()
+        child.note_exit(code)
         if child.is_solo or any(child.held.states):
-            self._settling[child] = time.monotonic() + KEEPER_S
-        child.held.exit_code[0] = code
+            self._settling[child] = now_s + KEEPER_S
         child.handover.flags[READY if child.is_solo else WANTED] = 0
-        if not self._is_stopping and child.reported[0] not in {DONE, REPLACED}:
+        if child.has_started:  # It may have held what the failed starts have lacked.
+            self._retry_s = RESTART_S
+            self._starts_s = [min(start_s, now_s + RESTART_S) for start_s in self._starts_s]
+        if child.reported[0] == RETIRES:
+            self._schedule_successor(child, 0.0)
+        elif child.reported[0] != DONE and not self._is_stopping:
             log.warning("worker_process_ended", pid=pid, code=code)
             self._after_failure(child, code)
 
     def _after_failure(self, child: Child, code: int) -> None:
         if child.is_solo:
             has_taken_job = bool(child.held.clock[0])
-            if not has_taken_job:  # For example, the lifespan binds a port.
-                log.warning("solo_process_not_started", consequence="the jobs of a crash run beside other jobs")
-                child.handover.flags[UNAVAILABLE] = 1
-        elif child.reported[0] == FAILED:
-            self._code = code
-            self._stop(signal.SIGTERM)
+            if not has_taken_job:  # For example, the application binds a port.
+                _do_without_solo(child.handover, "its import or its lifespan has failed")
+        elif child.reported[0] == FAILED and (child.has_started or child.role != "replacement"):
+            self._fail(code)
+        elif child.has_started:
+            self._schedule_successor(child, RESTART_S)
         else:
-            self._starts_s.append(time.monotonic() + RESTART_S)
+            self._retry_start(child, code)
+
+    def _retry_start(self, child: Child, code: int) -> None:
+        now_s = time.monotonic()
+        self._failing_since_s = min(self._failing_since_s, now_s)
+        if now_s - self._failing_since_s >= FAILING_S_MAX:
+            why = f"no process could start for {FAILING_S_MAX:g} seconds"
+            log.error("worker_gives_up", why=why, remedy="correct the errors above, and restart the worker")
+            self._fail(code or EXIT_FAILED)
+            return
+        log.error("worker_process_not_started", code=code, retry_in_seconds=self._retry_s)
+        self._schedule_successor(child, self._retry_s)
+        self._retry_s = min(2 * self._retry_s, RESTART_S_MAX)
 
     def _check_keepers(self) -> None:
         for child, until_s in list(self._settling.items()):
@@ -216,3 +275,8 @@ class Processes:
             # With `until_empty`, the other children may have ended while the jobs of this child held further jobs back.
             if not (self._is_stopping or self._living or self._starts_s):
                 self._starts_s.append(0.0)
+
+
+def _do_without_solo(handover: Handover, why: str) -> None:
+    log.warning("solo_process_not_started", why=why, consequence="the jobs of a crash run beside other jobs")
+    handover.flags[UNAVAILABLE] = 1

@@ -37,7 +37,7 @@ def join_reloader() -> bool:
     if parent:
         die_with_parent(int(parent))
         StopSignals.has_reloader = True
-    return bool(parent)
+    return StopSignals.has_reloader
 
 
 def run_and_reload(command: Sequence[str], code: Collection[Path], templates: Collection[Path] = ()) -> int:

@@ -6,14 +6,14 @@
 from __future__ import annotations
 
 import atexit
-import logging
+import math
+import os
 import queue
 import signal
 import socket
 import sys
 import threading
 import time
-import weakref
 from collections.abc import Callable, Collection, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
@@ -27,7 +27,6 @@ from cqueue.processes import exit_now
 from cqueue.system import signals
 from cqueue.system.programs import end_programs_after_exit
 from cqueue.system.signals import STOP_SIGNALS
-from cqueue.worker import failures
 
 SAME_SIGNAL_S: Final = 1.0
 """Signals within this time count as one: `timeout` and process managers signal the process and then its group, and a
@@ -48,6 +47,8 @@ class StopSignals:
     """
 
     has_reloader = False
+    latest_s = -math.inf
+    """When this process has last received a stop signal."""
 
     def __init__(self) -> None:
         self._last_s: dict[int, float] = {}
@@ -55,12 +56,41 @@ class StopSignals:
 
     def add(self, number: int) -> bool:
         """Count a signal. Returns False if it does not count, as when the same signal came within the last second."""
-        now_s = time.monotonic()
+        now_s = StopSignals.latest_s = time.monotonic()
         is_new = now_s - self._last_s.get(number, -SAME_SIGNAL_S) >= SAME_SIGNAL_S
         is_new = is_new and not (self.has_reloader and self.count)
         self._last_s[number], self.last = now_s, number
         self.count += is_new
         return is_new
+
+
+def exit_at_stop_signal() -> None:
+    """Let SIGTERM exit with code 0 while no engine runs. Without a handler, pid 1 of a container would ignore it.
+
+    A signal to the process group arrives a second time through the parent, which must not cut the exit short.
+    """
+    own_pid = os.getpid()
+    usual: dict[int, Any] = {signal.SIGTERM: signal.SIG_DFL}
+    if signal.getsignal(signal.SIGINT) is not signal.SIG_IGN:
+        usual[signal.SIGINT] = signal.default_int_handler
+
+    def handle(number: int, _frame: object) -> None:
+        if os.getpid() != own_pid:
+            remove()
+            signal.raise_signal(number)
+        elif time.monotonic() - StopSignals.latest_s >= SAME_SIGNAL_S:
+            StopSignals.latest_s = time.monotonic()
+            raise KeyboardInterrupt if number == signal.SIGINT else SystemExit(0)
+
+    def remove() -> None:
+        """For a fork, in which a handler would miss a signal that comes just before a long sleep."""
+        for number, handler in usual.items():
+            if signal.getsignal(number) is handle:
+                signal.signal(number, handler)
+
+    for number in usual:
+        signal.signal(number, handle)
+    system.register_at_fork(after_in_child=remove)
 
 
 is_fork = False
@@ -138,35 +168,6 @@ system.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_
 
 EXIT_S: Final = 1.0
 """How long an exiting process waits for idle threads to end, such as the threads of an executor."""
-
-
-def begin_anew() -> None:
-    """In a forked worker process, drop the inherited exit functions, so that only the parent runs them.
-
-    Otherwise the first child to end would delete the temporary files, and end the subprocesses, that all share.
-    """
-    atexit._clear()
-    atexit.register(logging.shutdown)
-    atexit.register(_send_telemetry)
-    atexit.register(failures.flush)
-    for finalizer in list(weakref.finalize._registry):  # type: ignore[attr-defined] # private
-        finalizer.atexit = False
-    weakref.finalize._registered_with_atexit = False  # type: ignore[attr-defined]
-    if "multiprocessing.util" in sys.modules:
-        from multiprocessing import process, util  # noqa: PLC0415 - see above
-
-        process._children.clear()  # type: ignore[attr-defined]
-        atexit.register(util._exit_function)  # type: ignore[attr-defined]
-
-
-def _send_telemetry() -> None:
-    """Flush OpenTelemetry when a forked process exits, because the child has dropped OpenTelemetry's exit functions."""
-    for source in ("trace.get_tracer_provider", "metrics.get_meter_provider", "_logs.get_logger_provider"):
-        module, _, provider_of = source.partition(".")
-        if (found := sys.modules.get(f"opentelemetry.{module}")) is not None:
-            flush = getattr(getattr(found, provider_of)(), "force_flush", None)
-            if flush is not None:  # the program has set one up
-                flush()
 
 
 def wait_for_threads() -> None:

@@ -17,7 +17,10 @@ export function defaultsFor(job: Job, defaults: DefaultsBody, handlers: Plan["ha
 }
 
 /** The setting `defaults`: a version's values for the settings that a program leaves out. */
-export const DEFAULT_VALUES = { "1.0": { maxAttempts: 25, parkBugs: true } };
+export const DEFAULT_VALUES = {
+  "1.0": { maxAttempts: 25, parkBugs: true },
+  "1.1": { maxAttempts: 25, parkBugs: true },
+};
 
 /** The attempts of a job in a queue that sets none. Source: docs/reference/api/queues.md#settings. */
 const NODES_ATTEMPTS = 5;

@@ -59,8 +59,8 @@ export interface WorkerSettings extends Omit<
   cleanupSeconds?: number | undefined;
   /** A file that the worker touches every second, for the liveness probe of a platform. */
   heartbeatFile?: string | undefined;
-  /** With "1.0", `maxAttempts` is 25 and `parkBugs` is true by default. */
-  defaults?: "1.0" | undefined;
+  /** With "1.1" or "1.0", `maxAttempts` is 25 and `parkBugs` is true by default. */
+  defaults?: "1.0" | "1.1" | undefined;
   /** The attempts of jobs whose handler, producer and queue set none; default: those of the nodes, 5. */
   maxAttempts?: number | undefined;
   /** Park a job with stored work for up to seven days, where it would die of a bug outside of steps; default false. */
@@ -143,7 +143,7 @@ const WORKER_RULES: Record<string, Rule> = {
   graceSeconds: between(0, DAY_SECONDS),
   cleanupSeconds: between(0, DAY_SECONDS),
   heartbeatFile: TEXT,
-  defaults: { expected: 'the string "1.0"', fits: (value) => value === "1.0" },
+  defaults: { expected: 'the string "1.1" or "1.0"', fits: (value) => value === "1.1" || value === "1.0" },
   maxAttempts: wholeBetween(1, 1_000),
   errors: { expected: "an array of classes", fits: (value) => Array.isArray(value) && value.every(FUNCTION.fits) },
   signals: BOOLEAN,

@@ -59,6 +59,17 @@ print("results:", *{{result.status.value for result in results}}, "orders:", mod
     assert [worker.stop() for worker in workers] == [0, 0]
 
 
+def test_without_preloading_each_process_sets_django_up_itself(start_node, start_command, tmp_path) -> None:
+    project = Project("django", tmp_path, start_node(), start=start_command)
+    project.run("migrate")
+    project.run("shell", "-c", "from shop import tasks; tasks.take.enqueue(1); tasks.take.enqueue(2)")
+    with (project.directory / "shop" / "settings.py").open("a") as settings:
+        settings.write("print('settings_read')\n")
+    log = project.run("cqueue_worker", "--no-preload", "--max-jobs", "1", "--until-empty")
+    # The command itself, one process for each task, and one that finds the queue empty.
+    assert (log.count("settings_read"), log.count("SUCCESSFUL")) == (4, 2)
+
+
 def test_results_are_found_in_other_clusters(
     ports: Ports, cleanup: ExitStack, start_command: StartCommand, tmp_path: Path
 ) -> None:

@@ -27,7 +27,7 @@ from cqueue.django.tasks import NoTask, base, result_of, signals, task_backends
 from cqueue.errors import CqueueError, Unusable
 from cqueue.system.terminal import use_utf8
 from cqueue.worker.options import OPTIONS, name_of, settings_of, tags_of
-from cqueue.worker.processes import reloader
+from cqueue.worker.processes import importing, reloader
 from cqueue.worker.settings import QUEUES_MAX
 from cqueue.worker.worker import Worker
 
@@ -80,9 +80,16 @@ class Command(BaseCommand):  # type: ignore[misc] # Django has no types of its o
             worker.check()
         except (TypeError, ValueError, Unusable) as error:
             raise CommandError(str(error)) from error
+        if worker._settings.imports_in_children and not self._called_from_command_line:
+            raise CommandError(
+                "--no-preload runs the command line again in each process, so `call_command` cannot use it"
+            )
+        main = sys.modules["__main__"].__spec__
+        worker._choose_way(None if main is None else main.name)
         logging.getLogger("cqueue.worker.worker").addHandler(logging.NullHandler())  # the line below says the same
         if options["verbosity"]:
             _show_log_of_tasks()
+        if options["verbosity"] and importing.is_first_process():
             note = " Looking for new queues." if is_looking else ""
             note += " Restarts when code has changed." if is_reloading else ""
             nodes = ", ".join(worker.nodes)

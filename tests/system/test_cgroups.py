@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from cqueue.node import cgroups
+from cqueue.system import cgroups
 
 PERIOD = {"cpu/cpu.cfs_period_us": "100000\n"}
 LAYOUTS = {

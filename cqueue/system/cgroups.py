@@ -8,11 +8,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import lru_cache
-from math import ceil
+from math import ceil, inf
 from pathlib import Path, PurePosixPath
 from typing import Final
 
-from cqueue.system.processes import allowed_cores
+from cqueue.system.processes import allowed_cores, machine_memory
 
 MEMBERSHIPS: Final = Path("/proc/self/cgroup")
 MOUNTS: Final = Path("/sys/fs/cgroup")
@@ -64,6 +64,12 @@ def memory_limits() -> Iterator[tuple[int, int | None]]:
                 used_bytes = _number_in(group / _USAGE_FILES[controller])
                 cached_bytes = sum(sizes.get(name, 0) for name in _CACHES[controller])
                 yield limit_bytes, None if used_bytes is None else limit_bytes - used_bytes + cached_bytes
+
+
+def free_bytes() -> float:
+    """The memory that is left within the tightest limit, of the machine or of a cgroup. It is infinite if unknown."""
+    in_groups = [free for _, free in memory_limits() if free is not None]
+    return min([machine_memory().get("MemAvailable", inf), *in_groups])
 
 
 def unknown_memory() -> str | None:

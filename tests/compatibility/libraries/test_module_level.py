@@ -1,0 +1,52 @@
+"""Real libraries, which an application sets up and uses when it is imported, keep working in each worker process."""
+
+from __future__ import annotations
+
+import gzip
+import json
+import signal
+
+import pytest
+
+from tests.compatibility.libraries.module_level import Application
+from tests.compatibility.libraries.test_libraries import END_S
+from tests.compatibility.libraries.test_sentry import events_in
+from tests.support import eventually
+
+pytestmark = pytest.mark.frameworks
+
+
+@pytest.fixture
+def application(q, start_command, tmp_path):
+    with Application(q, start_command, tmp_path) as application:
+        yield application
+
+
+@pytest.mark.parametrize(("defaults", "processes"), [("1.0", 1), ("1.1", 2)])
+def test_each_job_gets_its_own_answer_through_a_crash_a_hung_handler_and_a_stop(application, q, defaults, processes):
+    worker = application.start_worker("--processes", str(processes), "--grace", "120", defaults=defaults)
+    eventually(lambda: len(q.consumers().consumers) == processes or not worker.processes(), within_s=END_S)
+    jobs, faults = application.finished(worker, application.enqueue_uses()), []
+    for number, fault in enumerate(("crash", "hang"), 1):
+        faults += application.finished(worker, [q.enqueue(type=fault, max_attempts=1)])
+        eventually(lambda started=processes + number: len(application.pids("import")) == started, within_s=END_S)
+        last = application.finished(worker, application.enqueue_uses())
+        jobs += last
+    metrics = application.metrics()
+    worker.send_signal(signal.SIGTERM)
+    assert worker.wait(END_S) == 0
+
+    assert [(job.errors, job.result[0]) for job in jobs] == [((), job.payload["text"]) for job in jobs]
+    assert len({job.result[1] for job in jobs}) == len(jobs), "two processes have drawn the same numbers"
+    assert application.pids("exit") == application.pids("import") - application.pids("crash")
+    assert worker.pid not in application.pids("import")
+    assert all(f'uses_total{{text="{text}"}} 1.0' in metrics for text in texts_of(jobs, "prometheus"))
+    sent = b"".join(map(gzip.decompress, application.envelopes)).decode()
+    assert all(json.dumps(text) in sent for text in texts_of(last, "sentry"))
+    assert sorted(int(event["tags"]["job_id"]) for event in events_in(application.envelopes)) == [
+        job.id for job in faults
+    ]
+
+
+def texts_of(jobs, library):
+    return [job.payload["text"] for job in jobs if job.payload["library"] == library]
