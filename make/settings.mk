@@ -43,7 +43,7 @@ DIFFERING := $(DIFFERING)|socket|ssl|stat|subprocess|sys|termios|threading|time|
 USERS_OF_THE_SYSTEM := grep -rlE --include='*.py' '^ *(import|from) ($(DIFFERING))\b' cqueue
 # What Windows never runs: a node, the commands for its files, and forks.
 UNIX_ONLY := ^cqueue/(raft|replica|simulation|web)/|^cqueue/(processes|node/(log_output|supervisor)|testing|cli/(dev_cluster|simulate))\.py
-UNIX_ONLY := $(UNIX_ONLY)|^cqueue/worker/(engine/keeper_process|processes/(pool|supervisor))\.py|^cqueue/system/sessions\.py
+UNIX_ONLY := $(UNIX_ONLY)|^cqueue/worker/(engine/keeper_process|processes/(child|dead_jobs|importing|pool|supervisor))\.py|^cqueue/system/sessions\.py
 SEEDS ?= 1-2000
 SECONDS ?= 60
 FUZZ ?= 100000

@@ -96,6 +96,12 @@ def test_a_task_runs_if_its_transaction_commits(
         [relay] = [pid for child in worker.children(worker.pid) for pid in worker.children(child)]
         os.kill(relay, signal.SIGKILL)
         run(3)
+        assert worker.stop() == 0
+        worker.wait_gone()
+
+        worker = project.start("cqueue_worker", "--backend", "outbox", "--max-jobs", "1", "--no-preload")
+        run(4)
+        run(5)  # by the relay of a replacement
     assert worker.stop() == 0
     worker.wait_gone()
 
