@@ -22,8 +22,11 @@ python_at = $$(for python in $(2); do \
 	"$$python" --version 2>/dev/null | grep -qF ' $(1).' && echo "$$python" && break; done | grep . || echo $(1))
 $(SDKS)/lowest/.ready $(SDKS)/lowest-client/.ready $(SDKS)/lowest-below/.ready: SDK_PYTHON = \
 	$(call python_at,3.11,$(BIN)/python python3.11)
-$(SDKS)/newest/.ready: SDK_PYTHON = $(call python_at,$(NEWEST),python$(NEWEST) $(SDKS)/python/*/bin/python$(NEWEST))
+$(SDKS)/newest/.ready $(SDKS)/libraries-newest/.ready: SDK_PYTHON = \
+	$(call python_at,$(NEWEST),python$(NEWEST) $(SDKS)/python/*/bin/python$(NEWEST))
 $(SDKS)/newest/.ready: $(SDKS)/python/.ready
+$(SDKS)/libraries-newest/.ready: requirements/libraries.txt $(SDKS)/python/.ready
+	$(environment_from_pins)
 
 # Installs all of cqueue, with its command and its plugin for pytest. The modules stay in this folder.
 $(SDKS)/%/.whole: $(SDKS)/%/.ready

@@ -7,7 +7,7 @@ tools: ## install what some tests and the site ask for beside Python: Go, Graphv
 
 # What the tiers of `make release-check` would install by themselves.
 ENVIRONMENTS := sqs sqs-query node_modules javascript-projects provider django django-backport examples libraries pyright \
-	lowest-client lowest-below generators typescript-generator
+	libraries-newest lowest-client lowest-below generators typescript-generator
 environments: $(DEV) postgresql pgbouncer redis javascript-build $(ENVIRONMENTS:%=$(SDKS)/%/.ready) \
 	$(CELERY_VERSIONS:%=$(SDKS)/celery-%/.client) $(SDKS)/lowest/.whole $(SDKS)/newest/.whole
 
@@ -72,12 +72,15 @@ $(SDKS)/django/.ready: SDK_PYTHON = $$(for python in $(BIN)/python python3.14 py
 # Debian's Python, if there is one: it is optimized, as are those of most distributions and of Docker's images. One that
 # pyenv builds is not, and takes up to a third more processor time.
 $(SDKS)/run/.ready: SDK_PYTHON = $(firstword $(wildcard /usr/bin/python3) $(BIN)/python)
+define environment_from_pins
+@echo "setting up $(@D) ..."
+@$(BIN)/uv venv -q --clear --no-python-downloads --python $(SDK_PYTHON) $(@D)
+@$(BIN)/uv pip install -q --python $(@D)/bin/python --no-deps --require-hashes -r $< \
+	|| $(BIN)/python -m pip --python $(@D)/bin/python install -q --no-deps --require-hashes -r $<
+@touch $@
+endef
 $(SDKS)/%/.ready: requirements/%.txt $(READY)
-	@echo "setting up $(@D) ..."
-	@$(BIN)/uv venv -q --clear --no-python-downloads --python $(SDK_PYTHON) $(@D)
-	@$(BIN)/uv pip install -q --python $(@D)/bin/python --no-deps --require-hashes -r $< \
-		|| $(BIN)/python -m pip --python $(@D)/bin/python install -q --no-deps --require-hashes -r $<
-	@touch $@
+	$(environment_from_pins)
 
 # Celery finds cqueue through the entry points and the `.pth` file of an installed client. The modules stay in this folder.
 .PRECIOUS: $(SDKS)/%/.ready

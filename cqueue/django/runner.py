@@ -22,6 +22,7 @@ from cqueue.django import contexts, tasks
 from cqueue.django.backend import Backend
 from cqueue.django.tasks import base, signals
 from cqueue.worker.context import Context
+from cqueue.worker.engine.own_code import add_package_of
 from cqueue.worker.outcomes import Cancelled, Dead, GivenBack, Parked, Retry, Suspended, as_fault, summary_of
 from cqueue.worker.plan import Entry
 
@@ -84,6 +85,7 @@ class TaskRunner:
             raise self._not_here(job, context, str(error)) from None
         except tasks.NoTask as error:
             raise Dead(str(error)) from None
+        add_package_of(result.task.func)
         args = [base.TaskContext(task_result=result), *result.args] if result.task.takes_context else result.args
         signals.task_started.send_robust(type(self._backend), task_result=result)
         self._running[job.id] = result, context

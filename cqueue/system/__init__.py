@@ -11,6 +11,7 @@ users.
     signals        waiting for signals; asking a child to stop; Ctrl-C during a wait
     terminal       encodings of the standard streams; single keys
     programs       ending the programs that a hanging handler has started
+    fork_server    which thread has started a process of the fork server of `multiprocessing`
     sessions       ending a command with all of its processes, on Unix
     job_objects    the same on Windows
 

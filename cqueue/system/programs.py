@@ -21,7 +21,7 @@ from contextlib import suppress
 from importlib import import_module
 from typing import Final, NamedTuple
 
-from cqueue.system import signals
+from cqueue.system import fork_server, signals
 from cqueue.system.processes import all_pids, read_file, status_of
 
 KILL_AFTER_S: Final = 0.5
@@ -42,6 +42,7 @@ def mark_forks() -> None:
     """Mark the forks of this process, such as those of a process pool. /proc shows only their old environment."""
     if sys.platform != "linux":
         return
+    fork_server.record_starting_threads()
     name = f"{_MARK}={os.getpid()}"
     with suppress(OSError):
         if hasattr(os, "memfd_create"):
@@ -86,7 +87,9 @@ def own_programs() -> list[Program]:
         return []
     boot_s, tick_s = time.monotonic() - time.clock_gettime(time.CLOCK_BOOTTIME), 1 / os.sysconf("SC_CLK_TCK")
     statuses = {pid: status for pid in _programs_of([os.getpid()], set()) if (status := status_of(pid))}
-    threads: dict[int, int] = {}
+    servers = {pid for pid, each in statuses.items() if each.parent == os.getpid() and fork_server.is_server(pid)}
+    statuses = {pid: each for pid, each in statuses.items() if pid not in servers}
+    threads = {pid: fork_server.starting_threads.get(pid) for pid, each in statuses.items() if each.parent in servers}
     for thread in os.listdir("/proc/self/task") if statuses else ():  # noqa: PTH208 - pathlib is slow to import
         with suppress(OSError):
             threads |= {int(pid): int(thread) for pid in read_file(f"/proc/self/task/{thread}/children").split()}

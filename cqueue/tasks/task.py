@@ -27,6 +27,7 @@ from cqueue.tasks.unsent import warn_of_shared_key, with_parent_ids
 from cqueue.worker import tag_inheritance
 from cqueue.worker.context import is_async
 from cqueue.worker.engine.batches import BatchContext
+from cqueue.worker.engine.own_code import add_package_of
 from cqueue.worker.outcomes import Dead
 from cqueue.worker.plan import Batching, Entry
 from cqueue.worker.settings import Interrupt
@@ -197,6 +198,7 @@ class BaseTask(Generic[P, T]):
         function, running = self.function, self.running
         arguments_of, checked = self.signature().arguments_of_job, self.signature().checked
         defaults = Defaults(self.name, self.options)
+        add_package_of(function)
 
         # The worker gives each job its own context variables, so `current` needs no reset.
         def run(job: Job, context: TaskContext) -> Any:

@@ -17,7 +17,7 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from datetime import UTC, datetime
 from functools import cache, partial
 from inspect import iscoroutinefunction
-from typing import Any, Final, Literal, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, Literal, Protocol, TypeVar, cast
 
 from cqueue import logs
 from cqueue.client.codecs import Codecs, MissingKey
@@ -38,6 +38,10 @@ from cqueue.worker.steps.methods import StepAndWaitMethods
 from cqueue.worker.steps.steps import Steps
 from cqueue.worker.steps.stored_steps import NewStep
 from cqueue.worker.unsent_output import UnsentOutput
+
+if TYPE_CHECKING:
+    from cqueue.worker.engine.interrupts import Interruption
+    from cqueue.worker.engine.line_watch import LineWatch
 
 log = logs.of(__name__)
 
@@ -151,7 +155,8 @@ class Context(StepAndWaitMethods):
     __slots__ = (
         *("_cancelled", "_is_log_due", "_job", "_link", "_log", "_progress", "_sent", "_slot", "_steps"),
         *("_is_in_doubt", "on_stop", "firm_reason", "has_seen_doubt", "next_jobs", "result", "used_cost"),
-        *("codecs", "has_returned", "is_cut_short", "max_attempts", "parks", "thread", "unsent_output"),
+        *("codecs", "has_returned", "is_cut_short", "max_attempts", "parks", "unsent_output"),
+        *("interruption", "watch"),
     )
 
     def __init__(
@@ -189,8 +194,10 @@ class Context(StepAndWaitMethods):
         """For middleware, after its `yield`: what the handler has returned."""
         self.on_stop: Callable[[Context, Reason], None] | None = None
         """For the worker: the function that interrupts the handler, if the reason allows that."""
-        self.thread = 0
-        """For the worker: the id of the thread in which the handler can be interrupted now, or 0."""
+        self.watch: LineWatch | None = None
+        """For the worker: the thread in which the handler can be interrupted now."""
+        self.interruption: Interruption | None = None
+        """For the worker: set once the handler is being interrupted."""
         self._progress: Mapping[str, Any] | None = None
         self._sent: Mapping[str, Any] | None = None
         self._log: deque[str] | None = None

@@ -51,7 +51,8 @@ def test_every_name_is_documented() -> None:
         "context.request_defaults",
         "context.stop",
         "context.take_reports",
-        "context.thread",
+        "context.interruption",
+        "context.watch",
         "context.unsent_output",
         "context.used_cost",
     }

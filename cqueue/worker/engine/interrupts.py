@@ -1,10 +1,9 @@
 """The option `interrupt`: raises `Cancelled` inside a plain function that is forced to stop.
 
-Python raises the exception in a thread between two of its instructions, so a call into C has to return first. In the
-main thread of a forked process a signal raises it, which also ends a sleep or a wait for a socket.
-
-The interrupt waits while the thread is in a part of the standard library that would keep a shared lock, or swallow the
-exception. A thread that never leaves such a part counts as hung.
+Libraries do not expect an exception at just any instruction: they keep a lock, or repeat a request. So in a thread,
+`Cancelled` is raised at the next line of the application's own code, and never within a clean-up. `last_resort` deals
+with a library that never returns. In the main thread of a forked process a signal raises the exception, which also
+ends a sleep or a wait for a socket.
 """
 
 from __future__ import annotations
@@ -14,24 +13,35 @@ import logging
 import sys
 import threading
 import time
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Sequence
 from dataclasses import replace
 from functools import partial
-from traceback import walk_stack
+from types import CodeType, FrameType
 from typing import Any, Final
 
 from cqueue.system import signals
 from cqueue.worker.context import CALLED_OFF, Context, Reason
 from cqueue.worker.databases import cancel_queries
+from cqueue.worker.engine.line_watch import LineWatch, ThreadsWatch
+from cqueue.worker.engine.own_code import add_package_of, is_in_hook, is_own
+from cqueue.worker.engine.safe_points import safe_points_of
 from cqueue.worker.outcomes import Cancelled
 from cqueue.worker.plan import Entry
 from cqueue.worker.processes.this_process import start
 
 AGAIN_S: Final = 0.005
-"""The pause between two checks whether a thread can be interrupted."""
+"""The pause between two checks whether the main thread can be interrupted."""
+PATIENCE_S: Final = 1.0
+"""How long after the stop a hook, or a function that begins only after the stop, may run without an interrupt."""
 _FRAGILE_FILES: Final = frozenset((logging.__file__, "<frozen importlib._bootstrap>"))
 _WAITS: Final = frozenset(("wait", "join", "_wait_for_tstate_lock"))
 """The functions of `threading` that expect an exception, because they block."""
+
+_this_thread: Final = ThreadsWatch()
+
+
+class StoppedAgain(BaseException):
+    """Raised in a stopped function that is called again. It is no `Exception`, so that retrying decorators give up."""
 
 
 def interruptible(entry: Entry) -> Entry:
@@ -49,6 +59,7 @@ class _Interruptible:
     """
 
     def __init__(self, function: Callable[[Any, Any], Any], reasons: Container[str | None]) -> None:
+        add_package_of(function)
         self._function, self._reasons = function, reasons
         self._main_thread = threading.get_ident()  # The thread that runs the worker is the main thread of its forks.
         self._sending = threading.Lock()
@@ -57,62 +68,177 @@ class _Interruptible:
 
     def call(self, work: Any, context: Context) -> Any:
         """Call the function. The exception is raised only meanwhile, and never in the next job."""
-        thread = context.thread = threading.get_ident()
-        if thread == self._main_thread:
-            self._signal_main_thread = signals.interrupter_of_main_thread(partial(_raise_if_running, context))
+        watch = context.watch = _this_thread.watch
+        if watch.thread == self._main_thread:
+            self._signal_main_thread = signals.interrupter_of_main_thread(partial(self._on_signal, context))
         try:
             context.on_stop = self._on_stop
             if context.firm_reason in self._reasons:  # during a slow middleware
                 raise Cancelled(context.firm_reason)
             return self._function(work, context)
+        except StoppedAgain:
+            raise Cancelled(context.firm_reason) from None
         finally:
-            context.thread = 0
+            context.watch = None
             if context.firm_reason is not None:
                 with self._sending:  # An exception that is being sent arrives here.
                     context.on_stop = None
+                    if context.interruption is not None:
+                        context.interruption.end()
 
     def _interrupt(self, context: Context, reason: Reason) -> None:
-        if reason in self._reasons:
-            context.on_stop = None  # only once, so that the handler can clean up
-            start(partial(self._send_when_safe, context), "cqueue-interrupt")
+        if reason not in self._reasons:
+            return
+        context.on_stop = None  # only once, so that the handler can clean up
+        with self._sending:
+            watch = context.watch
+            if watch is None:
+                return
+            if watch.thread == self._main_thread:
+                start(partial(self._signal_when_safe, context), "cqueue-interrupt")
+            else:
+                context.interruption = Interruption(context, watch, self._sending)
+                context.interruption.begin()
 
-    def _send_when_safe(self, context: Context) -> None:
+    def _signal_when_safe(self, context: Context) -> None:
         # At each try, this thread has just got the GIL, so the handler stands still between the check and the sending.
-        while thread := context.thread:
+        thread = self._main_thread
+        while context.watch:
             with self._sending:
-                if context.thread and not _is_cleaning_up(thread) and not _is_fragile(thread):
-                    self._send(thread)
+                if context.watch and not _handles_cancelled(thread) and not _is_fragile(stack_of_thread(thread)):
+                    self._signal_main_thread()
                     return
             time.sleep(AGAIN_S)
 
-    def _send(self, thread: int) -> None:
-        if thread == self._main_thread:
-            self._signal_main_thread()
-        else:
-            ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread), ctypes.py_object(Cancelled))
+    def _on_signal(self, context: Context) -> None:
+        if context.watch:
+            cancel_queries()
+            context.interruption = Interruption(context, context.watch, self._sending)
+            context.interruption.note_raised(_stack_of(sys._getframe()))
+            context.interruption.begin()
+            context.note_cut()
+            raise Cancelled(context.firm_reason)
 
 
-def _raise_if_running(context: Context) -> None:
-    if context.thread:
-        cancel_queries()
-        raise Cancelled(context.firm_reason)
+_CallSite = tuple[CodeType, tuple[tuple[CodeType, int], ...]]
+"""A function, with the function and the line of each of its callers."""
 
 
-def _is_cleaning_up(thread: int) -> bool:
+class Interruption:
+    """The interrupt of one call of a handler, from the stop until the handler has ended.
+
+    sending: the handler does not end while another thread holds this lock.
+    """
+
+    def __init__(self, context: Context, watch: LineWatch, sending: threading.Lock) -> None:
+        self._context, self._watch, self._sending = context, watch, sending
+        self.thread = watch.thread
+        self.is_pending = True
+        self._patient_until_s = time.monotonic() + PATIENCE_S
+        self._frames = set(stack_of_thread(watch.thread))
+        """The frames that were running at the stop, or when the exception was raised."""
+        self._stopped_calls: set[_CallSite] = set()
+        self._stopped_codes: set[CodeType] = set()
+
+    def begin(self) -> None:
+        """Watch the lines of the handler's thread."""
+        self._watch.start(self._at_line)
+
+    def end(self) -> None:
+        """Stop watching, and free the variables of the handler. Call this in the handler's thread."""
+        self._watch.stop()
+        self.is_pending = False
+        self._frames.clear()
+
+    def note_raised(self, stack: Sequence[FrameType]) -> None:
+        """Record that the exception is raised in these frames, so that none of these calls is repeated."""
+        self.is_pending = False
+        self._frames.update(stack)
+        self._stopped_calls |= {_call_site_of(stack[:depth]) for depth, frame in enumerate(stack, 1) if is_own(frame)}
+        self._stopped_codes = {code for code, _ in self._stopped_calls}
+
+    def raise_in_library(self) -> list[FrameType]:
+        """Raise `Cancelled` wherever the thread is, but not in a clean-up. Returns the frames; none if not raised."""
+        with self._sending:
+            stack = stack_of_thread(self.thread) if self.is_pending else []
+            if not stack or _is_in_cleanup(stack) or _is_fragile(stack):
+                return []
+            self.note_raised(stack)
+            self._context.note_cut()
+            ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(self.thread), ctypes.py_object(Cancelled))
+            return stack
+
+    def _at_line(self, frame: FrameType) -> None:
+        if self._context.watch is None:  # An exception has kept the handler from calling `end`.
+            self.end()
+        elif self.is_pending:
+            self._raise_if_due(frame)
+        elif frame.f_code in self._stopped_codes and frame not in self._frames:
+            self._raise_if_repeated(frame)
+
+    def _raise_if_repeated(self, frame: FrameType) -> None:
+        if _call_site_of(_stack_of(frame)) in self._stopped_calls:
+            self._frames.add(frame)
+            raise StoppedAgain
+
+    def _raise_if_due(self, frame: FrameType) -> None:
+        if frame.f_lasti not in safe_points_of(frame.f_code).offsets:
+            return
+        stack = _stack_of(frame)
+        if self._is_due(stack):
+            self.note_raised(stack)
+            self._context.note_cut()
+            raise Cancelled(self._context.firm_reason)
+
+    def _is_due(self, stack: Sequence[FrameType]) -> bool:
+        """Whether to raise the exception in the last of these frames, which runs own code."""
+        if _is_in_cleanup(stack) or _is_fragile(stack):
+            return False
+        was_running = stack[-1] in self._frames
+        is_late = time.monotonic() >= self._patient_until_s
+        if is_in_hook(stack):
+            return was_running and is_late
+        # A new function that own code seems to call may be a finalizer, or a hook of a library in C.
+        is_wrapped = len(stack) == 1 or not is_own(stack[-2])
+        return was_running or is_wrapped or is_late
+
+
+def stack_of_thread(thread: int) -> list[FrameType]:
+    """The frames of the handler in a thread, outermost first."""
+    return _stack_of(sys._current_frames().get(thread))
+
+
+def _stack_of(frame: FrameType | None) -> list[FrameType]:
+    stack = []
+    while frame is not None and frame.f_code is not _Interruptible.call.__code__:
+        stack.append(frame)
+        frame = frame.f_back
+    return stack[::-1]
+
+
+def _call_site_of(stack: Sequence[FrameType]) -> _CallSite:
+    return stack[-1].f_code, tuple((frame.f_code, frame.f_lineno) for frame in stack[:-1])
+
+
+def _is_in_cleanup(stack: Sequence[FrameType]) -> bool:
+    """Whether a frame is in an `except` or `finally` block, enters or leaves a `with`, or commits (PEP 249)."""
+    for frame in stack:
+        if frame.f_lineno in safe_points_of(frame.f_code).cleanup_lines:
+            return True
+        if "commit" in frame.f_code.co_name and not is_own(frame):
+            return True
+    return False
+
+
+def _handles_cancelled(thread: int) -> bool:
     """Whether a thread handles `Cancelled` already, because it has checked its context."""
     handled: Any = sys._current_exceptions().get(thread)
     error = handled[1] if isinstance(handled, tuple) else handled  # a tuple before Python 3.12
     return isinstance(error, Cancelled)
 
 
-def _is_fragile(thread: int) -> bool:
+def _is_fragile(stack: Sequence[FrameType]) -> bool:
     """Whether a thread logs, imports, or takes or releases a lock of `threading`."""
-    innermost = sys._current_frames()[thread]
-    if innermost.f_code.co_filename == threading.__file__ and innermost.f_code.co_name not in _WAITS:
+    if stack and stack[-1].f_code.co_filename == threading.__file__ and stack[-1].f_code.co_name not in _WAITS:
         return True
-    for frame, _ in walk_stack(innermost):
-        if frame.f_code is _Interruptible.call.__code__:  # The worker itself may run within an import.
-            break
-        if frame.f_code.co_filename in _FRAGILE_FILES:
-            return True
-    return False
+    return any(frame.f_code.co_filename in _FRAGILE_FILES for frame in stack)

@@ -5,7 +5,8 @@
                          soon as only hanging handlers remain. The lease keeper then reports their jobs
     `grace_s` later      report the attempt although its handler still runs, and say so in the error
 
-A cancelled handler that only waits for a slow call hangs only after `grace_s`, because a new process is expensive.
+A cancelled handler that only waits for a slow call hangs only after `grace_s`, because a new process is expensive. A
+library that has computed for `cleanup_s` gets the `last_resort`, and its handler another `cleanup_s`.
 
 Until then the worker keeps the lease, so that no retry, clean-up, or next job of an order key or a limit starts beside
 the handler. If the handler ends earlier, the attempt is reported at that moment. In a worker that forks, the
@@ -29,6 +30,7 @@ from cqueue.system.programs import own_programs
 from cqueue.worker import outcomes
 from cqueue.worker.engine.attempts import Attempt
 from cqueue.worker.engine.executors import Executors, timed_out
+from cqueue.worker.engine.last_resort import LastResort, native_id_of
 from cqueue.worker.engine.lease_keeper import BLOCKED, still_runs
 from cqueue.worker.outcomes import RELEASED, AttemptOutcome
 from cqueue.worker.plan import Plan
@@ -73,6 +75,7 @@ class TimeLimits:
         self._next: dict[Attempt, tuple[float, _Step]] = {}
         """For each running attempt that has a limit: its next deadline, and the method to call then."""
         self._checked_s = 0.0
+        self._last_resort = LastResort(self._cleanup_s)
         self._hanging: dict[Attempt, float] = {}
         """The attempts whose handlers hang, and since when."""
         self._is_loop_given_up = False
@@ -135,12 +138,15 @@ class TimeLimits:
         """
         if self._outlived:
             self._check_programs()
+        self._use_last_resort(now_s)
         coroutines = self._executors.coroutines
         blocking = self._executors.blocking = coroutines.blocking()
         waiting = set() if blocking is None else {*coroutines.running()} - {blocking}
         for attempt in list(self._executors.limited):
             due_s, step = self._next.get(attempt) or (attempt.due_s, self._stop)
             if due_s == math.inf and not attempt.is_called_off:
+                continue
+            if step != self._stop and self._last_resort.needs_time(attempt, now_s):
                 continue
             is_stalled = attempt.requests and attempt.phase == "running" and now_s > attempt.asked_s + STALLED_S
             if attempt in waiting or is_stalled:
@@ -152,6 +158,24 @@ class TimeLimits:
         self._checked_s = now_s
         if blocking is not None and not self._forks and now_s >= self._hanging.get(blocking, math.inf) + BLOCKED_S_MAX:
             raise RuntimeError(f"a handler of {blocking.job.type} blocks the event loop: restart this process")
+
+    def _use_last_resort(self, now_s: float) -> None:
+        for attempt in self._last_resort.enforce(list(self._executors.limited), now_s):
+            log.warning("library_interrupted", id=attempt.job.id, type=attempt.job.type)
+            self._replace()
+        if self._forks and self._last_resort.damaged.packages:
+            healthy = [each for each in self._executors.held if each.phase == "running" and each.forced is None]
+            for attempt in self._last_resort.damaged.stuck(healthy, now_s, max(self._grace_s, self._cleanup_s)):
+                self._hand_back(attempt, now_s)
+
+    def _hand_back(self, attempt: Attempt, now_s: float) -> None:
+        """Treat a handler as hanging that waits in an interrupted library. Its job loses no attempt."""
+        remedy = "this job will start again, because it waits in a library in which another job was interrupted"
+        log.warning("jobs_handed_back", jobs=[attempt.job.id], remedy=remedy)
+        self._executors.interrupt(attempt, "stopping")
+        attempt.forced = RELEASED
+        self._hanging[attempt] = now_s
+        self._overrun(attempt, now_s)
 
     def _stop(self, attempt: Attempt, now_s: float) -> None:
         step: _Step = self._hang
@@ -235,5 +259,5 @@ class TimeLimits:
 
 def _thread_of(attempt: Attempt) -> int:
     """The native id of the thread that runs an attempt's plain function; 0 for an `async def` handler."""
-    native_ids = {thread.ident: thread.native_id for thread in threading.enumerate()}
-    return native_ids.get(attempt.watched.thread) or 0
+    watch = attempt.watched.watch
+    return 0 if watch is None else native_id_of(watch.thread)

@@ -67,7 +67,7 @@ class Application(ExitStack):
         (folder / "metrics").mkdir()
         (folder / "events").touch()
 
-    def start_worker(self, *options, defaults="1.1"):
+    def start_worker(self, *options, defaults="1.1", python=()):
         variables = {
             "AWS_EC2_METADATA_DISABLED": "true",
             "AWS_ACCESS_KEY_ID": "none",
@@ -83,7 +83,7 @@ class Application(ExitStack):
             "SERVER": self._echo_url,
             "no_proxy": "127.0.0.1",
         }
-        command = [self._python, "-m", "cqueue", "worker", "module_level:app", *options]
+        command = [*(python or [self._python]), "-m", "cqueue", "worker", "module_level:app", *options]
         return self._start_command(["env", "-C", str(self._folder), *command], variables)
 
     def enqueue_uses(self, libraries=LIBRARIES, *, times=4, seconds=0.02):

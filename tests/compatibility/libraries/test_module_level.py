@@ -8,12 +8,15 @@ import signal
 
 import pytest
 
-from tests.compatibility.libraries.module_level import Application
+from tests.compatibility.libraries.environments import python_of
+from tests.compatibility.libraries.module_level import WITH_SERVER, Application
 from tests.compatibility.libraries.test_libraries import END_S
 from tests.compatibility.libraries.test_sentry import events_in
 from tests.support import eventually
 
 pytestmark = pytest.mark.frameworks
+
+STOPS = 512
 
 
 @pytest.fixture
@@ -46,6 +49,30 @@ def test_each_job_gets_its_own_answer_through_a_crash_a_hung_handler_and_a_stop(
     assert sorted(int(event["tags"]["job_id"]) for event in events_in(application.envelopes)) == [
         job.id for job in faults
     ]
+
+
+@pytest.mark.parametrize("tool", [(), ("-m", "coverage", "run")], ids=["plain", "coverage"])
+@pytest.mark.parametrize("environment", ["libraries", "libraries-newest"])
+def test_cancels_and_time_limits_harm_no_library(application, q, environment, tool):
+    """No neighbour hangs, no request is repeated, no lock stays taken, and no commit loses its hook."""
+    options = "--concurrency", "36", "--cleanup", "120", "--grace", "120"
+    worker = application.start_worker(*options, python=[python_of(environment), *tool])
+    application.finished(worker, [q.enqueue(type="audit")])
+    calls = [{"payload": {"library": library}, "max_attempts": 1} for library in WITH_SERVER * 2]
+    for _ in range(0, STOPS, 2 * len(calls)):
+        endless = q.enqueue_many([call | {"type": "crawl"} for call in calls])
+        limited = q.enqueue_many([call | {"type": "crawl_briefly"} for call in calls])
+        for job in endless:
+            eventually(lambda job=job: application.pids(f"crawls-{job.id}"), within_s=END_S)
+            q.cancel(job)
+        neighbours = application.finished(worker, application.enqueue_uses(WITH_SERVER, times=1))
+        assert [(job.errors, job.result[0]) for job in neighbours] == [((), job.payload["text"]) for job in neighbours]
+        assert {job.status for job in application.finished(worker, endless)} == {"CANCELLED"}
+        assert {job.status for job in application.finished(worker, limited)} == {"DEAD"}
+    (audit,) = application.finished(worker, [q.enqueue(type="audit")])
+    assert audit.result == {"locks": 0, "unannounced": 0}
+    assert {text for text, times in application.requests.items() if times > 1} == {"import"}
+    assert len(application.pids("import")) == 1
 
 
 def texts_of(jobs, library):

@@ -10,6 +10,7 @@ import json
 import os
 import signal
 from http.server import ThreadingHTTPServer
+from itertools import count
 from pathlib import Path
 from threading import Thread
 
@@ -23,15 +24,17 @@ import prometheus_client
 import redis
 import sentry_sdk
 import sqlalchemy
+import tenacity
 from django.conf import settings
 from django.db import connection as django_connection
+from django.db import transaction
 from prometheus_client.multiprocess import MultiProcessCollector
 from psycopg.conninfo import conninfo_to_dict
 from psycopg2.pool import ThreadedConnectionPool
 from psycopg_pool import ConnectionPool
 from tqdm import tqdm
 
-from cqueue import App
+from cqueue import App, context
 
 DATABASE, SERVER = os.environ["DATABASE"], os.environ["SERVER"]
 PATIENCE_S = 600
@@ -174,6 +177,41 @@ def crash() -> None:
 def hang() -> None:
     """Leaves a query unanswered on the connection that the import has opened."""
     with_psycopg2("the row of the job that hangs", PATIENCE_S)
+
+
+@tenacity.retry
+def crawl_page(library, text):
+    with cache.lock(f"lock-{text}"), transaction.atomic():
+        django_connection.cursor().execute("INSERT INTO pages VALUES (%s)", [text])
+        transaction.on_commit(lambda: announce(text))
+        USES[library](text, 0)
+
+
+def announce(text):
+    cache.ping()
+    cache.sadd("announced", text)
+
+
+@app.task
+def crawl(library: str) -> None:
+    """Uses a library within a lock and a transaction, until it is interrupted."""
+    job = context().job
+    for page in count():
+        crawl_page(library, f"{job.id}-{page}")
+        if page == 0:
+            note(f"crawls-{job.id}")
+
+
+app.task(name="crawl_briefly", timeout_s=0.3)(crawl.function)
+
+
+@app.task
+def audit() -> dict:
+    """Counts what the interrupts have left behind."""
+    with pool.connection() as connection:
+        connection.execute("CREATE TABLE IF NOT EXISTS pages (text text)")
+        pages = {text for (text,) in connection.execute("SELECT text FROM pages")}
+    return {"locks": len(cache.keys("lock-*")), "unannounced": len(pages ^ cache.smembers("announced"))}
 
 
 atexit.register(note, "exit")

@@ -1,0 +1,118 @@
+"""`LineWatch` has another thread call a function before each line of own code. It costs nothing until it is started.
+
+Python 3.12 has `sys.monitoring` for that, which works beside debuggers and coverage. Python 3.11 can give a running
+thread a trace function only through its C API, and the thread's own trace function pauses meanwhile.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import sys
+import threading
+from collections.abc import Callable
+from functools import cache
+from traceback import walk_stack
+from types import CodeType, FrameType
+from typing import Final
+
+from cqueue.worker.engine.own_code import is_own
+
+AtLine = Callable[[FrameType], None]
+"""Gets the frame that is about to continue. An exception of this function is raised in that frame."""
+
+if sys.version_info >= (3, 12):
+    _EVENTS: Final = sys.monitoring.events
+    _TOOL_IDS: Final = (4, 3, 5, 2)
+    """The first two are not reserved for any kind of tool."""
+    _watches: Final[dict[int, tuple[AtLine, set[CodeType]]]] = {}
+    _changing: Final = threading.RLock()
+
+    class LineWatch:
+        """Watches the thread that has created it."""
+
+        def __init__(self) -> None:
+            self.thread = threading.get_ident()
+
+        def start(self, at_line: AtLine) -> None:
+            """Begin to watch. Any thread may call this, while the watched thread lives."""
+            with _changing:
+                _watches[self.thread] = at_line, set()
+                sys.monitoring.set_events(_tool(), _EVENTS.PY_START | _EVENTS.PY_RESUME)
+                for frame, _ in walk_stack(sys._current_frames()[self.thread]):
+                    if is_own(frame):
+                        _watch_code(self.thread, frame.f_code)
+
+        def stop(self) -> None:
+            """Stop watching. Only the watched thread may call this."""
+            with _changing:
+                _, codes = _watches.pop(self.thread, (None, set()))
+                for code in codes.difference(*(others for _, others in _watches.values())):
+                    sys.monitoring.set_local_events(_tool(), code, 0)
+                if not _watches:
+                    sys.monitoring.set_events(_tool(), 0)
+
+    @cache
+    def _tool() -> int:
+        tool = next(each for each in _TOOL_IDS if sys.monitoring.get_tool(each) is None)
+        sys.monitoring.use_tool_id(tool, "cqueue")
+        for event in (_EVENTS.PY_START, _EVENTS.PY_RESUME):
+            sys.monitoring.register_callback(tool, event, _on_call)
+        for event in (_EVENTS.LINE, _EVENTS.JUMP):  # A loop within one line has only jumps.
+            sys.monitoring.register_callback(tool, event, _on_line)
+        return tool
+
+    def _watch_code(thread: int, code: CodeType) -> None:
+        with _changing:
+            _watches[thread][1].add(code)
+            sys.monitoring.set_local_events(_tool(), code, _EVENTS.LINE | _EVENTS.JUMP)
+
+    def _on_call(code: CodeType, _offset: int) -> object:
+        if not is_own(sys._getframe(1)):
+            return sys.monitoring.DISABLE
+        if threading.get_ident() in _watches:
+            _watch_code(threading.get_ident(), code)
+        return None
+
+    def _on_line(*_place: object) -> None:
+        if watch := _watches.get(threading.get_ident()):
+            watch[0](sys._getframe(1))
+
+else:
+
+    class LineWatch:
+        """Watches the thread that has created it."""
+
+        def __init__(self) -> None:
+            self.thread = threading.get_ident()
+            state_of_thread = ctypes.PYFUNCTYPE(ctypes.c_void_p)(("PyThreadState_Get", ctypes.pythonapi))
+            self._state = ctypes.c_void_p(state_of_thread())
+            self._own_trace = sys.gettrace()
+
+        def start(self, at_line: AtLine) -> None:
+            """Begin to watch. Any thread may call this, while the watched thread lives."""
+            api = ctypes.pythonapi
+            api._PyEval_SetTrace(self._state, api.PySequence_Contains, ctypes.py_object(_Tracer(at_line)))
+
+        def stop(self) -> None:
+            """Stop watching. Only the watched thread may call this."""
+            sys.settrace(self._own_trace)
+
+    class _Tracer:
+        """`PySequence_Contains(tracer, frame)` has the first arguments and the results of a trace function in C."""
+
+        def __init__(self, at_line: AtLine) -> None:
+            self._at_line = at_line
+
+        def __contains__(self, frame: FrameType) -> bool:
+            if is_own(frame):
+                self._at_line(frame)
+            else:
+                frame.f_trace_lines = False  # A library keeps most of its speed.
+            return False
+
+
+class ThreadsWatch(threading.local):
+    """Has the `LineWatch` of whichever thread reads `watch`."""
+
+    def __init__(self) -> None:
+        self.watch = LineWatch()

@@ -1,0 +1,74 @@
+"""Reads from the bytecode of a function where an exception may be raised without cutting a clean-up short.
+
+Python compiles a `finally` block and the exit of a `with` twice: once for the normal way, and once as a handler of
+exceptions. Both copies have the same lines. So the lines of all handlers are those of all clean-ups.
+Source: InternalDocs/exception_handling.md of CPython.
+"""
+
+from __future__ import annotations
+
+import dis
+from functools import lru_cache
+from itertools import pairwise
+from types import CodeType
+from typing import Final, NamedTuple
+
+_BEGIN_A_STATEMENT: Final = ("LOAD_", "PUSH_NULL", "BUILD_", "FOR_ITER")
+"""A line can begin with other instructions, too, but a surrounding `try` or `with` does not always cover those."""
+
+
+class SafePoints(NamedTuple):
+    """The places of one function.
+
+    cleanup_lines: the lines of `except` and `finally` blocks, and those that enter and leave a `with`.
+    offsets: the instructions on other lines that begin a line, or another round of a loop.
+    """
+
+    cleanup_lines: frozenset[int | None]
+    offsets: frozenset[int]
+
+
+@lru_cache(1_000)
+def safe_points_of(code: CodeType) -> SafePoints:
+    """Find the places of a function."""
+    bytecode = _Bytecode(code)
+    lines = bytecode.lines
+    cleanup_lines = frozenset(lines[offset] for offset in bytecode.instructions if bytecode.is_in_handler(offset))
+    outside = [offset for offset in bytecode.instructions if lines[offset] not in cleanup_lines]
+    return SafePoints(cleanup_lines, frozenset(filter(bytecode.is_safe, outside)))
+
+
+class _Bytecode:
+    """The instructions of a function, their lines, and the handlers of their exceptions, each by offset."""
+
+    def __init__(self, code: CodeType) -> None:
+        bytecode = dis.Bytecode(code)
+        self.instructions = {each.offset: each for each in bytecode}
+        self.lines = {offset: line for start, end, line in code.co_lines() for offset in range(start, end, 2)}
+        self._previous = {offset: previous for previous, offset in pairwise(self.instructions)}
+        entries = bytecode.exception_entries  # type: ignore[attr-defined] # missing in the stubs
+        self._handlers = {offset: each.target for each in entries for offset in range(each.start, each.end, 2)}
+
+    def is_in_handler(self, offset: int) -> bool:
+        """Follow an exception from this instruction outwards: does it leave a handler that it has not entered?"""
+        depth, seen = 0, set()
+        while offset in self._handlers and offset not in seen and depth >= 0:
+            seen.add(offset)
+            offset = self._handlers[offset]
+            if self._name_at(offset) == "PUSH_EXC_INFO":
+                depth += 1
+            elif (self._name_at(offset), self._name_at(offset + 2)) == ("COPY", "POP_EXCEPT"):
+                depth -= 1
+        return depth < 0
+
+    def is_safe(self, offset: int) -> bool:
+        """Whether the surrounding `try` and `with` blocks would get an exception that is raised at this instruction."""
+        instruction = self.instructions[offset]
+        if instruction.opname == "JUMP_BACKWARD":
+            return self._handlers.get(offset) == self._handlers.get(instruction.argval)
+        previous = self._previous.get(offset, offset)
+        is_first = self.lines[offset] != self.lines[previous] or self._name_at(previous) == "RESUME"
+        return (is_first or instruction.is_jump_target) and instruction.opname.startswith(_BEGIN_A_STATEMENT)
+
+    def _name_at(self, offset: int) -> str:
+        return self.instructions[offset].opname if offset in self.instructions else ""

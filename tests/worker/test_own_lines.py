@@ -1,0 +1,202 @@
+"""Where an interrupt arrives in a thread. Each handler stops itself, within a call of a library."""
+
+import asyncio
+import sys
+import threading
+from contextlib import contextmanager, suppress
+from functools import partial
+from pathlib import Path
+from types import ModuleType
+
+import pytest
+
+from cqueue import Cancelled, Context
+from cqueue.worker.engine import interrupts, own_code
+from cqueue.worker.plan import Entry
+from cqueue.worker.processes.this_process import start
+from tests.worker.running import END_S
+
+
+def installed(name, source):
+    module = ModuleType(name)
+    exec(compile(source, f"/lib/site-packages/{name}.py", "exec"), vars(module))  # noqa: S102 - the test's own code
+    return module
+
+
+library = installed("library", Path(__file__).with_name("library.py").read_text())
+waiting = installed("waiting", "def for_thread(thread):\n    thread.start()\n    thread.join()")
+
+
+@pytest.fixture(autouse=True)
+def patient(monkeypatch):
+    monkeypatch.setattr(interrupts, "PATIENCE_S", 600)
+    monkeypatch.setattr(library, "hooks", [])
+
+
+def notes_of(handler):
+    """Run `handler(stop, note)` until it raises `Cancelled`. `stop` is a library call in which the limit ends."""
+    context, notes = Context(), []
+    stopping = partial(waiting.for_thread, threading.Thread(target=context.stop, args=["timed_out"]))
+    bound = partial(handler, partial(library.call, stopping, notes), notes.append)
+    entry = interrupts.interruptible(Entry(lambda *_: bound(), False, 1, interrupt=True))
+
+    def run():
+        trace = sys.gettrace()
+        with pytest.raises(Cancelled):
+            entry.handler(None, context)
+        assert sys.gettrace() is trace
+
+    start(run).result(END_S)
+    assert notes.pop(0) == "library"
+    return notes
+
+
+def in_finally(stop, note):
+    try:
+        library.send()
+    finally:
+        stop()
+        with suppress(KeyError):
+            note("whole")
+    note("too far")
+
+
+def before_finally(stop, note):
+    try:
+        stop()
+    finally:
+        [note(each) for each in ["whole"]]
+    note("too far")
+
+
+def in_except(stop, note):
+    try:
+        int("")
+    except ValueError:
+        stop()
+        try:
+            note("whole")
+        except KeyError:
+            return
+    note("too far")
+
+
+def after_except(stop, note):
+    try:
+        return int("")
+    except ValueError:
+        pass
+    try:
+        stop()
+        note("too far")
+    except Cancelled:
+        note("whole")
+        raise
+
+
+def before_try(stop, note):
+    stop()
+    try:
+        note("too far")
+    finally:
+        note("whole")
+
+
+@contextmanager
+def exiting_with(*calls):
+    yield
+    for call in calls:
+        call()
+
+
+def before_exit(stop, note):
+    for _ in range(2):
+        with exiting_with(partial(note, "whole")):
+            stop()
+            continue
+
+
+def in_exit(stop, note):
+    with exiting_with(stop, partial(note, "whole")):
+        library.send()
+    note("too far")
+
+
+def in_hook(stop, note, run=library.send):
+    def hook():
+        stop()
+        note("whole")
+
+    library.hooks.append(hook)
+    run()
+    note("too far")
+
+
+def in_new_function(stop, note):
+    def record(_response):
+        note("whole")
+
+    record(stop())
+    note("too far")
+
+
+def in_empty_loop(stop, note):
+    try:
+        stop()
+        while True:
+            pass
+    finally:
+        note("whole")
+
+
+def under_retries(stop, note):
+    @library.retrying
+    def fetch():
+        try:
+            stop()
+            note("too far")
+        finally:
+            note("whole")
+
+    fetch()
+
+
+def in_event_loop(stop, note):
+    async def main():
+        asyncio.get_running_loop().call_soon(stop)
+        try:
+            await asyncio.sleep(0)
+            note("too far")
+        finally:
+            note("whole")
+
+    asyncio.run(main())
+
+
+HANDLERS = [in_finally, before_finally, in_except, after_except, before_try, before_exit, in_exit, in_hook]
+HANDLERS += [in_new_function, in_empty_loop, under_retries, in_event_loop]
+
+
+@pytest.mark.parametrize("handler", HANDLERS)
+def test_an_interrupt_cuts_neither_a_library_nor_a_clean_up(handler):
+    assert notes_of(handler) == ["whole"]
+
+
+@pytest.mark.parametrize(
+    ("handler", "notes"),
+    [(in_hook, []), (in_new_function, []), (partial(in_hook, run=library.commit), ["whole"]), (in_exit, ["whole"])],
+)
+def test_a_slow_function_is_interrupted_unless_it_is_a_clean_up(monkeypatch, handler, notes):
+    monkeypatch.setattr(interrupts, "PATIENCE_S", 0)
+    assert notes_of(handler) == notes
+
+
+def test_a_loop_within_one_line_is_interrupted():
+    assert notes_of(lambda stop, note: [call() for call in (stop, partial(note, "too far"))]) == []
+
+
+def test_the_installed_package_of_a_handler_is_own_code(monkeypatch):
+    monkeypatch.setattr(own_code, "_packages", set())
+    shop = installed("shop.tasks", "def handle(stop, note):\n    stop()\n    note('too far')")
+    interrupts.interruptible(Entry(shop.handle, False, 1, interrupt=True))
+    assert notes_of(shop.handle) == []
