@@ -17,7 +17,7 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from datetime import UTC, datetime
 from functools import cache, partial
 from inspect import iscoroutinefunction
-from typing import TYPE_CHECKING, Any, Final, Literal, Protocol, TypeVar, cast
+from typing import Any, Final, Literal, Protocol, TypeVar, cast
 
 from cqueue import logs
 from cqueue.client.codecs import Codecs, MissingKey
@@ -38,10 +38,6 @@ from cqueue.worker.steps.methods import StepAndWaitMethods
 from cqueue.worker.steps.steps import Steps
 from cqueue.worker.steps.stored_steps import NewStep
 from cqueue.worker.unsent_output import UnsentOutput
-
-if TYPE_CHECKING:
-    from cqueue.worker.engine.interrupts import Interruption
-    from cqueue.worker.engine.line_watch import LineWatch
 
 log = logs.of(__name__)
 
@@ -194,10 +190,10 @@ class Context(StepAndWaitMethods):
         """For middleware, after its `yield`: what the handler has returned."""
         self.on_stop: Callable[[Context, Reason], None] | None = None
         """For the worker: the function that interrupts the handler, if the reason allows that."""
-        self.watch: LineWatch | None = None
-        """For the worker: the thread in which the handler can be interrupted now."""
-        self.interruption: Interruption | None = None
-        """For the worker: set once the handler is being interrupted."""
+        self.watch: Any = None
+        """For the worker: the `LineWatch` of the thread in which the handler can be interrupted now, or None."""
+        self.interruption: Any = None
+        """For the worker: the `Interruption` of the handler once it is being interrupted, or None."""
         self._progress: Mapping[str, Any] | None = None
         self._sent: Mapping[str, Any] | None = None
         self._log: deque[str] | None = None
