@@ -366,6 +366,8 @@ class Job(Struct, frozen=True):
     """For a child job, the ancestor that has given it up, for example because that ancestor was cancelled."""
     kept_answers: tuple[str, ...] = ()
     """In the response to a redrive or update with `from_step`: the names of the later answers that the job keeps."""
+    started_at: datetime | None = None
+    """When its consumer got a job in progress. Set only in lists that were requested without payloads."""
 
     @property
     def payload_json(self) -> bytes:

@@ -685,6 +685,7 @@ class Consumer(Struct, frozen=True):
 
     since: when the consumer got the oldest of the jobs that it holds.
     waits_in: the queues in which the consumer is waiting for a job.
+    slots, busy: for a live worker, how many jobs it takes at a time, and how many of these slots are in use.
     """
 
     name: str | None
@@ -695,6 +696,8 @@ class Consumer(Struct, frozen=True):
     queues: tuple[str, ...]
     since: datetime | None = None
     waits_in: tuple[str, ...] = ()
+    slots: int | None = None
+    busy: int | None = None
 
 
 class ConsumerList(Struct, frozen=True):

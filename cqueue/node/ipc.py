@@ -29,7 +29,7 @@ since it started.
     TALLY     empty                               Tally
     PUSH      encoded revision                    Pushed, once its revision differs
     NEXT      encoded Next (two operations)       an array of both encoded Results
-    WAITS     empty, or a list of job types       which consumers wait for a job: Waits
+    WAITS     empty, or a list of job types       which consumers wait for a job, and their slots: Survey
     LOG       encoded LogWanted                   LogPage (cqueue.replica.log_readers)
     ERASED    empty                               Unconfirmed, once no member is pending or the wait is over
     LOAD      encoded Load                        none
@@ -264,6 +264,22 @@ Waits = list[tuple[str | None, str]]
 """Pairs of a consumer's name and a queue in which it waits for a job. The name is None for unnamed consumers."""
 
 
+class Slots(Struct, array_like=True, frozen=True):
+    """How many jobs a live worker takes at a time, and how many of these slots are in use."""
+
+    consumer: str | None
+    queues: list[str]
+    slots: int
+    busy: int
+
+
+class Survey(Struct, array_like=True, frozen=True):
+    """What the members know of consumers, and the log does not."""
+
+    waits: Waits
+    workers: list[Slots] = []
+
+
 Health = Literal["ok", "flaky", "failing", "stepped_back"]
 """How a type of jobs fares at a worker. Source: docs/reference/api/statistics.md#post-consumerscheck-in."""
 HEALTH_TYPES_MAX: Final = 1_000
@@ -412,7 +428,7 @@ decode_order = msgspec.msgpack.Decoder(Order).decode
 decode_ordered = msgspec.msgpack.Decoder(Ordered).decode
 decode_index = msgspec.msgpack.Decoder(int).decode
 decode_wait_ms = msgspec.msgpack.Decoder(int).decode
-decode_waits = msgspec.msgpack.Decoder(Waits).decode
+decode_survey = msgspec.msgpack.Decoder(Survey).decode
 decode_verdict = msgspec.msgpack.Decoder(Verdict).decode
 decode_failure = msgspec.msgpack.Decoder(Failure).decode
 decode_pushed = msgspec.msgpack.Decoder(Pushed).decode

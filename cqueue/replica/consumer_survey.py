@@ -10,6 +10,7 @@ from cqueue.node import ipc
 from cqueue.raft.clock import Clock
 from cqueue.raft.node import Consensus
 from cqueue.replica.requests import Request
+from cqueue.replica.roster import Roster
 
 WAITS_WANTED: Final = "waits_wanted"
 WAITS: Final = "waits"
@@ -38,7 +39,10 @@ class ConsumerSurvey:
     open: {number: unanswered request}.
     """
 
-    def __init__(self, consensus: Consensus, clock: Clock, waits: Callable[[list[str]], ipc.Waits]) -> None:
+    def __init__(
+        self, consensus: Consensus, clock: Clock, waits: Callable[[list[str]], ipc.Waits], roster: Roster
+    ) -> None:
+        self._roster = roster
         self._consensus, self._clock, self._waits = consensus, clock, waits
         self._number = 0
         self.open: dict[int, _Survey] = {}
@@ -69,7 +73,8 @@ class ConsumerSurvey:
         survey = self.open[number]
         if not survey.silent:
             del self.open[number]
-            survey.request.answer(ipc.RESULT, self._consensus.applied_index, ipc.encode(list(survey.waits)))
+            found = ipc.Survey(list(survey.waits), self._roster.slots())
+            survey.request.answer(ipc.RESULT, self._consensus.applied_index, ipc.encode(found))
 
     def _on_wanted(self, node_id: str, message: dict[str, Any]) -> None:
         waits = self._waits(message.get("types", []))  # members before version 0.7 name no types

@@ -162,7 +162,7 @@ class Replica:
             ipc.BACKUP: Backups(consensus, self._clock, lambda: self.machine, self._start),
             ipc.VERIFY: self._consistency_check,
             ipc.ORDER: AdminCommands(consensus, self._session),
-            ipc.WAITS: ConsumerSurvey(consensus, self._clock, self._waiting.waits),
+            ipc.WAITS: ConsumerSurvey(consensus, self._clock, self._waiting.waits, self.roster),
             ipc.ERASED: Erasures(consensus, self._clock, lambda: self.machine.state),
         }
 

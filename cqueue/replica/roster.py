@@ -244,6 +244,11 @@ class Roster:
         """The consumer names of the workers of a queue."""
         return {each.record.consumer for wish, team in self._teams.items() if queue in wish.queues for each in team}
 
+    def slots(self) -> list[ipc.Slots]:
+        """The slots of each worker that is not stopping. Jobs beyond the slots are prefetched, and do not count."""
+        workers = [(each.record, sorted(each.wish.queues)) for each in self.workers_with(self._teams)]
+        return [ipc.Slots(each.consumer, queues, each.slots, min(each.busy, each.slots)) for each, queues in workers]
+
     # -- check-ins ---------------------------------------------------------------------------------
 
     def check_in(self, worker: Worker, given: ipc.CheckIn) -> ipc.Advice:

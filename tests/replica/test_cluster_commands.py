@@ -124,7 +124,7 @@ def test_any_node_knows_who_waits_at_all_of_them(cluster: Cluster) -> None:
     def waits(*types: str) -> ipc.Waits:
         survey = Asked(cluster, asked, ipc.WAITS, ipc.encode(types))
         answered(cluster, survey)
-        return ipc.decode_waits(survey.answer[2])
+        return ipc.decode_survey(survey.answer[2]).waits
 
     assert set(waits()) == {("ann", "mail"), ("bob", "scan"), ("bob", "mail"), (None, "a")}
     assert set(waits("ann", "eve")) == {("ann", "mail"), (None, "a")}
@@ -263,7 +263,7 @@ def test_concurrent_surveys_end_as_soon_as_all_members_have_answered(calm: Clust
     until(calm, lambda: len(answers.seen) == 4, 0.1)
     answers.deliver(*answers.seen[0])
     answers.release()
-    assert [ipc.decode_waits(each.answer[2]) for each in surveys] == [[("ann", "default")], []]
+    assert [ipc.decode_survey(each.answer[2]).waits for each in surveys] == [[("ann", "default")], []]
 
 
 def order(cluster: Cluster, node_id: str, verb: str, subject: str | None = None) -> Asked:

@@ -262,7 +262,7 @@ class StandInReplica:
         if kind == ipc.VERIFY:
             self._send(connection, request_id, ipc.encode(self.verdict))
         elif kind == ipc.WAITS:
-            self._send(connection, request_id, ipc.encode(self._waits()))
+            self._send(connection, request_id, ipc.encode(ipc.Survey(self._waits())))
         elif kind == ipc.ERASED:
             self._send(connection, request_id, ipc.encode(ipc.Unconfirmed([], [])))
         elif kind == ipc.ORDER:

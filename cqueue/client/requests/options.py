@@ -99,6 +99,8 @@ class Criteria(TypedDict, total=False):
     """Only DEAD or dead-lettered waiting jobs that died at or after this time. `queue` then means where they died."""
     asleep: bool
     """True: only jobs that sleep, or wait for an answer."""
+    retrying: bool
+    """True: only jobs that have failed, and wait for their next attempt. The nodes need version 1.1."""
     parked: bool
     """True: only parked jobs, which the code of their consumers cannot continue."""
     parent_failed: bool

@@ -157,7 +157,7 @@ def _matching(jobs: list[Job | None], query: ListJobs, reach: Reach | None) -> l
         ]
     if query.tags or query.tag_value is not None or query.dead_letter_source is not None or query.is_parked:
         found = [job for job in found if job.details is not None and _has_details(job, job.details, query)]
-    return _in_wanted_queues(found, query, reach)
+    return _in_wanted_queues(_retrying(found, query), query, reach)
 
 
 def _with_properties(found: list[Job], query: ListJobs) -> list[Job]:
@@ -176,6 +176,15 @@ def _with_properties(found: list[Job], query: ListJobs) -> list[Job]:
     if query.has_died:
         found = [job for job in found if job.status == DEAD or _source_of(job) is not None]
     return found
+
+
+def _retrying(found: list[Job], query: ListJobs) -> list[Job]:
+    """The jobs that wait for their next attempt, if the query asks for only those."""
+    if not query.is_retrying:
+        return found
+    # Most delayed jobs have no changes, which is the fastest check.
+    changed = [job for job in found if job.status == SCHEDULED and job.details and job.details.changes]
+    return [job for job in changed if _why_later(job) == "backing_off"]
 
 
 def _in_wanted_queues(found: list[Job], query: ListJobs, reach: Reach | None) -> list[Job]:

@@ -58,6 +58,7 @@ class ListJobs(Struct, array_like=True, frozen=True, tag=67):
     waiting_for: unfinished jobs that wait for an answer with this name.
     unique_key: jobs with this unique key.
     is_asleep: jobs that sleep, or wait for an answer.
+    is_retrying: SCHEDULED jobs that wait for their next attempt after a failure.
     is_parked: jobs that wait because the code of their consumers cannot continue them.
     has_failed_parent: BLOCKED jobs that wait for a job which has ended without success, or was purged.
     without_cleanups: leave out the clean-ups of failed jobs.
@@ -107,6 +108,7 @@ class ListJobs(Struct, array_like=True, frozen=True, tag=67):
     without_results: bool = False
     held_keys: tuple[str, ...] = ()
     results_of: frozenset[str] = frozenset()
+    is_retrying: bool = False
 
 
 class GetHistory(Struct, array_like=True, frozen=True, tag=68):

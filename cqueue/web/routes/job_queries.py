@@ -227,6 +227,7 @@ def _query_of(given: parameters.JobsParameters) -> ListJobs:
         unique_key=parameters.printable(given.unique_key, "unique_key") or "",
         died_from_ms=None if given.died_from is UNSET else parameters.time_ms(given.died_from, "died_from"),
         is_asleep=given.asleep,
+        is_retrying=given.retrying,
         is_parked=given.parked,
         has_failed_parent=given.parent_failed,
         parent_id=given.parent_id or 0,

@@ -16,7 +16,7 @@ from cqueue.client.models import StatusReport
 from cqueue.core.types.histograms import Report
 from cqueue.core.types.operations import reaches
 from cqueue.core.types.queries import GetFigures, ListConsumers, ListFailures
-from cqueue.node.ipc import WAITS, decode_waits, encode
+from cqueue.node.ipc import WAITS, decode_survey, encode
 from cqueue.web.auth.principal import MONITORS, principal_of
 from cqueue.web.clusters.forwarder import for_caller
 from cqueue.web.clusters.links import FORWARDED
@@ -93,8 +93,10 @@ def add_routes(app: Application, replica: ReplicaClient, status: StatusReader) -
         given = parameters.read(environ, ConsumersParameters)
         found, index = replica.query(environ, statistics.decode_consumers, ListConsumers(), given)
         reach = principal_of(environ).queues
-        waits = [wait for wait in decode_waits(replica.ask(WAITS, encode(given.type))[0]) if reaches(reach, wait[1])]
-        return Answer(200, statistics.consumers_json(found.consumers, waits, now_ms() // 1000 * 1000), index)
+        survey = decode_survey(replica.ask(WAITS, encode(given.type))[0])
+        waits = [wait for wait in survey.waits if reaches(reach, wait[1])]
+        workers = [each for each in survey.workers if all(reaches(reach, queue) for queue in each.queues)]
+        return Answer(200, statistics.consumers_json(found.consumers, waits, workers, now_ms() // 1000 * 1000), index)
 
 
 def _of_other_clusters(router: Router, environ: Environ, given: QueryParameters) -> dict[str, StatusReport | str]:

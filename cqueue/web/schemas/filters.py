@@ -76,6 +76,7 @@ class FilterBody(Struct, forbid_unknown_fields=True):
     transient: fields.Flag | UnsetType = UNSET
     died_from: fields.Time | UnsetType = UNSET
     asleep: fields.Flag = False
+    retrying: fields.Flag = False
     parked: fields.Flag = False
     parent_failed: fields.Flag = False
     parent_id: fields.Id | UnsetType = UNSET
@@ -169,6 +170,7 @@ def jobs_of(verb: Filterable, body: FilterBody, pointer: str, after: int = 0, *,
         is_for_answer=is_for_answer,
         died_from_ms=None if body.died_from is UNSET else fields.at_ms(body.died_from, f"{pointer}/died_from"),
         is_asleep=body.asleep,
+        is_retrying=body.retrying,
         is_parked=body.parked,
         has_failed_parent=body.parent_failed,
         # A cancel of many jobs would otherwise reach the clean-ups that it has just caused.

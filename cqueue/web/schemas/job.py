@@ -261,7 +261,9 @@ def page_json(
     erased: in a list of children, those of `gone` that were erased.
     """
     answers: list[Any] = [*answers_of(jobs)]
-    for answer in answers:
+    for job, answer in zip(jobs, answers, strict=True):
+        if job.status == IN_PROGRESS and not has_payloads:
+            answer.started_at = time_text(job.started_ms)
         if answer.errors and not has_payloads:
             answer.last_error, answer.errors = last_line(answer.errors[-1].error or ""), ()
     return _encode(PageAnswer(tuple(answers), cursor, tuple(gone), unfinished, tuple(erased)))

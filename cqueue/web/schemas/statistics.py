@@ -23,6 +23,7 @@ from cqueue.core.types.results import (
     FailuresFound,
     Refusal,
 )
+from cqueue.node.ipc import Slots, Waits
 from cqueue.web.schemas.fields import answer_of, shown_seconds, shown_time
 
 # -- jobs whose last attempt failed, and what they share --------------------------------------------
@@ -219,7 +220,7 @@ def shared(found: FailedJobs, jobs: list[FailedJob]) -> dict[str, dict[str, int]
 KINDS: Final = ("tag", "consumer")
 
 
-def consumers_json(consumers: list[ConsumerState], waits: Iterable[tuple[str | None, str]], at_ms: int) -> bytes:
+def consumers_json(consumers: list[ConsumerState], waits: Waits, workers: list[Slots], at_ms: int) -> bytes:
     """Encode all consumers: first those that hold jobs, then those that wait for a job, then the idle consumers.
 
     `waits` has a pair (consumer, queue) for each queue in which a consumer waits.
@@ -227,13 +228,17 @@ def consumers_json(consumers: list[ConsumerState], waits: Iterable[tuple[str | N
     waits_in: dict[str | None, list[str]] = {}
     for name, queue in waits:
         waits_in.setdefault(name, []).append(queue)
+    named: dict[str | None, list[Slots]] = {}
+    for worker in workers:
+        named.setdefault(worker.consumer, []).append(worker)
     known = {state.name for state in consumers}
     new = [ConsumerState(name, [], 0, 0, 0, 0, 0) for name in waits_in if name not in known]
     found = sorted([*consumers, *new], key=lambda state: (not state.in_progress, state.name not in waits_in))
-    return encode(ConsumersAnswer(tuple([_consumer(state, waits_in.get(state.name, ()), at_ms) for state in found])))
+    answers = [_consumer(state, waits_in.get(state.name, ()), named.get(state.name, ()), at_ms) for state in found]
+    return encode(ConsumersAnswer(tuple(answers)))
 
 
-def _consumer(state: ConsumerState, waits_in: Sequence[str], at_ms: int) -> models.Consumer:
+def _consumer(state: ConsumerState, waits_in: Sequence[str], workers: Sequence[Slots], at_ms: int) -> models.Consumer:
     return ConsumerAnswer(
         state.name,
         state.in_progress,
@@ -243,6 +248,8 @@ def _consumer(state: ConsumerState, waits_in: Sequence[str], at_ms: int) -> mode
         tuple(state.queues),
         shown_time(state.since_ms) if state.in_progress else None,
         tuple(waits_in),
+        sum(each.slots for each in workers) if workers else None,
+        sum(each.busy for each in workers) if workers else None,
     )
 
 

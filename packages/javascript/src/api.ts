@@ -351,6 +351,7 @@ export interface ConcludeManyBody {
  *
  * since: when the consumer got the oldest of the jobs that it holds.
  * waits_in: the queues in which the consumer is waiting for a job.
+ * slots, busy: for a live worker, how many jobs it takes at a time, and how many of these slots are in use.
  */
 export interface ConsumerAnswer {
   name: string | null;
@@ -366,6 +367,10 @@ export interface ConsumerAnswer {
   /** RFC 3339 */
   since?: string;
   waits_in?: string[];
+  /** a count */
+  slots?: number;
+  /** a count */
+  busy?: number;
 }
 
 /** The consumers, beginning with the one that has held a job longest. Consumers that wait for a job follow. */
@@ -878,6 +883,8 @@ export interface FilterBody {
   /** default: `false` */
   asleep?: boolean;
   /** default: `false` */
+  retrying?: boolean;
+  /** default: `false` */
   parked?: boolean;
   /** default: `false` */
   parent_failed?: boolean;
@@ -1057,6 +1064,8 @@ export interface JobAnswer {
   /** a job's id */
   given_up_by?: number;
   kept_answers?: string[];
+  /** RFC 3339 */
+  started_at?: string;
 }
 
 /** The jobs delivered. */
@@ -2711,7 +2720,7 @@ export interface Routes {
   };
   /** Lists jobs by age. */
   "GET /jobs": {
-    parameters: { consistency?: "linearizable" | "stale"; min_index?: number; limit?: number; cursor?: string; queue?: string; status?: ("BLOCKED" | "CANCELLED" | "CONCLUDED" | "DEAD" | "EXPIRED" | "IN_PROGRESS" | "QUEUED" | "SCHEDULED")[]; type?: string[]; tag?: string[]; created_from?: string | Date; created_before?: string | Date; order?: "newest" | "oldest"; text?: string; consumer?: string; tag_value?: string; failure?: string; dead_letter_source?: string; waiting_for?: string; unique_key?: string; fairness_key?: string; limit_key?: string; order_key?: string; shared_limit?: string; transient?: boolean; died?: boolean; died_from?: string | Date; asleep?: boolean; parked?: boolean; parent_failed?: boolean; parent_id?: number; gather?: string; payload?: boolean; preview?: boolean; };
+    parameters: { consistency?: "linearizable" | "stale"; min_index?: number; limit?: number; cursor?: string; queue?: string; status?: ("BLOCKED" | "CANCELLED" | "CONCLUDED" | "DEAD" | "EXPIRED" | "IN_PROGRESS" | "QUEUED" | "SCHEDULED")[]; type?: string[]; tag?: string[]; created_from?: string | Date; created_before?: string | Date; order?: "newest" | "oldest"; text?: string; consumer?: string; tag_value?: string; failure?: string; dead_letter_source?: string; waiting_for?: string; unique_key?: string; fairness_key?: string; limit_key?: string; order_key?: string; shared_limit?: string; transient?: boolean; died?: boolean; died_from?: string | Date; asleep?: boolean; retrying?: boolean; parked?: boolean; parent_failed?: boolean; parent_id?: number; gather?: string; payload?: boolean; preview?: boolean; };
     body: undefined;
     answer: PageAnswer;
   };
@@ -2867,7 +2876,7 @@ export interface Routes {
   };
   /** Counts the jobs that match a filter. */
   "GET /jobs/count": {
-    parameters: { consistency?: "linearizable" | "stale"; min_index?: number; limit?: number; cursor?: string; queue?: string; status?: ("BLOCKED" | "CANCELLED" | "CONCLUDED" | "DEAD" | "EXPIRED" | "IN_PROGRESS" | "QUEUED" | "SCHEDULED")[]; type?: string[]; tag?: string[]; created_from?: string | Date; created_before?: string | Date; order?: "newest" | "oldest"; text?: string; consumer?: string; tag_value?: string; failure?: string; dead_letter_source?: string; waiting_for?: string; unique_key?: string; fairness_key?: string; limit_key?: string; order_key?: string; shared_limit?: string; transient?: boolean; died?: boolean; died_from?: string | Date; asleep?: boolean; parked?: boolean; parent_failed?: boolean; parent_id?: number; gather?: string; payload?: boolean; preview?: boolean; };
+    parameters: { consistency?: "linearizable" | "stale"; min_index?: number; limit?: number; cursor?: string; queue?: string; status?: ("BLOCKED" | "CANCELLED" | "CONCLUDED" | "DEAD" | "EXPIRED" | "IN_PROGRESS" | "QUEUED" | "SCHEDULED")[]; type?: string[]; tag?: string[]; created_from?: string | Date; created_before?: string | Date; order?: "newest" | "oldest"; text?: string; consumer?: string; tag_value?: string; failure?: string; dead_letter_source?: string; waiting_for?: string; unique_key?: string; fairness_key?: string; limit_key?: string; order_key?: string; shared_limit?: string; transient?: boolean; died?: boolean; died_from?: string | Date; asleep?: boolean; retrying?: boolean; parked?: boolean; parent_failed?: boolean; parent_id?: number; gather?: string; payload?: boolean; preview?: boolean; };
     body: undefined;
     answer: CountAnswer;
   };

@@ -480,6 +480,7 @@ def test_the_list_of_jobs_shows_arguments_selects_by_key_and_hides_transient_job
     page = open_page(f"{scene.url}/ui#/jobs")
     rows = page.locator("tbody tr")
     expect(rows).to_have_text([re.compile(f'"to":"{name}".*x…') for name in ("bob", "ada")])
+    page.get_by_text("More filters").click()
     page.get_by_label("Fairness key").fill("ada")
     page.keyboard.press("Enter")
     expect(rows).to_have_count(1)

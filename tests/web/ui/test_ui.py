@@ -196,7 +196,7 @@ def test_a_job_shows_its_steps_and_takes_the_answer_that_it_waits_for(open_page:
         expect(steps).to_have_text(
             [
                 re.compile(r'^charge.* · took 12 s · attempt 1\{"id":"ch_3"\}$'),
-                re.compile("^cooling-off.* · after 1 dtimed out$"),
+                re.compile("^cooling-off.* · after 1 dwaited the full time$"),
                 re.compile(r"^reserve.*\[0,1,2,.*…"),
             ]
         )
@@ -328,6 +328,7 @@ def test_jobs_can_be_filtered(start_node: StartNode, open_page: OpenPage) -> Non
     assert "status=CANCELLED" in page.url
     page.get_by_role("button", name="Clear").click()
     expect(rows).to_have_count(3)
+    page.get_by_text("More filters").click()
     page.get_by_label("Tag").fill("to:ada")
     page.get_by_label("Tag").press("Enter")
     expect(rows).to_have_count(1)

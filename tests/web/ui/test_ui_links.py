@@ -60,7 +60,7 @@ def follow(page: Page, text: str, address: str) -> None:
     page.goto(address)
     if "#/jobs?" in address:
         jobs = FAILED.get(text) or int(text.split(maxsplit=1)[0])
-        expect(page.locator(".news")).to_have_text(f"{jobs} job{'s' * (jobs > 1)}")
+        expect(page.locator(".news")).to_have_text(f"{jobs} job{'s' * (jobs != 1)}")
         expect(page.locator("tbody tr")).to_have_count(jobs)
     elif "#/queues/" in address:
         expect(page.get_by_role("heading", level=1)).to_contain_text(text)

@@ -213,7 +213,8 @@ async function send(base, method, path, { query, body, key }) {
   let reply;
   let text;
   try {
-    reply = await fetch(url, { method, headers, body, cache: "no-store", credentials: "omit", signal: guard.signal });
+    // A proxy in front of this page may need its password or cookie. Nodes at other origins get neither.
+    reply = await fetch(url, { method, headers, body, cache: "no-store", credentials: "same-origin", redirect: "manual", signal: guard.signal });
     guard.heard();
     text = await textOf(reply, guard.heard);
   } catch (error) {
@@ -221,9 +222,16 @@ async function send(base, method, path, { query, body, key }) {
   } finally {
     guard.end();
   }
+  if (asksForLogin(reply, text)) throw new Problem(0, { detail: "the proxy in front of the node asks for its login: reload the page" });
   const index = Number(reply.headers.get("X-Cqueue-Index") ?? 0);
   if (!reply.ok) throw new Problem(reply.status, problemOf(text), index);
   return { text, index, json: text ? JSON.parse(text) : null };
+}
+
+/** Whether a proxy wants a login of its own, for which no token helps. Nodes do not redirect, and their errors have codes. */
+function asksForLogin({ type, status, headers }, text) {
+  if (type === "opaqueredirect") return true;
+  return status === 401 && !problemOf(text).code && !/bearer/i.test(headers.get("WWW-Authenticate"));
 }
 
 /**

@@ -32,6 +32,17 @@ const VERBS = {
     done: "purged",
     text: "These jobs are deleted with their history. This cannot be undone.",
   },
+  "run now": {
+    route: "update",
+    statuses: ["SCHEDULED"],
+    chosen: ["SCHEDULED"],
+    done: "ready to run",
+    text: "The jobs no longer wait for their backoff or delay. A try that fails uses up an attempt.",
+    body: () => ({ changes: { delay_seconds: 0 } }),
+    // A list of all jobs may hide reminders that must not be sent early.
+    isOffered: (filter) => Boolean(filter.retrying || filter.parked) || String(filter.status) === "SCHEDULED",
+    spares: (job) => job.waiting_for,
+  },
   /** For dead letters: a filter with `dead_letter_source`. */
   "move back": {
     route: "update",
@@ -53,20 +64,33 @@ const isOfDied = (verb, filter) => verb === "redrive" && Boolean(filter.died_fro
 const verbOf = (verb, filter) => (isOfDied(verb, filter) ? { ...VERBS.redrive, statuses: DIED, chosen: DIED } : VERBS[verb]);
 
 /** The statuses that an action on this filter can apply to. */
-const statusesOf = (verb, filter) => verbOf(verb, filter).statuses.filter((status) => !filter.status?.length || filter.status.includes(status));
+function statusesOf(verb, filter) {
+  const wanted = filter.retrying ? ["SCHEDULED"] : filter.status;
+  return verbOf(verb, filter).statuses.filter((status) => !wanted?.length || wanted.includes(status));
+}
+
+const isHarmful = (verb) => ["cancel", "purge"].includes(verb);
+const kindOf = (verb) => (isHarmful(verb) ? "small danger-quiet" : "small");
+/** "Cancel 3 jobs", "Run 3 jobs now". */
+const phrase = (verb, jobs) => (verb === "run now" ? `Run ${jobs} now` : `${words(verb)} ${jobs}`);
 
 /** A button for an action on all jobs that match; nothing if the caller may not do it or no job can match. */
 export const bulkButton = (verb, filter, onDone, attributes = {}) =>
-  may(`POST /jobs/${verb}`) &&
+  may(`POST /jobs/${routeOf(verb)}`) &&
   statusesOf(verb, filter).length > 0 &&
-  button(`${words(verb)}…`, () => ask(verb, filter, onDone), { kind: verb === "redrive" ? "small" : "small danger-quiet", title: `${words(verb)} all jobs that match`, ...attributes });
+  (VERBS[verb].isOffered?.(filter) ?? true) &&
+  button(`${words(verb)}…`, () => ask(verb, filter, onDone), { kind: kindOf(verb), title: phrase(verb, "all jobs that match"), ...attributes });
 
-/** Whether an action applies to jobs of this status. */
-export const applies = (verb, status) => VERBS[verb].statuses.includes(status);
+/** A button for an action on those of these jobs to which it applies. */
+export function selectedButton(verb, jobs, onDone) {
+  const { statuses, spares } = VERBS[verb];
+  const ids = jobs.filter((job) => statuses.includes(job.status) && !spares?.(job)).map((job) => job.id);
+  const what = phrase(verb, many(ids.length, "job"));
+  return may(`POST /jobs/${routeOf(verb)}`) && ids.length > 0 && button(`${what}…`, () => askSelected(verb, what, ids, onDone), { kind: kindOf(verb), "data-key": verb });
+}
 
 /** Ask, and apply the action to the jobs with these ids. onDone as below. */
-export function askSelected(verb, ids, onDone) {
-  const what = `${words(verb)} ${many(ids.length, "job")}`;
+function askSelected(verb, what, ids, onDone) {
   const foreseen = preview();
   if (verb === "redrive") foreseen.show(verb, { ids });
   openDialog({
@@ -74,10 +98,10 @@ export function askSelected(verb, ids, onDone) {
     text: VERBS[verb].text,
     fields: foreseen.element,
     submit: what,
-    kind: verb === "redrive" ? "primary" : "danger",
+    kind: isHarmful(verb) ? "danger" : "primary",
     dismiss: "Keep",
     onSubmit: async () => {
-      const { results } = await change("POST", `/jobs/${verb}`, verb === "purge" ? { ids, force: true } : { ids, ...(await foreseen.choices()) });
+      const { results } = await change("POST", `/jobs/${routeOf(verb)}`, verb === "purge" ? { ids, force: true } : { ids, ...VERBS[verb].body?.(), ...(await foreseen.choices()) });
       const refused = results.filter((one) => one.code);
       const givenUp = results.filter((one) => one.given_up_by);
       if (givenUp.length) toast(`Job ${givenUp[0].given_up_by} had given up job ${givenUp[0].id}, which now runs again${givenUp.length > 1 ? `; so do ${count(givenUp.length - 1)} more such jobs` : ""}`, "bad");
@@ -113,7 +137,7 @@ export function ask(verb, filter, onDone) {
     text: [text, worded(filter) && ` Only jobs ${worded(filter)}.`],
     fields: [statuses.length > 1 && !isOfDied(verb, filter) && choice, foreseen.element, state],
     submit: words(verb),
-    kind: ["cancel", "purge"].includes(verb) ? "danger" : "primary",
+    kind: isHarmful(verb) ? "danger" : "primary",
     // "Cancel" would name two buttons.
     dismiss: "Keep",
     onSubmit: async () => {
@@ -146,7 +170,7 @@ export function ask(verb, filter, onDone) {
     const all = total();
     const counted_as = verb === "redrive" ? checked() : statuses;
     const named = all ? `${all.isAll ? "" : "more than "}${many(all.jobs, counted_as.length === 1 ? `${statusWords(counted_as)} job` : "job")}` : "jobs";
-    const what = verb === "move back" ? `Move ${named} back to ${filter.dead_letter_source}` : `${words(verb)} ${named}`;
+    const what = verb === "move back" ? `Move ${named} back to ${filter.dead_letter_source}` : phrase(verb, named);
     dialog.querySelector("h2").textContent = `${what}?`;
     send.textContent = what;
     send.disabled = !all || (all.isAll && !all.jobs);

@@ -6,17 +6,18 @@ import { count } from "./format.js";
 import { keepFresh } from "./live.js";
 import { listing, most } from "./listing.js";
 import { to } from "./router.js";
-import { complain, empty, head, since, table } from "./widgets.js";
+import { complain, empty, head, meter, since, table } from "./widgets.js";
 
 const COLUMNS = [
   { title: "Consumer", by: "name" },
   { title: "In progress", by: "running", number: true },
-  { title: "Since", by: "longest", number: true },
+  { title: "Slots in use", by: "busy", number: true },
+  { title: "Since", by: "longest", number: true, minor: true },
   { title: "Concluded", by: "concluded", number: true, minor: true },
   { title: "Failed", by: "failed", number: true },
   { title: "Last seen", by: "seen", number: true, minor: true },
   { title: "Queues", minor: true },
-  { title: "Waits in" },
+  { title: "Waits in", minor: true },
 ];
 
 /** All consumers without a Consumer-Id. */
@@ -26,6 +27,7 @@ const ORDERS = {
   longest: { title: "Longest in progress", compare: (a, b) => (heldMs(a) === heldMs(b) ? 0 : heldMs(a) - heldMs(b)) },
   name: { title: "By name", compare: () => 0 },
   running: { title: "Most in progress", compare: most((one) => one.in_progress) },
+  busy: { title: "Most slots in use", compare: most((one) => (one.slots ? one.busy / one.slots : -1)) },
   concluded: { title: "Most concluded", compare: most((one) => one.concluded) },
   failed: { title: "Most failed", compare: most((one) => one.failed) },
   waiting: { title: "Waiting first", compare: most((one) => (one.waits_in ?? []).length) },
@@ -60,6 +62,7 @@ export function show(main, { query, signal, kept }) {
 const cells = (consumer) => [
   consumer.name === null ? NAMELESS : h("a", { class: "name", href: to(["jobs"], { consumer: consumer.name }) }, consumer.name),
   consumer.in_progress && consumer.name !== null ? h("a", { href: to(["jobs"], { consumer: consumer.name, status: "IN_PROGRESS" }) }, count(consumer.in_progress)) : count(consumer.in_progress),
+  consumer.slots ? [meter("Slots in use", consumer.busy, consumer.slots), `${count(consumer.busy)} of ${count(consumer.slots)}`] : "–",
   consumer.since ? since(consumer.since) : "–",
   count(consumer.concluded),
   consumer.failed ? h("span", { class: "bad-text" }, count(consumer.failed)) : "0",

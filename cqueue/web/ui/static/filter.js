@@ -4,7 +4,8 @@ import { clock, words } from "./format.js";
 
 const SEVERAL = ["status", "type", "tag"];
 export const KEYS = ["fairness_key", "limit_key", "order_key", "shared_limit"];
-const SINGLE = [...KEYS, "text", "queue", "consumer", "tag_value", "failure", "dead_letter_source", "created_from", "created_before", "died_from", "waiting_for", "asleep", "parked", "parent_failed", "parent_id", "gather"];
+const FLAGS = ["retrying", "asleep", "parked", "parent_failed"];
+const SINGLE = [...KEYS, "text", "queue", "consumer", "tag_value", "failure", "dead_letter_source", "created_from", "created_before", "died_from", "waiting_for", ...FLAGS, "parent_id", "gather"];
 
 /** As `died_from`: all dead jobs and dead letters. */
 export const EVER = "1970-01-01T00:00:00Z";
@@ -24,7 +25,7 @@ export function filterOf(query) {
 export function bodyOf(filter, statuses) {
   const body = { statuses };
   for (const name of SINGLE) if (filter[name]) body[name] = filter[name];
-  for (const name of ["asleep", "parked", "parent_failed"]) if (filter[name]) body[name] = true;
+  for (const name of FLAGS) if (filter[name]) body[name] = true;
   if (filter.transient === "false") body.transient = false;
   if (filter.parent_id) body.parent_id = Number(filter.parent_id);
   if (filter.type?.length) body.types = filter.type;
@@ -42,6 +43,7 @@ const WORDED = {
   dead_letter_source: (value) => `that died in ${value}`,
   died_from: (value) => (value === EVER ? "that are dead or dead letters" : `that died from ${clock(value)} on`),
   waiting_for: (value) => `that wait for ${value}`,
+  retrying: () => "that wait for a retry",
   asleep: () => "that wait for an answer or sleep",
   parked: () => "that are parked",
   parent_failed: () => "with a failed dependency",

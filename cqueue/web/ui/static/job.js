@@ -158,7 +158,8 @@ function steps(stored, changes) {
 
 /** beganMs: when something happened to the job before. */
 function stepped({ name, error, value = error, at, attempt: by, timed_out: timedOut, has_children: hasChildren }, beganMs) {
-  const line = timedOut ? "timed out" : hasChildren ? `children ${value.map(([first, last]) => (first === last ? first : `${first} to ${last}`)).join(", ")}` : /FailedPositions$/.test(error?.class) ? error.message : described(JSON.stringify(value));
+  // The queue stores a sleep like a wait that has got no answer, so these words have to fit both.
+  const line = timedOut ? "waited the full time" : hasChildren ? `children ${value.map(([first, last]) => (first === last ? first : `${first} to ${last}`)).join(", ")}` : /FailedPositions$/.test(error?.class) ? error.message : described(JSON.stringify(value));
   const took = beganMs === undefined ? "" : span((Date.parse(at) - beganMs) / 1000);
   return h(
     "li",

@@ -8,13 +8,14 @@
 import { curl, look } from "./api.js";
 import { fill, h } from "./dom.js";
 import { brief, count, described, happened, many, typed, words } from "./format.js";
-import { filterOf, KEYS, STATUSES, worded } from "./filter.js";
+import { filterOf, KEYS, worded } from "./filter.js";
 import { keepFresh } from "./live.js";
 import { go, to } from "./router.js";
 import { may } from "./session.js";
-import { badge, button, copyButton, empty, field, finder, head, since, table, toast, wrapped } from "./widgets.js";
+import { badge, button, copyButton, empty, field, finder, head, meter, since, table, toast, wrapped } from "./widgets.js";
 import { suggestions, typesWith } from "./suggestions.js";
-import { applies, askSelected, bulkButton } from "./bulk.js";
+import { bulkButton, selectedButton } from "./bulk.js";
+import { chips, showCounts } from "./chips.js";
 import { enqueueButton } from "./enqueue.js";
 
 const LIMIT = 50;
@@ -23,6 +24,7 @@ const LIMIT_MAX = 1_000;
 const SEARCH_MS = 5_000;
 /** Searching for a text costs the node more than other filters. */
 const SEARCH_EVERY_MS = 15_000;
+const VERBS = ["run now", "redrive", "cancel", "purge"];
 const ORDERS = ["newest", "oldest"];
 /** Filters that only links set. Above the rows, each has a tag that removes it. */
 const WITHOUT_FIELD = ["failure", "dead_letter_source", "died_from", "waiting_for", "parent_failed", "parent_id", "gather"];
@@ -35,7 +37,6 @@ const COLUMNS = [
   { title: "Type", task: true },
   { title: "Attempt", number: true, minor: true },
   { title: "Arguments, and last error or consumer", line: true },
-  { title: "Created", number: true },
 ];
 
 export function show(main, { query, signal, kept }) {
@@ -49,12 +50,14 @@ export function show(main, { query, signal, kept }) {
   const list = h("section", { class: "card", "aria-label": "Results", "data-own": true });
   /** rows; next: the cursor after them; unseen: how many jobs came since; selected: ids; kept so that Back shows the same rows. */
   const state = (kept.jobs ??= { rows: null, next: null, unseen: 0, isMore: false, selected: new Set() });
-  fill(main, head("Jobs", { actions: [enqueueButton()] }), form(filter, order), list);
+  fill(main, head("Jobs", { actions: [enqueueButton()] }), form(filter), list);
   setFields(main.querySelector("form"), filter, order);
+  let listed = null;
+  const recount = () => showCounts(main.querySelector("form"), filter, listed, signal);
 
   function draw() {
     if (signal.aborted || !state.rows) return;
-    fill(list, bar(state, filter, asked, reload), results(state, filter, select), onward(state, searchOn));
+    fill(list, bar(state, filter, asked, () => reload().then(recount)), results(state, filter, select), onward(state, searchOn));
   }
 
   function select(id, isSelected) {
@@ -110,7 +113,8 @@ export function show(main, { query, signal, kept }) {
   showByType(filter, list, signal);
   // A job that stops matching causes an event that does not match: so follow by queue and type alone.
   const events = filter.text ? null : { queue: filter.queue, type: filter.type };
-  keepFresh(refresh, { filter: events, everyMs: filter.text ? SEARCH_EVERY_MS : undefined, signal });
+  keepFresh(() => (listed = refresh()), { filter: events, everyMs: filter.text ? SEARCH_EVERY_MS : undefined, signal });
+  keepFresh(recount, { signal });
 }
 
 /** Update the rows in place, and count the jobs that are not among them. */
@@ -161,11 +165,10 @@ async function showByType({ text, ...others }, list, signal) {
   }
 }
 
-function form(filter, order) {
+function form(filter) {
   const text = (name, placeholder) => h("input", { name, placeholder, list: `${name}-names`, spellcheck: "false", autocomplete: "off" });
   const search = (event) => find(event.currentTarget.form, filter);
   const time = (name) => h("input", { type: "datetime-local", name, onchange: search });
-  const isSet = order !== "newest" || [...KEYS, "queue", "type", "tag", "tag_value", "consumer", "created_from", "created_before"].some((name) => filter[name]);
   return h(
     "form",
     {
@@ -184,18 +187,11 @@ function form(filter, order) {
       h("button", { class: "button primary" }, "Search"),
       h("button", { type: "button", class: "button", onclick: () => go(["jobs"]) }, "Clear"),
     ),
-    h(
-      "fieldset",
-      { class: "chips" },
-      h("legend", { class: "unseen" }, "Status"),
-      STATUSES.map((status) => h("label", { class: "chip" }, h("input", { type: "checkbox", name: "status", value: status, onchange: search }), badge(status))),
-      h("label", { class: "chip", title: "Jobs whose handlers wait for an answer, or sleep" }, h("input", { type: "checkbox", name: "asleep", value: "true", onchange: search }), badge("SCHEDULED", "Waits for an answer")),
-      h("label", { class: "chip", title: "Jobs that the code of the workers cannot continue" }, h("input", { type: "checkbox", name: "parked", value: "true", onchange: search }), badge("SCHEDULED", "Parked")),
-    ),
+    chips(search),
     ["queue", "type", "tag", "consumer"].map((kind) => suggestions(kind, `${kind}-names`)),
     h(
       "details",
-      { open: isSet || innerWidth > 760 },
+      {},
       h("summary", {}, "More filters"),
       h(
         "div",
@@ -234,17 +230,17 @@ function localTime(text) {
 /** Show this filter, also in a field that has the focus: the user may have gone back. */
 function setFields(form, filter, order) {
   for (const [name, value] of Object.entries(shownIn(filter))) if (form.elements[name].value !== value) form.elements[name].value = value;
-  for (const box of form.elements.status) box.checked = (filter.status ?? []).includes(box.value);
-  form.elements.asleep.checked = Boolean(filter.asleep);
-  form.elements.parked.checked = Boolean(filter.parked);
+  for (const box of form.querySelectorAll(".chip input")) box.checked = [filter[box.name]].flat().includes(box.value);
   form.elements.order.value = order;
+  const more = form.querySelector("details");
+  more.open ||= order !== "newest" || [...more.querySelectorAll("input")].some((input) => input.value);
 }
 
 /** Go to the results of what the form says. before: the filter until now, whose values may contain commas. */
 function find(form, before) {
   const data = new FormData(form);
   const shown = shownIn(before);
-  const next = { status: data.getAll("status"), asleep: data.get("asleep"), parked: data.get("parked"), ...Object.fromEntries(WITHOUT_FIELD.map((name) => [name, before[name]])) };
+  const next = { status: data.getAll("status"), retrying: data.get("retrying"), asleep: data.get("asleep"), parked: data.get("parked"), ...Object.fromEntries(WITHOUT_FIELD.map((name) => [name, before[name]])) };
   for (const name of ["created_from", "created_before"]) next[name] = data.get(name) === shown[name] ? before[name] : data.get(name) && new Date(data.get(name)).toISOString();
   for (const name of ["text", "queue", "consumer", ...KEYS]) next[name] = data.get(name).trim();
   const split = (name) => data.get(name).split(",").map((one) => one.trim()).filter(Boolean);
@@ -272,7 +268,7 @@ const bar = (state, filter, asked, reload) =>
     h(
       "div",
       { class: "actions" },
-      state.selected.size ? selectedButtons(state, reload) : ["redrive", "cancel", "purge"].map((verb) => bulkButton(verb, { ...filter, transient: asked.transient }, reload)),
+      state.selected.size ? selectedButtons(state, reload) : VERBS.map((verb) => bulkButton(verb, { ...filter, transient: asked.transient }, reload)),
       copyButton("curl", () => curl("GET", "/jobs", { query: { ...asked, payload: null, preview: null } }), { class: "button small quiet wide", "aria-label": "Copy as curl", title: "a command that lists the same jobs" }),
     ),
   );
@@ -280,14 +276,11 @@ const bar = (state, filter, asked, reload) =>
 /** Actions on the selected jobs, each with their number. */
 function selectedButtons({ rows, selected }, onDone) {
   const chosen = rows.filter((job) => selected.has(job.id));
-  return ["redrive", "cancel", "purge"].map((verb) => {
-    const ids = chosen.filter((job) => applies(verb, job.status)).map((job) => job.id);
-    return may(`POST /jobs/${verb}`) && ids.length > 0 && button(`${words(verb)} ${many(ids.length, "job")}…`, () => askSelected(verb, ids, onDone), { kind: verb === "redrive" ? "small" : "small danger-quiet", "data-key": verb });
-  });
+  return VERBS.map((verb) => selectedButton(verb, chosen, onDone));
 }
 
 function results({ rows, next, selected }, filter, select) {
-  if (rows.length) return table("Jobs", COLUMNS, rows.map((job) => row(job, filter, selected.has(job.id), select)));
+  if (rows.length) return table("Jobs", [...COLUMNS, timeColumn(filter)], rows.map((job) => row(job, filter, selected.has(job.id), select)));
   if (next) return empty("Nothing found so far", "Only the newest jobs were searched. Search further back to include older jobs.");
   return Object.keys(filter).length ? empty("No job matches", "Change or clear the filter.") : empty("No jobs yet", "Jobs appear here once a client enqueues them.");
 }
@@ -296,21 +289,41 @@ const onward = ({ rows, next }, searchOn) =>
   next && h("div", { class: "pages" }, button(rows.length && rows.length % LIMIT === 0 ? "Show more" : "Search further back", searchOn));
 
 function row(job, filter, isSelected, select) {
-  const detail = job.status === "IN_PROGRESS" && job.consumer ? `held by ${job.consumer}` : job.waiting_for ? h("a", { class: "plain-link", href: to(["jobs"], { ...filter, waiting_for: job.waiting_for }) }, `waits for ${job.waiting_for}`) : errorOf(job);
+  const time = job[timeColumn(filter).field];
   return {
     key: job.id,
     faded: job.isGone,
     cells: [
       h("input", { type: "checkbox", checked: isSelected, "aria-label": `Select job ${job.id}`, onchange: (event) => select(job.id, event.currentTarget.checked) }),
       h("a", { class: "id whole", href: to(["jobs", String(job.id)]) }, `#${job.id}`),
-      job.isGone ? badge("CANCELLED", "Changed") : badge(job.status),
+      job.isGone ? badge("CANCELLED", "Changed") : badge(job.status, filter.retrying && "Retrying"),
       h("a", { class: "name plain-link", href: to(["queues", job.queue]) }, job.queue),
       h("a", { class: "name plain-link", href: to(["jobs"], { ...filter, type: job.type }), title: typed(job.type) }, wrapped(job.type)),
       `${count(job.attempt)} of ${count(job.max_attempts)}`,
-      [h("span", { class: "clip code" }, job.payload === "null" ? null : described(job.payload)), h("span", { class: "clip" }, detail)],
-      since(job.created_at),
+      [h("span", { class: "clip code" }, job.payload === "null" ? null : described(job.payload)), h("span", { class: "clip state" }, stateOf(job, filter))],
+      time ? since(time) : "–",
     ],
   };
+}
+
+/** The last column has the time that matters for the chosen jobs. */
+function timeColumn({ status, retrying }) {
+  const column = (title, field) => ({ title, field, number: true });
+  if (retrying) return column("Next try", "run_at");
+  if (String(status) === "SCHEDULED") return column("Due", "run_at");
+  return String(status) === "IN_PROGRESS" ? column("Started", "started_at") : column("Created", "created_at");
+}
+
+/** Where a job runs and how far it is, or what it waits for, or why it has failed. */
+function stateOf(job, filter) {
+  if (job.status === "IN_PROGRESS") {
+    const { percent, note } = job.progress ?? {};
+    const hasPercent = percent !== undefined;
+    const text = [hasPercent && `${percent} %`, job.consumer && `held by ${job.consumer}`, note].filter(Boolean).join(" · ");
+    return [hasPercent && meter("Progress", percent, 100), text];
+  }
+  if (job.waiting_for) return h("a", { class: "plain-link", href: to(["jobs"], { ...filter, waiting_for: job.waiting_for }) }, `waits for ${job.waiting_for}`);
+  return errorOf(job);
 }
 
 /** The line that names the last error. Nodes of older versions send all errors instead. */

@@ -2,37 +2,46 @@
 
 import { isElsewhere, look } from "./api.js";
 import { fill, h } from "./dom.js";
-import { clock, count, happened, short, span, words, UNTYPED } from "./format.js";
+import { clock, count, happened, short, span, UNTYPED } from "./format.js";
 import { EVER } from "./filter.js";
 import { health, healthNow, knowsLeader, views } from "./health.js";
 import { keepFresh } from "./live.js";
 import { to } from "./router.js";
+import { seriesList, sorted } from "./series.js";
 import { may } from "./session.js";
 import { orMore, problemRow, status, statusNow } from "./status.js";
-import { badge, button, complain, empty, head, pauseInRow, table, wrapped } from "./widgets.js";
+import { badge, button, complain, empty, head, pauseInRow, wrapped } from "./widgets.js";
 import { enqueueButton } from "./enqueue.js";
 import { rangeOf, ranges, trends } from "./trends.js";
 
 const COUNTS_MS = 2_000;
 const LISTS_MS = 10_000;
-const SERIES_SHOWN = 8;
 const EVENTS_SHOWN = 10;
+/** Running jobs cause these events all the time. */
+const ROUTINE = new Set(["extend", "progress"]);
 const TROUBLES_SHOWN = 6;
 
 /** Whether the user has asked for the other troubles, too. */
 let showsAll = false;
+/** A link to the table scrolls there, but a change of the range stays at the charts. */
+let lastRange = null;
 
-export function show(main, { query, signal }) {
+export function show(main, { query, signal, kept }) {
   const range = rangeOf(query);
+  const wasRange = lastRange ?? range;
+  lastRange = range;
   const type = query.get("type");
   const by = query.get("by") === "type" ? "type" : "queue";
-  const address = { type, by: by === "type" && by };
+  const address = { type, by: query.get("by"), order: query.get("order"), range: query.get("range") };
   const answer = h("div", { class: "answer", "data-own": true });
   const tiles = h("div", { class: "tiles", "data-own": true });
   const activity = h("section", { class: "card", "aria-label": "Activity", "data-own": true });
-  const queues = h("section", { class: "card", "data-own": true });
+  const queues = h("section", { class: "card series", "data-own": true });
   const events = [];
   let stats = null;
+  let series = null;
+  let slowest = null;
+  let retries = null;
   showsAll = false;
 
   fill(
@@ -40,13 +49,13 @@ export function show(main, { query, signal }) {
     answer,
     tiles,
     h("div", { class: "row" }, h("h2", {}, "Trends"), ranges([], range, address)),
-    type && h("p", { class: "callout" }, `The charts show jobs of type ${type}. `, h("a", { href: to([], { ...address, type: "", range: query.get("range") }) }, "Show all jobs")),
+    type && h("p", { class: "callout" }, `The charts show jobs of type ${type}. `, h("a", { href: to([], { ...address, type: "" }) }, "Show all jobs")),
     trends({ type }, range, signal),
     h("div", { class: "two wide-first", "data-own": true }, queues, activity),
   );
 
   const drawAnswer = () => fill(answer, answered(statusNow(), healthNow(), () => status.dispatchEvent(new Event("stale"))));
-  const drawTiles = () => stats && fill(tiles, tilesOf(stats));
+  const drawTiles = () => stats && fill(tiles, tilesOf(stats, retries), slowestTile(slowest, address.range));
 
   function drawActivity() {
     fill(
@@ -65,13 +74,35 @@ export function show(main, { query, signal }) {
     }
   }
 
+  function drawSeries() {
+    fill(queues, seriesList(series, { ...address, by }, sortBy));
+  }
+
+  function sortBy(order) {
+    address.order = order;
+    history.replaceState(history.state, "", to([], address));
+    drawSeries();
+  }
+
   async function refreshLists() {
     try {
-      const { series } = await look("/history", { range, by });
-      if (!signal.aborted) fill(queues, ...seriesList(worstFirst(series, by).slice(0, SERIES_SHOWN), by, query.get("range")));
+      const [listed, types = listed] = await Promise.all([...new Set([by, "type"])].map((group) => look("/history", { range, by: group })));
+      if (signal.aborted) return;
+      const isFirst = series === null;
+      series = listed.series;
+      [slowest] = sorted(types.series, "type", "slowest");
+      drawSeries();
+      drawTiles();
+      if (isFirst && query.has("by") && !type && !kept.y && wasRange === range) queues.scrollIntoView();
     } catch (error) {
       if (!signal.aborted) complain(error);
     }
+  }
+
+  async function refreshRetries() {
+    // This count is a search, which a queue without scheduled jobs is spared. Nodes before version 1.1 refuse it.
+    retries = stats?.jobs.SCHEDULED === 0 ? { matched: 0 } : await look("/jobs/count", { retrying: true }).catch(() => null);
+    if (!signal.aborted) drawTiles();
   }
 
   drawAnswer();
@@ -81,11 +112,13 @@ export function show(main, { query, signal }) {
   health.addEventListener("change", drawAnswer, { signal });
   health.addEventListener("views", drawTiles, { signal });
   if (may("GET /history")) keepFresh(refreshLists, { everyMs: LISTS_MS, signal });
+  if (may("GET /jobs/count")) keepFresh(refreshRetries, { signal });
   keepFresh(refreshCounts, {
     filter: {},
     everyMs: COUNTS_MS,
     signal,
     onEvent: (event) => {
+      if (ROUTINE.has(event.event)) return;
       events.unshift(event);
       events.length = Math.min(events.length, EVENTS_SHOWN);
       drawActivity();
@@ -118,7 +151,7 @@ function troubles(seen, refresh) {
 
 const isPaused = (seen, queue) => seen.attention.some((one) => one.queue === queue && one.reasons.includes("paused"));
 
-function tilesOf({ jobs, oldest_ready_at: readyAt }) {
+function tilesOf({ jobs, oldest_ready_at: readyAt }, retries) {
   const later = jobs.SCHEDULED + jobs.BLOCKED;
   const letters = statusNow()?.dead_letters ?? 0;
   const keptUntil = statusNow()?.dead_kept_until;
@@ -128,6 +161,7 @@ function tilesOf({ jobs, oldest_ready_at: readyAt }) {
   return [
     tile("Waiting", count(jobs.QUEUED + later), later ? `${count(later)} delayed or blocked` : "ready to run", to(["jobs"], { status: ["QUEUED", "SCHEDULED", "BLOCKED"] })),
     tile("In progress", count(jobs.IN_PROGRESS), "held by consumers", to(["jobs"], { status: "IN_PROGRESS" })),
+    tile("Retrying", retries ? `${count(retries.matched)}${retries.next ? "+" : ""}` : "–", "wait for their next try", to(["jobs"], { retrying: "true" })),
     letters
       ? tile("Dead", `${count(jobs.DEAD + letters)}${orMore()}`, `${count(letters)}${orMore()} in dead-letter queues${deletion ? `; of the others, ${deletion}` : ""}`, to(["jobs"], { died_from: EVER }), "bad")
       : tile("Dead", count(jobs.DEAD), jobs.DEAD ? deletion || "no attempts left" : "no dead jobs", to(["jobs"], { status: "DEAD" }), jobs.DEAD ? "bad" : ""),
@@ -137,51 +171,19 @@ function tilesOf({ jobs, oldest_ready_at: readyAt }) {
   ];
 }
 
+function slowestTile(series, range) {
+  const href = to([], { range, by: "type", order: "slowest" });
+  const seconds = series?.run_seconds?.p95;
+  const link = seconds === undefined ? tile("Slowest task", "–", "no job has run", href) : tile("Slowest task", span(seconds), wrapped(series.type ?? "others"), href);
+  // A link to the current address shows no new view.
+  link.onclick = () => void (location.hash === href && document.querySelector(".series").scrollIntoView());
+  return link;
+}
+
 function tile(title, value, about, href, kind = "") {
   const inside = [h("span", { class: "tile-title" }, title), h("span", { class: "tile-value" }, value), h("span", { class: "tile-about" }, about)];
   return may("GET /jobs") ? h("a", { class: `tile ${kind}`, href, "data-key": title }, inside) : h("div", { class: `tile ${kind}`, "data-key": title }, inside);
 }
-
-/** Queues that fail now, then what failed most in the whole range: nodes sort by deaths, also of jobs that were redriven. */
-function worstFirst(series, by) {
-  const failing = (statusNow()?.failing ?? []).map((one) => one.queue);
-  const place = (one) => (by === "queue" && failing.includes(one.queue) ? failing.indexOf(one.queue) : Infinity);
-  return series.toSorted((a, b) => (place(a) === place(b) ? b.failed - a.failed || b.depth - a.depth : place(a) - place(b)));
-}
-
-const seriesList = (series, by, range) => [
-  h(
-    "div",
-    { class: "card-head" },
-    h("h2", {}, range === "day" ? "The last day" : "The last hour"),
-    h("nav", { class: "switch", "aria-label": "Groups" }, h("a", { href: to([], { range }), "aria-current": by === "queue" && "true" }, "Queues"), h("a", { href: to([], { range, by: "type" }), "aria-current": by === "type" && "true" }, "Types")),
-  ),
-  series.length
-    ? table(
-        "Worst first",
-        [
-          { title: words(by) },
-          { title: "Waiting", number: true },
-          { title: "Failed", number: true },
-          { title: "Concluded", number: true },
-          { title: "95 % waited", number: true, minor: true },
-          { title: "95 % ran", number: true, minor: true },
-        ],
-        series.map((one) => ({
-          key: one[by] ?? "",
-          cells: [
-            // Rare ones are counted together.
-            one[by] === null ? "others" : h("a", { class: "name", href: by === "queue" ? to(["queues", one.queue], { range }) : to([], { range, by, type: one.type }) }, one[by]),
-            count(one.depth),
-            one.failed ? h("span", { class: "bad-text" }, count(one.failed)) : "0",
-            count(one.concluded),
-            one.wait_seconds ? `up to ${span(one.wait_seconds.p95)}` : "–",
-            one.run_seconds ? `up to ${span(one.run_seconds.p95)}` : "–",
-          ],
-        })),
-      )
-    : empty("No jobs yet", "A queue exists as soon as a job names it.", h("p", {}, enqueueButton("Enqueue the first job"))),
-];
 
 const eventRow = (event) =>
   h(

@@ -74,6 +74,9 @@ export function table(caption, columns, rows, { by = "", onSort = null } = {}) {
 /** A name such as `send_order_confirmation`, whose lines break between its words. */
 export const wrapped = (name) => name.split(/(?<=[_.:/])/).flatMap((word) => [word, h("wbr", {})]).slice(0, -1);
 
+/** A small bar beside a number. */
+export const meter = (label, value, max) => h("progress", { class: "meter", value, max, "aria-label": label });
+
 /** Pairs of a name and a value. */
 export const facts = (pairs) =>
   h("dl", { class: "facts" }, pairs.filter(Boolean).map(([name, ...value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))));
