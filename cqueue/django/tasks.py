@@ -22,6 +22,7 @@ from cqueue.client.extras import check_version
 from cqueue.client.job_fields import RunOptions
 from cqueue.client.models import Change, History, Job
 from cqueue.client.requests.request import without_none
+from cqueue.worker.outcomes import with_cause
 
 try:
     from django.tasks import base, checks, exceptions, signals, task_backends
@@ -226,7 +227,8 @@ def error_text(error: BaseException) -> str:
     while at is not None and at.tb_next is not None and at.tb_frame.f_code.co_filename in _CALLERS:
         at = at.tb_next
     kind = type(error)
-    return f"{''.join(traceback.format_exception(kind, error, at))}[{kind.__module__}.{kind.__qualname__}]"
+    text = with_cause("".join(traceback.format_exception(kind, error, at)), error)
+    return f"{text}[{kind.__module__}.{kind.__qualname__}]"
 
 
 def task_error(text: str) -> Any:

@@ -1,4 +1,4 @@
-"""Reports failed attempts to the log, and the last failure of a job to Sentry.
+"""Reports failed attempts to the log, and those that a person should see to Sentry.
 
 cqueue never imports Sentry. It uses the module only if the program has imported it and called `sentry_sdk.init`.
 """

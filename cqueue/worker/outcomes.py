@@ -26,6 +26,7 @@ from cqueue.client.requests.coded_requests import READABLE_REASON
 from cqueue.client.requests.request import Seconds, seconds_of
 from cqueue.client.values import values
 from cqueue.client.values.values import encode
+from cqueue.error_lines import LINE_CHARS_MAX
 
 ERROR_CHARS_MAX: Final = 65_536
 """The longest error text that a node accepts. Source: docs/reference/api/jobs.md#report-on-a-job."""
@@ -319,18 +320,49 @@ def _failed_by(error: BaseException, final: tuple[type[Exception], ...]) -> Atte
     is_fault = "is_fault" in vars(error)
     match parked_for_codec(error) if isinstance(error, CodecError) else error:
         case Retry(in_seconds=None):
-            return failed(str(error), is_fault=is_fault)
+            return failed(_reason_of(error), is_fault=is_fault)
         case Retry(in_seconds=seconds):
-            return failed(str(error), is_fault=is_fault, retry_in_seconds=float(seconds or 0))
+            return failed(_reason_of(error), is_fault=is_fault, retry_in_seconds=float(seconds or 0))
         case GivenBack(fields=fields):
             return AttemptOutcome("release", fields)
         case Suspended(waits=waits):
             return waiting(waits)
         case Dead() | DecodeError():  # a payload that cannot be decoded now never can be
-            return failed(str(error), is_fault=is_fault, retryable=False)
+            return failed(_reason_of(error), is_fault=is_fault, retryable=False)
         case _:
             is_final = BaseExceptionGroup("", [error]).split((*final, Dead))[1] is None
-            return failed(traceback_of(error), is_fault=not is_final, **({"retryable": False} if is_final else {}))
+            text = with_cause(traceback_of(error), error)
+            return failed(text, is_fault=not is_final, **({"retryable": False} if is_final else {}))
+
+
+def _reason_of(error: BaseException) -> str:
+    """The text of an exception that a handler raises on purpose. Its cause stands in only for a missing text."""
+    cause = _innermost_cause(error)
+    return str(error) or ("" if cause is None else summary_of(cause))
+
+
+def with_cause(trace: str, error: BaseException) -> str:
+    """Add the innermost cause to the exception's line in its traceback. Lists show that line, and group by it."""
+    cause, line = _innermost_cause(error), summary_of(error)
+    above, found, below = f"\n{trace}".rpartition(f"\n{line}")
+    if cause is None or not found or line.endswith(":"):  # after a colon, lists show the next line, too
+        return trace
+    named = summary_of(cause)[:LINE_CHARS_MAX]
+    if (named.partition(": ")[2] or named) in line:
+        return trace
+    return f"{above}{found} (caused by {named}){below}"[1:]
+
+
+def _innermost_cause(error: BaseException) -> BaseException | None:
+    """The last exception in a chain of `raise … from`, but not the `CancelledError` below a timeout."""
+    chain: dict[int, BaseException] = {}
+    cause = error.__cause__
+    while isinstance(cause, Exception) and id(cause) not in chain:
+        chain[id(cause)] = cause
+        if isinstance(cause, Dead):  # such as `ChildrenFailed`, whose own cause is a record for replays
+            break
+        cause = cause.__cause__
+    return next(reversed(chain.values()), None)
 
 
 def summary_of(error: BaseException) -> str:

@@ -12,8 +12,9 @@ import pytest
 
 from cqueue import Context, Dead, Job, Retry, Worker, logs
 from cqueue.client.job_fields import Parking
+from cqueue.error_lines import last_line
 from cqueue.testing import LocalQueue
-from cqueue.worker import failures
+from cqueue.worker import failures, outcomes
 from cqueue.worker.context import made_up_job
 from tests.worker.running import END_S
 
@@ -118,3 +119,36 @@ def test_the_records_of_a_handler_name_its_job_but_those_of_cqueue_do_not(q, cap
     worker.run(until_empty=True)
     records = [vars(record) for record in caplog.records if record.msg == "text"]
     assert [(each.get("job_id"), each.get("job_type")) for each in records] == [(1, "order"), (None, None)]
+
+
+@pytest.mark.parametrize(
+    ("error", "options", "reported"),
+    [(NameError, {}, [5, 7]), (Retry, {}, [7]), (NameError, {"max_attempts": 6}, [6])],
+)
+def test_a_job_with_the_workers_attempts_is_also_reported_at_its_fifth_failure(q, caplog, error, options, reported):
+    def handler(_job, _context):
+        raise error
+
+    worker = Worker(q.address, max_attempts=7)
+    worker.job("a")(handler)
+    q.enqueue(type="a", backoff={"seconds": 0}, **options)
+    worker.run(until_empty=True)
+    assert [each.fields["attempt"] for each in caplog.records if each.levelno == logging.ERROR] == reported
+
+
+@pytest.mark.parametrize(
+    ("error", "line"),
+    [
+        (RuntimeError("unpaid\nsince May"), "RuntimeError: unpaid (caused by OSError: no route)"),
+        (RuntimeError("unpaid: no route"), "RuntimeError: unpaid: no route"),
+        (Dead("unpaid"), "unpaid"),
+        (Retry(), "OSError: no route"),
+    ],
+)
+def test_the_main_line_of_an_error_names_its_innermost_cause(error, line):
+    error.__cause__ = ValueError("between")
+    error.__cause__.__cause__ = OSError("no route")
+    error.__cause__.__cause__.__cause__ = error.__cause__
+    with pytest.raises(type(error)):
+        raise error
+    assert last_line(outcomes.raised(error).fields["error"]) == line

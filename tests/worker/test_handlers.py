@@ -120,7 +120,7 @@ def test_the_traceback_includes_causes_and_groups(q: LocalQueue) -> None:
         raise RuntimeError("no report") from ExceptionGroup("two reports", errors)
 
     told = done(q, handler).errors[0].error or ""
-    assert told.endswith("RuntimeError: no report")
+    assert told.splitlines()[-1].startswith("RuntimeError: no report")
     assert "The above exception was the direct cause of the following exception" in told
     assert told.count("ValueError: ") == 2
     assert told.count(__file__) == 3

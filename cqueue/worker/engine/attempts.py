@@ -122,13 +122,20 @@ class Attempt(Struct, eq=False):
         return {"id": self.job.id, "lease_token": self.job.lease_token, **fields}
 
     def log_failure(self, ending: AttemptOutcome, error: BaseException | None = None) -> None:
-        """Log a failure as a warning, or if the job will not be retried, as an error that also goes to Sentry."""
+        """Log a failure as a warning, or if the job dies or keeps failing, as an error that also goes to Sentry."""
         # The queue ignores what a handler reports after the attempt has ended, or after the job was cancelled.
         counts = (self.ending or self.forced or ending) is ending
         self.is_failure_logged |= counts
         counts = counts and self.context.firm_reason not in {"cancelled", "lease_lost"}
         is_last = counts and not (ending.fields.get("retryable", True) and self.context.has_attempts_left)
-        failures.report_job(self.job, ending.fields.get("error", ""), error, is_last=is_last)
+        keeps_failing = counts and ending.is_fault and self._is_last_without_defaults()
+        failures.report_job(self.job, ending.fields.get("error", ""), error, is_last=is_last or keeps_failing)
+
+    def _is_last_without_defaults(self) -> bool:
+        """Whether only the worker's `max_attempts` gives the job another attempt, so that its end may be hours away."""
+        job = self.job
+        has_workers_attempts = self.entry.max_attempts == (self.unstored_attempts or job.max_attempts)
+        return has_workers_attempts and job.attempt - job.uncounted_attempts == NODES_ATTEMPTS
 
 
 class Attempts:

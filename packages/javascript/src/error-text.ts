@@ -14,13 +14,32 @@ const FOLDER = /at (?:[^(\n]*\()?(.*[\\/])error-text\.js:\d/.exec(String(new Err
 
 /** The stack trace of an error, with its causes, and without the frames of Node.js and of this package. */
 export function traceOf(error: unknown): string {
-  return chainOf(error).map(ownTraceOf).join("\nCaused by: ");
+  return withCauses(ownTraceOf(error), error);
 }
 
 /** The message of an error that a handler throws on purpose, with the stack traces of its causes. */
 export function reasonOf(error: unknown): string {
+  return withCauses(messageOf(error), error);
+}
+
+/** Lists show only the first line of an error, and group by that line. So it gets the innermost cause, too. */
+function withCauses(text: string, error: unknown): string {
   const [, ...causes] = chainOf(error);
-  return [messageOf(error), ...causes.map(ownTraceOf)].join("\nCaused by: ");
+  if (causes.length === 0) return text;
+  const named = causes.map(lineOf).findLast(Boolean) ?? "";
+  const message = named.replace(/^\S+: /, "");
+  const withName = (line: string) => (line ? `${line} (caused by ${named})` : named);
+  const head = text.replace(/^.*/, (line) => (line.includes(message) || line.endsWith(":") ? line : withName(line)));
+  return [head, ...causes.map(ownTraceOf)].join("\nCaused by: ");
+}
+
+/** The line that names a cause. An object that is no error, such as a `Response`, has none. */
+function lineOf(cause: unknown): string {
+  try {
+    return typeof cause === "string" || isError(cause) ? mainLineOf(ownTraceOf(cause)) : "";
+  } catch {
+    return ""; // a revoked proxy
+  }
 }
 
 /** The message of anything that was thrown. */

@@ -83,6 +83,7 @@ def test_every_link_of_the_overview_leads_to_what_it_names(
     expect(page.locator(".trouble")).to_have_count(7)
     expect(page.locator(".tile[data-key=Dead]")).to_contain_text("7 in dead-letter queues")
     page.get_by_role("table", name="Worst first").wait_for()
+    expect(page.locator(".tile[data-key=Retrying] .tile-value")).to_have_text("0")
 
     links = page.evaluate(LINKS)
     assert {place: int(text) for text, _, place in links if place in TILES} == TILES
