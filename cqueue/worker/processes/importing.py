@@ -221,8 +221,9 @@ class ImportingProcesses(Processes):
         sys.exit(self._be_child(child))
 
     def _is_turn_of(self, child: Child) -> bool:
-        # An exiting child is about to free the memory and the ports of its import, so its successor waits for that.
-        return child.stage[0] != EXITING and super()._is_turn_of(child)
+        # An exiting child holds the memory and the ports of its import. So it counts, and its successor waits for it.
+        retiring = sum(each.has_successor[0] for each in self._living.values())
+        return child.stage[0] != EXITING and retiring < self._settings.processes
 
     def _check(self, pid: int) -> None:
         """Also limit the exit of a child that is in the way of others, because a thread of the import may never end."""
