@@ -4,9 +4,12 @@ import json
 
 import pytest
 
+from tests.harness.processes import CQUEUE
 from tests.javascript.package import start
 from tests.javascript.test_worker import HEAD
+from tests.raft.authority import Authority
 from tests.support import eventually
+from tests.web.callers import Callers
 
 pytestmark = pytest.mark.javascript
 
@@ -88,3 +91,23 @@ def test_a_runtime_without_threads_runs_jobs_and_warns(q, project, cleanup):
     job = q.enqueue()
     assert start(program, q.address, project, cleanup).stdout.read() == "no_lease_thread\n"
     assert q.get(job).result == 7
+
+
+@pytest.mark.realtime
+def test_the_thread_has_the_workers_credentials_and_finds_a_live_node(start_command, ports, project, cleanup, tmp_path):
+    files, callers, port = Authority(tmp_path).given_files("127.0.0.1"), Callers(tmp_path), ports.reserve()
+    given = json.dumps({"caFile": files.ca, "token": callers.add("shop", "operator")})
+    options = ["--tls-cert", files.cert, "--tls-key", files.key, "--tokens", str(callers.path)]
+    start_command([*CQUEUE, "serve", "--port", str(port), *options])
+    program = f"""
+        import {{ Client, Worker }} from "cqueue-client";
+        const given = {given};
+        const client = new Client(undefined, given);
+        const job = await client.enqueue(null, {{ max_attempts: 1 }});
+        const worker = new Worker(undefined, {{ ...given, token: async () => given.token, leaseSeconds: 4 }});
+        worker.job(() => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 7_000));
+        await worker.run({{ untilEmpty: true }});
+        console.log((await client.get(job)).status);
+    """
+    nodes = f"https://127.0.0.1:{ports.reserve()},https://127.0.0.1:{port}"
+    assert start(program, nodes, project, cleanup).stdout.read() == "CONCLUDED\n"

@@ -9,9 +9,7 @@
  * program can import only types, and the modules of Node.js.
  */
 import { readFileSync } from "node:fs";
-import http from "node:http";
-import https from "node:https";
-import { text } from "node:stream/consumers";
+import type { IncomingMessage } from "node:http";
 import { setTimeout as sleep } from "node:timers/promises";
 import { type MessagePort, parentPort, receiveMessageOnPort, workerData } from "node:worker_threads";
 import type { ResultAnswer } from "./api.js";
@@ -120,8 +118,10 @@ async function post(verb: string, body: object, more: object = {}) {
     const [ca, cert, key] = [caFile, certFile, keyFile].map((file) => (file ? readFileSync(file) : undefined));
     const { hostname, protocol } = new URL(origin);
     const tls = { ca, cert, key, ...(hostname.endsWith(".") && { servername: hostname.slice(0, -1) }) };
-    const response = await new Promise<http.IncomingMessage>((resolve, reject) => {
-      const { request } = protocol === "https:" ? https : http;
+    // Most threads never send a request, and start faster without these modules.
+    const { request } = protocol === "https:" ? await import("node:https") : await import("node:http");
+    const { text } = await import("node:stream/consumers");
+    const response = await new Promise<IncomingMessage>((resolve, reject) => {
       const options = { method: "POST", headers, signal, agent: false, ...tls };
       request(`${origin}/jobs/${verb}`, options, resolve).on("error", reject).end(JSON.stringify(body));
     });

@@ -81,7 +81,7 @@ export class Keeper {
     row.numbers[TOKEN] = attempt.lease.lease_token as number;
     row.numbers[LIMIT_MS] = Infinity;
     row.numbers[EXTENDED_MS] = attempt.extendedMs;
-    Atomics.store(row.state, 0, WAITING);
+    row.state[0] = WAITING; // Only `claim` needs the slower `Atomics`: a node refuses a row's former lease.
     attempt.row = row;
   }
 
@@ -111,7 +111,7 @@ export class Keeper {
   moved(attempt: Attempt): void {
     if (attempt.phase === "reporting") this.limit(attempt, Infinity);
     if (attempt.isHeld || !attempt.row) return;
-    Atomics.store(attempt.row.state, 0, FREE);
+    attempt.row.state[0] = FREE;
     this.#free.push(attempt.row);
     attempt.row = undefined;
   }

@@ -11,5 +11,5 @@ test("an error of Node.js keeps its code as the error of a step, and its message
     throw new Dead(cause.code, { cause });
   });
   await worker.run({ untilEmpty: true });
-  await expect(client.result(added)).rejects.toThrow(/DEAD: ENOENT\nCaused by: Error: ENOENT: no such file/);
+  await expect(client.result(added)).rejects.toThrow(/DEAD: ENOENT .*\nCaused by: Error: ENOENT: no such file/);
 });
