@@ -99,6 +99,8 @@ _NAMES = {
 
 
 def __getattr__(name: str) -> Any:
+    if name == "testing":
+        return import_module("cqueue.testing")
     home = next((module for module, names in _NAMES.items() if name in names), None)
     if home is None:
         hint = ": declare a task with @app.task, and call task.enqueue(…)" if name in {"enqueue", "task"} else ""

@@ -1,25 +1,8 @@
-"""The pytest fixture `cqueue_queue`, available wherever cqueue is installed."""
+"""The name under which programs load the plugin `cqueue.pytest_fixture`.
 
-from __future__ import annotations
+This file has to stay in cqueue-server: during an upgrade, pip deletes a file that has moved between packages.
+"""
 
-from collections.abc import Iterator
-from typing import TYPE_CHECKING
+from cqueue.pytest_fixture import cqueue_queue
 
-import pytest
-
-from cqueue import system
-
-if TYPE_CHECKING:
-    from cqueue.testing import LocalQueue
-
-
-@pytest.fixture
-def cqueue_queue() -> Iterator[LocalQueue]:
-    """An empty queue for one test, in this process, with a clock that the test can advance."""
-    if not system.IS_UNIX:
-        pytest.fail(system.needs_unix("The fixture cqueue_queue").detail, pytrace=False)
-    # Load the server only when a test uses it.
-    from cqueue.testing import queue  # noqa: PLC0415
-
-    with queue() as local:
-        yield local
+__all__ = ["cqueue_queue"]

@@ -13,11 +13,11 @@ import msgspec
 from cqueue.core.types.operations import Operation
 from cqueue.core.types.queries import Query
 from cqueue.core.types.results import Result
+from cqueue.embedded_node import MovableClock
 from cqueue.node import ipc
 from cqueue.node.config import Settings
 from cqueue.processes import spare_the_collector
 from cqueue.replica import event_loop
-from cqueue.testing import MovableClock
 
 _decode: Final = msgspec.msgpack.Decoder(Result).decode
 

@@ -69,7 +69,8 @@ _NOT_TAKEN: Final = "would never run, because the worker does not take the queue
     "--accept-removed",
     multiple=True,
     metavar="[TYPE:]STEP",
-    help="Let jobs skip this stored step or wait; repeatable, and * matches anything.",
+    help="Let jobs skip this stored step or wait; repeatable, and * matches anything. With field:TYPE:PATH, "
+    "schedule:NAME or queue:NAME, a strict check passes although the code lacks that.",
 )
 @click.option(
     "--accept-changed-steps",

@@ -36,7 +36,7 @@ def of_schedules(
         if is_selected and schedule.name not in claims.schedules and (advice := _advice_for(schedule, claims)):
             does = "is paused" if schedule.paused else f"keeps adding jobs to the queue {queue}"
             text = f"the schedule {schedule.name} is not in the code, and {does}; {advice}"
-            yield Group(kind, Finding("unclaimed", text))
+            yield Group(kind, Finding("unclaimed", text, name=f"schedule:{schedule.name}"))
     for name in sorted(claims.schedules.keys() - {schedule.name for schedule in stored}):
         text = f"the schedule {name} does not exist until a worker starts, so start one even if workers scale to zero"
         yield Group(claims.schedules[name], Finding("harmless", text))
@@ -73,7 +73,7 @@ def of_queues(claims: Claims, settings: Mapping[str, QueueSettings], counts: Map
             has.insert(0, "1 job" if counts[name] == 1 else f"{counts[name]:,} jobs")
         if has:
             text = f"the worker does not take the queue {name}, which has {' and '.join(has)}"
-            yield Group("", Finding("unclaimed", text))
+            yield Group("", Finding("unclaimed", text, name=f"queue:{name}"))
 
 
 def of_named_queues(claims: Claims, names: Collection[str]) -> Iterator[Group]:
@@ -84,7 +84,7 @@ def of_named_queues(claims: Claims, names: Collection[str]) -> Iterator[Group]:
             f"the code does not take the queue {name}, so its jobs would never run; if you start workers with"
             f" --queue {name}, set CQUEUE_WORKER_QUEUE={name} for the check; {HOW_TO_MOVE}"
         )
-        yield Group("", Finding("unclaimed", text))
+        yield Group("", Finding("unclaimed", text, name=f"queue:{name}"))
 
 
 def of_former_queue(name: str, kind: str) -> Group:
@@ -93,4 +93,4 @@ def of_former_queue(name: str, kind: str) -> Group:
         f"the queues of --queue do not exist yet, but the queue {name} has jobs of this type, which were not checked;"
         f" if you have renamed that queue, keep workers on it until its jobs have ended, and add --queue {name}"
     )
-    return Group(kind, Finding("unclaimed", text))
+    return Group(kind, Finding("unclaimed", text, name=f"queue:{name}"))

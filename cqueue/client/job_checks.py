@@ -22,6 +22,7 @@ from msgspec import Meta, Struct
 from cqueue import hints
 from cqueue.client.requests.request import BACKOFFS, encode_fields
 from cqueue.errors import Refused
+from cqueue.system.clock import Time
 
 
 class Rule(Struct):
@@ -173,7 +174,7 @@ def _fits(value: Any, rule: Rule) -> bool:
 def _unix_time_of(value: Any) -> float:
     """Whole seconds since the Unix epoch, or infinity if the value is no time with a zone."""
     try:
-        time: datetime = msgspec.convert(value, Annotated[datetime, Meta(tz=True)])
+        time: datetime = msgspec.convert(value, Annotated[Time, Meta(tz=True)])
     except msgspec.ValidationError:
         return inf
     return time.replace(microsecond=0).timestamp()

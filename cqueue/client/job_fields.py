@@ -18,6 +18,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from cqueue.client.requests.request import Seconds, WholeSeconds
+from cqueue.system.clock import Time
 
 Status = Literal["SCHEDULED", "BLOCKED", "QUEUED", "IN_PROGRESS", "CONCLUDED", "DEAD", "CANCELLED", "EXPIRED"]
 
@@ -177,7 +178,7 @@ class Template(_CommonOptions, total=False):
 class Progress(Struct, frozen=True):
     """The progress that the consumer reported last."""
 
-    at: datetime
+    at: Time
     """When it was reported."""
     percent: int | None = None
     """How much of the work is done, from 0 to 100."""
@@ -192,7 +193,7 @@ class FailedAttempt(Struct, frozen=True):
     """Its number, from 1."""
     event: str
     """How it ended, such as `retry` or `lose_lease`."""
-    at: datetime
+    at: Time
     """When it ended."""
     error: str | None = None
     """The error text that the consumer reported."""
@@ -207,7 +208,7 @@ class Step(Struct, frozen=True):
     """Its name."""
     value: Any
     """Any JSON value."""
-    at: datetime
+    at: Time
     """When it was stored."""
     attempt: int = 0
     """The attempt that stored the step. It is 0 if the step is an answer from outside, or the timeout of a wait."""
@@ -233,7 +234,7 @@ class StepError(Struct, frozen=True):
     """The name of the step."""
     error: Any
     """Any JSON value. Workers store an object with `class` and `message`."""
-    at: datetime
+    at: Time
     """When it was stored."""
     attempt: int
     """The attempt that stored it."""
@@ -246,7 +247,7 @@ class Wait(Struct, frozen=True):
 
     names: tuple[str, ...]
     """The first answer under one of these names ends the wait."""
-    until: datetime
+    until: Time
     """When it ends without an answer."""
 
 
@@ -255,9 +256,9 @@ class Parking(Struct, frozen=True):
 
     reason: str
     """What the last consumer that tried has reported."""
-    since: datetime
+    since: Time
     """When the job was first parked."""
-    tried_at: datetime
+    tried_at: Time
     """When a consumer last got the job."""
 
 
@@ -276,7 +277,7 @@ class Job(Struct, frozen=True):
     """0 to 1,000; the lowest number is handed out first."""
     payload: Any
     """What the producer sent."""
-    created_at: datetime
+    created_at: Time
     """When it was accepted."""
     attempt: int
     """How often the job was handed out since its enqueue or last redrive. Released attempts do not count."""
@@ -284,19 +285,19 @@ class Job(Struct, frozen=True):
     """How often it may be handed out, apart from `uncounted_attempts`."""
     lease_token: int | None = None
     """The fencing token, which proves that you hold the job. Each new lease has a higher token."""
-    lease_expires_at: datetime | None = None
+    lease_expires_at: Time | None = None
     """Until when the consumer holds it."""
     consumer: str | None = None
     """The name of the consumer that holds it."""
-    finished_at: datetime | None = None
+    finished_at: Time | None = None
     """When it finished."""
     result: Any = None
     """What the consumer returned."""
-    run_at: datetime | None = None
+    run_at: Time | None = None
     """When it can be handed out, at the earliest."""
-    slot_at: datetime | None = None
+    slot_at: Time | None = None
     """For a job that a schedule enqueued, the scheduled time that the job is for."""
-    expires_at: datetime | None = None
+    expires_at: Time | None = None
     """When it expires, unless a consumer holds it then."""
     cancel_requested: bool = False
     """Whether the job was cancelled while leased, so that its consumer should stop."""
@@ -366,7 +367,7 @@ class Job(Struct, frozen=True):
     """For a child job, the ancestor that has given it up, for example because that ancestor was cancelled."""
     kept_answers: tuple[str, ...] = ()
     """In the response to a redrive or update with `from_step`: the names of the later answers that the job keeps."""
-    started_at: datetime | None = None
+    started_at: Time | None = None
     """When its consumer got a job in progress. Set only in lists that were requested without payloads."""
 
     @property

@@ -7,7 +7,6 @@ conventions in the docstring of `job_fields`, on times and missing fields, apply
 from __future__ import annotations
 
 from collections import Counter
-from datetime import datetime
 from typing import Any, Literal, TypeVar
 
 from msgspec import Struct
@@ -16,6 +15,7 @@ from msgspec.structs import replace
 from cqueue.client import job_fields
 from cqueue.client.job_fields import Status
 from cqueue.client.requests.queue_settings import QueueSettings
+from cqueue.system.clock import Time
 
 Job = job_fields.Job
 
@@ -145,7 +145,7 @@ class Change(Struct, frozen=True):
 
     event: str
     status: Status
-    at: datetime
+    at: Time
     index: int
     attempt: int = 0
     lease_token: int = 0
@@ -164,7 +164,7 @@ class History(Struct, frozen=True):
 class LogLine(Struct, frozen=True):
     """One line of a job's log, with the attempt that logged it."""
 
-    at: datetime
+    at: Time
     attempt: int
     text: str
 
@@ -215,7 +215,7 @@ class Explanation(Struct, frozen=True):
     id: int
     status: Status
     reasons: tuple[str, ...]
-    until: datetime | None = None
+    until: Time | None = None
     ahead: int = 0
     waits_for: tuple[int, ...] = ()
     unset_limit: str | None = None
@@ -267,17 +267,17 @@ class Stats(Struct, frozen=True):
     total: int
     queues: dict[str, dict[Status, int]]
     totals: dict[str, int] = {}
-    oldest_created_at: datetime | None = None
-    oldest_ready_at: datetime | None = None
+    oldest_created_at: Time | None = None
+    oldest_ready_at: Time | None = None
 
 
 class Push(Struct, frozen=True):
     """Whether the URL that a queue pushes its jobs to accepts them. `until` is when paused pushes resume."""
 
     state: Literal["taking", "failing", "backing_off", "refused"]
-    until: datetime | None = None
+    until: Time | None = None
     last_error: str | None = None
-    last_error_at: datetime | None = None
+    last_error_at: Time | None = None
 
 
 class Queue(Struct, frozen=True):
@@ -303,12 +303,12 @@ class Queue(Struct, frozen=True):
     depth: int
     totals: dict[str, int]
     rates: dict[str, float]
-    oldest_created_at: datetime | None = None
+    oldest_created_at: Time | None = None
     oldest_age_seconds: float | None = None
     push: Push | None = None
     bytes: int = 0
     cost_rate: float = 0
-    limited_by: dict[str, datetime | None] = {}
+    limited_by: dict[str, Time | None] = {}
     runnable: int | None = None
 
 
@@ -333,7 +333,7 @@ class Limit(Struct, frozen=True):
     rate_per_second: float
     rate_burst: int
     in_use: int
-    waiting_until: datetime | None = None
+    waiting_until: Time | None = None
     unset: bool = False
     cost_per_second: float = 0
     cost_burst: int = 0
@@ -374,7 +374,7 @@ class LastJob(Struct, frozen=True):
     """The latest job of a schedule. `slot_at` is its scheduled time, which a job started by hand lacks."""
 
     id: int
-    slot_at: datetime | None = None
+    slot_at: Time | None = None
 
 
 class SkippedSlot(Struct, frozen=True):
@@ -383,7 +383,7 @@ class SkippedSlot(Struct, frozen=True):
     If `duplicate` is true, the earlier job held the unique key. Otherwise it was the schedule's previous job.
     """
 
-    slot_at: datetime
+    slot_at: Time
     why: Literal["missed", "overlap"]
     duplicate: bool = False
 
@@ -399,7 +399,7 @@ class Schedule(Struct, frozen=True):
     job: dict[str, Any]
     missed: Literal["skip", "once", "all"]
     overlap: Literal["start", "skip", "replace"]
-    next: tuple[datetime, ...]
+    next: tuple[Time, ...]
     cron: str | None = None
     time_zone: str | None = None
     every_seconds: float | None = None
@@ -430,7 +430,7 @@ class Event(Struct, frozen=True):
     status: Status
     queue: str
     type: str
-    at: datetime
+    at: Time
     attempt: int = 0
     lease_token: int = 0
     consumer: str | None = None
@@ -457,7 +457,7 @@ class OutputTicket(Struct, frozen=True):
     """A ticket for the output of one job. path: the stream of that output on any node, with the ticket."""
 
     ticket: str
-    expires_at: datetime
+    expires_at: Time
     path: str
 
 
@@ -487,7 +487,7 @@ class Figures(Struct, frozen=True, kw_only=True):
 class Bucket(Figures, frozen=True, kw_only=True):
     """The job counts and durations of the minute or half hour that begins at `at`."""
 
-    at: datetime
+    at: Time
 
 
 class Series(Figures, frozen=True, kw_only=True):
@@ -541,7 +541,7 @@ class Failing(Shared, frozen=True, kw_only=True):
     """
 
     queue: str
-    since: datetime
+    since: Time
     per_second: float
     ratio: float
     jobs: int
@@ -565,13 +565,13 @@ class Attention(Struct, frozen=True, kw_only=True):
     reasons: tuple[str, ...]
     depth: int
     dead: int
-    since: datetime | None = None
+    since: Time | None = None
     oldest_age_seconds: float | None = None
     ready: int = 0
     expired: int = 0
-    expired_at: datetime | None = None
+    expired_at: Time | None = None
     parent_failed: int = 0
-    limited_by: dict[str, datetime | None] = {}
+    limited_by: dict[str, Time | None] = {}
     cluster: str | None = None
 
 
@@ -612,7 +612,7 @@ class StatusProblem(Struct, frozen=True):
     severity: Literal["critical", "warning"]
     scope: str
     subject: str
-    since: datetime
+    since: Time
     message: str
     advice: str
     command: str | None = None
@@ -648,7 +648,7 @@ class StatusReport(Struct, frozen=True):
     summary: str = ""
     problems: tuple[StatusProblem, ...] = ()
     dead: int = 0
-    dead_kept_until: datetime | None = None
+    dead_kept_until: Time | None = None
     notes: tuple[str, ...] = ()
 
 
@@ -666,8 +666,8 @@ class Failure(Struct, frozen=True):
     error: str
     attempts: int
     dead: int
-    first_at: datetime
-    last_at: datetime
+    first_at: Time
+    last_at: Time
     queues: tuple[str, ...]
     jobs: tuple[int, ...]
     now: FailedNow | None = None
@@ -692,9 +692,9 @@ class Consumer(Struct, frozen=True):
     in_progress: int
     concluded: int
     failed: int
-    last_seen_at: datetime
+    last_seen_at: Time
     queues: tuple[str, ...]
-    since: datetime | None = None
+    since: Time | None = None
     waits_in: tuple[str, ...] = ()
     slots: int | None = None
     busy: int | None = None

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import re
 import secrets
-import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import cache
@@ -40,6 +39,7 @@ from cqueue.django.contexts import job_context
 from cqueue.django.tasks import BaseTaskBackend, DummyBackend, Task, exceptions, signals
 from cqueue.errors import OutcomeUnknown, Refused, Unavailable
 from cqueue.tasks.current_task import is_in_job
+from cqueue.tasks.in_tests import is_django_test_run
 from cqueue.tasks.kept_calls import KeptCalls, kept_calls
 from cqueue.tasks.unsent import Unsent, check_call, send
 
@@ -83,7 +83,7 @@ class Backend(BaseTaskBackend):  # type: ignore[misc] # Django has no types of i
     @property
     def recorder(self) -> Any:
         """The `DummyBackend` that records tasks in Django's test runs, or None if tasks are really enqueued."""
-        return self._for_tests if self.outbox_database is None and _is_test_run() else None
+        return self._for_tests if self.outbox_database is None and is_django_test_run() else None
 
     @property
     def outbox_database(self) -> str | None:
@@ -295,12 +295,6 @@ def _client(kind: type[C], *, nodes: Sequence[str], **options: Any) -> C:
 @cache
 def _kept_calls(_alias: str, keep_s: float) -> PerProcess[KeptCalls] | None:
     return kept_calls(keep_s)
-
-
-def _is_test_run() -> bool:
-    """Whether `manage.py test` or pytest-django has set up Django for tests."""
-    state = getattr(sys.modules.get("django.test.utils"), "_TestState", None)
-    return hasattr(state, "saved_data")
 
 
 def _find(result_id: str) -> Request[Any]:

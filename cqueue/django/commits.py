@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import re
+import sys
 from collections.abc import Callable, Iterable
 from functools import partial
 from importlib import import_module
-from typing import Any, Final
+from typing import Any, Final, SupportsIndex
 from weakref import WeakKeyDictionary, ref
 
 from django.apps import apps
@@ -53,6 +54,28 @@ class _Call:
         return [call.unsent for call in calls]
 
 
+class _SavepointsOfTest(list[Any]):
+    """In a `TestCase`, sends the calls when the program's outermost `atomic` ends, where production would commit.
+
+    Django has no hook for that moment, but the end of each inner `atomic` pops an item from this list.
+    """
+
+    def __init__(self, connection: Any) -> None:
+        super().__init__(connection.savepoint_ids)
+        self._connection = connection
+
+    def pop(self, index: SupportsIndex = -1) -> Any:
+        savepoint, connection = super().pop(index), self._connection
+        if own_blocks(connection):
+            return savepoint
+        has_raised = sys._getframe(1).f_locals.get("exc_type") is not None
+        if has_raised or connection.needs_rollback:
+            _waiting[connection].clear()
+        else:
+            _send_waiting(connection)
+        return savepoint
+
+
 def _run_commit_hooks(connection: Any) -> None:
     """Run the functions of `on_commit`. If one raises, Django drops the rest, but their calls have been committed."""
     calls = [function for _, function, *_ in connection.run_on_commit if isinstance(function, _Call)]
@@ -83,6 +106,9 @@ def hold(unsent: Unsent, rows: Iterable[bytes] | None, alias: str) -> bool:
         unsent.may_be_committed = lambda: not blocks or blocks[0] not in connection.atomic_blocks
     elif is_manual or blocks:
         send_after_commit(unsent, alias)  # Django raises an error for a manual transaction, whose end it does not see
+        is_in_test = len(blocks) < len(connection.atomic_blocks)
+        if is_in_test and not isinstance(connection.savepoint_ids, _SavepointsOfTest):
+            connection.savepoint_ids = _SavepointsOfTest(connection)
     else:
         return False
     return True

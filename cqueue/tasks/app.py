@@ -109,6 +109,7 @@ class App(Producer):
         codec: encodes and decodes arguments, results and the other values of jobs, as for `Client`.
         inherit_tags: names of tags, such as ["customer"]. Every job that a task adds gets these tags of the task's job,
             unless it has its own.
+        use_in_tests: send calls to the app's nodes even under Django's test runner.
     """
 
     @hints.for_keywords
@@ -131,6 +132,7 @@ class App(Producer):
         keep_unsent_s: Seconds | None = None,
         codec: CodecOption = None,
         inherit_tags: Sequence[str] | None = None,
+        use_in_tests: bool | None = False,
     ) -> None:
         self.inherit_tags = tag_inheritance.checked_names(inherit_tags)
         self.codec = list(Codecs(codec).chain.values())  # reports an invalid codec now, not at the first call
@@ -151,6 +153,8 @@ class App(Producer):
             enqueue_timeout_s=enqueue_timeout_s,
             watches_rollbacks=watches_rollbacks,
         )
+        self._in_tests.are_named |= bool(use_in_tests)
+        self._keeps_positions = values.keeps_positions
         self._has_django = bool(django)
         if isinstance(django, str):
             os.environ.setdefault("DJANGO_SETTINGS_MODULE", django)

@@ -59,7 +59,7 @@ class AppWorker(Worker):
         super().__init__(defaults=defaults, codec=app.codec, inherit_tags=app.inherit_tags)
         self._consumer_suffix = consumer_suffix(name)
         queues = {task.options["queue"]: 1 for task in self._tasks}
-        self.configure(app.connection.completed(), queues=queues if len(queues) > 1 else list(queues))
+        super().configure(app.connection.completed(), queues=queues if len(queues) > 1 else list(queues))
         self.configure(**settings)
         self._schedules: dict[str, Timetable] = {}
         by_name = {task.name: task for task in tasks}
@@ -95,6 +95,8 @@ class AppWorker(Worker):
         """Set the app's schedules, and then run jobs; see `Worker.run`."""
         self.check()
         logs.enable()
+        if not until_empty and (queue := self._app._in_tests.queue()):
+            queue._may_get_workers = True
         for task in self._tasks:
             if (why := task.signature().why_unusable) is not None and importing.is_first_process():
                 log.error("task_unusable", type=task.name, error=why)

@@ -18,6 +18,7 @@ from cqueue.client.models import Enqueued, OutputEvent
 from cqueue.client.requests.request import Seconds, seconds_of
 from cqueue.client.values.values import encode
 from cqueue.errors import CqueueError
+from cqueue.system import clock
 from cqueue.tasks.clients import Clients
 from cqueue.tasks.current_task import is_imported_by_worker, is_in_job
 from cqueue.tasks.signatures import Signature
@@ -76,10 +77,11 @@ class Handle(Generic[T_co]):
         """
         self._warn_in_job(timeout_s)
         timeout_s = self._wait_for_job(timeout_s)
-        if check := self._check_of_test():
-            check(self.id)
+        if queue := self.task.app._in_tests.queue():
+            queue._run_immediately(self.task.app)
+            queue._raise_if_stuck(self.id, timeout_s)
         if timeout_s is None or seconds_of(timeout_s) > SILENT_S:
-            begun_s = time.monotonic()
+            begun_s = clock.monotonic()
             try:
                 return self._converted(self.task.app.client.result(self.id, SILENT_S))
             except JobNotFinished as error:
@@ -117,10 +119,11 @@ class Handle(Generic[T_co]):
         """Await the job's result for up to `timeout_s`, or with None for ever. It raises the errors of `result`."""
         self._warn_in_job(timeout_s)
         timeout_s = await self._wait_for_job_async(timeout_s)
-        if check := self._check_of_test():
-            await asyncio.to_thread(check, self.id)
+        if queue := self.task.app._in_tests.queue():
+            await queue._run_immediately_async(self.task.app)
+            await asyncio.to_thread(queue._raise_if_stuck, self.id, timeout_s)
         if timeout_s is None or seconds_of(timeout_s) > SILENT_S:
-            begun_s = time.monotonic()
+            begun_s = clock.monotonic()
             try:
                 return self._converted(await self.task.app.async_client.result(self.id, SILENT_S))
             except JobNotFinished as error:
@@ -161,9 +164,6 @@ class Handle(Generic[T_co]):
     def _warn_if_no_worker(self, error: JobNotFinished) -> None:
         if error.why.startswith("no consumer"):
             logs.warn_once(log, "result_waits_for_worker", type=self.task.name, why=error.why)
-
-    def _check_of_test(self) -> Callable[[int], None] | None:
-        return Clients.test_checks.get(Clients.test_nodes[-1]) if Clients.test_nodes else None
 
     def _warn_in_job(self, timeout_s: Seconds | None) -> None:
         if is_imported_by_worker.get():
@@ -227,14 +227,14 @@ class WaitingHandle(Handle[T_co]):
         return self._unsent.in_outbox[self._position].added if self._unsent.in_outbox else None
 
     def _wait_for_job(self, timeout_s: Seconds | None) -> Seconds | None:
-        begun_s = time.monotonic()
+        begun_s = clock.monotonic()
         for pause_s in self._pauses(begun_s, timeout_s):
             time.sleep(pause_s)
             self._unsent.in_outbox[self._position].search(self.task.app.client)
         return _left(begun_s, timeout_s)
 
     async def _wait_for_job_async(self, timeout_s: Seconds | None) -> Seconds | None:
-        begun_s = time.monotonic()
+        begun_s = clock.monotonic()
         for pause_s in self._pauses(begun_s, timeout_s):
             await asyncio.sleep(pause_s)
             await asyncio.to_thread(self._unsent.in_outbox[self._position].search, self.task.app.client)
@@ -251,7 +251,7 @@ class WaitingHandle(Handle[T_co]):
 
 
 def _left(begun_s: float, timeout_s: Seconds | None) -> float | None:
-    return None if timeout_s is None else max(round(begun_s + seconds_of(timeout_s) - time.monotonic(), 2), 0)
+    return None if timeout_s is None else max(round(begun_s + seconds_of(timeout_s) - clock.monotonic(), 2), 0)
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any, ClassVar, TypeVar, cast
+from typing import Any, TypeVar, cast
 
 from cqueue.client.async_client import AsyncClient
 from cqueue.client.codecs import CodecOption
 from cqueue.client.requests.request import Seconds, seconds_of
 from cqueue.client.sync_client import Client
 from cqueue.client.transport.retry import ANSWER_S_DEFAULT
+from cqueue.tasks import in_tests
 from cqueue.worker.settings import Connection
 
 C = TypeVar("C", Client, AsyncClient)
@@ -18,10 +18,6 @@ C = TypeVar("C", Client, AsyncClient)
 class Clients:
     """The part of `App` that reaches the nodes. `timeout_s` says for how long a request is retried."""
 
-    test_nodes: ClassVar[list[Connection]] = []
-    """The connections to the open test queues of `cqueue.testing`. While there are any, all apps use the newest."""
-    test_checks: ClassVar[dict[Connection, Callable[[int], None]]] = {}
-    """For each of these queues, a function that raises an error if a test would wait in vain for the job with an id."""
     _client_types: tuple[type[Client], type[AsyncClient]] = (Client, AsyncClient)
     codec: CodecOption = None
     """The codec of the app's clients and workers."""
@@ -29,16 +25,19 @@ class Clients:
     def __init__(self, connection: Connection, timeout_s: Seconds, answer_s: float = ANSWER_S_DEFAULT) -> None:
         self._connection, self._timeout_s, self._answer_s = connection, timeout_s, answer_s
         self._clients: dict[type, tuple[Connection, Any]] = {}
+        self._in_tests = in_tests.NodesInTests(has_address=bool(connection.nodes))
 
     @property
     def connection(self) -> Connection:
         """The addresses and credentials that the app uses; while a test queue is open, those of that queue."""
-        return self.test_nodes[-1] if self.test_nodes else self._connection
+        queue = self._in_tests.queue()
+        return self._connection if queue is None else cast("Connection", queue._connection)
 
     @connection.setter
     def connection(self, connection: Connection) -> None:
-        if not self.test_nodes:
+        if not in_tests.open_queues:
             self._connection = connection
+            self._in_tests.are_named |= bool(connection.nodes) and in_tests.is_django_test_run()
 
     @property
     def client(self) -> Client:
@@ -69,9 +68,9 @@ class HurriedClients(Clients):
     """The clients of an app with a shorter `timeout_s`, for callers that can still tell their user of a failure."""
 
     def __init__(self, app: Clients, timeout_s: Seconds) -> None:
-        super().__init__(app.connection, timeout_s, min(seconds_of(timeout_s), ANSWER_S_DEFAULT))
+        super().__init__(app._connection, timeout_s, min(seconds_of(timeout_s), ANSWER_S_DEFAULT))
         self._app, self._client_types, self.codec = app, app._client_types, app.codec
 
     def _client_of(self, kind: type[C]) -> C:
-        self._connection = self._app.connection
+        self._connection, self._in_tests = self._app._connection, self._app._in_tests
         return super()._client_of(kind)

@@ -22,6 +22,7 @@ from cqueue.client.job_fields import NewJob
 from cqueue.client.requests.coded_requests import encode_row
 from cqueue.client.requests.request import Seconds, encode_fields, seconds_of
 from cqueue.client.transport.retry import ANSWER_S_DEFAULT
+from cqueue.tasks import in_tests
 from cqueue.tasks.calls import Call, Handle, WaitingHandle
 from cqueue.tasks.clients import Clients, HurriedClients
 from cqueue.tasks.current_task import is_in_job
@@ -43,6 +44,7 @@ class Producer(Clients):
     """Adds the calls of an app's tasks as jobs, now or later. `App` explains the arguments."""
 
     inherit_tags: tuple[str, ...] = ()
+    _keeps_positions = False
 
     def __init__(
         self,
@@ -107,6 +109,7 @@ class Producer(Clients):
         if (handles := self.hold(listed, key, on_commit)) is not None:
             return handles
         added = self.sender.client.enqueue_many([with_parent_ids(call.job) for call in listed], key=key)
+        in_tests.run_immediately(self)
         return list(map(Call.handle, listed, added))
 
     async def enqueue_many_async(
@@ -117,6 +120,7 @@ class Producer(Clients):
         if (handles := await self.hold_async(listed, key, on_commit)) is not None:
             return handles
         added = await self.sender.async_client.enqueue_many([with_parent_ids(call.job) for call in listed], key=key)
+        await in_tests.run_immediately_async(self)
         return list(map(Call.handle, listed, added))
 
     def hold(self, calls: Sequence[Call[T]], key: str | None, on_commit: OnCommit | None) -> list[Handle[T]] | None:
@@ -144,6 +148,8 @@ class Producer(Clients):
         """Return the result of `hold`, and the calls that are due now, but are to be kept if no node responds."""
         if not calls:
             return [], []
+        if in_tests.open_queues:
+            in_tests.open_queues[-1]._follow_clock()
         database, block = self._on_commit if on_commit is None else on_commit, self._block.get()
         # A job that fails is retried, which is safer than the memory of its worker.
         kept = self._kept.get() if self._kept and on_commit is not False and not is_in_job() else None
@@ -175,7 +181,7 @@ class Producer(Clients):
         """
         # The modules for Django and SQLAlchemy import their libraries, so they are loaded only when they are needed.
         alias = django_alias(database)
-        jobs = list(map(OutboxJob, unsent.jobs)) if self._has_outbox else []
+        jobs = list(map(OutboxJob, unsent.jobs)) if self._has_outbox and not in_tests.is_immediate() else []
         rows = _rows_of(jobs, unsent.key, self.client.codecs) if jobs else None
         if alias is None:
             is_held: bool = import_module("cqueue.tasks.sessions").hold(unsent, rows, database, is_named=is_named)

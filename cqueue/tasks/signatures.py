@@ -7,6 +7,7 @@ import re
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, MutableSequence, Sequence
 from functools import lru_cache, partial, reduce
+from itertools import islice, takewhile
 from operator import or_
 from types import SimpleNamespace, UnionType
 from typing import Any, Final, Union, get_args, get_origin, get_type_hints
@@ -19,6 +20,7 @@ from cqueue.client.job_fields import Job, JobOptions
 from cqueue.client.values.model_classes import check_classes
 from cqueue.client.values.round_trip import Changed, encode_checked
 from cqueue.client.values.values import Decode, check_decodable, decoder_of, encode, has_classes
+from cqueue.tasks.decorators import POSITIONAL, may_need_keywords, why_not_callable
 from cqueue.worker.outcomes import Dead, Parked, parked_for_up_to
 
 _EMPTY: Final = inspect.Parameter.empty
@@ -47,12 +49,15 @@ class Signature:
     does not count the parameters that JSON cannot fill, such as a database session.
 
     is_batch: whether the function takes a list, of which each job has one item.
+    keeps_positions: as in `DefaultValues`.
 
     Raises:
         TypeError: the function cannot be a task, for example because an annotation is unknown.
     """
 
-    def __init__(self, name: str, function: Callable[..., Any], *, is_batch: bool) -> None:
+    def __init__(
+        self, name: str, function: Callable[..., Any], *, is_batch: bool, keeps_positions: bool = False
+    ) -> None:
         self._name, self._signature = name, _signature_of(function)
         self._positions = lru_cache(self._bind)
         parameters = list(self._signature.parameters.values())
@@ -82,7 +87,12 @@ class Signature:
             self._decoders[parameter.name] = partial(_decode_argument, kind, _decoder(kind, what))
             if parameter.default is _EMPTY and parameter.name != self._rest:
                 self.why_unusable = self.why_unusable or _why_unusable(kind, what)
+        self._all_names = list(self._signature.parameters)
         self._signature = self._signature.replace(parameters=parameters)
+        self._function, self._keeps_positions = function, keeps_positions
+        self.has_wrapper = hasattr(function, "__wrapped__") and not is_batch
+        """Whether it matters which arguments are positional; see `decorators`."""
+        self.positional_count = lru_cache(self._positional_count)
         self._required = frozenset(each.name for each in parameters if each.default is _EMPTY) - {self._rest}
         if is_batch and (len(parameters) != 1 or self._rest):
             raise TypeError(
@@ -128,6 +138,29 @@ class Signature:
             raise TypeError(f"{self._name}(): {error}{self._hint_for(keywords)}") from None
         positions |= positions.pop(self._rest or "", {})
         return positions
+
+    def _positional_count(self, count: int, /, *keywords: str) -> int:
+        """How many arguments of such a call the worker passes by position. Raises `TypeError` if no way fits."""
+        names = list(self._positions(count, *keywords))
+        why_not = why_not_callable(self._function, count, keywords)
+        if why_not_callable(self._function, 0, names) is not None:
+            if why_not is not None:
+                raise TypeError(f"{self._name}(): the call does not fit the task's decorator: {why_not}")
+            return count
+        has_skipped = names[:count] != self._all_names[:count]  # A decorator supplies the skipped parameter.
+        if has_skipped or why_not is not None:
+            return 0
+        return count if self._keeps_positions or not may_need_keywords(self._function) else 0
+
+    def call_with(self, job: Job) -> Any:
+        """Call the function with the arguments of a job. It raises the errors of `arguments_of_job`."""
+        arguments = self.arguments_of_job(job)
+        if not self.has_wrapper or POSITIONAL not in job.attributes:
+            return self._function(**arguments)
+        first = islice(self._signature.parameters.values(), int(job.attributes[POSITIONAL].value))
+        given = takewhile(lambda each: each.name in arguments and each.kind is each.POSITIONAL_OR_KEYWORD, first)
+        positional = [arguments.pop(each.name) for each in given]
+        return self._function(*positional, **arguments)
 
     def _hint_for(self, keywords: Sequence[str]) -> str:
         """The end of an error about a call with these keywords that does not fit the function. It may be empty."""

@@ -14,12 +14,14 @@ from cqueue.client.job_fields import Job, JobOptions, NewJob
 from cqueue.client.requests.inherited_tags import with_inherited_tags
 from cqueue.client.requests.queues import Timetable
 from cqueue.client.requests.request import BACKOFFS, backoff_of, without_none
+from cqueue.tasks import in_tests
 from cqueue.tasks.calls import Call as Call  # noqa: PLC0414 - programs import it from here, too
 from cqueue.tasks.calls import Handle as Handle  # noqa: PLC0414
 from cqueue.tasks.calls import TaskOfCall
 from cqueue.tasks.cleanups import clean_up
 from cqueue.tasks.contexts import TaskContext
 from cqueue.tasks.current_task import current
+from cqueue.tasks.decorators import POSITIONAL
 from cqueue.tasks.defaults import Defaults
 from cqueue.tasks.producer import OnCommit, Producer
 from cqueue.tasks.signatures import Signature
@@ -96,7 +98,9 @@ class BaseTask(Generic[P, T]):
         self._key: str | None = None
         self._on_commit: OnCommit | None = None
         # Made on first use, because annotations may name classes that the module defines later.
-        self.signature: Callable[[], Signature] = cache(lambda: Signature(name, function, is_batch=running.batch > 0))
+        self.signature: Callable[[], Signature] = cache(
+            lambda: Signature(name, function, is_batch=running.batch > 0, keeps_positions=app._keeps_positions)
+        )
 
     def __repr__(self) -> str:
         return f"<task {self.name}>"
@@ -148,6 +152,7 @@ class BaseTask(Generic[P, T]):
         if held := self.app.hold([call], self._key, self._on_commit):
             return held[0]
         added = self.app.sender.client.enqueue(key=self._key, **with_parent_ids(call.job))
+        in_tests.run_immediately(self.app)
         return call.handle(added)
 
     async def enqueue_async(self, /, *args: P.args, **kwargs: P.kwargs) -> Handle[T]:
@@ -156,6 +161,7 @@ class BaseTask(Generic[P, T]):
         if held := await self.app.hold_async([call], self._key, self._on_commit):
             return held[0]
         added = await self.app.sender.async_client.enqueue(key=self._key, **with_parent_ids(call.job))
+        await in_tests.run_immediately_async(self.app)
         return call.handle(added)
 
     def handle(self, job_id: int) -> Handle[T]:
@@ -163,12 +169,15 @@ class BaseTask(Generic[P, T]):
         return Handle(job_id, self)
 
     def _job_of(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> NewJob:
-        payload = self.signature().payload_of(args, kwargs)
+        signature = self.signature()
+        job: NewJob = {**self.options, "type": self.name, "payload": signature.payload_of(args, kwargs)}
+        if signature.has_wrapper and (count := signature.positional_count(len(args), *kwargs)):
+            job["attributes"] = {**job.get("attributes", {}), POSITIONAL: str(count)}
         if key := self.options.get("unique_key"):
             (names := _tasks_with_key(str(self.options.get("queue")), str(key))).add(self.name)
             if len(names) > 1:
                 warn_of_shared_key(names)
-        return with_inherited_tags(self.app.with_context({**self.options, "type": self.name, "payload": payload}))
+        return with_inherited_tags(self.app.with_context(job))
 
     def _call_here(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         """Call the function directly, with the context of the running task, or else with a context without a job."""
@@ -197,6 +206,7 @@ class BaseTask(Generic[P, T]):
         """
         function, running = self.function, self.running
         arguments_of, checked = self.signature().arguments_of_job, self.signature().checked
+        call_with = self.signature().call_with
         defaults = Defaults(self.name, self.options)
         add_package_of(function)
 
@@ -204,7 +214,7 @@ class BaseTask(Generic[P, T]):
         def run(job: Job, context: TaskContext) -> Any:
             current.set(context)
             is_cleanup = job.cleanup_of is not None
-            return _then(clean_up(function, context, tasks) if is_cleanup else function(**arguments_of(job)), checked)
+            return _then(clean_up(function, context, tasks) if is_cleanup else call_with(job), checked)
 
         def run_with_defaults(job: Job, context: TaskContext) -> Any:
             defaults.store(context)

@@ -26,6 +26,7 @@ from cqueue.client.requests.inherited_tags import with_inherited_tags
 from cqueue.client.requests.request import Request, encode_fields
 from cqueue.client.sync_client import Client
 from cqueue.errors import CqueueError, OutcomeUnknown, Refused
+from cqueue.tasks import in_tests
 from cqueue.tasks.outbox_jobs import OutboxJob
 from cqueue.text_input import NESTING_LEVELS_MAX, is_deeper_than
 
@@ -135,7 +136,7 @@ def warn_of_shared_key(tasks: set[str]) -> None:
     logs.warn_once(log, "unique_key_shared", tasks=", ".join(sorted(tasks)), hint=hint)
 
 
-def send(waiting: Iterable[Unsent], *, are_kept: bool = False) -> None:
+def send(waiting: Sequence[Unsent], *, are_kept: bool = False) -> None:
     """Send these calls. If some fail, send the others, and then raise the last `CqueueError`.
 
     are_kept: the calls come from `KeptCalls`, where they stay if no node responds.
@@ -145,15 +146,19 @@ def send(waiting: Iterable[Unsent], *, are_kept: bool = False) -> None:
             outcome(sender.client.run(request))
         except CqueueError as error:
             outcome(error)
+    for sender in {unsent.sender for unsent in waiting}:
+        in_tests.run_immediately(sender)
 
 
-async def send_async(waiting: Iterable[Unsent]) -> None:
+async def send_async(waiting: Sequence[Unsent]) -> None:
     """Send these calls from async code; see `send`."""
     for sender, request, outcome in _requests(waiting):
         try:
             outcome(await sender.async_client.run(request))
         except CqueueError as error:
             outcome(error)
+    for sender in {unsent.sender for unsent in waiting}:
+        await in_tests.run_immediately_async(sender)
 
 
 def _requests(  # noqa: C901 - a branch for each outcome of a request

@@ -183,7 +183,7 @@ class Check:
     def _note_lost(self, job: Job, paths: Iterable[str]) -> None:
         # The steps of a loop, such as `charge 1` and `charge 2`, count once for their job.
         for path in {re.sub(r"[0-9]+", "0", each): each for each in paths}.values():
-            self._report.note(job, findings.of_lost_field(path))
+            self._report.note(job, findings.of_lost_field(job, path))
 
     @contextmanager
     def _judging(self, job: Job, context: Context) -> Iterator[None]:

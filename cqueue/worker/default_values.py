@@ -17,6 +17,7 @@ class DefaultValues(NamedTuple):
     fork: holds only under `cqueue worker`, because a program that calls `run` itself may have threads by then.
     preload: holds only under `cqueue worker`, with several processes, `max_jobs` or `max_memory_mib`.
     on_commit: holds only for an app with `django`.
+    keeps_positions: whether a decorator gets positional arguments even if it may look for them in its `**kwargs`.
     """
 
     max_attempts: int | None = None
@@ -26,6 +27,7 @@ class DefaultValues(NamedTuple):
     on_commit: bool = False
     enqueue_timeout_s: float | None = None
     park_bugs: bool = False
+    keeps_positions: bool = False
 
     @property
     def settings(self) -> Settings:
@@ -44,7 +46,7 @@ class DefaultValues(NamedTuple):
 _V1_0: Final = DefaultValues(
     max_attempts=25, interrupt="always", fork=IS_FORK_SAFE, on_commit=True, enqueue_timeout_s=10, park_bugs=True
 )
-_BY_VERSION: Final = {None: DefaultValues(), "1.0": _V1_0, "1.1": _V1_0._replace(preload=False)}
+_BY_VERSION: Final = {None: DefaultValues(), "1.0": _V1_0, "1.1": _V1_0._replace(preload=False, keeps_positions=True)}
 
 
 def values_of(version: DefaultsVersion | None) -> DefaultValues:

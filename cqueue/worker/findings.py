@@ -41,6 +41,7 @@ class Finding(NamedTuple):
     gone_wait: one of these, in which the job sleeps. No worker sees such a job before that wait has ended.
     is_blind: whether the job has stored work, and its replay has shown nothing.
     may_be_renamed: whether the code skips a stored step whose removal is not accepted, and which may come later.
+    name: for a field, schedule or queue that the code lacks, the name by which a check accepts that.
     """
 
     kind: Kind
@@ -49,6 +50,7 @@ class Finding(NamedTuple):
     gone_wait: str = ""
     is_blind: bool = False
     may_be_renamed: bool = False
+    name: str = ""
 
     @property
     def fails_strict_check(self) -> bool:
@@ -71,9 +73,10 @@ def unchecked(why: str, *, is_blind: bool = True) -> Finding:
     return Finding("unchecked", f"could not be checked, because {why}", is_blind=is_blind)
 
 
-def of_lost_field(path: str) -> Finding:
+def of_lost_field(job: Job, path: str) -> Finding:
     """The finding for a job that has stored a field for which the code's type has no place."""
-    return Finding("unclaimed", f"stored the field {path}, which the code no longer reads")
+    text = f"stored the field {path}, which the code no longer reads"
+    return Finding("unclaimed", text, name=f"field:{job.type}:{path}")
 
 
 def of_late_waits(job: Job, steps: Steps, accepted: Accepted) -> Iterator[Finding]:
@@ -306,8 +309,9 @@ class Report:
 
     def note(self, job: Job, finding: Finding) -> None:
         """Add a finding without counting its job."""
+        finding = self._judged(finding)
         self.counts[finding.kind] += 1
-        has_names = finding.steps or finding.kind == "unclaimed"
+        has_names = finding.steps or finding.name or finding.kind == "unclaimed"
         text = re.sub(r"[0-9]+", "0", finding.text) if has_names else failure_id(job.type, finding.text)
         queue = job.queue if finding.gone_wait else ""
         key = finding.kind, job.type, text, queue, finding.gone_wait
@@ -319,8 +323,18 @@ class Report:
 
     def groups(self) -> list[Group]:
         """The groups of findings: the worst kind first, and within a kind the largest group."""
-        groups = [*map(self._with_advice, self._groups.values()), *self.without_jobs]
+        groups = [*map(self._with_advice, self._groups.values())]
+        groups += [replace(group, finding=self._judged(group.finding)) for group in self.without_jobs]
         return sorted(groups, key=lambda each: (_ORDER.index(each.finding.kind), -each.jobs, each.job_id))
+
+    def _judged(self, finding: Finding) -> Finding:
+        """Make a finding harmless if its name is accepted, or else add the flag that would accept it."""
+        if not finding.name:
+            return finding
+        if self.accepted.is_dropped(finding.name):
+            return finding._replace(kind="harmless")
+        flag = f"--accept-removed {shlex.quote(finding.name)}"
+        return finding._replace(text=f"{finding.text}. A strict check needs {flag}")
 
     def _with_advice(self, group: Group) -> Group:
         """Add the command that ends a wait that is gone, unless the command would also select other jobs."""

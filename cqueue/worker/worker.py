@@ -25,7 +25,7 @@ from cqueue.processes import EXIT_FAILED
 from cqueue.system.files import raise_low_limit_of_open_files
 from cqueue.system.programs import mark_forks, mark_programs
 from cqueue.system.signals import STOP_SIGNALS
-from cqueue.worker import databases, job_logs, preloading, tag_inheritance
+from cqueue.worker import databases, event_loops, job_logs, preloading, tag_inheritance
 from cqueue.worker.claims import Claims
 from cqueue.worker.context import Around, Handler, Lifespan, Middleware, is_async
 from cqueue.worker.default_values import DefaultsVersion, values_of
@@ -316,7 +316,7 @@ class Worker:
             entries = {name: replace(entry, timeout_s=None) for name, entry in self._entries.items()}
             plan = replace(plan, entries=entries, middleware=[*around, *plan.middleware], lifespan=lifespan)
             check = Check(databases.with_django(plan, []), relatives, report)
-            start(lambda: asyncio.run(check.run(jobs)), "cqueue-worker").result()
+            start(lambda: event_loops.run(check.run(jobs)), "cqueue-worker").result()
 
     def _claims(self) -> Claims:
         """For `cqueue check`: what this code takes care of."""
@@ -447,7 +447,7 @@ class Worker:
                 leave(0, hangs=True)
 
         with caught_signals(process_ends=plan.replace is not None) as numbers:
-            running = start(lambda: asyncio.run(self._run(plan, client, keeper, numbers)), "cqueue-worker")
+            running = start(lambda: event_loops.run(self._run(plan, client, keeper, numbers)), "cqueue-worker")
             running.add_done_callback(stop_calls)
             for call in iter(calls.get, None):
                 call()

@@ -45,7 +45,7 @@ job.tags = { team = "shop" }
 @pytest.fixture
 def q(monkeypatch):
     """A queue that may push to the host of `HOOKS`. No test gives such a queue a job, so nothing is sent."""
-    monkeypatch.setattr(testing, "Settings", partial(Settings, push_hosts=("shop.example.org",)))
+    monkeypatch.setattr("cqueue.embedded_node.Settings", partial(Settings, push_hosts=("shop.example.org",)))
     with testing.queue() as local:
         yield local
 

@@ -327,7 +327,8 @@ def test_lost_fields_fail_only_a_strict_check(q: LocalQueue, module: ModuleType,
     vars(module)["app"] = app_of(order)
     said = at(q, "check", "checked_shop:app")
     assert (said.exit_code, said.stdout) == wording
-    assert at(q, "check", "checked_shop:app", "--strict").exit_code == 1
+    assert at(q, "check", "checked_shop:app", "--strict", "--accept-removed", "*").exit_code == 1
+    assert at(q, "check", "checked_shop:app", "--strict", "--accept-removed", "field:order:*.discount").exit_code == 0
 
 
 @pytest.mark.usefixtures("subprocesses")
@@ -347,6 +348,8 @@ def test_schedules_and_queues_that_stay_behind_are_named(
     said = at(q, "check", "checked_shop:app")
     assert (said.exit_code, said.stdout) == wording
     assert at(q, "check", "checked_shop:running", "--strict", "--queue", "default").exit_code == 0
+    flags = "--accept-removed", "schedule:payout", "--accept-removed", "queue:payouts"
+    assert [at(q, "check", "checked_shop:app", "--strict", *some).exit_code for some in (flags[:2], flags)] == [1, 0]
     at(q, "backup", tmp_path / "backup")
     assert at(q, "check", "checked_shop:app", "--backup", tmp_path / "backup") == said
 

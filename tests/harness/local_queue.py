@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from cqueue import testing
+from cqueue import embedded_node, testing
 from cqueue.testing import LocalQueue
 from cqueue.worker.engine.time_limits import TimeLimits
 
@@ -20,10 +20,10 @@ def q() -> Iterator[LocalQueue]:
         yield local
 
 
-class StillClock(testing.MovableClock):
+class StillClock(embedded_node.MovableClock):
     """The time of the log moves only with `advance`. The timers of the node, such as those of waits, run as usual."""
 
-    def __init__(self) -> None:
+    def __init__(self, _wall_ms: int | None = None) -> None:
         self._begun_ms = time.time_ns() // 1_000_000
         self._read_s = 0.0
 
@@ -44,7 +44,7 @@ class StillClock(testing.MovableClock):
 @pytest.fixture
 def still_clock(monkeypatch: pytest.MonkeyPatch) -> None:
     """With `usefixtures`, no lease of `q` ends unless the test advances the clock, however slow the machine is."""
-    monkeypatch.setattr(testing, "MovableClock", StillClock)
+    monkeypatch.setattr(embedded_node, "MovableClock", StillClock)
 
 
 @pytest.fixture

@@ -256,6 +256,8 @@ def test_the_check_names_what_the_code_no_longer_claims(q: LocalQueue, deploy: D
     reports = [json.loads(deploy(handler, end=CHECK.replace("ACCEPT", options))) for options in ("", strict)]
     assert [(report["passed"], len(report["findings"])) for report in reports] == [(True, 3), (False, 2)]
     assert [each["message"] for each in reports[0]["findings"]] == wording
+    accepting = '{ strict: true, acceptRemoved: ["field:order:plan.discount", "queue:old", "schedule:payout"] }'
+    assert json.loads(deploy(handler, end=CHECK.replace("ACCEPT", accepting)))["passed"]
 
 
 def test_a_strict_check_fails_for_a_step_that_may_come_again_behind_the_wait(q: LocalQueue, deploy: Deploy) -> None:

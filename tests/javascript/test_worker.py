@@ -22,7 +22,7 @@ HEAD: Final = """
 import { EventEmitter } from "node:events";
 import { createServer } from "node:http";
 import { setTimeout as pause } from "node:timers/promises";
-import { Client, Dead, Retry, Worker } from "cqueue-client";
+import { Client, Dead, Retry, testContext, Worker } from "cqueue-client";
 
 const client = new Client();
 const log = () => {};
@@ -80,6 +80,21 @@ def test_a_rejection_of_the_program_still_ends_its_process(run: Run) -> None:
     """Even while the worker listens for those of a step."""
     handler = 'async (context) => { await context.step("a", fail("step")).catch(() => {});'
     run(f'await outcomesOf([{handler} void fail("program")(); await pause(60_000); }}]);', status=1)
+
+
+def test_a_handler_that_destructures_its_context_runs_in_a_worker_and_in_a_test(run: Run) -> None:
+    assert run("""
+        const order = async (job, { step, progress, log, write, enqueueNext }) => {
+          progress(10), progress(20), log("begun"), write("text"), enqueueNext([{ queue: "mail" }]);
+          return step("charge", () => job.payload + 1);
+        };
+        show(await outcomesOf([(context, job) => order(job, context)]));
+        const context = testContext(6, { steps: { approval: true } });
+        show([await order(context.job, context), context.steps, context.lines, context.chunks, context.next]);
+        show(context.reports.map(({ percent }) => percent));
+        await context.sleep("night", { days: 1 });
+        show([await context.waitFor("approval"), await context.waitFor("payment").catch(() => "throws")]);
+    """) == [[1], [7, {"charge": 7}, ["begun"], ["text"], [{"queue": "mail"}]], [10, 20], [True, "throws"]]
 
 
 def test_progress_does_not_throw_in_a_callback(q: LocalQueue, run: Run) -> None:

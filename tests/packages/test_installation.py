@@ -103,6 +103,15 @@ def test_without_the_server_the_fixture_says_what_to_install(create_environment,
     assert "cqueue-server==" in environment.run("python", "-c", f"import pytest; pytest.main([{str(test)!r}])")
 
 
+def test_the_fixture_works_with_a_server_in_another_environment(create_environment, sources, tmp_path) -> None:
+    environment = create_environment(sys.executable)
+    environment.install("--find-links", sources.dist, "cqueue-client", "pytest")
+    test = tmp_path / "test_shop.py"
+    test.write_text("def test_shop(cqueue_queue): assert cqueue_queue.enqueue().id == 1")
+    program = f"import os, pytest; os.environ['PATH'] = {sys.prefix!r} + '/bin'; pytest.main([{str(test)!r}])"
+    assert "1 passed" in environment.run("python", "-c", program)
+
+
 @each_python
 def test_the_server_serves_and_has_the_client(
     create_environment: CreateEnvironment, sources: Sources, python: str

@@ -45,7 +45,7 @@ def records(caplog, event):
 
 @pytest.mark.parametrize("enqueue", [lambda: bill.enqueue({}), bill_all.enqueue])
 def test_a_test_fails_at_once_with_the_traceback_of_the_task(cqueue_queue, monkeypatch, enqueue):
-    monkeypatch.setattr("cqueue.testing._WORKER_START_S", 0)
+    monkeypatch.setattr("cqueue.testing.local_queue._WORKER_START_S", 0)
     handle = enqueue()
     cqueue_queue.run_due(app)
     for result in (handle.result, lambda timeout_s: cqueue_queue.result(handle.id, timeout_s)):
@@ -54,7 +54,7 @@ def test_a_test_fails_at_once_with_the_traceback_of_the_task(cqueue_queue, monke
 
 
 def test_beside_a_worker_result_waits_and_then_says_why(cqueue_queue, monkeypatch, wording):
-    monkeypatch.setattr("cqueue.testing._WORKER_START_S", 0)
+    monkeypatch.setattr("cqueue.testing.local_queue._WORKER_START_S", 0)
     handle = bill.enqueue({})
     cqueue_queue.run_due(app)
     with running(app.worker()):

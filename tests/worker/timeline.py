@@ -265,7 +265,11 @@ def play(script):
     async def run():
         timeline, logger = Timeline(), logging.getLogger("cqueue")
         logger.setLevel(logging.INFO)
-        with patch.object(logger, "handlers", [timeline]), patch("time.monotonic", timeline.loop.time):
+        with (
+            patch.object(logger, "handlers", [timeline]),
+            patch("time.monotonic", timeline.loop.time),
+            patch("cqueue.system.clock.monotonic", timeline.loop.time),
+        ):
             async with asyncio.timeout(END_S):
                 await script(timeline)
             await asyncio.sleep(0.01)

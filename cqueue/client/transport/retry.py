@@ -48,6 +48,7 @@ from cqueue.client.transport.credentials import TokenFile
 from cqueue.client.transport.per_process import PerProcess
 from cqueue.client.transport.sessions import AWAITED, KEY, Session, quoted
 from cqueue.errors import CqueueError, OutcomeUnknown, Refused, Unavailable
+from cqueue.system.clock import monotonic
 
 # -- errors -----------------------------------------------------------------------------------------
 
@@ -362,7 +363,7 @@ class RetryPolicy:
         timeout_s: Seconds = TIMEOUT_S_DEFAULT,
         answer_s: Seconds = ANSWER_S_DEFAULT,
         keys: bool = True,
-        clock: Callable[[], float] = time.monotonic,
+        clock: Callable[[], float] = monotonic,
     ) -> None:
         self.nodes = list(_urls_of(nodes or (os.environ.get(NODE_VARIABLE) or NODE_DEFAULT,)))
         timeout_s, answer_s = seconds_of(timeout_s), seconds_of(answer_s)

@@ -15,8 +15,20 @@ from enum import Enum
 from functools import lru_cache, partial
 from inspect import iscoroutine, signature
 from pathlib import PurePath
-from types import GenericAlias, UnionType
-from typing import Annotated, Any, Final, Literal, TypedDict, TypeVar, Union, get_args, get_origin, get_type_hints
+from types import GenericAlias, SimpleNamespace, UnionType
+from typing import (
+    Annotated,
+    Any,
+    Final,
+    ForwardRef,
+    Literal,
+    TypedDict,
+    TypeVar,
+    Union,
+    get_args,
+    get_origin,
+    get_type_hints,
+)
 
 import msgspec
 from msgspec.inspect import CustomType, type_info
@@ -32,6 +44,7 @@ from cqueue.client.values.model_classes import (
     without_parameters,
 )
 from cqueue.client.values.table_models import with_typed_rows
+from cqueue.system.clock import real_class
 
 T = TypeVar("T")
 
@@ -41,7 +54,7 @@ Decode = Callable[[bytes], Any]
 _CLASS_KEY: Final = f'"{CLASS_KEY}":'.encode()
 
 
-def _encodable(value: Any) -> Any:
+def _encodable(value: Any) -> Any:  # noqa: PLR0911 - one for each kind of value
     """Convert types that msgspec cannot encode: NumPy numbers and arrays, pydantic models, paths, and texts."""
     if is_text(value):
         return str.__str__(str(value) if not isinstance(value, str) else value)  # `str` may return the subclass
@@ -49,6 +62,8 @@ def _encodable(value: Any) -> Any:
         return int(value) if isinstance(value, int) else float(value)
     if isinstance(value, Mapping):
         return dict(value)
+    if hasattr(real := real_class(type(value)), "fromisoformat"):  # a subclass of a time, as freezegun has
+        return real.fromisoformat(real.isoformat(value))
     if hasattr(value, "model_dump"):
         plain = value.model_dump(mode="json", **({"warnings": False} if is_api_model(type(value)) else {}))
         return plain if sys.modules.keys().isdisjoint(API_LIBRARIES) else rewritten(value, plain, _without_unset)
@@ -196,6 +211,8 @@ def _maker_of(kind: Any) -> Callable[[Any], Any]:
         return lambda value: with_typed_rows(kind.model_validate_json(encode(value), **by_name))
     if (get_origin(kind) or kind) is Iterable:
         raise TypeError("an `Iterable` cannot be decoded from JSON: annotate it as a `list` or a `Sequence`")
+    if isinstance(kind, type) and hasattr(real_class(kind), "fromisoformat"):
+        return partial(_of_time_subclass, kind)
     if kind is object:
         return lambda value: value
     if isinstance(kind, type) and issubclass(kind, PurePath | str | int | float):
@@ -239,6 +256,10 @@ def _validator_by_name(model: Any) -> Any:
     return sys.modules["pydantic_core"].SchemaValidator(schema) if aliases else None
 
 
+def _of_time_subclass(kind: Any, value: Any) -> Any:
+    return kind.fromisoformat(msgspec.convert(value, real_class(kind)).isoformat())
+
+
 def _of_subclass(kind: Any, plain: type, value: Any) -> Any:
     return kind(msgspec.convert(value, plain))
 
@@ -274,12 +295,14 @@ class _OwnType(type):
         return True
 
 
-def _for_msgspec(kind: Any) -> Any:  # noqa: PLR0911 - one for each kind of type
+def _for_msgspec(kind: Any) -> Any:  # noqa: C901, PLR0911 - one for each kind of type
     """Return the type `kind`, with each union that msgspec cannot decode replaced by an `_OwnType` converter."""
     try:
         msgspec.json.Decoder(kind)
-    except TypeError:
+    except (TypeError, RecursionError):
         origin, parts = get_origin(kind), get_args(kind)
+        if isinstance(kind, str | ForwardRef):  # where an alias names itself in quotes
+            return Any
         if origin in {Union, UnionType}:
             if bytes in parts and str in parts:
                 raise TypeError(
@@ -296,11 +319,22 @@ def _for_msgspec(kind: Any) -> Any:  # noqa: PLR0911 - one for each kind of type
         if origin is not None:
             return origin[tuple(part if part is ... else _for_msgspec(part) for part in parts)]
         if hasattr(kind, "__value__"):  # an alias of the `type` statement, which may refer to itself
-            return _OwnType("Alias", (), {"convert": partial(decode_as, kind=kind.__value__)})
+            return _for_alias(kind)
         if is_dataclass(kind) or hasattr(kind, "__struct_fields__") or hasattr(kind, "__required_keys__"):
             return _OwnType("Record", (), {"convert": partial(_record_of, kind)})
         raise
     return kind
+
+
+def _for_alias(alias: Any) -> Any:
+    """The stand-in for an alias. If the alias describes any JSON, a value needs no conversion."""
+    holder = SimpleNamespace(__annotations__={"it": alias.__value__})
+    names = getattr(sys.modules.get(alias.__module__), "__dict__", {})
+    kind = get_type_hints(holder, names, {alias.__name__: alias})["it"]
+    if {get_origin(member) or member for member in get_args(kind)} == {dict, list, str, int, float, bool, type(None)}:
+        return Any
+    kind = get_type_hints(holder, names, {alias.__name__: alias}, include_extras=True)["it"]
+    return _OwnType("Alias", (), {"convert": partial(decode_as, kind=kind)})
 
 
 def _literal_of(members: tuple[Any, ...], value: Any) -> Any:

@@ -10,7 +10,6 @@ flight fail with `OutcomeUnknown` if they change something, and with `Unavailabl
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Generator
 from functools import partial
 from typing import Any, Final, NamedTuple, Protocol, TypeVar
@@ -36,6 +35,7 @@ from cqueue.node.ipc import (
     request,
 )
 from cqueue.node.socket_writer import SocketWriter
+from cqueue.system import clock
 from cqueue.web.http.connection import ClientConnection
 from cqueue.web.http.problems import KINDS
 
@@ -148,7 +148,7 @@ class ReplicaLink:
         if self.draining:
             wait_ms = 0
         self._last_id = request_id = self._last_id % _REQUEST_ID_MAX + 1
-        deadline_s = time.monotonic() + self._deadline_s
+        deadline_s = clock.monotonic() + self._deadline_s
         if wait_ms:
             self._waiting[request_id] = _InFlight(receiver, kind, deadline_s + wait_ms / 1000)
             if caller is not None:
@@ -198,7 +198,7 @@ class ReplicaLink:
         if self._oldest not in prompt:
             self._oldest = next(iter(prompt))
         sent_s = prompt[self._oldest].deadline_s - self._deadline_s
-        return sent_s < time.monotonic() - factor * self._overload_s
+        return sent_s < clock.monotonic() - factor * self._overload_s
 
     def check_load(self, *, holds: bool = False) -> None:
         """Raise `Unavailable` while the node is overloaded. `holds` marks a request about leased jobs, refused last."""
@@ -308,7 +308,7 @@ class ReplicaLink:
     def _expire(self) -> None:
         for notice in tuple(self.on_sweep):
             notice()
-        now = time.monotonic()
+        now = clock.monotonic()
         # One comprehension, for speed: thousands of requests may be waiting, and on an idle node this is most of the
         # work.
         overdue = [
@@ -373,7 +373,7 @@ class WaitingClients:
 
     def waiting(self) -> list[tuple[int, ClientConnection, float]]:
         """List the requests that wait for a job, as (request id, client, monotonic time at which the wait began)."""
-        now_s = time.monotonic()
+        now_s = clock.monotonic()
         found = [(request_id, client, now_s) for request_id, client in self._new.items()]
         found += [(request_id, client, since_s) for request_id, (client, since_s, _) in self._watched.items()]
         return [each for each in found if each[0] in self._consumers]
@@ -393,7 +393,7 @@ class WaitingClients:
         new, self._new = self._new, {}
         if not new:
             self._timer.stop()
-        now_s = time.monotonic()
+        now_s = clock.monotonic()
         for request_id, client in new.items():
             self._watched[request_id] = _Watched(client, now_s, client.watch(partial(self._on_left, request_id)))
 

@@ -6,7 +6,6 @@ are text and any JSON. `_TYPES` has the types on the wire by the name of the fie
 
 from __future__ import annotations
 
-from datetime import datetime
 from functools import cache
 from types import NoneType, UnionType
 from typing import Annotated, Any, Final, Union, get_args, get_origin, get_type_hints
@@ -19,6 +18,7 @@ from cqueue.core.types.jobs import Status
 from cqueue.core.types.operations import NewJob
 from cqueue.core.types.settings import PushState
 from cqueue.node.ipc import Index
+from cqueue.system.clock import Time
 from cqueue.web.schemas import enqueue, fields, schedules, statistics
 from cqueue.web.schemas.fields import about
 from cqueue.web.schemas.queues import EVENTS, SettingsAnswer
@@ -40,7 +40,7 @@ _SLOT: Final = _like(
 _TAGS: Final = _like(dict[str, int], None, {"release:2.41.0": 420})
 
 _PLAIN: Final[dict[Any, Any]] = {
-    datetime: fields.TimeText,
+    Time: fields.TimeText,
     int: fields.Count,
     bool: fields.Flag,
     float: fields.ShownSeconds,
@@ -189,7 +189,7 @@ _NULLABLE: Final = frozenset(
 def on_wire(kind: Any, name: str = "", struct: str = "") -> Any:
     """Return the type that describes `kind` in JSON. `name` and `struct` identify the field that has this type."""
     origin, parts = get_origin(kind), get_args(kind)
-    if origin is Annotated or kind in {None, NoneType, UnsetType}:
+    if (origin is Annotated and kind != Time) or kind in {None, NoneType, UnsetType}:
         return kind
     if origin in {Union, UnionType}:
         return Union[tuple([on_wire(part, name, struct) for part in parts])]  # noqa: UP007

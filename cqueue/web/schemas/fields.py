@@ -19,6 +19,7 @@ from msgspec import UNSET, Meta, Raw, Struct, UnsetType, defstruct
 
 from cqueue.core.types import constants, jobs
 from cqueue.core.types.jobs import BACKOFF_DEFAULT, Backoff
+from cqueue.system import clock
 from cqueue.web.http import request_body
 
 ID_MAX: Final = 2**63 - 1
@@ -79,7 +80,7 @@ Cost = Annotated[
 RunSeconds = Annotated[float, about("how long the handler ran under this lease", 0.05, ge=0, le=DELAY_S_MAX)]
 WaitSeconds = Annotated[float, about("seconds to wait", 20, ge=0, le=WAIT_S_MAX)]
 Percent = Annotated[int, about(None, 40, ge=0, le=100)]
-Time = Annotated[datetime, about("RFC 3339 with an offset", _TIME, tz=True)]
+Time = Annotated[clock.Time, about("RFC 3339 with an offset", _TIME, tz=True)]
 TypeName = Annotated[str, printable(constants.TYPE_CHARS_MAX, "printable", "receipt")]
 QueueName = Annotated[
     str,

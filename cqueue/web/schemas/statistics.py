@@ -24,6 +24,7 @@ from cqueue.core.types.results import (
     Refusal,
 )
 from cqueue.node.ipc import Slots, Waits
+from cqueue.system import clock
 from cqueue.web.schemas.fields import answer_of, shown_seconds, shown_time
 
 # -- jobs whose last attempt failed, and what they share --------------------------------------------
@@ -431,7 +432,7 @@ def of_clusters(reports: Mapping[str, models.StatusReport | str]) -> models.Stat
 
 def _earliest(times: list[Any]) -> Any:
     """The earliest of these times, if any. Those of this cluster are strings, and those of others were decoded."""
-    return min(filter(None, times), key=lambda at: msgspec.convert(at, datetime), default=None)
+    return min(filter(None, times), key=lambda at: msgspec.convert(at, clock.Time), default=None)
 
 
 def _place_of(reason: Any) -> int:

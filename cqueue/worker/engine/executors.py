@@ -26,7 +26,7 @@ from typing import Any, Final, NoReturn, cast
 
 from cqueue import logs
 from cqueue.processes import EXIT_FAILED, exit_now
-from cqueue.worker import failures, outcomes
+from cqueue.worker import event_loops, failures, outcomes
 from cqueue.worker.context import Around, Reason
 from cqueue.worker.engine.attempts import Attempt, Attempts
 from cqueue.worker.engine.batches import Collector
@@ -279,10 +279,14 @@ class LoopExecutor:
         self.ended: futures.Future[None] = futures.Future()
         """Done once the loop is closed, and the tasks that handlers have left could clean up."""
         self._idle_loops = plan.idle_loops
+        self._thread: threading.Thread | None
         self._start_loop()
 
     def _start_loop(self) -> None:
-        self._loop = self._idle_loops.pop() if self._idle_loops else asyncio.new_event_loop()
+        self._loop = self._idle_loops.pop() if self._idle_loops else event_loops.new_event_loop()
+        if self._loop.is_running():  # An async test lends its own loop, which stays as it is.
+            self._thread = None
+            return
         default = BlockingCalls()
         self._loop.set_default_executor(default)
         vars(self._loop)["run_in_executor"] = partial(_run_in_executor, self._loop, default)
@@ -308,7 +312,7 @@ class LoopExecutor:
 
     def blocking(self) -> Attempt | None:
         """The attempt whose code has blocked the event loop since the last call; None if no attempt has."""
-        if self._is_silent:
+        if self._is_silent and self._thread is not None:
             # Each callback runs with context variables, which name its attempt.
             frame = sys._current_frames().get(self._thread.ident or 0)
             while frame is not None:
@@ -403,7 +407,7 @@ class LoopExecutor:
 
     async def _run_attempt(self, attempt: Attempt) -> AttemptOutcome:
         # Another handler may have blocked the event loop since this task was made.
-        if self._loop.time() >= attempt.expires_s:
+        if self._owner._loop.time() >= attempt.expires_s:
             return UNBEGUN
         if self._decodes_late:  # In a thread of its own, because the pool of this loop belongs to the handlers.
             decoding = this_process.start(partial(self._owner.held.decode, attempt), "cqueue-codec")
@@ -439,8 +443,12 @@ class LoopExecutor:
         self._end_if_closed()
 
     def _end_if_closed(self) -> None:
-        if self._closing and not self._tasks:
-            self._is_over = True
+        if not self._closing or self._tasks or self._is_over:
+            return
+        self._is_over = True
+        if self._thread is None:
+            self.ended.set_result(None)
+        else:
             self._loop.stop()
 
 

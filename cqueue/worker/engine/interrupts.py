@@ -19,7 +19,7 @@ from functools import partial
 from types import CodeType, FrameType
 from typing import Any, Final
 
-from cqueue.system import signals
+from cqueue.system import clock, signals
 from cqueue.worker.context import CALLED_OFF, Context, Reason
 from cqueue.worker.databases import cancel_queries
 from cqueue.worker.engine.line_watch import LineWatch, ThreadsWatch
@@ -134,7 +134,7 @@ class Interruption:
         self._context, self._watch, self._sending = context, watch, sending
         self.thread = watch.thread
         self.is_pending = True
-        self._patient_until_s = time.monotonic() + PATIENCE_S
+        self._patient_until_s = clock.monotonic() + PATIENCE_S
         self._frames = set(stack_of_thread(watch.thread))
         """The frames that were running at the stop, or when the exception was raised."""
         self._stopped_calls: set[_CallSite] = set()
@@ -195,7 +195,7 @@ class Interruption:
         if _is_in_cleanup(stack) or _is_fragile(stack):
             return False
         was_running = stack[-1] in self._frames
-        is_late = time.monotonic() >= self._patient_until_s
+        is_late = clock.monotonic() >= self._patient_until_s
         if is_in_hook(stack):
             return was_running and is_late
         # A new function that own code seems to call may be a finalizer, or a hook of a library in C.

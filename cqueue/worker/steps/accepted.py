@@ -34,6 +34,11 @@ class Accepted:
         """Whether jobs of this type may skip the stored step `name`."""
         return any(_matches(pattern, kind, name) for pattern in self._removed)
 
+    def is_dropped(self, name: str) -> bool:
+        """Whether `field:TYPE:PATH`, `schedule:NAME` or `queue:NAME` is accepted. No pattern for steps covers these."""
+        prefix = name.partition(":")[0] + ":"
+        return any(each.pattern.startswith(prefix) and each.fullmatch(name) for each in self._removed)
+
     def sample_of(self, kind: str, name: str) -> str | None:
         """The JSON that stands for the result of a new step: "" if there is none, and None if it is not accepted."""
         samples = [sample for pattern, sample in self._added if _matches(pattern, kind, name)]

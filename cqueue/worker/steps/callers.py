@@ -16,6 +16,7 @@ from heapq import heappop, heappush
 from inspect import isawaitable
 from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
+from cqueue.system import clock
 from cqueue.worker.outcomes import RUNS_AGAIN, Cancelled, Suspended
 
 POLL_S: Final = 0.02
@@ -90,8 +91,8 @@ class BlockingCaller:
     async def take_turn(self, position: Position) -> None:
         """Let other threads replay outcomes stored before `position`. The pause is limited, as none may ever ask."""
         if is_branch():
-            until_s = time.monotonic() + POLL_S
-            while self._untaken[-1:] < [position] and self._untaken and time.monotonic() < until_s:
+            until_s = clock.monotonic() + POLL_S
+            while self._untaken[-1:] < [position] and self._untaken and clock.monotonic() < until_s:
                 await self.sleep(TURN_S)
             await self.sleep(TURN_S)
         with suppress(IndexError):

@@ -11,7 +11,6 @@ import asyncio
 import random
 import sys
 import threading
-import time
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
@@ -29,6 +28,7 @@ from cqueue.client.requests.request import seconds_of
 from cqueue.client.values.lost_fields import lost_fields
 from cqueue.client.values.model_classes import CLASS_KEY, is_api_model
 from cqueue.client.values.values import decoder_of, encode, has_classes, well_formed
+from cqueue.system import clock
 from cqueue.worker import outcomes
 from cqueue.worker.outcomes import RETRY_S_MAX, Cancelled, Dead, Parked, Retry, Suspended, Throttled, summary_of
 from cqueue.worker.steps.accepted import UnknownResult
@@ -131,7 +131,7 @@ class Steps:
         self._job_id = None if job is None else job.id
         self._patches: dict[str, Future[bool]] = {}
         """What `patched` returns for each change. The future is pending while a branch finds that out."""
-        self._begun_s = time.monotonic()
+        self._begun_s = clock.monotonic()
         results = [
             stored.positions[name] for name, step in stored.results.items() if step.attempt and not step.has_children
         ]
@@ -219,8 +219,8 @@ class Steps:
             await caller.let_others_begin()
             while self.stored.work_ahead(has_branches=flow.has_branches):
                 if outcomes != flow.outcomes or flow.replaying or flow.reading:
-                    outcomes, until_s = flow.outcomes, time.monotonic() + ASKED_S
-                if not flow.has_branches or time.monotonic() >= until_s:
+                    outcomes, until_s = flow.outcomes, clock.monotonic() + ASKED_S
+                if not flow.has_branches or clock.monotonic() >= until_s:
                     return True
                 await caller.sleep(POLL_S)
         return False
@@ -289,7 +289,7 @@ class Steps:
             return await caller.call(function)
         except asyncio.CancelledError as cancellation:
             if self.flow.host.reason is None:
-                record = ErrorRecord("asyncio:CancelledError", seconds=round(time.monotonic() - self._begun_s, 3))
+                record = ErrorRecord("asyncio:CancelledError", seconds=round(clock.monotonic() - self._begun_s, 3))
                 self._note_raised(_Raised(name, cancellation))
                 self.stored.add_error(name, record, self._failed[name])
             raise

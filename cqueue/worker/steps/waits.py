@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 import threading
-import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
@@ -19,6 +18,7 @@ from typing import Any, Final
 
 from cqueue.client.models import Job
 from cqueue.client.requests.request import Seconds, seconds_of
+from cqueue.system import clock
 from cqueue.worker.outcomes import RETRY_S_MAX, Dead, Parked, Wait
 from cqueue.worker.steps.callers import POLL_S, BlockingCaller, Caller, suspended_class
 from cqueue.worker.steps.flow import Flow
@@ -194,11 +194,11 @@ class Waits:
         try:
             while self._flow.left is None:
                 if self._flow.running or self._flow.replaying or outcomes != self._flow.outcomes:
-                    outcomes, until_s, polled_s = self._flow.outcomes, time.monotonic() + quiet_s, 0.0
+                    outcomes, until_s, polled_s = self._flow.outcomes, clock.monotonic() + quiet_s, 0.0
                 if not self._flow.is_check or self._flow.has_branches or self._stored.unreached():
                     await caller.let_others_begin()
                 self._flow.check_not_over()
-                if self._flow.running or time.monotonic() < until_s or self._may_reach_more(polled_s):
+                if self._flow.running or clock.monotonic() < until_s or self._may_reach_more(polled_s):
                     await caller.sleep(POLL_S)
                     polled_s += POLL_S
                     continue

@@ -24,6 +24,12 @@ export class Accepted {
     return this.#removed.some((pattern) => matches(pattern, type, name));
   }
 
+  /** Whether `field:TYPE:PATH`, `schedule:NAME` or `queue:NAME` is accepted. No pattern for steps covers these. */
+  isDropped(name: string): boolean {
+    const prefix = `^${name.split(":")[0]}:`;
+    return this.#removed.some((pattern) => pattern.source.startsWith(prefix) && pattern.test(name));
+  }
+
   /** The JSON that stands for the result of a new step; "": there is none; undefined: the step is not accepted. */
   sampleOf(type: string, name: string): string | undefined {
     const samples = this.#added.filter(({ pattern }) => matches(pattern, type, name)).map(({ sample }) => sample);

@@ -457,6 +457,21 @@ export class Context<Jobs = Undeclared> {
   }
 }
 
+// A handler may take the methods out of its context, as in `(job, { step }) => …`. They are bound when they are read,
+// because most handlers use none. The setter lets a test replace a method.
+const BOUND = ["check", "used", "step", "patched", "sleep", "sleepUntil", "waitFor", "waitForAny", "gather"] as const;
+for (const name of [...BOUND, "enqueueNext", "progress", "write", "log", "parents"] as const) {
+  const method: Function = Context.prototype[name];
+  Object.defineProperty(Context.prototype, name, {
+    get(this: Context) {
+      return this === Context.prototype ? method : (this[name] = method.bind(this));
+    },
+    set(this: Context, value: unknown) {
+      Object.defineProperty(this, name, { value, writable: true, configurable: true });
+    },
+  });
+}
+
 /** The JSON of each new job, as it is now. If there is none, the job becomes DEAD: another attempt would not help. */
 function encoded(jobs: readonly object[], countMax: number): string[] {
   check("jobs", jobs, ARRAY);

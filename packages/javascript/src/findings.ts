@@ -48,6 +48,8 @@ type Checked = Pick<Job, "id" | "type" | "queue" | "waits">;
 type Group = { job: Checked; verdict: Verdict; jobs: number; steps: Set<string> };
 
 export class Report {
+  constructor(readonly accepted: Accepted) {}
+
   jobs = 0;
   /** How many jobs with stored work were to be replayed, and for how many that showed nothing. */
   replays = 0;
@@ -77,7 +79,10 @@ export class Report {
   /** The steps of a loop, such as `charge 1` and `charge 2`, count once for their job. */
   noteLostFields(job: Checked, paths: string[]): void {
     for (const path of new Map(paths.map((each) => [folded(each), each])).values()) {
-      this.#note(job, { kind: "unclaimed", text: `stored the field ${path}, which the code no longer reads` });
+      this.#note(
+        job,
+        this.#judged(`field:${job.type}:${path}`, `stored the field ${path}, which the code no longer reads`),
+      );
     }
   }
 
@@ -99,9 +104,16 @@ export class Report {
     }
   }
 
-  noteUnclaimed(type: string, text: string): void {
+  /** The finding for something stored that the code lacks. It is harmless if the check accepts this name. */
+  #judged(name: string, text: string): { kind: Kind; text: string } {
+    if (this.accepted.isDropped(name)) return { kind: "harmless", text };
+    return { kind: "unclaimed", text: `${text}. A strict check needs acceptRemoved: ${JSON.stringify([name])}` };
+  }
+
+  noteUnclaimed(type: string, name: string, what: string): void {
+    const { kind, text } = this.#judged(name, what);
     const message = type ? `${type}: ${text}` : text;
-    this.#withoutJobs.push({ kind: "unclaimed", type, text, jobs: 0, job_id: 0, steps: [], message });
+    this.#withoutJobs.push({ kind, type, text, jobs: 0, job_id: 0, steps: [], message });
   }
 
   #note(job: Checked, verdict: Verdict): void {

@@ -13,4 +13,5 @@ export type { CallOptions } from "./retry.js";
 export type { Log, Nodes, Settings, WorkerSettings } from "./settings.js";
 export type { ErrorClass } from "./step-errors.js";
 export type { Answered, Retries } from "./steps.js";
+export { type TestContext, testContext, type TestJob } from "./test-context.js";
 export { type Handler, type HandlerOf, type HandlerOptions, Worker } from "./worker.js";

@@ -48,8 +48,8 @@ export type CheckReport = { passed: boolean; jobs: number; findings: Finding[] }
 export async function checkJobs(plan: Plan, options: CheckOptions): Promise<CheckReport> {
   const { types = [], acceptChangedSteps, includeDead, strict } = options;
   const status = [...UNFINISHED, ...(includeDead ? (["DEAD"] as const) : [])];
-  const report = new Report();
-  const check = { plan, types, report, accepted: new Accepted(options.acceptAdded, options.acceptRemoved) };
+  const report = new Report(new Accepted(options.acceptAdded, options.acceptRemoved));
+  const check = { plan, types, report, accepted: report.accepted };
   const { queues = [] } = plan.which;
   const names = Array.isArray(queues) ? queues : Object.keys(queues);
   for (const queue of new Set(names)) {

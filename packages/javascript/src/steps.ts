@@ -587,8 +587,8 @@ export class Steps {
     } while (!this.#isOver && (this.#running + this.#replays.length + this.#unsent.size > 0 || !isQuiet()));
     if (!this.#isOver && this.#left) throw this.#left;
     if (!this.#isOver) {
+      this.#host.release(this.#job, this.#isAnswered ? [] : this.#waits); // The host of a test throws.
       this.#isOver = this.#isWaiting = true;
-      this.#host.release(this.#job, this.#isAnswered ? [] : this.#waits);
     }
     return new Promise(() => {});
   }

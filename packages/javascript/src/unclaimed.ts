@@ -31,7 +31,7 @@ export async function noteSchedules(plan: Plan, queues: string[], types: readonl
       if (!isOwn || plan.handlers.has(type) || plan.handlers.has(undefined)) continue;
       const does = paused ? "is paused" : `keeps adding jobs to the queue ${queue}`;
       const advice = `after the deployment, delete it with \`cqueue schedule delete ${quoted(name)}\``;
-      report.noteUnclaimed(type, `the schedule ${name} is not in the code, and ${does}; ${advice}`);
+      report.noteUnclaimed(type, `schedule:${name}`, `the schedule ${name} is not in the code, and ${does}; ${advice}`);
     }
     cursor = page.next;
   } while (cursor);
@@ -63,7 +63,11 @@ export async function noteQueues(plan: Plan, queues: string[], types: readonly s
     const warning = own
       ? `; its jobs of the type ${own} would never run, unless another program takes them; ${HOW_TO_MOVE}`
       : "";
-    report.noteUnclaimed("", `the worker does not take the queue ${name}, which has ${has.join(" and ")}${warning}`);
+    report.noteUnclaimed(
+      "",
+      `queue:${name}`,
+      `the worker does not take the queue ${name}, which has ${has.join(" and ")}${warning}`,
+    );
   }
 }
 

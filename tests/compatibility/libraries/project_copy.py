@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import shutil
+import sys
 from pathlib import Path
 from typing import Final
 
@@ -24,6 +26,7 @@ class Project:
     def __init__(self, name: str, directory: Path, *nodes: Node, start: StartCommand, **variables: str) -> None:
         self.directory = Path(shutil.copytree(PROJECT, directory / "project"))
         self._variables = {
+            "PATH": f"{sys.prefix}/bin:{os.environ['PATH']}",  # for the node of a test queue
             "PYTHONPATH": str(ROOT),
             "CQUEUE_NODES": ",".join(node.url for node in nodes),
             "DATABASE": str(directory / "database"),

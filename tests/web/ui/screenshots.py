@@ -23,6 +23,7 @@ from playwright.sync_api import Page, sync_playwright
 
 from cqueue import testing
 from cqueue.client.models import Job
+from cqueue.embedded_node import MovableClock
 from tests.harness.patches import patch
 from tests.web.ui.conftest import ARGUMENTS, CHROMIUM
 
@@ -208,7 +209,7 @@ def stand_ins(colours: list[tuple[int, int, int]]) -> list[int]:
 @click.option("--directory", default="docs/images", show_default=True, type=click.Path(path_type=Path))
 def main(directory: Path) -> None:
     """Take the pictures."""
-    patch(testing.MovableClock, ahead_s=-HOUR_S)
+    patch(MovableClock, ahead_s=-HOUR_S)
     with testing.queue() as queue, sync_playwright() as playwright:
         shop = Shop(queue)
         shop.reach_the_present()

@@ -6,8 +6,8 @@ from django.db import connection, transaction
 
 from cqueue import App, Cancelled, context
 
-app = App(os.environ["CQUEUE_NODES"], queue="typed", django="shop.settings", on_commit=True)
-with_outbox = App(os.environ["CQUEUE_NODES"], queue="typed-outbox", django=True, outbox=True)
+app = App(os.environ["CQUEUE_NODES"], queue="typed", django="shop.settings", on_commit=True, use_in_tests=True)
+with_outbox = App(os.environ["CQUEUE_NODES"], queue="typed-outbox", django=True, outbox=True, use_in_tests=True)
 
 
 def orders():

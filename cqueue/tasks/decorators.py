@@ -1,0 +1,48 @@
+"""Lets the decorators of a task get the positional arguments of a call as positional ones, as in a plain call.
+
+A payload has all arguments by name. But a decorator may put a connection before them, or turn the first one into an
+object. So the job of a decorated task has the number of its positional arguments in an attribute.
+"""
+
+from __future__ import annotations
+
+import dis
+import inspect
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, Final
+
+POSITIONAL: Final = "cqueue.positional"
+"""The name of that attribute. Older workers ignore it."""
+
+
+def why_not_callable(function: Callable[..., Any], count: int, keywords: Sequence[str]) -> str | None:
+    """Why the outermost decorator cannot take so many positional arguments and these keywords; None if it can."""
+    try:
+        inspect.signature(function, follow_wrapped=False).bind(*range(count), **dict.fromkeys(keywords))
+    except TypeError as error:
+        return str(error)
+    except (ValueError, NameError):  # It is written in C, or its annotations cannot be evaluated.
+        return None
+    return None
+
+
+def may_need_keywords(function: Callable[..., Any]) -> bool:
+    """Whether a decorator does more with its `**kwargs` than to pass them on. Version 1.0 passed only keywords."""
+    for wrapper in _wrappers_of(function):
+        if not inspect.isfunction(wrapper):
+            return True
+        name = inspect.getargs(wrapper.__code__).varkw
+        if name is None:
+            continue
+        if name in wrapper.__code__.co_cellvars:
+            return True
+        variables = [each.argval for each in dis.get_instructions(wrapper) if "LOAD_FAST" in each.opname]
+        if sum(name in (each if isinstance(each, tuple) else [each]) for each in variables) > 1:
+            return True
+    return False
+
+
+def _wrappers_of(function: Callable[..., Any]) -> Iterator[Callable[..., Any]]:
+    while hasattr(function, "__wrapped__"):
+        yield function
+        function = function.__wrapped__

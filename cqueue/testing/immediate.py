@@ -1,0 +1,90 @@
+"""Runs the tasks of a test queue with `immediate`, one at a time, and raises their exceptions in the test."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Final
+
+from cqueue.client.job_reader import JobFailed
+from cqueue.client.models import Job
+from cqueue.client.sync_client import Client
+from cqueue.tasks.app import App
+from cqueue.tasks.clients import HurriedClients
+from cqueue.tasks.current_task import is_in_job
+from cqueue.worker import outcomes
+from cqueue.worker.context import Context
+from cqueue.worker.worker import Worker
+
+Loop = asyncio.AbstractEventLoop | None
+
+_is_running: Final = ContextVar("cqueue_immediate", default=False)
+"""Set for all code that a run calls, such as a lifespan that enqueues."""
+
+
+class ImmediateRuns:
+    """The apps that have sent calls to a queue. `run_worker` runs a worker of an app until no job is due."""
+
+    def __init__(self, client: Client, run_worker: Callable[[Worker, App, Loop], None]) -> None:
+        self._client, self._run_worker = client, run_worker
+        self._apps: dict[App, None] = {}
+        self._running = threading.Lock()
+        self._handlers = 0
+        self._begun: list[int] = []
+        self._errors: list[BaseException] = []
+
+    def note(self, sender: object) -> bool:
+        """Remember the app of a call. Returns False if a running task, or a thread of it, may have made the call."""
+        app = sender._app if isinstance(sender, HurriedClients) else sender
+        if isinstance(app, App):
+            self._apps[app] = None
+        return not (is_in_job() or self._handlers or _is_running.get())
+
+    def run(self, with_schedules: App | None, loop: Loop) -> None:
+        """Run the due jobs of all apps, and then raise the first exception of a task.
+
+        with_schedules: an app whose schedules are set, too.
+        """
+        self.note(with_schedules)
+        with self._running:
+            self._begun, self._errors = [], []
+            token = _is_running.set(True)
+            try:
+                self._run_apps(loop, with_schedules)
+            finally:
+                _is_running.reset(token)
+            if self._errors:
+                raise self._errors[0]
+            for job in map(self._client.get, self._begun):
+                if job.status == "DEAD":  # for example, because JSON cannot describe its result
+                    raise JobFailed(job)
+
+    def _run_apps(self, loop: Loop, with_schedules: App | None) -> None:
+        idle: set[App] = set()
+        while waiting := [app for app in self._apps if app not in idle]:
+            app, before = waiting[0], len(self._begun)
+            worker = app.worker(concurrency=1)
+            worker.sets_schedules = app is with_schedules
+            worker._middleware.insert(0, self._watched)
+            self._run_worker(worker, app, loop)
+            if len(self._begun) > before:  # These jobs may have added jobs for the other apps.
+                idle.clear()
+            idle.add(app)
+
+    @contextmanager
+    def _watched(self, job: Job, _context: Context) -> Iterator[None]:
+        self._begun.append(job.id)
+        self._handlers += 1
+        try:
+            yield
+        except BaseException as error:
+            ending = outcomes.raised(error)
+            is_stuck = ending.verb == "fail" or "parked" in ending.fields
+            if is_stuck and not isinstance(error, outcomes.Retry | asyncio.CancelledError):
+                self._errors.append(error)
+            raise
+        finally:
+            self._handlers -= 1

@@ -1,0 +1,277 @@
+"""`LocalQueue`: the queue of a test, which runs the test's tasks and moves the clock."""
+
+from __future__ import annotations
+
+import asyncio
+import atexit
+import os
+from collections.abc import Callable, Container, Iterator
+from contextlib import closing, contextmanager
+from contextvars import Context
+from datetime import UTC, datetime, timedelta
+from functools import cache, partial
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, Final
+
+from cqueue import hints, logs
+from cqueue.client.codecs import CodecOption
+from cqueue.client.job_fields import Job
+from cqueue.client.job_reader import JobNotFinished
+from cqueue.client.requests.options import WhichJob, id_of
+from cqueue.client.requests.request import Seconds, seconds_of
+from cqueue.client.sync_client import Client
+from cqueue.client.transport.per_process import PerProcess
+from cqueue.errors import Unusable
+from cqueue.system import clock
+from cqueue.tasks import in_tests
+from cqueue.tasks.app import App
+from cqueue.testing.immediate import ImmediateRuns
+from cqueue.testing.nodes import Node, start_node
+from cqueue.worker.databases import is_django_set_up
+from cqueue.worker.settings import IN_THIS_PROCESS, QUEUES_MAX, Connection
+from cqueue.worker.worker import Worker
+
+log = logs.of(__name__)
+
+ADVANCE_S_MAX: Final = 100 * 366 * 86_400
+_WORKER_START_S: Final = 0.3
+"""How long `result` waits for a worker that the test may have just started, before it reports a failed job."""
+_NO_WORKER_S: Final = 3.0
+"""The same before it reports a job that no worker takes."""
+_JUMP_S: Final = 0.5
+"""A test has moved the time of day if that time has gained this much on the machine's clock, or has gone back."""
+_idle_loops: Final[PerProcess[list[asyncio.AbstractEventLoop]]] = PerProcess(list)
+"""The event loop of `run_due`. It lasts as long as the process, because the pools of a program belong to their loop."""
+
+
+@atexit.register
+def _close_loops() -> None:
+    for loop in _idle_loops.get():
+        if tasks := [task for task in asyncio.all_tasks(loop) if task.cancel()]:
+            loop.run_until_complete(asyncio.wait(tasks, timeout=1))
+        loop.close()
+
+
+class LocalQueue(Client):
+    """A client of the test node, which also controls the node's clock."""
+
+    def __init__(self, node: Node, codec: CodecOption = None, *, immediate: bool = False) -> None:
+        super().__init__(node.address, codec=codec)
+        self.immediate = immediate
+        """Whether a task runs as soon as its call is sent. The call then raises the task's exception."""
+        self._node, self._connection = node, Connection((node.address,))
+        self._immediate_runs = ImmediateRuns(self, self._run_worker)
+        self._has_run_due = self._has_advanced = self._may_get_workers = False
+        self._seen_s = _time_of_test_s(), clock.monotonic()
+
+    @property
+    def address(self) -> str:
+        """The node's `host:port`, to which you can connect other clients of any kind."""
+        self._may_get_workers = True
+        return self._node.address
+
+    @property
+    def now(self) -> datetime:
+        """The current time of the queue."""
+        self._follow_clock()
+        return datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=self._node.wall_ms())
+
+    def advance(self, seconds: Seconds) -> None:
+        """Advance the queue's clock, and return once everything due by then has happened.
+
+        Raises:
+            ValueError: `seconds` is negative, not a number, or more than 100 years.
+        """
+        seconds = seconds_of(seconds)
+        if seconds < 0:
+            raise ValueError("seconds: the clock cannot run backwards")
+        if not seconds <= ADVANCE_S_MAX:
+            raise ValueError(f"seconds: expected a number of at most {ADVANCE_S_MAX:,}, which is 100 years")
+        self._follow_clock()
+        self._node.advance(float(seconds))
+        self._has_advanced |= seconds > 0
+        if asyncio._get_running_loop() is None:  # An async test has to run its tasks in its own loop.
+            self._run_immediately(None)
+
+    def _follow_clock(self) -> None:
+        """Move the queue's clock as the test has moved the time of day. Only an unused queue can go back."""
+        (test_s, real_s), self._seen_s = self._seen_s, (_time_of_test_s(), clock.monotonic())
+        moved_s, passed_s = self._seen_s[0] - test_s, self._seen_s[1] - real_s
+        if moved_s > passed_s + _JUMP_S:
+            self._node.advance(min(moved_s, ADVANCE_S_MAX))
+        elif moved_s < -_JUMP_S and self._is_unused():
+            self._node.restart(int(self._seen_s[0] * 1000))
+
+    def _is_unused(self) -> bool:
+        has_settings = any(self.iter_queues()) or any(self.iter_schedules())
+        return not (has_settings or self.list_limits().limits or self.list_quotas().quotas)
+
+    def run_due(self, target: App | Worker) -> None:
+        """Run all due jobs of an app or a worker in this process, including the jobs that those jobs enqueue.
+
+        Delayed jobs, retries and scheduled jobs become due when you `advance` the clock to their time.
+        """
+        self._run_due(target, None)
+
+    async def run_due_async(self, target: App | Worker) -> None:
+        """As `run_due`, but `async def` tasks run in the test's event loop, so that they can share its connections."""
+        await _beside_loop(partial(self._run_due, target))
+
+    def _run_due(self, target: App | Worker, loop: asyncio.AbstractEventLoop | None) -> None:
+        if not isinstance(target, App):
+            self._run_worker(target, None, loop)
+            return
+        target.find_tasks()
+        self._warn_of_late_schedules(target)
+        if self.immediate:
+            self._immediate_runs.run(target, loop)
+        else:
+            self._run_worker(target.worker(), target, loop)
+
+    def _run_worker(self, worker: Worker, app: App | None, loop: asyncio.AbstractEventLoop | None) -> None:
+        """Run a worker until no job is due. With `app`, it also serves the other queues that have calls of that app."""
+        self._follow_clock()
+        worker.configure(self._connection, **IN_THIS_PROCESS)
+        self._has_run_due = True
+
+        def run() -> None:
+            worker._idle_loops = _idle_loops.get() if loop is None else [loop]
+            worker.run(until_empty=True)
+
+        if app is None:
+            run()
+            return
+        own = list(worker.settings["queues"])
+        others = self._other_queues(app, own)
+        while True:
+            served = dict.fromkeys([*others, *own][:QUEUES_MAX], 1)
+            worker.configure(queues=served)
+            run()
+            if not (others := self._other_queues(app, served)):
+                return
+
+    def _run_immediately(self, sender: object) -> None:
+        """With `immediate`, run the due jobs of this sender, and of the apps that have sent calls before."""
+        if self.immediate and self._immediate_runs.note(sender):
+            self._immediate_runs.run(None, None)
+
+    async def _run_immediately_async(self, sender: object) -> None:
+        if self.immediate and self._immediate_runs.note(sender):
+            await _beside_loop(partial(self._immediate_runs.run, None))
+
+    if not TYPE_CHECKING:
+
+        @hints.for_keywords
+        def result(self, job: WhichJob, timeout_s: Seconds | None = 60.0) -> Any:
+            """As `Client.result`, but it does not wait for a job that no worker could finish."""
+            self._raise_if_stuck(id_of(job), timeout_s)
+            return super().result(job, timeout_s)
+
+    def _raise_if_stuck(self, job_id: int, timeout_s: Seconds | None) -> None:
+        """Raise `JobNotFinished` if a job needs a worker, and the test has started none."""
+        self._raise_if_failed(job_id)
+        is_short = timeout_s is not None and seconds_of(timeout_s) <= _NO_WORKER_S
+        if self._may_get_workers or is_short:
+            return
+        job = self.wait(job_id, _NO_WORKER_S)
+        if not (job.is_finished or job.dead_letter_source or self._may_get_workers or self._has_worker()):
+            advice = "call run_due(app), after advance() if the job is delayed, or set `immediate`"
+            raise JobNotFinished(job, f"no worker runs in this test; {advice}")
+
+    def _has_worker(self) -> bool:
+        return any(each.waits_in or each.in_progress for each in self.consumers().consumers)
+
+    def _raise_if_failed(self, job_id: int) -> None:
+        """Raise `JobNotFinished` if a job, or a job that it waits for, has failed in `run_due`, and no worker runs."""
+        if not self._has_run_due or self._failed_beside(job_id) is None:
+            return
+        job = self.wait(job_id, _WORKER_START_S)
+        if self._has_worker() or (failed := self._failed_beside(job_id)) is None:
+            return
+        error = JobNotFinished(job, "no worker runs; for a retry, call advance() and run_due()")
+        trace = failed.parked.reason if failed.parked else failed.errors[-1].error
+        error.add_note(f"{failed.type} #{failed.id} has failed:\n{trace}")
+        raise error
+
+    def _failed_beside(self, job_id: int) -> Job | None:
+        """The job itself or one of its relatives, if that job waits for a retry; None if the job is over."""
+        job = self.get(job_id)
+        if job.is_finished or job.dead_letter_source:
+            return None
+        waiting = [each.id for each in self.graph(job_id).jobs if each.status in {"SCHEDULED", "QUEUED"}]
+        return next((each for each in map(self.get, waiting) if each.errors or each.parked), None)
+
+    def _warn_of_late_schedules(self, app: App) -> None:
+        """Warn if the clock was advanced without jobs or schedules, so that the test probably expects a scheduled job.
+
+        Adding the missed jobs instead would disturb tests that advance the clock for another reason.
+        """
+        is_late = self._has_advanced and any(task.running.schedule for task in app.tasks.values())
+        if is_late and not any(self.iter_schedules()) and not any(self.iter_jobs()):
+            hint = (
+                "no scheduled task is due, because the clock was advanced before the schedules existed: call "
+                "run_due() once before advance() to create the schedules"
+            )
+            log.warning("advanced_before_schedules", hint=hint)
+
+    def _other_queues(self, app: App, served: Container[str]) -> list[str]:
+        """The queues beside `served` in which calls of the app's tasks are ready. Dead letters are not run again."""
+        names = [queue.name for queue in self.iter_queues() if queue.jobs["QUEUED"] and queue.name not in served]
+        return [
+            name
+            for name in names
+            if self.count_left(queue=name, types=list(app.tasks)).ready
+            and any(job.dead_letter_source is None for job in self.iter_jobs(queue=name, status="QUEUED"))
+        ]
+
+
+def _time_of_test_s() -> float:
+    """The time of day as the test sees it. freezegun does not freeze `time.time` at the start of a thread."""
+    return datetime.now(UTC).timestamp()
+
+
+async def _beside_loop(run: Callable[[asyncio.AbstractEventLoop], None]) -> None:
+    """Call a function in another thread, with the running event loop as its argument."""
+    loop = asyncio.get_running_loop()
+    if not is_django_set_up():
+        await asyncio.to_thread(run, loop)
+        return
+    # That thread has the test's transaction. With its context variables, the tasks' queries would wait for that thread.
+    await import_module("asgiref.sync").sync_to_async(lambda: Context().run(run, loop))()
+
+
+@contextmanager
+def queue(*, codec: CodecOption = None, immediate: bool = False) -> Iterator[LocalQueue]:
+    """Start an empty queue; it is deleted at the end of the `with` statement. Until then, every `App` talks to it.
+
+    codec: that of the client which is yielded. Apps and workers keep their own codecs.
+    immediate: run each task as soon as its call is sent, and raise its exception there.
+
+    Raises:
+        Unusable: cqueue-server is not installed, or the system is Windows.
+    """
+    with closing(start_node()) as node, LocalQueue(node, codec, immediate=immediate) as local:
+        in_tests.open_queues.append(local)
+        try:
+            yield local
+        finally:
+            in_tests.open_queues.remove(local)
+
+
+@cache
+def queue_for_stray_calls(pid: int) -> LocalQueue:
+    """The queue that gets the calls of Django's tests which have opened none. It lasts as long as its process."""
+    try:
+        node = start_node()
+    except Unusable as error:
+        error.add_note("Django's tests send their calls to a test queue, unless the App has use_in_tests=True.")
+        raise
+    local = LocalQueue(node)
+
+    @atexit.register
+    def close() -> None:
+        if os.getpid() == pid:
+            local.close()
+            node.close()
+
+    return local

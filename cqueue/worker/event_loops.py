@@ -1,0 +1,25 @@
+"""Makes the event loops of a worker, whose timers run even if a test has frozen the time."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Coroutine
+from typing import Any, TypeVar
+
+from cqueue.system import clock
+
+T = TypeVar("T")
+
+
+def new_event_loop() -> asyncio.AbstractEventLoop:
+    """Like the function of asyncio. Other loops than those of asyncio have clocks of their own."""
+    loop = asyncio.new_event_loop()
+    if isinstance(loop, asyncio.BaseEventLoop):
+        vars(loop)["time"] = clock.monotonic
+    return loop
+
+
+def run(coroutine: Coroutine[Any, Any, T]) -> T:
+    """Like `asyncio.run`."""
+    with asyncio.Runner(loop_factory=new_event_loop) as runner:
+        return runner.run(coroutine)
