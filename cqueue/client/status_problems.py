@@ -127,7 +127,7 @@ KINDS: Final = {
         "failures --queue {subject}"),
     "jobs_parked": Kind("warning", "queue", "Jobs parked",
         "{detail}.",
-        "If the reason names a command, as for an erased child, run that command. Otherwise deploy the code or key "
+        "If the reason names a remedy, as for an erased child or a token, follow it. Otherwise deploy the code or key "
         "that the jobs need, or roll back. The jobs are tried again by themselves, or at once with this command.",
         "update {filter} --delay-seconds 0"),
     "jobs_retrying": Kind("warning", "queue", "Jobs keep failing",

@@ -25,6 +25,7 @@
 - {error: [Refused, insufficient_scope], then: repeat}
 - {error: [Refused, insufficient_scope], parts: 2, then: split}
 - {error: [Refused, insufficient_scope], if_never: drop, then: give_up}
+- {error: [Refused, invalid_field], detail: "the queue a holds at most 2 jobs, but the report brings 3", then: repeat}
 - {error: [Refused, headers_too_large], if_never: give_up, then: repeat}
 - {error: [OutcomeUnknown, unsupported_transfer_coding], blocked_leases: 5, then: repeat}
 

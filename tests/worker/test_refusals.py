@@ -9,7 +9,7 @@ import pytest
 
 from cqueue import Client, Worker
 from cqueue.web.http.problems import KINDS
-from cqueue.worker.engine.refusals import REFUSALS, REMEDIES
+from cqueue.worker.engine.refusals import BEYOND_MAX_DEPTH, REFUSALS, REMEDIES
 from cqueue.worker.steps.stored_steps import UNSENT_REPORT
 from tests.docs.examples import DOCS
 from tests.web.callers import Callers
@@ -23,7 +23,7 @@ def test_the_table_has_every_code_of_the_routes_for_reports():
     paths = json.loads((DOCS / "openapi.json").read_text())["paths"]
     routes = [each for path, each in paths.items() if re.search("/(conclude|fail|release|progress|children)$", path)]
     responses = json.dumps([method["responses"] for route in routes for method in route.values()])
-    assert {*re.findall(r"\w+", responses), "shutting_down"} & KINDS.keys() == REFUSALS.keys()
+    assert {*re.findall(r"\w+", responses), "shutting_down"} & KINDS.keys() == REFUSALS.keys() - {BEYOND_MAX_DEPTH}
 
 
 def test_the_reference_has_the_same_table():
@@ -94,6 +94,18 @@ def test_a_full_queue_repeats_no_handler(shop, language):
     client.configure_queue("mail", max_depth=2)
     client.update_where({"status": "SCHEDULED"}, delay_seconds=0)
     assert_shipped_once(shop, [1, 2])
+
+
+def test_more_next_jobs_than_a_queue_holds_wait_for_a_higher_limit(q):
+    q.configure_queue("mail", max_depth=2)
+    worker, runs, job = Worker(q.address), [], q.enqueue()
+    worker.job()(lambda _job, context: runs.append(context.enqueue_next([{"queue": "mail"}] * 3)))
+    q.run_due(worker)
+    assert REMEDIES[BEYOND_MAX_DEPTH] in q.get(job).parked.reason
+    q.configure_queue("mail", max_depth=3)
+    q.advance(3600)
+    q.run_due(worker)
+    assert (q.get(job).status, len(runs), len(list(q.iter_jobs(queue="mail")))) == ("CONCLUDED", 1, 3)
 
 
 def test_an_answer_cannot_pose_as_a_report(q):

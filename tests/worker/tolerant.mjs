@@ -10,10 +10,11 @@ async function send(job, context, item) {
   const mark = `${folder}/${job.id}.waited`;
   if (item === job.payload.waits_at && !existsSync(mark)) {
     appendFileSync(mark, "");
-    if (job.type === "async") await pause(600_000, null, { signal: context.signal });
+    if (job.type === "async" && item % 2 === 0) await pause(600_000, null, { signal: job.signal });
     while (!context.reason) await pause(10);
   }
   if (job.type === "plain") context.check();
+  if (job.type === "async") await pause(0, null, { signal: job.signal });
   appendFileSync(`${folder}/${job.id}`, `${item}\n`);
 }
 
@@ -35,8 +36,13 @@ async function sendAll(job, context) {
 
 await new Worker(address, { defaults: "1.0", concurrency: 25, prefetch: 0, graceSeconds: 0, cleanupSeconds: 60 })
   .job(async (job, context) => {
+    const connect = () => {
+      const isDerived = job.type === "async" && job.id % 2 === 0;
+      job.signal ??= isDerived ? AbortSignal.any([context.signal]) : context.signal;
+    };
+    await context.step("connect", connect);
+    connect();
     if (!job.payload.in_step) return sendAll(job, context);
-    await context.step("connect", () => context.signal.aborted);
     await context.step("send", () => sendAll(job, context));
   })
   .run();

@@ -22,7 +22,7 @@ import msgspec
 from cqueue.client.job_fields import NewJob
 from cqueue.client.transport.retry import FOREIGN, MISDIRECTED, NOT_UPGRADED
 from cqueue.errors import CqueueError, Refused, Unavailable
-from cqueue.worker.engine.refusals import REFUSALS
+from cqueue.worker.engine.refusals import BEYOND_MAX_DEPTH, REFUSALS
 
 Decision = Literal["repeat", "split", "leave_out", "fail_job", "give_up"]
 IfNever = Literal["fail_job", "give_up", "drop"]
@@ -41,6 +41,8 @@ _UNKNOWN: Final = re.compile(
 
 The worker itself sends only valid fields, but a handler may put a misspelt field into the jobs that it adds.
 """
+_TOO_DEEP: Final = re.compile(r"the queue \S+ holds at most \d+ jobs, but the report brings \d+")
+"""This text is a result of the replicated log, so no version rewords it."""
 
 
 def decide(
@@ -93,4 +95,6 @@ def code_of(error: Exception) -> str:
     """The error code of a failed request. An undecodable response counts as a 200 from a server that is no node."""
     if isinstance(error, Refused) and _UNKNOWN.fullmatch(error.detail):
         return NOT_UPGRADED
+    if isinstance(error, Refused) and _TOO_DEEP.fullmatch(error.detail):
+        return BEYOND_MAX_DEPTH
     return error.code if isinstance(error, CqueueError) else f"{FOREIGN}200"

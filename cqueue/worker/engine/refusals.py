@@ -16,6 +16,8 @@ from typing import Final, Literal
 
 Kind = Literal["outage", "fixable", "no_room", "lost", "content"]
 
+BEYOND_MAX_DEPTH: Final = "beyond_max_depth"
+"""The worker's code for the `invalid_field` with which a node refuses more next jobs than an empty queue holds."""
 _PROXY: Final = "make the proxy in front of the nodes pass the worker's requests on unchanged"
 
 REMEDIES: Final[Mapping[str, str]] = {
@@ -24,6 +26,7 @@ REMEDIES: Final[Mapping[str, str]] = {
     ),
     "too_many_queues": "delete the queues that you do not need",
     "several_clusters": "move the queues of this job and of the jobs that it adds into one cluster",
+    BEYOND_MAX_DEPTH: "raise the max_depth of that queue",
     "headers_too_large": "use a shorter token, or let the proxy in front of the nodes add fewer headers",
     "invalid_http": _PROXY,
     "method_not_allowed": _PROXY,

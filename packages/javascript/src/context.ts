@@ -15,7 +15,6 @@ import {
   wholeBetween,
 } from "./checks.js";
 import { CHILDREN_MAX, REPORT_JOBS_MAX } from "./children.js";
-import { sharedController } from "./clock.js";
 import { messageOf } from "./error-text.js";
 import { Cancelled, type ChildFailed, ChildrenFailed, Dead } from "./errors.js";
 import { Floating } from "./floating.js";
@@ -26,6 +25,7 @@ import { decode, encode, encodeWellFormed, type Job } from "./jobs.js";
 import { isAwaitedByHandler, type Outcome } from "./outcomes.js";
 import { checkFields } from "./routes.js";
 import { type Answered, type Retries, type StepHost, Steps } from "./steps.js";
+import { StopSignal } from "./stop-signal.js";
 import { unlistBookkeeping } from "./stored-steps.js";
 import { UnsentOutput } from "./unsent-output.js";
 import { lostFields } from "./unclaimed.js";
@@ -71,10 +71,8 @@ export class Context<Jobs = Undeclared> {
   #reason: Reason | undefined;
   /** The request to stop while the lease is in doubt. It can be withdrawn until the handler has seen it. */
   #doubt: "unseen" | "seen" | undefined;
-  #controller: AbortController | undefined;
+  #signal: StopSignal | undefined;
   #progress: Progress | undefined;
-  /** The steps whose functions have taken the signal. `undefined` stands for other code, which may pass it to any step. */
-  #signalUsers: Set<string | undefined> | undefined;
   /** @internal Whether a stop was thrown in the handler or has aborted its signal, so that work may be left undone. */
   isCutShort = false;
   #lines: string[] = [];
@@ -101,22 +99,16 @@ export class Context<Jobs = Undeclared> {
   /** Aborted when the handler has to stop. Pass it to `fetch` and others. */
   get signal(): AbortSignal {
     // Made on demand: few handlers use it.
-    this.#controller ??= sharedController();
-    this.#signalUsers ??= new Set();
-    this.#signalUsers.add(this.#steps?.currentStep);
+    this.#signal ??= new StopSignal();
     if (this.reason) this.#abort(this.reason);
-    return this.#controller.signal;
+    return this.#signal.signal;
   }
 
-  /** Abort the signal, and record which work that cuts short. A step that has ended no longer uses the signal. */
+  /** Abort the signal. Code that the abort reaches may work for any running step, as a shared client does. */
   #abort(reason: Reason): void {
-    if (!this.#signalUsers) return;
-    const isUsedOutside = this.#signalUsers.has(undefined);
-    if (isUsedOutside) this.#noteCut(undefined);
-    for (const step of this.#steps?.called ?? []) {
-      if (isUsedOutside || this.#signalUsers.has(step)) this.#noteCut(step);
-    }
-    this.#controller?.abort(new Cancelled(reason));
+    this.#signal?.abort(new Cancelled(reason), () => {
+      for (const step of [undefined, ...(this.#steps?.called ?? [])]) this.#noteCut(step);
+    });
   }
 
   #noteCut(step: string | undefined): void {
@@ -440,7 +432,7 @@ export class Context<Jobs = Undeclared> {
     if (this.hasSeenDoubt) return;
     this.#doubt = isInDoubt ? "unseen" : undefined;
     // A handler that has taken the signal sees the request at once, because an abort cannot be withdrawn.
-    if (isInDoubt && this.#controller) this.#controller.abort(new Cancelled(this.reason));
+    if (isInDoubt && this.#signal) this.#abort(this.reason!);
   }
 
   /** @internal For the worker: report a note of its own. */

@@ -20,6 +20,8 @@ export interface Shape {
 
 export const NOT_UPGRADED = "not_upgraded";
 const UNKNOWN = new RegExp(`^(/enqueue/\\d+/(${NEW_JOB_FIELDS.join("|")})|(?!/enqueue/).*): unknown field(; did.*)?$`);
+/** This text is a result of the replicated log, so no version rewords it. */
+const TOO_DEEP = /^the queue \S+ holds at most \d+ jobs, but the report brings \d+$/;
 
 /** blockedLeases: for how many leases the request has failed while nodes answer probes; undefined: none answers. */
 export function decide(error: unknown, { parts, hasNewFields, ifNever }: Shape, blockedLeases?: number): Decision {
@@ -48,5 +50,6 @@ export function causeOf(error: unknown): "old_node" | "outage" | "fixable" | "re
 export function codeOf(error: unknown): string {
   if (!(error instanceof CqueueError)) return "unexpected_error";
   const { code, message } = error;
+  if (TOO_DEEP.test(message)) return "beyond_max_depth";
   return UNKNOWN.test(message) ? NOT_UPGRADED : code;
 }

@@ -212,12 +212,6 @@ export class Steps {
     this.stored.reach(name);
   }
 
-  /** The running step whose function has led to the calling code; undefined: none, as far as is known. */
-  get currentStep(): string | undefined {
-    const known = inside.getStore();
-    return known?.steps === this ? known.name : undefined;
-  }
-
   /**
    * The step to which output belongs that is written here and now; undefined: none. A callback of an emitter that is
    * older than a step does not know that step, so it writes for a running step.

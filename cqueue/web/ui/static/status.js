@@ -71,7 +71,7 @@ const BUTTONS = {
   jobs_dead: "Fix the cause of the errors. Then open the jobs, and press Redrive or Purge.",
   jobs_expired: "Add consumers. Then open the jobs, and press Redrive or Purge.",
   jobs_retrying: "Fix the cause of the error. The jobs are then retried after their backoff, or when you open Retrying and press Run now.",
-  jobs_parked: "If the reason names a command, as for an erased child, run that command. Otherwise deploy the code or key that the jobs need, or roll back. They are tried again by themselves, or when you open them and press Run now.",
+  jobs_parked: "If the reason names a remedy, as for an erased child or a token, follow it. Otherwise deploy the code or key that the jobs need, or roll back. They are tried again by themselves, or when you open them and press Run now.",
   queue_full: "Add consumers, or open the queue and raise this limit in its settings.",
   queue_nearly_full: "Add consumers, or open the queue and raise this limit in its settings.",
 };
