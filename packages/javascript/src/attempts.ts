@@ -3,7 +3,6 @@ import { now } from "./clock.js";
 import type { Context } from "./context.js";
 import { Cancelled, Dead } from "./errors.js";
 import type { Job } from "./jobs.js";
-import type { Row } from "./keeper.js";
 import { type Outcome, outcomeOf } from "./outcomes.js";
 import { causesOf } from "./step-errors.js";
 
@@ -39,8 +38,8 @@ export class Attempt {
   extendedMs: number;
   /** When the next extension may be sent; Infinity while one is under way. */
   extendableMs = 0;
-  /** What the keeper's thread sees of the attempt, while the worker keeps the lease. */
-  row: Row | undefined;
+  /** The attempt's row in the memory of `Keeper`, while the worker keeps the lease. */
+  row: number | undefined;
   /** When the handler began, and for how long it ran. */
   beganMs: number | undefined;
   runSeconds: number | undefined;

@@ -11,12 +11,13 @@
 import { readFileSync } from "node:fs";
 import type { IncomingMessage } from "node:http";
 import { setTimeout as sleep } from "node:timers/promises";
-import { type MessagePort, parentPort, receiveMessageOnPort, workerData } from "node:worker_threads";
+import { parentPort, workerData } from "node:worker_threads";
 import type { ResultAnswer } from "./api.js";
-import type { Row, Shared } from "./keeper.js";
+import type { Shared } from "./keeper.js";
 
 export declare const SOURCE: string;
 
+type Row = { state: Int32Array; numbers: Float64Array };
 /** A row, and the lease that the row had when the thread read it. */
 type Seen = { row: Row; id: number; lease_token: number };
 
@@ -35,7 +36,7 @@ let slowMs = -Infinity;
 
 async function watch(): Promise<never> {
   for (;;) {
-    readMessages();
+    findNewRows();
     const beatMs = Number(shared.beat[0]);
     aheadMs = Math.max(aheadMs, beatMs - performance.now());
     const nowMs = performance.now() + aheadMs;
@@ -47,12 +48,10 @@ async function watch(): Promise<never> {
   }
 }
 
-function readMessages(): void {
-  for (;;) {
-    const received = receiveMessageOnPort(parentPort as MessagePort);
-    if (!received) return;
-    if (Array.isArray(received.message)) rows.push(...received.message);
-    else shared.access = received.message;
+function findNewRows(): void {
+  const { states, numbers, WIDTH } = shared;
+  for (let at = rows.length; numbers[at * WIDTH + ID]; at++) {
+    rows.push({ state: states.subarray(at), numbers: numbers.subarray(at * WIDTH) });
   }
 }
 
@@ -134,4 +133,7 @@ async function post(verb: string, body: object, more: object = {}) {
   return undefined;
 }
 
+parentPort?.on("message", (access) => {
+  shared.access = access;
+});
 void watch();

@@ -16,24 +16,22 @@ import type { Access } from "./retry.js";
 const [FREE, WAITING, BEGUN, TAKEN_AWAY] = [0, 1, 2, 3];
 /** The positions of a row's numbers. Times are those of the worker's clock. */
 const [ID, TOKEN, LIMIT_MS, EXTENDED_MS] = [0, 1, 2, 3];
-const CONSTANTS = { FREE, WAITING, TAKEN_AWAY, ID, TOKEN, LIMIT_MS, EXTENDED_MS, IDS_EACH };
-const ROW_BYTES = 40;
-const NEW_ROWS = 128;
+const WIDTH = 4;
+const CONSTANTS = { FREE, WAITING, TAKEN_AWAY, ID, TOKEN, LIMIT_MS, EXTENDED_MS, WIDTH, IDS_EACH };
+/** Each attempt has a row. Only the event loop extends the leases of further attempts. Unused rows take no memory. */
+const ROWS_MAX = 100_000;
 const KEY_BYTES = 64;
 
-/** The shared memory for one attempt. */
-export interface Row {
-  state: Int32Array;
-  numbers: Float64Array;
-}
-
-/** What the thread starts with. Messages bring it new rows, and a new `access`. */
+/** What the thread starts with. A message brings it a new `access`. */
 export type Shared = typeof CONSTANTS & {
   leaseMs: number;
   which: DequeueBody;
   access: Access;
   /** When the event loop last ran. */
   beat: Float64Array;
+  /** For each row, its state and `WIDTH` numbers. Rows that were never used come last, and have the id 0. */
+  states: Int32Array;
+  numbers: Float64Array;
   /** The request that takes jobs, which is WAITING until the worker has read its response. */
   dequeue: { state: Int32Array; nextKey: Uint8Array };
 };
@@ -44,7 +42,10 @@ export class Keeper {
   readonly #plan: Plan;
   readonly #beat = new Float64Array(new Memory(8));
   readonly #dequeue = { state: new Int32Array(new Memory(4)), nextKey: Buffer.from(new Memory(KEY_BYTES)) };
-  readonly #free: Row[] = [];
+  readonly #states = new Int32Array(new Memory(4 * ROWS_MAX));
+  readonly #numbers = new Float64Array(new Memory(8 * WIDTH * ROWS_MAX));
+  readonly #free: number[] = [];
+  #used = 0;
   #thread: Thread | undefined;
   #mayStart = true;
   #token: string | undefined;
@@ -75,43 +76,46 @@ export class Keeper {
   }
 
   add(attempt: Attempt): void {
-    if (this.#free.length === 0) this.#addRows();
-    const row = this.#free.pop() as Row;
-    row.numbers[ID] = attempt.lease.id;
-    row.numbers[TOKEN] = attempt.lease.lease_token as number;
-    row.numbers[LIMIT_MS] = Infinity;
-    row.numbers[EXTENDED_MS] = attempt.extendedMs;
-    row.state[0] = WAITING; // Only `claim` needs the slower `Atomics`: a node refuses a row's former lease.
+    if (this.#mayStart) this.#start();
+    const row = this.#free.pop() ?? this.#used++;
+    if (row >= ROWS_MAX) return;
+    const at = row * WIDTH;
+    this.#numbers[at + ID] = attempt.lease.id;
+    this.#numbers[at + TOKEN] = attempt.lease.lease_token as number;
+    this.#numbers[at + LIMIT_MS] = Infinity;
+    this.#numbers[at + EXTENDED_MS] = attempt.extendedMs;
+    this.#states[row] = WAITING; // Only `claim` needs the slower `Atomics`: a node refuses a row's former lease.
     attempt.row = row;
   }
 
   /** Note that a handler is to begin. Returns false if the thread has released the job. */
   claim({ row }: Attempt): boolean {
-    return row !== undefined && Atomics.compareExchange(row.state, 0, WAITING, BEGUN) === WAITING;
+    return row === undefined || Atomics.compareExchange(this.#states, row, WAITING, BEGUN) === WAITING;
   }
 
   /** Whether the thread has released the job, or tries to. */
   hasTakenAway({ row, phase }: Attempt): boolean {
-    return phase === "waiting" && row?.state[0] !== WAITING;
+    return phase === "waiting" && row !== undefined && this.#states[row] !== WAITING;
   }
 
   /** Set the time after which a blocked event loop keeps no lease. */
   limit({ row }: Attempt, untilMs: number): void {
-    if (row) row.numbers[LIMIT_MS] = untilMs;
+    if (row !== undefined) this.#numbers[row * WIDTH + LIMIT_MS] = untilMs;
   }
 
   /** Let the worker and the thread know of each other's last extension. */
   shareExtension(attempt: Attempt): void {
-    if (!attempt.row) return;
-    attempt.extendedMs = Math.max(attempt.extendedMs, attempt.row.numbers[EXTENDED_MS] as number);
-    attempt.row.numbers[EXTENDED_MS] = attempt.extendedMs;
+    if (attempt.row === undefined) return;
+    const at = attempt.row * WIDTH + EXTENDED_MS;
+    attempt.extendedMs = Math.max(attempt.extendedMs, this.#numbers[at] as number);
+    this.#numbers[at] = attempt.extendedMs;
   }
 
   /** Follow an attempt into its new phase. */
   moved(attempt: Attempt): void {
-    if (attempt.phase === "reporting") this.limit(attempt, Infinity);
-    if (attempt.isHeld || !attempt.row) return;
-    attempt.row.state[0] = FREE;
+    if (attempt.phase === "reporting" && attempt.timer) this.limit(attempt, Infinity);
+    if (attempt.isHeld || attempt.row === undefined) return;
+    this.#states[attempt.row] = FREE;
     this.#free.push(attempt.row);
     attempt.row = undefined;
   }
@@ -122,19 +126,11 @@ export class Keeper {
     this.#thread = undefined;
   }
 
-  #addRows(): void {
-    if (this.#mayStart) this.#start();
-    const memory = new Memory(NEW_ROWS * ROW_BYTES);
-    for (let at = 0; at < memory.byteLength; at += ROW_BYTES) {
-      this.#free.push({ state: new Int32Array(memory, at, 1), numbers: new Float64Array(memory, at + 8, 4) });
-    }
-    this.#thread?.postMessage(this.#free);
-  }
-
   #start(): void {
     const { client, leaseSeconds, which, log } = this.#plan;
     const settings = { leaseMs: leaseSeconds * 1000, which, access: client.access };
-    const workerData: Shared = { ...CONSTANTS, ...settings, beat: this.#beat, dequeue: this.#dequeue };
+    const memory = { beat: this.#beat, dequeue: this.#dequeue, states: this.#states, numbers: this.#numbers };
+    const workerData: Shared = { ...CONSTANTS, ...settings, ...memory };
     const remedy = "a handler that blocks the event loop for longer than leaseSeconds now loses its job";
     const warn = (error: unknown) => log("no_lease_thread", { why: messageOf(error), remedy });
     this.#mayStart = false;
