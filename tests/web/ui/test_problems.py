@@ -278,7 +278,8 @@ def a_queue_is_full(scene):
 
 
 def every_attempt_fails(scene):
-    scene.q.fail(scene.running(), error="ConnectionError: the bank is down", retry_in_seconds=0)
+    jobs = [scene.running() for _ in range(5)]
+    scene.q.fail_many(jobs, error="ConnectionError: the bank is down", retry_in_seconds=0)
     problem = yield "default"
     assert scene.type(problem["command"]).rows[0][-1] == problem["error"]
     scene.q.enqueue_many([{}] * 30)

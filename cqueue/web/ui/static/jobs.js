@@ -330,5 +330,5 @@ function stateOf(job, filter) {
 function errorOf(job) {
   const last = job.errors?.at(-1);
   if (last) return last.error ? brief(last.error) : happened(last.event);
-  return job.last_error === "" ? "no error text" : (job.last_error ?? "");
+  return job.last_error === "" ? "worker lost, or no error text" : (job.last_error ?? "");
 }

@@ -24,7 +24,8 @@ export function sorted(series, by, order) {
   if (order === "name") return series.toSorted((a, b) => (a[by] ?? "").localeCompare(b[by] ?? ""));
   const column = FIGURES.find((one) => one.by === order);
   if (column) return series.toSorted((a, b) => (column.of(b) ?? -1) - (column.of(a) ?? -1));
-  const failing = by === "queue" ? (statusNow()?.failing ?? []).map((one) => one.queue) : [];
+  const problems = by === "queue" ? (statusNow()?.problems ?? []) : [];
+  const failing = problems.filter((one) => one.code === "failing").map((one) => one.subject);
   const place = (one) => (failing.includes(one.queue) ? failing.indexOf(one.queue) : failing.length);
   return series.toSorted((a, b) => place(a) - place(b) || b.failed - a.failed || b.depth - a.depth);
 }
