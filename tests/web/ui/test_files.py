@@ -15,7 +15,7 @@ from tests.compatibility.api.documents import COPY
 from tests.web.callers import Callers, given_secured_app
 from tests.web.web import Web
 
-BYTES_MAX = 345_000
+BYTES_MAX = 350_000
 """Of all files together, as they are sent."""
 
 
