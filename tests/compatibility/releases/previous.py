@@ -26,6 +26,7 @@ COMMITS: Final = {
     6: "cdadf5d8",
     8: "70bf9be1",
     9: "eddf34b5",
+    10: "44ad1230",
 }
 """The releases that are not the last commit of their level."""
 _LEVEL: Final = re.compile(r"^LEVEL: Final = (\d+)$", re.MULTILINE)

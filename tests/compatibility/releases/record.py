@@ -24,6 +24,7 @@ SEEDS: Final = {
     6: (17, 41, 43),
     7: (1, 2, 47),
     9: (1, 5, 9),
+    10: (1, 5, 9),
 }
 """By level, a few seeds whose logs depend on as many rules as possible. One more log rises through all levels.
 
