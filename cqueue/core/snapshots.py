@@ -331,6 +331,7 @@ def _load_jobs(state: State, encoded: Raw, finished: list[list[int]]) -> None:
         state.queues[name].ready.append(kind, priority, ids)
     for job in sorted([job for job in state.jobs if job.status == IN_PROGRESS], key=lambda job: job.lease_token):
         state.queues[job.queue].leased[job.id] = None
+        state.queues[job.queue].demand.count_leased(job, 1)
     for of_queue in finished:
         load_finished(state, of_queue)
 

@@ -171,6 +171,19 @@ def _parked_jobs_are_indexed(machine: StateMachine) -> Iterator[str]:
         yield f"the index of parked jobs is wrong for {sorted(wrong)}"
 
 
+def _suspects_are_counted(machine: StateMachine) -> Iterator[str]:
+    """Each queue knows how many of its jobs keep losing their worker."""
+    lost = [job for job in machine.state.jobs if job.details and job.details.lost_leases]
+    for queue in machine.state.queues.values():
+        counts = Counter([(job.status, job.suspect_round) for job in lost if job.queue == queue.name])
+        rounds = range(len(queue.demand.suspects))
+        scheduled = [counts["SCHEDULED", each] for each in rounds]
+        every = [scheduled[each] + counts["QUEUED", each] + counts["IN_PROGRESS", each] for each in rounds]
+        ready = sum([counts["QUEUED", each] for each in rounds[1:]])
+        if (every, scheduled, ready) != (queue.demand.suspects, queue.demand.scheduled_suspects, queue.ready_suspects):
+            yield f"the numbers of suspects are wrong in queue {queue.name}"
+
+
 def _has_errors(ready_type: str) -> bool:
     return ready_type.endswith(WITH_ERRORS)
 
@@ -743,6 +756,7 @@ INVARIANTS: Final[tuple[Callable[[StateMachine], Iterator[str]], ...]] = (
     _indexes_match,
     _ready_jobs_are_ordered,
     _parked_jobs_are_indexed,
+    _suspects_are_counted,
     _tokens_are_unique,
     _attempts_are_bounded,
     _times_have_passed,

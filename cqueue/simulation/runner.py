@@ -65,6 +65,7 @@ TRAILING_ENTRIES: Final = (0, 20, 1_000)
 LIMITS: Final = {
     "CHANGES_KEPT_MAX": 6,
     "CHILDREN_MAX": 5,
+    "FIRM_RETRIES": 0,
     "PARENT_WAIT_MS": 1_500,
     "PAUSES_MAX": 2,
     "INDEX_JOBS_MAX": 2,
@@ -75,6 +76,8 @@ LIMITS: Final = {
     "SLOT_AGAIN_MS": 700,
     "SLOT_LATE_MS": 1_500,
     "SMALL_RESULT_BYTES_MAX": 2,
+    "SUSPECT_LEASES": 1,
+    "SUSPECT_SPANS_MS": (300, 600, 900),
     "SWEEP_JOBS_MAX": 3,
     "SWEEP_SLOTS_MAX": 2,
 }

@@ -281,6 +281,7 @@ ENQUEUE: Final = "reference/api/jobs.md#put-jobsenqueue"
 DEQUEUE: Final = "reference/api/jobs.md#post-jobsdequeue"
 LARGE_DEQUEUE: Final = "reference/api/jobs.md#a-dequeue-is-large-or-filters-by-tags"
 REPORT: Final = "reference/api/jobs.md#report-on-a-job"
+SUSPECTS: Final = "reference/job-changes.md#jobs-that-keep-losing-their-worker"
 TURNS: Final = "reference/api/limits.md#a-dequeue-gets-no-job-although-the-limit-is-not-used-up"
 SETTINGS: Final = "reference/api/queues.md#settings"
 SCHEDULE: Final = "how-to/schedule-a-task.md#put-schedulesname"
@@ -409,6 +410,11 @@ LIMITS: Final[dict[str, Fact]] = {
     "PARKED_MS_MIN": ("reference/deployments.md#parked-jobs", constants.PARKED_MS_MIN // 1000),
     "PARKED_MS_PER_JOB": ("reference/deployments.md#parked-jobs", constants.PARKED_MS_PER_JOB),
     "PARKED_MS_MAX": ("reference/deployments.md#parked-jobs", "at most an hour"),
+    "RETRYING_ATTEMPTS": ("reference/api/statistics.md#problems", constants.RETRYING_ATTEMPTS),
+    "FIRM_RETRIES": ("reference/job-changes.md#new-work-brings-a-retry-forward", constants.FIRM_RETRIES),
+    "SUSPECT_LEASES": (SUSPECTS, constants.SUSPECT_LEASES),
+    "SUSPECT_SPANS_MS": (SUSPECTS, constants.SUSPECT_SPANS_MS[-1] // 1000),
+    "SUSPECT_PLACE_MS_MAX": (SUSPECTS, "once a second"),
     "TURN_MS": (TURNS, constants.TURN_MS),
     "LONG_TURN_MS": ("reference/api/limits.md#missed-turns", constants.LONG_TURN_MS // 1000),
     "STAND_BY_MS_MAX": ("reference/api/limits.md#missed-turns", constants.STAND_BY_MS_MAX // 1000),

@@ -45,6 +45,7 @@ def test_a_job_whose_leases_have_expired_gets_the_default_attempts_while_it_runs
     for _ in range(4):
         q.dequeue(lease_seconds=1)
         q.advance(2)
+    q.advance(8)  # the backoff
     q.run_due(app)
     assert handle.result(0) is False
 

@@ -21,7 +21,7 @@ from cqueue.core.handlers.steps import (
     wanted_waits,
 )
 from cqueue.core.handlers.update import check_moved_memory
-from cqueue.core.lifecycle import eviction, job_output, queue_limits, transitions
+from cqueue.core.lifecycle import eviction, job_output, queue_limits, retries, transitions
 from cqueue.core.lifecycle.job_changes import expire_when_due
 from cqueue.core.lifecycle.steps import steps_of
 from cqueue.core.memory.job_memory import (
@@ -205,10 +205,7 @@ def _fail(state: State, job: Job, item: ops.FailedAttempt) -> None:
     elif not item.retryable or job.counted_attempts >= state.queues[job.queue].attempts_max(job):
         end_attempts(state, job, "give_up", item.error)
     else:
-        wait_ms = item.retry_in_ms
-        if wait_ms is None:
-            backoff = (job.details and job.details.backoff) or state.queues[job.queue].settings.backoff
-            wait_ms = delay_ms(backoff, job.id, job.counted_attempts)
+        wait_ms = retries.plan_retry(state, job, item.retry_in_ms)
         transitions.requeue(state, job, "retry" if wait_ms else "retry_now", wait_ms, item.error)
         expire_when_due(state, job, job.due_ms)
 

@@ -22,10 +22,10 @@ from typing import Final
 from msgspec.structs import replace
 
 from cqueue.core.handlers.settle import settle
-from cqueue.core.lifecycle import queue_limits, turns
+from cqueue.core.lifecycle import queue_limits, suspects, turns
 from cqueue.core.lifecycle.expiry import has_expired, with_expiry_of_queue
 from cqueue.core.lifecycle.given_up import with_given_up_by
-from cqueue.core.lifecycle.transitions import finish, hand_out
+from cqueue.core.lifecycle.transitions import finish, hand_out, requeue
 from cqueue.core.memory.job_memory import carried, carried_by_ready
 from cqueue.core.state.deduplication import Delivered
 from cqueue.core.state.matching import has_next, next_priority, search_of, types_of
@@ -217,7 +217,8 @@ class _LeasedJobs:
         return is_taken
 
     def _take(self, queue: Queue, count: int) -> bool:
-        if count > 1 and queue.settings.cost_milli:  # each job may put the queue in debt
+        # Each job may put the queue in debt, or make the next suspect wait.
+        if count > 1 and (queue.settings.cost_milli or suspects.may_meet(queue, self._operation)):
             return all(self._take(queue, 1) for _ in range(count))
         if self.is_full:
             return False
@@ -262,7 +263,7 @@ class _LeasedJobs:
         fair.note_dequeue(types if search is None else ())
         first = partial(fair.first, types) if search is None else partial(fair.first_found, search)
         is_simple = search is None and not queue.has_overdue(state.now_ms) and fair.is_simple(types)
-        run_max = count if is_simple else 0
+        run_max = count if is_simple and not suspects.may_meet(queue, operation) else 0
         while len(taken) < count:
             if run_max:
                 run, self._room = fair.hand_out_run(min(run_max, count - len(taken)), self._room, state.now_ms)
@@ -275,8 +276,8 @@ class _LeasedJobs:
             if rank is None:
                 break
             job = state.jobs[rank[-1]]
-            if has_expired(state, queue, job):
-                finish(state, state.writable(job), "expire")
+            if _is_held_up(state, queue, operation, job):
+                _set_aside(state, queue, operation, job)
                 continue
             visit = self._visit if self._visit is not None and job.limiter_key else None
             if visit is not None and not visit.admits(queue, job):
@@ -334,6 +335,7 @@ def _take(state: State, queue: Queue, ready: ReadyJobs, operation: Dequeue, coun
     """Remove up to `count` matching jobs from the ready jobs."""
     types, search = types_of(queue, operation), search_of(queue, operation)
     has_overdue = state.expiries.from_ms <= state.now_ms or (queue.expiry_due_ms and queue.has_overdue(state.now_ms))
+    needs_checks = has_overdue or suspects.may_meet(queue, operation)
     taken: list[Job] = []
     while len(taken) < count:
         if search is not None:
@@ -344,18 +346,31 @@ def _take(state: State, queue: Queue, ready: ReadyJobs, operation: Dequeue, coun
             jobs = state.jobs.some(ready.take(count - len(taken), types))
             for job in [job for job in jobs if job.details is not None and job.details.tags]:
                 ready.discard_tags(job)
-            if jobs and not state.shown and not has_overdue:
+            if jobs and not state.shown and not needs_checks:
                 taken += jobs
                 continue
         if not jobs:
             break
         for job in jobs:
-            if has_expired(state, queue, job):
+            if _is_held_up(state, queue, operation, job):
                 ready.put_back(job)
-                finish(state, state.writable(job), "expire")
+                _set_aside(state, queue, operation, job)
             else:
                 taken.append(state.writable(job) if state.shown else job)
     return taken
+
+
+def _is_held_up(state: State, queue: Queue, operation: Dequeue, job: Job) -> bool:
+    """Whether the job that a dequeue has chosen has expired, or is a suspect that has to wait."""
+    return has_expired(state, queue, job) or (queue.ready_suspects > 0 and suspects.wait_ms(state, operation, job) > 0)
+
+
+def _set_aside(state: State, queue: Queue, operation: Dequeue, job: Job) -> None:
+    """Expire or delay a ready job that `_is_held_up`."""
+    if has_expired(state, queue, job):
+        finish(state, state.writable(job), "expire")
+    else:
+        requeue(state, state.writable(job), "delay", suspects.wait_ms(state, operation, job))
 
 
 def _available_by_turns(state: State, fair: FairQueue, types: tuple[str, ...] | None, search: Search | None) -> int:

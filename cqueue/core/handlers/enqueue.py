@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from cqueue.core.handlers.blocking import find_parents, hold_back_new, register_parents
 from cqueue.core.handlers.update import debounce
-from cqueue.core.lifecycle import eviction
+from cqueue.core.lifecycle import eviction, retries
 from cqueue.core.lifecycle.job_changes import expiry_of
 from cqueue.core.lifecycle.retention import check_capacity
 from cqueue.core.lifecycle.transitions import add_jobs
@@ -108,10 +108,20 @@ def enqueue(
         _note_shared_tags(state, plan)
         other_types = _other_types(state, plan)
         debounced = _debounce(state, plan.requested, plan.ids, plan.debounced)
+        _bring_forward(state, plan)
     is_overfull = state.accounts.overfull or state.taken_bytes > state.max_bytes
     if plan.stored and is_overfull:
         eviction.trim(state, {new.queue for new in plan.stored}, share)
     return Enqueued(plan.ids, list(plan.known), debounced, other_types)
+
+
+def _bring_forward(state: State, plan: _Plan) -> None:
+    """Retry the failed jobs that stand in for duplicates. A duplicate within a time window is no new work."""
+    for position in plan.known:
+        holder = state.jobs.get(plan.ids[position])
+        unique = holder and holder.details and holder.details.unique
+        if holder and unique and unique.scope != "window":
+            retries.bring_forward(state, holder)
 
 
 def _plan(state: State, requested: list[NewJob], replaced: Job | None) -> _Plan:

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from cqueue.core.handlers.enqueue import enqueue
 from cqueue.core.handlers.queries import find_schedule, is_accessible
 from cqueue.core.handlers.settle import settle
-from cqueue.core.lifecycle import eviction
+from cqueue.core.lifecycle import eviction, retries
 from cqueue.core.memory.job_memory import needed_by
 from cqueue.core.state.state import State
 from cqueue.core.types import constants
@@ -129,6 +129,7 @@ def _run_slot(state: State, schedule: Schedule) -> tuple[Schedule, Outcome]:
     if missed > schedule.settings.missed_max:
         return replace(after, skipped_ms=slot_ms, skipped="missed"), "missed"
     if schedule.settings.overlap == "skip" and _has_unfinished(state, schedule):
+        retries.bring_forward(state, state.jobs[schedule.last_id])
         return replace(after, skipped_ms=slot_ms, skipped="overlap"), "overlap"
     started = _start(state, schedule, slot_ms)
     if isinstance(started, Refusal):

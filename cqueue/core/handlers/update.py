@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from cqueue.core.handlers.blocking import unblock, withdraw_cleanup
 from cqueue.core.handlers.steps import check_step, end_waits_of_dead_letter, forget_steps, move_wait, redrive_children
-from cqueue.core.lifecycle import cleanups, eviction, expiry
+from cqueue.core.lifecycle import cleanups, eviction, expiry, retries
 from cqueue.core.lifecycle.job_changes import (
     effect_of,
     expire_by_old_rules,
@@ -176,8 +176,10 @@ def debounce(state: State, job: Job, new: Job, debounce_ms: int) -> None:
     run_at_ms = new.due_ms or state.now_ms
     if debounce_ms:
         run_at_ms = max(min(run_at_ms, job.created_ms + debounce_ms), state.now_ms)
-    if is_backing_off(job) if state.rules.debounce_keeps_backoff else job.attempt:
-        run_at_ms = max(run_at_ms, job.due_ms)  # a failed attempt is not retried earlier
+    has_failed = is_backing_off(job) if state.rules.debounce_keeps_backoff else job.attempt > 0
+    gives_way = retries.gives_way(job)
+    if has_failed and not gives_way:
+        run_at_ms = max(run_at_ms, job.due_ms)
     queue.count(job.status, job.type, -1)
     queue.count(job.status, given.get("type", job.type), 1)
     if state.statistics is not None and state.rules.statistics_know_debounced_type:
@@ -187,6 +189,8 @@ def debounce(state: State, job: Job, new: Job, debounce_ms: int) -> None:
         renew(state, job, "debounce")
     expires_in_ms = new.with_details().expires_in_ms if state.rules.jobs_follow_queue_settings else wait_max_ms(new)
     _set(state, job, given, run_at_ms, expires_in_ms if "expires_in_seconds" in replaced else None)
+    if gives_way:
+        job.with_details().retry_ms = job.due_ms  # for the next debounce
 
 
 def _set(
@@ -218,6 +222,8 @@ def _set(
         expire_by_old_rules(state, job, expires_in_ms, run_at_ms)
     elif run_at_ms is not None:
         expire_when_due(state, job, run_at_ms)
+    if run_at_ms is not None and details.retry_ms > 0:
+        details.retry_ms = 0
     state.record(job, event)
     if run_at_ms is not None and job.status != BLOCKED:
         _reschedule(state, job, run_at_ms)

@@ -286,8 +286,9 @@ def hand_out(state: State, queue: Queue, jobs: list[Job], lease_ms: int, consume
 
 
 def _begin_lease(state: State, queue: Queue, job: Job, details: Details) -> None:
-    if details.has_step_errors or details.parking is not None:
+    if details.has_step_errors or details.parking is not None or details.lost_leases:
         queue.count_ready(job, -1)
+        queue.demand.count_leased(job, 1)
     if details.dead_letter_source:
         state.mark_if_failed(job)
     if details.expires_ms or details.unique is not None:
@@ -338,6 +339,8 @@ def requeue(
         if parking is not details.parking:
             _set_parking(state, job, parking)
         details.throttles *= keeps_wait
+        if not keeps_wait:
+            _count_lost_leases(state, job, event)
         details.is_taken = details.is_taken or (before == IN_PROGRESS and not keeps_wait)
         if details.expires_ms:
             state.expiries.add(details.expires_ms, [job.id])
@@ -353,6 +356,16 @@ def requeue(
     if before == IN_PROGRESS and _is_superseded(state, job, details):
         why = f"job {details.superseded_by}, which is newer, has taken its unique key"
         finish(state, job, "cancel", why)
+
+
+def _count_lost_leases(state: State, job: Job, event: Event) -> None:
+    """Count an expired lease. Any other event starts the count again, and so does a step, as with the attempts."""
+    details = job.with_details()
+    if event == "lose_lease" and state.rules.suspects_start_apart:
+        details.lost_leases = min(details.lost_leases + 1, job.counted_attempts)
+        details.retry_ms = 0
+    else:
+        details.lost_leases = 0
 
 
 def _set_parking(state: State, job: Job, parking: Parking | None) -> None:
@@ -568,6 +581,7 @@ def _conclude_details(state: State, jobs: list[Job]) -> None:
             state.queues[job.queue].account.reserve(RESERVED_FOR_NEW_BYTES - reserved(job))
         if details.changes:
             state.mark_if_failed(job)
+            state.queues[job.queue].demand.count_leased(job, -1)
 
 
 def _book_concluded(queue: Queue, jobs: list[Job]) -> None:
@@ -690,6 +704,7 @@ def _release_limits(state: State, queue: Queue, job: Job) -> None:
     """Free the share that a leased job had in the concurrency limits of its queue and keys, as its lease ends."""
     state.grace.allowed_ms.pop(job.id, None)
     queue.end_leases((job,))
+    queue.demand.count_leased(job, -1)
     if job.details is not None and job.details.unique is not None:
         state.uniques.end_lease(job, job.details.unique)
     if job.group_keys is not None:

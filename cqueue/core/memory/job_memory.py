@@ -361,7 +361,8 @@ def is_error(change: Change) -> bool:
 def is_backing_off(job: Job) -> bool:
     """Whether a waiting job has to wait because its last attempt failed."""
     changes = job.details.changes if job.details is not None else ()
-    return next((change.event for change in reversed(changes) if change.event != "update"), None) == "retry"
+    event = next((change.event for change in reversed(changes) if change.event != "update"), None)
+    return event == "retry" or (event == "delay" and job.suspect_round > 0)
 
 
 def errors_of(details: Details) -> list[Change]:

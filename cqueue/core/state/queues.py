@@ -76,6 +76,7 @@ class Queue:
         ready_times: how many of the ready jobs became ready at each time.
         demand: when the SCHEDULED jobs are due, and which shared limits the jobs name.
         with_step_errors: how many of the ready jobs have errors of steps.
+        ready_suspects: how many of the ready jobs keep losing their worker.
         finished: ids of the finished jobs that no unfinished job depends on, the least important kind first.
         spared: the successes and the failures that are kept outside `finished`, because a redrivable job depends on
             them.
@@ -108,6 +109,7 @@ class Queue:
         self.ready_times = TimeCounts()
         self.demand = Demand()
         self.with_step_errors = 0
+        self.ready_suspects = 0
         self.finished = (Finished([]), Finished([]), Finished([]))
         self.spared = (Finished([]), Finished([]))
         self.lines = (self.finished[0], self.spared[0], *self.finished[1:], self.spared[1])
@@ -143,12 +145,15 @@ class Queue:
             self.leased.clear()  # an empty dict keeps its table otherwise
 
     def count_ready(self, job: Job, sign: int) -> None:
-        """Count the step errors and the parking of a job that becomes ready (`sign` 1), or stops being ready (-1)."""
+        """Count the step errors, parking and lost leases of a job that becomes ready (`sign` 1), or leaves (-1)."""
         if job.details is not None:
             if job.details.has_step_errors:
                 self.with_step_errors += sign
             if job.details.parking is not None:
                 self.demand.count_parked(job, sign)
+            if job.details.lost_leases:
+                self.demand.suspects[job.suspect_round] += sign
+                self.ready_suspects += sign if job.suspect_round else 0
 
     def count(self, status: Status, kind: str, jobs: int) -> None:
         """Add jobs of one type to `counts`, or subtract them (negative)."""

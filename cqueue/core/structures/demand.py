@@ -7,6 +7,7 @@ from typing import Final
 from msgspec import Struct
 
 from cqueue.core.structures.containers import Counts, Sharded
+from cqueue.core.types import constants
 from cqueue.core.types.jobs import GroupKeys, Job
 
 SLOT_MS: Final = 10_000
@@ -41,15 +42,21 @@ class Demand:
         due: {slot: number of jobs}, and {(slot, name of a shared limit): how many of these jobs name the limit}.
         throttled: the ids of the SCHEDULED jobs that wait because they were throttled repeatedly.
         parked: the ids of the parked jobs, which are SCHEDULED or QUEUED.
+        ordered_retries: the ids of the SCHEDULED jobs that hold an order key and have had many attempts.
+        suspects: by `Job.suspect_round`, the number of SCHEDULED, QUEUED and leased jobs with `lost_leases`.
+        scheduled_suspects: the same for the SCHEDULED jobs among them.
     """
 
-    __slots__ = ("due", "parked", "shares", "throttled")
+    __slots__ = ("due", "ordered_retries", "parked", "scheduled_suspects", "shares", "suspects", "throttled")
 
     def __init__(self) -> None:
         self.shares: Sharded[str, Share] = Sharded()
         self.due: Counts[int | tuple[int, str]] = Counts()
         self.throttled: set[int] = set()
         self.parked: set[int] = set()
+        self.ordered_retries: set[int] = set()
+        self.suspects = [0] * (len(constants.SUSPECT_SPANS_MS) + 1)
+        self.scheduled_suspects = self.suspects.copy()
 
     def count_scheduled(self, job: Job, sign: int) -> None:
         """Add a SCHEDULED job (`sign` 1), or subtract it (`sign` -1) before its due time or its keys change."""
@@ -59,11 +66,23 @@ class Demand:
             (self.throttled.add if sign > 0 else self.throttled.discard)(job.id)
         if job.details is not None and job.details.parking is not None:
             self.count_parked(job, sign)
+        if job.details is not None and job.details.lost_leases:
+            self.suspects[job.suspect_round] += sign
+            self.scheduled_suspects[job.suspect_round] += sign
+        if sign < 0:
+            self.ordered_retries.discard(job.id)
+        elif job.attempt >= constants.RETRYING_ATTEMPTS and job.order_key:
+            self.ordered_retries.add(job.id)
         if group_keys is not None and group_keys.shared:
             self.due.change((slot, group_keys.shared), sign)
             share = self.count_shared(group_keys, sign)
             share.scheduled += sign
             share.scheduled_units += sign * group_keys.weight
+
+    def count_leased(self, job: Job, sign: int) -> None:
+        """Add a leased job (`sign` 1), or subtract it (`sign` -1). Only jobs with `lost_leases` need this."""
+        if job.details is not None and job.details.lost_leases:
+            self.suspects[job.suspect_round] += sign
 
     def count_parked(self, job: Job, sign: int) -> None:
         """Add a parked job (`sign` 1), or subtract it (`sign` -1)."""

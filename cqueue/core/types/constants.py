@@ -175,6 +175,16 @@ LEASE_MS_MAX = 86_400_000
 ATTEMPTS_MAX_DEFAULT = 5
 ATTEMPTS_MAX_MAX = 1_000
 """Highest value of `max_attempts`."""
+RETRYING_ATTEMPTS = 5
+"""After this many failed attempts in a row, a job is a problem for the status."""
+FIRM_RETRIES = 5
+"""New work does not bring a job's first retries forward. With the default backoff, they take half a minute in all."""
+SUSPECT_LEASES = 2
+"""A job that has lost this many leases in a row is a suspect; see `cqueue.core.lifecycle.suspects`."""
+SUSPECT_SPANS_MS = (30_000, 60_000, 1_200_000)
+"""For each round of suspects, the time that its jobs share as gaps. The last round has all further losses."""
+SUSPECT_PLACE_MS_MAX = 1_000
+"""Suspects that were put off come back at most this far apart, because the running one may have ended."""
 CHANGES_KEPT_MAX = 50
 """The most changes stored in the history of one job.
 

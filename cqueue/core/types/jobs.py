@@ -188,6 +188,9 @@ def shared_key(limit: str, weight: int) -> str:
 NEVER: Final = -1
 """Stored instead of an expiry time in ms: the job never expires, even if its queue has an expiry."""
 
+CHOSEN: Final = -1
+"""Stored instead of the time of a retry: the job's consumer has chosen the delay."""
+
 OnParentFailure = Literal["cancel", "run", "block"]
 """What happens to a BLOCKED job when a parent ends without being CONCLUDED; see `cqueue.core.handlers.blocking`."""
 
@@ -465,7 +468,8 @@ class Details(Struct, array_like=True, gc=False):
         waits_for: while it sleeps, the first name of the wait that ends first; "": it does not sleep.
         waits: all waits that have begun and not ended, also while it runs or is finished.
         has_step_errors: whether one of `steps` is an error.
-        uncounted_attempts: attempts that no longer count, because a later attempt stored a result of a step.
+        uncounted_attempts: attempts that no longer count, because a later attempt stored a result of a step, or
+            because new work brought them forward.
         is_postponed: whether it was enqueued without a delay, and has `run_at_ms` from an update.
         is_debounced: whether its request would have replaced a waiting job with its unique key.
         origin: the job whose child it is; None: it is no child.
@@ -474,6 +478,8 @@ class Details(Struct, array_like=True, gc=False):
         overrun: what progress reports under its last lease have paid beyond its estimated cost.
         parking: set if its last lease ended by parking it, also while a consumer tries it again.
         creator_id: for a next job, the job with whose report it came; 0 for other jobs, and once others ask for it.
+        lost_leases: how many of its leases in a row have expired, since a step last stored a result.
+        retry_ms: when its last backoff ends, if new work may bring that retry forward; otherwise `CHOSEN` or 0.
     """
 
     tags: dict[str, str] | None = None
@@ -514,6 +520,8 @@ class Details(Struct, array_like=True, gc=False):
     overrun: int = 0
     parking: Parking | None = None
     creator_id: int = 0
+    lost_leases: int = 0
+    retry_ms: int = 0
 
     def has_expired(self, now_ms: int) -> bool:
         """Whether the job, if it still waits, has reached its expiry time."""
@@ -651,6 +659,13 @@ class Job(Struct, array_like=True, gc=False):
     def parking(self) -> Parking | None:
         """Why the job is parked; None if it is not. A job does not count as parked while a consumer tries it again."""
         return self.details.parking if self.details is not None and self.status in {SCHEDULED, QUEUED} else None
+
+    @property
+    def suspect_round(self) -> int:
+        """From 1 for a job that keeps losing its worker, and 0 for other jobs; see `lifecycle.suspects`."""
+        if self.details is None or self.details.lost_leases < constants.SUSPECT_LEASES:
+            return 0
+        return min(self.details.lost_leases - constants.SUSPECT_LEASES + 1, len(constants.SUSPECT_SPANS_MS))
 
     @property
     def ready_type(self) -> str:

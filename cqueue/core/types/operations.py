@@ -254,6 +254,7 @@ class Dequeue(Struct, array_like=True, frozen=True, tag=2):
     each job. key: see `cqueue.core.state.deduplication`; `Refusal` key_reused: a later request has used it.
 
     knows_step_errors: if False, the consumer gets no job with a failed step, because it would run that step again.
+    If True, the consumer counts as a worker, for `cqueue.core.lifecycle.suspects`.
     by_priority: each job comes from the queue whose next job has the best priority; order or weights break ties.
     """
 

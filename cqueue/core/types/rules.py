@@ -11,7 +11,7 @@ from typing import Annotated, Final, get_args
 from msgspec import Struct
 from msgspec.structs import fields
 
-from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V1_0
+from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V1_0, V1_1
 
 
 class Rules(Struct, frozen=True):
@@ -255,6 +255,11 @@ class Rules(Struct, frozen=True):
     """Before, the errors of a purged job stayed in the groups of failures and in the change feed."""
     erasures_have_notes: Annotated[bool, V1_0]
     """Before, an erased child looked like a purged one, and a job did not note the other tags of its duplicates."""
+
+    suspects_start_apart: Annotated[bool, V1_1]
+    """Before, jobs were delivered at once and together, however often they had lost their worker."""
+    new_work_ends_backoff: Annotated[bool, V1_1]
+    """Before, a skipped slot, a debounce and a duplicate left a failed job to wait for its whole backoff."""
 
 
 SINCE: Final[dict[str, int]] = {rule.name: get_args(rule.type)[1] for rule in fields(Rules) if rule.name != "level"}

@@ -10,7 +10,7 @@ from cqueue.core.structures.waiting_lines import LimitId, Selector
 from cqueue.core.types import constants
 from cqueue.core.types.feature_level import V0_6, V0_8
 from cqueue.core.types.operations import Dequeue, Reach
-from cqueue.simulation.model import given_up, output, own_values, rate_limits, turns
+from cqueue.simulation.model import given_up, output, own_values, rate_limits, retries, turns
 from cqueue.simulation.model import state as fairness
 from cqueue.simulation.model.jobs import (
     Record,
@@ -177,6 +177,9 @@ class Answer:
             job = min(ready, key=partial(fairness.rank, state.queue(name)))
             if own_values.has_expired(state, job):
                 state.finish(job, "expire", "EXPIRED")
+            elif wait_ms := retries.suspect_wait_ms(state, self.operation, job):
+                state.change_status(job, "delay", "SCHEDULED")
+                job["due_ms"] = state.now_ms + wait_ms
             elif self.may_take(*turns.limits_of(job)[-1]):
                 self.add(job)
             else:

@@ -12,7 +12,7 @@ from cqueue.core.types import constants
 from cqueue.core.types.feature_level import V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V1_0
 from cqueue.core.types.jobs import NEVER, Cleanup, Options, Origin, Parents, Status
 from cqueue.core.types.operations import Changes, Enqueue, NewJob, Reach, Redrive, Update
-from cqueue.simulation.model import children, cleanups, given_up, own_values, room, steps
+from cqueue.simulation.model import children, cleanups, given_up, own_values, retries, room, steps
 from cqueue.simulation.model.dependencies import go_on, update_child
 from cqueue.simulation.model.jobs import (
     FINISHED,
@@ -36,7 +36,7 @@ from cqueue.simulation.model.state import State
 COUNTERS_AND_TIMES: Final = (
     *("attempt", "lease_token", "started_ms", "started_index", "finished_ms", "finished_index"),
     *("progress_ms", "cancel_requested_ms", "slot_ms", "receives_before", "uncounted_attempts"),
-    *("output", "output_bytes", "throttles", "overrun", "creator_id"),
+    *("output", "output_bytes", "throttles", "overrun", "creator_id", "lost_leases", "retry_ms"),
 )
 """Fields that are 0 in a new job."""
 OPTIONS: Final = ("priority", "payload", "tags", "max_attempts", "lease_ms", "backoff")
@@ -97,8 +97,16 @@ def enqueue(
     share_tags(state, news, ids, duplicates)
     other_types = types_of_other_holders(state, news, {at: ids[at] for at in duplicates})
     replaced_now = [at for at in duplicates if debounce(state, news[at], state.find(ids[at]))]
+    retry_holders(state, ids, duplicates)
     room.trim(state, [new.queue for new in stored], share)
     return {"ids": ids, "duplicates": duplicates, "replaced": replaced_now, "other_types": other_types}
+
+
+def retry_holders(state: State, ids: list[int], duplicates: list[int]) -> None:
+    """Bring forward the retries of the jobs that hold the unique keys of duplicates, except for a time window."""
+    for job in [state.find(ids[at]) for at in duplicates]:
+        if job and job["unique"].scope != "window":
+            retries.bring_forward(state, job)
 
 
 def types_of_other_holders(state: State, news: list[NewJob], holders: dict[int, int]) -> dict[int, str]:
@@ -176,6 +184,10 @@ def debounce(state: State, new: NewJob, holder: Record | None) -> bool:
     run_at_ms = max(state.now_ms + options.delay_ms, options.run_at_ms)
     if options.debounce_ms:
         run_at_ms = min(run_at_ms, holder["created_ms"] + options.debounce_ms)
+    if retries.gives_way(holder):
+        replace_job(state, holder, new, run_at_ms)
+        holder["retry_ms"] = holder["due_ms"]
+        return True
     if is_backing_off(holder) if state.rules >= V0_5 else holder["attempt"]:
         run_at_ms = max(run_at_ms, holder["due_ms"])
     if state.rules >= V0_4:
@@ -451,6 +463,7 @@ def change(state: State, job: Record, changes: Changes, which_wait: str | None =
     is_rescheduled = (changes.delay_ms, changes.run_at_ms) != (None, None)
     run_at_ms = max(steps.move_wait(job, which_wait, run_at_ms), state.now_ms) if is_rescheduled else run_at_ms
     waits = run_at_ms > state.now_ms
+    job["retry_ms"] *= not is_rescheduled
     if is_rescheduled and job["status"] == "BLOCKED":
         job["run_at_ms"] = run_at_ms if waits else 0
     elif is_rescheduled and (job["run_at_ms"] or (waits and not job["waits_for"] and state.rules >= V0_6)):

@@ -27,6 +27,7 @@ INTERNAL: Final = (
     *("history", "kept", "forgotten", "finish_number", "expires_in_ms", "cancelled_by_parent", "is_held_back"),
     *("own", "receives_before", "was_dead_letter", "usual_attempts", "ready_ms", "late_ms", "is_taken", "newer_id"),
     *("was_taken", "is_debounced", "grace_ms", "prolonged_ms", "output", "throttles", "overrun"),
+    *("lost_leases", "retry_ms"),
 )
 CHANGEABLE: Final = (
     *("payload", "priority", "tags", "max_attempts", "backoff", "run_at_ms", "expires_ms", "order", "log"),
@@ -114,7 +115,8 @@ def extra_changes(job: Record) -> list[Record]:
 
 def is_backing_off(job: Record) -> bool:
     """Whether a waiting job has to wait because its last attempt failed."""
-    return bool([change["event"] for change in job["history"] if change["event"] != "update"][-1] == "retry")
+    event = [change["event"] for change in job["history"] if change["event"] != "update"][-1]
+    return bool(event == "retry" or (event == "delay" and job["lost_leases"] >= constants.SUSPECT_LEASES))
 
 
 def awaits_first_consumer(job: Record) -> bool:

@@ -452,7 +452,7 @@ def _job(job: Job | None) -> Record | None:
         "is_postponed",
         "is_debounced",
     )
-    for name in ("details", "throttles", "overrun", *internal):
+    for name in ("details", "throttles", "overrun", "lost_leases", "retry_ms", *internal):
         del shown[name]
     return shown
 

@@ -12,7 +12,7 @@ from cqueue.core.memory.job_memory import CHILD_BYTES, STEP_BYTES, tail
 from cqueue.core.state.output import OUTPUT_BYTES, RUN_BYTES
 from cqueue.core.types import constants
 from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9
-from cqueue.core.types.jobs import GroupKeys, JobLog, LogLine, Origin, Step, Wait, delay_ms
+from cqueue.core.types.jobs import GroupKeys, JobLog, LogLine, Origin, Step, Wait
 from cqueue.core.types.operations import (
     AnswerStep,
     Cancel,
@@ -48,6 +48,7 @@ from cqueue.simulation.model import (
     output,
     own_values,
     rate_limits,
+    retries,
     room,
     steps,
 )
@@ -324,15 +325,11 @@ def fail(state: State, job: Record, item: Any) -> None:
         item.error and state.rules >= V0_6 and not room.make_room(state, len(item.error), only_concluded=True)
     ):
         item = replace(item, error=tail(item.error, constants.SHORT_ERROR_CHARS_MAX))
-    wait_ms = item.retry_in_ms
-    if wait_ms is None:
-        backoff = job["backoff"] or state.settings(job["queue"])["backoff"]
-        wait_ms = delay_ms(backoff, job["id"], jobs.counted_attempts(job))
     if job["cancel_requested_ms"]:
         state.finish(job, "cancel", "CANCELLED", item.error)
     elif not item.retryable or jobs.counted_attempts(job) >= own_values.value(state, job, "max_attempts"):
         state.end_attempts(job, "give_up", item.error)
-    elif wait_ms:
+    elif wait_ms := retries.plan_retry(state, job, item.retry_in_ms):
         state.wait_again(job, "retry", "SCHEDULED", item.error, wait_ms=wait_ms)
         own_values.wait_for_delay(state, job)
     else:

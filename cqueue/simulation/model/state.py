@@ -12,7 +12,7 @@ from cqueue.core.memory.accounts import CHANGE_BYTES
 from cqueue.core.memory.job_memory import ORDER_KEY_BYTES, TIME_BYTES, UNIQUE_KEY_BYTES
 from cqueue.core.structures.waiting_lines import LimitId, Selector
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6, V0_7, V0_8
+from cqueue.core.types.feature_level import LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V1_1
 from cqueue.core.types.settings import QueueSettings
 from cqueue.core.types.tag_hashes import TagHashes
 from cqueue.simulation.model import children, cleanups, jobs, output, own_values, steps
@@ -248,7 +248,7 @@ class State:
         since_ms: the time from which a job that becomes QUEUED counts as ready. None means the current time.
         """
         if job.get("status") not in WAITING and status in WAITING and since_ms is None:
-            job["throttles"] = 0
+            job.update(throttles=0, lost_leases=job["lost_leases"] if event == "lose_lease" else 0)
         if status in FINISHED or (job.get("status") == "IN_PROGRESS" and status in WAITING):
             job["parking"] = None
         if status in FINISHED:
@@ -367,6 +367,8 @@ class State:
         elif jobs.counted_attempts(job) >= own_values.value(self, job, "max_attempts"):
             self.end_attempts(job, "lose_last_lease")
         else:
+            if self.rules >= V1_1:
+                job.update(lost_leases=min(job["lost_leases"] + 1, jobs.counted_attempts(job)), retry_ms=0)
             self.wait_again(job, "lose_lease", "QUEUED")
 
     def end_attempts(self, job: Record, event: str, error: str | None = None) -> None:

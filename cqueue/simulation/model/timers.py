@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from cqueue.core.types import constants
 from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_7
 from cqueue.core.types.operations import Cancel, ChangeSchedule, Enqueue, Plan, Reach, ResumeAll, SetSchedule
-from cqueue.simulation.model import children, costs, output, own_values, rate_limits, turns
+from cqueue.simulation.model import children, costs, output, own_values, rate_limits, retries, turns
 from cqueue.simulation.model.dependencies import follow_up
 from cqueue.simulation.model.enqueue import enqueue
 from cqueue.simulation.model.jobs import UNFINISHED, WAITING, Record, is_within, needed_bytes
@@ -245,6 +245,7 @@ def run_slot(state: State, schedule: Record) -> None:
         schedule.update(skipped="missed", skipped_ms=slot_ms)
     elif schedule["settings"].overlap == "skip" and is_unfinished(state, schedule):
         schedule.update(skipped="overlap", skipped_ms=slot_ms)
+        retries.bring_forward(state, state.find(schedule["last_id"]))
     else:
         response = start_job(state, schedule, slot_ms)
         if "code" in response:

@@ -8,7 +8,9 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections import Counter
+from unittest.mock import patch
 
+from cqueue.core.types import constants
 from cqueue.core.types.jobs import DEAD
 from cqueue.core.types.operations import SetQueue
 from cqueue.simulation.runner import simulated
@@ -157,7 +159,8 @@ def simulate(seed, scenario=None, nodes=None):
         async with Fleet(seed, nodes) as fleet:
             return await (scenario or SCENARIOS[seed % len(SCENARIOS)])(fleet)
 
-    with simulated(None):
+    as_shipped = {name: getattr(constants, name) for name in ("SUSPECT_LEASES", "SUSPECT_SPANS_MS", "SWEEP_JOBS_MAX")}
+    with simulated(None), patch.multiple(constants, **as_shipped):
         return simulation.simulate(seed, run)
 
 

@@ -105,11 +105,12 @@ class Member:
         self._fleet, self.node, self.slots, self.types = fleet, node, slots, types
         self.reports_to = node
         self.fails, self.error, self.is_frozen, self.running = (), OSError, False, 0
-        options = {"queues": list(queues), "lease_seconds": LEASE_S} | ({"types": list(types)} if types else {})
-        entries = dict.fromkeys(types or [None], Entry(self._handle, is_async=True, timeout_s=None))
+        lease_s = settings.pop("lease_s", LEASE_S)
+        options = {"queues": list(queues), "lease_seconds": lease_s} | ({"types": list(types)} if types else {})
+        entries = dict.fromkeys(types or [None], self._entry())
         plan = Plan(
             options,
-            Settings(lease_seconds=LEASE_S, concurrency=slots, prefetch=prefetch, grace_s=60, cleanup_s=1, **settings),
+            Settings(lease_seconds=lease_s, concurrency=slots, prefetch=prefetch, grace_s=60, cleanup_s=1, **settings),
             entries=entries,
         )
         client = WatchedClient("node", consumer=f"worker-{len(fleet.workers)}")
@@ -123,6 +124,9 @@ class Member:
         """Stands in for the worker's connections."""
         await asyncio.sleep(LEASE_S if self.is_frozen else self._fleet.random.uniform(0.0005, 0.003))
         return await (self.node if request.target == "/jobs/dequeue" else self.reports_to).respond(request)
+
+    def _entry(self):
+        return Entry(self._handle, is_async=True, timeout_s=None)
 
     async def _handle(self, job, _context):
         self._fleet.runs.append(Run(self, job.id, job.type, self._fleet.loop.time()))
