@@ -182,7 +182,7 @@ def failures(
             return
         for raw, page in pages(client, queries.failures, "failures", limit, order=order, **given, **freshness):
             rows = [
-                (each.attempts, each.dead, each.last_at, each.type, each.jobs[0], each.error or "(no text)", each.id)
+                (each.attempts, each.dead, each.last_at, each.type, each.jobs[0], each.error or _NO_TEXT, each.id)
                 for each in page.failures
             ]
             output.table(columns, rows, wide="error", json=raw if as_json else None)
@@ -200,6 +200,7 @@ def _groups(client: Client, order: str, **which: Any) -> Iterator[tuple[object, 
         yield from pages(client, queries.failures, "failures", order=order, **which)
 
 
+_NO_TEXT: Final = "(the worker was lost, or sent no error: see `cqueue status`)"
 _MORE: Final = "more failure groups exist: raise --limit"
 _LATELY_MINUTES: Final = 10
 _QUEUES_SHOWN_MAX: Final = 3
@@ -222,7 +223,7 @@ def _print(groups: Sequence[Failure], limit: int, cluster: str | None, queue: st
     for position, group in enumerate(groups[:limit]):
         if position:
             output.echo()
-        output.echo(output.shown(group.error) or "no error text")
+        output.echo(output.shown(group.error) or _NO_TEXT)
         about = [f"{output.shown(group.type)} in {output.shown(output.first(group.queues, _QUEUES_SHOWN_MAX))}"]
         if group.now is not None:
             about += [f"{group.now.dead:,} dead"] if group.now.dead else []

@@ -130,12 +130,17 @@ KINDS: Final = {
         "If the reason names a remedy, as for an erased child or a token, follow it. Otherwise deploy the code or key "
         "that the jobs need, or roll back. The jobs are tried again by themselves, or at once with this command.",
         "update {filter} --delay-seconds 0"),
+    "worker_lost": Kind("warning", "queue", "Job keeps losing its worker",
+        "{detail}.",
+        "The job may be what ends its workers. Look for a container that was killed for its memory (OOMKilled, exit "
+        "code 137), and for a crash or an unhandled rejection at the end of the worker's log. Lost machines look the "
+        "same, and so does a consumer that lets its lease expire.", "show {job_id}"),
     "jobs_retrying": Kind("warning", "queue", "Jobs keep failing",
-        "{detail}, and will be retried.",
+        "{detail}.",
         "Fix the cause of the error. The jobs are then retried after their backoff, or at once with this command.",
         "update {filter} --delay-seconds 0"),
     "jobs_dead": Kind("warning", "queue", "Jobs died",
-        "{count} dead after failing within the last hour.",
+        "{count} dead after failing recently.",
         "Fix the cause of the errors, and then redrive the jobs with `cqueue redrive {filter} --skip-handled`, or "
         "purge them.", "list --errors {filter}"),
     "jobs_expired": Kind("warning", "queue", "Jobs expired",
@@ -255,7 +260,8 @@ def problems_in(report: StatusReport, now: datetime, job_bytes: int = 1) -> Iter
     for near in report.limits:
         yield replace(_of_limit(near, now, job_bytes), cluster=near.cluster)
     for failing in report.failing:
-        yield replace(_of_failing(failing, is_partial=report.is_partial), cluster=failing.cluster)
+        detail = f"{failing.ratio * 100:.0f} % of the attempts fail ({failing.per_second:.2f} a second)"
+        yield replace(of_failing(failing, detail, is_partial=report.is_partial), cluster=failing.cluster)
     for queue in report.attention:
         yield from (replace(each, cluster=queue.cluster) for each in _of_queue(queue, now))
 
@@ -275,8 +281,8 @@ def _of_limit(near: NearLimit, now: datetime, job_bytes: int) -> StatusProblem:
     return problem("limit_full" if is_full else "limit_near", near.limit, now, detail=detail, remedy=remedy)
 
 
-def _of_failing(failing: Failing, *, is_partial: bool) -> StatusProblem:
-    detail = f"{failing.ratio * 100:.0f} % of the attempts fail ({failing.per_second:.2f} a second)"
+def of_failing(failing: Failing, detail: str, *, is_partial: bool) -> StatusProblem:
+    """Word the problem `failing`. `detail` says how much fails."""
     detail = ", ".join(filter(None, (detail, shared_text(failing, failing.jobs))))
     jobs = {"failure": [failing.failure]} if failing.failure else None
     if failing.dead:

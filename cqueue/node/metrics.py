@@ -184,6 +184,12 @@ METRICS: Final[dict[str, Metric]] = {
         ("code", "severity"),
         known=(),
     ),
+    "cqueue_queue_problems": Metric(
+        "gauge",
+        "The problems of `cqueue_problems` that concern a queue, by queue. Missing if a queue has no problem.",
+        ("queue", "code", "severity"),
+        known=(),
+    ),
     "cqueue_reload_failed": Metric("gauge", "Whether the last reload of certificates, tokens and keys failed: 1 or 0."),
     "cqueue_snapshot_seconds": Metric(
         "histogram", "Time taken to create a snapshot in the background.", bounds=SNAPSHOT_S

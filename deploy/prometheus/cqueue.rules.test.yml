@@ -2,6 +2,27 @@
 rule_files: [cqueue.rules.yml]
 evaluation_interval: 30s
 tests:
+  - name: a second queue begins to fail
+    interval: 30s
+    input_series:
+      - {series: 'cqueue_problems{job="queue", instance="a", code="failing", severity="critical"}', values: "1x19 2x20"}
+      - series: 'cqueue_queue_problems{job="queue", instance="a", queue="mail", code="failing", severity="critical"}'
+        values: "1x40"
+      - series: 'cqueue_queue_problems{job="queue", instance="a", queue="orders", code="failing", severity="critical"}'
+        values: "_x20 1x20"
+    alert_rule_test:
+      - alertname: CqueueProblem
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: queue, queue: mail, code: failing}
+            exp_annotations:
+              summary: queue has the problem failing in the queue mail; run `cqueue status`.
+              runbook: docs/reference/operations.md#cqueueproblem
+          - exp_labels: {severity: critical, job: queue, queue: orders, code: failing}
+            exp_annotations:
+              summary: queue has the problem failing in the queue orders; run `cqueue status`.
+              runbook: docs/reference/operations.md#cqueueproblem
+
   - name: a member is dead, a queue is paused, and another program is down
     interval: 30s
     input_series:

@@ -5,13 +5,19 @@ groups:
     rules:
       - alert: CqueueProblem
         # A pause is deliberate, and the other excluded codes have alerts of their own below.
+        # Each queue gets an alert of its own, so that a lasting problem of one queue hides no new problem of another.
         expr: >-
-          max by (job, code, severity) (cqueue_problems{
-            code!~"queue_paused|no_leader|member_diverged|jobs_dead|queue_late|disk_low|clock_off|reload_failed|.*_near.*"
-          }) > 0
+          max by (job, queue, code, severity) (
+            cqueue_queue_problems{code!~"queue_paused|jobs_dead|queue_late|.*_near.*"}
+            or on (job, code) cqueue_problems{
+              code!~"queue_paused|no_leader|member_diverged|jobs_dead|queue_late|disk_low|clock_off|reload_failed|.*_near.*"
+            }
+          ) > 0
         for: 5m
         annotations:
-          summary: "{{ $labels.job }} has the problem {{ $labels.code }}; run `cqueue status`."
+          summary: >-
+            {{ $labels.job }} has the problem {{ $labels.code }}{{ with $labels.queue }} in the queue {{ . }}{{ end }};
+            run `cqueue status`.
           runbook: docs/reference/operations.md#cqueueproblem
 
       - alert: CqueueNodeDown

@@ -35,20 +35,20 @@ def test_the_status_names_a_queue_that_refuses_a_batch_or_is_nearly_full(q: Loca
     assert run("status", node=q.address).stdout.splitlines()[0] == wording
 
 
-def test_the_status_says_that_failed_jobs_have_succeeded_since(q, wording):
+def test_failed_jobs_that_have_succeeded_since_are_no_problem(q):
     q.enqueue_many([{}] * 20)
     for job in q.dequeue_many(20, lease_seconds=3600):
         q.fail(job, error="the database is away", retry_in_seconds=0)
     for job in q.dequeue_many(20, lease_seconds=3600):
         q.conclude(job)
-    assert without_numbers(run("status", node=q.address).stdout) == wording
+    assert run("status", "--check", node=q.address).exit_code == 0
 
 
 def test_the_status_begins_with_what_fails(q: LocalQueue, wording) -> None:
     """Then come the queues that need attention. The words are those of the web page."""
     assert run("status", node=q.address).stdout == wording
-    q.enqueue_many([{"queue": "payments", "tags": {"release": "2.41.0"}}] * 3)
-    jobs = q.dequeue_many(3, queue="payments", lease_seconds=3600)
+    q.enqueue_many([{"queue": "payments", "tags": {"release": "2.41.0"}}] * 5)
+    jobs = q.dequeue_many(5, queue="payments", lease_seconds=3600)
     assert run("status", node=q.address).stdout == wording
     for job in jobs:
         q.fail(job, error=f"card {job.id} declined", retryable=False)
@@ -57,9 +57,9 @@ def test_the_status_begins_with_what_fails(q: LocalQueue, wording) -> None:
     title, payments, message, error, _, command, *mail, _dead = run("status", node=q.address).stdout.splitlines()
     assert [title, without_numbers(payments), without_numbers(message)] == wording
     assert "release:2.41.0" in message
-    assert (error, mail[-1]) == ("    card 3 declined", "    cqueue resume mail")  # no message: a command
+    assert (error, mail[-1]) == ("    card 5 declined", "    cqueue resume mail")  # no message: a command
     found = run(*command.split()[1:], node=q.address)
-    assert [row[0] for row in found.rows] == ["1", "2", "3"]
+    assert [row[0] for row in found.rows] == ["1", "2", "3", "4", "5"]
     [status] = run("status", "--json", node=q.address).values
     assert [each["queue"] for each in status["failing"]] == ["payments"]
 
@@ -109,7 +109,8 @@ def test_the_command_for_jobs_that_died_lists_those_that_were_counted(q: LocalQu
         q.enqueue()
         q.fail(q.dequeue(), error="broken")
         q.advance(seconds)
-    _, _, line, _, command, dead, letters = run("status", node=q.address).stdout.splitlines()
+    _, _, line, error, _, command, dead, letters = run("status", node=q.address).stdout.splitlines()
+    assert error.strip() == "broken"
     assert (line, without_numbers(dead), letters) == wording
     assert [row[0] for row in run(*command.split()[1:], node=q.address).rows] == ["2", "3"]
 

@@ -160,3 +160,13 @@ def test_a_move_to_an_existing_queue_creates_none(queue):
 def test_a_change_for_an_existing_queue_creates_none(queue):
     [refusal] = queue.perform(ops.SetQueue("gone", labels={"a": "b"}, must_exist=True))
     assert (refusal.code, queue.has_queue("gone")) == ("queue_not_found", False)
+
+
+def test_the_jobs_behind_the_order_key_of_a_job_that_keeps_failing_are_counted(queue):
+    queue.enqueue("a", "b", "c", order_key="ada", max_attempts=9)
+    for behind in (0, 0, 0, 0, 2):
+        queue.pass_time(60_000)
+        queue.fail(*queue.dequeue_ids(), error="refused")
+        assert queue.machine.query(Diagnose()).queues[0].behind_retries == behind
+    [job] = queue.page(show="summary", has_failed=True, is_retrying=True).jobs
+    assert [(each.attempt, each.error) for each in job.details.changes] == [(1, None), (5, "refused")]

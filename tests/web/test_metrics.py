@@ -72,6 +72,7 @@ def test_every_metric_of_the_table_is_shown_with_its_labels(web: Web, replica: S
     web.given_job_in_progress()
     given_jobs_counted(replica, "default")
     web.send("PATCH", "/queues/default", {"max_depth": 10})
+    web.send("POST", "/queues/default/pause")
     web.send("PUT", "/quotas/*", {"max_bytes": 10_000})
     replica.status = structs.replace(replica.status, capacity={"jobs": (1, 100)})
     web.send("GET", "/metrics")

@@ -41,7 +41,7 @@ def test_the_status_has_no_errors_tags_or_consumers(node):
     failure = {"error": MARKER, "retryable": False}
     for _ in range(3):
         end_job(node, "conclude", {}, "another", tags={"customer": "bob"})
-    for _ in range(4):
+    for _ in range(6):
         end_job(node, "fail", failure, payload=MARKER, tags={"customer": MARKER})
     end_job(node, "fail", failure, on_failure="undo")
     end_job(node, "fail", failure)

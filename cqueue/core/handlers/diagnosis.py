@@ -8,6 +8,7 @@ from typing import Final
 
 from cqueue.core.lifecycle.queue_limits import limits_reached
 from cqueue.core.lifecycle.retention import first_deletion_of_dead
+from cqueue.core.memory.job_memory import is_backing_off
 from cqueue.core.state.queues import Queue
 from cqueue.core.state.state import State
 from cqueue.core.state.unread_answers import JOBS_MAX, unread_answers
@@ -46,11 +47,11 @@ def diagnose(state: State, reach: Reach | None, now_ms: int) -> Diagnosis:
     for name in state.unread_answers.by_queue:
         if reaches(reach, name):
             findings += _unread(state, name, now_ms)
-    health = [_health(state, queue, now_ms, takes_dead_letters=queue.name in letters) for queue in queues]
+    health = [_health(state, queue, now_ms, visits, takes_dead_letters=queue.name in letters) for queue in queues]
     return Diagnosis(now_ms, state.now_ms // MINUTE_MS, health, findings, state.jobs.marked())
 
 
-def _health(state: State, queue: Queue, now_ms: int, *, takes_dead_letters: bool) -> QueueHealth:
+def _health(state: State, queue: Queue, now_ms: int, visits: int, *, takes_dead_letters: bool) -> QueueHealth:
     settings, counts, depth, ready_ms = queue.settings, queue.counts, queue.depth, queue.ready_times.first
     has_limits = counts[QUEUED] and (queue.is_limited or type(queue.ready) is FairQueue)
     limited_by = dict(limits_reached(state, queue, state.jobs[queue.ready.oldest()])) if has_limits else {}
@@ -89,7 +90,14 @@ def _health(state: State, queue: Queue, now_ms: int, *, takes_dead_letters: bool
         limited_by,
         0 if is_transient else counts[DEAD],
         0 if is_transient else first_deletion_of_dead(state, queue),
+        _behind_retries(state, queue, visits),
     )
+
+
+def _behind_retries(state: State, queue: Queue, visits: int) -> int:
+    jobs = [state.jobs[job_id] for job_id in islice(queue.demand.ordered_retries, visits)]
+    failing = [job for job in jobs if job.counted_attempts >= constants.RETRYING_ATTEMPTS and is_backing_off(job)]
+    return sum([state.order_keys.count_behind(job) for job in failing if not job.is_polling])
 
 
 def _may_be_attended(state: State, queue: Queue, now_ms: int) -> bool:

@@ -238,12 +238,20 @@ def _shown(job: Job, query: ListJobs) -> Job:
     details = None
     if job.details is not None:
         errors = errors_of(job.details)
-        details = replace(job.details, changes=tuple(errors[-1:]), attributes=None, log=None, steps=None)
+        first = _first_in_a_row(job, errors) if query.has_failed else []
+        details = replace(job.details, changes=(*first, *errors[-1:]), attributes=None, log=None, steps=None)
     payload = _NO_PAYLOAD
     if query.show == "preview":
         start = job.payload[:PREVIEW_BYTES].decode(errors="ignore")
         payload = dumps(start + "…" * (len(job.payload) > PREVIEW_BYTES)).encode()
     return replace(job, payload=payload, result=None, details=details)
+
+
+def _first_in_a_row(job: Job, errors: list[Change]) -> list[Change]:
+    """The first of a job's latest failures, without its text, unless it is the last. The status needs its time."""
+    first_attempt = job.attempt - job.counted_attempts + 1
+    first = next((each for each in reversed(errors) if each.attempt <= first_attempt), errors[0])
+    return [] if first is errors[-1] else [replace(first, error=None)]
 
 
 def history_of(job: Job) -> History:

@@ -289,7 +289,7 @@ def _begin_lease(state: State, queue: Queue, job: Job, details: Details) -> None
     if details.has_step_errors or details.parking is not None or details.lost_leases:
         queue.count_ready(job, -1)
         queue.demand.count_leased(job, 1)
-    if details.dead_letter_source:
+    if details.changes:
         state.mark_if_failed(job)
     if details.expires_ms or details.unique is not None:
         _stop_waiting(state, job, details)

@@ -661,6 +661,11 @@ class Job(Struct, array_like=True, gc=False):
         return self.details.parking if self.details is not None and self.status in {SCHEDULED, QUEUED} else None
 
     @property
+    def is_polling(self) -> bool:
+        """Whether its consumer has chosen the delay of its last retry. Celery does that after real errors, too."""
+        return self.details is not None and self.details.retry_ms == CHOSEN and "task_id" not in self.tags
+
+    @property
     def suspect_round(self) -> int:
         """From 1 for a job that keeps losing its worker, and 0 for other jobs; see `lifecycle.suspects`."""
         if self.details is None or self.details.lost_leases < constants.SUSPECT_LEASES:

@@ -233,6 +233,7 @@ class QueueHealth(Struct, array_like=True, frozen=True, gc=False):
     reasons: why the queue needs attention. paused_ms: when its last pause began.
     failed, concluded: its attempts in `Diagnosis.minute` and in the minute before.
     dead_until_ms: when retention deletes its first DEAD job; 0 if it deletes none.
+    behind_retries: how many jobs wait for the order keys of jobs that keep failing.
     """
 
     queue: str
@@ -250,6 +251,7 @@ class QueueHealth(Struct, array_like=True, frozen=True, gc=False):
     limited_by: dict[str, int]
     dead: int
     dead_until_ms: int
+    behind_retries: int
 
 
 class Diagnosis(Struct, array_like=True, frozen=True, tag=31):

@@ -274,6 +274,7 @@ def _page(state: State, query: ListJobs, end: int | None, reach: Reach | None) -
         and query.dead_letter_source in {None, job["dead_letter_source"]}
         and (not query.has_failed or bool(_errors_of(job)))
         and (not query.is_parked or is_parked(job))
+        and (not query.is_retrying or (job["status"] == "SCHEDULED" and _why_later(job) == "backing_off"))
         and (not query.waiting_for or (job["status"] in UNFINISHED and query.waiting_for in steps.awaited(job)))
         and (not query.unique_key or (job["unique"] and job["unique"].key == query.unique_key))
         and _has_content(job, query)

@@ -10,7 +10,7 @@ from gevent.lock import RLock
 from msgspec.structs import replace
 
 from cqueue.core.types import constants
-from cqueue.core.types.jobs import BLOCKED, CONCLUDED, DEAD, FINISHED, SCHEDULED, STATUSES, WAITING, Job
+from cqueue.core.types.jobs import BLOCKED, CONCLUDED, DEAD, FINISHED, STATUSES, WAITING, Job
 from cqueue.core.types.operations import Reach
 from cqueue.core.types.queries import Diagnose, ListJobs
 from cqueue.core.types.results import Diagnosis
@@ -128,11 +128,24 @@ class FailedJobsReader:
         failure, line = self._errors[key] = known or (failure_id(job.type, change.error), last_line(change.error or ""))
         source = details.dead_letter_source if job.status in WAITING else ""  # as in the filter `died_from`
         is_dead = bool(source) or job.status == DEAD
-        traits = _traits_of(job, change.consumer)
-        queue, cleanup_id = source or job.queue, job.id if job.cleanup.failed_id else 0
-        attempts = job.counted_attempts if job.status == SCHEDULED and not is_dead else 0
+        is_lost_for_good = is_dead and change.event == "lose_last_lease"
         return statistics.FailedJob(
-            failure, queue, is_dead, bool(source), line, change.at_ms, traits, cleanup_id, attempts
+            failure,
+            source or job.queue,
+            is_dead,
+            bool(source),
+            line,
+            change.at_ms,
+            _traits_of(job, change.consumer),
+            cleanup_id=job.id if job.cleanup.failed_id else 0,
+            id=job.id,
+            type=job.type,
+            attempts=_failures_in_a_row(job, is_dead=is_dead),
+            first_ms=change.at_ms if job.is_polling else details.changes[0].at_ms,
+            lost_leases=details.lost_leases + is_lost_for_good if change.event.startswith("lose_") else 0,
+            is_of_schedule=details.slot_ms > 0,
+            is_waiting=job.status in WAITING and not is_dead,
+            is_parked=details.parking is not None,
         )
 
     def _usual(self, environ: Environ, queue: str) -> frozenset[statistics.Trait]:
@@ -140,6 +153,20 @@ class FailedJobsReader:
         query = ListJobs(queue=queue, count=COMPARED_JOBS, newest_first=True, statuses=(CONCLUDED,), show="summary")
         page, _ = next(self._replica.pages(environ, query, STALE, READ_S_MAX))
         return frozenset(statistics.frequent([_traits_of(job, job.consumer) for job in page.jobs]))
+
+
+def _failures_in_a_row(job: Job, *, is_dead: bool) -> int:
+    """See `FailedJob.attempts`. The number stays the same while a retry is ready or runs."""
+    details = job.with_details()
+    last = details.changes[-1]
+    failures = max(last.attempt - details.uncounted_attempts, 0)
+    if is_dead:
+        return 1 if job.is_polling else failures
+    has_started_again = job.attempt < last.attempt or last.status in FINISHED
+    if has_started_again or job.is_polling or details.waits_for:
+        return 0
+    is_parked_by_failure = failures > 0 and details.parking is not None
+    return failures + is_parked_by_failure
 
 
 def _traits_of(job: Job, consumer: str | None) -> tuple[statistics.Trait, ...]:

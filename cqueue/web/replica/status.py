@@ -6,7 +6,6 @@ Callers with only the role `monitor` get no text that comes from a job, a consum
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any, Final
@@ -16,10 +15,11 @@ import msgspec
 from msgspec.structs import replace
 
 from cqueue.client.models import NearLimit, StatusProblem, StatusReport
-from cqueue.client.status_problems import KINDS, problem, problems_in, with_problems
+from cqueue.client.status_problems import KINDS, of_failing, problem, problems_in, with_problems
 from cqueue.client.values.envelopes import PREFIX, described
 from cqueue.core.memory.job_memory import BASE_BYTES, RESERVED_FOR_NEW_BYTES
 from cqueue.core.types import constants
+from cqueue.core.types.histograms import MINUTE_MS, Range
 from cqueue.core.types.operations import Reach, reaches
 from cqueue.core.types.queries import GetFigures, ListQuotas
 from cqueue.core.types.results import Diagnosis, Finding, QueueHealth, Quotas
@@ -27,8 +27,10 @@ from cqueue.node.ipc import QUERY, STATUS, WITH_WORKERS, NodeStatus, decode_stat
 from cqueue.web.auth.principal import VIEWERS, Principal, principal_of
 from cqueue.web.http import Environ
 from cqueue.web.http.problems import Problem
+from cqueue.web.replica import failing_types
 from cqueue.web.replica.client import STALE, ReplicaClient
 from cqueue.web.replica.failed_jobs import CALLERS_MAX, FailedJobsReader
+from cqueue.web.replica.job_warnings import warnings_of
 from cqueue.web.schemas import statistics
 from cqueue.web.schemas.fields import shown_seconds, shown_time, time_if
 from cqueue.web.schemas.parameters import QueryParameters
@@ -43,8 +45,6 @@ EMPTY_JOB_BYTES: Final = BASE_BYTES + RESERVED_FOR_NEW_BYTES + len(b"null")
 """A quota with fewer free bytes refuses every job."""
 UNSEEN_MS_MAX: Final = 300_000
 """After this time without a status, a problem counts as new, because it may have ended in between."""
-RETRYING_ATTEMPTS: Final = 5
-"""After this many failed attempts, a job that waits for its retry is a problem."""
 _NO_REASON: Final = "your token may not read the reason"
 _NEUTRAL_DETAILS: Final = {
     "jobs_parked": "Jobs are parked",
@@ -89,10 +89,11 @@ class StatusReader:
             by_queue[job.queue].append(job)
         answers = [_failing_answer(each, found._replace(jobs=by_queue[each.queue])) for each in failing]
         if not _reads_jobs(caller):
-            answers = [replace(each, failure=None, error=None, tags={}, consumers={}) for each in answers]
+            answers = [_without_causes(each) for each in answers]
+        broken = _broken_types(replica, environ, found, diagnosis)
         report = statistics.StatusAnswer(
             tuple(answers),
-            tuple(_attention(states, found, {each.queue for each in failing}, at_ms)),
+            tuple(_attention(states, found, set(broken), at_ms)),
             len(states),
             _near_limits(node.capacity, replica.query(environ, decode_quotas, ListQuotas(), STALE)[0], states),
             _refused(node, caller),
@@ -102,7 +103,11 @@ class StatusReader:
             dead_kept_until=_first_deletion(states),
             notes=node.notes if caller.queues is None else (),
         )
-        problems = [*_problems(report, node, caller, diagnosis, found), *_retrying(found, caller)]
+        problems = _problems(replace(report, failing=()), node, caller, diagnosis, found)
+        if _reads_jobs(caller):
+            problems = _with_errors_of_dead(problems, statistics.died_lately(found.jobs, at_ms))
+        problems += [_of_broken(types, found, caller) for types in broken.values()]
+        problems += warnings_of(found.jobs, diagnosis, reads_jobs=_reads_jobs(caller))
         return with_problems(report, self._dated(problems, caller.queues, diagnosis)), index
 
     def _catch_up(self) -> bool:
@@ -142,6 +147,10 @@ def _without_texts(finding: Finding) -> Finding:
     return replace(finding, detail=_NEUTRAL_DETAILS.get(finding.code, _NO_REASON))
 
 
+def _without_causes(failing: statistics.FailingAnswer) -> statistics.FailingAnswer:
+    return replace(failing, failure=None, error=None, tags={}, consumers={})
+
+
 def _of_members(node: NodeStatus, caller: Principal) -> StatusReport:
     """The status of a node that has no current state, and so cannot know what is wrong with the queues."""
     if caller.queues is not None:
@@ -177,6 +186,14 @@ def _problems(
     return _with_types_joined([each for each in problems if caller.queues is None or each.code != "limit_near"])
 
 
+def _with_errors_of_dead(
+    problems: list[StatusProblem], died: dict[str, list[statistics.FailedJob]]
+) -> list[StatusProblem]:
+    """Give each problem `jobs_dead` the most frequent error of its jobs."""
+    errors = {queue: statistics.most_frequent_error(jobs)[1] or None for queue, jobs in died.items()}
+    return [replace(each, error=errors[each.subject]) if each.code == "jobs_dead" else each for each in problems]
+
+
 def _readable_detail(finding: Finding) -> str:
     """The detail of a finding. An encoded reason for parking is replaced with the command that decodes the reason."""
     start, prefix, rest = finding.detail.partition(f": {PREFIX}")
@@ -197,23 +214,52 @@ def _with_types_joined(problems: list[StatusProblem]) -> list[StatusProblem]:
     return [*joined, *of_types.values()]
 
 
-def _retrying(found: statistics.FailedJobs, caller: Principal) -> Iterator[StatusProblem]:
-    """For each queue, the largest group of jobs that keep failing with one error. Their long backoff hides them."""
-    groups: defaultdict[tuple[str, str], list[statistics.FailedJob]] = defaultdict(list)
-    for job in found.jobs:
-        if job.attempts >= RETRYING_ATTEMPTS:
-            groups[job.queue, job.failure].append(job)
-    totals = Counter([job.queue for jobs in groups.values() for job in jobs])
-    largest = {jobs[0].queue: jobs for jobs in sorted(groups.values(), key=len)}
-    for queue, jobs in largest.items():
-        which = {"status": ["SCHEDULED"], "failure": [jobs[0].failure]}
-        detail = "1 job has" if len(jobs) == 1 else f"{len(jobs):,} jobs have"
-        detail += f" failed {min(job.attempts for job in jobs)} times or more"
-        if others := totals[queue] - len(jobs):
-            detail += f" with this error (and {others:,} with other errors, which `cqueue failures` lists)"
-        since = _time(min(job.at_ms for job in jobs))
-        each = problem("jobs_retrying", queue, since, which, detail=detail, error=jobs[0].error)
-        yield each if _reads_jobs(caller) else replace(each, error=None, command=None, jobs={})
+def _broken_types(
+    replica: ReplicaClient, environ: Environ, found: statistics.FailedJobs, diagnosis: Diagnosis
+) -> dict[str, list[failing_types.Broken]]:
+    """The broken types by queue, those with the most failing jobs first."""
+    candidates, now_ms = failing_types.candidates(found.jobs), diagnosis.now_ms
+    if not candidates:
+        return {}
+
+    def concluded(over: Range) -> dict[failing_types.QueueAndType, Counter[int]]:
+        query = GetFigures(over, attempts_of=frozenset([queue for queue, _ in candidates]))
+        return failing_types.concluded_by_type(replica.query(environ, statistics.decode_figures, query, STALE)[0])
+
+    hour, day = concluded("hour"), concluded("day")
+    of_queues = {each.queue: each.concluded for each in diagnosis.queues}
+    by_queue: defaultdict[str, list[failing_types.Broken]] = defaultdict(list)
+    for key, jobs in sorted(candidates.items(), key=lambda item: -len(item[1])):
+        queue = jobs[0].queue
+        if key in hour and key in day:
+            periods = failing_types.last_day(hour[key], day[key], now_ms)
+        else:  # the history has no separate figures for rarely used types
+            periods = {(diagnosis.minute - 1) * MINUTE_MS: of_queues.get(queue, 0)}
+        if broken := failing_types.judge(jobs, periods, now_ms):
+            by_queue[queue].append(broken)
+    return by_queue
+
+
+def _of_broken(types: list[failing_types.Broken], found: statistics.FailedJobs, caller: Principal) -> StatusProblem:
+    """The problem `failing` of a queue with these broken types."""
+    jobs = [job for each in types for job in each.jobs]
+    failure, error = statistics.most_frequent_error(jobs)
+    failing = statistics.FailingAnswer(
+        queue=jobs[0].queue,
+        since=_time(min([job.first_ms for job in jobs])),
+        per_second=0,
+        ratio=0,
+        jobs=len(jobs),
+        dead=sum([job.is_dead for job in jobs]),
+        failure=failure,
+        error=error,
+        cluster=None,
+        **statistics.shared(found, jobs),
+    )
+    detail = max(types, key=lambda each: len(each.jobs)).text(names_type=_reads_jobs(caller))
+    if len(types) > 1:
+        detail += f" ({len(types):,} types fail in all)"
+    return of_failing(failing if _reads_jobs(caller) else _without_causes(failing), detail, is_partial=not found.is_all)
 
 
 def _first_deletion(states: list[QueueHealth]) -> Any:

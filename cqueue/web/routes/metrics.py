@@ -94,7 +94,7 @@ def add_routes(
             _of_queues(states),
             _of_quotas(quotas),
             _of_node(status),
-            _of_problems(reader, environ, status),
+            _of_problems(reader, environ, status, {state.queue for state in states}),
             _of_disk(settings.data_dir),
             _of_credentials(settings, access, tls),
             _counted(tally, status),
@@ -196,11 +196,14 @@ def _of_node(status: NodeStatus) -> Iterator[Simple]:
     yield "cqueue_build_info", [((cqueue.__version__,), 1)]
 
 
-def _of_problems(reader: StatusReader, environ: Environ, status: NodeStatus) -> Iterator[Simple]:
-    """Count the problems by code. Without a leader, a node knows only the problems of the members."""
+def _of_problems(reader: StatusReader, environ: Environ, status: NodeStatus, queues: set[str]) -> Iterator[Simple]:
+    """Count the problems by code, and for these `queues`. Without a leader, a node knows only those of the members."""
     found = reader.read(environ, STALE)[0].problems if status.leader else member_findings(status, principal_of(environ))
     counts = Counter([each.code for each in found])
     yield "cqueue_problems", [((code, kind.severity), counts[code]) for code, kind in KINDS.items()]
+    of_queues = [each for each in found if KINDS[each.code].scope == "queue" and each.subject]
+    by_queue = Counter([(each.subject if each.subject in queues else OTHER, each.code) for each in of_queues])
+    yield "cqueue_queue_problems", [((*key, KINDS[key[1]].severity), count) for key, count in by_queue.items()]
 
 
 def _of_disk(data_dir: str) -> Iterator[Simple]:

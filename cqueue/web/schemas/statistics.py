@@ -13,7 +13,7 @@ from msgspec.structs import asdict, replace
 
 from cqueue.client import models
 from cqueue.client.status_problems import problems_in, with_problems
-from cqueue.core.types.constants import LATELY_MS
+from cqueue.core.types.constants import LATELY_MS, RETRYING_ATTEMPTS
 from cqueue.core.types.histograms import MINUTES, PERIODS, By, Cells, Figures, FiguresFound, Report, percentile
 from cqueue.core.types.results import (
     ConsumersFound,
@@ -34,6 +34,7 @@ SHARED_RATIO: Final = 0.8
 """A tag or consumer sets failed jobs apart if at least this share of them has it, but less of the concluded jobs."""
 SHARED_MAX: Final = 5
 MINUTE_MS: Final = 60_000
+DAY_MS: Final = 86_400_000
 
 Trait = tuple[str, str]
 """A property that failed jobs may have in common: ("tag", "name:value") or ("consumer", name)."""
@@ -47,7 +48,10 @@ class FailedJob(NamedTuple):
     is_dead, is_dead_letter: whether no attempt follows, and whether the job was moved to a dead-letter queue.
     error: the line of the error text that names the error.
     cleanup_id: the job's own id if it is a clean-up; otherwise 0.
-    attempts: if the job waits for its retry, how many of its attempts have counted; otherwise 0.
+    attempts, first_ms: how many of its attempts have failed in a row, and when the first of them did. `attempts` is 0
+        if the job polls, or has made progress since.
+    lost_leases: how many leases it has lost in a row.
+    is_of_schedule, is_waiting, is_parked: whether a schedule has added it, and whether it waits, or is parked.
     """
 
     failure: str
@@ -58,7 +62,19 @@ class FailedJob(NamedTuple):
     at_ms: int
     traits: tuple[Trait, ...]
     cleanup_id: int = 0
+    id: int = 0
+    type: str = ""
     attempts: int = 0
+    first_ms: int = 0
+    lost_leases: int = 0
+    is_of_schedule: bool = False
+    is_waiting: bool = False
+    is_parked: bool = False
+
+    def has_died_lately(self, now_ms: int) -> bool:
+        """Whether the job died within an hour. After long retries that is a day, so rare deaths make one warning."""
+        lately_ms = DAY_MS if self.attempts > RETRYING_ATTEMPTS else LATELY_MS
+        return self.is_dead and self.at_ms > now_ms - lately_ms
 
 
 class FailedJobs(NamedTuple):
@@ -343,10 +359,10 @@ def _start(periods: Ended, at: int, gap: int) -> int:
 
 
 def died_lately(jobs: Iterable[FailedJob], now_ms: int) -> dict[str, list[FailedJob]]:
-    """The dead jobs and dead letters of the last hour, by the queue in which they died."""
+    """The recent dead jobs and dead letters, by the queue in which they died."""
     queues: dict[str, list[FailedJob]] = {}
     for job in jobs:
-        if job.is_dead and job.at_ms > now_ms - LATELY_MS:
+        if job.has_died_lately(now_ms):
             queues.setdefault(job.queue, []).append(job)
     return queues
 
@@ -375,7 +391,7 @@ class FailingAnswer(models.Failing, frozen=True, omit_defaults=True):
 class AttentionAnswer(models.Attention, frozen=True, omit_defaults=True):
     """A queue that needs attention for reasons other than currently failing attempts.
 
-    dead, since: how many of its jobs died within the last hour and are still dead, and when the first of them died.
+    dead, since: how many of its jobs died lately and are still dead, and when the first of them died.
     ready, expired: the numbers of its QUEUED and EXPIRED jobs, given with the reasons `no_consumer` and `expired`.
     expired_at: when a job last expired.
     parent_failed: how many of its BLOCKED jobs wait for a job that has failed.

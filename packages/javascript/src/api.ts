@@ -64,7 +64,7 @@ export interface AnswerManyBody {
 /**
  * A queue that needs attention for reasons other than currently failing attempts.
  *
- * dead, since: how many of its jobs died within the last hour and are still dead, and when the first of them died.
+ * dead, since: how many of its jobs died lately and are still dead, and when the first of them died.
  * ready, expired: the numbers of its QUEUED and EXPIRED jobs, given with the reasons `no_consumer` and `expired`.
  * expired_at: when a job last expired.
  * parent_failed: how many of its BLOCKED jobs wait for a job that has failed.

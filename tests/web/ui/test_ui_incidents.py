@@ -87,7 +87,7 @@ def test_the_page_begins_with_what_fails(start_node: StartNode, user: User) -> N
     node = start_node()
     node.call("PUT", "/jobs/enqueue", [{"queue": "mail"}] * 3)
     node.call("POST", "/queues/mail/pause")
-    given_dead_jobs(node, 4, "card 4711 declined", queue="payments", tags={"release": "2.41.0"})
+    given_dead_jobs(node, 5, "card 4711 declined", queue="payments", tags={"release": "2.41.0"})
     page = user.page
     open_ui(page, node)
     status = node.call("GET", "/status").body
@@ -114,18 +114,18 @@ def test_a_queue_begins_with_what_is_wrong_with_it(user: User) -> None:
     """That no consumer takes its jobs; once one does, with which error they fail."""
     page = user.page
     with testing.queue() as queue:
-        queue.enqueue_many([{"queue": "payments", "max_attempts": 1}] * 2)
+        queue.enqueue_many([{"queue": "payments", "max_attempts": 1}] * 5)
         queue.advance(360)
         page.goto(f"http://{queue.address}/ui#/queues/payments")
         troubles = page.get_by_role("list", name="Problems").get_by_role("listitem")
         (problem,) = queue.status().problems
         assert problem.code == "no_consumer"
         expect(troubles).to_have_text([re.compile(re.escape(problem.message))])
-        for job in queue.dequeue_many(2, queue="payments"):
+        for job in queue.dequeue_many(5, queue="payments"):
             queue.fail(job, error="card 4711 declined")
-        expect(troubles).to_have_text([re.compile(r"2 .*card 4711 declined")])
+        expect(troubles).to_have_text([re.compile(r"5 .*card 4711 declined")])
         user.click_link("card 4711 declined")
-        expect(page.locator("tbody tr")).to_have_count(2)
+        expect(page.locator("tbody tr")).to_have_count(5)
 
 
 def test_dead_letters_are_moved_back_to_their_queue(start_node: StartNode, user: User) -> None:
