@@ -32,7 +32,6 @@ OF_THE_MOMENT: Final = {
     "last_index",
     "last_term",
     "per_second",
-    "oldest_age_seconds",
     "clock_offset_seconds",
     "request_id",
 }

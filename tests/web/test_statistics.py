@@ -162,7 +162,7 @@ def test_the_status_names_the_queue_that_fails_and_what_its_jobs_share(web: Web)
     assert (failing["tags"], failing["ratio"]) == ({"release:2.41": 4}, pytest.approx(4 / 7, abs=0.001))
     assert failing["error"] == "card 4711 declined"
     assert failing["per_second"] > 0
-    assert ([each["reasons"] for each in status["attention"]], status["total"]) == ([["dead"]], 2)
+    assert (status["attention"], status["total"]) == ([], 2)
     assert web.send("GET", f"/jobs/count?failure={failing['failure']}").json["matched"] == 4
 
 

@@ -93,7 +93,7 @@ class StatusReader:
         broken = _broken_types(replica, environ, found, diagnosis)
         report = statistics.StatusAnswer(
             tuple(answers),
-            tuple(_attention(states, found, set(broken), at_ms)),
+            tuple(_attention(states, found, {each.queue for each in failing}, at_ms)),
             len(states),
             _near_limits(node.capacity, replica.query(environ, decode_quotas, ListQuotas(), STALE)[0], states),
             _refused(node, caller),
@@ -103,7 +103,9 @@ class StatusReader:
             dead_kept_until=_first_deletion(states),
             notes=node.notes if caller.queues is None else (),
         )
-        problems = _problems(replace(report, failing=()), node, caller, diagnosis, found)
+        # The released field `failing` counts attempts. For the problems, the broken types take its place.
+        judged = replace(report, failing=(), attention=tuple(_attention(states, found, set(broken), at_ms)))
+        problems = _problems(judged, node, caller, diagnosis, found)
         if _reads_jobs(caller):
             problems = _with_errors_of_dead(problems, statistics.died_lately(found.jobs, at_ms))
         problems += [_of_broken(types, found, caller) for types in broken.values()]

@@ -10,7 +10,7 @@ from typing import Final
 
 import pytest
 
-from cqueue.core.types.feature_level import LEVEL, V0_5, V0_6, V0_8, V0_9
+from cqueue.core.types.feature_level import LEVEL, V0_5, V0_6, V0_8, V0_9, V1_0
 from tests.compatibility.releases.previous import ROOT, NoHistory, export, previous, variables_of
 
 EXPORTS: Final = ROOT / ".sdks" / "releases"
@@ -45,6 +45,12 @@ def without_max_steps_bytes(subprocesses: None) -> Mapping[str, str]:
 def without_parking(subprocesses: None) -> Mapping[str, str]:
     """The same for version 0.8, the last one that cannot park a job."""
     return _version_before(V0_9)
+
+
+@pytest.fixture(scope="session")
+def without_paused_restores(subprocesses: None) -> Mapping[str, str]:
+    """The same for version 0.9, the last one that cannot read a paused restore."""
+    return _version_before(V1_0)
 
 
 def _version_before(level: int) -> Mapping[str, str]:

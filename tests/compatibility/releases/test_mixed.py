@@ -16,7 +16,7 @@ from cqueue import Client, Context, Worker
 from cqueue.client.models import Job
 from cqueue.client.transport.blocking_http import Connection
 from cqueue.core.state.queues import DEFAULTS
-from cqueue.core.types.feature_level import LEVEL, V0_7
+from cqueue.core.types.feature_level import LEVEL, V0_7, V0_9
 from cqueue.core.types.id_ranges import TIMED_TOKENS
 from tests.cli.running import run
 from tests.harness.fixtures import StartCluster, StartNode
@@ -157,9 +157,9 @@ def test_with_the_level_held_all_nodes_go_back_under_load_and_through_a_snapshot
 
 @pytest.mark.long
 def test_the_level_rises_when_the_last_member_no_longer_holds_it(start_cluster: StartCluster) -> None:
-    nodes = start_cluster(durable=True, variables={"CQUEUE_HOLD_LEVEL": str(LEVEL - 1)}).nodes
+    nodes = start_cluster(durable=True, variables={"CQUEUE_HOLD_LEVEL": str(V0_9)}).nodes
     for node in nodes:
-        wait_level(nodes, LEVEL - 1)
+        wait_level(nodes, V0_9)
         assert node.ask("DELETE", "/cluster/archiver").body["code"] == "not_upgraded"
         node.variables = {**node.variables, "CQUEUE_HOLD_LEVEL": "0"}
         restart(node, {})
@@ -170,9 +170,9 @@ def test_the_level_rises_when_the_last_member_no_longer_holds_it(start_cluster: 
 
 @pytest.mark.long
 def test_a_paused_restore_is_resumed_at_a_held_level_and_can_then_go_back(
-    start_node: StartNode, older: Mapping[str, str], tmp_path: Path
+    start_node: StartNode, without_paused_restores: Mapping[str, str], tmp_path: Path
 ) -> None:
-    data = tmp_path / "data"
+    data, older = tmp_path / "data", without_paused_restores
     node = start_node(variables=older, data_dir=str(data))
     node.call("PUT", "/jobs/enqueue")
     node.stop()
@@ -180,7 +180,7 @@ def test_a_paused_restore_is_resumed_at_a_held_level_and_can_then_go_back(
     paused = (data / "snapshot").read_bytes()
     node.start()
     assert node.wait() == DATA
-    install(node, {"CQUEUE_HOLD_LEVEL": str(LEVEL - 1)})
+    install(node, {"CQUEUE_HOLD_LEVEL": str(V0_9)})
     node.start_ready()
     assert [node.call("POST", "/cluster/resume").body["was_paused"] for _ in range(2)] == [True, False]
     eventually(lambda: (data / "snapshot").read_bytes() != paused, within_s=WITHIN_S)
