@@ -10,6 +10,7 @@ import codecs
 import re
 import tomllib
 from collections.abc import Callable
+from itertools import accumulate
 from typing import Any, Final, TypeVar
 
 import msgspec
@@ -42,7 +43,9 @@ _LONE_SURROGATE: Final = re.compile(
 )
 NESTING_LEVELS_MAX: Final = 128
 """Levels of arrays and objects in one payload or result: few enough for every JSON parser to read it back."""
-_NESTING_TOKEN: Final = re.compile(rb'"(?:[^"\\]|\\.)*"|[\[{]|[\]}]', re.DOTALL)
+_LEVEL_CHANGES: Final = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")
+"""Turns each bracket into 1 or -1, as a signed byte."""
+_NEITHER_BRACKET_NOR_QUOTE: Final = bytes(set(range(256)).difference(b'[{]}"'))
 
 
 class UnreadableText(ValueError):
@@ -135,15 +138,14 @@ def _has_old_mac_lines(data: bytes) -> bool:
 
 def is_deeper_than(levels: int, value: bytes) -> bool:
     """Whether valid JSON has more than this many levels of arrays and objects."""
-    if len(value) <= levels or value.count(b"[") + value.count(b"{") <= levels:
+    if len(value) <= levels:
         return False
-    level = 0
-    for token in _NESTING_TOKEN.finditer(value):
-        first = value[token.start()]
-        if first in b"[{":
-            level += 1
-            if level > levels:
-                return True
-        elif first in b"]}":
-            level -= 1
-    return False
+    end = max(value.rfind(b"["), value.rfind(b"{")) + 1  # skips a long text much faster than `count` does
+    value = value[:end]
+    if value.count(b"[") + value.count(b"{") <= levels:
+        return False
+    if b"\\" in value:
+        value = value.replace(b"\\\\", b"").replace(b'\\"', b"")  # Each quote that is left begins or ends a string.
+    marks = value.translate(_LEVEL_CHANGES, _NEITHER_BRACKET_NOR_QUOTE).replace(b'""', b"")
+    outside_strings = b"".join(marks.split(b'"')[::2])
+    return max(accumulate(memoryview(outside_strings).cast("b"), initial=0)) > levels

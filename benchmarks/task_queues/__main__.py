@@ -2,6 +2,7 @@
 
 Each has one server, one producer that adds calls one by one, and then one worker process. Last, the producer adds
 the calls of web requests, 3 or 20 each, in the library's fastest way. The libraries take turns, and the medians count.
+Then workers with default settings run tasks that carry data or compute: see `contents`.
 benchmarks/peers/install.sh installs the others; one that is missing is left out.
 """
 
@@ -14,12 +15,14 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from importlib.metadata import version
 from importlib.util import find_spec
 from itertools import product
 from pathlib import Path
 from statistics import median
-from typing import Final
+from typing import Final, NamedTuple
 
 import click
 
@@ -37,6 +40,14 @@ WORKERS: Final = {
     "taskiq": "taskiq worker {}:broker --workers 1 --log-level ERROR",
 }
 """The command of each library that starts one worker process for a module."""
+ADVISED: Final = "cqueue --processes 2"
+DEFAULT_WORKERS: Final = {
+    "cqueue": "cqueue worker {}:app",
+    ADVISED: "cqueue worker {}:app --processes 2",
+    "celery": "celery -A {} worker",
+    "dramatiq": "dramatiq {}",
+}
+"""The commands for the tasks with content. The first word of each name is the library."""
 AHEAD_OF_DRAMATIQ: Final = {3: 1.2, 20: 4}
 """For each of `measured.REQUEST_SIZES`, the target for cqueue's rate over Dramatiq's. Over the others, it is 1."""
 COLUMNS: Final = (
@@ -50,38 +61,68 @@ LIBRARIES: Final = INSTALLED.with_name("task-queues")
 """The directory into which install.sh puts the other libraries."""
 
 
-def measure(library: str, stage: Stage, jobs: int, directory: Path) -> dict[str, float]:
-    """The figures of one round, by their columns."""
+class Program(NamedTuple):
+    """The program of one library, with the variables that name its server and its files."""
+
+    module: str
+    variables: dict[str, str]
+
+    def run(self, what: str) -> dict[str, float]:
+        """The figures of one run of the producer."""
+        command = [sys.executable, "-m", self.module, what]
+        figures: dict[str, float] = json.loads(subprocess.check_output(command, env=self.variables, timeout=WORK_S_MAX))
+        return figures
+
+    @contextmanager
+    def working(self, worker_command: str) -> Iterator[None]:
+        """Run a worker during the block."""
+        command = [sys.executable, "-m", *worker_command.format(self.module).split()]
+        with subprocess.Popen(
+            command, env=self.variables, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, start_new_session=True
+        ) as worker:
+            try:
+                yield
+            finally:
+                os.killpg(worker.pid, signal.SIGKILL)  # a worker of Taskiq does not always end on SIGTERM
+
+
+@contextmanager
+def _served(library: str, stage: Stage, jobs: int, directory: Path) -> Iterator[Program]:
     peer: Peer = Cqueue() if library == "cqueue" else RedisList()
-    module = f"benchmarks.task_queues.with_{library}"
     with tempfile.TemporaryDirectory(dir=directory.absolute()) as folder:
         (server,) = peer.start(stage, Path(folder, "data") if library == "cqueue" else Path(folder))
-        rate_file = Path(folder, "rate")
-        settings = {"PORT": server.address[1], "JOBS": jobs, "RATE_FILE": rate_file}
+        files = {"RATE_FILE": Path(folder, "rate"), "RUNS_FILE": Path(folder, "runs")}
+        settings = {"PORT": server.address[1], "JOBS": jobs, **files}
         variables = os.environ | {f"TASK_QUEUES_{name}": str(value) for name, value in settings.items()}
         if library != "cqueue":
             variables["PYTHONPATH"] = str(LIBRARIES)
-
-        def run(what: str) -> dict[str, float]:
-            figures: dict[str, float] = json.loads(
-                subprocess.check_output([sys.executable, "-m", module, what], env=variables, timeout=WORK_S_MAX)
-            )
-            return figures
-
         try:
             server.wait_until_ready()
-            added = run("add")
-            command = [sys.executable, "-m", *WORKERS[library].format(module).split()]
-            with subprocess.Popen(
-                command, env=variables, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, start_new_session=True
-            ) as worker:
-                try:
-                    worked = {"worker runs/s": _rate_in(rate_file)} | run("result")
-                finally:
-                    os.killpg(worker.pid, signal.SIGKILL)  # a worker of Taskiq does not always end on SIGTERM
-            return added | worked | run("requests")
+            yield Program(f"benchmarks.task_queues.with_{library}", variables)
         finally:
             server.stop()
+
+
+def measure(library: str, stage: Stage, jobs: int, directory: Path) -> dict[str, float]:
+    """The figures of one round, by their columns."""
+    with _served(library, stage, jobs, directory) as program:
+        figures = program.run("add")
+        with program.working(WORKERS[library]):
+            figures["worker runs/s"] = _rate_in(Path(program.variables["TASK_QUEUES_RATE_FILE"]))
+            figures |= program.run("result")
+        return figures | program.run("requests")
+
+
+def content_figures(libraries: list[str], jobs: int, rounds: int, directory: Path) -> list[Figure]:
+    """The median times of the loads in `contents`, on a server that keeps its jobs in memory."""
+    measured: dict[str, list[float]] = {}
+    for _, (name, command) in product(range(rounds), DEFAULT_WORKERS.items()):
+        library = name.split()[0]
+        if library in libraries:
+            with _served(library, Stage(1, MEMORY), jobs, directory) as program, program.working(command):
+                for load, ms in program.run("contents").items():
+                    measured.setdefault(f"{name}: {load}", []).append(ms)
+    return [Figure(what, median(times), "ms") for what, times in measured.items()]
 
 
 def _rate_in(file: Path) -> float:
@@ -130,7 +171,7 @@ def _figures(libraries: list[str], jobs: int, rounds: int, directory: Path) -> l
             ours, theirs = (medians[f"memory, {each}: by {size}, adds/s"] for each in ("cqueue", name))
             bar = AHEAD_OF_DRAMATIQ[size] if name == "dramatiq" else 1
             figures.append(scale.at_least(f"memory: adds by {size} / those of {name.title()}", ours / theirs, "", bar))
-    return figures
+    return figures + content_figures(libraries, jobs, rounds, directory)
 
 
 if __name__ == "__main__":

@@ -14,6 +14,8 @@ from pathlib import Path
 from statistics import median
 from typing import Final
 
+from benchmarks.task_queues import contents
+
 PORT: Final = int(os.environ.get("TASK_QUEUES_PORT", "0"))
 JOBS: Final = int(os.environ.get("TASK_QUEUES_JOBS", "1"))
 """Calls of each kind."""
@@ -42,11 +44,13 @@ def main(
     add_async: Callable[[int], Awaitable[object]] | None,
     double: Callable[[int], int],
     ways: Sequence[Callable[[int], object]],
+    add_content: Callable[..., object] | None = None,
 ) -> None:
     """Print the figures that the command line names, as JSON.
 
     add, add_async: None if the library has no such call. double: adds a call, and waits for its result.
     ways: each adds the given number of calls, as one web request would. The fastest way counts.
+    add_content: adds a call of `contents.task`.
     """
 
     def add_all(add: Callable[[int], object]) -> None:
@@ -58,6 +62,8 @@ def main(
             await add(number)
 
     figures = _of_requests(ways) if sys.argv[1] == "requests" else {}
+    if sys.argv[1] == "contents" and add_content is not None:
+        figures = contents.measure(add_content)
     if sys.argv[1] == "result":
         double(0)  # The worker may still have other jobs.
         figures["result ms"] = 1000 * median(_seconds(lambda: double(1))[0] for _ in range(RESULTS))

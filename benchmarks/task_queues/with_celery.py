@@ -2,7 +2,7 @@
 
 from celery import Celery, group
 
-from benchmarks.task_queues import measured
+from benchmarks.task_queues import contents, measured
 
 URL = f"redis://127.0.0.1:{measured.PORT}"
 app = Celery(broker=URL, backend=URL)
@@ -34,5 +34,9 @@ def with_one_producer(size: int) -> None:
             count.apply_async((number,), producer=producer)
 
 
+content = app.task(name="content", ignore_result=True)(contents.task)
+
 if __name__ == "__main__":
-    measured.main(count.delay, None, lambda number: double.delay(number).get(), [as_group, with_one_producer])
+    measured.main(
+        count.delay, None, lambda number: double.delay(number).get(), [as_group, with_one_producer], content.delay
+    )

@@ -1,6 +1,6 @@
 """The program in cqueue, which delivers at least once by default."""
 
-from benchmarks.task_queues import measured
+from benchmarks.task_queues import contents, measured
 from cqueue import App
 
 app = App(f"127.0.0.1:{measured.PORT}", defaults="1.1")
@@ -26,5 +26,9 @@ def collected(size: int) -> None:
             count.enqueue(number)
 
 
+content = app.task(name="content")(contents.task)
+
 if __name__ == "__main__":
-    measured.main(count.enqueue, count.enqueue_async, lambda number: double.enqueue(number).result(), [collected])
+    measured.main(
+        count.enqueue, count.enqueue_async, lambda number: double.enqueue(number).result(), [collected], content.enqueue
+    )

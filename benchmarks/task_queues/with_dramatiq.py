@@ -5,7 +5,7 @@ from dramatiq.brokers.redis import RedisBroker
 from dramatiq.results import Results
 from dramatiq.results.backends import RedisBackend
 
-from benchmarks.task_queues import measured
+from benchmarks.task_queues import contents, measured
 
 URL = f"redis://127.0.0.1:{measured.PORT}"
 broker = RedisBroker(url=URL)
@@ -37,5 +37,9 @@ def in_turn(size: int) -> None:
         count.send(number)
 
 
+content = dramatiq.actor(contents.task)
+
 if __name__ == "__main__":
-    measured.main(count.send, None, lambda number: double.send(number).get_result(block=True), [as_group, in_turn])
+    measured.main(
+        count.send, None, lambda number: double.send(number).get_result(block=True), [as_group, in_turn], content.send
+    )

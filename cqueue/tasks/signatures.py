@@ -66,6 +66,8 @@ class Signature:
         """Why no call can be enqueued: JSON cannot describe a required argument. Other tasks of the app still run."""
         self._decoders: dict[str, Decode] = {}
         """The function that decodes each parameter from JSON."""
+        self._for_any_text: set[str] = set()
+        """The parameters that get every text as it is, which therefore needs no round trip through JSON."""
         self._rest: str | None = None
         """The name of the parameter `**kwargs`."""
         for parameter in list(parameters):
@@ -78,6 +80,8 @@ class Signature:
             if parameter.kind is parameter.VAR_KEYWORD:
                 self._rest = parameter.name
             kind = _resolve(parameter.annotation, function, what)
+            if kind in (_EMPTY, Any, object, str, str | None):
+                self._for_any_text.add(parameter.name)
             if parameter.default is None and kind is not _EMPTY:
                 kind = Union[kind, None]  # noqa: UP007 - not every annotation has the operator `|`
             if parameter.default is _EMPTY and self._is_decorated and not is_batch and _why_unusable(kind, what):
@@ -111,7 +115,8 @@ class Signature:
         for name, position in self._positions(len(args), *kwargs).items():
             value = values[position]
             try:
-                data = encode_checked(value, self._decoder_for(name), name)
+                is_text = type(value) is str and name in self._for_any_text
+                data = encode(value) if is_text else encode_checked(value, self._decoder_for(name), name)
             except _UNFIT as error:
                 raise TypeError(self._unfit(name, error)) from None
             payload[name] = Raw(data)
@@ -186,7 +191,8 @@ class Signature:
         arguments = {}
         for name, value in payload.items():
             try:
-                arguments[name] = self._decoder_for(name)(encode(value))
+                is_text = type(value) is str and name in self._for_any_text
+                arguments[name] = value if is_text else self._decoder_for(name)(encode(value))
             except _UNFIT as error:
                 raise Dead(self._unfit(name, error)) from None
         return arguments

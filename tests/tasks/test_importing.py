@@ -198,3 +198,9 @@ def test_preloading_warns_once_of_the_connections_that_it_does_not_renew(start):
         assert [line["peers"] for line in logged(worker, "connections_shared")] == [
             [f"127.0.0.1:{shared.getsockname()[1]}"]
         ]
+
+
+@pytest.mark.parametrize(("code", "seconds"), [("", 0.0005), ("sys.setswitchinterval(0.005)", 0.005)])
+def test_threads_take_short_turns_unless_the_application_chooses_others(start, q, code, seconds):
+    start(f"import sys\n{code}\n@app.task\ndef turn(): return sys.getswitchinterval()")
+    assert q.result(q.enqueue(type="turn")) == pytest.approx(seconds)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import json
 from datetime import datetime
 
 import pytest
@@ -10,6 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from cqueue.errors import Refused
+from cqueue.text_input import is_deeper_than
 from cqueue.web.http import request_body
 from cqueue.web.schemas.fields import time_text
 
@@ -52,3 +54,18 @@ def test_a_body_of_unknown_length_is_read_only_up_to_the_limit() -> None:
     with pytest.raises(Refused):
         request_body.read({"HTTP_TRANSFER_ENCODING": "chunked", "wsgi.input": stream}, 10)
     assert stream.tell() == 11
+
+
+def _levels_of(value):
+    if isinstance(value, str):
+        return 0
+    return 1 + max(map(_levels_of, value.values() if isinstance(value, dict) else value), default=0)
+
+
+TRICKY = st.text('[]{}"\\a')
+
+
+@given(st.recursive(TRICKY, lambda inner: st.lists(inner) | st.dictionaries(TRICKY, inner), max_leaves=12))
+def test_the_depth_is_that_of_the_decoded_value(value):
+    data, levels = json.dumps([value]).encode(), _levels_of([value])
+    assert (is_deeper_than(levels - 1, data), is_deeper_than(levels, data)) == (True, False)

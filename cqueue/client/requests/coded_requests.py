@@ -21,7 +21,7 @@ from cqueue.client.job_reader import CodecError, stored_value
 from cqueue.client.models import Job, Outcome, Swept
 from cqueue.client.requests import jobs, queries
 from cqueue.client.requests.request import Pause, Request
-from cqueue.client.values.envelopes import PREFIX
+from cqueue.client.values.envelopes import may_have_envelope
 from cqueue.client.values.values import encode
 from cqueue.errors import Refused, Unavailable
 
@@ -119,7 +119,7 @@ class CodedRequests:
         """Encode a request, send it, and return its decoded result."""
         codecs, body = self._codecs, call.body
         # A worker without a codec only escapes the values that look like envelopes.
-        if not body or call.is_encoded or not (codecs.chain or PREFIX.encode() in body):
+        if not body or call.is_encoded or not (codecs.chain or may_have_envelope(body)):
             found = yield from self._send(call)
         elif route := _ROUTE.fullmatch(call.target):
             job_id, verb = int(route[1] or route[3] or 0) or None, route[2]

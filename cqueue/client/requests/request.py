@@ -83,6 +83,8 @@ _WITH_SECONDS: Final = frozenset(
 )
 """Fields that hold seconds, or contain fields that do, in addition to those whose name ends in "seconds"."""
 BACKOFFS: Final = frozenset(("backoff", "cleanup_backoff"))
+_SEARCHED_BYTES_MAX: Final = 4_096
+"""Up to this size for each job, searching a body is cheaper than checking each of its fields."""
 _has_short_backoff: Final = re.compile(rb'backoff":[0-9"]').search
 
 
@@ -119,7 +121,12 @@ def backoff_of(given: Any) -> Any:
 def encode_fields(fields: Any) -> bytes:
     """Encode a request body, with a `timedelta` as seconds, and a text as an attribute. Payloads stay unchanged."""
     body = encode(fields)
-    # msgspec encodes a duration as text. Searching the body for that is cheaper than checking each field.
+    jobs = fields.get("jobs") if isinstance(fields, dict) else fields
+    count = len(jobs) if isinstance(jobs, list) else 1
+    if len(body) > count * _SEARCHED_BYTES_MAX:
+        converted = _as_sent(fields)
+        return body if converted == fields else encode(converted)
+    # msgspec encodes a duration as text.
     needs_more = b'seconds":"' in body or b'"wait":"' in body or b'"attributes":{' in body
     if needs_more or b'"unique_replace":' in body or _has_short_backoff(body):
         return encode(_as_sent(fields))

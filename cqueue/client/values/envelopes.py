@@ -26,6 +26,11 @@ def is_envelope(value: Any) -> TypeGuard[str]:
     return type(value) is str and value.startswith(PREFIX)
 
 
+def may_have_envelope(data: bytes) -> bool:
+    """Whether JSON has the start of an envelope anywhere."""
+    return b"$" in data and PREFIX.encode() in data  # The search for one byte is many times faster.
+
+
 def head(codec: str, key: str) -> str:
     """The readable start of an envelope."""
     return f"{PREFIX}{codec}:{key}:"

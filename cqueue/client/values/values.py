@@ -121,7 +121,7 @@ def encode_with_classes(value: Any) -> bytes:
 
 def has_classes(data: bytes) -> bool:
     """Whether JSON has a model with the name of its class."""
-    return _CLASS_KEY in data
+    return b"$" in data and _CLASS_KEY in data  # The search for one byte is many times faster.
 
 
 def rewritten(value: Any, plain: Any, change: Callable[[Any, Any], Any]) -> Any:

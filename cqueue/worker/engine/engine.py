@@ -31,6 +31,7 @@ from typing import Any, Final
 
 from cqueue import logs
 from cqueue.client.models import Job, Outcome
+from cqueue.system import IS_UNIX
 from cqueue.system.processes import resident_bytes
 from cqueue.worker.engine.attempts import Attempt, Attempts
 from cqueue.worker.engine.check_ins import CheckIns
@@ -41,6 +42,7 @@ from cqueue.worker.engine.job_lines import JobLines
 from cqueue.worker.engine.keeper_process import KeeperProcess
 from cqueue.worker.engine.leases import Leases
 from cqueue.worker.engine.lifespans import HeldLifespan
+from cqueue.worker.engine.one_core import advise_processes
 from cqueue.worker.engine.reporter import Reporter
 from cqueue.worker.engine.solo import Suspects, next_suspect
 from cqueue.worker.engine.time_limits import HUNG_MAX, TimeLimits
@@ -119,6 +121,8 @@ class Engine:
         others = [asyncio.create_task(_repeat(chore)) for chore in plan.chores]
         if plan.settings.heartbeat_file is not None:
             others.append(asyncio.create_task(self._beat(plan.settings.heartbeat_file)))
+        if plan.settings.processes == 1 and IS_UNIX:
+            others.append(asyncio.create_task(advise_processes(lambda: len(self._held))))
         if not plan.until_empty:
             others.append(asyncio.create_task(self._client.warn_of_mistyped(plan.options["queues"])))
         try:
