@@ -81,6 +81,7 @@ class Plan:
     has_token_file: whether the token is read from a file, so that a refused token may be replaced.
     replace: asks for a process to replace this one, and returns whether it is this one's turn to retire. It is None if
     no process can replace this one.
+    is_needed: says whether a replacement cannot start. must_stop: says whether the parent has sent a stop signal.
     on_started: is called when the lifespan is open.
     in_main_thread: has the main thread call a function, to run `def` handlers there. With None, they get new threads.
     idle_loops: the handlers take their event loop from this list, and put it back. With None, their loop is closed.
@@ -97,6 +98,8 @@ class Plan:
     middleware: list[Around] = field(default_factory=list)
     has_token_file: bool = False
     replace: Callable[[], bool] | None = None
+    is_needed: Callable[[], int] = lambda: False
+    must_stop: Callable[[], int] = lambda: False
     on_started: Callable[[], None] = lambda: None
     in_main_thread: Callable[[Callable[[], object]], None] | None = None
     idle_loops: list[asyncio.AbstractEventLoop] | None = None

@@ -380,6 +380,7 @@ class Worker:
         if child is not None:
             plan = replace(plan, replace=child.ask_for_successor, on_started=partial(child.enter, WORKING))
             plan = replace(plan, handover=child.handover, is_solo=child.is_solo)
+            plan = replace(plan, is_needed=lambda: child.is_needed[0], must_stop=lambda: child.must_stop[0])
         keeper = self._keeper(plan, child, unique if consumer is None else None)
         mark_programs()
         is_worn_out = has_to_end = False
@@ -492,7 +493,7 @@ class Worker:
 
             obeying = None if numbers is None else loop.create_task(obey_signals(numbers))
             self._stop_engine = lambda: loop.call_soon_threadsafe(engine.stop)
-            if self._stop_asked.is_set():
+            if self._stop_asked.is_set() or plan.must_stop():
                 engine.stop()
             try:
                 await engine.run()

@@ -129,7 +129,9 @@ def test_a_replacement_is_tried_until_the_old_process_has_freed_what_the_import_
     eventually(lambda: pids("job"))
     q.enqueue(type="hang", max_attempts=1)
     eventually(lambda: logged(worker, "worker_process_not_started") and logged(worker, "worker_process_retires"))
+    assert q.result(q.enqueue(type="pid")) == pids("import")[0]
     (tmp_path / "go").touch()
+    eventually(lambda: pids("import")[0] in pids("exit"))
     assert q.result(q.enqueue(type="pid")) != q.result(healthy)
     assert (q.get(healthy).attempt, worker.stop()) == (1, 0)
 
@@ -204,3 +206,23 @@ def test_preloading_warns_once_of_the_connections_that_it_does_not_renew(start):
 def test_threads_take_short_turns_unless_the_application_chooses_others(start, q, code, seconds):
     start(f"import sys\n{code}\n@app.task\ndef turn(): return sys.getswitchinterval()")
     assert q.result(q.enqueue(type="turn")) == pytest.approx(seconds)
+
+
+@pytest.mark.parametrize("defaults", ["1.1", ""])
+def test_a_stop_signal_that_the_import_swallows_still_stops_the_worker(start, q, pids, defaults):
+    q.enqueue(type="pid")
+    code = 'signal.signal(signal.SIGTERM, lambda *_: os.mkdir("go"))\nnote("waits")\nwait_for("go")'
+    worker = start(code, defaults=defaults)
+    eventually(lambda: pids("waits"))
+    assert (worker.stop(), pids("job")) == (0, [])
+
+
+def test_a_replacement_whose_import_is_stuck_is_started_anew(start_command, q, tmp_path):
+    stuck_once = 'if pathlib.Path("events").read_text().count("import") == 2: wait_for("never")'
+    (tmp_path / "shop.py").write_text(SHOP + stuck_once)
+    impatient = "import cqueue.worker.processes.importing as it, runpy; it.START_S = 1"
+    impatient += "; runpy.run_module('cqueue', {}, '__main__')"
+    command = ["env", "-C", str(tmp_path), sys.executable, "-c", impatient, "worker", "shop:app", "--max-jobs", "1"]
+    worker = start_command(command, {"CQUEUE_NODE": q.address, "DEFAULTS": "1.1"})
+    assert q.result(q.enqueue(type="pid")) != q.result(q.enqueue(type="pid"))
+    assert logged(worker, "worker_process_stuck")

@@ -25,6 +25,7 @@ The engine goes through these states, in this order. It can go to stopping from 
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from typing import Any, Final
@@ -263,14 +264,32 @@ class Engine:
 
     def _retire_in_turn(self, is_turn: Callable[[], bool]) -> None:
         """Keep working until the parent allows a successor, unless this process can end at once, or cannot work."""
-        hanging = self._limits.end_with_process()
-        has_healthy_jobs = any(attempt.phase == "running" for attempt in self._unfinished() - hanging)
-        can_work = self._executors.blocking not in hanging and len(hanging) < HUNG_MAX
-        if is_turn() or not has_healthy_jobs or not can_work:
+        healthy = self._healthy_jobs()
+        if is_turn() or not healthy:
             log.info("worker_process_retires", why="handler_hangs")
             self._retire()
+            if self._plan.settings.max_jobs is None and self._plan.settings.max_memory_mib is None:
+                self._stand_in(healthy)
         elif not self._stop_asked.is_set():
             self._courier.loop.call_later(WATCH_S, self._retire_in_turn, is_turn)
+
+    def _stand_in(self, awaited: set[Attempt]) -> None:
+        """Take jobs again while no successor can start, but only while this process has to wait for `awaited`."""
+        stays = not self._stop_asked.is_set() and not awaited.isdisjoint(self._healthy_jobs())
+        if stays and self._plan.is_needed():
+            self._intake.jobs_allowed = math.inf
+            self._held.changed.set()
+        elif self._intake.jobs_allowed:
+            self._retire()
+        if stays:
+            self._courier.loop.call_later(WATCH_S, self._stand_in, awaited)
+
+    def _healthy_jobs(self) -> set[Attempt]:
+        """The running jobs whose handlers do not hang. There are none if the hung handlers leave no room to work."""
+        hanging = self._limits.end_with_process()
+        if self._executors.blocking in hanging or len(hanging) >= HUNG_MAX:
+            return set()
+        return {attempt for attempt in self._unfinished() - hanging if attempt.phase == "running"}
 
     async def _stop(self, taking: asyncio.Task[Any]) -> None:
         self.stop()

@@ -38,13 +38,19 @@ class Child:
         self.held = held_jobs.HeldJobs(self.descriptor)
         self.held.exit_code[0] = held_jobs.NO_EXIT_CODE
         self.handover = served or Handover()
-        memory = memoryview(mmap.mmap(-1, 3))
+        memory = memoryview(mmap.mmap(-1, 5))
         self.reported = memory[0:1]
         """[0] is RETIRES, DONE, FAILED, or 0 for no report."""
         self.stage = memory[1:2]
         """[0] is STARTING, WORKING or EXITING."""
         self.has_successor = memory[2:3]
         """The parent sets [0] to 1 when it has scheduled the child's replacement."""
+        self.must_stop = memory[3:4]
+        """The parent sets [0] to 1 before it sends a stop signal, which the application's import may swallow."""
+        self.is_needed = memory[4:5]
+        """The parent sets [0] to 1 while a replacement cannot start."""
+        self.start_by_s = math.inf
+        """For the parent: when to kill a child that should have started."""
         self.exit_by_s = math.inf
         """For the parent: when to kill a child that should have exited."""
         self._parent = os.getpid()

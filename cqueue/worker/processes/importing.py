@@ -43,6 +43,9 @@ from cqueue.worker.settings import Settings
 
 SHARED_BYTES: Final = 65_536
 """The size of each shared memory: enough for the longest path, and for one byte for each schedule of an app."""
+START_S: Final = 30.0
+START_FACTOR: Final = 3
+"""A later start fails after `START_S`, plus so many times the duration of the worker's first start."""
 _UNKNOWN, _ALONE, _POOLED = range(3)
 _BOOT: Final = "import sys; sys.path[:] = {!r}; from cqueue.worker.processes.importing import _resume; _resume(*{!r})"
 
@@ -111,6 +114,8 @@ def choose_way(settings: Settings, module: str | None) -> None:
     if parent is None:
         if settings.imports_in_children:
             _restart_supervised(module, settings.heartbeat_file)
+    elif parent.child.must_stop[0]:
+        sys.exit(0)
     elif is_first_process() and not settings.imports_in_children:
         parent.run_alone()
         parent = None
@@ -152,6 +157,8 @@ class ImportingProcesses(Processes):
         self._version = _installed_version()
         self._logging = list(logging.root.handlers), logging.root.level
         self._passed_on: set[int] = set()
+        self._begun_s = time.monotonic()
+        self._first_start_s = math.inf
 
     def _start_first(self) -> None:
         super()._start_first()
@@ -177,9 +184,10 @@ class ImportingProcesses(Processes):
             heartbeat.touch(self._settings.heartbeat_file)
         came = signals.wait(self._watched, heartbeat.BEAT_S)
         if came is not None and came != signal.SIGCHLD:
-            os.kill(pid, came)
             if came in STOP_SIGNALS:
                 self._signals.add(came)
+                self._living[pid].must_stop[0] = 1
+            os.kill(pid, came)
 
     def _on_signal(self, number: int) -> None:
         """Leave a signal such as SIGHUP to the handlers of the application, which this process does not have."""
@@ -206,6 +214,7 @@ class ImportingProcesses(Processes):
     def _fork(self, child: Child) -> int:
         global parent  # noqa: PLW0603 - a state of the process
         own_pid = os.getpid()
+        child.start_by_s = time.monotonic() + START_S + START_FACTOR * self._first_start_s
         if pid := os.fork():
             return pid
         die_with_parent(own_pid)
@@ -215,8 +224,7 @@ class ImportingProcesses(Processes):
         logging.root.handlers[:], level = self._logging
         logging.root.setLevel(level)
         exit_at_stop_signal()
-        for number in STOP_SIGNALS:  # The parent's copy of a signal may arrive after Python has removed its handlers.
-            atexit.register(signal.signal, number, signal.SIG_IGN)
+        atexit.register(_ignore_stop_signals)
         self._release_signals()
         sys.exit(self._be_child(child))
 
@@ -226,8 +234,14 @@ class ImportingProcesses(Processes):
         return child.stage[0] != EXITING and retiring < self._settings.processes
 
     def _check(self, pid: int) -> None:
-        """Also limit the exit of a child that is in the way of others, because a thread of the import may never end."""
+        """Also limit the start and the exit of a child, because the import or one of its threads may never end."""
         child, now_s = self._living[pid], time.monotonic()
+        if child.has_started:
+            self._first_start_s = min(self._first_start_s, now_s - self._begun_s)
+        elif now_s >= child.start_by_s:
+            log.error("worker_process_stuck", pid=pid, why="its import or lifespan takes far longer than the first one")
+            child.start_by_s = math.inf
+            self._kill([pid])
         makes_way = child.stage[0] == EXITING and (child.is_solo or child.reported[0] == RETIRES)
         if makes_way or child.reported[0] == FAILED:
             child.exit_by_s = min(child.exit_by_s, now_s + self._settings.stop_s + KILL_AFTER_S)
@@ -235,6 +249,13 @@ class ImportingProcesses(Processes):
             child.exit_by_s = math.inf
             self._kill([pid])
         super()._check(pid)
+
+
+def _ignore_stop_signals() -> None:
+    """At the exit: the parent's copy of a signal may arrive after Python has removed its handlers."""
+    with suppress(ValueError):  # Another thread exits, because a handler hangs in the main thread.
+        for number in STOP_SIGNALS:
+            signal.signal(number, signal.SIG_IGN)
 
 
 def _installed_version() -> bytes | None:

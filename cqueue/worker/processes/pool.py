@@ -96,6 +96,7 @@ class Processes:
             while self._living or self._starts_s or self._settling:
                 self._start_due()
                 self._start_solo_processes()
+                self._tell_of_missing_processes()
                 if all(heartbeat.is_alive(child.held) for child in self._living.values()):
                     heartbeat.touch(self._settings.heartbeat_file)
                 if came := signals.wait(self._watched, self._pause_s()):
@@ -148,6 +149,13 @@ class Processes:
             elif not any(child.is_solo or not child.has_started for child in self._living.values()):
                 _do_without_solo(handover, "it does not fit into memory")
 
+    def _tell_of_missing_processes(self) -> None:
+        regular = [child for child in self._living.values() if not child.is_solo]
+        working = sum(child.has_started and not child.has_successor[0] for child in regular)
+        cannot_start = self._retry_s > RESTART_S or self._lacks_memory
+        for child in regular:
+            child.is_needed[0] = cannot_start and working < self._settings.processes
+
     def _fits_another(self) -> bool:
         """Whether there is memory for one more child. It and the starting children may grow as large as the largest."""
         if len(self._living) < self._settings.processes:
@@ -193,7 +201,8 @@ class Processes:
             self._code = 128 + number
         log.info("worker_processes_stopping", count=len(self._living), signals=self._signals.count)
         self._kill_s = time.monotonic() + self._settings.stop_s + KILL_AFTER_S
-        for pid in self._living:
+        for pid, child in self._living.items():
+            child.must_stop[0] = 1
             os.kill(pid, signal.SIGTERM if self._signals.count <= 1 else signal.SIGKILL)
 
     def _kill(self, late: list[int]) -> None:

@@ -21,12 +21,14 @@ from contextvars import copy_context
 from functools import partial
 from typing import Any, Final, NoReturn, ParamSpec, TypeVar
 
-from cqueue import system
+from cqueue import logs, system
 from cqueue.errors import Unusable
 from cqueue.processes import exit_now
 from cqueue.system import signals
 from cqueue.system.programs import end_programs_after_exit
 from cqueue.system.signals import STOP_SIGNALS
+
+log = logs.of("cqueue.worker.processes")
 
 SAME_SIGNAL_S: Final = 1.0
 """Signals within this time count as one: `timeout` and process managers signal the process and then its group, and a
@@ -176,7 +178,11 @@ def wait_for_threads() -> None:
         end_executors()
     for thread in threading.enumerate():
         if not thread.daemon and thread is not threading.main_thread():
-            thread.join()
+            thread.join(EXIT_S)
+            if thread.is_alive():
+                remedy = "if the thread never ends, stop it in a lifespan, or start it with daemon=True"
+                log.warning("exit_waits_for_thread", name=thread.name, remedy=remedy)
+                thread.join()
 
 
 def leave(code: int, *, hangs: bool = False) -> NoReturn:
