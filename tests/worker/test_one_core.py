@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from types import SimpleNamespace
 
 import pytest
@@ -10,19 +9,25 @@ import pytest
 from cqueue.worker.engine import one_core
 
 
-@pytest.mark.parametrize(("cores", "flags"), [(1, []), (4, ["--processes 4"])])
-def test_the_advice_waits_for_several_jobs_that_fill_exactly_one_core(monkeypatch, caplog, cores, flags):
-    samples = [(0.3, 8), (1.0, 1), (3.5, 8), (0.95, 2), "not reached"]
-    now = SimpleNamespace(wall_s=0, cpu_s=0, jobs=0)
-
-    async def sleep(seconds):
-        load, now.jobs = samples.pop(0)
-        now.wall_s += seconds
-        now.cpu_s += load * seconds
-
-    monkeypatch.setattr(one_core, "asyncio", SimpleNamespace(sleep=sleep))
-    monkeypatch.setattr(one_core, "time", SimpleNamespace(monotonic=lambda: now.wall_s, process_time=lambda: now.cpu_s))
+@pytest.mark.parametrize(
+    ("processes", "cores", "load", "jobs", "flags"),
+    [
+        (1, 4, 0.95, 2, ["--processes 4"]),
+        (2, 4, 0.95, 2, []),
+        (1, 1, 0.95, 2, []),
+        (1, 4, 0.3, 2, []),
+        (1, 4, 3.5, 2, []),
+        (1, 4, 0.95, 1, []),
+    ],
+)
+def test_the_advice_comes_once_if_several_jobs_fill_one_of_several_cores(
+    monkeypatch, caplog, *, processes, cores, load, jobs, flags
+):
+    clock = SimpleNamespace(now_s=0, monotonic=lambda: clock.now_s, process_time=lambda: load * clock.now_s)
+    monkeypatch.setattr(one_core, "time", clock)
     monkeypatch.setattr(one_core, "usable_cores", lambda: cores)
-    asyncio.run(one_core.advise_processes(lambda: now.jobs))
-    assert samples == ["not reached"]
+    watch = one_core.CoreWatch(processes)
+    for _ in range(60):
+        clock.now_s += 1
+        watch.check(jobs)
     assert [record.fields["remedy"].partition("pass ")[2] for record in caplog.records] == flags

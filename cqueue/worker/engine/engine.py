@@ -32,7 +32,6 @@ from typing import Any, Final
 
 from cqueue import logs
 from cqueue.client.models import Job, Outcome
-from cqueue.system import IS_UNIX
 from cqueue.system.processes import resident_bytes
 from cqueue.worker.engine.attempts import Attempt, Attempts
 from cqueue.worker.engine.check_ins import CheckIns
@@ -43,7 +42,7 @@ from cqueue.worker.engine.job_lines import JobLines
 from cqueue.worker.engine.keeper_process import KeeperProcess
 from cqueue.worker.engine.leases import Leases
 from cqueue.worker.engine.lifespans import HeldLifespan
-from cqueue.worker.engine.one_core import advise_processes
+from cqueue.worker.engine.one_core import CoreWatch
 from cqueue.worker.engine.reporter import Reporter
 from cqueue.worker.engine.solo import Suspects, next_suspect
 from cqueue.worker.engine.time_limits import HUNG_MAX, TimeLimits
@@ -122,8 +121,6 @@ class Engine:
         others = [asyncio.create_task(_repeat(chore)) for chore in plan.chores]
         if plan.settings.heartbeat_file is not None:
             others.append(asyncio.create_task(self._beat(plan.settings.heartbeat_file)))
-        if plan.settings.processes == 1 and IS_UNIX:
-            others.append(asyncio.create_task(advise_processes(lambda: len(self._held))))
         if not plan.until_empty:
             others.append(asyncio.create_task(self._client.warn_of_mistyped(plan.options["queues"])))
         try:
@@ -210,6 +207,7 @@ class Engine:
             self._retire()
 
     async def _watch(self) -> None:
+        core = CoreWatch(self._plan.settings.processes)
         while True:
             if not self._held and not self._executors.limited:
                 self._has_jobs.clear()
@@ -221,6 +219,7 @@ class Engine:
             if self._executors.outcomes:  # an exception that a program raises in a handler's thread can strand one
                 self._take_outcomes()
             exit_if_patched()
+            core.check(len(self._held))
             self._limits.enforce(now_s)
             if self._intake.stall_if_stranded(now_s):
                 self._release(self._executors.take_back())

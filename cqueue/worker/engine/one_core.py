@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 import sys
 import time
-from collections.abc import Callable
 from typing import Final
 
 from cqueue import logs
+from cqueue.system import IS_UNIX
 from cqueue.system.cgroups import usable_cores
 
 log = logs.of("cqueue.worker.engine")
@@ -31,18 +30,21 @@ def shorten_turns() -> None:
         sys.setswitchinterval(TURN_S)
 
 
-async def advise_processes(count_jobs: Callable[[], int]) -> None:
-    """Wait until several jobs have shared one busy core for `SAMPLE_S`, and then name the remedy, if there is one."""
-    while not await _is_limited(count_jobs):
-        pass
-    cores = usable_cores()
-    if cores > 1:
-        remedy = f"the jobs of this worker share one of {cores} cores: to use them all, pass --processes {cores}"
-        log.warning("worker_limited_by_one_core", remedy=remedy)
+class CoreWatch:
+    """Advises more processes, once, when several jobs have shared one busy core for `SAMPLE_S`."""
 
+    def __init__(self, processes: int) -> None:
+        self._may_advise = processes == 1 and IS_UNIX
+        self._begun_s, self._cpu_s = time.monotonic(), time.process_time()
 
-async def _is_limited(count_jobs: Callable[[], int]) -> bool:
-    begun_s, cpu_s = time.monotonic(), time.process_time()
-    await asyncio.sleep(SAMPLE_S)
-    cores = (time.process_time() - cpu_s) / (time.monotonic() - begun_s)
-    return CORES_MIN <= cores <= CORES_MAX and count_jobs() > 1
+    def check(self, jobs: int) -> None:
+        """Measure the load if that is due. The engine calls this while it has jobs."""
+        now_s = time.monotonic()
+        if not self._may_advise or now_s < self._begun_s + SAMPLE_S:
+            return
+        load = (time.process_time() - self._cpu_s) / (now_s - self._begun_s)
+        self._begun_s, self._cpu_s = now_s, time.process_time()
+        if jobs > 1 and CORES_MIN <= load <= CORES_MAX and (cores := usable_cores()) > 1:
+            self._may_advise = False
+            remedy = f"the jobs of this worker share one of {cores} cores: to use them all, pass --processes {cores}"
+            log.warning("worker_limited_by_one_core", remedy=remedy)
