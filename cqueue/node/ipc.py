@@ -57,7 +57,7 @@ from typing import Annotated, Final, Literal
 import msgspec
 from msgspec import Meta, Struct
 
-from cqueue.core.types.operations import Dequeue
+from cqueue.core.types.operations import Dequeue, Reach
 from cqueue.core.types.results import Finding, Refusal
 
 OPERATE: Final = 1
@@ -300,12 +300,16 @@ class Load(Struct, array_like=True, frozen=True):
 
 
 class CheckIn(Struct, array_like=True, frozen=True):
-    """A worker's check-in; see `web.schemas.check_in`. `wanted` has the worker's name, queues and tags."""
+    """A worker's check-in; see `web.schemas.check_in`. `wanted` has the worker's name, queues and tags.
+
+    scope: the queues that the worker's token allows; None for all queues.
+    """
 
     load: Load
     wanted: Dequeue
     health: dict[str, Health] = {}
     waiting: list[tuple[str, str]] = []
+    scope: Reach | None = None
 
 
 class Advice(Struct):

@@ -15,7 +15,7 @@ import msgspec
 from msgspec import Struct
 
 from cqueue.core.types.jobs import Job
-from cqueue.core.types.operations import Dequeue
+from cqueue.core.types.operations import Dequeue, reaches
 from cqueue.core.types.results import Finding
 from cqueue.node import ipc
 from cqueue.raft.clock import Clock
@@ -256,19 +256,22 @@ class Roster:
         worker.record.consumer, worker.record.health = given.wanted.consumer, given.health
         wish = Wish.of(given.wanted)
         self.set_wish(worker, Wish(wish.queues, wish.tags, worker.wish.types))
-        idle = {other.wish for other in self._idle if other is not worker} if given.waiting else ()
-        able = [each for each in idle if each.tags in {(), wish.tags}]
         troubled = [kind for kind, health in given.health.items() if health != "ok"]
-        alike = self.workers_with(
-            [each for each in self.wishes_beside(wish) if troubled and each.queues >= wish.queues]
-        )
+        wider = [each for each in self.wishes_beside(wish) if each.queues >= wish.queues] if troubled else []
+        # A worker's health covers all its queues, so the caller may learn of that health only if it may use them all.
+        alike = self.workers_with([each for each in wider if all(reaches(given.scope, name) for name in each.queues)])
         ok_elsewhere = [kind for kind in troubled if any(_runs_well(other, kind) for other in alike)]
         return ipc.Advice(
-            give_back=any(each.takes(queue, kind) for each in able for queue, kind in given.waiting),
+            give_back=self._has_idle_taker(worker, given),
             ok_elsewhere=ok_elsewhere,
             ready_types=_types_run_by(alike) if ok_elsewhere else [],
             watch=worker in islice(reversed(self._teams[worker.wish]), WATCHERS_MAX),
         )
+
+    def _has_idle_taker(self, worker: Worker, given: ipc.CheckIn) -> bool:
+        waiting = [(queue, kind) for queue, kind in given.waiting if reaches(given.scope, queue)]
+        idle = {other.wish for other in self._idle if other is not worker} if waiting else ()
+        return any(each.takes(*kind) for each in idle if each.tags in {(), worker.wish.tags} for kind in waiting)
 
     def findings(self) -> Iterator[Finding]:
         """One problem for each queue in which workers have stepped back."""

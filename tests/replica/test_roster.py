@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from cqueue.core.types.operations import Enqueue, NewJob
 from cqueue.node import ipc
 from cqueue.replica import roster
 from cqueue.replica.roster import CHANGES, CHANNELS_MAX, SWEEP_S, WATCHERS_MAX
 from cqueue.simulation.cluster import REQUEST_TIMEOUT_S
+from cqueue.web.auth.principal import ANYBODY, PRINCIPAL
+from cqueue.web.schemas import check_in
 from tests.replica.simulated import (
     ENQUEUE,
     NODE,
@@ -123,6 +126,18 @@ def test_a_failing_worker_learns_whether_another_worker_could_take_over_and_whic
     do(calm, NODE, Enqueue([NewJob("C", b"1", "mail")]))
     advice = Worker(calm, "failing", **queues).check_in(health={"A": "failing"})
     assert (advice.ok_elsewhere, advice.ready_types) == ((["A"], ["C", "A"]) if is_ok else ([], []))
+
+
+@alone
+@pytest.mark.parametrize(("allowed", "is_shown"), [(("def*",), False), (("def*", "staff"), True), (None, True)])
+def test_a_check_in_reveals_only_the_queues_that_its_token_allows(calm, allowed, is_shown):
+    shared = Worker(calm, "shared", queues=("default", "staff"))
+    shared.wait()
+    shared.check_in(health={"payroll": "ok"})
+    scope = check_in.read({PRINCIPAL: replace(ANYBODY, queues=allowed)}, check_in.CheckInBody()).scope
+    advice = Worker(calm, "team").check_in(health={"payroll": "failing"}, waiting=[("staff", "payroll")], scope=scope)
+    assert advice.give_back == is_shown
+    assert advice.ok_elsewhere == advice.ready_types == ["payroll"] * is_shown
 
 
 @alone

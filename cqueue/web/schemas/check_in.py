@@ -68,7 +68,8 @@ def read(environ: dict[str, Any], body: CheckInBody) -> ipc.CheckIn:
     """Convert a check-in for the replica. Names that are too long for a type are left out."""
     wanted = dequeue.wish(dequeue.WishBody(queues=body.queues, tags=body.tags), 0, parameters.consumer(environ))
     health = {kind: each for kind, each in body.health.items() if len(kind) <= TYPE_CHARS_MAX and kind.isprintable()}
-    return ipc.CheckIn(load_of(environ), wanted, health, [(each.queue, each.type) for each in body.waiting])
+    waiting = [(each.queue, each.type) for each in body.waiting]
+    return ipc.CheckIn(load_of(environ), wanted, health, waiting, principal_of(environ).queues)
 
 
 def advice_json(environ: dict[str, Any], data: bytes) -> bytes:
