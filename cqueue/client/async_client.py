@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from asyncio.tasks import sleep  # The tests of a program may mock `asyncio.sleep`.
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import AsyncExitStack, aclosing, suppress
 from types import TracebackType
@@ -41,7 +42,7 @@ async def drive(steps: Attempts[T], send: Callable[[Send], Awaitable[SendOutcome
             result: T = done.value
             return result
         if isinstance(step, Pause):
-            await (asyncio.sleep(step.seconds) if step.work is None else asyncio.to_thread(step.work))
+            await (sleep(step.seconds) if step.work is None else asyncio.to_thread(step.work))
         else:
             reply = await send(step)
 
@@ -93,7 +94,7 @@ class _Call(batching.Call):
             self._has_joined = True
             if self._batches.join(self, request):
                 # Now the other tasks that are ready run, and may join the batch.
-                await asyncio.sleep(0)
+                await sleep(0)
                 self._batches.close(self)
             else:
                 await self._woken
@@ -248,13 +249,13 @@ class _Link:
             await self._notify()
             if not self._protocol.is_closed:
                 await self._release_dropped()
-                await asyncio.sleep(pause_s)
+                await sleep(pause_s)
 
     async def _keep_leases(self) -> None:
         """Keep extending the leases of buffered jobs, which the caller has not taken yet."""
         waiting = self._protocol.jobs
         while True:
-            await asyncio.sleep(waiting.look_s)
+            await sleep(waiting.look_s)
             extension = waiting.take_overdue()
             if extension is not None:
                 outcomes: list[Outcome] = []
@@ -282,7 +283,7 @@ class _Link:
     async def _watch(self, connection: ClientConnection, node: str) -> None:
         """Hang up when the node fails a check."""
         while True:
-            await asyncio.sleep(CHECK_EVERY_S)
+            await sleep(CHECK_EVERY_S)
             if await self._http.fails_check(node, self._protocol.policy.waiting):
                 connection.transport.abort()
 
@@ -378,7 +379,7 @@ class AsyncClient(Base):
                 async for part in parts:
                     for event in reader.read(part):
                         yield event
-            await asyncio.sleep(reader.pause_s())
+            await sleep(reader.pause_s())
 
     async def output(self, job: WhichJob, after: str | None = None) -> AsyncIterator[OutputEvent]:
         """Iterate over the output of a job as it is written, from its start or after a `position`, up to its end.

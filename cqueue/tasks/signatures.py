@@ -27,6 +27,7 @@ _EMPTY: Final = inspect.Parameter.empty
 _EXACT: Final = frozenset((str, int, bool))
 _UNFIT: Final = (msgspec.MsgspecError, TypeError, ValueError, OverflowError)
 """What a conversion raises for a value that does not fit."""
+_SHIFTED: Final = "; if a decorator supplies an argument, pass the other arguments by keyword"
 UNKNOWN_ARGUMENT_S: Final = 600
 """How long a call that newer code may understand is parked, so that a rolling deployment can bring that code."""
 _UNKNOWN_MEMBER: Final = re.compile(
@@ -75,7 +76,7 @@ class Signature:
             if parameter.kind in {parameter.VAR_POSITIONAL, parameter.POSITIONAL_ONLY}:
                 raise TypeError(
                     f"{what} cannot be positional-only or *args, because jobs store arguments by name: "
-                    "give each parameter a name, or take a list"
+                    "give each parameter a name, or take a list; a decorator needs `functools.wraps`"
                 )
             if parameter.kind is parameter.VAR_KEYWORD:
                 self._rest = parameter.name
@@ -112,15 +113,25 @@ class Signature:
             TypeError: the arguments do not fit the function's parameters or annotations.
         """
         values, payload = (*args, *kwargs.values()), {}
-        for name, position in self._positions(len(args), *kwargs).items():
+        positions = self._positions(len(args), *kwargs)
+        # A decorator that supplies an earlier argument gives each positional value to another parameter.
+        may_shift = self._is_decorated and bool(args) and not positions.keys() >= self._required
+        for name, position in positions.items():
             value = values[position]
             try:
                 is_text = type(value) is str and name in self._for_any_text
                 data = encode(value) if is_text else encode_checked(value, self._decoder_for(name), name)
             except _UNFIT as error:
-                raise TypeError(self._unfit(name, error)) from None
+                raise TypeError(self._unfit(name, f"{error}{_SHIFTED if may_shift else ''}")) from None
+            if may_shift and self._keeps_positions and position < len(args):
+                self._check_keeps_type(name, value, data)
             payload[name] = Raw(data)
         return payload
+
+    def _check_keeps_type(self, name: str, value: Any, data: bytes) -> None:
+        arrived = self._decoder_for(name)(data)
+        if type(value) in _EXACT and type(arrived) is not type(value):
+            raise TypeError(self._unfit(name, f"it would arrive as a {type(arrived).__name__}{_SHIFTED}"))
 
     def payload_of_schedule(self, arguments: Mapping[str, Any]) -> dict[str, Raw]:
         """Encode the option `arguments` as the payload of a schedule's jobs. It raises the errors of `payload_of`."""

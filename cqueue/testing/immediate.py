@@ -35,6 +35,8 @@ class ImmediateRuns:
         self._handlers = 0
         self._begun: list[int] = []
         self._errors: list[BaseException] = []
+        self.failed: set[int] = set()
+        """The jobs that have failed since the last `advance`. Their retries do not fail an unrelated later call."""
 
     def note(self, sender: object) -> bool:
         """Remember the app of a call. Returns False if a running task, or a thread of it, may have made the call."""
@@ -51,6 +53,7 @@ class ImmediateRuns:
         self.note(with_schedules)
         with self._running:
             self._begun, self._errors = [], []
+            known = set(self.failed)
             token = _is_running.set(True)
             try:
                 self._run_apps(loop, with_schedules)
@@ -59,7 +62,7 @@ class ImmediateRuns:
             if self._errors:
                 raise self._errors[0]
             for job in map(self._client.get, self._begun):
-                if job.status == "DEAD":  # for example, because JSON cannot describe its result
+                if job.status == "DEAD" and job.id not in known:  # for example, because JSON cannot describe its result
                     raise JobFailed(job)
 
     def _run_apps(self, loop: Loop, with_schedules: App | None) -> None:
@@ -83,7 +86,12 @@ class ImmediateRuns:
         except BaseException as error:
             ending = outcomes.raised(error)
             is_stuck = ending.verb == "fail" or "parked" in ending.fields
-            if is_stuck and not isinstance(error, outcomes.Retry | asyncio.CancelledError):
+            if (
+                is_stuck
+                and job.id not in self.failed
+                and not isinstance(error, outcomes.Retry | asyncio.CancelledError)
+            ):
+                self.failed.add(job.id)
                 self._errors.append(error)
             raise
         finally:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import atexit
 import os
+import sys
 from collections.abc import Callable, Container, Iterator
 from contextlib import closing, contextmanager
 from contextvars import Context
@@ -89,6 +90,7 @@ class LocalQueue(Client):
             raise ValueError(f"seconds: expected a number of at most {ADVANCE_S_MAX:,}, which is 100 years")
         self._follow_clock()
         self._node.advance(float(seconds))
+        self._immediate_runs.failed.clear()
         self._has_advanced |= seconds > 0
         if asyncio._get_running_loop() is None:  # An async test has to run its tasks in its own loop.
             self._run_immediately(None)
@@ -111,7 +113,7 @@ class LocalQueue(Client):
 
         Delayed jobs, retries and scheduled jobs become due when you `advance` the clock to their time.
         """
-        self._run_due(target, None)
+        _outside_of_asgiref(partial(self._run_due, target, None))
 
     async def run_due_async(self, target: App | Worker) -> None:
         """As `run_due`, but `async def` tasks run in the test's event loop, so that they can share its connections."""
@@ -153,7 +155,7 @@ class LocalQueue(Client):
     def _run_immediately(self, sender: object) -> None:
         """With `immediate`, run the due jobs of this sender, and of the apps that have sent calls before."""
         if self.immediate and self._immediate_runs.note(sender):
-            self._immediate_runs.run(None, None)
+            _outside_of_asgiref(partial(self._immediate_runs.run, None, None))
 
     async def _run_immediately_async(self, sender: object) -> None:
         if self.immediate and self._immediate_runs.note(sender):
@@ -228,6 +230,15 @@ class LocalQueue(Client):
 def _time_of_test_s() -> float:
     """The time of day as the test sees it. freezegun does not freeze `time.time` at the start of a thread."""
     return datetime.now(UTC).timestamp()
+
+
+def _outside_of_asgiref(run: Callable[[], None]) -> None:
+    """Call a function. Within `sync_to_async`, hide that from the tasks, whose queries would wait for this thread."""
+    sync = sys.modules.get("asgiref.sync")
+    if sync is not None and getattr(sync.AsyncToSync.executors, "current", None):
+        Context().run(run)
+    else:
+        run()
 
 
 async def _beside_loop(run: Callable[[asyncio.AbstractEventLoop], None]) -> None:

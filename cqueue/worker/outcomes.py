@@ -214,6 +214,10 @@ class Cancelled(Exception):
     """Raised by `Context.check`, `Context.progress`, steps and waits when the handler must stop."""
 
 
+class StoppedAgain(BaseException):
+    """Raised in a stopped function that is called again. It is no `Exception`, so that retrying decorators give up."""
+
+
 class AttemptOutcome(NamedTuple):
     """How an attempt has ended: the operation to send, its fields, and their approximate size in a request.
 

@@ -1,10 +1,11 @@
 """A decorated task gets its arguments as in a plain call."""
 
+from contextlib import suppress
 from functools import wraps
 
 import pytest
 
-from cqueue import App
+from cqueue import App, context
 
 
 def supplies_first(function):
@@ -43,3 +44,47 @@ def test_with_older_defaults_a_decorator_that_reads_its_keywords_still_gets_them
 def test_a_call_that_the_decorator_cannot_take_is_refused():
     with pytest.raises(TypeError, match="user_id"):
         App().task(converts(pair)).call(first=5)
+
+
+def test_a_value_that_would_get_the_type_of_another_parameter_is_refused(q):
+    @App(defaults="1.1").task
+    @supplies_first
+    def pay(_database, amount: float, user: int) -> str:
+        return f"{amount} {user}"
+
+    q.immediate = True
+    with pytest.raises(TypeError, match="by keyword"):
+        pay.enqueue(1.5, 7)
+    assert pay.enqueue(amount=1.5, user=7).result() == "1.5 7"
+
+
+def retries_for_ever(function):
+    @wraps(function)
+    def retrying(**arguments):
+        while True:
+            with suppress(Exception):
+                return function(**arguments)
+
+    return retrying
+
+
+@pytest.mark.parametrize(("in_step", "status", "ships"), [(True, "CONCLUDED", 2), (False, "DEAD", 1)])
+def test_a_retrying_decorator_around_steps_neither_loops_nor_repeats_a_step(q, in_step, status, ships):
+    app, done = App(defaults="1.1"), []
+
+    def ship():
+        done.append("ship")
+        if done.count("ship") == 1:
+            raise ConnectionError
+
+    @app.task
+    @retries_for_ever
+    def order() -> None:
+        context().step("charge", lambda: done.append("charge"))
+        context().step("ship", ship) if in_step else ship()
+
+    handle = order.enqueue()
+    for _ in range(2):
+        q.run_due(app)
+        q.advance(60)
+    assert (handle.status(), done) == (status, ["charge", *["ship"] * ships])

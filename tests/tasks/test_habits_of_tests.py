@@ -6,6 +6,7 @@ import subprocess
 import sys
 import threading
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
@@ -141,3 +142,23 @@ with cqueue.testing.queue() as q:
 def test_the_queue_follows_a_frozen_time_and_the_next_test_is_unharmed(case):
     variables = os.environ | {"PATH": str(Path(sys.executable).parent)}
     subprocess.run([sys.executable, "-c", FROZEN, *case], env=variables, check=True, timeout=120)
+
+
+def test_a_test_may_mock_the_sleeps_of_its_tasks(q, app):
+    @app.task
+    async def nap() -> None:
+        await asyncio.sleep(600)
+
+    q.immediate = True
+    with mock.patch("asyncio.sleep") as sleep:
+        nap.enqueue()
+    assert sleep.mock_calls == [mock.call(600)]
+
+
+def test_the_retry_of_a_failed_task_does_not_fail_a_later_call(q, app):
+    q.immediate = True
+    with pytest.raises(ZeroDivisionError):
+        app.task(name="bug", backoff=3600)(lambda: 1 / 0).enqueue()
+    q.update(1, delay_seconds=0)
+    assert app.task(name="fine")(lambda: 5).enqueue().result() == 5
+    assert q.get(1).attempt == 2

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import os
 import time
+from asyncio.tasks import sleep  # The tests of a program may mock `asyncio.sleep`.
 from collections.abc import AsyncGenerator
 from contextlib import suppress
 from functools import partial
@@ -176,8 +177,8 @@ async def _closing(connections: set[Connection]) -> AsyncGenerator[None, None]:
         for connection in list(connections):
             with suppress(RuntimeError):  # the loop is closed already, so the garbage collector closes the socket
                 connection.transport.abort()
-        while connections and not loop.is_closed():  # noqa: ASYNC110 - a socket is closed within two iterations
-            await asyncio.sleep(0)
+        while connections and not loop.is_closed():
+            await sleep(0)
 
 
 class Http:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+from asyncio.tasks import sleep  # The tests of a program may mock `asyncio.sleep`.
 from bisect import bisect
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
@@ -155,7 +156,7 @@ class Courier:
                 if decision != "repeat" or code_of(error) in NO_ROOM:
                     raise Undelivered(decision, error) from error
                 self.log_failure(kind, error, 1)
-            await asyncio.sleep(PAUSE_S)
+            await sleep(PAUSE_S)
         raise Undelivered("give_up", Refused("the lease has ended", code="lease_lost"))
 
 
@@ -234,7 +235,7 @@ class Lane:
 
     async def _repeat(self, reports: list[Report], *, is_alone: bool) -> None:
         """Send reports again after a pause: a blocked report alone, and after an outage all reports together."""
-        await asyncio.sleep(PAUSE_S)
+        await sleep(PAUSE_S)
         for report in reports:
             if not report.attempt.is_held:
                 report.then(report.attempt, Outcome(report.attempt.job.id, code="lease_lost"))

@@ -26,6 +26,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+from asyncio.tasks import sleep  # The tests of a program may mock `asyncio.sleep`.
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from typing import Any, Final
@@ -162,7 +163,7 @@ class Engine:
     async def _beat(self, path: str) -> None:
         while True:
             heartbeat.beat(path, self._held.slots, has_parent=self._plan.replace is not None)
-            await asyncio.sleep(heartbeat.BEAT_S)
+            await sleep(heartbeat.BEAT_S)
 
     def _put(self, jobs: Sequence[Job]) -> None:
         now_s = self._held.slots.clock[0] = self._courier.loop.time()
@@ -212,7 +213,7 @@ class Engine:
             if not self._held and not self._executors.limited:
                 self._has_jobs.clear()
                 await self._has_jobs.wait()
-            await asyncio.sleep(WATCH_S)
+            await sleep(WATCH_S)
             now_s = self._held.slots.clock[0] = self._courier.loop.time()
             for attempt, notice in self._held.notices():
                 self._on_notice(attempt, notice)
@@ -349,7 +350,7 @@ class Engine:
 
 async def _repeat(chore: Callable[[], None]) -> None:
     while True:
-        await asyncio.sleep(CHORES_S)
+        await sleep(CHORES_S)
         # In a daemon thread, so that a node that does not respond cannot delay the exit.
         await asyncio.shield(asyncio.wrap_future(start(chore, "cqueue-chore")))
 

@@ -14,6 +14,7 @@ import asyncio
 import decimal
 import sys
 import threading
+from asyncio.tasks import sleep  # The tests of a program may mock `asyncio.sleep`.
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from concurrent import futures
@@ -519,8 +520,8 @@ async def _wait_for_threads(attempt: Attempt) -> None:
     if attempt.context.firm_reason is None:
         return
     attempt.stopped_in = threading.get_native_id()
-    while attempt.threads:  # noqa: ASYNC110 - threads change the set
-        await asyncio.sleep(THREADS_CHECK_S)
+    while attempt.threads:
+        await sleep(THREADS_CHECK_S)
 
 
 def timed_out(attempt: Attempt, note: str = "") -> AttemptOutcome:

@@ -25,7 +25,7 @@ from cqueue.worker.databases import cancel_queries
 from cqueue.worker.engine.line_watch import LineWatch, ThreadsWatch
 from cqueue.worker.engine.own_code import add_package_of, is_in_hook, is_own
 from cqueue.worker.engine.safe_points import safe_points_of
-from cqueue.worker.outcomes import Cancelled
+from cqueue.worker.outcomes import Cancelled, StoppedAgain
 from cqueue.worker.plan import Entry
 from cqueue.worker.processes.this_process import start
 
@@ -38,10 +38,6 @@ _WAITS: Final = frozenset(("wait", "join", "_wait_for_tstate_lock"))
 """The functions of `threading` that expect an exception, because they block."""
 
 _this_thread: Final = ThreadsWatch()
-
-
-class StoppedAgain(BaseException):
-    """Raised in a stopped function that is called again. It is no `Exception`, so that retrying decorators give up."""
 
 
 def interruptible(entry: Entry) -> Entry:

@@ -6,12 +6,12 @@ the jobs of a worker that was killed wait until their leases expire.
 
 from __future__ import annotations
 
-import asyncio
 import gc
 import json
 import os
 import signal
 import sys
+from asyncio.tasks import sleep  # The tests of a program may mock `asyncio.sleep`.
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
@@ -121,8 +121,8 @@ class KeeperProcess:
         """With short leases, start the keeper and wait until it can extend them: a busy machine starts it slowly."""
         if self._settings["lease_seconds"] < SHORT_LEASE_S:
             self.ensure()
-            while self._pid is not None and not self.held.flags[2] and _is_running(self._pid):  # noqa: ASYNC110 - written by another process
-                await asyncio.sleep(READY_CHECK_S)
+            while self._pid is not None and not self.held.flags[2] and _is_running(self._pid):
+                await sleep(READY_CHECK_S)
 
     def close(self) -> None:
         """Kill the lease keeper, unless it has yet to report jobs, and close the file of the shared memory."""

@@ -6,7 +6,7 @@ with the remedy as their reason, and so are all such jobs when the worker stops.
 
 from __future__ import annotations
 
-import asyncio
+from asyncio.tasks import sleep  # The tests of a program may mock `asyncio.sleep`.
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import TypeVar
@@ -54,7 +54,7 @@ class RefusedReports:
                     self._waiting += 1
                 if not (is_counted or must_hold) or self._intake.is_ending or await self._is_called_off(attempt):
                     raise Parked(reason)
-                await asyncio.sleep(PAUSE_S)
+                await sleep(PAUSE_S)
         finally:
             self._waiting -= is_counted
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import threading
 import time
+from asyncio.tasks import sleep  # The tests of a program may mock `asyncio.sleep`.
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
 from concurrent.futures import CancelledError, Future
 from contextlib import contextmanager, suppress
@@ -236,12 +237,12 @@ class TaskCaller:
 
     async def sleep(self, seconds: float) -> None:
         """Pause the current task for this time."""
-        await asyncio.sleep(seconds)
+        await sleep(seconds)
 
     async def let_others_begin(self) -> None:
         """Yield to the event loop a few times, so that the handler's other tasks can reach their next steps."""
         for _ in range(2 * TURN_ITERATIONS):
-            await asyncio.sleep(0)
+            await sleep(0)
 
     async def take_turn(self, position: Position) -> None:
         """Wait until the handler's other tasks have replayed the outcomes that were stored before `position`."""
@@ -303,4 +304,4 @@ class TaskCaller:
 async def sleep_to_the_end(seconds: float) -> None:
     """Sleep, and swallow a cancellation. It is used after a handler has ended, when nothing is left to cancel."""
     with suppress(asyncio.CancelledError):
-        await asyncio.sleep(seconds)
+        await sleep(seconds)

@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple, NoReturn, Protocol
 import msgspec
 
 from cqueue.client.job_fields import Step
-from cqueue.worker.outcomes import Cancelled, Dead, GivenBack, Parked, Suspended
+from cqueue.worker.outcomes import Cancelled, Dead, GivenBack, Parked, StoppedAgain, Suspended
 from cqueue.worker.steps.accepted import UnknownResult, name_in_code
 from cqueue.worker.steps.callers import (
     POLL_S,
@@ -108,8 +108,12 @@ class Flow:
         """The errors in whose `except` blocks the handler has called a step or wait, by their ids."""
         self.is_over = False
         """Whether the handler has ended, so that no step may begin."""
-        self.left: Suspended | Cancelled | Dead | GivenBack | None = None
+        self.left: BaseException | None = None
         """The exception that ends the attempt, even if the handler catches it."""
+        self._late_calls: set[tuple[str, ...]] = set()
+        """The steps and waits that the handler has called since then."""
+        self.first_names: tuple[str, ...] = ()
+        """Those of the handler's first step or wait."""
 
     def dead(self, error: str) -> BaseException:
         """Make the job DEAD, unless the attempt is ending already, and return the exception to raise."""
@@ -234,6 +238,11 @@ class Flow:
         """
         if not names or not all(map(_is_name, names)):
             raise ValueError(f"name: expected 1 to {NAME_CHARS_MAX} printable characters")
+        if isinstance(self.left, Exception):
+            if names in self._late_calls:
+                raise StoppedAgain from self.left
+            self._late_calls.add(names)
+        self.first_names = self.first_names or names
         self.dealt_with[id(sys.exception())] = sys.exception()
         self.has_branches = self.has_branches or bool(self._under_way) or may_have_siblings()
         self._under_way.append(None)

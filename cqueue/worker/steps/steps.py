@@ -177,7 +177,7 @@ class Steps:
             Parked: other code has stored something of another kind under this name.
         """
         if name in self.flow.asked or self.waits.numbers.ended[name]:
-            raise Dead(f"the handler has two steps with the name {name}: give each step a unique name")
+            raise self._error_for_repeated(name)
         step = self.stored.results.get(name)
         if step is not None and (step.timed_out or step.has_children != is_gather):
             was = "children" if step.has_children else "the end of a wait" if step.timed_out else "a value"
@@ -185,6 +185,17 @@ class Steps:
             raise Parked(f"the job has stored {was} under the name {name}, so a {now} needs another name")
         self.flow.asked.add(name)
         self.stored.reach(name)
+
+    def _error_for_repeated(self, name: str) -> BaseException:
+        """A handler that starts over after a step's error fails with that error, as if it had no retrying decorator."""
+        text = f"the handler has two steps with the name {name}: give each step a unique name"
+        if name not in self.flow.first_names:
+            return Dead(text)
+        if not self._raised or not isinstance(error := self._raised[-1].error, Exception):
+            return Dead(f"{text}, and put no retrying decorator around the handler")
+        self.flow.host.log(f"the handler has started over at the step {name}, so the queue retries the job instead")
+        self.flow.left = error
+        return outcomes.StoppedAgain()
 
     async def patched(self, change: str, caller: Caller, *, is_deprecated: bool) -> bool:
         """Whether the job takes the new path of a change. If so, the job has the change's marker when this returns."""

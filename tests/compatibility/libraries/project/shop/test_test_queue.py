@@ -3,6 +3,7 @@
 import os
 from contextlib import suppress
 
+from asgiref.sync import sync_to_async
 from django.db import transaction
 from django.test import TestCase
 
@@ -53,4 +54,5 @@ class Calls(TestCase):
         self.enterContext(cqueue.testing.queue(immediate=True))
         await place_async.enqueue_async(1)
         await place.enqueue_async(2)
-        self.assertEqual(await Order.objects.acount(), 2)
+        await sync_to_async(place_async.enqueue)(3)
+        self.assertEqual(await Order.objects.acount(), 3)
