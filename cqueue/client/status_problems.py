@@ -132,7 +132,8 @@ KINDS: Final = {
         "update {filter} --delay-seconds 0"),
     "worker_lost": Kind("warning", "queue", "Job keeps losing its worker",
         "{detail}.",
-        "The job may be what ends its workers. Look for a container that was killed for its memory (OOMKilled, exit "
+        "The job, or one that ran beside it, may end its workers. "
+        "Look for a container that was killed for its memory (OOMKilled, exit "
         "code 137), and for a crash or an unhandled rejection at the end of the worker's log. Lost machines look the "
         "same, and so does a consumer that lets its lease expire.", "show {job_id}"),
     "jobs_retrying": Kind("warning", "queue", "Jobs keep failing",

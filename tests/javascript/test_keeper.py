@@ -18,6 +18,7 @@ import { existsSync, writeSync } from "node:fs";
 const worker = new Worker(nodes, { leaseSeconds: 2, log: (event) => events.push(event), ...settings });
 const events = [];
 const runs = [];
+worker.job("mail", () => pause(1_000), { timeoutSeconds: 2 });
 await worker.job(async ({ id, payload }, { signal }) => {
   runs.push(id);
   if (payload !== "blocks") return void worker.stop();
@@ -80,6 +81,16 @@ def test_a_time_limit_frees_the_job_of_a_blocked_loop(q, block):
     eventually(lambda: q.get(added).status == "QUEUED")
     job = q.get(added)
     assert (job.errors[0].at - job.created_at).total_seconds() > 3
+
+
+@pytest.mark.realtime
+def test_the_time_limit_of_a_neighbour_costs_a_computing_job_no_lease(q, block):
+    computing, mail = q.enqueue("blocks"), q.enqueue(type="mail")
+    block()
+    eventually(lambda: q.get(mail).errors)
+    expires_at = q.get(computing).lease_expires_at
+    eventually(lambda: q.get(computing).lease_expires_at != expires_at)
+    assert (q.get(computing).status, q.get(computing).errors) == ("IN_PROGRESS", ())
 
 
 def test_a_runtime_without_threads_runs_jobs_and_warns(q, project, cleanup):

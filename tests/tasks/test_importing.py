@@ -226,3 +226,17 @@ def test_a_replacement_whose_import_is_stuck_is_started_anew(start_command, q, t
     worker = start_command(command, {"CQUEUE_NODE": q.address, "DEFAULTS": "1.1"})
     assert q.result(q.enqueue(type="pid")) != q.result(q.enqueue(type="pid"))
     assert logged(worker, "worker_process_stuck")
+
+
+def test_a_timed_out_task_that_waits_keeps_its_process_until_its_finally_has_run(start, q, pids):
+    code = """
+@app.task(timeout_s=1, max_attempts=1)
+def locked() -> None:
+    try:
+        time.sleep(4.5)
+    finally:
+        note("freed")
+"""
+    start(code, "--cleanup", "0.5")
+    assert q.wait(q.enqueue(type="locked")).status == "DEAD"
+    assert pids("freed") == pids("import")

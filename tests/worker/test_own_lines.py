@@ -200,3 +200,27 @@ def test_the_installed_package_of_a_handler_is_own_code(monkeypatch):
     shop = installed("shop.tasks", "def handle(stop, note):\n    stop()\n    note('too far')")
     interrupts.interruptible(Entry(shop.handle, False, 1, interrupt=True))
     assert notes_of(shop.handle) == []
+
+
+def test_a_lock_that_is_taken_shortly_before_a_try_is_freed():
+    def handler(stop, note):
+        stop()
+        note("prepared")
+        try:
+            note("too far")
+        except KeyError:
+            return
+        finally:
+            note("freed")
+
+    assert notes_of(handler) == ["prepared", "freed"]
+
+
+def test_a_loop_that_swallows_the_interrupt_does_not_repeat_its_block():
+    def handler(stop, note):
+        for first in (stop, partial(note, "again")):
+            with suppress(Exception):
+                first()
+                note("too far")
+
+    assert notes_of(handler) == []

@@ -135,6 +135,10 @@ class Interruption:
         """The frames that were running at the stop, or when the exception was raised."""
         self._stopped_calls: set[_CallSite] = set()
         self._stopped_codes: set[CodeType] = set()
+        self._stopped_blocks: dict[FrameType, int] = {}
+        """For the frames in which the exception was raised within a `try` or `with`: the handler of that block."""
+        self._continued: set[FrameType] = set()
+        """Those of these frames that have swallowed the exception."""
 
     def begin(self) -> None:
         """Watch the lines of the handler's thread."""
@@ -144,7 +148,13 @@ class Interruption:
         """Stop watching, and free the variables of the handler. Call this in the handler's thread."""
         self._watch.stop()
         self.is_pending = False
-        self._frames.clear()
+        self._frames, self._stopped_blocks, self._continued = set(), {}, set()
+
+    @property
+    def has_cleanup_ahead(self) -> bool:
+        """Whether the exception is yet to be raised, and the end of the process would skip or cut a clean-up."""
+        stack = stack_of_thread(self.thread) if self.is_pending else []
+        return _is_in_cleanup(stack) or any(_block_of(frame) for frame in stack if is_own(frame))
 
     def note_raised(self, stack: Sequence[FrameType]) -> None:
         """Record that the exception is raised in these frames, so that none of these calls is repeated."""
@@ -152,6 +162,7 @@ class Interruption:
         self._frames.update(stack)
         self._stopped_calls |= {_call_site_of(stack[:depth]) for depth, frame in enumerate(stack, 1) if is_own(frame)}
         self._stopped_codes = {code for code, _ in self._stopped_calls}
+        self._stopped_blocks = {frame: block for frame in stack if is_own(frame) and (block := _block_of(frame))}
 
     def raise_in_library(self) -> list[FrameType]:
         """Raise `Cancelled` wherever the thread is, but not in a clean-up. Returns the frames; none if not raised."""
@@ -171,6 +182,15 @@ class Interruption:
             self._raise_if_due(frame)
         elif frame.f_code in self._stopped_codes and frame not in self._frames:
             self._raise_if_repeated(frame)
+        elif frame in self._stopped_blocks and frame.f_lasti in safe_points_of(frame.f_code).offsets:
+            self._raise_if_entered_again(frame)
+
+    def _raise_if_entered_again(self, frame: FrameType) -> None:
+        if _block_of(frame) != self._stopped_blocks[frame]:
+            self._continued.add(frame)
+        elif frame in self._continued:
+            del self._stopped_blocks[frame]
+            raise StoppedAgain
 
     def _raise_if_repeated(self, frame: FrameType) -> None:
         if _call_site_of(_stack_of(frame)) in self._stopped_calls:
@@ -210,6 +230,10 @@ def _stack_of(frame: FrameType | None) -> list[FrameType]:
         stack.append(frame)
         frame = frame.f_back
     return stack[::-1]
+
+
+def _block_of(frame: FrameType) -> int | None:
+    return safe_points_of(frame.f_code).handlers.get(frame.f_lasti)
 
 
 def _call_site_of(stack: Sequence[FrameType]) -> _CallSite:

@@ -8,6 +8,7 @@ Source: InternalDocs/exception_handling.md of CPython.
 from __future__ import annotations
 
 import dis
+from collections.abc import Iterator
 from functools import lru_cache
 from itertools import pairwise
 from types import CodeType
@@ -15,6 +16,8 @@ from typing import Final, NamedTuple
 
 _BEGIN_A_STATEMENT: Final = ("LOAD_", "PUSH_NULL", "BUILD_", "FOR_ITER")
 """A line can begin with other instructions, too, but a surrounding `try` or `with` does not always cover those."""
+PREPARING_LINES: Final = 4
+"""Code takes a lock shortly before the `try` whose `finally` frees it. This number includes the line of the `try`."""
 
 
 class SafePoints(NamedTuple):
@@ -22,10 +25,12 @@ class SafePoints(NamedTuple):
 
     cleanup_lines: the lines of `except` and `finally` blocks, and those that enter and leave a `with`.
     offsets: the instructions on other lines that begin a line, or another round of a loop.
+    handlers: for each instruction within a `try` or `with`, the offset of its innermost handler.
     """
 
     cleanup_lines: frozenset[int | None]
     offsets: frozenset[int]
+    handlers: dict[int, int]
 
 
 @lru_cache(1_000)
@@ -35,37 +40,64 @@ def safe_points_of(code: CodeType) -> SafePoints:
     lines = bytecode.lines
     cleanup_lines = frozenset(lines[offset] for offset in bytecode.instructions if bytecode.is_in_handler(offset))
     outside = [offset for offset in bytecode.instructions if lines[offset] not in cleanup_lines]
-    return SafePoints(cleanup_lines, frozenset(filter(bytecode.is_safe, outside)))
+    offsets = frozenset(filter(bytecode.is_safe, outside)).difference(bytecode.preparations())
+    return SafePoints(cleanup_lines, offsets, bytecode.handlers)
 
 
 class _Bytecode:
     """The instructions of a function, their lines, and the handlers of their exceptions, each by offset."""
 
     def __init__(self, code: CodeType) -> None:
-        bytecode = dis.Bytecode(code)
+        self._code, bytecode = code, dis.Bytecode(code)
         self.instructions = {each.offset: each for each in bytecode}
         self.lines = {offset: line for start, end, line in code.co_lines() for offset in range(start, end, 2)}
         self._previous = {offset: previous for previous, offset in pairwise(self.instructions)}
         entries = bytecode.exception_entries  # type: ignore[attr-defined] # missing in the stubs
-        self._handlers = {offset: each.target for each in entries for offset in range(each.start, each.end, 2)}
+        self.handlers = {offset: each.target for each in entries for offset in range(each.start, each.end, 2)}
 
     def is_in_handler(self, offset: int) -> bool:
         """Follow an exception from this instruction outwards: does it leave a handler that it has not entered?"""
         depth, seen = 0, set()
-        while offset in self._handlers and offset not in seen and depth >= 0:
+        while offset in self.handlers and offset not in seen and depth >= 0:
             seen.add(offset)
-            offset = self._handlers[offset]
+            offset = self.handlers[offset]
             if self._name_at(offset) == "PUSH_EXC_INFO":
                 depth += 1
             elif (self._name_at(offset), self._name_at(offset + 2)) == ("COPY", "POP_EXCEPT"):
                 depth -= 1
         return depth < 0
 
+    def preparations(self) -> Iterator[int]:
+        """The instructions that lead straight into a `try` with a `finally`, within `PREPARING_LINES`."""
+        targets = set(dis.findlabels(self._code.co_code))
+        for start in self._starts_of_try_finally():
+            offset, lines = start, set()
+            while offset in self._previous and offset not in targets:
+                offset = self._previous[offset]
+                lines.add(self.lines[offset])
+                if len(lines) > PREPARING_LINES:
+                    break
+                yield offset
+
+    def _starts_of_try_finally(self) -> set[int]:
+        usual_lines = {self.lines[offset] for offset in self.instructions if self._begins_usual_code(offset)}
+        starts: dict[int, int] = {}
+        for start in self.instructions:
+            offset = start
+            while offset in self.handlers and self.handlers[offset] not in starts:
+                offset = self.handlers[offset]
+                starts[offset] = start
+        blocks = [handler for handler in starts if self._name_at(handler + 2).startswith(_BEGIN_A_STATEMENT)]
+        return {starts[handler] for handler in blocks if self.lines[handler + 2] in usual_lines}
+
+    def _begins_usual_code(self, offset: int) -> bool:
+        return self._name_at(offset).startswith(_BEGIN_A_STATEMENT) and not self.is_in_handler(offset)
+
     def is_safe(self, offset: int) -> bool:
         """Whether the surrounding `try` and `with` blocks would get an exception that is raised at this instruction."""
         instruction = self.instructions[offset]
         if instruction.opname == "JUMP_BACKWARD":
-            return self._handlers.get(offset) == self._handlers.get(instruction.argval)
+            return self.handlers.get(offset) == self.handlers.get(instruction.argval)
         previous = self._previous.get(offset, offset)
         is_first = self.lines[offset] != self.lines[previous] or self._name_at(previous) == "RESUME"
         return (is_first or instruction.is_jump_target) and instruction.opname.startswith(_BEGIN_A_STATEMENT)

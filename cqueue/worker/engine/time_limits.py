@@ -5,7 +5,8 @@
                          soon as only hanging handlers remain. The lease keeper then reports their jobs
     `grace_s` later      report the attempt although its handler still runs, and say so in the error
 
-A cancelled handler that only waits for a slow call hangs only after `grace_s`, because a new process is expensive. A
+A cancelled handler that only waits for a slow call hangs only after `grace_s`, because a new process is expensive. So
+does a timed-out handler that waits within a `try`, a `with` or a commit, whose clean-up may have to free a lock. A
 library that has computed for `cleanup_s` gets the `last_resort`, and its handler another `cleanup_s`.
 
 Until then the worker keeps the lease, so that no retry, clean-up, or next job of an order key or a limit starts beside
@@ -179,7 +180,7 @@ class TimeLimits:
 
     def _stop(self, attempt: Attempt, now_s: float) -> None:
         step: _Step = self._hang
-        if self._forks and attempt.context.firm_reason == "cancelled":
+        if self._forks:
             thread = _thread_of(attempt)
             step = partial(self._hang_unless_waiting, thread, thread_processor_s(thread))
         self._next[attempt] = now_s + self._cleanup_s, step
@@ -200,7 +201,11 @@ class TimeLimits:
             self._executors.held.slots.timed_out[attempt.slot] = attempt.job.lease_token or 0
 
     def _hang_unless_waiting(self, thread: int, processor_s: float, attempt: Attempt, now_s: float) -> None:
-        """processor_s: the CPU time that the handler's thread had used at the cancel."""
+        """processor_s: the CPU time that the handler's thread had used at the stop."""
+        interruption = attempt.watched.interruption
+        if attempt.context.firm_reason != "cancelled" and not (interruption and interruption.has_cleanup_ahead):
+            self._hang(attempt, now_s)
+            return
         computes = thread_processor_s(thread) - processor_s >= WAITING_SHARE * self._cleanup_s
         is_in_the_way = attempt is self._executors.blocking or thread == threading.main_thread().native_id
         programs = [each for each in own_programs() if thread in {0, each.thread}]

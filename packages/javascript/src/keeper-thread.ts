@@ -3,7 +3,8 @@
  *
  *     the loop is blocked for a quarter of a lease   release the jobs that have not begun, and withdraw the dequeue
  *     the loop was slow within the last lease        extend the leases that the loop has not extended in time
- *     a job has passed its time limit                extend nothing, because the loop may never continue
+ *     a job has passed its time limit                no longer extend that job, because the loop may never continue
+ *     that was `OVERDUE_LEASES` ago                  the same for the jobs without a limit
  *
  * build.mjs replaces this module with its compiled text, `SOURCE`, which no bundler changes or leaves out. So the
  * program can import only types, and the modules of Node.js.
@@ -22,6 +23,7 @@ type Row = { state: Int32Array; numbers: Float64Array };
 type Seen = { row: Row; id: number; lease_token: number };
 
 const JOBS_MAX = 1_000;
+const OVERDUE_LEASES = 20;
 const TICK_MS_MAX = 500;
 /** An extension takes several turns of the loop, so even short computations can add up to a lease. */
 const SLOW_MS = 250;
@@ -83,8 +85,10 @@ function releaseWaiting(): Promise<void> {
 
 async function extend(nowMs: number): Promise<void> {
   const held = rows.filter((row) => Atomics.load(row.state, 0) !== FREE);
-  if (held.some(({ numbers }) => nowMs >= Number(numbers[LIMIT_MS]))) return;
-  const due = held.filter(({ numbers }) => nowMs - Number(numbers[EXTENDED_MS]) >= leaseMs / 4);
+  const limitOf = ({ numbers }: Row) => Number(numbers[LIMIT_MS]);
+  const isOverdue = held.some((row) => nowMs >= limitOf(row) + OVERDUE_LEASES * leaseMs);
+  const kept = held.filter((row) => (limitOf(row) === Infinity ? !isOverdue : nowMs < limitOf(row)));
+  const due = kept.filter(({ numbers }) => nowMs - Number(numbers[EXTENDED_MS]) >= leaseMs / 4);
   await report("extend", due.map(seen), { lease_seconds: leaseMs / 1000 }, ({ numbers }, { code }) => {
     if (!code) numbers[EXTENDED_MS] = nowMs;
   });

@@ -98,7 +98,7 @@ export class Keeper {
     return phase === "waiting" && row !== undefined && this.#states[row] !== WAITING;
   }
 
-  /** Set the time after which a blocked event loop keeps no lease. */
+  /** Set the time after which a blocked event loop no longer keeps this lease. */
   limit({ row }: Attempt, untilMs: number): void {
     if (row !== undefined) this.#numbers[row * WIDTH + LIMIT_MS] = untilMs;
   }
