@@ -288,8 +288,9 @@ HEALTH_TYPES_MAX: Final = 1_000
 class Load(Struct, array_like=True, frozen=True):
     """How many jobs a consumer's worker process has, and how many it can run at a time.
 
-    key: the name in the `Dequeue-Key` of the dequeue that follows, if one does.
+    key: the `key_of` the dequeue that follows, if one does.
     ended: how many jobs are reported along with that dequeue.
+    sequence: rises with each request of the worker; 0 if the worker does not number its requests.
     """
 
     worker: str
@@ -297,6 +298,12 @@ class Load(Struct, array_like=True, frozen=True):
     slots: Annotated[int, Meta(ge=0)]
     key: str | None = None
     ended: Annotated[int, Meta(ge=0)] = 0
+    sequence: Annotated[int, Meta(ge=0)] = 0
+
+
+def key_of(dequeue: Dequeue) -> str:
+    """The name that connects a `Load` with its dequeue. A dequeue from another cluster has no `Dequeue-Key`."""
+    return dequeue.key.name if dequeue.key else f"\n{dequeue.consumer}"
 
 
 class CheckIn(Struct, array_like=True, frozen=True):

@@ -41,6 +41,7 @@ from cqueue.replica.backups import Backups
 from cqueue.replica.bugs import ReadGuard, apply_entry
 from cqueue.replica.consistency_check import ConsistencyCheck
 from cqueue.replica.consumer_survey import ConsumerSurvey
+from cqueue.replica.dispatcher import Dispatcher
 from cqueue.replica.divergence import DivergenceWatch
 from cqueue.replica.erasures import Erasures
 from cqueue.replica.host_checks import ClockOffset, DiskReserve, HostChecks, accepts_jobs, adds_jobs, with_reason
@@ -52,8 +53,8 @@ from cqueue.replica.metrics import ReplicaMetrics
 from cqueue.replica.node_status import node_status, why_no_leader
 from cqueue.replica.proposals import Batch, Proposals
 from cqueue.replica.requests import IndexWaiters, LongRequest, ReplyCallback, Request, Timeouts, decode_request
-from cqueue.replica.roster import Channel, Roster
-from cqueue.replica.shares import Shares, ready_kinds
+from cqueue.replica.roster import Claim, Roster
+from cqueue.replica.shares import ready_kinds
 from cqueue.replica.subscriptions import PushTargets, Subscriptions
 from cqueue.replica.unserved import Unserved
 from cqueue.replica.wait_queue import NOTHING, WaitQueue, with_default_wait
@@ -118,10 +119,10 @@ class Replica:
         self._request_timeout_s = request_timeout_s
         self._consensus: Consensus
         self.roster = Roster(clock)
-        self._shares = Shares(self.roster)
         self._unserved = Unserved(self.roster, lambda: self.machine)
-        self._waiting = WaitQueue(waiting_max, self._shares)
-        self._proposals = Proposals(session, self._waiting.settle)
+        self._waiting = WaitQueue(waiting_max)
+        self._dispatcher = Dispatcher(self.roster, self._waiting)
+        self._proposals = Proposals(session, self._dispatcher.settle)
         self._timeouts = Timeouts()
         self._request_number = 0
         self._host_checks = HostChecks(
@@ -225,31 +226,31 @@ class Replica:
             self._fail(request, ipc.UNAVAILABLE, Failure("not_ready", why, 1))
         elif request.kind == ipc.OPERATE and (failure := self._why_not_now(request.body)):
             self._fail(request, ipc.UNAVAILABLE, failure)
-        elif self.roster.by_key and (channel := self._shares.sender_of(request)):
-            self._queue_of_worker(request, channel)
+        elif self.roster.by_key and (claim := self._dispatcher.begin(request)):
+            self._queue_of_worker(request, claim)
         elif isinstance(request.body, _MAY_BE_DEQUEUES) and self._finds_nothing(request):
             self._settle(request, Dequeued([]))
         else:
             self._proposals.queue.append(request)
             if self._consensus.leader_id is not None:
-                self._proposals.queue.extend(self._waiting.join(request, self.machine))
+                self._proposals.queue.extend(self._dispatcher.join(request, self.machine))
 
     def _finds_nothing(self, request: Request) -> bool:
         if not (self.is_idle and self._is_latest):  # an operation on its way may make a job available
             return False
         return bool(self.guard.run(None, self.machine.finds_nothing, request.body, self._consensus.now_ms()))
 
-    def _queue_of_worker(self, request: Request, channel: Channel) -> None:
+    def _queue_of_worker(self, request: Request, claim: Claim) -> None:
         """Queue the dequeue of a worker for its share of the jobs, or let the dequeue wait for a share."""
-        if (earlier := channel.request) is not None:
+        for earlier in self._dispatcher.replaced_by(claim):
             self.stop_waiting(earlier)
-            self._waiting.unfollow(earlier)
+            self._dispatcher.end(earlier)
         # Only the log can release the jobs of a lost response.
-        has_lost_nothing = self._shares.begin(request, channel)
-        if (has_lost_nothing and request.wait_until_s and self._consensus.is_current) or self._finds_nothing(request):
+        may_park = claim.has_lost_nothing and request.wait_until_s and self._consensus.is_current
+        if may_park or self._finds_nothing(request):
             self._settle(request, Dequeued([]))
         else:
-            self.guard.run(None, self._shares.limit, request, self.machine, self._clock.monotonic_s())
+            self.guard.run(None, self._dispatcher.limit, request, self.machine, self._clock.monotonic_s())
             self._proposals.queue.append(request)
 
     def _check_in(self, request: Request) -> None:
@@ -310,7 +311,7 @@ class Replica:
         """Drop a request whose client is gone. If it is not proposed yet, it will not be."""
         request.end()
         self._waiting.leave(request)
-        self._waiting.unfollow(request)
+        self._dispatcher.end(request)
 
     def stop_waiting(self, request: Request) -> None:
         """End a request's wait, because the web worker that sent it is about to stop, or because its time is up.
@@ -324,7 +325,7 @@ class Replica:
         if request.parked:
             self._waiting.leave(request)
             if request.kind == ipc.OPERATE:
-                self._shares.end(request, request.empty_index)
+                self._dispatcher.end(request, request.empty_index)
                 request.answer(ipc.RESULT, request.empty_index, NOTHING)
             else:
                 self._answer_query(request)
@@ -369,7 +370,7 @@ class Replica:
             self._on_full_tick(now_s)
         if self.roster.by_id:
             self.roster.advance(now_s)
-        if (self._waiting.candidates or self._waiting.held_back) and consensus.leader_id is not None:
+        if (self._waiting.candidates or self._dispatcher.held_back) and consensus.leader_id is not None:
             self._wake(now_s)
         if self._proposals.queue and consensus.leader_id is not None:
             while self._proposals.due_s(self.machine.sessions) <= now_s:
@@ -414,14 +415,14 @@ class Replica:
 
     def wait_s_max(self) -> float:
         """How long the event loop may wait for messages before this replica needs the next iteration, in seconds."""
-        if self.roster.by_id or self._waiting.held_back:
+        if self.roster.by_id or self._dispatcher.held_back:
             return min(self._wait_s_for_requests(), self._wait_s_for_workers())
         return self._wait_s_for_requests()
 
     def _wait_s_for_workers(self) -> float:
         due_s = self.roster.due_s
-        if self._waiting.held_back and self._consensus.leader_id is not None:
-            due_s = min(due_s, *self._waiting.held_back.values())
+        if self._dispatcher.held_back and self._consensus.leader_id is not None:
+            due_s = min(due_s, *self._dispatcher.held_back.values())
         return max(0.0, due_s - self._clock.monotonic_s())
 
     def _wait_s_for_requests(self) -> float:
@@ -440,7 +441,7 @@ class Replica:
 
     def _end(self, request: Request) -> None:
         if request.done:
-            self._waiting.settle(request)
+            self._dispatcher.settle(request)
         elif request.proposed and request.kind == ipc.OPERATE:
             self._fail(
                 request, ipc.UNKNOWN, Failure("outcome_unknown", "the request timed out before its outcome was known")
@@ -540,19 +541,19 @@ class Replica:
 
     def _settle(self, request: Request, result: Result) -> None:
         request.proposed = False
-        self._waiting.settle(request)
+        self._dispatcher.settle(request)
         may_wait = request.wait_until_s and not request.done and isinstance(result, Dequeued) and not result.jobs
         if may_wait and request.wait_until_s > self._clock.monotonic_s():
             request.empty_index = self.index
             if self._waiting.admits(request, self.index):
-                self._waiting.park(request)
+                self._waiting.park(request, of_workers=request in self._dispatcher.claims)
             else:
-                self._shares.end(request)
+                self._dispatcher.end(request)
         elif self._may_try_again(request, result):
             self._proposals.queue.append(request)
         elif not request.done:
-            if request in self._shares.channel_of:
-                self._shares.end(request, self.index, result.jobs if isinstance(result, Dequeued) else ())
+            if request in self._dispatcher.claims:
+                self._dispatcher.end(request, self.index, result.jobs if isinstance(result, Dequeued) else ())
             request.answer(ipc.RESULT, self.index, ipc.encode(result))
 
     def _may_try_again(self, request: Request, result: Result) -> bool:
@@ -573,7 +574,7 @@ class Replica:
 
     def _wake(self, now_s: float) -> None:
         """Let waiting dequeues for which there are jobs try again, ahead of requests that arrived since."""
-        woken = self._waiting.wake(self.machine, now_s)
+        woken = self._dispatcher.wake(self.machine, now_s)
         for request in woken:
             request.deadline_s = now_s + self._request_timeout_s
         self._proposals.queue.extendleft(reversed(woken))
@@ -596,8 +597,8 @@ class Replica:
             request.answer(ipc.RESULT, self.index, ipc.encode(result))
 
     def _fail(self, request: Request, outcome: int, failure: Failure) -> None:
-        self._waiting.settle(request)
-        self._shares.end(request)
+        self._dispatcher.settle(request)
+        self._dispatcher.end(request)
         request.answer(outcome, self.index, ipc.encode(failure))
 
     def status(self) -> NodeStatus:

@@ -14,6 +14,7 @@ from msgspec import Struct
 
 from cqueue.addresses import is_address
 from cqueue.core.state.change_feed import decode_wanted
+from cqueue.core.types.log_entry import inner_of
 from cqueue.core.types.operations import Operation
 from cqueue.core.types.queries import Query
 from cqueue.node import ipc, metrics
@@ -58,6 +59,11 @@ class Request(Struct, eq=False):
     parked: bool = False
     woken: bool = False
     empty_index: int = 0
+
+    @property
+    def operation(self) -> Any:
+        """The body without its idempotency key and its scope."""
+        return inner_of(self.body)
 
     @property
     def until_s(self) -> float:

@@ -13,9 +13,10 @@ from typing import Any, Final
 
 import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
 from cqueue.core.types.jobs import Job
-from cqueue.core.types.operations import Dequeue, reaches
+from cqueue.core.types.operations import Dequeue, DequeueKey, reaches
 from cqueue.core.types.results import Finding
 from cqueue.node import ipc
 from cqueue.raft.clock import Clock
@@ -26,8 +27,7 @@ from cqueue.text_output import first_of
 CHANGES: Final = "workers"
 """The type of the message with the changed records of a member's workers. Members before version 1.0 ignore it."""
 TELL_S: Final = 0.02
-TELL_UNNEEDED_S: Final = 1.0
-"""The least time between two such messages, and the same while no other member has a worker."""
+"""The least time between two such messages. While no other member has a worker, that time is `SWEEP_S`."""
 GONE_S: Final = 12.0
 """A worker is gone after this time without a request. A worker that holds jobs checks in every 5 seconds."""
 WAITING_GONE_S: Final = 25.0
@@ -35,14 +35,15 @@ WAITING_GONE_S: Final = 25.0
 SWEEP_S: Final = 1.0
 WORKERS_MAX: Final = 10_000
 """Further workers get no record, and are served like other consumers."""
-CHANNELS_MAX: Final = 3
+CLAIMS_MAX: Final = 3
 """How many dequeues of one worker are followed at a time. Further dequeues are served like those of other consumers."""
 WATCHERS_MAX: Final = 3
 """Of the workers with one wish, so many of the newest check in while they are idle, to learn of unserved types."""
-SAMPLED_MAX: Final = 100
-"""A worker that has stepped back learns the types of so many other workers."""
 
 Tags = tuple[tuple[str, str], ...]
+Types = frozenset[str] | None
+Kind = tuple[str, str]
+"""The queue and the type of a job."""
 
 
 class Wish(Struct, array_like=True, frozen=True, cache_hash=True):
@@ -50,7 +51,7 @@ class Wish(Struct, array_like=True, frozen=True, cache_hash=True):
 
     queues: frozenset[str] = frozenset()
     tags: Tags = ()
-    types: frozenset[str] | None = frozenset()
+    types: Types = frozenset()
 
     @classmethod
     def of(cls, operation: Dequeue) -> Wish:
@@ -69,6 +70,7 @@ class Record(Struct, array_like=True):
     slots, busy: how many jobs the worker can run, and how many it has. A worker that stops has no slots.
     is_asking: whether a dequeue of the worker is at its node.
     health: how the types of jobs fare that the worker has run lately.
+    sequence, health_sequence: the `ipc.Load.sequence` of the requests that have brought the load and the health.
     """
 
     id: str
@@ -77,43 +79,54 @@ class Record(Struct, array_like=True):
     busy: int = 0
     is_asking: bool = False
     health: dict[str, ipc.Health] = {}
+    sequence: int = 0
+    health_sequence: int = 0
 
 
-class Channel(Struct, eq=False):
-    """The consecutive dequeues of a worker that have the same name in their `Dequeue-Key`.
+class Claim(Struct, eq=False):
+    """An unanswered dequeue of a worker, with its original count.
 
-    ended: how many jobs the worker reports along with the next dequeue.
-    request, count: the unanswered dequeue, and how many jobs that dequeue asks for.
-    promised, offered: how many jobs that dequeue is expected to get in the log, and of which queues and types.
-    answered: the number in the key of the last dequeue that this node has answered, and the log index of the response.
-    delivered: how many jobs that response had, until the next dequeue shows that the response has arrived.
+    has_lost_nothing: whether this node's last response under the name in the dequeue's key has arrived.
+    promised: how many jobs the dequeue is expected to get in the log.
     """
 
     worker: Worker
-    ended: int = 0
-    request: Request | None = None
-    count: int = 0
+    operation: Dequeue
+    has_lost_nothing: bool
     promised: int = 0
-    offered: Collection[tuple[str, str]] = ()
-    answered: tuple[int, int] | None = None
-    delivered: int = 0
+
+    def promise(self, jobs: int) -> None:
+        """Count these jobs for the worker's rank."""
+        self.worker.promised += jobs - self.promised
+        self.promised = jobs
+        self.worker.update_rank()
 
 
 class Worker(Struct, eq=False):
     """A worker as this node sees it. Times are monotonic seconds.
 
+    rank: (is failing, share of slots in use, age of the oldest dequeue, id, jobs, worker); None without a free slot.
     member: the member at which the worker is, or None for this node. The later fields concern only this node's workers.
-    channels: by their names. asking: the channel of each unanswered dequeue, oldest first.
-    has_free_slot: whether the worker has begun to wait, which takes a free slot, and has got no job since.
+    key, ended: those of the last `ipc.Load` that has announced a dequeue.
+    responses: by `ipc.Load.key`, the key that will confirm the last response, and the number of its jobs.
     """
 
     record: Record
     wish: Wish = Wish()
     heard_s: float = 0.0
+    rank: tuple[bool, float, float, str, int, Worker] | None = None
     member: str | None = None
-    channels: dict[str, Channel] = {}
-    asking: dict[Request, Channel] = {}
-    has_free_slot: bool = False
+    asking: dict[Request, Claim] = {}
+    promised: int = 0
+    key: str = ""
+    ended: int = 0
+    responses: dict[str, tuple[DequeueKey | None, int]] = {}
+
+    def update_rank(self) -> None:
+        """Compute the rank once for each change, and not for each job."""
+        busy, slots = self.record.busy + self.promised, self.record.slots
+        age = next(iter(self.asking)).number if self.asking else inf
+        self.rank = (False, busy / slots, age, self.record.id, busy, self) if busy < slots else None
 
     @property
     def is_idle(self) -> bool:
@@ -127,6 +140,8 @@ _decode_changes: Final = msgspec.msgpack.Decoder(list[tuple[Wish, list[Record]]]
 class Roster:
     """The workers of all members.
 
+    by_key: the workers by their `key`.
+    _rivals: by queues and tags, the workers with equal types and their slots; cached until either changes.
     _teams: the workers by their wish. _wishes: the wishes by queue and tags.
     _changed: this node's workers whose records the other members lack.
     gone: the consumer names of the last workers that were forgotten.
@@ -136,7 +151,8 @@ class Roster:
         self._clock = clock
         self._consensus: Consensus
         self.by_id: dict[str, Worker] = {}
-        self.by_key: dict[str, Channel] = {}
+        self.by_key: dict[str, Worker] = {}
+        self._rivals: dict[tuple[frozenset[str], Tags], list[tuple[list[Worker], int]]] = {}
         self._teams: dict[Wish, dict[Worker, None]] = {}
         self._wishes: dict[tuple[str, Tags], dict[Wish, None]] = {}
         self._changed: dict[Worker, None] = {}
@@ -154,45 +170,74 @@ class Roster:
         worker = self._find_or_add(load.worker)
         if worker is None:
             return None
-        worker.member = None
         busy = load.busy
-        if load.key is not None and (channel := self._channel_of(worker, load.key)):
-            channel.ended, channel.delivered = load.ended, 0
-            # The load lacks the jobs of the other channels' responses, if those were still on their way.
-            uncounted_max = 0 if load.ended else sum([each.delivered for each in worker.channels.values()])
-            busy = max(busy, min(worker.record.busy, busy + uncounted_max))
-        worker.record.slots, worker.record.busy = load.slots, busy
-        self.touch(worker)
+        if load.key is not None:
+            self.by_key.pop(worker.key, None)
+            worker.key, worker.ended = load.key, load.ended
+            self.by_key[load.key] = worker
+            # The load lacks the jobs of the other responses, if those were still on their way. The record has these
+            # jobs, but is outdated if it lacks a report.
+            if not load.ended and load.sequence <= worker.record.sequence + 1:
+                uncounted_max = sum([jobs for key, (_, jobs) in worker.responses.items() if key != load.key])
+                busy = max(busy, min(worker.record.busy, busy + uncounted_max))
+        if self._set_load(worker, load.sequence, busy, load.slots):
+            self._touch(worker)
         return worker
 
-    def _channel_of(self, worker: Worker, name: str) -> Channel | None:
-        """The channel with this name. At the limit, a new channel replaces the oldest one that has no dequeue."""
-        if name in worker.channels:
-            return worker.channels[name]
-        if len(worker.asking) == CHANNELS_MAX:
+    def _set_load(self, worker: Worker, sequence: int, busy: int, slots: int) -> bool:
+        """Take over a load from a request or from another member. Returns False if a newer load is known."""
+        record = worker.record
+        if 0 < sequence < record.sequence:
+            return False
+        if 0 < sequence == record.sequence:  # One member has added the jobs that it has delivered since.
+            busy = max(busy, record.busy)
+        elif not sequence and worker.asking:  # The order is unknown, but a worker gets no busier while it waits.
+            busy = min(busy, record.busy)
+        if slots != record.slots:
+            self._rivals.clear()
+        record.sequence, record.busy, record.slots = sequence, busy, slots
+        return True
+
+    def begin(self, request: Request, operation: Dequeue) -> Claim | None:
+        """Record a dequeue that a worker's load has announced. Returns None for the dequeues of other consumers."""
+        key = ipc.key_of(operation)
+        # Consumers may have the same name, so a name stands for a worker only once.
+        worker = self.by_key.get(key) if operation.key else self.by_key.pop(key, None)
+        if worker is None or not operation.count or len(worker.asking) == CLAIMS_MAX:
             return None
-        if len(worker.channels) == CHANNELS_MAX:
-            unused = next(key for key, channel in worker.channels.items() if channel.request is None)
-            del worker.channels[unused]
-            self.by_key.pop(unused, None)
-        worker.channels[name] = self.by_key[name] = Channel(worker)
-        return worker.channels[name]
+        confirming, _ = worker.responses.pop(key, (None, 0))
+        worker.asking[request] = Claim(worker, operation, confirming is not None and confirming == operation.key)
+        worker.record.consumer = operation.consumer
+        self.set_wish(worker, Wish.of(operation))
+        self._touch(worker)
+        return worker.asking[request]
+
+    def end(self, request: Request, claim: Claim, index: int | None, jobs: Collection[Job]) -> None:
+        """Record the response to a worker's dequeue. A dequeue that has failed has no `index`."""
+        worker, key = claim.worker, claim.operation.key
+        del worker.asking[request]
+        confirming = DequeueKey(key.name, key.number + 1, index) if key and index is not None else None
+        worker.responses[ipc.key_of(claim.operation)] = confirming, len(jobs)
+        if len(worker.responses) > CLAIMS_MAX:
+            del worker.responses[next(iter(worker.responses))]
+        worker.record.busy += len(jobs)
+        for kind in {job.type for job in jobs} if len(worker.record.health) < ipc.HEALTH_TYPES_MAX else ():
+            worker.record.health.setdefault(kind, "ok")
+        self._touch(worker)
 
     def _find_or_add(self, worker_id: str) -> Worker | None:
         if worker_id not in self.by_id and len(self.by_id) < WORKERS_MAX:
             self.by_id[worker_id] = Worker(Record(worker_id))
         return self.by_id.get(worker_id)
 
-    def touch(self, worker: Worker) -> None:
-        """Note that a worker of this node is alive, and that its record has changed."""
-        worker.record.is_asking = bool(worker.asking)
-        if worker.asking and worker.has_free_slot:  # The dequeue may have overtaken a report with an older load.
-            worker.record.busy = max(min(worker.record.busy, worker.record.slots - 1), 0)
-        worker.heard_s = self._clock.monotonic_s()
+    def _touch(self, worker: Worker) -> None:
+        """Note that a worker is at this node, and that the other members lack its record."""
         self._changed[worker] = None
-        self._note_if_idle(worker)
+        self._locate(worker, None, is_asking=bool(worker.asking))
 
-    def _note_if_idle(self, worker: Worker) -> None:
+    def _locate(self, worker: Worker, member: str | None, *, is_asking: bool) -> None:
+        worker.member, worker.record.is_asking, worker.heard_s = member, is_asking, self._clock.monotonic_s()
+        worker.update_rank()
         if worker.is_idle:
             self._idle.add(worker)
         else:
@@ -203,6 +248,7 @@ class Roster:
         old = worker.wish
         if wish == old:
             return
+        self._rivals.clear()
         if old.queues:
             del self._teams[old][worker]
             if not self._teams[old]:
@@ -219,13 +265,32 @@ class Roster:
             if not self._wishes[queue, wish.tags]:
                 del self._wishes[queue, wish.tags]
 
-    def wishes_beside(self, wish: Wish) -> list[Wish]:
-        """The wishes that have the same tags as `wish`, and a queue in common with it."""
-        return list({each: None for queue in sorted(wish.queues) for each in self._wishes.get((queue, wish.tags), ())})
+    def _wishes_for(self, queues: Collection[str], tags: Tags) -> list[Wish]:
+        """The wishes that have all of these queues, and the same tags."""
+        fewest = min([self._wishes.get((queue, tags), {}) for queue in queues], key=len)
+        return [each for each in fewest if each.queues.issuperset(queues)]
 
-    def count_beside(self, wish: Wish) -> int:
-        """How many workers have the `wishes_beside` this wish."""
-        return sum([len(self._teams[each]) for each in self.wishes_beside(wish)])
+    def rivals(self, wish: Wish, queues: frozenset[str], types: set[str]) -> tuple[list[Worker], int]:
+        """The workers with the tags of `wish` that take all these queues and types, and their slots, at least 1.
+
+        Without jobs, these are the workers of the wish's most popular queue that share a type with it.
+        """
+        if not queues:
+            queues = frozenset([max(sorted(wish.queues), key=lambda queue: len(self._wishes[queue, wish.tags]))])
+        if (queues, wish.tags) not in self._rivals:
+            teams: dict[Types, list[Worker]] = {}
+            for worker in self.workers_with(self._wishes_for(queues, wish.tags)):
+                teams.setdefault(worker.wish.types, []).append(worker)
+            self._rivals[queues, wish.tags] = [
+                (team, sum(each.record.slots for each in team)) for team in teams.values()
+            ]
+        workers, slots = [], 0
+        for team, team_slots in self._rivals[queues, wish.tags]:
+            taken = team[0].wish.types
+            if taken is None or (taken >= types and not taken.isdisjoint(wish.types or taken)):
+                workers += team
+                slots += team_slots
+        return workers, max(slots, 1)
 
     def workers_with(self, wishes: Iterable[Wish]) -> list[Worker]:
         """The workers that have one of these wishes, and are not stopping."""
@@ -253,18 +318,21 @@ class Roster:
 
     def check_in(self, worker: Worker, given: ipc.CheckIn) -> ipc.Advice:
         """Record how a worker's jobs fare, and compare the worker with the other workers."""
-        worker.record.consumer, worker.record.health = given.wanted.consumer, given.health
+        worker.record.consumer = given.wanted.consumer
+        worker.record.health, worker.record.health_sequence = given.health, given.load.sequence
+        self._touch(worker)
         wish = Wish.of(given.wanted)
         self.set_wish(worker, Wish(wish.queues, wish.tags, worker.wish.types))
         troubled = [kind for kind, health in given.health.items() if health != "ok"]
-        wider = [each for each in self.wishes_beside(wish) if each.queues >= wish.queues] if troubled else []
+        wider = self._wishes_for(wish.queues, wish.tags) if troubled else []
         # A worker's health covers all its queues, so the caller may learn of that health only if it may use them all.
         alike = self.workers_with([each for each in wider if all(reaches(given.scope, name) for name in each.queues)])
         ok_elsewhere = [kind for kind in troubled if any(_runs_well(other, kind) for other in alike)]
         return ipc.Advice(
             give_back=self._has_idle_taker(worker, given),
             ok_elsewhere=ok_elsewhere,
-            ready_types=_types_run_by(alike) if ok_elsewhere else [],
+            # Other workers may hold prefetched jobs of a type that has no ready job.
+            ready_types=sorted({kind for other in alike for kind in other.record.health}) if ok_elsewhere else [],
             watch=worker in islice(reversed(self._teams[worker.wish]), WATCHERS_MAX),
         )
 
@@ -296,7 +364,7 @@ class Roster:
         if not self._changed:
             return inf
         is_needed = self._told_s < self._heard_of_others_s + WAITING_GONE_S
-        return self._told_s + (TELL_S if is_needed else TELL_UNNEEDED_S)
+        return self._told_s + (TELL_S if is_needed else SWEEP_S)
 
     def advance(self, now_s: float) -> None:
         """Send the changed records to the other members, and forget the workers that are gone."""
@@ -305,6 +373,7 @@ class Roster:
             self._tell_changes()
         if now_s >= self._swept_s + SWEEP_S:
             self._swept_s = now_s
+            self._rivals.clear()
             reached = {None, *self._linked()}
             for worker in [each for each in self.by_id.values() if not each.asking]:
                 gone_s = WAITING_GONE_S if worker.record.is_asking else GONE_S
@@ -313,8 +382,8 @@ class Roster:
 
     def _forget(self, worker: Worker) -> None:
         self.set_wish(worker, Wish())
-        for name in worker.channels:
-            self.by_key.pop(name, None)
+        worker.rank = None  # It refers to the worker.
+        self.by_key.pop(worker.key, None)
         self._changed.pop(worker, None)
         self._idle.discard(worker)
         del self.by_id[worker.record.id]
@@ -328,31 +397,37 @@ class Roster:
     def _tell_changes(self) -> None:
         teams: dict[Wish, list[Record]] = {}
         for worker in self._changed:
-            teams.setdefault(worker.wish, []).append(worker.record)
+            teams.setdefault(worker.wish, []).append(replace(worker.record, is_asking=bool(worker.asking)))
         self._changed.clear()
         for member in self._linked():
             self._consensus.send_message(member, CHANGES, teams=ipc.encode(list(teams.items())))
 
     def _on_changes(self, member: str, message: dict[str, Any]) -> None:
-        now_s = self._heard_of_others_s = self._clock.monotonic_s()
+        self._heard_of_others_s = self._clock.monotonic_s()
         for wish, records in _decode_changes(message["teams"]):
             for record in records:
                 worker = self._find_or_add(record.id)
-                if worker is None or (not worker.asking and worker in self._changed):  # this node may know more
-                    continue
-                if not worker.asking:
-                    worker.record, worker.member, worker.heard_s = record, member, now_s
-                    self._note_if_idle(worker)
-                    self.set_wish(worker, wish if wish.queues else worker.wish)
-                elif not record.is_asking:
-                    # Behind a load balancer, the reports of a worker reach other members than its dequeue does.
-                    worker.record = record
-                    self.touch(worker)
+                # Without a sequence number, a load that has just arrived here is probably the newer one.
+                if worker is not None and (record.sequence or worker.asking or worker not in self._changed):
+                    self._merge(worker, record, wish, member)
 
-
-def _types_run_by(workers: list[Worker]) -> list[str]:
-    """The types that these workers have had lately. They may hold prefetched jobs of a type that has no ready job."""
-    return sorted({kind for worker in workers[:SAMPLED_MAX] for kind in worker.record.health})
+    def _merge(self, worker: Worker, record: Record, wish: Wish, member: str) -> None:
+        """Keep the newer parts of two records. Behind a load balancer, the requests of a worker reach all members."""
+        if not record.sequence or record.health_sequence >= worker.record.health_sequence:
+            worker.record.health, worker.record.health_sequence = record.health, record.health_sequence
+        waits_elsewhere = worker.record.is_asking and worker.member not in {None, member}
+        if waits_elsewhere and not record.is_asking and 0 < record.sequence == worker.record.sequence:
+            return  # The member with the worker's dequeue has already passed this load on.
+        if not self._set_load(worker, record.sequence, record.busy, record.slots):
+            return
+        if not worker.asking:
+            worker.record.consumer = record.consumer or worker.record.consumer
+            self.set_wish(worker, wish if wish.queues else worker.wish)
+            self._locate(worker, member, is_asking=record.is_asking)
+        elif record.is_asking:
+            self._locate(worker, None, is_asking=True)
+        else:
+            self._touch(worker)  # The other members have to learn that the worker still waits here.
 
 
 def _runs_well(worker: Worker, kind: str) -> bool:

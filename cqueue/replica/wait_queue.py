@@ -1,31 +1,24 @@
 """Parked requests: dequeues that wait for a job to arrive, and queries that wait for a job to finish or to write.
 
-This module knows which request waits for what, and selects those to try again. It does not know the log: the
-replica decides when a wait ends, and a dequeue that tries again is proposed like any other operation.
-
-The dequeues of workers that state their load are selected by `shares`, and all other dequeues by their age.
+This module knows which request waits for what. The dispatcher selects the dequeues that try again.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections import Counter
 from collections.abc import Iterable, Iterator
 from functools import partial
 from heapq import merge
 from itertools import product
-from math import inf
-from typing import Any, Final
+from typing import Final
 
 from cqueue.core.state.state import Ready
 from cqueue.core.state_machine import StateMachine
-from cqueue.core.types.log_entry import inner_of
-from cqueue.core.types.operations import Dequeue, Enqueue, Idempotent, Operation
+from cqueue.core.types.operations import Dequeue, Idempotent, Operation
 from cqueue.core.types.results import Dequeued
 from cqueue.node import ipc
 from cqueue.node.ipc import Failure
 from cqueue.replica.requests import ReplyCallback, Request
-from cqueue.replica.shares import PATIENCE_S, Kind, Shares
 
 NOTHING: Final = ipc.encode(Dequeued([]))
 """The result of a dequeue that found no job."""
@@ -44,7 +37,7 @@ _KEYS_MAX: Final = 128
 """Maximum number of index keys for a group of waiting dequeues; a group with more is indexed by its queues alone."""
 
 _JOINING_MAX: Final = 64
-"""The most groups of dequeues that `join` searches. The others are woken after the entry."""
+"""The most groups of dequeues that `take_oldest` searches. The others are woken after the entry."""
 
 _WAITS_MAX: Final = 2_000
 """Maximum number of waiting (consumer, queue) pairs that a node reports to other nodes."""
@@ -76,17 +69,17 @@ def _reply(reply: ReplyCallback, wait_ms: int, outcome: int, index: int, body: b
         reply(outcome, index, body)
 
 
-class _Group:
+class Group:
     """Waiting dequeues that ask for the same queues, job types and tags, and so can get the same jobs.
 
     parked: the dequeues that wait, oldest first. woken: how many other dequeues of the group are trying again now.
     """
 
-    __slots__ = ("criteria", "is_shared", "keys", "operation", "parked", "woken")
+    __slots__ = ("criteria", "keys", "of_workers", "operation", "parked", "woken")
 
     def __init__(self, criteria: Criteria, operation: Dequeue, rarest_tag: tuple[str, str] | None) -> None:
         self.criteria = criteria
-        self.is_shared = criteria[-1]
+        self.of_workers = criteria[-1]
         self.keys = _keys_of(criteria, rarest_tag)
         self.operation = operation
         self.parked: list[Request] = []
@@ -115,26 +108,22 @@ def _keys_for(what: str | tuple[str | None, tuple[str, str]]) -> tuple[What, ...
 class WaitQueue:
     """All requests that wait on this node. Dequeues that ask for the same jobs are kept together in a group.
 
-    _groups: {criteria: group}, without empty groups. _group_of: the group of each dequeue that waits or tries again.
+    _groups: {criteria: group}, without empty groups. group_of: the group of each dequeue that waits or tries again.
     _found_by: the index {queue: {job type or tag (`What`): groups}}.
     candidates: the groups for which a job may have become available. Other groups are skipped, so that the cost of an
         iteration depends on what changed and not on how many requests wait.
-    held_back: the groups of workers that leave ready jobs to other workers, and until when they do so at most.
-        With infinity, dequeues of this node are about to get those jobs, and the group is checked again after them.
     _watched: {job id: the queries waiting for that job}. _job_of: {query: the id of its job}.
 
     Args:
         limit: maximum number of waiting requests, of both kinds together.
     """
 
-    def __init__(self, limit: int, shares: Shares) -> None:
+    def __init__(self, limit: int) -> None:
         self._limit = limit
-        self._shares = shares
-        self.held_back: dict[_Group, float] = {}
-        self._groups: dict[Criteria, _Group] = {}
-        self._group_of: dict[Request, _Group] = {}
-        self._found_by: dict[str, dict[What, dict[_Group, None]]] = {}
-        self.candidates: dict[_Group, None] = {}
+        self._groups: dict[Criteria, Group] = {}
+        self.group_of: dict[Request, Group] = {}
+        self._found_by: dict[str, dict[What, dict[Group, None]]] = {}
+        self.candidates: dict[Group, None] = {}
         self._watched: dict[int, dict[Request, None]] = {}
         self._job_of: dict[Request, int] = {}
 
@@ -147,18 +136,18 @@ class WaitQueue:
     @property
     def consumers(self) -> int:
         """Number of dequeues waiting for a job, including those that are trying again now."""
-        return len(self._group_of)
+        return len(self.group_of)
 
     @property
     def capacity(self) -> tuple[int, int]:
         """The number of waiting requests, and the limit for that number."""
-        return len(self._group_of) + len(self._job_of), self._limit
+        return len(self.group_of) + len(self._job_of), self._limit
 
     def waits(self, types: list[str]) -> ipc.Waits:
         """Which consumers wait in which queues, each pair once, up to `_WAITS_MAX`; with `types`, for one of these."""
         found: dict[tuple[str | None, str], None] = {}
-        for request in self._group_of:
-            operation = _operation_of(request)
+        for request in self.group_of:
+            operation = request.operation
             if not types or operation.types is None or not set(types).isdisjoint(operation.types):
                 found.update(dict.fromkeys((operation.consumer, queue) for queue in operation.queues))
             if len(found) >= _WAITS_MAX:
@@ -167,32 +156,31 @@ class WaitQueue:
 
     def admits(self, request: Request, index: int) -> bool:
         """Whether one more request may wait; if not, the request is answered with an error."""
-        if len(self._group_of) + len(self._job_of) < self._limit:
+        if len(self.group_of) + len(self._job_of) < self._limit:
             return True
         request.answer(ipc.UNAVAILABLE, index, _TOO_MANY)
         return False
 
-    def park(self, request: Request) -> None:
+    def park(self, request: Request, *, of_workers: bool = False) -> None:
         """Park a dequeue that found nothing, until a job may be available.
 
         Raises:
             TypeError: the request is not a dequeue.
         """
-        operation = _operation_of(request)
+        operation = request.operation
         if not isinstance(operation, Dequeue):
             raise TypeError(operation)
         tags = tuple(sorted((operation.tags or {}).items()))
-        is_shared = request in self._shares.channel_of
-        criteria = (operation.queues, operation.types, tags, operation.knows_step_errors, is_shared)
+        criteria = (operation.queues, operation.types, tags, operation.knows_step_errors, of_workers)
         group = self._groups.get(criteria)
         if group is None:
-            group = self._groups[criteria] = _Group(criteria, operation, self._rarest(criteria))
+            group = self._groups[criteria] = Group(criteria, operation, self._rarest(criteria))
             for queue, what in group.keys:
                 self._found_by.setdefault(queue, {}).setdefault(what, {})[group] = None
         request.parked = True
         insort(group.parked, request)
-        self._group_of[request] = group
-        if is_shared:
+        self.group_of[request] = group
+        if of_workers:
             self.candidates[group] = None
 
     def _rarest(self, criteria: Criteria) -> tuple[str, str] | None:
@@ -203,136 +191,50 @@ class WaitQueue:
 
     @property
     def may_wake(self) -> bool:
-        """Whether a job may be available for a waiting dequeue, so that `wake` has work to do."""
+        """Whether a job may be available for a waiting dequeue."""
         return bool(self.candidates) and any(group.parked for group in self.candidates)
 
     def add_ready(self, ready: set[Ready]) -> None:
-        """Mark the groups that may get the jobs that a log entry made ready, so that `wake` checks those groups."""
+        """Mark the groups that may get the jobs that a log entry made ready as candidates."""
         if found_by := self._found_by:
             for queue, what in ready:
                 groups = found_by.get(queue, {})
                 for key in groups if what is None else _keys_for(what):
                     self.candidates.update(groups.get(key, {}))
 
-    def wake(self, machine: StateMachine, now_s: float) -> list[Request]:
-        """Select the dequeues that should try again, oldest first: per group, as many as it has jobs available."""
-        waiting = [group for group, until_s in self.held_back.items() if until_s < inf]
-        groups, self.candidates = self.candidates | dict.fromkeys(waiting), {}
-        woken: list[Request] = []
-        for group in groups:
-            if group.is_shared:
-                woken += self._wake_workers(group, machine, now_s)
-            elif group.parked:
-                count = machine.available(group.operation, group.woken + len(group.parked)) - group.woken
-                chosen = group.parked[: max(count, 0)]
-                del group.parked[: len(chosen)]
-                group.woken += len(chosen)
-                woken += chosen
-        for request in woken:
-            request.parked, request.woken = False, True
-        return sorted(woken)
+    def take(self, request: Request) -> Request:
+        """Let a parked dequeue try again. It belongs to its group until `settle`."""
+        group = self.group_of[request]
+        del group.parked[bisect_left(group.parked, request)]
+        group.woken += 1
+        request.parked, request.woken = False, True
+        return request
 
-    def _wake_workers(self, group: _Group, machine: StateMachine, now_s: float) -> list[Request]:
-        """Take the dequeues of the workers that get a share of the ready jobs."""
-        shares, until_s = self._shares, self.held_back.pop(group, inf)
-        if not group.parked or not shares.has_jobs(group.parked[0], machine):
-            return []
-        offer = shares.offer(group.parked[0], machine)
-        if not offer.left:
-            self.held_back[group] = inf
-            return []
-        among = None
-        if now_s >= until_s:
-            among = list({shares.channel_of[request].worker: None for request in group.parked})
-        chosen = []
-        for worker, share in offer.counts(now_s, among=among).items():
-            granted = 0
-            for request, channel in worker.asking.items():
-                if granted < min(share, offer.left) and request.parked and self._group_of[request] is group:
-                    shares.grant(request, share - granted, offer)
-                    granted += channel.promised
-                    del group.parked[bisect_left(group.parked, request)]
-                    chosen.append(request)
-        group.woken += len(chosen)
-        if sum([shares.channel_of[request].promised for request in chosen]) >= offer.left:
-            self.held_back[group] = inf
-        else:
-            self.held_back[group] = now_s + PATIENCE_S if among else min(until_s, now_s + PATIENCE_S)
-        return chosen
-
-    def join(self, request: Request, machine: StateMachine) -> list[Request]:
-        """Wake the dequeues that may get a job through `request`, to propose them in the same log entry."""
-        if not self._found_by and self._shares.is_unused:
-            return []
-        operation = _operation_of(request)
-        joined = self._join_enqueue(request, machine) if isinstance(operation, Enqueue) else []
-        for dequeue in joined:
-            dequeue.parked, dequeue.woken = False, True
-            dequeue.deadline_s = request.deadline_s
-        return joined
-
-    def _join_enqueue(self, request: Request, machine: StateMachine) -> list[Request]:
-        """Take the oldest dequeues that can get the new jobs, which saves these dequeues a log entry of their own.
-
-        `wake` handles the jobs that cannot be handed out at once, and the dequeues that ask for tags. It also selects
-        the workers for the remaining jobs, in time for the same entry.
-        """
-        jobs = [job for job in _operation_of(request).jobs if job.options is None or job.options.is_ready_at_once]
-        joined: list[Request] = []
-        left: Counter[Kind] = Counter()
-        for (queue, kind), count in Counter((job.queue, job.type) for job in jobs).items():
-            if machine.hands_out_at_once(queue):
-                groups = self._groups_for(queue, kind)
-                taken = self._take(groups, count)
-                joined += taken
-                left[queue, kind] = count - sum([_operation_of(each).count for each in taken])
-                self.candidates.update({group: None for group in groups if group.is_shared})
-        if not self._shares.is_unused:
-            self._shares.expect(request, +left)
-        return joined
-
-    def _groups_for(self, queue: str, kind: str) -> list[_Group]:
-        """The groups that take any job of this queue and type; an empty list if there are more than `_JOINING_MAX`."""
+    def take_oldest(self, queue: str, kind: str, count: int) -> list[Request]:
+        """Take the oldest dequeues for `count` new jobs. If workers wait, too, only mark the groups as candidates."""
         found = self._found_by.get(queue, {})
-        groups = (*found.get(kind, ()), *found.get(None, ()))
+        groups = found.get(kind, {}) | found.get(None, {})
+        if any(group.of_workers and group.parked for group in groups):
+            self.candidates |= groups
+            return []
         if len(groups) > _JOINING_MAX:
             return []
-        return [group for group in groups if group.operation.types is None or kind in group.operation.types]
-
-    def _take(self, groups: list[_Group], count: int) -> list[Request]:
-        """Remove and return the oldest dequeues of these groups, as many as `count` jobs need. Workers' ones stay."""
-        taken: list[Request] = []
-        room = 0
-        for request in merge(*(group.parked for group in groups)):
-            if channel := self._shares.channel_of.get(request):
-                room += channel.count
-            else:
-                taken.append(request)
-                room += _operation_of(request).count
-            if room >= count:
+        lines = [group.parked for group in groups if group.operation.types is None or kind in group.operation.types]
+        oldest = []
+        for request in merge(*lines):
+            oldest.append(request)
+            count -= request.operation.count
+            if count <= 0:
                 break
-        for group, oldest in Counter(self._group_of[request] for request in taken).items():
-            del group.parked[:oldest]
-            group.woken += oldest
-        return taken
+        return list(map(self.take, oldest))
 
     def settle(self, request: Request) -> None:
-        """Remove a woken dequeue from its group once its new attempt is over or dropped, and recheck the group."""
-        if self._shares.settle(request):
-            self.candidates.update(dict.fromkeys(self.held_back))
-        if request.woken:
-            request.woken = False
-            group = self._group_of.pop(request)
-            group.woken -= 1
-            # It may have left a job to others of its group, so check the group again; other groups were woken by
-            # themselves.
-            self.candidates[group] = None
-            self._drop_if_empty(group)
-
-    def unfollow(self, request: Request) -> None:
-        """Stop counting on a dequeue that its worker has given up, and offer its share to the other workers."""
-        self._shares.end(request)
-        self.candidates.update(dict.fromkeys(self.held_back))
+        """Remove a woken dequeue whose attempt is over. It may have left a job, so its group is checked again."""
+        request.woken = False
+        group = self.group_of.pop(request)
+        group.woken -= 1
+        self.candidates[group] = None
+        self._drop_if_empty(group)
 
     def watch(self, request: Request, job_id: int) -> None:
         """Park a query until the job is finished, or its output changes."""
@@ -364,15 +266,14 @@ class WaitQueue:
             if not self._watched[job_id]:
                 del self._watched[job_id]
         else:
-            group = self._group_of.pop(request)
+            group = self.group_of.pop(request)
             del group.parked[bisect_left(group.parked, request)]
             self._drop_if_empty(group)
 
-    def _drop_if_empty(self, group: _Group) -> None:
+    def _drop_if_empty(self, group: Group) -> None:
         if not group.parked and not group.woken:
             del self._groups[group.criteria]
             self.candidates.pop(group, None)
-            self.held_back.pop(group, None)
             for queue, what in group.keys:
                 groups = self._found_by[queue]
                 del groups[what][group]
@@ -380,8 +281,3 @@ class WaitQueue:
                     del groups[what]
                 if not groups:
                     del self._found_by[queue]
-
-
-def _operation_of(request: Request) -> Any:
-    """The operation of a request, without its idempotency key and its scope."""
-    return inner_of(request.body)

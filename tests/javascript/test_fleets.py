@@ -86,3 +86,18 @@ def test_prefetched_jobs_are_offered_and_reach_an_idle_worker(run: Run) -> None:
         await end();
     """
     assert run(FLEET + program) == ["a"]
+
+
+def test_a_worker_numbers_its_loads(run: Run) -> None:
+    program = """
+        const numbers = [];
+        const { subscribe } = await import("node:diagnostics_channel");
+        subscribe("http.client.request.start", ({ request }) => {
+            if (request.hasHeader("Consumer-Load")) numbers.push(request.getHeader("Consumer-Sequence"));
+        });
+        start(() => {});
+        await until(() => new Set(numbers).size >= 2);
+        await end();
+        show(["1", "2"].map((number) => numbers.includes(number)));
+    """
+    assert run(FLEET + program) == [[True, True]]

@@ -339,3 +339,13 @@ def test_the_status_of_a_chosen_cluster_shows_its_failing_queue(two: Two) -> Non
     two.ask("POST", f"/jobs/{job['id']}/fail", {"error": "KeyError"})
     status, report = two.ask("GET", "/status?cluster=south")
     assert (status, "KeyError" in [each["error"] for each in report["failing"] if "error" in each]) == (200, True)
+
+
+def test_the_newest_load_of_a_worker_counts_in_the_cluster_of_its_queue(two: Two) -> None:
+    def poll(sequence: str, busy: int) -> int:
+        headers = {"Dequeue-Key": "w.1.0", "Consumer-Load": f"w.{busy}.8", "Consumer-Sequence": sequence}
+        return two.north.ask("POST", "/jobs/dequeue", {"queue": "south-load"}, headers).status
+
+    assert [poll("2", busy=8), poll("1", busy=0), poll("x", busy=0)] == [204, 204, 422]
+    job_id = two.ask("PUT", "/jobs/enqueue", {"queue": "south-load"})[1]["id"]
+    assert "workers_busy" in two.ask("GET", f"/jobs/{job_id}/explain")[1]["reasons"]

@@ -101,7 +101,7 @@ def test_a_large_reply_continues_when_the_socket_has_room(web, cluster):
 
 def test_the_load_of_a_worker_reaches_the_roster(web):
     web.send(ipc.request(0, ipc.LOAD, ipc.encode(ipc.Load("worker", busy=1, slots=4, key="series"))))
-    record = web.replica.roster.by_key["series"].worker.record
+    record = web.replica.roster.by_key["series"].record
     assert (record.id, record.busy, record.slots) == ("worker", 1, 4)
 
 

@@ -146,7 +146,7 @@ def test_all_members_forget_a_worker_that_is_gone(cluster):
     for key in "abcde":
         worker = rosters[0].note_load(ipc.Load(worker="gone", busy=0, slots=1, key=key))
     rosters[0].set_wish(worker, Wish.of(Dequeue(1)))
-    assert list(rosters[0].by_key) == ["c", "d", "e"]
+    assert list(rosters[0].by_key) == ["e"]
     until(cluster, lambda: all(roster.consumers_of("default") for roster in rosters), 0.5)
     until(cluster, lambda: all(roster.gone for roster in rosters), GONE_S + 2)
     for roster in rosters:

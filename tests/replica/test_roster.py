@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from cqueue.core.types.operations import Enqueue, NewJob
 from cqueue.node import ipc
 from cqueue.replica import roster
-from cqueue.replica.roster import CHANGES, CHANNELS_MAX, SWEEP_S, WATCHERS_MAX
+from cqueue.replica.roster import CHANGES, CLAIMS_MAX, SWEEP_S, WATCHERS_MAX
 from cqueue.simulation.cluster import REQUEST_TIMEOUT_S
 from cqueue.web.auth.principal import ANYBODY, PRINCIPAL
 from cqueue.web.schemas import check_in
@@ -162,9 +162,50 @@ def test_workers_beyond_the_limit_are_served_like_other_consumers(calm, monkeypa
 
 
 @alone
-def test_the_dequeues_of_a_worker_beyond_its_channels_are_served_like_those_of_other_consumers(calm):
+def test_the_dequeues_of_a_worker_beyond_the_limit_are_served_like_those_of_other_consumers(calm):
     worker = Worker(calm, "eager")
-    asked = [worker.wait(1, channel=channel) for channel in range(CHANNELS_MAX + 1)]
+    asked = [worker.wait(1, channel=channel) for channel in range(CLAIMS_MAX + 1)]
     do(calm, NODE, Enqueue(ENQUEUE.jobs * len(asked)))
     answered(calm, *asked)
     assert sorted(job_ids(each) for each in asked) == [[1], [2], [3], [4]]
+
+
+def records_of(cluster, name):
+    let_pass(cluster, 2 * SWEEP_S)
+    return [replica_of(cluster, node_id).roster.by_id[name].record for node_id in cluster.ids]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("sequence", "busy", "expected"), [(4, 3, 2), (4, 0, 2), (6, 1, 1)])
+def test_all_members_keep_the_newest_load_and_the_newest_health(calm, sequence, busy, expected):
+    leader, follower, _ = leader_and_others(calm)
+    worker = Worker(calm, "moving", leader)
+    worker.sequence = 5
+    worker.ask(busy=2)
+    worker.node_id, worker.sequence = follower, sequence
+    worker.check_in(busy, health={"A": "flaky"})
+    found = [(each.busy, each.is_asking, each.health) for each in records_of(calm, "moving")]
+    assert found == [(expected, True, {"A": "flaky"})] * 3
+
+
+@alone
+@pytest.mark.parametrize(("sequence", "expected"), [(2, 1), (3, 0)])
+def test_the_job_of_another_response_counts_unless_a_report_may_have_gone_elsewhere(calm, sequence, expected):
+    worker = Worker(calm, "eager")
+    worker.sequence = 1
+    do(calm, NODE, ENQUEUE)
+    worker.poll()
+    worker.sequence = sequence
+    worker.wait(channel=1)
+    assert records_of(calm, "eager")[0].busy == expected
+
+
+@pytest.mark.slow
+def test_a_late_record_of_a_report_does_not_hide_the_dequeue_at_another_member(calm):
+    leader, follower, third = leader_and_others(calm)
+    worker = Worker(calm, "moving", leader)
+    worker.sequence = 5
+    worker.wait()
+    late = ipc.encode([(roster.Wish(), [roster.Record("moving", slots=SLOTS, sequence=5)])])
+    replica_of(calm, third).roster._on_changes(follower, {"teams": late})
+    assert sees_idle_worker(calm, third)

@@ -7,7 +7,7 @@ import pytest
 from cqueue.core.types.operations import Conclude, Conclusion, Enqueue, NewJob, Options
 from cqueue.core.types.queries import GetJob
 from cqueue.node import ipc
-from cqueue.replica import shares
+from cqueue.replica import dispatcher, shares
 from cqueue.replica.shares import PATIENCE_S
 from tests.replica.simulated import (
     DEQUEUE,
@@ -55,11 +55,11 @@ def test_a_worker_leaves_jobs_for_a_worker_that_is_between_two_dequeues(calm, re
 
 
 @alone
-def test_among_too_many_workers_a_dequeue_gets_its_free_slots_and_an_equal_part(calm, monkeypatch):
+def test_among_too_many_workers_a_dequeue_gets_an_equal_part(calm, monkeypatch):
     monkeypatch.setattr(shares, "COMPARED_MAX", 1)
     Worker(calm, "other").poll()
     do(calm, NODE, jobs(4))
-    assert len(job_ids(Worker(calm, "asking").poll(busy=SLOTS - 1))) == 1 + 4 // 2
+    assert len(job_ids(Worker(calm, "asking").poll(busy=SLOTS - 1))) == 4 // 2
 
 
 @alone
@@ -114,6 +114,39 @@ def test_a_plain_dequeue_does_not_overtake_the_older_dequeue_of_a_worker(calm):
     older, plain = Worker(calm, "older").wait(), waiting_dequeue(calm, NODE)
     do(calm, NODE, ENQUEUE)
     assert (job_ids(older), plain.reply) == ([1], None)
+
+
+@alone
+def test_a_plain_dequeue_takes_its_turn_although_a_busy_worker_has_waited_longer(calm):
+    Worker(calm, "busy").wait(busy=1)
+    plain, idle = waiting_dequeue(calm, NODE), Worker(calm, "idle").wait()
+    do(calm, NODE, ENQUEUE)
+    assert (job_ids(plain), idle.reply) == ([1], None)
+
+
+@alone
+def test_a_plain_dequeue_gets_a_job_of_a_burst_that_older_workers_could_take_whole(calm):
+    asked = [Worker(calm, "one").wait(), Worker(calm, "two").wait(), waiting_dequeue(calm, NODE)]
+    do(calm, NODE, jobs(21))
+    assert [len(job_ids(each)) for each in asked] == [10, 10, 1]
+
+
+@alone
+def test_a_job_is_divided_once_among_workers_that_also_have_queues_of_their_own(calm, monkeypatch):
+    asked = [Worker(calm, name, queues=("default", name)).wait() for name in "abcdef"]
+    offers = []
+    monkeypatch.setattr(dispatcher, "Offer", lambda *given: offers.append(given) or shares.Offer(*given))
+    do(calm, NODE, ENQUEUE)
+    assert (job_ids(asked[0]), len(offers)) == ([1], 1)
+
+
+@alone
+def test_a_deep_backlog_needs_no_division(calm, monkeypatch):
+    Worker(calm, "other").poll()
+    do(calm, NODE, jobs(1_000))
+    offers = []
+    monkeypatch.setattr(dispatcher, "Offer", lambda *given: offers.append(given))
+    assert (len(job_ids(Worker(calm, "asking").poll())), offers) == (20, [])
 
 
 @alone
@@ -176,7 +209,7 @@ def test_a_repeated_dequeue_takes_the_share_of_the_one_that_is_in_the_log(calm):
     worker = Worker(calm, "repeating")
     worker.ask()
     second = worker.ask()
-    assert list(replica_of(calm, NODE).roster.by_key["repeating.0"].worker.asking) == [second.request]
+    assert list(replica_of(calm, NODE).roster.by_key["repeating.0"].asking) == [second.request]
     answered(calm, second)
     assert job_ids(second) == [1]
 

@@ -31,9 +31,9 @@ from cqueue.core.types.operations import (
 )
 from cqueue.node import ipc
 from cqueue.node.ipc import OPERATE, QUERY, encode
+from cqueue.replica.dispatcher import Dispatcher
 from cqueue.replica.requests import Request
 from cqueue.replica.roster import Roster
-from cqueue.replica.shares import Shares
 from cqueue.replica.wait_queue import NOTHING, WaitQueue
 from cqueue.simulation.cluster import Cluster
 from cqueue.simulation.virtual_time import NodeClock, World
@@ -72,7 +72,8 @@ class Driver:
 
     def __init__(self) -> None:
         self.machine = Machine()
-        self.waiting = WaitQueue(1_000, Shares(Roster(NodeClock(World(1), 0))))
+        self.waiting = WaitQueue(1_000)
+        self.dispatcher = Dispatcher(Roster(NodeClock(World(1), 0)), self.waiting)
         self.requests: list[Request] = []
 
     def apply(self, *operations: Operation, after_ms: int = 0) -> None:
@@ -105,7 +106,7 @@ class Driver:
     def woken(self) -> list[int]:
         """The numbers of the requests that are woken now."""
         may_wake = self.waiting.may_wake
-        woken = [request.number for request in self.waiting.wake(self.machine, 0.0)]
+        woken = [request.number for request in self.dispatcher.wake(self.machine, 0.0)]
         assert may_wake or not woken
         assert not self.waiting.may_wake
         return woken
@@ -113,7 +114,7 @@ class Driver:
     def joined(self, *jobs: NewJob) -> list[int]:
         """The numbers of the dequeues that are proposed together with these jobs."""
         enqueue = Request(OPERATE, Enqueue(list(jobs)), lambda *_: None, 0, 0.0)
-        return [request.number for request in self.waiting.join(enqueue, self.machine)]
+        return [request.number for request in self.dispatcher.join(enqueue, self.machine)]
 
     def _request(self, kind: int, asked: Any) -> Request:
         request = Request(kind, asked, lambda *_: None, len(self.requests), 0.0)
@@ -311,7 +312,7 @@ def test_a_dequeue_with_many_queues_and_types_is_indexed_by_queue(driver: Driver
 
 def test_finished_requests_leave_nothing_behind(driver: Driver) -> None:
     """However many there were, and whatever they waited for."""
-    before = vars(Driver().waiting) | {"_shares": driver.waiting._shares}
+    before = vars(Driver().waiting)
     requests = [driver.parked(**wish(number)) for number, wish in enumerate(NEIGHBOURS.values())]
     driver.given_jobs(1, "queue0")
     assert driver.woken() == [0]
@@ -341,7 +342,7 @@ def test_a_dequeue_joins_an_enqueue_with_an_idempotency_key(driver: Driver, adde
     """It may find nothing, if the key was used before, and waits again."""
     request = driver.parked()
     enqueue = driver._request(OPERATE, Idempotent("k", b"", added))
-    assert driver.waiting.join(enqueue, driver.machine) == [request]
+    assert driver.dispatcher.join(enqueue, driver.machine) == [request]
     driver.waiting.settle(request)
     driver.waiting.park(request)
     driver.given_jobs()

@@ -9,7 +9,7 @@ import msgspec
 
 from cqueue.core.types.operations import Dequeue, DequeueKey
 from cqueue.node import ipc
-from cqueue.replica.roster import TELL_UNNEEDED_S
+from cqueue.replica.roster import SWEEP_S
 from cqueue.simulation.cluster import Cluster
 from tests.replica.simulated import NODE, Asked, answered, let_pass, replica_of, until
 
@@ -24,10 +24,12 @@ class Worker:
         self._cluster, self._name, self._wish = cluster, name, wish
         self._numbers: Counter[str] = Counter()
         self._last: dict[str, Asked] = {}
+        self.sequence = 0
 
     def state_load(self, busy: int, key: str | None = None, ended: int = 0) -> None:
         """Tell the node how many jobs this worker has."""
-        replica_of(self._cluster, self.node_id).roster.note_load(ipc.Load(self._name, busy, SLOTS, key, ended))
+        load = ipc.Load(self._name, busy, SLOTS, key, ended, self.sequence)
+        replica_of(self._cluster, self.node_id).roster.note_load(load)
 
     def ask(self, count: int = 20, *, busy: int = 0, ended: int = 0, wait_ms: int = 20_000, channel: int = 0) -> Asked:
         """Send the next dequeue of a channel."""
@@ -50,11 +52,15 @@ class Worker:
         """Send a dequeue, and advance simulated time until it waits, and until all nodes know that."""
         asked = self.ask(count, **options)
         until(self._cluster, lambda: asked.request.parked)
-        let_pass(self._cluster, TELL_UNNEEDED_S + 0.2 if len(self._cluster.ids) > 1 else 0)
+        let_pass(self._cluster, SWEEP_S + 0.2 if len(self._cluster.ids) > 1 else 0)
         return asked
 
     def check_in(self, busy: int = 0, **report: Any) -> ipc.Advice:
         """Report the `health` of types and the `waiting` jobs."""
-        body = ipc.CheckIn(ipc.Load(self._name, busy, SLOTS), Dequeue(1, consumer=self._name, **self._wish), **report)
+        body = ipc.CheckIn(
+            ipc.Load(self._name, busy, SLOTS, sequence=self.sequence),
+            Dequeue(1, consumer=self._name, **self._wish),
+            **report,
+        )
         reply = Asked(self._cluster, self.node_id, ipc.CHECK_IN, ipc.encode(body)).answer
         return msgspec.msgpack.decode(reply[2], type=ipc.Advice)

@@ -11,8 +11,9 @@ from cqueue.simulation import runner
 from cqueue.simulation.cluster import Cluster
 
 EMPTY: Final = {
-    "_waiting": ("held_back", "candidates", "_groups", "_group_of", "_found_by", "_watched", "_job_of"),
-    "_shares": ("channel_of", "_added_by", "_incoming"),
+    "_waiting": ("candidates", "_groups", "group_of", "_found_by", "_watched", "_job_of"),
+    "_dispatcher": ("claims", "held_back", "_outrun"),
+    "_dispatcher._supply": ("incoming", "promised", "_entries"),
     "_proposals": ("queue", "_batches"),
     "_timeouts": ("_deadlines",),
     "_index_waiters": ("_waiting",),

@@ -27,7 +27,7 @@ from cqueue.web.http import Environ
 from cqueue.web.http.connection import CLIENT, RemoteClient, client_of
 from cqueue.web.http.request_body import BODY
 from cqueue.web.http.response import Answer
-from cqueue.web.schemas import dequeue
+from cqueue.web.schemas import check_in, dequeue
 from cqueue.web.schemas.parameters import KEY
 
 SINCE: Final = "cqueue.since"
@@ -76,6 +76,8 @@ def is_empty(answer: Answer) -> bool:
 
 def answer_dequeue(forwarder: Forwarder, environ: Environ) -> Answer:
     """Answer `POST /jobs/dequeue` with jobs of several clusters; see `receive_jobs`."""
+    # Each part names only some of the queues, which a cluster must not take for all queues of a worker.
+    environ.pop(check_in.LOAD, None)
     data = environ[BODY] or b"{}"
     operation, _, is_many, wait_ms, headers = dequeue.read(environ, data)
     rest = {name: value for name, value in decode_fields(data).items() if name not in _OF_EACH}

@@ -61,7 +61,11 @@ def load_of(environ: dict[str, Any], key: str | None = None, ended: int = 0) -> 
     match = _load(environ.get(LOAD, "unnamed.0.0"))
     if match is None:
         raise Refused("the header Consumer-Load must consist of a name and two numbers, such as b7.3.8")
-    return ipc.Load(f"{principal_of(environ).identity}.{match[1]}", int(match[2]), int(match[3]), key, ended)
+    sequence = environ.get("HTTP_CONSUMER_SEQUENCE", "0")
+    if not re.fullmatch("[0-9]{1,15}", sequence):
+        raise Refused("the header Consumer-Sequence must be an integer of up to 15 digits")
+    worker = f"{principal_of(environ).identity}.{match[1]}"
+    return ipc.Load(worker, int(match[2]), int(match[3]), key, ended, int(sequence))
 
 
 def read(environ: dict[str, Any], body: CheckInBody) -> ipc.CheckIn:

@@ -418,6 +418,9 @@ Load = Annotated[
 ]
 _WITH_NEXT: Final = "the same header as in a dequeue request; applies only if the body sets `next`"
 _ANY: Final = "^[^\r\n]*$"
+LoadSequence = Annotated[
+    str, about("only with `Consumer-Load`: a number that rises with each request of the process", "17", pattern=_ANY)
+]
 Awaited = Annotated[
     str,
     about(
@@ -451,6 +454,7 @@ class DequeueHeaders(KeyHeaders):
     prefer: Preference | UnsetType = field(default=UNSET, name="Prefer")
     knows: Knowledge | UnsetType = field(default=UNSET, name="Consumer-Knows")
     load: Load | UnsetType = field(default=UNSET, name="Consumer-Load")
+    sequence: LoadSequence | UnsetType = field(default=UNSET, name="Consumer-Sequence")
 
 
 class CheckInHeaders(Struct):
@@ -458,6 +462,7 @@ class CheckInHeaders(Struct):
 
     consumer: ConsumerName | UnsetType = field(default=UNSET, name="Consumer-Id")
     load: Load | UnsetType = field(default=UNSET, name="Consumer-Load")
+    sequence: LoadSequence | UnsetType = field(default=UNSET, name="Consumer-Sequence")
 
 
 class SettleHeaders(KeyHeaders):
@@ -472,6 +477,7 @@ class SettleHeaders(KeyHeaders):
     prefer: Preference | UnsetType = field(default=UNSET, name="Prefer")
     knows: Knowledge | UnsetType = field(default=UNSET, name="Consumer-Knows")
     load: Load | UnsetType = field(default=UNSET, name="Consumer-Load")
+    sequence: LoadSequence | UnsetType = field(default=UNSET, name="Consumer-Sequence")
 
 
 class EventsHeaders(Struct):

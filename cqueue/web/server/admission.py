@@ -213,6 +213,7 @@ REQUEST_HEADERS: Final = (
     "Consumer-Id",
     "Consumer-Knows",
     "Consumer-Load",
+    "Consumer-Sequence",
     "Content-Type",
     "Dequeue-Key",
     "Idempotency-Awaited",

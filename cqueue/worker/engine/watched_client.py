@@ -35,6 +35,7 @@ class WatchedClient(AsyncClient):
     _timer: asyncio.TimerHandle | None = None
     _has_warned = False
     _is_silent = True
+    _sequence = 0
     load: Callable[[], str] | None = None
     """Returns the header `Consumer-Load`, by which the nodes divide jobs between workers."""
 
@@ -69,7 +70,9 @@ class WatchedClient(AsyncClient):
 
     async def _send(self, request: Send) -> SendOutcome:
         if self.load is not None:
-            request = request._replace(headers={**request.headers, "Consumer-Load": self.load()})
+            self._sequence += 1
+            load = {"Consumer-Load": self.load(), "Consumer-Sequence": str(self._sequence)}
+            request = request._replace(headers={**request.headers, **load})
         reply = await self._http.send(request)
         if isinstance(reply, Response) and reply.status < _SERVER_FAULT:
             if self._timer is not None:

@@ -130,6 +130,7 @@ export class RetryPolicy {
   index = 0;
   /** Gives the header `Consumer-Load`, by which the nodes divide jobs between workers. */
   load: (() => string) | undefined;
+  #sequence = 0;
   /** Is called before each request that takes jobs, with the `Dequeue-Key` that would release those jobs. */
   onDequeue: ((nextKey: string) => void) | undefined;
   readonly #log: Log;
@@ -257,6 +258,7 @@ export class RetryPolicy {
       if (keys) headers["Dequeue-Key"] = keys.next();
       if (keys) this.onDequeue?.(keys.following);
       if (this.load) headers["Consumer-Load"] = this.load();
+      if (this.load) headers["Consumer-Sequence"] = String(++this.#sequence);
       let error: unknown;
       let reply: Reply | undefined;
       let answer: Answer | undefined;

@@ -42,7 +42,7 @@ def test_fleets_keep_the_three_rules() -> None:
     ("scenario", "owner", "name", "broken"),
     [
         (scenarios.no_job_waits_beside_a_free_slot, check_ins.CheckIns, "_waiting", lambda *_: []),
-        (scenarios.new_work_goes_to_the_least_busy, shares.Shares, "sender_of", lambda *_: None),
+        (scenarios.new_work_goes_to_the_least_busy, roster.Roster, "begin", lambda *_: None),
         (scenarios.a_broken_machine_steps_back, health, "SUSPECT_STREAK", 10_000),
         (scenarios.bad_jobs_hold_up_nothing, roster, "_runs_well", lambda *_: True),
     ],
@@ -79,7 +79,8 @@ def test_more_workers_than_are_compared_share_a_backlog_and_are_forgotten_afterw
         await asyncio.sleep(roster.GONE_S + 3)
         for node in fleet.nodes:
             assert len(vars(node.replica.roster).pop("gone")) == len(workers)
-        for part in [part for node in fleet.nodes for part in (node.replica.roster, node.replica._shares)]:
+        dispatchers = [node.replica._dispatcher for node in fleet.nodes]
+        for part in [part for each in dispatchers for part in (each, each._roster, each._supply)]:
             assert not [kept for kept in vars(part).values() if isinstance(kept, dict | set) and kept]
 
     at_three_nodes(scenario)
@@ -289,5 +290,16 @@ def test_the_jobs_of_a_spare_dequeue_return_if_its_responses_are_lost() -> None:
         await fleet.until(lambda: fleet.queue.counts[CONCLUDED] == 400, 5)
         assert lost
         assert len(fleet.runs) == 400
+
+    simulate(1, scenario, nodes=1)
+
+
+def test_a_worker_numbers_its_loads() -> None:
+    async def scenario(fleet: Fleet) -> None:
+        (worker,) = await started(fleet, 0)
+        (known,) = worker.node.replica.roster.by_id.values()
+        before = known.record.sequence
+        await trickle(fleet, 1)
+        assert 0 < before < known.record.sequence
 
     simulate(1, scenario, nodes=1)
