@@ -16,6 +16,7 @@ from cqueue.core.types import operations as ops
 from cqueue.core.types.jobs import GroupKeys, Job, Options
 from cqueue.core.types.results import Dequeued
 from cqueue.core.types.settings import LimitSettings
+from cqueue.node import ipc
 from cqueue.simulation.cluster import Setup
 from cqueue.simulation.scenario_steps import Stage
 from cqueue.simulation.workload import Request, decode, submit
@@ -50,6 +51,7 @@ class _Trial:
     """A cluster with one limit, and the jobs that its consumers have run.
 
     runs: (job type, start, end) of each job, in simulated seconds.
+    has_workers: whether each consumer is a pair of workers, which send their load to any node, as behind a proxy.
     """
 
     def __init__(self, seed: int) -> None:
@@ -58,6 +60,7 @@ class _Trial:
         self.owner = self.rng.choice(("shared limit", "shared limit", "queue", "limit key"))
         self.setting = self.rng.choice(list(LIMITS))
         self.is_rate = self.setting != "max_in_progress"
+        self.has_workers = seed % 3 == 0
         self.runs: list[tuple[str, float, float]] = []
         stage.open()
         stage.network.slow = {link: self.rng.uniform(0, LINK_S_MAX) for link in permutations(stage.ids, 2)}
@@ -93,7 +96,9 @@ class _Trial:
 
     def _consume(self, **wanted: Any) -> None:
         style = self.rng.choice(("waits", "takes next", "takes next", "polls"))
-        _Consumer(self, self.rng.choice(self.stage.ids), style, wanted).ask()
+        names = [f"worker {self.rng.getrandbits(32)}" for _ in range(2)] if self.has_workers else [None]
+        for name in names:
+            _Consumer(self, self.rng.choice(self.stage.ids), style, wanted | {"consumer": name}).ask()
 
     def enqueue(self, jobs: JobClass) -> None:
         """Add the backlog of a class."""
@@ -120,12 +125,25 @@ class _Consumer:
     wanted: dict[str, Any]
     free: int = CONCURRENCY
     is_asking: bool = False
+    sequence: int = 0
+
+    def _choose_node(self, *, dequeues: bool, ended: int = 0) -> None:
+        """If this consumer is a worker, choose the node for its next request, and send its load there."""
+        if not self.trial.has_workers:
+            return
+        self.node = self.trial.rng.choice(self.trial.stage.ids)
+        self.sequence += 1
+        key = ipc.key_of(ops.Dequeue(1, **self.wanted)) if dequeues else None
+        busy = max(CONCURRENCY - self.free - ended, 0)
+        if replica := self.trial.stage.cluster.nodes[self.node].replica:
+            replica.roster.note_load(ipc.Load(self.wanted["consumer"], busy, CONCURRENCY, key, ended, self.sequence))
 
     def ask(self) -> None:
         """Ask for as many jobs as the consumer has free slots, unless it is asking already."""
         if self.free and not self.is_asking:
             self.is_asking = True
             wait_ms = 0 if self.style == "polls" else 20_000
+            self._choose_node(dequeues=True)
             self.trial.send(ops.Dequeue(self.free, **self.wanted), self.node, self._receive, wait_ms)
 
     def _receive(self, result: Dequeued) -> None:
@@ -146,6 +164,7 @@ class _Consumer:
 
     def _conclude(self, job: Job) -> None:
         report = ops.Conclude([ops.Conclusion(job.id, job.lease_token)])
+        self._choose_node(dequeues=self.style == "takes next", ended=1)
         if self.style == "takes next":
             self.trial.send(report, self.node)
             self.trial.send(ops.Dequeue(1, **self.wanted), self.node, lambda result: self._free_slot(result.jobs))

@@ -181,7 +181,7 @@ class Replay:
             return
         result = self.machine.query(query)
         expected = self.machine.query(query, _now_ms(result, request.body))
-        if request.body not in [self._body_of(query, each) for each in _with_any_roster(expected)]:
+        if request.body not in [self._body_of(query, each) for each in _with_any_roster(expected, request.body)]:
             self.violations.append(f"query {request.number} does not show the state at index {request.index}")
         if show(result) != answer(self.model, query, getattr(result, "next", None)):
             self.violations.append(f"query {request.number} got a response that differs from the model's")
@@ -208,10 +208,12 @@ def _now_ms(result: Result, body: bytes) -> int:
     return states[0].now_ms if states else 0
 
 
-def _with_any_roster(result: Result) -> list[Result]:
+def _with_any_roster(result: Result, body: bytes) -> list[Result]:
     """The responses that a node may give for a result. Whether a job lacks a consumer is not in the log."""
     if isinstance(result, Explanation) and result.reasons in (["next"], ["behind"]):
-        return [result, replace(result, reasons=[*result.reasons, "no_consumer"])]
+        attended = replace(result, attended_ms=getattr(decode(body), "attended_ms", 0))
+        busy = replace(attended, reasons=[*result.reasons, "workers_busy"])
+        return [attended, busy, replace(result, reasons=[*result.reasons, "no_consumer"])]
     return [result]
 
 
@@ -251,7 +253,7 @@ def check(entries: dict[int, bytes], history: list[Request], replay: Replay | No
     times_sent = Counter(request.number for request in history)
     if isinstance(entries, ForkedLog):
         history = [request for request in history if not entries.may_be_missed(request)]
-    answered = [request for request in history if request.outcome == ipc.RESULT]
+    answered = [request for request in history if request.outcome == ipc.RESULT and not _has_no_share(request)]
     replay = replay or Replay()
     replay.follow(
         entries, [request for request in answered if isinstance(request.what, Query) or _is_dequeue(request.what)]
@@ -263,10 +265,15 @@ def check(entries: dict[int, bytes], history: list[Request], replay: Replay | No
     return violations + _check_real_time(answered)
 
 
+def _has_no_share(request: Request) -> bool:
+    """Whether a worker's dequeue has got no job. It may have left jobs to other workers, without a log entry."""
+    return request.load is not None and isinstance(request.what, Dequeue) and request.body == encode(Dequeued([]))
+
+
 def _check_operation(request: Request, replay: Replay, *, is_unique: bool) -> list[str]:
     place = replay.places.get(request.number)
     who = f"operation {request.number} at {place}"
-    if request.outcome == ipc.UNAVAILABLE:
+    if request.outcome == ipc.UNAVAILABLE or _has_no_share(request):
         return [f"{who} was reported as not done"] if is_unique and request.number in replay.done else []
     if request.outcome != ipc.RESULT:
         return []

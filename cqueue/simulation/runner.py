@@ -131,6 +131,7 @@ def run(
         without: a fix to switch off, see `cqueue.simulation.mutations`.
         with_children: whether consumers also add child jobs and follow-up jobs, and odd seeds have quotas.
         with_calls: whether a program also calls the cluster through the shipped client, unless the run is short.
+            Half of the other clients then send their load, as workers do.
         with_archiver: whether an archiver follows the cluster, and restores from its folder are checked.
         with_progress: whether to check afterwards that every job gets its turn; see `backlogs` and `draining`.
     """
@@ -162,7 +163,7 @@ def run(
             with_children=with_children,
             with_quotas=with_children and seed % 2 == 1,
         )
-        workload = Workload(world, cluster, generator)
+        workload = Workload(world, cluster, generator, workers=3 if with_calls and not is_short else 0)
         program = Program(cluster) if with_calls and not is_short else None
         archiving = Archiving(cluster, seed, Path(folder)) if with_archiver else None
         world.run_until(START_S + seconds)

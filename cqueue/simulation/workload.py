@@ -72,12 +72,14 @@ class Request:
     outcome: int | None = None
     index: int = 0
     body: bytes = b""
+    load: ipc.Load | None = None
 
 
 class Workload:
-    """Clients that send random requests, each mostly to its own node."""
+    """Clients that send random requests, each mostly to its own node. So many `workers` also send a load."""
 
-    def __init__(self, world: World, cluster: Cluster, generator: OperationGenerator) -> None:
+    def __init__(self, world: World, cluster: Cluster, generator: OperationGenerator, workers: int = 0) -> None:
+        self._workers = workers
         self._world = world
         self._cluster = cluster
         self._generator = generator
@@ -125,9 +127,18 @@ class Workload:
             send_next(0.0)
 
         request = Request(number, node_id, what, self._world.now_s)
+        request.load = self._load_of(client, what)
         self.history.append(request)
         disconnect = submit(self._cluster, request, wait_ms, on_answer)
         self._world.after(rng.choice(TIMEOUT_S) + wait_ms / 1000, time_out, disconnect)
+
+    def _load_of(self, client: int, what: Operation | Query) -> ipc.Load | None:
+        """A random load, if the client is a worker. The first worker does not number its loads, as in version 1.0."""
+        if client >= self._workers:
+            return None
+        key = ipc.key_of(what) if isinstance(what, Dequeue) else None
+        sequence = len(self.history) if client else 0
+        return ipc.Load(f"client {client}", self._world.random.randint(0, 4), 4, key, sequence=sequence)
 
     def _retry(self, request: Request) -> tuple[int, Operation] | None:
         """The (number, operation) to send again after a request got no result, or None for no retry.
@@ -185,6 +196,8 @@ def submit(
         on_answer(request)
 
     kind = ipc.QUERY if isinstance(request.what, Query) else ipc.OPERATE
+    if request.load:
+        replica.roster.note_load(request.load)
     handle = replica.submit(kind, encode(request.what), wait_ms, reply)
     cluster.wake(request.node)
     return partial(replica.cancel, handle)
