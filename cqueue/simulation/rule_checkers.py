@@ -112,6 +112,11 @@ class OrderChecker:
                 for job in result.jobs:
                     if job.order_key:
                         yield from self._hand_out(machine, job)
+        self._forget_erased(machine)
+
+    def _forget_erased(self, machine: StateMachine) -> None:
+        """An erasure takes effect at the end of its entry, so it can delete a job that this entry has delivered."""
+        self._begun = {key: job_id for key, job_id in self._begun.items() if machine.state.jobs.get(job_id)}
 
     def _hand_out(self, machine: StateMachine, job: Job) -> Iterator[str]:
         key = job.queue, job.order_key
