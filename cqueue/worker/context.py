@@ -41,6 +41,7 @@ from cqueue.worker.unsent_output import UnsentOutput
 
 log = logs.of(__name__)
 
+DONE_PERCENT: Final = 100
 NOTE_CHARS_MAX: Final = 1_024
 """The longest note in a progress report. Source: docs/reference/api/jobs.md#report-on-a-job."""
 COST_MAX: Final = 1_000_000_000
@@ -261,8 +262,9 @@ class Context(StepAndWaitMethods):
         Raises:
             Cancelled: the handler must stop.
         """
-        self.check()
         whole = _whole_percent(percent)
+        if whole != DONE_PERCENT or self.firm_reason != "stopping":  # Otherwise finished work would run again.
+            self.check()
         is_ignored = whole is None and percent is not None
         if is_ignored and note is None:
             return
@@ -279,7 +281,7 @@ class Context(StepAndWaitMethods):
         if self._log is None:
             with _creating:
                 self._log = deque(maxlen=LOG_LINES_MAX) if self._log is None else self._log
-        lines = text.splitlines()[-LOG_LINES_MAX:] or [""]
+        lines = str(text).splitlines()[-LOG_LINES_MAX:] or [""]
         self._log.extend([text_of(line[:LOG_LINE_CHARS_MAX]) for line in lines])
         if not self._is_log_due:
             self._is_log_due = True

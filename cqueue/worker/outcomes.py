@@ -241,7 +241,10 @@ def concluded(result: Any) -> AttemptOutcome:
     if result is None:
         return CONCLUDED
     try:
-        encoded = encode(result)
+        try:
+            encoded = encode(result)
+        except UnicodeEncodeError:
+            encoded = encode(values.well_formed(result))
     except Exception as error:  # noqa: BLE001 - encoding runs code of the result
         return failed(f"the result was refused: {traceback_of(error)}", is_fault=False, retryable=False)
     return AttemptOutcome("conclude", {"result": msgspec.Raw(encoded)}, len(encoded))

@@ -9,7 +9,7 @@ from decimal import Decimal
 
 import pytest
 
-from cqueue import App, Dead, JobFailed, Retry, context
+from cqueue import App, Cancelled, Dead, JobFailed, Retry, context
 from cqueue.testing import LocalQueue
 from tests.worker.running import END_S, eventually, running
 
@@ -140,6 +140,20 @@ def test_a_running_batch_stops_when_all_its_jobs_have_to(app: App) -> None:
         assert (first.status(), seen[0].reason) == ("IN_PROGRESS", None)
         second.cancel()
         eventually(lambda: first.status() == second.status() == "CANCELLED")
+
+
+def test_a_stopped_batch_that_names_its_cut_jobs_concludes_the_others(app: App) -> None:
+    @app.task(batch=2, wait_s=NEVER_S)
+    def send(numbers: list[int]):
+        worker.stop()
+        context().cancelled.wait()
+        with pytest.raises(Cancelled) as cut:
+            context().check()
+        return [numbers[0], cut.value]
+
+    handles, worker = app.enqueue_many(send.call(number) for number in range(2)), app.worker(grace_s=0, cleanup_s=30)
+    worker.run()
+    assert [handle.status() for handle in handles] == ["CONCLUDED", "QUEUED"]
 
 
 def test_a_batch_has_a_time_limit(app: App, q: LocalQueue, wording) -> None:

@@ -191,7 +191,18 @@ def test_an_older_node_counts_an_attempt_of_a_job_that_is_given_back(
     assert 200 < (job.run_at - q.now).total_seconds() <= 300
 
 
-@pytest.mark.parametrize("result", [object(), "\ud800", "x" * BODY_BYTES_MAX], ids=["object", "surrogate", "large"])
+def test_odd_values_in_the_log_and_half_an_emoji_in_the_result_fail_no_job(q: LocalQueue) -> None:
+    assert done(q, lambda _job, context: context.log({"sent": 1}) or "a\ud83d").result == "a\ufffd"
+
+
+def test_the_report_of_100_percent_does_not_cut_finished_work_short() -> None:
+    context = Context()
+    context.stop("stopping")
+    context.progress(100)
+    assert not context.is_cut_short
+
+
+@pytest.mark.parametrize("result", [object(), "x" * BODY_BYTES_MAX], ids=["object", "large"])
 def test_an_invalid_result_fails_only_its_own_job(q: LocalQueue, result: Any, wording) -> None:
     """Others that are reported in the same request succeed."""
     worker = Worker(q.address, concurrency=4)

@@ -187,6 +187,9 @@ class Collector:
             if isawaitable(returned):
                 returned = await returned
             batch.outcomes = dict(zip(batch.items, _outcomes_of(returned, len(batch.items)), strict=True))
+            names_cut_jobs = any(isinstance(each, Cancelled | asyncio.CancelledError) for each in returned or ())
+            if names_cut_jobs and context.firm_reason == "stopping":
+                context.is_cut_short = False
         except BaseException as error:  # noqa: BLE001 - any exception ends only these attempts
             batch.outcomes = dict.fromkeys(batch.items, error)
 

@@ -307,9 +307,10 @@ export class Context<Jobs = Undeclared> {
    * callback would end the process. So use `check` to stop a loop.
    */
   progress(percent?: number, note?: string): void {
+    const whole = wholePercent(percent);
+    if (whole === 100 && this.firmReason === "stopping") return; // Otherwise finished work would run again.
     if ((this.firmReason || this.#doubt) && isAwaitedByHandler()) this.check();
     if (this.firmReason) return;
-    const whole = wholePercent(percent);
     const text = note === undefined || note === null ? undefined : format(note).slice(0, NOTE_CHARS_MAX).toWellFormed();
     const isIgnored = whole === undefined && percent !== undefined;
     if (!isIgnored || text !== undefined) this.#progress = { percent: whole, note: text };

@@ -99,5 +99,7 @@ export function encode(value: unknown): string {
 
 /** The JSON of a value, with a replacement character for each half of a surrogate pair, which nodes refuse. */
 export function encodeWellFormed(value: unknown): string {
-  return encode(value).replace(/\\\\|\\ud[89a-f]../g, (escape) => (escape === "\\\\" ? escape : "\ufffd"));
+  const json = encode(value);
+  if (!json.includes("\\ud")) return json;
+  return json.replace(/\\\\|\\ud[89a-f]../g, (escape) => (escape === "\\\\" ? escape : "\ufffd"));
 }

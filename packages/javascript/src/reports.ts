@@ -13,7 +13,7 @@ import { causeOf, codeOf, decide, type Decision, type IfNever, NOT_UPGRADED, typ
 import { messageOf } from "./error-text.js";
 import { Cancelled, CqueueError } from "./errors.js";
 import type { Plan } from "./held.js";
-import { encode, type Job } from "./jobs.js";
+import { encode, encodeWellFormed, type Job } from "./jobs.js";
 import type { Call } from "./retry.js";
 
 /** Between two tries of a request. It is also how long the client retries, and how long newer reports wait. */
@@ -153,7 +153,7 @@ export class Reports {
     const hasCost = run_seconds !== undefined || withoutCost(fields) !== fields;
     report.needs = beforeVersion9(fields) !== fields ? 9 : hasCost ? 7 : olderFields(fields) !== fields ? 6 : 5;
     try {
-      report.json = encode({ id: attempt.lease.id, lease_token: attempt.lease.lease_token, ...fields, run_seconds });
+      report.json = encodeWellFormed({ id: attempt.lease.id, lease_token: attempt.lease.lease_token, ...fields, run_seconds });
       return true;
     } catch (error) {
       report.reject(new Undeliverable(error));
