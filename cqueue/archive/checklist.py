@@ -26,6 +26,7 @@ from cqueue.archive.losses import (
     is_relay_marker,
     is_work,
     needing_parent,
+    steps_run_by,
 )
 from cqueue.archive.moments import Moment, Until, first_state, stored_state
 from cqueue.core.handlers.erasure import derived_ids
@@ -57,6 +58,7 @@ class Aftermath(Feed):
     answers: {(id of a restored job, step name): the answer that it has got since}.
     cancelled, purged: the ids of the restored jobs to which that has happened. undone: their clean-up has begun.
     ran: {id of a restored job that has got a new lease, or whose restored lease has ended: its last status}.
+    steps_done: {id of a restored job: the names of the steps that it has run since}.
     released: the jobs that gave their restored lease back without using the attempt, for example to wait.
     succeeded: the jobs that were concluded under the lease that they have in the restored state, by id.
     dropped: {a job that was added since: whether it has ended}. answered: the answers to these jobs, by step name.
@@ -75,6 +77,7 @@ class Aftermath(Feed):
         self.erased: set[int] = set()
         self.answers: dict[tuple[int, str], bytes] = {}
         self.ran: dict[int, str] = {}
+        self.steps_done: dict[int, dict[str, None]] = {}
         self.released: set[int] = set()
         self.undone: set[int] = set()
         self.cancelled: set[int] = set()
@@ -191,6 +194,8 @@ class Aftermath(Feed):
             self.ran_schedules.add(job.tags["schedule"])
 
     def _note_restored(self, job: Job, restored: Job, *, is_purged: bool) -> None:
+        if names := [name for name in steps_run_by(job) if name not in steps_of(restored)]:
+            self.steps_done.setdefault(job.id, {}).update(dict.fromkeys(names))
         if is_purged and job.status not in FINISHED:
             self.purged.add(job.id)
         elif job.status == CANCELLED:
@@ -267,21 +272,37 @@ def _with_surviving_descendants(state: State, erased: set[int]) -> set[int]:
 
 
 def _answers(found: Aftermath) -> Iterator[str]:
-    commands = []
+    commands, undecided = [], []
     for (job_id, name), value in found.answers.items():
         job = found.then.jobs[job_id]
-        if job_id not in found.erased:
+        if job_id in found.erased:
+            continue
+        if done := _work_since(found, job_id):
+            undecided.append(f"  job {job_id} got {_printable_json(value)} for {name!r}, and {done}")
+        else:
             options = ["--replace"] if name in steps_of(job) and steps_of(job)[name].is_answer else []
             commands.append(f"    {_answer_command(str(job_id), name, value, options)}")
     if commands:
         yield "- Answers: repeat these answers, or their waits may time out:"
         yield from commands
+    if undecided:
+        yield "- Decide: these jobs have worked since, so their answers would repeat that work:"
+        yield from undecided
     unfinished = [job for job in sorted(found.answered) if not found.dropped.get(job) and job[0] not in found.erased]
     if unfinished:
         yield "- Answers: these dropped jobs had got answers. If you add a job again, answer it under its new id:"
     for job_id, created_ms in unfinished:
         for name, value in found.answered[job_id, created_ms].items():
             yield f"  for job {job_id}: {_answer_command('NEW_ID', name, value, [])}"
+
+
+def _work_since(found: Aftermath, job_id: int) -> str:
+    """What a restored job has done after the moment, as the end of a sentence; empty if it has finished nothing."""
+    names = ", ".join(map(repr, found.steps_done.get(job_id, ())))
+    done = [f"has run the steps {names}"] if names else []
+    if found.ran.get(job_id) == CONCLUDED:
+        done.append("has succeeded")
+    return ", and ".join(done)
 
 
 def _answer_command(job_id: str, name: str, value: bytes, options: list[str]) -> str:

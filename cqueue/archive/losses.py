@@ -18,6 +18,7 @@ from cqueue.archive.exports import JobFilter
 from cqueue.archive.folder import Chain, DamagedFile, Folder
 from cqueue.archive.moments import Until, Warn, first_state, replaying, snapshots_before, spans, stored_state
 from cqueue.archive.sources import end_of_directory
+from cqueue.core.lifecycle.steps import steps_of
 from cqueue.core.state.change_feed import Feed, FeedEvent
 from cqueue.core.state.children import groups_of
 from cqueue.core.state.state import State
@@ -245,9 +246,9 @@ def choose(jobs: list[Job], losses: Losses, which: JobFilter, warn: Warn) -> lis
         left_out[why].append(job.id)
         if is_in_line:
             held_keys.setdefault(key, "a child with their order key comes first" if why == _CHILDREN else why)
+    steps_done = {job.id: names for job in jobs if (names := steps_run_by(job))}
     for why, alike in left_out.items():
-        options = " ".join(f"--id {each}" for each in alike)
-        advice = "" if why == _CHILDREN else f". To write exactly these jobs, replace the filters with: {options}"
+        advice = "" if why == _CHILDREN else _advice_for(alike, steps_done)
         subject = about(alike, "{} [is among the jobs that are|are] not written")
         warn(f"{subject}, because {why}{advice}")
     for job in chosen:
@@ -257,6 +258,21 @@ def choose(jobs: list[Job], losses: Losses, which: JobFilter, warn: Warn) -> lis
     name_parents(state, jobs, warn, also_lost=ids)
     _name_blocked(state, ids, warn)
     return chosen
+
+
+def steps_run_by(job: Job) -> list[str]:
+    """The names of the steps whose functions a job has run with success."""
+    results = {name: step for name, step in steps_of(job).items() if step.attempt and not step.is_error}
+    return [name for name, step in results.items() if "#" not in name and step.kind != "children"]
+
+
+def _advice_for(ids: list[int], steps_done: dict[int, list[str]]) -> str:
+    """The end of a warning about jobs that are left out. It has no ready options if those would repeat a step."""
+    done = [f"job {each} had run {', '.join(map(repr, steps_done[each]))}" for each in ids if each in steps_done]
+    if done:
+        return f". Decide for each job whether its work may run twice: {'; '.join(done)}"
+    options = " ".join(f"--id {each}" for each in ids)
+    return f". To write exactly these jobs, replace the filters with: {options}"
 
 
 def _name_copies(jobs: list[Job], gaps_ms: list[int], warn: Warn) -> None:

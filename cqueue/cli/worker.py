@@ -106,7 +106,7 @@ def worker(target: str, *, no_schedules: bool, until_empty: bool, reload: bool, 
     import cqueue.tasks.app  # noqa: PLC0415
     import cqueue.tasks.app_worker  # noqa: F401, PLC0415
     from cqueue.worker.engine.one_core import shorten_turns  # noqa: PLC0415
-    from cqueue.worker.processes import importing, reloader, this_process  # noqa: PLC0415
+    from cqueue.worker.processes import heartbeat, importing, reloader, this_process  # noqa: PLC0415
 
     if extra := click.get_current_context().args:
         raise click.UsageError(f"expected only one argument; if {extra[0]} is a queue, write --queue {extra[0]}")
@@ -116,6 +116,7 @@ def worker(target: str, *, no_schedules: bool, until_empty: bool, reload: bool, 
     this_process.exit_at_stop_signal()
     shorten_turns()
     given = settings_of(options)
+    heartbeat.clear_ready(given["heartbeat_file"])
     given["token"] = read_token(given.pop("token_file"))  # only once, because the file may be a pipe
     if module in sys.modules and given["preload"] is None:  # The application itself has called this command.
         given["preload"] = True

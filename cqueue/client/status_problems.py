@@ -39,8 +39,8 @@ KINDS: Final = {
         "all of them: see docs/how-to/recover-a-cluster.md#restore-all-nodes."),
     "no_leader": Kind("critical", "member", "No leader",
         "The member has no leader, so it accepts no changes.",
-        "Start or reconnect the members that have their data. If there is still no leader, restore all nodes: see "
-        "docs/how-to/recover-a-cluster.md.", "cluster status"),
+        "Start or reconnect the members that have their data, and follow the warnings in their logs. If there is "
+        "still no leader, restore all nodes: see docs/how-to/recover-a-cluster.md.", "cluster status"),
     "all_paused": Kind("critical", "cluster", "Paused after a restore",
         "The cluster was restored with --pause-all, so it delivers no jobs and runs no schedules.",
         "Go through the checklist that the restore has printed, and then resume the cluster.", "cluster resume"),

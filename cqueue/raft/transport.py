@@ -155,10 +155,20 @@ class TcpTransport(HoldingTransport):
         if len(self._links) < len(self._nodes) and now_s >= self._connect_at_s.get(self._me, 0):
             self._connect_at_s[self._me] = now_s + self._settings.retry_s
             self._follow_address()
+            self._warn_of_loopback()
         if now_s >= self._accept_again_s:
             self._accept_again_s = float("inf")
             self.poller.subscribe(self._listener.fileno(), self._accept, READ)
         self._refusals.tell()
+
+    def _warn_of_loopback(self) -> None:
+        """Debian gives a machine's own name the address 127.0.1.1, at which no other machine can reach this node."""
+        if self._address is None or not ipaddress.ip_address(self._address).is_loopback:
+            return
+        addresses = [self._settings.resolver.resolve(host_of(node_id)) for node_id in self._nodes]
+        if any(address and not ipaddress.ip_address(address).is_loopback for address in addresses):
+            remedy = f"in /etc/hosts, give {host_of(self._me)} the address at which the other machines reach this one"
+            logs.warn_once(log, "listening_for_peers_on_loopback", address=self._address, remedy=remedy)
 
     def _follow_address(self) -> None:
         """Listen on the current address of this node's host name, which may change when a container reconnects."""

@@ -15,13 +15,15 @@ from typing import Any, Final, Union, get_args, get_origin, get_type_hints
 import msgspec
 from msgspec import Raw
 
-from cqueue import hints
+from cqueue import hints, logs
 from cqueue.client.job_fields import Job, JobOptions
 from cqueue.client.values.model_classes import check_classes
 from cqueue.client.values.round_trip import Changed, encode_checked
 from cqueue.client.values.values import Decode, check_decodable, decoder_of, encode, has_classes
 from cqueue.tasks.decorators import POSITIONAL, may_need_keywords, why_not_callable
 from cqueue.worker.outcomes import Dead, Parked, parked_for_up_to
+
+log = logs.of(__name__)
 
 _EMPTY: Final = inspect.Parameter.empty
 _EXACT: Final = frozenset((str, int, bool))
@@ -129,6 +131,8 @@ class Signature:
         return payload
 
     def _check_keeps_type(self, name: str, value: Any, data: bytes) -> None:
+        hint = "if the decorator supplies an earlier argument, a changed signature shifts the values: pass keywords"
+        logs.warn_once(log, "arguments_may_shift", task=self._name, hint=hint)
         arrived = self._decoder_for(name)(data)
         if type(value) in _EXACT and type(arrived) is not type(value):
             raise TypeError(self._unfit(name, f"it would arrive as a {type(arrived).__name__}{_SHIFTED}"))

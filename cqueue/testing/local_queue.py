@@ -26,6 +26,7 @@ from cqueue.errors import Unusable
 from cqueue.system import clock
 from cqueue.tasks import in_tests
 from cqueue.tasks.app import App
+from cqueue.tasks.current_task import is_in_job
 from cqueue.testing.immediate import ImmediateRuns
 from cqueue.testing.nodes import Node, start_node
 from cqueue.worker.databases import is_django_set_up
@@ -172,6 +173,8 @@ class LocalQueue(Client):
     def _raise_if_stuck(self, job_id: int, timeout_s: Seconds | None) -> None:
         """Raise `JobNotFinished` if a job needs a worker, and the test has started none."""
         self._raise_if_failed(job_id)
+        if self.immediate and is_in_job() and not (job := self.get(job_id)).is_finished:
+            raise JobNotFinished(job, "with `immediate`, tasks run one at a time; wait with context().gather instead")
         is_short = timeout_s is not None and seconds_of(timeout_s) <= _NO_WORKER_S
         if self._may_get_workers or is_short:
             return

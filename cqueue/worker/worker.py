@@ -297,6 +297,8 @@ class Worker:
         if self.has_children:
             system.require_unix("A worker with fork, several processes, max_jobs or max_memory_mib")
         if (path := self._settings.heartbeat_file) is not None:
+            if importing.is_first_process():
+                heartbeat.clear_ready(path)
             try:
                 heartbeat.create(path)
             except OSError as error:

@@ -5,6 +5,9 @@ metadata:
   name: shop-worker
 spec:
   replicas: 2
+  strategy:
+    rollingUpdate:
+      maxUnavailable: 0
   selector:
     matchLabels:
       app.kubernetes.io/name: shop-worker
@@ -21,25 +24,40 @@ spec:
       shareProcessNamespace: true
       automountServiceAccountToken: false
       enableServiceLinks: false
+      # The namespace `cqueue` admits only pods that meet the Pod Security level `restricted`.
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        seccompProfile:
+          type: RuntimeDefault
       containers:
         - name: worker
           image: shop
           command: ["cqueue", "worker", "shop.tasks:app", "--fork", "--grace", "60", "--heartbeat-file", "/run/worker/alive"]
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities:
+              drop: [ALL]
           env:
             - name: CQUEUE_NODE
-              value: http://cqueue:3000
+              value: http://cqueue.cqueue.svc:3000
             - name: CQUEUE_TOKEN
               valueFrom:
                 secretKeyRef:
                   name: shop-worker
                   key: token
-          # The application has five minutes for its imports.
           startupProbe:
             exec:
               command: ["sh", "-c", "find /run/worker/alive -mmin -1 | grep -q ."]
             periodSeconds: 5
             timeoutSeconds: 5
             failureThreshold: 60
+          # The file appears when a node has accepted the worker, so a broken rollout stops at its first pods.
+          readinessProbe:
+            exec:
+              command: ["test", "-e", "/run/worker/alive.ready"]
+            periodSeconds: 5
+            timeoutSeconds: 5
           livenessProbe:
             exec:
               command: ["sh", "-c", "find /run/worker/alive -mmin -1 | grep -q ."]

@@ -13,6 +13,7 @@ from threading import Thread
 
 import pytest
 
+from cqueue import Client, Unavailable
 from tests.cli.test_backup import is_refused, run
 from tests.harness.fixtures import StartNode
 from tests.harness.processes import CQUEUE, HOST, START_S, Ports, environment
@@ -133,6 +134,17 @@ def test_a_node_with_an_untrusted_certificate_is_refused(start_node: StartNode, 
     is_refused(by_name, EXIT_REFUSED, "127.1", "mismatch")
     plain = run("cluster", "status", "--node", f"http://{HOST}:{node.port}")
     is_refused(plain, EXIT_REFUSED, "400", "https://")
+
+
+def test_a_client_passes_over_the_wrong_scheme_but_not_over_a_bad_certificate(start_node: StartNode, tmp_path) -> None:
+    ca = DevCa(tmp_path / "tls")
+    secure, plain = start_node(tls=ca.trust(), **ca.flags), start_node()
+    wrong = f"http://{HOST}:{secure.port}", f"https://{HOST}:{plain.port}"
+    for job_id, nodes in enumerate([(wrong[0], plain.url), (*wrong, plain.url)], 1):
+        with Client(*nodes, ca_file=ca.ca) as client:
+            assert client.enqueue().id == job_id
+    with Client(plain.url, secure.url, timeout_s=1) as client, pytest.raises(Unavailable, match="certificate"):
+        client.enqueue()
 
 
 def test_https_to_a_node_without_tls_is_refused(start_node: StartNode, wording) -> None:

@@ -45,3 +45,15 @@ def test_systemd_waits_for_the_grace_period_and_probes_the_file_of_the_worker():
     options = options_of(shlex.split(directive("cqueue-worker.service", "ExecStart")))
     assert int(directive("cqueue-worker.service", "TimeoutStopSec")) == options["grace_s"] + MARGIN_S
     assert options["heartbeat_file"] in shlex.split(directive("cqueue-worker-probe.service", "ExecStart"))
+
+
+def test_the_readiness_probe_reads_the_file_of_the_worker():
+    assert (
+        CONTAINER["readinessProbe"]["exec"]["command"][-1]
+        == options_of(CONTAINER["command"])["heartbeat_file"] + ".ready"
+    )
+
+
+@pytest.mark.parametrize("unit", ["cqueue-worker.service", "cqueue-django.service"])
+def test_a_reboot_stops_a_worker_before_the_node(unit):
+    assert "cqueue.service" in directive(unit, "After").split()

@@ -231,6 +231,7 @@ def test_a_worker_gives_heartbeats_and_names_the_jobs_of_its_stop(run: Run, tmp_
         const worker = new Worker(undefined, { log: named, heartbeatFile, graceSeconds: 0, cleanupSeconds: 0 });
         await client.enqueue(null, { type: "export" });
         await worker.job(async () => {
+          rmSync(`${heartbeatFile}.ready`);
           rmSync(heartbeatFile);
           await until(() => existsSync(heartbeatFile));
           void worker.stop();

@@ -8,7 +8,9 @@ import re
 import signal
 import socket
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from datetime import UTC, datetime, timedelta
+from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
@@ -347,3 +349,13 @@ def test_reloads_during_the_start_do_not_end_the_node(start_node: StartNode, cal
     node.wait_ready()
     eventually(lambda: "bob" in node.log, within_s=60)
     eventually(lambda: status(node, callers, "bob") == 200, within_s=60)
+
+
+def test_only_the_first_of_an_archivers_reads_is_audited(start_node: StartNode) -> None:
+    node = start_node()
+    with closing(HTTPConnection(HOST, node.port)) as connection:
+        for path in ("log", "log", "log", "backup"):
+            connection.request("GET", f"/cluster/{path}")
+            connection.getresponse().read()
+    eventually(lambda: "GET /cluster/backup" in node.log)
+    assert node.log.count("GET /cluster/log") == 1

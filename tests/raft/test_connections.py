@@ -76,6 +76,17 @@ def test_a_peer_whose_name_is_unknown_is_logged_at_the_start(clock, names, peer,
         assert not node.transport._attempts
 
 
+@pytest.mark.parametrize(("peer", "warnings"), [("192.0.2.1", 1), ("127.0.0.2", 0)])
+def test_a_node_warns_once_if_only_its_own_name_leads_to_loopback(clock, names, caplog, peer, warnings):
+    """The peer has the higher name, so this node opens no connection."""
+    names.update({"debian.test": "127.0.1.1", "z.test": peer})
+    with closing(Linked("debian.test:0", ("z.test:1",), clock)) as node:
+        for _ in range(3):
+            clock.now_s += 1
+            node.turn()
+    assert len(lines(caplog, "listening_for_peers_on_loopback")) == warnings
+
+
 def test_a_node_tries_its_new_address_at_intervals_and_then_leaves_the_old_one(clock, names):
     names["a.test"] = "127.0.0.5"
     with socket.create_server(("127.0.0.4", 0)) as blocker:

@@ -162,3 +162,9 @@ def test_the_retry_of_a_failed_task_does_not_fail_a_later_call(q, app):
     q.update(1, delay_seconds=0)
     assert app.task(name="fine")(lambda: 5).enqueue().result() == 5
     assert q.get(1).attempt == 2
+
+
+def test_an_immediate_task_that_waits_for_another_task_fails_at_once(q, app):
+    q.immediate, inner = True, app.task(name="inner")(lambda: 1)
+    with pytest.raises(JobNotFinished, match="gather"):
+        app.task(name="outer", backoff=3600)(lambda: inner.enqueue().result(None)).enqueue()

@@ -240,3 +240,21 @@ def locked() -> None:
     start(code, "--cleanup", "0.5")
     assert q.wait(q.enqueue(type="locked")).status == "DEAD"
     assert pids("freed") == pids("import")
+
+
+def test_a_worker_is_ready_only_after_its_lifespan_and_its_first_dequeue(start, pids, tmp_path):
+    (ready := tmp_path / "alive.ready").touch()
+    start('@app.lifespan\ndef pool():\n    note("opens")\n    wait_for("go")\n    yield', "--heartbeat-file", "alive")
+    eventually(lambda: pids("opens"))
+    assert not ready.exists()
+    (tmp_path / "go").touch()
+    eventually(ready.exists)
+
+
+def test_a_second_signal_ends_a_first_import_that_ignores_signals(start, pids):
+    code = 'for number in (2, 15): signal.signal(number, lambda *_: note("signal"))\nnote("waits")\nwait_for("never")'
+    worker = start(code)
+    eventually(lambda: pids("waits"))
+    worker.send_signal(signal.SIGINT)
+    eventually(lambda: pids("signal"))
+    assert worker.stop() == -signal.SIGKILL

@@ -132,3 +132,13 @@ async def test_a_suspect_waits_for_a_solo_process_that_starts_slowly(line):
     assert (await next_suspect(handover)).id == 1
     line.intervene("conclude", 1)
     await line.stop_after(0)
+
+
+@pytest.mark.slow
+@played
+async def test_without_a_solo_process_the_suspects_take_turns(line):
+    handover = Handover()
+    handover.flags[UNAVAILABLE] = 1
+    add_suspects(line, 1, 1)
+    line.start(work, handover=handover)
+    assert await line.stop_after(0.5) == [DONE, "QUEUED"]

@@ -13,7 +13,7 @@ from contextlib import suppress
 from ipaddress import ip_address
 from typing import Any, Protocol, TypeVar
 
-from cqueue.client.transport.connections import NEXT_ADDRESS_S, Connector, Peer, most_telling
+from cqueue.client.transport.connections import NEXT_ADDRESS_S, Connector, Peer
 from cqueue.client.transport.retry import CONNECT_S_MAX
 from cqueue.client.transport.wire import Address
 
@@ -34,6 +34,7 @@ async def connect(
         async with asyncio.timeout(CONNECT_S_MAX):
             return await open_at(*peer.address[:2])
 
+    connector.check_scheme(address)
     peers = connector.in_order(await _resolve(address))
     untried = peers[::-1]
     attempts: dict[asyncio.Task[C], Peer] = {}
@@ -59,7 +60,7 @@ async def connect(
             with suppress(RuntimeError):  # the calling task is discarded after the end of its loop
                 task.add_done_callback(_discard)
                 task.cancel()
-    raise most_telling(failures)
+    raise connector.error_for(failures)
 
 
 def _discard(attempt: asyncio.Task[C]) -> None:

@@ -62,6 +62,20 @@ class Connector:
         self._tls = tls
         self._context: SSLContext | None = None
         self._failed: list[Peer] = []
+        self._why_distrusted: str | None = None
+
+    def check_scheme(self, address: Address) -> None:
+        """Raise `OSError` for an address without TLS if a certificate has failed, which an attacker may have caused."""
+        if self._why_distrusted is not None and not address.is_tls:
+            raise OSError(f"the client sends no plain HTTP after an error of a certificate: {self._why_distrusted}")
+
+    def error_for(self, failures: list[OSError]) -> OSError:
+        """The error to report if all addresses have failed. A bad certificate says more than a refused connection."""
+        for error in failures:
+            if hasattr(error, "verify_code"):  # an `ssl.SSLCertVerificationError`
+                self._why_distrusted = why_failed(error)
+                return error
+        return next((error for error in failures if hasattr(error, "library")), failures[-1])  # an `ssl.SSLError`
 
     def tls_options(self, address: Address) -> dict[str, Any]:
         """The arguments `ssl` and `server_hostname` for a new connection, or no arguments if the node has no TLS.
@@ -106,6 +120,7 @@ class Connector:
             OSError: the name is unknown, or all its addresses have failed.
             UnicodeError: the name is invalid.
         """
+        self.check_scheme(address)
         peers = self.in_order(socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM))
         failures: list[OSError] = []
         while winner := (yield from _race(peers, failures)):
@@ -121,7 +136,7 @@ class Connector:
                     raise
                 self.note_failure(peer)
                 failures.append(error)
-        raise most_telling(failures)
+        raise self.error_for(failures)
 
 
 def _race(peers: list[Peer], failures: list[OSError]) -> Turns[tuple[socket.socket, Peer] | None]:
@@ -167,11 +182,6 @@ def _start_connecting(peer: Peer) -> socket.socket:
         attempt.close()
         raise
     return attempt
-
-
-def most_telling(failures: list[OSError]) -> OSError:
-    """The error to report if all addresses have failed. A bad certificate says more than a refused connection."""
-    return next((error for error in failures if hasattr(error, "library")), failures[-1])  # an `ssl.SSLError`
 
 
 def why_failed(error: Exception) -> str:

@@ -61,11 +61,13 @@ NOT_UPGRADED: Final = "not_upgraded"
 """The error code when a node of the cluster runs a version that does not support the request."""
 INVALID_TOKEN: Final = "invalid_token"  # noqa: S105 - no secret
 """The error code when a token is unknown, or has expired."""
+_MAY_WANT_TLS: Final = "http_400"
+"""The error code with which a node with TLS refuses plain HTTP."""
 NODE_CODES: Final = frozenset(
     (
         *("unauthenticated", INVALID_TOKEN, "insufficient_scope", "not_found", "schedule_not_found"),
         "too_many_failures",  # a refusal only to the commands for operators, which do not wait for its end
-        *("body_too_large", "events_off", "invalid_field", "method_not_allowed", "unknown_verb"),
+        *("body_too_large", "events_off", "invalid_field", "method_not_allowed", "unknown_verb", _MAY_WANT_TLS),
     )
 )
 """The refusals that can stem from one node's tokens, settings or version. What a token may not see is not found."""
@@ -366,6 +368,7 @@ class RetryPolicy:
         clock: Callable[[], float] = monotonic,
     ) -> None:
         self.nodes = list(_urls_of(nodes or (os.environ.get(NODE_VARIABLE) or NODE_DEFAULT,)))
+        self.nodes.sort(key=_is_plain)
         timeout_s, answer_s = seconds_of(timeout_s), seconds_of(answer_s)
         if not 0 < timeout_s <= TIMEOUT_S_MAX:
             raise ValueError(f"timeout_s: expected more than 0 and at most {TIMEOUT_S_MAX:.0f}")
@@ -633,6 +636,8 @@ class RetryPolicy:
             case Lost(why):
                 return OutcomeUnknown(f"{node} sent no complete response: {why}", code=NO_ANSWER)
         error = failure_of(reply.status, reply.headers, reply.body)
+        if error.code == _MAY_WANT_TLS and _is_plain(node) and not _is_plain(self.nodes[0]):
+            return Unavailable(f"{node} cannot be reached: it refuses plain HTTP", code=UNREACHABLE)
         if error.code not in MISDIRECTED:
             self._has_answered = self._has_answered or not error.code.startswith(FOREIGN)
         elif self._has_answered:
@@ -680,6 +685,10 @@ def _is_final(call: Request[Any], error: CqueueError) -> bool:
     if error.code == call.final_code:
         return True
     return isinstance(error, Refused) and error.code not in NODE_CODES
+
+
+def _is_plain(node: str) -> bool:
+    return node.startswith("http:")
 
 
 def _urls_of(nodes: Iterable[str]) -> Iterator[str]:

@@ -48,6 +48,8 @@ log = logs.of(__name__)
 
 _around_id: Final = re.compile(r"([A-Z]+ /jobs/(?:[a-z-]+/)?)([1-9][0-9]{0,17})(/[a-z-]+)?").fullmatch
 """Ids of up to 18 digits are always in range. Flask's converter checks longer ones."""
+FOLLOWING_S: Final = 600.0
+"""After a pause of this length, the next read of the log is audited again."""
 _NO_ROUTE: Final = Route("")
 _READS: Final = frozenset(("GET", "HEAD"))
 _UNCACHED: Final = "Cache-Control: no-store\r\n"
@@ -87,9 +89,20 @@ class Front:
         self._shedder = LoadShedder(self.link)
         self.access_log = AccessLog() if settings.access_log else None
         self._routes = app.routes
+        self._followers: dict[tuple[str, str], float] = {}
+        """When each caller has last read the log, by name and address."""
         self._access = access
         if access.is_on:
             self.link.on_sweep.add(partial(self.link.clients.stop_where, self._has_lost_access))
+
+    def _continues_to_follow(self, environ: Environ, route: Route, answer: Answer) -> bool:
+        """Whether a request is a further read of the log, as an archiver sends twice a second."""
+        if route.name != "GET /cluster/log" or not answer.status.startswith("200"):
+            return False
+        now_s, follower = time.monotonic(), (environ[PRINCIPAL].name, environ.get("REMOTE_ADDR", "-"))
+        recent = {each: read_s for each, read_s in self._followers.items() if now_s < read_s + FOLLOWING_S}
+        self._followers = recent | {follower: now_s}
+        return follower in recent
 
     def _has_lost_access(self, client: ClientConnection) -> bool:
         return client.caller is not None and not self._access.still_accepts(client.caller)
@@ -160,7 +173,7 @@ class Front:
         self._counts.answered(counted, method, answer.status, taken_ns)
         if self.access_log is not None:
             self.access_log.add(environ, answer, taken_ns)
-        if route.is_audited:
+        if route.is_audited and not self._continues_to_follow(environ, route, answer):
             _audit_request(environ, route, answer)
         return answer
 

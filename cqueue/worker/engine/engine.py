@@ -29,6 +29,7 @@ import math
 from asyncio.tasks import sleep  # The tests of a program may mock `asyncio.sleep`.
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 from cqueue import logs
@@ -121,6 +122,7 @@ class Engine:
         tasks: list[asyncio.Task[Any]] = [asyncio.create_task(step) for step in (*steps, self._check_ins.run())]
         others = [asyncio.create_task(_repeat(chore)) for chore in plan.chores]
         if plan.settings.heartbeat_file is not None:
+            self._client.on_accepted = partial(heartbeat.set_ready, plan.settings.heartbeat_file)
             others.append(asyncio.create_task(self._beat(plan.settings.heartbeat_file)))
         if not plan.until_empty:
             others.append(asyncio.create_task(self._client.warn_of_mistyped(plan.options["queues"])))

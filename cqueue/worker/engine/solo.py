@@ -46,6 +46,8 @@ class Suspects:
         self._handover, self._held, self._release, self._run_here = handover, held, release, run_here
         self._loop = asyncio.get_running_loop()
         self._waiting: list[Attempt] = []
+        self._here: Attempt | None = None
+        """The last suspect that has run in this process, because no solo process can start."""
         self._starting_s = -math.inf
         """When the solo process was last seen starting. A slow import does not count as being busy."""
 
@@ -68,13 +70,15 @@ class Suspects:
         self._release([each for each in self._waiting if each.context.reason or now_s >= each.expires_s])
         if self._handover.flags[STARTING]:
             self._starting_s = now_s
-        is_busy = self._held.slots.handed_over[0] and not self._handover.can_send
+        is_busy_here = self._here is not None and self._here.phase in {"waiting", "running"}
+        is_busy = is_busy_here or (self._held.slots.handed_over[0] and not self._handover.can_send)
         if is_busy and now_s >= self._starting_s + WAIT_S_MAX:
             self._release([each for each in self._waiting if now_s >= each.taken_s + WAIT_S_MAX])
-        if self._handover.flags[UNAVAILABLE]:
-            self._run_here([attempt for attempt in self._waiting if self._held.move(attempt, "waiting")])
-            self._waiting = []
         self._waiting = [attempt for attempt in self._waiting if attempt.phase == "apart"]
+        if self._waiting and self._handover.flags[UNAVAILABLE] and not is_busy_here:
+            self._here = self._waiting.pop(0)
+            if self._held.move(self._here, "waiting"):
+                self._run_here([self._here])
         if self._waiting and self._handover.can_send:
             attempt = self._waiting.pop(0)
             self._held.slots.handed_over[0] = attempt.job.lease_token or 0

@@ -31,6 +31,8 @@ T = TypeVar("T")
 class WatchedClient(AsyncClient):
     """An `AsyncClient` that logs a warning while no node responds, and another when a node responds again."""
 
+    on_accepted: Callable[[], None] | None = None
+    """Is called after the first dequeue that succeeds."""
     _why = "no response yet"
     _timer: asyncio.TimerHandle | None = None
     _has_warned = False
@@ -56,7 +58,11 @@ class WatchedClient(AsyncClient):
 
     async def run(self, call: Request[T]) -> T:
         """Send a request with the client's usual retries, and track whether any node responds."""
-        return await drive(self._policy.attempts(call), self._send)
+        result = await drive(self._policy.attempts(call), self._send)
+        if self.on_accepted is not None and call.leases:
+            self.on_accepted()
+            self.on_accepted = None
+        return result
 
     def abandon_unreceived(self) -> None:
         """Leave the jobs of lost responses leased. Otherwise the next dequeue makes the node release them."""

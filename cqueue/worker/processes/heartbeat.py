@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import time
 from contextlib import suppress
+from pathlib import Path
 from typing import Final
 
 from cqueue.worker.processes.held_jobs import HeldJobs
@@ -31,6 +32,18 @@ def touch(path: str | None) -> None:
     if path is not None:
         with suppress(OSError):
             create(path)
+
+
+def set_ready(path: str) -> None:
+    """Create `FILE.ready`, which says that a node has accepted the worker."""
+    touch(f"{path}.ready")
+
+
+def clear_ready(path: str | None) -> None:
+    """Delete the `FILE.ready` of an earlier start, which outlasts a container in its pod's volume."""
+    if path is not None:
+        with suppress(OSError):
+            Path(f"{path}.ready").unlink()
 
 
 def beat(path: str, held: HeldJobs, *, has_parent: bool) -> None:

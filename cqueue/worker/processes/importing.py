@@ -43,6 +43,8 @@ from cqueue.worker.settings import Settings
 
 SHARED_BYTES: Final = 65_536
 """The size of each shared memory: enough for the longest path, and for one byte for each schedule of an app."""
+IMPORT_STOP_S: Final = 20.0
+"""The first import is killed if it has ignored a stop signal for this long."""
 START_S: Final = 30.0
 START_FACTOR: Final = 3
 """A later start fails after `START_S`, plus so many times the duration of the worker's first start."""
@@ -182,6 +184,9 @@ class ImportingProcesses(Processes):
         """Wait for a moment, and pass a signal on to the first child."""
         if self._shared.mode == _UNKNOWN:
             heartbeat.touch(self._settings.heartbeat_file)
+            is_late = self._signals.count and time.monotonic() >= StopSignals.latest_s + IMPORT_STOP_S
+            if is_late or self._signals.count > 1:
+                self._kill([pid])
         came = signals.wait(self._watched, heartbeat.BEAT_S)
         if came is not None and came != signal.SIGCHLD:
             if came in STOP_SIGNALS:

@@ -287,5 +287,5 @@ class Processes:
 
 
 def _do_without_solo(handover: Handover, why: str) -> None:
-    log.warning("solo_process_not_started", why=why, consequence="the jobs of a crash run beside other jobs")
+    log.warning("solo_process_not_started", why=why, consequence="the jobs of a crash take turns beside other jobs")
     handover.flags[UNAVAILABLE] = 1

@@ -35,12 +35,12 @@ spec:
               app.kubernetes.io/name: cqueue
       ports:
         - port: raft
-    - to:
-        - namespaceSelector: {}
-          podSelector:
-            matchLabels:
-              k8s-app: kube-dns
-      ports:
+    # DNS may be served by the machine or the cloud, and not by a pod. OpenShift's servers listen on port 5353.
+    - ports:
+        - port: 5353
+          protocol: UDP
+        - port: 5353
+          protocol: TCP
         - port: 53
           protocol: UDP
         - port: 53

@@ -66,6 +66,8 @@ const ignore = () => {};
 
 /** Connections to all nodes. */
 export class Connections {
+  /** The error of a certificate, which an attacker may have caused. No plain request follows it. */
+  #distrust: Unavailable | undefined;
   readonly #modules = { "http:": http, "https:": https };
   readonly #agents: Record<string, http.Agent> = {
     "http:": new http.Agent({ keepAlive: true, maxSockets: SOCKETS_MAX }),
@@ -121,6 +123,7 @@ export class Connections {
     const url = origin + sent.target;
     const headers = login ? { Authorization: login, ...sent.headers } : sent.headers;
     const protocol = url.slice(0, url.indexOf(":") + 1) as "http:" | "https:";
+    if (this.#distrust && protocol === "http:") return Promise.reject(this.#distrust);
     const agent = this.#agents[waits ? `${protocol}waits` : protocol];
     if (handle.insteadOf?.address) this.#suspect(handle.insteadOf.address);
     return new Promise((resolve, reject) => {
@@ -148,8 +151,10 @@ export class Connections {
         if (address && !isOver && !signal?.aborted && !hostname.includes(address)) this.#suspect(address);
         end();
         const why = error.message || String(error);
-        if (isSent) reject(new OutcomeUnknown(`${node} sent no complete response: ${why}`, "no_answer"));
-        else reject(new Unavailable(`${node} cannot be reached: ${why}`, "unreachable", { retryAfterSeconds: 1 }));
+        if (isSent) return reject(new OutcomeUnknown(`${node} sent no complete response: ${why}`, "no_answer"));
+        const unreachable = new Unavailable(`${node} cannot be reached: ${why}`, "unreachable", { retryAfterSeconds: 1 });
+        if (Object(request.socket).authorizationError) this.#distrust = unreachable;
+        reject(unreachable);
       };
       request.on("socket", (socket) => {
         clearTimeout(timer);

@@ -24,6 +24,7 @@ export const HEDGE_ALONE_MS = 2_000;
 export const NODE_CODES = new Set([
   ...["unauthenticated", "invalid_token", "insufficient_scope", "not_found", "schedule_not_found"],
   ...["body_too_large", "events_off", "invalid_field", "method_not_allowed", "unknown_verb"],
+  "http_400", // A node with TLS refuses plain HTTP in this way.
 ]);
 
 const UPLOAD_BYTES_PER_MS = 2_000;

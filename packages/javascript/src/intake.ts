@@ -37,6 +37,8 @@ export class Intake {
   readonly #stopping: AbortSignal;
   readonly #accept: (jobs: readonly Job[]) => void;
   #isTaking = false;
+  /** Is called after the first dequeue that succeeds. */
+  onAccepted: (() => void) | undefined;
   /** How many jobs the last request has asked for, and whether it has got them all. */
   #count = 0;
   #hasBacklog = false;
@@ -80,6 +82,8 @@ export class Intake {
       if (this.#checkIns.hasSteppedBack) wait = Math.min(wait, STEPPED_BACK_SECONDS);
       try {
         jobs = await this.#dequeue({ ...takes, wait: isFull ? 0 : wait }, closing);
+        this.onAccepted?.();
+        this.onAccepted = undefined;
       } catch (error) {
         if (codeOf(error) === "key_reused") continue; // the keeper's thread has withdrawn the dequeue
         if (isFinal(error)) throw error;

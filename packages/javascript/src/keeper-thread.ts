@@ -32,6 +32,7 @@ const shared: Shared = workerData;
 const { leaseMs, FREE, WAITING, TAKEN_AWAY, ID, TOKEN, LIMIT_MS, EXTENDED_MS } = shared;
 const rows: Row[] = [];
 let preferred = 0;
+let hasBadCertificate = false;
 /** By how much the worker's clock is at least ahead of this thread's clock. */
 let aheadMs = -Infinity;
 let slowMs = -Infinity;
@@ -120,13 +121,18 @@ async function post(verb: string, body: object, more: object = {}) {
   try {
     const [ca, cert, key] = [caFile, certFile, keyFile].map((file) => (file ? readFileSync(file) : undefined));
     const { hostname, protocol } = new URL(origin);
+    if (hasBadCertificate && protocol === "http:") throw new Error("no plain request follows a bad certificate");
     const tls = { ca, cert, key, ...(hostname.endsWith(".") && { servername: hostname.slice(0, -1) }) };
     // Most threads never send a request, and start faster without these modules.
     const { request } = protocol === "https:" ? await import("node:https") : await import("node:http");
     const { text } = await import("node:stream/consumers");
     const response = await new Promise<IncomingMessage>((resolve, reject) => {
       const options = { method: "POST", headers, signal, agent: false, ...tls };
-      request(`${origin}/jobs/${verb}`, options, resolve).on("error", reject).end(JSON.stringify(body));
+      const sent = request(`${origin}/jobs/${verb}`, options, resolve).on("error", (error) => {
+        hasBadCertificate ||= Boolean(Object(sent.socket).authorizationError);
+        reject(error);
+      });
+      sent.end(JSON.stringify(body));
     });
     const json = await text(response);
     if (response.statusCode === 200) return JSON.parse(json);

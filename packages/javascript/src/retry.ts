@@ -147,7 +147,7 @@ export class RetryPolicy {
   #hasWarned = false;
 
   constructor(nodes: readonly string[], settings: Settings) {
-    this.#nodes = addressesOf(nodes);
+    this.#nodes = addressesOf(nodes).sort((one, other) => Number(isPlain(one)) - Number(isPlain(other)));
     this.#settings = settings;
     this.timeoutSeconds = settings.timeoutSeconds ?? 60;
     this.#log = logOf(settings);
@@ -368,6 +368,9 @@ export class RetryPolicy {
       }
     }
     const error = errorOf({ status, headers, text });
+    if (error.code === "http_400" && new Set(this.#nodes.map(isPlain)).size > 1) {
+      throw new Unavailable("a node refuses plain HTTP", "unreachable", { retryAfterSeconds: 1 });
+    }
     if (!MISDIRECTED.has(error.code)) this.#hasAnswered ||= !error.code.startsWith("http_");
     // A proxy that has reached a node before does not find one for a moment, such as during a change of its settings.
     else if (this.#hasAnswered) throw new OutcomeUnknown(error.message, error.code, error);
@@ -466,6 +469,8 @@ function parsed(text: string): unknown {
     return undefined;
   }
 }
+
+const isPlain = ({ origin }: Address) => origin.startsWith("http:");
 
 function addressesOf(nodes: readonly string[]): Address[] {
   let protocol = "http:"; // that of the last address also counts for those without one

@@ -58,13 +58,14 @@ export class Run {
   readonly #closing = sharedController();
   #lastEndedMs = 0;
 
-  constructor(given: Plan) {
+  constructor(given: Plan, onAccepted?: () => void) {
     // The program's log must not see the asynchronous context of the job that happens to have led to an event.
     const plan: Plan = { ...given, log: (...event) => this.#scope.runInAsyncScope(given.log, undefined, ...event) };
     const { attempts } = this.#held;
     this.#plan = plan;
     this.#checkIns = new CheckIns(plan, this.#held, this.#closing.signal, () => this.#releaseWaiting());
     this.#intake = new Intake(plan, this.#held, this.#checkIns, this.#stopping.signal, (jobs) => this.#accept(jobs));
+    this.#intake.onAccepted = onAccepted;
     const reports = new Reports(plan, this.#intake, this.#closing.signal);
     this.#keeper = new Keeper(plan);
     this.#leases = new Leases(plan, this.#held, reports, this.#keeper);

@@ -178,12 +178,12 @@ export class Worker<Jobs extends JobTypes<Jobs> = Undeclared> {
     const { untilEmpty = false } = checked("options of run", options, { untilEmpty: BOOLEAN });
     if (this.#plan.handlers.size === 0) throw new Error("the worker has no handler: register one with `job`");
     if (this.#run && !this.#run.isStopping) throw new Error("the worker is already running: `stop` it before another `run`");
-    const endHeartbeat = this.#heartbeatFile === undefined ? undefined : startHeartbeat(this.#heartbeatFile);
-    const run = new Run(this.#plan);
+    const heartbeat = this.#heartbeatFile === undefined ? undefined : startHeartbeat(this.#heartbeatFile);
+    const run = new Run(this.#plan, heartbeat?.ready);
     if (!this.#run && this.#isStoppedEarly) run.stop();
     this.#run = run;
     const forgetSignals = this.#takesSignals ? stopOnSignals(() => run.stop()) : undefined;
-    const working = this.#ended.then(() => run.work(untilEmpty)).finally(forgetSignals).finally(endHeartbeat);
+    const working = this.#ended.then(() => run.work(untilEmpty)).finally(forgetSignals).finally(heartbeat?.end);
     this.#ended = working.catch(() => undefined);
     await working;
   }
