@@ -76,7 +76,7 @@ LOCK := $(BIN)/uv pip compile -q --universal --python-version 3.11 --generate-ha
 # many containers, forbids to keep them compiled.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help venv run cluster test test-all quick-tasks quick-workers quick-state quick-others processes slow snapshots bytecode linux lint lint-javascript format format-javascript root types layers systems core realtime long contract manual probe simulate docker browser sqs celery celery-suite javascript javascript-build frameworks relay screenshots faults fuzz churn fencing endurance bench bench-peers bench-celery scale soak simulate-workers nightly instructions audit lock changelog clean \
+.PHONY: help venv run cluster test test-all quick-tasks quick-workers quick-state quick-others processes slow snapshots timelines bytecode linux lint lint-javascript format format-javascript root types layers systems core realtime long contract manual probe simulate docker browser sqs celery celery-suite javascript javascript-build frameworks relay screenshots faults fuzz churn fencing endurance bench bench-peers bench-celery scale soak simulate-workers nightly instructions audit lock changelog clean \
 	docs docs-serve tools environments postgresql pgbouncer redis package test-package login image push-image github-release check-tag check-figures check-image
 
 FIRST_TARGETS := run cluster venv test test-all format docs-serve bench clean

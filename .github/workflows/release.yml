@@ -44,22 +44,31 @@ jobs:
       - run: make package TAG="$GITHUB_REF_NAME"
       - uses: actions/upload-artifact@043fb46d1a93c77aae656e7c1c64a875d1fc6a0a # v7.0.1
         with:
-          name: dist
-          path: dist/
+          name: client
+          path: dist/cqueue_client-*
+          if-no-files-found: error
+      - uses: actions/upload-artifact@043fb46d1a93c77aae656e7c1c64a875d1fc6a0a # v7.0.1
+        with:
+          name: server
+          path: dist/cqueue_server-*
           if-no-files-found: error
 
   package: # may publish, so it installs nothing and runs no code of the repository
     needs: [ci, figures, build]
     runs-on: ubuntu-24.04
     timeout-minutes: 20
-    environment: pypi
+    strategy:
+      max-parallel: 1
+      matrix:
+        part: [client, server]
+    environment: pypi-${{ matrix.part }} # PyPI allows one pending publisher for each workflow and environment
     permissions:
       id-token: write # PyPI and the attestation know this workflow by it
       attestations: write
     steps:
       - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
         with:
-          name: dist
+          name: ${{ matrix.part }}
           path: dist/
       - uses: actions/attest-build-provenance@a2bbfa25375fe432b6a289bc6b6cd05ecd0c4c32 # v4.1.0
         with:
@@ -67,7 +76,7 @@ jobs:
       - uses: pypa/gh-action-pypi-publish@cef221092ed1bacb1cc03d23a2d87d1d172e277b # v1.14.0
 
   image:
-    needs: [ci, figures]
+    needs: [package]
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     environment: ghcr

@@ -11,6 +11,8 @@ import inspect
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
+from cqueue.system.signatures import signature_of
+
 POSITIONAL: Final = "cqueue.positional"
 """The name of that attribute. Older workers ignore it."""
 
@@ -18,10 +20,10 @@ POSITIONAL: Final = "cqueue.positional"
 def why_not_callable(function: Callable[..., Any], count: int, keywords: Sequence[str]) -> str | None:
     """Why the outermost decorator cannot take so many positional arguments and these keywords; None if it can."""
     try:
-        inspect.signature(function, follow_wrapped=False).bind(*range(count), **dict.fromkeys(keywords))
+        signature_of(function, follow_wrapped=False).bind(*range(count), **dict.fromkeys(keywords))
     except TypeError as error:
         return str(error)
-    except (ValueError, NameError):  # It is written in C, or its annotations cannot be evaluated.
+    except ValueError:  # It is written in C.
         return None
     return None
 

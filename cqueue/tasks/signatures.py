@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import inspect
 import re
-import sys
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, MutableSequence, Sequence
 from functools import lru_cache, partial, reduce
 from itertools import islice, takewhile
@@ -20,6 +19,7 @@ from cqueue.client.job_fields import Job, JobOptions
 from cqueue.client.values.model_classes import check_classes
 from cqueue.client.values.round_trip import Changed, encode_checked
 from cqueue.client.values.values import Decode, check_decodable, decoder_of, encode, has_classes
+from cqueue.system.signatures import signature_of
 from cqueue.tasks.decorators import POSITIONAL, may_need_keywords, why_not_callable
 from cqueue.worker.outcomes import Dead, Parked, parked_for_up_to
 
@@ -61,7 +61,7 @@ class Signature:
     def __init__(
         self, name: str, function: Callable[..., Any], *, is_batch: bool, keeps_positions: bool = False
     ) -> None:
-        self._name, self._signature = name, _signature_of(function)
+        self._name, self._signature = name, signature_of(function)
         self._positions = lru_cache(self._bind)
         parameters = list(self._signature.parameters.values())
         self._is_decorated = hasattr(function, "__wrapped__") and not hasattr(function, "__signature__")
@@ -264,19 +264,11 @@ def result_type(function: Callable[..., Any], name: str) -> Any:
     if isinstance(function, type):
         return function
     try:
-        annotation = _signature_of(function).return_annotation
+        annotation = signature_of(function).return_annotation
     except ValueError:  # a function that is written in C
         return _EMPTY
     kind = _resolve(annotation, function, f"{name}: the result")
     return get_args(kind)[-1] if get_origin(kind) in {Awaitable, Coroutine} else kind
-
-
-def _signature_of(function: Callable[..., Any]) -> inspect.Signature:
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format  # noqa: PLC0415 - new in this version
-
-        return inspect.signature(function, annotation_format=Format.FORWARDREF)
-    return inspect.signature(function)
 
 
 def _resolve(annotation: Any, function: Callable[..., Any], what: str) -> Any:

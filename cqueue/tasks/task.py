@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cache, lru_cache, partial, update_wrapper
@@ -14,6 +13,7 @@ from cqueue.client.job_fields import Job, JobOptions, NewJob
 from cqueue.client.requests.inherited_tags import with_inherited_tags
 from cqueue.client.requests.queues import Timetable
 from cqueue.client.requests.request import BACKOFFS, backoff_of, without_none
+from cqueue.system.signatures import signature_of
 from cqueue.tasks import in_tests
 from cqueue.tasks.calls import Call as Call  # noqa: PLC0414 - programs import it from here, too
 from cqueue.tasks.calls import Handle as Handle  # noqa: PLC0414
@@ -65,7 +65,7 @@ def _cleanup_options(cleanup: object, given: Mapping[str, Any]) -> dict[str, Any
             f" {cleanup!r}"
         )
     try:
-        inspect.signature(cleanup.function).bind(None)
+        signature_of(cleanup.function).bind(None)
     except TypeError:
         raise TypeError(f"on_failure: {cleanup.name}() has to take one argument, the FailedJob") from None
     if own := sorted(cleanup.options.keys() - {"queue", *_CLEANUP_RETRIES.values()}):

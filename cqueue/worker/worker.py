@@ -11,7 +11,6 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import replace
 from functools import partial
-from inspect import signature
 from queue import SimpleQueue
 from types import FunctionType
 from typing import TYPE_CHECKING, Any, Final, TypeVar, Unpack, overload
@@ -25,6 +24,7 @@ from cqueue.processes import EXIT_FAILED
 from cqueue.system.files import raise_low_limit_of_open_files
 from cqueue.system.programs import mark_forks, mark_programs
 from cqueue.system.signals import STOP_SIGNALS
+from cqueue.system.signatures import signature_of
 from cqueue.worker import databases, event_loops, job_logs, preloading, tag_inheritance
 from cqueue.worker.claims import Claims
 from cqueue.worker.context import Around, Handler, Lifespan, Middleware, is_async
@@ -520,7 +520,7 @@ def _check_handler(handler: Handler) -> None:
     if type(function) is not FunctionType or hasattr(function, "__signature__"):
         return
     try:
-        signature(handler, follow_wrapped=False).bind(None, None)
+        signature_of(handler, follow_wrapped=False).bind(None, None)
     except TypeError as error:
         name = function.__qualname__
         raise TypeError(f"{name}: a handler must accept the two arguments (job, context): {error}") from None

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import enum
 import itertools
+import sys
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
@@ -15,7 +16,7 @@ import msgspec
 import pydantic
 import pytest
 
-from cqueue import App, Dead, DecodeError, context
+from cqueue import App, Dead, DecodeError, Worker, context
 from cqueue.client.values.values import encode
 from cqueue.tasks.signatures import Signature
 from cqueue.testing import LocalQueue
@@ -365,3 +366,13 @@ def test_equal_sets_have_the_same_json_in_every_process() -> None:
     assert encode(Signature("task", task, is_batch=False).payload_of(arguments, {})) == encode(
         {"models": [{"labels": letters}], "by_name": {"z": letters, "a": []}, "listed": letters[::-1]}
     )
+
+
+def test_handlers_and_cleanups_may_name_classes_that_are_not_defined_yet():
+    """From Python 3.14 on, such an annotation needs no quotes."""
+    later = "Later" if sys.version_info >= (3, 14) else '"Later"'
+    source, names = f"def handle(job: {later}, context): ...\ndef undo(failed: {later}): ...", {}
+    exec(compile(source, "shop.py", "exec", dont_inherit=True), names)  # noqa: S102 - the test's own code
+    app = App()
+    assert Worker().job("mail")(names["handle"]) is names["handle"]
+    assert app.task(name="order", on_failure=app.task(names["undo"]))(lambda: None).name == "order"

@@ -18,6 +18,7 @@ from itertools import groupby
 from unittest.mock import patch
 
 import msgspec
+import pytest
 
 from cqueue.client.models import Outcome
 from cqueue.client.transport.retry import NotSent, Response, Send
@@ -293,4 +294,4 @@ def played(script):
 
     first, *others = signature(script).parameters.values()
     test.__signature__ = signature(script).replace(parameters=[first.replace(name="wording"), *others])
-    return test
+    return pytest.mark.timeline(test)

@@ -13,7 +13,7 @@ from copy import copy
 from dataclasses import fields, is_dataclass
 from enum import Enum
 from functools import lru_cache, partial
-from inspect import iscoroutine, signature
+from inspect import iscoroutine
 from pathlib import PurePath
 from types import GenericAlias, SimpleNamespace, UnionType
 from typing import (
@@ -45,6 +45,7 @@ from cqueue.client.values.model_classes import (
 )
 from cqueue.client.values.table_models import with_typed_rows
 from cqueue.system.clock import real_class
+from cqueue.system.signatures import signature_of
 
 T = TypeVar("T")
 
@@ -280,7 +281,7 @@ def check_decodable(kind: Any) -> None:
 
 @lru_cache(1_000)
 def _accepts_names(model: Any) -> bool:
-    return "by_name" in signature(model.model_validate_json).parameters
+    return "by_name" in signature_of(model.model_validate_json).parameters
 
 
 # -- unions that msgspec refuses -------------------------------------------------------------------
@@ -380,5 +381,5 @@ def _record_of(kind: Any, value: Any) -> Any:
 def _fields_of(kind: Any) -> Any:
     """A `TypedDict` with the fields of a record, all of them optional."""
     hints = get_type_hints(kind)
-    names = hints if hasattr(kind, "__required_keys__") else signature(kind).parameters
+    names = hints if hasattr(kind, "__required_keys__") else signature_of(kind).parameters
     return TypedDict(kind.__name__, {name: _for_msgspec(hints[name]) for name in names}, total=False)  # type: ignore[operator]
