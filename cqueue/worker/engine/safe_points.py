@@ -69,7 +69,7 @@ class _Bytecode:
 
     def preparations(self) -> Iterator[int]:
         """The instructions that lead straight into a `try` with a `finally`, within `PREPARING_LINES`."""
-        targets = set(dis.findlabels(self._code.co_code))
+        targets = set(dis.findlabels(self._code.co_code))  # type: ignore[arg-type] # wrong in the stubs
         for start in self._starts_of_try_finally():
             offset, lines = start, set()
             while offset in self._previous and offset not in targets:

@@ -65,17 +65,23 @@ class Suspects:
         """Return the suspects to the queue, because this process stops or retires."""
         self._release(self._waiting)
 
-    def _offer(self) -> None:
+    @property
+    def _is_busy_here(self) -> bool:
+        return self._here is not None and self._here.phase in {"waiting", "running"}
+
+    def _release_overdue(self) -> None:
         now_s = self._loop.time()
         self._release([each for each in self._waiting if each.context.reason or now_s >= each.expires_s])
         if self._handover.flags[STARTING]:
             self._starting_s = now_s
-        is_busy_here = self._here is not None and self._here.phase in {"waiting", "running"}
-        is_busy = is_busy_here or (self._held.slots.handed_over[0] and not self._handover.can_send)
+        is_busy = self._is_busy_here or (self._held.slots.handed_over[0] and not self._handover.can_send)
         if is_busy and now_s >= self._starting_s + WAIT_S_MAX:
             self._release([each for each in self._waiting if now_s >= each.taken_s + WAIT_S_MAX])
+
+    def _offer(self) -> None:
+        self._release_overdue()
         self._waiting = [attempt for attempt in self._waiting if attempt.phase == "apart"]
-        if self._waiting and self._handover.flags[UNAVAILABLE] and not is_busy_here:
+        if self._waiting and self._handover.flags[UNAVAILABLE] and not self._is_busy_here:
             self._here = self._waiting.pop(0)
             if self._held.move(self._here, "waiting"):
                 self._run_here([self._here])
