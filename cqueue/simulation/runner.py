@@ -66,6 +66,7 @@ LIMITS: Final = {
     "CHANGES_KEPT_MAX": 6,
     "CHILDREN_MAX": 5,
     "FIRM_RETRIES": 0,
+    "EARLY_GAP_MS": 100,
     "PARENT_WAIT_MS": 1_500,
     "PAUSES_MAX": 2,
     "INDEX_JOBS_MAX": 2,

@@ -35,7 +35,29 @@ def test_a_skipped_slot_brings_the_retry_forward(queue):
     fail(queue, 10)
     plan(queue, queue.now_ms + 1)
     queue.pass_time(1)
+    queue.pass_time(9_999)
     assert queue.dequeue_ids(2) == [1]
+
+
+def test_a_flood_of_duplicates_causes_one_attempt_in_ten_seconds(queue):
+    queue.enqueue("sync", **KEYED)
+    fail(queue, 10)
+    for _ in range(30):
+        queue.enqueue("sync", **KEYED)
+        queue.pass_time(1_000)
+        for job_id in queue.dequeue_ids():
+            queue.fail(job_id)
+    assert (queue.job(1).attempt, queue.job(1).counted_attempts) == (13, 10)
+
+
+def test_a_unique_call_brings_forward_the_job_that_has_its_order_key(queue):
+    queue.enqueue("sync", order_key="o", max_attempts=12)
+    fail(queue, 10)
+    queue.pass_time(10_000)
+    queue.enqueue("sync", order_key="o")
+    assert queue.status(1) == "SCHEDULED"
+    queue.enqueue("sync", order_key="o", **KEYED)
+    assert queue.status(1) == "QUEUED"
 
 
 def test_each_debounce_replaces_the_backoff_with_its_own_delay(queue):

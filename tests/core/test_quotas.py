@@ -189,6 +189,15 @@ def test_one_family_at_a_time_starts_its_children_in_the_margin(team: Compared) 
     assert start_child(second) == "IN_PROGRESS"
 
 
+def test_a_job_waits_if_its_next_jobs_do_not_fit_into_the_quota_of_other_queues(team: Compared) -> None:
+    fill(team)
+    job = held(team, name="b")
+    spawn = ops.Spawn([ops.Spawning(*job, [new(QUOTA)], conclusion=ops.Conclusion(*job))])
+    assert team.settle(spawn) == "queue_full"
+    team.perform(SetQuota("a*", 3 * QUOTA))
+    assert team.settle(spawn) == "CONCLUDED"
+
+
 @at_level_7
 def test_a_family_that_waits_for_an_answer_leaves_the_margin_to_the_next(team: Compared) -> None:
     """Otherwise one approval would stop all parents of the team."""

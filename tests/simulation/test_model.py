@@ -499,6 +499,7 @@ def test_the_state_machine_agrees_with_the_model(monkeypatch: pytest.MonkeyPatch
         "CHILDREN_MAX": 4,
         "DEQUEUE_PAYLOAD_BYTES_MAX": 24,
         "FIRM_RETRIES": 0,
+        "EARLY_GAP_MS": 100,
         "KEYS_BYTES_MAX": 2_500,
         "KEYS_WEIGHT_MAX": 12,
         "KEY_MS": 2_500,

@@ -117,3 +117,28 @@ def test_lost_schedules_are_set_again_and_deleted_ones_are_not(start_node, tmp_p
         node.start()
         declared.check()
         assert [(each.name, each.paused) for each in client.iter_schedules()] == [("kept", True)]
+
+
+def test_a_skipped_slot_brings_forward_the_retry_of_a_child(q):
+    app, outage = App(defaults="1.1"), [True]
+
+    @app.task
+    def fetch() -> None:
+        if outage:
+            raise ConnectionError
+
+    @app.task(every_seconds=60, overlap="skip")
+    def sync() -> None:
+        context().gather("parts", [fetch.call()])
+
+    def run_for(minutes):
+        for _ in range(minutes):
+            q.advance(60)
+            q.run_due(app)
+
+    run_for(3)
+    while (q.get(2).run_at - q.now).total_seconds() < 180:
+        run_for(1)
+    outage.clear()
+    run_for(1)
+    assert q.get(1).status == "CONCLUDED"

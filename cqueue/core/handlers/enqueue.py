@@ -18,6 +18,7 @@ from cqueue.core.memory.job_memory import RESERVED_FOR_NEW_BYTES, TIME_BYTES
 from cqueue.core.state.state import State
 from cqueue.core.types import constants
 from cqueue.core.types.jobs import (
+    BLOCKED,
     FINISHED,
     QUEUED,
     SCHEDULED,
@@ -108,6 +109,7 @@ def enqueue(
         _note_shared_tags(state, plan)
         other_types = _other_types(state, plan)
         debounced = _debounce(state, plan.requested, plan.ids, plan.debounced)
+    if plan.known or (plan.options and any(job.status == BLOCKED for job in added)):
         _bring_forward(state, plan)
     is_overfull = state.accounts.overfull or state.taken_bytes > state.max_bytes
     if plan.stored and is_overfull:
@@ -116,9 +118,8 @@ def enqueue(
 
 
 def _bring_forward(state: State, plan: _Plan) -> None:
-    """Retry the failed jobs that stand in for duplicates. A duplicate within a time window is no new work."""
-    for position in plan.known:
-        holder = state.jobs.get(plan.ids[position])
+    """Retry the failed jobs that hold up calls with a unique key. A duplicate within a time window is no new work."""
+    for holder in map(state.jobs.get, plan.ids):
         unique = holder and holder.details and holder.details.unique
         if holder and unique and unique.scope != "window":
             retries.bring_forward(state, holder)

@@ -129,7 +129,7 @@ def _run_slot(state: State, schedule: Schedule) -> tuple[Schedule, Outcome]:
     if missed > schedule.settings.missed_max:
         return replace(after, skipped_ms=slot_ms, skipped="missed"), "missed"
     if schedule.settings.overlap == "skip" and _has_unfinished(state, schedule):
-        retries.bring_forward(state, state.jobs[schedule.last_id])
+        retries.bring_forward_with_children(state, state.jobs[schedule.last_id])
         return replace(after, skipped_ms=slot_ms, skipped="overlap"), "overlap"
     started = _start(state, schedule, slot_ms)
     if isinstance(started, Refusal):

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from cqueue.core.handlers import consumer_verbs, operator_verbs
 from cqueue.core.handlers.queries import out_of_reach
-from cqueue.core.handlers.spawn import with_fairness_key
+from cqueue.core.handlers.spawn import note_refused, with_fairness_key
 from cqueue.core.lifecycle import cleanups, eviction, transitions
 from cqueue.core.lifecycle.expiry import as_answer
 from cqueue.core.state.state import State
@@ -28,7 +28,7 @@ from cqueue.core.types.jobs import (
 )
 from cqueue.core.types.log_entry import PURGE_JOBS_MAX
 from cqueue.core.types.operations import Reach, reaches
-from cqueue.core.types.results import Done, Outcome, Settled
+from cqueue.core.types.results import Done, Outcome, Refusal, Settled
 
 _CONCLUDED: Final = Done(CONCLUDED)
 _WITH_DATA: Final = (
@@ -141,8 +141,7 @@ def settle_one(state: State, operation: ops.PerJob, item: Any, reach: Reach | No
         item = replace(item, jobs=[with_fairness_key(new, job.fairness_key) for new in item.jobs])
     needs = consumer_verbs.needs_of(state, job, item) if state.accounts.quotas and refusal is None else None
     if needs and (refusal := eviction.check_quotas(state, needs, eviction.MARGIN)):
-        why = f"its result, steps or next jobs do not fit: {refusal.detail}, and so is its margin"
-        return consumer_verbs.refuse_and_fail(state, job, why)
+        return _refuse_beyond_margin(state, job, needs, refusal)
     if type(item) is ops.Spawning:
         outcome = refusal or consumer_verbs.spawn(state, job, item, reach)
     else:
@@ -151,6 +150,16 @@ def settle_one(state: State, operation: ops.PerJob, item: Any, reach: Reach | No
     if needs and isinstance(outcome, Done):
         eviction.trim_quotas(state, needs, eviction.MARGIN)
     return outcome
+
+
+def _refuse_beyond_margin(state: State, job: Job, needs: eviction.Needs, refusal: Refusal) -> Refusal:
+    """A job can wait for the quota of other queues to drain. Waiting for its own quota, it might wait for itself."""
+    of_others = eviction.check_quotas(state, needs, eviction.MARGIN, job.queue)
+    if of_others and state.rules.next_jobs_wait_for_other_quotas:
+        note_refused(state, job, of_others)
+        return of_others
+    why = f"its result, steps or next jobs do not fit: {refusal.detail}, and so is its margin"
+    return consumer_verbs.refuse_and_fail(state, job, why)
 
 
 def _settle_missing(state: State, operation: ops.PerJob, job_id: int, reach: Reach | None) -> Outcome:

@@ -36,13 +36,18 @@ def bring(state: State, job: Job, item: Spawning, reach: Reach | None) -> list[i
     The stored job may be a copy of `job` afterwards.
     """
     ids = (_add_children if item.step else _add_next_jobs)(state, job, item, reach)
-    refused = state.refused_spawns
-    refused.pop(job.id, None)
+    state.refused_spawns.pop(job.id, None)
     if isinstance(ids, Refusal) and ids.code == "queue_full" and state.rules.oldest_family_finishes:
-        refused[job.id] = job.lease_token, ids.detail
-        if len(refused) > REFUSED_SPAWNS_MAX:
-            del refused[next(iter(refused))]
+        note_refused(state, job, ids)
     return ids
+
+
+def note_refused(state: State, job: Job, refusal: Refusal) -> None:
+    """Remember for the status that the new jobs of a job have found no room."""
+    refused = state.refused_spawns
+    refused[job.id] = job.lease_token, refusal.detail
+    if len(refused) > REFUSED_SPAWNS_MAX:
+        del refused[next(iter(refused))]
 
 
 def _add_next_jobs(state: State, job: Job, item: Spawning, reach: Reach | None) -> list[int] | Refusal:

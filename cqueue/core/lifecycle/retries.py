@@ -6,11 +6,14 @@ If it fails, the job waits for the rest of its backoff, and so dies no sooner.
 
 from __future__ import annotations
 
+from itertools import chain, islice
+
 from cqueue.core.lifecycle import transitions
 from cqueue.core.memory.job_memory import is_backing_off
+from cqueue.core.state.children import groups_of
 from cqueue.core.state.state import State
 from cqueue.core.types import constants
-from cqueue.core.types.jobs import BACKOFF_DEFAULT, CHOSEN, SCHEDULED, Backoff, Job, delay_ms
+from cqueue.core.types.jobs import BACKOFF_DEFAULT, BLOCKED, CHOSEN, SCHEDULED, Backoff, Job, delay_ms
 
 
 def backoff_of(state: State, job: Job) -> Backoff:
@@ -38,8 +41,27 @@ def gives_way(job: Job) -> bool:
 
 
 def bring_forward(state: State, job: Job) -> None:
-    """Give a job an early attempt if its retry `gives_way`, because new work was dropped in favour of this job."""
-    if gives_way(job) and job.counted_attempts:
-        job = state.writable(job)
-        job.with_details().uncounted_attempts += 1
-        transitions.requeue(state, job, "become_due")
+    """Give an early attempt to a job that stands for new work, or to the job that has its order key."""
+    is_in_line = bool(job.order_key) and job.status == BLOCKED
+    first = state.jobs.get(state.order_keys.first(job)) if is_in_line else job
+    if first is None or first.queue != job.queue or not gives_way(first) or not first.counted_attempts:
+        return
+    due_ms = max(first.started_ms + constants.EARLY_GAP_MS, state.now_ms)
+    if due_ms >= first.due_ms:
+        return
+    first = state.writable(first)
+    first.with_details().uncounted_attempts += 1
+    if due_ms == state.now_ms:
+        transitions.requeue(state, first, "become_due")
+    else:
+        transitions.drop_timer(state, first)
+        transitions.add_delay(state, first, due_ms)
+
+
+def bring_forward_with_children(state: State, job: Job) -> None:
+    """As `bring_forward`, and the same for the children of the job."""
+    ranges = sorted(chain(*groups_of(job).values()), reverse=True)
+    newest = chain.from_iterable(range(last, first - 1, -1) for first, last in ranges)
+    ids = [job.id, *islice(newest, constants.EARLY_CHILDREN_MAX)]
+    for found in filter(None, map(state.jobs.get, ids)):
+        bring_forward(state, found)

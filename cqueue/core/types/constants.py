@@ -179,6 +179,10 @@ RETRYING_ATTEMPTS = 5
 """After this many failed attempts in a row, a job is a problem for the status."""
 FIRM_RETRIES = 5
 """New work does not bring a job's first retries forward. With the default backoff, they take half a minute in all."""
+EARLY_GAP_MS = 10_000
+"""An early attempt starts at least this long after the last attempt, however often new work comes."""
+EARLY_CHILDREN_MAX = 1_000
+"""A skipped slot brings forward the retries among so many of its job's newest children."""
 SUSPECT_LEASES = 2
 """A job that has lost this many leases in a row is a suspect; see `cqueue.core.lifecycle.suspects`."""
 SUSPECT_SPANS_MS = (30_000, 60_000, 1_200_000)

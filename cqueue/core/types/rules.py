@@ -260,6 +260,8 @@ class Rules(Struct, frozen=True):
     """Before, jobs were delivered at once and together, however often they had lost their worker."""
     new_work_ends_backoff: Annotated[bool, V1_1]
     """Before, a skipped slot, a debounce and a duplicate left a failed job to wait for its whole backoff."""
+    next_jobs_wait_for_other_quotas: Annotated[bool, V1_1]
+    """Before, a job died if its next jobs did not fit into a quota, even one that does not cover its own queue."""
 
 
 SINCE: Final[dict[str, int]] = {rule.name: get_args(rule.type)[1] for rule in fields(Rules) if rule.name != "level"}

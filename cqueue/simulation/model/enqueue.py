@@ -97,15 +97,15 @@ def enqueue(
     share_tags(state, news, ids, duplicates)
     other_types = types_of_other_holders(state, news, {at: ids[at] for at in duplicates})
     replaced_now = [at for at in duplicates if debounce(state, news[at], state.find(ids[at]))]
-    retry_holders(state, ids, duplicates)
+    retry_holders(state, ids)
     room.trim(state, [new.queue for new in stored], share)
     return {"ids": ids, "duplicates": duplicates, "replaced": replaced_now, "other_types": other_types}
 
 
-def retry_holders(state: State, ids: list[int], duplicates: list[int]) -> None:
-    """Bring forward the retries of the jobs that hold the unique keys of duplicates, except for a time window."""
-    for job in [state.find(ids[at]) for at in duplicates]:
-        if job and job["unique"].scope != "window":
+def retry_holders(state: State, ids: list[int]) -> None:
+    """Bring forward the retries that hold up the calls with a unique key, except for a time window."""
+    for job in map(state.find, ids):
+        if job and job["unique"] and job["unique"].scope != "window":
             retries.bring_forward(state, job)
 
 

@@ -8,6 +8,7 @@ from cqueue.core.types import constants
 from cqueue.core.types.feature_level import V1_1
 from cqueue.core.types.jobs import BACKOFF_DEFAULT, Backoff, delay_ms
 from cqueue.core.types.operations import Dequeue
+from cqueue.simulation.model.children import groups_of
 from cqueue.simulation.model.jobs import Record, counted_attempts, is_backing_off
 from cqueue.simulation.model.state import State
 
@@ -38,10 +39,25 @@ def gives_way(job: Record) -> bool:
 
 
 def bring_forward(state: State, job: Record | None) -> None:
-    """Make a job ready for an attempt that does not count, if its backoff gives way."""
-    if job and gives_way(job) and counted_attempts(job):
-        job.update(due_ms=0, uncounted_attempts=job["uncounted_attempts"] + 1)
-        state.change_status(job, "become_due", "QUEUED")
+    """Give a job, or the first job of its order key, an attempt that does not count, if its backoff gives way."""
+    if job and job["order"] and job["status"] == "BLOCKED":
+        line = [each for each in state.ordered_jobs() if (each["queue"], each["order"]) == (job["queue"], job["order"])]
+        job = next((each for each in line if not each["is_held_back"]), None)
+    if not (job and gives_way(job) and counted_attempts(job)):
+        return
+    due_ms = max(job["started_ms"] + constants.EARLY_GAP_MS, state.now_ms)
+    if due_ms < job["due_ms"]:
+        job.update(due_ms=due_ms, uncounted_attempts=job["uncounted_attempts"] + 1)
+        if due_ms == state.now_ms:
+            job["due_ms"] = 0
+            state.change_status(job, "become_due", "QUEUED")
+
+
+def bring_forward_with_children(state: State, job: Record | None) -> None:
+    """The same for a job and for its newest children."""
+    ids = sorted(each for group in groups_of(job).values() for each in group) if job else []
+    for each in [job, *map(state.find, ids[::-1][: constants.EARLY_CHILDREN_MAX])]:
+        bring_forward(state, each)
 
 
 def suspect_wait_ms(state: State, operation: Dequeue, job: Record) -> int:

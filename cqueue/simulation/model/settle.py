@@ -11,7 +11,7 @@ from cqueue.core.lifecycle.eviction import FULL, MARGIN
 from cqueue.core.memory.job_memory import CHILD_BYTES, STEP_BYTES, tail
 from cqueue.core.state.output import OUTPUT_BYTES, RUN_BYTES
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9
+from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V1_1
 from cqueue.core.types.jobs import GroupKeys, JobLog, LogLine, Origin, Step, Wait
 from cqueue.core.types.operations import (
     AnswerStep,
@@ -172,7 +172,7 @@ def carry_out(state: State, operation: PerJob, job: Record, item: Any, reach: Re
         item = replace(item, jobs=[inheriting(new, jobs.fairness_key(job)) for new in item.jobs])
     needs, code = [] if is_done else needs_of(state, job, item), None
     if full := state.full_quota(needs, MARGIN):
-        return refuse_and_fail(state, job, f"its result, steps or next jobs do not fit: {full}, and so is its margin")
+        return refuse_beyond_margin(state, job, needs, full)
     if isinstance(operation, Spawn):
         outcome = spawn(state, job, item, reach)
         room.trim_quotas(state, [] if "code" in outcome else dict(needs), MARGIN)
@@ -182,6 +182,13 @@ def carry_out(state: State, operation: PerJob, job: Record, item: Any, reach: Re
     is_cancelling = job["status"] == "IN_PROGRESS" and job["cancel_requested_ms"] > 0
     room.trim_quotas(state, [] if code else dict(needs), MARGIN)
     return {"code": code} if code else done(job["status"], is_cancelling=is_cancelling)
+
+
+def refuse_beyond_margin(state: State, job: Record, needs: list[tuple[str, int]], full: str) -> Record:
+    """A job waits for the quotas of other queues, and fails at its own."""
+    if state.rules >= V1_1 and state.full_quota(needs, MARGIN, job["queue"]):
+        return {"code": "queue_full"}
+    return refuse_and_fail(state, job, f"its result, steps or next jobs do not fit: {full}, and so is its margin")
 
 
 def refuse_and_fail(state: State, job: Record, why: str) -> Record:

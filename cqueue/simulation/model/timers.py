@@ -245,7 +245,7 @@ def run_slot(state: State, schedule: Record) -> None:
         schedule.update(skipped="missed", skipped_ms=slot_ms)
     elif schedule["settings"].overlap == "skip" and is_unfinished(state, schedule):
         schedule.update(skipped="overlap", skipped_ms=slot_ms)
-        retries.bring_forward(state, state.find(schedule["last_id"]))
+        retries.bring_forward_with_children(state, state.find(schedule["last_id"]))
     else:
         response = start_job(state, schedule, slot_ms)
         if "code" in response:
