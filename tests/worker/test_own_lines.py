@@ -224,3 +224,45 @@ def test_a_loop_that_swallows_the_interrupt_does_not_repeat_its_block():
                 note("too far")
 
     assert notes_of(handler) == []
+
+
+def test_a_transaction_rolls_back_if_the_stop_comes_in_its_last_statement():
+    @contextmanager
+    def transaction(note):
+        yield
+        note("committed")
+
+    def handler(stop, note):
+        with transaction(note):
+            stop()
+
+    assert notes_of(handler) == []
+
+
+def test_a_clean_up_learns_of_a_lock_that_a_function_has_just_taken():
+    def take(stop):
+        stop()
+        return stop
+
+    def handler(stop, note):
+        is_locked = False
+        try:
+            take(stop)
+            is_locked = True
+            note("too far")
+        finally:
+            note(is_locked)
+
+    assert notes_of(handler) == [True]
+
+
+def test_a_loop_with_a_broad_except_begins_no_further_item():
+    def handler(stop, note):
+        for send in (stop, partial(note, "again")):
+            try:
+                send()
+                note("too far")
+            except Exception as error:  # noqa: BLE001 - as programs do
+                note(type(error))
+
+    assert notes_of(handler) == [Cancelled]

@@ -16,6 +16,7 @@ from types import CodeType, FrameType
 from typing import Final
 
 from cqueue.worker.engine.own_code import is_own
+from cqueue.worker.engine.safe_points import safe_points_of
 
 AtLine = Callable[[FrameType], None]
 """Gets the frame that is about to continue. An exception of this function is raised in that frame."""
@@ -57,14 +58,14 @@ if sys.version_info >= (3, 12):
         sys.monitoring.use_tool_id(tool, "cqueue")
         for event in (_EVENTS.PY_START, _EVENTS.PY_RESUME):
             sys.monitoring.register_callback(tool, event, _on_call)
-        for event in (_EVENTS.LINE, _EVENTS.JUMP):  # A loop within one line has only jumps.
-            sys.monitoring.register_callback(tool, event, _on_line)
+        sys.monitoring.register_callback(tool, _EVENTS.LINE, _on_line)
+        sys.monitoring.register_callback(tool, _EVENTS.INSTRUCTION, _on_instruction)
         return tool
 
     def _watch_code(thread: int, code: CodeType) -> None:
         with _changing:
             _watches[thread][1].add(code)
-            sys.monitoring.set_local_events(_tool(), code, _EVENTS.LINE | _EVENTS.JUMP)
+            sys.monitoring.set_local_events(_tool(), code, _EVENTS.LINE | _EVENTS.INSTRUCTION)
 
     def _on_call(code: CodeType, _offset: int) -> object:
         if not is_own(sys._getframe(1)):
@@ -76,6 +77,13 @@ if sys.version_info >= (3, 12):
     def _on_line(*_place: object) -> None:
         if watch := _watches.get(threading.get_ident()):
             watch[0](sys._getframe(1))
+
+    def _on_instruction(code: CodeType, offset: int) -> object:
+        if offset not in safe_points_of(code).offsets:
+            return sys.monitoring.DISABLE
+        if watch := _watches.get(threading.get_ident()):
+            watch[0](sys._getframe(1))
+        return None
 
 else:
 
@@ -90,6 +98,8 @@ else:
 
         def start(self, at_line: AtLine) -> None:
             """Begin to watch. Any thread may call this, while the watched thread lives."""
+            for frame, _ in walk_stack(sys._current_frames()[self.thread]):
+                frame.f_trace_opcodes = is_own(frame) and frame.f_lasti in safe_points_of(frame.f_code).handlers
             api = ctypes.pythonapi
             api._PyEval_SetTrace(self._state, api.PySequence_Contains, ctypes.py_object(_Tracer(at_line)))
 

@@ -24,7 +24,7 @@ class SafePoints(NamedTuple):
     """The places of one function.
 
     cleanup_lines: the lines of `except` and `finally` blocks, and those that enter and leave a `with`.
-    offsets: the instructions on other lines that begin a line, or another round of a loop.
+    offsets: the instructions on other lines that begin a line or another round of a loop, or end the body of a `with`.
     handlers: for each instruction within a `try` or `with`, the offset of its innermost handler.
     """
 
@@ -98,9 +98,24 @@ class _Bytecode:
         instruction = self.instructions[offset]
         if instruction.opname == "JUMP_BACKWARD":
             return self.handlers.get(offset) == self.handlers.get(instruction.argval)
+        if instruction.opname in {"POP_TOP", "STORE_FAST"}:
+            return self._ends_body_of_with(offset)
+        if instruction.opname != "FOR_ITER" and self._only_passes_value_on(offset):
+            return False
         previous = self._previous.get(offset, offset)
         is_first = self.lines[offset] != self.lines[previous] or self._name_at(previous) == "RESUME"
         return (is_first or instruction.is_jump_target) and instruction.opname.startswith(_BEGIN_A_STATEMENT)
+
+    def _ends_body_of_with(self, offset: int) -> bool:
+        """A transaction has to roll back if the stop came during its last statement, because the job runs again."""
+        handler = self.handlers.get(offset)
+        is_in_with = handler is not None and self._name_at(handler + 2) == "WITH_EXCEPT_START"
+        return is_in_with and self.handlers.get(offset + 2) != handler
+
+    def _only_passes_value_on(self, offset: int) -> bool:
+        """A line such as `is_locked = True` or `return lock` may tell a clean-up what the line before has taken."""
+        following = self._name_at(offset + 2)
+        return following == "STORE_FAST" or (following == "RETURN_VALUE" and offset not in self.handlers)
 
     def _name_at(self, offset: int) -> str:
         return self.instructions[offset].opname if offset in self.instructions else ""
