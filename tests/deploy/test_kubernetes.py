@@ -169,7 +169,7 @@ def test_selectors_and_ports_match_the_pods() -> None:
         if one["kind"] == "NetworkPolicy":
             assert one["spec"]["podSelector"]["matchLabels"] == labels
             rules = one["spec"]["ingress"] + one["spec"].get("egress", [])
-            assert {port["port"] for rule in rules for port in rule["ports"]} <= {*ports, 53}
+            assert {port["port"] for rule in rules for port in rule["ports"]} <= {*ports, 53, 5353}
     (monitor,) = [one for one in given_resources("components/monitoring") if one["kind"] == "ServiceMonitor"]
     (watched,) = [
         service

@@ -182,13 +182,13 @@ class Interruption:
             self._raise_if_due(frame)
         elif frame.f_code in self._stopped_codes and frame not in self._frames:
             self._raise_if_repeated(frame)
-        elif frame in self._stopped_blocks and frame.f_lasti in safe_points_of(frame.f_code).offsets:
+        elif frame in self._stopped_blocks and frame.f_lineno not in safe_points_of(frame.f_code).cleanup_lines:
             self._raise_if_entered_again(frame)
 
     def _raise_if_entered_again(self, frame: FrameType) -> None:
         if _block_of(frame) != self._stopped_blocks[frame]:
             self._continued.add(frame)
-        elif frame in self._continued:
+        elif frame in self._continued and frame.f_lasti in safe_points_of(frame.f_code).offsets:
             del self._stopped_blocks[frame]
             raise StoppedAgain
 
