@@ -54,7 +54,7 @@ async def report(job, context):
         ("step", b"step_errors", TOO_OLD, DONE),
         ("next", b"marked", INVALID, "DEAD"),
         ("next", b"marked", LOST, "IN_PROGRESS"),
-        ("next", b"enqueue", FULL, "SCHEDULED"),
+        ("next", b'"enqueue"', FULL, "SCHEDULED"),
         ("next", b"run_seconds", TOO_OLD, DONE),
         ("error", b"marked", INVALID, "SCHEDULED"),
         ("error", b'"error"', INVALID, "IN_PROGRESS"),
