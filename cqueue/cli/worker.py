@@ -213,7 +213,7 @@ def _showing_traceback(module: str) -> Iterator[None]:
         yield
     except Exception as error:  # noqa: BLE001 - the module may raise anything
         if isinstance(error, ModuleNotFoundError) and f"{module}.".startswith(f"{error.name}."):
-            text = f"there is no module {module} in {Path.cwd()}, or among the installed packages"
+            text = f"there is no module {module} in {_current_folder()}, or among the installed packages"
             outer, _, last = module.rpartition(".")
             is_attribute = hasattr(sys.modules.get(outer), last)
             text += f"; did you mean {outer}:{last}?" if is_attribute else ": run the command in the module's folder"
@@ -229,6 +229,13 @@ def _showing_traceback(module: str) -> Iterator[None]:
             else ""
         )
         raise Unusable(f"{module} cannot be imported{hint}", exit_code=Exit.REFUSED) from None
+
+
+def _current_folder() -> str:
+    try:
+        return str(Path.cwd())
+    except FileNotFoundError:
+        return "the current folder, which has been deleted"
 
 
 def _codecs_of_app(_ctx: click.Context, _param: click.Parameter, target: str | None) -> Codecs | None:

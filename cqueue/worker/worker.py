@@ -85,6 +85,9 @@ L = TypeVar("L", bound=Lifespan)
 class Worker:
     """Takes jobs from one or more queues and runs the handler registered for their type.
 
+    Further keywords say which jobs the worker takes, and how it runs them, such as `queues`, `concurrency`, `processes`
+    and `timeout_s`. docs/reference/worker.md#settings lists them all.
+
     Args:
         nodes: addresses of the nodes. These, `token`, `token_file` and the three files for TLS work as in `Client`.
         defaults: with "1.1", `max_attempts` is 25, `interrupt` is "always", `park_bugs` is on, and
@@ -92,8 +95,6 @@ class Worker:
         queue: one queue; use either this or `queues`.
         codec: as in `Client`. A job that the worker cannot decode, as for lack of a key, is parked.
         inherit_tags: names of tags. Every job that a handler adds gets these tags of its job, unless it has its own.
-        settings: which jobs the worker takes, and how it runs them, such as `queues`, `concurrency`, `processes` and
-            `timeout_s`. docs/reference/worker.md#settings lists them all.
 
     Raises:
         ValueError: an argument is invalid.

@@ -49,6 +49,7 @@ KILL_AFTER_S: Final = 2.0
 KEEPER_S: Final = 2.0
 """How long the parent waits for the reports of the lease keeper of a child that has ended."""
 KEEPER_CHECK_S: Final = 0.05
+_SHARE: Final = "two processes have to run side by side: if the application opens a port, share it with SO_REUSEPORT"
 
 
 class PoolSettings(NamedTuple):
@@ -272,7 +273,7 @@ class Processes:
             log.error("worker_gives_up", why=why, remedy="correct the errors above, and restart the worker")
             self._fail(code or EXIT_FAILED)
             return
-        log.error("worker_process_not_started", code=code, retry_in_seconds=self._retry_s)
+        log.error("worker_process_not_started", code=code, retry_in_seconds=self._retry_s, remedy=_SHARE)
         self._schedule_successor(child, self._retry_s)
         self._retry_s = min(2 * self._retry_s, RESTART_S_MAX)
 
@@ -287,5 +288,6 @@ class Processes:
 
 
 def _do_without_solo(handover: Handover, why: str) -> None:
-    log.warning("solo_process_not_started", why=why, consequence="the jobs of a crash take turns beside other jobs")
+    consequence = "the jobs of a crash take turns beside other jobs"
+    log.warning("solo_process_not_started", why=why, consequence=consequence, remedy=_SHARE)
     handover.flags[UNAVAILABLE] = 1
