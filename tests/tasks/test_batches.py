@@ -142,18 +142,20 @@ def test_a_running_batch_stops_when_all_its_jobs_have_to(app: App) -> None:
         eventually(lambda: first.status() == second.status() == "CANCELLED")
 
 
-def test_a_stopped_batch_that_names_its_cut_jobs_concludes_the_others(app: App) -> None:
+@pytest.mark.parametrize(("cuts", "status"), [(1, "CONCLUDED"), (2, "QUEUED")])
+def test_a_stopped_batch_that_names_its_cut_jobs_concludes_the_others(app: App, cuts, status) -> None:
     @app.task(batch=2, wait_s=NEVER_S)
     def send(numbers: list[int]):
         worker.stop()
         context().cancelled.wait()
-        with pytest.raises(Cancelled) as cut:
-            context().check()
+        for _ in range(cuts):
+            with pytest.raises(Cancelled) as cut:
+                context().check()
         return [numbers[0], cut.value]
 
     handles, worker = app.enqueue_many(send.call(number) for number in range(2)), app.worker(grace_s=0, cleanup_s=30)
     worker.run()
-    assert [handle.status() for handle in handles] == ["CONCLUDED", "QUEUED"]
+    assert [handle.status() for handle in handles] == [status, "QUEUED"]
 
 
 def test_a_batch_has_a_time_limit(app: App, q: LocalQueue, wording) -> None:

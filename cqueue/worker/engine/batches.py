@@ -10,7 +10,7 @@ on taking jobs while a batch is collected, and stops when it holds `concurrency`
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from contextvars import copy_context
 from copy import copy
@@ -33,6 +33,18 @@ class BatchContext(Context):
     def __init__(self, members: Sequence[Context]) -> None:
         super().__init__()
         self.members = members
+        self._cuts = 0
+
+    def note_cut(self) -> None:
+        """See `Context.note_cut`."""
+        super().note_cut()
+        self._cuts += 1
+
+    def note_returned(self, outcomes: Iterable[Any]) -> None:
+        """Let the results count if the function has returned every `Cancelled` of a stop as the outcome of a job."""
+        returned = {each for each in outcomes if isinstance(each, Cancelled | asyncio.CancelledError)}
+        if self.firm_reason == "stopping" and len(returned) >= max(self._cuts, 1):
+            self.is_cut_short = False
 
     def progress(self, percent: float | None = None, note: str | None = None) -> None:
         """Report this progress for each job of the batch. Raises `Cancelled` if all of the jobs have to stop."""
@@ -187,9 +199,8 @@ class Collector:
             if isawaitable(returned):
                 returned = await returned
             batch.outcomes = dict(zip(batch.items, _outcomes_of(returned, len(batch.items)), strict=True))
-            names_cut_jobs = any(isinstance(each, Cancelled | asyncio.CancelledError) for each in returned or ())
-            if names_cut_jobs and context.firm_reason == "stopping":
-                context.is_cut_short = False
+            if context.is_cut_short:
+                context.note_returned(batch.outcomes.values())
         except BaseException as error:  # noqa: BLE001 - any exception ends only these attempts
             batch.outcomes = dict.fromkeys(batch.items, error)
 
