@@ -152,10 +152,8 @@ def test_more_ids_than_a_command_takes_are_listed_as_ranges():
     assert losses.as_arguments(range(1, 1_002)).endswith("(1-1001)")
 
 
-def test_no_command_repeats_an_answer_after_which_the_job_has_worked(archived, items_after):
+def test_no_command_repeats_an_answer_after_which_the_job_has_worked(archived, items_after, wording):
     before = archived.do(job(1), job(2))
     archived.do(ops.AnswerStep([1, 2], "paid", b"1"), ops.Dequeue(1))
     archived.do(ops.Progress([ops.Report(*lease_of(archived, 1), steps=[("ship", b"1")])]))
-    items = items_after(before)
-    assert [item.strip() for item in items if "cqueue answer" in item] == ["cqueue answer 2 paid 1"]
-    assert "  job 1 got 1 for 'paid', and has run the steps 'ship'" in items
+    assert items_after(before) == wording

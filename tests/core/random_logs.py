@@ -11,8 +11,9 @@ from msgspec.structs import asdict, replace
 
 from cqueue.core.types import constants, log_entry
 from cqueue.core.types import operations as ops
-from cqueue.core.types.feature_level import ADDITIONS, LEVEL, level_of
+from cqueue.core.types.feature_level import ADDITIONS, LEVEL, V0_7, level_of
 from cqueue.core.types.jobs import IN_PROGRESS, DependsOn, GroupKeys, Options
+from cqueue.core.types.operations import Redrive
 from cqueue.core.types.queries import ListJobs
 from cqueue.simulation.mutations import replaced
 from cqueue.simulation.workload import QUEUES, STEPS, UNIQUES, VALUES, OperationGenerator
@@ -59,11 +60,22 @@ def random_log(seed: int, levels: Sequence[int], length: int, features: int = LE
             queue.level = levels[at * len(levels) // length]
             queue.now_ms += 61_000 if rng.random() < 0.01 else rng.choice((0, 0, 1, 20, 100, 600))
             operations = [_as_of(features, operation) for operation in clients.operations()]
+            if queue.level < V0_7:
+                operations = list(map(_without_redriven_payload, operations))
             operations.sort(key=log_entry.rank)
             for result in queue.perform(*[each for each in operations if level_of(each) <= features]):
                 clients.generator.learn(result)
             clients.generator.learn(queue.machine.query(ListJobs(count=12, newest_first=True)))
     return Log(lowered, queue.log)
+
+
+def _without_redriven_payload(operation: Any) -> Any:
+    """Nodes refuse that payload below level 9. Up to level 6, making room for it could delete the job itself."""
+    if isinstance(operation, Redrive):
+        return replace(operation, payload=None)
+    if hasattr(operation, "operation"):
+        return replace(operation, operation=_without_redriven_payload(operation.operation))
+    return operation
 
 
 def fields_after(level: int, kind: type) -> list[str]:

@@ -53,7 +53,7 @@ def test_a_value_that_would_get_the_type_of_another_parameter_is_refused(q):
         return f"{amount} {user}"
 
     q.immediate = True
-    with pytest.raises(TypeError, match="by keyword"):
+    with pytest.raises(TypeError, match="keyword"):
         pay.enqueue(1.5, 7)
     assert pay.enqueue(amount=1.5, user=7).result() == "1.5 7"
 

@@ -58,7 +58,8 @@ def test_a_mistake_in_the_setup_raises(mistake, monkeypatch, wording):
 
 
 def test_flags_become_settings():
-    assert options.settings_of({"interrupt_always": True, "no_fork": True}) == {"interrupt": "always", "fork": False}
+    flags = {"interrupt_always": True, "no_fork": True, "no_preload": False}
+    assert options.settings_of(flags) == {"interrupt": "always", "fork": False}
 
 
 @pytest.mark.parametrize("queues", [["default"], {"default": 2}])
