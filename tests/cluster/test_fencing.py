@@ -101,7 +101,7 @@ def test_the_late_effect_of_a_suspended_worker_is_refused(
 
     def second_has_begun() -> bool:
         job = q.get(added.id)
-        if (job.status, job.consumer) == ("IN_PROGRESS", suspended):
+        if job.status == "SCHEDULED" or (job.status, job.consumer) == ("IN_PROGRESS", suspended):
             q.advance(LEASE_S)
         return "begun" in second.log
 

@@ -170,6 +170,8 @@ system.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_
 
 EXIT_S: Final = 1.0
 """How long an exiting process waits for idle threads to end, such as the threads of an executor."""
+QUIET_EXIT_S: Final = 5.0
+"""After this time, the process names the thread that it waits for."""
 
 
 def wait_for_threads() -> None:
@@ -178,7 +180,7 @@ def wait_for_threads() -> None:
         end_executors()
     for thread in threading.enumerate():
         if not thread.daemon and thread is not threading.main_thread():
-            thread.join(EXIT_S)
+            thread.join(QUIET_EXIT_S)
             if thread.is_alive():
                 remedy = "if the thread never ends, stop it in a lifespan, or start it with daemon=True"
                 log.warning("exit_waits_for_thread", name=thread.name, remedy=remedy)

@@ -86,7 +86,7 @@
         - &refused {status: DEAD, errors: [{error: {like: result}}]}
         - {status: CONCLUDED, result: []}
         - *refused
-        - *refused
+        - {status: CONCLUDED, result: "\ufffd"}
         - {status: CONCLUDED, result: "\0ü"}
     - {send: [GET, "/jobs/count?status=CONCLUDED&queue=$queue-large", ''], gives: {matched: 5}}
 
