@@ -45,6 +45,8 @@ STALLED_S: Final = 1.0
 """Only this much of a handler's wait for an answer of the queue counts for its time limit."""
 START_S: Final = 0.01
 """How much too late the start time of a program can be."""
+PATIENCE_S_MAX: Final = 20.0
+"""A timed-out handler with a clean-up ahead hangs after this time, even if `grace_s` is longer."""
 WAITING_SHARE: Final = 0.05
 """A thread only waits if it uses less than this share of a core."""
 HUNG_MAX: Final = 100
@@ -203,7 +205,8 @@ class TimeLimits:
     def _hang_unless_waiting(self, thread: int, processor_s: float, attempt: Attempt, now_s: float) -> None:
         """processor_s: the CPU time that the handler's thread had used at the stop."""
         interruption = attempt.watched.interruption
-        if attempt.context.firm_reason != "cancelled" and not (interruption and interruption.has_cleanup_ahead):
+        is_cancelled = attempt.context.firm_reason == "cancelled"
+        if not is_cancelled and not (interruption and interruption.has_cleanup_ahead):
             self._hang(attempt, now_s)
             return
         computes = thread_processor_s(thread) - processor_s >= WAITING_SHARE * self._cleanup_s
@@ -213,11 +216,12 @@ class TimeLimits:
         if computes or is_in_the_way or has_programs:
             self._hang(attempt, now_s)
         else:
-            self._next[attempt] = now_s + self._grace_s - self._cleanup_s, self._hang_after_grace
+            patience_s = self._grace_s if is_cancelled else min(self._grace_s, PATIENCE_S_MAX)
+            self._next[attempt] = now_s + patience_s - self._cleanup_s, partial(self._hang_after, patience_s)
 
-    def _hang_after_grace(self, attempt: Attempt, now_s: float) -> None:
+    def _hang_after(self, patience_s: float, attempt: Attempt, now_s: float) -> None:
         self._hang(attempt, now_s)
-        self._next[attempt] = now_s, self._overrun
+        self._next[attempt] = now_s + self._grace_s - patience_s, self._overrun
 
     def _hang(self, attempt: Attempt, now_s: float) -> None:
         self._next[attempt] = now_s + self._grace_s - self._cleanup_s, self._overrun
