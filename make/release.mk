@@ -1,7 +1,7 @@
 # The steps of a release; see docs/releasing.md.
 
 # The earlier versions with their last commits, oldest first. A clone may have no tags.
-RELEASES := 0.1.0=b170d54 0.2.0=689935e 0.3.0=3cf2c64 0.4.0=e59fdc3 0.5.0=43b79b95 0.6.0=cdadf5d8 0.7.0=f63dc023 0.8.0=70bf9be1 0.9.0=eddf34b5
+RELEASES := 0.1.0=b170d54 0.2.0=689935e 0.3.0=3cf2c64 0.4.0=e59fdc3 0.5.0=43b79b95 0.6.0=cdadf5d8 0.7.0=f63dc023 0.8.0=70bf9be1 0.9.0=eddf34b5 1.0.0=44ad1230
 NOTES := $(BIN)/git-cliff
 
 changelog: $(DEV) ## write CHANGELOG.md anew from the commits
