@@ -286,7 +286,7 @@ def _answers(found: Aftermath) -> Iterator[str]:
         yield "- Answers: repeat these answers, or their waits may time out:"
         yield from commands
     if undecided:
-        yield "- Decide: these jobs have worked since, so their answers would repeat that work:"
+        yield "- Decide: an answer would repeat the work of these jobs, and without one their waits may time out:"
         yield from undecided
     unfinished = [job for job in sorted(found.answered) if not found.dropped.get(job) and job[0] not in found.erased]
     if unfinished:

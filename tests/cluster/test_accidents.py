@@ -96,6 +96,7 @@ class Shop:
         self.wait_enqueue()
         assert "all_paused" in [each.code for each in self.client.status().problems]
         *repairs, _ = re.findall(r"(?m)^    (cqueue .*)", printed)
+        repairs += [f"cqueue purge {job_id}" for job_id in re.findall(r"(?m)^  job (\d+) got", printed)]
         machine.type("\n".join([f"export CQUEUE_NODE={self.nodes[0].url}", *repairs]))
         assert len(self.starts) == starts
         machine.type(f"export CQUEUE_NODE={self.nodes[0].url}\n{commands_of(PAGE, 'cluster resume')}")
@@ -124,8 +125,8 @@ def a_mistake_is_taken_back(shop):
     soon(lambda: client.get(shop.wait_enqueue()).created_at > deadline)
     shop.wait_work()
     shop.restore(shop.spare, FOLDER, moment)
-    soon(lambda: client.get(order).status == "CONCLUDED")
-    assert (shop.effects, shop.nodes[0].call("GET", f"/jobs/{mail}").body["code"]) == (["order", "order"], "gone")
+    assert shop.nodes[0].call("GET", f"/jobs/{order}").body["code"] == "gone"
+    assert (shop.effects, shop.nodes[0].call("GET", f"/jobs/{mail}").body["code"]) == (["order"], "gone")
     assert client.get_queue("later").paused
 
 
@@ -186,7 +187,7 @@ def test_no_handler_starts_before_the_resume_and_no_number_is_given_twice(site, 
     the_disks_are_rolled_back_at_new_addresses(shop, ports)
     a_bug_stops_the_nodes(shop)
     all_disks_are_lost(shop)
-    assert (repeated(shop.ids), repeated(shop.starts), shop.effects) == ([], [], ["order", "order"])
+    assert (repeated(shop.ids), repeated(shop.starts), shop.effects) == ([], [], ["order"])
     assert (shop.client.get(kept).payload, shop.client.verify().result) == ("kept", "equal")
 
 

@@ -521,7 +521,7 @@ def test_a_parent_and_its_children_link_to_each_other(start_node: StartNode, ope
     expect(page.locator("tbody tr")).to_have_count(3)
     page.go_back()
     group.get_by_role("link", name="#3").click()
-    expect(page.get_by_role("heading", level=1)).to_have_text("Job 3")
+    expect(page.get_by_role("heading", level=1)).to_have_text("part #3")
     page.get_by_role("region", name="About").get_by_role("link", name="1", exact=True).click()
     expect(page.get_by_role("heading", level=1)).to_have_text("Job 1")
 
