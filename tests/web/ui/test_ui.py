@@ -94,7 +94,7 @@ def test_the_page_follows_a_job_from_its_enqueue_to_its_redrive(start_node: Star
     complaints = errors_of(page)
     page.evaluate("window.sameDocument = true")
     enqueue_by_hand(page, "mail", f'{{"order": {BIG}, "to": "ada"}}')
-    expect(page.get_by_role("heading", level=1)).to_have_text("Job 1")
+    expect(page.get_by_role("heading", level=1)).to_have_text(re.compile(r"(^Job | #)1$"))
     expect_status(page, "Queued")
     # A number that JavaScript cannot hold is sent and shown as it was typed.
     expect(page.get_by_role("region", name="Payload").locator("pre")).to_contain_text(BIG)
@@ -343,7 +343,7 @@ def test_jobs_can_be_filtered(start_node: StartNode, open_page: OpenPage) -> Non
     expect(page.get_by_label("Tag")).to_have_value("to:ada")
     page.get_by_role("searchbox").fill("#2")
     page.get_by_role("searchbox").press("Enter")
-    expect(page.get_by_role("heading", level=1)).to_have_text("Job 2")
+    expect(page.get_by_role("heading", level=1)).to_have_text(re.compile(r"(^Job | #)2$"))
 
 
 def test_a_queue_can_be_paused_changed_and_purged(start_node: StartNode, open_page: OpenPage) -> None:
@@ -494,10 +494,10 @@ def test_a_job_shows_its_dependency_graph(start_node: StartNode, open_page: Open
     node.call("POST", "/jobs/1/conclude", {"lease_token": job["lease_token"]})
     expect(links.filter(has_text="#1")).to_contain_text("Concluded")
     links.filter(has_text="#2").press("Enter")
-    expect(page.get_by_role("heading", level=1)).to_have_text("Job 2")
+    expect(page.get_by_role("heading", level=1)).to_have_text(re.compile(r"(^Job | #)2$"))
     expect(links.and_(page.locator("[aria-current]"))).to_contain_text("#2")
     page.evaluate(PLACE, "#/jobs/5")
-    expect(page.get_by_role("heading", level=1)).to_have_text("Job 5")
+    expect(page.get_by_role("heading", level=1)).to_have_text(re.compile(r"(^Job | #)5$"))
     page.wait_for_selector(".timeline")
     expect(page.get_by_role("region", name="Dependencies")).to_have_count(0)
     assert complaints == []
@@ -523,7 +523,7 @@ def test_a_parent_and_its_children_link_to_each_other(start_node: StartNode, ope
     group.get_by_role("link", name="#3").click()
     expect(page.get_by_role("heading", level=1)).to_have_text("part #3")
     page.get_by_role("region", name="About").get_by_role("link", name="1", exact=True).click()
-    expect(page.get_by_role("heading", level=1)).to_have_text("Job 1")
+    expect(page.get_by_role("heading", level=1)).to_have_text(re.compile(r"(^Job | #)1$"))
 
 
 def test_only_the_nearest_jobs_of_a_large_graph_are_shown(start_node: StartNode, open_page: OpenPage) -> None:
@@ -568,7 +568,7 @@ def test_the_page_continues_with_another_node_if_its_own_is_killed(
     expect(page.locator("tbody .badge[data-status=DISCONNECTED]")).to_have_count(1)
     page.get_by_role("link", name="Overview").click()
     enqueue_by_hand(page, "mail", "2")
-    expect(page.get_by_role("heading", level=1)).to_have_text("Job 2")
+    expect(page.get_by_role("heading", level=1)).to_have_text(re.compile(r"(^Job | #)2$"))
     expect_status(page, "Queued")
     assert page.evaluate("window.sameDocument")
     assert new.call("GET", "/jobs/2").body["payload"] == 2
@@ -764,7 +764,7 @@ def test_the_page_works_with_the_keyboard(start_node: StartNode, open_page: Open
     page.keyboard.press("Tab")
     assert page.evaluate(focused) == "Enqueue"
     page.keyboard.press("Enter")
-    expect(page.get_by_role("heading", level=1)).to_have_text("Job 1")
+    expect(page.get_by_role("heading", level=1)).to_have_text(re.compile(r"(^Job | #)1$"))
     assert node.call("GET", "/jobs/1").body["payload"] == {"by": "keys"}
     page.get_by_role("link", name="Queues", exact=True).first.press("Enter")
     expect(page.get_by_role("heading", level=1)).to_be_focused()

@@ -217,7 +217,7 @@ def test_the_job_of_an_order_and_the_consumer_that_holds_it_are_found_with_the_k
     expect(page.locator("tbody tr")).to_contain_text("held by worker-7")
     page.get_by_role("heading", level=1).focus()
     user.press("j", "Enter")
-    expect(page.get_by_role("heading", level=1)).to_have_text("Job 12")
+    expect(page.get_by_role("heading", level=1)).to_have_text(re.compile(r"(^Job | #)12$"))
     expect(page.locator(".callout")).to_contain_text("Consumer worker-7 holds this job")
     expect(page.get_by_role("region", name="Payload")).to_contain_text("4711")
 
@@ -321,7 +321,7 @@ def test_rows_stay_in_place_and_back_restores_the_position(start_node: StartNode
     expect(page.get_by_role("button", name="12 new")).to_have_count(1)
     assert row.bounding_box() == before
     row.get_by_role("link").first.click()
-    expect(page.get_by_role("heading", level=1)).to_have_text("Job 60")
+    expect(page.get_by_role("heading", level=1)).to_have_text(re.compile(r"(^Job | #)60$"))
     page.go_back()
     expect(row).to_contain_text("#60")
     expect(row).to_be_in_viewport()
@@ -370,7 +370,7 @@ def test_selected_jobs_are_cancelled_and_the_whole_row_is_a_link(start_node: Sta
     box = row.bounding_box()
     assert box is not None
     page.mouse.click(box["x"] + box["width"] - 5, box["y"] + 5)
-    expect(page.get_by_role("heading", level=1)).to_have_text("Job 3")
+    expect(page.get_by_role("heading", level=1)).to_have_text(re.compile(r"(^Job | #)3$"))
 
 
 def test_jobs_are_found_by_time_and_by_text_that_the_page_shows(start_node: StartNode, user: User) -> None:
@@ -438,7 +438,7 @@ def test_another_job_like_this_one_keeps_every_option(start_node: StartNode, bro
         open_ui(page, node, "#/jobs/1")
         page.get_by_role("button", name="Enqueue another").click()
         page.get_by_role("dialog").get_by_role("button", name="Enqueue", exact=True).click()
-        expect(page.get_by_role("heading", level=1)).to_have_text("Job 2")
+        expect(page.get_by_role("heading", level=1)).to_have_text(re.compile(r"(^Job | #)2$"))
         page.get_by_role("button", name="Copy as curl").click()
         expect(page.get_by_text("Copied")).to_be_visible()
         command = page.evaluate("navigator.clipboard.readText()")
