@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from types import SimpleNamespace
 
 import pytest
@@ -31,3 +32,15 @@ def test_the_advice_comes_once_if_several_jobs_fill_one_of_several_cores(
         clock.now_s += 1
         watch.check(jobs)
     assert [record.fields["remedy"].partition("pass ")[2] for record in caplog.records] == flags
+
+
+@pytest.mark.parametrize(("chosen_s", "in_rush_s"), [(one_core.TURN_S, one_core.RUSH_TURN_S), (0.002, 0.002)])
+def test_short_turns_pause_while_trivial_jobs_rush_through(cleanup, chosen_s, in_rush_s):
+    cleanup.callback(sys.setswitchinterval, sys.getswitchinterval())
+    sys.setswitchinterval(chosen_s)
+    watch, seen_s = one_core.CoreWatch(2), []
+    for ended in (one_core.RUSH_JOBS, 3):
+        watch.note_ended(ended)
+        watch.check(1)
+        seen_s.append(sys.getswitchinterval())
+    assert seen_s == pytest.approx([in_rush_s, chosen_s], abs=1e-6)

@@ -91,6 +91,7 @@ class Engine:
         if plan.handover is not None and not plan.is_solo and not plan.runs_one_at_a_time:
             self._suspects = Suspects(plan.handover, held, self._release, self._executors.put)
         self._has_jobs, self._retiring, self._stop_asked = asyncio.Event(), asyncio.Event(), asyncio.Event()
+        self._core = CoreWatch(plan.settings.processes)
         self._is_replaced = False
         self.is_worn_out = False
         """Whether `run` has returned because of `max_jobs` or `max_memory_mib`, so that a new process has to follow."""
@@ -204,13 +205,13 @@ class Engine:
                 else:
                     self._reporter.end(attempt, ending)
         self._intake.note_ended(count)
+        self._core.note_ended(count)
         limit_mib = self._plan.settings.max_memory_mib
         if limit_mib is not None and self._intake.jobs_allowed and (used_mib := resident_bytes() >> 20) >= limit_mib:
             log.info("worker_process_retires", why="max_memory_mib", memory_mib=used_mib)
             self._retire()
 
     async def _watch(self) -> None:
-        core = CoreWatch(self._plan.settings.processes)
         while True:
             if not self._held and not self._executors.limited:
                 self._has_jobs.clear()
@@ -222,7 +223,7 @@ class Engine:
             if self._executors.outcomes:  # an exception that a program raises in a handler's thread can strand one
                 self._take_outcomes()
             exit_if_patched()
-            core.check(len(self._held))
+            self._core.check(len(self._held))
             self._limits.enforce(now_s)
             if self._intake.stall_if_stranded(now_s):
                 self._release(self._executors.take_back())

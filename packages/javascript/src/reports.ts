@@ -153,7 +153,8 @@ export class Reports {
     const hasCost = run_seconds !== undefined || withoutCost(fields) !== fields;
     report.needs = beforeVersion9(fields) !== fields ? 9 : hasCost ? 7 : olderFields(fields) !== fields ? 6 : 5;
     try {
-      report.json = encodeWellFormed({ id: attempt.lease.id, lease_token: attempt.lease.lease_token, ...fields, run_seconds });
+      const toJson = "result" in fields && fields.result !== undefined ? encodeWellFormed : encode;
+      report.json = toJson({ id: attempt.lease.id, lease_token: attempt.lease.lease_token, ...fields, run_seconds });
       return true;
     } catch (error) {
       report.reject(new Undeliverable(error));
