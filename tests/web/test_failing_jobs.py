@@ -150,6 +150,13 @@ def test_a_scheduled_task_is_critical_from_its_fifth_failure_until_it_succeeds(q
     assert "failing" not in problems(q)
 
 
+def test_the_failures_of_replaced_scheduled_jobs_add_up(q):
+    q.set_schedule("sync", every_seconds=60, overlap="replace", job={"type": "sync"})
+    for minutes, broken, is_critical in ((2, [], False), (4, ["sync"], False), (1, ["sync"], True), (1, [], False)):
+        work_for(q, minutes, broken=broken)
+        assert ("failing" in problems(q)) == is_critical
+
+
 def test_the_status_names_the_job_that_keeps_losing_its_worker(q, wording):
     add(q, good=8)
     for count, codes in ((8, []), (8, ["worker_lost"]), (1, ["worker_lost"])):

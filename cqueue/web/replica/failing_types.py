@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable
+from itertools import takewhile
 from typing import Final, NamedTuple
 
 from cqueue.core.types.constants import RETRYING_ATTEMPTS
@@ -45,7 +46,22 @@ def candidates(jobs: Iterable[FailedJob]) -> dict[QueueAndType, list[FailedJob]]
     for job in jobs:
         if job.attempts and (job.is_dead or not 0 < job.lost_leases < LOST_LEASES_MIN):
             by_type[job.queue, job.type].append(job)
-    return {key: some for key, some in by_type.items() if _are_too_many(len(some), 0) or _fails_its_schedule(some)}
+    return {key: some for key, some in by_type.items() if _are_too_many(len(some), 0) or _has_scheduled(some)}
+
+
+def with_replaced_attempts(jobs: list[FailedJob], hour: FiguresFound) -> list[FailedJob]:
+    """Give the only failing job of a schedule the failures of the jobs that it has replaced since the last success."""
+    job, *others = jobs
+    if others or job.is_dead or job.attempts >= RETRYING_ATTEMPTS:
+        return jobs
+    numbers = {number for number, queue, kind in hour.names if (queue, kind) == (job.queue, job.type)}
+    newest_first = sorted(hour.periods, key=lambda period: -period.number)
+    minutes = (figures for period in newest_first for number, figures in period.figures() if number in numbers)
+    without_success = list(takewhile(lambda figures: not figures.concluded, minutes))
+    if sum(figures.enqueued for figures in without_success) <= 1:
+        return jobs
+    failures = sum(figures.failed for figures in without_success)
+    return [job._replace(attempts=max(job.attempts, failures))]
 
 
 def concluded_by_type(found: FiguresFound) -> dict[QueueAndType, Counter[int]]:
@@ -91,6 +107,10 @@ def judge(jobs: list[FailedJob], periods: dict[int, int], now_ms: int) -> Broken
 
 def _are_too_many(failed: int, concluded: int) -> bool:
     return failed >= SPARE_JOBS + FAILING_RATIO * (failed + concluded)
+
+
+def _has_scheduled(jobs: list[FailedJob]) -> bool:
+    return any(job.is_of_schedule for job in jobs)
 
 
 def _fails_its_schedule(jobs: list[FailedJob]) -> bool:

@@ -19,7 +19,7 @@ from cqueue.client.status_problems import KINDS, of_failing, problem, problems_i
 from cqueue.client.values.envelopes import PREFIX, described
 from cqueue.core.memory.job_memory import BASE_BYTES, RESERVED_FOR_NEW_BYTES
 from cqueue.core.types import constants
-from cqueue.core.types.histograms import MINUTE_MS, Range
+from cqueue.core.types.histograms import MINUTE_MS, FiguresFound, Range
 from cqueue.core.types.operations import Reach, reaches
 from cqueue.core.types.queries import GetFigures, ListQuotas
 from cqueue.core.types.results import Diagnosis, Finding, QueueHealth, Quotas
@@ -224,11 +224,13 @@ def _broken_types(
     if not candidates:
         return {}
 
-    def concluded(over: Range) -> dict[failing_types.QueueAndType, Counter[int]]:
+    def figures(over: Range) -> FiguresFound:
         query = GetFigures(over, attempts_of=frozenset([queue for queue, _ in candidates]))
-        return failing_types.concluded_by_type(replica.query(environ, statistics.decode_figures, query, STALE)[0])
+        of_period: FiguresFound = replica.query(environ, statistics.decode_figures, query, STALE)[0]
+        return of_period
 
-    hour, day = concluded("hour"), concluded("day")
+    of_hour = figures("hour")
+    hour, day = map(failing_types.concluded_by_type, (of_hour, figures("day")))
     of_queues = {each.queue: each.concluded for each in diagnosis.queues}
     by_queue: defaultdict[str, list[failing_types.Broken]] = defaultdict(list)
     for key, jobs in sorted(candidates.items(), key=lambda item: -len(item[1])):
@@ -237,7 +239,7 @@ def _broken_types(
             periods = failing_types.last_day(hour[key], day[key], now_ms)
         else:  # the history has no separate figures for rarely used types
             periods = {(diagnosis.minute - 1) * MINUTE_MS: of_queues.get(queue, 0)}
-        if broken := failing_types.judge(jobs, periods, now_ms):
+        if broken := failing_types.judge(failing_types.with_replaced_attempts(jobs, of_hour), periods, now_ms):
             by_queue[queue].append(broken)
     return by_queue
 
