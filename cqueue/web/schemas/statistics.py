@@ -109,7 +109,7 @@ def by_failure(jobs: Iterable[FailedJob]) -> dict[str, list[FailedJob]]:
 def most_frequent_error(jobs: Sequence[FailedJob]) -> tuple[str, str]:
     """Return the most common failure id among `jobs`, and the error line of the newest job with that id."""
     [(failure, _)] = Counter([job.failure for job in jobs]).most_common(1)
-    newest = max([job for job in jobs if job.failure == failure], key=lambda job: job.at_ms)
+    newest = max([job for job in jobs if job.failure == failure], key=lambda job: (job.at_ms, job.id))
     return failure, newest.error
 
 
