@@ -2,6 +2,7 @@
 
 Each job that ran in a process when the process crashed is a *suspect*. A worker process that leases a suspect holds it,
 and passes it to its *solo process*, which the parent starts on demand. The worker process runs other jobs meanwhile.
+If no solo process can start, the suspects take turns in the worker process.
 """
 
 from __future__ import annotations

@@ -6,8 +6,10 @@
     `grace_s` later      report the attempt although its handler still runs, and say so in the error
 
 A cancelled handler that only waits for a slow call hangs only after `grace_s`, because a new process is expensive. So
-does a timed-out handler that waits within a `try`, a `with` or a commit, whose clean-up may have to free a lock. A
-library that has computed for `cleanup_s` gets the `last_resort`, and its handler another `cleanup_s`.
+does a timed-out handler that waits within a `try`, a `with` or a commit, whose clean-up may have to free a lock, but
+after `PATIENCE_S_MAX` at the latest.
+
+A library that has computed for `cleanup_s` gets the `last_resort`, and its handler another `cleanup_s`.
 
 Until then the worker keeps the lease, so that no retry, clean-up, or next job of an order key or a limit starts beside
 the handler. If the handler ends earlier, the attempt is reported at that moment. In a worker that forks, the
