@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -26,11 +27,19 @@ def pass_to_threads(variable: ContextVar[Any]) -> None:
         start(thread)
 
     def submit_with_context(pool: ThreadPoolExecutor, function: Any, /, *args: Any, **kwargs: Any) -> Future[Any]:
+        if _has_own_interpreters(pool):
+            return submit(pool, function, *args, **kwargs)
         return submit(pool, _call_with, variable, variable.get(), partial(function, *args, **kwargs))
 
     threading.Thread.start = start_with_context  # type: ignore[method-assign,assignment]
     ThreadPoolExecutor.submit = submit_with_context  # type: ignore[method-assign,assignment]
     _pass_to_pool(variable)
+
+
+def _has_own_interpreters(pool: ThreadPoolExecutor) -> bool:
+    """Whether the pool sends its calls to other interpreters, which cannot receive a context variable."""
+    module = sys.modules.get("concurrent.futures.interpreter")  # new in Python 3.14
+    return isinstance(pool, getattr(module, "InterpreterPoolExecutor", ()))
 
 
 def _pass_to_pool(variable: ContextVar[Any]) -> None:

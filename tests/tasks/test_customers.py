@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+from concurrent import futures
 from concurrent.futures import ThreadPoolExecutor
 from multiprocessing.pool import ThreadPool
 
@@ -94,6 +95,20 @@ def test_a_pool_that_one_job_has_created_passes_on_the_tags_of_each_caller(q):
     pools[0].close()
     pools[0].join()
     assert [job.tags == job.payload for job in q.iter_jobs(queue="later")] == [True, True]
+
+
+def test_inherited_tags_do_not_break_a_pool_of_interpreters(q):
+    """Python 3.14 has added that pool, so earlier versions try its base class."""
+    worker = Worker(q.address, inherit_tags=["tenant"])
+
+    @worker.job
+    def handle(_job, _context):
+        with getattr(futures, "InterpreterPoolExecutor", ThreadPoolExecutor)(1) as pool:
+            return pool.submit(pow, 2, 3).result()
+
+    job = q.enqueue(tags=ACME, max_attempts=1)
+    q.run_due(worker)
+    assert q.result(job) == 8
 
 
 @pytest.mark.parametrize("names", ["tenant", [["tenant"]]])
