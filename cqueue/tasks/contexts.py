@@ -14,7 +14,7 @@ import msgspec
 from cqueue.client.job_fields import BackoffOptions, Job, NewJob
 from cqueue.client.requests.request import Seconds, backoff_of
 from cqueue.client.values.round_trip import encode_checked, needs_no_type, without_defaults
-from cqueue.client.values.values import decoder_of, encode, pydantic_hint
+from cqueue.client.values.values import check_resolved, decoder_of, encode, pydantic_hint
 from cqueue.tasks.calls import Call, Handle
 from cqueue.tasks.current_task import current
 from cqueue.tasks.signatures import result_type
@@ -107,6 +107,7 @@ def _result_type_of(name: str, function: Callable[..., Any]) -> Any:
         )
     if hint := pydantic_hint(kind):
         raise Dead(f"the step {name} has not run, because its result could not be stored{hint}")
+    check_resolved(kind, f"the step {name}: the result")
     return kind
 
 

@@ -18,7 +18,15 @@ from cqueue import hints, logs
 from cqueue.client.job_fields import Job, JobOptions
 from cqueue.client.values.model_classes import check_classes
 from cqueue.client.values.round_trip import Changed, encode_checked
-from cqueue.client.values.values import Decode, check_decodable, decoder_of, encode, has_classes
+from cqueue.client.values.values import (
+    Decode,
+    check_decodable,
+    check_resolved,
+    decoder_of,
+    encode,
+    has_classes,
+    unresolved,
+)
 from cqueue.system.signatures import signature_of
 from cqueue.tasks.decorators import POSITIONAL, may_need_keywords, why_not_callable
 from cqueue.worker.outcomes import Dead, Parked, parked_for_up_to
@@ -282,14 +290,14 @@ def _resolve(annotation: Any, function: Callable[..., Any], what: str) -> Any:
         holder = SimpleNamespace(__annotations__={"it": annotation})
         return get_type_hints(holder, names, generics, include_extras=True)["it"]
     except NameError as error:
-        hint = "define or import that name at the top level of the module, and not under `TYPE_CHECKING`"
-        raise TypeError(f"{what} has an annotation that cannot be resolved at run time ({error}): {hint}") from None
+        raise unresolved(what, error) from None
 
 
 def _decoder(kind: Any, what: str) -> Decode:
+    check_resolved(kind, what)
     try:
         return decoder_of(Any if kind is _EMPTY else kind)
-    except (TypeError, NameError) as error:
+    except TypeError as error:
         raise TypeError(f"{what} has a type that cannot be decoded from JSON: {error}") from None
 
 

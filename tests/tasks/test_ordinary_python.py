@@ -180,3 +180,30 @@ def test_a_worker_reports_another_app_that_takes_its_tasks(
         with running(worker_of("store", "cleanup")):
             eventually(lambda: waiting() == 2)
     assert ("other_app_takes_tasks app=blog queue=default type=cleanup" in caplog.text) == is_reported
+
+
+@dataclass
+class Receipt:
+    total: "OnlyForCheckers"  # noqa: F821 - as if imported under TYPE_CHECKING
+
+
+@pytest.mark.parametrize("names_type", [False, True])
+def test_a_step_does_not_run_if_a_field_of_its_result_cannot_be_resolved(q, names_type):
+    app, charges = App(), []
+
+    def charge() -> Receipt:
+        charges.append(1)
+        return Receipt(1)
+
+    @app.task
+    def buy() -> None:
+        if names_type:
+            context().step_as("charge", Receipt, charge)
+        else:
+            context().step("charge", charge)
+
+    call = buy.enqueue()
+    q.run_due(app)
+    error = q.get(call.id).errors[0].error
+    assert charges == []
+    assert all(name in error for name in ("Receipt", "OnlyForCheckers", "TYPE_CHECKING"))

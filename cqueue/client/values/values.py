@@ -174,6 +174,22 @@ def decoder_of(kind: Any, *, with_classes: bool = True) -> Decode:
         return _decoder(kind, with_classes=with_classes)
 
 
+def unresolved(what: str, error: NameError) -> TypeError:
+    """The error for an annotation with a name that only type checkers know. `what` is the annotated value."""
+    hint = "define or import that name at the top level of the module, and not under `TYPE_CHECKING`"
+    return TypeError(f"{what} has an annotation that cannot be resolved at run time ({error}): {hint}")
+
+
+def check_resolved(kind: Any, what: str) -> None:
+    """Raise the error of `unresolved` if a field of this type has such an annotation."""
+    try:
+        decoder_of(kind)
+    except NameError as error:
+        raise unresolved(f"{what}, of the type {kind},", error) from None
+    except TypeError:
+        pass  # The caller reports other flaws when it has a value.
+
+
 def _decoder(kind: Any, _text: str = "", *, with_classes: bool) -> Decode:
     decoder = msgspec.json.Decoder(_for_msgspec(kind), dec_hook=_decodable)
 

@@ -17,7 +17,7 @@ import msgspec
 from cqueue.client.job_fields import BackoffOptions, NewJob
 from cqueue.client.requests.request import Seconds, backoff_of
 from cqueue.client.values.round_trip import encode_checked
-from cqueue.client.values.values import decoder_of, encode
+from cqueue.client.values.values import check_resolved, decoder_of, encode
 from cqueue.worker.children import ChildrenFailed
 from cqueue.worker.steps.callers import Returned, TaskCaller, complete
 from cqueue.worker.steps.children import CHILDREN_MAX, Child, Gathering, NewChildren, encoded, gather
@@ -57,7 +57,7 @@ class StepMethods:
         Raises:
             Parked: the result does not fit `kind`. The result stays stored, so the function does not run again.
         """
-        self._own_steps().encoders[name] = partial(_encode_as, kind)
+        self._expect_type(name, kind)
         return self._own_steps().convert(name, self._step(name, partial(function, *args, **kwargs)), kind)
 
     async def step_async(self, name: str, function: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> Any:
@@ -68,8 +68,12 @@ class StepMethods:
         self, name: str, kind: type[T], function: Callable[P, Awaitable[T] | T], /, *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """Run a step in an `async def` handler, and return its stored result converted to `kind`; see `step_as`."""
-        self._own_steps().encoders[name] = partial(_encode_as, kind)
+        self._expect_type(name, kind)
         return self._own_steps().convert(name, await self._step_async(name, partial(function, *args, **kwargs)), kind)
+
+    def _expect_type(self, name: str, kind: type) -> None:
+        check_resolved(kind, f"the step {name}: the result")  # before the step has any effect
+        self._own_steps().encoders[name] = partial(_encode_as, kind)
 
     def _step(self, name: str, call: Callable[[], object]) -> Any:
         steps = self._own_steps()
