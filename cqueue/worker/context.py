@@ -153,7 +153,7 @@ class Context(StepAndWaitMethods):
         *("_cancelled", "_is_log_due", "_job", "_link", "_log", "_progress", "_sent", "_slot", "_steps"),
         *("_is_in_doubt", "on_stop", "firm_reason", "has_seen_doubt", "next_jobs", "result", "used_cost"),
         *("codecs", "has_returned", "is_cut_short", "max_attempts", "parks", "unsent_output"),
-        *("interruption", "watch"),
+        *("interruption", "line_watch"),
     )
 
     def __init__(
@@ -191,7 +191,7 @@ class Context(StepAndWaitMethods):
         """For middleware, after its `yield`: what the handler has returned."""
         self.on_stop: Callable[[Context, Reason], None] | None = None
         """For the worker: the function that interrupts the handler, if the reason allows that."""
-        self.watch: Any = None
+        self.line_watch: Any = None
         """For the worker: the `LineWatch` of the thread in which the handler can be interrupted now, or None."""
         self.interruption: Any = None
         """For the worker: the `Interruption` of the handler once it is being interrupted, or None."""

@@ -52,7 +52,7 @@ def test_every_name_is_documented() -> None:
         "context.stop",
         "context.take_reports",
         "context.interruption",
-        "context.watch",
+        "context.line_watch",
         "context.unsent_output",
         "context.used_cost",
     }

@@ -157,7 +157,7 @@ def test_an_interrupt_waits_until_the_function_has_left_logging(q, ready_for_lim
     assert (written, q.get(job).status) == (["line"], "DEAD")
 
 
-@pytest.mark.parametrize("part", ["thread", "pool", "step"])
+@pytest.mark.parametrize("part", ["thread", "pool", "step", "submit", "wrap_future"])
 def test_a_cancelled_job_is_held_while_a_part_of_its_handler_runs(q, part) -> None:
     worker, has_left, seen = Worker(q.address, grace_s=LONG_S), threading.Event(), []
     worker.job("other")(lambda _job, _context: None)
@@ -175,6 +175,20 @@ def test_a_cancelled_job_is_held_while_a_part_of_its_handler_runs(q, part) -> No
         finally:
             has_left.set()
 
+    @worker.job("wrap_future")
+    async def in_wrapped_future(job: Job, _context: Context) -> None:
+        try:
+            await asyncio.wrap_future(pool.submit(outlive, job))
+        finally:
+            has_left.set()
+
+    @worker.job("submit")
+    def in_pool(job: Job, context: Context) -> None:
+        pool.submit(outlive, job)
+        context.cancelled.wait(LONG_S)
+        has_left.set()
+        context.check()
+
     @worker.job("step")
     def in_step(job: Job, context: Context) -> None:
         threading.Thread(target=context.step, args=("outlive", outlive, job)).start()
@@ -185,6 +199,32 @@ def test_a_cancelled_job_is_held_while_a_part_of_its_handler_runs(q, part) -> No
     with ThreadPoolExecutor() as pool, running(worker):
         eventually(lambda: seen and q.get(job).status == "CANCELLED")
     assert seen == ["IN_PROGRESS"]
+
+
+def test_all_jobs_of_a_stopped_batch_are_held_while_its_call_in_a_pool_runs(q, ready_for_limit) -> None:
+    app, has_left, seen = App(), threading.Event(), []
+
+    @app.task
+    def other() -> None:
+        pass
+
+    def outlive() -> None:
+        has_left.wait(LONG_S)
+        other.enqueue().result()  # The worker has had time for a report.
+        seen.extend(q.get(call.id).status for call in calls)
+
+    @app.task(batch=2, wait_s=0.01, timeout_s=0.04, max_attempts=1)
+    def slow(_items: list[int]) -> None:
+        pool.submit(outlive)
+        try:
+            spin(ready_for_limit)
+        finally:
+            has_left.set()
+
+    calls = [slow.enqueue(1), slow.enqueue(2)]
+    with ThreadPoolExecutor() as pool, running(app.worker(interrupt=True, cleanup_s=LONG_S)):
+        eventually(lambda: len(seen) == 2 and all(q.get(call.id).status == "DEAD" for call in calls))
+    assert seen == ["IN_PROGRESS", "IN_PROGRESS"]
 
 
 def test_a_function_does_not_begin_if_its_limit_has_passed_during_a_middleware() -> None:

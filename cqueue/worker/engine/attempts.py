@@ -69,7 +69,7 @@ class Attempt(Struct, eq=False):
     is_failure_logged: whether the failure that counts for the job is in the log.
     stopped_in: once a handler has ended after a request to stop, the native id of its thread; otherwise 0.
     batch: the context of the job's batch, once the batch has begun.
-    threads: the unfinished calls that an `async def` handler has passed to a pool, as with `asyncio.to_thread`.
+    pool_calls: the unfinished calls that the handler has passed to pools of threads or processes.
     instead: the outcome that replaces the handler's call, because the job is finished already or cannot be decoded.
     """
 
@@ -93,7 +93,7 @@ class Attempt(Struct, eq=False):
     is_failure_logged: bool = False
     stopped_in: int = 0
     batch: Context | None = None
-    threads: set[Future[Any]] | None = None
+    pool_calls: set[Future[Any]] | None = None
 
     @property
     def is_held(self) -> bool:

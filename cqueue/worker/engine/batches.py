@@ -18,6 +18,7 @@ from inspect import isawaitable
 from typing import Any
 
 from cqueue.worker.context import Context
+from cqueue.worker.engine import pool_calls
 from cqueue.worker.engine.attempts import Attempt, Attempts
 from cqueue.worker.outcomes import Cancelled, Dead
 from cqueue.worker.plan import Batching
@@ -188,6 +189,7 @@ class Collector:
             batch.running.add_done_callback(lambda _, batch=batch: self._end(batch))  # type: ignore[misc]
 
     async def _run(self, batch: _Batch, context: BatchContext) -> None:
+        pool_calls.share(list(batch.items))
         items, function = list(batch.items.values()), self._batching.function
         try:
             if self._batching.is_async:

@@ -27,9 +27,11 @@ from typing import Any, Final, NoReturn
 
 from cqueue import logs
 from cqueue.patches.event_loops import context_of_callback, wrap_executors
+from cqueue.patches.pools import report_calls
 from cqueue.processes import EXIT_FAILED, exit_now
 from cqueue.worker import event_loops, failures, outcomes
 from cqueue.worker.context import Around, Reason
+from cqueue.worker.engine import pool_calls
 from cqueue.worker.engine.attempts import Attempt, Attempts
 from cqueue.worker.engine.batches import Collector
 from cqueue.worker.middleware import held_in_loop
@@ -66,6 +68,7 @@ class Executors:
     def __init__(self, plan: Plan, held: Attempts, on_outcomes: Callable[[], object]) -> None:
         self._plan, self.held, self._on_outcomes = plan, held, on_outcomes
         self._loop = asyncio.get_running_loop()
+        report_calls(pool_calls.record)
         self.coroutines = LoopExecutor(plan, self)
         self._functions = ThreadExecutor(plan, self)
         self._rooms: dict[Attempt, None] = {}
@@ -235,21 +238,6 @@ class ThreadExecutor:
             taken.append(UNBEGUN)
 
 
-class _RecordedPool(futures.Executor):
-    """Records the calls that handlers pass to a pool, because these calls continue when their handler is cancelled."""
-
-    def __init__(self, pool: futures.Executor) -> None:
-        self._pool = pool
-
-    def submit(self, call: Callable[..., Any], /, *args: Any, **kwargs: Any) -> futures.Future[Any]:
-        future = self._pool.submit(call, *args, **kwargs)
-        if (attempt := _current.get(None)) is not None:
-            attempt.threads = attempt.threads or set()
-            attempt.threads.add(future)
-            future.add_done_callback(attempt.threads.discard)
-        return future
-
-
 class LoopExecutor:
     """Runs up to `plan.settings.concurrency` handlers as tasks of an event loop in a separate thread.
 
@@ -281,7 +269,7 @@ class LoopExecutor:
         if self._loop.is_running():  # An async test lends its own loop, which stays as it is.
             self._thread = None
             return
-        wrap_executors(self._loop, BlockingCalls(), _RecordedPool)
+        wrap_executors(self._loop, BlockingCalls(), pool_calls.RecordedPool)
         self._thread = threading.Thread(target=self._run, name="cqueue-handlers", daemon=True)
         self._thread.start()
 
@@ -442,6 +430,7 @@ class LoopExecutor:
 
 def run_function(attempt: Attempt, middleware: Sequence[Around], loop: LoopExecutor) -> AttemptOutcome:
     """Run a `def` handler within its middleware, and return the outcome. `loop` runs the asynchronous parts."""
+    pool_calls.caller.set(attempt)
     job, context = attempt.job, attempt.context
     result = None
     with failures.scope_of(job):
@@ -473,6 +462,7 @@ async def run_coroutine(attempt: Attempt, middleware: Sequence[Around], batches:
     # A task has a copy of the context, but would share the object in it that has the precision of decimals.
     if _DECIMALS.get(None) is not None:
         decimal.setcontext(decimal.getcontext().copy())
+    pool_calls.caller.set(attempt)
     job, context = attempt.job, attempt.context
     result = None
     with failures.scope_of(job):
@@ -494,20 +484,20 @@ async def run_coroutine(attempt: Attempt, middleware: Sequence[Around], batches:
                         sys.exit()
                 finally:
                     if not this_process.is_fork:
-                        if attempt.threads:
-                            await _wait_for_threads(attempt)
+                        if attempt.pool_calls:
+                            await _wait_for_pool_calls(attempt)
                         await context.end_steps_async()
         except BaseException as error:  # noqa: BLE001 - any exception ends only this attempt
             return _ending_of(error, attempt)
         return _ending_with(result, attempt)
 
 
-async def _wait_for_threads(attempt: Attempt) -> None:
-    """Wait for the calls that a stopped handler has passed to threads. `TimeLimits` bounds this wait."""
+async def _wait_for_pool_calls(attempt: Attempt) -> None:
+    """Wait for the calls that a stopped handler has passed to pools. `TimeLimits` bounds this wait."""
     if attempt.context.firm_reason is None:
         return
     attempt.stopped_in = threading.get_native_id()
-    while attempt.threads:
+    while attempt.pool_calls:
         await sleep(THREADS_CHECK_S)
 
 

@@ -65,7 +65,7 @@ class _Interruptible:
 
     def call(self, work: Any, context: Context) -> Any:
         """Call the function. The exception is raised only meanwhile, and never in the next job."""
-        watch = context.watch = _this_thread.watch
+        watch = context.line_watch = _this_thread.watch
         if watch.thread == self._main_thread:
             self._signal_main_thread = signals.interrupter_of_main_thread(partial(self._on_signal, context))
         try:
@@ -76,7 +76,7 @@ class _Interruptible:
         except StoppedAgain:
             raise Cancelled(context.firm_reason) from None
         finally:
-            context.watch = None
+            context.line_watch = None
             if context.firm_reason is not None:
                 with self._sending:  # An exception that is being sent arrives here.
                     context.on_stop = None
@@ -88,7 +88,7 @@ class _Interruptible:
             return
         context.on_stop = None  # only once, so that the handler can clean up
         with self._sending:
-            watch = context.watch
+            watch = context.line_watch
             if watch is None:
                 return
             if watch.thread == self._main_thread:
@@ -100,17 +100,17 @@ class _Interruptible:
     def _signal_when_safe(self, context: Context) -> None:
         # At each try, this thread has just got the GIL, so the handler stands still between the check and the sending.
         thread = self._main_thread
-        while context.watch:
+        while context.line_watch:
             with self._sending:
-                if context.watch and not _handles_cancelled(thread) and not _is_fragile(stack_of_thread(thread)):
+                if context.line_watch and not _handles_cancelled(thread) and not _is_fragile(stack_of_thread(thread)):
                     self._signal_main_thread()
                     return
             time.sleep(AGAIN_S)
 
     def _on_signal(self, context: Context) -> None:
-        if context.watch:
+        if context.line_watch:
             cancel_queries()
-            context.interruption = Interruption(context, context.watch, self._sending)
+            context.interruption = Interruption(context, context.line_watch, self._sending)
             context.interruption.note_raised(_stack_of(sys._getframe()))
             context.interruption.begin()
             context.note_cut()
@@ -177,7 +177,7 @@ class Interruption:
             return stack
 
     def _at_line(self, frame: FrameType) -> None:
-        if self._context.watch is None:  # An exception has kept the handler from calling `end`.
+        if self._context.line_watch is None:  # An exception has kept the handler from calling `end`.
             self.end()
         elif self.is_pending:
             self._raise_if_due(frame)

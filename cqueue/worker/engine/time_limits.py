@@ -12,8 +12,8 @@ after `PATIENCE_S_MAX` at the latest.
 A library that has computed for `cleanup_s` gets the `last_resort`, and its handler another `cleanup_s`.
 
 Until then the worker keeps the lease, so that no retry, clean-up, or next job of an order key or a limit starts beside
-the handler. If the handler ends earlier, the attempt is reported at that moment. In a worker that forks, the
-programs that were started while a stopped handler ran count as a part of that handler.
+the handler. If the handler ends earlier, the attempt is reported at that moment. The calls that a stopped handler has
+passed to pools count as a part of that handler. In a worker that forks, so do the programs that were started meanwhile.
 
 While a coroutine blocks the event loop, the limits of other coroutines are paused. A limit is also paused while a step
 or gather waits for a node that does not respond.
@@ -86,12 +86,13 @@ class TimeLimits:
         self._is_loop_given_up = False
         """Whether a coroutine has blocked the event loop of a forked process for the whole grace period."""
         self._outlived: set[Attempt] = set()
-        """The attempts whose handlers were stopped and have ended, but may have left programs running."""
+        """The attempts whose handlers were stopped and have ended, but may have left programs or calls in pools."""
 
     def end(self, attempt: Attempt, ending: AttemptOutcome) -> None:
-        """Report an attempt whose handler has ended, unless the handler was stopped and has left programs."""
+        """Report an attempt whose handler has ended, unless the handler was stopped and has left work running."""
         is_cut_short = attempt.forced is not None or ending is RELEASED or ending.verb == "fail"
-        if attempt.stopped_in and is_cut_short and self._forks:
+        may_have_left_work = self._forks or attempt.pool_calls
+        if attempt.stopped_in and is_cut_short and may_have_left_work:
             attempt.forced = attempt.forced or ending
             self._outlived.add(attempt)
             self._executors.limited[attempt] = None
@@ -105,10 +106,12 @@ class TimeLimits:
             self._log_failure(attempt)
         self._end_attempt(attempt, attempt.forced or ending)
 
-    def _check_programs(self) -> None:
-        programs = own_programs()
+    def _check_left_work(self) -> None:
+        programs = own_programs() if self._forks else []
         handlers = {thread.native_id for thread in threading.enumerate() if thread.name.startswith(HANDLER_THREADS)}
         for attempt in list(self._outlived):
+            if attempt.pool_calls:
+                continue
             neighbours = handlers - {attempt.stopped_in, None}
             starts_s = [program.started_s for program in programs if program.thread not in neighbours]
             if not any(attempt.begun_s <= start_s <= attempt.ended_s + START_S for start_s in starts_s):
@@ -142,7 +145,7 @@ class TimeLimits:
             RuntimeError: too many handlers hang, or one blocks the others for too long.
         """
         if self._outlived:
-            self._check_programs()
+            self._check_left_work()
         self._use_last_resort(now_s)
         coroutines = self._executors.coroutines
         blocking = self._executors.blocking = coroutines.blocking()
@@ -270,5 +273,5 @@ class TimeLimits:
 
 def _thread_of(attempt: Attempt) -> int:
     """The native id of the thread that runs an attempt's plain function; 0 for an `async def` handler."""
-    watch = attempt.watched.watch
+    watch = attempt.watched.line_watch
     return 0 if watch is None else native_id_of(watch.thread)
