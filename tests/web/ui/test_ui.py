@@ -276,7 +276,7 @@ def test_a_failed_job_is_found_in_the_dead_letter_queue_and_moved_back(
     page.get_by_role("button", name="Change…").click()
     page.get_by_role("dialog").get_by_label("Queue").fill("mail")
     page.get_by_role("dialog").get_by_role("button", name="Save").click()
-    expect(about).to_contain_text("Queuemail")
+    expect(about).to_contain_text(re.compile("Queuemail(?!-dead)"))
     assert node.call("GET", "/jobs/1").body["queue"] == "mail"
 
 
