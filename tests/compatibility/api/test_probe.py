@@ -21,6 +21,8 @@ PROBE_S = 1_800
 """A probe takes one or two minutes, but up to ten on a slow machine beside other tiers of tests."""
 JOBS = 1_000
 """So that a dequeue finds one."""
+SEEDS = (1, 2, 3, 4)
+"""A walk along the links can end after about 20 scenarios, whatever `max-examples` says, and so miss a link."""
 LIFE = {
     "PUT /jobs/enqueue 201",
     "POST /jobs/dequeue 200",
@@ -42,7 +44,7 @@ LIFE = {
 pytestmark = [pytest.mark.contract, pytest.mark.timeout(PROBE_S + 20)]
 
 
-def probe(node: Node, seen: Path, *phases: str) -> None:
+def probe(node: Node, seen: Path, *options: str) -> None:
     """Run schemathesis. It writes the responses that it reached through links to `seen`."""
     asked = subprocess.run(
         [
@@ -51,8 +53,7 @@ def probe(node: Node, seen: Path, *phases: str) -> None:
             str(HERE / "schemathesis.toml"),
             "run",
             f"http://127.0.0.1:{node.port}/openapi.json",
-            "--phases",
-            ",".join(phases),
+            *options,
             "--no-color",
         ],
         capture_output=True,
@@ -71,12 +72,15 @@ def test_a_node_responds_as_documented(start_node: StartNode, tmp_path: Path) ->
     """No 500, no undocumented status or error code, and no body with another schema."""
     node = start_node()
     node.call("PUT", "/jobs/enqueue", [{}] * JOBS)
-    probe(node, tmp_path / "seen", "examples", "coverage", "fuzzing")
+    probe(node, tmp_path / "seen", "--phases=examples,coverage,fuzzing")
 
 
 def test_links_cover_the_life_cycle_of_a_job(start_node: StartNode, tmp_path: Path) -> None:
     """Each link leads to a documented response, and together they reach everything in `LIFE`."""
-    node, seen = start_node(), tmp_path / "seen"
-    node.call("PUT", "/jobs/enqueue", [{}] * JOBS)
-    probe(node, seen, "stateful")
-    assert set(seen.read_text(encoding="utf-8").splitlines()) >= LIFE
+    reached = set()
+    for seed in SEEDS:
+        node, seen = start_node(), tmp_path / f"seen-{seed}"
+        node.call("PUT", "/jobs/enqueue", [{}] * JOBS)
+        probe(node, seen, "--phases=stateful", f"--seed={seed}")
+        reached.update(seen.read_text(encoding="utf-8").splitlines())
+    assert reached >= LIFE
