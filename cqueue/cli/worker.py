@@ -20,6 +20,7 @@ from cqueue.cli.client import token_and_file
 from cqueue.cli.command import Command, Decorator, Exit, Function, with_options
 from cqueue.cli.job_selection import QUEUE, parse_queues
 from cqueue.errors import Unusable
+from cqueue.patches import subinterpreters
 from cqueue.system import IS_UNIX
 from cqueue.system.processes import IS_FORK_SAFE
 from cqueue.worker.options import OPTIONS, Option, name_of, settings_of, tags_of
@@ -176,6 +177,7 @@ def module_and_name(target: str) -> tuple[str, str]:
         raise click.BadParameter(f"expected a module and a name, such as shop.tasks:app, but got {target}")
     if "" not in sys.path:
         sys.path.insert(0, str(Path.cwd()))
+        subinterpreters.add_to_path(str(Path.cwd()))
     return module, name or "app"
 
 

@@ -231,6 +231,29 @@ def test_each_forked_process_gets_executors_of_its_own(start, q, tmp_path) -> No
     assert [q.result(job) for job in added] == [[0, 0], [1, 1], [2, 2]]
 
 
+INTERPRETERS = """
+from concurrent import futures
+from cqueue import App
+import sums
+
+app = App(defaults="1.1")
+
+@app.task(max_attempts=1)
+def double(number: int):
+    with getattr(futures, "InterpreterPoolExecutor", futures.ThreadPoolExecutor)(1) as pool:
+        return pool.submit(sums.double, number).result()
+"""
+
+
+def test_a_pool_of_interpreters_imports_the_modules_of_the_application(start, q, tmp_path) -> None:
+    """Python 3.14 has added that pool, so earlier versions try its base class."""
+    (tmp_path / "stock.py").write_text(INTERPRETERS)
+    (tmp_path / "sums.py").write_text("FACTOR = 2\ndef double(number): return FACTOR * number\n")
+    job = q.enqueue({"number": 4}, type="double")
+    assert start("stock:app", "--until-empty").wait(END_S) == 0
+    assert q.result(job) == 8
+
+
 def test_a_worker_ends_with_its_killed_reloader(start: Start, q: LocalQueue) -> None:
     """As when an IDE stops it."""
     reloader = start("shop:app", "--reload")
