@@ -1,4 +1,4 @@
-"""Reports the calls that a program passes to the pools of `concurrent.futures`, which have no hook for that."""
+"""Records the calls that a program passes to the pools of the standard library, which have no hook for that."""
 
 from __future__ import annotations
 
@@ -6,24 +6,74 @@ from collections.abc import Callable
 from concurrent import futures
 from contextlib import suppress
 from functools import cache, wraps
+from multiprocessing.pool import RUN, ApplyResult, IMapIterator, Pool
 from typing import Any
 
 
+class PoolCalls:
+    """The calls that one caller has passed to pools. It is true while one of them is unfinished."""
+
+    def __init__(self) -> None:
+        self._futures: set[futures.Future[Any]] = set()
+        self._pools: dict[Any, tuple[dict[int, Any], list[Any]]] = {}
+        """The open results and the workers of each pool of `multiprocessing`, by the thread that manages the pool.
+
+        The pool itself is not kept, because a program may leave its end to the garbage collector.
+        """
+
+    def __bool__(self) -> bool:
+        return bool(self._futures) or any(map(self._is_at_work, list(self._pools)))
+
+    def add_future(self, future: futures.Future[Any]) -> None:
+        """Add a call in an executor."""
+        self._futures.add(future)
+        future.add_done_callback(self._futures.discard)
+
+    def add_result(self, result: Any, pool: Any) -> None:
+        """Add a call in a pool of `multiprocessing`."""
+        result.cqueue_calls = self
+        if pool._worker_handler not in self._pools:
+            # A handler may create thousands of pools in turn, whose pipes have to be freed.
+            self._pools = {manager: parts for manager, parts in list(self._pools.items()) if self._is_at_work(manager)}
+            self._pools[pool._worker_handler] = pool._cache, pool._pool
+
+    def _is_at_work(self, manager: Any) -> bool:
+        results, workers = self._pools.get(manager, ({}, []))
+        if manager._state != RUN:  # A terminated pool delivers no results, but its threads finish their calls.
+            return any(worker.is_alive() for worker in workers)
+        return any(getattr(result, "cqueue_calls", None) is self for result in list(results.values()))
+
+
 @cache
-def report_calls(report: Callable[[futures.Future[Any]], None]) -> None:
-    """From now on, `report` gets the future of each call, in the thread that has submitted the call."""
-    _wrap_submit(futures.ThreadPoolExecutor, report)
+def record_calls(calls_of_caller: Callable[[], PoolCalls | None]) -> None:
+    """From now on, add each call to the `PoolCalls` that this function returns in the calling thread."""
+    _record_results(ApplyResult, calls_of_caller)
+    _record_results(IMapIterator, calls_of_caller)
+    _record_futures(futures.ThreadPoolExecutor, calls_of_caller)
     with suppress(RuntimeError):  # Python refuses to load this class once the main thread has ended.
-        _wrap_submit(futures.ProcessPoolExecutor, report)
+        _record_futures(futures.ProcessPoolExecutor, calls_of_caller)
 
 
-def _wrap_submit(kind: Any, report: Callable[[futures.Future[Any]], None]) -> None:
+def _record_futures(kind: Any, calls_of_caller: Callable[[], PoolCalls | None]) -> None:
     submit = kind.submit
 
     @wraps(submit)
-    def submit_and_report(pool: futures.Executor, /, *args: Any, **kwargs: Any) -> Any:
+    def submit_and_record(pool: futures.Executor, /, *args: Any, **kwargs: Any) -> Any:
         future = submit(pool, *args, **kwargs)
-        report(future)
+        if (calls := calls_of_caller()) is not None:
+            calls.add_future(future)
         return future
 
-    kind.submit = submit_and_report
+    kind.submit = submit_and_record
+
+
+def _record_results(kind: Any, calls_of_caller: Callable[[], PoolCalls | None]) -> None:
+    create = kind.__init__
+
+    @wraps(create)
+    def create_and_record(result: Any, /, pool: Any, *args: Any, **kwargs: Any) -> None:
+        create(result, pool, *args, **kwargs)
+        if isinstance(pool, Pool) and (calls := calls_of_caller()) is not None:
+            calls.add_result(result, pool)
+
+    kind.__init__ = create_and_record

@@ -6,6 +6,7 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
+from multiprocessing.pool import ThreadPool
 
 import pytest
 
@@ -157,7 +158,7 @@ def test_an_interrupt_waits_until_the_function_has_left_logging(q, ready_for_lim
     assert (written, q.get(job).status) == (["line"], "DEAD")
 
 
-@pytest.mark.parametrize("part", ["thread", "pool", "step", "submit", "wrap_future"])
+@pytest.mark.parametrize("part", ["thread", "pool", "step", "submit", "wrap_future", "shared Pool", "own Pool"])
 def test_a_cancelled_job_is_held_while_a_part_of_its_handler_runs(q, part) -> None:
     worker, has_left, seen = Worker(q.address, grace_s=LONG_S), threading.Event(), []
     worker.job("other")(lambda _job, _context: None)
@@ -182,10 +183,12 @@ def test_a_cancelled_job_is_held_while_a_part_of_its_handler_runs(q, part) -> No
         finally:
             has_left.set()
 
-    @worker.job("submit")
+    @worker.job("submit", "shared Pool", "own Pool")
     def in_pool(job: Job, context: Context) -> None:
-        pool.submit(outlive, job)
-        context.cancelled.wait(LONG_S)
+        with ThreadPool(1) as own:
+            submit = {"submit": pool.map, "shared Pool": shared.map_async, "own Pool": own.imap_unordered}[part]
+            submit(outlive, [job])
+            context.cancelled.wait(LONG_S)
         has_left.set()
         context.check()
 
@@ -196,7 +199,7 @@ def test_a_cancelled_job_is_held_while_a_part_of_its_handler_runs(q, part) -> No
         has_left.set()
 
     job = q.enqueue(type=part)
-    with ThreadPoolExecutor() as pool, running(worker):
+    with ThreadPoolExecutor() as pool, ThreadPool(1) as shared, running(worker):
         eventually(lambda: seen and q.get(job).status == "CANCELLED")
     assert seen == ["IN_PROGRESS"]
 

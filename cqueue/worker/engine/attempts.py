@@ -17,7 +17,6 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Iterator, Mapping
-from concurrent.futures import Future
 from typing import Any, Final, Literal
 
 from msgspec import Struct
@@ -26,6 +25,7 @@ from cqueue.client.codecs import Codecs
 from cqueue.client.job_reader import stored_payload
 from cqueue.client.models import Job
 from cqueue.client.values.envelopes import is_envelope
+from cqueue.patches.pools import PoolCalls
 from cqueue.worker import failures
 from cqueue.worker.context import CALLED_OFF, Context, Link
 from cqueue.worker.outcomes import AttemptOutcome, Parked, parked_for_codec, raised, require_decoded
@@ -93,7 +93,7 @@ class Attempt(Struct, eq=False):
     is_failure_logged: bool = False
     stopped_in: int = 0
     batch: Context | None = None
-    pool_calls: set[Future[Any]] | None = None
+    pool_calls: PoolCalls | None = None
 
     @property
     def is_held(self) -> bool:

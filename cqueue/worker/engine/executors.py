@@ -27,7 +27,7 @@ from typing import Any, Final, NoReturn
 
 from cqueue import logs
 from cqueue.patches.event_loops import context_of_callback, wrap_executors
-from cqueue.patches.pools import report_calls
+from cqueue.patches.pools import record_calls
 from cqueue.processes import EXIT_FAILED, exit_now
 from cqueue.worker import event_loops, failures, outcomes
 from cqueue.worker.context import Around, Reason
@@ -68,7 +68,7 @@ class Executors:
     def __init__(self, plan: Plan, held: Attempts, on_outcomes: Callable[[], object]) -> None:
         self._plan, self.held, self._on_outcomes = plan, held, on_outcomes
         self._loop = asyncio.get_running_loop()
-        report_calls(pool_calls.record)
+        record_calls(pool_calls.of_caller)
         self.coroutines = LoopExecutor(plan, self)
         self._functions = ThreadExecutor(plan, self)
         self._rooms: dict[Attempt, None] = {}
