@@ -27,10 +27,22 @@ class PoolCalls:
     def add_future(self, future: futures.Future[Any]) -> None:
         """Add a call in an executor."""
         self._futures.add(future)
-        future.add_done_callback(self._futures.discard)
+        future.add_done_callback(self._forget)  # which keeps this object alive
+
+    def _forget(self, future: futures.Future[Any]) -> None:
+        self._futures.discard(future)
 
     def add_result(self, result: Any, pool: Any) -> None:
-        """Add a call in a pool of `multiprocessing`."""
+        """Add a call in a pool of `multiprocessing`.
+
+        Raises:
+            RuntimeError: a fork has left the threads of the pool behind, so the call would wait for ever.
+        """
+        if not pool._worker_handler.is_alive() and pool._state == RUN:
+            raise RuntimeError(
+                "this pool of multiprocessing was created before the worker forked, and cannot work in a fork;"
+                " create the pool in a lifespan, or start the worker with --no-preload"
+            )
         result.cqueue_calls = self
         if pool._worker_handler not in self._pools:
             # A handler may create thousands of pools in turn, whose pipes have to be freed.

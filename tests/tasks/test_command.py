@@ -231,6 +231,52 @@ def test_each_forked_process_gets_executors_of_its_own(start, q, tmp_path) -> No
     assert [q.result(job) for job in added] == [[0, 0], [1, 1], [2, 2]]
 
 
+SHARED_POOLS = """
+import pathlib, threading, time
+from concurrent.futures import ThreadPoolExecutor
+from multiprocessing.pool import ThreadPool
+from cqueue import App
+
+app, executor, pool = App(defaults="1.1"), ThreadPoolExecutor(1), ThreadPool(1)
+
+def send():
+    while not pathlib.Path("go").exists():
+        time.sleep(0.01)
+    time.sleep(4)  # longer than an exit takes
+    pathlib.Path("sent").touch()
+
+@app.task
+def send_later():
+    executor.submit(send)
+
+@app.task(timeout_s=0.5, max_attempts=1, interrupt=False)
+def hang():
+    threading.Event().wait()
+
+@app.task(max_attempts=1)
+def in_pool():
+    return pool.apply(int)
+"""
+
+
+def test_a_hung_handler_does_not_end_the_calls_that_a_finished_job_has_left(start, q, tmp_path) -> None:
+    (tmp_path / "stock.py").write_text(SHARED_POOLS)
+    worker = start("stock:app")
+    q.result(q.enqueue(type="send_later"))
+    hung = q.enqueue(type="hang", max_attempts=1)
+    eventually(lambda: "worker_process_retires" in worker.log)
+    (tmp_path / "go").touch()
+    eventually(lambda: q.get(hung).status == "DEAD")
+    assert (tmp_path / "sent").exists()
+
+
+def test_a_call_in_a_preloaded_pool_fails_instead_of_waiting_for_ever(start, q, tmp_path) -> None:
+    (tmp_path / "stock.py").write_text(SHARED_POOLS)
+    job = q.enqueue(type="in_pool", max_attempts=1)
+    assert start("stock:app", "--preload", "--until-empty").wait(END_S) == 0
+    assert "--no-preload" in q.get(job).errors[0].error
+
+
 INTERPRETERS = """
 from concurrent import futures
 from cqueue import App

@@ -31,9 +31,11 @@ from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
+from weakref import WeakSet
 
 from cqueue import logs
 from cqueue.client.models import Job, Outcome
+from cqueue.patches.pools import PoolCalls
 from cqueue.system.processes import resident_bytes
 from cqueue.worker.engine.attempts import Attempt, Attempts
 from cqueue.worker.engine.check_ins import CheckIns
@@ -86,6 +88,8 @@ class Engine:
         if plan.settings.log_jobs or (plan.settings.log_jobs is None and logs.is_terminal()):
             self._leases.lines = JobLines(self._courier, sums_up=not plan.settings.log_jobs)
         self._reporter = Reporter(self._courier, held, self._leases, self._intake)
+        self._left_calls: WeakSet[PoolCalls] = WeakSet()
+        """The calls in pools for which healthy handlers have not waited."""
         self._limits = TimeLimits(plan, self._executors, self._reporter.end, self._replace)
         self._suspects: Suspects | None = None
         if plan.handover is not None and not plan.is_solo and not plan.runs_one_at_a_time:
@@ -200,6 +204,8 @@ class Engine:
             # A job of a batch is counted once, when it gives up its room.
             count += ending is None or attempt.entry.batching is None
             if ending is not None:
+                if attempt.pool_calls and attempt.context.firm_reason is None:
+                    self._left_calls.add(attempt.pool_calls)
                 if attempt.entry.timeout_s is not None or attempt.context.firm_reason is not None:
                     self._limits.end(attempt, ending)
                 else:
@@ -256,7 +262,19 @@ class Engine:
         await self._retiring.wait()
         self._executors.coroutines.hurry_batches()
         await self._until_done()
+        if self._is_replaced:
+            await self._wait_for_left_calls()
         self.is_worn_out = not self._is_replaced
+
+    async def _wait_for_left_calls(self) -> None:
+        """Let the calls of finished jobs end, because a process with a hung handler does not wait for its pools."""
+        now = self._courier.loop.time
+        until_s = min(now() + self._plan.settings.grace_s, self._limits.overrun_s())
+        while any(self._left_calls):
+            if now() >= until_s:
+                log.warning("pool_calls_dropped", remedy="wait for such calls in the handler, or enqueue them as jobs")
+                return
+            await sleep(WATCH_S)
 
     def _replace(self) -> None:
         """Have a new process replace this one, because a handler hangs."""

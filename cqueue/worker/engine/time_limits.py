@@ -127,6 +127,10 @@ class TimeLimits:
             return {*self._hanging, *self._executors.coroutines.running()}
         return {*self._hanging}
 
+    def overrun_s(self) -> float:
+        """When the first job of a hanging handler has to be reported; infinity if there is no such job."""
+        return min((self._next[attempt][0] for attempt in self._hanging if attempt in self._next), default=math.inf)
+
     def give_up(self, attempt: Attempt) -> None:
         """Report an attempt although its handler still runs."""
         if attempt.forced is None or (attempt.forced is RELEASED and not attempt.is_called_off):
