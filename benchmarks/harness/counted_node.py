@@ -22,6 +22,8 @@ from itertools import repeat
 from typing import Any, Final
 
 MARK: Final = signal.SIGRTMIN
+WAKE: Final = MARK + 1
+"""Only ends a wait. If a `MARK` arrives just before a wait, Python handles it only after that wait."""
 MARKER: Final = "getloadavg"
 _WAIT_S: Final = 1.0
 """How long the replica waits for requests. No timer can become due meanwhile."""
@@ -47,6 +49,7 @@ def main() -> None:
         for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
             import_module(module.name)
     signal.signal(MARK, _mark)
+    signal.signal(WAKE, lambda *_: None)
     with subprocess.Popen(["vgdb", f"--pid={os.getpid()}", "--max-invoke-ms=0", "instrumentation", "on"]) as command:
         while command.poll() is None:
             pass  # Valgrind reads commands only while the program runs. Otherwise vgdb would need ptrace.

@@ -29,6 +29,7 @@ RELEASE: Final = "44ad1230"
 RATIO_MAX: Final = 1.03
 _START_S_MAX: Final = 600.0
 _WRITE_S_MAX: Final = 60.0
+_WAKE_AFTER_S: Final = 5.0
 _TOTAL: Final = re.compile(r"^totals: (\d+)$", re.MULTILINE)
 
 
@@ -102,14 +103,17 @@ class _Counter:
         self._number += 1
         for pid in self._pids:
             os.kill(pid, counted_node.MARK)
-        return sum(self._read(self._directory / f"counts.{pid}.{self._number}") for pid in self._pids)
+        return sum(map(self._read, self._pids))
 
-    @staticmethod
-    def _read(file: Path) -> int:
-        until_s = time.monotonic() + _WRITE_S_MAX
+    def _read(self, pid: int) -> int:
+        file = self._directory / f"counts.{pid}.{self._number}"
+        begun_s = time.monotonic()
         while not (found := file.exists() and _TOTAL.search(file.read_text(errors="replace"))):
-            if time.monotonic() > until_s:
+            waited_s = time.monotonic() - begun_s
+            if waited_s > _WRITE_S_MAX:
                 raise servers.NotServed(f"callgrind did not write {file.name}")
+            if waited_s > _WAKE_AFTER_S:
+                os.kill(pid, counted_node.WAKE)
             time.sleep(0.01)
         file.unlink()
         return int(found[1])
