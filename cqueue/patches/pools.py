@@ -40,7 +40,7 @@ class PoolCalls:
         """
         if not pool._worker_handler.is_alive() and pool._state == RUN:
             raise RuntimeError(
-                "this pool of multiprocessing was created before the worker forked, and cannot work in a fork;"
+                "this pool of multiprocessing belongs to the parent process, and cannot work in a fork;"
                 " create the pool in a lifespan, or start the worker with --no-preload"
             )
         result.cqueue_calls = self
