@@ -228,7 +228,7 @@ CLAIMS: dict[str, Callable[[], str]] = {
     ),
     "slow disks": lambda: "takes {:.1f} ms, and {:.1f} ms with".format(*_all("slow_disks", ".*healthy: median")),
     "stalled disk": lambda: f"the p99 is at most {max(_all('slow_disks', '.*/ healthy p99')):.1f} times",
-    "start": lambda: f"a task starts {_one('waits', f'cqueue: {waits._STEADY}, median')} ms after its call",
+    "start": lambda: f"a task starts about {_one('waits', f'cqueue: {waits._STEADY}, median')} ms after its call",
     "headline": lambda: f"the nodes sustained {_rate_of_the_hour()} jobs a second",
     "sustained": lambda: (
         f"{_rate_of_the_hour()} jobs a second for an hour; in its last ten minutes, "
@@ -265,7 +265,7 @@ CLAIMS: dict[str, Callable[[], str]] = {
         f"asyncio tasks {_one('batching', 'asyncio.* / ')} times as fast, "
         f"and 64 threads {_one('batching', '64 threads.* / ')} times"
     ),
-    "worker": lambda: f"trivial tasks {_worker_lead()} times as fast",
+    "worker": lambda: f"trivial tasks about {_worker_lead()} times as fast",
     "bullmq": lambda: (
         f"{_tenths('bullmq', 'memory: ratio')} times as many jobs a second in memory, "
         f"and {_tenths('bullmq', 'fsync: ratio')} times"
