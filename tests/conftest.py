@@ -21,7 +21,8 @@ from tests.harness.patches import patch
 from tests.support import SEED
 
 pytest_plugins = [
-    f"tests.harness.{name}" for name in ("fixtures", "leftovers", "local_queue", "tiers", "timelines", "wording")
+    f"tests.harness.{name}"
+    for name in ("fixtures", "https", "leftovers", "local_queue", "tiers", "timelines", "wording")
 ]
 pytest.register_assert_rewrite("tests.worker.timeline")  # so that a changed timeline is shown as a diff
 collect_ignore = ["compatibility/libraries/project"]  # Django runs these tests

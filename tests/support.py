@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import os
-import subprocess
 import time
 from collections.abc import Callable
-from pathlib import Path
 from typing import NoReturn, TypeVar
 
 import pytest
@@ -59,9 +57,3 @@ def do_without(what: str) -> NoReturn:
     if os.environ.get("CI") == "true":
         pytest.fail(f"{what}; on CI this test must run", pytrace=False)
     pytest.skip(what)
-
-
-def extract(archive: bytes, directory: Path) -> None:
-    """Write the files of a tar archive into a directory."""
-    # Not `tarfile`: in Python 3.11.2, which Debian 12 has, it has no extraction filters.
-    subprocess.run(["tar", "-x", "--no-same-owner", "-C", str(directory)], input=archive, check=True, timeout=WITHIN_S)

@@ -20,7 +20,7 @@ PINNED: Final = {ROOT / "tests/compatibility/replicated_texts.py", ROOT / "tests
 QUOTING_OTHER_TEXTS: Final = {
     ROOT / "tests/benchmarks/test_claims.py",  # sentences of the docs
     ROOT / "tests/docs/test_api.py",  # sentences of the docs
-    ROOT / "tests/test_error_lines.py",  # errors of other programs
+    ROOT / "tests/text/test_error_lines.py",  # errors of other programs
 }
 EXCEPTION: Final = "# no message:"
 """With a reason, this comment marks a line whose string only resembles a message, such as a command or a header."""

@@ -12,9 +12,8 @@ from pathlib import Path
 from typing import Final
 
 from cqueue.core.types.feature_level import LEVEL
-from tests.support import extract
 
-ROOT: Final = Path(__file__).parents[3]
+ROOT: Final = Path(__file__).parents[1]
 MODULES: Final = ("cqueue/core/types/feature_level.py", "cqueue/core/feature_level.py", "cqueue/core/levels.py")
 """Where the level is declared; the other paths are those of earlier versions."""
 COMMITS: Final = {
@@ -68,6 +67,12 @@ def export(commit: str, directory: Path) -> Path:
     # With the permissions of a checkout, so that an image build reuses the layers that did not change.
     extract(_git("-c", "tar.umask=0022", "archive", commit), directory)
     return directory
+
+
+def extract(archive: bytes, directory: Path) -> None:
+    """Write the files of a tar archive into a directory."""
+    # Not `tarfile`: in Python 3.11.2, which Debian 12 has, it has no extraction filters.
+    subprocess.run(["tar", "-x", "--no-same-owner", "-C", str(directory)], input=archive, check=True, timeout=60)
 
 
 def variables_of(directory: Path) -> dict[str, str]:

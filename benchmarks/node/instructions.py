@@ -22,7 +22,7 @@ import click
 from benchmarks.harness import counted_node, servers
 from benchmarks.harness.lifecycles import BATCH, LIFECYCLES, Runner
 from benchmarks.harness.load import Connection, WrongAnswer, rendered
-from tests.compatibility.releases.previous import ROOT, NoHistory, export, variables_of
+from tools.releases import ROOT, NoHistory, export, variables_of
 
 RELEASE: Final = "7b1e250c"
 """The commit of the last release."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from benchmarks.node import instructions
-from tests.compatibility.releases.previous import COMMITS
+from tools.releases import COMMITS
 
 
 def test_a_workload_is_slower_only_above_three_percent() -> None:

@@ -11,8 +11,8 @@ import click
 import pytest
 
 from cqueue.cli.command import Command, Exit
-from tests.cli.manual import MANUAL, given_commands, made
 from tests.harness.processes import START_S, environment
+from tools.generators.cli_manual import MANUAL, given_commands, made
 
 COMMANDS = given_commands()
 LEAVES = {words: command for words, command in COMMANDS.items() if not isinstance(command, click.Group)}

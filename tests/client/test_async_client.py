@@ -84,7 +84,7 @@ def test_the_error_shows_whether_the_outcome_is_known(start_node: StartNode) -> 
 
 
 def test_events_arrive_as_they_happen(start_node: StartNode) -> None:
-    """As with `Client`; see test_events.py."""
+    """As with `Client`; see transport/test_events.py."""
 
     async def what(client: AsyncClient) -> None:
         await client.enqueue()

@@ -12,8 +12,8 @@ from cqueue.core.types import constants
 from cqueue.otel import OPERATIONS, TAG_CHARS_MAX, TAGS_MAX
 from cqueue.text.addresses import NODE_VARIABLE
 from tests.docs.examples import run_examples
-from tests.docs.pages import unstated
 from tests.harness.fixtures import StartNode
+from tools.pages import unstated
 
 DOCS = Path(__file__).parents[2] / "docs"
 TEXT = (DOCS / "reference/client.md").read_text(encoding="utf-8")

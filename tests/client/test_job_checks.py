@@ -11,7 +11,7 @@ from cqueue.client.requests.request import encode_changes
 from cqueue.tasks.contexts import TaskContext
 from cqueue.tasks.task import JOB_OPTIONS
 from tests.client.generated_options import NAMES, generated, is_accepted, values_of, with_needed
-from tools import job_rules
+from tools.generators import job_rules
 
 OF_PYTHON = [timedelta(seconds=5), timedelta(seconds=-5), float("nan"), datetime(2030, 1, 1, tzinfo=UTC)]
 OF_PYTHON.append(OF_PYTHON[-1].replace(tzinfo=None))

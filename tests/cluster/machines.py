@@ -12,11 +12,11 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.docs.pages import DOCS, ROOT
 from tests.harness.client import CALL_S, Client, NotSent, Unreachable
 from tests.harness.processes import CQUEUE, HOST, PATIENT, START_S, Command, environment
 from tests.harness.served import Served
 from tests.support import eventually
+from tools.pages import DOCS, ROOT
 
 UNIT = (ROOT / "deploy/systemd/cqueue.service").read_text()
 SERVE = re.search(r"^ExecStart=(.*)$", UNIT, re.MULTILINE)[1]

@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Final
 
 from tests.harness.fixtures import StartNode
+from tests.harness.https import DevCa
 from tests.harness.processes import HOST, Node, Ports
-from tests.node.https import DevCa
 from tests.support import eventually
 
 CHECK: Final = Path(__file__).parents[2] / "deploy" / "docker" / "healthcheck.py"

@@ -16,7 +16,7 @@ import yaml
 from cqueue import __version__
 from cqueue.node import config, supervisor
 from cqueue.web.routes.route_spec import specs_of
-from tests.compatibility.api.documents import given_app
+from tools.generators.openapi import given_app
 
 ROOT: Final = Path(__file__).parents[2]
 SPECS: Final = specs_of(given_app())

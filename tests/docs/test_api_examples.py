@@ -21,7 +21,7 @@ from tests.docs.test_api import NOUNS, PAGES
 from tests.harness.fixtures import StartCluster
 from tests.harness.processes import START_S, Cluster, environment
 from tests.support import eventually
-from tests.web.stream import StreamClient
+from tests.web.stream.client import StreamClient
 
 LANGUAGES: Final = {"sh", "json", "mermaid", ""}
 OF_THE_MOMENT: Final = {

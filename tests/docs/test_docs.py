@@ -20,9 +20,9 @@ from cqueue.web.auth.principal import NAME_CHARS_MAX, QUEUES_BYTES_MAX, QUEUES_M
 from cqueue.web.replica import link as replica_link
 from cqueue.web.routes.route_spec import specs_of
 from cqueue.web.server import admission
-from tests.compatibility.api.documents import given_app
-from tests.docs.pages import ROOT, anchors_of, prose_of, rows_of, sections_of, subsections_of, unstated
-from tests.docs.reference import PAGES, made
+from tools.generators.openapi import given_app
+from tools.generators.reference import PAGES, made
+from tools.pages import ROOT, anchors_of, prose_of, rows_of, sections_of, subsections_of, unstated
 
 SECURITY = (ROOT / "docs" / "reference/security.md").read_text(encoding="utf-8")
 NOT_OURS = {"node_modules", "build", "dist"}
@@ -79,7 +79,7 @@ def test_the_limits_of_links_between_nodes_are_documented() -> None:
 
 
 def test_every_role_is_documented() -> None:
-    """In the order of their rights. tests/web/test_roles.py has the routes of each."""
+    """In the order of their rights. tests/web/auth/test_roles.py has the routes of each."""
     assert [row[0].strip("`") for row in rows_of(sections_of(SECURITY)["Roles"])] == ["any", *ROLES]
 
 

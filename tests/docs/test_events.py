@@ -9,8 +9,8 @@ import pytest
 
 from cqueue import logs
 from cqueue.status_problems import KINDS
-from tests.docs.log_events import events
-from tests.docs.pages import DOCS, rows_of, section_at
+from tools.generators.log_events import events
+from tools.pages import DOCS, rows_of, section_at
 
 SECTION: Final = section_at((DOCS / "reference/operations.md").read_text(encoding="utf-8"), "the-log")
 

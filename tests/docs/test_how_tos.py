@@ -12,9 +12,9 @@ import pytest
 
 from cqueue import testing
 from tests.docs.examples import DOCS, FENCE, pattern_of
-from tests.docs.pages import guide_of
 from tests.harness.processes import START_S, environment
 from tests.javascript.package import installed
+from tools.pages import guide_of
 
 HOW_TOS = {path.stem: guide_of(path.read_text(encoding="utf-8")) for path in sorted((DOCS / "how-to").glob("*.md"))}
 RUN_ELSEWHERE = {

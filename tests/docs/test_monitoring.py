@@ -15,7 +15,7 @@ from typing import Any, Final
 import pytest
 
 from cqueue.node.metrics import METRICS
-from tests.docs.pages import ROOT, subsections_of
+from tools.pages import ROOT, subsections_of
 
 PROMETHEUS: Final = ROOT / "deploy" / "prometheus"
 RULES: Final = (PROMETHEUS / "cqueue.rules.yml").read_text(encoding="utf-8")

@@ -11,7 +11,7 @@ from typing import Final
 
 import pytest
 
-from tests.docs.pages import ROOT, part_of
+from tools.pages import ROOT, part_of
 
 PAGE: Final = "reference/patches.md"
 PATCHES: Final = ROOT / "cqueue/patches"

@@ -12,7 +12,7 @@ import pytest
 from cqueue import testing
 from cqueue.testing import LocalQueue
 from tests.docs.examples import said
-from tests.docs.pages import part_of
+from tools.pages import part_of
 
 PAGE = part_of("how-to/schedule-a-task.md", "Rules")
 DAY_S = 86_400

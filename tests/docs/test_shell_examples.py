@@ -15,8 +15,8 @@ from typing import Final
 import pytest
 
 from tests.docs.examples import follow, terminals
-from tests.docs.pages import guide_of
 from tests.harness.network import Network, NoNetwork
+from tools.pages import guide_of
 
 ROOT: Final = Path(__file__).parents[2]
 

@@ -14,8 +14,8 @@ import pytest
 import yaml
 
 from deploy.site import llms, readme, search
-from tests.compatibility.releases.previous import previous
-from tests.docs.pages import anchors_of, guide_of
+from tools.pages import anchors_of, guide_of
+from tools.releases import previous
 
 ROOT: Final = Path(__file__).parents[2]
 DOCS: Final = ROOT / "docs"

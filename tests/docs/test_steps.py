@@ -21,10 +21,10 @@ from cqueue.testing import LocalQueue
 from cqueue.worker.outcomes import RETRY_S_MAX
 from cqueue.worker.steps import stored_steps
 from tests.docs.examples import DOCS, said, steps_of
-from tests.docs.pages import unstated
 from tests.harness.fixtures import StartCommand
 from tests.harness.processes import Ports
 from tests.support import eventually
+from tools.pages import unstated
 
 EXAMPLES = (DOCS / "reference/step-examples.md").read_text(encoding="utf-8")
 RULES = (DOCS / "reference/steps.md").read_text(encoding="utf-8").partition("\n## In Node.js\n")[0]

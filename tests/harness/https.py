@@ -5,10 +5,14 @@ from __future__ import annotations
 import json
 import socket
 import ssl
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
+import pytest
+
 from tests.harness import preloaded
+from tests.harness.fixtures import StartNode
 from tests.harness.processes import HOST, Node, environment
 
 ANSWER_S: Final = 30.0
@@ -80,3 +84,19 @@ def answers(connection: ssl.SSLSocket, count: int) -> list[bytes]:
                     length = int(line.partition(b":")[2])
             file.read(length)
     return lines
+
+
+@pytest.fixture
+def ca(tmp_path: Path) -> DevCa:
+    """Certificates for the node."""
+    return DevCa(tmp_path / "tls")
+
+
+@pytest.fixture
+def start_tls(start_node: StartNode, ca: DevCa) -> Callable[..., Node]:
+    """Starts nodes that serve HTTPS."""
+
+    def started(**settings: Any) -> Node:
+        return start_node(tls=ca.trust(), **ca.flags, **settings)
+
+    return started

@@ -26,7 +26,7 @@ EXCEPTIONS: Final = {
     "processes": {
         "benchmarks/": RELEASE,
         # These tests start their clusters without the fixture `start_cluster`.
-        "cli/test_dev.py": CLUSTERS,
+        "cli/nodes/test_dev.py": CLUSTERS,
         "docs/test_shell_examples.py": CLUSTERS,
         "node/test_backup.py::test_a_cluster_grows": CLUSTERS,
     },

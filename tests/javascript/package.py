@@ -13,8 +13,8 @@ from typing import Final
 import cqueue
 from tests.docs.examples import DOCS, FENCE
 from tests.harness.processes import environment
-from tests.javascript.types import PACKAGE
 from tests.support import do_without
+from tools.generators.javascript_types import PACKAGE
 
 TOOLS: Final = PACKAGE.parents[1] / ".sdks" / "javascript" / "node_modules"
 """What `make javascript` installs to build and test it."""

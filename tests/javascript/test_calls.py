@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from cqueue.testing import LocalQueue
+from tests.harness.https import DevCa
 from tests.harness.processes import START_S
 from tests.javascript.package import start
-from tests.node.https import DevCa
 from tests.raft.authority import Authority
 
 pytestmark = pytest.mark.javascript

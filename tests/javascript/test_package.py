@@ -15,8 +15,8 @@ import urllib3
 from cqueue.testing import LocalQueue
 from tests.harness.processes import START_S, Ports
 from tests.javascript.package import GUIDE, PAGES, TARBALL, TOOLS, block_with, blocks_of, start
-from tests.javascript.types import PACKAGE
 from tests.support import eventually
+from tools.generators.javascript_types import PACKAGE
 
 pytestmark = pytest.mark.javascript
 

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final
 
 import cqueue
-from tests.javascript.types import PACKAGE, TYPES, made
+from tools.generators.javascript_types import PACKAGE, TYPES, made
 
 NAMES: Final = ("package.json", "package-lock.json")
 

@@ -14,8 +14,8 @@ import pytest
 
 from cqueue.web.http.connection import HANDSHAKE_S_MAX
 from tests.harness.fixtures import StartNode
+from tests.harness.https import ANSWER_S, DevCa, answers, connected, is_let_in, request, shown
 from tests.harness.processes import HOST, START_S, Node
-from tests.node.https import ANSWER_S, DevCa, answers, connected, is_let_in, request, shown
 from tests.support import eventually
 
 WAIT_S = 40

@@ -17,7 +17,7 @@ from cqueue.web.auth.principal import Role
 from cqueue.web.replica.link import ReplicaLink
 from cqueue.web.server.app import create_app
 from tests.web.conftest import ask_until_connected
-from tests.web.replica import StandInReplica
+from tests.web.stand_in_replica import StandInReplica
 
 
 class Callers:

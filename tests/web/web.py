@@ -21,7 +21,7 @@ from tests.compatibility.api import answers
 from tests.harness.preloaded import Preloaded
 from tests.support import eventually
 from tests.web import serve
-from tests.web.replica import StandInReplica
+from tests.web.stand_in_replica import StandInReplica
 
 ANSWER_S = 30
 """How long a test waits for an answer before it gives up."""

@@ -12,8 +12,8 @@ from cqueue.worker import context, outcomes, subprocess_handler, worker
 from cqueue.worker.engine import courier, intake, lease_keeper, time_limits
 from cqueue.worker.processes import pool
 from tests.docs.examples import run_examples
-from tests.docs.pages import unstated
 from tests.harness.fixtures import StartNode
+from tools.pages import unstated
 
 TEXT = (Path(__file__).parents[2] / "docs" / "reference/worker.md").read_text(encoding="utf-8")
 

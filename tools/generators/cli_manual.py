@@ -1,4 +1,4 @@
-"""Generates docs/reference/cli.md from the commands, below its hand-written part: `python -m tests.cli.manual`.
+"""Generates docs/reference/cli.md below its hand-written part: `python -m tools.generators.cli_manual`.
 
 It names the commands. `--help` says what they do, and has their options and examples.
 """

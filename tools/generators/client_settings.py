@@ -11,7 +11,7 @@ from cqueue.core.types.operations import SetQueue
 from cqueue.core.types.settings import QueueSettings
 from cqueue.web.schemas.queues import SETTINGS, SettingsAnswer
 
-CLIENT: Final = Path(__file__).parents[3] / "cqueue" / "client"
+CLIENT: Final = Path(__file__).parents[2] / "cqueue" / "client"
 _HEAD: Final = '''"""The settings of a queue. `make contract` writes this module from the server's table."""
 
 from __future__ import annotations

@@ -1,12 +1,12 @@
 """Regenerates docs/openapi.json and the client's queue settings.
 
-`python -m tests.compatibility.api.write` does it.
+`python -m tools.generators.contract` does it.
 """
 
 from __future__ import annotations
 
-from tests.compatibility.api import client_settings
-from tests.compatibility.api.documents import COPY, made
+from tools.generators import client_settings
+from tools.generators.openapi import COPY, made
 
 if __name__ == "__main__":
     COPY.write_bytes(made())

@@ -1,4 +1,4 @@
-"""Generates the types of packages/javascript from docs/openapi.json: `python -m tests.javascript.types`."""
+"""Generates the types of packages/javascript from docs/openapi.json: `python -m tools.generators.javascript_types`."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from cqueue.text import hints
 from cqueue.web.http.spellings import NullableBody
 from cqueue.web.server.openapi import subclasses_of
 from cqueue.worker.engine import refusals
-from tests.compatibility.api.documents import COPY
+from tools.generators.openapi import COPY
 
 PACKAGE: Final = Path(__file__).parents[2] / "packages" / "javascript"
 TYPES: Final = PACKAGE / "src" / "api.ts"

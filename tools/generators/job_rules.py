@@ -1,4 +1,4 @@
-"""Generates both clients' rules for a new job from the node's schema: `python -m tools.job_rules`.
+"""Generates both clients' rules for a new job from the node's schema: `python -m tools.generators.job_rules`.
 
 `Rule` in cqueue/client/job_checks.py describes the format.
 """
@@ -13,7 +13,7 @@ from cqueue.core.types import constants
 from cqueue.text.formatting import NOT_PLAIN, PLAIN_TEXT
 from cqueue.web.schemas import enqueue, fields
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 JOB = msgspec.json.schema(enqueue.OneBody)
 BOUNDS = dict.fromkeys(("minimum", "minLength"), "least")
 BOUNDS |= dict.fromkeys(("maximum", "maxLength", "maxItems", "maxProperties"), "most")

@@ -7,7 +7,7 @@ import re
 from functools import cache
 from typing import Final, NamedTuple
 
-from tests.docs.pages import ROOT
+from tools.pages import ROOT
 
 LEVELS: Final = {"warning": "warning", "warn_once": "warning", "error": "error", "exception": "error"}
 """The levels of a logger's methods. Other methods log below the level of a warning."""

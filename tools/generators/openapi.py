@@ -14,7 +14,7 @@ from cqueue.web.server.openapi import document_json
 if TYPE_CHECKING:
     from flask import Flask
 
-DOCS: Final = Path(__file__).parents[3] / "docs"
+DOCS: Final = Path(__file__).parents[2] / "docs"
 COPY: Final = DOCS / "openapi.json"
 """What the code makes."""
 RELEASED: Final = DOCS / "openapi-released.json"

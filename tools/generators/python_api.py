@@ -1,4 +1,4 @@
-"""Describes the public Python API. `python -m tests.compatibility.api.python_api` records it for a release."""
+"""Describes the public Python API. `python -m tools.generators.python_api` records it for a release."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from typing import Any, Final, get_overloads, is_typeddict
 
 from msgspec import Struct
 
-from tests.compatibility.api.documents import DOCS
+from tools.generators.openapi import DOCS
 
-RELEASED: Final = Path(__file__).with_name("python-api-released.json")
+RELEASED: Final = Path(__file__).parents[2] / "tests/compatibility/api/python-api-released.json"
 WITH_FRAMEWORK: Final = ("cqueue.celery", "cqueue.django")
 """Only the names of these modules are described, because their objects need a framework that may not be installed."""
 MODULES: Final = ("cqueue", "cqueue.models", "cqueue.otel", "cqueue.testing", *WITH_FRAMEWORK)

@@ -1,4 +1,4 @@
-"""Generates the tables of the reference from the code: `python -m tests.docs.reference`.
+"""Generates the tables of the reference from the code: `python -m tools.generators.reference`.
 
 Text written by hand is kept: everything above `MARK`, and the descriptions of errors, log events and metrics.
 """
@@ -19,9 +19,9 @@ from cqueue.node import config
 from cqueue.node.metrics import METRICS
 from cqueue.web.http.problems import KINDS
 from cqueue.worker import settings as worker_settings
-from tests.compatibility.api.python_api import MODULES, WITH_FRAMEWORK, described, user_manual
-from tests.docs.log_events import events, only_of_node_js
-from tests.docs.pages import rows_of
+from tools.generators.log_events import events, only_of_node_js
+from tools.generators.python_api import MODULES, WITH_FRAMEWORK, described, user_manual
+from tools.pages import rows_of
 
 DOCS: Final = Path(__file__).parents[2] / "docs"
 MARK: Final = "<!-- What follows is made from the code: make manual -->\n"

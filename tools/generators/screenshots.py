@@ -1,4 +1,4 @@
-"""`python -m tests.web.ui.screenshots` takes the pictures of the page at /ui that the docs show.
+"""`python -m tools.generators.screenshots` takes the pictures of the page at /ui that the docs show.
 
 They show an hour of a shop whose invoices fail: a tax office in Europe has stopped answering. The hour passes in less
 than a minute, as the queue's clock begins an hour ago and is moved. The pictures are PNGs of 256 colours. Nothing is
@@ -24,8 +24,7 @@ from playwright.sync_api import Page, sync_playwright
 from cqueue import testing
 from cqueue.client.models import Job
 from cqueue.embedded_node import MovableClock
-from tests.harness.patches import patch
-from tests.web.ui.conftest import ARGUMENTS, CHROMIUM
+from tools.chromium import ARGUMENTS, CHROMIUM
 
 WIDTH: Final = 1440
 HEIGHT_MIN: Final = 600
@@ -209,7 +208,7 @@ def stand_ins(colours: list[tuple[int, int, int]]) -> list[int]:
 @click.option("--directory", default="docs/images", show_default=True, type=click.Path(path_type=Path))
 def main(directory: Path) -> None:
     """Take the pictures."""
-    patch(MovableClock, ahead_s=-HOUR_S)
+    MovableClock.ahead_s = -HOUR_S
     with testing.queue() as queue, sync_playwright() as playwright:
         shop = Shop(queue)
         shop.reach_the_present()

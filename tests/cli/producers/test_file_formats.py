@@ -18,7 +18,7 @@ from openpyxl import Workbook
 from cqueue.cli.producers import file_formats
 from cqueue.client import extras
 from cqueue.errors import Refused
-from tests.cli.reading import jobs_in, payloads_in
+from tests.cli.producers.reading import jobs_in, payloads_in
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from cqueue.errors import Refused
-from tests.cli.reading import jobs_in, payloads_in
+from tests.cli.producers.reading import jobs_in, payloads_in
 
 PEOPLE = [{"name": "Zoë", "zip": "01234"}, {"name": "Al, \n2nd", "zip": "1.50"}]
 TABLE = 'name,zip\nZoë,01234\n"Al, \n2nd",1.50\n'

@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 
 from jsonschema_rs import Draft202012Validator
 
-from tests.compatibility.api.documents import COPY
+from tools.generators.openapi import COPY
 
 Document = dict[str, Any]
 

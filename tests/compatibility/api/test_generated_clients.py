@@ -10,11 +10,11 @@ from typing import Final
 
 import pytest
 
-from tests.compatibility.api.documents import COPY
 from tests.compatibility.libraries.environments import SDKS
 from tests.harness.fixtures import StartNode
-from tests.node.test_id_ranges import clusters
 from tests.support import do_without
+from tests.web.clusters.test_id_ranges import clusters
+from tools.generators.openapi import COPY
 
 pytestmark = pytest.mark.contract
 

@@ -12,8 +12,8 @@ import pytest
 import cqueue
 from cqueue import logs, models
 from cqueue.worker import runner
-from tests.compatibility.api.documents import DOCS
-from tests.compatibility.api.python_api import MODULES, RELEASED, breaks, described, user_manual, words_of
+from tools.generators.openapi import DOCS
+from tools.generators.python_api import MODULES, RELEASED, breaks, described, user_manual, words_of
 
 
 def test_the_api_keeps_everything_of_the_last_release():

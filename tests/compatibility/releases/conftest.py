@@ -11,7 +11,7 @@ from typing import Final
 import pytest
 
 from cqueue.core.types.feature_level import LEVEL, V0_5, V0_6, V0_8, V0_9, V1_0
-from tests.compatibility.releases.previous import ROOT, NoHistory, export, previous, variables_of
+from tools.releases import ROOT, NoHistory, export, previous, variables_of
 
 EXPORTS: Final = ROOT / ".sdks" / "releases"
 """A folder for each commit. All processes and runs of pytest share it, so Python compiles each version only once."""

@@ -23,8 +23,8 @@ from tests.harness.fixtures import StartCluster, StartNode
 from tests.harness.load import Load
 from tests.harness.processes import CQUEUE, HOST, Cluster, Command, Node, Ports
 from tests.harness.wording import without_numbers
-from tests.node.test_id_ranges import clusters
 from tests.support import eventually
+from tests.web.clusters.test_id_ranges import clusters
 from tests.worker.running import running
 
 WITHIN_S: Final = 60

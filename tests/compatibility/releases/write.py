@@ -14,8 +14,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, Final
 
-from tests.compatibility.releases.previous import export, level_at, previous, variables_of
 from tests.harness.processes import Node, Ports
+from tools.releases import export, level_at, previous, variables_of
 
 KEPT: Final = Path(__file__).with_name("kept")
 TOKEN: Final = "of the last dequeue"  # noqa: S105 - a place holder

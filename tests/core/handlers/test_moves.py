@@ -14,7 +14,7 @@ from cqueue.core.types.operations import Changes, Dequeue, Idempotent, Scoped, S
 from cqueue.core.types.settings import LimitSettings
 from cqueue.simulation import invariants
 from tests.core.driver import START_MS, Driver, encode, given_a_job, word
-from tests.core.test_update import is_sound
+from tests.core.handlers.test_update import is_sound
 
 
 @pytest.mark.parametrize("status", sorted(WAITING))

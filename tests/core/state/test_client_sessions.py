@@ -14,7 +14,7 @@ from cqueue.core.types.operations import DropQueue, Idempotent, SetBounds, SetQu
 from cqueue.core.types.results import Enqueued, Refusal
 from cqueue.simulation.invariants import check
 from tests.core.driver import Driver
-from tests.core.test_idempotency import ONE_JOB, under
+from tests.core.handlers.test_idempotency import ONE_JOB, under
 
 SESSION = "5f0c9a17e2b84d36"
 

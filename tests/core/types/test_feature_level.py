@@ -47,7 +47,7 @@ from tests.core.random_logs import fields_after
 
 
 UNIQUE = Unique("k")
-VERSIONS = Path(__file__).parents[2] / "docs" / "reference/versions.md"
+VERSIONS = Path(__file__).parents[3] / "docs" / "reference/versions.md"
 
 
 def test_the_documentation_describes_every_level() -> None:

@@ -22,7 +22,8 @@ from docker.errors import APIError
 from tests.harness.client import Client, Unreachable
 from tests.harness.processes import HOST, Ports
 from tests.harness.served import Mortal
-from tests.support import eventually, extract
+from tests.support import eventually
+from tools.releases import extract
 
 ROOT: Final = Path(__file__).parents[3]
 PORT: Final = "3000/tcp"

@@ -13,12 +13,12 @@ import pytest
 from cqueue import Client, Job
 from cqueue.core.types.feature_level import LEVEL
 from tests.cluster.machines import commands_of
-from tests.compatibility.releases.previous import NoHistory, export, previous
 from tests.deploy.containers.compose import Project
 from tests.deploy.containers.conftest import BringUp, Build
 from tests.harness.load import Load
 from tests.harness.served import leader_of
 from tests.support import eventually
+from tools.releases import NoHistory, export, previous
 
 pytestmark = [pytest.mark.docker, pytest.mark.timeout(900)]
 

@@ -7,10 +7,10 @@ from typing import Any, Final
 
 import pytest
 
-from tests.compatibility.releases.previous import export
 from tests.deploy.containers.conftest import Build
 from tests.harness.processes import Ports
 from tests.support import eventually
+from tools.releases import export
 
 pytestmark = [pytest.mark.docker, pytest.mark.timeout(900)]
 

@@ -13,8 +13,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
-from tests.docs.pages import ROOT
 from tests.harness.processes import Ports
+from tools.pages import ROOT
 
 T = TypeVar("T")
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from tests.docs.pages import DOCS, ROOT, prose_of
+from tools.pages import DOCS, ROOT, prose_of
 
 
 def block(page: str, containing: str) -> str:

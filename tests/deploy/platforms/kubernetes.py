@@ -20,7 +20,7 @@ from tests.deploy.platforms.control_plane import ControlPlane
 from tests.deploy.platforms.guest import ADDRESS, wait_until
 from tests.deploy.platforms.guides import block, deploy_file, inline, substitute
 from tests.deploy.platforms.installation import RECOVERY, WORKER_MEMORY_MIB, WORKERS, Installation
-from tests.docs.pages import ROOT
+from tools.pages import ROOT
 
 GUIDE: Final = "how-to/deploy-on-kubernetes.md"
 SMALL_REQUESTS: Final = """\

@@ -18,7 +18,7 @@ from tests.deploy.platforms.guest import Machine, run, wait_until
 from tests.deploy.platforms.guides import block, deploy_file, inline
 from tests.deploy.platforms.installation import RECOVERY, WORKER_MEMORY_MIB, WORKERS, Installation
 from tests.deploy.platforms.shop import tasks
-from tests.docs.pages import ROOT
+from tools.pages import ROOT
 
 GUIDE: Final = "how-to/deploy-with-systemd.md"
 ADDRESSES: Final = {f"node{number}": f"10.0.2.2{number}" for number in (1, 2, 3)}

@@ -20,7 +20,7 @@ from cqueue.web.auth.authenticator import Access
 from cqueue.web.auth.jwt import InvalidToken, Jwts
 from cqueue.web.auth.principal import NAME_CHARS_MAX, Principal, identity_of
 from tests.web.callers import Callers, given_secured_app_with_replica
-from tests.web.replica import StandInReplica
+from tests.web.stand_in_replica import StandInReplica
 
 RSA: Final = rsa.generate_private_key(65537, 2048)
 OTHER_RSA: Final = rsa.generate_private_key(65537, 2048)

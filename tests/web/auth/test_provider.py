@@ -12,9 +12,9 @@ from cqueue.node.config import Settings, load
 from cqueue.web.auth import provider as downloads
 from cqueue.web.auth.authenticator import Access
 from cqueue.web.auth.provider import PAUSE_S_MIN, REFRESH_S
+from tests.web.auth.provider import running_provider
+from tests.web.auth.test_jwt import AUDIENCE, JWKS, OTHER_RSA, claims
 from tests.web.callers import Callers, given_secured_app
-from tests.web.provider import running_provider
-from tests.web.test_jwt import AUDIENCE, JWKS, OTHER_RSA, claims
 
 
 @pytest.fixture

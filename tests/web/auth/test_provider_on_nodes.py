@@ -10,9 +10,9 @@ from cqueue import Client
 from cqueue.cli import main
 from cqueue.node.certificates import Authority
 from tests.support import eventually
+from tests.web.auth.provider import running_provider
+from tests.web.auth.test_jwt import AUDIENCE
 from tests.web.callers import Callers
-from tests.web.provider import running_provider
-from tests.web.test_jwt import AUDIENCE
 
 MARKER = "ann-private"
 

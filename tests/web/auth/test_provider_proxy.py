@@ -13,7 +13,7 @@ import pytest
 
 from tests.cli.running import run
 from tests.support import eventually
-from tests.web.provider import running_provider
+from tests.web.auth.provider import running_provider
 
 GROUPS = [str(UUID(int=number)) for number in range(200)]
 ROLES = {GROUPS[-1]: "viewer", "nested": "producer", "dotted": "consumer"}

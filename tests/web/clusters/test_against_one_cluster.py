@@ -15,8 +15,8 @@ from typing import Any, Final
 import pytest
 
 from tests.harness.processes import Node, Ports
-from tests.node.two_clusters import Two
 from tests.support import eventually
+from tests.web.clusters.two_clusters import Two
 
 FIRST, LAST = map(int, os.environ.get("CLUSTER_SEEDS", "1-8").split("-"))
 CALLS: Final = 80

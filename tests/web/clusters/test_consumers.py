@@ -17,11 +17,11 @@ import pytest
 from cqueue import AsyncClient, Client, Context, Job, Worker
 from cqueue.core.types.id_ranges import number_of
 from tests.client.wire import Wire, in_loop
+from tests.harness.https import request
 from tests.harness.processes import Ports
-from tests.node.https import request
-from tests.node.receiver import HOST, Receiver
-from tests.node.two_clusters import Two
 from tests.support import eventually
+from tests.web.clusters.two_clusters import Two
+from tests.web.push.receiver import HOST, Receiver
 from tests.worker.running import running
 
 

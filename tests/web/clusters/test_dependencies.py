@@ -14,8 +14,8 @@ from cqueue import Client, Refused, Worker
 from cqueue.status_problems import KINDS
 from tests.harness import preloaded
 from tests.harness.processes import HOST, Ports, environment
-from tests.node.two_clusters import Two
 from tests.support import eventually
+from tests.web.clusters.two_clusters import Two
 
 SECRET = "whsec_" + "a" * 32
 

@@ -18,8 +18,8 @@ import urllib3
 from cqueue import Client, Refused
 from cqueue.core.types.id_ranges import first_id, number_of
 from tests.harness.processes import Ports
-from tests.node.two_clusters import OLD_FILE, Two
 from tests.support import eventually
+from tests.web.clusters.two_clusters import OLD_FILE, Two
 
 SOUTH = first_id(1)
 

@@ -19,12 +19,12 @@ from cqueue.core.types.id_ranges import first_id
 from cqueue.web.auth import api_tokens
 from tests.harness import preloaded
 from tests.harness.client import NotSent
+from tests.harness.https import DevCa
 from tests.harness.processes import HOST, Node, Ports, environment
-from tests.node.https import DevCa
-from tests.node.test_events import following
-from tests.node.two_clusters import Two
 from tests.support import eventually
-from tests.web.stream import JSON
+from tests.web.clusters.two_clusters import Two
+from tests.web.routes.test_events_on_nodes import following
+from tests.web.stream.client import JSON
 
 SOUTH = first_id(1)
 

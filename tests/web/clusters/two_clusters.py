@@ -5,8 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
+from tests.harness.https import DevCa
 from tests.harness.processes import Node, Ports
-from tests.node.https import DevCa
 from tests.support import eventually
 
 OLD_FILE = {"Cqueue-Forwarded": "1"}

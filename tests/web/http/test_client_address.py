@@ -12,7 +12,7 @@ from cqueue.web.http.connection import set_client_address
 from cqueue.web.server.admission import FAILURES_MAX, address_key
 from tests.support import eventually
 from tests.web.callers import Callers, SecuredApp, given_secured_app_with_replica
-from tests.web.replica import StandInReplica
+from tests.web.stand_in_replica import StandInReplica
 from tests.web.web import Web
 
 PROXIES = ("10.0.0.0/8", "fd00::/8")

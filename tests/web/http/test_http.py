@@ -24,8 +24,8 @@ from cqueue.web.http.response import Answer, write
 from cqueue.web.server import exchange
 from cqueue.web.server.exchange import KnownHeads
 from cqueue.web.server.request_reader import Request, peer_environ
-from tests.compatibility.api.documents import given_app
 from tests.web.web import ANSWER_S, Web
+from tools.generators.openapi import given_app
 
 ENQUEUE = "PUT /jobs/enqueue HTTP/1.1\r\nHost: x\r\n"
 

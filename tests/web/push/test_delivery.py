@@ -15,10 +15,10 @@ from typing import Any
 import pytest
 
 from tests.harness.fixtures import StartNode
+from tests.harness.https import DevCa
 from tests.harness.processes import HOST, Node, Ports
-from tests.node.https import DevCa
-from tests.node.receiver import SECRET, Delivery, Receiver, Says
 from tests.support import eventually
+from tests.web.push.receiver import SECRET, Delivery, Receiver, Says
 
 LOOPBACK = "127.0.0.0/8,localhost"
 JSON = {"Content-Type": "application/json; charset=utf-8"}

@@ -15,8 +15,8 @@ from urllib3 import HTTPHeaderDict
 from cqueue.web.auth.push_hosts import Forbidden, PushHosts
 from cqueue.web.push import delivery
 from cqueue.web.push.delivery import Failed, NotNow, Taken
-from tests.node.receiver import Receiver
 from tests.raft.authority import Authority
+from tests.web.push.receiver import Receiver
 from tests.web.web import Web
 
 SECRET = "whsec_" + "A" * 32

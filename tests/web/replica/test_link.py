@@ -16,7 +16,7 @@ from cqueue.web.replica.link import ReplicaLink
 from cqueue.web.schemas import enqueue
 from tests.support import eventually
 from tests.web.conftest import ask_until_connected
-from tests.web.replica import StandInReplica
+from tests.web.stand_in_replica import StandInReplica
 from tests.web.web import Web, serving
 
 ENQUEUE = ipc.encode(Enqueue([NewJob("A", b"null")]))

@@ -10,7 +10,7 @@ from cqueue.core.types import constants
 from cqueue.core.types.log_entry import PURGE_JOBS_MAX
 from cqueue.node import ipc
 from cqueue.text.error_lines import failure_id
-from tests.web.replica import StandInReplica
+from tests.web.stand_in_replica import StandInReplica
 from tests.web.web import Web
 
 

@@ -17,7 +17,7 @@ from cqueue.raft import snapshots
 from cqueue.web.replica.link import ReplicaLink
 from cqueue.web.server.app import create_app
 from tests.raft import images
-from tests.web.replica import EQUAL, READY, StandInReplica
+from tests.web.stand_in_replica import EQUAL, READY, StandInReplica
 from tests.web.web import Web
 
 

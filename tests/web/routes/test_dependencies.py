@@ -9,7 +9,7 @@ import pytest
 
 from cqueue.core.types import constants
 from tests.web.callers import Callers, given_secured_app_with_replica
-from tests.web.replica import StandInReplica
+from tests.web.stand_in_replica import StandInReplica
 from tests.web.web import Web
 
 

@@ -11,9 +11,9 @@ import pytest
 
 from cqueue.core.types import constants
 from tests.support import eventually
-from tests.web.replica import StandInReplica
-from tests.web.stream import StreamClient
-from tests.web.test_next_jobs import counts
+from tests.web.routes.test_next_jobs import counts
+from tests.web.stand_in_replica import StandInReplica
+from tests.web.stream.client import StreamClient
 from tests.web.web import Web
 
 

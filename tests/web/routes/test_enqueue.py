@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from cqueue.core.types import constants
 from cqueue.web.http.request_body import NESTING_LEVELS_MAX
-from tests.web.replica import StandInReplica
+from tests.web.stand_in_replica import StandInReplica
 from tests.web.web import Web
 
 json_values = st.recursive(

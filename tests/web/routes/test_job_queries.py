@@ -13,7 +13,7 @@ from cqueue.core.types.jobs import STATUSES
 from cqueue.node import ipc
 from cqueue.web.schemas.queues import EVENTS
 from tests.support import eventually
-from tests.web.replica import StandInReplica
+from tests.web.stand_in_replica import StandInReplica
 from tests.web.web import Web
 
 PATHS = ["/jobs/1", "/jobs/1/history", "/jobs/1/explain", "/jobs/1/parents", "/jobs/1/graph", "/jobs/stats"]

@@ -23,8 +23,8 @@ from cqueue.node.metrics import METRICS, Tally
 from cqueue.web.routes.metrics import QUEUES_AT_A_TIME, TEXT_CHARS_AT_A_TIME
 from tests.support import eventually
 from tests.web.callers import Callers, given_secured_app_with_replica
-from tests.web.replica import StandInReplica
-from tests.web.stream import StreamClient
+from tests.web.stand_in_replica import StandInReplica
+from tests.web.stream.client import StreamClient
 from tests.web.web import ANSWER_S, Web
 
 OPEN_METRICS: Final = "application/openmetrics-text; version=1.0.0"
@@ -83,7 +83,7 @@ def test_every_metric_of_the_table_is_shown_with_its_labels(web: Web, replica: S
     for name, metric in METRICS.items():
         family = families[name.removesuffix("_total") if metric.kind == "counter" else name]
         assert (family.type, family.documentation) == (metric.kind, metric.help)
-        if name != "cqueue_certificate_expiry_timestamp_seconds":  # tests/node/test_auth.py has a node with TLS
+        if name != "cqueue_certificate_expiry_timestamp_seconds":  # tests/web/auth/test_on_nodes.py has a node with TLS
             assert {label for sample in family.samples for label in sample.labels} - {"le"} == set(metric.labels), name
 
 

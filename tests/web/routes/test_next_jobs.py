@@ -15,7 +15,7 @@ from cqueue.node.ipc import Failure
 from cqueue.web.replica.link import ReplicaLink
 from tests.support import eventually
 from tests.web.conftest import given_app
-from tests.web.replica import StandInReplica
+from tests.web.stand_in_replica import StandInReplica
 from tests.web.web import ANSWER_S, Reply, Web
 
 UNKNOWN = ipc.UNKNOWN, Failure("outcome_unknown", "who knows")

@@ -18,8 +18,8 @@ from cqueue.web.auth.authenticator import Access
 from tests.harness.fixtures import StartNode
 from tests.harness.processes import CQUEUE, environment
 from tests.support import eventually
+from tests.web.auth.test_jwt import AUDIENCE, ISSUER, given_jwks, signed
 from tests.web.callers import Callers
-from tests.web.test_jwt import AUDIENCE, ISSUER, given_jwks, signed
 
 
 def test_a_write_wakes_its_reader_and_a_stream_goes_on_after_its_last_event(start_node: StartNode, wording) -> None:

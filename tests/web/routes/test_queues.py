@@ -12,7 +12,7 @@ from cqueue.core.types import constants
 from cqueue.core.types.jobs import STATUSES
 from cqueue.web.schemas.queues import EVENTS
 from tests.web.callers import Callers, given_secured_app_with_replica
-from tests.web.replica import StandInReplica
+from tests.web.stand_in_replica import StandInReplica
 from tests.web.web import Reply, Web
 
 DEFAULTS = {

@@ -8,7 +8,7 @@ import pytest
 
 from cqueue.core.types import constants
 from cqueue.web.schemas.settle import VERBS
-from tests.web.replica import StandInReplica
+from tests.web.stand_in_replica import StandInReplica
 from tests.web.web import Reply, Web
 
 spellings = pytest.mark.parametrize("path", ["/jobs/conclude/{}", "/jobs/{}/conclude"])

@@ -14,7 +14,7 @@ from cqueue.web.schemas import statistics
 from cqueue.web.schemas.statistics import Failing
 from tests.support import eventually
 from tests.web.callers import Callers, given_secured_app_with_replica
-from tests.web.replica import StandInReplica
+from tests.web.stand_in_replica import StandInReplica
 from tests.web.web import ANSWER_S, Web
 
 COUNTS = ("enqueued", "concluded", "failed", "dead", "depth")

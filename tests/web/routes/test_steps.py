@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from cqueue.core.types import constants
-from tests.web.replica import StandInReplica
+from tests.web.stand_in_replica import StandInReplica
 from tests.web.web import Reply, Web
 
 

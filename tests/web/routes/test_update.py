@@ -8,7 +8,7 @@ import pytest
 
 from cqueue.core.types import constants
 from cqueue.node import ipc
-from tests.web.replica import StandInReplica
+from tests.web.stand_in_replica import StandInReplica
 from tests.web.web import Reply, Web
 
 

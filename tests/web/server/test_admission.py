@@ -25,7 +25,7 @@ from cqueue.web.server.admission import (
 )
 from tests.web.callers import Callers, SecuredApp, given_secured_app_with_replica
 from tests.web.conftest import given_app
-from tests.web.replica import StandInReplica
+from tests.web.stand_in_replica import StandInReplica
 
 
 class Clock:

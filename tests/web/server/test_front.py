@@ -17,10 +17,10 @@ from flask import Response
 
 from cqueue.web.http.response import Answer
 from cqueue.web.server.front import compress
-from tests.node.https import DevCa
+from tests.harness.https import DevCa
 from tests.support import eventually
-from tests.web.replica import StandInReplica
 from tests.web.sqs.client import signed
+from tests.web.stand_in_replica import StandInReplica
 from tests.web.web import ANSWER_S, Reply, Web, serving
 
 LARGEST_ID = 2**63 - 1

@@ -20,7 +20,7 @@ from cqueue.web.auth.authenticator import Access
 from cqueue.web.server.gunicorn import QuietLogger, _Application, gunicorn_options
 from tests.raft.authority import Authority
 from tests.support import eventually
-from tests.web.replica import StandInReplica
+from tests.web.stand_in_replica import StandInReplica
 from tests.web.web import ANSWER_S, Web
 
 

@@ -14,12 +14,12 @@ import pytest
 
 from cqueue.node import ipc
 from cqueue.web.replica.link import HELD_FACTOR, OVERLOADED_RETRY_S, REQUESTS_MIN, ReplicaLink
-from tests.compatibility.api.documents import given_app
 from tests.support import eventually
 from tests.web.conftest import ask_until_connected
-from tests.web.replica import StandInReplica
-from tests.web.stream import StreamClient
+from tests.web.stand_in_replica import StandInReplica
+from tests.web.stream.client import StreamClient
 from tests.web.web import ANSWER_S, Web, serving
+from tools.generators.openapi import given_app
 
 ORIGIN = "https://app.example"
 BODY = '{"type":"MAIL"}'

@@ -15,8 +15,8 @@ from cqueue.web.auth.principal import ROLES
 from cqueue.web.sqs.endpoint import ACTIONS
 from tests.support import eventually
 from tests.web.callers import Callers, SecuredApp, given_secured_app, given_secured_app_with_replica
-from tests.web.replica import StandInReplica
 from tests.web.sqs.client import signed
+from tests.web.stand_in_replica import StandInReplica
 
 ROLES_OF = {
     "producer": {"SendMessage", "SendMessageBatch"},

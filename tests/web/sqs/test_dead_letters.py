@@ -15,8 +15,8 @@ from cqueue.web.sqs.call import KnownQueues
 from cqueue.web.sqs.messages import message_id_of
 from tests.support import eventually
 from tests.web.conftest import given_app
-from tests.web.replica import StandInReplica
 from tests.web.sqs.client import SqsClient, SqsFailure
+from tests.web.stand_in_replica import StandInReplica
 
 ARN = "arn:aws:sqs:eu-west-1:000000000000"
 

@@ -12,8 +12,8 @@ from cqueue.web.http.problems import KINDS
 from cqueue.web.replica.link import HELD_FACTOR, ReplicaLink
 from cqueue.web.sqs import errors
 from tests.web.conftest import given_app
-from tests.web.replica import StandInReplica
 from tests.web.sqs.client import SqsClient, SqsFailure
+from tests.web.stand_in_replica import StandInReplica
 from tests.web.web import Web
 
 SEND = {"QueueUrl": "mail", "MessageBody": "a"}

@@ -14,8 +14,8 @@ from cqueue.web.sqs.call import KEYS_REST_S
 from cqueue.web.sqs.messages import message_id_of
 from cqueue.web.sqs.queue_attributes import MESSAGE_BYTES_MAX
 from tests.support import eventually
-from tests.web.replica import StandInReplica
 from tests.web.sqs.client import URL, SqsClient, SqsFailure
+from tests.web.stand_in_replica import StandInReplica
 from tests.web.web import Web
 
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import json
 
-from tests.web.replica import StandInReplica
 from tests.web.sqs.client import SqsClient
+from tests.web.stand_in_replica import StandInReplica
 
 A_MINUTE = {"MessageRetentionPeriod": "60", "VisibilityTimeout": "10"}
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from tests.harness.fixtures import StartNode
-from tests.web.stream import StreamClient
+from tests.web.stream.client import StreamClient
 
 
 @pytest.fixture

@@ -9,8 +9,8 @@ import pytest
 
 from tests.support import eventually
 from tests.web.callers import Callers
-from tests.web.replica import StandInReplica
-from tests.web.stream import StreamClient
+from tests.web.stand_in_replica import StandInReplica
+from tests.web.stream.client import StreamClient
 from tests.web.web import Web
 
 TWO_QUEUES = [{"queue": "mail-1"}, {"queue": "other"}]

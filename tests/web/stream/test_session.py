@@ -28,8 +28,8 @@ from cqueue.web.stream.session import OPEN_MESSAGES_MAX
 from cqueue.web.stream.subscription import FRAME_BYTES, SendBuffer
 from cqueue.web.stream.websocket import STALLED, WebSocket
 from tests.support import eventually
-from tests.web.replica import StandInReplica
-from tests.web.stream import JSON, MSGPACK, StreamClient
+from tests.web.stand_in_replica import StandInReplica
+from tests.web.stream.client import JSON, MSGPACK, StreamClient
 from tests.web.web import ANSWER_S, Web, serving
 
 SILENCE_S = 1

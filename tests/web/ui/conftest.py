@@ -7,7 +7,6 @@ open_page  opens a page in a browser profile that is new for each test
 
 from __future__ import annotations
 
-import shutil
 import threading
 from collections.abc import Callable, Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -16,17 +15,8 @@ from typing import Final
 import pytest
 from playwright.sync_api import Browser, Page, sync_playwright
 
-CHROMIUM: Final = shutil.which("chromium-headless-shell") or shutil.which("chromium")
-"""The first is Chromium without its own user interface, which opens a page in half the CPU time."""
-ARGUMENTS: Final = [
-    "--no-sandbox",  # Chromium's sandbox does not run as root in a container; only our own pages are opened
-    "--disable-gpu",
-    "--disable-quic",
-    "--no-first-run",
-    "--disable-background-networking",
-    "--disable-component-update",
-    "--disable-sync",
-]
+from tools.chromium import ARGUMENTS, CHROMIUM
+
 PATIENCE_MS: Final = 30_000
 _PAGE: Final = b"<!doctype html><title>a page</title>"
 

@@ -11,9 +11,9 @@ import pytest
 
 from cqueue.web.routes.route_spec import specs_of
 from cqueue.web.ui import FILES, Asset
-from tests.compatibility.api.documents import COPY
 from tests.web.callers import Callers, given_secured_app
 from tests.web.web import Web
+from tools.generators.openapi import COPY
 
 BYTES_MAX = 350_000
 """Of all files together, as they are sent."""

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from tests.harness.processes import Ports
-from tests.node.two_clusters import OLD_FILE, Two
 from tests.support import eventually
+from tests.web.clusters.two_clusters import OLD_FILE, Two
 from tests.web.ui.conftest import OpenPage
 
 pytestmark = pytest.mark.browser

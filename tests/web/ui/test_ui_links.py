@@ -12,8 +12,8 @@ from playwright.sync_api import Page, expect
 
 from cqueue import testing
 from tests.harness.processes import Node, Ports
-from tests.node.two_clusters import Two
 from tests.support import eventually
+from tests.web.clusters.two_clusters import Two
 from tests.web.ui.conftest import PATIENCE_MS, OpenPage
 
 pytestmark = pytest.mark.browser

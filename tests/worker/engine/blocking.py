@@ -1,4 +1,4 @@
-"""`python -m tests.worker.blocking ADDRESS FOLDER CONCURRENCY`: a worker that forks, with handlers that block.
+"""`python -m tests.worker.engine.blocking ADDRESS FOLDER CONCURRENCY`: a worker that forks, with handlers that block.
 
 A handler creates the file `begun` when it is ready for its stop. The file `continued` shows work after the stop.
 """
@@ -16,7 +16,7 @@ from pathlib import Path
 from cqueue import Cancelled, Worker
 from cqueue.worker.engine import interrupts
 from tests.harness.patches import patch
-from tests.worker.test_own_lines import library
+from tests.worker.engine.test_own_code import library
 
 SCRIPT = """sh -c 'trap "" TERM; echo $$ > begun; until test -e go; do sleep 0.05; done'; touch continued"""
 CONTINUED = Path("continued")

@@ -4,13 +4,13 @@ import sys
 
 import pytest
 
+from tests.worker.processes.test_forks import has_ended
 from tests.worker.running import END_S, eventually
-from tests.worker.test_forks import has_ended
 
 
 @pytest.fixture
 def start(q, start_command, tmp_path):
-    command = [sys.executable, "-m", "tests.worker.blocking", q.address, str(tmp_path)]
+    command = [sys.executable, "-m", "tests.worker.engine.blocking", q.address, str(tmp_path)]
     yield lambda concurrency, cleanup_s: start_command([*command, str(concurrency)], {"CLEANUP_S": str(cleanup_s)})
     (tmp_path / "go").touch()
 

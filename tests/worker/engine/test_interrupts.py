@@ -15,8 +15,8 @@ from cqueue.testing import LocalQueue
 from cqueue.worker.engine.batches import BatchContext
 from cqueue.worker.engine.interrupts import interruptible
 from cqueue.worker.plan import Batching, Entry
+from tests.worker.engine.test_own_code import library
 from tests.worker.running import eventually, running
-from tests.worker.test_own_lines import library
 
 LONG_S = 600
 

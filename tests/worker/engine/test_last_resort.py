@@ -6,8 +6,8 @@ import threading
 from pathlib import Path
 
 from cqueue import Worker
+from tests.worker.engine.test_own_code import installed
 from tests.worker.running import eventually, running
-from tests.worker.test_own_lines import installed
 
 PROGRAM = """
 import library, multiprocessing, os, pathlib, time

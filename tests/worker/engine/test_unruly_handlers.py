@@ -16,7 +16,8 @@ import pytest
 from cqueue import Job, Refused
 from cqueue.worker.engine.lease_keeper import HANDED_BACK, still_runs
 from tests import support
-from tests.worker import tolerant, unruly
+from tests.worker import tolerant
+from tests.worker.engine import unruly
 from tests.worker.languages import command_of, in_both_languages
 from tests.worker.running import eventually
 
@@ -77,7 +78,9 @@ def test_no_handler_runs_beside_its_retry_its_clean_up_or_beyond_a_limit(q, star
     to_cancel = {job.id for job in rng.sample(added, JOBS // 6)}
 
     def start(concurrency):
-        return start_command([sys.executable, "-m", "tests.worker.unruly", q.address, str(folder), str(concurrency)])
+        return start_command(
+            [sys.executable, "-m", "tests.worker.engine.unruly", q.address, str(folder), str(concurrency)]
+        )
 
     def is_over():
         counts = q.stats().jobs

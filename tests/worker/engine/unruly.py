@@ -1,4 +1,4 @@
-"""`python -m tests.worker.unruly ADDRESS FOLDER CONCURRENCY`: a worker that forks, with handlers that resist a stop.
+"""`python -m tests.worker.engine.unruly ADDRESS FOLDER CONCURRENCY`: a forking worker whose handlers resist a stop.
 
 Each handler does what its payload says, and appends the times of its activity to a file of its own in the folder.
 """

@@ -19,7 +19,7 @@ from cqueue.worker.steps.error_records import (
     rebuild,
     record_of,
 )
-from tests.worker.test_step_errors import Declined, again, missing
+from tests.worker.steps.test_step_errors import Declined, again, missing
 
 
 class Failure(Exception):

@@ -19,7 +19,7 @@ from cqueue import Context, Dead, Job, Retry, StoredError
 from cqueue.testing import LocalQueue
 from cqueue.worker.outcomes import encode
 from cqueue.worker.steps.error_records import ErrorRecord, read_record, rebuild, record_of
-from tests.worker.test_steps import Effects, run, worker_of
+from tests.worker.steps.test_steps import Effects, run, worker_of
 
 
 class Reason(enum.Enum):

@@ -27,8 +27,8 @@ from cqueue.worker.engine import courier
 from cqueue.worker.engine.watched_client import WatchedClient
 from cqueue.worker.steps import stored_steps
 from tests.harness.fixtures import StartCommand
+from tests.worker.engine.test_leases import PATIENCE_S
 from tests.worker.running import eventually, running
-from tests.worker.test_leases import PATIENCE_S
 
 DAY_S = 86_400
 

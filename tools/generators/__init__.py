@@ -1,0 +1,1 @@
+"""Generators of the docs, the contract, and the types and rules of the clients."""
