@@ -45,6 +45,18 @@ def test_a_leader_grants_a_pre_vote_only_after_the_majority_fell_silent():
     assert leader.grants_pre_vote(C)
 
 
+@pytest.mark.parametrize(("last_term", "last_index", "is_granted"), [(3, 3, True), (1, 9, False), (2, 3, False)])
+def test_a_pre_vote_compares_the_terms_of_the_logs_before_their_lengths(last_term, last_index, is_granted):
+    """The vote does the same. If the two disagreed, no node could pass both, and two of three would elect no leader."""
+    follower = given_follower()
+    follower.append(B, JOB, JOB, term=2)
+    follower.pause(TIMING.election_s_min + 0.01)
+    last = {"last_log_term": last_term, "last_log_index": last_index}
+    assert follower.grants_pre_vote(C, **last) == is_granted
+    follower.hear(C, "request_vote", term=4, **last)
+    assert bool(follower.sent("response_vote")) == is_granted
+
+
 @pytest.mark.parametrize("kind", ["pre_vote_granted", "response_vote"])
 @pytest.mark.parametrize("second", ["the same voter", "no member", "outdated", "earlier request"])
 def test_a_majority_consists_of_different_members_with_their_newest_data(kind, second):

@@ -54,6 +54,20 @@ def test_the_job_of_a_consumer_that_leaves_just_before_the_proposal_goes_to_the_
     assert job_ids(staying) == [1]
 
 
+def test_a_lost_batch_is_applied_although_a_later_batch_has_overtaken_it(calm):
+    """Otherwise the log would skip the batch as a repetition, and its job would be missing."""
+    leader, follower, _ = leader_and_others(calm)
+    do(calm, follower, ENQUEUE)
+    proposals = Tap(calm, leader, "apply_command", holds=True)
+    overtaken = operate(calm, follower, ENQUEUE)
+    until(calm, lambda: proposals.seen)
+    proposals.holds = False
+    do(calm, follower, ENQUEUE)
+    assert overtaken.reply is None
+    answered(calm, overtaken)
+    assert (overtaken.answer[0], len(replica_of(calm, follower).machine.state.jobs)) == (ipc.RESULT, 3)
+
+
 @pytest.mark.slow
 def test_each_withdrawal_is_recognised_although_an_earlier_one_was_applied_first(calm):
     leader, follower, _ = leader_and_others(calm)

@@ -12,7 +12,10 @@ import msgspec
 import pytest
 
 from cqueue import AsyncClient, Client
+from cqueue.client.requests import jobs
 from cqueue.client.transport.batching import CALLS_MAX
+from cqueue.client.transport.retry import Lost, Send
+from cqueue.errors import OutcomeUnknown
 from cqueue.testing import LocalQueue
 from tests.client.wire import Wire, in_loop
 
@@ -76,6 +79,32 @@ def test_a_cancelled_task_leaves_its_batch(cqueue_queue: LocalQueue, keys: bool)
         assert len(wire.batches) == 1
 
     in_loop(cqueue_queue.address, use, keys=keys)
+
+
+def test_a_batch_keeps_its_key_after_the_call_that_sent_it_has_given_up(cqueue_queue: LocalQueue) -> None:
+    """The next request in the same session would outdate the key, and a job would run twice."""
+
+    async def give_up_and_enqueue(client: AsyncClient) -> None:
+        with pytest.raises(OutcomeUnknown):
+            await client.run(jobs.enqueue("given up")._replace(timeout_s=0))
+        cqueue_queue.enqueue("later")
+
+    async def use(client: AsyncClient, wire: Wire) -> None:
+        alone = [client.enqueue() for _ in range(CALLS_MAX)]
+        await asyncio.gather(*alone, give_up_and_enqueue(client), client.enqueue("waiting"))
+        assert len(wire.batches) == 2
+
+    losses = [Lost("connection reset")]  # no message: the input of the test
+
+    def lose_the_response_to_the_first_batch(request: Send) -> Lost | None:
+        if not losses or not request.body.startswith(b"["):
+            return None
+        cqueue_queue._http.send(request)
+        return losses.pop()
+
+    in_loop(cqueue_queue.address, use, lose_the_response_to_the_first_batch)
+    payloads = [job.payload for job in cqueue_queue.iter_jobs() if job.payload]
+    assert sorted(payloads) == ["given up", "later", "waiting"]
 
 
 def test_a_task_cancelled_before_its_batch_is_sent_adds_no_job(cqueue_queue: LocalQueue) -> None:

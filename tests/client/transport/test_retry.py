@@ -118,6 +118,21 @@ def test_pauses_between_rounds_grow_up_to_a_limit() -> None:
     assert 25 < drive.now_s <= 30
 
 
+def test_a_refusal_counts_although_the_nodes_put_the_request_off_in_an_earlier_round() -> None:
+    """Otherwise a call that has met an election would retry until its deadline, and then hide the refusal."""
+    drive, unknown_job = Drive(), problem(404, "not_found")
+    with pytest.raises(Refused):
+        drive.run(jobs.cancel(1), lambda _: unknown_job if drive.pauses_s else NO_LEADER)
+    assert len(drive.pauses_s) == 1
+
+
+def test_one_node_that_refuses_in_every_round_is_no_majority() -> None:
+    """The call goes on until a node responds that knows the token."""
+    one_round = [problem(401, "unauthenticated"), BROKEN, BROKEN]
+    drive = Drive()
+    assert drive.run(jobs.enqueue(), [*one_round, *one_round, ADDED]).id == 1
+
+
 def test_a_stream_reconnects_after_an_error_of_a_proxy() -> None:
     """If the node itself refuses the stream, it fails permanently."""
     stream = StreamProtocol(RetryPolicy(("a",)), 1, {})

@@ -173,6 +173,19 @@ async def test_a_lease_is_in_doubt_only_while_no_node_extends_it(line, is_async)
     assert (line.statuses, len(cancellations)) == (["QUEUED" if is_async else DONE], is_async)
 
 
+@played()
+async def test_a_late_extension_of_a_finished_job_casts_no_doubt_on_the_next_job_in_its_slot(line):
+    """The new lease would seem as old as that extension, and the handler would be cancelled."""
+    line.delays_s["extend"] = LEASE_S + 2
+    line.add(2)
+    line.start(work, concurrency=1)
+    await sleep(LEASE_S + 2)
+    line.delays_s.clear()
+    line.add(3)
+    assert await line.stop_after(4) == [DONE, DONE]
+    assert not line.logged("lease_in_doubt")
+
+
 @played(EXTENSIONS)
 async def test_a_job_that_has_ended_is_neither_doubted_nor_cancelled(line):
     contexts = []
