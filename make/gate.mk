@@ -1,5 +1,5 @@
 # The phases of .ci/run, the check before a release, and the search for what the gate misses.
-# tests/harness/phases.py says which test runs where.
+# The marks of a test say where it runs; see tests/README.md.
 
 .PHONY: gate-in-process gate-nodes gate-clusters gate-environments gate-programs simulations release-check mutants
 

@@ -1,4 +1,4 @@
-# The tiers with the lowest and the newest versions of libraries; generators/reference/libraries.md lists the lowest.
+# The tiers with the lowest and the newest versions of libraries; docs/reference/libraries.md lists the lowest.
 
 .PHONY: lowest newest newest-python private-imports lock-libraries
 

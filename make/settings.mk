@@ -29,7 +29,7 @@ QUICK_PYTEST = $(PYTEST) -q --tier quick --disable-plugin-autoload \
 	$(addprefix -p ,cqueue.pytest_plugin pytest_cov.plugin pytest_randomly pytest_timeout syrupy)
 # These files have only tests of other tiers, and their libraries take seconds to import.
 OTHER_TIERS = $(addprefix --ignore=,$(shell grep -rlE --include='test_*.py' \
-	'^pytestmark = .*mark\.(browser|celery|contract|docker|frameworks|javascript|long|lowest|package|relay|root|sqs)\b' tests))
+	'^pytestmark = .*mark\.(browser|celery|docker|frameworks|javascript|long|lowest|package|probe|relay|root|sqs)\b' tests))
 TASK_TESTS := $(addprefix tests/,cli tasks)
 WORKER_TESTS := tests/worker
 STATE_TESTS := $(addprefix tests/,core raft replica simulation)

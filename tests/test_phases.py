@@ -13,7 +13,7 @@ from typing import Final
 
 import pytest
 
-from tests.harness.phases import EXCEPTIONS, RELEASE
+from tests.harness.phases import IN_PROCESS, RELEASE
 
 ROOT: Final = Path(__file__).parents[1]
 LIST_TESTS: Final = """
@@ -57,7 +57,7 @@ def selects(run: Namespace, test_id: str, tier: str, phase: str) -> bool:
 
 @pytest.mark.usefixtures("subprocesses")
 def test_every_test_runs_in_the_gate_or_before_a_release(tmp_path):
-    """No run is empty, and no exception names a test that is gone."""
+    """No run is empty, and no mark moves a test of `make test` to another phase, where the test would run again."""
     subprocess.run([sys.executable, "-c", LIST_TESTS, tmp_path / "tests"], cwd=ROOT, check=True)
     tests = json.loads((tmp_path / "tests").read_text())
     targets = " ".join(re.findall(r"(?m)^phase '.*' make (.*)", (ROOT / ".ci/run").read_text())).split()
@@ -69,6 +69,4 @@ def test_every_test_runs_in_the_gate_or_before_a_release(tmp_path):
     assert "test" in targets
     assert [test for test in tests if not is_run(*test)] == []
     assert [run for run in gate + release if not any(selects(run, *test) for test in tests)] == []
-    for tier, starts in EXCEPTIONS.items():
-        ids = [test_id for test_id, its_tier, _ in tests if its_tier == tier]
-        assert [start for start in starts if not any(one.startswith(f"tests/{start}") for one in ids)] == []
+    assert [test_id for test_id, tier, phase in tests if tier == "quick" and phase != IN_PROCESS] == []

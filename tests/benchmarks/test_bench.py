@@ -98,6 +98,7 @@ def test_a_small_run_measures_one_and_three_nodes_and_writes_json(tmp_path: Path
         assert words in run.stdout
 
 
+@pytest.mark.release
 @pytest.mark.usefixtures("subprocesses")
 def test_a_pattern_that_matches_no_row_is_an_error() -> None:
     """A misspelt `--only` ends with exit code 2 at once."""

@@ -14,7 +14,7 @@ import pytest
 
 from tests.support import WITHIN_S, eventually
 
-pytestmark = pytest.mark.usefixtures("subprocesses")
+pytestmark = [pytest.mark.usefixtures("subprocesses"), pytest.mark.release]
 
 ROOT = Path(__file__).parents[2]
 ORPHAN = """

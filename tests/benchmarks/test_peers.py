@@ -240,6 +240,7 @@ def test_thresholds_for_waiting_consumers_apply_to_a_single_node_in_memory() -> 
     assert [bar.ok for bar in judge(given_results([], rests)) if bar.ok is not None] == [True, True, False]
 
 
+@pytest.mark.release
 @pytest.mark.usefixtures("subprocesses")  # on a new machine, matplotlib starts a program to list the fonts
 def test_the_page_and_its_chart_match_the_stored_results() -> None:
     """Both are generated from docs/peers.json."""

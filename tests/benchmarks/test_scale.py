@@ -137,6 +137,7 @@ def test_the_report_shows_whether_the_machine_was_busy() -> None:
     assert "Other programs" not in scale.markdown(runs)
 
 
+@pytest.mark.release
 @pytest.mark.usefixtures("subprocesses")
 def test_the_page_and_its_charts_match_the_results_of_the_long_runs() -> None:
     """`benchmarks.reports.scale` generates them from docs/scale.json."""

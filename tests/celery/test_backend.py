@@ -29,6 +29,7 @@ def shop(node: Node, open_shop: OpenShop) -> Shop:
     return open_shop(url_of(node), repr({"result_backend": f"{url_of(node)},{node.host}:{node.port}"}))
 
 
+@pytest.mark.gate("nodes")
 def test_results_are_kept_until_they_are_forgotten_or_expire(shop: Shop, node: Node, client: Client) -> None:
     """Also progress and groups. A success is never replaced, and results are no backlog."""
     shop.worker()
@@ -132,6 +133,7 @@ def test_the_errback_of_a_dead_process_inherits_tags(shop: Shop, client: Client)
     assert {job.tags.get("customer") for job in errbacks} == {"1"}
 
 
+@pytest.mark.gate("nodes")
 def test_chords_have_any_shape_and_large_results(shop: Shop, client: Client) -> None:
     """What is too large even when compressed fails, and names the setting. No chord leaves its parts behind."""
     shop.worker()

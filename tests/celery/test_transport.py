@@ -24,7 +24,11 @@ pytestmark = pytest.mark.celery
 
 @pytest.mark.parametrize(
     ("version", "pool"),
-    [*((version, "prefork") for version in VERSIONS), *zip(VERSIONS[3:], ("threads", "solo", "gevent"), strict=True)],
+    [
+        *((version, "prefork") for version in VERSIONS[:-1]),
+        *zip(VERSIONS[3:-1], ("threads", "solo"), strict=True),
+        *(pytest.param(VERSIONS[-1], pool, marks=pytest.mark.gate("nodes")) for pool in ("prefork", "gevent")),
+    ],
 )
 def test_jobs_end_as_their_tasks_do(version: str, pool: str, node: Node, client: Client, open_shop: OpenShop) -> None:
     """Also a retry, a requeue, an expiry, a redrive, commands and events, and a stop that leaves no job held."""
@@ -91,6 +95,7 @@ def test_the_node_keeps_countdowns_priorities_and_revokes(node: Node, client: Cl
     assert client.get_queue("celery-broadcasts.transient").settings.retention_seconds == 60
 
 
+@pytest.mark.gate("nodes")
 @pytest.mark.parametrize("with_holder", [False, True], ids=["process", "machine"])
 def test_a_killed_worker_loses_no_task(*, with_holder: bool, node: Node, client: Client, open_shop: OpenShop) -> None:
     """A begun task runs again only with `acks_late`. Otherwise it fails in the backend too, and can be redriven."""
@@ -228,6 +233,7 @@ def test_a_stopping_worker_finishes_its_task_and_gives_back_the_others(
     assert (job_of(client, running).result, shop.ran) == ({"state": "SUCCESS"}, ["first"])
 
 
+@pytest.mark.gate("nodes")
 def test_a_retry_is_a_failed_attempt(node: Node, client: Client, open_shop: OpenShop) -> None:
     """Also if it has other arguments, or follows very many. A retry that is not raised still runs, once."""
     shop = open_shop(url_of(node))

@@ -15,7 +15,7 @@ from tests.harness.processes import Node
 from tests.harness.volumes import Volume
 from tests.support import eventually
 
-pytestmark = pytest.mark.root
+pytestmark = [pytest.mark.root, pytest.mark.gate("clusters")]
 
 VOLUME_BYTES: Final = 48 * 1024 * 1024
 BATCH: Final = [{"payload": "x" * 100_000}] * 8

@@ -35,6 +35,7 @@ def network(cleanup: ExitStack) -> Network:
     return network
 
 
+@pytest.mark.gate("clusters")
 @pytest.mark.root
 @pytest.mark.timeout(10 * SECONDS + 240)  # The naive model takes several times as long as the nodes.
 def test_real_nodes_stay_consistent_under_faults(start_cluster: StartCluster, network: Network) -> None:
@@ -62,6 +63,7 @@ def test_real_nodes_stay_consistent_under_faults(start_cluster: StartCluster, ne
     assert _is_missed(log, clients.history), "the checkers see nothing"
 
 
+@pytest.mark.gate("clusters")
 @pytest.mark.root
 def test_a_leader_whose_messages_are_lost_is_replaced(start_cluster: StartCluster, network: Network) -> None:
     """It still receives messages; once it can send again, it follows the new leader."""

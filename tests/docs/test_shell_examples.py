@@ -50,6 +50,7 @@ def copy_checkout(target: Path, programs: Path) -> Path:
     return target
 
 
+@pytest.mark.gate("clusters")
 @pytest.mark.usefixtures("subprocesses")
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(

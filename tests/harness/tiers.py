@@ -16,7 +16,7 @@ from typing import Any, Final
 import pytest
 
 from tests.harness.patches import patch
-from tests.harness.phases import PHASES, phase_of
+from tests.harness.phases import MARKS, PHASES, phase_of
 from tests.support import do_without
 
 QUICK: Final = "quick"
@@ -26,18 +26,18 @@ TIERS: Final = {
     "long": "takes many seconds of processor time (`make long`)",
     "browser": "needs Chromium (`make browser` installs it where it can)",
     "celery": "needs Celery (`make celery` installs several versions)",
-    "contract": "asks a served node for a minute whether it keeps its contract (`make probe`)",
     "docker": "needs a Docker engine (`make docker` finds or starts one)",
     "frameworks": "needs Django and others (`make frameworks` installs them)",
     "javascript": "needs the Node.js package (`make javascript` builds it)",
     "lowest": "needs the lowest versions of libraries, or older ones (`make lowest` installs them)",
     "package": "installs the distributions, from a package index or a cache (`make test-package`)",
     "platforms": "needs emulated machines with systemd and Kubernetes (`make platforms` builds them)",
+    "probe": "asks a served node for a minute whether it keeps its contract (`make probe`)",
     "relay": "needs PostgreSQL (`make relay` installs it)",
     "sqs": "needs the AWS SDKs (`make sqs` installs them)",
     QUICK: "runs in `make test` although the test starts processes or runs a seed",
-    "processes": "starts processes; the fixture `subprocesses` gives this mark (`make test-all`)",
-    "slow": "runs seeds, generated examples or very large inputs in one process (`make test-all`)",
+    "processes": "starts processes; the fixture `subprocesses` gives this mark (`make processes`)",
+    "slow": "runs seeds, generated examples or very large inputs in one process (`make slow`)",
 }
 """The marks that name a tier. A test belongs to the first tier whose mark it has, and without any to the quick one."""
 
@@ -58,7 +58,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    for name, meaning in TIERS.items():
+    for name, meaning in (TIERS | MARKS).items():
         config.addinivalue_line("markers", f"{name}: {meaning}")
     patch(subprocess.Popen, __init__=_noted(subprocess.Popen.__init__))
     patch(BaseProcess, start=_noted(BaseProcess.start))
@@ -81,7 +81,7 @@ def pytest_itemcollected(item: pytest.Function) -> None:
         item.add_marker("slow")
     marks = {mark.name for mark in item.iter_markers()}
     item.stash[TIER] = next((name for name in TIERS if name in marks), QUICK)
-    item.stash[PHASE] = phase_of(item.nodeid, item.stash[TIER], starts_cluster="start_cluster" in item.fixturenames)
+    item.stash[PHASE] = phase_of(item, item.stash[TIER])
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:

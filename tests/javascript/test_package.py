@@ -47,6 +47,7 @@ def test_the_package_contains_only_what_it_needs() -> None:
     assert {name for name in names if not name.startswith("dist/")} == {"LICENSE", "README.md", "package.json"}
 
 
+@pytest.mark.gate("nodes")
 @pytest.mark.parametrize("page", [README, GUIDE], ids=lambda page: page.name)
 def test_the_main_example_prints_its_result(page: Path, q: LocalQueue, project: Path, cleanup: ExitStack) -> None:
     """It adds a job, runs it, and reads the result."""

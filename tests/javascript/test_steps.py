@@ -21,7 +21,7 @@ from tests.javascript.package import start
 from tests.support import eventually
 from tests.worker.generated_handlers import changes, series, trial
 
-pytestmark = pytest.mark.javascript
+pytestmark = [pytest.mark.javascript, pytest.mark.gate("nodes")]
 
 PROGRAM: Final = """
 import { Client, Worker } from "cqueue-client";

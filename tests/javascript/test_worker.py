@@ -16,7 +16,7 @@ from cqueue.testing import LocalQueue
 from tests.harness.processes import START_S
 from tests.javascript.package import start
 
-pytestmark = pytest.mark.javascript
+pytestmark = [pytest.mark.javascript, pytest.mark.gate("nodes")]
 
 HEAD: Final = """
 import { EventEmitter } from "node:events";

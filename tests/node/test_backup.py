@@ -109,6 +109,7 @@ def test_a_cluster_starts_from_a_backup(
     assert cluster.nodes[0].call("GET", f"/jobs/{51 + RESTORE_SKIPS}").status == 200
 
 
+@pytest.mark.gate("clusters")
 def test_a_cluster_grows_from_one_restored_node(
     start_node: StartNode, ports: Ports, cleanup: ExitStack, tmp_path: Path
 ) -> None:

@@ -9,8 +9,6 @@ from cqueue.raft.data_directory import JOURNAL, SNAPSHOT
 from cqueue.raft.snapshots import TIDY_S
 from tests.raft.scripted import JOB, ME, B, C, configuration, given_follower, logged, scripted  # noqa: F401
 
-pytestmark = pytest.mark.slow
-
 
 def test_no_snapshot_begins_during_a_slow_write():
     """Creating its file could block the event loop."""

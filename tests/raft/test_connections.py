@@ -21,8 +21,6 @@ from tests.harness.wording import without_numbers
 from tests.raft.linked import Caller, LinkClock, Linked, free_ports, given_nodes, third_of, turn_until
 from tests.raft.test_snapshot_and_rejoin_faults import open_descriptors
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture
 def clock():

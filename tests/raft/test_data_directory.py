@@ -337,7 +337,6 @@ def test_a_damaged_journal_is_replaced(tmp_path: Path) -> None:
     assert started(tmp_path) == ("old", 500)
 
 
-@pytest.mark.slow
 def test_the_files_of_an_incomplete_restore_are_deleted_if_the_node_has_earlier_data(tmp_path: Path) -> None:
     given_old_data(tmp_path)
     (tmp_path / data_directory.PREPARED_PART).mkdir()

@@ -504,7 +504,6 @@ def test_with_fsync_never_the_journal_is_synced_within_half_a_minute(tmp_path: P
         assert at_first == []
 
 
-@pytest.mark.slow
 def test_an_entry_that_replaced_another_is_read_instead_of_it(directory: Path) -> None:
     with closing(opened(directory)) as store:
         assert store.read(40).term == 1
@@ -514,7 +513,6 @@ def test_an_entry_that_replaced_another_is_read_instead_of_it(directory: Path) -
         assert store.read(40) == (b"new", 40, 2)
 
 
-@pytest.mark.slow
 def test_a_store_that_is_closed_twice_leaves_the_files_to_their_next_owner(directory: Path) -> None:
     store = opened(directory)
     store.close()
@@ -525,14 +523,12 @@ def test_a_store_that_is_closed_twice_leaves_the_files_to_their_next_owner(direc
     assert kept_in(directory)[1][-1] == (b"later", 61, 1)
 
 
-@pytest.mark.slow
 def test_a_journal_whose_first_file_was_never_written_is_new(tmp_path: Path) -> None:
     (tmp_path / "journal").mkdir()
     (tmp_path / FILE).touch()
     assert kept_in(tmp_path) == (Meta(NODE), [])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_synced", [False, True])
 @pytest.mark.parametrize("lost", ["record", "file"])
 def test_files_after_a_gap_are_deleted_unless_the_gap_was_synced(directory: Path, lost: str, is_synced, caplog) -> None:

@@ -48,7 +48,6 @@ def test_the_address_must_be_clear_among_several_members(tmp_path: Path, wording
     assert forced_bootstrap.inspect(tmp_path).members == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_empty", [False, True])
 def test_a_forced_directory_begins_a_history_and_an_origin_of_its_own(tmp_path: Path, *, is_empty: bool) -> None:
     """It also keeps its data, although `cluster rejoin` was run before."""

@@ -25,8 +25,6 @@ from tests.raft.scripted import (
     scripted,  # noqa: F401
 )
 
-pytestmark = pytest.mark.slow
-
 FORCED = 3 * TERMS_OF_HISTORY
 THREE = configuration(ME, B, C)
 

@@ -17,8 +17,6 @@ from cqueue.system import files
 from tests.raft.linked import LinkClock, given_connection, given_nodes, turn_until
 from tests.raft.test_snapshot_and_rejoin_faults import open_descriptors
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture(autouse=True)
 def _no_descriptor_stays_open():

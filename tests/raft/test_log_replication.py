@@ -28,8 +28,6 @@ from tests.raft.scripted import (
     scripted,  # noqa: F401
 )
 
-pytestmark = pytest.mark.slow
-
 THREE = configuration(ME, B, C)
 
 

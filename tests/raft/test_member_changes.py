@@ -23,8 +23,6 @@ from tests.raft.scripted import (
     scripted,  # noqa: F401
 )
 
-pytestmark = pytest.mark.slow
-
 
 def order(leader, verb, node, *, number=1, wait_ms=500):
     """Give an order. Its outcome is appended to the result: None, or the failure."""

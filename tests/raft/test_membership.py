@@ -26,8 +26,6 @@ from tests.raft.scripted import (
     scripted,  # noqa: F401
 )
 
-pytestmark = pytest.mark.slow
-
 THREE = configuration(ME, B, C)
 ADDING_ME = configuration(B, C).adding(ME, LIVES[ME])
 

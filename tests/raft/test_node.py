@@ -22,8 +22,6 @@ from tests.raft.scripted import (
     scripted,  # noqa: F401
 )
 
-pytestmark = pytest.mark.slow
-
 
 def test_another_version_of_pysyncobj_is_refused(monkeypatch):
     monkeypatch.setattr(pysyncobj.version, "VERSION", "0.4.0")

@@ -25,8 +25,6 @@ from tests.raft.scripted import (
     scripted,  # noqa: F401
 )
 
-pytestmark = pytest.mark.slow
-
 OURS, OTHER = Claim(Origin("", CLUSTER)), Claim(Origin("", "other"))
 
 

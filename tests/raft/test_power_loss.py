@@ -128,7 +128,6 @@ def _cut_power(disk: Disk) -> None:
     disk.lose_power(0)
 
 
-@pytest.mark.slow
 def test_a_file_that_begins_during_a_background_sync_does_not_vouch_for_the_file_before() -> None:
     """Neither `maintain` nor a commit waits for that sync, so its records may still be lost."""
     clock, disk = ManualClock(), Disk(World(1))
@@ -148,7 +147,6 @@ def test_a_file_that_begins_during_a_background_sync_does_not_vouch_for_the_file
     assert _load(disk, "interval")[1] == []
 
 
-@pytest.mark.slow
 def test_a_request_to_rejoin_and_its_withdrawal_survive_a_power_failure() -> None:
     disk = Disk(World(1))
     _load(disk, "always")

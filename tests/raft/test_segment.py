@@ -10,8 +10,6 @@ from cqueue.simulation.disk import Disk
 from cqueue.simulation.virtual_time import World
 from tests.raft.test_snapshot_and_rejoin_faults import open_descriptors
 
-pytestmark = pytest.mark.slow
-
 RECORD_HEADER_BYTES = 8
 
 

@@ -21,8 +21,6 @@ from cqueue.system import files
 from tests.replica.conftest import cluster  # noqa: F401
 from tests.replica.simulated import leader_and_others
 
-pytestmark = pytest.mark.slow
-
 
 def state():
     return [b"state"]

@@ -147,7 +147,6 @@ def test_the_journal_of_another_node_is_refused_before_anything_is_deleted(direc
     assert (directory / "journal/000000000001").exists()
 
 
-@pytest.mark.slow
 def test_a_long_journal_is_converted_into_several_files(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A single file could be deleted only when all of its entries are obsolete."""
     monkeypatch.setattr("cqueue.raft.file_log_store.SEGMENT_BYTES", 500)
@@ -156,7 +155,6 @@ def test_a_long_journal_is_converted_into_several_files(directory: Path, monkeyp
     assert len(list((directory / "journal").iterdir())) > 2
 
 
-@pytest.mark.slow
 def test_an_empty_file_is_no_empty_journal(tmp_path: Path, wording) -> None:
     (tmp_path / FILE).touch()
     with pytest.raises(Damaged) as raised:
@@ -164,7 +162,6 @@ def test_an_empty_file_is_no_empty_journal(tmp_path: Path, wording) -> None:
     assert str(raised.value) == wording
 
 
-@pytest.mark.slow
 def test_a_journal_of_an_unknown_format_is_refused(directory: Path, wording) -> None:
     with closing(sqlite3.connect(directory / FILE)) as db:
         value = json.dumps({**json.loads(db.execute("SELECT value FROM meta").fetchone()[0]), "format": 7}).encode()

@@ -16,8 +16,6 @@ from tests.raft import images
 from tests.raft.media import NODE
 from tests.raft.test_forced_bootstrap import given_directory
 
-pytestmark = pytest.mark.slow
-
 
 def test_the_directory_of_a_running_node_is_refused(tmp_path, wording):
     backups.write_directory(5, 2, [b"state"], tmp_path)

@@ -330,7 +330,6 @@ def test_a_certificate_is_used_once_it_becomes_valid(tmp_path: Path) -> None:
     assert certificates.accept()._tls.context is not before
 
 
-@pytest.mark.slow
 def test_a_node_whose_certificate_is_refused_learns_that_from_its_peer(clock, authority, tmp_path, caplog, wording):
     (tmp_path / "theirs").mkdir()
     theirs = Authority(tmp_path / "theirs").given_files(A)

@@ -26,8 +26,6 @@ from tests.raft.scripted import (
     scripted,  # noqa: F401
 )
 
-pytestmark = pytest.mark.slow
-
 HOUR_MS = 3_600_000
 
 

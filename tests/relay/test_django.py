@@ -44,6 +44,7 @@ print("the parent still has it:", backend_pid() == own)
 """
 
 
+@pytest.mark.gate("nodes")
 def test_each_process_of_an_app_has_working_connections_of_its_own(
     postgresql: Server, start_node: StartNode, start_command: StartCommand, tmp_path: Path
 ) -> None:

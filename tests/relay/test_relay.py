@@ -24,7 +24,7 @@ from tests.harness.processes import START_S, Command, Ports, environment
 from tests.relay.databases import Outbox, Server
 from tests.support import eventually
 
-pytestmark = pytest.mark.relay
+pytestmark = [pytest.mark.relay, pytest.mark.gate("nodes")]
 
 CHAOS_ROUNDS: Final = int(os.environ.get("RELAY_ROUNDS", "8"))
 DAY_S: Final = 86_400
@@ -199,6 +199,7 @@ def test_errors_are_explained(outbox: Outbox, q: LocalQueue, start_command: Star
         assert "Traceback" not in command.log
 
 
+@pytest.mark.release
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("count", [1, 3])
 def test_no_row_is_lost_or_doubled_under_faults(

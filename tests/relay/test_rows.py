@@ -13,7 +13,7 @@ import pytest
 from cqueue import relay, testing
 from tests.relay.databases import File, Outbox, Server
 
-pytestmark = pytest.mark.relay
+pytestmark = [pytest.mark.relay, pytest.mark.gate("nodes")]
 
 ACCENT: Final = {"EUC_JP": "\u3042", "LATIN1": "\u00e9"}
 """A character that the encoding has."""

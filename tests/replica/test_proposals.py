@@ -36,7 +36,6 @@ def test_the_requests_that_arrive_while_a_single_node_writes_share_its_next_entr
     assert [each.answer[1] - asked[0].answer[1] for each in asked] == [0, 1, 1, 1]
 
 
-@pytest.mark.slow
 def test_a_dequeue_gets_the_job_of_a_later_request_in_its_entry(calm):
     dequeue, enqueue = (operate(calm, calm.ids[0], operation) for operation in (Dequeue(1), ENQUEUE))
     answered(calm, dequeue, enqueue)
@@ -68,7 +67,6 @@ def test_a_lost_batch_is_applied_although_a_later_batch_has_overtaken_it(calm):
     assert (overtaken.answer[0], len(replica_of(calm, follower).machine.state.jobs)) == (ipc.RESULT, 3)
 
 
-@pytest.mark.slow
 def test_each_withdrawal_is_recognised_although_an_earlier_one_was_applied_first(calm):
     leader, follower, _ = leader_and_others(calm)
     do(calm, follower, ENQUEUE)
@@ -85,7 +83,6 @@ def test_each_withdrawal_is_recognised_although_an_earlier_one_was_applied_first
     assert (patient.answer[0], len(replica_of(calm, follower).machine.state.jobs)) == (ipc.RESULT, 2)
 
 
-@pytest.mark.slow
 def test_the_outcome_is_unknown_at_once_if_the_log_has_dropped_the_session(calm, monkeypatch):
     monkeypatch.setattr(constants, "SESSIONS_MAX", 1)
     leader, follower, _ = leader_and_others(calm)
@@ -98,7 +95,6 @@ def test_the_outcome_is_unknown_at_once_if_the_log_has_dropped_the_session(calm,
     assert (late.failure, len(replica_of(calm, follower).machine.state.jobs)) == ("outcome_unknown", 2)
 
 
-@pytest.mark.slow
 def test_an_idle_node_serves_requests_after_the_restarts_of_another_member_have_displaced_its_session(
     calm, monkeypatch
 ):

@@ -485,6 +485,7 @@ class QueueAgainstModel(RuleBasedStateMachine):
         assert again.snapshot() == self.machine.snapshot()
 
 
+@pytest.mark.gate("in-process")
 @pytest.mark.long
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("slice_jobs", [1, 1_000])

@@ -18,6 +18,7 @@ from tests.simulation.rest import checked_at_rest  # noqa: F401
 DESIGN = Path(node.__file__).with_name("DESIGN.md").read_text(encoding="utf-8")
 
 
+@pytest.mark.gate("in-process")
 @pytest.mark.long
 @pytest.mark.parametrize("name", FIXES)
 def test_a_scenario_fails_without_its_fix(name: str) -> None:
@@ -26,6 +27,7 @@ def test_a_scenario_fails_without_its_fix(name: str) -> None:
     assert run_scenario(name, without=name).violations != []
 
 
+@pytest.mark.gate("in-process")
 @pytest.mark.long
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_scenarios_pass_with_any_seed(seed: int) -> None:

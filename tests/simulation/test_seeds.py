@@ -69,6 +69,7 @@ def test_more_fixed_seeds_have_no_violations(first: int) -> None:
     assert [_violations(seed) for seed in range(first, first + 3)] == [""] * 3
 
 
+@pytest.mark.gate("in-process")
 @pytest.mark.long
 def test_five_nodes_have_no_violations() -> None:
     """A few seeds."""

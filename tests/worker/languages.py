@@ -8,7 +8,9 @@ import pytest
 
 from tests.javascript.package import installed
 
-in_both_languages = pytest.mark.parametrize("language", ["py", pytest.param("mjs", marks=pytest.mark.javascript)])
+in_both_languages = pytest.mark.parametrize(
+    "language", ["py", pytest.param("mjs", marks=[pytest.mark.javascript, pytest.mark.gate("nodes")])]
+)
 
 
 def command_of(name, language, tmp_path_factory):

@@ -106,7 +106,6 @@ def exits(monkeypatch: pytest.MonkeyPatch) -> list[object]:
     return found
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_signal", [False, True])
 def test_only_a_signal_gives_the_program_a_deadline_for_its_exit(q: LocalQueue, exits, is_signal) -> None:
     worker, begun_s = Worker(q.address, grace_s=600), time.monotonic()
@@ -116,7 +115,6 @@ def test_only_a_signal_gives_the_program_a_deadline_for_its_exit(q: LocalQueue, 
     assert [until_s > begun_s + 600 for until_s in exits] == [True] * is_signal
 
 
-@pytest.mark.slow
 def test_a_worker_in_a_thread_leaves_the_exit_to_its_program(q: LocalQueue, exits, monkeypatch, caplog) -> None:
     """Even if a handler and the lifespan hang."""
     monkeypatch.setattr(lifespans, "CLOSE_S_MIN", 0)
@@ -136,7 +134,6 @@ def test_a_worker_in_a_thread_leaves_the_exit_to_its_program(q: LocalQueue, exit
     assert not exits
 
 
-@pytest.mark.slow
 def test_a_run_prints_by_the_line_and_leaves_no_keeper_behind(q: LocalQueue, monkeypatch) -> None:
     keepers, stdout = [], io.TextIOWrapper(io.BytesIO())
     for name in ("stdout", "__stdout__"):
@@ -149,7 +146,6 @@ def test_a_run_prints_by_the_line_and_leaves_no_keeper_behind(q: LocalQueue, mon
     assert (q.get(added).result, status_of(keepers[0]._pid)) == (True, None)
 
 
-@pytest.mark.slow
 def test_a_worker_warns_of_a_silent_node_before_its_first_request_fails(monkeypatch, caplog) -> None:
     monkeypatch.setattr(watched_client, "WARN_AFTER_S", 0)
     with socket.create_server(("127.0.0.1", 0)) as silent:

@@ -54,6 +54,7 @@ def dev(start_command: StartCommand, ports: Ports, cleanup: ExitStack) -> Dev:
     return running
 
 
+@pytest.mark.gate("clusters")
 def test_every_node_accepts_every_request(dev: Dev) -> None:
     """A job is enqueued, dequeued and concluded on three different nodes."""
     first, second, third = dev.clients
@@ -65,6 +66,7 @@ def test_every_node_accepts_every_request(dev: Dev) -> None:
     eventually(lambda: " top --node " in dev.command.log)
 
 
+@pytest.mark.gate("clusters")
 def test_a_killed_node_restarts_and_catches_up(dev: Dev) -> None:
     """The other nodes keep serving after SIGKILL, even if it was the leader."""
     first, second, _ = dev.clients
@@ -79,6 +81,7 @@ def test_a_killed_node_restarts_and_catches_up(dev: Dev) -> None:
     assert first.call("GET", f"/jobs/{job_id}?consistency=stale").body["status"] == "IN_PROGRESS"
 
 
+@pytest.mark.gate("clusters")
 @pytest.mark.parametrize("name", ["SIGINT", "SIGTERM"])
 def test_one_signal_stops_all_nodes(dev: Dev, name: str) -> None:
     """Ctrl-C reaches every process of the terminal, SIGTERM only the command. Both stop all nodes with exit code 0."""
@@ -94,6 +97,7 @@ def test_one_signal_stops_all_nodes(dev: Dev, name: str) -> None:
         dev.clients[0].ask("GET", "/livez")
 
 
+@pytest.mark.gate("clusters")
 def test_all_nodes_exit_when_the_command_is_killed(dev: Dev) -> None:
     """SIGKILL of `cqueue dev` leaves no process behind."""
     dev.command.kill()
@@ -101,6 +105,7 @@ def test_all_nodes_exit_when_the_command_is_killed(dev: Dev) -> None:
     assert dev.command.processes() == []
 
 
+@pytest.mark.gate("clusters")
 def test_the_clock_of_the_cluster_can_be_moved_forward(dev: Dev, wording) -> None:
     """Delayed jobs become due. It cannot move back or too far ahead, and the port has to be that of the first node."""
     port = int(dev.command.arguments[-1])
@@ -116,6 +121,7 @@ def test_the_clock_of_the_cluster_can_be_moved_forward(dev: Dev, wording) -> Non
     assert run("dev", "clock", "+1h", "--port", port + 1).exit_code == Exit.UNAVAILABLE
 
 
+@pytest.mark.gate("clusters")
 def test_the_demo_loses_no_job_when_the_leader_is_killed(
     start_command: StartCommand, ports: Ports, cleanup: ExitStack
 ) -> None:
@@ -157,6 +163,7 @@ def test_an_invalid_duration_is_wrong_usage(text: str) -> None:
     assert (said.exit_code, "+7d" in said.stderr) == (Exit.USAGE, True)
 
 
+@pytest.mark.gate("clusters")
 def test_a_port_in_use_is_reported_in_one_line(dev: Dev, start_command: StartCommand, wording) -> None:
     """The exit code is 3, and the cluster that uses the port keeps running."""
     port = dev.command.arguments[-1]
@@ -168,6 +175,7 @@ def test_a_port_in_use_is_reported_in_one_line(dev: Dev, start_command: StartCom
     assert dev.clients[0].call("PUT", "/jobs/enqueue").status == 201
 
 
+@pytest.mark.gate("clusters")
 def test_another_address_can_be_chosen(start_command: StartCommand, ports: Ports, cleanup: ExitStack) -> None:
     """Such as that of a container."""
     port = ports.reserve_row(1, RAFT_PORTS_ABOVE)
@@ -177,6 +185,7 @@ def test_another_address_can_be_chosen(start_command: StartCommand, ports: Ports
     eventually(lambda: client.ask("GET", "/readyz").status == 200, within_s=START_S, ignoring=Unreachable)
 
 
+@pytest.mark.gate("clusters")
 def test_a_single_node_is_not_offered_to_be_killed(start_command: StartCommand, ports: Ports) -> None:
     port = ports.reserve_row(1, RAFT_PORTS_ABOVE)
     running = start_command([*CQUEUE, "dev", "--nodes", "1", "--no-demo", "--port", str(port)])

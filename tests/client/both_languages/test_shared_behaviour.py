@@ -88,7 +88,7 @@ SECOND_SIGNAL_S: Final = 1.5
 STEP_KEYS: Final = {"as", "gives", "raises", "eventually", "types", "fails", "beside", "last"}
 _NUMBERS: Final = count(1)
 
-pytestmark = pytest.mark.javascript
+pytestmark = [pytest.mark.javascript, pytest.mark.gate("nodes")]
 
 
 def matches(value: Any, wanted: Any) -> bool:
@@ -342,7 +342,8 @@ class Scenario:
 
 def parameter_of(scenario: dict[str, Any]) -> object:
     """A scenario with its name, in its tier."""
-    return pytest.param(scenario, id=scenario["name"], marks=[pytest.mark.realtime] if "realtime" in scenario else [])
+    marks = [pytest.mark.realtime, pytest.mark.release] if "realtime" in scenario else []
+    return pytest.param(scenario, id=scenario["name"], marks=marks)
 
 
 @pytest.mark.parametrize("scenario", [parameter_of(scenario) for scenario in SCENARIOS])

@@ -16,7 +16,7 @@ from tests.support import do_without
 from tests.web.clusters.test_id_ranges import clusters
 from tools.generators.openapi import COPY
 
-pytestmark = pytest.mark.contract
+pytestmark = pytest.mark.probe
 
 PROGRAMS: Final = Path(__file__).parent / "generators"
 ROUND_TRIP: Final = ["HELLO", "not_found", "CONCLUDED", "hour"]

@@ -41,7 +41,7 @@ LIFE = {
 """What must have come up by links alone; otherwise the probe has only asked about jobs that do not exist."""
 
 
-pytestmark = [pytest.mark.contract, pytest.mark.timeout(PROBE_S + 20)]
+pytestmark = [pytest.mark.probe, pytest.mark.timeout(PROBE_S + 20)]
 
 
 def probe(node: Node, seen: Path, *options: str) -> None:

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.frameworks
 TASKS: Final = 300
 
 
-@pytest.mark.parametrize("name", ["django", "django-backport"])
+@pytest.mark.parametrize("name", [pytest.param("django", marks=pytest.mark.gate("nodes")), "django-backport"])
 def test_the_tests_of_the_project_pass(
     name: str, start_node: StartNode, start_command: StartCommand, tmp_path: Path
 ) -> None:

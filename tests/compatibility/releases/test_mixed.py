@@ -71,6 +71,7 @@ def waits_without_expiring(node: Node) -> bool:
     return bool(job["run_at"] < job["expires_at"])
 
 
+@pytest.mark.gate("clusters")
 @pytest.mark.long
 def test_a_cluster_with_two_versions_can_be_upgraded_under_load(
     start_cluster: StartCluster, start_node: StartNode, ports: Ports, older: Mapping[str, str]
@@ -127,6 +128,7 @@ def take_snapshots(nodes: list[Node]) -> None:
         eventually(lambda path=path, old=content: path.exists() and path.read_bytes() != old, within_s=WITHIN_S)
 
 
+@pytest.mark.gate("clusters")
 @pytest.mark.long
 @pytest.mark.parametrize("is_cluster", [False, True])
 def test_with_the_level_held_all_nodes_go_back_under_load_and_through_a_snapshot(
@@ -155,6 +157,7 @@ def test_with_the_level_held_all_nodes_go_back_under_load_and_through_a_snapshot
     assert nodes[0].call("POST", "/cluster/verify").body["result"] == "equal"
 
 
+@pytest.mark.gate("clusters")
 @pytest.mark.long
 def test_the_level_rises_when_the_last_member_no_longer_holds_it(start_cluster: StartCluster) -> None:
     nodes = start_cluster(durable=True, variables={"CQUEUE_HOLD_LEVEL": str(V0_9)}).nodes
@@ -168,6 +171,7 @@ def test_the_level_rises_when_the_last_member_no_longer_holds_it(start_cluster: 
     eventually(lambda: "notes" not in nodes[0].call("GET", "/status").body, within_s=WITHIN_S)
 
 
+@pytest.mark.gate("clusters")
 @pytest.mark.long
 def test_a_paused_restore_is_resumed_at_a_held_level_and_can_then_go_back(
     start_node: StartNode, without_paused_restores: Mapping[str, str], tmp_path: Path
@@ -189,6 +193,7 @@ def test_a_paused_restore_is_resumed_at_a_held_level_and_can_then_go_back(
     assert node.call("POST", "/jobs/dequeue").body["id"] == 1
 
 
+@pytest.mark.gate("clusters")
 @pytest.mark.long
 def test_a_backup_folder_of_the_older_version_is_continued_and_restored(
     start_node: StartNode, older: Mapping[str, str], tmp_path: Path, cleanup: ExitStack

@@ -60,6 +60,7 @@ def scale(engine: Any, image: str, cluster: Project) -> Iterator[Scale]:
         container.remove(force=True)
 
 
+@pytest.mark.gate("clusters")
 def test_consumers_can_be_added_and_removed(cluster: Project, scale: Scale) -> None:
     """From one to six and down to two: each consumer gets jobs, and each job succeeds at the first attempt."""
     node = cluster.nodes[0]

@@ -87,6 +87,7 @@ def expect_status(page: Page, status: str) -> None:
 # -- jobs, queues and schedules ------------------------------------------------------------------------
 
 
+@pytest.mark.gate("nodes")
 def test_the_page_follows_a_job_from_its_enqueue_to_its_redrive(start_node: StartNode, open_page: OpenPage) -> None:
     """Changes by other clients appear as they happen, without a reload."""
     node = start_node()
@@ -172,6 +173,7 @@ def test_a_job_shows_its_log_and_whose_turn_it_is(start_node: StartNode, open_pa
     expect(page.locator(".error-line")).to_have_text("KeyError: 1")
 
 
+@pytest.mark.gate("nodes")
 @pytest.mark.usefixtures("still_clock")
 def test_a_job_shows_its_steps_and_takes_the_answer_that_it_waits_for(open_page: OpenPage) -> None:
     """With how long each step took. Long names are wrapped, long values folded, and digits of numbers kept."""
@@ -346,6 +348,7 @@ def test_jobs_can_be_filtered(start_node: StartNode, open_page: OpenPage) -> Non
     expect(page.get_by_role("heading", level=1)).to_have_text(re.compile(r"(^Job | #)2$"))
 
 
+@pytest.mark.gate("nodes")
 def test_a_queue_can_be_paused_changed_and_purged(start_node: StartNode, open_page: OpenPage) -> None:
     """Purging needs confirmation."""
     node = start_node()
@@ -376,6 +379,7 @@ def test_a_queue_can_be_paused_changed_and_purged(start_node: StartNode, open_pa
     assert node.call("GET", "/jobs/stats").body["total"] == 0
 
 
+@pytest.mark.gate("nodes")
 def test_a_schedule_can_be_created_run_paused_changed_and_deleted(start_node: StartNode, open_page: OpenPage) -> None:
     """Settings that the user does not change are kept, and deleting needs confirmation."""
     node = start_node()
@@ -604,6 +608,7 @@ def test_the_page_recovers_when_a_single_node_restarts(start_node: StartNode, op
 # -- hostile payloads ------------------------------------------------------------------------------------
 
 
+@pytest.mark.gate("nodes")
 def test_no_field_of_a_job_is_interpreted_as_html(start_node: StartNode, open_page: OpenPage) -> None:
     """Payload, result, steps, type, queue, tags, consumer, errors, unique key and events are shown as text."""
     node = start_node()
@@ -672,6 +677,7 @@ def sign_in(page: Page, secret: str) -> None:
     page.get_by_role("button", name="Sign in").click()
 
 
+@pytest.mark.gate("nodes")
 def test_the_page_asks_for_a_token_and_keeps_it_until_the_last_tab_is_closed(
     start_node: StartNode, open_page: OpenPage, tmp_path: Path
 ) -> None:

@@ -114,7 +114,6 @@ def test_a_job_whose_results_could_not_be_encoded_is_parked_with_a_warning(block
     assert (attempt.context.codecs is None) == blocks
 
 
-@pytest.mark.slow
 @played()
 async def test_the_handler_of_a_parked_job_is_not_called(line):
     line.add(0)

@@ -12,8 +12,6 @@ from cqueue.worker.plan import Batching
 from cqueue.worker.processes.held_jobs import KeeperNotice
 from tests.worker.timeline import DEQUEUES, DONE, NOTHING_LEFT, played, work
 
-pytestmark = pytest.mark.slow
-
 
 def start(line, seconds, size=2, error=None, **settings):
     """Returns a list that gets the ids of each batch."""

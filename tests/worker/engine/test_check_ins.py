@@ -75,7 +75,6 @@ async def step_back(line):
     assert line.logged("worker_steps_back")
 
 
-@pytest.mark.slow
 @played(DEQUEUES, WAITS, CHECK_INS)
 async def test_a_worker_that_has_stepped_back_leaves_the_last_retry_of_a_job_to_others(line):
     await step_back(line)
@@ -85,7 +84,6 @@ async def test_a_worker_that_has_stepped_back_leaves_the_last_retry_of_a_job_to_
     assert len(line.sent("release")) == 1
 
 
-@pytest.mark.slow
 @played(CHECK_INS)
 async def test_a_worker_resumes_when_the_nodes_refuse_its_check_ins(line):
     await step_back(line)
@@ -94,7 +92,6 @@ async def test_a_worker_resumes_when_the_nodes_refuse_its_check_ins(line):
     assert line.logged("worker_resumes")
 
 
-@pytest.mark.slow
 @played(CHECK_INS)
 async def test_a_failing_worker_goes_on_when_its_check_in_finds_no_leader(line):
     line.add(*[0] * (SUSPECT_STREAK + 1))
@@ -103,7 +100,6 @@ async def test_a_failing_worker_goes_on_when_its_check_in_finds_no_leader(line):
     assert "QUEUED" not in await line.stop_after(1.5)
 
 
-@pytest.mark.slow
 @played(CHECK_INS)
 async def test_a_failure_during_a_check_in_is_told_soon_although_the_worker_is_idle(line):
     line.add(*[0] * SUSPECT_STREAK)
@@ -118,7 +114,6 @@ async def test_a_failure_during_a_check_in_is_told_soon_although_the_worker_is_i
     await line.stop_after(0)
 
 
-@pytest.mark.slow
 @played(CHECK_INS)
 async def test_the_failures_of_cancelled_jobs_say_nothing_about_a_worker(line):
     line.add(1.5, 1.5)
@@ -130,7 +125,6 @@ async def test_the_failures_of_cancelled_jobs_say_nothing_about_a_worker(line):
     assert line.sent("check-in") == [{"queues": ["default"]}]
 
 
-@pytest.mark.slow
 def test_a_warning_of_a_type_without_a_worker_says_what_to_do(wording):
     async def script(line):
         line.advice = {"unserved": {"default": ["mail", "mails", TYPE_DEFAULT], "other": ["mail"]}}
@@ -141,7 +135,6 @@ def test_a_warning_of_a_type_without_a_worker_says_what_to_do(wording):
     play(script)
 
 
-@pytest.mark.slow
 def test_a_busy_worker_offers_its_prefetched_jobs_once_in_a_tick_and_only_after_the_backlog():
     async def script(line):
         line.add(*[0.012] * 80)

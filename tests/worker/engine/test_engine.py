@@ -14,8 +14,6 @@ from cqueue.worker.outcomes import GivenBack
 from cqueue.worker.processes.held_jobs import STOPPING
 from tests.worker.timeline import DEQUEUES, DONE, EXTENSIONS, LEASE_S, NOTHING_LEFT, STOP, played, stubborn, work
 
-pytestmark = pytest.mark.slow
-
 
 @played()
 async def test_a_keeper_that_has_ended_is_replaced_only_while_jobs_need_it(line):

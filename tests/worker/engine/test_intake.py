@@ -12,8 +12,6 @@ from cqueue.worker.engine import intake
 from cqueue.worker.engine.health import SUSPECT_STREAK
 from tests.worker.timeline import DEQUEUES, DONE, NOTHING_LEFT, WAITS, played, work
 
-pytestmark = pytest.mark.slow
-
 BAD_TOKEN = (401, "invalid_token")
 
 

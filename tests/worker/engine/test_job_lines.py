@@ -11,8 +11,6 @@ from cqueue.worker.engine import job_lines
 from cqueue.worker.outcomes import GivenBack
 from tests.worker.timeline import INVALID, play, work
 
-pytestmark = pytest.mark.slow
-
 ERRORS = {"fails": Retry(), "hurries": Retry(in_seconds=0), "dies": Dead(), "returns": GivenBack(50)}
 
 

@@ -17,8 +17,6 @@ from cqueue.worker.engine.lease_keeper import BLOCKED, IDS_EACH, PAUSE_S, SILENT
 from cqueue.worker.processes import held_jobs
 from cqueue.worker.processes.held_jobs import BEGUN, ENDING, FREE, NO_EXIT_CODE, STOPPING, TAKEN, HeldJobs, KeeperNotice
 
-pytestmark = pytest.mark.slow
-
 
 class Kept:
     """A keeper of running jobs, and its client. sent: (verb, ids) of each request. errors: of the next requests."""

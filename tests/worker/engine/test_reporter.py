@@ -15,8 +15,6 @@ from cqueue.worker.outcomes import Cancelled, Parked, Retry
 from cqueue.worker.steps.children import Gathering
 from tests.worker.timeline import DEQUEUES, DONE, FULL, INVALID, TOO_OLD, play, played, work
 
-pytestmark = pytest.mark.slow
-
 TOO_LARGE, NO_KEY = (413, "body_too_large"), (400, KEY_MISSING)
 
 

@@ -69,7 +69,6 @@ def add_suspects(line, *payloads, **options):
         line.intervene("fail", job.id, error=CRASHED, retry_in_seconds=0)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_batch", [False, True])
 @played(DEQUEUES, STOP)
 async def test_a_solo_process_runs_only_the_jobs_that_it_is_handed(line, is_batch):
@@ -88,7 +87,6 @@ async def test_a_solo_process_runs_only_the_jobs_that_it_is_handed(line, is_batc
     assert line.statuses == [DONE, DONE, "QUEUED"]
 
 
-@pytest.mark.slow
 @played()
 async def test_a_process_with_one_slot_runs_a_suspect_itself(line):
     handover = Handover()
@@ -97,7 +95,6 @@ async def test_a_process_with_one_slot_runs_a_suspect_itself(line):
     assert await line.stop_after(0.2) == [DONE]
 
 
-@pytest.mark.slow
 @played()
 async def test_a_retiring_process_returns_its_suspects(line):
     add_suspects(line, 0)
@@ -107,7 +104,6 @@ async def test_a_retiring_process_returns_its_suspects(line):
     assert line.statuses == ["QUEUED", DONE]
 
 
-@pytest.mark.slow
 @played()
 async def test_a_suspect_that_expires_is_not_passed_on(line):
     handover = Handover()
@@ -119,7 +115,6 @@ async def test_a_suspect_that_expires_is_not_passed_on(line):
     await line.stop_after(0)
 
 
-@pytest.mark.slow
 @played()
 async def test_a_suspect_waits_for_a_solo_process_that_starts_slowly(line):
     handover = Handover()
@@ -134,7 +129,6 @@ async def test_a_suspect_waits_for_a_solo_process_that_starts_slowly(line):
     await line.stop_after(0)
 
 
-@pytest.mark.slow
 @played()
 async def test_without_a_solo_process_the_suspects_take_turns(line):
     handover = Handover()

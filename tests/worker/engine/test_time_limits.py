@@ -11,8 +11,6 @@ from cqueue.worker.engine import time_limits
 from cqueue.worker.engine.lease_keeper import BLOCKED
 from tests.worker.timeline import CHECK_INS, DEQUEUES, DONE, EXTENSIONS, STOP, played, stubborn, work
 
-pytestmark = pytest.mark.slow
-
 LIMITED, PLAIN = {"timeout_s": 0.45}, {"is_async": False}
 ALWAYS = {"interrupt": "always"}
 

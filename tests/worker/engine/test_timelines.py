@@ -28,8 +28,6 @@ from tests.worker.timeline import (
     work,
 )
 
-pytestmark = pytest.mark.slow
-
 
 async def report(job, context):
     """Send the kind of report that the payload names."""

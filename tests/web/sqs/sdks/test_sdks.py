@@ -12,7 +12,7 @@ from tests.harness.processes import START_S, Node
 from tests.support import eventually
 from tests.web.sqs.sdks.sdk import FOLDER, PYTHON, Sdk, SdkError, variables
 
-pytestmark = pytest.mark.sqs
+pytestmark = [pytest.mark.sqs, pytest.mark.gate("nodes")]
 
 ATTRIBUTES: Final = {
     "text": {"DataType": "String", "StringValue": 'é 🐇 <&> "quoted"'},
