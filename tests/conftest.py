@@ -24,7 +24,10 @@ pytest_plugins = [
     f"tests.harness.{name}"
     for name in ("fixtures", "https", "leftovers", "local_queue", "tiers", "timelines", "wording")
 ]
-pytest.register_assert_rewrite("tests.worker.timeline")  # so that a changed timeline is shown as a diff
+# These helpers assert, and a failure has to show both values.
+pytest.register_assert_rewrite(
+    "tests.client.both_languages.scenarios", "tests.simulation.against_model", "tests.worker.timeline"
+)
 collect_ignore = ["compatibility/libraries/project"]  # Django runs these tests
 
 # No deadline, and no error for slow generation: the machine may be slow or busy.

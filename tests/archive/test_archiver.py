@@ -13,7 +13,7 @@ from cqueue.errors import Unavailable, Unusable
 from cqueue.simulation import runner
 from cqueue.system import files
 from cqueue.web.schemas.fields import time_text
-from tests.archive.test_losses import leave_a_gap
+from tests.archive.histories import leave_a_gap
 from tests.replica.simulated import ENQUEUE
 
 pytestmark = pytest.mark.slow

@@ -18,19 +18,13 @@ from cqueue.node import ipc, vitals
 from cqueue.replica import bugs, replica, watchdog
 from cqueue.replica.bugs import EntryFailed, apply_entry
 from tests.archive.conftest import command, machine_in
+from tests.archive.planted_bug import PAYLOAD, bug
+from tests.replica.operations import OPERATIONS
 from tests.replica.simulated import ENQUEUE, Asked, answered, operate, until
-from tests.replica.test_replica import OPERATIONS
 
 pytestmark = pytest.mark.slow
 
-PAYLOAD = "a customer's payload"
 ONE_OF_EACH = {type(each): each for each in OPERATIONS if type(each) in state_machine._HANDLERS}
-
-
-def bug(state, _subject, *_others):
-    """Change the state halfway, and raise."""
-    state.next_id += 1_000
-    raise KeyError(PAYLOAD)
 
 
 def raising(*_arguments, **_options):

@@ -11,7 +11,7 @@ from cqueue.core.types import operations as ops
 from cqueue.core.types.jobs import DependsOn, Options
 from cqueue.core.types.tag_hashes import hash_of
 from cqueue.web.schemas.fields import time_text
-from tests.archive.test_losses import DAY_MS, job, lease_of, leave_a_gap, replace_cluster, restored
+from tests.archive.histories import DAY_MS, job, lease_of, leave_a_gap, replace_cluster, restored
 
 pytestmark = pytest.mark.slow
 

@@ -14,7 +14,7 @@ from cqueue.simulation import runner
 from cqueue.web.schemas.enqueue import operation_of
 from cqueue.web.schemas.fields import time_text
 from tests.archive.conftest import Archived, command, lines, machine_in
-from tests.archive.test_losses import job, leave_a_gap, replace_cluster
+from tests.archive.histories import job, leave_a_gap, replace_cluster
 from tests.replica.simulated import ENQUEUE, replicas
 
 pytestmark = pytest.mark.slow

@@ -19,8 +19,8 @@ from cqueue.errors import Unavailable, Unusable
 from cqueue.replica.log_readers import RETURN_MS
 from cqueue.web.schemas.fields import time_text
 from tests.archive.conftest import Archived, command, lines, machine_in
-from tests.archive.test_bugs import bug
-from tests.archive.test_losses import job, lease_of, named, replace_cluster, restored, written
+from tests.archive.histories import job, lease_of, named, replace_cluster, restored, written
+from tests.archive.planted_bug import bug
 from tests.replica.simulated import ENQUEUE, replicas
 
 pytestmark = pytest.mark.slow

@@ -13,8 +13,8 @@ import pytest
 from cqueue import Client
 from tests.celery.conftest import VERSIONS, OpenShop, Shop, job_of, url_of
 from tests.cli.running import run
-from tests.cluster.test_erasure import stored_by
 from tests.harness.fixtures import StartNode
+from tests.harness.journals import stored_by
 from tests.harness.processes import START_S, Node
 from tests.support import eventually
 

@@ -8,7 +8,7 @@ import pytest
 
 from cqueue import App, Client, Worker
 from tests.cli.running import at
-from tests.client.test_codecs import PRIVATE, encryption, key_of
+from tests.client.encrypted import PRIVATE, encryption, key_of
 
 
 @pytest.fixture

@@ -14,6 +14,7 @@ from cqueue.cli import confirmation, output
 from cqueue.cli.command import Exit
 from cqueue.core.types import constants
 from cqueue.testing import LocalQueue
+from tests.cli.orders import given_an_approved_quote, given_orders, statuses
 from tests.cli.running import at
 
 
@@ -29,28 +30,6 @@ def terminal(monkeypatch: pytest.MonkeyPatch) -> None:
 
     for module in (confirmation, output):
         monkeypatch.setattr(module, "sys", System())
-
-
-def given_orders(q: LocalQueue) -> None:
-    """Three orders have a dead child each. Order 1 is cancelled, 3 has concluded, and 5 has yet to see child 6."""
-    for _ in range(3):
-        q.enqueue(type="order", queue="orders", priority=500 - q.stats().total)
-        q.release(q.dequeue(queue="orders"), enqueue=[{"type": "ship"}], children="parts")
-        q.fail(q.dequeue(), retryable=False)
-    q.cancel(1)
-    q.update(3, priority=0)
-    q.conclude(q.dequeue(queue="orders"))
-
-
-def given_an_approved_quote(q: LocalQueue) -> None:
-    q.enqueue()
-    q.progress(job := q.dequeue(), steps={"quote": 100})
-    q.release(job, wait_for="approval")
-    q.answer(1, "approval", True)
-
-
-def statuses(q: LocalQueue, *ids: int) -> list[str]:
-    return [q.get(job_id).status for job_id in ids]
 
 
 @pytest.mark.parametrize(

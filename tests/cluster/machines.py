@@ -151,3 +151,13 @@ class Machine(Served):
         self.node.close()
         if self.node.log_path.exists():
             print(f"--- {self.name}\n{self.node.log}")  # noqa: T201 - pytest shows it with a failure
+
+
+START = commands_of("deploy-with-systemd", "systemctl enable")
+
+
+def start(*machines):
+    for machine in machines:
+        machine.type(START)
+    for machine in machines:
+        machine.wait_ready()

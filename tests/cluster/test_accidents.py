@@ -9,15 +9,12 @@ import pytest
 
 from cqueue import Client, CqueueError, Dead, Worker
 from cqueue.archive import sources
-from tests.cluster.machines import commands_of, each_command
-from tests.cluster.test_how_tos import START, site, start
+from tests.cluster.machines import START, commands_of, each_command, start
 from tests.harness.client import Unreachable
 from tests.harness.load import repeated
 from tests.harness.processes import CQUEUE, HOST, START_S, Command
 from tests.support import eventually
 from tests.worker.running import running
-
-__all__ = ["site"]
 
 PAGE = "recover-a-cluster"
 FOLDER, DIRECTORY = "/var/lib/cqueue-archive", "/var/lib/cqueue"

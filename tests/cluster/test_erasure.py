@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 import os
-from contextlib import suppress
 from itertools import count
 from pathlib import Path
 from random import Random
@@ -22,6 +21,7 @@ from cqueue.cli.command import Exit
 from cqueue.models import Job
 from tests.cli.running import run
 from tests.harness.fixtures import StartCluster, StartCommand
+from tests.harness.journals import stored_by
 from tests.harness.processes import CQUEUE, Node
 from tests.support import SEED, eventually
 
@@ -103,15 +103,6 @@ def events_of(node: Node, after: str, last_id: int) -> bytes:
         while b'"id":%d,' % last_id not in events:
             events += stream.readline()
     return events
-
-
-def stored_by(node: Node) -> bytes:
-    """All files of a node's data directory, none of which is compressed, and its log."""
-    contents = [node.log.encode()]
-    for path in Path(str(node.settings["data_dir"])).rglob("*"):
-        with suppress(IsADirectoryError, FileNotFoundError):
-            contents.append(path.read_bytes())
-    return b"".join(contents)
 
 
 @pytest.mark.parametrize("seed", SEEDS)

@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 
 from cqueue.core.types.feature_level import LEVEL
-from tests.cluster.machines import Site, commands_of
+from tests.cluster.machines import START, commands_of, start
 from tests.compatibility.releases.conftest import older
 from tests.harness import load
 from tests.harness.processes import HOST, START_S
@@ -17,29 +17,6 @@ from tests.support import eventually
 __all__ = ["older"]
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
-
-START = commands_of("deploy-with-systemd", "systemctl enable")
-
-
-@pytest.fixture
-def site(ports, tmp_path, cleanup, monkeypatch):
-    """Four machines after steps 2 and 3 of the deployment with systemd."""
-    monkeypatch.setattr(load, "PAUSE_S", 0.1)
-    made = Site(ports, tmp_path, cleanup)
-    made.machines[0].type(commands_of("deploy-with-systemd", "openssl"))
-    made.share("cluster-secret", "tokens.toml", "admin.token")
-    made.variables["CQUEUE_TOKEN"] = (made.machines[0].home / "admin.token").read_text().strip()
-    for machine in made.machines:
-        machine.type(commands_of("deploy-with-systemd", "install -d"))
-        machine.configure(made.machines[:3])
-    return made
-
-
-def start(*machines):
-    for machine in machines:
-        machine.type(START)
-    for machine in machines:
-        machine.wait_ready()
 
 
 @contextmanager

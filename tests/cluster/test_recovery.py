@@ -8,13 +8,10 @@ import pytest
 
 from cqueue.archive import moments
 from cqueue.archive.folder import Folder
-from tests.cluster.machines import commands_of
-from tests.cluster.test_how_tos import site, start
+from tests.cluster.machines import commands_of, start
 from tests.harness import load
 from tests.harness.processes import CQUEUE, START_S, Command
 from tests.support import eventually
-
-__all__ = ["site"]
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 

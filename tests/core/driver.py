@@ -51,6 +51,7 @@ from cqueue.core.types.results import (
     Settled,
     Stats,
 )
+from cqueue.simulation import invariants
 
 SESSION: Final = 7
 START_MS: Final = 1_000_000
@@ -295,3 +296,12 @@ def given_a_job(queue: Driver, status: Status) -> int:
         queue.conclude(job_id)
     assert queue.status(job_id) == status
     return job_id
+
+
+def is_sound(queue: Driver) -> bool:
+    """Checks the invariants; returns whether a state machine that is restored from a snapshot equals this one."""
+    assert invariants.check(queue.machine) == []
+    before = queue.machine.snapshot()
+    queue.restart()
+    assert invariants.check(queue.machine) == []
+    return queue.machine.snapshot() == before

@@ -9,8 +9,7 @@ from cqueue.core.types.feature_level import V0_5
 from cqueue.core.types.jobs import DependsOn
 from cqueue.core.types.operations import SetBounds
 from tests.core.driver import Driver
-from tests.core.handlers.test_idempotency import ONE_JOB, under
-from tests.core.state.test_client_sessions import request
+from tests.core.requests import ONE_JOB, request, under
 
 
 def used(queue: Driver, limit: str, later_ms: int = 0) -> int:

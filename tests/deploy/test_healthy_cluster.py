@@ -13,7 +13,7 @@ from typing import Any, Final
 import pytest
 
 from tests.deploy.everyday_load import WORKER, EverydayLoad
-from tests.deploy.test_proxies import haproxy
+from tests.deploy.proxies import haproxy
 from tests.harness.client import Client
 from tests.harness.fixtures import Ports, StartCluster, StartCommand
 from tests.harness.processes import CQUEUE, HOST, START_S, Command, Node

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.deploy.test_proxies import haproxy, nginx, wait_ready
+from tests.deploy.proxies import haproxy, nginx, wait_ready
 from tests.docs.examples import save_http_scripts
 from tests.harness.processes import START_S
 from tests.support import do_without, eventually

@@ -5,42 +5,19 @@ from __future__ import annotations
 import itertools
 import os
 import subprocess
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
 
 import kubernetes_validate
 import pytest
-import yaml
 
 from cqueue import __version__
 from cqueue.node import config, supervisor
 from cqueue.web.routes.route_spec import specs_of
+from tests.deploy.manifests import FOREIGN, RELEASES, ROOT, given_one, given_resources
 from tools.generators.openapi import given_app
 
-ROOT: Final = Path(__file__).parents[2]
 SPECS: Final = specs_of(given_app())
-DEPLOY: Final = ROOT / "deploy" / "kubernetes"
-RELEASES: Final = ("1.29", kubernetes_validate.latest_version())
-"""The oldest one that the files are written for, and the newest whose schemas are installed."""
-FOREIGN: Final = {"Kustomization", "Component", "ServiceMonitor"}
-"""Kinds that have no schema in Kubernetes itself."""
-
-
-def given_resources(folder: str) -> Iterator[dict[str, Any]]:
-    """All complete resources in the files of a folder, without patches."""
-    for path in sorted((DEPLOY / folder).glob("*.yaml")):
-        for document in yaml.safe_load_all(path.read_text()):
-            if isinstance(document, dict):
-                yield document
-
-
-def given_one(kind: str, name: str = "cqueue") -> dict[str, Any]:
-    """The only resource of that kind and name in the base."""
-    (found,) = [
-        one for one in given_resources("base") if (one["kind"], one.get("metadata", {}).get("name")) == (kind, name)
-    ]
-    return found
 
 
 def given_pod() -> dict[str, Any]:

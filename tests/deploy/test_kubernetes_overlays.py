@@ -17,7 +17,7 @@ import yaml
 
 from cqueue import __version__
 from cqueue.core.state_machine import StateMachine
-from tests.deploy.test_kubernetes import DEPLOY, FOREIGN, RELEASES, ROOT
+from tests.deploy.manifests import DEPLOY, FOREIGN, RELEASES, ROOT
 from tests.harness.processes import START_S, environment
 from tests.raft import images
 from tests.support import eventually

@@ -13,7 +13,7 @@ from urllib.parse import quote
 import pytest
 import yaml
 
-from tests.docs.test_monitoring import EXPRESSIONS, PROMETHEUS
+from tests.docs.monitoring import EXPRESSIONS, PROMETHEUS
 from tests.harness.client import Client, Unreachable
 from tests.harness.fixtures import StartCommand, StartNode
 from tests.harness.processes import HOST, Node, Ports

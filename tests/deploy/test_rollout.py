@@ -5,7 +5,7 @@ import subprocess
 
 import pytest
 
-from tests.deploy.test_kubernetes import DEPLOY, given_one, given_resources
+from tests.deploy.manifests import DEPLOY, given_one, given_resources
 
 KUBECTL = """#!/bin/sh
 case "$*" in

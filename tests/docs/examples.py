@@ -176,3 +176,10 @@ class Terminal:
     def _type(self, line: str) -> None:
         with self._typed.open("a") as typed:
             typed.write(line + "\n")
+
+
+def program_of(name: str, language: str) -> str:
+    """The program in a recipe: its first block in that language; "": the first output."""
+    text = (DOCS / "how-to" / f"{name}.md").read_text(encoding="utf-8")
+    parts = FENCE.split(text)
+    return next(code for kind, code in zip(parts[1::3], parts[2::3], strict=True) if kind == language)

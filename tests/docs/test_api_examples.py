@@ -16,8 +16,8 @@ from typing import Any, Final
 import pytest
 
 from cqueue import testing
+from tests.docs.api_pages import NOUNS, PAGES
 from tests.docs.examples import FENCE, pattern_of
-from tests.docs.test_api import NOUNS, PAGES
 from tests.harness.fixtures import StartCluster
 from tests.harness.processes import START_S, Cluster, environment
 from tests.support import eventually

@@ -18,15 +18,13 @@ from cqueue.web.auth import authenticator, jwt, provider
 from cqueue.web.auth.api_tokens import TokenBody
 from cqueue.web.auth.principal import NAME_CHARS_MAX, QUEUES_BYTES_MAX, QUEUES_MAX, ROLES
 from cqueue.web.replica import link as replica_link
-from cqueue.web.routes.route_spec import specs_of
 from cqueue.web.server import admission
-from tools.generators.openapi import given_app
+from tests.docs.api_pages import SPECS
 from tools.generators.reference import PAGES, made
 from tools.pages import ROOT, anchors_of, prose_of, rows_of, sections_of, subsections_of, unstated
 
 SECURITY = (ROOT / "docs" / "reference/security.md").read_text(encoding="utf-8")
 NOT_OURS = {"node_modules", "build", "dist"}
-SPECS = specs_of(given_app())
 
 LINK = re.compile(r"\[[^\]]*\]\(([^)\s]+)\)")
 

@@ -1,22 +1,11 @@
 """Runs the example with which each how-to begins, and its twin for Node.js. Keeps the how-tos short."""
 
-import os
-import re
-import signal
-import subprocess
-import sys
-from contextlib import suppress
-from pathlib import Path
-
 import pytest
 
 from cqueue import testing
-from tests.docs.examples import DOCS, FENCE, pattern_of
-from tests.harness.processes import START_S, environment
+from tests.docs.how_tos import HOW_TOS, follow
 from tests.javascript.package import installed
-from tools.pages import guide_of
 
-HOW_TOS = {path.stem: guide_of(path.read_text(encoding="utf-8")) for path in sorted((DOCS / "how-to").glob("*.md"))}
 RUN_ELSEWHERE = {
     *("send-tasks-from-django", "send-tasks-from-fastapi", "use-djangos-tasks", "switch-celery"),  # tests/packages
     *(
@@ -43,34 +32,6 @@ NODE_JS = "\n## In Node.js\n"
 def q():
     with testing.queue() as local:
         yield local
-
-
-def follow(text, q, folder, cleanup):
-    """Save the programs that have a name, and run all other blocks. Their output has to be what the page shows."""
-    parts = FENCE.split(text.partition("\n## ")[0].replace("localhost:3000", q.address))
-    path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
-    options = {"cwd": folder, "env": environment() | {"CQUEUE_NODE": q.address, "PATH": path}}
-    printed = None
-    for prose, language, code, following in zip(parts[0::3], parts[1::3], parts[2::3], parts[3::3], strict=False):
-        command = {"sh": ["sh", "-ec"], "python": ["python", "-c"], "js": ["node", "--input-type=module", "-e"]}
-        if named := re.search(r"`([\w.-]+\.(?:py|mjs|toml))`:\s*$", prose):
-            (folder / named[1]).write_text(code, encoding="utf-8")
-        elif not language:
-            assert re.search(pattern_of(code), printed), f"the page shows\n{code}\nand the screen\n{printed}"
-        elif language == "sh" and "another terminal" in " ".join(following.split()):  # no message: words of a page
-            cleanup.callback(end, subprocess.Popen([*command["sh"], code], start_new_session=True, **options))
-        else:
-            both = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
-            done = subprocess.run([*command[language], code], timeout=START_S, check=False, **both, **options)
-            printed = done.stdout
-            assert done.returncode == 0, printed
-    assert printed is not None, "the page has no example that runs"
-
-
-def end(shell):
-    with suppress(ProcessLookupError):
-        os.killpg(shell.pid, signal.SIGKILL)
-    shell.wait()
 
 
 @pytest.mark.long

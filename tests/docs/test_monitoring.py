@@ -7,34 +7,22 @@ from __future__ import annotations
 
 import json
 import re
-import shutil
-import subprocess
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import pytest
 
 from cqueue.node.metrics import METRICS
+from tests.docs.monitoring import DASHBOARD, EXPRESSIONS, PROMETHEUS, PROMTOOL, promtool
 from tools.pages import ROOT, subsections_of
 
-PROMETHEUS: Final = ROOT / "deploy" / "prometheus"
 RULES: Final = (PROMETHEUS / "cqueue.rules.yml").read_text(encoding="utf-8")
 RULE_TESTS: Final = (PROMETHEUS / "cqueue.rules.test.yml").read_text(encoding="utf-8")
-DASHBOARD: Final[dict[str, Any]] = json.loads((ROOT / "deploy" / "grafana" / "cqueue.json").read_text(encoding="utf-8"))
 OPERATIONS: Final = (ROOT / "docs" / "reference/operations.md").read_text(encoding="utf-8")
-PROMTOOL: Final = shutil.which("promtool")
 
 ALERTS: Final = re.findall(r"- alert: (\w+)", RULES)
-EXPRESSIONS: Final = [target["expr"] for panel in DASHBOARD["panels"] for target in panel.get("targets", ())]
 OF_SCRAPES: Final = {"job", "instance", "le"}
 """Labels that no node gives."""
-
-
-def promtool(*arguments: str) -> None:
-    """Run promtool, which has to succeed."""
-    assert PROMTOOL is not None
-    done = subprocess.run([PROMTOOL, *arguments], capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr
 
 
 def metrics_in(text: str) -> set[str]:

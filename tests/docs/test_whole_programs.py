@@ -20,7 +20,7 @@ import yaml
 
 from cqueue import testing
 from cqueue.testing import LocalQueue
-from tests.docs.examples import DOCS, FENCE, save_http_scripts
+from tests.docs.examples import DOCS, FENCE, program_of, save_http_scripts
 from tests.harness.processes import START_S, environment
 from tests.support import eventually
 
@@ -34,13 +34,6 @@ def q() -> Iterator[LocalQueue]:
     """An empty queue, for one test."""
     with testing.queue() as queue:
         yield queue
-
-
-def program_of(name: str, language: str) -> str:
-    """The program in a recipe: its first block in that language; "": the first output."""
-    text = (DOCS / "how-to" / f"{name}.md").read_text(encoding="utf-8")
-    parts = FENCE.split(text)
-    return next(code for kind, code in zip(parts[1::3], parts[2::3], strict=True) if kind == language)
 
 
 @pytest.fixture

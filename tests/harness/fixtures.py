@@ -6,7 +6,9 @@ and do not sync. A test of elections, disks or readiness passes `patient=False`,
 
 from __future__ import annotations
 
+import fcntl
 import ssl
+import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
@@ -14,7 +16,7 @@ from typing import Protocol
 
 import pytest
 
-from tests.harness.network import Network
+from tests.harness.network import Network, NoNetwork
 from tests.harness.processes import START_S, Cluster, Command, Node, Ports
 from tests.support import eventually
 
@@ -159,3 +161,19 @@ def start_command(subprocesses: None, cleanup: ExitStack, tmp_path: Path) -> Sta
 def _end(command: Command) -> None:
     command.close()
     print(f"--- {command.log_path.stem}\n{command.log}")  # noqa: T201 - pytest shows it with a failure
+
+
+@pytest.fixture
+def prefix(cleanup: ExitStack) -> list[str]:
+    """The start of a command that runs in an empty network namespace, as the examples use fixed ports.
+
+    Without root they use the network of this machine, and a lock lets only one page run at a time.
+    """
+    try:
+        network = Network(1)
+    except NoNetwork:
+        alone = cleanup.enter_context((Path(tempfile.gettempdir()) / "cqueue-pages.lock").open("w"))
+        fcntl.flock(alone, fcntl.LOCK_EX)
+        return []
+    cleanup.callback(network.close)
+    return network.command(0)

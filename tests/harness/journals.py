@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final, NamedTuple
@@ -10,6 +11,7 @@ from typing import Final, NamedTuple
 from cqueue.raft.clock import SystemClock
 from cqueue.raft.file_log_store import ANY_NODE, FileStore
 from cqueue.raft.pysyncobj_base import REGULAR
+from tests.harness.processes import Node
 from tests.harness.served import Mortal
 from tests.support import eventually
 
@@ -53,3 +55,12 @@ def _kept(directory: Path, last: int) -> _Journal:
         store.close()
     regular = {index: command[1:] for command, index, _ in entries if index <= last and command[:1] == REGULAR}
     return _Journal(entries[0][1] + 1, regular)
+
+
+def stored_by(node: Node) -> bytes:
+    """All files of a node's data directory, none of which is compressed, and its log."""
+    contents = [node.log.encode()]
+    for path in Path(str(node.settings["data_dir"])).rglob("*"):
+        with suppress(IsADirectoryError, FileNotFoundError):
+            contents.append(path.read_bytes())
+    return b"".join(contents)

@@ -10,35 +10,14 @@ import cqueue
 from cqueue import Client, Owner
 from cqueue.client.codecs import Codecs
 from cqueue.core.memory.job_memory import tail
-from tests.client.test_codecs import ACME, BOLT, LOOKALIKE, PRIVATE, echoing, encryption, key_of
+from tests.client.encrypted import ACME, BOLT, LOOKALIKE, PRIVATE, echoing, encryption, key_of
 from tests.harness.log_entries import recorded_entries
-from tests.harness.processes import START_S
-from tests.javascript.package import start
+from tests.javascript.coded_program import run
 from tests.worker.generated_handlers import trial
 
+__all__ = ["run"]
+
 pytestmark = pytest.mark.javascript
-
-PROGRAM = """
-import { Client, Dead, Encryption, Worker } from "cqueue-client";
-
-const keys = Object.fromEntries(["old", "new", "acme", "bolt"].map((name) => [name, Buffer.from(name.padEnd(32))]));
-const codec = new Encryption(keys, { default: "new", choose: ({ tags }) => tags.tenant });
-const client = new Client(undefined, { codec });
-const PRIVATE = "ada@example.com";
-const work = (handler, own = codec) =>
-  new Worker(undefined, { codec: own, log() {} }).job(handler).run({ untilEmpty: true });
-const codeOf = (promise) => promise.then(() => "none", (error) => error.code);
-console.log(JSON.stringify((await (async () => { BODY })()) ?? null));
-"""
-
-
-@pytest.fixture
-def run(q, project, cleanup):
-    def run(body):
-        process = start(PROGRAM.replace("BODY", body), q.address, project, cleanup)
-        return json.loads(process.communicate(timeout=START_S)[0])
-
-    return run
 
 
 @pytest.fixture

@@ -3,9 +3,6 @@
 import pytest
 
 from tests.javascript.package import block_with
-from tests.javascript.test_worker import run
-
-__all__ = ["run"]
 
 pytestmark = pytest.mark.javascript
 

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.javascript.test_worker import Run, run
+from tests.javascript.programs import Run
 
-__all__ = ["run"]
 pytestmark = pytest.mark.javascript
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from tests.harness.processes import CQUEUE
 from tests.javascript.package import start
-from tests.javascript.test_worker import HEAD
+from tests.javascript.programs import HEAD
 from tests.raft.authority import Authority
 from tests.support import eventually
 from tests.web.callers import Callers

@@ -14,7 +14,7 @@ import pytest
 from cqueue import Client
 from cqueue.client.models import Job
 from cqueue.testing import LocalQueue
-from tests.compatibility.releases.test_mixed import restart
+from tests.compatibility.releases.upgrades import restart
 from tests.harness.fixtures import StartNode
 from tests.harness.processes import START_S
 from tests.javascript.package import start

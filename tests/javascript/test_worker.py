@@ -4,55 +4,19 @@ from __future__ import annotations
 
 import json
 import signal
-from collections.abc import Callable
-from contextlib import ExitStack
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import pytest
 import yaml
 
 from cqueue.testing import LocalQueue
-from tests.harness.processes import START_S
-from tests.javascript.package import start
+from tests.javascript.programs import Run
 
 pytestmark = [pytest.mark.javascript, pytest.mark.gate("nodes")]
 
-HEAD: Final = """
-import { EventEmitter } from "node:events";
-import { createServer } from "node:http";
-import { setTimeout as pause } from "node:timers/promises";
-import { Client, Dead, Retry, testContext, Worker } from "cqueue-client";
-
-const client = new Client();
-const log = () => {};
-const show = (value) => console.log(JSON.stringify(value));
-const until = async (isDone) => { while (!(await isDone())) await pause(10); };
-const fail = (text) => () => Promise.reject(new Error(text));
-/** Run one job for each handler, and give the result or the last error of each. */
-async function outcomesOf(handlers, worker = new Worker(undefined, { log })) {
-  const jobs = await client.enqueueMany(handlers.map((_, payload) => ({ payload, max_attempts: 1 })));
-  await worker.job((job, context) => handlers[job.payload](context, job)).run({ untilEmpty: true });
-  return (await Promise.all(jobs.map((job) => client.get(job)))).map((job) => job.errors?.at(-1).error ?? job.result);
-}
-"""
 
 FAILED_REQUESTS: Final = Path(__file__).parents[1] / "worker" / "failed_requests.yaml"
-
-Run = Callable[..., Any]
-
-
-@pytest.fixture
-def run(q: LocalQueue, project: Path, cleanup: ExitStack) -> Run:
-    """Runs a program to its end. Returns what the program has shown."""
-
-    def run(program: str, *, status: int = 0) -> list[Any]:
-        process = start(HEAD + program, q.address, project, cleanup)
-        printed, _ = process.communicate(timeout=START_S)
-        assert process.returncode == status
-        return [json.loads(line) for line in printed.splitlines()]
-
-    return run
 
 
 def test_a_step_that_is_not_awaited_fails_only_its_attempt(run: Run) -> None:

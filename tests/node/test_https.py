@@ -16,9 +16,9 @@ import pytest
 
 from tests.harness.https import ANSWER_S, DevCa, answers, connected, request
 from tests.harness.processes import HOST, Node
-from tests.node.test_leaving import given_consumer, reset
+from tests.node.leaving import given_consumer, reset
 from tests.support import eventually
-from tests.web.routes.test_events_on_nodes import LIFE, following, given_life
+from tests.web.routes.event_stream import LIFE, following, given_life
 from tests.web.stream.client import JSON, MSGPACK, StreamClient
 
 WAIT_S = 40

@@ -9,7 +9,7 @@ from pathlib import Path
 from tests.harness.fixtures import StartNode
 from tests.harness.processes import Node
 from tests.support import eventually
-from tests.web.routes.test_metrics import Shown, samples_of
+from tests.web.routes.samples import Shown, samples_of
 
 ENQUEUED = 'cqueue_http_requests_total{code="201",method="PUT",route="/jobs/enqueue"}'
 

@@ -6,10 +6,8 @@ import os
 import re
 import shutil
 import socket
-import subprocess
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from contextlib import ExitStack
-from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -24,10 +22,10 @@ from cqueue.raft.clock import SystemClock
 from cqueue.raft.data_directory import SNAPSHOT
 from cqueue.raft.file_log_store import FileStore
 from cqueue.raft.raft_log import Journal
-from tests.harness import preloaded
 from tests.harness.client import NotSent
 from tests.harness.fixtures import StartNode
-from tests.harness.processes import CQUEUE, HOST, START_S, Ports, environment
+from tests.harness.processes import HOST, START_S, Ports
+from tests.node.refused_starts import SECRET, Situation, refused
 from tests.raft import images
 from tests.raft.authority import Authority
 from tests.support import eventually
@@ -39,16 +37,7 @@ DATA: Final = 4
 JOURNAL_FILE: Final = "journal/000000000001"
 NOT_YET: Final = 69
 """A later start may succeed: the only final code is `SETTING`, as deploy/systemd has it."""
-SECRET: Final = "0123456789abcdef" * 3
 PEER: Final = "127.0.0.1:9"
-
-
-@dataclass
-class Situation:
-    """The arguments and environment variables of `cqueue serve`."""
-
-    arguments: list[str] = field(default_factory=list)
-    variables: dict[str, str] = field(default_factory=dict)
 
 
 READS_ALL: Final = "-dac_override,-dac_read_search"
@@ -56,23 +45,6 @@ AS_OTHERS_ARE: Final = (
     ["setpriv", f"--bounding-set={READS_ALL}", f"--inh-caps={READS_ALL}"] if os.geteuid() == 0 else []
 )
 """Root without its right to read whatever there is (util-linux)."""
-
-
-def refused(situation: Situation, through: Sequence[str] = ()) -> tuple[int, str]:
-    """Start a node that must fail, `through` another command if given; returns its exit code and its error line."""
-    command = ["serve", *situation.arguments]
-    variables = environment(**situation.variables)
-    if through:
-        command = [*through, *CQUEUE, *command]
-        done = subprocess.run(command, env=variables, capture_output=True, check=False, timeout=START_S)
-    else:
-        done = preloaded.run(command, variables)
-    errors = done.stderr.decode()
-    assert done.stdout == b""
-    assert "Traceback" not in errors
-    (line,) = [line for line in errors.splitlines() if line.startswith("cqueue: ")]
-    assert SECRET not in errors
-    return done.returncode, line
 
 
 class Place:

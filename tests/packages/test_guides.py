@@ -14,11 +14,9 @@ from typing import Final
 
 import pytest
 
+from tests.docs.checkout import copy_checkout
 from tests.docs.examples import DOCS, FENCE, follow, terminals
-from tests.docs.test_shell_examples import copy_checkout, prefix
 from tests.packages.environments import ROOT, Environment, interpreters
-
-__all__ = ["prefix"]
 
 pytestmark = [pytest.mark.package, pytest.mark.timeout(900)]
 

@@ -18,8 +18,8 @@ from cqueue.raft import transport
 from cqueue.raft.pysyncobj_base import ERROR
 from cqueue.raft.transport import Resolver
 from tests.harness.wording import without_numbers
+from tests.raft.descriptors import open_descriptors
 from tests.raft.linked import Caller, LinkClock, Linked, free_ports, given_nodes, third_of, turn_until
-from tests.raft.test_snapshot_and_rejoin_faults import open_descriptors
 
 
 @pytest.fixture

@@ -14,16 +14,9 @@ from cqueue.raft.configuration import TERMS_OF_HISTORY
 from cqueue.raft.data_directory import REJOIN
 from cqueue.raft.file_log_store import FileStore
 from cqueue.raft.raft_log import Journal
+from tests.raft.directories import given_directory
 
 NEW = "10.1.0.1:4000"
-
-
-def given_directory(directory: Path, node_id: str) -> None:
-    """The data directory of a stopped node, with one entry in its log."""
-    journal = Journal(FileStore(directory, node_id, "always", SystemClock()))
-    journal.add(b"\x01", 1, 1)
-    journal.commit()
-    journal._destroy()
 
 
 @pytest.mark.parametrize("before", ["10.0.0.1:4000", "single"])

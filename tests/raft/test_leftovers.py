@@ -14,8 +14,8 @@ from cqueue.raft import data_directory, transport
 from cqueue.raft.data_directory import DirectoryLock
 from cqueue.raft.pysyncobj_base import READ
 from cqueue.system import files
+from tests.raft.descriptors import open_descriptors
 from tests.raft.linked import LinkClock, given_connection, given_nodes, turn_until
-from tests.raft.test_snapshot_and_rejoin_faults import open_descriptors
 
 
 @pytest.fixture(autouse=True)

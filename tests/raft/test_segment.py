@@ -8,7 +8,7 @@ from cqueue.raft.data_directory import Damaged
 from cqueue.raft.segment import HEADER_BYTES, BackgroundSync, Segment
 from cqueue.simulation.disk import Disk
 from cqueue.simulation.virtual_time import World
-from tests.raft.test_snapshot_and_rejoin_faults import open_descriptors
+from tests.raft.descriptors import open_descriptors
 
 RECORD_HEADER_BYTES = 8
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import tempfile
-import threading
 from types import SimpleNamespace
 from unittest.mock import Mock
 
@@ -18,19 +17,13 @@ from cqueue.raft.data_directory import LOCK_NAME, PREPARED, PREPARED_PART, REJOI
 from cqueue.raft.snapshots import FileSnapshots
 from cqueue.simulation.virtual_time import Inline
 from cqueue.system import files
+from tests.raft.descriptors import open_descriptors
 from tests.replica.conftest import cluster  # noqa: F401
 from tests.replica.simulated import leader_and_others
 
 
 def state():
     return [b"state"]
-
-
-def open_descriptors():
-    for thread in threading.enumerate():
-        if getattr(thread, "_target", None) is os.close:
-            thread.join()
-    return set(os.listdir("/dev/fd"))  # noqa: PTH208
 
 
 @pytest.fixture

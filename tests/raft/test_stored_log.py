@@ -13,8 +13,8 @@ from cqueue.raft.stored_log import StoredLog
 from cqueue.replica import backups
 from tests.compatibility.releases.write import KEPT
 from tests.raft import images
+from tests.raft.directories import given_directory
 from tests.raft.media import NODE
-from tests.raft.test_forced_bootstrap import given_directory
 
 
 def test_the_directory_of_a_running_node_is_refused(tmp_path, wording):

@@ -10,7 +10,7 @@ from cqueue.raft.file_log_store import FileStore, read_journal
 from cqueue.raft.raft_log import Journal, NotWritten
 from cqueue.raft.writer import ThreadWriter
 from cqueue.system import files
-from tests.raft.test_snapshot_and_rejoin_faults import open_descriptors
+from tests.raft.descriptors import open_descriptors
 
 
 @pytest.fixture

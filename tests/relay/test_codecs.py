@@ -7,7 +7,7 @@ from sqlalchemy import create_engine
 from sqlalchemy.orm import Session
 
 from cqueue import App, relay
-from tests.client.test_codecs import ACME, PRIVATE, encryption, key_of
+from tests.client.encrypted import ACME, PRIVATE, encryption, key_of
 from tests.relay.databases import File
 
 

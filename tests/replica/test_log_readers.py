@@ -10,6 +10,7 @@ from cqueue.node import ipc
 from cqueue.replica import log_readers
 from cqueue.replica.log_readers import PROGRESS, SEND_S
 from cqueue.simulation.cluster import Setup
+from tests.replica.disks import Disks
 from tests.replica.simulated import (
     ENQUEUE,
     Asked,
@@ -22,7 +23,6 @@ from tests.replica.simulated import (
     replica_of,
     until,
 )
-from tests.replica.test_host_checks import Disks
 
 pytestmark = pytest.mark.slow
 

@@ -34,6 +34,7 @@ from cqueue.replica.memory import COLLECT_JOBS, MEMORY, MIB, Memory, MemoryWatch
 from cqueue.simulation.cluster import Cluster, Setup
 from cqueue.simulation.runner import simulated
 from cqueue.simulation.virtual_time import World
+from tests.replica.disks import is_done
 from tests.replica.simulated import (
     ENQUEUE,
     Tap,
@@ -48,7 +49,6 @@ from tests.replica.simulated import (
     replicas,
     until,
 )
-from tests.replica.test_host_checks import is_done
 
 LARGE = Memory(64_000 * MIB, 100 * MIB, 60_000 * MIB)
 ONE_GIB = Memory(1_024 * MIB, 100 * MIB, 900 * MIB)

@@ -16,17 +16,7 @@ from cqueue.raft.membership import Membership
 from cqueue.simulation.cluster import LEVEL_SIMULATED, OPERATOR_S, Cluster, Setup
 from cqueue.simulation.virtual_time import World
 from tests.harness.wording import without_numbers
-from tests.simulation.test_members import (  # noqa: F401 - world is a fixture
-    consensus_of,
-    done,
-    enqueued,
-    given_cluster,
-    leader_of,
-    ordered,
-    run,
-    until,
-    world,
-)
+from tests.simulation.clusters import consensus_of, done, enqueued, given_cluster, leader_of, ordered, run, until
 
 
 def upgrade(cluster: Cluster, node_id: str) -> None:
@@ -49,7 +39,7 @@ def levels(cluster: Cluster) -> list[int]:
     return [consensus_of(cluster, member).level for member in cluster.members()]
 
 
-def test_an_erasure_is_refused_while_a_member_has_level_8(world: World) -> None:  # noqa: F811
+def test_an_erasure_is_refused_while_a_member_has_level_8(world: World) -> None:
     """That member would keep the bytes."""
     cluster, codes = given_cluster(world, level=8), []
     upgrade(cluster, cluster.first_ids[0])
@@ -60,7 +50,7 @@ def test_an_erasure_is_refused_while_a_member_has_level_8(world: World) -> None:
     assert codes == ["not_upgraded"]
 
 
-def test_new_options_are_refused_until_the_last_member_is_upgraded(world: World) -> None:  # noqa: F811
+def test_new_options_are_refused_until_the_last_member_is_upgraded(world: World) -> None:
     """Every node refuses them, also the upgraded ones, and accepts everything else. Entries have the old rules."""
     cluster = given_cluster(world, level=LEVEL_FIRST)
     new = ipc.encode(Enqueue([NewJob("A", b"1", options=Options(order_key="ada"))]))
@@ -84,7 +74,7 @@ def test_new_options_are_refused_until_the_last_member_is_upgraded(world: World)
     assert cluster.violations == []
 
 
-def test_a_single_node_starts_with_its_highest_level(world: World) -> None:  # noqa: F811
+def test_a_single_node_starts_with_its_highest_level(world: World) -> None:
     """And with the newest rules: it has no other members to agree with."""
     cluster = Cluster(world, Setup(1))
     run(cluster, 2.0)
@@ -95,7 +85,7 @@ def test_a_single_node_starts_with_its_highest_level(world: World) -> None:  # n
 
 
 @pytest.mark.parametrize("durable", [False, True])
-def test_the_level_rises_when_the_last_member_is_upgraded_and_not_before(world: World, *, durable: bool) -> None:  # noqa: F811
+def test_the_level_rises_when_the_last_member_is_upgraded_and_not_before(world: World, *, durable: bool) -> None:
     """Whichever node leads; the node that is not a member does not count."""
     cluster = given_cluster(world, durable=durable)
     for node_id in cluster.first_ids:
@@ -106,7 +96,7 @@ def test_the_level_rises_when_the_last_member_is_upgraded_and_not_before(world: 
     assert cluster.violations == []
 
 
-def test_the_level_waits_for_a_member_that_is_down(world: World) -> None:  # noqa: F811
+def test_the_level_waits_for_a_member_that_is_down(world: World) -> None:
     """It may return with its old version."""
     cluster = given_cluster(world)
     *upgraded, last = cluster.first_ids
@@ -123,7 +113,7 @@ def test_the_level_waits_for_a_member_that_is_down(world: World) -> None:  # noq
     assert cluster.violations == []
 
 
-def test_a_node_with_a_lower_level_is_not_added(world: World) -> None:  # noqa: F811
+def test_a_node_with_a_lower_level_is_not_added(world: World) -> None:
     """It continues to run, and can be added after an upgrade."""
     cluster = given_cluster(world)
     for node_id in cluster.first_ids:
@@ -140,7 +130,7 @@ def test_a_node_with_a_lower_level_is_not_added(world: World) -> None:  # noqa: 
     assert cluster.violations == []
 
 
-def test_an_older_node_delays_the_level_while_it_is_a_member(world: World) -> None:  # noqa: F811
+def test_an_older_node_delays_the_level_while_it_is_a_member(world: World) -> None:
     """The level rises after the node has left."""
     cluster = given_cluster(world)
     done(cluster, cluster.first_ids[0], Order(ADD, "n4:1", 5_000))
@@ -155,7 +145,7 @@ def test_an_older_node_delays_the_level_while_it_is_a_member(world: World) -> No
     assert cluster.violations == []
 
 
-def test_a_downgraded_member_stops_with_an_error(world: World, wording) -> None:  # noqa: F811
+def test_a_downgraded_member_stops_with_an_error(world: World, wording) -> None:
     """Its journal requires the newer version, and is not changed."""
     cluster = given_cluster(world)
     for node_id in cluster.first_ids:
@@ -177,7 +167,7 @@ def without_levels(message: str) -> str:
     return without_numbers(re.sub(rf"(?<!index )\b{LEVEL}\b", "<current>", named))
 
 
-def test_a_forced_bootstrap_keeps_the_level(world: World) -> None:  # noqa: F811
+def test_a_forced_bootstrap_keeps_the_level(world: World) -> None:
     """The remaining node can read its own log."""
     cluster = given_cluster(world)
     for node_id in cluster.first_ids:
@@ -192,7 +182,7 @@ def test_a_forced_bootstrap_keeps_the_level(world: World) -> None:  # noqa: F811
 
 
 def test_the_simulator_detects_a_level_that_members_do_not_support(
-    world: World,  # noqa: F811
+    world: World,
     monkeypatch: pytest.MonkeyPatch,
     wording,
 ) -> None:

@@ -13,13 +13,7 @@ from cqueue.node import cron, ipc
 from cqueue.simulation.cluster import Cluster
 from cqueue.simulation.rule_checkers import TAG, Slots
 from cqueue.simulation.virtual_time import World
-from tests.simulation.test_members import (  # noqa: F401 - world is a fixture
-    given_cluster,
-    leader_of,
-    run,
-    until,
-    world,
-)
+from tests.simulation.clusters import given_cluster, leader_of, run, until
 
 EVERY_MS = 500
 MANY = 1_000
@@ -46,7 +40,7 @@ def slots(cluster: Cluster, node_id: str) -> list[int]:
 
 
 @pytest.mark.slow
-def test_each_slot_has_one_job_when_leaders_crash(world: World) -> None:  # noqa: F811
+def test_each_slot_has_one_job_when_leaders_crash(world: World) -> None:
     """Their wall clocks differ; missed slots get their jobs later."""
     cluster = given_cluster(world)
     given_schedule(cluster, cluster.first_ids[0])

@@ -10,7 +10,7 @@ from multiprocessing.pool import ThreadPool
 import pytest
 
 from cqueue import App, Dead, FailedJob, Worker, context
-from tests.client.test_codecs import ACME, BOLT, encryption, key_of
+from tests.client.encrypted import ACME, BOLT, encryption, key_of
 
 
 def tags_in(q, queue="later"):

@@ -14,7 +14,7 @@ from cqueue import App, Client, NotSent, OutcomeUnknown, Refused
 from cqueue.tasks import kept_calls
 from cqueue.testing import LocalQueue
 from tests.support import eventually
-from tests.tasks.test_sending import numbers_in, task_of
+from tests.tasks.notes import numbers_in, task_of
 
 
 @pytest.fixture

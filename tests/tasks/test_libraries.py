@@ -19,8 +19,8 @@ from cqueue import App, Dead, NotSent, Throttled, context, logs, relay
 from cqueue.client.values.model_classes import CLASS_KEY
 from cqueue.testing import LocalQueue
 from tests.relay.databases import File
-from tests.tasks.test_sending import numbers_in, task_of
-from tests.tasks.test_signatures import signature_for
+from tests.tasks.notes import numbers_in, task_of
+from tests.tasks.signatures import signature_for
 
 
 def test_no_job_commits_the_work_of_another(q: LocalQueue) -> None:

@@ -19,21 +19,7 @@ from sqlalchemy.orm import Session, scoped_session, sessionmaker
 from cqueue import App, AsyncClient, Client, Context, Job, NotSent, Refused, Unavailable, context, logs
 from cqueue.tasks import unsent
 from cqueue.testing import LocalQueue
-
-
-def task_of(app: App) -> Any:
-    """Give an app a task that returns its number."""
-
-    @app.task
-    def note(number: int) -> int:
-        return number
-
-    return note
-
-
-def numbers_in(q: LocalQueue) -> list[int]:
-    """The numbers of the calls that have arrived, in their order."""
-    return [job.payload["number"] for job in q.iter_jobs(type="note")]
+from tests.tasks.notes import numbers_in, task_of
 
 
 @pytest.fixture

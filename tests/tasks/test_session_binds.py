@@ -13,7 +13,7 @@ from sqlalchemy.ext.horizontal_shard import ShardedSession
 from sqlalchemy.orm import Session, declarative_base, scoped_session, sessionmaker
 
 from cqueue import App
-from tests.tasks.test_sending import numbers_in, task_of
+from tests.tasks.notes import numbers_in, task_of
 
 pytestmark = pytest.mark.usefixtures("q")
 

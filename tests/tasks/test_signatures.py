@@ -20,6 +20,7 @@ from cqueue import App, Dead, DecodeError, Worker, context
 from cqueue.client.values.values import encode
 from cqueue.tasks.signatures import Signature
 from cqueue.testing import LocalQueue
+from tests.tasks.signatures import signature_for
 
 if TYPE_CHECKING:
     from fractions import Fraction
@@ -100,16 +101,6 @@ class Row(TypedDict):
 
 
 PRICE = Price(Amount=Decimal("0.10"))
-
-
-def signature_for(kind: Any) -> Signature:
-    """The signature of a function with one parameter of this type, which it also returns."""
-
-    def echo(value):
-        return value
-
-    echo.__annotations__ = {} if kind is ... else {"value": kind, "return": kind}
-    return Signature("echo", echo, is_batch=False)
 
 
 @pytest.mark.parametrize(

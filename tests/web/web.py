@@ -25,6 +25,8 @@ from tests.web.stand_in_replica import StandInReplica
 
 ANSWER_S = 30
 """How long a test waits for an answer before it gives up."""
+NEEDED: dict[str, dict[str, Any]] = {"update": {"priority": 1}, "answer": {"name": "approval", "value": True}}
+"""The fields without which an action is refused. test_update.py and test_steps.py have their other tests."""
 
 
 @dataclass(frozen=True)
@@ -146,3 +148,9 @@ def serving(
         finally:
             web.stop()
             replica.stop()
+
+
+def counts(web: Web) -> tuple[int, int]:
+    """How many jobs are queued, and how many in progress."""
+    jobs = web.send("GET", "/jobs/stats").json["jobs"]
+    return jobs["QUEUED"], jobs["IN_PROGRESS"]

@@ -5,11 +5,13 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from pathlib import Path
 from typing import TypeVar
 
 from cqueue import Worker
 from tests import support
 
+PATIENCE_S = 60
 END_S = 60
 
 T = TypeVar("T")
@@ -31,3 +33,10 @@ def running(worker: Worker) -> Iterator[None]:
         worker.stop()
         thread.join(END_S)
     assert not thread.is_alive(), "it did not stop"
+
+
+def has_ended(pid):
+    try:
+        return not Path(f"/proc/{pid}/cmdline").read_bytes()
+    except OSError:
+        return True

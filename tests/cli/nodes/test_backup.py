@@ -24,7 +24,7 @@ from cqueue.raft import snapshots
 from cqueue.raft.clock import SystemClock
 from cqueue.raft.file_log_store import FileStore
 from cqueue.testing import LocalQueue
-from tests.harness import preloaded
+from tests.cli.nodes.running import is_refused, run
 from tests.harness.processes import CQUEUE, HOST, START_S, Ports, environment
 from tests.harness.wording import without_numbers
 from tests.raft import images
@@ -49,22 +49,6 @@ def as_restored(backup: bytes) -> bytes:
     """The snapshot that `cqueue restore` makes from a backup."""
     index, term, state = images.decode(backup)
     return images.encode(index, term, b"".join(skip_given_numbers(state)))
-
-
-def run(*arguments: str | Path, stdin: bytes | None = None) -> subprocess.CompletedProcess[bytes]:
-    """Run `cqueue` in a new process until it exits."""
-    if stdin is None:
-        return preloaded.run(arguments, environment())
-    command = [*CQUEUE, *(str(argument) for argument in arguments)]
-    return subprocess.run(command, input=stdin, env=environment(), capture_output=True, check=False, timeout=START_S)
-
-
-def is_refused(done: subprocess.CompletedProcess[bytes], exit_code: int, *words: str | Path) -> None:
-    """Assert the exit code, and a single line on stderr that contains the words."""
-    said = done.stderr.decode()
-    assert (done.returncode, done.stdout, said.count("\n")) == (exit_code, b"", 1), said
-    for word in words:
-        assert str(word) in said
 
 
 def test_inspect_summarises_a_backup(tmp_path: Path) -> None:

@@ -15,7 +15,7 @@ import pytest
 
 from cqueue import Client, Unavailable
 from cqueue.cli.client import NodeOptions, each_node
-from tests.cli.nodes.test_backup import is_refused, run
+from tests.cli.nodes.running import is_refused, run
 from tests.harness.fixtures import StartNode
 from tests.harness.https import ANSWER_S, DevCa
 from tests.harness.processes import CQUEUE, HOST, START_S, Ports, environment

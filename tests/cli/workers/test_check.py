@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import json
-import sys
 import threading
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -13,18 +12,13 @@ from types import ModuleType
 
 import pytest
 
-from cqueue import App, Dead, context, testing
+from cqueue import App, context, testing
 from cqueue.testing import LocalQueue
 from cqueue.worker.checking import check
 from tests.cli.running import Said, at
+from tests.cli.workers.checked_code import app_of, done, give_up, step
 
 pytestmark = pytest.mark.usefixtures("still_clock")
-
-done: list[str] = []
-
-
-def step(name: str, kind: type = str) -> None:
-    context().step_as(name, kind, lambda: done.append(name) or name)
 
 
 def released(cents: int) -> None:
@@ -32,21 +26,6 @@ def released(cents: int) -> None:
     context().gather("parts", [{"type": "part", "payload": {"number": 1}}])
     context().wait_for("paid")
     step("ship")
-
-
-def app_of(order) -> App:
-    app = App()
-    app.task(name="order")(order)
-    app.task(name="part")(lambda number: number)
-    return app
-
-
-@pytest.fixture
-def module(monkeypatch: pytest.MonkeyPatch) -> ModuleType:
-    """The module `checked_shop`, which is empty."""
-    monkeypatch.setitem(sys.modules, "checked_shop", ModuleType("checked_shop"))
-    monkeypatch.setattr(sys, "path", [*sys.path])
-    return sys.modules["checked_shop"]
 
 
 @pytest.fixture
@@ -85,10 +64,6 @@ async def asynchronous(cents: int) -> None:
 def test_code_that_can_continue_all_jobs_passes(checked, order) -> None:
     said = checked(order)
     assert (said.exit_code, said.stdout) == (0, "")
-
-
-def give_up() -> None:
-    raise Dead("no longer sold")
 
 
 def gather(number: int = 1) -> None:

@@ -15,9 +15,7 @@ from cqueue.worker.checking.findings import Finding, Report
 from cqueue.worker.context import made_up_job
 from cqueue.worker.steps.accepted import Accepted, UnknownResult
 from tests.cli.running import at
-from tests.cli.workers.test_check import app_of, give_up, module, step
-
-__all__ = ["module"]
+from tests.cli.workers.checked_code import app_of, give_up, step
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("still_clock")]
 

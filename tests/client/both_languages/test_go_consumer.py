@@ -17,8 +17,8 @@ from typing import Any, Final
 import pytest
 import yaml
 
-from tests.client.both_languages.test_shared_behaviour import FOLDER, SCENARIOS, Driver, Scenario
-from tests.docs.test_whole_programs import program_of
+from tests.client.both_languages.scenarios import FOLDER, SCENARIOS, Driver, Scenario
+from tests.docs.examples import program_of
 from tests.harness.fixtures import StartCluster
 from tests.harness.processes import environment
 from tests.support import do_without

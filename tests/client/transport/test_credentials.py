@@ -14,7 +14,7 @@ from cqueue.client.requests import jobs
 from cqueue.client.sync_client import drive
 from cqueue.client.transport.retry import Lost, Response, RetryPolicy, Send, SendOutcome
 from cqueue.errors import OutcomeUnknown, Refused
-from tests.client.transport.test_connections import listening
+from tests.client.transport.listener import listening
 from tests.harness.fixtures import StartNode
 from tests.raft.authority import Authority
 from tests.support import eventually

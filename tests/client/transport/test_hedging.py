@@ -26,7 +26,7 @@ from cqueue.client.transport import async_connections, blocking_http, connection
 from cqueue.client.transport.hedging import Race
 from cqueue.client.transport.retry import Response, Send
 from tests.client.both_languages.lossy import LossyServer
-from tests.client.transport.test_retry import ADDED, BROKEN, GONE, NO_LEADER, Drive, problem
+from tests.client.transport.driven_policy import ADDED, BROKEN, GONE, NO_LEADER, Drive, problem
 from tests.harness.fixtures import StartCluster
 from tests.harness.patches import patch
 from tests.raft.authority import Authority

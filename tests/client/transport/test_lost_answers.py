@@ -14,7 +14,7 @@ from cqueue.client.requests import jobs
 from cqueue.client.transport import blocking_http, per_process
 from cqueue.client.transport.retry import Response
 from cqueue.testing import LocalQueue
-from tests.client.transport.test_retry import Drive
+from tests.client.transport.driven_policy import Drive
 
 
 def once(function: Any, instead: Callable[[Any], Any]) -> Any:

@@ -13,7 +13,7 @@ import pytest
 from tests.compatibility.libraries.environments import SDKS
 from tests.harness.fixtures import StartNode
 from tests.support import do_without
-from tests.web.clusters.test_id_ranges import clusters
+from tests.web.clusters.clusters_file import clusters
 from tools.generators.openapi import COPY
 
 pytestmark = pytest.mark.probe

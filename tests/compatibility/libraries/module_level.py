@@ -14,8 +14,8 @@ from threading import Thread
 from urllib.request import ProxyHandler, build_opener
 
 from benchmarks.harness.servers import free_port
+from tests.compatibility.libraries.collector import END_S, collector
 from tests.compatibility.libraries.environments import ROOT, python_of
-from tests.compatibility.libraries.test_libraries import END_S, collector
 from tests.relay.databases import Server
 from tests.support import do_without, eventually
 

@@ -5,16 +5,14 @@ from __future__ import annotations
 import json
 import re
 import subprocess
-from collections.abc import Iterator
-from contextlib import closing, contextmanager
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from contextlib import closing
 from pathlib import Path
-from threading import Thread
 from typing import Any, Final
 
 import pytest
 
 from cqueue import Client
+from tests.compatibility.libraries.collector import END_S, collector
 from tests.compatibility.libraries.environments import ROOT, python_of
 from tests.harness.fixtures import StartCommand, StartNode
 from tests.harness.processes import environment
@@ -25,34 +23,9 @@ pytestmark = pytest.mark.frameworks
 
 WAYS: Final = Path(__file__).parent / "programs" / "ways.py"
 WAYS_MIN: Final = 30
-END_S: Final = 300
 ENDED: Final = "the process ended"
 OF_MAIN_THREAD: Final = "signal.setitimer"
 """The way that Python allows only in the main thread, which runs handlers if a process has one at a time."""
-
-
-@contextmanager
-def collector() -> Iterator[tuple[str, list[bytes]]]:
-    """A web server: its URL, and the bodies that were posted there."""
-    bodies: list[bytes] = []
-
-    class Handler(BaseHTTPRequestHandler):
-        def do_GET(self) -> None:
-            self.send_response(200)
-            self.send_header("Content-Length", "0")
-            self.end_headers()
-
-        def do_POST(self) -> None:
-            bodies.append(self.rfile.read(int(self.headers["Content-Length"])))
-            self.do_GET()
-
-        def log_message(self, *_: object) -> None:
-            """Log no requests."""
-
-    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
-        Thread(target=server.serve_forever, daemon=True).start()
-        yield f"http://127.0.0.1:{server.server_port}", bodies
-        server.shutdown()
 
 
 def outcome_of(client: Client, job_id: int) -> Any:

@@ -8,10 +8,9 @@ import signal
 
 import pytest
 
+from tests.compatibility.libraries.collector import END_S, events_in
 from tests.compatibility.libraries.environments import python_of
 from tests.compatibility.libraries.module_level import WITH_SERVER, Application
-from tests.compatibility.libraries.test_libraries import END_S
-from tests.compatibility.libraries.test_sentry import events_in
 from tests.support import eventually
 
 pytestmark = pytest.mark.frameworks

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import gzip
-import json
 import subprocess
 from collections import Counter
 from typing import Final
@@ -11,8 +9,8 @@ from typing import Final
 import pytest
 
 from cqueue import testing
+from tests.compatibility.libraries.collector import END_S, collector, events_in
 from tests.compatibility.libraries.environments import ROOT, python_of
-from tests.compatibility.libraries.test_libraries import END_S, collector
 from tests.harness.processes import environment
 
 pytestmark = pytest.mark.frameworks
@@ -63,12 +61,6 @@ for user in ("ada", None):
     fail.enqueue(user)
 call_command("cqueue_worker", "--until-empty", "--concurrency", "1")
 """
-
-
-def events_in(bodies: list[bytes]) -> list[dict]:
-    """The errors among the envelopes that Sentry has sent."""
-    lines = [json.loads(line) for body in bodies for line in gzip.decompress(body).splitlines()]
-    return [line for line in lines if "exception" in line or "logentry" in line]
 
 
 @pytest.mark.parametrize(

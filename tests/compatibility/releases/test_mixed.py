@@ -19,29 +19,18 @@ from cqueue.core.state.queues import DEFAULTS
 from cqueue.core.types.feature_level import LEVEL, V0_7, V0_9
 from cqueue.core.types.id_ranges import TIMED_TOKENS
 from tests.cli.running import run
+from tests.compatibility.releases.upgrades import install, restart
 from tests.harness.fixtures import StartCluster, StartNode
 from tests.harness.load import Load
 from tests.harness.processes import CQUEUE, HOST, Cluster, Command, Node, Ports
 from tests.harness.wording import without_numbers
 from tests.support import eventually
-from tests.web.clusters.test_id_ranges import clusters
+from tests.web.clusters.clusters_file import clusters
 from tests.worker.running import running
 
 WITHIN_S: Final = 60
 DATA: Final = 4
 """Exit code of a node that cannot read what it kept."""
-
-
-def restart(node: Node, version: Mapping[str, str]) -> None:
-    """Stop a node gracefully, and start another version in its place; {} is the current one."""
-    assert node.stop() == 0
-    install(node, version)
-    node.start_ready()
-
-
-def install(node: Node, version: Mapping[str, str]) -> None:
-    """Change the version that a node runs from its next start on."""
-    node.variables = {name: value for name, value in node.variables.items() if "PYTHON" not in name} | dict(version)
 
 
 def go_back(node: Node, version: Mapping[str, str]) -> None:

@@ -7,15 +7,9 @@ from collections.abc import Callable
 import pytest
 
 from cqueue.core.types.jobs import DependsOn, GroupKeys
-from cqueue.core.types.operations import Dequeue
-from cqueue.core.types.queries import CountLeft
 from cqueue.core.types.results import Left
-from tests.core.driver import LEASE_MS, Driver
-
-
-def left(queue: Driver, **of: object) -> Left:
-    """`of`: queues, types, tags."""
-    return queue.machine.query(CountLeft(Dequeue(1, LEASE_MS, **of)))
+from tests.core.driver import Driver
+from tests.core.requests import left
 
 
 def test_each_unfinished_job_is_counted_once(queue: Driver) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Callable
 from typing import Any
 
@@ -21,7 +20,6 @@ from cqueue.core.types.operations import (
     DropQueue,
     Enqueue,
     Held,
-    Idempotent,
     NewJob,
     Options,
     Purge,
@@ -34,14 +32,9 @@ from cqueue.core.types.results import Accepted, Dequeued, Done, Enqueued, QueueS
 from cqueue.core.types.settings import QueueSettings
 from cqueue.web.schemas.job import jobs_json
 from tests.core.driver import LEASE_MS, Driver, encode, given_a_dead_job, word
+from tests.core.requests import ONE_JOB, under
 
-ONE_JOB = Enqueue([NewJob("mail", b"1")])
 TAKE_ONE = Dequeue(1, LEASE_MS, "ann")
-
-
-def under(key: str, operation: Any, caller: str = "") -> Idempotent:
-    """The operation with an Idempotency-Key, as web workers send it."""
-    return Idempotent(key, hashlib.sha256(encode(operation)).digest(), operation, caller)
 
 
 @pytest.mark.parametrize("key", ["k", "order.7"])

@@ -13,8 +13,7 @@ from cqueue.core.types.jobs import WAITING, Backoff, DependsOn, GroupKeys, Job, 
 from cqueue.core.types.operations import Changes, Dequeue, Idempotent, Scoped, SetBounds, SetLimit, Update
 from cqueue.core.types.settings import LimitSettings
 from cqueue.simulation import invariants
-from tests.core.driver import START_MS, Driver, encode, given_a_job, word
-from tests.core.handlers.test_update import is_sound
+from tests.core.driver import START_MS, Driver, encode, given_a_job, is_sound, word
 
 
 @pytest.mark.parametrize("status", sorted(WAITING))

@@ -24,7 +24,7 @@ from cqueue.core.types.operations import (
 )
 from cqueue.simulation import invariants
 from tests.core.driver import LEASE_MS, START_MS, Driver, word
-from tests.core.handlers.test_schedules import MINUTE_MS, given_slots
+from tests.core.schedules import MINUTE_MS, given_slots
 
 ORDERED = Options(order_key="o")
 

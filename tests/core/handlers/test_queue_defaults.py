@@ -11,7 +11,7 @@ from cqueue.core.types.operations import Dequeue, DropQueue, Enqueue, Held, NewJ
 from cqueue.core.types.results import Enqueued
 from cqueue.simulation import invariants
 from tests.core.driver import START_MS, Driver
-from tests.core.handlers.test_schedules import MINUTE_MS, change, given_schedule, given_slots
+from tests.core.schedules import MINUTE_MS, change, given_schedule, given_slots
 
 
 def times(queue: Driver, job_id: int) -> tuple[int, int]:

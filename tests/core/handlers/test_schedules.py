@@ -24,47 +24,9 @@ from cqueue.core.types.operations import (
 )
 from cqueue.core.types.queries import GetSchedule, ListSchedules
 from cqueue.core.types.results import Accepted, Enqueued, Refusal, ScheduleFound, SchedulesFound
-from cqueue.core.types.schedules import Schedule
 from cqueue.simulation import invariants
 from tests.core.driver import START_MS, Driver
-
-MINUTE_MS = 60_000
-RULE = Rule(every_ms=MINUTE_MS)
-FIRST_MS = START_MS + MINUTE_MS
-
-
-def given_schedule(queue: Driver, name: str = "nightly", job: NewJob | None = None, **settings: Any) -> Schedule:
-    """A new schedule without slots."""
-    said = ScheduleSettings(RULE, job or NewJob("report", b"1", "reports", Options(tags={"of": name})), **settings)
-    [result] = queue.perform(SetSchedule(name, said))
-    assert isinstance(result, ScheduleFound)
-    return result.schedule
-
-
-def plan(queue: Driver, *slots: int, name: str = "nightly", **instead: int) -> None:
-    """Plan slots as the leader does: after those planned already, unless `instead` has other values."""
-    schedule = found(queue, name)
-    from_there = {"changed_index": schedule.changed_index, "after_ms": schedule.planned_ms} | instead
-    assert queue.perform(Plan([Planned(name, slots=slots, **from_there)])) == [Accepted()]
-
-
-def given_slots(queue: Driver, count: int = 3, **settings: Any) -> None:
-    """A schedule with `count` slots, one every minute."""
-    given_schedule(queue, **settings)
-    plan(queue, *(FIRST_MS + n * MINUTE_MS for n in range(count)))
-
-
-def found(queue: Driver, name: str = "nightly") -> Schedule:
-    """The schedule as it is now."""
-    result = queue.machine.query(GetSchedule(name))
-    assert isinstance(result, ScheduleFound)
-    return result.schedule
-
-
-def change(queue: Driver, verb: Any, name: str = "nightly") -> Any:
-    """The answer to a change of the schedule."""
-    [result] = queue.perform(ChangeSchedule(name, verb))
-    return result
+from tests.core.schedules import FIRST_MS, MINUTE_MS, RULE, change, found, given_schedule, given_slots, plan
 
 
 def slots_of(queue: Driver) -> list[int]:

@@ -12,9 +12,8 @@ from msgspec.structs import replace
 from cqueue.core.state.change_feed import ChangeFilter
 from cqueue.core.types.jobs import FINISHED, WAITING, Backoff, DependsOn, GroupKeys, Job, Status
 from cqueue.core.types.operations import Cancel, Changes, Dequeue, Idempotent, Redrive, Scoped, SetBounds, Update
-from cqueue.simulation import invariants
 from cqueue.web.schemas.job import jobs_json
-from tests.core.driver import LEASE_MS, START_MS, Driver, encode, given_a_dead_job, given_a_job, word
+from tests.core.driver import LEASE_MS, START_MS, Driver, encode, given_a_dead_job, given_a_job, is_sound, word
 
 FIXED = Backoff("fixed", 7_000, 7_000)
 FIELDS: dict[str, Any] = {
@@ -40,15 +39,6 @@ def shown(job: Job) -> dict[str, Any]:
         "backoff": details and details.backoff,
         "expires_in_ms": details.expires_ms - START_MS if details and details.expires_ms else 0,
     }
-
-
-def is_sound(queue: Driver) -> bool:
-    """Checks the invariants; returns whether a state machine that is restored from a snapshot equals this one."""
-    assert invariants.check(queue.machine) == []
-    before = queue.machine.snapshot()
-    queue.restart()
-    assert invariants.check(queue.machine) == []
-    return queue.machine.snapshot() == before
 
 
 # -- fields ----------------------------------------------------------------------------------------

@@ -30,8 +30,7 @@ from cqueue.core.types.operations import (
 )
 from cqueue.core.types.settings import LimitSettings
 from cqueue.simulation import invariants
-from tests.core.driver import LEASE_MS, START_MS, Driver, word
-from tests.core.handlers.test_update import is_sound
+from tests.core.driver import LEASE_MS, START_MS, Driver, is_sound, word
 
 
 @pytest.fixture

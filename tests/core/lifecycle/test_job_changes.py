@@ -10,8 +10,7 @@ from cqueue.core.lifecycle.job_changes import renew
 from cqueue.core.types.feature_level import LEVEL
 from cqueue.core.types.jobs import Unique
 from cqueue.core.types.operations import Dequeue, Idempotent
-from tests.core.driver import LEASE_MS, START_MS, Driver
-from tests.core.handlers.test_update import is_sound
+from tests.core.driver import LEASE_MS, START_MS, Driver, is_sound
 
 
 @pytest.fixture(params=[4, LEVEL])

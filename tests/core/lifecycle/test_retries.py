@@ -8,7 +8,7 @@ from cqueue.core.types.feature_level import V1_0, V1_1
 from cqueue.core.types.jobs import Backoff, Options, Unique
 from cqueue.core.types.operations import NewJob
 from tests.core.driver import Driver
-from tests.core.handlers.test_schedules import given_schedule, plan
+from tests.core.schedules import given_schedule, plan
 from tests.simulation.compared import Compared
 
 KEYED = {"unique": Unique("k"), "max_attempts": 12}

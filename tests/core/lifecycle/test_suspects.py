@@ -8,7 +8,7 @@ from cqueue.core.types.feature_level import V1_0, V1_1
 from cqueue.core.types.jobs import Backoff, GroupKeys
 from cqueue.core.types.operations import Held, Progress, Release, Report
 from tests.core.driver import Driver
-from tests.core.handlers.test_count_left import left
+from tests.core.requests import left
 from tests.simulation.compared import Compared
 
 HOUR_MS = 3_600_000

@@ -14,14 +14,7 @@ from cqueue.core.types.operations import DropQueue, Idempotent, SetBounds, SetQu
 from cqueue.core.types.results import Enqueued, Refusal
 from cqueue.simulation.invariants import check
 from tests.core.driver import Driver
-from tests.core.handlers.test_idempotency import ONE_JOB, under
-
-SESSION = "5f0c9a17e2b84d36"
-
-
-def request(number: int, awaited: int | None = None, caller: str = "", session: str = SESSION) -> Idempotent:
-    """An enqueue with this number in its session; by default, no earlier answer is awaited."""
-    return replace(under(f"{session}.{number}", ONE_JOB, caller), awaited=number if awaited is None else awaited)
+from tests.core.requests import SESSION, request, under
 
 
 def outcomes(queue: Driver, *requests: Idempotent) -> list[Any]:

@@ -11,7 +11,7 @@ from cqueue.core.types.jobs import DependsOn, GroupKeys, Unique
 from cqueue.core.types.operations import NewJob, Options
 from cqueue.simulation import invariants
 from tests.core.driver import LEASE_MS, START_MS, Driver, given_a_dead_job
-from tests.core.handlers.test_schedules import MINUTE_MS, change, given_slots
+from tests.core.schedules import MINUTE_MS, change, given_slots
 
 
 @pytest.fixture

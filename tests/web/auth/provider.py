@@ -5,7 +5,7 @@ import threading
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-from tests.web.auth.test_jwt import JWKS, signed
+from tests.web.auth.signing import JWKS, signed
 
 
 class StandInProvider(ThreadingHTTPServer):

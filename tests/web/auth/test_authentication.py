@@ -16,7 +16,7 @@ from cqueue.web.auth import authenticator as ticketing
 from cqueue.web.auth.authenticator import TICKET_CHARS_MAX, TICKET_S, Tickets
 from cqueue.web.auth.principal import Principal
 from cqueue.web.server.admission import FAILURES_MAX
-from tests.web.auth.test_jwt import AUDIENCE, ISSUER, given_jwks, signed
+from tests.web.auth.signing import AUDIENCE, ISSUER, given_jwks, signed
 from tests.web.callers import Callers, SecuredApp, given_secured_app, given_secured_app_with_replica
 from tests.web.stand_in_replica import StandInReplica
 from tests.web.web import Web

@@ -8,7 +8,7 @@ from cqueue.errors import Refused, Unusable
 from cqueue.web.auth import api_tokens
 from cqueue.web.auth.principal import QUEUES_MAX, ROLES, Grant, Principal
 from cqueue.web.routes.route_spec import specs_of
-from tests.web.auth.test_jwt import AUDIENCE, ISSUER, given_jwks, signed
+from tests.web.auth.signing import AUDIENCE, ISSUER, given_jwks, signed
 from tests.web.callers import Callers, given_secured_app_with_replica
 
 GROUPS = """

@@ -10,8 +10,6 @@ from typing import Any, Final
 import jwt
 import pytest
 from cryptography.hazmat.primitives import serialization
-from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
-from jwt.algorithms import ECAlgorithm, OKPAlgorithm, RSAAlgorithm
 
 from cqueue.errors import Refused, Unusable
 from cqueue.node.config import EXIT_CONFIG, Settings
@@ -19,32 +17,13 @@ from cqueue.web.auth import jwt as jwts
 from cqueue.web.auth.authenticator import Access
 from cqueue.web.auth.jwt import InvalidToken, Jwts
 from cqueue.web.auth.principal import NAME_CHARS_MAX, Principal, identity_of
+from tests.web.auth.signing import AUDIENCE, EC, ISSUER, JWKS, KEYS, OTHER_RSA, RSA, claims, given_jwks, signed
 from tests.web.callers import Callers, given_secured_app_with_replica
 from tests.web.stand_in_replica import StandInReplica
 
-RSA: Final = rsa.generate_private_key(65537, 2048)
-OTHER_RSA: Final = rsa.generate_private_key(65537, 2048)
-EC: Final = ec.generate_private_key(ec.SECP256R1())
-ED: Final = ed25519.Ed25519PrivateKey.generate()
-KEYS: Final[dict[str, tuple[Any, str]]] = {"rsa": (RSA, "RS256"), "ec": (EC, "ES256"), "ed": (ED, "EdDSA")}
-JWKS: Final[list[dict[str, Any]]] = [
-    {**RSAAlgorithm.to_jwk(RSA.public_key(), as_dict=True), "kid": "rsa", "use": "sig", "alg": "RS256"},
-    {**ECAlgorithm.to_jwk(EC.public_key(), as_dict=True), "kid": "ec"},
-    {**OKPAlgorithm.to_jwk(ED.public_key(), as_dict=True), "kid": "ed"},
-    {**RSAAlgorithm.to_jwk(OTHER_RSA.public_key(), as_dict=True), "kid": "other", "use": "enc"},
-]
-ISSUER: Final = "https://id.example.org"
-AUDIENCE: Final = "cqueue"
 PUBLIC_PEM: Final = RSA.public_key().public_bytes(
     serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo
 )
-
-
-def given_jwks(directory: Path, keys: object = JWKS) -> str:
-    """The path of a JWKS file with these keys."""
-    path = directory / "jwks.json"
-    path.write_text(json.dumps({"keys": keys}))
-    return str(path)
 
 
 def given_provider(directory: Path, keys: object = JWKS) -> Jwts:
@@ -52,27 +31,6 @@ def given_provider(directory: Path, keys: object = JWKS) -> Jwts:
     found = Jwts(Settings(jwt_issuer=ISSUER, jwt_audience=AUDIENCE, jwt_jwks=given_jwks(directory, keys)))
     found.load_keys()
     return found
-
-
-def claims(**changed: Any) -> dict[str, Any]:
-    """The claims of a valid token with these changes; None removes a claim."""
-    said = {
-        "iss": ISSUER,
-        "aud": AUDIENCE,
-        "sub": "ann",
-        "exp": int(time.time()) + 600,
-        "cqueue_roles": ["viewer", "somebody else's role"],
-        "cqueue_queues": ["mail-*"],
-        **changed,
-    }
-    return {name: value for name, value in said.items() if value is not None}
-
-
-def signed(kid: str | None = "rsa", *, header: dict[str, Any] | None = None, **changed: Any) -> str:
-    """A token with these changes to its claims, signed with the key of this name."""
-    key, algorithm = KEYS[kid or "rsa"]
-    said = {**({} if kid is None else {"kid": kid}), **(header or {})}
-    return jwt.encode(claims(**changed), key, algorithm, headers=said)
 
 
 def unsigned(header: dict[str, Any], signature: bytes = b"") -> str:

@@ -25,11 +25,11 @@ from tests.harness import preloaded
 from tests.harness.fixtures import StartCluster, StartNode
 from tests.harness.https import DevCa
 from tests.harness.processes import HOST, Node, environment
-from tests.node.test_refusing_to_start import Situation, refused
+from tests.node.refused_starts import Situation, refused
 from tests.support import eventually
-from tests.web.auth.test_jwt import AUDIENCE, ISSUER, given_jwks, signed
+from tests.web.auth.signing import AUDIENCE, ISSUER, given_jwks, signed
 from tests.web.callers import Callers
-from tests.web.routes.test_events_on_nodes import following
+from tests.web.routes.event_stream import following
 from tests.web.stream.client import StreamClient
 
 ANYWHERE = "0.0.0.0"

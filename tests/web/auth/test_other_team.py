@@ -11,8 +11,8 @@ import pytest
 
 from cqueue.web.schemas.settle import VERBS
 from tests.web.callers import Callers, SecuredApp, given_secured_app_with_replica
-from tests.web.routes.test_settle import NEEDED
 from tests.web.stand_in_replica import StandInReplica
+from tests.web.web import NEEDED
 
 PRIVATE: Final = "confidential"
 """Is in all texts of the first team. The second team never sends it, so it must be in none of its responses."""

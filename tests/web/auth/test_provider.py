@@ -13,7 +13,7 @@ from cqueue.web.auth import provider as downloads
 from cqueue.web.auth.authenticator import Access
 from cqueue.web.auth.provider import PAUSE_S_MIN, REFRESH_S
 from tests.web.auth.provider import running_provider
-from tests.web.auth.test_jwt import AUDIENCE, JWKS, OTHER_RSA, claims
+from tests.web.auth.signing import AUDIENCE, JWKS, OTHER_RSA, claims
 from tests.web.callers import Callers, given_secured_app
 
 

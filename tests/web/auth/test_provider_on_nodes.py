@@ -11,7 +11,7 @@ from cqueue.cli import main
 from cqueue.node.certificates import Authority
 from tests.support import eventually
 from tests.web.auth.provider import running_provider
-from tests.web.auth.test_jwt import AUDIENCE
+from tests.web.auth.signing import AUDIENCE
 from tests.web.callers import Callers
 
 MARKER = "ann-private"

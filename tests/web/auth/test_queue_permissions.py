@@ -12,8 +12,8 @@ from cqueue.core.types.operations import Enqueue, NewJob, Scoped
 from cqueue.web.auth.principal import QUEUES_BYTES_MAX, QUEUES_MAX, Principal, check_patterns, identity_of
 from cqueue.web.schemas.settle import VERBS
 from tests.web.callers import Callers, SecuredApp, given_secured_app_with_replica
-from tests.web.routes.test_settle import NEEDED
 from tests.web.stand_in_replica import StandInReplica
+from tests.web.web import NEEDED
 
 
 @pytest.fixture

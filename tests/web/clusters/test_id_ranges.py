@@ -7,21 +7,7 @@ from pathlib import Path
 
 from cqueue.core.types.id_ranges import first_id
 from tests.harness.fixtures import StartCluster, StartNode
-
-FILE = """
-[clusters]
-north = {number = 0, nodes = ["http://127.0.0.1:1"]}
-south = {number = 1, nodes = ["http://127.0.0.1:2"]}
-[queues]
-"*" = "{own}"
-"""
-
-
-def clusters(directory: Path, own: str) -> dict[str, str]:
-    """The variables of a node in the cluster `own`, which has all queues."""
-    path = directory / f"{own}.toml"
-    path.write_text(FILE.replace("{own}", own), encoding="utf-8")
-    return {"CQUEUE_CLUSTERS": str(path), "CQUEUE_CLUSTER": own}
+from tests.web.clusters.clusters_file import clusters
 
 
 def test_a_cluster_with_jobs_continues_as_number_0_only(start_node: StartNode, tmp_path: Path, wording) -> None:

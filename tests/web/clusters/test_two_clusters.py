@@ -23,7 +23,7 @@ from tests.harness.https import DevCa
 from tests.harness.processes import HOST, Node, Ports, environment
 from tests.support import eventually
 from tests.web.clusters.two_clusters import Two
-from tests.web.routes.test_events_on_nodes import following
+from tests.web.routes.event_stream import following
 from tests.web.stream.client import JSON
 
 SOUTH = first_id(1)

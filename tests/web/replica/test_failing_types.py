@@ -10,7 +10,7 @@ from itertools import groupby
 import pytest
 import urllib3
 
-from tests.docs.test_monitoring import PROMETHEUS, PROMTOOL, promtool
+from tests.docs.monitoring import PROMETHEUS, PROMTOOL, promtool
 
 pytestmark = pytest.mark.usefixtures("still_clock")
 

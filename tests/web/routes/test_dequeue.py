@@ -11,10 +11,9 @@ import pytest
 
 from cqueue.core.types import constants
 from tests.support import eventually
-from tests.web.routes.test_next_jobs import counts
 from tests.web.stand_in_replica import StandInReplica
 from tests.web.stream.client import StreamClient
-from tests.web.web import Web
+from tests.web.web import Web, counts
 
 
 def _ms(text: str) -> int:

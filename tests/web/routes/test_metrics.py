@@ -23,24 +23,12 @@ from cqueue.node.metrics import METRICS, Tally
 from cqueue.web.routes.metrics import QUEUES_AT_A_TIME, TEXT_CHARS_AT_A_TIME
 from tests.support import eventually
 from tests.web.callers import Callers, given_secured_app_with_replica
+from tests.web.routes.samples import Shown, samples_of
 from tests.web.stand_in_replica import StandInReplica
 from tests.web.stream.client import StreamClient
 from tests.web.web import ANSWER_S, Web
 
 OPEN_METRICS: Final = "application/openmetrics-text; version=1.0.0"
-
-Shown = dict[str, float]
-"""{a sample's name and labels as they are written: its value}."""
-
-
-def samples_of(text: str) -> Shown:
-    """The samples in a response."""
-    return {_name(sample.name, sample.labels): sample.value for family in parse_text(text) for sample in family.samples}
-
-
-def _name(name: str, labels: dict[str, str]) -> str:
-    inner = ",".join(f'{label}="{value}"' for label, value in sorted(labels.items()))
-    return f"{name}{{{inner}}}" if inner else name
 
 
 def shown_by(web: Web) -> Shown:

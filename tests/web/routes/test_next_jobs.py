@@ -16,16 +16,10 @@ from cqueue.web.replica.link import ReplicaLink
 from tests.support import eventually
 from tests.web.conftest import given_app
 from tests.web.stand_in_replica import StandInReplica
-from tests.web.web import ANSWER_S, Reply, Web
+from tests.web.web import ANSWER_S, Reply, Web, counts
 
 UNKNOWN = ipc.UNKNOWN, Failure("outcome_unknown", "who knows")
 NO_LEADER = ipc.UNAVAILABLE, Failure("no_leader", "election", 1)
-
-
-def counts(web: Web) -> tuple[int, int]:
-    """How many jobs are queued, and how many in progress."""
-    jobs = web.send("GET", "/jobs/stats").json["jobs"]
-    return jobs["QUEUED"], jobs["IN_PROGRESS"]
 
 
 def refusal(reply: Reply) -> tuple[int, str]:

@@ -18,7 +18,7 @@ from cqueue.web.auth.authenticator import Access
 from tests.harness.fixtures import StartNode
 from tests.harness.processes import CQUEUE, environment
 from tests.support import eventually
-from tests.web.auth.test_jwt import AUDIENCE, ISSUER, given_jwks, signed
+from tests.web.auth.signing import AUDIENCE, ISSUER, given_jwks, signed
 from tests.web.callers import Callers
 
 

@@ -9,7 +9,7 @@ import pytest
 from cqueue.core.types import constants
 from cqueue.web.schemas.settle import VERBS
 from tests.web.stand_in_replica import StandInReplica
-from tests.web.web import Reply, Web
+from tests.web.web import NEEDED, Reply, Web
 
 spellings = pytest.mark.parametrize("path", ["/jobs/conclude/{}", "/jobs/{}/conclude"])
 
@@ -132,8 +132,6 @@ def test_an_invalid_batch_concludes_no_job(web: Web) -> None:
 
 HELD = ("conclude", "fail", "release", "extend", "end-lease", "progress")
 ANYONES = ("cancel", "redrive", "purge")
-NEEDED: dict[str, dict[str, Any]] = {"update": {"priority": 1}, "answer": {"name": "approval", "value": True}}
-"""The fields without which an action is refused. test_update.py and test_steps.py have their other tests."""
 
 
 def _say(web: Web, verb: str, job_id: int = 1, **said: Any) -> Reply:

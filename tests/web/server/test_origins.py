@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from tests.harness.fixtures import StartNode
-from tests.web.routes.test_events_on_nodes import following
+from tests.web.routes.event_stream import following
 
 APP: Final = "https://app.example"
 OTHER: Final = {"Origin": "https://other.example"}

@@ -9,7 +9,7 @@ import pytest
 from tests.harness.fixtures import StartNode
 from tests.harness.processes import Node
 from tests.web.ui.conftest import PATIENCE_MS, OpenPage
-from tests.web.ui.test_fetch import url_of
+from tests.web.ui.pages import url_of
 
 if TYPE_CHECKING:
     from playwright.sync_api import Page

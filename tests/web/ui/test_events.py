@@ -10,7 +10,7 @@ import pytest
 
 from tests.harness.fixtures import StartNode
 from tests.web.ui.conftest import OpenPage, Site
-from tests.web.ui.test_fetch import ENQUEUE, url_of
+from tests.web.ui.pages import ENQUEUE, url_of
 
 pytestmark = pytest.mark.browser
 

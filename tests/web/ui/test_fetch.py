@@ -8,18 +8,10 @@ from playwright.sync_api import Error, Page
 from tests.harness.fixtures import StartNode
 from tests.harness.processes import Node
 from tests.web.ui.conftest import OpenPage, Site
+from tests.web.ui.pages import ENQUEUE, url_of
 
 pytestmark = pytest.mark.browser
 
-ENQUEUE = """async url => {
-    const answer = await fetch(url + "/jobs/enqueue", {
-        method: "PUT",
-        headers: {"Content-Type": "application/json", "Idempotency-Key": '"k"', "X-Request-Id": "mine"},
-        body: JSON.stringify({type: "mail"}),
-    });
-    const read = name => answer.headers.get(name);
-    return [answer.status, await answer.json(), read("Location"), Number(read("X-Cqueue-Index"))];
-}"""
 ASK_FOR_NONE = """async url => {
     const answer = await fetch(url + "/jobs/7", {headers: {"X-Request-Id": "mine"}});
     return [answer.status, (await answer.json()).code, answer.headers.get("X-Request-Id")];
@@ -50,11 +42,6 @@ SEND_FROM_SANDBOX = """url => new Promise(settle => {
     <\\/script>`;
     document.body.append(frame);
 })"""
-
-
-def url_of(node: Node) -> str:
-    """The node's URL."""
-    return f"http://{node.host}:{node.port}"
 
 
 def given_job(node: Node) -> None:

@@ -10,13 +10,13 @@ import urllib3
 from playwright.sync_api import expect
 
 from cqueue import Client
-from tests.deploy.test_proxies import ROOT, nginx
+from tests.deploy.proxies import ROOT, nginx
 from tests.harness.fixtures import Ports, StartCluster, StartCommand, StartNode
 from tests.harness.processes import CQUEUE
 from tests.support import eventually
 from tests.web.callers import Callers
 from tests.web.ui.conftest import OpenPage, Site
-from tests.web.ui.test_ui import HOSTILE, PLACE, open_ui
+from tests.web.ui.pages import HOSTILE, PLACE, open_ui
 
 pytestmark = pytest.mark.browser
 

@@ -3,7 +3,7 @@
 import pytest
 
 from cqueue import Client
-from tests.client.test_codecs import encryption
+from tests.client.encrypted import encryption
 from tests.support import eventually
 
 pytestmark = pytest.mark.browser

@@ -24,7 +24,7 @@ from cqueue import Client, testing
 from cqueue.raft.log_replication import WINDOW_BYTES_MAX
 from tests.cli.running import run
 from tests.compatibility.releases.conftest import older
-from tests.compatibility.releases.test_mixed import restart
+from tests.compatibility.releases.upgrades import restart
 from tests.harness.processes import HOST
 from tests.support import eventually
 from tests.web.ui.conftest import PATIENCE_MS

@@ -12,7 +12,7 @@ from playwright.sync_api import expect
 from tests.compatibility.libraries.environments import SDKS
 from tests.harness.processes import Cluster
 from tests.support import eventually
-from tests.web.auth.test_jwt import signed
+from tests.web.auth.signing import signed
 from tests.web.callers import Callers
 from tests.web.ui.conftest import PATIENCE_MS
 

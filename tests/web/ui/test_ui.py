@@ -18,12 +18,12 @@ from tests.harness.fixtures import StartCluster, StartNode
 from tests.harness.processes import Node
 from tests.web.callers import Callers
 from tests.web.ui.conftest import PATIENCE_MS, OpenPage
+from tests.web.ui.pages import HOSTILE, PLACE, enqueue_by_hand, open_ui
 
 pytestmark = pytest.mark.browser
 
 expect.set_options(timeout=PATIENCE_MS)
 
-HOSTILE = '<img src=x onerror="window.hit = 1"><script>window.hit = 1</script>javascript:window.hit=1\'"><b>'
 BIG = "12345678901234567890123"
 VIEWS = (
     "#/",
@@ -41,7 +41,6 @@ VIEWS = (
     "#/nowhere",
 )
 EVENTS = re.compile("/events")
-PLACE = "place => { location.hash = place; }"
 IS_AT_END = """element => {
   const { bottom } = element.getBoundingClientRect();
   const range = document.createRange();
@@ -55,28 +54,12 @@ HAS_SCRIPTS = (
 """Whether the page has loaded this many scripts."""
 
 
-def open_ui(open_page: OpenPage, node: Node, place: str = "#/") -> Page:
-    """Open a view, and wait until it is shown."""
-    page = open_page(f"{node.url}/ui{place}")
-    page.wait_for_selector("h1")
-    return page
-
-
 def errors_of(page: Page) -> list[str]:
     """A list that collects all errors in the browser's console from now on."""
     complaints: list[str] = []
     page.on("console", lambda message: complaints.append(message.text) if message.type == "error" else None)
     page.on("pageerror", lambda error: complaints.append(str(error)))
     return complaints
-
-
-def enqueue_by_hand(page: Page, queue: str, payload: str) -> None:
-    """Enqueue a job with the form."""
-    page.get_by_role("button", name="Enqueue", exact=True).first.click()
-    dialog = page.get_by_role("dialog")
-    dialog.get_by_label("Queue").fill(queue)
-    dialog.get_by_label("Payload").fill(payload)
-    dialog.get_by_role("button", name="Enqueue", exact=True).click()
 
 
 def expect_status(page: Page, status: str) -> None:

@@ -4,9 +4,9 @@ import pytest
 import urllib3
 from playwright.sync_api import expect
 
-from tests.deploy.test_proxies import nginx
+from tests.deploy.proxies import nginx
 from tests.support import eventually
-from tests.web.ui.test_ui import enqueue_by_hand
+from tests.web.ui.pages import enqueue_by_hand
 
 pytestmark = pytest.mark.browser
 

@@ -6,7 +6,7 @@ import pytest
 from playwright.sync_api import expect
 
 from cqueue import testing
-from tests.cli.test_repairs import given_an_approved_quote, given_orders, statuses
+from tests.cli.orders import given_an_approved_quote, given_orders, statuses
 from tests.web.ui.conftest import PATIENCE_MS, OpenPage
 
 pytestmark = pytest.mark.browser

@@ -6,7 +6,7 @@ import pytest
 
 from tests.harness.fixtures import StartNode
 from tests.web.ui.conftest import OpenPage, Site
-from tests.web.ui.test_fetch import url_of
+from tests.web.ui.pages import url_of
 
 pytestmark = pytest.mark.browser
 

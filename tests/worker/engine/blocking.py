@@ -16,7 +16,7 @@ from pathlib import Path
 from cqueue import Cancelled, Worker
 from cqueue.worker.engine import interrupts
 from tests.harness.patches import patch
-from tests.worker.engine.test_own_code import library
+from tests.worker.engine.installed import library
 
 SCRIPT = """sh -c 'trap "" TERM; echo $$ > begun; until test -e go; do sleep 0.05; done'; touch continued"""
 CONTINUED = Path("continued")

@@ -4,8 +4,7 @@ import sys
 
 import pytest
 
-from tests.worker.processes.test_forks import has_ended
-from tests.worker.running import END_S, eventually
+from tests.worker.running import END_S, eventually, has_ended
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from cqueue.testing import LocalQueue
 from cqueue.worker.engine.batches import BatchContext
 from cqueue.worker.engine.interrupts import interruptible
 from cqueue.worker.plan import Batching, Entry
-from tests.worker.engine.test_own_code import library
+from tests.worker.engine.installed import library
 from tests.worker.running import eventually, running
 
 LONG_S = 600

@@ -6,7 +6,7 @@ import threading
 from pathlib import Path
 
 from cqueue import Worker
-from tests.worker.engine.test_own_code import installed
+from tests.worker.engine.installed import installed
 from tests.worker.running import eventually, running
 
 PROGRAM = """

@@ -20,11 +20,10 @@ from cqueue.worker.engine.keeper_process import KeeperProcess
 from cqueue.worker.plan import Plan
 from cqueue.worker.processes import held_jobs
 from cqueue.worker.settings import Settings
-from tests.worker.running import eventually, running
+from tests.worker.running import PATIENCE_S, eventually, running
 
 LEASE_S = 3
 """A worker extends such a lease about once a second, and learns of a cancellation then."""
-PATIENCE_S = 60
 LOST_S = 55
 """After that a lease is over, and a wait of 60 s is not."""
 

@@ -5,8 +5,6 @@ import sys
 import threading
 from contextlib import contextmanager, suppress
 from functools import partial
-from pathlib import Path
-from types import ModuleType
 
 import pytest
 
@@ -14,16 +12,9 @@ from cqueue import Cancelled, Context
 from cqueue.worker.engine import interrupts, own_code
 from cqueue.worker.plan import Entry
 from cqueue.worker.processes.this_process import start
+from tests.worker.engine.installed import installed, library
 from tests.worker.running import END_S
 
-
-def installed(name, source):
-    module = ModuleType(name)
-    exec(compile(source, f"/lib/site-packages/{name}.py", "exec"), vars(module))  # noqa: S102 - the test's own code
-    return module
-
-
-library = installed("library", Path(__file__).with_name("library.py").read_text())
 waiting = installed("waiting", "def for_thread(thread):\n    thread.start()\n    thread.join()")
 
 

@@ -15,7 +15,7 @@ from cqueue.core.types.jobs import DEAD
 from cqueue.core.types.operations import SetQueue
 from cqueue.simulation.runner import simulated
 from tests.worker import simulation
-from tests.worker.fleet.world import TYPES, Fleet
+from tests.worker.fleet.world import TYPES, Fleet, Member
 
 GIVEN_BACK_S = 0.25
 SETTLED_S = 1.5
@@ -150,6 +150,13 @@ SCENARIOS = (
     a_broken_machine_steps_back,
     bad_jobs_hold_up_nothing,
 )
+
+
+async def started(fleet: Fleet, *nodes: int, **settings: object) -> list[Member]:
+    """Start a worker at each of these nodes."""
+    workers = [fleet.start(node=fleet.nodes[node], **settings) for node in nodes]
+    await asyncio.sleep(SETTLED_S)
+    return workers
 
 
 def simulate(seed, scenario=None, nodes=None):

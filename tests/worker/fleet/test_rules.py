@@ -17,17 +17,10 @@ from cqueue.replica import dispatcher, roster
 from cqueue.web.schemas import dequeue
 from cqueue.worker.engine import check_ins, health
 from tests.worker.fleet import scenarios
-from tests.worker.fleet.scenarios import SETTLED_S, simulate
-from tests.worker.fleet.world import Fleet, Member
+from tests.worker.fleet.scenarios import simulate, started
+from tests.worker.fleet.world import Fleet
 
 at_three_nodes = partial(simulate, 1, nodes=3)
-
-
-async def started(fleet: Fleet, *nodes: int, **settings: object) -> list[Member]:
-    """Start a worker at each of these nodes."""
-    workers = [fleet.start(node=fleet.nodes[node], **settings) for node in nodes]
-    await asyncio.sleep(SETTLED_S)
-    return workers
 
 
 @pytest.mark.slow

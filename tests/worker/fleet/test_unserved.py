@@ -10,8 +10,7 @@ from cqueue.core.types.operations import Dequeue, SetQueue
 from cqueue.core.types.queries import Explain
 from cqueue.node import ipc
 from cqueue.web.schemas.job import decode_explanation
-from tests.worker.fleet.scenarios import simulate
-from tests.worker.fleet.test_rules import started
+from tests.worker.fleet.scenarios import simulate, started
 
 pytestmark = pytest.mark.slow
 

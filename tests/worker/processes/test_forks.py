@@ -3,7 +3,6 @@
 import os
 import signal
 import sys
-from pathlib import Path
 
 import pytest
 from msgspec import Raw
@@ -13,7 +12,7 @@ from cqueue.errors import Unusable
 from cqueue.worker.processes import heartbeat, held_jobs
 from cqueue.worker.processes.handover import Handover
 from tests.compatibility.matched_texts import BLOCKED, CRASHED
-from tests.worker.running import END_S, eventually, running
+from tests.worker.running import END_S, eventually, has_ended, running
 
 
 @pytest.fixture
@@ -26,13 +25,6 @@ def start(q, start_command, tmp_path):
 def pid_of(job, folder, attempt=1):
     """The process of an attempt, once that attempt has begun."""
     return int(eventually((folder / f"{job.id}-{attempt}").read_text, ignoring=FileNotFoundError))
-
-
-def has_ended(pid):
-    try:
-        return not Path(f"/proc/{pid}/cmdline").read_bytes()
-    except OSError:
-        return True
 
 
 def test_a_cancel_ends_the_process_of_a_blocked_handler_after_its_neighbours(q, start, tmp_path):

@@ -14,7 +14,7 @@ from cqueue.worker.children import TIMED_OUT, UNKNOWN, FailedPositions, reason_o
 from cqueue.worker.context import made_up_job
 from cqueue.worker.steps import children
 from cqueue.worker.steps.children import Child, Gathering, NewChildren
-from tests.worker.steps.test_steps import worker_of
+from tests.worker.steps.running import worker_of
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 

@@ -11,15 +11,8 @@ import pydantic
 import pytest
 
 from cqueue import StoredError
-from cqueue.worker.steps.error_records import (
-    DEPTH_MAX,
-    VALUES_BYTES_MAX,
-    ErrorRecord,
-    causes_of,
-    rebuild,
-    record_of,
-)
-from tests.worker.steps.test_step_errors import Declined, again, missing
+from cqueue.worker.steps.error_records import DEPTH_MAX, VALUES_BYTES_MAX, ErrorRecord, causes_of, rebuild, record_of
+from tests.worker.steps.failing import Declined, again, missing
 
 
 class Failure(Exception):

@@ -18,8 +18,8 @@ from cqueue.worker.steps.callers import BlockingCaller, complete
 from cqueue.worker.steps.error_records import ErrorRecord
 from cqueue.worker.steps.stored_steps import StoredSteps
 from tests.worker.running import eventually, running
-from tests.worker.steps.test_step_errors import failing
-from tests.worker.steps.test_steps import Effects, resume, run, worker_of
+from tests.worker.steps.failing import failing
+from tests.worker.steps.running import Effects, resume, run, worker_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("still_clock")]
 

@@ -6,7 +6,7 @@ import asyncio
 import signal
 import sys
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
@@ -18,7 +18,7 @@ from typing import Any
 
 import pytest
 
-from cqueue import Cancelled, Context, Suspended, Unavailable, Worker
+from cqueue import Cancelled, Context, Suspended, Unavailable
 from cqueue.client.models import Job
 from cqueue.client.requests.request import Request
 from cqueue.core.types import constants
@@ -27,44 +27,8 @@ from cqueue.worker.engine import courier
 from cqueue.worker.engine.watched_client import WatchedClient
 from cqueue.worker.steps import stored_steps
 from tests.harness.fixtures import StartCommand
-from tests.worker.engine.test_leases import PATIENCE_S
-from tests.worker.running import eventually, running
-
-DAY_S = 86_400
-
-
-def worker_of(q: LocalQueue, handler: Callable[[Job, Context], Any], **settings: Any) -> Worker:
-    """A worker with one handler."""
-    worker = Worker(q.address, **settings)
-    worker.job()(handler)
-    return worker
-
-
-def run(q: LocalQueue, handler: Callable[[Job, Context], Any], payload: Any = None) -> Job:
-    """Run a handler for a new job until the job waits or ends."""
-    added = q.enqueue(payload, backoff={"seconds": 3600})
-    worker_of(q, handler).run(until_empty=True)
-    return q.get(added.id)
-
-
-def resume(q: LocalQueue, handler: Callable[[Job, Context], Any]) -> Job:
-    """Run a handler for the due jobs, and return the first job."""
-    worker_of(q, handler).run(until_empty=True)
-    return q.get(1)
-
-
-class Effects(list[str]):
-    """Records what functions of steps have done."""
-
-    def add(self, name: str, result: Any = None) -> Any:
-        """The function of a step."""
-        self.append(name)
-        return result
-
-    async def add_async(self, name: str, result: Any = None) -> Any:
-        """The same for handlers that are `async def`."""
-        await asyncio.sleep(0)
-        return self.add(name, result)
+from tests.worker.running import PATIENCE_S, eventually, running
+from tests.worker.steps.running import DAY_S, Effects, run, worker_of
 
 
 def unanswered(monkeypatch: pytest.MonkeyPatch, count: int, other: str = "") -> list[str]:

@@ -10,7 +10,7 @@ import pytest
 from cqueue import Context
 from cqueue.worker.steps import waits
 from cqueue.worker.steps.waits import WaitNumbers
-from tests.worker.steps.test_steps import DAY_S, Effects, resume, run
+from tests.worker.steps.running import DAY_S, Effects, resume, run
 
 pytestmark = pytest.mark.usefixtures("still_clock")
 

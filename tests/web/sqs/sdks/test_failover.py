@@ -12,7 +12,7 @@ from typing import Final
 
 import pytest
 
-from tests.deploy.test_proxies import haproxy
+from tests.deploy.proxies import haproxy
 from tests.harness.fixtures import StartCluster, StartCommand
 from tests.harness.processes import HOST, Cluster, Command, Ports
 from tests.support import do_without, eventually

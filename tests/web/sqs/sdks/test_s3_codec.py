@@ -9,7 +9,7 @@ from urllib.request import Request, urlopen
 
 import pytest
 
-from tests.docs.test_how_tos import HOW_TOS, follow
+from tests.docs.how_tos import HOW_TOS, follow
 from tests.harness.processes import HOST, START_S
 from tests.support import eventually
 from tests.web.sqs.sdks.sdk import SDKS, variables
