@@ -1,26 +1,24 @@
 # The phases of .ci/run, the check before a release, and the search for what the gate misses.
 # The marks of a test say where it runs; see tests/README.md.
 
-.PHONY: gate-in-process gate-nodes gate-clusters gate-environments gate-programs simulations release-check mutants
-
 # This phase follows `make test`. Its tests use the processors while the downloads for the later phases wait.
-gate-in-process: $(DEV)
+gate-in-process: $(DEV) ## the first phase of .ci/run, after `make test`: types, docs, coverage and simulations
 	@$(MAKE) --no-print-directory --output-sync -j 3 gate-programs simulations core types lint-javascript docs gate-environments
 
-simulations: $(DEV)
+simulations: $(DEV) ## a step of `make gate-in-process`: the slow and long tests of that phase
 	exec $(PYTEST) -q -n 2 --dist worksteal --phase in-process --tier slow --tier long $(call files_with,slow|hypothesis|long)
 
-gate-programs: $(DEV) postgresql pgbouncer
+gate-programs: $(DEV) postgresql pgbouncer ## install the programs that the gate needs
 	tests/web/ui/chromium.sh
 	$(WITH_ENGINE) true
 
-gate-environments: $(DEV) javascript-build $(patsubst %,$(SDKS)/%/.ready,django sqs sqs-query node_modules) \
-	$(SDKS)/celery-$(lastword $(CELERY_VERSIONS))/.client
+gate-environments: $(SDKS)/celery-$(lastword $(CELERY_VERSIONS))/.client
+gate-environments: $(DEV) javascript-build $(patsubst %,$(SDKS)/%/.ready,django sqs sqs-query node_modules) ## install the libraries that the gate needs
 
-gate-nodes: gate-environments postgresql pgbouncer
+gate-nodes: gate-environments postgresql pgbouncer ## the second phase of .ci/run: tests with single nodes
 	$(PYTEST) -q -n 4 --dist worksteal --phase nodes tests
 
-gate-clusters: $(DEV)
+gate-clusters: $(DEV) ## the third phase of .ci/run: tests with clusters
 	@$(if $(IS_ROOT),,echo 'the tests that need root are left out; `sudo make root` runs them')
 	exec $(WITH_ENGINE) $(PYTEST) -q -n 2 --dist worksteal --phase clusters $(if $(IS_ROOT),,-m 'not root') tests
 

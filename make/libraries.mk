@@ -1,7 +1,5 @@
 # The tiers with the lowest and the newest versions of libraries; docs/reference/libraries.md lists the lowest.
 
-.PHONY: lowest newest newest-python private-imports lock-libraries
-
 # The tests with the most contact with libraries per second. Each tier may take 80 seconds of processor time.
 LIBRARY_TESTS := $(patsubst %,tests/%.py,cli/test_commands cli/producers/test_file_formats client/test_otel client/transport/test_streams \
 	client/values/test_model_classes node/test_tls node/test_cron tasks/test_libraries tasks/test_signatures tasks/test_aliases \
@@ -39,12 +37,6 @@ $(SDKS)/%/.whole: $(SDKS)/%/.ready
 	@$(BIN)/uv pip install -q --python $(@D)/bin/python --no-deps --reinstall $(@D)/dist/*.whl
 	@touch $@
 
-lint: private-imports
-
-# This rule needs a run of its own, because --preview would change other rules.
-private-imports: $(DEV)
-	$(BIN)/ruff check --preview --select PLC2701 cqueue
-
 lock: lock-libraries
 
 # $(call bounds_of,NAMES) prints the requirements for these optional libraries.
@@ -56,7 +48,7 @@ OF_PROGRAMS := asgiref Django pydantic sentry-sdk SQLAlchemy
 
 # django-tasks needs a newer Django than cqueue does, so the lowest Django is in the environment of the client. The same
 # holds for pytest, of which the tests need a newer version. `make celery` has the lowest Celery.
-lock-libraries: $(DEV)
+lock-libraries: $(DEV) ## a step of `make lock`: pin the lowest and the newest versions of libraries
 	$(call bounds_of,$(OF_PROGRAMS) django-tasks) | $(LOCK_ANEW) --resolution lowest-direct \
 		pyproject.toml --all-extras requirements/lowest.in - -o requirements/lowest.txt
 	$(call bounds_of,asgiref Django pytest) | $(LOCK_ANEW) --resolution lowest-direct \

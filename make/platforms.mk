@@ -1,6 +1,5 @@
 # `make platforms` follows the guides for systemd and Kubernetes in emulated machines; see tests/README.md.
 
-.PHONY: platforms platforms-disk platforms-programs
 PLATFORMS := $(SDKS)/platforms
 PLATFORMS_BUILD := tests/deploy/platforms/disk
 PLATFORMS_PACKAGES := e2fsprogs mmdebstrap netcat-openbsd openssh-client openssl qemu-system-x86 qemu-utils
@@ -9,11 +8,11 @@ PLATFORMS_PACKAGES := e2fsprogs mmdebstrap netcat-openbsd openssh-client openssl
 platforms: platforms-disk ## follow the guides on real systemd and Kubernetes, in emulated machines; as root on Debian
 	$(PYTEST) -v -n 2 --dist loadfile --tier platforms tests/deploy/platforms
 
-platforms-disk: $(DEV) $(PLATFORMS)/kubernetes/.ready $(PLATFORMS)/debian/.ready
+platforms-disk: $(DEV) $(PLATFORMS)/kubernetes/.ready $(PLATFORMS)/debian/.ready ## build the disk of the emulated machines
 	$(WITH_ENGINE) $(PLATFORMS_BUILD)/images.sh $(PLATFORMS) $(VERSION)
 	$(PLATFORMS_BUILD)/disk.sh $(PLATFORMS)
 
-platforms-programs:
+platforms-programs: ## install QEMU and the other programs for `make platforms`
 	@[ -n "$(IS_ROOT)" ] && [ $$(uname -m) = x86_64 ] || { echo "make platforms needs root on an x86-64 machine" >&2; exit 1; }
 	@dpkg -s $(PLATFORMS_PACKAGES) >/dev/null 2>&1 \
 		|| { $(APT) update; $(APT) install -y --no-install-recommends $(PLATFORMS_PACKAGES); }

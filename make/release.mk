@@ -10,7 +10,7 @@ changelog: $(DEV) ## put this version's notes in front of those in CHANGELOG.md,
 	top=$$(sed '/^## /,$$d' CHANGELOG.md); earlier=$$(sed -n '/^## /,$$p' CHANGELOG.md); \
 	printf '%s\n\n%s\n\n%s\n' "$$top" "$$notes" "$$earlier" >CHANGELOG.md
 
-check-tag:
+check-tag: ## fail unless TAG is this version
 	@test "$(TAG)" = "v$(VERSION)" || { echo "the tag is $(TAG), and cqueue/__init__.py says $(VERSION)" >&2; exit 1; }
 
 check-figures: ## before a release: fail if a benchmark run in docs/ is from another version
@@ -29,10 +29,10 @@ test-package: package $(SDKS)/python/.ready ## install them as users do, and fol
 image: check-tag ## build the image for this machine
 	docker build -t $(IMAGE):$(VERSION) $(LABELS) .
 
-check-image:
+check-image: ## fail unless IMAGE names a registry
 	@case "$(IMAGE)" in */*) ;; *) echo "name the registry: IMAGE=registry/name" >&2; exit 1;; esac
 
-login: check-image
+login: check-image ## log in to the registry of IMAGE, with the password on standard input
 	@docker login $(firstword $(subst /, ,$(IMAGE))) --username "$(REGISTRY_USER)" --password-stdin
 
 # The container of BuildKit brings its own emulators, so the machine needs none for the other architecture.
@@ -41,7 +41,7 @@ push-image: check-image check-tag ## build the image for amd64 and arm64 with it
 	docker buildx build --builder cqueue --platform linux/amd64,linux/arm64 --push --provenance mode=max --sbom true \
 		-t $(IMAGE):$(VERSION) -t $(IMAGE):latest $(LABELS) .
 
-github-release: check-tag
+github-release: check-tag ## create the release on GitHub, with this version's notes
 	@$(HAS_NOTES) || { echo "CHANGELOG.md has no section for $(VERSION): run make changelog" >&2; exit 1; }
 	awk '/^## / { is_wanted = $$2 == "$(VERSION)" } is_wanted' CHANGELOG.md \
 		| sed 's|](docs/|]($(SOURCE:%=%/blob/$(TAG)/)docs/|g' \

@@ -30,9 +30,11 @@ QUICK_PYTEST = $(PYTEST) -q --tier quick --disable-plugin-autoload \
 # These files have only tests of other tiers, and their libraries take seconds to import.
 OTHER_TIERS = $(addprefix --ignore=,$(shell grep -rlE --include='test_*.py' \
 	'^pytestmark = .*mark\.(browser|celery|docker|frameworks|javascript|long|lowest|package|probe|relay|root|sqs)\b' tests))
-TASK_TESTS := $(addprefix tests/,cli tasks)
-WORKER_TESTS := tests/worker
-STATE_TESTS := $(addprefix tests/,core raft replica simulation)
+QUICK_PARTS := $(addprefix quick-,tasks workers state others)
+TESTS_OF_tasks := $(addprefix tests/,cli tasks)
+TESTS_OF_workers := tests/worker
+TESTS_OF_state := $(addprefix tests/,core raft replica simulation)
+TESTS_OF_others := $(addprefix --ignore=,$(TESTS_OF_tasks) $(TESTS_OF_workers) $(TESTS_OF_state)) tests
 # $(call files_with,WORDS): each process of pytest would take seconds to collect the tests of all other files.
 files_with = $(shell grep -rlwE --include='test_*.py' '(mark\.|from )($(1))' tests | sort)
 # $(call types_on,SYSTEM) finds the names of the standard library that a system lacks. It reads only the modules that
@@ -55,9 +57,7 @@ WITH_ENGINE := $(BIN)/python -m benchmarks.guard tests/deploy/containers/engine.
 # Targets that run side by side wait for each other's installations.
 APT := $(if $(IS_ROOT),,sudo) apt-get -q -o DPkg::Lock::Timeout=600
 NODES ?= 3
-CHURN_SECONDS ?= 600
-FENCING_SECONDS ?= 300
-ENDURANCE_SECONDS ?= 300
+RUN := history
 SOAK_SECONDS ?= 3600
 VERSION := $(shell sed -n 's/^__version__ = "\(.*\)"$$/\1/p' cqueue/__init__.py)
 TAG ?= v$(VERSION)
@@ -76,16 +76,21 @@ LOCK := $(BIN)/uv pip compile -q --universal --python-version 3.11 --generate-ha
 # many containers, forbids to keep them compiled.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help venv run cluster test test-all quick-tasks quick-workers quick-state quick-others processes slow snapshots timelines bytecode linux lint lint-javascript format format-javascript root types layers systems core realtime long contract manual probe simulate docker browser sqs celery celery-suite javascript javascript-build frameworks relay screenshots faults fuzz churn fencing endurance bench bench-peers bench-celery scale soak simulate-workers nightly instructions audit lock changelog clean \
-	docs docs-serve tools environments postgresql pgbouncer redis package test-package login image push-image github-release check-tag check-figures check-image
-
-FIRST_TARGETS := run cluster venv test test-all format docs-serve bench clean
-# $(call described,NAME) prints the targets whose names match this pattern, with what stands behind their `##`.
-described = grep -hE "^$(1):.*$(HASHES) " $(MAKEFILE_LIST) | awk -F ':.*$(HASHES) ' '{printf "  make %-17s %s\n", $$1, $$2}'
+# Each target has a description behind `##`, and makes no file of its name.
 HASHES := \#\#
+MAKEFILES_OF_CQUEUE := Makefile $(wildcard make/*.mk)
+.PHONY: $(QUICK_PARTS) $(shell sed -n 's/^\([a-z-]*\):.*$(HASHES) .*/\1/p' $(MAKEFILES_OF_CQUEUE))
 
-help:
-	@echo "To begin with:"
-	@for target in $(FIRST_TARGETS); do $(call described,$$target); done
-	@echo; echo "Other targets:"
-	@$(call described,[a-z-]+) | grep -v $(patsubst %,-e 'make % ',$(FIRST_TARGETS))
+# $(call described,NAME) prints the targets whose names match this pattern, with their descriptions.
+described = grep -hE "^$(1):.*$(HASHES) " $(MAKEFILES_OF_CQUEUE) | awk -F ':.*$(HASHES) ' '{printf "  make %-18s %s\n", $$1, $$2}'
+# $(call section,TITLE,TARGETS)
+section = echo "$(1):"; for target in $(2); do $(call described,$$target); done; echo
+
+help: ## list the main targets
+	@$(call section,Use cqueue,run cluster venv bench docs-serve)
+	@$(call section,Test a change,test test-all lint types simulate release-check)
+	@$(call section,Write files anew,format snapshots timelines contract manual lock)
+	@$(call section,Others,tools docs package clean help-all)
+
+help-all: ## list all targets, also those for each tier of tests, for benchmarks and for a release
+	@$(call described,[a-z-]+) | sort

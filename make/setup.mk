@@ -8,10 +8,10 @@ tools: ## install what some tests and the site ask for beside Python: Go, Graphv
 # What the tiers of `make release-check` would install by themselves.
 ENVIRONMENTS := sqs sqs-query node_modules javascript-projects provider django django-backport examples libraries pyright \
 	libraries-newest lowest-client lowest-below generators typescript-generator
-environments: $(DEV) postgresql pgbouncer redis javascript-build $(ENVIRONMENTS:%=$(SDKS)/%/.ready) \
-	$(CELERY_VERSIONS:%=$(SDKS)/celery-%/.client) $(SDKS)/lowest/.whole $(SDKS)/newest/.whole $(SDKS)/newest-python/.whole
+environments: $(DEV) postgresql pgbouncer redis javascript-build $(ENVIRONMENTS:%=$(SDKS)/%/.ready) ## install all that `make release-check` needs
+environments: $(CELERY_VERSIONS:%=$(SDKS)/celery-%/.client) $(SDKS)/lowest/.whole $(SDKS)/newest/.whole $(SDKS)/newest-python/.whole
 
-postgresql: $(SDKS)/postgresql/.ready
+postgresql: $(SDKS)/postgresql/.ready ## install PostgreSQL
 
 $(SDKS)/postgresql/.ready:
 	@ls /usr/lib/postgresql/*/bin/initdb >/dev/null 2>&1 \
@@ -19,15 +19,14 @@ $(SDKS)/postgresql/.ready:
 	@mkdir -p $(@D)
 	@touch $@
 
-pgbouncer:
+pgbouncer: ## install PgBouncer
 	@[ -x /usr/sbin/pgbouncer ] || { $(APT) update; $(APT) install -y --no-install-recommends pgbouncer; }
 
-.PHONY: http-clients
-http-clients:
+http-clients: ## install Java, PHP and Ruby, whose HTTP clients are tested
 	@{ command -v javac && command -v ruby && php -m | grep curl; } >/dev/null 2>&1 \
 		|| { $(APT) update; $(APT) install -y --no-install-recommends default-jdk-headless php-cli php-curl ruby; }
 
-redis:
+redis: ## install Redis
 	@command -v redis-server >/dev/null || { $(APT) update; $(APT) install -y --no-install-recommends redis-server; }
 
 lock: $(DEV) ## pin requirements/*.txt anew

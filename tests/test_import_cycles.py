@@ -1,6 +1,6 @@
 """The modules for Celery, Django, tasks and tests import each other in no cycle.
 
-The contracts of `make layers` do not see `import_module`.
+The contracts of import-linter do not see `import_module`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Every test runs in `.ci/run`, in `make release-check` or in `make platforms`."""
+"""Every test runs in `.ci/run`, in `make release-check` or in `make platforms`, and the help lists each target."""
 
 from __future__ import annotations
 
@@ -27,6 +27,12 @@ class Lister:
 
 sys.exit(pytest.main(["--collect-only", "-qq", "-p", "no:cacheprovider"], [Lister()]))
 """
+
+
+def listed_by(target: str) -> list[str]:
+    """The targets that `make help` or `make help-all` prints."""
+    printed = subprocess.check_output(["make", target], cwd=ROOT, text=True)
+    return re.findall(r"(?m)^  make (\S+)", printed)
 
 
 def runs_of(*targets: str) -> list[Namespace]:
@@ -70,3 +76,12 @@ def test_every_test_runs_in_the_gate_or_before_a_release(tmp_path):
     assert [test for test in tests if not is_run(*test)] == []
     assert [run for run in gate + release if not any(selects(run, *test) for test in tests)] == []
     assert [test_id for test_id, tier, phase in tests if tier == "quick" and phase != IN_PROCESS] == []
+
+
+@pytest.mark.usefixtures("subprocesses")
+def test_the_help_is_short_and_the_full_help_has_every_target():
+    """A target without a description would also be missing from `.PHONY`."""
+    makefiles = "".join(map(Path.read_text, [ROOT / "Makefile", *ROOT.glob("make/*.mk")]))
+    assert set(listed_by("help-all")) == set(re.findall(r"(?m)^([a-z][a-z-]*):(?!=)", makefiles))
+    assert "help-all" in listed_by("help")
+    assert len(listed_by("help")) <= 25

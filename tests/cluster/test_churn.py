@@ -2,8 +2,8 @@
 
 Some consumers are closed, disconnected and cancelled, but not killed: their jobs have few attempts, and none is dead.
 
-`CHURN_SECONDS` is the duration (`make churn`: 600), `TEST_SEED` determines the events. One of the three nodes is never
-killed, so that no restart can hide a leak.
+`FAULTS_SECONDS` is the duration (`make faults RUN=churn`: 600), `TEST_SEED` determines the events.
+One of the three nodes is never killed, so that no restart can hide a leak.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from tests.harness.fixtures import StartCluster, StartCommand
 from tests.harness.processes import Cluster, Command, Node
 from tests.support import SEED, eventually
 
-SECONDS: Final = float(os.environ.get("CHURN_SECONDS", "8"))
+SECONDS: Final = float(os.environ.get("FAULTS_SECONDS", "8"))
 CROWDS: Final = 3
 """Processes with consumers, each with thirty of them."""
 LIFE_S: Final = 4.0
@@ -74,7 +74,7 @@ def test_every_job_is_concluded_once_despite_unreliable_consumers(
     told = [tuple(json.loads(line)) for crowd in crowds for line in crowd.log.splitlines()]
 
     after = _settled(cluster, before)
-    print(f"TEST_SEED={seed} CHURN_SECONDS={SECONDS:g}")  # noqa: T201 - pytest shows it with a failure
+    print(f"TEST_SEED={seed} FAULTS_SECONDS={SECONDS:g}")  # noqa: T201 - pytest shows it with a failure
     print(Counter(story), Counter(what for what, *_ in told), f"{len(enqueued)} jobs")  # noqa: T201
     for node in cluster.nodes:
         print(node.name, *(f"{was} -> {now}" for was, now in zip(before[node], after[node], strict=True)))  # noqa: T201

@@ -1,6 +1,6 @@
 """Workers and nodes are killed, suspended and disconnected: every job has its effect exactly once.
 
-`FENCING_SECONDS` is the duration (`make fencing`: 300), `TEST_SEED` determines the faults.
+`FAULTS_SECONDS` is the duration (`make faults RUN=fencing`: 300), `TEST_SEED` determines the faults.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from tests.harness.processes import Cluster, Command
 from tests.harness.trouble import faults_of, some_nodes, trouble
 from tests.support import SEED, eventually
 
-SECONDS: Final = float(os.environ.get("FENCING_SECONDS", "10"))
+SECONDS: Final = float(os.environ.get("FAULTS_SECONDS", "10"))
 WORKERS: Final = 3
 ENQUEUE_S: Final = 0.1
 """Between two requests of the producer, on average."""
@@ -76,7 +76,7 @@ def test_every_effect_happens_once_despite_faults_of_workers_and_nodes(
     effects, refused = ledger.told("effects"), ledger.told("refused")
     attempts = Counter(job.attempt for job in jobs)
     kinds = Counter(f"{words.split()[1][:4]}: {words.partition(': ')[2]}" for words in story)
-    print(f"TEST_SEED={seed} FENCING_SECONDS={SECONDS:g}", dict(kinds), sep="\n")  # noqa: T201 - pytest shows it with a failure
+    print(f"TEST_SEED={seed} FAULTS_SECONDS={SECONDS:g}", dict(kinds), sep="\n")  # noqa: T201 - pytest shows it with a failure
     print(f"{len(jobs)} jobs, {len(effects)} effects, {len(refused)} refused, attempts {dict(attempts)}")  # noqa: T201
     assert acknowledged <= {job.id for job in jobs}, "an acknowledged job was lost"
     assert [job_id for job_id, _ in effects] == [job.id for job in jobs], "an effect is missing, or is there twice"

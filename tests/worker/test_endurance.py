@@ -2,7 +2,7 @@
 
 Beside them, other consumers are closed and cancelled. A worker with a queue of its own is stopped, but never killed.
 
-`ENDURANCE_SECONDS` sets the duration.
+`FAULTS_SECONDS` is the duration (`make faults RUN=endurance`: 300).
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from tests.harness.fixtures import StartCommand, StartNode
 from tests.support import SEED, eventually
 from tests.worker import endurance
 
-SECONDS: Final = float(os.environ.get("ENDURANCE_SECONDS", "10"))
+SECONDS: Final = float(os.environ.get("FAULTS_SECONDS", "10"))
 DRAINED_S: Final = 300
 GOOD: Final = ("thread", "task")
 ONCE: Final = {"queue": endurance.SAFE, "max_attempts": 1}
@@ -76,7 +76,7 @@ def test_every_job_finishes_within_its_attempts(
     for command in commands:
         command.wait_gone()
     outcomes = Counter((job.type, job.status) for job in jobs)
-    print(f"TEST_SEED={seed} ENDURANCE_SECONDS={SECONDS:g}: {len(killed)} killed", dict(outcomes))  # noqa: T201 - pytest shows it with a failure
+    print(f"TEST_SEED={seed} FAULTS_SECONDS={SECONDS:g}: {len(killed)} killed", dict(outcomes))  # noqa: T201 - pytest shows it with a failure
     assert {job.status for job in jobs if job.type in GOOD and job.queue != endurance.SAFE} == {"CONCLUDED"}
     assert {status for (kind, status) in outcomes if kind in {"fails", "hangs", "exits"}} <= {"DEAD"}
     limit = f" {endurance.LIMIT_S:g} s"  # only the error of a timeout names the time limit
