@@ -12,10 +12,11 @@ those with the fixture `wording`.
 from __future__ import annotations
 
 import asyncio
+import gc
 import json
 import logging
 import random
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial, wraps
 from inspect import signature
@@ -288,6 +289,16 @@ class Timeline(logging.Handler):
         return "\n".join(f"{run[0][0]:5.1f} {run[0][1]}" + (f" x{len(run)}" if run[1:] else "") for run in runs)
 
 
+@contextmanager
+def _without_garbage_collection():
+    """A handler that an earlier test has abandoned logs a failure when it is collected. No timeline may show that."""
+    gc.disable()
+    try:
+        yield
+    finally:
+        gc.enable()
+
+
 def play(script, topics=()):
     """Run `await script(timeline)`, check that the engine has left nothing behind, and return the timeline's text."""
 
@@ -307,6 +318,7 @@ def play(script, topics=()):
 
     random.seed(0)  # for the pauses of the client
     with (
+        _without_garbage_collection(),
         patch.multiple(executors, LoopExecutor=Coroutines, ThreadExecutor=Functions),
         asyncio.Runner(loop_factory=VirtualLoop) as runner,
     ):
