@@ -155,7 +155,8 @@ def test_the_pages_that_programs_and_alerts_name_exist():
             assert not anchor or anchor in anchors_of((ROOT / page).read_text(encoding="utf-8")), f"{source}: {anchor}"
 
 
-def test_each_folder_of_tests_mirrors_the_source_or_has_a_line_in_their_readme():
+def test_each_folder_of_tests_has_a_line_in_their_readme():
+    """Unless the folder mirrors one of the source."""
     section = (ROOT / "tests" / "README.md").read_text(encoding="utf-8").partition("## Folders")[2]
     listed = re.findall(r"^\| `(\w+)` \|", section, re.MULTILINE)
     folders = sorted(path.parent.name for path in (ROOT / "tests").glob("*/__init__.py"))
