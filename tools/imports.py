@@ -27,7 +27,7 @@ def imports_of(path: Path, root: Path) -> Iterator[tuple[int, list[str]]]:
 
 
 def refusals(root: Path) -> Iterator[str]:
-    """A line for each forbidden import in a checkout. `make layers` checks the imports of cqueue itself."""
+    """A line for each forbidden import in a checkout. import-linter checks the imports of cqueue itself."""
     for position, folder in enumerate(LAYERS[:-1]):
         for path in sorted((root / folder).rglob("*.py")):
             for line, parts in imports_of(path, root):
