@@ -170,7 +170,7 @@ class _Replica:
 
     def _run(self) -> None:
         consensus, replica, inbox = event_loop.prepare(self._settings, self._listener, self.clock)
-        consensus.silence_s_max = math.inf  # Moving the clock is no outage, which would prolong the leases.
+        consensus.outages.silence_s_max = math.inf  # Moving the clock is no outage, which would prolong the leases.
         consensus._poller.subscribe(self._reader.fileno(), lambda *_: self._move_clock(consensus), _READABLE)
         try:
             while not self._stopping:

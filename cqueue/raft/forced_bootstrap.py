@@ -59,8 +59,8 @@ def force(directory: Path, members: list[str]) -> NodeData:
     """Force a stopped node's cluster to consist of `members`, by appending that configuration to the node's log.
 
     This is for a cluster whose majority is lost for good, so that it can elect no leader. Entries that only the lost
-    nodes had are lost. If `members` has a single address, it becomes this node's address. `Consensus.bootstrap` forces
-    the members of a running node.
+    nodes had are lost. If `members` has a single address, it becomes this node's address. `MemberChanges.bootstrap`
+    forces the members of a running node.
 
     Raises:
         Unusable: the directory has no log, is in use or is damaged, or the node is not among several `members`.

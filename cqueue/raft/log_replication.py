@@ -19,6 +19,7 @@ from cqueue.core.snapshots import Piece
 from cqueue.raft.compaction import LogCompaction
 from cqueue.raft.configuration import decode_members
 from cqueue.raft.forced_bootstrap import Histories
+from cqueue.raft.outages import Outages
 from cqueue.raft.pysyncobj_base import Message, Peer
 from cqueue.raft.raft_log import Entry
 from cqueue.raft.snapshots import Image, UnreadableImage
@@ -72,13 +73,13 @@ class LogReplication(Histories):
     _acknowledged: (term, index) up to which this node has acknowledged that term's log since it started.
     _quorum: (term, index) up to which this follower's log is known to be on its leader's disk.
     _is_synced_by_leader: whether the entries of the last AppendEntries were on the leader's disk when it sent them.
-    _served_ms: the log time from which a new leader would count an outage; see `cqueue.raft.outages`.
     _proposer: the follower that proposed an entry last. It is sent entries first, because its clients wait for them.
     """
 
     _on_install: Callable[[Piece], None]
     is_awaited: Callable[[], bool]
     compaction: LogCompaction
+    outages: Outages
     _learners: set[Peer]
     is_state_in_doubt = False
     _unsent_entries = False
@@ -91,7 +92,6 @@ class LogReplication(Histories):
     _recovering: dict[Peer, int]
     _acknowledged = (0, 0)
     _quorum = (0, 0)
-    _served_ms = 0
     _proposer: Peer | None = None
     _is_synced_by_leader = True
     _outgoing: dict[Peer, _Outgoing]
@@ -145,7 +145,7 @@ class LogReplication(Histories):
                 prevLogTerm=previous.term,
                 entries=entries,
                 log_ms=self._leader_clock.now_ms(),
-                served_ms=self._served_ms,
+                served_ms=self.outages.served_ms,
                 **unsynced,
             )
             self._sent_commit[peer] = self.commit_index
@@ -219,6 +219,20 @@ class LogReplication(Histories):
         """
         return bool(message.get("counts", True)) or len(self._peers) == 1
 
+    def _majority_answered_s(self, now_s: float) -> float:
+        """Until when a majority has answered this leader, on the monotonic clock."""
+        written_s = now_s - self._journal.writer.busy_s  # the leader's disk answers like a follower
+        answered_s = sorted([written_s, *(self._answered_s.get(peer, now_s) for peer in self._peers)])
+        return answered_s[len(self._peers) // 2]
+
+    def has_acknowledged(self, node_id: str, index: int) -> bool:
+        """On the leader: whether another member has acknowledged the log up to `index`."""
+        return self._match_index[Peer(node_id)] >= index
+
+    def has_successor(self, node_id: str | None) -> bool:
+        """On the leader: whether the member `node_id` has the whole log. With None, any other member will do."""
+        return any(self._match_index[peer] == self.last_index for peer in self._peers if node_id in {None, peer.id})
+
     def _on_next_node_idx(self, node: Peer, message: Message) -> bool:
         """Count a follower's acknowledgement of AppendEntries.
 
@@ -268,8 +282,7 @@ class LogReplication(Histories):
     def _on_append_entries(self, node: Peer, message: Message) -> bool:
         if self._is_outdated(node, message) or self._refuses_history(node, message):
             return False
-        self._adopt_origin(node)
-        self._note_leader(message)
+        self._note_leader(node, message)
         self._is_synced_by_leader = "unsynced" not in message
         if self._journal.lacks_too_much(self.last_index):
             message["entries"] = []  # the leader sends them again when this node reports the gap
@@ -454,8 +467,7 @@ class LogReplication(Histories):
     def _on_install_snapshot(self, node: Peer, message: Message) -> bool:
         if self._is_outdated(node, message) or self._refuses_history(node, message):
             return False
-        self._adopt_origin(node)
-        self._note_leader(message)
+        self._note_leader(node, message)
         self._accept_leader(node, message)
         index, term, size = message["index"], message["log_term"], message["bytes"]
         if self._is_behind(index) and not self._needs_replacement:

@@ -18,13 +18,12 @@ from typing import Final
 
 from cqueue import logs
 from cqueue.node.ipc import ADD, TRANSFER, Change, Failure, Order
-from cqueue.raft.configuration import (
-    CatchUp,
-    Configuration,
-    forced_term,
-)
+from cqueue.raft.clock import Clock
+from cqueue.raft.configuration import CatchUp, forced_term
 from cqueue.raft.membership import Membership
-from cqueue.raft.pysyncobj_base import FOLLOWER, NO_OP, Message, Peer
+from cqueue.raft.origins import Origins
+from cqueue.raft.pysyncobj_base import Peer, Timing
+from cqueue.raft.writer import Writer
 
 log = logs.of(__name__)
 
@@ -63,7 +62,7 @@ class _Change:
         return {Peer(str(self.order.node))} if self.catch_up is not None and not self.index else set()
 
 
-class MemberChanges(Membership):
+class MemberChanges:
     """On the leader, carries out operators' orders to change the members or the leader, one at a time.
 
     _change: the change under way, or None. _removed: {removed node: until when it receives the log}.
@@ -71,20 +70,27 @@ class MemberChanges(Membership):
     _leaving: whether this node is shutting down. _gives_up: whether it leads, but is behind its disk.
     """
 
-    _change: _Change | None = None
-    _removed: dict[Peer, float]
-    _outcomes: dict[tuple[str, int, int], Failure | None]
-    _leaving = _gives_up = False
-    _transfer_again_s = float("-inf")
+    def __init__(self, raft: Membership, origins: Origins, writer: Writer, clock: Clock, timing: Timing) -> None:
+        self._raft = raft
+        self._origins = origins
+        self._writer = writer
+        self._clock = clock
+        self._timing = timing
+        self._change: _Change | None = None
+        self._removed: dict[Peer, float] = {}
+        self._outcomes: dict[tuple[str, int, int], Failure | None] = {}
+        self._leaving = self._gives_up = False
+        self._transfer_again_s = float("-inf")
 
-    def _begin_with(self, incarnation: int, node_id: str, first: Configuration) -> set[Peer]:
-        self._removed, self._outcomes = {}, {}
-        return super()._begin_with(incarnation, node_id, first)
+    @property
+    def is_busy(self) -> bool:
+        """Whether a change is under way or the leader gives up, so that `advance` is due in every iteration."""
+        return self._change is not None or self._gives_up
 
-    def _become_leader(self) -> None:
+    def on_elected(self) -> None:
+        """Forget the orders of an earlier term, before this node begins to lead."""
         self._abandon_change()
         self._outcomes.clear()
-        super()._become_leader()
 
     # -- changes, on the leader ----------------------------------------------------------------
 
@@ -96,7 +102,7 @@ class MemberChanges(Membership):
             key: identifies the order. An order with the same key continues the first attempt, or gets its outcome.
             done: called with the outcome.
         """
-        if not self.is_leader or self._leaving or not self.is_member:
+        if not self._raft.is_leader or self._leaving or not self._raft.is_member:
             return
         if key in self._outcomes:
             done(self._outcomes[key])
@@ -104,7 +110,7 @@ class MemberChanges(Membership):
         if self._change is not None and self._change.key == key:
             self._change.done = done
             return
-        node, members, me = order.node, self._configuration.members, str(self._me.id)
+        node, members, me = order.node, self._raft.configuration.members, self._raft.node_id
         if (order.verb == ADD and node in members) or (order.verb == TRANSFER and node == me):
             done(None)
         elif order.verb != ADD and node is not None and node not in members:
@@ -115,11 +121,11 @@ class MemberChanges(Membership):
             change = self._change.order
             under_way = f"another change is in progress: {change.verb} {change.node or 'leadership'}"
             done(Failure("change_in_progress", under_way, 1))
-        elif not self._has_uncommitted():  # else an entry must be committed first; the order will be sent again
+        elif not self._raft.has_uncommitted():  # else an entry must be committed first; the order will be sent again
             self._begin(_Change(order, key, done, self._clock.monotonic_s() + order.wait_ms / 1000))
 
     @property
-    def change(self) -> Change | None:
+    def under_way(self) -> Change | None:
         """The change under way and its phase, for `GET /cluster`."""
         change = self._change
         if change is None:
@@ -134,28 +140,24 @@ class MemberChanges(Membership):
         log.info("change_begun", verb=order.verb, node=order.node)
         if order.verb == ADD:
             peer = Peer(str(order.node))
-            change.catch_up = CatchUp(self.last_index, now_s, self._timing.election_s_min)
+            change.catch_up = CatchUp(self._raft.last_index, now_s, self._timing.election_s_min)
             self._removed.pop(peer, None)
-            self._match_index[peer] = 0
-            self._expect(peer)
+            self._raft.expect_learner(peer)
             self._set_learners()
-        elif order.verb == TRANSFER or order.node == self._me.id:
+        elif order.verb == TRANSFER or order.node == self._raft.node_id:
             change.hands_over = True
             change.until_s = now_s + self._timing.election_s_max
             self._transfer_again_s = now_s
 
-    def _advance_change(self) -> None:
+    def advance(self) -> None:
         """Continue the change under way; give it up if this node no longer leads."""
-        if self._members_being_removed() != self._leaving_members:
-            self._link()
         self._check_disk()
-        if not self.is_leader:
+        if not self._raft.is_leader:
             self._abandon_change()
             return
-        if not self.is_member and not self._has_open_configuration():
+        if self._raft.is_removed:
             # This node's removal is committed, for which it had to lead (Raft 4.2.2).
-            self._set_role(FOLLOWER)
-            self._leader = None
+            self._raft.resign()
             return
         now_s = self._clock.monotonic_s()
         if any(until_s <= now_s for until_s in self._removed.values()):
@@ -163,17 +165,17 @@ class MemberChanges(Membership):
             self._set_learners()
         if self._change is not None:
             self._continue_change(self._change, now_s)
-        elif not self._has_uncommitted():
-            self._raise_level()
-        if not self._has_uncommitted() and not self._is_handing_over:
-            self._log_incarnations()
+        elif not self._raft.has_uncommitted():
+            self._raft.raise_level()
+        if not self._raft.has_uncommitted() and not self.is_handing_over:
+            self._raft.log_incarnations()
 
     def _continue_change(self, change: _Change, now_s: float) -> None:
         why_not = None if change.catch_up is None or change.index else self._why_not_added(Peer(str(change.order.node)))
         if why_not is not None:
             self._end_change(Failure("not_caught_up", why_not))
         elif change.index:
-            if change.index <= self.commit_index:
+            if change.index <= self._raft.commit_index:
                 self._removed = {peer: min(until_s, now_s + REMOVED_GRACE_S) for peer, until_s in self._removed.items()}
                 self._end_change(None)
         elif change.hands_over:
@@ -196,26 +198,26 @@ class MemberChanges(Membership):
         The probe is a no-op entry: the members that acknowledge it are up. A new member has to acknowledge it too, but
         does not count toward the majority: if it fails right away, the others can still commit.
         """
-        if self._has_uncommitted():
+        if self._raft.has_uncommitted():
             return
-        now_s, me, node = self._clock.monotonic_s(), str(self._me.id), str(change.order.node)
+        now_s, me, node = self._clock.monotonic_s(), self._raft.node_id, str(change.order.node)
         if not change.probe:
-            change.probe = self._append(NO_OP)
+            change.probe = self._raft.append_no_op()
             change.until_s = now_s + self._timing.election_s_max
             return
         if change.catch_up is None:
-            configuration, is_up = self._configuration.removing(node), True
+            configuration, is_up = self._raft.configuration.removing(node), True
         else:
-            configuration = self._configuration.adding(node, change.catch_up.incarnation)
+            configuration = self._raft.configuration.adding(node, change.catch_up.incarnation)
             is_up = change.catch_up.index >= change.probe
-        match, old = self._match_index, self._configuration.members
+        old = self._raft.configuration.members
         counted_on = [m for m in configuration.others(me) if m in old]
-        silent = [m for m in counted_on if match[Peer(m)] < change.probe]
+        silent = [m for m in counted_on if not self._raft.has_acknowledged(m, change.probe)]
         if is_up and (not counted_on or configuration.is_majority({me, *counted_on}.difference(silent))):
             if change.catch_up is None:
                 self._removed[Peer(node)] = float("inf")
                 self._set_learners()
-            change.index = self._append_configuration(configuration)
+            change.index = self._raft.append_configuration(configuration)
             self._set_learners()
         elif change.until_s <= now_s:
             who = ", ".join(silent if is_up else [*silent, node])
@@ -229,8 +231,8 @@ class MemberChanges(Membership):
             )
 
     def _set_learners(self) -> None:
-        self._learners = set(self._removed) | (set() if self._change is None else self._change.joining)
-        self._link()
+        joining = set() if self._change is None else self._change.joining
+        self._raft.set_learners(set(self._removed) | joining)
 
     def _end_change(self, failure: Failure | None) -> None:
         change, self._change = self._change, None
@@ -252,9 +254,11 @@ class MemberChanges(Membership):
 
     def _why_not_added(self, peer: Peer) -> str | None:
         """Why `peer` cannot become a member, such as too old a version; None if no reason is known."""
-        level = self._configuration.level
-        reads = self._levels.get(peer, level)
-        if reads >= level:
+        if (why := self._origins.why_not_added(peer)) is not None:
+            return why
+        level = self._raft.configuration.level
+        reads = self._raft.level_max_of(peer.id)
+        if reads is None or reads >= level:
             return None
         return (
             f"{peer.id} only supports up to feature level {reads}, but the cluster is at level {level}: upgrade the "
@@ -266,8 +270,8 @@ class MemberChanges(Membership):
         seconds = f"{change.order.wait_ms / 1000:g} s"
         if catch_up.index:
             why = (
-                f"{node} is too slow to catch up: it reached index {catch_up.index} of {self.last_index} within "
-                f"{seconds}"
+                f"{node} is too slow to catch up: it reached index {catch_up.index} of {self._raft.last_index} "
+                f"within {seconds}"
             )
         else:
             why = (
@@ -276,46 +280,42 @@ class MemberChanges(Membership):
             )
         return Failure("not_caught_up", f"{why}; the node was not added")
 
-    def _on_next_node_idx(self, node: Peer, message: Message) -> bool:
+    def is_adding(self, node: Peer) -> bool:
+        """Whether the change under way adds `node`."""
         change = self._change
-        if (
-            change is not None
-            and change.catch_up is not None
-            and node.id == change.order.node
-            and message["success"]
-            and self._is_answer(node, message)
-        ):
-            index, incarnation = message["next_node_idx"] - 1, message["life"]
-            change.catch_up.on_answer(index, incarnation, self.last_index, self._clock.monotonic_s())
-        return super()._on_next_node_idx(node, message)
+        return change is not None and change.catch_up is not None and node.id == change.order.node
 
-    def _on_other_history(self, node: Peer, message: Message) -> bool:
+    def on_progress(self, index: int, incarnation: int) -> None:
+        """The node that is being added has acknowledged the log up to `index`, with the data `incarnation`."""
+        if self._change is not None and self._change.catch_up is not None:
+            self._change.catch_up.on_answer(index, incarnation, self._raft.last_index, self._clock.monotonic_s())
+
+    def on_refused(self, node: Peer, why: str) -> None:
         """Fail the addition of a node that refuses this leader's log because it belongs to another cluster."""
         if self._change is not None and node in self._change.joining:
-            self._end_change(Failure("not_caught_up", f"{message['why']}; the node was not added"))
-        return False
+            self._end_change(Failure("not_caught_up", f"{why}; the node was not added"))
 
     # -- handing leadership over ---------------------------------------------------------------
 
     @property
-    def _is_handing_over(self) -> bool:
+    def is_handing_over(self) -> bool:
         """Whether proposals are refused, so that another member can catch up and take over (Raft 3.10)."""
         return self._leaving or self._gives_up or (self._change is not None and self._change.hands_over)
 
     def _check_disk(self) -> None:
         """Hand leadership over while this node is behind its disk."""
-        gave_up, self._gives_up = self._gives_up, self.is_leader and not self.is_alone and self.is_behind_disk
+        gave_up = self._gives_up
+        self._gives_up = self._raft.is_leader and not self._raft.is_alone and self._raft.is_behind_disk
         if self._gives_up:
             if not gave_up:
-                log.warning("leader_behind_disk", write_s=round(self._journal.writer.busy_s, 1))
+                log.warning("leader_behind_disk", write_s=round(self._writer.busy_s, 1))
             self._hand_over(None)
 
     def _hand_over(self, to: str | None) -> None:
         now_s = self._clock.monotonic_s()
-        has_successor = any(self._match_index[peer] == self.last_index for peer in self._peers if to in {None, peer.id})
-        if has_successor and now_s >= self._transfer_again_s:
+        if self._raft.has_successor(to) and now_s >= self._transfer_again_s:
             self._transfer_again_s = now_s + self._timing.heartbeat_s
-            self.transferLeadership(None if to is None else Peer(to))
+            self._raft.transferLeadership(None if to is None else Peer(to))
 
     def leave(self) -> bool:
         """Refuse proposals and hand leadership over; True once this node does not lead.
@@ -323,21 +323,22 @@ class MemberChanges(Membership):
         Called in each iteration at shutdown, until it returns True or the time limit ends (Raft 3.10).
         """
         self._leaving = True
-        if self.is_alone or not self.is_leader:
+        if self._raft.is_alone or not self._raft.is_leader:
             return True
         self._hand_over(None)
         return False
 
     def _why_not_forced(self, members: list[str]) -> Failure | None:
-        if self._leader is not None:
+        if self._raft.leader_id is not None:
             return Failure(
                 "leader_known",
-                f"{self._leader.id} is the leader of this cluster, so no bootstrap is needed: add and remove "
+                f"{self._raft.leader_id} is the leader of this cluster, so no bootstrap is needed: add and remove "
                 "members instead",
             )
-        if self._me.id not in members:
-            return Failure("not_found", f"this node, {self._me.id}, is not among the new members: add it to --members")
-        return None
+        me = self._raft.node_id
+        if me not in members:
+            return Failure("not_found", f"this node, {me}, is not among the new members: add it to --members")
+        return self._origins.why_not_forced()
 
     def bootstrap(self, members: list[str]) -> Failure | None:
         """Force the cluster to consist of `members`, which include this node; return the failure, or None on success.
@@ -347,15 +348,7 @@ class MemberChanges(Membership):
         """
         if (failure := self._why_not_forced(members)) is not None:
             return failure
-        me = str(self._me.id)
-        self._journal.accept_state()
-        forced = self._configuration.forced(self._newest_number() + 1, members, me, self._incarnation)
-        self._newer = None
-        self._set_term(forced_term(self.term, me, self._clock.wall_ms()), None)
-        self._append_configuration(forced)
-        if self._recovery is not None:
-            self._regain_vote()
-        self._journal.commit()  # before the operator gets the response
-        self._election_at_s = 0.0
-        log.warning("cluster_forced", members=list(members), index=self.last_index)
+        term = forced_term(self._raft.term, self._raft.node_id, self._clock.wall_ms())
+        self._raft.force_members(members, term)
+        log.warning("cluster_forced", members=list(members), index=self._raft.last_index)
         return None

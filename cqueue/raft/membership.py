@@ -28,10 +28,11 @@ from cqueue.raft.configuration import (
     decode_members,
     encode_members,
     history_of,
+    short_digest,
 )
 from cqueue.raft.elections import Recovery
 from cqueue.raft.log_replication import LogReplication
-from cqueue.raft.pysyncobj_base import FOLLOWER, Message, Peer
+from cqueue.raft.pysyncobj_base import NO_OP, Message, Peer
 
 log = logs.of(__name__)
 
@@ -79,6 +80,11 @@ class Membership(LogReplication):
         return set(self._linked)
 
     @property
+    def configuration(self) -> Configuration:
+        """The configuration in effect."""
+        return self._configuration
+
+    @property
     def members(self) -> list[str]:
         """The members' ids as far as this node knows, ascending."""
         return list(self._configuration.members)
@@ -87,6 +93,11 @@ class Membership(LogReplication):
     def is_single(self) -> bool:
         """Whether this node runs without a cluster: it has no peers, and no log ever named any."""
         return not self._peers and not self._configuration.number
+
+    @property
+    def is_removed(self) -> bool:
+        """Whether this node is no member, and no uncommitted change of the members could be undone to make it one."""
+        return not self.is_member and not self._has_open_configuration()
 
     @property
     def is_mixed(self) -> bool:
@@ -153,6 +164,21 @@ class Membership(LogReplication):
         self._match_index.setdefault(peer, 0)
         self._answered_s.setdefault(peer, self._clock.monotonic_s())
 
+    def expect_learner(self, peer: Peer) -> None:
+        """On the leader: track the log of a node that is to be added, and forget what it has acknowledged earlier."""
+        self._match_index[peer] = 0
+        self._expect(peer)
+
+    def set_learners(self, learners: set[Peer]) -> None:
+        """Send the log to these nodes besides the members. They do not count toward a majority."""
+        self._learners = learners
+        self._link()
+
+    def _follow_removals(self) -> None:
+        """Disconnect from the former members whose removal has been committed."""
+        if self._members_being_removed() != self._leaving_members:
+            self._link()
+
     def _link(self) -> None:
         """Make the transport connect to exactly the nodes that are needed now."""
         newer = () if self._newer is None else self._newer.others(self._me.id)
@@ -181,7 +207,13 @@ class Membership(LogReplication):
             return set()
         return self._journal.members_since(self.commit_index) - {*self._configuration.members, str(self._me.id)}
 
-    def _on_connected(self, node: Peer) -> None:
+    def mute(self, node: Peer) -> None:
+        """Send `node` nothing but greetings, until `use_connection` is called."""
+        self._transport.muted.add(node.id)
+
+    def use_connection(self, node: Peer) -> None:
+        """Let Raft use the open connection to `node`. Until this call, Raft takes that node to be down."""
+        self._transport.muted.discard(node.id)
         super()._on_connected(node)
         self._send_configuration(node)
 
@@ -196,7 +228,8 @@ class Membership(LogReplication):
             life=self._incarnation,
         )
 
-    def _on_disconnected(self, node: Peer) -> None:
+    def forget_connection(self, node: Peer) -> None:
+        """Let Raft take `node` to be down, whether or not the connection to that node is still open."""
         self._incarnations.pop(node, None)
         self._levels.pop(node, None)  # it may reconnect with another version
         super()._on_disconnected(node)
@@ -229,7 +262,7 @@ class Membership(LogReplication):
             # Record the members in the log, whatever the other nodes' settings are. This entry has to follow the no-op
             # that opens the term, from which on the followers are sent what they lack.
             held = self._configuration
-            self._append_configuration(replace(held, number=max(1, held.number)))
+            self.append_configuration(replace(held, number=max(1, held.number)))
 
     def _append(self, command: bytes) -> int:
         index = self.last_index + 1
@@ -237,16 +270,53 @@ class Membership(LogReplication):
         self._unsent_entries = True
         return index
 
-    def _append_configuration(self, configuration: Configuration) -> int:
+    def append_no_op(self) -> int:
+        """On the leader: append an entry that changes nothing, and return its index."""
+        return self._append(NO_OP)
+
+    def append_configuration(self, configuration: Configuration) -> int:
+        """Append a configuration to the log and put it into effect; return the index of its entry."""
         index = self._append(MEMBERS + encode_members(configuration))
         self._follow_configuration()
         return index
 
-    def _has_uncommitted(self) -> bool:
+    def has_uncommitted(self) -> bool:
         """Whether the newest configuration, or the entry that opens this leader's term, is not committed yet."""
         return max(self._journal.configuration_index, self._no_op_index) > self.commit_index
 
+    def log_cluster_id(self, known: str) -> None:
+        """On the leader, between changes: log the cluster's id, which is `known`, or a new id if `known` is empty."""
+        held = self._configuration
+        cluster = known or short_digest(self._unused_incarnation, self.term)
+        self.append_configuration(replace(held, number=held.number + 1, cluster=cluster))
+
+    def force_members(self, members: list[str], term: int) -> None:
+        """Begin a new history in `term`, whose cluster consists of `members`, and stand for election at once."""
+        self._journal.accept_state()
+        forced = self._configuration.forced(self._newest_number() + 1, members, self.node_id, self._incarnation)
+        self._newer = None
+        self._set_term(term, None)
+        self.append_configuration(forced)
+        if self._recovery is not None:
+            self._regain_vote()
+        self._journal.commit()  # before the operator gets the response
+        self._election_at_s = 0.0
+
     # -- incarnations of members ---------------------------------------------------------------
+
+    @property
+    def incarnation(self) -> int:
+        """The id of this node's data."""
+        return self._incarnation
+
+    @property
+    def known_incarnations(self) -> frozenset[int]:
+        """The ids of the members' data, including this node's; empty if the log has no current ones."""
+        known = self._configuration.incarnations
+        # A node that recovers may have got only the beginning of the log, whose incarnations are long gone.
+        if not known or self._recovery is not None:
+            return frozenset()
+        return known | {self._incarnation}
 
     def _check_incarnation(self, configuration: Configuration) -> None:
         """Start to recover if `configuration` has another id (incarnation) for this node's data than the node has.
@@ -257,8 +327,7 @@ class Membership(LogReplication):
         if self._recovery is not None or configuration.incarnation_of(self._me.id) in {0, self._incarnation}:
             return
         log.warning("memory_outdated", index=self.last_index, term=self.term)
-        self._set_role(FOLLOWER)
-        self._leader = None
+        self.resign()
         self._begin_life()
 
     def _forget_acknowledged(self, configuration: Configuration | None) -> Configuration | None:
@@ -276,7 +345,7 @@ class Membership(LogReplication):
         for peer in self._connected:
             self._send_configuration(peer)
 
-    def _log_incarnations(self) -> None:
+    def log_incarnations(self) -> None:
         """On the leader, between changes: log the members' data ids (incarnations) that the log does not have yet.
 
         A recovering member's answer in the present term shows its current incarnation. If a member that is not
@@ -294,7 +363,7 @@ class Membership(LogReplication):
             if incarnation != logged and peer.id in held.members:
                 reported[peer.id] = incarnation
         if reported:
-            self._append_configuration(held.reporting(reported))
+            self.append_configuration(held.reporting(reported))
 
     def _learn_of_joining(self, message: Message) -> None:
         """Become a voter, because a peer's configuration shows that this node was added with the data that it has now.
@@ -309,6 +378,10 @@ class Membership(LogReplication):
             self._regain_vote()
 
     # -- the feature level ---------------------------------------------------------------------
+
+    def level_max_of(self, node_id: str) -> int | None:
+        """The highest feature level that a connected node supports; None if it is not known."""
+        return self._levels.get(Peer(node_id))
 
     def why_not_yet(self, operation: Operation) -> str | None:
         """Why the members' feature level is too low to log `operation`; None if the operation may be logged."""
@@ -334,7 +407,7 @@ class Membership(LogReplication):
                 f"{self.level_max}: run the same version as the other members"
             )
 
-    def _raise_level(self) -> None:
+    def raise_level(self) -> None:
         """On the leader, between changes: raise the feature level to the highest that all receivers of the log support.
 
         Removed nodes count as well while they still receive the log, which tells them of their removal.
@@ -344,5 +417,5 @@ class Membership(LogReplication):
         readers = self._peers | self._learners
         level = min([self.level_max, *self.holds.values(), *(self._levels.get(peer, 0) for peer in readers)])
         if level > self._configuration.level:
-            self._append_configuration(self._configuration.at(level))
+            self.append_configuration(self._configuration.at(level))
             log.info("level_raised", to=level)

@@ -27,8 +27,10 @@ from cqueue.raft.compaction import COMPACT_BYTES, TRAILING_ENTRIES, LogCompactio
 from cqueue.raft.configuration import MEMBERS, ORIGINS_LEVEL, Configuration, Origin, short_digest, single_log_name
 from cqueue.raft.elections import Recovery
 from cqueue.raft.lag import Lag
+from cqueue.raft.member_changes import MemberChanges
+from cqueue.raft.membership import Membership
 from cqueue.raft.origins import WITH_LOG_END, Origins
-from cqueue.raft.outages import SILENCE_S
+from cqueue.raft.outages import Outages
 from cqueue.raft.pysyncobj_base import LEADER, NO_OP, PYSYNCOBJ_VERSION, REGULAR, LoopPoller, Message, Peer, Timing
 from cqueue.raft.raft_log import Entry, Journal
 from cqueue.raft.snapshots import EncodeState, Image, Snapshots
@@ -42,9 +44,10 @@ FORWARD_MS_MAX: Final = 10_000
 _NEVER: Final = 1 << 60
 
 
-class Consensus(Origins):
+class Consensus(Membership):
     """One member of the Raft group.
 
+    changes, origins, outages, compaction: the parts, which have state of their own. This class passes events to them.
     is_full_tick: whether this iteration of the event loop also checks timers. That happens every `FULL_TICK_S`, when a
         heartbeat or election is due, and always while the members or the leader change or this node recovers.
     applying_s: how long it took to apply all entries since this node started.
@@ -62,7 +65,7 @@ class Consensus(Origins):
         restored: the snapshot the present state was restored from, if any.
         level_max: the highest feature level this node can decode (cqueue.core.types.feature_level).
         hold_level: see `Membership`.
-        repair: see `Origins.repair`.
+        repair: see `Origins`.
 
     Raises:
         Unusable: another version of PySyncObj is installed.
@@ -95,12 +98,9 @@ class Consensus(Origins):
             raise Unusable(f"PySyncObj {pysyncobj.version.VERSION} is installed; cqueue needs {PYSYNCOBJ_VERSION}")
         self.level_max = level_max
         self.hold_level = hold_level
-        self.repair = repair
-        self._claims, self._log_ends = {}, {}
         self._journal = journal
         self._snapshots = snapshots
         self._timing = timing
-        self.silence_s_max = timing.heartbeat_s + SILENCE_S
         self._clock = clock
         self._on_apply = on_apply
         self._on_install = on_install
@@ -109,6 +109,7 @@ class Consensus(Origins):
             journal, snapshots, state, state_bytes, compact_bytes=compact_bytes, trailing_entries=trailing_entries
         )
         self._leader_clock = LeaderClock(clock)
+        self.outages = Outages(clock, self._leader_clock, timing.heartbeat_s, self._majority_answered_s)
         self._lag = Lag(timing.election_s_max)
         self._has_voted = not journal.was_empty
         self._voters = set()
@@ -150,6 +151,9 @@ class Consensus(Origins):
         # A cluster that begins with data has no members of versions that do not know origins.
         level = min(ORIGINS_LEVEL, level_max) if journal.origin.source else LEVEL_FIRST
         others = self._begin_with(incarnation, node_id, Configuration.of(0, members, level))
+        # The parts have to exist before PySyncObj's constructor runs, because it reads every property.
+        self.origins = Origins(self, journal, self._first, repair)
+        self.changes = MemberChanges(self, self.origins, journal.writer, clock, timing)
         conf = SyncObjConf(
             autoTick=False,
             raftMinTimeout=timing.election_s_min,
@@ -174,28 +178,17 @@ class Consensus(Origins):
             self._election_at_s = 0.0
         elif not journal.is_voter:
             self._recovery = Recovery()
-        self._check_origin()
-
-    @property
-    def node_id(self) -> str:
-        """This node's host:port."""
-        return str(self._me.id)
+        self.origins.check()
 
     @property
     def peer_states(self) -> list[tuple[str, bool]]:
         """Each other member's id, and whether it is connected."""
-        return [(member, self.isNodeConnected(Peer(member))) for member in self._configuration.others(self.node_id)]
+        return [(member, self.is_connected(Peer(member))) for member in self._configuration.others(self.node_id)]
 
     @property
     def why_unreachable(self) -> str:
         """See `HoldingTransport`."""
         return self._transport.why_unreachable
-
-    @property
-    def leader_id(self) -> str | None:
-        """The id of the leader this node knows of, which may be itself."""
-        leader = self._leader
-        return None if leader is None else str(leader.id)
 
     @property
     def applied_term(self) -> int:
@@ -224,7 +217,7 @@ class Consensus(Origins):
     @property
     def log_name(self) -> str:
         """Names this log: the name survives restarts, but not a restore or a forced bootstrap."""
-        return single_log_name(self._incarnation) if self.is_single else self.origin_name
+        return single_log_name(self._incarnation) if self.is_single else self.origins.name
 
     @property
     def is_current(self) -> bool:
@@ -258,10 +251,6 @@ class Consensus(Origins):
         """The time with which the leader stamps new log entries, in ms since the Unix epoch."""
         return self._leader_clock.now_ms()
 
-    def level_max_of(self, node_id: str) -> int | None:
-        """The highest feature level that a connected node supports; None if it is not known."""
-        return self._levels.get(Peer(node_id))
-
     def on_message(self, kind: str, handler: Callable[[str, Message], None]) -> None:
         """Register `handler` for a message type that Raft does not use; it is called with (node id, message)."""
 
@@ -271,10 +260,6 @@ class Consensus(Origins):
             return False
 
         self._checks[kind] = check
-
-    def send_message(self, node_id: str, kind: str, /, **fields: Any) -> None:
-        """Send a message to one node; it may be lost."""
-        self._send(Peer(node_id), kind, **fields)
 
     def propose(self, data: bytes) -> None:
         """Propose an entry: append it if this node leads, else forward it to the leader.
@@ -304,12 +289,7 @@ class Consensus(Origins):
             if self._role == LEADER and self._journal.stored_index > stored_index:
                 self._send_synced()
         now_s = self._clock.monotonic_s()
-        is_changing = (
-            self._change is not None
-            or self._recovery is not None
-            or self._gives_up
-            or self._leader is not self._full_tick_leader
-        )
+        is_changing = self.changes.is_busy or self._recovery is not None or self._leader is not self._full_tick_leader
         self.is_full_tick = is_changing or now_s >= self._full_tick_at_s or now_s >= self._due_s()
         if self.is_full_tick:
             self._full_tick_at_s = now_s + FULL_TICK_S
@@ -319,12 +299,13 @@ class Consensus(Origins):
         """Commit, apply and send pending entries; if `is_full_tick` is set, also run elections and other timers."""
         if self.is_full_tick:
             if self._role == LEADER:
-                self._note_service()
+                self.outages.note_service()
                 self._commit_replicated()
-            self._check_origin()
+            self.origins.check()
             self._recover()
             self._pre_vote()
-            self._advance_change()
+            self._follow_removals()
+            self.changes.advance()
             self.doTick(0)
             commit_index = self._leader_commit_index if self._is_following else None
             self._lag.note(self.applied_index, commit_index, self._clock.monotonic_s())
@@ -382,20 +363,18 @@ class Consensus(Origins):
 
         If this node does not lead, the proposal is dropped: the proposer notices, and proposes it again.
         """
-        if self._role == LEADER and not self._is_handing_over:
-            self._append_stamped(data)
+        if self._role == LEADER and not self.changes.is_handing_over:
+            for entry in self.outages.stamp(data, self.level):
+                self._append(entry)
 
     def _receive(self, node: Peer, message: Message) -> None:
-        if (node not in self._connected or message["type"] in WITH_LOG_END) and not self._admits(node, message):
+        if (node not in self._connected or message["type"] in WITH_LOG_END) and not self.origins.admits(node, message):
             return
         check = self._checks.get(message["type"])
         if check is None or check(node, message):
             super()._receive(node, message)
         if self._journal.configuration is not self._configuration:
             self._follow_configuration()
-
-    def _compact_log(self) -> None:
-        self.compaction.advance(self.applied_index)
 
     def _send_pending(self) -> None:
         """Send this iteration's new entries in one AppendEntries, or announce the new commit index.
@@ -435,6 +414,38 @@ class Consensus(Origins):
             self.applying_s += taken_s
             self.compaction.applying_s += taken_s
         return False
+
+    # -- events for the parts ------------------------------------------------------------------
+
+    def _on_connected(self, node: Peer) -> None:
+        self.origins.on_connected(node)  # which calls `use_connection` once the origins are known to match
+
+    def _on_disconnected(self, node: Peer) -> None:
+        self.origins.on_disconnected(node)
+        self.forget_connection(node)
+
+    def _become_leader(self) -> None:
+        is_new_cluster = self.last_index == 1
+        self.changes.on_elected()
+        super()._become_leader()
+        self.outages.on_elected(is_new_cluster=is_new_cluster)
+
+    def _note_leader(self, node: Peer, message: Message) -> None:
+        self.origins.on_leader_message(node)
+        super()._note_leader(node, message)
+        self.outages.on_leader_message(message)
+
+    def _on_next_node_idx(self, node: Peer, message: Message) -> bool:
+        if self.changes.is_adding(node) and message["success"] and self._is_answer(node, message):
+            self.changes.on_progress(message["next_node_idx"] - 1, message["life"])
+        return super()._on_next_node_idx(node, message)
+
+    def _on_other_history(self, node: Peer, message: Message) -> bool:
+        self.changes.on_refused(node, message["why"])
+        return False
+
+    def _compact_log(self) -> None:
+        self.compaction.advance(self.applied_index)
 
 
 @contextmanager

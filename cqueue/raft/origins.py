@@ -16,11 +16,20 @@ from msgspec.structs import replace
 
 from cqueue import logs
 from cqueue.node.ipc import Failure
-from cqueue.raft.configuration import DIVERGED, ORIGINS_LEVEL, Origin, decode_members, history_of, short_digest
+from cqueue.raft.configuration import (
+    DIVERGED,
+    ORIGINS_LEVEL,
+    Configuration,
+    Origin,
+    decode_members,
+    history_of,
+    short_digest,
+)
 from cqueue.raft.elections import Place
 from cqueue.raft.forced_bootstrap import ADD_AGAIN
-from cqueue.raft.outages import Outages
-from cqueue.raft.pysyncobj_base import FOLLOWER, GREETING, Message, Peer
+from cqueue.raft.membership import Membership
+from cqueue.raft.pysyncobj_base import GREETING, Message, Peer
+from cqueue.raft.raft_log import Journal
 
 log = logs.of(__name__)
 
@@ -55,53 +64,61 @@ class Claim(Struct, frozen=True):
         return f"{name}/forced-{self.history:x}" if self.history else name
 
 
-class Origins(Outages):
+class Origins:
     """Exchanges origins with the other nodes, and shows Raft only the connections to nodes whose origin matches.
 
-    repair: what an operator does so that this node takes the data of the other members, as a part of a sentence.
     why_excluded: why this node's data is not that of its cluster, so that it must serve nothing; otherwise None.
     _claim: what this node has last said about its data.
     _claims: {node with an open connection: what it says about its data, or None before its first message}.
     _log_ends: {node with an open connection: its last entry, when it last said so}.
+
+    Args:
+        first: the members according to the settings.
+        repair: what an operator does so that this node takes the data of the other members, as a part of a sentence.
     """
 
-    repair: str
-    why_excluded: str | None = None
-    _claim = Claim(None)
-    _claims: dict[Peer, Claim | None]
-    _log_ends: dict[Peer, Place]
+    def __init__(self, raft: Membership, journal: Journal, first: Configuration, repair: str) -> None:
+        self.why_excluded: str | None = None
+        self._raft = raft
+        self._journal = journal
+        self._first = first
+        self._repair = repair
+        self._claim = Claim(None)
+        self._claims: dict[Peer, Claim | None] = {}
+        self._log_ends: dict[Peer, Place] = {}
 
     @property
-    def origin_name(self) -> str:
+    def name(self) -> str:
         """The origin of this node's data, as operators see it."""
         return str(self._claim)
 
     @property
-    def other_origins(self) -> dict[str, str]:
+    def others(self) -> dict[str, str]:
         """{node id: its origin} for the nodes that can be reached, and whose data has another origin."""
         return {
             peer.id: str(claim)
             for peer, claim in self._claims.items()
-            if claim and claim.origin and (peer not in self._connected or claim.history != self._claim.history)
+            if claim and claim.origin and (not self._raft.is_connected(peer) or claim.history != self._claim.history)
         }
 
     # -- connections ---------------------------------------------------------------------------
 
-    def _on_connected(self, node: Peer) -> None:
+    def on_connected(self, node: Peer) -> None:
+        """Greet a node. It gets no other message until its origin is known to match."""
         self._claims[node] = None
-        self._transport.muted.add(node.id)
+        self._raft.mute(node)
         self._greet(node)
 
-    def _on_disconnected(self, node: Peer) -> None:
+    def on_disconnected(self, node: Peer) -> None:
+        """Forget what a node has said about its data."""
         self._claims.pop(node, None)
         self._log_ends.pop(node, None)
-        super()._on_disconnected(node)
 
     def _greet(self, node: Peer) -> None:
-        last = {"last_log_index": self.last_index, "last_log_term": self.last_term}
-        self._send(node, GREETING, claim=self._claim, **last)
+        last = {"last_log_index": self._raft.last_index, "last_log_term": self._raft.last_term}
+        self._raft.send_message(node.id, GREETING, claim=self._claim, **last)
 
-    def _admits(self, node: Peer, message: Message) -> bool:
+    def admits(self, node: Peer, message: Message) -> bool:
         """Note what a message says about its sender's data, and return whether Raft may process the message."""
         kind = message["type"]
         if kind in WITH_LOG_END:
@@ -112,43 +129,41 @@ class Origins(Outages):
             theirs = decode_members(message["configuration"]) or self._first
             origin = Origin() if theirs.number else None
             self._compare(node, Claim(origin, theirs.incarnations, history_of(message["term"])))
-        return node in self._connected
+        return self._raft.is_connected(node)
 
     def _compare(self, node: Peer, claim: Claim) -> None:
         """Let Raft use the connection to `node` if its data matches this node's, and hide the connection if not."""
-        is_news = self._claims[node] is None or node in self._connected
+        is_news = self._claims[node] is None or self._raft.is_connected(node)
         self._claims[node] = claim
         if self._claim.matches(claim):
-            self._transport.muted.discard(node.id)
-            super()._on_connected(node)
+            self._raft.use_connection(node)
         elif is_news:
-            log.warning("origin_differs", peer=node.id, theirs=str(claim), ours=self.origin_name)
-            self._transport.muted.add(node.id)
-            super()._on_disconnected(node)
+            log.warning("origin_differs", peer=node.id, theirs=str(claim), ours=self.name)
+            self._raft.mute(node)
+            self._raft.forget_connection(node)
 
     # -- this node's origin --------------------------------------------------------------------
 
-    def _check_origin(self) -> None:
+    def check(self) -> None:
         """Periodically: give the cluster an id, store that id once it is committed, and notice if this node is odd."""
-        origin, held = self._journal.origin, self._configuration
-        committed = self._journal.configuration_at(self.commit_index)
+        origin, held = self._journal.origin, self._raft.configuration
+        committed = self._journal.configuration_at(self._raft.commit_index)
         if not origin.cluster and committed is not None and committed.cluster:
             self._journal.set_origin(replace(origin, cluster=committed.cluster))
-        lacks_id = held.level >= ORIGINS_LEVEL and not held.cluster and not self.is_single
-        if lacks_id and self.is_leader and not self._has_uncommitted():
+        lacks_id = held.level >= ORIGINS_LEVEL and not held.cluster and not self._raft.is_single
+        if lacks_id and self._raft.is_leader and not self._raft.has_uncommitted():
             # After a forced bootstrap, only another member may know the id.
-            claims = [self._claim, *(self._claims[peer] for peer in self._connected)]
+            claims = [self._claim, *(claim for peer, claim in self._claims.items() if self._raft.is_connected(peer))]
             known = max(claim.origin.cluster if claim and claim.origin else "" for claim in claims)
-            cluster = known or short_digest(self._unused_incarnation, self.term)
-            self._append_configuration(replace(held, number=held.number + 1, cluster=cluster))
+            self._raft.log_cluster_id(known)
         self._announce()
         why = self._why_odd()
         if why is not None and why != self.why_excluded:
             log.error("node_excluded", why=why)
-        if why is not None or self._leader is not None:  # a lost connection does not end the exclusion
+        if why is not None or self._raft.leader_id is not None:  # a lost connection does not end the exclusion
             self.why_excluded = why
 
-    def _adopt_origin(self, leader: Peer) -> None:
+    def on_leader_message(self, leader: Peer) -> None:
         """Take over what the leader knows of the origin, before this node stores any of the leader's data."""
         if not self._journal.origin.cluster and (claim := self._claims[leader]) and claim.origin:
             self._journal.set_origin(claim.origin)
@@ -156,12 +171,11 @@ class Origins(Outages):
 
     def _announce(self) -> None:
         """If this node has something new to say about its data, tell all nodes, and compare their data again."""
-        origin, known = self._journal.origin, self._configuration.incarnations
+        origin = self._journal.origin
         claim = Claim(
-            None if origin == Origin() and self.last_index == 1 else origin,
-            # A node that recovers may have got only the beginning of the log, whose incarnations are long gone.
-            known | {self._incarnation} if known and self._recovery is None else frozenset(),
-            history_of(self.term),
+            None if origin == Origin() and self._raft.last_index == 1 else origin,
+            self._raft.known_incarnations,
+            history_of(self._raft.term),
         )
         if claim != self._claim:
             self._claim = claim
@@ -175,54 +189,55 @@ class Origins(Outages):
 
         The data gets an origin of its own, so the node stays excluded after a restart, too.
         """
-        self._journal.set_origin(Origin(f"{DIVERGED}-{short_digest(self._incarnation)}"))
-        self._set_role(FOLLOWER)
-        self._leader = None
-        self._check_origin()
+        self._journal.set_origin(Origin(f"{DIVERGED}-{short_digest(self._raft.incarnation)}"))
+        self._raft.resign()
+        self.check()
 
     def _why_odd(self) -> str | None:
-        advice = f"To give this node the data of the majority, {self.repair}"
+        advice = f"To give this node the data of the majority, {self._repair}"
         if self._journal.origin.has_diverged:
             return f"this node refuses all requests because its state differs from that of a majority. {advice}"
         strangers = {
-            peer.id: str(claim) for peer, claim in self._claims.items() if peer not in self._connected and claim
+            peer.id: str(claim) for peer, claim in self._claims.items() if not self._raft.is_connected(peer) and claim
         }
         for name in strangers.values():
             sharing = {node_id for node_id, theirs in strangers.items() if theirs == name}
-            if self._configuration.is_majority(sharing):
+            if self._raft.configuration.is_majority(sharing):
                 if name.startswith("backup-"):
                     advice = (
                         "If the majority was restored by mistake, only this node has the newer jobs: follow "
-                        f"docs/how-to/recover-a-cluster.md#restore-all-nodes. Otherwise {self.repair}"
+                        f"docs/how-to/recover-a-cluster.md#restore-all-nodes. Otherwise {self._repair}"
                     )
                 return (
                     "this node refuses all requests because its data comes from another cluster or backup: it has the "
-                    f"origin {self.origin_name}, but the data of the majority ({', '.join(sorted(sharing))}) has the "
+                    f"origin {self.name}, but the data of the majority ({', '.join(sorted(sharing))}) has the "
                     f"origin {name}. {advice}"
                 )
         return None
 
     # -- orders of operators -------------------------------------------------------------------
 
-    def _why_not_added(self, peer: Peer) -> str | None:
+    def why_not_added(self, peer: Peer) -> str | None:
+        """Why the origin of `peer` keeps it from becoming a member; None if its origin matches or is not known."""
         claim = self._claims.get(peer)
-        if claim is None or peer in self._connected:
-            return super()._why_not_added(peer)
+        if claim is None or self._raft.is_connected(peer):
+            return None
         return (
             f"{peer.id} was not added, because its data comes from another cluster or backup: it has the origin "
-            f"{claim}, but this cluster has the origin {self.origin_name}. {ADD_AGAIN}"
+            f"{claim}, but this cluster has the origin {self.name}. {ADD_AGAIN}"
         )
 
-    def _why_not_forced(self, members: list[str]) -> Failure | None:
-        failure = super()._why_not_forced(members)
+    def why_not_forced(self) -> Failure | None:
+        """Refuse a forced bootstrap of this node if a node that can be reached has newer data."""
+        last_term, last_index = self._raft.last_term, self._raft.last_index
         for peer, (term, index) in sorted(self._log_ends.items(), key=itemgetter(1), reverse=True):
             # Terms of different origins cannot be compared.
-            own_term = term if peer.id in self.other_origins else self.last_term
-            if failure is None and (term, index) > (own_term, self.last_index):
-                failure = Failure(
+            own_term = term if peer.id in self.others else last_term
+            if (term, index) > (own_term, last_index):
+                return Failure(
                     "more_data_elsewhere",
                     f"{peer.id} has newer data, which a bootstrap of this node would discard: its log goes up to "
-                    f"index {index} of term {term}, but this node's log ends at index {self.last_index} of term "
-                    f"{self.last_term}. Pass the HTTP address of that member in --node instead",
+                    f"index {index} of term {term}, but this node's log ends at index {last_index} of term "
+                    f"{last_term}. Pass the HTTP address of that member in --node instead",
                 )
-        return failure
+        return None

@@ -74,7 +74,7 @@ class AdminCommands:
                 Failure("no_cluster", "this node is not part of a cluster: it was started without --peers"),
             )
         elif order.verb == BOOTSTRAP:
-            failure = self._consensus.bootstrap(order.members or [self._consensus.node_id])
+            failure = self._consensus.changes.bootstrap(order.members or [self._consensus.node_id])
             self._end(request, failure, list(self._consensus.members))
         else:
             self._number += 1
@@ -163,7 +163,7 @@ class AdminCommands:
             return
         key = (node_id, message["life"], message["number"])
         order = Order(message["verb"], message["node"], message["wait_ms"])
-        self._consensus.execute(order, key, partial(self._send_outcome, key, message["attempt"]))
+        self._consensus.changes.execute(order, key, partial(self._send_outcome, key, message["attempt"]))
 
     def _send_outcome(self, key: tuple[str, int, int], attempt: int, failure: Failure | None) -> None:
         node_id, life, number = key

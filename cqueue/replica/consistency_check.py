@@ -120,7 +120,7 @@ class ConsistencyCheck:
         me = self._consensus.node_id
         if comparison.number in self._kept:
             comparison.digests[me] = self._kept[comparison.number]
-        known = comparison.digests.keys() | self._consensus.other_origins.keys()
+        known = comparison.digests.keys() | self._consensus.origins.others.keys()
         if not comparison.waits_for_all:
             known |= {node_id for node_id, is_connected in self._consensus.peer_states if not is_connected}
         silent = [node_id for node_id in self._consensus.members if node_id not in known]
@@ -145,7 +145,7 @@ class ConsistencyCheck:
     def _answer(self, comparison: _Comparison, index: int) -> None:
         if comparison.index:
             verdict = compare_digests(
-                comparison.index, self._consensus.members, comparison.digests, self._consensus.other_origins
+                comparison.index, self._consensus.members, comparison.digests, self._consensus.origins.others
             )
             comparison.request.answer(ipc.RESULT, index, ipc.encode(verdict))
             has_majority = any(member.state == "equal" for member in verdict.members)
@@ -162,13 +162,13 @@ class ConsistencyCheck:
 
     def _exclude(self, node_id: str, number: int) -> None:
         if node_id == self._consensus.node_id:
-            self._consensus.diverge()
+            self._consensus.origins.diverge()
         else:
             self._consensus.send_message(node_id, DIGEST_DIFFERS, number=number)
 
     def _on_differs(self, _node_id: str, message: dict[str, Any]) -> None:
         if message["number"] in self._kept:  # otherwise this node has restarted since, and may have been repaired
-            self._consensus.diverge()
+            self._consensus.origins.diverge()
 
     def _on_digest(self, node_id: str, message: dict[str, Any]) -> None:
         comparison = self.open

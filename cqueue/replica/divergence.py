@@ -166,5 +166,5 @@ class DivergenceWatch:
                 log.warning("states_differ", peer=member, index=place[1], ours=ours, theirs=theirs)
             agreeing = sum(self._agree(theirs, other) for other in others.values())
             if consensus.is_mixed and agreeing >= majority(len(consensus.members)):
-                consensus.diverge()
+                consensus.origins.diverge()
                 return

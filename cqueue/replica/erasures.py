@@ -98,10 +98,10 @@ class Erasures:
 
     def _on_wanted(self, member: str, _message: Message) -> None:
         consensus, self._rest_until_s = self._consensus, 0.0
-        consensus.send_message(member, OLDEST, index=consensus.compaction.oldest_index, origin=consensus.origin_name)
+        consensus.send_message(member, OLDEST, index=consensus.compaction.oldest_index, origin=consensus.origins.name)
 
     def _on_oldest(self, member: str, message: Message) -> None:
-        if message["origin"] == self._consensus.origin_name:  # the indexes of other data mean nothing here
+        if message["origin"] == self._consensus.origins.name:  # the indexes of other data mean nothing here
             self._note(member, message["index"])
 
     def _note(self, member: str, oldest_index: int) -> None:

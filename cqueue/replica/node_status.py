@@ -50,7 +50,7 @@ def node_status(
         level=consensus.level,
         level_max=consensus.level_max,
         not_ready="this node is shutting down" if draining else not_ready,
-        change=consensus.change,
+        change=consensus.changes.under_way,
         consumers_waiting=consumers,
         accepts_jobs=accepts_jobs(machine),
         disk_low=checks.disk_reserve.is_low,
@@ -61,10 +61,10 @@ def node_status(
         capacity=checks.capacity(machine) | {"waiting_requests": waiting},
         refused=checks.refused_lately,
         refused_by_queue=checks.refused_lately_by_queue,
-        origin=consensus.origin_name,
+        origin=consensus.origins.name,
         log_name=consensus.log_name,
-        is_excluded=consensus.why_excluded is not None,
-        differing=sorted(differing | consensus.other_origins.keys()),
+        is_excluded=consensus.origins.why_excluded is not None,
+        differing=sorted(differing | consensus.origins.others.keys()),
         findings=watch.findings(differing) + of_archiver + of_pause,
         is_paused=paused_ms > 0,
         notes=_notes(consensus, machine),
@@ -86,7 +86,7 @@ def why_not_ready(consensus: Consensus) -> str | None:
     """Why the node does not take requests, or would delay them; None if it is ready."""
     if (
         consensus.recovering
-        or consensus.why_excluded
+        or consensus.origins.why_excluded
         or consensus.is_behind_disk
         or not consensus.is_member
         or consensus.leader_id is None
@@ -104,15 +104,15 @@ def why_no_leader(consensus: Consensus) -> str:
         return "the disk of this node has stalled, or is too slow for the cluster's writes"
     if consensus.why_unreachable and consensus.leader_id is None:
         return f"the other nodes cannot connect to this node, because {consensus.why_unreachable}"
-    return consensus.why_excluded or _why_origins_differ(consensus) or _why_no_majority(consensus)
+    return consensus.origins.why_excluded or _why_origins_differ(consensus) or _why_no_majority(consensus)
 
 
 def _why_origins_differ(consensus: Consensus) -> str | None:
-    if consensus.leader_id is None and consensus.other_origins and not consensus.recovering:
-        others = ", ".join(f"{node_id} has {origin}" for node_id, origin in sorted(consensus.other_origins.items()))
+    if consensus.leader_id is None and consensus.origins.others and not consensus.recovering:
+        others = ", ".join(f"{node_id} has {origin}" for node_id, origin in sorted(consensus.origins.others.items()))
         return (
             "no leader is known, and the members hold data of different origins (clusters or backups): this node has "
-            f"{consensus.origin_name}, and {others}. Start the members that are down. If all of them are running, "
+            f"{consensus.origins.name}, and {others}. Start the members that are down. If all of them are running, "
             "see docs/how-to/recover-a-cluster.md"
         )
     return None

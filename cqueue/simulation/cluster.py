@@ -300,10 +300,11 @@ class Cluster:
     def may_lose_data(self, node_id: str) -> bool:
         """Whether the cluster survives if this node loses all its data: all members must be running and recovered."""
         members = [self.nodes[member] for member in self.members()]
-        changes = [node.consensus.change for node in members if node.consensus is not None and node.consensus.change]
+        running = [node.consensus for node in members if node.consensus is not None]
+        changes = [change for consensus in running if (change := consensus.changes.under_way)]
         joining = [self.nodes[change.node] for change in changes if change.verb == ADD and change.node is not None]
         # A node that restarted with an outdated data directory may not know yet that its data is outdated.
-        known = [node.consensus._configuration for node in members if node.consensus is not None]
+        known = [consensus.configuration for consensus in running]
         if self.nodes[node_id] not in members + joining:
             return all(node.consensus is not None for node in members)  # a stopped member's log may list this node
         return (
@@ -371,7 +372,7 @@ class Cluster:
     def _has_left(self, node: SimNode) -> bool:
         if node.stop_by_s is None or node.replica is None or node.consensus is None:
             return False
-        return node.stop_by_s <= self.world.now_s or (node.replica.is_idle and node.consensus.leave())
+        return node.stop_by_s <= self.world.now_s or (node.replica.is_idle and node.consensus.changes.leave())
 
     def _run_iteration(self, node: SimNode) -> None:
         """Run one iteration of the node's event loop, in the order of `cqueue.replica.event_loop`."""

@@ -133,7 +133,7 @@ def force(cluster: Cluster, node_id: str, survivors: Sequence[str] = ()) -> bool
             consensus._journal.end_write()
         except (Crashed, NotWritten):  # the node is about to end
             return False
-        if consensus.bootstrap([node_id]) is not None:
+        if consensus.changes.bootstrap([node_id]) is not None:
             return False
     cluster.world.log(f"an operator makes {node_id} the whole cluster, with its data up to index {applied}")
     gone = [index for index, data in forked.items() if index > applied and held.get(index) != data]

@@ -279,7 +279,7 @@ _REPLACEMENTS: Final[dict[str, tuple[Any, str, Any]]] = {
     "dropped-when-finished": (LogCompaction, "advance", _truncate_before_snapshot),
     "ends-where-it-fails": (Consensus, "_apply_committed", _retry_failed_entry),
     "exactly-once": (Sessions, "accept", _always(True)),
-    "handed-over": (Consensus, "leave", _always(True)),
+    "handed-over": (MemberChanges, "leave", _always(True)),
     "held-for-commit": (Consensus, "begin_iteration", _send_despite_failed_commit),
     "idle-is-synced": (FileStore, "maintain", _always(None)),
     "journal-before-word": (Journal, "newest_write", _constant(0)),

@@ -219,8 +219,8 @@ def majority_returns_empty(stage: Stage, n1: str, n2: str, n3: str) -> None:
     stage.expect("the leader steps down", lambda: not stage.node(n1).is_leader, 2.0)
     stage.expect("it can be forced", lambda: forks.force(stage.cluster, n1))
     for other in (n2, n3):
-        stage.reach(lambda: stage.node(n1).is_leader and stage.node(n1).change is None)
-        stage.reach(lambda: not stage.node(n1)._has_uncommitted())
+        stage.reach(lambda: stage.node(n1).is_leader and stage.node(n1).changes.under_way is None)
+        stage.reach(lambda: not stage.node(n1).has_uncommitted())
         stage.order(n1, Order(ADD, other, 5_000))
         stage.expect("the others are members again", partial(_has_member, stage, n1, other), 5.0)
 
@@ -256,4 +256,4 @@ def snapshot_from_before_the_others(stage: Stage, n1: str, n2: str, n3: str) -> 
 
 
 def _has_member(stage: Stage, leader: str, member: str) -> bool:
-    return member in stage.node(leader).members and stage.node(leader).change is None
+    return member in stage.node(leader).members and stage.node(leader).changes.under_way is None

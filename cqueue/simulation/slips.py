@@ -140,5 +140,5 @@ def restored_member(stage: Stage, n1: str, _n2: str, n3: str) -> None:
     stage.write_through(n1)
     start_with(stage.cluster, node, restore)
     stage.write(n3)
-    stage.expect("it serves nothing", lambda: "backup-" in (stage.node(n3).why_excluded or ""), 2.0)
+    stage.expect("it serves nothing", lambda: "backup-" in (stage.node(n3).origins.why_excluded or ""), 2.0)
     repair(stage.cluster, node)

@@ -201,9 +201,9 @@ def test_a_transfer_begins_again_on_a_new_connection(sender):
 
 
 def test_a_transfer_begins_again_for_a_node_that_was_removed_and_is_added(sender):
-    sender.raft.execute(Order(REMOVE, C), (B, 1, 1), lambda _failure: None)
+    sender.raft.changes.execute(Order(REMOVE, C), (B, 1, 1), lambda _failure: None)
     sender.run(REMOVED_GRACE_S + 0.2, B)
-    sender.raft.execute(Order(ADD, C, 1_000), (B, 1, 2), lambda _failure: None)
+    sender.raft.changes.execute(Order(ADD, C, 1_000), (B, 1, 2), lambda _failure: None)
     sender.connect(C)
     sender.run(1.5 * TIMING.heartbeat_s, B)
     assert pieces(sender) == [(4, 0)]
@@ -323,7 +323,7 @@ def test_a_new_node_takes_the_origin_of_its_leader_with_the_first_data(data):
     else:
         member.send_snapshot(B, (1, 9), THREE, slice(0, 10), term=1)
     assert member.journal.origin == Origin("", CLUSTER)
-    assert member.raft.origin_name == f"cluster-{CLUSTER}"
+    assert member.raft.origins.name == f"cluster-{CLUSTER}"
 
 
 # -- the follower's snapshots ------------------------------------------------------------------

@@ -27,7 +27,7 @@ from tests.raft.scripted import (
 def order(leader, verb, node, *, number=1, wait_ms=500):
     """Give an order. Its outcome is appended to the result: None, or the failure."""
     outcomes = []
-    leader.raft.execute(Order(verb, node, wait_ms), (B, 1, number), outcomes.append)
+    leader.raft.changes.execute(Order(verb, node, wait_ms), (B, 1, number), outcomes.append)
     leader.settle()
     return outcomes
 
@@ -42,9 +42,9 @@ def test_a_new_node_catches_up_and_answers_a_probe_before_it_becomes_a_member():
     leader.connect(D)
     leader.acknowledge(D, term=1, life=LIVES[D])
     leader.hear(C, "other_history", why="another cluster")
-    assert leader.raft.change.phase == "catching up"  # no message: a value of the API
+    assert leader.raft.changes.under_way.phase == "catching up"  # no message: a value of the API
     leader.acknowledge(D, life=LIVES[D])
-    assert leader.raft.change.phase == "committing"
+    assert leader.raft.changes.under_way.phase == "committing"
     probe = leader.raft.last_index
     for peer in (B, C):
         leader.acknowledge(peer)
@@ -90,7 +90,7 @@ def test_a_repeated_order_gets_its_first_outcome_while_the_leader_remembers_it(m
     for number in (1, 2, 3):
         order(leader, ADD, D, number=number, wait_ms=0)
     assert codes(order(leader, ADD, D, number=2)) == ["not_caught_up"]
-    assert leader.raft.change is None
+    assert leader.raft.changes.under_way is None
     assert order(leader, ADD, D, number=1) == []
 
     leader.append(B, term=3)
@@ -98,18 +98,18 @@ def test_a_repeated_order_gets_its_first_outcome_while_the_leader_remembers_it(m
     leader.elect()
     leader.run(0, B)
     assert order(leader, ADD, D, number=2) == []
-    assert leader.raft.change.node == D
+    assert leader.raft.changes.under_way.node == D
 
 
 def test_an_election_drops_the_change_of_an_earlier_term_even_if_no_tick_has(monkeypatch):
     """A second safeguard: as long as a tick precedes each election, that tick drops the change."""
     leader = given_leader()
     outcomes = order(leader, ADD, D)
-    monkeypatch.setattr(leader.raft, "_advance_change", lambda: None)
+    monkeypatch.setattr(leader.raft.changes, "advance", lambda: None)
     leader.append(B, term=3)
     assert leader.wire.wanted == {B, C, D}
     leader.elect()
-    assert (leader.raft.change, leader.wire.wanted, outcomes) == (None, {B, C}, [])
+    assert (leader.raft.changes.under_way, leader.wire.wanted, outcomes) == (None, {B, C}, [])
 
 
 @pytest.mark.parametrize("event", ["time passes", "another leader", "failed addition"])
@@ -167,7 +167,7 @@ def test_a_forced_bootstrap_is_on_disk_before_it_is_confirmed_and_ends_a_recover
     member.time_out()
     assert member.raft.recovering
     with member.disk.in_use():
-        assert member.raft.bootstrap([ME, C]) is None
+        assert member.raft.changes.bootstrap([ME, C]) is None
     assert not member.raft.recovering
     member.restart()
     assert (member.raft.members, member.raft.recovering) == ([ME, C], False)

@@ -49,11 +49,11 @@ def test_a_node_without_a_cluster_id_matches_unless_it_knows_only_other_members(
 
 
 def test_a_member_keeps_its_origin_also_if_it_starts_without_peers():
-    assert Member(B, C).raft.origin_name == "unnamed"
+    assert Member(B, C).raft.origins.name == "unnamed"
     follower = given_follower()
     follower.peers = ()
     follower.restart()
-    assert follower.raft.origin_name == f"cluster-{CLUSTER}"
+    assert follower.raft.origins.name == f"cluster-{CLUSTER}"
 
 
 def test_a_single_node_has_a_new_origin_at_each_start_and_keeps_the_last_one_among_peers():
@@ -61,11 +61,11 @@ def test_a_single_node_has_a_new_origin_at_each_start_and_keeps_the_last_one_amo
     for peers in ((), (B, C)):
         single.run()
         single.propose()
-        names.append(single.raft.origin_name)
+        names.append(single.raft.origins.name)
         single.peers = peers
         single.options["incarnation"] += 2
         single.restart()
-    assert names[0] != names[1] == single.raft.origin_name
+    assert names[0] != names[1] == single.raft.origins.name
     assert all(name.startswith("single-") for name in names)
 
 
@@ -79,7 +79,7 @@ def test_restored_data_has_the_origin_of_its_backup_also_after_a_forced_bootstra
     origin = member.journal.origin
     assert origin.source.startswith("backup-")
     with member.disk.in_use():
-        assert member.raft.bootstrap([ME]) is None
+        assert member.raft.changes.bootstrap([ME]) is None
     assert member.journal.origin == origin
 
 
@@ -95,9 +95,9 @@ def test_a_leader_logs_the_id_of_its_cluster_only_after_its_first_commit():
 
 def test_a_leader_that_has_diverged_leaves_its_cluster_at_once():
     leader = given_leader()
-    leader.raft.diverge()
+    leader.raft.origins.diverge()
     assert (leader.raft.role, leader.raft.peer_states) == ("follower", [(B, False), (C, False)])
-    assert leader.raft.why_excluded is not None
+    assert leader.raft.origins.why_excluded is not None
 
 
 # -- the origins of peers ----------------------------------------------------------------------
@@ -116,7 +116,7 @@ def test_a_peer_gets_only_the_greeting_until_it_has_named_a_matching_origin(capl
     follower.append(C, JOB, term=2)
     follower.run(1.1)
     assert {to for to, _ in follower.sent()} == {B}
-    assert (follower.raft.other_origins, follower.raft.last_index) == ({C: "cluster-other"}, 2)
+    assert (follower.raft.origins.others, follower.raft.last_index) == ({C: "cluster-other"}, 2)
     assert len(logged(caplog, "origin_differs")) == 1
 
 
@@ -149,7 +149,7 @@ def test_a_configuration_does_not_replace_the_origin_that_a_peer_has_named():
     follower = given_follower()
     follower.greet(C, OTHER)
     follower.hear(C, "configuration", configuration=b"", level=8)
-    assert follower.raft.other_origins == {C: "cluster-other"}
+    assert follower.raft.origins.others == {C: "cluster-other"}
 
 
 @pytest.mark.parametrize("source", ["", "backup-1"])
@@ -160,10 +160,10 @@ def test_a_node_whose_majority_has_another_origin_is_excluded_until_it_has_a_lea
     follower.run(1.1)
     follower.connect(B)
     follower.run()
-    assert follower.raft.why_excluded == wording
+    assert follower.raft.origins.why_excluded == wording
     assert len(logged(caplog, "node_excluded")) == 1
     follower.append(B)
-    assert follower.raft.why_excluded is None
+    assert follower.raft.origins.why_excluded is None
 
 
 def test_a_bootstrap_is_refused_while_a_connected_node_has_a_longer_log():
@@ -171,6 +171,6 @@ def test_a_bootstrap_is_refused_while_a_connected_node_has_a_longer_log():
     follower.time_out()
     follower.grants_pre_vote(C, last_log_index=9)
     with follower.disk.in_use():
-        assert follower.raft.bootstrap([ME]).code == "more_data_elsewhere"
+        assert follower.raft.changes.bootstrap([ME]).code == "more_data_elsewhere"
         follower.wire.close(C)
-        assert follower.raft.bootstrap([ME]) is None
+        assert follower.raft.changes.bootstrap([ME]) is None

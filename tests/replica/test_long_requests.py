@@ -100,7 +100,7 @@ def test_a_node_that_cannot_go_on_sends_its_consumers_away(cluster, cause):
     replica, dequeue = replica_of(cluster, leader_and_others(cluster)[1]), ipc.encode(Dequeue(1))
     _, replies = submit(replica, ipc.OPERATE, dequeue)
     until(cluster, lambda: replica.status().consumers_waiting)
-    (replica.drain if cause == "drain" else replica._consensus.diverge)()
+    (replica.drain if cause == "drain" else replica._consensus.origins.diverge)()
     until(cluster, lambda: replies, 0.5)
     assert replies == [ipc.RESULT, NOTHING]
     _, later = submit(replica, ipc.OPERATE, dequeue)

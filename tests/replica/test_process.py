@@ -24,7 +24,7 @@ def test_a_stop_drains_hands_over_and_writes_the_log_before_it_closes(monkeypatc
     stop = parts._StopSignal.return_value
     stop.requested, parts.step.side_effect = False, lambda *_: setattr(stop, "requested", True)
     consensus.wait_s_max = replica.wait_s_max = lambda: 0
-    consensus.leave.side_effect = [False, True]
+    consensus.changes.leave.side_effect = [False, True]
     event_loop.run(Mock(), Mock(), parts.on_started, Mock(monotonic_s=count(step=0.1).__next__))
     calls = [name.rpartition(".")[2] for name, *_ in parts.mock_calls]
     before, after = calls[: calls.index("on_started")], calls[calls.index("on_end") + 1 :]

@@ -18,7 +18,8 @@ EMPTY: Final = {
     "_timeouts": ("_deadlines",),
     "_index_waiters": ("_waiting",),
     "_consistency_check": ("_work",),
-    "_consensus": ("_incoming", "_removed", "_learners", "_leaving_members", "_change", "_gives_up"),
+    "_consensus": ("_incoming", "_learners", "_leaving_members"),
+    "_consensus.changes": ("_removed", "_change", "_gives_up"),
     "_consensus._snapshots": ("_received",),
 }
 """{a part of a replica: its attributes that are empty at rest}."""

@@ -176,7 +176,7 @@ def test_a_forced_bootstrap_keeps_the_level(world: World) -> None:
     for node_id in gone:
         cluster.crash(node_id, wipe=True)
     run(cluster, 3.0)
-    assert consensus_of(cluster, left).bootstrap([left]) is None
+    assert consensus_of(cluster, left).changes.bootstrap([left]) is None
     run(cluster, 3.0)
     assert consensus_of(cluster, left).level == LEVEL_SIMULATED
 
@@ -191,9 +191,9 @@ def test_the_simulator_detects_a_level_that_members_do_not_support(
 
     def raise_level(self: Membership) -> None:
         if self._configuration.level < self.level_max:
-            self._append_configuration(self._configuration.at(self.level_max))
+            self.append_configuration(self._configuration.at(self.level_max))
 
-    monkeypatch.setattr(Membership, "_raise_level", raise_level)
+    monkeypatch.setattr(Membership, "raise_level", raise_level)
     leader = leader_of(cluster)
     cluster.nodes[str(leader)].level_max = LEVEL_SIMULATED
     restart(cluster, str(leader))

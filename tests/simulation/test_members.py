@@ -101,7 +101,7 @@ def test_a_membership_change_survives_a_crash_of_the_leader(world: World) -> Non
     assert leader is not None
     other = next(node_id for node_id in cluster.first_ids if node_id != leader)
     responses = ordered(cluster, other, Order(ADD, "n4:1", 10_000))
-    until(cluster, lambda: consensus_of(cluster, leader).change is not None)
+    until(cluster, lambda: consensus_of(cluster, leader).changes.under_way is not None)
     cluster.crash(leader, wipe=False)
     cluster.start(leader)
 

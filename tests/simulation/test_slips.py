@@ -184,9 +184,9 @@ def test_an_empty_node_neither_advises_nor_accepts_a_bootstrap(stage):
     restart(stage, N2, wipe=True)
     stage.run(2.0)
     assert "bootstrap" not in status(stage, N1).not_ready
-    assert stage.node(N1).bootstrap([N1]).code == "more_data_elsewhere"
+    assert stage.node(N1).changes.bootstrap([N1]).code == "more_data_elsewhere"
     assert "recover-a-cluster" in status(stage, N3).not_ready
-    assert stage.node(N3).bootstrap([N3]) is None
+    assert stage.node(N3).changes.bootstrap([N3]) is None
 
 
 def test_a_cluster_that_was_forced_on_an_empty_node_cannot_add_the_member_with_the_data(stage, wording):

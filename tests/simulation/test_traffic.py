@@ -208,7 +208,7 @@ def test_orders_that_need_an_absent_node_change_nothing(start, timeline):
     cluster.crash(new, wipe=False)
     adding = meter.ask(meter.first, "add", new, 2_500)
     meter.wait(0.1)
-    assert meter.raft(meter.leader).change.node == new
+    assert meter.raft(meter.leader).changes.under_way.node == new
     assert meter.order(meter.leader, "remove", meter.second) == "change_in_progress"
     assert meter.result(adding) == "not_caught_up"
     cluster.crash(meter.second, wipe=False)
