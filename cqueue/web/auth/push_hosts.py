@@ -1,7 +1,7 @@
 """Decides which hosts this node may send jobs to, by `--push-hosts`. By default there are none.
 
 A target's host must be listed. Its address must be public, or be listed too: otherwise a DNS name controlled by others
-could lead into the node's own network. Callers of `address_of` must connect to the address it returns, without
+could lead into the node's own network. Callers of `addresses_of` must connect to the addresses it returns, without
 resolving the name again.
 """
 
@@ -47,8 +47,8 @@ class PushHosts:
         if not is_named:
             raise Forbidden(f"{host} is not allowed by this node's --push-hosts")
 
-    def address_of(self, host: str, port: int) -> str:
-        """Resolve a host to an address that this node may connect to.
+    def addresses_of(self, host: str, port: int) -> list[str]:
+        """Resolve a host to those of its addresses that this node may connect to, in the resolver's order.
 
         Raises:
             Forbidden: the host is not listed, or none of its addresses is allowed.
@@ -59,11 +59,14 @@ class PushHosts:
             found = [str(each[4][0]) for each in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)]
         except UnicodeError as error:  # a part of it is empty, or too long
             raise OSError(f"{host} is not a valid host name") from error
-        for address in found:
-            parsed = ip_address(address.partition("%")[0])
-            if self._has(parsed) or _is_public(_reached_by(parsed)):
-                return address
-        raise Forbidden(f"{host} resolves to {found[0]}, which is not public and is not listed in --push-hosts")
+        allowed = [address for address in dict.fromkeys(found) if self._allows(address)]
+        if not allowed:
+            raise Forbidden(f"{host} resolves to {found[0]}, which is not public and is not listed in --push-hosts")
+        return allowed
+
+    def _allows(self, address: str) -> bool:
+        parsed = ip_address(address.partition("%")[0])
+        return self._has(parsed) or _is_public(_reached_by(parsed))
 
     def _has(self, address: IPv4Address | IPv6Address) -> bool:
         return any(each in network for network in self._networks for each in (address, _reached_by(address)))

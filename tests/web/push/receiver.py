@@ -40,11 +40,12 @@ class Delivery:
 
 @dataclass(frozen=True)
 class Says:
-    """An HTTP answer."""
+    """An HTTP answer. interim: the statuses of the interim responses before it."""
 
     status: int = 204
     body: bytes = b""
     headers: Mapping[str, str] = field(default_factory=dict)
+    interim: tuple[int, ...] = ()
 
 
 class Receiver:
@@ -73,6 +74,9 @@ class Receiver:
                 if says is None:
                     self.close_connection = True
                     return
+                for status in says.interim:
+                    self.send_response_only(status)
+                    self.end_headers()
                 self.send_response(says.status)
                 for name, text in {"Content-Length": str(len(says.body)), **says.headers}.items():
                     self.send_header(name, text)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ssl
+import time
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from email.utils import format_datetime
@@ -13,8 +14,7 @@ import pytest
 from urllib3 import HTTPHeaderDict
 
 from cqueue.web.auth.push_hosts import Forbidden, PushHosts
-from cqueue.web.push import delivery
-from cqueue.web.push.delivery import Failed, NotNow, Taken
+from cqueue.web.push.sender import Failed, NotNow, Sender, Taken, answer_of
 from tests.raft.authority import Authority
 from tests.web.push.receiver import Receiver
 from tests.web.web import Web
@@ -58,22 +58,22 @@ def test_a_push_host_has_to_be_listed(said: tuple[str, ...], host: str, may: boo
 def test_addresses_that_are_not_public_have_to_be_listed(address: str) -> None:
     """Also IPv6 addresses that lead to an IPv4 address which is not public."""
     with pytest.raises(Forbidden) as raised:
-        PushHosts(("*",)).address_of(address, 80)
+        PushHosts(("*",)).addresses_of(address, 80)
     assert "--push-hosts" in str(raised.value)
     assert address in str(raised.value)
-    assert PushHosts(("*", address)).address_of(address, 80) == address
+    assert PushHosts(("*", address)).addresses_of(address, 80) == [address]
 
 
 @pytest.mark.parametrize("address", ["8.8.8.8", "2606:4700::1111", "64:ff9b::808:808"])
 def test_a_public_address_is_allowed_if_its_host_is_listed(address: str) -> None:
     """The address that is returned is the one that was checked."""
-    assert PushHosts(("*",)).address_of(address, 443) == address
+    assert PushHosts(("*",)).addresses_of(address, 443) == [address]
 
 
 def test_an_invalid_host_name_has_no_address(wording) -> None:
     """An OSError, as for a name that cannot be resolved, so that the attempt fails."""
     with pytest.raises(OSError) as raised:
-        PushHosts(("*",)).address_of("a..b", 80)
+        PushHosts(("*",)).addresses_of("a..b", 80)
     assert str(raised.value) == wording
 
 
@@ -113,7 +113,7 @@ def test_an_invalid_target_is_refused_with_a_pointer(web: Web, said: dict[str, A
 )
 def test_retry_after_of_a_target_sets_a_pause_within_limits(said: str, pause_s: float | None, wording) -> None:
     """Without a valid value the response is an ordinary failure."""
-    answer = delivery.answer_of(503, HTTPHeaderDict({"Retry-After": said}), b"")
+    answer = answer_of(503, HTTPHeaderDict({"Retry-After": said}), b"")
     assert answer.error == wording
     assert answer == (Failed(answer.error) if pause_s is None else NotNow(answer.error, pause_s))
 
@@ -121,25 +121,25 @@ def test_retry_after_of_a_target_sets_a_pause_within_limits(said: str, pause_s: 
 def test_retry_after_of_a_target_may_be_a_date() -> None:
     """RFC 9110, 10.2.3."""
     at = format_datetime(datetime.now(UTC) + timedelta(seconds=100), usegmt=True)
-    answer = delivery.answer_of(429, HTTPHeaderDict({"Retry-After": at}), b"")
+    answer = answer_of(429, HTTPHeaderDict({"Retry-After": at}), b"")
     assert isinstance(answer, NotNow)
     assert 90 < answer.pause_s <= 100
 
 
 def test_an_unknown_status_is_reported_by_its_number(wording) -> None:
     """Retry-After sets a pause only with 429 and 503."""
-    answer = delivery.answer_of(599, HTTPHeaderDict({"Retry-After": "1"}), b"")
+    answer = answer_of(599, HTTPHeaderDict({"Retry-After": "1"}), b"")
     assert (type(answer), answer.error) == (Failed, wording)
-    assert delivery.answer_of(299, HTTPHeaderDict(), b"") == Taken(None)
+    assert answer_of(299, HTTPHeaderDict(), b"") == Taken(None)
 
 
 def test_a_certificate_needs_the_name_of_the_target_and_not_its_address(monkeypatch, tmp_path) -> None:
     files = Authority(tmp_path).given_files("localhost")
     served = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     served.load_cert_chain(files.cert, files.key)
-    monkeypatch.setattr(delivery, "_tls", lambda: ssl.create_default_context(cafile=tmp_path / "ca.pem"))
+    monkeypatch.setattr("cqueue.web.push.sender._tls", lambda: ssl.create_default_context(cafile=tmp_path / "ca.pem"))
     with Receiver(tls=served) as receiver:
         target = SimpleNamespace(url=receiver.url.replace("127.0.0.1", "localhost"), secret=SECRET, timeout_ms=60_000)
-        sender = delivery.Sender(target, PushHosts(("localhost", "127.0.0.1")))
-        with closing(sender._connect()) as connection:
+        sender = Sender(target, PushHosts(("localhost", "127.0.0.1")))
+        with closing(sender._connect(time.monotonic() + 60)) as connection:
             assert (connection.sock.server_hostname, connection.sock.getpeername()[0]) == ("localhost", "127.0.0.1")
