@@ -79,14 +79,19 @@ def failed(q: LocalQueue, job_id: int) -> None:
 
 
 def test_the_webhooks_recipe_retries_until_the_hook_is_delivered(q: LocalQueue, start: Start) -> None:
-    """It retries after a 503; after a 404 the job is `DEAD` at once."""
+    """It retries after a 503; after a 404 or a redirect the job is `DEAD` at once."""
     seen: list[tuple[str, str]] = []
 
     class Receiver(BaseHTTPRequestHandler):
         def do_POST(self) -> None:
             body = self.rfile.read(int(self.headers["Content-Length"]))
             seen.append((self.headers["Idempotency-Key"], body.decode()))
-            self.send_response(404 if self.path == "/gone" else 503 if len(seen) < 3 else 204)
+            self.send_response({"/gone": 404, "/moved": 301}.get(self.path, 503 if len(seen) < 3 else 204))
+            self.send_header("Location", "/hook")
+            self.end_headers()
+
+        def do_GET(self) -> None:
+            self.send_response(200)
             self.end_headers()
 
         def log_message(self, *_: object) -> None:
@@ -104,12 +109,13 @@ def test_the_webhooks_recipe_retries_until_the_hook_is_delivered(q: LocalQueue, 
         gone = q.enqueue({"event_id": 8, "url": f"{url}/gone", "body": 2}, queue="hooks")
         for dead in (
             gone,
+            q.enqueue({"event_id": 8, "url": f"{url}/moved", "body": 2}, queue="hooks"),
             q.enqueue("text", queue="hooks"),
             q.enqueue({"event_id": 9, "url": "nowhere", "body": 3}, queue="hooks"),
         ):
             eventually(lambda dead=dead: q.get(dead.id).status == "DEAD", within_s=START_S)
         server.shutdown()
-    assert seen == [("event-7", '{"n": 1}')] * 3 + [("event-8", "2")]
+    assert seen == [("event-7", '{"n": 1}')] * 3 + [("event-8", "2")] * 2
 
 
 def test_the_fan_out_recipe_collects_the_results_of_all_jobs(q: LocalQueue, start: Start) -> None:
