@@ -4,6 +4,8 @@
    without a database, by `enqueue_many`.
 2. Single rows are committed while a consumer waits. What counts is the time from the end of the commit until the
    consumer has the job.
+3. Many connections commit single rows, in turn into the outbox and into a plain table. `commit_delay` makes each sync
+   slow, so that the rate depends on commits that share a sync.
 """
 
 from __future__ import annotations
@@ -13,6 +15,7 @@ import sys
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from pathlib import Path
 from statistics import median, quantiles
 from tempfile import TemporaryDirectory
@@ -32,6 +35,11 @@ from cqueue import Client, relay
 
 RATIO_MIN: Final = 0.1
 P50_MS_MAX: Final = 50.0
+COMMITS_RATIO_MIN: Final = 0.7
+WRITERS: Final = 16
+COMMITS: Final = 200
+"""Of each writer, in each repetition."""
+SYNC_US: Final = 2_000
 BATCH: Final = 1_000
 PAYLOAD: Final = "x" * 100
 QUEUE: Final = "moved"
@@ -72,11 +80,18 @@ def _measure(rows: int, repetitions: int, singles: int) -> list[Figure]:
                         moved.append(_rate(client, rows, lambda: _commit(database, rows)))
                         added.append(_rate(client, rows, lambda: _enqueue(client, rows)))
                     waits_ms = _waits_ms(database, client, singles)
+                    database.execute("CREATE TABLE plain (LIKE cqueue_outbox INCLUDING ALL)")
+                    shares = [
+                        _commit_rate(url, "cqueue_outbox") / _commit_rate(url, "plain") for _ in range(repetitions)
+                    ]
     return [
         Figure("rows moved a second, median", median(moved)),
         scale.at_least("the same / jobs a second with enqueue_many", median(moved) / median(added), "", RATIO_MIN),
         scale.at_most("end of a commit to hand-out, p50", median(waits_ms), "ms", P50_MS_MAX),
         Figure("the same, p99", quantiles(waits_ms, n=100)[-1], "ms"),
+        scale.at_least(
+            f"commits of {WRITERS} connections / those into a plain table", median(shares), "", COMMITS_RATIO_MIN
+        ),
     ]
 
 
@@ -106,6 +121,25 @@ def _commit(database: psycopg.Connection, rows: int) -> float:
     job = f'{{"queue": "{QUEUE}", "payload": "{PAYLOAD}"}}'
     database.execute("INSERT INTO cqueue_outbox (job) SELECT %s FROM generate_series(1, %s)", (job, rows))
     return time.perf_counter()
+
+
+def _commit_rate(url: str, table: str) -> float:
+    """Commits a second of `WRITERS` connections, which each insert single rows into a table."""
+    insert = f"INSERT INTO {table} (job) VALUES (%s)"  # noqa: S608 - a constant
+    job = f'{{"queue": "{QUEUE}", "payload": "{PAYLOAD}"}}'
+
+    def write(connection: psycopg.Connection) -> None:
+        for _ in range(COMMITS):
+            connection.execute(insert, (job,))
+
+    options = f"-c commit_delay={SYNC_US} -c commit_siblings=0"
+    with ExitStack() as stack, ThreadPoolExecutor(WRITERS) as writers:
+        connections = [
+            stack.enter_context(psycopg.connect(url, autocommit=True, options=options)) for _ in range(WRITERS)
+        ]
+        begun_s = time.perf_counter()
+        list(writers.map(write, connections))
+        return WRITERS * COMMITS / (time.perf_counter() - begun_s)
 
 
 def _enqueue(client: Client, count: int) -> float:

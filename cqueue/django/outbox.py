@@ -24,7 +24,9 @@ from cqueue.client.sync_client import Client
 from cqueue.django.models import Outbox, OutboxPosition
 from cqueue.errors import CqueueError
 from cqueue.forking import fork
-from cqueue.relay import CHANNEL, Mover, listen, turn_limit, wait_for_rows
+from cqueue.relay import Mover, PostgreSQL
+from cqueue.relay.database import CREATED_AS_TEXT, Blocked
+from cqueue.relay.postgresql import NOTIFY, check_row_security, listen, remedy_for, turn_limit, wait_for_rows
 from cqueue.worker import preloading
 from cqueue.worker.processes import importing
 
@@ -43,7 +45,9 @@ class DjangoDatabase:
         self._is_locking = features.has_select_for_update_skip_locked
         self.lock = " FOR UPDATE SKIP LOCKED" if self._is_locking else ""
         self.text = "job"
+        self.created = CREATED_AS_TEXT
         if connections[alias].vendor == "postgresql":
+            self.created = PostgreSQL.created
             connections[alias].ensure_connection()
             with connections[alias].wrap_database_errors:
                 listen(connections[alias].connection)
@@ -53,6 +57,10 @@ class DjangoDatabase:
         cursor = connections[self._alias].cursor()
         cursor.execute(sql, parameters)
         return cursor
+
+    def check_access(self) -> bool:
+        """Raise `Blocked` if PostgreSQL's row-level security hides all rows. Returns False if it may hide some rows."""
+        return connections[self._alias].vendor != "postgresql" or check_row_security(self)
 
     @contextmanager
     def read(self, sql: str, parameters: Sequence[Any]) -> Iterator[Any]:
@@ -92,7 +100,7 @@ def store(jobs: Iterable[bytes], alias: str, result_id: str | None) -> None:
     """Insert the JSON of each job into the outbox table. `result_id` is that of a single Django task, or None."""
     Outbox.objects.using(alias).bulk_create(Outbox(job=job.decode(), result=result_id) for job in jobs)
     if connections[alias].vendor == "postgresql":
-        connections[alias].cursor().execute(f"NOTIFY {CHANNEL}")  # is sent with the commit
+        connections[alias].cursor().execute(f"SELECT {NOTIFY}")
 
 
 def cursor_after_last(alias: str) -> str:
@@ -157,8 +165,8 @@ def relay(client: Client, alias: str) -> int:
             while True:
                 if not mover.move():
                     database.wait()
-        except Error as error:
-            log.warning("database_failed", error=str(error))
+        except (Error, Blocked) as error:
+            log.warning("database_failed", error=remedy_for(error.__cause__ or error) or str(error))
             connections[alias].close()
         except CqueueError as error:  # also a refused token, as the worker has no other relay
             log.warning("sending_failed", code=error.code, error=error.detail)

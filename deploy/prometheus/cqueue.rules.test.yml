@@ -315,3 +315,24 @@ tests:
             exp_annotations:
               summary: The members of queue do not all have the same data.
               runbook: docs/reference/operations.md#cqueuemembersdiffer
+
+  - name: an outbox does not drain
+    interval: 1m
+    input_series:
+      - {series: 'cqueue_outbox_oldest_age_seconds{job="waiting", instance="a"}', values: 0+60x20}
+      - {series: 'cqueue_outbox_oldest_age_seconds{job="unreadable", instance="a"}', values: 0 0 stale}
+      - {series: 'cqueue_outbox_oldest_age_seconds{job="replaced", instance="a"}', values: 0 0 stale}
+      - {series: 'cqueue_outbox_oldest_age_seconds{job="replaced", instance="b"}', values: _ _ _ 1x17}
+    alert_rule_test:
+      - {alertname: CqueueOutboxStuck, eval_time: 5m, exp_alerts: []}
+      - alertname: CqueueOutboxStuck
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: waiting}
+            exp_annotations:
+              summary: The outbox of waiting does not drain, or no relay can read it.
+              runbook: docs/reference/operations.md#cqueueoutboxstuck
+          - exp_labels: {severity: critical, job: unreadable}
+            exp_annotations:
+              summary: The outbox of unreadable does not drain, or no relay can read it.
+              runbook: docs/reference/operations.md#cqueueoutboxstuck

@@ -186,3 +186,17 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.job }} cannot reload its certificate, tokens or keys."
           runbook: docs/reference/operations.md#cqueuereloadfailed
+
+      - alert: CqueueOutboxStuck
+        # Scrape the relays of each outbox under a job of their own. A relay has no metrics without its database.
+        expr: >-
+          max by (job) (cqueue_outbox_oldest_age_seconds) > 60
+          or (
+            max by (job) (last_over_time(cqueue_outbox_oldest_age_seconds[1d]))
+            unless max by (job) (cqueue_outbox_oldest_age_seconds)
+          )
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The outbox of {{ $labels.job }} does not drain, or no relay can read it."
+          runbook: docs/reference/operations.md#cqueueoutboxstuck

@@ -13,6 +13,7 @@ from typing import Final
 import pytest
 
 from cqueue.node.metrics import METRICS
+from cqueue.relay.metrics import METRICS as RELAY_METRICS
 from tests.docs.monitoring import DASHBOARD, EXPRESSIONS, PROMETHEUS, PROMTOOL, promtool
 from tools.pages import ROOT, subsections_of
 
@@ -39,8 +40,8 @@ def labels_in(text: str) -> set[str]:
 
 
 def test_rules_and_dashboard_use_existing_metrics() -> None:
-    """And the dashboard shows every metric."""
-    assert metrics_in(RULES) | metrics_in(RULE_TESTS) <= METRICS.keys()
+    """And the dashboard shows every metric of a node."""
+    assert metrics_in(RULES) | metrics_in(RULE_TESTS) <= METRICS.keys() | RELAY_METRICS.keys()
     assert metrics_in(" ".join(EXPRESSIONS)) == METRICS.keys()
 
 

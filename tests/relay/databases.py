@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import os
 import shutil
@@ -64,6 +65,19 @@ class File(Outbox):
         with closing(self.connect()) as connection:
             connection.execute(f"PRAGMA encoding = '{encoding}'")
             connection.executescript(SQLite.schema)
+        self._backups = (directory / f"backup-{number}.db" for number in itertools.count())
+
+    def back_up(self) -> Path:
+        """Copy the database into a new file."""
+        copy = next(self._backups)
+        with closing(self.connect()) as connection, closing(sqlite3.connect(copy)) as target:
+            connection.backup(target)
+        return copy
+
+    def restore(self, copy: Path) -> None:
+        """Overwrite the database with a copy, as `.restore` does, while other connections stay open."""
+        with closing(self.connect()) as connection, closing(sqlite3.connect(copy)) as source:
+            source.backup(connection)
 
 
 class Server(Outbox):
@@ -77,6 +91,7 @@ class Server(Outbox):
             do_without("no PostgreSQL (`make relay` installs it)")
         self._programs: Final = found[-1].parent
         self._directory = Path(tempfile.mkdtemp(prefix="cqueue-pg-"))
+        self._copies = itertools.count()
         self._user = ["runuser", "-u", "postgres", "--"] if os.geteuid() == 0 else []
         if self._user:
             shutil.chown(self._directory, "postgres")
@@ -120,15 +135,44 @@ class Server(Outbox):
         self._run("pg_ctl", "stop", "--mode=immediate")
         self._start()
 
+    def back_up(self, *options: str) -> Path:
+        """Copy the running server into a new folder."""
+        copy = self._directory / f"copy-{next(self._copies)}"
+        self._run("pg_basebackup", f"--dbname={self.url}", "--checkpoint=fast", "--no-sync", *options, data=copy)
+        return copy
+
+    def restore(self, copy: Path) -> None:
+        """End the server as a crash does, and start it from a copy."""
+        self._run("pg_ctl", "stop", "--mode=immediate")
+        shutil.rmtree(self._directory / "data")
+        subprocess.run(["cp", "-a", copy, self._directory / "data"], check=True)
+        self._start()
+
+    @contextmanager
+    def standby(self) -> Iterator[Path]:
+        """Run a streaming standby, and yield its folder. The standby misses all that follows the block."""
+        copy = self.back_up("--write-recovery-conf")
+        self._start(copy, port=5433)
+        try:
+            yield copy
+        finally:
+            self._run("pg_ctl", "stop", "--mode=fast", data=copy)
+
+    def fail_over(self, standby: Path) -> None:
+        """Put a standby in the place of the server, and promote it."""
+        self.restore(standby)
+        self._run("pg_ctl", "promote", "--wait")
+
     def close(self) -> None:
         """Stop it and delete its files."""
         self._run("pg_ctl", "stop", "--mode=immediate")
         shutil.rmtree(self._directory, ignore_errors=True)
 
-    def _start(self) -> None:
-        options = f"-c listen_addresses= -c fsync=off -k {self._directory}"
-        self._run("pg_ctl", "start", "--wait", f"--log={self._directory / 'log'}", f"--options={options}")
+    def _start(self, data: Path | None = None, port: int = 5432) -> None:
+        options = f"-c listen_addresses= -c fsync=off -k {self._directory} -p {port}"
+        self._run("pg_ctl", "start", "--wait", f"--log={self._directory / 'log'}", f"--options={options}", data=data)
 
-    def _run(self, program: str, *arguments: str) -> None:
-        command = [*self._user, str(self._programs / program), *arguments, f"--pgdata={self._directory / 'data'}"]
+    def _run(self, program: str, *arguments: str, data: Path | None = None) -> None:
+        data = data or self._directory / "data"
+        command = [*self._user, str(self._programs / program), *arguments, f"--pgdata={data}"]
         subprocess.run(command, cwd=self._directory, stdout=subprocess.DEVNULL, check=True, timeout=60)

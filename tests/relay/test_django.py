@@ -158,3 +158,50 @@ def test_commands_that_walk_over_all_models_work_and_lose_no_task(
     project.run("shell", "-v", "0", "-c", WALKS.format(node=node.url, dump=str(tmp_path / "dump.json")))
     with Client(node.url) as client:
         assert [job.payload for job in client.iter_jobs(queue="default")] == [1, 2, 3, 4, 2]
+
+
+SHARES = """
+import psycopg
+from django.core.management import call_command
+from django.db import connection, transaction
+from cqueue import Client
+from cqueue.django import outbox
+from cqueue.relay import Mover, PostgreSQL
+
+call_command("migrate", verbosity=0)
+other, notified = psycopg.connect({url!r}, autocommit=True), []
+other.add_notify_handler(notified.append)
+other.execute("LISTEN cqueue_outbox")
+with other.transaction():
+    other.execute("SELECT " + outbox.NOTIFY)
+    outbox.store([b'{{"payload": 1}}'], "default", None)
+outbox.store([b'{{"payload": 2}}'], "default", None)
+other.execute("NOTIFY cqueue_outbox")
+assert [each.pid == other.info.backend_pid for each in notified] == [True, False, True], notified
+
+client = Client({node!r})
+mover = Mover(outbox.DjangoDatabase("default"), client)
+while mover.move():
+    pass
+outbox.store([b'{{"payload": 3}}'], "default", None)
+with transaction.atomic():  # as if the relay died before its commit
+    mover.move()
+    transaction.set_rollback(True)
+mover = Mover(PostgreSQL({url!r} + "&options=-cTimeZone%3DAsia/Tokyo"), client)
+while mover.move():
+    pass
+"""
+
+
+def test_djangos_outbox_notifies_once_at_a_time_and_shares_its_markers_with_the_command(
+    postgresql: Server, start_node: StartNode, start_command: StartCommand, tmp_path: Path
+) -> None:
+    """Both relays compute the same digest, also in different time zones."""
+    node = start_node()
+    with closing(postgresql.connect()) as connection:
+        connection.execute("CREATE DATABASE shares")
+    project = Project("django", tmp_path, node, start=start_command, DATABASE="shares", **postgresql.variables)
+    url = postgresql.url.replace("///postgres", "///shares")
+    project.run("shell", "-v", "0", "-c", SHARES.format(node=node.url, url=url))
+    with Client(node.url) as client:
+        assert [job.payload for job in client.iter_jobs(queue="default")] == [1, 2, 3]

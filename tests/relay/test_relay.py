@@ -103,6 +103,19 @@ def test_a_bad_row_is_set_aside_and_stops_no_other(
     running.stop()
 
 
+def test_metrics_count_the_rows_while_no_node_responds(
+    outbox: Outbox, start_command: StartCommand, ports: Ports
+) -> None:
+    """The relay waits for the nodes meanwhile."""
+    outbox.add({"payload": 1})
+    node, port = ports.reserve(), ports.reserve()
+    options = ["--node", f"127.0.0.1:{node}", "--metrics", f"127.0.0.1:{port}"]
+    start_command([sys.executable, "-m", "cqueue", "relay", *options], {"CQUEUE_DATABASE": outbox.url})
+    text = eventually(lambda: scrape(port), within_s=START_S, ignoring=OSError)
+    assert "cqueue_outbox_rows 1\n" in text
+    assert "cqueue_outbox_oldest_age_seconds 0\n" not in text
+
+
 def test_a_full_queue_holds_up_no_other(outbox: Outbox, q: LocalQueue, relay: StartRelay) -> None:
     """Its rows follow in their order, as far as there is room. More rows wait than ever fit at a time."""
     q.configure_queue("small", max_depth=3)
@@ -120,7 +133,7 @@ def test_a_full_queue_holds_up_no_other(outbox: Outbox, q: LocalQueue, relay: St
 
 def test_a_relay_that_hangs_loses_its_turn(postgresql: Server, monkeypatch: pytest.MonkeyPatch) -> None:
     """To another one."""
-    monkeypatch.setattr("cqueue.relay.HELD_S", 1)
+    monkeypatch.setattr("cqueue.relay.postgresql.HELD_S", 1)
     take = "SELECT marker FROM cqueue_outbox_position FOR UPDATE SKIP LOCKED"
     hangs, other = (PostgreSQL(postgresql.url) for _ in range(2))
     with closing(hangs), closing(other), suppress(PostgreSQL.errors()), hangs.turn():
@@ -131,7 +144,7 @@ def test_a_relay_that_hangs_loses_its_turn(postgresql: Server, monkeypatch: pyte
 
 def test_old_positions_are_deleted(outbox: Outbox, q: LocalQueue, monkeypatch: pytest.MonkeyPatch) -> None:
     """In groups, whichever relay added them."""
-    monkeypatch.setattr("cqueue.relay._GROUP_MAX", 3)
+    monkeypatch.setattr("cqueue.relay.mover._GROUP_MAX", 3)
     left = []
     with closing(kind_of(outbox.url)(outbox.url)) as database:
         relays = [Mover(database, q) for _ in range(2)]

@@ -61,8 +61,8 @@ def test_text_in_an_unknown_encoding_is_set_aside(server: Server, tmp_path: Path
         assert re.match("not UTF-8: .* can't decode byte 0xe9", error if isinstance(error, str) else error.decode())
 
 
-def test_large_rows_are_read_once(tmp_path: Path) -> None:
-    """Or twice, if a row did not fit into a request."""
+def test_large_rows_are_read_once_to_send_them(tmp_path: Path) -> None:
+    """Or twice, if a row did not fit into a request. With SQLite, each row is also compared before it is deleted."""
     outbox, read = File(tmp_path), []
     outbox.add(*({"payload": "x" * 600_000} for _ in range(20)))
     with closing(relay.SQLite(outbox.url)) as database, testing.queue() as queue:
@@ -71,7 +71,7 @@ def test_large_rows_are_read_once(tmp_path: Path) -> None:
         while move():
             pass
         assert len(list(queue.iter_jobs(queue="default"))) == 20
-    assert len(read) <= 45
+    assert sum(length > 600_000 for length in read) <= 45 + 20
 
 
 def moved(outbox: Outbox) -> list[object]:

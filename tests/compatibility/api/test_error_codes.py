@@ -13,7 +13,7 @@ import pytest
 from cqueue.web.http.problems import KINDS
 
 ROOT: Final = Path(__file__).parents[3]
-CLIENTS: Final = ("relay.py", *(f"{name}/**/*.py" for name in ("celery", "cli", "client", "django", "tasks", "worker")))
+CLIENTS: Final = [f"{name}/**/*.py" for name in ("celery", "cli", "client", "django", "relay", "tasks", "worker")]
 
 
 def strings_in(node: ast.AST, constants: dict[str, ast.AST]) -> Iterator[str]:

@@ -1,4 +1,4 @@
-"""The relay: moves rows of an outbox table to the queue as jobs, exactly once, recording progress in marker jobs.
+"""Moves rows of an outbox table to the queue as jobs, exactly once, and records the progress in marker jobs.
 
 Rows are moved in order. The queue itself decides which rows have arrived, in the request that adds their jobs. That
 request also adds a marker, which is a job that is never handed out. The marker
@@ -12,33 +12,34 @@ stores the id of the last marker in the transaction that deletes the rows. Marke
 group has begun. The oldest go first, because otherwise a late request could follow a marker whose successor is gone.
 
 While a queue is full or not allowed, its rows wait, and the rows of other queues are still moved.
-docs/how-to/enqueue-in-a-transaction.md is the guide.
+
+A database that goes back in time, by a failover or a restore, gives the ids in a marker to other rows. So a marker also
+has a digest of its rows, and rows that do not match the digest are sent again instead of deleted.
 """
 
 from __future__ import annotations
 
-import sqlite3
 import time
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
-from inspect import signature
+from collections.abc import Mapping, Sequence
+from hashlib import sha256
 from secrets import token_hex
-from typing import Any, ClassVar, Final, NamedTuple, Protocol
+from typing import Final, NamedTuple
 
 import msgspec
 from msgspec import Struct
 
 from cqueue import logs
-from cqueue.client.extras import require
 from cqueue.client.job_fields import NewJob
 from cqueue.client.models import Job
 from cqueue.client.requests import jobs as requests
 from cqueue.client.requests.request import cursor_after
 from cqueue.client.sync_client import Client
-from cqueue.errors import CqueueError, Refused, Unavailable, Unusable
+from cqueue.errors import CqueueError, Refused, Unavailable
+from cqueue.relay.database import Blocked, Database
+from cqueue.relay.postgresql import ROW_SECURITY
 from cqueue.text.formatting import escaped
 
-log = logs.of(__name__)
+log = logs.of("cqueue.relay")  # the released name
 
 ROWS_MAX: Final = 1_000
 BYTES_MAX: Final = 1_000_000
@@ -50,6 +51,8 @@ FULL_S: Final = 1.0
 """How long the rows of a full queue wait before they are sent again."""
 WARNED_S: Final = 60.0
 """The shortest time between two warnings about full queues."""
+CHECK_S: Final = 10.0
+"""How often to check that the database hides no rows from the relay."""
 PASSED_MAX: Final = 10_000
 """The most rows that one read scans while it skips the rows of full queues."""
 DELAY_S_MAX: Final = 31_622_400
@@ -60,6 +63,8 @@ _AFTER: Final = "after"
 """The name of the marker's tag that holds the id of the previous marker."""
 _GROUP: Final = "group"
 """The name of the tag for markers that are deleted together. It holds the id of the last marker before the group."""
+_DIGEST: Final = "digest"
+"""The name of the tag that tells a marker's rows from other rows with their ids. Markers of 1.2 lack it."""
 _GROUP_MAX: Final = 100
 _MISSING: Final = frozenset(("not_found", "gone"))
 _FULL: Final = "queue_full"
@@ -81,8 +86,8 @@ class _Place(Struct):
 _fields_of: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 _place_in: Final = msgspec.json.Decoder(_Place).decode
 
-_Row = tuple[int, str | bytes]
-"""An outbox row: its id, and its job as JSON. The JSON is bytes if the database does not know the encoding."""
+_Row = tuple[int, str | bytes, str | bytes]
+"""An outbox row: its id, its job as JSON, and its creation time. Texts are bytes if their encoding is unknown."""
 
 
 class _Marker(NamedTuple):
@@ -95,6 +100,9 @@ class Mover:
 
     def __init__(self, database: Database, client: Client, queue: str = QUEUE_DEFAULT) -> None:
         self._database, self._client, self._queue = database, client, queue
+        self._select = f"SELECT id, {database.text}, {database.created}"
+        self._check_at_s = 0.0
+        self._sees_all_rows = True
         self._rows_max = ROWS_MAX
         self._full: dict[str, CqueueError] = {}
         """Queues whose rows wait until `_full_until_s`, each with its error."""
@@ -124,10 +132,12 @@ class Mover:
 
         Raises:
             CqueueError: no node took the rows.
+            Blocked: row-level security keeps the relay from its rows.
             Exception: the database driver raised an error.
         """
         database = self._database
         with database.turn():
+            self._check_access()
             position = database.execute(f"{_LAST_MARKER}{database.lock}").fetchone()
             if position is None:  # another relay holds the lock, or the table was emptied, as by `manage.py flush`
                 return database.execute(_LAST_MARKER).fetchone() is None and database.restore_position()
@@ -145,6 +155,16 @@ class Mover:
             self._last = marker
         return True
 
+    def _check_access(self) -> None:
+        """Check every `CHECK_S` that the database hides no rows, because hidden rows look like an empty outbox."""
+        if time.monotonic() < self._check_at_s:
+            return
+        sees_all_rows = self._database.check_access()
+        if self._sees_all_rows and not sees_all_rows:
+            log.warning("rows_may_be_hidden", reason=f"a policy of row-level security filters rows; {ROW_SECURITY}")
+        self._sees_all_rows = sees_all_rows
+        self._check_at_s = time.monotonic() + CHECK_S
+
     def _next_rows(self) -> Sequence[_Row]:
         """The next rows, as far as they fit into a request, without those of full queues."""
         begun_s = time.monotonic()
@@ -155,7 +175,7 @@ class Mover:
         rows: list[_Row] = []
         read = read_bytes = size = 0
         parameters = (self._passed, PASSED_MAX if self._full else self._rows_max)
-        with self._database.read(f"SELECT id, {self._database.text} {_ROWS}", parameters) as cursor:
+        with self._database.read(f"{self._select} {_ROWS}", parameters) as cursor:
             while True:
                 # Fetch about enough rows to fill a request, judged by the rows so far, whose sizes may vary widely.
                 page = cursor.fetchmany(max(min(10 * read, BYTES_MAX * read // max(read_bytes, 1)), 1))
@@ -178,15 +198,15 @@ class Mover:
     def _send(self, last: _Marker, rows: Sequence[_Row]) -> _Marker | None:
         """Enqueue rows with a new marker, and delete those that arrived. Returns their marker, or None on failure."""
         jobs: list[msgspec.Raw] = []
-        for row, text in rows:
+        for row in rows:
             try:
-                jobs.append(_job_in(text))
+                jobs.append(_job_in(row[1]))
             except ValueError as error:
                 self._set_aside(last, row, str(error))
                 return None
-        ids = [row for row, _ in rows]
         group = last.group if self._group_left else str(last.id)
-        first = self._marker_after(last, group, ids)
+        first = self._marker_after(last, group, rows)
+        follower = None
         request = requests.enqueue_many([first, *jobs])  # type: ignore[list-item] # as JSON
         try:
             marker = _Marker(self._client.run(request._replace(final_code=_FULL, is_encoded=True))[0].id, group)
@@ -198,17 +218,52 @@ class Mover:
             follower = self._follower(last)
             if follower is None:
                 if error.code in _NEVER_VALID and not (error.pointer or "").startswith("/0"):
-                    self._search_fault(last, ids, error)
+                    self._search_fault(last, rows, error)
                 else:
                     self._leave_room(error, rows)
                 return None
-            marker, ids = _marker_in(follower), follower.payload
+            marker = _marker_in(follower)
         self._rows_max = min(ROWS_MAX, 2 * self._rows_max)
         self._group_left = (self._group_left or _GROUP_MAX) - 1
         with self._database.write():
             if self._store(marker.id, last.id):
-                self._database.execute(f"DELETE FROM cqueue_outbox WHERE id IN ({','.join(map(str, ids))})")  # noqa: S608 - numbers
+                self._delete_rows(self._unchanged(rows) if follower is None else self._arrived_with(follower))
         return marker
+
+    def _unchanged(self, rows: Sequence[_Row]) -> list[int]:
+        """The ids of those rows of this turn that the table still has.
+
+        A turn without a lock is no transaction, so a restore may have replaced the rows since the turn read them.
+        """
+        ids = [row[0] for row in rows]
+        if self._database.lock:
+            return ids
+        read, present = set(rows), self._rows_with(ids)
+        unchanged = [row[0] for row in present if row in read]
+        if len(unchanged) < len(present):
+            _log_differing(len(present) - len(unchanged))
+        return unchanged
+
+    def _arrived_with(self, marker: Job) -> list[int]:
+        """The ids of the table's rows that have arrived with a marker of an earlier request; none if in doubt."""
+        present = self._rows_with(marker.payload)
+        is_trusted = _DIGEST not in marker.tags
+        if is_trusted or marker.tags[_DIGEST] == _digest_of(present):
+            return [row[0] for row in present]
+        if present:
+            _log_differing(len(present))
+        return []
+
+    def _rows_with(self, ids: Sequence[int]) -> list[_Row]:
+        return list(self._database.execute(f"{self._select} FROM cqueue_outbox {_where(ids)} ORDER BY id").fetchall())
+
+    def _delete_rows(self, ids: Sequence[int]) -> None:
+        """Delete rows that have arrived. Raises `Blocked` if rows remain, which each turn would otherwise send anew."""
+        if not ids:
+            return
+        deleted = self._database.execute(f"DELETE FROM cqueue_outbox {_where(ids)}").rowcount  # noqa: S608 - numbers
+        if deleted < len(ids) and self._rows_with(ids):
+            raise Blocked(f"row-level security or a trigger keeps the relay from deleting rows; {ROW_SECURITY}")
 
     def _leave_room(self, error: CqueueError, rows: Sequence[_Row]) -> None:
         """If a queue takes no rows, halve the batch or, for a single row, pause that queue. Raise any other error."""
@@ -224,7 +279,7 @@ class Mover:
             self._warned_until_s = now_s + WARNED_S
             log.warning("sending_failed", code=error.code, error=error.detail, row=rows[0][0])
 
-    def _search_fault(self, last: _Marker, rows: Sequence[int], error: Refused) -> None:
+    def _search_fault(self, last: _Marker, rows: Sequence[_Row], error: Refused) -> None:
         """After a refusal, mark the faulty row with the error, or halve the batch to find that row.
 
         Does nothing if the marker `last` is gone, which explains the refusal.
@@ -238,12 +293,16 @@ class Mover:
         else:
             self._rows_max = len(rows) // 2
 
-    def _set_aside(self, last: _Marker, row: int, error: str) -> None:
+    def _set_aside(self, last: _Marker, row: _Row, error: str) -> None:
         error = escaped(error)  # databases take no NUL
         with self._database.write():
-            if self._store(last.id, last.id):  # else another relay has moved the row
-                self._database.execute("UPDATE cqueue_outbox SET error = %s WHERE id = %s", (error, row))
-                log.warning("row_set_aside", row=row, error=error)
+            if not self._store(last.id, last.id) or not self._unchanged([row]):
+                return  # another relay has moved the row, or a restore has replaced it
+            changed = self._database.execute("UPDATE cqueue_outbox SET error = %s WHERE id = %s", (error, row[0]))
+            if changed.rowcount:
+                log.warning("row_set_aside", row=row[0], error=error)
+            elif self._rows_with([row[0]]):
+                raise Blocked(f"row-level security or a trigger keeps the relay from updating rows; {ROW_SECURITY}")
 
     # -- markers -----------------------------------------------------------------------------------
 
@@ -282,6 +341,9 @@ class Mover:
 
     def _begin(self, lost: int) -> None:
         """Start a new chain of markers. `lost` is the database's marker id, which the queue lacks, or 0 at first."""
+        with self._database.write():
+            if not self._store(lost, lost):  # if the database refuses updates, fail before each try adds a marker
+                return
         if (level := self._client.cluster().level) < LEVEL_MIN:
             raise Unavailable(
                 f"the outbox relay needs feature level {LEVEL_MIN}, but the cluster is at level {level}: upgrade all "
@@ -299,17 +361,17 @@ class Mover:
             if self._store(first.id, lost) and lost:
                 log.warning("position_lost", marker=lost, queue=self._queue)
 
-    def _marker_after(self, last: _Marker, group: str, rows: Sequence[int]) -> NewJob:
+    def _marker_after(self, last: _Marker, group: str, rows: Sequence[_Row]) -> NewJob:
         return {
             "queue": self._queue,
             "type": _TYPE,
-            "payload": rows,
+            "payload": [row[0] for row in rows],
             "depends_on": [last.id],
             "on_parent_failure": "block",
             "unique_key": f"{_AFTER}-{last.id}",
             "unique_scope": "unfinished",
             "unique_replace": True,  # with `depends_on`, this refuses the whole request if the key is taken
-            "tags": {_AFTER: str(last.id), _GROUP: group},
+            "tags": {_AFTER: str(last.id), _GROUP: group, _DIGEST: _digest_of(rows)},
         }
 
     def _store(self, marker: int, last: int) -> bool:
@@ -321,6 +383,25 @@ class Mover:
 
 def _marker_in(job: Job) -> _Marker:
     return _Marker(job.id, job.tags[_GROUP])
+
+
+def _where(ids: Sequence[int]) -> str:
+    return f"WHERE id IN ({','.join(map(str, ids))})"
+
+
+def _digest_of(rows: Sequence[_Row]) -> str:
+    """A digest of the ids, jobs and creation times of rows. It is the same whether a driver returns text or bytes."""
+    parts = [b"%d\0%b\0%b\0" % (row, _bytes_of(job), _bytes_of(created)) for row, job, created in rows]
+    return sha256(b"".join(parts)).hexdigest()[:32]
+
+
+def _bytes_of(text: str | bytes | None) -> bytes:
+    return text.encode() if isinstance(text, str) else text or b""
+
+
+def _log_differing(rows: int) -> None:
+    reason = "these rows differ from those that were sent with their ids, as after a failover, a restore or an edit"
+    log.warning("rows_unconfirmed", rows=rows, reason=f"{reason}; the relay sends them, so jobs may be repeated")
 
 
 def _queue_of(text: str | bytes) -> str:
@@ -345,235 +426,3 @@ def _job_in(text: str | bytes) -> msgspec.Raw:
     if b'"position"' in bytes(fields.get("depends_on", b"")):
         raise ValueError("depends_on: `position` is not supported in an outbox row; name jobs by their ids")
     return msgspec.Raw(text)
-
-
-# -- databases -------------------------------------------------------------------------------------
-
-SCHEMES: Final = ("postgresql://", "postgres://", "sqlite://")
-CHANNEL: Final = "cqueue_outbox"
-"""The channel on which PostgreSQL notifies the relay of new rows."""
-POLL_S: Final = 0.5
-"""How often to check for new rows, in case the database cannot notify or a notification was lost."""
-CONNECT_S: Final = 10
-SILENT_S: Final = 10
-"""After this time without a TCP response, the database counts as gone. The kernel's default is 15 minutes."""
-HELD_S: Final = 60
-"""If a relay hangs this long in a transaction, PostgreSQL ends it, so that another relay can take the lock."""
-
-_POSITION: Final = """CREATE TABLE cqueue_outbox_position (marker BIGINT NOT NULL);
-INSERT INTO cqueue_outbox_position VALUES (0);
-"""
-_RESTORE_POSITION: Final = (
-    "INSERT INTO cqueue_outbox_position (marker) SELECT 0 WHERE NOT EXISTS (SELECT 1 FROM cqueue_outbox_position)"
-)
-
-
-class Database(Protocol):
-    """The database interface of a relay. A turn is one round of reading rows, enqueueing them and deleting them.
-
-    `cqueue.django.outbox` implements the interface over a Django connection.
-    """
-
-    text: str
-    """The SQL expression that reads the column `job` as text."""
-    lock: str
-    """The locking clause for the first SELECT of a turn, which then finds no row while another relay holds the lock."""
-
-    def execute(self, sql: str, parameters: Sequence[Any] = ()) -> Any:
-        """Run a statement, with `%s` for each parameter; returns a cursor."""
-
-    def read(self, sql: str, parameters: Sequence[Any]) -> AbstractContextManager[Any]:
-        """Run a query within a turn, with a cursor for which the server sends only the rows that are fetched."""
-
-    def turn(self) -> AbstractContextManager[Any]:
-        """Return the transaction around a whole turn, or a no-op if it would block programs that insert rows."""
-
-    def write(self) -> AbstractContextManager[Any]:
-        """Return the transaction that records which rows have arrived, or a no-op if the turn is a transaction."""
-
-    def restore_position(self) -> bool:
-        """Give the table of the position its one row, within a turn. Returns False if the table already has it."""
-
-    def wait(self) -> None:
-        """Wait for new rows, up to `POLL_S`."""
-
-
-class SQLite:
-    """An outbox in an SQLite file. No lock is held while jobs are sent, because it would block all other writers."""
-
-    text = "CAST(job AS TEXT)"
-    lock = ""
-    oldest_age_s = "(julianday('now') - julianday(MIN(CASE WHEN error IS NULL THEN created_at END))) * 86400"
-    schema: ClassVar = f"""CREATE TABLE cqueue_outbox (
-    id INTEGER PRIMARY KEY AUTOINCREMENT,
-    job TEXT NOT NULL,
-    created_at TEXT NOT NULL DEFAULT CURRENT_TIMESTAMP,
-    error TEXT
-);
-{_POSITION}"""
-
-    def __init__(self, url: str) -> None:
-        path = url.removeprefix("sqlite://").removeprefix("/").replace("#", "%23")  # SQLite would end the path there
-        # Do not create a file: that would hide a wrong path.
-        self._connection = sqlite3.connect(f"file:{path}?mode=rw", timeout=CONNECT_S, isolation_level=None, uri=True)
-        self._connection.text_factory = bytes  # a text that is not UTF-8 must not stop the relay
-        self.close = self._connection.close
-
-    @staticmethod
-    def errors() -> type[Exception]:
-        """Return the base class of the database driver's exceptions."""
-        return sqlite3.Error
-
-    @staticmethod
-    def is_missing(error: Exception) -> bool:
-        """Whether `error` says that the database file or a table does not exist."""
-        return "no such table" in str(error) or "unable to open" in str(error)
-
-    def execute(self, sql: str, parameters: Sequence[Any] = ()) -> Any:
-        """Run a statement, with `%s` for each parameter, and return its cursor."""
-        return self._connection.execute(sql.replace("%s", "?"), parameters)
-
-    def read(self, sql: str, parameters: Sequence[Any]) -> AbstractContextManager[Any]:
-        """Run a query, and return its cursor as a context manager."""
-        return closing(self.execute(sql, parameters))
-
-    def turn(self) -> AbstractContextManager[Any]:
-        """Return a no-op: a round of moving rows has no transaction, which would block other writers."""
-        return nullcontext()
-
-    @contextmanager
-    def write(self) -> Iterator[None]:
-        """Run the block in a write transaction."""
-        self.execute("BEGIN IMMEDIATE")
-        with self._connection:
-            yield
-
-    def restore_position(self) -> bool:
-        """Give the table of the position its one row. Returns False if the table already has it."""
-        return bool(self.execute(_RESTORE_POSITION).rowcount)
-
-    def wait(self) -> None:
-        """Sleep for `POLL_S`, because SQLite cannot notify of new rows."""
-        time.sleep(POLL_S)
-
-
-class PostgreSQL:
-    """An outbox in a PostgreSQL database, which notifies the relay of new rows."""
-
-    text = "CAST(job AS TEXT)"
-    lock = " FOR UPDATE SKIP LOCKED"
-    oldest_age_s = "EXTRACT(EPOCH FROM now() - MIN(created_at) FILTER (WHERE error IS NULL))"
-    schema: ClassVar = f"""CREATE TABLE cqueue_outbox (
-    id BIGINT GENERATED BY DEFAULT AS IDENTITY PRIMARY KEY,
-    job JSON NOT NULL,
-    created_at TIMESTAMPTZ NOT NULL DEFAULT now(),
-    error TEXT
-);
-{_POSITION}
-CREATE FUNCTION cqueue_outbox_notify() RETURNS trigger LANGUAGE plpgsql AS
-    $$ BEGIN NOTIFY {CHANNEL}; RETURN NULL; END $$;
-CREATE TRIGGER cqueue_outbox_notify AFTER INSERT ON cqueue_outbox
-    FOR EACH STATEMENT EXECUTE FUNCTION cqueue_outbox_notify();
-"""
-
-    def __init__(self, url: str) -> None:
-        import psycopg  # noqa: PLC0415 - only for this database
-
-        self._connection = psycopg.connect(
-            url,
-            autocommit=True,
-            prepare_threshold=None,
-            connect_timeout=CONNECT_S,
-            tcp_user_timeout=1_000 * SILENT_S,
-            keepalives_idle=SILENT_S,
-            keepalives_interval=SILENT_S,
-        )
-        encoding = self._connection.info.parameter_status("server_encoding")
-        self.execute(f"SET client_encoding = '{encoding}'")
-        listen(self._connection)
-        self.close = self._connection.close
-
-    @staticmethod
-    def errors() -> type[Exception]:
-        """Return the base class of the database driver's exceptions."""
-        require("psycopg", "a relay for PostgreSQL", "relay")
-        from psycopg import Error  # noqa: PLC0415 - as above
-
-        return Error
-
-    @staticmethod
-    def is_missing(error: Exception) -> bool:
-        """Whether `error` says that a table (SQLSTATE 42P01) or the database does not exist."""
-        return getattr(error, "sqlstate", None) == "42P01" or "does not exist" in str(error)
-
-    def execute(self, sql: str, parameters: Sequence[Any] = ()) -> Any:
-        """Run a statement, with `%s` for each parameter, and return its cursor."""
-        # Escape the characters of an error text that the database's encoding lacks.
-        codec = self._connection.info.encoding.replace("ascii", "utf-8")
-        storable = [
-            value.encode(codec, "backslashreplace").decode(codec) if isinstance(value, str) else value
-            for value in parameters
-        ]
-        return self._connection.execute(sql, storable or None)
-
-    @contextmanager
-    def read(self, sql: str, parameters: Sequence[Any]) -> Iterator[Any]:
-        """Run a query with a server-side cursor, which sends only the rows that are fetched."""
-        with self._connection.cursor("cqueue_outbox") as cursor:
-            yield cursor.execute(sql, parameters)
-
-    @contextmanager
-    def turn(self) -> Iterator[None]:
-        """Run one round of moving rows in a transaction, which the server ends if the relay hangs."""
-        with self._connection.transaction():
-            self.execute(turn_limit())
-            yield
-
-    def write(self) -> AbstractContextManager[Any]:
-        """Return a no-op, because writes already run in the transaction that `turn` has opened."""
-        return nullcontext()
-
-    def restore_position(self) -> bool:
-        """Give the table of the position its one row. The lock keeps two relays from adding a row each."""
-        self.execute("LOCK TABLE cqueue_outbox_position IN SHARE ROW EXCLUSIVE MODE")
-        return bool(self.execute(_RESTORE_POSITION).rowcount)
-
-    def wait(self) -> None:
-        """Wait up to `POLL_S` for a notification of new rows."""
-        wait_for_rows(self._connection)
-
-
-def listen(connection: Any) -> None:
-    """Ask PostgreSQL to notify a driver's connection of new rows, unless the connection leads through a pooler.
-
-    A pooler such as PgBouncer lends the server's connection to other programs, which would get the notifications. The
-    pooler shows by its handshake, in which it names a process id of its own instead of the server's.
-    """
-    with connection.cursor() as cursor:
-        cursor.execute("SELECT pg_backend_pid()")
-        if cursor.fetchone()[0] == connection.info.backend_pid:
-            cursor.execute(f"LISTEN {CHANNEL}")
-
-
-def wait_for_rows(connection: Any) -> None:
-    """Wait `POLL_S` on a driver's connection. With psycopg 3.2 or newer, a notification ends the wait early."""
-    notifies: Any = getattr(connection, "notifies", None)
-    if callable(notifies) and "timeout" in signature(notifies).parameters:
-        for _ in notifies(timeout=POLL_S, stop_after=1):
-            pass
-        return
-    if isinstance(notifies, list):  # psycopg2 keeps every notification until the program removes it
-        notifies.clear()
-    time.sleep(POLL_S)
-
-
-def turn_limit() -> str:
-    """Return the SQL that makes PostgreSQL end this transaction if the relay hangs in it for `HELD_S` seconds."""
-    return f"SET LOCAL idle_in_transaction_session_timeout = '{HELD_S}s'"
-
-
-def kind_of(url: str) -> type[SQLite | PostgreSQL]:
-    """Return the database class for a URL. Raises `Unusable` if the URL's scheme is not supported."""
-    if not url.startswith(SCHEMES):
-        raise Unusable(f"the database URL must start with {', '.join(SCHEMES)}", exit_code=2)
-    return SQLite if url.startswith("sqlite:") else PostgreSQL

@@ -1,0 +1,28 @@
+"""The relay: moves the rows of an outbox table to the queue as jobs.
+
+    mover       sends the rows, and decides which rows have arrived
+    database    what the mover needs from a database; `postgresql`, `sqlite` and `cqueue.django.outbox` provide it
+    metrics     counts the rows for Prometheus
+
+docs/how-to/enqueue-in-a-transaction.md is the guide.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from cqueue.errors import Unusable
+from cqueue.relay.mover import QUEUE_DEFAULT, Mover
+from cqueue.relay.postgresql import PostgreSQL
+from cqueue.relay.sqlite import SQLite
+
+__all__ = ["QUEUE_DEFAULT", "Mover", "PostgreSQL", "SQLite", "kind_of"]
+
+SCHEMES: Final = ("postgresql://", "postgres://", "sqlite://")
+
+
+def kind_of(url: str) -> type[SQLite | PostgreSQL]:
+    """Return the database class for a URL. Raises `Unusable` if the URL's scheme is not supported."""
+    if not url.startswith(SCHEMES):
+        raise Unusable(f"the database URL must start with {', '.join(SCHEMES)}", exit_code=2)
+    return SQLite if url.startswith("sqlite:") else PostgreSQL

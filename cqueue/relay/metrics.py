@@ -1,0 +1,86 @@
+"""Serves the metrics of an outbox to Prometheus.
+
+A scrape counts the rows over a connection of its own, so the figures stay true while the relay waits for the nodes.
+If the database does not answer, or hides its rows, the response has no metrics.
+"""
+
+from __future__ import annotations
+
+import time
+from contextlib import closing, suppress
+from threading import Lock, Thread
+from typing import Final
+
+from cqueue import logs
+from cqueue.relay.database import Blocked
+from cqueue.relay.postgresql import PostgreSQL
+from cqueue.relay.sqlite import SQLite
+
+log = logs.of("cqueue.relay")
+
+COUNT_S: Final = 5.0
+"""How long a count serves further scrapes, and how long a scrape waits for the count of another scrape."""
+METRICS: Final = {
+    "cqueue_outbox_rows": "Outbox rows that are waiting to be relayed.",
+    "cqueue_outbox_oldest_age_seconds": "Age of the oldest waiting outbox row.",
+    "cqueue_outbox_rows_set_aside": "Outbox rows that have an error.",
+}
+"""The name and help text of each metric, in the order of the columns that `Metrics._count` selects."""
+
+
+class Metrics:
+    """The metrics of the outbox in the database at `url`."""
+
+    def __init__(self, kind: type[SQLite | PostgreSQL], url: str) -> None:
+        self._kind, self._url = kind, url
+        self._errors = (kind.errors(), Blocked)
+        self._counting = Lock()
+        self._text = b""
+        self._count_at_s = 0.0
+
+    def serve(self, host: str, port: int) -> None:
+        """Answer every path at this address with the metrics, in a thread. Raises `OSError` if the address is taken."""
+        from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer  # noqa: PLC0415 - only with this option
+
+        metrics = self
+
+        class Handler(BaseHTTPRequestHandler):
+            def do_GET(self) -> None:
+                text = metrics.text()
+                with suppress(ConnectionError):  # the scraper has timed out
+                    self.send_response(200)
+                    self.send_header("Content-Type", "text/plain; version=0.0.4")
+                    self.send_header("Content-Length", str(len(text)))
+                    self.end_headers()
+                    self.wfile.write(text)
+
+            def log_message(self, *_: object) -> None:
+                """Log no requests."""
+
+        Thread(target=ThreadingHTTPServer((host, port), Handler).serve_forever, daemon=True).start()
+
+    def text(self) -> bytes:
+        """The metrics in Prometheus's format, at most `COUNT_S` old; empty if the rows cannot be counted."""
+        if not self._counting.acquire(timeout=COUNT_S):
+            return b""
+        try:
+            if time.monotonic() >= self._count_at_s:
+                self._text = self._count()
+                self._count_at_s = time.monotonic() + COUNT_S
+            return self._text
+        finally:
+            self._counting.release()
+
+    def _count(self) -> bytes:
+        query = f"SELECT COUNT(*) - COUNT(error), {self._kind.oldest_age_s}, COUNT(error) FROM cqueue_outbox"  # noqa: S608 - a constant
+        try:
+            with closing(self._kind(self._url)) as database:
+                database.check_access()
+                figures = database.execute(query).fetchone()
+        except self._errors as error:
+            log.warning("database_failed", error=" ".join(str(error).split()))
+            return b""
+        return "".join(
+            f"# HELP {name} {meaning}\n# TYPE {name} gauge\n{name} {float(figure or 0):.15g}\n"
+            for (name, meaning), figure in zip(METRICS.items(), figures, strict=True)
+        ).encode()
