@@ -20,6 +20,7 @@ import pytest
 from pydantic import AfterValidator, BaseModel, Field, SecretStr
 
 from cqueue import Dead, Worker, context, logs
+from cqueue.client.values import round_trip
 from cqueue.client.values.values import encode
 from cqueue.tasks.signatures import Signature
 from tests.support import SEED
@@ -293,3 +294,40 @@ def test_an_answer_warns_if_its_own_class_cannot_read_it(q, warned):
         q.answer(job, name, model)
     q.answer(job, "reading", Reading(Decimal(2)))
     assert fields_of(warned) == ["answer line", "answer summary.row_count", "answer reading.value"]
+
+
+@dataclass
+class Mail:
+    """Has a field with the name of NumPy's method."""
+
+    tolist: list[str]
+
+
+class Lenient(dict):
+    """Seems to have every attribute."""
+
+    __getattr__ = dict.get
+
+
+class Strict(dict):
+    """Raises no `AttributeError` for an attribute that it lacks."""
+
+    __getattr__ = dict.__getitem__
+
+
+@pytest.mark.parametrize("kind", [Lenient, Strict])
+def test_neither_a_field_nor_attribute_access_makes_a_value_an_array(app, q, kind):
+    @app.task
+    def send(mail: Mail, options: dict) -> dict:
+        return kind(context().step("charge", lambda: kind(receipts=[kind(to=mail.tolist)])), **options)
+
+    handle = send.enqueue(Mail(["ada"]), kind(urgent=True))
+    q.run_due(app)
+    assert handle.result() == {"receipts": [{"to": ["ada"]}], "urgent": True}
+
+
+def test_an_answer_is_sent_although_its_check_fails(q, monkeypatch):
+    monkeypatch.setattr(round_trip, "decoder_of", lambda *_, **__: 1 / 0)
+    job = q.enqueue()
+    q.answer(job.id, "mail", Mail(["ada"]))
+    assert [step.value for step in q.get(job).steps] == [{"tolist": ["ada"]}]
