@@ -2,14 +2,12 @@
 
 from random import Random
 
-import msgspec
-
 from cqueue import Refused
 from cqueue.web.schemas import enqueue
 from tests.support import SEED
 
 LIMITS = (0, 100, 1_000, 86_400, 31_622_400, 10**9)
-NUMBERS = [-1, 0.0009, 0.001, 0.5, 0.9996, 5.0, 10**20, *LIMITS, *(limit + 1 for limit in LIMITS)]
+NUMBERS = [-1, 0.0009, 0.001, 0.5, 0.9996, 5.0, 2.0**53, 10**20, *LIMITS, *(limit + 1 for limit in LIMITS)]
 TEXTS = ["", " ", "a b", "a\n", "a\xa0", "\u200d", "\ue000", "a/b", "a:b", "$a", "a$", ".", "..", "...", "5"]
 TEXTS += [letter * count for letter in "a😀" for count in (128, 129, 255, 256, 257)]
 TEXTS += ["fixed", "run", "queued", "constructor"]
@@ -52,13 +50,12 @@ NAMES = [name for name in enqueue.EnqueueBody.__struct_encode_fields__ if name !
 
 
 def is_accepted(body):
-    """Whether a node accepts this body of an enqueue, without the spellings and negative delays that 1.1 refuses."""
+    """Whether a node accepts this body of an enqueue."""
     try:
         enqueue.operation_of(body)
-        msgspec.json.decode(body, type=enqueue.EnqueueBody | list[enqueue.EnqueueBody])
-    except (Refused, msgspec.ValidationError):
+    except Refused:
         return False
-    return b'"delay_seconds":-' not in body
+    return True
 
 
 def values_of(name):

@@ -6,8 +6,8 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from cqueue import App, Dead, Refused
-from cqueue.client.requests.request import encode_changes
+from cqueue import App, Dead, Refused, context
+from cqueue.client.requests.request import encode_changes, encode_fields
 from cqueue.tasks.contexts import TaskContext
 from cqueue.tasks.task import JOB_OPTIONS
 from tests.client.generated_options import NAMES, generated, is_accepted, values_of, with_needed
@@ -31,6 +31,11 @@ def passes(error, call, *args, **options):
     return True
 
 
+def is_enqueued(job):
+    """Whether a plain `enqueue` succeeds. The client refuses NaN, which would reach the node as null."""
+    return passes(Refused, encode_fields, job) and is_accepted(encode_changes(job))
+
+
 @pytest.fixture
 def task():
     """A task whose calls are held back, and never sent."""
@@ -50,7 +55,7 @@ def test_a_held_call_gets_the_verdict_of_a_node(task):
     verdicts = Counter()
     for options in [*own, *generated(OF_TASKS, encode_changes)]:
         changed = task.using(**options)
-        verdict = is_accepted(encode_changes(changed.call().job))
+        verdict = is_enqueued(changed.call().job)
         assert passes(Refused, changed.enqueue) == verdict, options
         verdicts[verdict] += 1
     assert min(verdicts[True], verdicts[False]) > 1_000
@@ -59,9 +64,9 @@ def test_a_held_call_gets_the_verdict_of_a_node(task):
 @pytest.mark.slow
 def test_a_next_job_gets_the_verdict_of_a_node():
     for options in generated([*NAMES, "unknown"], encode_changes):
-        context = TaskContext()
-        context.enqueue_next([{}])
-        assert passes(Dead, context.enqueue_next, [options]) == is_accepted(encode_changes([{}, options])), options
+        running = TaskContext()
+        running.enqueue_next([{}])
+        assert passes(Dead, running.enqueue_next, [options]) == is_accepted(encode_changes([{}, options])), options
 
 
 @pytest.mark.slow
@@ -69,7 +74,7 @@ def test_a_task_is_declared_only_with_values_that_a_node_accepts():
     app = App()
     for name in OF_TASKS:
         for value in [*values_of(name), *OF_PYTHON]:
-            verdict = value is None or is_accepted(encode_changes(with_needed(name, value)))
+            verdict = value is None or is_enqueued(with_needed(name, value))
             assert passes(ValueError, app.task, **{name: value}) == verdict, (name, value)
 
 
@@ -94,9 +99,23 @@ def test_the_limits_of_a_whole_request_apply_at_the_call(task):
 
 def test_a_refusal_names_the_option(task, wording):
     messages = []
-    for options in ({"delay_seconds": -30}, {"run_at": OF_PYTHON[-1]}, {"unique_key": 17}, {"limit_weight": 2}):
+    for options in ({"priority": -30}, {"run_at": OF_PYTHON[-1]}, {"unique_key": 17}, {"limit_weight": 2}):
         with pytest.raises(Refused) as raised:
             task.using(**options).enqueue()
         assert raised.value.code == "invalid_field"
         messages.append(raised.value.detail)
     assert messages == wording
+
+
+def test_a_node_accepts_the_same_spellings_from_a_plain_call_a_block_and_a_report(q):
+    app = App()
+    spelled = app.task(name="spelled")(lambda: None).using(
+        delay_seconds=timedelta(seconds=-3), max_attempts=3.0, tags={"user": None, "team": "a"}
+    )
+    app.task(name="chain")(lambda: context().enqueue_next([spelled.call()])).enqueue()
+    spelled.enqueue()
+    with app.collect():
+        spelled.enqueue()
+    q.run_due(app)
+    found = [(job.status, job.max_attempts, job.tags) for job in q.iter_jobs(type="spelled")]
+    assert found == [("CONCLUDED", 3, {"team": "a"})] * 3

@@ -31,6 +31,7 @@ BASE64 = "^(?!=)(?:X{4})*(?:X{2}==|X{3}=|=*)$".replace("X", "[A-Za-z0-9+/]")
 WORDS = {
     "integer": "a whole number from {least:,} to {most:,}",
     "number": "{least:,} to {most:,} seconds",
+    "delay": "up to {most:,} seconds",
     "boolean": "a boolean",
     "string": "a string",
     "time": f"a time with a time zone, before the year {fields.RUN_AT_MAX.year}",
@@ -55,8 +56,8 @@ def rule_of(schema: dict[str, Any]) -> dict[str, Any]:
         return {"type": "object", "fields": known, "required": schema["required"], "expected": expected}
     rule = {"type": "time" if schema.get("format") == "date-time" else schema["type"]}
     rule |= {bound: schema[name] for name, bound in BOUNDS.items() if name in schema}
-    # A delay may be negative, but a node of 1.1 would refuse that when the caller can no longer be told.
-    rule["expected"] = WORDS[rule["type"]].format(**{"least": 0} | rule)
+    is_delay = rule["type"] == "number" and "least" not in rule
+    rule["expected"] = WORDS["delay" if is_delay else rule["type"]].format(**rule)
     if rule["type"] == "time":
         rule["most"] = int(fields.RUN_AT_MAX.timestamp())
     if "pattern" in schema:

@@ -39,7 +39,7 @@ from cqueue.client.codecs import Codecs
 from cqueue.client.job_fields import JobOptions
 from cqueue.client.requests.coded_requests import encode_row
 from cqueue.client.requests.jobs import EnqueuedIds
-from cqueue.client.requests.request import Request, RetryMode, reader
+from cqueue.client.requests.request import Request, RetryMode, encode_fields, reader
 from cqueue.client.values.envelopes import PREFIX
 from cqueue.errors import CqueueError, OutcomeUnknown, Refused, Unavailable, Unusable
 from cqueue.system import files
@@ -436,7 +436,7 @@ class Lines:
         self.bytes_max = PART_BYTES_MAX
         self.of_one_queue = False
         self._source, self._codecs = source, codecs
-        self._before = msgspec.json.encode(options)[:-1] if options else b""
+        self._before = encode_fields(options)[:-1] if options else b""
         self._as_payload = as_payload
         self._warns_of_tags = "tags" in options
         if as_payload:

@@ -28,7 +28,7 @@ const TIME = /^(?!0000)(\d{4}-\d\d-\d\d)[T ](\d\d:\d\d:\d\d)(?:\.\d+)?(Z|[+-](?:
 export function checkJobs(jobs: readonly string[], first: number): void {
   let dependencies = 0;
   for (const [at, json] of jobs.entries()) {
-    const job: EnqueueBody = JSON.parse(json);
+    const job: EnqueueBody = respelled(JSON.parse(json), RULES.job);
     check("job", job, OBJECT);
     const { payload: _, ...options } = job;
     checkValues(options);
@@ -38,6 +38,19 @@ export function checkJobs(jobs: readonly string[], first: number): void {
   if (dependencies > RULES.dependencies_max) {
     throw new RangeError(`depends_on: expected up to ${RULES.dependencies_max} dependencies in one call`);
   }
+}
+
+/** The value as a node reads it: null is an omitted field, and `[]` is an empty object. */
+function respelled(value: Json, { type, fields = {}, items }: Rule): Json {
+  if (type !== "object") return value;
+  if (Array.isArray(value) && value.length === 0) return {};
+  if (!isObject(value)) return value;
+  const members = Object.entries(value).flatMap(([name, member]) => {
+    const known = Object.hasOwn(fields, name) ? fields[name] : items;
+    if (!known) return [[name, member]];
+    return member === null ? [] : [[name, respelled(member, known)]];
+  });
+  return Object.fromEntries(members);
 }
 
 function checkValues(options: EnqueueBody): void {
@@ -91,7 +104,7 @@ function checkFields(given: Json, fields: Record<string, Rule>, required: string
   }
 }
 
-function fits(value: Json, { type, least = 0, most = Infinity, pattern, refused }: Rule): boolean {
+function fits(value: Json, { type, least = -Infinity, most = Infinity, pattern, refused }: Rule): boolean {
   const isInRange = (size: number) => size >= least && size <= most;
   switch (type) {
     case "time":

@@ -338,3 +338,9 @@ def test_an_import_without_a_node_exits_with_code_69(tmp_path: Path, wording) ->
     done = subprocess.run(words, env=environment(), capture_output=True, text=True, check=False, timeout=START_S)
     assert done.returncode == Exit.UNAVAILABLE
     assert done.stderr == wording
+
+
+@pytest.mark.parametrize("delay", ["inf", "nan"])
+def test_a_delay_that_is_not_finite_is_refused(q: LocalQueue, tmp_path: Path, delay: str) -> None:
+    said = added(q, given_file(tmp_path, {"payload": 1}), "--delay-seconds", delay)
+    assert (said.exit_code, "delay_seconds" in said.stderr, list(q.iter_jobs())) == (Exit.REFUSED, True, [])
