@@ -206,7 +206,7 @@ class StandInReplica:
             self._send(connection, request_id, self.tallies.encoded(self.machine.state.schedules, self._now_ms()))
         else:
             self.failure_after = max(self.failure_after - 1, 0)
-            self._run(connection, request_id, ipc.OPERATE if kind == ipc.SETTLE else kind, wait_ms, body)
+            self._run(connection, request_id, ipc.OPERATE if kind in {ipc.SETTLE, ipc.STREAM} else kind, wait_ms, body)
 
     def _run_both(self, connection: socket.socket, request_id: int, wait_ms: int, given: ipc.Next) -> None:
         if self.failure is not None and not self.failure_after:

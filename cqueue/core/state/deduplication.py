@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import OrderedDict
+from collections.abc import Sequence
 
 from msgspec import Struct
 
@@ -116,6 +117,11 @@ class Deliveries:
         if before is None or before.number == key.number:
             return True
         return before.number < key.number and (not before.answers or before.answers[-1][0] <= key.seen_index)
+
+    def answers_to(self, key: DequeueKey) -> Sequence[Handout]:
+        """The remembered answers to dequeues with the name and the number of this key. Changes nothing."""
+        before = self._by_name.get(key.name)
+        return before.answers if before is not None and before.number == key.number else ()
 
     def unseen_by(self, key: DequeueKey, now_ms: int) -> Delivered:
         """Return the client's record without the answers that it has seen, mark it as used, and evict old records."""

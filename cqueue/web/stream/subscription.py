@@ -20,7 +20,7 @@ from cqueue.core.types.jobs import IN_PROGRESS, Job
 from cqueue.core.types.queries import GetJob
 from cqueue.core.types.results import Found, Outcome, Refusal
 from cqueue.errors import CqueueError
-from cqueue.node.ipc import OPERATE, PEEK, QUERY, RESULT, encode
+from cqueue.node.ipc import OPERATE, PEEK, QUERY, RESULT, STREAM, encode
 from cqueue.web.http import problems
 from cqueue.web.http.problems import Problem
 from cqueue.web.replica.client import ReplicaClient, result_of
@@ -124,7 +124,7 @@ class Subscription:
                 self._encoded = encode(self._dequeue)
             try:
                 self._link.check_load()
-                self._request_id = self._link.post(self, OPERATE, self._encoded, WAIT_MS)
+                self._request_id = self._link.post(self, STREAM, self._encoded, WAIT_MS)
             except CqueueError as error:
                 self._interrupt(Problem.of(error))
             else:

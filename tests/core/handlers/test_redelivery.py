@@ -162,3 +162,10 @@ def test_a_limited_number_of_jobs_is_remembered(queue: Driver, monkeypatch: pyte
         take(queue, 2, name=name, count=0)
 
     assert [queue.job(job_id).status for job_id in (1, 3, 5)] == ["IN_PROGRESS", "QUEUED", "QUEUED"]
+
+
+def test_the_answers_to_a_key_are_those_of_its_name_and_number(queue: Driver) -> None:
+    queue.enqueue("A")
+    queue.perform(Dequeue(1, key=DequeueKey("loop", 1, 0)))
+    keys = DequeueKey("loop", 1, 0), DequeueKey("loop", 2, 0), DequeueKey("other", 1, 0)
+    assert [len(queue.machine.state.deliveries.answers_to(key)) for key in keys] == [1, 0, 0]

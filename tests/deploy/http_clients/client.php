@@ -8,7 +8,7 @@ function post($path, $body, $headers = [], $wait = 0) {
     curl_setopt_array($curl, [
         CURLOPT_URL => "http://$nodes[0]$path", CURLOPT_POSTFIELDS => json_encode($body),
         CURLOPT_HTTPHEADER => $headers, CURLOPT_TIMEOUT => 5 + $wait,
-        CURLOPT_RETURNTRANSFER => true, CURLOPT_HEADER => true, CURLOPT_FRESH_CONNECT => $wait > 0,
+        CURLOPT_RETURNTRANSFER => true, CURLOPT_HEADER => true,
     ]);
     $response = curl_exec($curl);
     $status = curl_getinfo($curl, CURLINFO_HTTP_CODE);
