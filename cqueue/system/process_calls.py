@@ -9,6 +9,7 @@ import _thread
 import os
 import signal
 import sys
+from collections.abc import Container
 from contextlib import suppress
 from time import sleep  # bound now, before gevent replaces it with one that needs an event loop
 from typing import Final, NamedTuple
@@ -84,6 +85,19 @@ def _watch_parent(parent_pid: int) -> None:
 def adopt_orphans() -> None:
     """Become the parent of descendants whose parent ends. Only Linux can do so; elsewhere the system adopts them."""
     _control(_PR_SET_CHILD_SUBREAPER, 1)
+
+
+def reap_orphans(own_children: Container[int]) -> None:
+    """In the first process of a Linux container, which inherits all orphans: remove those that have ended.
+
+    Only a process that runs no handlers may call this, or a handler's subprocess would lose its exit code.
+    """
+    if sys.platform == "linux" and os.getpid() == 1:
+        with suppress(ChildProcessError):
+            while ended := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT):
+                if ended.si_pid in own_children:
+                    return
+                os.waitpid(ended.si_pid, 0)
 
 
 def _control(option: int, value: int) -> None:

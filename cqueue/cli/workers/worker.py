@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import os
 import sys
 import traceback
 from collections.abc import Iterator
@@ -123,7 +124,9 @@ def worker(target: str, *, no_schedules: bool, until_empty: bool, reload: bool, 
         given["preload"] = True
     run = partial(_import_and_run, module, name, no_schedules=no_schedules, until_empty=until_empty, **given)
     may_fork = IS_FORK_SAFE if given["fork"] is None else given["fork"]
-    if IS_UNIX and may_fork and not given["preload"] and importing.parent is None:
+    has_to_reap = os.getpid() == 1 and module not in sys.modules  # A process with handlers must not reap orphans.
+    needs_parent = has_to_reap or (may_fork and not given["preload"])
+    if IS_UNIX and needs_parent and importing.parent is None:
         importing.supervise(run, given["heartbeat_file"])
     run()
 

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from cqueue.system import signals
-from cqueue.system.process_calls import die_with_parent
+from cqueue.system.process_calls import die_with_parent, reap_orphans
 from cqueue.worker.processes.this_process import StopSignals
 
 _PARENT_VARIABLE: Final = "_CQUEUE_RELOADER"
@@ -91,6 +91,7 @@ def _wait_for_change(
             if changes := files.items() ^ set(_files(code, templates)):
                 return min(changes)[0]
             next_look_s = time.monotonic() + PAUSE_RATIO * (time.process_time() - cpu_s)
+        reap_orphans([child.pid])
         time.sleep(CHECK_S)
     return None
 
