@@ -394,3 +394,22 @@ def test_the_context_of_a_call_reaches_its_task_and_the_children(app: App, q: Lo
     q.run_due(app)
     assert [handle.result() for handle in handles] == [None, "north ['north']", "own ['own']"]
     assert sorted(seen) == ["error", "north", "north ['north']", "own", "own ['own']"]
+
+
+@pytest.mark.parametrize(
+    ("scope", "in_block", "runs"), [("unfinished", False, 1), ("unfinished", True, 1), ("queued", False, 2)]
+)
+def test_a_task_that_is_its_own_duplicate_gets_a_warning(app, q, caplog, *, scope, in_block, runs):
+    logs.warned.clear()
+
+    @app.task
+    def check(is_last: bool) -> None:  # noqa: FBT001 - an argument of a task
+        with app.collect() if in_block else nullcontext():
+            if not is_last:
+                keyed.enqueue(True)
+
+    keyed = check.using(unique_key="account 7", unique_scope=scope)
+    keyed.enqueue(False)
+    assert keyed.enqueue(False).duplicate
+    q.run_due(app)
+    assert (len(list(q.iter_jobs())), caplog.text.count("duplicate_of_running_job")) == (runs, 2 - runs)
