@@ -326,3 +326,50 @@ def test_a_cancelled_job_is_held_until_its_parallel_steps_have_ended(run: Run) -
           }),
         ])]);
     """) == ["IN_PROGRESS"]
+
+
+def test_only_a_client_without_an_address_sends_the_token_of_the_environment(run):
+    program = """
+    const server = createServer((request, response) => {
+      show(request.headers.authorization ?? null);
+      response.end('{"id":1}');
+    });
+    await new Promise((resolve) => server.listen(0, "127.0.0.1", resolve));
+    const address = `127.0.0.1:${server.address().port}`;
+    Object.assign(process.env, { CQUEUE_NODE: address, CQUEUE_TOKEN: "found\\n" });
+    const clients = [new Client(), new Client(undefined, { token: "own" }), new Client(address)];
+    for (const own of clients) await own.enqueue(1);
+    process.exit();
+    """
+    assert run(program) == ["Bearer found", "Bearer own", None]
+
+
+def test_a_client_closes_its_idle_connections(run):
+    program = """
+    const server = createServer({ keepAliveTimeout: 0 }, (_, response) => response.end('{"id":1}'));
+    server.on("connection", (socket) => socket.on("end", () => (show("closed"), process.exit())));
+    await new Promise((resolve) => server.listen(0, "127.0.0.1", resolve));
+    await new Client(`127.0.0.1:${server.address().port}`).enqueue(1);
+    """
+    assert run(program) == ["closed"]
+
+
+def test_after_one_dead_connection_a_client_uses_none_of_the_others(run):
+    program = """
+    const dead = new Set(), sockets = new Set();
+    let resets = 0;
+    const server = createServer(async ({ socket }, response) => {
+      if (dead.has(socket)) return resets++, socket.destroy();
+      sockets.add(socket);
+      await until(() => sockets.size >= 10);
+      response.end("{}");
+    });
+    await new Promise((resolve) => server.listen(0, "127.0.0.1", resolve));
+    const own = new Client(`127.0.0.1:${server.address().port}`);
+    await Promise.all(Array.from({ length: 10 }, () => own.call("GET /jobs/stats")));
+    for (const socket of sockets) dead.add(socket);
+    await own.call("GET /jobs/stats");
+    show(resets);
+    process.exit();
+    """
+    assert run(program) == [1]

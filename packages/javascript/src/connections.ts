@@ -56,6 +56,8 @@ export interface Reply {
 const CONNECT_MS_MAX = 3_000;
 /** Requests at a time to each node. Those that wait for jobs or results do not count. */
 const SOCKETS_MAX = 64;
+/** An idle connection is closed after 5 s, as by the default agent of Node.js. Each request sets its own timeout. */
+const KEPT = { keepAlive: true, timeout: 5_000 };
 
 /** How often the files for TLS are read again, because they may have been renewed. */
 const REREAD_MS = 1_000;
@@ -70,10 +72,10 @@ export class Connections {
   #distrust: Unavailable | undefined;
   readonly #modules = { "http:": http, "https:": https };
   readonly #agents: Record<string, http.Agent> = {
-    "http:": new http.Agent({ keepAlive: true, maxSockets: SOCKETS_MAX }),
-    "https:": new https.Agent({ keepAlive: true, maxSockets: SOCKETS_MAX }),
-    "http:waits": new http.Agent({ keepAlive: true }),
-    "https:waits": new https.Agent({ keepAlive: true }),
+    "http:": new http.Agent({ ...KEPT, maxSockets: SOCKETS_MAX }),
+    "https:": new https.Agent({ ...KEPT, maxSockets: SOCKETS_MAX }),
+    "http:waits": new http.Agent(KEPT),
+    "https:waits": new https.Agent(KEPT),
   };
   readonly #files: Tls;
   #pems: ReturnType<typeof read>;
@@ -97,7 +99,7 @@ export class Connections {
       done(error, Array.isArray(found) ? found.toSorted((one, other) => rankOf(one) - rankOf(other)) : found, family);
     });
 
-  /** Prefer the other addresses of a name from now on, and close the idle connections to this one. */
+  /** Prefer the other addresses of a name from now on. Close the idle connections to this one, which may be dead. */
   #suspect(address: string): void {
     this.#suspects = [...this.#suspects.filter((each) => each !== address), address].slice(-SUSPECTS_MAX);
     const idle = Object.values(this.#agents).flatMap((agent) => Object.values(agent.freeSockets ?? {}).flat());
@@ -154,9 +156,9 @@ export class Connections {
         signal?.removeEventListener("abort", onAbort);
       };
       const lose = (error: Error) => {
-        const { origin: node, hostname } = new URL(url);
+        const { origin: node } = new URL(url);
         const { address } = handle;
-        if (address && !isOver && !signal?.aborted && !hostname.includes(address)) this.#suspect(address);
+        if (address && !isOver && !signal?.aborted) this.#suspect(address);
         end();
         const why = error.message || String(error);
         if (isSent) return reject(new OutcomeUnknown(`${node} sent no complete response: ${why}`, "no_answer"));

@@ -20,6 +20,7 @@ export function defaultsFor(job: Job, defaults: DefaultsBody, handlers: Plan["ha
 export const DEFAULT_VALUES = {
   "1.0": { maxAttempts: 25, parkBugs: true },
   "1.1": { maxAttempts: 25, parkBugs: true },
+  "1.3": { maxAttempts: 25, parkBugs: true },
 };
 
 /** The attempts of a job in a queue that sets none. Source: docs/reference/api/queues.md#settings. */
