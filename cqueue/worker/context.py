@@ -189,7 +189,7 @@ class Context(StepAndWaitMethods):
         """For the worker: what else parks the job, apart from stored data that does not fit."""
         self.result: Any = None
         """For middleware, after its `yield`: what the handler has returned."""
-        self.on_stop: Callable[[Context, Reason], None] | None = None
+        self.on_stop: Callable[[Context, str], None] | None = None
         """For the worker: the function that interrupts the handler, if the reason allows that."""
         self.line_watch: Any = None
         """For the worker: the `LineWatch` of the thread in which the handler can be interrupted now, or None."""

@@ -2,6 +2,7 @@
 
 That lets the handler's `except Cancelled` run, but can leave a lock of the library taken. The main thread of a forked
 process is interrupted after a second; other threads after `cleanup_s`, and only if they compute or wait for a program.
+Just before the exit of a process, other threads get only a second, too.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from cqueue.system.programs import end_programs, with_descendants
 from cqueue.system.waits import AwaitedProgram
 from cqueue.worker.engine.attempts import Attempt
 from cqueue.worker.engine.executors import run_function
-from cqueue.worker.engine.interrupts import Interruption, stack_of_thread
+from cqueue.worker.engine.interrupts import PATIENCE_S, Interruption, stack_of_thread
 from cqueue.worker.engine.own_code import is_own
 from cqueue.worker.processes.this_process import start
 
@@ -55,7 +56,9 @@ class LastResort:
             if interruption.signal:
                 activity.is_due = interruption.is_signal_due(self._cleanup_s)
             else:
-                activity.is_due = now_s >= activity.since_s + self._cleanup_s
+                activity.is_due = now_s >= activity.since_s + (
+                    PATIENCE_S if interruption.is_for_exit else self._cleanup_s
+                )
         if not activity.is_due:
             return
         if program and _end_program(attempt, program):

@@ -51,7 +51,16 @@ def clean_up():
         shell()
 
 
+def return_late():
+    patch(interrupts, PATIENCE_S=600)  # as if the call returned within the patience
+    try:
+        return time.sleep(begin())
+    except Cancelled:  # noqa: TRY203 - this clause is what the worker looks for
+        raise
+
+
 ACTS = {
+    "return_late": return_late,
     "short_calls": short_calls,
     "sleep": lambda: time.sleep(begin()),
     "library": lambda: library.request(begin, CONTINUED),

@@ -29,14 +29,14 @@ def files_in(folder):
     return {name for name in ("cancelled", "continued") if (folder / name).exists()}
 
 
-@pytest.mark.parametrize("act", ["short_calls", "sleep", "run", "library", "library_in_c", "converter"])
+@pytest.mark.parametrize("act", ["short_calls", "sleep", "return_late", "run", "library", "library_in_c", "converter"])
 def test_a_process_with_one_job_is_replaced_only_if_a_library_was_interrupted(q, start, cancel, tmp_path, act):
     """The next job is prefetched, and the lifespan fails to close its connection."""
     start(concurrency=1, cleanup_s=600)
     before, job, after = q.enqueue_many([{"type": "pid"}, {"type": act}, {"type": "pid"}])
     cancel(job)
     is_kept = q.result(before, END_S) == q.result(after, END_S)
-    assert is_kept == (act in {"short_calls", "sleep", "run"})
+    assert is_kept == (act in {"short_calls", "sleep", "return_late", "run"})
     assert (q.wait(job, END_S).status, files_in(tmp_path)) == ("CANCELLED", {"cancelled"})
 
 

@@ -8,6 +8,7 @@ from functools import partial
 
 import pytest
 
+import cqueue
 from cqueue import Cancelled, Context
 from cqueue.worker.engine import interrupts, own_code
 from cqueue.worker.plan import Entry
@@ -273,3 +274,67 @@ def test_cancelled_stays_cancelled_when_it_leaves_the_with_block_of_a_helper():
             raise
 
     assert notes_of(handler) == ["whole"]
+
+
+TimeIsUp = Cancelled
+
+
+def with_later_clause(stop, note):
+    try:
+        stop()
+    except KeyError:
+        return
+    except cqueue.Cancelled:
+        note("freed")
+        raise
+    note("too far")
+
+
+def with_alias(stop, note):
+    try:
+        note.__self__[:0] = stop() or []
+    except (KeyError, TimeIsUp):
+        note("freed")
+        raise
+    else:
+        note("too far")
+
+
+def with_inner_try(stop, note):
+    try:
+        try:
+            _ = stop()
+        except KeyError:
+            return
+    except Cancelled:
+        note("freed")
+        raise
+    note("too far")
+
+
+def with_condition(stop, note):
+    try:
+        if stop():
+            note("too far")
+    except Cancelled:
+        note("freed")
+        raise
+    note("too far")
+
+
+@pytest.mark.parametrize("handler", [with_later_clause, with_alias, with_inner_try, with_condition])
+def test_except_cancelled_runs_if_the_stop_comes_in_the_last_statement_of_its_try(handler):
+    assert notes_of(handler) == ["freed"]
+
+
+def test_a_broad_except_does_not_swallow_a_stop_that_comes_in_the_last_statement_of_its_try():
+    def handler(stop, note):
+        try:
+            stop()
+        except Exception:  # noqa: BLE001 - as programs do
+            note("swallowed")
+        except Cancelled:
+            note("too far")
+        note("too far")
+
+    assert notes_of(handler) == []

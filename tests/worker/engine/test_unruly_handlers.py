@@ -6,6 +6,7 @@ Their own records show that none overlaps, and that no job is concluded half-don
 import os
 import random
 import sys
+import time
 from collections import defaultdict
 from contextlib import suppress
 from itertools import cycle, islice, product
@@ -17,9 +18,9 @@ from cqueue import Job, Refused
 from cqueue.worker.engine.lease_keeper import HANDED_BACK, still_runs
 from tests import support
 from tests.worker import tolerant
-from tests.worker.engine import unruly
+from tests.worker.engine import locking, unruly
 from tests.worker.languages import command_of, in_both_languages
-from tests.worker.running import eventually
+from tests.worker.running import END_S, eventually
 
 JOBS = int(os.environ.get("UNRULY_JOBS", "30"))
 STILL_RUNS = still_runs("", forks=True)
@@ -149,3 +150,50 @@ def test_a_handler_that_catches_its_stop_concludes_no_half_done_job(q, start_com
     noted = {job.id for job in jobs if [each.text for each in q.log(job).lines] == [HANDED_BACK]}
     # On a busy machine, a release may not wait for its line.
     assert set() < noted <= {job.id for job in jobs if job.type != "untouched"}
+
+
+@pytest.fixture
+def deploy(q, start_command, tmp_path):
+    def stop_in_second_step(news, concurrency, defaults="1.3"):
+        """Returns the jobs, the command of their worker, and the time before which its process would not have ended."""
+        jobs = q.enqueue_many([{**new, "max_attempts": 1} for new in news])
+        command = [sys.executable, "-m", locking.__name__, q.address, str(tmp_path), str(concurrency), defaults]
+        worker = start_command(command)
+        eventually(lambda: all((tmp_path / f"{job.id}.stopped").exists() for job in jobs))
+        earliest_s = time.monotonic() + locking.GRACE_S + locking.CLEANUP_S
+        worker.stop()
+        return jobs, command, earliest_s
+
+    return stop_in_second_step
+
+
+def events_of(job, folder):
+    return [(event, float(at_s)) for event, at_s in map(str.split, (folder / str(job.id)).read_text().splitlines())]
+
+
+def test_a_deployment_runs_finally_and_repeats_only_steps_that_outlast_their_process(
+    q, deploy, start_command, tmp_path
+):
+    rng = random.Random(support.SEED)  # noqa: S311 - as above
+    for concurrency in islice(cycle([12, 1]), max(2, JOBS // 25)):
+        acts = ["loop", "program", "finish"] * 4 if concurrency > 1 else [rng.choice(["loop", "program"])]
+        payloads = [{"act": act, "seconds": rng.uniform(0, locking.CLEANUP_S / 2)} for act in acts]
+        jobs, command, earliest_s = deploy(
+            [{"type": "interruptible", "payload": each} for each in payloads], concurrency
+        )
+        assert list(tmp_path.glob("*.lock")) == []
+        successor = start_command(command)
+        assert {q.wait(job, END_S).status for job in jobs} == {"CONCLUDED"}
+        successor.stop()
+        for job in jobs:
+            events = events_of(job, tmp_path)
+            names = [event for event, _ in events]
+            assert names in (list(locking.STEPS), ["first", "second", "interrupted", "second", "third"])
+            assert dict(events).get("interrupted", earliest_s) >= earliest_s
+
+
+@pytest.mark.parametrize(("defaults", "kind"), [("1.1", "interruptible"), ("1.3", "protected")])
+def test_a_deployment_interrupts_no_other_function(q, deploy, tmp_path, defaults, kind):
+    [job], _, _ = deploy([{"type": kind, "payload": {"act": "loop"}}], 2, defaults)
+    eventually(lambda: q.get(job).status == "QUEUED")
+    assert [event for event, _ in events_of(job, tmp_path)] == ["first", "second"]
