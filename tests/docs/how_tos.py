@@ -17,11 +17,11 @@ from tools.pages import guide_of
 HOW_TOS = {path.stem: guide_of(path.read_text(encoding="utf-8")) for path in sorted((DOCS / "how-to").glob("*.md"))}
 
 
-def follow(text, q, folder, cleanup):
+def follow(text, q, folder, cleanup, **variables):
     """Save the programs that have a name, and run all other blocks. Their output has to be what the page shows."""
     parts = FENCE.split(text.partition("\n## ")[0].replace("localhost:3000", q.address))
     path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
-    options = {"cwd": folder, "env": environment() | {"CQUEUE_NODE": q.address, "PATH": path}}
+    options = {"cwd": folder, "env": environment() | {"CQUEUE_NODE": q.address, "PATH": path} | variables}
     printed = None
     for prose, language, code, following in zip(parts[0::3], parts[1::3], parts[2::3], parts[3::3], strict=False):
         command = {"sh": ["sh", "-ec"], "python": ["python", "-c"], "js": ["node", "--input-type=module", "-e"]}
