@@ -81,6 +81,13 @@ class Admission:
         if self._limiter is not None and not is_open and not (spec.speaks_sqs and sqs.is_about_held_messages(environ)):
             self._limiter.check(environ, headers)
 
+    def knows_caller(self, environ: Environ) -> bool:
+        """Whether the node needs no token, or knows that of a request to be valid. No failure is counted."""
+        if not self._access.is_on:
+            return True
+        scheme, _, token = (bearer_of(environ) or "").partition(" ")
+        return scheme.lower() == "bearer" and self._access.recall(token.strip()) is not None
+
     def _caller(self, environ: Environ, spec: RouteSpec) -> Principal:
         header = bearer_of(environ) if spec.speaks_sqs else environ.get("HTTP_AUTHORIZATION")
         if header is None:

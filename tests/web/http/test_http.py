@@ -7,8 +7,9 @@ import json
 import re
 import socket
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from functools import cache
+from pathlib import Path
 from threading import Thread
 from types import SimpleNamespace
 from typing import Any, BinaryIO
@@ -20,8 +21,12 @@ from gunicorn.http import message, wsgi
 from gunicorn.http.errors import ParseException
 from gunicorn.http.unreader import IterUnreader
 
+from cqueue.node.config import Settings
+from cqueue.web.auth import api_tokens
 from cqueue.web.http.response import Answer, write
+from cqueue.web.replica.link import ReplicaLink
 from cqueue.web.server import exchange
+from cqueue.web.server.app import create_app
 from cqueue.web.server.exchange import KnownHeads
 from cqueue.web.server.request_reader import Request, peer_environ
 from tests.web.web import ANSWER_S, Web
@@ -348,6 +353,22 @@ def test_the_body_of_a_known_head_may_follow_later(heads: KnownHeads) -> None:
     assert [heads.find(data, {}) for data in (short, short + b"{")] == [2, 1]
     for other in (short[:40], short + b"{}G", b"", long, invited):
         assert heads.find(other, {}) == 0
+
+
+def test_the_event_loop_collects_a_large_body_only_for_a_valid_token(tmp_path: Path) -> None:
+    """Otherwise callers without a token could fill the node's memory."""
+    secret, token = api_tokens.new("shop", ["producer"], ["*"], None)
+    api_tokens.append(tmp_path / "tokens.toml", token)
+    with closing(ReplicaLink("/nowhere", request_timeout_s=1)) as link:
+        app: Any = create_app(link, Settings(tokens=str(tmp_path / "tokens.toml")))
+    heads, small, large = KnownHeads(app.wsgi_app, 1 << 20), exchange.UNKNOWN_REST_BYTES_MAX, 1_000_000
+    awaited = []
+    for header, length in [(f"Bearer {secret}", large), ("Bearer wrong", large), ("", large), ("", small)]:
+        line = f"Authorization: {header}\r\n" if header else ""
+        head = f"{ENQUEUE}{line}Content-Length: {length}\r\n\r\n".encode()
+        read(heads, head)
+        awaited.append(heads.find(head, {}))
+    assert awaited == [large, 0, 0, small]
 
 
 def test_the_head_of_a_signed_request_is_not_parsed_again(heads: KnownHeads) -> None:
