@@ -25,6 +25,8 @@ _ESTABLISHED: Final = b"\1"
 """The first byte of `struct tcp_info` (linux/tcp.h) while neither end has closed the connection."""
 _TCP_KEEPALIVE: Final = 0x10
 """What macOS has in place of `TCP_KEEPIDLE`. Source: tcp(4) and netinet/tcp.h of macOS."""
+_SO_NWRITE: Final = 0x1024
+"""The socket option for the bytes in the send buffer. Source: getsockopt(2) and sys/socket.h of macOS."""
 
 Option = tuple[int, int, int]
 """The arguments of `setsockopt`."""
@@ -56,6 +58,23 @@ def stall_options(limit_ms: int) -> list[Option]:
     if sys.platform == "linux":
         return [(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, limit_ms)]
     return []
+
+
+def unacknowledged_bytes(connection: socket.socket) -> int:
+    """How many of the bytes that were written to a connection the other end has not acknowledged yet.
+
+    The result is 0 for a closed connection. Windows does not tell, so there an upload seems to stand still once its
+    rest fits into the send buffer. Source: tcp(7) of Linux, `SIOCOUTQ`.
+    """
+    with suppress(OSError, ValueError):
+        if sys.platform == "linux":
+            import fcntl  # noqa: PLC0415 - only slow uploads need these
+            import termios  # noqa: PLC0415
+
+            return int.from_bytes(fcntl.ioctl(connection.fileno(), termios.TIOCOUTQ, bytes(4)), sys.byteorder)
+        if sys.platform == "darwin":
+            return connection.getsockopt(socket.SOL_SOCKET, _SO_NWRITE)
+    return 0
 
 
 def is_established(connection: socket.socket) -> bool:

@@ -295,10 +295,12 @@ def test_a_failed_request_has_the_same_consequence_as_in_python(run: Run) -> Non
     decided = run(f"""
         const errors = await import("cqueue-client");
         const {{ decide }} = await import("./node_modules/cqueue-client/dist/decisions.js");
+        const {{ Timeout }} = await import("./node_modules/cqueue-client/dist/connections.js");
         for (const each of {json.dumps(cases)}) {{
           const {{ error: [kind, code], detail = "", parts = 1, has_new_fields = false, if_never = "fail_job" }} = each;
           const shape = {{ parts, hasNewFields: has_new_fields, ifNever: if_never }};
-          show({{ ...each, then: decide(new errors[kind](detail, code), shape, each.blocked_leases) }});
+          const details = each.timed_out ? {{ cause: new Timeout() }} : {{}};
+          show({{ ...each, then: decide(new errors[kind](detail, code, details), shape, each.blocked_leases) }});
         }}
     """)
     assert decided == cases

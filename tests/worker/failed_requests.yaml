@@ -2,6 +2,7 @@
 # with this table. cqueue/worker/engine/decisions.py explains the rules.
 #
 #   error           the class of the client's error and its code; `detail` is its text
+#   timed_out       whether the client has given up waiting for the response; false unless given
 #   parts           how many parts the request can be split into; 1 unless given
 #   has_new_fields  whether the request has fields that can be left out for older nodes; false unless given
 #   blocked_leases  for how many leases the request has failed although nodes answer extensions: 0 after the
@@ -71,3 +72,10 @@
 - {error: [Refused, http_403], blocked_leases: 1, if_never: give_up, then: give_up}
 - {error: [Refused, http_403], blocked_leases: 0, if_never: drop, then: repeat} # an outage may just have ended
 - {error: [Refused, http_403], blocked_leases: 0.01, if_never: drop, then: give_up}
+
+# -- The request only times out. Another attempt may have a better link.
+- {error: [OutcomeUnknown, no_answer], timed_out: true, then: repeat}
+- {error: [OutcomeUnknown, no_answer], timed_out: true, parts: 2, blocked_leases: 1, then: split}
+- {error: [OutcomeUnknown, no_answer], timed_out: true, blocked_leases: 0.9, then: repeat}
+- {error: [OutcomeUnknown, no_answer], timed_out: true, blocked_leases: 1, then: fail_attempt}
+- {error: [OutcomeUnknown, no_answer], timed_out: true, blocked_leases: 1, if_never: give_up, then: give_up}

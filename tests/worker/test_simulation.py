@@ -22,8 +22,10 @@ def test_each_failed_request_gets_the_decision_of_the_table() -> None:
     """The worker in JavaScript is tested with the same table."""
     for case in CASES:
         kind, code = case["error"]
-        given = {name: value for name, value in case.items() if name not in {"error", "detail", "then"}}
-        assert decide(getattr(cqueue, kind)(case.get("detail", ""), code=code), **given) == case["then"], case
+        given = {name: value for name, value in case.items() if name not in {"error", "detail", "timed_out", "then"}}
+        error = getattr(cqueue, kind)(case.get("detail", ""), code=code)
+        error.__cause__ = TimeoutError() if case.get("timed_out") else None
+        assert decide(error, **given) == case["then"], case
 
 
 @pytest.mark.slow

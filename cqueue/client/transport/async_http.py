@@ -21,8 +21,8 @@ from cqueue.client.transport.connections import Connector, Peer, why_failed
 from cqueue.client.transport.credentials import Tls
 from cqueue.client.transport.hedging import CHECK_EVERY_S, PASSED_OVER, Race, check_of
 from cqueue.client.transport.per_process import PerProcess
-from cqueue.client.transport.retry import Lost, NotSent, Send, SendOutcome, Watch, release_of
-from cqueue.system.sockets import is_readable
+from cqueue.client.transport.retry import UPLOAD_BYTES_MIN, Lost, NotSent, Send, SendOutcome, Watch, release_of
+from cqueue.system.sockets import is_readable, unacknowledged_bytes
 
 _OK: Final = 200
 
@@ -47,7 +47,7 @@ class Connection(asyncio.BufferedProtocol):
         self._descriptor = self._unsent_bytes = 0
         self._timer: asyncio.TimerHandle | None = None
         self._arrived: asyncio.Future[bool] | None = None
-        self._is_paused = False
+        self._is_paused = self._is_upload = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """See `asyncio.Protocol`."""
@@ -78,7 +78,10 @@ class Connection(asyncio.BufferedProtocol):
         self._opened.discard(self)
         if self._timer is not None:
             self._timer.cancel()
-        self.responses.feed(b"") if error is None else self.responses.end(why_failed(error))
+        if error is None:
+            self.responses.feed(b"")
+        else:
+            self.responses.end(why_failed(error), is_timeout=isinstance(error, TimeoutError))
         self._wake()
 
     def eof_received(self) -> None:
@@ -99,14 +102,21 @@ class Connection(asyncio.BufferedProtocol):
     def write(self, data: bytes) -> None:
         """Send a request."""
         self.responses.begin()
+        self._is_upload = len(data) >= UPLOAD_BYTES_MIN
         self.transport.write(data)
+
+    def unsent_bytes(self) -> int:
+        """How much of an upload has not reached the node; 0 for a small request."""
+        if not self._is_upload or self.transport.is_closing():
+            return 0
+        return self.transport.get_write_buffer_size() + unacknowledged_bytes(self.transport.get_extra_info("socket"))
 
     def read(self, answer_s: float) -> asyncio.Future[bool]:
         """Wait for more of the response. The result is False if the node neither reads nor writes for `answer_s`."""
         if self._is_paused:
             self._is_paused = False
             self.transport.resume_reading()
-        self._until_s, self._unsent_bytes = self._loop.time() + answer_s, self.transport.get_write_buffer_size()
+        self._until_s, self._unsent_bytes = self._loop.time() + answer_s, self.unsent_bytes()
         if self._timer is None or self._until_s < self._timer_s:
             self._set_timer()
         self._arrived = self._loop.create_future()
@@ -127,7 +137,7 @@ class Connection(asyncio.BufferedProtocol):
         if self._timer_s < self._until_s:
             self._set_timer()
         else:
-            self._wake(has_progressed=self.transport.get_write_buffer_size() != self._unsent_bytes)
+            self._wake(has_progressed=self.unsent_bytes() != self._unsent_bytes)
 
     def _wake(self, *, has_progressed: bool = True) -> bool:
         """Let `read` return. Returns whether a task was waiting there."""
@@ -198,7 +208,8 @@ class Http:
         pool = self._pools.get().get(asyncio.get_running_loop()) or await self._new_pool()
         connection, waited_s = None, 0.0
         try:
-            if connection := pool.reuse(request):
+            connection = pool.reuse(request)
+            if connection and not request.is_upload:  # only a race watches an upload
                 waited_s = min(request.patience_s(), request.answer_s)
                 await connection.read_all(waited_s)
             if connection is None or not connection.responses.is_over:
@@ -224,10 +235,10 @@ class Http:
 
     async def _race(self, pool: _Pool, request: Send, begun: Connection | None, waited_s: float = 0.0) -> SendOutcome:
         """Continue a request, beside the extra requests of its `Race`."""
-        exchange = self._exchange(pool, request, begun, waited_s)
         if request.watch is None:
-            return await exchange
-        race, running = Race(request, request.watch, waited_s), {asyncio.create_task(exchange): request}
+            return await self._exchange(pool, request, begun, waited_s)
+        race = Race(request, request.watch, waited_s)
+        running = {asyncio.create_task(self._exchange(pool, request, begun, waited_s, race)): request}
         try:
             while race.outcome is None:
                 ended, _ = await asyncio.wait(running, timeout=race.wait_s, return_when=asyncio.FIRST_COMPLETED)
@@ -244,12 +255,16 @@ class Http:
                 with suppress(RuntimeError):  # the calling task is discarded after the end of its loop
                     task.cancel()
 
-    async def _exchange(self, pool: _Pool, request: Send, begun: Connection | None, waited_s: float) -> SendOutcome:
+    async def _exchange(
+        self, pool: _Pool, request: Send, begun: Connection | None, waited_s: float, race: Race | None = None
+    ) -> SendOutcome:
         """Continue a request on the connection on which it has begun, or else send it on a new one."""
         connection = begun or await self._connect(pool, request)
         if isinstance(connection, NotSent):
             return connection
         responses = connection.responses
+        if race is not None:
+            race.unsent_bytes = connection.unsent_bytes
         try:
             if not waited_s:
                 waited_s = min(request.patience_s() / 2, request.answer_s)
@@ -262,7 +277,7 @@ class Http:
             connection.abort()
             raise
         if not responses.is_over:
-            responses.end(wire.SILENT)
+            responses.end(wire.SILENT, is_timeout=True)
         return self._finish(pool, request, connection)
 
     def _finish(self, pool: _Pool, request: Send, connection: Connection) -> SendOutcome:

@@ -19,10 +19,19 @@ from cqueue.client.transport.connections import TURN_S, Connector, Peer, Turns, 
 from cqueue.client.transport.credentials import Tls
 from cqueue.client.transport.hedging import CHECK_EVERY_S, PASSED_OVER, Race, check_of
 from cqueue.client.transport.per_process import PerProcess
-from cqueue.client.transport.retry import CONNECT_S_MAX, Lost, NotSent, Send, SendOutcome, Watch, release_of
+from cqueue.client.transport.retry import (
+    CONNECT_S_MAX,
+    UPLOAD_BYTES_MIN,
+    Lost,
+    NotSent,
+    Send,
+    SendOutcome,
+    Watch,
+    release_of,
+)
 from cqueue.client.transport.wire import PIECE_BYTES
 from cqueue.system.signals import WAITS_IGNORE_CTRL_C, wait_for_data
-from cqueue.system.sockets import is_readable
+from cqueue.system.sockets import is_readable, unacknowledged_bytes
 
 CONNECTIONS_MAX: Final = 32
 """Idle connections to keep for each node. Threads may open more, which are closed after use."""
@@ -38,14 +47,27 @@ class Connection:
     """One HTTP connection to the address `peer`. `idle_s` is when it returned to the pool, on the monotonic clock.
 
     _until_s: when the present silence of the node makes the request fail; 0 if no turn has ended in silence.
+    _seen_bytes: how much of an upload was unsent after the last silent turn; 0 for a small request.
     """
 
-    __slots__ = ("__weakref__", "_answer_s", "_turn_s", "_unsent", "_until_s", "idle_s", "peer", "responses", "socket")
+    __slots__ = (
+        "__weakref__",
+        "_answer_s",
+        "_seen_bytes",
+        "_turn_s",
+        "_unsent",
+        "_until_s",
+        "idle_s",
+        "peer",
+        "responses",
+        "socket",
+    )
 
     def __init__(self, connected: socket.socket, peer: Peer) -> None:
         self.socket, self.peer, self.responses = connected, peer, wire.Responses()
         self._answer_s = self._turn_s = self._until_s = self.idle_s = 0.0
         self._unsent: bytes | memoryview = b""
+        self._seen_bytes = 0
         # A client need not be closed, so Python must not warn of its sockets. Exit functions may still use them.
         finalize(self, connected.close).atexit = False
 
@@ -54,6 +76,17 @@ class Connection:
         self.responses.begin()
         self._unsent = data if len(data) <= PIECE_BYTES else memoryview(data)
         self._answer_s, self._until_s = answer_s, 0.0
+        self._seen_bytes = len(data) if len(data) >= UPLOAD_BYTES_MIN else 0
+
+    def unsent_bytes(self) -> int:
+        """How much of the request has not reached the node."""
+        return len(self._unsent) + unacknowledged_bytes(self.socket)
+
+    def _note_progress(self) -> None:
+        """Begin the time limit anew if an unfinished upload has moved, although the socket has taken no more data."""
+        seen_bytes, self._seen_bytes = self._seen_bytes, self.unsent_bytes()
+        if self._seen_bytes not in {0, seen_bytes}:
+            self._until_s = time.monotonic() + self._answer_s
 
     def set_turn(self, turn_s: float) -> None:
         """Let `read` return after this many seconds of silence, or when the request fails."""
@@ -74,6 +107,8 @@ class Connection:
             self.responses.feed(self.socket.recv(PIECE_BYTES))
             self._until_s = 0.0
         except OSError as error:
+            if self._seen_bytes:
+                self._note_progress()
             self._until_s = self._until_s or time.monotonic() - self._turn_s + self._answer_s
             if isinstance(error, TimeoutError) and time.monotonic() < self._until_s:
                 return False
@@ -82,7 +117,7 @@ class Connection:
                 self.begin(b"", _ARRIVED_S)
                 self.set_turn(_ARRIVED_S)
                 self.read_all()
-            self.responses.end(why_failed(error))
+            self.responses.end(why_failed(error), is_timeout=isinstance(error, TimeoutError))
         return True
 
     def read_all(self) -> None:
@@ -144,7 +179,7 @@ class Http:
         def shared_turn_s() -> float:
             return TURN_S if len(running) > 1 else min(turn_s(), race.wait_s)
 
-        running: dict[Turns[SendOutcome], Send] = {self._exchange(request, connection, shared_turn_s): request}
+        running: dict[Turns[SendOutcome], Send] = {self._exchange(request, connection, shared_turn_s, race): request}
         try:
             while race.outcome is None:
                 yield
@@ -161,11 +196,15 @@ class Http:
             for work in running:
                 work.close()
 
-    def _exchange(self, request: Send, begun: Connection | None, turn_s: Callable[[], float]) -> Turns[SendOutcome]:
+    def _exchange(
+        self, request: Send, begun: Connection | None, turn_s: Callable[[], float], race: Race | None = None
+    ) -> Turns[SendOutcome]:
         """Continue a request on the connection on which it has begun, or else send it on a new one."""
         idle, connection = self._idle.get(), begun or (yield from self._connect(request))
         if isinstance(connection, NotSent):
             return connection
+        if race is not None:
+            race.unsent_bytes = connection.unsent_bytes
         try:
             while True:
                 connection.set_turn(turn_s())

@@ -4,22 +4,24 @@ A silent node may still carry out its request, even minutes later. So the reques
 
     copy          A late request is harmless, as with an idempotency key. After each delay one more node gets a copy (a
                   hedged request), and the first response wins. When no copy is left or allowed, as `leave`.
-    leave         The request waits on purpose, or leases jobs, which a copy would release. The client checks the node,
-                  and if the check fails, hangs up before it asks the next node.
+    leave         The request waits on purpose, is an upload, or leases jobs, which a copy would release. The client
+                  checks the node, and if the check fails, hangs up before it asks the next node.
     check first   A late request would do harm, as a purge by a filter does. It is sent once, after a check of the node.
     check         The request is such a check, `GET /readyz`. It fails if another node is the first to be ready.
 
-packages/javascript/src/hedging.ts has the same rules.
+A node is not silent while an upload to it makes progress. packages/javascript/src/hedging.ts has the same rules.
 """
 
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
 from math import inf
 from typing import Final
 
 from cqueue.client.transport.retry import (
     FOREIGN,
+    LOOK_S,
     NODE_CODES,
     Lost,
     NotSent,
@@ -51,12 +53,14 @@ class Shared:
     credit: the requests that have not been spent on copies yet. A rare update that threads lose does no harm.
     checked_s: when a node was last checked, by its URL and the delay of the check.
     failed_s: when a check of a node last failed, by its URL.
+    upload_steps: how often an unfinished upload was seen to have made progress.
     """
 
     def __init__(self) -> None:
         self.credit = COPIES_MAX * REQUESTS_PER_COPY
         self.checked_s: dict[tuple[str, float], float] = {}
         self.failed_s: dict[str, float] = {}
+        self.upload_steps = 0
 
     def take_copy(self) -> bool:
         """Pay for one copy. Returns False if the credit is too low."""
@@ -78,12 +82,16 @@ class Race:
     """A request that has waited `waited_s` seconds so far, and the extra requests that are sent for it.
 
     outcome: the outcome for the caller, once it is known. All requests that are still open are then to be dropped.
+    unsent_bytes: returns how much of the request has not reached the node. The driver sets it once it has a connection.
+    _began_s: when the node's silence began.
     """
 
     def __init__(self, request: Send, watch: Watch, waited_s: float = 0.0) -> None:
         self._request, self._watch = request, watch
         self._began_s = time.monotonic() - waited_s
-        self._due_s = self._began_s + request.patience_s()
+        self._due_s = self._began_s + watch.delay_s
+        self.unsent_bytes: Callable[[], int | None] = lambda: None
+        self._seen_bytes: int | None = None
         self._others = watch.policy.others(request.node)
         # A single address may be a load balancer, which gives a new connection to another node.
         self.needs_new_connections = not self._others
@@ -96,21 +104,35 @@ class Race:
     @property
     def wait_s(self) -> float:
         """In how many seconds to call `next_request`."""
-        return max(self._due_s - time.monotonic(), 0.0)
+        wait_s = max(self._due_s - time.monotonic(), 0.0)
+        return min(wait_s, LOOK_S) if self._request.is_upload else wait_s
+
+    def _is_uploading(self, now_s: float) -> bool:
+        """Whether the request is an upload that has made progress within the delay."""
+        if not self._request.is_upload:
+            return False
+        unsent_bytes = self.unsent_bytes()
+        if unsent_bytes != self._seen_bytes:
+            self._seen_bytes = unsent_bytes
+            self._began_s, self._due_s = now_s, now_s + self._watch.delay_s
+            shared.upload_steps += bool(unsent_bytes)
+        return bool(unsent_bytes) and now_s < self._began_s + self._watch.delay_s
 
     def next_request(self) -> Send | None:
         """Return the extra request that is due now, if any. May also set `outcome`."""
         request, watch, now_s = self._request, self._watch, time.monotonic()
-        if self.outcome is None and watch.mode != "check" and shared.failed_s.get(request.node, -inf) > self._began_s:
-            self.outcome = Lost(PASSED_OVER.why)
+        if self.outcome is not None or self._is_uploading(now_s):
+            return None
+        if watch.mode != "check" and shared.failed_s.get(request.node, -inf) > self._began_s:
+            self.outcome = Lost(PASSED_OVER.why, is_timeout=True)
         if self.outcome is not None or now_s < self._due_s:
             return None
-        self._due_s = now_s + request.patience_s()
+        self._due_s = now_s + watch.delay_s
         if self._untried and (watch.mode == "check" or shared.take_copy()):
             self._open_copies += 1
             return request._replace(node=self._untried.pop(0), watch=None)
         if self._own is not None:
-            self.outcome = Lost("the request was also sent to a second node, which has not responded")
+            self.outcome = Lost("the request was also sent to a second node, which has not responded", is_timeout=True)
         elif self._others and watch.mode != "check":
             kind = request.node, watch.delay_s
             if now_s >= shared.checked_s.get(kind, -inf) + CHECK_EVERY_S:
@@ -143,7 +165,7 @@ class Race:
             self._due_s = 0.0
         elif self._own is not None:
             # The request counts as not done only if no copy may have been done, so open copies get one more delay.
-            self._untried, self._due_s = [], time.monotonic() + self._request.patience_s()
+            self._untried, self._due_s = [], time.monotonic() + self._watch.delay_s
             self.outcome = self._doubt or (None if self._open_copies else self._own)
 
     def _wins(self, reply: Response, *, is_own: bool) -> bool:

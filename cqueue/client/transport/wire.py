@@ -125,7 +125,7 @@ class Responses:
     """
 
     __slots__ = (
-        *("_errors", "_head_bytes", "_inflate", "_lines", "_parser", "_parts"),
+        *("_errors", "_head_bytes", "_inflate", "_is_timeout", "_lines", "_parser", "_parts"),
         *("failure", "headers", "is_over", "is_reusable", "on_header", "status"),
     )
 
@@ -146,7 +146,7 @@ class Responses:
         self._parts: list[bytes] = []
         self._inflate: Any = None
         self.failure: str | None = None
-        self.is_over = self.is_reusable = False
+        self.is_over = self.is_reusable = self._is_timeout = False
 
     def feed(self, data: bytes) -> None:
         """Parse received bytes. Empty `data` means that the server has closed the connection."""
@@ -172,10 +172,10 @@ class Responses:
                 return True
         return False
 
-    def end(self, failure: str | None) -> None:
+    def end(self, failure: str | None, *, is_timeout: bool = False) -> None:
         """Mark the connection as unusable, and record `failure` unless the response was already complete."""
         if not self.is_over:
-            self.failure = failure
+            self.failure, self._is_timeout = failure, is_timeout
         self.is_over, self.is_reusable = True, False
 
     def take_body(self) -> bytes:
@@ -185,7 +185,9 @@ class Responses:
 
     def reply(self) -> Response | Lost:
         """Return the complete `Response`, or `Lost` if it failed. Call this method once `is_over` is true."""
-        return Response(self.status, self.headers, self.take_body()) if self.failure is None else Lost(self.failure)
+        if self.failure is None:
+            return Response(self.status, self.headers, self.take_body())
+        return Lost(self.failure, self._is_timeout)
 
     def on_message_begin(self) -> None:
         """Reject a second response to one request, which would be mistaken for the response to the next request."""

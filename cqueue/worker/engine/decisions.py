@@ -7,9 +7,11 @@
     a node refuses it, or it is too large           split it; a single part can never pass
     unclear, and extensions of leases fail, too     repeat it, because this is an outage
     unclear, but extensions are answered            split it; a single part can never pass after a whole lease
+    a timeout, but extensions are answered          split it; after a whole lease, a single part fails its attempt
 
-A failure is unclear if the connection was closed, or if a proxy has answered. packages/javascript has the same
-function, and tests/worker/failed_requests.yaml has the cases for both.
+A failure is unclear if the connection was closed or timed out, or if a proxy has answered. A request that makes
+progress does not time out. packages/javascript has the same function, and tests/worker/failed_requests.yaml has the
+cases for both.
 """
 
 from __future__ import annotations
@@ -20,11 +22,11 @@ from typing import Final, Literal, TypeGuard
 import msgspec
 
 from cqueue.client.job_fields import NewJob
-from cqueue.client.transport.retry import FOREIGN, MISDIRECTED, NOT_UPGRADED
+from cqueue.client.transport.retry import FOREIGN, MISDIRECTED, NOT_UPGRADED, is_timeout
 from cqueue.errors import CqueueError, Refused, Unavailable
 from cqueue.worker.engine.refusals import BEYOND_MAX_DEPTH, REFUSALS
 
-Decision = Literal["repeat", "split", "leave_out", "fail_job", "give_up"]
+Decision = Literal["repeat", "split", "leave_out", "fail_attempt", "fail_job", "give_up"]
 IfNever = Literal["fail_job", "give_up", "drop"]
 """What follows if a request can never pass. `drop` gives it up, too, but does not wait for a whole lease first."""
 
@@ -77,8 +79,15 @@ def decide(
     if parts > 1:
         return "split"
     if is_hopeless:
-        return "fail_job" if if_never == "fail_job" else "give_up"
+        return _last_resort(error, if_never)
     return "repeat"
+
+
+def _last_resort(error: Exception, if_never: IfNever) -> Decision:
+    """What follows a request that is not repeated any more. After timeouts, another attempt may have a better link."""
+    if if_never != "fail_job":
+        return "give_up"
+    return "fail_attempt" if is_timeout(error) else "fail_job"
 
 
 def is_decided(error: Exception) -> TypeGuard[Refused]:

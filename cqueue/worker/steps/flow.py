@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple, NoReturn, Protocol
 import msgspec
 
 from cqueue.client.job_fields import Step
-from cqueue.worker.outcomes import Cancelled, Dead, GivenBack, Parked, StoppedAgain, Suspended
+from cqueue.worker.outcomes import Cancelled, Dead, GivenBack, Parked, StoppedAgain, Suspended, Unreported
 from cqueue.worker.steps.accepted import UnknownResult, name_in_code
 from cqueue.worker.steps.callers import (
     POLL_S,
@@ -234,7 +234,7 @@ class Flow:
     def guarded(self, *names: str) -> Iterator[None]:
         """Surround a step or wait: check that it may begin, and remember any exception that must end the attempt.
 
-        `Cancelled`, `Dead`, `Suspended` and `GivenBack` end the attempt even if the handler catches them.
+        `Cancelled`, `Dead`, `Suspended`, `GivenBack` and `Unreported` end the attempt even if the handler catches them.
         """
         if not names or not all(map(_is_name, names)):
             raise ValueError(f"name: expected 1 to {NAME_CHARS_MAX} printable characters")
@@ -260,7 +260,7 @@ class Flow:
                 self.host.is_cut_short = True
                 self.left = self.left or Cancelled(self.host.reason)
             raise
-        except (Dead, Suspended, GivenBack) as error:
+        except (Dead, Suspended, GivenBack, Unreported) as error:
             self.left = self.left or error
             raise
         finally:

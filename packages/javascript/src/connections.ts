@@ -8,6 +8,7 @@ import { createSecureContext } from "node:tls";
 import { unzipSync } from "node:zlib";
 import { clearTimeout, now, setImmediate, setTimeout } from "./clock.js";
 import { OutcomeUnknown, Unavailable } from "./errors.js";
+import { isUpload, LOOK_MS, Upload } from "./uploads.js";
 
 /** Paths of PEM files. */
 export interface Tls {
@@ -26,6 +27,8 @@ export type Address = { origin: string; login: string | undefined };
 export interface Handle {
   drop?: () => void;
   address?: string | undefined;
+  /** Is called whenever an upload has made progress. */
+  onProgress?: () => void;
   /** A silent request to the same name. This request then takes a new connection, if possible to another address. */
   insteadOf?: Handle | undefined;
 }
@@ -65,6 +68,15 @@ const REREAD_MS = 1_000;
 const SUSPECTS_MAX = 100;
 
 const ignore = () => {};
+
+/** The cause of an error if the client has given up waiting for a response. */
+export class Timeout extends Error {}
+
+/** The error for a request that was sent, at least in part, and got no response. */
+export function lostAt(node: string, error: Error): OutcomeUnknown {
+  const why = `${node} sent no complete response: ${error.message || String(error)}`;
+  return new OutcomeUnknown(why, "no_answer", error instanceof Timeout ? { cause: error } : {});
+}
 
 /** Connections to all nodes. */
 export class Connections {
@@ -142,17 +154,19 @@ export class Connections {
       const tls = protocol === "https:" ? this.#tlsOf(url) : undefined;
       const request = this.#modules[protocol].request(url, { method, headers, agent, lookup: this.#lookup, ...tls });
       // A request that still waits for a connection would emit its error only when it gets one.
-      const cut = (why: string) => {
-        lose(new Error(why));
+      const cut = (why: string, Kind: new (why: string) => Error = Error) => {
+        lose(new Kind(why));
         request.destroy();
       };
       handle.drop = () => isOver || cut("another node has responded");
       const onAbort = () => cut("the call was aborted");
       signal?.addEventListener("abort", onAbort);
       let timer = setTimeout(() => cut(`all ${SOCKETS_MAX} connections are in use`), queueMs);
+      let looking: ReturnType<typeof setTimeout> | undefined;
       const end = () => {
         isOver = true;
         clearTimeout(timer);
+        clearTimeout(looking);
         signal?.removeEventListener("abort", onAbort);
       };
       const lose = (error: Error) => {
@@ -161,7 +175,7 @@ export class Connections {
         if (address && !isOver && !signal?.aborted) this.#suspect(address);
         end();
         const why = error.message || String(error);
-        if (isSent) return reject(new OutcomeUnknown(`${node} sent no complete response: ${why}`, "no_answer"));
+        if (isSent) return reject(lostAt(node, error));
         const unreachable = new Unavailable(`${node} cannot be reached: ${why}`, "unreachable", { retryAfterSeconds: 1 });
         if (Object(request.socket).authorizationError) this.#distrust = unreachable;
         reject(unreachable);
@@ -182,7 +196,8 @@ export class Connections {
         });
       });
       // The same holds for the answer.
-      request.setTimeout(silenceMs, () => setImmediate(() => isOver || cut(`no response within ${silenceMs / 1000} s`)));
+      const giveUp = () => isOver || cut(`no response within ${silenceMs / 1000} s`, Timeout);
+      request.setTimeout(silenceMs, () => setImmediate(giveUp));
       request.on("error", lose);
       request.on("response", (response) => {
         const parts: Buffer[] = [];
@@ -198,7 +213,15 @@ export class Connections {
           if (!request.writableFinished) request.destroy(); // a proxy that has refused a request may never read it
         });
       });
-      request.end(body);
+      if (!isUpload(body)) return void request.end(body);
+      const upload = new Upload(request, body);
+      looking = setTimeout(() => {
+        if (upload.hasMoved()) {
+          request.socket?.setTimeout(silenceMs);
+          handle.onProgress?.();
+        }
+        looking?.refresh();
+      }, LOOK_MS);
     });
   }
 

@@ -3,9 +3,10 @@
  * tests/worker/failed_requests.yaml has the cases for both.
  */
 import { NEW_JOB_FIELDS, REFUSALS } from "./api.js";
+import { Timeout } from "./connections.js";
 import { CqueueError, Refused, Unavailable } from "./errors.js";
 
-export type Decision = "repeat" | "split" | "leave_out" | "fail_job" | "give_up";
+export type Decision = "repeat" | "split" | "leave_out" | "fail_attempt" | "fail_job" | "give_up";
 /** What follows if a request can never pass. `drop` is for progress and log lines, which never wait for long. */
 export type IfNever = "fail_job" | "give_up" | "drop";
 
@@ -32,7 +33,15 @@ export function decide(error: unknown, { parts, hasNewFields, ifNever }: Shape, 
   if (parts > 1) return "split";
   // One failure may be chance, so progress and log lines get a second try.
   if (ifNever === "drop") return cause === "unclear" && blockedLeases === 0 ? "repeat" : "give_up";
-  return cause === "refusal" || (cause === "unclear" && blockedLeases! >= 1) ? ifNever : "repeat";
+  const isHopeless = cause === "refusal" || (cause === "unclear" && blockedLeases! >= 1);
+  if (!isHopeless) return "repeat";
+  // After timeouts, another attempt may have a better link.
+  return ifNever === "fail_job" && isTimeout(error) ? "fail_attempt" : ifNever;
+}
+
+/** Whether a request has failed only because the client gave up waiting for its response. */
+export function isTimeout(error: unknown): boolean {
+  return error instanceof CqueueError && error.cause instanceof Timeout;
 }
 
 /** Why a request has failed. `unclear`: either no node can be reached, or a proxy blocks this very request. */

@@ -7,9 +7,11 @@
  *     leave         the node is checked, and if the check fails, the client hangs up before it asks the next node
  *     check first   the request is sent once, after a check of the node
  *     check         the request is such a check, `GET /readyz`, which fails if another node is the first to be ready
+ *
+ * A node is not silent while an upload to it makes progress.
  */
 import { clearTimeout, now, setImmediate, setTimeout } from "./clock.js";
-import type { Address, Connections, Handle, Reply, Send } from "./connections.js";
+import { type Address, type Connections, type Handle, lostAt, type Reply, type Send, Timeout } from "./connections.js";
 import { type CqueueError, OutcomeUnknown, Refused, Unavailable } from "./errors.js";
 
 /** What to do when a node has been silent for `delayMs`. */
@@ -18,6 +20,8 @@ type Outcome = Reply | Error;
 
 export const HEDGE_MS = 250;
 export const HEDGE_WAITING_MS = 1_000;
+/** How long an upload may stand still before the client checks its node. */
+export const HEDGE_UPLOAD_MS = 500;
 /** A single address is most often a single node, to which a copy only adds load. */
 export const HEDGE_ALONE_MS = 2_000;
 /** The refusals that can stem from one node's tokens, settings or version. What a token may not see is not found. */
@@ -27,7 +31,6 @@ export const NODE_CODES = new Set([
   "http_400", // A node with TLS refuses plain HTTP in this way.
 ]);
 
-const UPLOAD_BYTES_PER_MS = 2_000;
 const CHECK_EVERY_MS = 2_000;
 /** A timer may fire this much before its time. */
 const EARLY_MS = 10;
@@ -105,8 +108,8 @@ export class Hedging {
   #race(node: Address, request: Send, watch: Watch): Promise<Reply> {
     return new Promise((resolve, reject) => {
       const isCheck = watch.mode === "check";
-      const beganMs = now();
-      const delayMs = watch.delayMs + Math.floor((request.body?.length ?? 0) / UPLOAD_BYTES_PER_MS);
+      /** When the node's silence began. */
+      let beganMs = now();
       const handles: Handle[] = [];
       let untried: Address[] | undefined;
       let open = 0;
@@ -121,11 +124,15 @@ export class Hedging {
         if ("status" in outcome) resolve(outcome);
         else reject(outcome);
       };
-      const lose = (why: string) =>
-        finish(new OutcomeUnknown(`${node.origin} sent no complete response: ${why}`, "no_answer"));
+      const lose = (why: string) => finish(lostAt(node.origin, new Timeout(why)));
+      const onProgress = () => {
+        beganMs = now();
+        timer.refresh();
+      };
+      const isStill = () => now() >= beganMs + watch.delayMs - EARLY_MS;
       const ask = (asked: Address, isOwn: boolean) => {
         // A single address may be a load balancer, which gives a new connection to another node.
-        const handle: Handle = { insteadOf: isOwn || this.hasOthers ? undefined : handles[0] };
+        const handle: Handle = { insteadOf: isOwn || this.hasOthers ? undefined : handles[0], onProgress };
         const end = (outcome: Outcome) => isOver || ended(asked, outcome, isOwn);
         handles.push(handle);
         open++;
@@ -165,11 +172,11 @@ export class Hedging {
         checkedMs.set(kind, now());
         const stop = new AbortController();
         handles.push({ drop: () => stop.abort() });
-        void this.#failsCheck(node, watch, stop.signal).then((hasFailed) => hasFailed && goOn());
+        void this.#failsCheck(node, watch, stop.signal).then((hasFailed) => hasFailed && isStill() && goOn());
       };
 
       // If the program has blocked its event loop, the response may be there, and is noticed before `goOn`.
-      const timer = setTimeout(() => setImmediate(goOn), delayMs);
+      const timer = setTimeout(() => setImmediate(goOn), watch.delayMs);
       ask(node, true);
     });
   }

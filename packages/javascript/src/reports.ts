@@ -9,12 +9,13 @@ import type { Attempt } from "./attempts.js";
 import { halves, type Item, takeBatch } from "./batcher.js";
 import { clearTimeout, nextTurn, now, setTimeout, sleep } from "./clock.js";
 import { CODEC_FAILED } from "./codecs.js";
-import { causeOf, codeOf, decide, type Decision, type IfNever, NOT_UPGRADED, type Shape } from "./decisions.js";
+import { causeOf, codeOf, decide, type Decision, type IfNever, isTimeout, NOT_UPGRADED, type Shape } from "./decisions.js";
 import { messageOf } from "./error-text.js";
-import { Cancelled, CqueueError } from "./errors.js";
+import { Cancelled, CqueueError, Dead, Retry } from "./errors.js";
 import type { Plan } from "./held.js";
 import { encode, encodeWellFormed, type Job } from "./jobs.js";
 import type { Call } from "./retry.js";
+import { uploads } from "./uploads.js";
 
 /** Between two tries of a request. It is also how long the client retries, and how long newer reports wait. */
 export const PAUSE_MS = 1_000;
@@ -59,18 +60,27 @@ interface Report extends Tried, Item<ResultAnswer> {
   needs: 5 | 6 | 7 | typeof NEWEST;
 }
 
-/** A request can never pass. The cause is its last error. */
+/** A request is not repeated any more. The cause is its last error. */
 export class Undeliverable extends Error {
   readonly isBlocked: boolean;
+  /** Whether the request has only timed out, so that its job gets another attempt. */
+  readonly isTimeout: boolean;
 
   constructor(cause: unknown) {
     super(messageOf(cause), { cause });
     this.isBlocked = causeOf(cause) === "unclear";
+    this.isTimeout = isTimeout(cause);
+  }
+
+  /** The error for a handler that waits for the request. */
+  failureOf(subject: string): Dead | Retry {
+    return this.isTimeout ? new Retry(this.textOf(subject)) : new Dead(this.textOf(subject));
   }
 
   /** The error for the job. subject: such as "the result was". */
   textOf(subject: string): string {
-    const how = this.isBlocked ? "blocked for the whole lease duration, probably by a proxy" : "refused";
+    let how = this.isBlocked ? "blocked for the whole lease duration, probably by a proxy" : "refused";
+    if (this.isTimeout) how = "not stored, because its upload or the response timed out for the whole lease duration";
     const isTooLarge = (this.cause as { code?: string }).code === "body_too_large";
     const hint = isTooLarge ? " (see the nodes' setting --body-bytes-max)" : "";
     return `${subject} ${how}: ${this.message}${hint}`;
@@ -169,13 +179,21 @@ export class Reports {
     else void this.#sendGroup(group, [report]);
   }
 
-  /** Send one request after the other. What is added meanwhile shares the next request. */
+  /**
+   * Send one request after the other. What is added meanwhile shares the next request, which overtakes a request that
+   * hangs. It waits while uploads make progress, because it would only take a share of their link.
+   */
   async #sendGroup(group: string, waiting: Report[]): Promise<void> {
     this.#waiting.set(group, waiting);
     while (waiting.length > 0) {
       await nextTurn(); // for others of this turn of the event loop
-      await new Promise((resolve) => {
-        const timer = setTimeout(resolve, PAUSE_MS);
+      await new Promise<void>((resolve) => {
+        let { steps } = uploads;
+        const timer = setTimeout(() => {
+          if (uploads.steps === steps) return resolve();
+          steps = uploads.steps;
+          timer.refresh();
+        }, PAUSE_MS);
         void this.#sendBatch(takeBatch(waiting), true).then(() => resolve(clearTimeout(timer)));
       });
     }

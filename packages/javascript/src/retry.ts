@@ -22,10 +22,20 @@ import { clearTimeout, now, setTimeout, sleep } from "./clock.js";
 import { type Address, Connections, type Reply, type Tls } from "./connections.js";
 import { messageOf } from "./error-text.js";
 import { CqueueError, OutcomeUnknown, Refused, Unavailable } from "./errors.js";
-import { HEDGE_ALONE_MS, HEDGE_MS, HEDGE_WAITING_MS, Hedging, isStored, NODE_CODES, type Watch } from "./hedging.js";
+import {
+  HEDGE_ALONE_MS,
+  HEDGE_MS,
+  HEDGE_UPLOAD_MS,
+  HEDGE_WAITING_MS,
+  Hedging,
+  isStored,
+  NODE_CODES,
+  type Watch,
+} from "./hedging.js";
 import { encode } from "./jobs.js";
 import { Session } from "./sessions.js";
 import { type Log, logOf, type Settings, TOKEN } from "./settings.js";
+import { isUpload } from "./uploads.js";
 
 /** What calls have in common. */
 export interface CallOptions {
@@ -244,7 +254,7 @@ export class RetryPolicy {
       if (call.givesUp?.(error, nextMs) || nextMs >= untilMs) throw error;
     };
     const hedging = this.#hedging;
-    let watch = this.#watchOf(call, mayRepeat);
+    let watch = this.#watchOf(call, mayRepeat, body);
     /** The errors of this round, by the position of their node. */
     const errors = new Map<number, CqueueError>();
     for (let rounds = 0; ; ) {
@@ -318,9 +328,10 @@ export class RetryPolicy {
     }
   }
 
-  #watchOf(call: Call, isHarmless: boolean): Watch | undefined {
+  #watchOf(call: Call, isHarmless: boolean, body: Buffer | undefined): Watch | undefined {
     const { takes, leases = Boolean(takes), waitSeconds } = call;
     const { hasOthers } = this.#hedging;
+    if (isHarmless && isUpload(body)) return { mode: "leave", delayMs: HEDGE_UPLOAD_MS };
     if (isHarmless && !waitSeconds && !leases) return { mode: "copy", delayMs: hasOthers ? HEDGE_MS : HEDGE_ALONE_MS };
     if (!hasOthers) return undefined;
     if (isHarmless) return { mode: "leave", delayMs: waitSeconds ? HEDGE_WAITING_MS : HEDGE_MS };

@@ -138,7 +138,8 @@ export class Settler {
       }
       if (isUndeliverable && ifNever === "fail_job") {
         const why = error.textOf(jobs ? "the job's result or its follow-up jobs were" : SUBJECTS[verb]);
-        const failure = verb === "fail" ? withOtherError(fields, error, why) : this.#failure(attempt, why, DEAD);
+        const retry = error.isTimeout ? {} : DEAD;
+        const failure = verb === "fail" ? withOtherError(fields, error, why) : this.#failure(attempt, why, retry);
         return this.#report(attempt, "fail", failure, "give_up");
       }
       code = codeOf(isUndeliverable ? error.cause : error);
@@ -213,7 +214,7 @@ export class Settler {
       const used = attempt.context.usedCost;
       answer = await this.#reports.send(attempt, "progress", used ? { ...report, used } : report, "fail_job");
     } catch (error) {
-      throw error instanceof Undeliverable ? new Dead(error.textOf(`the step ${name} was`)) : cancelled(attempt);
+      throw error instanceof Undeliverable ? error.failureOf(`the step ${name} was`) : cancelled(attempt);
     }
     if (answer.code === "steps_full") throw new Dead(`the job cannot store the step ${name}: ${STEP_LIMITS}`);
     const isAnswered = answer.code === "step_exists";
@@ -235,7 +236,7 @@ export class Settler {
       this.#leases.heed(attempt, { cancel_requested });
     } catch (error) {
       if (error instanceof Parked) throw error;
-      if (error instanceof Undeliverable) throw new Dead(error.textOf("the options of the handler were"));
+      if (error instanceof Undeliverable) throw error.failureOf("the options of the handler were");
       const code = codeOf(error);
       if (LOST.has(code)) this.#leases.heed(attempt, { code }, messageOf(error));
       if (code !== NOT_UPGRADED) throw cancelled(attempt);
@@ -253,7 +254,7 @@ export class Settler {
       } catch (error) {
         if (error instanceof Parked) throw error;
         if (error instanceof Undeliverable && error.cause instanceof MissingKey) throw parkedFor(error.textOf(what));
-        if (error instanceof Undeliverable) throw new Dead(error.textOf(what));
+        if (error instanceof Undeliverable) throw error.failureOf(what);
         const code = codeOf(error);
         if (LOST.has(code)) this.#leases.heed(attempt, { code }, messageOf(error));
         if (NO_ROOM.has(code)) {

@@ -19,6 +19,7 @@ from urllib.parse import urlsplit
 
 POLL_S: Final = 0.05
 """How long `shutdown` may take."""
+PIECE_BYTES: Final = 65_536
 COPY_AFTER_S: Final = 1.0
 """A request that equals one which has been under way for this long is a client's copy, due to a slow machine.
 
@@ -58,6 +59,7 @@ class LossyServer(ThreadingHTTPServer):
     bytes_max: larger bodies are refused. hasty: it refuses them unread, and hangs up at `let_go`.
     lease_seconds: the length that it writes into all requests for leases. A worker with short leases then acts soon,
         but loses no job on a slow machine.
+    bytes_per_s: how fast it reads bodies, as at the end of a slow link.
     login: the `Authorization` that it requires. requests: all that it has got. holding: how many answers it has held
     back. connections: how many it has accepted. sockets: of those, and of its own requests to the node.
     tls: makes it a server of HTTPS.
@@ -65,6 +67,7 @@ class LossyServer(ThreadingHTTPServer):
 
     daemon_threads = True
     request_queue_size = 128
+    bytes_per_s = 0
 
     def __init__(self, node: str, bytes_max: int | None = None, tls: SSLContext | None = None) -> None:
         super().__init__(("127.0.0.1", 0), _Handler)
@@ -139,7 +142,7 @@ class _Handler(BaseHTTPRequestHandler):
             self.server.let_go.wait()
             self.close_connection = True
             return
-        body = self.rfile.read(size)
+        body = self._read_slowly(size) if self.server.bytes_per_s else self.rfile.read(size)
         same, ended = (self.path, str(self.headers), body), Event()
         began_s, first_ended = self.server.under_way.get(same, (time.monotonic(), ended))
         if time.monotonic() > began_s + COPY_AFTER_S and not first_ended.is_set():
@@ -156,6 +159,14 @@ class _Handler(BaseHTTPRequestHandler):
             self._forward(body, refusal)
         finally:
             ended.set()
+
+    def _read_slowly(self, size: int) -> bytes:
+        self.connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, PIECE_BYTES)
+        body = b""
+        while piece := self.rfile.read(min(PIECE_BYTES, size - len(body))):
+            body += piece
+            time.sleep(len(piece) / self.server.bytes_per_s)
+        return body
 
     def _forward(self, body: bytes, refusal: dict[str, Any]) -> None:
         if self.server.login is not None:

@@ -17,6 +17,24 @@
     - {together: [30, enqueue_many, [[{queue: $queue}]]], gives: {done: 30}}
     - {send: [POST, /jobs/left, '{"queue": "$queue"}'], gives: {ready: 30}}
 
+- name: An upload gets past a silent node
+  nodes: [lossy, node]
+  settings: *patient
+  steps:
+    - *silent
+    - {enqueue: [$text(200000), {queue: $queue}], as: added}
+    - {send: [POST, /jobs/left, '{"queue": "$queue"}'], gives: {ready: 1}}
+
+- name: An upload that takes longer than the time limit is sent once
+  realtime: true
+  nodes: [lossy, node]
+  settings: {answer_s: 1.5}
+  steps:
+    - {proxy: {bytes_per_s: 250000}}
+    - {enqueue: [$text(1000000), {queue: $queue}], as: added}
+    - {enqueue: [1, {queue: $queue}], as: added}
+    - {requests: ^/jobs/enqueue, gives: {count: 2}}
+
 - name: A waiting dequeue leaves a silent node, and the job that this node has leased loses no attempt
   nodes: [lossy, node]
   settings: *patient

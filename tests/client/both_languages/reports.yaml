@@ -184,6 +184,25 @@
         - {status: CONCLUDED, result: 1}
         - {status: CONCLUDED, result: 2}
 
+- name: A request that only times out for a whole lease fails its attempt, and not its job
+  realtime: true
+  nodes: [lossy]
+  steps:
+    - enqueue_many:
+        - - {queue: $queue, type: result, backoff: &hour {seconds: 3600}}
+          - {queue: $queue, type: step, backoff: *hour}
+          - {queue: $queue, type: next, backoff: *hour}
+          - {queue: $queue, type: children, backoff: *hour}
+    - {proxy: {lease_seconds: 3600, refusals: [{when: taboo, always: true, silent: true}]}}
+    - work: {queues: $queue, concurrency: 4, lease_seconds: 1}
+      types:
+        result: [{return: taboo}]
+        step: [{catch: [{step_of: [page, [{return: taboo}]]}]}]
+        next: [{enqueue_next: [{queue: $queue, payload: taboo}]}]
+        children: [{gather: [parts, [{queue: $queue, payload: taboo}]]}]
+    - iter_jobs: [{queue: $queue}]
+      gives: [&retried {status: SCHEDULED, errors: [{error: {like: timed out for}}]}, *retried, *retried, *retried]
+
 - name: A job whose children a proxy does not let it read is dead
   nodes: [lossy]
   steps:

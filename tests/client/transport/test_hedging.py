@@ -168,6 +168,22 @@ def test_a_request_takes_over_the_check_of_a_race_that_a_copy_has_won(clock: Sim
     assert second.next_request().target == "/readyz"
 
 
+def test_an_upload_gets_no_copy_and_its_node_is_checked_only_when_it_stands_still(clock: SimpleNamespace) -> None:
+    """While it makes progress, not even the failed check of another request ends it."""
+    sent = first_send(jobs.enqueue("x" * retry.UPLOAD_BYTES_MIN))
+    race, unsent = Race(sent, sent.watch), SimpleNamespace(bytes=1_000)
+    race.unsent_bytes = lambda: unsent.bytes
+    for _ in range(100):
+        for moved_bytes in (1, 0):
+            clock.now_s += race.wait_s
+            hedging.shared.failed_s[sent.node] = clock.now_s - moved_bytes
+            unsent.bytes -= moved_bytes
+            assert (race.next_request(), race.outcome) == (None, None)
+    hedging.shared.failed_s.clear()
+    clock.now_s += retry.HEDGE_UPLOAD_S
+    assert race.next_request().target == "/readyz"
+
+
 def test_a_check_passes_if_no_other_node_is_ready() -> None:
     """During an election, waiting workers stay where they are."""
     sent = hedging.check_of("http://a", Drive().policy.waiting)

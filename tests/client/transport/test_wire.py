@@ -114,8 +114,8 @@ def test_a_silent_node_leaves_the_outcome_unknown(send_all: SendAll, wording) ->
     with socket.create_server(("127.0.0.1", 0)) as listener:
         request = Send(f"http://127.0.0.1:{listener.getsockname()[1]}", "PUT", "/", {}, b"{}", 0.05)
         outcomes = send_all([request, request._replace(body=bytes(20 << 20))], int)
-        assert [type(outcome) for outcome in outcomes] == [Lost] * 2
-        assert outcomes == wording
+        assert [(type(outcome), outcome.is_timeout) for outcome in outcomes] == [(Lost, True)] * 2
+        assert [outcome.why for outcome in outcomes] == wording
 
 
 def test_a_refusal_is_read_although_the_server_does_not_read_the_body() -> None:
