@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from cqueue import Parked, Throttled
+from cqueue.text.error_lines import last_line
 from cqueue.worker import outcomes
 from cqueue.worker.outcomes import ERROR_CHARS_MAX_BEFORE, PARKED_BEFORE_S, UPGRADE_S
 
@@ -54,3 +55,10 @@ def test_each_outcome_ends_as_a_plain_failure(ending, forms):
 def test_a_field_that_cannot_be_encoded_fails_at_once_and_not_in_the_request_of_other_jobs():
     with pytest.raises(TypeError):
         outcomes.failed("error", retry_in_seconds=object())
+
+
+@pytest.mark.parametrize(("frames", "chars"), [(9_000, 9), (9, 90_000), (9_000, 90_000)])
+def test_a_long_error_keeps_the_name_of_its_exception(frames, chars):
+    trace = "Traceback (most recent call last):\n" + '  File "app.py"\n' * frames + "ValueError: " + "x" * chars
+    error = outcomes.failed(trace).fields["error"]
+    assert (len(error), last_line(error)) == (outcomes.ERROR_CHARS_MAX, last_line(trace))
