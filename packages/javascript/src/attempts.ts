@@ -45,6 +45,8 @@ export class Attempt {
   runSeconds: number | undefined;
   /** What the outcome says about this worker. A fault is a failure that the handler has not asked for. */
   verdict: "success" | "fault" | undefined;
+  /** The error text, if the attempt has failed. */
+  error: string | undefined;
   /** The timer of its time limit. */
   timer?: NodeJS.Timeout;
   /** How many steps and gathers wait for the queue, and since when none was answered. */

@@ -104,6 +104,7 @@ export class Settler {
     if (attempt.hasEnded) return;
     if (attempt.beganMs !== undefined) attempt.runSeconds = Math.round(now() - attempt.beganMs) / 1000;
     if (verb === "conclude") attempt.verdict = "success";
+    if (verb === "fail") attempt.error = "error" in fields ? String(fields.error) : "";
     this.#held.move(attempt, "reporting");
     // A job that the worker only gives back has done nothing wrong, so it must not become DEAD.
     const isGivenBack = verb === "release" && !("waits" in fields || "wait_for" in fields);
