@@ -210,6 +210,7 @@ class Explanation(Struct, frozen=True):
     held_by: the ids of the oldest running jobs that use up the concurrency limit at which the job waits.
     refusal: why the jobs that this job adds were refused, with the name of the quota or limit.
     parked: why the job is parked.
+    busy_with: with the reason `workers_busy`, the type of jobs that holds at least half of the workers' slots.
     """
 
     id: int
@@ -225,6 +226,7 @@ class Explanation(Struct, frozen=True):
     held_by: tuple[int, ...] = ()
     refusal: str | None = None
     parked: str | None = None
+    busy_with: str | None = None
 
 
 class Node(Struct, frozen=True):

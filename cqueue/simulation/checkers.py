@@ -213,7 +213,9 @@ def _with_any_roster(result: Result, body: bytes) -> list[Result]:
     if isinstance(result, Explanation) and result.reasons in (["next"], ["behind"]):
         attended = replace(result, attended_ms=getattr(decode(body), "attended_ms", 0))
         busy = replace(attended, reasons=[*result.reasons, "workers_busy"])
-        return [attended, busy, replace(result, reasons=[*result.reasons, "no_consumer"])]
+        busy = replace(busy, busy_with=getattr(decode(body), "busy_with", ""))
+        failing = replace(busy, reasons=[*busy.reasons, "failing_type"])
+        return [attended, busy, failing, replace(result, reasons=[*result.reasons, "no_consumer"])]
     return [result]
 
 

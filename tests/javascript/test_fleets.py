@@ -100,3 +100,48 @@ def test_a_worker_numbers_its_loads(run: Run) -> None:
         show(["1", "2"].map((number) => numbers.includes(number)));
     """
     assert run(FLEET + program) == [[True, True]]
+
+
+@pytest.mark.parametrize(
+    "handlers", ['.job("a", hang).job("mail", mail)', '.job((job) => (job.type === "a" ? hang : mail)())']
+)
+def test_a_type_that_fails_slowly_leaves_slots_to_a_healthy_type(run: Run, handlers: str) -> None:
+    program = f"""
+        let hung = 0, before;
+        const hang = async () => (hung++, await new Promise((resolve) => setTimeout(resolve, 300)), fail("down")());
+        const mail = () => void (before = hung);
+        await add(200);
+        await add(1, {{ type: "mail" }});
+        workers.push(new Worker(undefined, {{ log, concurrency: 4 }}){handlers});
+        void workers[0].run();
+        await until(() => before !== undefined);
+        show(before < 50);
+        await end();
+    """
+    assert run(FLEET + program) == [True]
+
+
+@pytest.mark.parametrize(("text", "events"), [("no customer 7", []), ("the disk is full", ["worker_steps_back"])])
+def test_retries_count_against_a_worker_only_with_another_error(run: Run, text: str, events: list[str]) -> None:
+    program = f"""
+        let hasBegun, failures = 0;
+        const events = [];
+        await add(1);
+        start(() => ((hasBegun = true), gate), {{ concurrency: 1 }});
+        await until(() => hasBegun);
+        await add(30, {{ max_attempts: 2 }});
+        for (let count = 0; count < 30; count++) {{
+          const job = await client.call("POST /jobs/dequeue", {{}}, {{ count: 1 }});
+          const {{ id, lease_token }} = job.jobs[0];
+          const report = {{ lease_token, error: "Error: no customer 12", retry_in_seconds: 600 }};
+          await client.call("POST /jobs/{{id}}/fail", {{ id }}, report);
+        }}
+        const filter = {{ statuses: ["SCHEDULED"] }};
+        await client.call("POST /jobs/update", {{}}, {{ filter, changes: {{ delay_seconds: 0 }} }});
+        const broken = () => {{ failures++; throw new Error("{text}"); }};
+        start(broken, {{ concurrency: 1, log: (event) => event === "worker_steps_back" && events.push(event) }});
+        await until(() => failures === 30 || events.length > 0);
+        show(events);
+        await end();
+    """
+    assert run(FLEET + program) == [events]

@@ -126,7 +126,7 @@ def test_a_failing_worker_learns_whether_another_worker_could_take_over_and_whic
     Worker(calm, "other", **queues | wish).wait()
     do(calm, NODE, Enqueue([NewJob("C", b"1", "mail")]))
     advice = Worker(calm, "failing", **queues).check_in(health={"A": "failing"})
-    assert (advice.ok_elsewhere, advice.ready_types) == ((["A"], ["C", "A"]) if is_ok else ([], []))
+    assert (advice.ok_elsewhere, advice.ready_types) == ((["A"], ["C", "A"]) if is_ok else ([], ["C"]))
 
 
 @alone

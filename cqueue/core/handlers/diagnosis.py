@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
-from itertools import islice
+from itertools import chain, islice
 from typing import Final
 
 from cqueue.core.lifecycle.queue_limits import limits_reached
 from cqueue.core.lifecycle.retention import first_deletion_of_dead
-from cqueue.core.memory.job_memory import is_backing_off
+from cqueue.core.memory.accounts import CHANGE_BYTES
+from cqueue.core.memory.job_memory import errors_of, is_backing_off
 from cqueue.core.state.queues import Queue
 from cqueue.core.state.state import State
 from cqueue.core.state.unread_answers import JOBS_MAX, unread_answers
@@ -30,6 +32,8 @@ NAMED_MAX: Final = 10
 """How many jobs, and how many answers of a job, a problem names."""
 VISITS_MAX: Final = 3_000
 """How many leases, limit keys and shared limits are examined. The queues with unfinished jobs share this number."""
+SAMPLE_JOBS: Final = 1_000
+"""The memory of errors is estimated from about this many jobs."""
 
 
 def diagnose(state: State, reach: Reach | None, now_ms: int) -> Diagnosis:
@@ -48,7 +52,24 @@ def diagnose(state: State, reach: Reach | None, now_ms: int) -> Diagnosis:
         if reaches(reach, name):
             findings += _unread(state, name, now_ms)
     health = [_health(state, queue, now_ms, visits, takes_dead_letters=queue.name in letters) for queue in queues]
-    return Diagnosis(now_ms, state.now_ms // MINUTE_MS, health, findings, state.jobs.marked())
+    error_bytes = {name: taken for name, taken in _error_bytes(state).items() if reaches(reach, name)}
+    return Diagnosis(now_ms, state.now_ms // MINUTE_MS, health, findings, state.jobs.marked(), error_bytes)
+
+
+def _error_bytes(state: State) -> Counter[str]:
+    """Estimate the memory of the errors of unfinished jobs by queue, if the cluster or a quota is nearly full."""
+    taken: Counter[str] = Counter()
+    limits = [
+        (state.taken_bytes, state.max_bytes),
+        *[(it.bytes, it.max_bytes) for it in state.accounts.quotas.values()],
+    ]
+    if all(100 * used < constants.NEAR_PERCENT * allowed for used, allowed in limits):
+        return taken
+    step = len(state.jobs) // SAMPLE_JOBS | 1  # odd, because types of jobs often alternate
+    for job in islice(filter(None, chain.from_iterable(state.jobs.blocks())), 0, None, step):
+        for change in errors_of(job.details) if job.details is not None and not job.finished_index else ():
+            taken[job.queue] += step * (len(change.error or "") + 2 * CHANGE_BYTES)  # the lease, and its end
+    return taken
 
 
 def _health(state: State, queue: Queue, now_ms: int, visits: int, *, takes_dead_letters: bool) -> QueueHealth:

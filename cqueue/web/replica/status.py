@@ -23,7 +23,15 @@ from cqueue.core.types.operations import Reach, reaches
 from cqueue.core.types.queries import GetFigures, ListQuotas
 from cqueue.core.types.results import Diagnosis, Finding, QueueHealth, Quotas
 from cqueue.node.ipc import QUERY, STATUS, WITH_WORKERS, NodeStatus, decode_status, encode
-from cqueue.status_problems import KINDS, of_failing, problem, problems_in, with_problems
+from cqueue.status_problems import (
+    KINDS,
+    of_failing,
+    problem,
+    problems_in,
+    with_problems,
+    with_slot_holder,
+    with_stored_errors,
+)
 from cqueue.web.auth.principal import VIEWERS, Principal, principal_of
 from cqueue.web.http import Environ
 from cqueue.web.http.problems import Problem
@@ -106,6 +114,8 @@ class StatusReader:
         # The released field `failing` counts attempts. For the problems, the broken types take its place.
         judged = replace(report, failing=(), attention=tuple(_attention(states, found, set(broken), at_ms)))
         problems = _problems(judged, node, caller, diagnosis, found)
+        problems = [_with_share_of_errors(each, report.limits, diagnosis) for each in problems]
+        problems = _with_slot_holders(problems, node, caller)
         if _reads_jobs(caller):
             problems = _with_errors_of_dead(problems, statistics.died_lately(found.jobs, at_ms))
         problems += [_of_broken(types, found, caller) for types in broken.values()]
@@ -169,7 +179,8 @@ def _problems(
     report = msgspec.json.decode(statistics.encode(report), type=StatusReport)
     report = replace(report, refused=None) if node.refused_by_queue else report
     problems = list(problems_in(report, _time(diagnosis.now_ms), EMPTY_JOB_BYTES))
-    findings = [*diagnosis.findings, *[each for each in node.of_workers if caller.has_queue(each.subject)]]
+    of_workers = [each for each in node.of_workers if each.code in KINDS and caller.has_queue(each.subject)]
+    findings = [*diagnosis.findings, *of_workers]
     full = tuple([each.subject for each in problems if each.code in {"quota_full", "queue_full"}])
     for queue, refusal in node.refused_by_queue.items():
         if caller.has_queue(queue) and not reaches(full, queue):
@@ -186,6 +197,28 @@ def _problems(
         error = job.error if _reads_jobs(caller) else None
         problems.append(problem("cleanup_dead", queue, _time(job.at_ms), job_id=job.cleanup_id, error=error))
     return _with_types_joined([each for each in problems if caller.queues is None or each.code != "limit_near"])
+
+
+def _with_slot_holders(problems: list[StatusProblem], node: NodeStatus, caller: Principal) -> list[StatusProblem]:
+    """Name the cause of a backlog, if a failing type occupies the queue's workers."""
+    holders: dict[str, str | None] = {}
+    for finding in node.of_workers:
+        if finding.code == "slots_held":
+            queue, _, kind = finding.detail.partition("\n")
+            holders[finding.subject] = kind if _reads_jobs(caller) and caller.has_queue(queue) else None
+    return [with_slot_holder(each, holders[each.subject]) if each.subject in holders else each for each in problems]
+
+
+def _with_share_of_errors(found: StatusProblem, limits: tuple[NearLimit, ...], diagnosis: Diagnosis) -> StatusProblem:
+    """Say how much of a limit on memory is stored errors, if the problem is about such a limit."""
+    for near in limits:
+        of_quota = found.scope == "quota" and found.subject == near.pattern
+        of_cluster = near.limit == "bytes" and (found.scope, found.subject) == ("limit", "bytes")
+        is_refusal = near.limit == "bytes" and found.code == "jobs_refused"
+        if of_quota or of_cluster or is_refusal:
+            taken = [size for queue, size in diagnosis.error_bytes.items() if reaches((near.pattern or "*",), queue)]
+            return with_stored_errors(found, sum(taken), near.used)
+    return found
 
 
 def _with_errors_of_dead(

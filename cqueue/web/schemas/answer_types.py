@@ -96,6 +96,7 @@ _TYPES: Final[dict[str, Any]] = {
     "ConsumerAnswer.name": fields.Consumer,
     "CoveredClusterAnswer.problem": _like(str, None, "the cluster does not respond, or has no leader"),
     "ExplanationAnswer.reasons": _like(str, "why the job is not running", "behind"),
+    "ExplanationAnswer.busy_with": fields.TypeName,
     "ExplanationAnswer.held_by": fields.Id,
     "ExplanationAnswer.refusal": _like(str, None, "the quota 'shop-*' of 1000000 bytes is used up"),
     "ExplanationAnswer.parked": fields.ParkedReason,

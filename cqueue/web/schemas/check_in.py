@@ -44,7 +44,7 @@ class AdviceAnswer(Struct):
 
     give_back: whether an idle worker could run one of the jobs in `waiting`.
     ok_elsewhere: the types that are not `ok` here, and that another worker of their queues runs well.
-    ready_types: if there is such a type, the types that are ready in the worker's queues, or that other workers run.
+    ready_types: the types that are ready in the worker's queues. With `ok_elsewhere`, also those of other workers.
     unserved: by queue, the types of ready jobs that no consumer takes, if the worker has either the queue or the type.
     watch: whether to check in every 5 seconds even without jobs, in order to learn of such types.
     """

@@ -13,7 +13,8 @@ from typing import Final
 from msgspec import Struct
 
 from cqueue import logs
-from cqueue.client.models import Job
+from cqueue.client.job_fields import FailedAttempt, Job
+from cqueue.text.error_lines import folded, last_line
 
 log = logs.of("cqueue.worker.engine")
 
@@ -25,7 +26,7 @@ SUSPECT_STREAK: Final = 5
 MIXED_STREAK: Final = 20
 """Replaces both numbers while a type has mixed outcomes: from a success after a failure, until so many successes.
 
-Such a type has jobs that fail everywhere. Their retries come in waves, and so do not count.
+Such a type has jobs that fail everywhere. Their retries come in waves, and so count only with a new error.
 """
 PROBE_S_MIN: Final = 1.0
 PROBE_S_MAX: Final = 10.0
@@ -35,13 +36,21 @@ FORGET_S: Final = 600.0
 """A type is forgotten if no attempt has ended for `LATELY_S`, or for `FORGET_S` if the last attempt has failed."""
 TYPES_MAX: Final = 1_000
 """Further types are not tracked. Source: docs/reference/api/statistics.md#post-consumerscheck-in."""
+OWN_FAILURES_MAX: Final = 1_000
+"""So many failed attempts are remembered as this worker's own. Names cannot tell, because workers may share a name."""
 
 
 class _Record(Struct, gc=False):
-    """streak: the failures since the last success. mixed: for how many more successes the outcomes count as mixed."""
+    """The recent outcomes of one type.
+
+    mixed: for how many more successes the outcomes count as mixed.
+    streak: the failures since the last success that may be this worker's fault.
+    excused: the other failures since then, of jobs that have failed in the same way at another worker.
+    """
 
     mixed: int = 0
     streak: int = 0
+    excused: int = 0
     ended_s: float = 0.0
     pause_s: float = 0.0
 
@@ -52,26 +61,45 @@ class Health:
     def __init__(self, *, may_step_back: bool) -> None:
         self._may_step_back = may_step_back
         self._records: dict[str, _Record] = {}
+        self._own_failures: dict[tuple[int, int], None] = {}
         self.probes_s: dict[str, float] = {}
 
-    def note(self, job: Job, now_s: float, *, has_failed: bool) -> None:
-        """Count a success, or a failure that the handler has not asked for."""
+    @property
+    def types(self) -> Collection[str]:
+        """The types of which an attempt has ended lately."""
+        return self._records.keys()
+
+    def note(self, job: Job, now_s: float, *, has_failed: bool, error: str = "") -> None:
+        """Count a success, or a failure with `error` that the handler has not asked for."""
         kind = job.type
         record = self._records.get(kind)
         if record is None:
             if len(self._records) >= TYPES_MAX:
                 return
             record = self._records[kind] = _Record()
-        if has_failed and record.mixed and job.attempt > 1 and record.streak < MIXED_STREAK:
+        if has_failed:
+            self._note_failure(record, job, error, now_s)
             return
         record.ended_s = now_s
-        if has_failed:
-            record.streak += 1
-        elif record.streak:
-            record.streak, record.mixed = 0, MIXED_STREAK
+        if record.streak or record.excused:
+            record.streak, record.excused, record.mixed = 0, 0, MIXED_STREAK
             self._resume(kind, "a job has succeeded")
         elif record.mixed:
             record.mixed -= 1
+
+    def _note_failure(self, record: _Record, job: Job, error: str, now_s: float) -> None:
+        alike = _failures_like(error, job)
+        is_excused = any((job.id, each.attempt) not in self._own_failures for each in alike)
+        self._own_failures[job.id, job.attempt] = None
+        if len(self._own_failures) > OWN_FAILURES_MAX:
+            del self._own_failures[next(iter(self._own_failures))]
+        if alike and record.mixed and record.streak < MIXED_STREAK:
+            return
+        record.ended_s = now_s
+        if is_excused:
+            record.excused += 1
+        else:
+            record.streak += 1
 
     def is_suspect(self, kind: str) -> bool:
         """Whether the worker has to step back from a type, if another worker runs that type well."""
@@ -119,7 +147,7 @@ class Health:
     def states(self, now_s: float) -> dict[str, str]:
         """The state of each type, for a check-in. Old records are forgotten."""
         for kind, record in list(self._records.items()):
-            if now_s > record.ended_s + (FORGET_S if record.streak else LATELY_S):
+            if now_s > record.ended_s + (FORGET_S if record.streak or record.excused else LATELY_S):
                 self._resume(kind, "no job of the type has ended for a long time")
                 del self._records[kind]
         return {kind: self._state_of(kind, record, now_s) for kind, record in self._records.items()}
@@ -127,6 +155,14 @@ class Health:
     def _state_of(self, kind: str, record: _Record, now_s: float) -> str:
         if kind in self.probes_s:
             return "stepped_back"
-        if record.streak >= (MIXED_STREAK if record.mixed else FAILING_STREAK):
+        streak_max = MIXED_STREAK if record.mixed else FAILING_STREAK
+        if record.streak >= streak_max:
             return "failing" if self._may_step_back and now_s < record.ended_s + FAILING_S else "flaky"
-        return "ok"
+        # Excused failures are no evidence that the worker runs the type well, either.
+        return "flaky" if record.streak + record.excused >= streak_max else "ok"
+
+
+def _failures_like(error: str, job: Job) -> list[FailedAttempt]:
+    """The earlier failures of a job whose errors are in the same group as `error`."""
+    group = folded(last_line(error)) if job.errors else ""
+    return [each for each in job.errors if folded(last_line(each.error or "")) == group]

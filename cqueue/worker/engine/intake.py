@@ -83,6 +83,10 @@ class Intake:
         self.wanted = self.options
         """The options of the dequeue in flight."""
         self._is_taking = self._has_backlog = False
+        self._wants_healthy = False
+        """Whether the last dequeue has left out the types that fail slowly, so that a usual one may have to follow."""
+        self.unwanted: set[int] = set()
+        """While `put` runs: the ids of the jobs to give back, because other jobs have to come first."""
         self._count = 0
         self._lost_answers = self._singles = 0
         """How many dequeues in a row have failed although a node answers, and how many jobs to take one by one."""
@@ -148,7 +152,7 @@ class Intake:
             may_renew, refused_s = self._plan.has_token_file, math.inf
             wait_s = 0.0 if until_empty else WAIT_S
             self._accept(jobs)
-            if until_empty and not jobs and not is_full:
+            if until_empty and self._shows_empty_queues(jobs, was_full=is_full):
                 self._executors.coroutines.hurry_batches()
                 left = await self._count_left(client)
                 if left is None or left.ready:
@@ -160,6 +164,10 @@ class Intake:
                 else:
                     self.left = {name: jobs for name, jobs in asdict(left).items() if jobs}
                     return
+
+    def _shows_empty_queues(self, jobs: Sequence[Job], *, was_full: bool) -> bool:
+        """Whether the last dequeue has found nothing, although it was neither a prefetch nor only for healthy types."""
+        return not (jobs or was_full or self._wants_healthy)
 
     async def _take_spare(self, client: WatchedClient, stop_asked: asyncio.Event) -> None:
         def send(count: int, wait_s: float) -> Awaitable[list[Job]]:
@@ -191,7 +199,8 @@ class Intake:
             return 0
         if now_s > self._ended_s + AHEAD_S:  # The new jobs may be long ones, whose even spread matters more.
             return 0
-        if self.check_ins is None or self.check_ins.narrow(self.options) is not self.options:
+        check_ins = self.check_ins
+        if check_ins is None or check_ins.slow_failures.failing or check_ins.narrow(self.options) is not self.options:
             return 0
         return min(self._prefetch.ahead(now_s), plan.settings.concurrency - self._executors.busy, self._room())
 
@@ -203,7 +212,7 @@ class Intake:
             options: DequeueOptions = {**self.wanted, "wait": wait_s}
             return client.run(requests.dequeue_many(count, **options)._replace(timeout_s=timeout_s))
 
-        if self._is_full():
+        if self._is_full() or self._wants_healthy:
             wait_s = 0.0
         elif self.wanted is not self.options:
             wait_s = min(wait_s, STEPPED_BACK_WAIT_S)
@@ -242,8 +251,20 @@ class Intake:
         wanted = self.options if self.check_ins is None else self.check_ins.narrow(self.options)
         if wanted is None:
             return 0
-        self._is_taking, self._count, self.wanted = True, count, wanted
+        self.wanted, self._wants_healthy = wanted, False
+        if self.check_ins is not None and self.check_ins.slow_failures.failing:
+            count = self._put_healthy_first(self.check_ins, count)
+        self._is_taking, self._count = count > 0, count
         return count
+
+    def _put_healthy_first(self, check_ins: CheckIns, count: int) -> int:
+        """Narrow the next dequeue while types fail slowly, and return its count."""
+        held = [attempt.job for attempt in self._held if attempt.phase in {"waiting", "running"}]
+        types, free = check_ins.types_of(self.wanted), self.concurrency - self._executors.busy
+        request = check_ins.slow_failures.choose(count, types, held, free, self._loop.time())
+        if request.types is not None:
+            self.wanted, self._wants_healthy = {**self.wanted, "types": request.types}, True
+        return request.count
 
     def end_taking(self, jobs: Sequence[Job]) -> None:
         """Accept the jobs that a report has dequeued, and allow the next dequeue."""
@@ -252,11 +273,14 @@ class Intake:
         self._held.changed.set()
 
     def _accept(self, jobs: Sequence[Job]) -> None:
-        self._has_backlog = len(jobs) == self._count
+        if self.check_ins is not None and self.check_ins.slow_failures.failing:
+            self.unwanted = self.check_ins.slow_failures.refuse(jobs, self._count, self._loop.time())
+        self._has_backlog = len(jobs) == self._count and not self.unwanted
         if self._has_backlog and self.check_ins is not None:
             self.check_ins.backlog_s = self._loop.time()
         if jobs:
             self._put(jobs)
+            self.unwanted.clear()
             self._wants_spare.set()
 
     def _room(self) -> int:

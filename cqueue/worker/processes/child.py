@@ -10,6 +10,7 @@ from typing import Final, Literal
 
 from cqueue.worker.processes import held_jobs
 from cqueue.worker.processes.handover import Handover
+from cqueue.worker.processes.shared_note import SharedNote
 
 RETIRES: Final = 1
 DONE: Final = 2
@@ -28,11 +29,11 @@ Role = Literal["first", "further", "replacement", "solo"]
 class Child:
     """What a child shares with the parent, which creates this object before it forks.
 
-    served: for a solo process, the handover of the child whose jobs it runs.
+    shared_note: the same for all children. served: for a solo process, the handover of the child whose jobs it runs.
     """
 
-    def __init__(self, role: Role, served: Handover | None = None) -> None:
-        self.role = role
+    def __init__(self, role: Role, shared_note: SharedNote, served: Handover | None = None) -> None:
+        self.role, self.shared_note = role, shared_note
         self.is_solo = role == "solo"
         self.descriptor = held_jobs.create(1)
         self.held = held_jobs.HeldJobs(self.descriptor)

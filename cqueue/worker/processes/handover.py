@@ -25,11 +25,15 @@ UNAVAILABLE: Final = 3
 """The flag with which the parent says that the solo process cannot start."""
 STARTING: Final = 4
 """The flag that says that the solo process imports the application, or opens the lifespan."""
-_FLAGS: Final = 5
+SURVIVED: Final = 5
+"""The flag that says that the solo process has outlived the last job that it was sent."""
+DIED: Final = 6
+"""The flag with which the parent says that the solo process has crashed since the last job was sent."""
+_FLAGS: Final = 7
 
 
 class Handover:
-    """Five `flags`, and room for one job. The parent creates it before it forks."""
+    """The `flags`, and room for one job. The parent creates it before it forks."""
 
     def __init__(self) -> None:
         self.flags = mmap.mmap(-1, _FLAGS)
@@ -54,6 +58,7 @@ class Handover:
             file.seek(0)
             file.write(msgspec.json.encode(job))
             file.truncate()
+        self.flags[SURVIVED] = self.flags[DIED] = 0
         self.flags[FULL] = 1
 
     def receive(self) -> Job:

@@ -7,6 +7,7 @@ import { Refused } from "./errors.js";
 import { Health, TYPES_MAX } from "./health.js";
 import type { Held, Plan } from "./held.js";
 import type { Job } from "./jobs.js";
+import { SlowFailures } from "./slow-failures.js";
 
 const WAITED_MS = 50;
 const STEPPED_BACK_MS = 250;
@@ -27,6 +28,7 @@ export class CheckIns {
   readonly #closing: AbortSignal;
   readonly #releaseWaiting: () => void;
   readonly #health: Health;
+  readonly slowFailures: SlowFailures;
   readonly #name = randomBytes(8).toString("hex");
   #advice = ALONE;
   /** The states other than `ok` in the last check-in, as JSON. */
@@ -35,7 +37,7 @@ export class CheckIns {
   /** When the next check-in may be sent; Infinity while one is under way. */
   #maySendMs = 0;
   #mayHoldMs = 0;
-  #hasSuspect = false;
+  #hasQuestion = false;
   #isHolding = false;
   /** When the worker last got all the jobs that it had asked for, which shows that no other worker was idle. */
   backlogMs = -Infinity;
@@ -46,6 +48,17 @@ export class CheckIns {
     this.#closing = closing;
     this.#releaseWaiting = releaseWaiting;
     this.#health = new Health(!plan.neverStepBack, plan.log);
+    this.slowFailures = new SlowFailures(plan);
+  }
+
+  /** Whether the worker takes all types and has to leave some out, so that it needs the names of the others. */
+  get #needsTypes(): boolean {
+    return this.slowFailures.failing.size > 0 && this.#plan.handlers.has(undefined);
+  }
+
+  /** The types that stand for all types in a dequeue: those that were ready or have run lately. */
+  get knownTypes(): string[] {
+    return [...new Set([...this.#advice.ready_types, ...this.#health.types])];
   }
 
   /** The value of the header `Consumer-Load`. */
@@ -63,7 +76,7 @@ export class CheckIns {
     if (this.#isHolding) return [];
     const avoids = (type: string) => this.#health.avoids(type, now());
     if (![...this.#health.probesMs.keys()].some(avoids)) return types;
-    return (types ?? this.#advice.ready_types).filter((type) => !avoids(type));
+    return (types ?? this.knownTypes).filter((type) => !avoids(type));
   }
 
   /** Those of the new jobs that must not run here. */
@@ -74,12 +87,23 @@ export class CheckIns {
   }
 
   /** Count an outcome. A worker that may have to step back takes no jobs until a node has said whether it must. */
-  note({ job, context, verdict }: Attempt): void {
-    if (!verdict || context.firmReason === "cancelled") return;
+  note({ job, context, verdict, error, beganMs }: Attempt): void {
+    if (context.firmReason === "cancelled") return;
     const nowMs = now();
-    this.#health.note(job, nowMs, verdict === "fault");
-    if (verdict !== "fault" || !this.#health.isSuspect(job.type)) return;
-    this.#hasSuspect = true;
+    if (verdict === "success") {
+      this.#health.note(job, nowMs);
+      this.slowFailures.failing.delete(job.type);
+    }
+    if (error === undefined) return;
+    if (verdict === "fault") this.#health.note(job, nowMs, error);
+    const isNewlySlow = this.slowFailures.noteFailure(job, nowMs, nowMs - (beganMs ?? nowMs));
+    const isSuspect = verdict === "fault" && this.#health.isSuspect(job.type);
+    if (isSuspect || (isNewlySlow && this.#needsTypes)) this.#hold(nowMs);
+  }
+
+  /** Check in soon, and take no jobs until the response, unless the worker has just waited in vain. */
+  #hold(nowMs: number): void {
+    this.#hasQuestion = true;
     if (nowMs < this.#mayHoldMs) return;
     this.#isHolding = true;
     void this.checkInIfDue();
@@ -89,16 +113,19 @@ export class CheckIns {
   async checkInIfDue(): Promise<void> {
     const nowMs = now();
     if (nowMs < this.#maySendMs) return;
+    this.slowFailures.forgetOld(nowMs);
     const states = this.#health.states(nowMs);
     const waiting = this.#waiting(nowMs);
     const troubles = JSON.stringify([...states].filter(([, state]) => state !== "ok"));
-    const hasNews = waiting.length > 0 || this.#hasSuspect || troubles !== this.#troubles;
+    const hasNews = waiting.length > 0 || this.#hasQuestion || troubles !== this.#troubles;
     if (!hasNews && nowMs < this.#sentMs + this.#pauseMs()) return;
     const wasHolding = this.#isHolding;
-    this.#hasSuspect = false;
+    this.#hasQuestion = false;
     this.#sentMs = nowMs;
     this.#maySendMs = Infinity;
     for (const { type } of this.#held.attempts.keys()) if (!states.has(type)) states.set(type, "ok");
+    // Without these, the nodes would think that a type has no worker.
+    for (const type of this.slowFailures.leftOut) if (!states.has(type)) states.set(type, "flaky");
     try {
       const advice = await this.#send({ health: Object.fromEntries([...states].slice(0, TYPES_MAX)), waiting });
       const stepsBack = this.#follow(advice);
@@ -113,7 +140,7 @@ export class CheckIns {
   }
 
   #pauseMs(): number {
-    if (this.hasSteppedBack) return STEPPED_BACK_MS;
+    if (this.hasSteppedBack || (this.#needsTypes && this.#held.attempts.size > 0)) return STEPPED_BACK_MS;
     return this.#held.attempts.size > 0 || this.#advice.watch ? ALIVE_MS : IDLE_MS;
   }
 

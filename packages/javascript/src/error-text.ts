@@ -57,6 +57,14 @@ export function mainLineOf(text: string): string {
   return whole.trim().slice(0, LINE_CHARS_MAX).toWellFormed();
 }
 
+/** The main line of an error without its values, much as a node groups errors. Status codes such as "HTTP 503" stay. */
+export function groupOf(text: string): string {
+  return mainLineOf(text)
+    .replace(/(?<![\w.$-])(['"])(?![A-Za-z_][\w.$-]*\1).*?\1|[\w.+-]+@[\w.-]+|(?<=\?)[\w.%-]+=\S*/g, "#")
+    .replace(/((?:error|code|errno|exit|http|signal|status)[ =:([]{1,3}\d{1,3}\b)|\w*\d\w*/gi, (_, code?: string) => code ?? "#")
+    .replace(/#(?:[-.:/+, ]{0,2}#)+/g, "#");
+}
+
 /** A text that a node accepts. Of a long one, the start has the message, and the end has the frames and causes. */
 export function shortened(text: string): string {
   const half = ERROR_CHARS_MAX / 2;

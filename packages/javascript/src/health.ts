@@ -1,4 +1,5 @@
 /** `Health`: how each type of job fares in this worker. cqueue/worker/engine/health.py explains the rules and numbers. */
+import { groupOf } from "./error-text.js";
 import type { Job } from "./jobs.js";
 import type { Log } from "./settings.js";
 
@@ -10,14 +11,18 @@ const PROBE_MS_MIN = 1_000;
 const PROBE_MS_MAX = 10_000;
 const LATELY_MS = 60_000;
 const FORGET_MS = 600_000;
+const OWN_FAILURES_MAX = 1_000;
 export const TYPES_MAX = 1_000;
 
 export type State = "ok" | "flaky" | "failing" | "stepped_back";
 
-/** streak: the failures since the last success. mixed: for how many more successes the outcomes count as mixed. */
 interface Outcomes {
+  /** For how many more successes the outcomes count as mixed. */
   mixed: number;
+  /** The failures since the last success that may be this worker's fault. */
   streak: number;
+  /** The other failures since then, of jobs that have failed in the same way at another worker. */
+  excused: number;
   endedMs: number;
   pauseMs: number;
 }
@@ -26,6 +31,8 @@ export class Health {
   readonly #mayStepBack: boolean;
   readonly #log: Log;
   readonly #records = new Map<string, Outcomes>();
+  /** The job ids and numbers of the last attempts that have failed here. */
+  readonly #ownFailures = new Set<string>();
   /** When the next probe is due, for each type from which the worker has stepped back. */
   readonly probesMs = new Map<string, number>();
 
@@ -34,19 +41,42 @@ export class Health {
     this.#log = log;
   }
 
-  /** Count a success, or a failure that the handler has not asked for. */
-  note({ type, attempt }: Job, nowMs: number, hasFailed: boolean): void {
+  /** The types of which an attempt has ended lately. */
+  get types(): string[] {
+    return [...this.#records.keys()];
+  }
+
+  /** Count a success, or a failure with `error` that the handler has not asked for. */
+  note(job: Job, nowMs: number, error?: string): void {
+    const { type } = job;
     let record = this.#records.get(type);
     if (!record) {
       if (this.#records.size >= TYPES_MAX) return;
-      record = { mixed: 0, streak: 0, endedMs: 0, pauseMs: 0 };
+      record = { mixed: 0, streak: 0, excused: 0, endedMs: 0, pauseMs: 0 };
       this.#records.set(type, record);
     }
-    if (hasFailed && record.mixed && attempt > 1 && record.streak < MIXED_STREAK) return;
+    if (error !== undefined) {
+      this.#noteFailure(record, job, error, nowMs);
+      return;
+    }
     record.endedMs = nowMs;
-    if (!hasFailed) record.mixed = record.streak ? MIXED_STREAK : Math.max(record.mixed - 1, 0);
-    record.streak = hasFailed ? record.streak + 1 : 0;
-    if (!hasFailed) this.#resume(type, "a job has succeeded");
+    record.mixed = record.streak || record.excused ? MIXED_STREAK : Math.max(record.mixed - 1, 0);
+    record.streak = 0;
+    record.excused = 0;
+    this.#resume(type, "a job has succeeded");
+  }
+
+  #noteFailure(record: Outcomes, { id, attempt, errors = [] }: Job, error: string, nowMs: number): void {
+    const group = errors.length > 0 ? groupOf(error) : "";
+    const alike = errors.filter((each) => groupOf(each.error ?? "") === group);
+    const isExcused = alike.some((each) => !this.#ownFailures.has(`${id} ${each.attempt}`));
+    this.#ownFailures.add(`${id} ${attempt}`);
+    const [oldest = ""] = this.#ownFailures;
+    if (this.#ownFailures.size > OWN_FAILURES_MAX) this.#ownFailures.delete(oldest);
+    if (alike.length > 0 && record.mixed && record.streak < MIXED_STREAK) return;
+    record.endedMs = nowMs;
+    if (isExcused) record.excused++;
+    else record.streak++;
   }
 
   /** Whether the worker has to step back from a type, if another worker runs that type well. */
@@ -97,16 +127,17 @@ export class Health {
   /** The state of each type, for a check-in. Old records are forgotten. */
   states(nowMs: number): Map<string, State> {
     for (const [type, record] of this.#records) {
-      if (nowMs <= record.endedMs + (record.streak ? FORGET_MS : LATELY_MS)) continue;
+      if (nowMs <= record.endedMs + (record.streak || record.excused ? FORGET_MS : LATELY_MS)) continue;
       this.#resume(type, "no job of the type has ended for a long time");
       this.#records.delete(type);
     }
     return new Map([...this.#records].map(([type, record]) => [type, this.#stateOf(type, record, nowMs)]));
   }
 
-  #stateOf(type: string, { mixed, streak, endedMs }: Outcomes, nowMs: number): State {
+  #stateOf(type: string, { mixed, streak, excused, endedMs }: Outcomes, nowMs: number): State {
     if (this.probesMs.has(type)) return "stepped_back";
-    if (streak < (mixed ? MIXED_STREAK : FAILING_STREAK)) return "ok";
+    const streakMax = mixed ? MIXED_STREAK : FAILING_STREAK;
+    if (streak < streakMax) return streak + excused < streakMax ? "ok" : "flaky";
     return this.#mayStepBack && nowMs < endedMs + FAILING_MS ? "failing" : "flaky";
   }
 }

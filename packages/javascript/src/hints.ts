@@ -44,6 +44,9 @@ export function whyWaiting(found: ExplanationAnswer, job: Job): string {
   const specific = found.reasons.filter((name) => name !== "next" && name !== "behind");
   const textOf = (name: string) =>
     name === "parked" ? "the job is parked, because {parked}" : (REASONS[name] ?? name);
-  const text = (specific.length > 0 ? specific : found.reasons).map(textOf).join("; ");
+  const texts = (specific.length > 0 ? specific : found.reasons).map(textOf);
+  if (found.busy_with && !specific.includes("failing_type"))
+    texts.push("jobs of the type {busy_with} hold their slots");
+  const text = texts.join("; ");
   return text.replace(/\{(?:job\.)?(\w+)\}/g, (_, name: string) => String(values[name]));
 }

@@ -30,13 +30,18 @@ const TAKE_SECONDS = 5;
 /** A job is left to its lease after this many dequeues in a row have failed although a node answers. */
 const LOST_MAX = 3;
 
+/** Gets the jobs that were taken, and those of them to give back because other jobs have to come first. */
+type Accept = (jobs: readonly Job[], unwanted: readonly Job[]) => void;
+
 export class Intake {
   readonly #plan: Plan;
   readonly #held: Held;
   readonly #checkIns: CheckIns;
   readonly #stopping: AbortSignal;
-  readonly #accept: (jobs: readonly Job[]) => void;
+  readonly #accept: Accept;
   #isTaking = false;
+  /** Whether the last dequeue has left out the types that fail slowly, so that a usual one may have to follow. */
+  #wantsHealthy = false;
   /** Is called after the first dequeue that succeeds. */
   onAccepted: (() => void) | undefined;
   /** How many jobs the last request has asked for, and whether it has got them all. */
@@ -54,8 +59,7 @@ export class Intake {
   #lostAnswers = 0;
   #singles = 0;
 
-  /** accept: gets the jobs that were taken. */
-  constructor(plan: Plan, held: Held, checkIns: CheckIns, stopping: AbortSignal, accept: (jobs: readonly Job[]) => void) {
+  constructor(plan: Plan, held: Held, checkIns: CheckIns, stopping: AbortSignal, accept: Accept) {
     this.#plan = plan;
     this.#held = held;
     this.#checkIns = checkIns;
@@ -78,10 +82,11 @@ export class Intake {
       }
       // A job that is held may return to the queue just after the node has looked.
       const wasIdle = this.#held.attempts.size === 0;
+      const mayWait = !isFull && !this.#wantsHealthy;
       let jobs: Job[] | undefined;
       if (this.#checkIns.hasSteppedBack) wait = Math.min(wait, STEPPED_BACK_SECONDS);
       try {
-        jobs = await this.#dequeue({ ...takes, wait: isFull ? 0 : wait }, closing);
+        jobs = await this.#dequeue({ ...takes, wait: mayWait ? wait : 0 }, closing);
         this.onAccepted?.();
         this.onAccepted = undefined;
       } catch (error) {
@@ -94,7 +99,7 @@ export class Intake {
       wait = untilEmpty ? 0 : WAIT_SECONDS;
       if (signal.aborted) return;
       if (!jobs) await this.#held.change(PAUSE_MS);
-      else if (untilEmpty && jobs.length === 0 && !isFull) {
+      else if (untilEmpty && jobs.length === 0 && mayWait) {
         const left = await this.#countLeft({ ...takes, types: this.#types() }, signal);
         if (signal.aborted) return;
         if (left.ready) wait = HELD_BACK_SECONDS;
@@ -148,9 +153,19 @@ export class Intake {
     if (count <= 0) return undefined;
     const types = this.#checkIns.narrow(this.#types());
     if (types?.length === 0) return undefined;
+    const chosen = this.#checkIns.slowFailures.failing.size > 0 ? this.#healthyFirst(count, types) : { count };
+    if (chosen.count <= 0) return undefined;
     this.#isTaking = true;
-    this.#count = count;
-    return { ...which, types, count, wait: 0 };
+    this.#count = chosen.count;
+    this.#wantsHealthy = chosen.healthy !== undefined;
+    return { ...which, types: chosen.healthy ?? types, count: chosen.count, wait: 0 };
+  }
+
+  /** Narrow the next dequeue while types fail slowly. */
+  #healthyFirst(count: number, types = this.#checkIns.knownTypes): { count: number; healthy?: string[] } {
+    const { attempts, running, waiting } = this.#held;
+    const held = [...attempts.values()].filter((each) => each.hasPlace || each.phase === "waiting").map(({ job }) => job);
+    return this.#checkIns.slowFailures.choose(count, types, held, this.#plan.concurrency - running - waiting.length, now());
   }
 
   #types(): string[] | undefined {
@@ -164,9 +179,11 @@ export class Intake {
 
   took(jobs: readonly Job[]): void {
     this.#isTaking = false;
-    this.#hasBacklog = jobs.length === this.#count;
+    const { slowFailures } = this.#checkIns;
+    const unwanted = slowFailures.failing.size > 0 ? slowFailures.refuse(jobs, this.#count, now()) : [];
+    this.#hasBacklog = jobs.length === this.#count && unwanted.length === 0;
     if (this.#hasBacklog) this.#checkIns.backlogMs = now();
-    this.#accept(jobs);
+    this.#accept(jobs, unwanted);
   }
 
   countEnded(attempt: Attempt): void {

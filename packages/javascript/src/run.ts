@@ -64,7 +64,7 @@ export class Run {
     const { attempts } = this.#held;
     this.#plan = plan;
     this.#checkIns = new CheckIns(plan, this.#held, this.#closing.signal, () => this.#releaseWaiting());
-    this.#intake = new Intake(plan, this.#held, this.#checkIns, this.#stopping.signal, (jobs) => this.#accept(jobs));
+    this.#intake = new Intake(plan, this.#held, this.#checkIns, this.#stopping.signal, (...taken) => this.#accept(...taken));
     this.#intake.onAccepted = onAccepted;
     const reports = new Reports(plan, this.#intake, this.#closing.signal);
     this.#keeper = new Keeper(plan);
@@ -176,9 +176,10 @@ export class Run {
     while (!isDone() && now() < untilMs) await this.#held.change(Math.min(untilMs - now(), WATCH_MS));
   }
 
-  #accept(jobs: readonly Job[]): void {
+  #accept(jobs: readonly Job[], unwanted: readonly Job[]): void {
     const takenMs = now();
     const refused = this.#keeper.claimDequeue() ? this.#checkIns.refused(jobs, takenMs) : new Set(jobs);
+    for (const job of unwanted) refused.add(job);
     for (const job of jobs) {
       const attempt = new Attempt(job, new Context(job, this.#host), takenMs);
       this.#keeper.add(attempt);

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from asyncio import sleep
 from itertools import pairwise
+from types import SimpleNamespace
 
 import pytest
 
@@ -14,7 +15,9 @@ from cqueue.worker.engine import check_ins, health
 from cqueue.worker.engine.health import FAILING_S, FORGET_S, LATELY_S, MIXED_STREAK, SUSPECT_STREAK, Health
 from tests.worker.timeline import CHECK_INS, DEQUEUES, DONE, INVALID, WAITS, play, played, work
 
-MAIL, RETRY = made_up_job(type="mail"), made_up_job(type="mail", attempt=2)
+MAIL = made_up_job(type="mail")
+RETRY = made_up_job(type="mail", id=77, attempt=2, errors=[SimpleNamespace(attempt=1, error=None)])
+"""A job that has failed in the same way at another worker."""
 
 
 def health_after(*outcomes):
@@ -36,6 +39,7 @@ def health_after(*outcomes):
         ([(MAIL, True, 1), (MAIL, False, MIXED_STREAK), (MAIL, True, 2)], 1, "ok"),
         ([(MAIL, True, 1), (MAIL, False, MIXED_STREAK + 1), (MAIL, True, 2)], 1, "failing"),
         ([(MAIL, True, 1), (MAIL, False, 1), (RETRY, True, MIXED_STREAK)], 1, "ok"),
+        ([(RETRY, True, SUSPECT_STREAK)], 1, "flaky"),
     ],
 )
 def test_the_state_of_a_type_follows_from_its_recent_outcomes(outcomes, now_s, state):

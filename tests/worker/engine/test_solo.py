@@ -15,9 +15,9 @@ from cqueue.web.schemas.job import job_json
 from cqueue.worker.context import made_up_job
 from cqueue.worker.engine.batches import BatchContext
 from cqueue.worker.engine.lease_keeper import BLOCKED, CRASHED, ENDED
-from cqueue.worker.engine.solo import is_suspect, next_suspect
+from cqueue.worker.engine.solo import WAIT_S_MAX, is_suspect, next_suspect
 from cqueue.worker.plan import Batching
-from cqueue.worker.processes.handover import READY, STARTING, UNAVAILABLE, WANTED, Handover
+from cqueue.worker.processes.handover import DIED, READY, STARTING, SURVIVED, UNAVAILABLE, WANTED, Handover
 from tests.worker.timeline import DEQUEUES, DONE, STOP, played, work
 
 FAILED_AT = datetime(2030, 1, 1, tzinfo=UTC)
@@ -97,7 +97,7 @@ async def test_a_process_with_one_slot_runs_a_suspect_itself(line):
 
 @played()
 async def test_a_retiring_process_returns_its_suspects(line):
-    add_suspects(line, 0)
+    add_suspects(line, 0, type="video")
     line.add(0.2)
     line.start(work, handover=Handover(), max_memory_mib=1)
     await line.task
@@ -136,3 +136,42 @@ async def test_without_a_solo_process_the_suspects_take_turns(line):
     add_suspects(line, 1, 1)
     line.start(work, handover=handover)
     assert await line.stop_after(0.5) == [DONE, "QUEUED"]
+
+
+async def take_in_solo(handover, outcome=None):
+    """Act as the solo process: take the next job, and set the flag of its outcome. Returns its id."""
+    job = await next_suspect(handover)
+    if outcome is not None:
+        await sleep(0.1)
+        handover.flags[outcome] = 1
+    return job.id
+
+
+async def start_after_crash(line, handover):
+    """Start a worker with one suspect and two new jobs of its type."""
+    add_suspects(line, 0)
+    line.add(0, 0)
+    line.start(work, handover=handover)
+    await sleep(0.1)
+
+
+@played()
+async def test_new_jobs_of_a_crashing_type_run_apart_until_one_survives(line):
+    handover = Handover()
+    await start_after_crash(line, handover)
+    assert [await take_in_solo(handover, DIED), await take_in_solo(handover, SURVIVED)] == [2, 3]
+    for job_id in (2, 3):
+        line.intervene("conclude", job_id)
+    line.add(0)
+    await sleep(1)
+    assert await line.stop_after(0) == ["QUEUED", DONE, DONE, DONE]
+
+
+@played()
+async def test_new_jobs_do_not_wait_for_a_long_job_after_a_single_crash(line):
+    handover = Handover()
+    await start_after_crash(line, handover)
+    job_id = await take_in_solo(handover)
+    await sleep(WAIT_S_MAX + 0.5)
+    line.intervene("conclude", job_id)
+    assert await line.stop_after(0) == ["QUEUED", DONE, DONE]
