@@ -2,7 +2,7 @@
 
 DESIGN.md explains it; `node.Consensus` is what the replica uses. Only this package and the simulator import PySyncObj.
 
-A member of the cluster is one object. Its class is divided into six classes, each of which inherits from the class
+A member of the cluster is one object. Its class is divided into seven classes, each of which inherits from the class
 above it:
 
     class            file                  adds
@@ -10,10 +10,11 @@ above it:
     Elections        elections.py          votes, pre-votes, and the recovery of a node that has lost its data
     Histories        forced_bootstrap.py   refusing or joining a leader whose log split off in a forced bootstrap
     LogReplication   log_replication.py    AppendEntries, acknowledgements, the commit index, and snapshot transfer
+    SignsOfLife      signs_of_life.py      keeping a leader while links or disks are slow
     Membership       membership.py         the members in effect, the ids of their data, and the feature level
     Consensus        node.py               the constructor, proposals, applying entries, and the steps of an iteration
 
-The classes inherit from each other because PySyncObj calls their methods on itself: all except `Histories`
+The classes inherit from each other because PySyncObj calls their methods on itself: most of them
 override methods of PySyncObj. So all classes share their attributes. A class may use the attributes that the classes
 above it declare, and may also set them: many are initialised in `Consensus.__init__` and `Membership._begin_with`, or
 by PySyncObj. A class changes the behaviour of a class above it by overriding a method, such as `_become_leader`, and

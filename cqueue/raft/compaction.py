@@ -13,6 +13,8 @@ COMPACT_BYTES: Final = 64 * 1024 * 1024
 """Take a snapshot once it frees this much disk space, and at least as much as the last snapshot takes."""
 COMPACT_STRETCH: Final = 4
 """A large snapshot raises `REPLAY_S`, and the size of a log that is kept in memory, at most by this factor."""
+CATCH_UP_STRETCH: Final = 2
+"""While a follower catches up from a snapshot, the log may grow by this factor before a newer snapshot is taken."""
 REPLAY_S: Final = 5.0
 """Take a snapshot once the entries since the last snapshot took this long to apply, as a restart would take as long."""
 TRAILING_ENTRIES: Final = 1_000
@@ -33,6 +35,8 @@ class LogCompaction:
     """Decides when to take a snapshot, and how much of the log to keep.
 
     is_wanted: whether to take a snapshot even if it frees little: a follower needs it, or the disk is nearly full.
+    is_in_use: whether a follower receives the newest snapshot, or the entries after it. A newer snapshot would make
+        that follower start again.
     applying_s: how long it took to apply the entries since the last snapshot was begun.
     archived_index: the last entry that the archiver has; None if no entries are kept for an archiver.
     keep_from: after an erasure, no snapshot and no entry with a lower index may stay, in memory or in a file.
@@ -54,7 +58,7 @@ class LogCompaction:
         compact_bytes: int,
         trailing_entries: int,
     ) -> None:
-        self.is_wanted = False
+        self.is_wanted = self.is_in_use = False
         self.applying_s = 0.0
         self.archived_index: int | None = None
         self.keep_from = self._rewrite = 0
@@ -160,4 +164,13 @@ class LogCompaction:
         bounded_bytes = min(max(self._compact_bytes, needed_bytes), COMPACT_STRETCH * self._compact_bytes)
         enough_bytes = max(bounded_bytes, needed_bytes) if self._journal.has_files else bounded_bytes
         freed_bytes = self._journal.bytes_between(self._latest.index, applied) + kept_bytes - needed_bytes
+        if self.is_in_use:
+            return freed_bytes >= self._bytes_max_in_use(enough_bytes)
         return freed_bytes >= enough_bytes or self.applying_s * self._compact_bytes >= REPLAY_S * bounded_bytes
+
+    def _bytes_max_in_use(self, enough_bytes: int) -> int:
+        """How far the log may grow for a follower. One that needs more is slower than the cluster's writes."""
+        stretched_bytes = CATCH_UP_STRETCH * enough_bytes
+        if self._journal.has_files:
+            return stretched_bytes
+        return min(stretched_bytes, COMPACT_STRETCH * self._compact_bytes)

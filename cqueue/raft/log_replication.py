@@ -9,6 +9,7 @@ stored and loaded (Raft 5).
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
 from math import inf
@@ -33,6 +34,7 @@ WINDOW_BYTES_MAX: Final = 8 * 1024 * 1024
 PIECE_BYTES: Final = 512 * 1024
 """Size of one piece of a snapshot."""
 PIECE_AGAIN_S: Final = 0.5
+"""The shortest time after which a piece is sent again, if the follower has not stored it."""
 ANNOUNCE_AFTER_S: Final = 0.002
 """How long the news of a commit waits for the next AppendEntries, if no client of the follower waits for the log."""
 
@@ -41,12 +43,20 @@ ANNOUNCE_AFTER_S: Final = 0.002
 class _Outgoing:
     """A snapshot being sent to a follower.
 
-    offset: bytes the follower has acknowledged. sent_s: when the last piece was sent.
+    offset: bytes the follower has acknowledged. sent_s: when the piece at that offset was sent; -inf if it is due.
     """
 
     image: Image
     offset: int = 0
     sent_s: float = float("-inf")
+
+    def is_lost(self, answer: Message, now_s: float) -> bool:
+        """Whether an answer with the old offset shows that the last piece is no longer under way.
+
+        Messages arrive in order, so the answer to a later heartbeat does. Versions before 1.3 do not say which message
+        they answer.
+        """
+        return bool(answer.get("sent_s", now_s) > self.sent_s) and now_s - self.sent_s >= PIECE_AGAIN_S
 
 
 @dataclass(slots=True)
@@ -64,6 +74,10 @@ class LogReplication(Histories):
         the wrong one, the copy would make a majority against the correct member.
     is_awaited: returns whether a client of this node waits for entries to be applied.
     _learners: nodes that receive the log and do not count toward a majority.
+    _answered_s: {follower: when it last answered}. Unlike a sign of life, an answer waits for the link and the disk.
+    _rewinds: {follower: how often this leader has changed the place from which it sends}. Messages carry the number.
+    _leader_rewinds: that number in the last message of this node's leader; None from versions before 1.3.
+    _catching_up: the followers that were sent a snapshot, and have not been sent all committed entries since.
     _window_from: {follower: index after which sent entries count as unacknowledged}.
     _sent_commit: {follower: the commit index it was last sent}.
     _sent_synced: {follower: the index up to which it was told that this leader's log is on disk}.
@@ -84,6 +98,10 @@ class LogReplication(Histories):
     is_state_in_doubt = False
     _unsent_entries = False
     _unsent_commit = False
+    _answered_s: dict[Peer, float]
+    _rewinds: Counter[Peer]
+    _leader_rewinds: int | None = None
+    _catching_up: set[Peer]
     _window_from: dict[Peer, int]
     _sent_commit: dict[Peer, int]
     _sent_synced: dict[Peer, int]
@@ -97,7 +115,14 @@ class LogReplication(Histories):
     _outgoing: dict[Peer, _Outgoing]
     _incoming: _Incoming | None = None
 
+    def _begin_replication(self) -> None:
+        """Initialise the attributes of this class at start."""
+        self._window_from, self._sent_commit, self._sent_synced, self._outgoing = {}, {}, {}, {}
+        self._idle, self._catching_up = set(), set()
+        self._answered_s, self._rewinds = {}, Counter()
+
     def _become_leader(self) -> None:
+        self._answered_s = dict.fromkeys(self._peers, self._clock.monotonic_s())
         self._window_from.clear()
         self._sent_commit.clear()
         self._sent_synced.clear()
@@ -146,6 +171,7 @@ class LogReplication(Histories):
                 entries=entries,
                 log_ms=self._leader_clock.now_ms(),
                 served_ms=self.outages.served_ms,
+                rewinds=self._rewinds[peer],
                 **unsynced,
             )
             self._sent_commit[peer] = self.commit_index
@@ -207,7 +233,7 @@ class LogReplication(Histories):
         if node not in self._peers and node not in self._learners:
             return False
         if self._keeps_leader(message):
-            self._answered_s[node] = self._clock.monotonic_s()
+            self._alive_s[node] = self._answered_s[node] = self._clock.monotonic_s()
         return True
 
     def _keeps_leader(self, message: Message) -> bool:
@@ -248,8 +274,9 @@ class LogReplication(Histories):
                 self._idle.discard(node)
             counts = message["counts"] and not self._has_earlier_memory(node)
             match, following = self._match_index, self._next_index
-            moved = message["reset"]
-            if message["reset"]:
+            moved = message["reset"] and not self._is_rewound(node, message)
+            if moved:
+                self._rewinds[node] += 1
                 following[node] = next_index
                 self._window_from[node] = next_index - 1
             if message["success"]:
@@ -258,13 +285,23 @@ class LogReplication(Histories):
                     match[node] = max(match[node], next_index - 1)
                 following[node] = max(following[node], next_index)
                 self._window_from[node] = max(self._window_from.get(node, 0), next_index - 1)
-                self._outgoing.pop(node, None)
+                if node in self._outgoing and following[node] > self._journal[0].index:
+                    del self._outgoing[node]
+                    self._rewinds[node] += 1  # The follower refuses the heartbeats of the finished transfer.
                 if counts:
                     self._note_counted(node)
                 self._unsent_commit = True
             if moved and following[node] <= self.last_index:
                 self._unsent_entries = True
         return False
+
+    def _is_rewound(self, node: Peer, refusal: Message) -> bool:
+        """Whether a follower refuses a message from before this leader went back, so that the remedy is under way.
+
+        The follower refuses every message that was sent behind a gap. Each refusal would repeat a whole window.
+        """
+        rewinds = refusal.get("rewinds")
+        return rewinds is not None and bool(rewinds < self._rewinds[node])
 
     def _commit_replicated(self) -> None:
         """Commit the entries of this term that a majority has on disk, with or without this leader (3.6.2, 10.2.1)."""
@@ -278,6 +315,10 @@ class LogReplication(Histories):
             self._leader_commit_index = self.commit_index
 
     # -- follower: entries ---------------------------------------------------------------------
+
+    def _note_leader(self, node: Peer, message: Message) -> None:
+        super()._note_leader(node, message)
+        self._leader_rewinds = message.get("rewinds")
 
     def _on_append_entries(self, node: Peer, message: Message) -> bool:
         if self._is_outdated(node, message) or self._refuses_history(node, message):
@@ -420,6 +461,7 @@ class LogReplication(Histories):
             counts=self._recovery is None,
             life=0 if self._recovery is None else self._incarnation,
             idle=not self.is_awaited(),
+            **({"rewinds": self._leader_rewinds} if reset else {}),
         )
 
     # -- leader: snapshots ---------------------------------------------------------------------
@@ -434,12 +476,12 @@ class LogReplication(Histories):
         outgoing = self._outgoing.get(peer)
         if outgoing is None or outgoing.image != image:
             outgoing = self._outgoing[peer] = _Outgoing(image)
-        now_s = self._clock.monotonic_s()
-        data = b""
-        if now_s - outgoing.sent_s >= PIECE_AGAIN_S:
-            outgoing.sent_s = now_s
-            data = self._snapshots.read(outgoing.offset, PIECE_BYTES)
+        self._catching_up.add(peer)
+        is_due = outgoing.sent_s == -inf
+        data = self._snapshots.read(outgoing.offset, PIECE_BYTES) if is_due else b""
         self._send_snapshot_message(peer, image, outgoing.offset, data)
+        if is_due:
+            outgoing.sent_s = self._clock.monotonic_s()
 
     def _send_snapshot_message(self, peer: Peer, image: Image, offset: int, data: bytes) -> None:
         self._send(
@@ -451,13 +493,22 @@ class LogReplication(Histories):
             bytes=image.bytes,
             offset=offset,
             data=data,
+            sent_s=self._clock.monotonic_s(),
+            rewinds=self._rewinds[peer],
         )
+
+    def _is_snapshot_in_use(self) -> bool:
+        """Whether a follower still needs the newest snapshot, or the entries after it."""
+        if self._catching_up:
+            receivers = self._catching_up & self._connected if self.is_leader else set()
+            self._catching_up = {peer for peer in receivers if self._next_index[peer] <= self.commit_index}
+        return bool(self._catching_up)
 
     def _on_snapshot_received(self, node: Peer, message: Message) -> bool:
         outgoing = self._outgoing.get(node)
         if not self._is_answer(node, message) or outgoing is None or outgoing.image.index != message["index"]:
             return False
-        if message["offset"] != outgoing.offset:
+        if message["offset"] != outgoing.offset or outgoing.is_lost(message, self._clock.monotonic_s()):
             outgoing.offset, outgoing.sent_s = message["offset"], float("-inf")
             self._unsent_entries = True
         return False
@@ -487,7 +538,8 @@ class LogReplication(Histories):
             self._stop_receiving()
         else:
             counts = self._recovery is None
-            self._send(node, "snapshot_received", index=index, offset=incoming.offset, counts=counts)
+            echo = {"sent_s": message["sent_s"]} if "sent_s" in message else {}
+            self._send(node, "snapshot_received", index=index, offset=incoming.offset, counts=counts, **echo)
         return False
 
     def _stop_receiving(self) -> None:

@@ -180,7 +180,7 @@ class MemberChanges:
                 self._end_change(None)
         elif change.hands_over:
             to = change.order.node if change.order.verb == TRANSFER else None
-            if change.until_s <= now_s:
+            if change.until_s + self._raft.disks_s <= now_s:
                 who = f"{to} did not" if to else "no other member could"
                 self._end_change(
                     Failure("not_caught_up", f"{who} take over as leader within {self._timing.election_s_max:g} s")
@@ -219,7 +219,7 @@ class MemberChanges:
                 self._set_learners()
             change.index = self._raft.append_configuration(configuration)
             self._set_learners()
-        elif change.until_s <= now_s:
+        elif change.until_s + self._raft.disks_s <= now_s:
             who = ", ".join(silent if is_up else [*silent, node])
             self._end_change(
                 Failure(

@@ -31,15 +31,15 @@ from cqueue.raft.configuration import (
     short_digest,
 )
 from cqueue.raft.elections import Recovery
-from cqueue.raft.log_replication import LogReplication
 from cqueue.raft.pysyncobj_base import NO_OP, Message, Peer
+from cqueue.raft.signs_of_life import SignsOfLife
 
 log = logs.of(__name__)
 
 PLACEHOLDER: Final = Peer("placeholder:0")
 
 
-class Membership(LogReplication):
+class Membership(SignsOfLife):
     """Tracks the cluster's members, the ids of their data, and their feature level.
 
     level_max: the highest feature level this node can decode (cqueue.core.types.feature_level).
@@ -51,6 +51,7 @@ class Membership(LogReplication):
     _leaving_members: the former members that stay connected because their removal is not committed.
     _unused_incarnation: the id that this node's data gets if it turns out to be outdated; unique to this start.
     _levels: {connected peer: the highest feature level it supports}.
+    _with_tickets: the peers that say, when they lead, whether they hold a proposal. Versions before 1.3 do not.
     _all_read_all: whether the members have agreed on this version's highest level. The level never falls, so
         operations need no further check.
     """
@@ -64,6 +65,7 @@ class Membership(LogReplication):
     _leaving_members: set[str]
     _unused_incarnation: int
     _levels: dict[Peer, int]
+    _with_tickets: set[Peer]
     _all_read_all = False
 
     def _begin_with(self, incarnation: int, node_id: str, first: Configuration) -> set[Peer]:
@@ -72,6 +74,7 @@ class Membership(LogReplication):
         self._unused_incarnation = incarnation - 2
         self._incarnations, self._recovering, self._asked, self._levels = {}, {}, {}, {}
         self._learners = set()
+        self._with_tickets = set()
         self._holds = {}
         self._first, self._leaving_members = first, set()
         self._configuration = self._journal.configuration or first
@@ -162,6 +165,7 @@ class Membership(LogReplication):
         """Start to track a node's log position, if it is not tracked yet."""
         self._next_index.setdefault(peer, self.last_index + 1)
         self._match_index.setdefault(peer, 0)
+        self._alive_s.setdefault(peer, self._clock.monotonic_s())
         self._answered_s.setdefault(peer, self._clock.monotonic_s())
 
     def expect_learner(self, peer: Peer) -> None:
@@ -225,19 +229,24 @@ class Membership(LogReplication):
             level=self.level_max,
             hold=self.hold_level,
             log_ms=self.log_ms,
+            wall_ms=self._clock.wall_ms(),
             life=self._incarnation,
+            tickets=True,
         )
 
     def forget_connection(self, node: Peer) -> None:
         """Let Raft take `node` to be down, whether or not the connection to that node is still open."""
         self._incarnations.pop(node, None)
         self._levels.pop(node, None)  # it may reconnect with another version
+        self._with_tickets.discard(node)
         super()._on_disconnected(node)
 
     def _on_configuration(self, node: Peer, message: Message) -> bool:
         self._levels[node] = message["level"]
         self._holds[node] = message.get("hold", 0)  # versions before 1.0 do not send it
-        self._learn_time(message)
+        self._learn_time(node, message)
+        if "tickets" in message:
+            self._with_tickets.add(node)
         if "life" in message:  # versions before 0.4 do not send it
             self._incarnations[node] = message["life"]
         theirs = decode_members(message["configuration"])

@@ -26,6 +26,7 @@ from cqueue.raft.clock import Clock, LeaderClock
 from cqueue.raft.compaction import COMPACT_BYTES, TRAILING_ENTRIES, LogCompaction
 from cqueue.raft.configuration import MEMBERS, ORIGINS_LEVEL, Configuration, Origin, short_digest, single_log_name
 from cqueue.raft.elections import Recovery
+from cqueue.raft.held_proposals import HeldProposals, Proposal
 from cqueue.raft.lag import Lag
 from cqueue.raft.member_changes import MemberChanges
 from cqueue.raft.membership import Membership
@@ -51,6 +52,8 @@ class Consensus(Membership):
     is_full_tick: whether this iteration of the event loop also checks timers. That happens every `FULL_TICK_S`, when a
         heartbeat or election is due, and always while the members or the leader change or this node recovers.
     applying_s: how long it took to apply all entries since this node started.
+    on_lost: called with the ticket of a proposal that the leader does not hold; see `ask_for`.
+    _ticket: the last ticket that this node has given to a proposal. The first one is random, as a node may restart.
     _full_tick_index, _full_tick_leader: the applied index and the leader when the last such iteration began.
 
     Args:
@@ -61,6 +64,7 @@ class Consensus(Membership):
         on_install: called with the state of an installed snapshot, which replaces the present state.
         state: encodes the present state; called in a forked child.
         state_bytes: memory used by the state; shows when the state has shrunk and a snapshot pays off.
+        state_ms: the log's time in the state, before which no leader starts that time.
         transport: factory, called with (this object, own node, other nodes); see `HoldingTransport`.
         restored: the snapshot the present state was restored from, if any.
         level_max: the highest feature level this node can decode (cqueue.core.types.feature_level).
@@ -71,6 +75,10 @@ class Consensus(Membership):
         Unusable: another version of PySyncObj is installed.
         UnreadableEntry: the members have agreed on a higher feature level than this node can decode.
     """
+
+    _full_tick_at_s = _maintain_at_s = 0.0
+    _full_tick_index = -1
+    _full_tick_leader: Peer | None = None
 
     def __init__(
         self,
@@ -88,6 +96,7 @@ class Consensus(Membership):
         state: EncodeState,
         restored: Image | None = None,
         state_bytes: Callable[[], int] = lambda: 0,
+        state_ms: Callable[[], int] = lambda: 0,
         level_max: int = LEVEL,
         hold_level: int = 0,
         compact_bytes: int = COMPACT_BYTES,
@@ -105,6 +114,10 @@ class Consensus(Membership):
         self._on_apply = on_apply
         self._on_install = on_install
         self._state = state
+        self._state_ms = state_ms
+        self._held = HeldProposals()
+        self._ticket = incarnation
+        self.on_lost: Callable[[int], None] = lambda _ticket: None
         self.compaction = LogCompaction(
             journal, snapshots, state, state_bytes, compact_bytes=compact_bytes, trailing_entries=trailing_entries
         )
@@ -113,17 +126,14 @@ class Consensus(Membership):
         self._lag = Lag(timing.election_s_max)
         self._has_voted = not journal.was_empty
         self._voters = set()
-        self._window_from, self._sent_commit, self._sent_synced, self._outgoing = {}, {}, {}, {}
-        self._idle = set()
+        self._begin_replication()
         self.is_awaited = lambda: True
         self.applying_s = 0.0
         self.is_full_tick = True
-        self._full_tick_at_s = self._maintain_at_s = 0.0
-        self._full_tick_index = -1
-        self._full_tick_leader: Peer | None = None
         # Handlers by message type. A handler returns whether PySyncObj should process the message as well.
-        self.heard: set[str] = set()  # the senders of the messages for `on_message`, until the reader clears them
+        self.heard: set[str] = set()  # who has sent a part, or a message for `on_message`; the reader clears it
         self._checks: dict[str, Callable[[Peer, Message], bool]] = {
+            "alive": self._on_alive,
             "append_entries": self._on_append_entries,
             "apply_command": self._on_apply_command,
             "committed": self._on_committed,
@@ -134,6 +144,8 @@ class Consensus(Membership):
             "other_history": self._on_other_history,
             "pre_vote": self._on_pre_vote,
             "pre_vote_granted": self._on_pre_vote_granted,
+            "proposal_lost": self._on_proposal_lost,
+            "proposal_query": self._on_proposal_query,
             "recovery_answer": self._on_recovery_answer,
             "recovery_query": self._on_recovery_query,
             "request_vote": self._on_request_vote,
@@ -154,22 +166,11 @@ class Consensus(Membership):
         # The parts have to exist before PySyncObj's constructor runs, because it reads every property.
         self.origins = Origins(self, journal, self._first, repair)
         self.changes = MemberChanges(self, self.origins, journal.writer, clock, timing)
-        conf = SyncObjConf(
-            autoTick=False,
-            raftMinTimeout=timing.election_s_min,
-            raftMaxTimeout=timing.election_s_max,
-            appendEntriesPeriod=timing.heartbeat_s,
-            leaderFallbackTimeout=timing.fallback_s,
-            connectionTimeout=_NEVER,
-            appendEntriesUseBatch=True,
-            commandsWaitLeader=False,
-            logCompactionMinEntries=_NEVER,
-            logCompactionMinTime=_NEVER,
-        )
         # PySyncObj's own clock, the kernel's raw one, drifts from the monotonic clock.
         pysyncobj_module.monotonicTime = clock.monotonic_s
         with _replaced_parts(journal):
-            super().__init__(Peer(node_id), others, conf, nodeClass=Peer, transportClass=transport)
+            super().__init__(Peer(node_id), others, _conf_of(timing), nodeClass=Peer, transportClass=transport)
+        self._transport.on_part = self._on_part
         if restored is not None:
             self.applied_index = restored.index
             self.commit_index = max(self.commit_index, restored.index)
@@ -189,6 +190,11 @@ class Consensus(Membership):
     def why_unreachable(self) -> str:
         """See `HoldingTransport`."""
         return self._transport.why_unreachable
+
+    @property
+    def slow_links(self) -> dict[str, int]:
+        """{node id: bytes per second} for the nodes whose messages take long to arrive here."""
+        return self._transport.slow_links.rates(self._clock.monotonic_s())
 
     @property
     def applied_term(self) -> int:
@@ -261,16 +267,35 @@ class Consensus(Membership):
 
         self._checks[kind] = check
 
-    def propose(self, data: bytes) -> None:
+    def propose(self, data: bytes, ticket: int = 0) -> None:
         """Propose an entry: append it if this node leads, else forward it to the leader.
 
-        There is no callback. The proposer recognises its entry when it is applied, and proposes it again after a
-        timeout: a proposal may be lost, and may be appended twice.
+        There is no callback, and a proposal may be lost or appended twice. The proposer recognises its entry when it is
+        applied. With a `ticket` from `new_ticket`, the proposer can find out whether to propose it again (`ask_for`).
         """
         if self._role == LEADER:
-            self._append_proposal(data)
+            self._take_proposal(self._me, ticket, data)
         elif self._leader is not None:
-            self._send(self._leader, "apply_command", command=REGULAR + data, sent_ms=self.now_ms())
+            self._send(self._leader, "apply_command", command=REGULAR + data, sent_ms=self.now_ms(), ticket=ticket)
+
+    def new_ticket(self) -> int:
+        """A number for one call of `propose`."""
+        self._ticket += 1
+        return self._ticket
+
+    def ask_for(self, ticket: int) -> None:
+        """Have `on_lost` called, now or later, unless the leader holds the proposal with this ticket.
+
+        The question follows the proposal on the same connection, so a proposal that is still under way is not lost. A
+        leader before version 1.3 cannot be asked. The question or its answer may be lost, too.
+        """
+        if self._role == LEADER:
+            if not self._held.holds(self._me, ticket, self.applied_index):
+                self.on_lost(ticket)
+        elif self._leader in self._with_tickets:
+            self._send(self._leader, "proposal_query", ticket=ticket, applied=self.applied_index)
+        else:
+            self.on_lost(ticket)
 
     def is_late(self, message: Message) -> bool:
         """Whether a forwarded request was under way for too long. Versions before 0.9 do not say when they sent it."""
@@ -297,6 +322,8 @@ class Consensus(Membership):
 
     def tick(self) -> None:
         """Commit, apply and send pending entries; if `is_full_tick` is set, also run elections and other timers."""
+        if self._held.waiting:
+            self._append_waiting()
         if self.is_full_tick:
             if self._role == LEADER:
                 self.outages.note_service()
@@ -355,17 +382,51 @@ class Consensus(Membership):
         if not self.is_late(message):
             self._proposer = node
             self._idle.discard(node)
-            self._append_proposal(message["command"][1:])
+            self._take_proposal(node, message.get("ticket", 0), message["command"][1:], message.get("sent_ms", 0))
         return False
 
-    def _append_proposal(self, data: bytes) -> None:
-        """Append a proposal, stamped with the leader's time.
+    def _on_proposal_query(self, node: Peer, message: Message) -> bool:
+        if not self.is_leader or not self._held.holds(node, message["ticket"], message["applied"]):
+            self._send(node, "proposal_lost", ticket=message["ticket"])
+        return False
 
-        If this node does not lead, the proposal is dropped: the proposer notices, and proposes it again.
+    def _on_proposal_lost(self, _node: Peer, message: Message) -> bool:
+        self.on_lost(message["ticket"])
+        return False
+
+    @property
+    def _may_append(self) -> bool:
+        return self._role == LEADER and not self.changes.is_handing_over
+
+    def _take_proposal(self, proposer: Peer, ticket: int, data: bytes, sent_ms: int = 0) -> None:
+        """Append a proposal, or let it wait for the end of a silence.
+
+        If this node does not lead, the proposal is dropped: the proposer notices, and proposes it again. So is a
+        proposal without a ticket during a silence, because its repetitions would pile up.
         """
-        if self._role == LEADER and not self.changes.is_handing_over:
-            for entry in self.outages.stamp(data, self.level):
-                self._append(entry)
+        if not self._may_append:
+            return
+        if not self.outages.is_silent():
+            if self._held.waiting:
+                self._append_waiting()
+            self._append_proposal(proposer, ticket, data)
+        elif ticket:
+            self._held.waiting.append(Proposal(proposer, ticket, data, sent_ms or self.now_ms()))
+
+    def _append_waiting(self) -> None:
+        """Once a silence is over, append the proposals that have waited for that, unless they are too old by now."""
+        if self._may_append and self.outages.is_silent():
+            return
+        waiting, self._held.waiting = self._held.waiting, []
+        for proposer, ticket, data, sent_ms in waiting:
+            if self._may_append and self.now_ms() - sent_ms <= FORWARD_MS_MAX:
+                self._append_proposal(proposer, ticket, data)
+
+    def _append_proposal(self, proposer: Peer, ticket: int, data: bytes) -> None:
+        for entry in self.outages.stamp(data, self.level):
+            index = self._append(entry)
+        if ticket:
+            self._held.note_appended(proposer, ticket, index)
 
     def _receive(self, node: Peer, message: Message) -> None:
         if (node not in self._connected or message["type"] in WITH_LOG_END) and not self.origins.admits(node, message):
@@ -427,6 +488,7 @@ class Consensus(Membership):
     def _become_leader(self) -> None:
         is_new_cluster = self.last_index == 1
         self.changes.on_elected()
+        self._held = HeldProposals()
         super()._become_leader()
         self.outages.on_elected(is_new_cluster=is_new_cluster)
 
@@ -434,6 +496,11 @@ class Consensus(Membership):
         self.origins.on_leader_message(node)
         super()._note_leader(node, message)
         self.outages.on_leader_message(message)
+
+    def _on_part(self, node: Peer) -> None:
+        if node in self._connected:
+            self.heard.add(str(node.id))
+            super()._on_part(node)
 
     def _on_next_node_idx(self, node: Peer, message: Message) -> bool:
         if self.changes.is_adding(node) and message["success"] and self._is_answer(node, message):
@@ -445,7 +512,23 @@ class Consensus(Membership):
         return False
 
     def _compact_log(self) -> None:
+        self.compaction.is_in_use = self._is_snapshot_in_use()
         self.compaction.advance(self.applied_index)
+
+
+def _conf_of(timing: Timing) -> SyncObjConf:
+    return SyncObjConf(
+        autoTick=False,
+        raftMinTimeout=timing.election_s_min,
+        raftMaxTimeout=timing.election_s_max,
+        appendEntriesPeriod=timing.heartbeat_s,
+        leaderFallbackTimeout=timing.fallback_s,
+        connectionTimeout=_NEVER,
+        appendEntriesUseBatch=True,
+        commandsWaitLeader=False,
+        logCompactionMinEntries=_NEVER,
+        logCompactionMinTime=_NEVER,
+    )
 
 
 @contextmanager

@@ -3,7 +3,8 @@
 `cqueue.core.state.outages` has what follows from an outage. There are two kinds:
 
 - A node becomes leader. The outage began when it last knew of a working leader.
-- A leader goes on after a silence: it was suspended or blocked, or no majority of the disks answered it.
+- A leader goes on after a silence: it was suspended or blocked, or no majority of the disks answered it. Signs of
+  life do not end a silence, because they commit nothing.
 """
 
 from __future__ import annotations
@@ -76,17 +77,18 @@ class Outages:
         self._outage = Outage(now_ms, length_ms)
         self.served_ms, self._grace_ends_ms = now_ms - length_ms, now_ms + length_ms
 
-    def stamp(self, data: bytes, level: int) -> list[bytes]:
-        """On the leader: the entries for a proposal, with the log's time. An outage that is not logged yet comes first.
-
-        During a silence the proposal is dropped, because its time would end leases that no holder could renew. Its
-        proposer repeats it.
-        """
+    def is_silent(self) -> bool:
+        """On the leader: whether a silence lasts. An entry's time would then end leases that no holder could renew."""
         silent_from_s = self._clock.monotonic_s() - self.silence_s_max
         if self._served_s < silent_from_s:
             self.note_service()
-            if self._served_s < silent_from_s:
-                return []
+        return self._served_s < silent_from_s
+
+    def stamp(self, data: bytes, level: int) -> list[bytes]:
+        """On a leader that is not silent: the entries for a proposal, with the log's time.
+
+        An outage that is not logged yet comes first.
+        """
         now_ms = self._leader_clock.now_ms()
         entries = []
         if self._outage is not None:

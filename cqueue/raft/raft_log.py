@@ -151,6 +151,7 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
 
     writes_done: how many writes have ended. Writes are numbered from 1.
     promised_write: the number of the write with the newest term, vote, incarnation or right to vote.
+    _took_s: how long the last write took that had changes to store.
     _stored_index, _writing_index: up to where the log equals what is on disk, and what the running write leaves there.
     _entries: the entries, with consecutive indexes. Before the index `_held_from` their commands are only on disk and
         are empty here: use `command_at` or `slice` to get a command.
@@ -164,6 +165,7 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
         self.writer = writer or Writer()
         self.has_files = store.has_files
         self.is_writing = False
+        self._took_s = 0.0
         self._writes_begun = self.writes_done = self.promised_write = 0
         self._meta = meta = store.meta
         self._entries = store.load()
@@ -461,6 +463,11 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
         """Whether the disk has stalled, or does not keep up with the disks of the majority."""
         return self.is_writing and (self.writer.busy_s > STALLED_S or self.lacks_too_much(self._meta.commit_index))
 
+    @property
+    def write_s(self) -> float:
+        """How long a write takes at present, judging by the last one and the running one; at most `STALLED_S`."""
+        return min(max(self._took_s, self.writer.busy_s), STALLED_S)
+
     def lacks_too_much(self, index: int) -> bool:
         """Whether the entries up to `index` that are not stored yet exceed their limit."""
         return self.is_writing and self.bytes_between(self._stored_index, index) > UNWRITTEN_BYTES_MAX
@@ -500,6 +507,8 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
             NotWritten: it has failed. What waits for it must never be sent, and the node has to stop.
         """
         if self.is_writing and self.writer.is_done(wait=wait):
+            if self.writes_done < self._writes_begun:
+                self._took_s = self.writer.took_s
             self.is_writing, self.writes_done, self._stored_index = False, self._writes_begun, self._writing_index
             self._unload_old_commands()
 

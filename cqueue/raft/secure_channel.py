@@ -109,6 +109,11 @@ class Link:
         """Whether the other end is authenticated and messages can be sent."""
         return self.peer is not None
 
+    @property
+    def incomplete_bytes(self) -> int:
+        """How much of the next frame has arrived."""
+        return len(self._buffer)
+
     def take_unsent(self) -> bytes:
         """Return the handshake data to send now."""
         unsent, self._unsent = self._unsent, b""

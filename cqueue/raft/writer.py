@@ -11,7 +11,12 @@ Write = Callable[[], None]
 
 
 class Writer:
-    """Runs writes. This class itself runs them at once, for a log in memory and for commands without an event loop."""
+    """Runs writes. This class itself runs them at once, for a log in memory and for commands without an event loop.
+
+    took_s: how long the last write took.
+    """
+
+    took_s = 0.0
 
     def begin(self, write: Write) -> None:
         """Begin a write. The previous one must be done."""
@@ -75,6 +80,7 @@ class ThreadWriter(Writer):
                 self._writes.pop()()
             except Exception as error:  # noqa: BLE001 - `is_done` raises it in the event loop
                 self._error = error
+            self.took_s = time.monotonic() - self._begun_s
             self._busy.release()
             os.write(self._notifier, b".")
 

@@ -47,6 +47,8 @@ OFFSET_KEPT_S: Final = 60.0
 """Older answers about a member's clock are ignored, because that member is down or was removed."""
 CLOCK_OFF_MS: Final = 5_000
 """Above this offset the clock counts as wrong, and a warning is logged."""
+TIME_OFF_MS: Final = 60_000
+"""A clock that differs from the log's time by more than this is logged. If most clocks do, the log's time is wrong."""
 CLOCK_RIGHT_MS: Final = 2_000
 """A clock that was reported as wrong counts as right again when its offset falls below this value."""
 
@@ -113,6 +115,8 @@ class HostChecks:
         self.memory = memory
         self.disk_reserve = disk_reserve or DiskReserve(None, 0, clock)
         self.clock_offset = clock_offset
+        self._clock = clock
+        self._is_off_log_time = False
         self.bounds = Bounds(bounds, cluster_number)
         self._next_s = 0.0
         self._leads = False
@@ -143,6 +147,7 @@ class HostChecks:
         self.disk_reserve.advance(machine, now_s)
         if self.clock_offset is not None:
             self.clock_offset.advance(now_s)
+        self._compare_with_log_time()
         has_space = not leads or self.disk_reserve.has_majority(now_s)
         max_bytes, memory_bytes = self.bounds.settings[1], 0
         if self.memory is not None:
@@ -152,6 +157,16 @@ class HostChecks:
                 memory_bytes = self.memory.limiting_bytes if self._consensus.level >= V0_6 else 0
         wanted = SetBounds(self.bounds.settings[0] if has_space else 0, max_bytes, memory_bytes=memory_bytes)
         self.bounds.keep(self._consensus, machine, now_s, wanted)
+
+    def _compare_with_log_time(self) -> None:
+        """Warn when this node's clock gets far from the log's time. A single node has nothing else to compare."""
+        log_ms = self._consensus.log_ms
+        ahead_ms = 0 if log_ms is None else self._clock.wall_ms() - log_ms
+        if abs(ahead_ms) > TIME_OFF_MS and not self._is_off_log_time:
+            self._is_off_log_time = True
+            log.warning("clock_off_log_time", ahead_s=ahead_ms // 1000)
+        elif abs(ahead_ms) < CLOCK_OFF_MS:
+            self._is_off_log_time = False
 
     def why_no_room(self, operation: Operation, machine: StateMachine) -> Failure | None:
         """The failure for an operation for which the members lack disk space or memory; None if there is room."""

@@ -178,6 +178,7 @@ class Cluster:
             on_install=replica.restore,
             state=replica.state,
             state_bytes=lambda: replica.machine.state.bytes,
+            state_ms=lambda: replica.machine.now_ms,
             restored=kept.latest,
             level_max=node.level_max,
             compact_bytes=self.setup.compact_bytes,
@@ -524,7 +525,7 @@ class LogTime:
     """Checks that the time in the log advances like real time, however wrong the leaders' wall clocks are.
 
     Leases, delays, retries and schedules depend on it. The time may jump only after a majority of nodes was restarted:
-    the first leader then has only its wall clock.
+    the first leader then has only the members' wall clocks.
 
     _times_ms: the log's time after each entry that advanced it, by index, without entries that were replaced.
     _knew: the nodes that knew the log's time when that timestamp was made, each with its number of starts.

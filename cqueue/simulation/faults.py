@@ -186,6 +186,7 @@ def _far_off(faults: Faults) -> None:
 # -- disks -----------------------------------------------------------------------------------------
 
 COMMIT_S: Final = (0.002, 0.03, 0.2)
+SHARED_COMMIT_S: Final = (0.3, 0.6, 1.2)
 WRITTEN: Final = (0.0, 0.5, 0.95, 1.0)
 """The fractions of unsynced data that may survive a power cut; each cut draws one."""
 LATE_S: Final = 0.4
@@ -198,6 +199,16 @@ def _slow_disk(faults: Faults) -> None:
     disk = faults.any_node().disk
     disk.commit_s = faults.world.random.choice(COMMIT_S)
     faults.world.after(faults.world.expo(2.0), setattr, disk, "commit_s", 0.0)
+
+
+@fault("slow-disks")
+def _slow_disks(faults: Faults) -> None:
+    """The commits of all nodes are slow for a while, as on shared storage."""
+    commit_s, slow_s = faults.world.random.choice(SHARED_COMMIT_S), faults.world.expo(2.0)
+    faults.world.log(f"all disks take {commit_s:g} s for a write, for {slow_s:.2f} s")
+    for node in faults.cluster.nodes.values():
+        node.disk.commit_s = commit_s
+        faults.world.after(slow_s, setattr, node.disk, "commit_s", 0.0)
 
 
 @fault("stalled-disk")
@@ -334,6 +345,10 @@ def _change_directory(faults: Faults, node: SimNode, disk: Disk) -> None:
 # -- the network -----------------------------------------------------------------------------------
 
 SLOW_S: Final = (0.0, 0.05, 0.3, 1.0)
+BYTES_PER_S: Final = (2_000, 10_000, 50_000)
+"""Bandwidths at which the small entries and snapshots of a run take as long as large ones do on a real link."""
+NARROW_S_MAX: Final = 3.0
+"""The longest limit of bandwidth. A longer one could delay the log's time by more than `STAMP_LATE_S_MAX`."""
 
 
 def _two(faults: Faults) -> tuple[str, str]:
@@ -381,6 +396,20 @@ def _reset(faults: Faults) -> None:
 def _slow(faults: Faults) -> None:
     a, b = _two(faults)
     faults.cluster.network.slow[a, b] = faults.world.random.choice(SLOW_S)
+
+
+@fault("narrow", needs_links=True)
+def _narrow(faults: Faults) -> None:
+    """One direction, all links of one node, or all links have little bandwidth for a while."""
+    network, rng = faults.cluster.network, faults.world.random
+    a, b = _two(faults)
+    links = list(permutations(faults.cluster.ids, 2))
+    narrow = rng.choice(([(a, b)], [link for link in links if a in link], links))
+    bytes_per_s, narrow_s = rng.choice(BYTES_PER_S), min(faults.world.expo(2.0), NARROW_S_MAX)
+    faults.world.log(f"{len(narrow)} directions around {a} carry {bytes_per_s} bytes a second, for {narrow_s:.2f} s")
+    for link in narrow:
+        network.bytes_per_s[link] = bytes_per_s
+        faults.world.after(narrow_s, network.widen, *link)
 
 
 # -- operators -------------------------------------------------------------------------------------

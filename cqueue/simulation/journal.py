@@ -42,6 +42,8 @@ class SimWriter(Writer):
         self._wake()
 
     def _run(self) -> None:
+        if self._write is not None:
+            self.took_s = self.busy_s
         write, self._write = self._write, None
         try:
             if write is not None:

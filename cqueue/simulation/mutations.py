@@ -25,13 +25,14 @@ from cqueue.core.state.relations import UniqueKeys
 from cqueue.core.structures.ready_queue import ReadyJobs
 from cqueue.core.types.jobs import DEAD, Job
 from cqueue.core.types.rules import Rules
-from cqueue.raft import log_replication, member_changes, node, snapshots, sqlite_journal
+from cqueue.raft import compaction, log_replication, member_changes, node, snapshots, sqlite_journal
 from cqueue.raft.clock import LeaderClock
 from cqueue.raft.compaction import LogCompaction
 from cqueue.raft.configuration import Configuration, decode_members, majority
 from cqueue.raft.elections import Elections, Place, Recovery
 from cqueue.raft.file_log_store import FileStore
 from cqueue.raft.forced_bootstrap import Histories
+from cqueue.raft.held_proposals import HeldProposals
 from cqueue.raft.log_replication import LogReplication
 from cqueue.raft.member_changes import MemberChanges
 from cqueue.raft.membership import Membership
@@ -40,6 +41,7 @@ from cqueue.raft.origins import Claim
 from cqueue.raft.pysyncobj_base import REGULAR, Raft, Timing
 from cqueue.raft.raft_log import Journal, NotWritten
 from cqueue.raft.segment import Segment
+from cqueue.raft.signs_of_life import SignsOfLife
 from cqueue.replica import event_loop
 from cqueue.simulation import forks
 from cqueue.simulation.cluster import Cluster
@@ -52,6 +54,10 @@ _start_over = Journal.start_over
 _compact = LogCompaction.advance
 _note_installed = LogCompaction._note_installed
 _count_pre_vote = Elections._on_pre_vote_granted
+_lead = LeaderClock.lead
+_note_alive = SignsOfLife._note_alive
+_send_piece = LogReplication._send_piece
+_take_proposal = Consensus._take_proposal
 _reconcile = Journal.reconcile
 _found_by = ReadyJobs.found_by
 
@@ -111,7 +117,7 @@ def _constant(answer: object) -> property:
 def _accept_any_term(self: Any, node: Any, message: Any) -> bool:
     counts = self.is_leader and node in self._peers
     if counts:
-        self._answered_s[node] = self._clock.monotonic_s()
+        self._alive_s[node] = self._answered_s[node] = self._clock.monotonic_s()
     return bool(counts and message is not None)
 
 
@@ -154,6 +160,25 @@ def _acknowledge_unreadable_snapshot(self: Any, node: Any) -> None:
 def _start_over_empty(self: Any, index: int, term: int, configuration: Any = None) -> None:
     self.clear()
     _start_over(self, index, term, configuration)
+
+
+def _repeat_piece(self: Any, peer: Any) -> None:
+    if peer in self._outgoing:
+        self._outgoing[peer].sent_s = float("-inf")
+    _send_piece(self, peer)
+
+
+# -- slow links and disks ----------------------------------------------------------------------
+
+
+def _count_sign_as_answer(self: Any, node: Any, *, counts: bool) -> None:
+    _note_alive(self, node, counts=counts)
+    self._answered_s[node] = self._alive_s[node]
+
+
+def _drop_during_silence(self: Any, *proposal: Any) -> None:
+    _take_proposal(self, *proposal)
+    self._held.waiting.clear()
 
 
 # -- event loop --------------------------------------------------------------------------------
@@ -218,7 +243,7 @@ def _send_despite_failed_commit(self: Any) -> None:
 _LAST_INDEX: Final = property(lambda journal: journal[-1].index)
 
 
-def _start_from_wall_clock(self: Any, _log_ms: int) -> None:
+def _start_from_wall_clock(self: Any, *_: object) -> None:
     self._set(self._clock.wall_ms())
 
 
@@ -271,16 +296,19 @@ _REPLACEMENTS: Final[dict[str, tuple[Any, str, Any]]] = {
     "answers-in-their-term": (LogReplication, "_is_answer", _accept_any_term),
     "append-at-once": (Consensus, "_unsent_entries", _constant(False)),
     "asked-from-commit": (LogReplication, "_answer_append_entries", _request_previous_entry),
+    "bytes-show-life": (SignsOfLife, "_on_part", _always(None)),
     "committed-entries-stay": (Histories, "_is_committed_conflict", _always(False)),
     "committed-told-at-once": (Consensus, "_unsent_commit", _constant(False)),
     "counted-by-followers": (LogReplication, "_two_suffice", _always(False)),
     "damage-is-noticed": (Segment, "_is_unfinished", _always(True)),
     "deleted-files-return": (FileStore, "_restore_deleted", _always(None)),
     "dropped-when-finished": (LogCompaction, "advance", _truncate_before_snapshot),
+    "elections-await-disks": (Elections, "_awaits_disks", _always(False)),
     "ends-where-it-fails": (Consensus, "_apply_committed", _retry_failed_entry),
     "exactly-once": (Sessions, "accept", _always(True)),
     "handed-over": (MemberChanges, "leave", _always(True)),
     "held-for-commit": (Consensus, "begin_iteration", _send_despite_failed_commit),
+    "held-is-not-repeated": (HeldProposals, "holds", _always(False)),
     "idle-is-synced": (FileStore, "maintain", _always(None)),
     "journal-before-word": (Journal, "newest_write", _constant(0)),
     "kept-at-restart": (Journal, "reconcile", _discard_journal_after_snapshot),
@@ -291,6 +319,7 @@ _REPLACEMENTS: Final[dict[str, tuple[Any, str, Any]]] = {
     "known-entries-stay": (LogReplication, "_skip_known_entries", _always(False)),
     "loaded-before-acknowledged": (LogReplication, "_install", _acknowledge_unreadable_snapshot),
     "lost-journal-is-noticed": (sqlite_journal, "bar_earlier_versions", _always(None)),
+    "median-clock": (LeaderClock, "lead", lambda self, newest_ms, _connected: _lead(self, newest_ms)),
     "memory-before-vote": (Recovery, "is_over", _always(True)),
     "new-entry-before-vote": (node, "Recovery", _RecoveryByMajority),
     "newest-memory-counts": (Configuration, "has_incarnations", _constant(False)),
@@ -299,12 +328,16 @@ _REPLACEMENTS: Final[dict[str, tuple[Any, str, Any]]] = {
     "one-vote-each": (Elections, "_on_response_vote", _always(True)),
     "origins-stay-apart": (Claim, "matches", _always(True)),
     "own-log-only": (LogCompaction, "_note_installed", _drop_new_log),
-    "piece-by-piece": (log_replication, "PIECE_AGAIN_S", 0.0),
+    "piece-by-piece": (LogReplication, "_send_piece", _repeat_piece),
+    "piece-under-way": (log_replication._Outgoing, "is_lost", _always(True)),
     "pre-vote": (Elections, "_pre_vote", _always(None)),
     "prompt-step-down": (Timing, "fallback_s", _constant(30.0)),
     "read-before-doubt": (Cluster, "_run_iteration", _check_timeouts_before_reading),
     "replaced-node-recovers": (Membership, "_forget_acknowledged", lambda _self, configuration: configuration),
+    "rewound-once": (LogReplication, "_is_rewound", _always(False)),
     "sent-while-synced": (Journal, "promised_write", property(lambda self: self.newest_write, lambda *_: None)),
+    "signs-are-no-service": (SignsOfLife, "_note_alive", _count_sign_as_answer),
+    "snapshot-in-use-stays": (compaction, "CATCH_UP_STRETCH", 1),
     "snapshots-are-synced": (snapshots.PacedWriter, "sync", _always(None)),
     "stored-before-answered": (Journal, "stored_index", _LAST_INDEX),
     "stalled-leader-leaves": (MemberChanges, "_check_disk", _always(None)),
@@ -317,10 +350,12 @@ _REPLACEMENTS: Final[dict[str, tuple[Any, str, Any]]] = {
     "time-from-voters": (Elections, "_on_pre_vote_granted", _ignore_time_of_voter),
     "truncated-is-unwritten": (Journal, "_forget_stored", _always(None)),
     "vote-is-synced": (Journal, "_must_sync", _constant(False)),
+    "waits-out-silence": (Consensus, "_take_proposal", _drop_during_silence),
     "whole-before-count": (Elections, "_accept_leader", _commit_with_each_piece),
     "whole-changes-only": (FileStore, "close", _commit_and_close),
     "whole-is-kept": (Journal, "is_voter", property(lambda self: len(self) > 0, lambda _self, _value: None)),
     "window": (log_replication, "WINDOW_BYTES_MAX", 1 << 60),
+    "writers-show-life": (SignsOfLife, "_on_alive", _always(False)),
     "written-after-failed-sync": (Segment, "write_again", _always(None)),
 }
 """For each fix, the patch that switches it off: (class or module, attribute name, faulty replacement)."""

@@ -5,6 +5,8 @@ stalled, in which case they wait, or the connection breaks. Each end notices a b
 still receives what was in flight to it, as after the crash of a process that had written data; everything else is lost.
 A new connection closes the remains of the previous one.
 
+A direction with a bandwidth carries one message at a time, which takes the time for its size and arrives in parts.
+
 These are the guarantees of TCP and `HoldingTransport`, on which this Raft implementation relies. Duplication and
 reordering happen only across connections, as in reality. Messages are read when the node's event loop runs, like those
 in real sockets.
@@ -14,6 +16,7 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Callable
+from math import inf
 from typing import Any, Final
 
 import msgspec
@@ -29,11 +32,15 @@ STALL_S_MAX: Final = 3.0
 """A direction stalled for longer breaks the connection, like unacknowledged data in TCP."""
 NOTICE_S: Final = 0.05
 """How often a node whose peer has closed the connection checks whether all messages in flight have been read."""
+PART_S: Final = 0.04
+"""The time between two parts of a message that takes longer."""
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder().decode
 
 Direction = tuple[str, str]
+Arrival = tuple[float, bytes | int]
+"""When something arrives: a message, or a part of the next message, given by the number of its bytes so far."""
 
 
 class SimTransport(HoldingTransport):
@@ -70,7 +77,11 @@ class SimTransport(HoldingTransport):
 
     def receive(self, peer: str, data: bytes) -> None:
         """Handle a message from `peer`."""
-        self._onMessageReceived(self.nodes[peer], _decode(data))
+        self._take_message(self.nodes[peer], _decode(data))
+
+    def receive_part(self, peer: str, arrived_bytes: int, now_s: float) -> None:
+        """Handle a part of a message from `peer`."""
+        self._take_part(self.nodes[peer], arrived_bytes, now_s)
 
     def connected(self, peer: str) -> None:
         """Handle a new connection to `peer`."""
@@ -87,10 +98,12 @@ class Network:
 
     transports: {node id: SimTransport of a running node}.
     stalled: {direction: since when}. slow: {direction: maximum extra delay in seconds}.
+    bytes_per_s: {direction: its bandwidth}; other directions have no limit.
     stops: {direction: condition}: a stall starts before the first message for which the condition is true.
     hiccup_s_max: the maximum extra delay of one message in a hundred.
     duplicated: directions in which every message arrives twice, which real connections never do.
     sent_bytes: {direction: bytes sent so far}.
+    _free_s: {direction: when it will have carried all messages}.
     """
 
     def __init__(self, world: World, ids: list[str], wake: Callable[[str], None]) -> None:
@@ -100,14 +113,14 @@ class Network:
         self.transports: dict[str, SimTransport] = {}
         self.stalled: dict[Direction, float] = {}
         self.slow: dict[Direction, float] = {}
+        self.bytes_per_s: dict[Direction, float] = {}
+        self._free_s: dict[Direction, float] = {}
         self.stops: dict[Direction, Callable[[Message], bool]] = {}
         self.duplicated: set[Direction] = set()
         self.hiccup_s_max = HICCUP_S_MAX
         self.sent_bytes: Counter[Direction] = Counter()
         self._open: set[Direction] = set()
-        self._in_flight: dict[Direction, deque[tuple[float, bytes]]] = {
-            (a, b): deque() for a in ids for b in ids if a != b
-        }
+        self._in_flight: dict[Direction, deque[Arrival]] = {(a, b): deque() for a in ids for b in ids if a != b}
         self._incoming = {b: [(a, self._in_flight[a, b]) for a in ids if a != b] for b in ids}
 
     def is_connected(self, a: str, b: str) -> bool:
@@ -116,7 +129,7 @@ class Network:
 
     def bytes_in_flight(self, a: str, b: str) -> int:
         """Size of the messages that `a` has sent and `b` has not read yet."""
-        return sum(len(data) for _, data in self._in_flight[a, b])
+        return sum(len(data) for _, data in self._in_flight[a, b] if isinstance(data, bytes))
 
     # -- connections ---------------------------------------------------------------------------
 
@@ -178,6 +191,7 @@ class Network:
     def _close_end(self, a: str, b: str) -> bool:
         """Close the end at `a` of its connection to `b`; False if there was none."""
         self._in_flight[b, a].clear()
+        self._free_s.pop((b, a), None)
         if (a, b) not in self._open:
             return False
         self._open.discard((a, b))
@@ -195,12 +209,21 @@ class Network:
         delay_s = rng.uniform(DELAY_S_MIN, DELAY_S_MAX) + self.slow.get((a, b), 0.0) * rng.random()
         if rng.random() < 0.01:  # noqa: PLR2004 - see HICCUP_S_MAX
             delay_s += rng.uniform(0, self.hiccup_s_max)
+        bytes_per_s = self.bytes_per_s.get((a, b), inf)
+        begins_s = max(self._world.now_s, self._free_s.get((a, b), 0.0))
+        takes_s = len(data) / bytes_per_s
+        self._free_s[a, b] = begins_s + takes_s
+        for part in range(1, int(takes_s / PART_S) + 1):
+            self._deliver(a, b, begins_s + part * PART_S + delay_s, int(part * PART_S * bytes_per_s))
+        for _ in range(2 if (a, b) in self.duplicated else 1):
+            self._deliver(a, b, begins_s + takes_s + delay_s, data)
+        self.sent_bytes[a, b] += len(data)
+
+    def _deliver(self, a: str, b: str, due_s: float, data: bytes | int) -> None:
         in_flight = self._in_flight[a, b]
-        due_s = self._world.now_s + delay_s
         if in_flight:
             due_s = max(due_s, in_flight[-1][0])
-        in_flight.extend([(due_s, data)] * (2 if (a, b) in self.duplicated else 1))
-        self.sent_bytes[a, b] += len(data)
+        in_flight.append((due_s, data))
         self._world.after(due_s - self._world.now_s, self._wake, b)
 
     def read(self, b: str) -> None:
@@ -209,6 +232,10 @@ class Network:
         for a, in_flight in self._incoming[b]:
             while in_flight and in_flight[0][0] <= now_s and (a, b) not in self.stalled:
                 data = in_flight[0][1]
+                if isinstance(data, int):
+                    in_flight.popleft()
+                    self.transports[b].receive_part(a, data, now_s)
+                    continue
                 stop = self.stops.get((a, b))
                 if stop is not None and stop(_decode(data)):
                     del self.stops[a, b]
@@ -233,8 +260,21 @@ class Network:
         else:
             self._wake(b)
 
+    def widen(self, a: str, b: str) -> None:
+        """Lift the limit of bandwidth from `a` to `b`: what waits for that direction arrives at once."""
+        if self.bytes_per_s.pop((a, b), None) is None:
+            return
+        self._free_s.pop((a, b), None)
+        in_flight = self._in_flight[a, b]
+        messages = [(self._world.now_s, data) for _, data in in_flight if isinstance(data, bytes)]
+        in_flight.clear()
+        in_flight.extend(messages)
+        self._wake(b)
+
     def heal_all(self) -> None:
-        """End all stalls and extra delays."""
+        """End all stalls, extra delays and limits of bandwidth."""
+        for a, b in list(self.bytes_per_s):
+            self.widen(a, b)
         for a, b in list(self.stalled):
             self.heal(a, b)
         self.slow.clear()

@@ -12,7 +12,7 @@ from cqueue.raft.configuration import MEMBERS, decode_members
 from cqueue.raft.data_directory import JOURNAL
 from cqueue.raft.log_replication import PIECE_BYTES
 from cqueue.raft.pysyncobj_base import Message
-from cqueue.simulation.cluster import Setup
+from cqueue.simulation.cluster import SKEW_MS_MAX, Setup
 from cqueue.simulation.scenario_steps import (
     LARGE,
     SLOWLY_S,
@@ -213,10 +213,9 @@ def wrong_wall_clocks(stage: Stage, n1: str, n2: str, n3: str) -> None:
 
 @scenario("time-from-voters", Setup(3))
 def leader_for_a_moment(stage: Stage, n1: str, n2: str, n3: str) -> None:
-    """After a full restart, a leader reaches one node and dies; the third node, with a wrong clock, leads next."""
+    """After a full restart, a leader reaches one node and dies; the clocks jump, and the third node leads."""
     for node_id in stage.ids:
         stage.cluster.crash(node_id, wipe=False)
-    stage.cluster.nodes[n3].clock.far_ms = 3_600_000
     for node_id in stage.ids:
         stage.cluster.start(node_id)
     stage.reach(lambda: stage.network.is_connected(n2, n3) and stage.network.is_connected(n3, n2))
@@ -229,8 +228,25 @@ def leader_for_a_moment(stage: Stage, n1: str, n2: str, n3: str) -> None:
     stage.write(n1)
     stage.run(0.02)
     stage.cluster.crash(n1, wipe=False)
+    for node_id in (n2, n3):
+        stage.cluster.nodes[node_id].clock.far_ms = 3_600_000
     stage.lead(n3)
     stage.write_through(n3)
+
+
+@scenario("median-clock", Setup(3))
+def full_restart_with_a_wrong_clock(stage: Stage, n1: str, n2: str, n3: str) -> None:
+    """After a full restart, a node whose clock is a year ahead is elected by one other node."""
+    before_ms = stage.node(n1).now_ms()
+    for node_id in stage.ids:
+        stage.cluster.crash(node_id, wipe=False)
+    stage.cluster.nodes[n3].clock.far_ms = 365 * 86_400_000
+    for node_id in (n2, n3):
+        stage.cluster.start(node_id)
+    stage.lead(n3)
+    stage.write_through(n3)
+    jump_ms = abs(stage.node(n3).now_ms() - before_ms)
+    stage.expect("the log's time is that of a right clock", lambda: jump_ms < 3 * SKEW_MS_MAX)
 
 
 @scenario("handed-over", Setup(3))

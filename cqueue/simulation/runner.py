@@ -30,6 +30,7 @@ from cqueue.simulation import (  # noqa: F401 - the scenarios and faults are reg
     node_scenarios,
     safety_scenarios,
     slips,
+    slow_scenarios,
 )
 from cqueue.simulation.archiving import Archiving
 from cqueue.simulation.calls import Program, simulated_client

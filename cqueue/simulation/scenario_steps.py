@@ -20,7 +20,7 @@ from cqueue.node.ipc import Order
 from cqueue.raft.node import Consensus
 from cqueue.raft.pysyncobj_base import Message
 from cqueue.simulation import forks
-from cqueue.simulation.cluster import Cluster, Setup
+from cqueue.simulation.cluster import REQUEST_TIMEOUT_S, Cluster, Setup
 from cqueue.simulation.network import Direction
 from cqueue.simulation.virtual_time import World
 from cqueue.simulation.workload import Request, submit
@@ -258,6 +258,11 @@ class Stage:
         request = self.write(node_id)
         self.reach(lambda: is_done(request))
         return request
+
+    def write_slowly(self, node_id: str, payload_bytes: int = 1) -> None:
+        """Enqueue a job, and require its acknowledgement within the time limit of a request."""
+        request = self.write(node_id, payload_bytes)
+        self.expect("the job is stored", lambda: is_done(request), REQUEST_TIMEOUT_S)
 
     def order(self, node_id: str, order: Order) -> list[int]:
         """Send a membership command to a node. Returns a list to which the outcome is appended when it arrives."""

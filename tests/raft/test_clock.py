@@ -106,3 +106,35 @@ def test_a_suspend_lets_no_wrong_wall_clock_move_the_time_at_once() -> None:
     machine.now_s += 8 * 3_600
     clock.adjust(0)
     assert clock.now_ms() == 1_000_000 + 8 * HOUR_MS + SLEW_MS_MAX
+
+
+DAY_MS = 24 * HOUR_MS
+
+
+@pytest.mark.parametrize(
+    ("own_ms", "others_ms", "starts_ms"),
+    [
+        (365 * DAY_MS, [5], 5),
+        (365 * DAY_MS, [5, 9], 9),
+        (5, [365 * DAY_MS], 5),
+        (5, [-2 * DAY_MS], 5),
+        (-2 * DAY_MS, [5], 5),
+        (-2 * DAY_MS, [-3 * DAY_MS], 0),
+        (5, [-HOUR_MS], 0),
+        (HOUR_MS, [None], HOUR_MS),
+    ],
+)
+def test_the_first_leader_starts_at_the_lower_median_of_the_plausible_clocks(own_ms, others_ms, starts_ms) -> None:
+    """All times count from the newest entry. None is a member of version 1.2."""
+    newest_ms, clock = 1_000_000, LeaderClock(WallClock(own_ms))
+    clock.note_wall_clock("not connected", newest_ms + 1)
+    for number, wall_ms in enumerate(others_ms):
+        clock.note_wall_clock(str(number), wall_ms and newest_ms + wall_ms)
+    clock.lead(newest_ms, [str(number) for number in range(len(others_ms))])
+    assert clock.now_ms() == newest_ms + starts_ms
+
+
+@pytest.mark.parametrize(("wrong_ms", "warnings"), [(HOUR_MS, 0), (2 * DAY_MS, 1)])
+def test_a_start_long_after_the_newest_entry_is_logged(wrong_ms, warnings, caplog) -> None:
+    LeaderClock(WallClock(wrong_ms)).lead(1_000_000)
+    assert caplog.text.count("clock_far_after_log") == warnings

@@ -38,13 +38,13 @@ def nodes(clock, caplog):
 
 @pytest.fixture
 def names(monkeypatch):
-    """{host name: address}, in place of the system's resolver. Each lookup ends at once."""
+    """{host name: addresses, with spaces between}, in place of the system's resolver. Each lookup ends at once."""
     known = {"127.0.0.1": "127.0.0.1"}
 
     def look_up(host, *_, **__):
         if host not in known:
             raise socket.gaierror
-        return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (known[host], 0))]
+        return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (address, 0)) for address in known[host].split()]
 
     def thread(target, args, **_):
         return SimpleNamespace(start=partial(target, *args))
@@ -63,7 +63,7 @@ def lines(caplog, event):
 
 
 def test_an_address_needs_no_lookup(names):
-    assert Resolver().resolve("127.0.0.2") == "127.0.0.2"
+    assert Resolver().resolve("127.0.0.2") == ("127.0.0.2",)
 
 
 @pytest.mark.parametrize("peer", ["0.test:1", "z.test:1"], ids=["this node connects", "the peer connects"])
@@ -97,11 +97,39 @@ def test_a_node_tries_its_new_address_at_intervals_and_then_leaves_the_old_one(c
                 node.turn()
             blocker.close()
             node.turn()
-            assert node.transport._listener.getsockname() == ("127.0.0.5", port)
+            assert list(node.transport._listeners) == ["127.0.0.5"]
             clock.now_s += 1
             node.turn()
-            assert node.transport._listener.getsockname() == ("127.0.0.4", port)
+            assert list(node.transport._listeners) == ["127.0.0.4"]
     assert not node.transport.poller._callbacks
+
+
+def test_a_node_listens_on_all_its_addresses_and_tries_all_of_its_peer(clock, names, caplog):
+    """The peer reaches neither the address that the node has first, nor the one that the peer has first."""
+    caplog.set_level("INFO")
+    port = free_ports("127.0.0.1")[0].rpartition(":")[2]
+    names.update({"a.test": "127.0.0.4 127.0.0.5", "b.test": "127.0.0.6"})
+    with closing(Linked(f"a.test:{port}", (f"b.test:{port}",), clock)) as a:
+        names["a.test"] = "127.0.0.7 127.0.0.5"
+        with closing(Linked(f"b.test:{port}", (a.node_id,), clock)) as b:
+            turn_until((b,), lambda: lines(caplog, "peer_not_reached"))
+            clock.now_s += 1
+            turn_until((a, b), lambda: a.peers and b.peers)
+    (line,) = lines(caplog, "peer_not_reached")
+    assert "127.0.0.7" in line
+
+
+def test_a_part_of_a_message_is_reported_before_the_message(nodes):
+    a, b = nodes
+    parts, caller = [], Caller(a, third_of(a, b))
+    a.transport.on_part = lambda node: parts.append(node.id)
+    caller.open()
+    frame = caller.link.seal({"type": "long"})
+    caller.say(frame[:-1])
+    turn_until(nodes, lambda: parts)
+    caller.say(frame[-1:])
+    turn_until(nodes, lambda: a.received)
+    assert (set(parts), a.transport.slow_links.arriving) == ({third_of(a, b)}, {})
 
 
 def test_a_port_is_refused_while_its_node_runs_and_is_free_right_after_it(nodes, clock):

@@ -52,7 +52,7 @@ def test_a_name_has_one_lookup_at_a_time_and_an_outage_warns_once_and_keeps_the_
     monkeypatch.setattr(transport, "threading", threads)
     monkeypatch.setattr(transport, "time", clock)
     resolver = transport.Resolver()
-    for number, address in enumerate([None, None, "127.0.0.9", "127.0.0.9"], 1):
+    for number, address in enumerate([(), (), ("127.0.0.9",), ("127.0.0.9",)], 1):
         clock.monotonic.return_value = number * 2 * transport.FRESH_S
         assert resolver.resolve("peer") == resolver.resolve("peer")
         resolver._look_up("peer")

@@ -417,7 +417,7 @@ def test_a_node_whose_address_changed_is_reconnected(clock: LinkClock, monkeypat
             clock.now_s += 0.1
             return bool(what())
 
-        turn_until((a,), lambda: goes_by(lambda: a.transport._listener.getsockname()[0] == "127.0.0.4"))
+        turn_until((a,), lambda: goes_by(lambda: list(a.transport._listeners) == ["127.0.0.4"]))
         turn_until((a, b), lambda: goes_by(lambda: a.peers and b.peers))
 
 

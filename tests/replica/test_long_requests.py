@@ -126,7 +126,7 @@ def test_a_withdrawn_entry_keeps_the_requests_that_still_have_time(cluster):
     hasty.deadline_s = cluster.world.now_s + 0.5
     patient = operate(cluster, follower, ENQUEUE)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(replica._consensus, "propose", lambda _data: None)
+        patch.setattr(replica._consensus, "propose", lambda _data, _ticket: None)
         until(cluster, lambda: hasty.proposed)
     answered(cluster, patient)
     assert refused[0] != ipc.RESULT

@@ -5,6 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from cqueue.core.types.feature_level import V0_7
+from cqueue.core.types.operations import Enqueue, NewJob
 from cqueue.node import vitals
 from cqueue.replica.member_watch import REPORT, SILENT_ROUNDS, WINDOW_ROUNDS
 from cqueue.simulation.cluster import Setup
@@ -16,6 +17,7 @@ from tests.replica.simulated import (
     let_pass,
     replica_of,
     replicas,
+    start_calm,
     until,
     upgrade,
 )
@@ -47,6 +49,27 @@ def test_a_broken_link_between_the_followers_is_not_blamed_on_either(watched):
     all_find(watched, ("link_down", f"{one} and {other}"))
     watched.network.heal_all()
     all_find(watched)
+
+
+@pytest.mark.slow
+def test_a_slow_link_is_named_with_its_rate_and_its_members_are_not_down(watched):
+    """The job takes longer than a member may be silent."""
+    leader, follower, _ = leader_and_others(watched)
+    watched.network.bytes_per_s[leader, follower] = 10_000
+    do(watched, leader, Enqueue([NewJob("A", bytes(10_000 * (SILENT_ROUNDS + 2)))]))
+    for _ in range(SILENT_ROUNDS + 2):
+        let_pass(watched, 1)
+        assert {code for code, _ in codes_at(watched, follower)} <= {"link_slow"}
+    (finding,) = replica_of(watched, leader).status().findings
+    assert (finding.code, finding.subject, finding.detail) == ("link_slow", f"{leader} to {follower}", "0.08 Mbit/s")
+    all_find(watched)
+
+
+def test_a_clock_far_from_the_time_of_the_log_is_logged_once(caplog):
+    cluster = start_calm(Setup(1))
+    cluster.nodes[cluster.ids[0]].clock.far_ms = 3_600_000
+    let_pass(cluster, 2)
+    assert caplog.text.count("clock_off_log_time") == 1
 
 
 def test_a_member_that_dies_never_looks_like_a_broken_link(watched):

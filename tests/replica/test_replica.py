@@ -107,7 +107,7 @@ def test_jobs_grow_no_older_on_a_node_without_a_leader(cluster: Cluster) -> None
     before = {node: now_ms(node) for node in (asked, cut_off)}
     cluster.world.run_until(cluster.world.now_s + 60)
     assert now_ms(cut_off) == before[cut_off]
-    assert now_ms(asked) >= before[asked] + 59_000
+    assert now_ms(asked) >= before[asked] + 56_900  # the leader may slow the time down by 5 %
 
 
 def test_a_dequeue_on_a_single_node_sees_the_operation_sent_just_before() -> None:
@@ -213,7 +213,7 @@ def test_a_request_that_got_504_is_not_forwarded_when_the_link_returns(cluster: 
     cluster.network.heal_all()
     answered(cluster, operate(cluster, cut_off, ENQUEUE))
     until(cluster, lambda: replica_of(cluster, cut_off).is_idle)
-    assert (timed_out.failure, len(replica_of(cluster, leader).machine.state.jobs)) == ("outcome_unknown", 1)
+    assert (timed_out.failure, len(replica_of(cluster, cut_off).machine.state.jobs)) == ("outcome_unknown", 1)
 
 
 def test_a_request_is_proposed_again_if_its_batch_is_withdrawn_for_an_older_request(cluster: Cluster) -> None:

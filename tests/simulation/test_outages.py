@@ -86,7 +86,7 @@ def test_a_quiet_time_before_an_election_is_no_outage() -> None:
         ask(stage, Dequeue(1, 25_000))
         stage.run(20.0)
         stage.cluster.crash(stage.ids[0], wipe=False)
-        stage.run(5.5)
+        stage.run(7.5)  # The leader may slow the log's time down by 5 %.
 
         replica = stage.cluster.nodes[stage.ids[1]].replica
         assert replica is not None

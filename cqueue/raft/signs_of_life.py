@@ -1,0 +1,50 @@
+"""Tells a slow peer from a dead one: a peer that makes progress is alive, although its answers are late.
+
+Heartbeats and answers wait behind a long message, and an acknowledgement also waits for the disk. So there are two
+other signs of life: a part of a message that arrives, and the message `alive`, which promises nothing. These signs only
+postpone a follower's election and keep a leader from stepping down. No vote, acknowledgement or commit rests on them,
+and they do not end an outage.
+"""
+
+from __future__ import annotations
+
+from math import inf
+
+from cqueue.raft.log_replication import LogReplication
+from cqueue.raft.pysyncobj_base import Message, Peer
+
+
+class SignsOfLife(LogReplication):
+    """Sends and receives signs of life. _shown_s: when this node last sent `alive`."""
+
+    _shown_s = -inf
+
+    def _on_part(self, node: Peer) -> None:
+        """Take a part of a long message as a sign of life."""
+        if self.is_leader:
+            self._note_alive(node, counts=not self._recovering.get(node))
+        elif node == self._leader and not self._is_transferring:
+            self._last_contact_s = self._clock.monotonic_s()
+            self._election_at_s = self._last_contact_s + self._election_timeout_s()
+            self._show_life(node)
+
+    def _note_leader(self, node: Peer, message: Message) -> None:
+        super()._note_leader(node, message)
+        if self._journal.is_writing and self._journal.writer.busy_s > self._timing.heartbeat_s:
+            self._show_life(node)
+
+    def _show_life(self, leader: Peer) -> None:
+        """Tell the leader that this node's answer will come. A node whose disk has stalled cannot say so."""
+        now_s = self._clock.monotonic_s()
+        if now_s - self._shown_s >= self._timing.heartbeat_s / 2 and not self.is_behind_disk:
+            self._shown_s = now_s
+            self._send(leader, "alive", counts=self._recovery is None)
+
+    def _on_alive(self, node: Peer, message: Message) -> bool:
+        if self.is_leader and message["term"] == self.term:
+            self._note_alive(node, counts=message["counts"])
+        return False
+
+    def _note_alive(self, node: Peer, *, counts: bool) -> None:
+        if node in self._peers and self._keeps_leader({"counts": counts}):
+            self._alive_s[node] = self._clock.monotonic_s()
