@@ -38,6 +38,7 @@ from cqueue.core.structures.waiting_lines import LineRecord, MissedTurn, Selecto
 from cqueue.core.types import id_ranges
 from cqueue.core.types.feature_level import V0_4
 from cqueue.core.types.jobs import FINISHED, IN_PROGRESS, QUEUED, SCHEDULED, WAITING, Details, GroupKeys, Job
+from cqueue.core.types.places import Place, Rejoined
 from cqueue.core.types.rules import rules_at
 from cqueue.core.types.schedules import Schedule
 from cqueue.core.types.tag_hashes import TagHashes
@@ -111,6 +112,7 @@ class Snapshot(Struct, array_like=True):
     archiver_ms: int = 0
     erasing_tags: list[TagHashes] = []
     erasure_notes: ErasureNotes = msgspec.field(default_factory=ErasureNotes)
+    places: list[Place] = []
 
 
 _encoder = msgspec.msgpack.Encoder()
@@ -163,6 +165,7 @@ def dump(state: State, sessions: Sessions, keys: IdempotencyStore) -> Iterator[P
         state.archiver_ms,
         list(state.erasing_tags) if any(state.erasing_tags) else [],
         state.erasure_notes,
+        sorted([place for _, place in state.jobs.places], key=int),
     )
     fields = astuple(snapshot)
     yield _array_head(len(fields))
@@ -248,7 +251,7 @@ def _load_state(snapshot: Snapshot) -> State:
         state.children.add(sweep)
     _load_turns(state, snapshot)
     try:
-        _load_jobs(state, snapshot.jobs, [record.finished for record in snapshot.queues])
+        _load_jobs(state, snapshot.jobs, [record.finished for record in snapshot.queues], snapshot.places)
     except (KeyError, AttributeError) as error:
         raise UnreadableSnapshot(f"damaged snapshot: a job is of a queue it does not hold, {error}") from error
     state.order_keys.load(state.jobs, snapshot.firsts)
@@ -319,9 +322,11 @@ def _decode_jobs(encoded: Raw) -> Iterator[list[Job]]:
         yield jobs
 
 
-def _load_jobs(state: State, encoded: Raw, finished: list[list[int]]) -> None:
+def _load_jobs(state: State, encoded: Raw, finished: list[list[int]], places: list[Place]) -> None:
     """Decode the jobs and add them to all indexes. The queues must exist; `finished` has each queue's finished ids."""
     ready: dict[tuple[str, str, int], list[int]] = {}
+    for place in places:
+        state.jobs.places.put(int(place), place)
     for jobs in _decode_jobs(encoded):
         for _, consecutive in grouped([job.id - at for at, job in enumerate(jobs)], jobs):
             state.jobs.append([job.id for job in consecutive], consecutive)
@@ -329,11 +334,20 @@ def _load_jobs(state: State, encoded: Raw, finished: list[list[int]]) -> None:
             _load_job(state, job, ready)
     for (name, kind, priority), ids in ready.items():
         state.queues[name].ready.append(kind, priority, ids)
+    _load_rejoined(state, places)
     for job in sorted([job for job in state.jobs if job.status == IN_PROGRESS], key=lambda job: job.lease_token):
         state.queues[job.queue].leased[job.id] = None
         state.queues[job.queue].demand.count_leased(job, 1)
     for of_queue in finished:
         load_finished(state, of_queue)
+
+
+def _load_rejoined(state: State, places: list[Place]) -> None:
+    """Add the ready jobs without keys that have joined the end of their line."""
+    for place in sorted([place for place in places if isinstance(place, Rejoined)]):
+        job = state.jobs[place.id]
+        if job.status == QUEUED and job.group_keys is None:
+            state.queues[job.queue].ready.put_back(job)
 
 
 def _load_job(state: State, job: Job, ready: dict[tuple[str, str, int], list[int]]) -> None:
@@ -353,7 +367,7 @@ def _load_job(state: State, job: Job, ready: dict[tuple[str, str, int], list[int
         queue.account.reserve(RESERVED_FOR_NEW_BYTES)
     if job.group_keys is not None:
         _load_group_keys(state, queue, job, job.group_keys)
-    elif job.status == QUEUED:
+    elif job.status == QUEUED and state.jobs.place_of(job) == job.id:
         ready.setdefault((job.queue, job.ready_type, job.priority), []).append(job.id)
         if job.details is not None:
             queue.ready.append_tags(job, [job.id])

@@ -1,5 +1,7 @@
 """The first phase of the check of progress: under standing backlogs, every class of jobs gets its share of a limit.
 
+Jobs that keep returning, after a failure, a sleep or a lost lease, must not keep a newer job waiting either.
+
 The check counts what consumers receive, and knows nothing of how the queue decides. It runs on a healthy cluster of its
 own, because the cluster of the faults has room for only a few jobs, and may still have an old feature level.
 """
@@ -10,16 +12,20 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import permutations
+from random import Random
 from typing import Any, Final, NamedTuple
 
+from cqueue.core.state_machine import StateMachine
+from cqueue.core.types import log_entry
 from cqueue.core.types import operations as ops
+from cqueue.core.types.feature_level import LEVEL
 from cqueue.core.types.jobs import GroupKeys, Job, Options
 from cqueue.core.types.results import Dequeued
 from cqueue.core.types.settings import LimitSettings
 from cqueue.node import ipc
 from cqueue.simulation.cluster import Setup
 from cqueue.simulation.scenario_steps import Stage
-from cqueue.simulation.workload import Request, decode, submit
+from cqueue.simulation.workload import Request, decode, encode, submit
 
 SHARE_MIN: Final = 0.5
 """The part of its fair share that each class of jobs with a consumer must get."""
@@ -36,6 +42,11 @@ CONCURRENCY: Final = 4
 COST: Final = 100
 LIMITS: Final = {"max_in_progress": CONCURRENCY, "rate_milli": RATE * 1_000, "cost_milli": RATE * COST * 1_000}
 IDLE_QUEUES: Final = tuple(f"idle{number}" for number in range(40))
+RETURNING: Final = 12
+RUN_MS: Final = 500
+"""So many jobs keep returning, and each runs this long. A pass over them takes longer than their delay."""
+RUNS_MAX: Final = 2
+"""How often each returning job may run before a newer job: once in its turn, and once after its first return."""
 
 
 class JobClass(NamedTuple):
@@ -201,4 +212,32 @@ def check(seed: int) -> list[str]:
     ]
     if (use := trial.use(classes, from_s)) < USE_MIN:
         violations.append(f"under backlogs, only {use:.0%} of {limit} was used")
-    return violations + trial.stage.cluster.violations
+    return violations + trial.stage.cluster.violations + _check_returns(trial.rng)
+
+
+def _check_returns(rng: Random) -> list[str]:
+    """Let one consumer return every job of a backlog again and again, and count the runs before a newer job starts."""
+    machine, now_ms = StateMachine(), RUN_MS
+
+    def perform(operation: ops.Operation) -> Any:
+        entry = log_entry.stamp(log_entry.encode(0, 0, 0, [encode(operation)]), now_ms, LEVEL)
+        [result] = machine.apply(machine.applied_index + 1, entry).results or []
+        return result
+
+    tags = rng.choice((None, {"to": "ada"}))
+    options = Options(max_attempts=100, tags=tags, group_keys=rng.choice((None, GroupKeys("ada"), GroupKeys("", "b"))))
+    perform(ops.SetQueue("a", ageing_ms=rng.choice((0, 1_000))))
+    perform(ops.Enqueue([ops.NewJob(kind, b"1", "a", options) for kind in ["returning"] * RETURNING + ["newer"]]))
+    for run in range(RUNS_MAX * RETURNING + 1):
+        now_ms += RUN_MS
+        [job] = perform(ops.Dequeue(1, 2 * RUN_MS, queues=("a",), tags=tags)).jobs
+        if job.type == "newer":
+            return []
+        ways: tuple[ops.Operation, ...] = (
+            ops.Fail([ops.FailedAttempt(job.id, job.lease_token, retry_in_ms=RUN_MS)]),
+            ops.Release([ops.Held(job.id, job.lease_token, RUN_MS)]),
+            ops.Release([ops.Held(job.id, job.lease_token, RUN_MS, f"sleep {run}")]),
+            ops.Extend([ops.Extension(job.id, job.lease_token, RUN_MS)]),  # and then the lease is lost
+        )
+        perform(rng.choice(ways))
+    return [f"a newer job still waits after {RUNS_MAX} runs for each of {RETURNING} jobs that keep returning"]

@@ -287,7 +287,7 @@ class _RecoveryByMajority(Recovery):
 def _find_among_first(self: Any, search: Any) -> Iterator[Any]:
     """A faulty search of ready jobs, which finds matches only among the first three jobs."""
     looked_at = set(islice(self.ids(), 3))
-    return (found for found in _found_by(self, search) if found[1] in looked_at)
+    return (found for found in _found_by(self, search) if int(found[1]) in looked_at)
 
 
 _REPLACEMENTS: Final[dict[str, tuple[Any, str, Any]]] = {
@@ -383,6 +383,12 @@ _OLD_RULES: Final[dict[str, tuple[Any, str, Any]]] = {
 RULES: Final = tuple(_OLD_RULES)
 _TURNS: Final[dict[str, tuple[Any, str, Any]]] = {
     name.replace("_", "-"): (Rules, name, False)
-    for name in ("limits_give_turns", "weights_skip_idle_queues", "throttled_jobs_back_off", "oldest_family_finishes")
+    for name in (
+        "limits_give_turns",
+        "weights_skip_idle_queues",
+        "throttled_jobs_back_off",
+        "oldest_family_finishes",
+        "returning_jobs_go_behind",
+    )
 }
 TURNS: Final = tuple(_TURNS)

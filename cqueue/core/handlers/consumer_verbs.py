@@ -35,6 +35,7 @@ from cqueue.core.memory.job_memory import (
     shorten_errors,
     tail,
 )
+from cqueue.core.memory.repeated_errors import last_error, shorten_if_repeated
 from cqueue.core.state.state import State
 from cqueue.core.types import constants
 from cqueue.core.types import operations as ops
@@ -43,6 +44,7 @@ from cqueue.core.types.jobs import (
     DEAD,
     IN_PROGRESS,
     Backoff,
+    Details,
     Event,
     Job,
     delay_ms,
@@ -197,7 +199,7 @@ def _fail(state: State, job: Job, item: ops.FailedAttempt) -> None:
     if counts_run and item.run_ms is not None and state.statistics is not None:
         state.statistics.runs_ms[job.id] = item.run_ms
     if item.error and job.details is not None and state.rules.old_errors_are_shortened:
-        state.account_of(job).grow(size=shorten_errors(job))
+        _shorten_older_errors(state, job, job.details)
     if item.error and state.rules.errors_need_memory and not _has_room_for_error(state, job, len(item.error)):
         item = replace(item, error=tail(item.error, constants.SHORT_ERROR_CHARS_MAX))
     if is_cancelled:
@@ -208,6 +210,16 @@ def _fail(state: State, job: Job, item: ops.FailedAttempt) -> None:
         wait_ms = retries.plan_retry(state, job, item.retry_in_ms)
         transitions.requeue(state, job, "retry" if wait_ms else "retry_now", wait_ms, item.error)
         expire_when_due(state, job, job.due_ms)
+
+
+def _shorten_older_errors(state: State, job: Job, details: Details) -> None:
+    """Shorten the stored errors of a job that is about to get a newer error."""
+    account, whole = state.account_of(job), last_error(details)
+    account.grow(size=shorten_errors(job))
+    if whole and state.rules.repeated_errors_are_short:
+        reserved_before = reserved(job)
+        account.grow(size=shorten_if_repeated(details, whole))
+        account.reserve(reserved(job) - reserved_before)
 
 
 def _has_room_for_error(state: State, job: Job, error_bytes: int) -> bool:

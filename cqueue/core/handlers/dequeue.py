@@ -1,8 +1,8 @@
 """Handles `Dequeue`: selects ready jobs and leases them.
 
 Queues are used in the consumer's order or by weight, and on request first by the priority of their next jobs. Within a
-queue the best job comes first, by priority and id; fairness keys take turns. At a limit, the consumers take turns; see
-`lifecycle.turns`.
+queue the best job comes first, by priority and place; fairness keys take turns. At a limit, the consumers take turns;
+see `lifecycle.turns`.
 
 Clients may repeat a dequeue whose answer was lost, see `operations.DequeueKey`. The effect depends on the key's number,
 compared with the last number under the same name:
@@ -275,7 +275,7 @@ class _LeasedJobs:
             rank = first()
             if rank is None:
                 break
-            job = state.jobs[rank[-1]]
+            job = state.jobs[int(rank[-1])]
             if _is_held_up(state, queue, operation, job):
                 _set_aside(state, queue, operation, job)
                 continue
@@ -339,7 +339,7 @@ def _take(state: State, queue: Queue, ready: ReadyJobs, operation: Dequeue, coun
     taken: list[Job] = []
     while len(taken) < count:
         if search is not None:
-            jobs = state.jobs.some([job_id for _, job_id in islice(ready.found_by(search), count - len(taken))])
+            jobs = state.jobs.some([int(place) for _, place in islice(ready.found_by(search), count - len(taken))])
             for job in jobs:
                 ready.discard(job)
         else:
@@ -383,4 +383,4 @@ def _available_by_turns(state: State, fair: FairQueue, types: tuple[str, ...] | 
         return int(fair.first_found(search) is not None)
     count = fair.count(types)
     rank = None if count else fair.first(types)
-    return count if rank is None else queue_limits.room_for(state, state.jobs[rank[-1]])
+    return count if rank is None else queue_limits.room_for(state, state.jobs[int(rank[-1])])

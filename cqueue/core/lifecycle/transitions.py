@@ -13,7 +13,7 @@ from typing import cast
 
 from msgspec.structs import replace
 
-from cqueue.core.lifecycle import expiry, job_output, queue_limits, retention
+from cqueue.core.lifecycle import expiry, job_output, queue_limits, retention, returns
 from cqueue.core.lifecycle.cleanups import new_cleanup
 from cqueue.core.lifecycle.job_changes import JobChange, own_of, renew
 from cqueue.core.lifecycle.steps import end_waits
@@ -198,9 +198,13 @@ def make_ready(state: State, queue: Queue, job: Job) -> None:
 
 
 def _set_late(state: State, queue: Queue, job: Job) -> None:
-    """Set the job's `late_ms`, so that ageing improves its priority from its first ready time, not its creation."""
+    """Set the job's `late_ms`, so that ageing improves its priority from its first ready time, not its creation.
+
+    A job that has joined the end of the line ages from the time in its place instead.
+    """
     group_keys = job.group_keys or _NO_KEYS
-    late_ms = job.ready_ms - job.created_ms if queue.settings.ageing_ms else 0
+    may_be_late = queue.settings.ageing_ms and state.jobs.place_of(job) == job.id
+    late_ms = job.ready_ms - job.created_ms if may_be_late else 0
     if late_ms != group_keys.late_ms and not (late_ms and job.with_details().is_taken):
         state.book(job, -1)
         group_keys = replace(group_keys, late_ms=late_ms)
@@ -333,6 +337,7 @@ def requeue(
     parking: why a job that was leased is parked. Any other end of a lease also ends the parking.
     """
     before = job.status
+    returns.count_if_return(state, job, event)
     queue = _change_status(state, job, event, error)
     details = job.with_details()
     if before not in WAITING:
@@ -476,6 +481,8 @@ def _end(state: State, job: Job, queue: Queue, *, lives_on: bool = False) -> Non
     state.finished_now.append(job.id)
     if (details := job.details) is None:
         return
+    if details.changes:
+        state.jobs.forget_place(job)
     if job.id in state.families:
         state.family_bytes -= Counter(state.families.pop(job.id).granted)
     if job.output_bytes:
@@ -581,6 +588,7 @@ def _conclude_details(state: State, jobs: list[Job]) -> None:
             state.queues[job.queue].account.reserve(RESERVED_FOR_NEW_BYTES - reserved(job))
         if details.changes:
             state.mark_if_failed(job)
+            state.jobs.forget_place(job)
             state.queues[job.queue].demand.count_leased(job, -1)
 
 
@@ -734,6 +742,7 @@ def change_queue(state: State, job: Job, name: str) -> None:
     _move_links(state, job, new.name, change)
     if job.status == QUEUED:
         take_out(state, old, job)
+    state.jobs.forget_place(job)
     if job.order_key:
         state.order_keys.leave(job)
     old.count(job.status, job.type, -1)

@@ -365,7 +365,10 @@ class Visit:
             return True
         if not isinstance(queue.ready, FairQueue):
             return False
-        while (rank := next_rank(queue, self._operation)) and self._waits(*limit_of(job := self._state.jobs[rank[-1]])):
+        while rank := next_rank(queue, self._operation):
+            job = self._state.jobs[int(rank[-1])]
+            if not self._waits(*limit_of(job)):
+                break
             self._skip(queue, job)
         self._end_skipping(queue)
         return rank is None

@@ -358,10 +358,15 @@ def is_error(change: Change) -> bool:
     return change.event in FAILURES or (change.error is not None and change.event != "release_later")
 
 
+def last_event(job: Job) -> ChangeEvent | None:
+    """The newest event in a job's stored history, apart from updates."""
+    changes = job.details.changes if job.details is not None else ()
+    return next((change.event for change in reversed(changes) if change.event != "update"), None)
+
+
 def is_backing_off(job: Job) -> bool:
     """Whether a waiting job has to wait because its last attempt failed."""
-    changes = job.details.changes if job.details is not None else ()
-    event = next((change.event for change in reversed(changes) if change.event != "update"), None)
+    event = last_event(job)
     return event == "retry" or (event == "delay" and job.suspect_round > 0)
 
 

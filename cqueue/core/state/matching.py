@@ -71,4 +71,4 @@ def next_priority(state: State, queue: Queue, operation: Dequeue) -> int | None:
         rank = next_rank(queue, operation)
     else:
         rank = ready.first(types_of(queue, operation)) if search is None else next(ready.found_by(search), None)
-    return None if rank is None else state.jobs[rank[-1]].priority
+    return None if rank is None else state.jobs[int(rank[-1])].priority

@@ -192,7 +192,7 @@ class FairQueue:
         """
         served, requeued, keys = len(taken), [], self.keys
         joined, now = keys.joined, keys.now
-        for (rank, row), job in zip(rows, self._jobs.find([rank[3] for rank, _ in rows]), strict=True):
+        for (rank, row), job in zip(rows, self._jobs.find([int(rank[3]) for rank, _ in rows]), strict=True):
             # A row keeps its old rank when its best job leaves or gets another priority, and when ageing changes.
             if job is None or row.best() != rank[2:]:
                 break
@@ -289,7 +289,7 @@ class FairQueue:
         return self.plain.first_aged(types, self.order) if self.order.ageing_ms else self.plain.first(types)
 
     def turn_of(self, job: Rank) -> Rank:
-        """Convert the `(priority, id)` of a job without keys into a rank that compares with those of jobs with keys."""
+        """Convert the `(priority, place)` of a job without keys into a rank like those of jobs with keys."""
         flow = self.keys.flows[""]
         return (flow.turn, flow.since, *self.order.rank(job))
 
@@ -325,13 +325,14 @@ class FairQueue:
         return passing + sum([not self._jobs[job_id].limiter_key for job_id in ids_of(self._few.get(kind))])
 
     def ahead_of(self, job: Job) -> int:
-        """Number of ready jobs with the same type and keys as `job` that come before it, by priority and then by id."""
-        keys, rank, alike = _own(job.group_keys), (job.priority, job.id), self.types.get(job.ready_type)
+        """Number of ready jobs with the same type and keys as `job` that come before it, by priority and place."""
+        place_of = self._jobs.place_of
+        keys, rank, alike = _own(job.group_keys), (job.priority, place_of(job)), self.types.get(job.ready_type)
         plain = self.plain.ahead_of(job) if keys == _NO_KEYS else 0
         if alike is None:
             others = self._jobs.some(list(ids_of(self._few.get(job.ready_type))))
             return plain + sum(
-                [(other.priority, other.id) < rank for other in others if _own(other.group_keys) == keys]
+                [(other.priority, place_of(other)) < rank for other in others if _own(other.group_keys) == keys]
             )
         rows = alike.rows.get(keys), alike.rows.get(replace(keys, late_ms=1))
         return plain + sum([row.ahead_of(*rank) for row in rows if row is not None])
@@ -450,7 +451,7 @@ class TagIndex:
     def _find(self, search: Search) -> TypeQueue:
         found = TypeQueue(search, self._order)
         rarest = min(map(self.jobs_with, search.tags), key=lambda tagged: tagged.size)
-        for job in self._jobs.some([job_id for row in rarest.rows.values() for _, job_id in row]):
+        for job in self._jobs.some([int(place) for row in rarest.rows.values() for _, place in row]):
             if search.fits(job):
                 found.add(job, *self._keys.of(job))
         return found

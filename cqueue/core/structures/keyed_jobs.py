@@ -29,6 +29,7 @@ from cqueue.core.structures.ranking import UNKNOWN, Ageing, Rank, Ranking
 from cqueue.core.structures.ready_queue import Lines, Search, Tag
 from cqueue.core.types.fast_fields import fast_fields
 from cqueue.core.types.jobs import GroupKeys, Job
+from cqueue.core.types.places import Place
 from cqueue.core.types.settings import KEY_LIMITS, QueueSettings, key_limits_of
 
 ROUND: Final = 720_720
@@ -274,10 +275,10 @@ class KeyedJobs(Struct, eq=False, gc=False):
         what: the type or tag of its `TypeQueue`.
         flow, limiter: their fairness key, and the limiter of their limit key, if any.
         group: identifies the `Group` it is in; None: rows without a limit key are in none.
-        priority, ids: the jobs if they are few and share a priority: 0 for none, one id, or a list
+        priority, ids: the places of the jobs if they are few and share a priority: 0 for none, one place, or a list
             that ascends from `at` on.
         many: the jobs otherwise.
-        by_age: in a row of several late jobs, the same jobs by `Ageing.dated_id`. In other rows, ids ascend with time.
+        by_age: in a row of several late jobs, the same jobs by `Ageing.dated_id`. Other rows ascend with time already.
     """
 
     what: What
@@ -288,7 +289,7 @@ class KeyedJobs(Struct, eq=False, gc=False):
     order: Ageing
     listed: Rank | None = None
     priority: int = 0
-    ids: int | list[int] = 0
+    ids: Place | list[Place] = 0
     at: int = 0
     many: Lines | None = None
     by_age: Lines | None = None
@@ -299,28 +300,28 @@ class KeyedJobs(Struct, eq=False, gc=False):
     def __len__(self) -> int:
         if self.many is not None:
             return len(self.many)
-        return len(self.ids) - self.at if isinstance(self.ids, list) else int(self.ids > 0)
+        return len(self.ids) - self.at if isinstance(self.ids, list) else int(self.ids != 0)
 
     def __iter__(self) -> Iterator[Rank]:
-        """Every `(priority, id)`, best first, without removing it."""
+        """Every `(priority, place)`, best first, without removing it."""
         if self.many is not None:
             return iter(self.many)
         return zip(repeat(self.priority), islice(self._list(), self.at, None))
 
-    def add(self, priority: int, job_id: int) -> None:
-        """Add a job with any id."""
+    def add(self, priority: int, place: Place) -> None:
+        """Add a job with any place."""
         if self.many is None:
             if not self.ids:
-                self.priority, self.ids = priority, job_id
+                self.priority, self.ids = priority, place
                 return
             ids = self.ids = self._list()
             if priority == self.priority and len(ids) - self.at < _FEW:
-                insort(ids, job_id, self.at)
+                insort(ids, place, self.at)
                 return
             self.many = Lines()
             self.many.extend(self.priority, ids[self.at :])
             self.ids = self.at = 0
-        self.many.put_back(priority, job_id)
+        self.many.put_back(priority, place)
 
     def add_late(self, priority: int, job_id: int) -> None:
         """Add a job to a row of late jobs."""
@@ -332,23 +333,23 @@ class KeyedJobs(Struct, eq=False, gc=False):
             for each_priority, each_id in self:
                 self.by_age.put_back(each_priority, self.order.dated_id(each_id))
 
-    def discard(self, priority: int, job_id: int) -> None:
+    def discard(self, priority: int, place: Place) -> None:
         """Remove a job, which must be present."""
         if self.by_age is not None:
-            self.by_age.discard(priority, self.order.dated_id(job_id))
+            self.by_age.discard(priority, self.order.dated_id(int(place)))
         if self.many is not None:
-            self.many.discard(priority, job_id)
-        elif isinstance(self.ids, int) or self.ids[self.at] == job_id:
+            self.many.discard(priority, place)
+        elif type(self.ids) is not list or self.ids[self.at] == place:
             self.serve()
         else:
-            del self.ids[bisect_left(self.ids, job_id, self.at)]
+            del self.ids[bisect_left(self.ids, place, self.at)]
 
     def serve(self) -> Rank | None:
-        """Remove the best job by priority and id. Returns the next `(priority, id)`, or None."""
+        """Remove the best job by priority and place. Returns the next `(priority, place)`, or None."""
         if self.many is not None:
             return self.many.serve()
         ids, at = self.ids, self.at + 1
-        if isinstance(ids, int):
+        if type(ids) is not list:
             self.ids = 0
             return None
         if at == _SERVED_MAX:
@@ -363,16 +364,16 @@ class KeyedJobs(Struct, eq=False, gc=False):
         if order.ageing_ms and (lines := self.by_age or many) and (aged := lines.first_aged(order)):
             return order.rank(aged)
         if many is None:
-            return order.rank((self.priority, ids if isinstance(ids, int) else ids[self.at]))
+            return order.rank((self.priority, ids[self.at] if type(ids) is list else ids))
         return order.rank(many.first())
 
-    def ahead_of(self, priority: int, job_id: int) -> int:
-        """Number of jobs in this row that come before the job with this priority and id."""
+    def ahead_of(self, priority: int, place: Place) -> int:
+        """Number of jobs in this row that come before the job with this priority and place."""
         if self.many is not None:
-            return self.many.ahead_of((priority, job_id))
+            return self.many.ahead_of((priority, place))
         if priority != self.priority:
             return len(self) if priority > self.priority else 0
-        return bisect_left(self._list(), job_id, self.at) - self.at
+        return bisect_left(self._list(), place, self.at) - self.at
 
     def rank(self) -> Rank | None:
         """The row's current sort key; None if its limit key is at its limit, which then notes it as held back."""
@@ -383,8 +384,8 @@ class KeyedJobs(Struct, eq=False, gc=False):
         self.limiter.held_back[self.what, self.group_keys] = None
         return None
 
-    def _list(self) -> list[int]:
-        return [self.ids] if isinstance(self.ids, int) else self.ids
+    def _list(self) -> list[Place]:
+        return self.ids if isinstance(self.ids, list) else [self.ids]
 
 
 class Group(Ranking[KeyedJobs]):
@@ -442,6 +443,7 @@ class TypeQueue(Ranking[KeyedJobs | Group]):
     def add(self, job: Job, flow: Flow, limiter: KeyLimiter | None) -> Rank:
         """Add a job. Returns its rank."""
         keys = row_keys(job.group_keys)
+        place = self.order.jobs.place_of(job) if job.lease_token else job.id  # saves a call for most jobs
         row = self.rows.get(keys)
         if row is None:
             group = None if limiter is None else self._join_group(flow, limiter)
@@ -451,17 +453,17 @@ class TypeQueue(Ranking[KeyedJobs | Group]):
             row.add_late(job.priority, job.id)
         else:
             job.group_keys = row.group_keys  # share one object: it is then in the CPU cache when the jobs are served
-            row.add(job.priority, job.id)
+            row.add(job.priority, place)
         if isinstance(self.what, Tag):
             self.jobs_by_keys.change(job.group_keys, 1)
         self.size += 1
         self.free += limiter is None
-        return self._offer(row, self.order.rank((job.priority, job.id)))
+        return self._offer(row, self.order.rank((job.priority, place)))
 
     def discard(self, job: Job) -> int:
         """Remove a job, which must be present. Returns how many are left."""
         row = self.rows[row_keys(job.group_keys)]
-        row.discard(job.priority, job.id)
+        row.discard(job.priority, self.order.jobs.place_of(job) if job.lease_token else job.id)
         if isinstance(self.what, Tag):
             self.jobs_by_keys.change(job.group_keys, -1)
         self.size -= 1

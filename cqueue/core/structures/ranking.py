@@ -4,12 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from heapq import heappop, heapreplace
-from typing import Final, Generic, Protocol, TypeVar
+from typing import Any, Final, Generic, Protocol, TypeVar
 
 from cqueue.core.structures.containers import Jobs, SortedList
+from cqueue.core.types.places import Rejoined
 
-Rank = tuple[int, ...]
-"""A sort key, lowest first: (priority, id), or (turn, since, priority, id) to compare jobs across fairness keys."""
+Rank = tuple[Any, ...]
+"""A sort key, lowest first: (priority, place), or (turn, since, priority, place) to compare across fairness keys.
+
+All items are integers, except that a place may be `Rejoined`.
+"""
 _RANK_MAX: Final = 1 << 50
 """An upper bound in ms for a rank with ageing: a creation time plus the longest ageing period for each priority."""
 _ID_LIMIT: Final = 1 << 64
@@ -25,10 +29,10 @@ class Ageing:
     _worse_by: added to all ranks.
     """
 
-    __slots__ = ("_jobs", "_worse_by", "ageing_ms")
+    __slots__ = ("_worse_by", "ageing_ms", "jobs")
 
     def __init__(self, jobs: Jobs, ageing_ms: int) -> None:
-        self._jobs = jobs
+        self.jobs = jobs
         self.ageing_ms = ageing_ms
         self._worse_by = 0
 
@@ -38,14 +42,16 @@ class Ageing:
         self._worse_by += _RANK_MAX
 
     def rank(self, job: Rank) -> Rank:
-        """The sort key (rank) of a job with ageing applied, given its `(priority, id)`. Lower is served first."""
+        """The sort key (rank) of a job with ageing applied, given its `(priority, place)`. Lower is served first."""
         if not self._worse_by and not self.ageing_ms:
             return job
-        priority, job_id = self.aged(job) if self.ageing_ms else job
-        return self._worse_by + priority, job_id
+        priority, place = self.aged(job) if self.ageing_ms else job
+        return self._worse_by + priority, place
 
     def aged(self, job: Rank) -> Rank:
-        """When a job's priority reaches 0, and the job's id, given `(priority, id)` or `(priority, dated_id)`."""
+        """When a job's priority reaches 0, and the job's place, given `(priority, place)` or `(priority, dated_id)`."""
+        if type(job[1]) is Rejoined:
+            return job[0] * self.ageing_ms + job[1].at_ms, job[1]
         priority, job_id = job[0], job[1] % _ID_LIMIT
         return priority * self.ageing_ms + self._since_ms(job_id), job_id
 
@@ -54,7 +60,7 @@ class Ageing:
         return self._since_ms(job_id) * _ID_LIMIT + job_id
 
     def _since_ms(self, job_id: int) -> int:
-        job = self._jobs[job_id]
+        job = self.jobs[job_id]
         return job.created_ms + (job.group_keys.late_ms if job.group_keys else 0)
 
 

@@ -1,4 +1,4 @@
-"""The ready jobs of one queue, ordered by priority (lower first), then by id.
+"""The ready jobs of one queue, ordered by priority (lower first), then by place, which for most jobs is the id.
 
 Taking a job costs the same for a million jobs as for ten, also when filtering by type: types with many jobs have a list
 of their own, the others share one. Jobs with tags are also indexed by each of their tags. Here, the type of a job is
@@ -11,7 +11,7 @@ from bisect import bisect_left, insort
 from collections.abc import Callable, Iterator
 from heapq import merge
 from itertools import starmap
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from msgspec import Struct
 
@@ -32,6 +32,7 @@ from cqueue.core.structures.containers import (
 from cqueue.core.structures.ranking import Ageing, Fronts, Rank, Ranking
 from cqueue.core.types import constants
 from cqueue.core.types.jobs import Job
+from cqueue.core.types.places import Place, Rejoined
 
 _COMPARED_MAX: Final = 8
 """With ageing, up to this many priorities are compared for each job, which needs less memory than `Fronts`."""
@@ -46,11 +47,24 @@ class ReadyJobs:
         _few: {type: ids} for all other types.
         _others: the jobs of these types, together.
         _fronts: the types of the last dequeue, by their best job.
+        _rejoined: the ids of the jobs whose place is `Rejoined`.
         tags: {tag: its jobs}; only ids if there are few.
         searches: the cached jobs of each recent search.
     """
 
-    __slots__ = ("_few", "_fronts", "_others", "_ranking", "_size", "account", "jobs", "searches", "tags", "types")
+    __slots__ = (
+        "_few",
+        "_fronts",
+        "_others",
+        "_ranking",
+        "_rejoined",
+        "_size",
+        "account",
+        "jobs",
+        "searches",
+        "tags",
+        "types",
+    )
 
     def __init__(self, jobs: Jobs, account: Account) -> None:
         self.jobs = jobs
@@ -60,6 +74,7 @@ class ReadyJobs:
         self._others = Lines()
         self._ranking: Ranking[Lines] = Ranking()
         self._fronts: Fronts[str] | None = None
+        self._rejoined: SortedList[int] = SortedList()
         self.tags: Sharded[Tag, Few | Lines] = Sharded()
         self.searches: dict[Search, Lines] = {}
         self._size = 0
@@ -84,22 +99,26 @@ class ReadyJobs:
         self._size += len(job_ids)
 
     def put_back(self, job: Job) -> None:
-        """Add a job that was leased or waiting before; its id determines its position."""
-        lines = self._lines_for(job.ready_type, [job.id])
-        lines.put_back(job.priority, job.id)
+        """Add a job that was leased or waiting before, at its place."""
+        lines, place = self._lines_for(job.ready_type, [job.id]), self.jobs.place_of(job)
+        lines.put_back(job.priority, place)
         if lines is not self._others:
-            self._ranking.enter(lines, (job.priority, job.id))
+            self._ranking.enter(lines, (job.priority, place))
+        if type(place) is Rejoined:
+            self._rejoined.add(job.id)
         self._size += 1
-        self._append_tags(job)
+        self._append_tags(job, place)
 
     def discard(self, job: Job) -> None:
         """Remove a job, which must be present."""
-        lines = self.types.get(job.ready_type)
+        lines, place = self.types.get(job.ready_type), self.jobs.place_of(job)
+        if type(place) is Rejoined:
+            self._rejoined.remove(job.id)
         if lines is None:
-            self._others.discard(job.priority, job.id)
+            self._others.discard(job.priority, place)
             discard_id(self._few, job.ready_type, job.id)
         else:
-            lines.discard(job.priority, job.id)
+            lines.discard(job.priority, place)
             self._drop_if_empty(job.ready_type, lines)
         self._size -= 1
         self.discard_tags(job)
@@ -116,20 +135,20 @@ class ReadyJobs:
             self._drop_if_empty(kind, lines)
             self._size -= len(of_type)
 
-    def _append_tags(self, job: Job) -> None:
+    def _append_tags(self, job: Job, place: Place) -> None:
         """Index a job by its tags."""
         if job.details is None or not job.details.tags:
             return
         for search, lines in self.searches.items():
             if search.fits(job):
-                lines.put_back(job.priority, job.id)
+                lines.put_back(job.priority, place)
         for tag in starmap(Tag, job.details.tags.items()):
             held = self.tags.add(tag, job.id)
             if held is None:
                 self.account.grow(TAG_KEY_BYTES)
                 continue
             if isinstance(held, Lines):
-                held.put_back(job.priority, job.id)
+                held.put_back(job.priority, place)
                 continue
             ids = (*ids_of(held), job.id)
             self.tags.put(tag, few_of(ids) if len(ids) <= containers.FEW_MAX else self._gather(ids))
@@ -137,7 +156,7 @@ class ReadyJobs:
     def append_tags(self, like: Job, job_ids: list[int]) -> None:
         """Index jobs by their tags. All have the same tags and priority as `like`, and `job_ids` must ascend."""
         if len(job_ids) == 1:
-            self._append_tags(like)
+            self._append_tags(like, like.id)
             return
         for search, lines in self.searches.items():
             if search.fits(like):
@@ -159,14 +178,15 @@ class ReadyJobs:
         """Remove a job from the index by tags."""
         if job.details is None or not job.details.tags:
             return
+        place = self.jobs.place_of(job) if job.lease_token else job.id  # saves a call for most jobs
         for search, lines in self.searches.items():
             if search.fits(job):
-                lines.discard(job.priority, job.id)
+                lines.discard(job.priority, place)
         for tag in starmap(Tag, job.details.tags.items()):
             held = self.tags[tag]
             left: Few | Lines | None = held
             if isinstance(held, Lines):
-                held.discard(job.priority, job.id)
+                held.discard(job.priority, place)
                 left = held if len(held) else None
             else:
                 left = without(held, job.id)
@@ -178,23 +198,28 @@ class ReadyJobs:
 
     def take(self, count: int, types: tuple[str, ...] | None) -> list[int]:
         """Remove up to `count` jobs, best first. The caller must call `discard_tags` for them."""
-        taken: list[int] = []
+        taken: list[Any] = []
         while len(taken) < count:
             part = self._take(count - len(taken)) if types is None else self._take_of(types, count - len(taken))
             if not part:
                 break
             taken += part
         self._size -= len(taken)
-        return taken
+        if not self._rejoined:
+            return taken
+        for place in taken:
+            if type(place) is Rejoined:
+                self._rejoined.remove(place.id)
+        return list(map(int, taken))
 
-    def _take(self, count: int) -> list[int]:
-        """Remove the best job of any type and some that directly follow it, at most `count`. Returns their ids."""
+    def _take(self, count: int) -> list[Place]:
+        """Remove the best job of any type and some that directly follow it, at most `count`. Returns their places."""
         others = self._others
         other = others.first() if len(others) else None
         front = self._ranking.first()
         if front is None or (other is not None and other < front):
             taken = [] if other is None else others.take(count, front)
-            for job_id in taken:
+            for job_id in map(int, taken):
                 discard_id(self._few, self.jobs[job_id].ready_type, job_id)
             return taken
         lines, bound = self._ranking.front()
@@ -203,8 +228,8 @@ class ReadyJobs:
         self._drop_if_empty(lines.kind, lines)
         return taken
 
-    def _take_of(self, types: tuple[str, ...], count: int) -> list[int]:
-        """Remove the best job of `types` and some that directly follow it, at most `count`. Returns their ids."""
+    def _take_of(self, types: tuple[str, ...], count: int) -> list[Place]:
+        """Remove the best job of `types` and some that directly follow it, at most `count`. Returns their places."""
         kind, bound = self._best_type(types, 0, self._front)
         if kind is None:
             return []
@@ -215,13 +240,13 @@ class ReadyJobs:
             return taken
         ranks = sorted(self._ranks(self._few[kind]))
         ranks = [rank for rank in ranks if bound is None or rank < bound][:count]
-        for priority, job_id in ranks:
-            self._others.discard(priority, job_id)
-            discard_id(self._few, kind, job_id)
-        return [job_id for _, job_id in ranks]
+        for priority, place in ranks:
+            self._others.discard(priority, place)
+            discard_id(self._few, kind, int(place))
+        return [place for _, place in ranks]
 
     def first(self, types: tuple[str, ...] | None) -> Rank | None:
-        """The `(priority, id)` of the best job of `types` (of any type if None), or None if there is no job."""
+        """The `(priority, place)` of the best job of `types` (of any type if None), or None if there is no job."""
         if types is not None:
             kind, _ = self._best_type(types, 0, self._front)
             return None if kind is None else self._front(kind)
@@ -266,12 +291,12 @@ class ReadyJobs:
         return _size(self.types.get(kind) or self._few.get(kind))
 
     def found_by(self, search: Search) -> Iterator[Rank]:
-        """Every `(priority, id)` that a search finds, best first, without removing it."""
+        """Every `(priority, place)` that a search finds, best first, without removing it."""
         found = self._found(search)
         return iter(found if isinstance(found, Lines) else sorted(self._ranks(found)))
 
     def first_found(self, search: Search, order: Ageing) -> Rank | None:
-        """The `(priority, id)` of the best job that a search finds, or None."""
+        """The `(priority, place)` of the best job that a search finds, or None."""
         return self._aged_front(self._found(search), order) if order.ageing_ms else next(self.found_by(search), None)
 
     def _found(self, search: Search) -> Few | Lines | None:
@@ -279,30 +304,31 @@ class ReadyJobs:
 
     def _find(self, search: Search) -> Lines:
         rarest = min([self.tags.get(tag) for tag in search.tags], key=_size)
-        ids = [job_id for _, job_id in rarest] if isinstance(rarest, Lines) else ids_of(rarest)
-        found: dict[int, list[int]] = {}
+        ids = [int(place) for _, place in rarest] if isinstance(rarest, Lines) else ids_of(rarest)
+        found: dict[int, list[Place]] = {}
         for job in self.jobs.some(list(ids)):
             if search.fits(job):
-                found.setdefault(job.priority, []).append(job.id)
+                found.setdefault(job.priority, []).append(self.jobs.place_of(job))
         lines = Lines()
-        for priority, job_ids in found.items():
-            lines.extend(priority, sorted(job_ids))
+        for priority, places in found.items():
+            lines.extend(priority, sorted(places))
         return lines
 
     def ahead_of(self, job: Job) -> int:
         """Number of jobs of its type that are handed out before `job`."""
-        lines, rank = self.types.get(job.ready_type), (job.priority, job.id)
+        lines, rank = self.types.get(job.ready_type), (job.priority, self.jobs.place_of(job))
         if lines is not None:
             return lines.ahead_of(rank)
         return sum([each < rank for each in self._ranks(self._few.get(job.ready_type))])
 
     def ids(self, start: int = 0) -> Iterator[int]:
         """The ids of all jobs from `start` on, ascending."""
-        return merge(*[lines.ids(start) for lines in self.lines() if len(lines)])
+        places = merge(self._rejoined.since(start), *[lines.places(start) for lines in self.lines() if len(lines)])
+        return (place for place in places if isinstance(place, int))
 
     def oldest(self) -> int:
         """The lowest id. There must be a job."""
-        return min([job_id for lines in self.lines() for _, job_id in lines.firsts()])
+        return min([int(place) for lines in self.lines() for _, place in lines.firsts()] + self._rejoined.front(1))
 
     def _lines_for(self, kind: str, job_ids: list[int]) -> Lines:
         """The list for jobs of this type that are about to be added. Creates one if the type has too many to share."""
@@ -347,7 +373,7 @@ class ReadyJobs:
 
     def _ranks(self, ids: Few | None) -> list[Rank]:
         jobs = self.jobs
-        return [(jobs[job_id].priority, job_id) for job_id in ids_of(ids)]
+        return [(job.priority, jobs.place_of(job)) for job in map(jobs.__getitem__, ids_of(ids))]
 
 
 def _size(held: Few | Lines | None) -> int:
@@ -355,7 +381,7 @@ def _size(held: Few | Lines | None) -> int:
 
 
 class Lines:
-    """Job ids ordered by priority, then by id.
+    """The places of jobs, ordered by priority, then by place.
 
     Attributes:
         kind: the type of the jobs; "": mixed.
@@ -369,7 +395,7 @@ class Lines:
     def __init__(self, kind: str = "") -> None:
         self.kind = kind
         self.listed: Rank | None = None
-        self._by_priority: dict[int, SortedList[int]] = {}
+        self._by_priority: dict[int, SortedList[Any]] = {}
         self._order: list[int] = []
         self._fronts: Fronts[int] | None = None
         self._size = 0
@@ -382,29 +408,29 @@ class Lines:
         return self.kind < other.kind if isinstance(other, Lines) else NotImplemented
 
     def __iter__(self) -> Iterator[Rank]:
-        """Every `(priority, id)`, best first, without removing it."""
+        """Every `(priority, place)`, best first, without removing it."""
         for priority in self._order:
-            for job_id in self._by_priority[priority]:
-                yield priority, job_id
+            for place in self._by_priority[priority]:
+                yield priority, place
 
-    def extend(self, priority: int, job_ids: list[int]) -> None:
-        """Add jobs with any ids, in ascending order."""
+    def extend(self, priority: int, places: list[int] | list[Place]) -> None:
+        """Add jobs with any places, in ascending order."""
         line = self._line(priority)
-        if line and line.last > job_ids[0]:
-            for job_id in job_ids:
-                line.add(job_id)
+        if line and line.last > places[0]:
+            for place in places:
+                line.add(place)
         else:
-            line.extend(job_ids)
-        self._size += len(job_ids)
+            line.extend(places)
+        self._size += len(places)
 
-    def put_back(self, priority: int, job_id: int) -> None:
-        """Add a job with any id."""
-        self._line(priority).add(job_id)
+    def put_back(self, priority: int, place: Place) -> None:
+        """Add a job with any place."""
+        self._line(priority).add(place)
         self._size += 1
 
-    def discard(self, priority: int, job_id: int) -> None:
+    def discard(self, priority: int, place: Place) -> None:
         """Remove a job, which must be present."""
-        self._by_priority[priority].remove(job_id)
+        self._by_priority[priority].remove(place)
         self._size -= 1
         self._drop_if_empty(priority)
 
@@ -415,20 +441,20 @@ class Lines:
         self._drop_if_empty(priority)
 
     def first(self) -> Rank:
-        """The best `(priority, id)`. Must not be empty."""
+        """The best `(priority, place)`. Must not be empty."""
         priority = self._order[0]
         return priority, self._by_priority[priority].first
 
     def rank(self) -> Rank:
-        """The `(priority, id)` of the best job, by which a `Ranking` orders this list."""
+        """The `(priority, place)` of the best job, by which a `Ranking` orders this list."""
         return self.first()
 
     def firsts(self) -> Iterator[Rank]:
-        """The best `(priority, id)` of each priority."""
+        """The best `(priority, place)` of each priority."""
         return ((priority, line.first) for priority, line in self._by_priority.items())
 
     def first_aged(self, order: Ageing) -> Rank | None:
-        """The `(priority, id)` of the best job in a queue with ageing, or None if there is no job."""
+        """The `(priority, place)` of the best job in a queue with ageing, or None if there is no job."""
         if len(self._order) <= _COMPARED_MAX:
             return min(self.firsts(), key=order.aged, default=None)
 
@@ -441,7 +467,7 @@ class Lines:
         best = self._fronts.first(rank_of)
         return None if best is None else (best, self._by_priority[best].first)
 
-    def take(self, count: int, below: Rank | None) -> list[int]:
+    def take(self, count: int, below: Rank | None) -> list[Place]:
         """Remove up to `count` jobs of the best priority: the first one, then those better than `below`."""
         priority = self._order[0]
         line = self._by_priority[priority]
@@ -451,22 +477,22 @@ class Lines:
         return taken
 
     def serve(self) -> Rank | None:
-        """Remove the best job. Returns the `(priority, id)` of the next job, or None if no job is left."""
+        """Remove the best job. Returns the `(priority, place)` of the next job, or None if no job is left."""
         self.take(1, None)
         return self.first() if self._order else None
 
     def ahead_of(self, rank: Rank) -> int:
         """Number of jobs better than `rank`."""
-        priority, job_id = rank
+        priority, place = rank
         better = sum(len(self._by_priority[other]) for other in self._order if other < priority)
         line = self._by_priority.get(priority)
-        return better if line is None else better + line.below(job_id)
+        return better if line is None else better + line.below(place)
 
-    def ids(self, start: int = 0) -> Iterator[int]:
-        """The ids over all priorities from `start` on, ascending."""
+    def places(self, start: int) -> Iterator[Place]:
+        """The places over all priorities from the id `start` on, ascending."""
         return merge(*[line.since(start) for line in self._by_priority.values()])
 
-    def _line(self, priority: int) -> SortedList[int]:
+    def _line(self, priority: int) -> SortedList[Any]:
         """The list for jobs of this priority that are about to be added."""
         self._fronts = None
         line = self._by_priority.get(priority)

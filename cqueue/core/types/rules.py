@@ -11,7 +11,7 @@ from typing import Annotated, Final, get_args
 from msgspec import Struct
 from msgspec.structs import fields
 
-from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V1_0, V1_1
+from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V1_0, V1_1, V1_3
 
 
 class Rules(Struct, frozen=True):
@@ -262,6 +262,11 @@ class Rules(Struct, frozen=True):
     """Before, a skipped slot, a debounce and a duplicate left a failed job to wait for its whole backoff."""
     next_jobs_wait_for_other_quotas: Annotated[bool, V1_1]
     """Before, a job died if its next jobs did not fit into a quota, even one that does not cover its own queue."""
+
+    returning_jobs_go_behind: Annotated[bool, V1_3]
+    """Before, a job always returned to the place of its id after a delay or a lost lease, ahead of all newer jobs."""
+    repeated_errors_are_short: Annotated[bool, V1_3]
+    """Before, an older error kept `constants.OLD_ERROR_CHARS_MAX` characters even if an earlier error was the same."""
 
 
 SINCE: Final[dict[str, int]] = {rule.name: get_args(rule.type)[1] for rule in fields(Rules) if rule.name != "level"}

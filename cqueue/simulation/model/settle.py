@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -11,7 +12,7 @@ from cqueue.core.lifecycle.eviction import FULL, MARGIN
 from cqueue.core.memory.job_memory import CHILD_BYTES, STEP_BYTES, tail
 from cqueue.core.state.output import OUTPUT_BYTES, RUN_BYTES
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V1_1
+from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V1_1, V1_3
 from cqueue.core.types.jobs import GroupKeys, JobLog, LogLine, Origin, Step, Wait
 from cqueue.core.types.operations import (
     AnswerStep,
@@ -56,6 +57,7 @@ from cqueue.simulation.model.dependencies import go_on
 from cqueue.simulation.model.enqueue import change, enqueue, enter_again, is_outdated, update, why_unchangeable
 from cqueue.simulation.model.jobs import FINISHED, NO_OPTIONS, WAITING, Record, is_within
 from cqueue.simulation.model.state import State
+from cqueue.text.error_lines import last_line
 
 
 def items_of(operation: PerJob) -> list[tuple[int, Any]]:
@@ -326,7 +328,7 @@ def fail(state: State, job: Record, item: Any) -> None:
     """Retry the job later or at once, or make it DEAD or CANCELLED."""
     correct_cost(state, job, item.used)
     if item.error and state.rules >= V0_3:
-        shorten_errors(job)
+        shorten_errors(state, job)
     is_at_quota = item.error and state.full_quota([(job["queue"], len(item.error))], MARGIN)
     if is_at_quota or (
         item.error and state.rules >= V0_6 and not room.make_room(state, len(item.error), only_concluded=True)
@@ -343,10 +345,21 @@ def fail(state: State, job: Record, item: Any) -> None:
         state.wait_again(job, "retry_now", "QUEUED", item.error)
 
 
-def shorten_errors(job: Record) -> None:
-    """Cut each error text in the job's history to its last `OLD_ERROR_CHARS_MAX` characters."""
+def shorten_errors(state: State, job: Record) -> None:
+    """Cut each error in the job's history to `OLD_ERROR_CHARS_MAX`, and the last one to its main line if it repeats.
+
+    The model knows only the addresses that Python prints, and no encoded errors.
+    """
+    whole = [each["error"] for each in job["kept"] if each["error"] and jobs.is_error(each)]
     chars_max = constants.OLD_ERROR_CHARS_MAX
     job["kept"] = [{**each, "error": each["error"] and tail(each["error"], chars_max)} for each in job["kept"]]
+    errors = [each for each in job["kept"] if each["error"] and jobs.is_error(each)]
+    texts = [re.sub(" at 0x[0-9a-f]+", " at 0x", each["error"]) for each in errors]
+    if state.rules >= V1_3 and texts and texts[-1] in texts[:-1]:
+        line = last_line(whole[-1])
+        if len(line) > constants.SHORT_ERROR_CHARS_MAX:
+            line = line[: constants.SHORT_ERROR_CHARS_MAX - 1] + "…"
+        errors[-1]["error"] = min(errors[-1]["error"], line, key=len)
 
 
 def release(state: State, job: Record, item: Any) -> str | None:

@@ -12,7 +12,7 @@ from cqueue.core.memory.accounts import CHANGE_BYTES
 from cqueue.core.memory.job_memory import ORDER_KEY_BYTES, TIME_BYTES, UNIQUE_KEY_BYTES
 from cqueue.core.structures.waiting_lines import LimitId, Selector
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V1_1
+from cqueue.core.types.feature_level import LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V1_1, V1_3
 from cqueue.core.types.settings import QueueSettings
 from cqueue.core.types.tag_hashes import TagHashes
 from cqueue.simulation.model import children, cleanups, jobs, output, own_values, steps
@@ -253,6 +253,10 @@ class State:
             job["parking"] = None
         if status in FINISHED:
             self.roots.pop(job["id"], None)
+            job.update(returns=0, rejoined=None)
+        if self.rules >= V1_3 and (event == "lose_lease" or (event == "become_due" and was_put_off(job))):
+            job["returns"] += 1
+            job["rejoined"] = (self.last_job_id, self.now_ms) if job["returns"] > 1 else None
         job["status"] = status
         self.remember(job, event, error)
         if event not in {"answer", "request_cancel", "update"}:
@@ -309,7 +313,7 @@ class State:
 
     def set_late(self, job: Record) -> None:
         """In a queue with ageing, remember how long after its creation a job became ready for its first consumer."""
-        if not self.settings(job["queue"])["ageing_ms"]:
+        if not self.settings(job["queue"])["ageing_ms"] or job["rejoined"]:
             job["late_ms"] = 0
         elif not job["is_taken"] and self.rules >= V0_5:
             job["late_ms"] = job["ready_ms"] - job["created_ms"]
@@ -491,7 +495,7 @@ class State:
             queue["events"].append((self.now_ms, "enqueue"))
             if job["was_dead_letter"] or job["dead_letter_source"]:
                 own_values.set_expiry(self, job, job["expires_in_ms"])
-        job["queue"] = name
+        job.update(queue=name, returns=0, rejoined=None)
         if job["status"] == "QUEUED":
             self.set_late(job)
         has_window = bool(job["unique"]) and job["unique"].scope == "window" and self.rules >= V0_4
@@ -700,14 +704,26 @@ def default_settings() -> Record:
 
 
 def rank(queue: Record, job: Record) -> tuple[int, ...]:
-    """The sort key for handing out ready jobs: the round-robin position of the fairness key, priority, then id.
+    """The sort key for handing out ready jobs: the round-robin position of the fairness key, priority, then place.
 
     With ageing, waiting for `ageing_ms` is worth one step of priority.
     """
     turn = queue["turns"][fairness_key(job)]
     if queue["ageing_ms"]:
-        return *turn, job["priority"] * queue["ageing_ms"] + job["created_ms"] + job["late_ms"], job["id"]
-    return *turn, job["priority"], job["id"]
+        since_ms = job["rejoined"][1] if job["rejoined"] else job["created_ms"] + job["late_ms"]
+        return *turn, job["priority"] * queue["ageing_ms"] + since_ms, *place(job)
+    return *turn, job["priority"], *place(job)
+
+
+def place(job: Record) -> tuple[int, ...]:
+    """Sorts the jobs of one priority by id. After its second return, a job follows the newest job of that time."""
+    return (*job["rejoined"], job["id"]) if job["rejoined"] else (job["id"],)
+
+
+def was_put_off(job: Record) -> bool:
+    """Whether a SCHEDULED job has waited since a lease that ended with a delay, and was not throttled or answered."""
+    events = [change["event"] for change in job["kept"] if change["event"] != "update"]
+    return events[-1:] in (["retry"], ["release_later"]) and not job["throttles"]
 
 
 def set_keys(queue: Record, keys: set[str]) -> None:

@@ -1,0 +1,30 @@
+"""Sends jobs that keep returning to the end of the line, so that retries and sleepers cannot starve newer jobs.
+
+A job *returns* when it becomes ready after a lost lease, or after a delay with which a lease has ended: a backoff, a
+sleep, a wait that ran out, or a release with a delay. The first return keeps the job's place, because one failure is
+common. Each later return puts the job behind all jobs of its priority that exist at that time.
+
+A job that ends, or moves to another queue, forgets its returns; see `Jobs.forget_place`.
+"""
+
+from __future__ import annotations
+
+from cqueue.core.memory.job_memory import last_event
+from cqueue.core.state.state import State
+from cqueue.core.types.jobs import Event, Job
+from cqueue.core.types.places import Rejoined
+
+
+def count_if_return(state: State, job: Job, event: Event) -> None:
+    """Choose the place of a job, if the event that is about to happen to the job is a return."""
+    if state.rules.returning_jobs_go_behind and _is_return(job, event):
+        places = state.jobs.places
+        is_first = places.get(job.id) is None
+        places.put(job.id, job.id if is_first else Rejoined(state.next_id - 1, state.now_ms, job.id))
+
+
+def _is_return(job: Job, event: Event) -> bool:
+    """An answer, ended children and the wait of a throttled job cause no return."""
+    if event != "become_due":
+        return event == "lose_lease"
+    return last_event(job) in {"retry", "release_later"} and not job.with_details().throttles
