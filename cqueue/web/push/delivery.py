@@ -166,12 +166,17 @@ class Delivery:
                     self._settle(job, operations.Fail([failed]))
                 case NotNow(why, pause_s):
                     self._pause("backing_off", why, pause_s)
-                    self._settle(job, operations.Release([held]))
+                    self._put_off(job)
                 case Unreached(why):
                     if time.monotonic() >= self._resumes_s:  # not for each job that was sent at the same time
                         self._unreached_s = min(max(2 * self._unreached_s, PAUSE_S_MIN), UNREACHED_S_MAX)
                         self._pause("backing_off", why, self._unreached_s)
                     self._settle(job, operations.Release([held]))
+
+    def _put_off(self, job: Job) -> None:
+        """Release a job with the shortest delay, so that a job that keeps returning joins the end of the line."""
+        if not self._is_done(operations.Release([operations.Held(job.id, job.lease_token, delay_ms=1)])):
+            self._settle(job, operations.Release([operations.Held(job.id, job.lease_token)]))  # as below level 4
 
     def _settle(self, job: Job, operation: operations.Operation) -> None:
         """Conclude, fail or release a job, and retry until the replica has answered.

@@ -182,6 +182,14 @@ def test_retry_after_pauses_the_queue_without_using_an_attempt(start_node: Start
     assert push_state(node, "taking")["last_error"] == shown["last_error"]
 
 
+def test_a_job_that_keeps_getting_retry_after_lets_newer_jobs_pass(start_node: StartNode) -> None:
+    node = start_node(push_hosts=LOOPBACK)
+    with Receiver(lambda got: Says(429, headers={"Retry-After": "1"}) if got.job["id"] == 1 else Says()) as receiver:
+        push(node, receiver.target(push_concurrency=1))
+        node.call("PUT", "/jobs/enqueue", [{"queue": "mail"}] * 2)
+        assert concluded(node, 2)["attempt"] == 1
+
+
 def test_a_slow_target_fails_the_attempt(start_node: StartNode, wording) -> None:
     """Whether it never answers or never finishes; the lease is kept meanwhile."""
     node = start_node(push_hosts=LOOPBACK)
