@@ -16,7 +16,7 @@ import pysyncobj.syncobj as pysyncobj_module
 from msgspec.structs import replace
 
 from cqueue.core.types import constants, log_entry
-from cqueue.core.types.feature_level import LEVEL, LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V1_0
+from cqueue.core.types.feature_level import LEVEL, LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V1_1
 from cqueue.node import ipc
 from cqueue.raft import compaction, raft_log
 from cqueue.replica import erasures
@@ -84,7 +84,7 @@ LIMITS: Final = {
     "SWEEP_SLOTS_MAX": 2,
 }
 """Overrides for `types.constants`, small enough to be reached in a run and for the slow model to keep up."""
-LEVELS: Final = (LEVEL_FIRST, LEVEL, LEVEL, V0_3, V1_0, V0_9, V0_4, V0_5, V0_6, V0_7, V0_8)
+LEVELS: Final = (LEVEL_FIRST, LEVEL, LEVEL, V0_3, V1_1, V0_9, V0_4, V0_5, V0_6, V0_7, V0_8)
 """The feature levels that clusters start with, chosen by seed. Older clusters are upgraded during the run."""
 NUMBERS: Final = (None, None, 0, None, None, 1, None)
 """The cluster numbers, chosen by seed. A number selects a range of job ids; None is a standalone cluster."""
