@@ -30,6 +30,7 @@ EXIT_MISSED: Final = 1
 
 RUNS: Final = {
     "waits": "benchmarks.production.waits",
+    "outage": "benchmarks.production.outage",
     "production": "benchmarks.production",
     "durable_steps": "benchmarks.production.steps",
     "deep": "benchmarks.node.deep",

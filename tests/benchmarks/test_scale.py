@@ -32,6 +32,7 @@ MOMENTS = {
     "fsync": ["--repetitions", "1", "--slice-s", "0.02"],
     "slow_disks": ["--repetitions", "1", "--slice-s", "0.1", "--alone"],
     "production": ["--jobs", "20", "--rounds", "1", "--alone"],
+    "outage": ["--jobs", "20", "--timeout-s", "0.5", "--outage-s", "1", "--alone"],
     "durable_steps": ["--rounds", "1", "--steps", "2", "--alone"],
     "million": ["--jobs", "2000", "--slices", "1", "--slice-s", "0.25"],
     "erase": ["--jobs", "2000", "--quiet-s", "0.05"],
@@ -56,7 +57,10 @@ MOMENTS = {
     ],
 }
 
-KEEPS_NOTHING = {"batching", "clusters", "deep", "encryption", "memory", "options", "relay", "scrape", "steps"}
+KEEPS_NOTHING = {
+    *("batching", "clusters", "deep", "encryption", "memory"),
+    *("options", "outage", "relay", "scrape", "steps"),
+}
 """Those whose nodes have no data directories."""
 
 
