@@ -1,6 +1,7 @@
 """Ordinary HTTP clients that follow the guide add each job once, and cost no job an attempt, whatever fails.
 
-curl runs the guide's own scripts. `http_clients/` has the same programs for four other languages.
+curl runs the guide's own scripts. `http_clients/` has the same programs for four other languages. Where a library
+can repeat a dequeue by itself, it does: curl and Java are told to, and PHP's libcurl does so by default.
 """
 
 import re
@@ -31,11 +32,14 @@ def programs(subprocesses, tmp_path_factory):
             do_without(f"no {name} (`make tools http-clients` installs it)")
     folder = tmp_path_factory.mktemp("programs")
     save_http_scripts(folder)
+    consume = folder / "consume.sh"
+    before_dequeue, after_dequeue = consume.read_text().split("--max-time 10")
+    consume.write_text(f"{before_dequeue}--max-time 10 --fail --retry 1 --retry-all-errors{after_dequeue}")
     subprocess.run(["javac", "-d", folder, SOURCES / "Client.java"], check=True)
     commands = {
         "ruby": ["ruby", SOURCES / "client.rb"],
         "php": ["php", SOURCES / "client.php"],
-        "java": ["java", "-cp", folder, "Client"],
+        "java": ["java", "-Djdk.httpclient.enableAllMethodRetry=true", "-cp", folder, "Client"],
         "node": ["node", SOURCES / "client.mjs"],
     }
     found = {queue: ([*command, "produce"], [*command, "consume"]) for queue, command in commands.items()}
