@@ -188,6 +188,32 @@ def test_a_job_is_held_until_its_handler_has_ended_and_other_jobs_get_the_slot(r
     assert (status, error.endswith("0.05 s")) == ("IN_PROGRESS", True)
 
 
+@pytest.mark.parametrize("takes", ["its own types", "all types, through middleware"])
+def test_a_type_waits_while_100_of_its_handlers_have_outlived_their_limit(run: Run, takes: str) -> None:
+    """Other types go on meanwhile, and the type goes on when a handler ends."""
+    program = """
+        const logged = [], hanging = [];
+        const named = (event, { type }) => event === "handlers_outlive_limit" && logged.push(type);
+        const worker = new Worker(undefined, { log: named, concurrency: 10, timeoutSeconds: 0.02, graceSeconds: 600 });
+        let mails = 0;
+        const handler = ({ type }) => (type === "mail" ? mails++ : new Promise((end) => hanging.push(end)));
+        if (TAKES_ALL) worker.middleware((job, context, next) => next()).job(handler);
+        else worker.job("mail", handler).job("query", handler);
+        await client.enqueueMany(Array.from({ length: 150 }, () => ({ type: "query" })));
+        void worker.run();
+        await until(() => logged.length > 0);
+        await client.enqueue(null, { type: "mail" });
+        await until(() => mails > 0);
+        show([logged, hanging.length]);
+        for (const end of hanging) end();
+        await until(() => hanging.length >= 150);
+        process.exit(0);
+    """
+    [(logged, handlers)] = run(program.replace("TAKES_ALL", json.dumps(takes != "its own types")))
+    assert logged == ["query"]
+    assert 100 <= handlers < 110
+
+
 def test_a_worker_gives_heartbeats_and_names_the_jobs_of_its_stop(run: Run, tmp_path: Path) -> None:
     program = """
         const { existsSync, rmSync } = await import("node:fs");

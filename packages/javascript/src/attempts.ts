@@ -64,6 +64,10 @@ export class Attempt {
   isGivenBack = false;
   /** The error of the time limit, once that has passed. */
   timeout: DOMException | undefined;
+  /** How many calls of the program have not returned: that of the middleware, and that of the handler. */
+  calls = 0;
+  /** Is called when the last of them returns. */
+  onReturned: (() => void) | undefined;
 
   constructor(
     readonly job: Job,
@@ -96,6 +100,11 @@ export class Attempt {
     request.then(end, end);
   }
 
+  /** Note that one of `calls` has returned. */
+  returned(): void {
+    if (--this.calls === 0) this.onReturned?.();
+  }
+
   /** Whether the worker keeps the lease. */
   get isHeld(): boolean {
     return this.phase !== "lost" && this.phase !== "done";
@@ -118,7 +127,11 @@ export function leavable(attempt: Attempt, call: () => unknown): () => Promise<u
   return async () => {
     const outcome = await new Promise<Outcome>((resolve) => {
       attempt.leave = resolve;
-      void outcomeOf(call).then(resolve);
+      attempt.calls++;
+      void outcomeOf(call).then((ended) => {
+        attempt.returned();
+        resolve(ended);
+      });
     });
     if (attempt.timeout) throw attempt.timeout;
     if ("error" in outcome) throw outcome.error;

@@ -7,6 +7,7 @@ import { Refused } from "./errors.js";
 import { Health, TYPES_MAX } from "./health.js";
 import type { Held, Plan } from "./held.js";
 import type { Job } from "./jobs.js";
+import { Outlived } from "./outlived.js";
 import { SlowFailures } from "./slow-failures.js";
 
 const WAITED_MS = 50;
@@ -29,6 +30,7 @@ export class CheckIns {
   readonly #releaseWaiting: () => void;
   readonly #health: Health;
   readonly slowFailures: SlowFailures;
+  readonly outlived: Outlived;
   readonly #name = randomBytes(8).toString("hex");
   #advice = ALONE;
   /** The states other than `ok` in the last check-in, as JSON. */
@@ -49,11 +51,12 @@ export class CheckIns {
     this.#releaseWaiting = releaseWaiting;
     this.#health = new Health(!plan.neverStepBack, plan.log);
     this.slowFailures = new SlowFailures(plan);
+    this.outlived = new Outlived(plan.log, () => held.wake());
   }
 
   /** Whether the worker takes all types and has to leave some out, so that it needs the names of the others. */
   get #needsTypes(): boolean {
-    return this.slowFailures.failing.size > 0 && this.#plan.handlers.has(undefined);
+    return this.slowFailures.failing.size + this.outlived.full.size > 0 && this.#plan.handlers.has(undefined);
   }
 
   /** The types that stand for all types in a dequeue: those that were ready or have run lately. */
@@ -67,15 +70,16 @@ export class CheckIns {
     return `${this.#name}.${this.#held.running + this.#held.waiting.length}.${slots}`;
   }
 
+  /** Whether the worker leaves out a type, which it may want again at any time. */
   get hasSteppedBack(): boolean {
-    return this.#health.probesMs.size > 0;
+    return this.#health.probesMs.size + this.outlived.full.size > 0;
   }
 
   /** The types of a dequeue without those that the worker avoids now; undefined stands for all types. */
   narrow(types: string[] | undefined): string[] | undefined {
     if (this.#isHolding) return [];
-    const avoids = (type: string) => this.#health.avoids(type, now());
-    if (![...this.#health.probesMs.keys()].some(avoids)) return types;
+    const avoids = (type: string) => this.outlived.full.has(type) || this.#health.avoids(type, now());
+    if (![...this.outlived.full, ...this.#health.probesMs.keys()].some(avoids)) return types;
     return (types ?? this.knownTypes).filter((type) => !avoids(type));
   }
 
@@ -112,6 +116,7 @@ export class CheckIns {
   /** Check in if there is a reason, and act on the response. This never rejects. */
   async checkInIfDue(): Promise<void> {
     const nowMs = now();
+    this.outlived.forgetOld(nowMs);
     if (nowMs < this.#maySendMs) return;
     this.slowFailures.forgetOld(nowMs);
     const states = this.#health.states(nowMs);
@@ -125,7 +130,8 @@ export class CheckIns {
     this.#maySendMs = Infinity;
     for (const { type } of this.#held.attempts.keys()) if (!states.has(type)) states.set(type, "ok");
     // Without these, the nodes would think that a type has no worker.
-    for (const type of this.slowFailures.leftOut) if (!states.has(type)) states.set(type, "flaky");
+    const leftOut = [...this.slowFailures.leftOut, ...this.outlived.full];
+    for (const type of leftOut) if (!states.has(type)) states.set(type, "flaky");
     try {
       const advice = await this.#send({ health: Object.fromEntries([...states].slice(0, TYPES_MAX)), waiting });
       const stepsBack = this.#follow(advice);

@@ -229,7 +229,8 @@ export class Run {
       if (nowMs - this.#turnMs > TURN_MS_MAX) return;
       const attempt = this.#held.waiting.shift()!;
       const isUnfit = hasExpired(attempt, this.#plan.leaseSeconds) || this.#leases.isInDoubt(attempt, nowMs);
-      if (isUnfit || attempt.context.firmReason || !this.#keeper.claim(attempt)) this.#settler.end(attempt, "release", UNBEGUN);
+      const isAtBound = this.#checkIns.outlived.full.has(attempt.job.type);
+      if (isUnfit || isAtBound || attempt.context.firmReason || !this.#keeper.claim(attempt)) this.#settler.end(attempt, "release", UNBEGUN);
       else void this.#run(attempt, nowMs);
     }
   }
@@ -280,8 +281,10 @@ export class Run {
     const call = () => (mustNotRun ? Promise.reject(new Dead(whyUndone(job))) : begin());
     const act =
       middleware.length === 0 ? call : () => throughMiddleware(middleware, job, context, leavable(attempt, call));
+    attempt.calls++;
     // With a resource of its own, not even `enterWith` of an `AsyncLocalStorage` reaches another job.
     let outcome = await new AsyncResource("cqueue.job").runInAsyncScope(outcomeOf, undefined, act);
+    attempt.returned();
     attempt.leave = undefined;
     if (attempt.isLeft) {
       this.#leaving.delete(attempt);
@@ -311,6 +314,7 @@ export class Run {
       if (attempt.stalledMs > 0 && leftMs > 0) return this.#limitTime(attempt, seconds, Math.max(leftMs, WATCH_MS));
       attempt.timeout = new DOMException(`timed out after ${seconds} s`, "TimeoutError");
       attempt.context.stop("timed_out");
+      if (attempt.calls > 0 && attempt.hasPlace) this.#checkIns.outlived.add(attempt);
       if (attempt.hasEnded) return this.#timeOut(attempt);
       // No retry, clean-up, or next job of an order key or a limit may start beside the handler. Other jobs do.
       const holdSeconds = Math.max(this.#plan.graceSeconds, this.#plan.cleanupSeconds);
