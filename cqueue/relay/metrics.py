@@ -1,7 +1,7 @@
 """Serves the metrics of an outbox to Prometheus.
 
 A scrape counts the rows over a connection of its own, so the figures stay true while the relay waits for the nodes.
-If the database does not answer, or hides its rows, the response has no metrics.
+If the database does not answer, or hides its rows, the response has only `READABLE`, with the value 0.
 """
 
 from __future__ import annotations
@@ -26,6 +26,12 @@ METRICS: Final = {
     "cqueue_outbox_rows_set_aside": "Outbox rows that have an error.",
 }
 """The name and help text of each metric, in the order of the columns that `Metrics._count` selects."""
+READABLE: Final = "cqueue_relay_outbox_readable"
+_READABLE_HELP: Final = "1 if the relay can count the rows of its outbox, and 0 otherwise."
+
+
+def _gauge(name: str, meaning: str, figure: float) -> bytes:
+    return f"# HELP {name} {meaning}\n# TYPE {name} gauge\n{name} {figure:.15g}\n".encode()
 
 
 class Metrics:
@@ -60,9 +66,9 @@ class Metrics:
         Thread(target=ThreadingHTTPServer((host, port), Handler).serve_forever, daemon=True).start()
 
     def text(self) -> bytes:
-        """The metrics in Prometheus's format, at most `COUNT_S` old; empty if the rows cannot be counted."""
+        """The metrics in Prometheus's format, at most `COUNT_S` old."""
         if not self._counting.acquire(timeout=COUNT_S):
-            return b""
+            return _gauge(READABLE, _READABLE_HELP, 0)
         try:
             if time.monotonic() >= self._count_at_s:
                 self._text = self._count()
@@ -79,8 +85,6 @@ class Metrics:
                 figures = database.execute(query).fetchone()
         except self._errors as error:
             log.warning("database_failed", error=" ".join(str(error).split()))
-            return b""
-        return "".join(
-            f"# HELP {name} {meaning}\n# TYPE {name} gauge\n{name} {float(figure or 0):.15g}\n"
-            for (name, meaning), figure in zip(METRICS.items(), figures, strict=True)
-        ).encode()
+            return _gauge(READABLE, _READABLE_HELP, 0)
+        gauges = [_gauge(*metric, float(figure or 0)) for metric, figure in zip(METRICS.items(), figures, strict=True)]
+        return b"".join([*gauges, _gauge(READABLE, _READABLE_HELP, 1)])

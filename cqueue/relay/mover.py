@@ -408,7 +408,7 @@ def _queue_of(text: str | bytes) -> str:
     """Return the queue that a row's JSON names, or "" if the row is invalid and will be refused."""
     try:
         return _place_in(text).queue
-    except msgspec.DecodeError:
+    except (msgspec.DecodeError, RecursionError):
         return ""
 
 
@@ -423,6 +423,8 @@ def _job_in(text: str | bytes) -> msgspec.Raw:
         fields: Mapping[str, msgspec.Raw] = _fields_of(text)
     except msgspec.DecodeError as error:
         raise ValueError(f"not a JSON object: {error}") from error
+    except RecursionError as error:
+        raise ValueError("the JSON is nested too deeply") from error
     if b'"position"' in bytes(fields.get("depends_on", b"")):
         raise ValueError("depends_on: `position` is not supported in an outbox row; name jobs by their ids")
     return msgspec.Raw(text)

@@ -320,7 +320,8 @@ tests:
     interval: 1m
     input_series:
       - {series: 'cqueue_outbox_oldest_age_seconds{job="waiting", instance="a"}', values: 0+60x20}
-      - {series: 'cqueue_outbox_oldest_age_seconds{job="unreadable", instance="a"}', values: 0 0 stale}
+      - {series: 'cqueue_relay_outbox_readable{job="unreadable", instance="a"}', values: 1 1 0x18}
+      - {series: 'cqueue_outbox_oldest_age_seconds{job="gone", instance="a"}', values: 0 0 stale}
       - {series: 'cqueue_outbox_oldest_age_seconds{job="replaced", instance="a"}', values: 0 0 stale}
       - {series: 'cqueue_outbox_oldest_age_seconds{job="replaced", instance="b"}', values: _ _ _ 1x17}
     alert_rule_test:
@@ -335,4 +336,8 @@ tests:
           - exp_labels: {severity: critical, job: unreadable}
             exp_annotations:
               summary: The outbox of unreadable does not drain, or no relay can read it.
+              runbook: docs/reference/operations.md#cqueueoutboxstuck
+          - exp_labels: {severity: critical, job: gone}
+            exp_annotations:
+              summary: The outbox of gone does not drain, or no relay can read it.
               runbook: docs/reference/operations.md#cqueueoutboxstuck

@@ -188,9 +188,10 @@ groups:
           runbook: docs/reference/operations.md#cqueuereloadfailed
 
       - alert: CqueueOutboxStuck
-        # Scrape the relays of each outbox under a job of their own. A relay has no metrics without its database.
+        # Scrape the relays of each outbox under a job of their own. The last part notices relays that are gone.
         expr: >-
           max by (job) (cqueue_outbox_oldest_age_seconds) > 60
+          or max by (job) (cqueue_relay_outbox_readable) == 0
           or (
             max by (job) (last_over_time(cqueue_outbox_oldest_age_seconds[1d]))
             unless max by (job) (cqueue_outbox_oldest_age_seconds)

@@ -14,6 +14,7 @@ import pytest
 
 from cqueue.node.metrics import METRICS
 from cqueue.relay.metrics import METRICS as RELAY_METRICS
+from cqueue.relay.metrics import READABLE
 from tests.docs.monitoring import DASHBOARD, EXPRESSIONS, PROMETHEUS, PROMTOOL, promtool
 from tools.pages import ROOT, subsections_of
 
@@ -41,7 +42,7 @@ def labels_in(text: str) -> set[str]:
 
 def test_rules_and_dashboard_use_existing_metrics() -> None:
     """And the dashboard shows every metric of a node."""
-    assert metrics_in(RULES) | metrics_in(RULE_TESTS) <= METRICS.keys() | RELAY_METRICS.keys()
+    assert metrics_in(RULES) | metrics_in(RULE_TESTS) <= METRICS.keys() | RELAY_METRICS.keys() | {READABLE}
     assert metrics_in(" ".join(EXPRESSIONS)) == METRICS.keys()
 
 

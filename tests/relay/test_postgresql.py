@@ -130,4 +130,4 @@ def test_metrics_are_absent_while_the_rows_cannot_be_counted(database, monkeypat
     metrics = Metrics(PostgreSQL, url_of(database))
     assert b"cqueue_outbox_rows 1\n" in metrics.text()
     execute(database, obstacle)
-    assert metrics.text() == b""
+    assert metrics.text().splitlines()[2:] == [b"cqueue_relay_outbox_readable 0"]

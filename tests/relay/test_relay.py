@@ -103,6 +103,17 @@ def test_a_bad_row_is_set_aside_and_stops_no_other(
     running.stop()
 
 
+def test_a_row_that_is_nested_too_deeply_stops_no_other(q: LocalQueue, outbox: Outbox, relay: StartRelay) -> None:
+    with outbox.transaction() as connection:
+        deep = "[" * 5_000 + "]" * 5_000
+        connection.execute(f"""INSERT INTO cqueue_outbox (job) VALUES ('{{"payload": {deep}}}')""")  # noqa: S608
+    outbox.add({"payload": 1})
+    running = relay()
+    eventually(lambda: payloads(q) == [1])
+    eventually(lambda: outbox.rows() == [(1,)])
+    running.stop()
+
+
 def test_metrics_count_the_rows_while_no_node_responds(
     outbox: Outbox, start_command: StartCommand, ports: Ports
 ) -> None:
