@@ -112,6 +112,7 @@ def test_the_webhooks_recipe_retries_until_the_hook_is_delivered(q: LocalQueue, 
             q.enqueue({"event_id": 8, "url": f"{url}/moved", "body": 2}, queue="hooks"),
             q.enqueue("text", queue="hooks"),
             q.enqueue({"event_id": 9, "url": "nowhere", "body": 3}, queue="hooks"),
+            q.enqueue({"event_id": 9, "url": "data:,", "body": 3}, queue="hooks"),
         ):
             eventually(lambda dead=dead: q.get(dead.id).status == "DEAD", within_s=START_S)
         server.shutdown()

@@ -51,6 +51,10 @@ _PORTS: Final = {"http": 80, "https": 443}
 _NOT_NOW: Final = (429, 503)
 _TEXT: Final = ("text/", "application/json", "application/problem+json")
 
+_UNFINISHED: Final = (
+    "the target began a response with {status}, but did not end it within {seconds:g} s; "
+    "to acknowledge a job before the work is done, send the header Content-Length"
+)
 _SECONDS: Final = re.compile(r"[0-9]+(\.[0-9]*)?")
 """RFC 9110 allows only whole seconds in `Retry-After`, but many servers print a float."""
 
@@ -166,7 +170,10 @@ class Sender:
             headers = {**self._signature(job, sent), "Host": self._named, **_HEADERS}
             connection.request("POST", self._path, sent, headers, preload_content=False, decode_content=False)
             answer = connection.getresponse()
-            body = answer.read(ANSWER_BYTES_MAX + 1)
+            try:
+                body = answer.read(ANSWER_BYTES_MAX + 1)
+            except gevent.Timeout:  # A target that streams its response may still fail, so its status is not enough.
+                return Failed(_UNFINISHED.format(status=answer.status, seconds=self._timeout_s))
             is_complete = answer.closed  # a `read` that raises closes the response too, although it is incomplete
             return answer_of(answer.status, answer.headers, body)
         finally:

@@ -209,8 +209,8 @@ def test_a_slow_target_fails_the_attempt(start_node: StartNode, wording) -> None
         over.set()
     # On a busy machine, quick answers may be late too.
     assert len(job["errors"]) >= 2
-    [(event, error)] = {(error["event"], error["error"]) for error in job["errors"]}
-    assert (event, error) == ("retry_now", wording)
+    assert {error["event"] for error in job["errors"]} == {"retry_now"}
+    assert job["errors"][0]["error"] == wording
 
 
 def test_an_unreachable_target_uses_no_attempt(start_node: StartNode, ports: Ports, wording) -> None:
