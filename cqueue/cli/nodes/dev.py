@@ -26,12 +26,12 @@ _UNITS_S: Final = {"s": 1, "m": 60, "h": 3_600, "d": 86_400}
 )
 @number_option("--nodes", "Number of nodes.", 3, 1, 9, metavar="N")
 @log_level_option("warning")
-@click.option("--demo/--no-demo", default=True, help="Enqueue and process example jobs, and check that none is lost.")
+@click.option("--demo/--no-demo", default=True, help="Run a small example shop, and check that no job is lost.")
 @click.pass_context
 def dev(ctx: click.Context, port: int, addr: str, nodes: int, log_level: str, *, demo: bool) -> None:
     """Run a local cluster for development, in memory.
 
-    Nodes that are killed restart automatically; Ctrl-C stops the cluster. The demo uses the queue `demo`.
+    Nodes that are killed restart automatically; Ctrl-C stops the cluster. The demo's queues begin with `demo`.
     """
     if ctx.invoked_subcommand is None:
         from cqueue.cli.nodes.dev_cluster import run  # noqa: PLC0415 - only server commands import it

@@ -1,4 +1,4 @@
-"""The local cluster of `cqueue dev`: its nodes, its demo, and its clock, which `cqueue dev clock` moves forward.
+"""The local cluster of `cqueue dev`: its nodes and its clock, which `cqueue dev clock` moves forward.
 
 Each node is a complete `cqueue serve` in a child process, with its own colour in the output, and is restarted when it
 dies. The demo runs in another child; its counts stay on the last line. A single-threaded event loop handles their
@@ -16,7 +16,6 @@ import signal
 import socket
 import struct
 import sys
-import threading
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -28,7 +27,7 @@ from typing import TYPE_CHECKING, Final, NoReturn
 import click
 import msgspec
 
-from cqueue.errors import CqueueError, Refused, Unavailable, Unusable
+from cqueue.errors import Unavailable, Unusable
 from cqueue.raft.clock import SystemClock
 from cqueue.system.sockets import CAN_RESERVE_PORTS, socket_directory
 
@@ -384,97 +383,10 @@ def move_clock(port: int, seconds: int) -> int:
     return int(answer)
 
 
-# -- the demo --------------------------------------------------------------------------------------
-
-_QUEUE: Final = "demo"
-_JOBS_PER_S: Final = 20
-_WORKERS: Final = 3
-_LEASE_S: Final = 5
-"""Lease in seconds. Short, so that jobs whose dequeue response was lost are retried soon."""
-_OVERDUE_S: Final = 10.0
-"""Age in seconds after which the demo checks whether an unfinished job still exists."""
-_COUNT_S: Final = 1.0
-_LOST: Final = frozenset({"not_found", "gone"})
-
-
-class _Demo:
-    """Enqueues and processes jobs on the given nodes until the process ends, and counts lost ones.
-
-    It uses only the HTTP API, as any client does.
-    """
-
-    def __init__(self, nodes: Sequence[str]) -> None:
-        from cqueue.client.sync_client import Client  # noqa: PLC0415 - the nodes must not import the HTTP client
-
-        self._client = Client(*nodes)
-        # {id: monotonic time of the enqueue}, for jobs not known to be done.
-        self._open: dict[int, float] = {}
-        self._done: set[int] = set()
-        self._added = self._lost = 0
-        self._counting = threading.Lock()
-
-        for body in (self._add, *[self._work] * _WORKERS):
-            threading.Thread(target=body, daemon=True).start()
-
-    def count(self) -> str:
-        """Look up jobs that have been unfinished for long, then return a line with the counts of all demo jobs.
-
-        A job counts as done only after a node has confirmed that it is finished.
-        """
-        with self._counting:
-            overdue = [job_id for job_id, at_s in self._open.items() if time.monotonic() - at_s > _OVERDUE_S]
-        for job_id in overdue:
-            with suppress(CqueueError):
-                self._ask_for(job_id)
-        with self._counting:
-            added, open_now, lost = self._added, len(self._open), self._lost
-        done = added - open_now - lost
-        return f"{added:,} enqueued, {done:,} done, {open_now:,} pending, {lost:,} lost"
-
-    def _ask_for(self, job_id: int) -> None:
-        try:
-            if self._client.get(job_id).is_finished:
-                self._is_done(job_id)
-        except Refused as error:
-            if error.code in _LOST:
-                with self._counting:
-                    self._lost += self._open.pop(job_id, None) is not None
-
-    def _add(self) -> None:
-        number = 0
-        while True:
-            number += 1
-            with suppress(CqueueError):
-                added = self._client.enqueue(number, queue=_QUEUE, lease_seconds=_LEASE_S, max_attempts=1_000)
-                with self._counting:
-                    self._added += 1
-                    # A worker may have finished the job before the response to the enqueue arrived.
-                    if added.id not in self._done:
-                        self._open[added.id] = time.monotonic()
-            time.sleep(1 / _JOBS_PER_S)
-
-    def _work(self) -> None:
-        while True:
-            with suppress(CqueueError):
-                job = self._client.dequeue(queue=_QUEUE, wait=5)
-                if job is not None:
-                    self._client.conclude(job)
-                    self._is_done(job.id)
-
-    def _is_done(self, job_id: int) -> None:
-        with self._counting:
-            self._done.add(job_id)
-            self._open.pop(job_id, None)
-
-
 def _demonstrate(nodes: Sequence[str], output: int) -> NoReturn:
-    """Run the demo, and write its counts when they change, until the process is killed."""
+    """Run the demo, and write its counts to `output` until the process is killed."""
+    from cqueue.cli.nodes import demo  # noqa: PLC0415 - the nodes must not import the HTTP client
+
     os.dup2(output, 1)
     signal.set_wakeup_fd(-1)
-    demo, printed = _Demo(nodes), ""
-    while True:
-        counts = demo.count()
-        if counts != printed:
-            print(counts, flush=True)  # noqa: T201 - read by the process that started it
-            printed = counts
-        time.sleep(_COUNT_S)
+    demo.run(nodes)
