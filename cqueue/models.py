@@ -30,6 +30,7 @@ from cqueue.client.models import (
     Explanation,
     FailedNow,
     Failing,
+    FailingChild,
     Failure,
     FailurePage,
     Figures,
@@ -66,6 +67,7 @@ from cqueue.client.models import (
     Swept,
     Tally,
     Times,
+    Trend,
     Verdict,
 )
 from cqueue.client.requests.erasure import Erased, ParkedParent
@@ -96,6 +98,7 @@ __all__ = [
     "FailedAttempt",
     "FailedNow",
     "Failing",
+    "FailingChild",
     "Failure",
     "FailurePage",
     "Figures",
@@ -149,6 +152,7 @@ __all__ = [
     "Tally",
     "Template",
     "Times",
+    "Trend",
     "Verdict",
     "Wait",
 ]

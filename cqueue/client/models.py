@@ -196,6 +196,16 @@ class Tally(Struct, frozen=True):
         return "; ".join([f"{self.concluded:,} of {self.total:,} done", *others])
 
 
+class FailingChild(Struct, frozen=True):
+    """A child or later descendant that holds up a job. `error` is the main line of its error, or why it is parked."""
+
+    id: int
+    type: str
+    status: Status
+    attempt: int
+    error: str
+
+
 class Explanation(Struct, frozen=True):
     """Explains why a job is not running.
 
@@ -211,6 +221,7 @@ class Explanation(Struct, frozen=True):
     refusal: why the jobs that this job adds were refused, with the name of the quota or limit.
     parked: why the job is parked.
     busy_with: with the reason `workers_busy`, the type of jobs that holds at least half of the workers' slots.
+    failing_child: of the children and later descendants for which the job waits, the one in the worst trouble.
     """
 
     id: int
@@ -227,6 +238,7 @@ class Explanation(Struct, frozen=True):
     refusal: str | None = None
     parked: str | None = None
     busy_with: str | None = None
+    failing_child: FailingChild | None = None
 
 
 class Node(Struct, frozen=True):
@@ -235,6 +247,7 @@ class Node(Struct, frozen=True):
     depends_on: the ids of the jobs that this job depends on, including deleted jobs.
     parent_id: for a child job, the id of the job that spawned it.
     children: the numbers of this job's own children by outcome, if it has children.
+    reason: why a SCHEDULED job waits, as in `Job.reason`.
     """
 
     id: int
@@ -244,6 +257,7 @@ class Node(Struct, frozen=True):
     depends_on: tuple[int, ...] = ()
     parent_id: int | None = None
     children: Tally | None = None
+    reason: str | None = None
 
 
 class Graph(Struct, frozen=True):
@@ -492,11 +506,20 @@ class Bucket(Figures, frozen=True, kw_only=True):
     at: Time
 
 
+class Trend(Struct, frozen=True):
+    """For each bucket: the concluded jobs, the failed attempts, and the median run time, which is 0 without jobs."""
+
+    concluded: tuple[int, ...]
+    failed: tuple[int, ...]
+    run_seconds: tuple[float, ...]
+
+
 class Series(Figures, frozen=True, kw_only=True):
     """The job counts and durations of one queue or job type. If both are None, it sums up all rarely used ones."""
 
     queue: str | None = None
     type: str | None = None
+    trend: Trend | None = None
 
 
 class QueueHistory(Struct, frozen=True):
@@ -740,6 +763,7 @@ class Cluster(Struct, frozen=True):
     last_index, last_term: identify the last entry in this node's log. Of two logs, the one with the higher last term is
         more up to date; with equal terms, the one with the higher last index.
     origin, differing: where this node's data comes from, and the members whose data has another origin or state.
+    time: the time with which the cluster stamps jobs now. It is None before version 1.3.
     """
 
     node: str
@@ -761,6 +785,7 @@ class Cluster(Struct, frozen=True):
     last_term: int = 0
     origin: str = ""
     differing: tuple[str, ...] = ()
+    time: Time | None = None
 
 
 class Members(Struct, frozen=True):

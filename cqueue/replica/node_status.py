@@ -68,6 +68,7 @@ def node_status(
         findings=watch.findings(differing) + of_archiver + of_pause,
         is_paused=paused_ms > 0,
         notes=_notes(consensus, machine),
+        now_ms=consensus.now_ms(),
     )
 
 

@@ -169,7 +169,7 @@ def test_top_fits_the_size_of_the_terminal(q: LocalQueue, columns: int) -> None:
     q.enqueue_many([{"queue": f"queue-{number:02}"} for number in range(40)])
     job = q.dequeue(queue="queue-17")
     assert job is not None
-    q.fail(job, error="Traceback (most recent call last):\n  …\nKeyError: 4711", retryable=False)
+    q.fail(job, error="Traceback (most recent call last):\n  …\nKeyError: 4711" + " long" * 40, retryable=False)
     lines = screen_of(top.take_sample(q, top.take_sample(q, None)), columns)
     assert len(lines) == 24
     assert max(map(len, lines)) <= columns
@@ -178,7 +178,7 @@ def test_top_fits_the_size_of_the_terminal(q: LocalQueue, columns: int) -> None:
     assert any(re.match(r"1 to 14 of 40", line) for line in lines)
     [total] = [line for line in lines if line.startswith("all ")]
     assert len(total.rstrip()) <= 80
-    assert any("KeyError: 4711" in line for line in lines)
+    assert any(re.match(r" +1 +\d+s +NOT_TIME_CRITICAL +KeyError: 4711", line) for line in lines)
 
 
 def test_top_scrolls_the_queues(q: LocalQueue) -> None:

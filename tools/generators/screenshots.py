@@ -1,8 +1,8 @@
 """`python -m tools.generators.screenshots` takes the pictures of the page at /ui that the docs show.
 
-They show an hour of a shop whose invoices fail: a tax office in Europe has stopped answering. The hour passes in less
-than a minute, as the queue's clock begins an hour ago and is moved. The pictures are PNGs of 256 colours. Nothing is
-asserted: look at them before you commit them.
+They show an hour of a shop whose invoices fail: a tax office in Europe has stopped answering. Its thumbnails have
+become slow, too. The hour passes in less than a minute, as the queue's clock begins an hour ago and is moved. The
+pictures are PNGs of 256 colours. Nothing is asserted: look at them before you commit them.
 """
 
 from __future__ import annotations
@@ -36,6 +36,8 @@ VIVID_MIN: Final = 70
 HOUR_S: Final = 3_600
 OUTAGE_S: Final = 17 * 60
 """How long the tax office has not answered."""
+SLOW_S: Final = 31 * 60
+"""For how long the thumbnails have been slow."""
 SETTLE_S: Final = 1.5
 """How long a view is shown before its picture."""
 
@@ -62,11 +64,12 @@ class Shop:
         self._dice = Random(7)  # noqa: S311 - no secret
         self._numbers = count()
         self._due: list[tuple[datetime, int, Process]] = []
-        queue.enqueue_many([{"queue": "reports", "type": "sales", "delay_seconds": HOUR_S / 2}] * 3)
+        queue.set_schedule("sales", every_seconds=600, job={"queue": "reports", "type": "sales_report"})
         queue.configure_queue("invoices", max_attempts=3, backoff={"kind": "exponential", "seconds": 5})
         processes = [
             self._orders(),
             self._large_order(),
+            self._worker("reports", "reports-1"),
             *(self._worker("mail", f"mailer-{number}") for number in (1, 2)),
             *(self._worker("thumbnails", f"images-{number}") for number in (1, 2)),
             *(self._worker("invoices", f"billing-{number}") for number in (1, 2, 3, 4)),
@@ -121,19 +124,34 @@ class Shop:
             )
 
     def _large_order(self) -> Process:
-        """A job with steps, which waits for a person in the end."""
+        """A job with steps, a sleep and children, one of which keeps failing."""
         queue = self._queue
         queue.enqueue({"order": 48_207, "customer": "grace", "total": "12900.00"}, queue="orders", type="order")
-        for steps, wait_for, delay_s in (
-            ({"charge": {"id": "ch_3NfK2e", "paid": "12900.00"}}, "cooling-off", HOUR_S / 2),
-            ({"reserve": {"warehouse": "Leipzig", "pallets": 3}}, "approval", 14 * 86_400),
-        ):
-            job = queue.dequeue(queue="orders", consumer="sales-1")
-            assert job
-            yield self._dice.uniform(2, 14)
-            queue.progress(job, steps=steps)
-            queue.release(job, wait_for=wait_for, delay_seconds=delay_s)
-            yield delay_s + 1
+        job = self._take("orders", "sales-1")
+        for name, value in (("check_address", True), ("charge", {"id": "ch_3NfK2e", "paid": "12900.00"})):
+            yield self._dice.uniform(2, 6)
+            queue.progress(job, steps={name: value})
+        queue.release(job, wait_for="cooling-off", delay_seconds=HOUR_S / 2)
+        yield HOUR_S / 2 + 1
+        job = self._take("orders", "sales-1")
+        yield 3
+        queue.progress(job, steps={"reserve": {"warehouse": "Leipzig", "pallets": 4}})
+        backoff = {"kind": "fixed", "seconds": 420}
+        pallet: Any = {"queue": "packing", "type": "pack", "max_attempts": 25, "backoff": backoff}
+        queue.release(job, children="pack", enqueue=[pallet | {"payload": {"pallet": number}} for number in range(4)])
+        for number in count():
+            job = self._take("packing", "warehouse-1")
+            yield self._dice.uniform(2, 6)
+            if number < 3:  # noqa: PLR2004 - the fourth pallet is missing
+                queue.conclude(job)
+            else:
+                queue.fail(job, error="LookupError: the warehouse has no bin 17-C")
+                yield 421
+
+    def _take(self, queue: str, name: str) -> Job:
+        job = self._queue.dequeue(queue=queue, consumer=name)
+        assert job
+        return job
 
     def _worker(self, queue: str, name: str) -> Process:
         while True:
@@ -143,7 +161,8 @@ class Shop:
             elif queue == "invoices":
                 yield from self._invoice(job)
             else:
-                yield self._dice.uniform(0.1, 0.6)
+                is_slow = queue == "thumbnails" and self._queue.now > datetime.now(UTC) - timedelta(seconds=SLOW_S)
+                yield self._dice.uniform(0.1, 0.6) * (6 if is_slow else 1)
                 self._queue.conclude(job)
 
     def _invoice(self, job: Job) -> Process:
@@ -168,13 +187,13 @@ def pictures(page: Page, queue: testing.LocalQueue, shop: Shop) -> Iterator[str]
 
     at("#/", ".trouble")
     yield "overview"
-    at("#/queues/invoices", ".trouble")
-    yield "queue"
+    at("#/tasks", ".change")
+    yield "tasks"
     dead = queue.list_jobs(queue="invoices", status="DEAD", limit=1).jobs[0]
     at(f"#/jobs/{dead.id}", ".timeline")
     yield "job"
     [waiting] = queue.list_jobs(queue="orders").jobs
-    at(f"#/jobs/{waiting.id}", ".steps")
+    at(f"#/jobs/{waiting.id}", ".lanes")
     yield "steps"
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing
 from datetime import UTC
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import click
@@ -24,17 +25,17 @@ from cqueue.cli.job_selection import (
     types_option,
 )
 from cqueue.cli.workers.worker import app_option
-from cqueue.client.explanations import READY, why_waiting
+from cqueue.client.explanations import READY, failing_text, why_waiting
 from cqueue.client.job_fields import Job
 from cqueue.client.job_reader import DecodeError, codec_error_in
 from cqueue.client.requests import jobs, queries
 from cqueue.client.values.envelopes import described, described_text, is_envelope
-from cqueue.text.error_lines import last_line
+from cqueue.text.error_lines import failure_id, last_line
 
 if TYPE_CHECKING:
     from cqueue.cli.output import Pairs
     from cqueue.client.codecs import Codecs
-    from cqueue.client.models import Event, Graph, Node, Tally
+    from cqueue.client.models import Event, Explanation, Graph, Node
 
 LIST_DEFAULT: Final = 50
 
@@ -65,18 +66,20 @@ def _shortened(value: bytes) -> msgspec.Raw | str:
     return f"{value[:STEP_BYTES_MAX].decode(errors='ignore')}… ({len(value):,} bytes; --json shows all)"
 
 
-def record_of(job: Job, gathers: Mapping[str, Tally] | None = None) -> Pairs:
+def record_of(job: Job, why: Explanation | None = None) -> Pairs:
     """The fields of a job for `output.record`, in the order of docs/reference/api/jobs.md.
 
     Most empty fields are left out.
 
-    gathers: how far the children under each step are.
+    why: says why the job waits, and how far its children are.
     """
+    gathers = why.gathers if why else {}
     # A wait for children without a timeout has no end that means anything to a person.
     endless = {(step.name,) for step in job.steps if step.has_children} & {wait.names for wait in job.waits}
     waits = [wait for wait in job.waits if wait.names not in endless]
     hidden = _IN_LINES | ({"run_at"} if (job.waiting_for,) in endless else set())
-    kept = [(name, value_of(job, name)) for name in job.__struct_fields__ if name not in hidden]
+    values = {name: value_of(job, name) for name in job.__struct_fields__ if name not in hidden}
+    kept = (values | {"status": _state_of(why) if why else job.status}).items()
     always = {"payload", "attempt", "priority"}
     pairs: Pairs = [(name, value) for name, value in kept if name in always or value not in (None, False, {}, ())]
     if job.parked is not None:
@@ -87,7 +90,7 @@ def record_of(job: Job, gathers: Mapping[str, Tally] | None = None) -> Pairs:
     for step in job.steps:
         if step.has_children:
             ids = ", ".join([f"{first} to {last}" if first < last else str(first) for first, last in step.value])
-            pairs.append((f"children {step.name}", f"{(gathers or {}).get(step.name, '')} (jobs {ids})".strip()))
+            pairs.append((f"children {step.name}", f"{gathers.get(step.name, '')} (jobs {ids})".strip()))
         else:
             pairs.append((f"step {step.name}", "timed out" if step.timed_out else _shortened(step.value_json)))
     for each in job.step_errors:
@@ -97,9 +100,24 @@ def record_of(job: Job, gathers: Mapping[str, Tally] | None = None) -> Pairs:
             pairs.append((f"failed {each.name}", _shortened(msgspec.json.encode(each.error))))
     if [wait.names for wait in waits] != [(job.waiting_for,)]:  # otherwise `waiting_for` and `run_at` say it all
         pairs += [(f"wait {' or '.join(wait.names)}", wait.until) for wait in waits]
-    for error in job.errors:
-        pairs.append((f"attempt {error.attempt}", f"{error.event}: {described_text(error.error) or 'no error text'}"))
+    if why and why.failing_child:
+        pairs.append(("held up by", failing_text(why.failing_child)))
+    return pairs + _attempts_of(job)
+
+
+def _attempts_of(job: Job) -> Pairs:
+    """The failed attempts. A terminal shows only the newest of similar errors whole, and of the others one line."""
+    newest = {failure_id(job.type, each.error): each for each in job.errors}
+    pairs: Pairs = []
+    for each in job.errors:
+        is_newest = newest[failure_id(job.type, each.error)] is each
+        text = described_text(each.error) if is_newest else _brief(each.error)
+        pairs.append((f"attempt {each.attempt}", f"{each.event}: {text or 'no error text'}"))
     return pairs
+
+
+def _state_of(why: Explanation) -> str:
+    return output.state(why.status, next(iter(why.reasons), None))
 
 
 @click.command(
@@ -149,8 +167,9 @@ def show(
                 output.table(("at", "event", "status", "attempt", "consumer", "error"), rows, wide="error")
             else:
                 has_children = any(step.has_children for step in found.steps)
-                gathers = client.run(queries.explain(job_id, **freshness)).gathers if has_children else None
-                output.record(record_of(found, gathers))
+                needs_reason = has_children or (found.status == "SCHEDULED" and output.for_person())
+                why = client.run(queries.explain(job_id, **freshness)) if needs_reason else None
+                output.record(record_of(found, why))
 
 
 def _decoded(codecs: Codecs, body: bytes, stored: Any) -> tuple[bytes, Any]:
@@ -233,8 +252,11 @@ def list_(
     wanted: Any = as_query(which) | freshness | ({"order": "newest"} if newest else {})
     if errors:  # nodes of older versions do not know `payload`
         wanted["payload"] = False
+    is_preview = output.for_person() and not (errors or as_json)
+    if is_preview:  # only such a list says why a job is SCHEDULED
+        wanted["preview"] = True
     columns = ("id", "status", "queue", "type", "attempt", "created", "error" if errors else "payload")
-    last = "last_error" if errors else "payload"
+    last = _preview_of if is_preview else partial(value_of, name="last_error" if errors else "payload")
     more = False
     with connect(nodes) as client:
         if count:
@@ -243,12 +265,24 @@ def list_(
             return
         for raw, page in pages(client, queries.list_jobs, "jobs", None if everything else limit, **wanted):
             more = page.next is not None
-            rows = ((j.id, j.status, j.queue, j.type, j.attempt, j.created_at, value_of(j, last)) for j in page.jobs)
+            rows = (
+                (j.id, output.state(j.status, j.reason), j.queue, j.type, j.attempt, j.created_at, last(j))
+                for j in page.jobs
+            )
             output.table(
                 columns, rows, wide=columns[-1], minor=("created", "attempt", "queue"), json=raw if as_json else None
             )
     if more:
         output.words("more jobs match: use --limit N or --all")
+
+
+def _preview_of(job: Job) -> Any:
+    """The payload of a job in a list of previews, which has the start of its JSON."""
+    try:
+        return described(msgspec.json.decode(job.payload))
+    except msgspec.DecodeError:  # the JSON is cut short
+        start = job.payload.removeprefix('"').removesuffix("…")
+        return described(start) if is_envelope(start) else job.payload
 
 
 @click.command(cls=Command, examples=[("cqueue explain 17", "show why job 17 is not running, and until when")])
@@ -265,7 +299,7 @@ def explain(nodes: NodeOptions, ids: list[int], freshness: Any, *, as_json: bool
         # Fetch the jobs whose explanation names their type, queue, key or limit.
         ready = [] if as_json else [each.id for _, each in found if {*READY, "order"} & set(each.reasons)]
         jobs = {job_id: client.run(queries.get(job_id, **freshness)) for job_id in ready}
-    rows = ((each.id, each.status, why_waiting(each, jobs.get(each.id)), each.until) for _, each in found)
+    rows = ((each.id, _state_of(each), why_waiting(each, jobs.get(each.id)), each.until) for _, each in found)
     output.table(
         ("id", "status", "why", "until"), rows, wide="why", json=[body for body, _ in found] if as_json else None
     )
@@ -370,7 +404,11 @@ def graph(nodes: NodeOptions, job_id: int, freshness: Any, *, as_json: bool) -> 
         return
     if output.for_person():
         for guides, node, is_shown in tree_of(found):
-            texts = (node.type, node.status, *([str(node.children)] if node.children else []))
+            texts = (
+                node.type,
+                output.state(node.status, node.reason),
+                *([str(node.children)] if node.children else []),
+            )
             output.branch(guides, node.id, () if is_shown else texts, is_marked=node.id == job_id)
     else:
         has_children = any(node.parent_id or node.children for node in found.jobs)

@@ -85,9 +85,18 @@ def _command(cluster: str | None, *words: str) -> str:
 
 
 def _clock(at: datetime) -> str:
-    """Format a time in the local time zone, with the date unless it is today."""
+    """Format a time in the local time zone, with the name of that zone, and with the date unless it is today."""
     local = at.astimezone()
-    return f"{local:%H:%M}" if local.date() == datetime.now().astimezone().date() else f"{local:%Y-%m-%d %H:%M}"
+    is_today = local.date() == datetime.now().astimezone().date()
+    return f"{local:%H:%M %Z}" if is_today else f"{local:%Y-%m-%d %H:%M %Z}"
+
+
+def _time_of(client: Client) -> datetime:
+    """The cluster's time, by which ages are counted. If the node does not tell that time, this machine's counts."""
+    try:
+        return client.cluster().time or datetime.now(UTC)
+    except Refused:
+        return datetime.now(UTC)
 
 
 _TO_REACH_NODES: Final = frozenset(("urls", "token_file", "ca", "cert", "key"))
@@ -176,7 +185,8 @@ def failures(
     with connect(nodes) as client:
         if output.for_person() and not as_json:
             found = [each for _, page in _groups(client, order, **given, **freshness) for each in page.failures]
-            _print(found if frequent else sorted(found, key=_failing_first), limit, nodes.cluster, which["queue"])
+            groups = found if frequent else sorted(found, key=_failing_first)
+            _print(groups[:limit], _time_of(client), nodes.cluster, which["queue"])
             if len(found) > limit:
                 output.words(_MORE)
             return
@@ -214,13 +224,12 @@ def _failing_first(group: Failure) -> tuple[float, ...]:
     return -sum(now.minutes[-_LATELY_MINUTES:]), -now.dead - now.dead_letters, -group.last_at.timestamp()
 
 
-def _print(groups: Sequence[Failure], limit: int, cluster: str | None, queue: str | None) -> None:
-    """Print up to `limit` failure groups for a terminal, each with its error and a command that retries its jobs.
+def _print(groups: Sequence[Failure], now: datetime, cluster: str | None, queue: str | None) -> None:
+    """Print failure groups for a terminal, each with its error and the commands that retry its jobs.
 
-    `cluster` and `queue` are the user's `--cluster` and `--queue`, which that command repeats.
+    `cluster` and `queue` are the user's `--cluster` and `--queue`, which these commands repeat.
     """
-    now = datetime.now(UTC)
-    for position, group in enumerate(groups[:limit]):
+    for position, group in enumerate(groups):
         if position:
             output.echo()
         output.echo(output.shown(group.error) or _NO_TEXT)
@@ -233,10 +242,20 @@ def _print(groups: Sequence[Failure], limit: int, cluster: str | None, queue: st
         if group.now is not None and (common := output.shown(shared_text(group.now, group.now.jobs))):
             about.append(common)
         output.echo(f"  {', '.join(about)}")
-        retry = _command(
-            cluster, "redrive", "--failure", group.id, *(("--queue", queue) if queue else ()), "--skip-handled"
-        )
-        output.echo(f"  newest job {group.jobs[0]}; {retry}")
+        which = "--failure", group.id, *(("--queue", queue) if queue else ())
+        retries = [_command(cluster, verb, *which, *options) for verb, *options in _retries_of(group)]
+        output.echo("; ".join([f"  newest job {group.jobs[0]}", *retries[:1]]))
+        for retry in retries[1:]:
+            output.echo(f"  for the jobs that wait for a retry: {retry}")
+
+
+def _retries_of(group: Failure) -> Iterator[tuple[str, ...]]:
+    """The commands, with their options, that start the group's dead jobs again, and that run its retries now."""
+    now = group.now
+    if now is None or now.dead or now.dead_letters or not now.is_all:
+        yield "redrive", "--skip-handled"
+    if now is not None and now.jobs > now.dead + now.dead_letters:
+        yield "update", "--retrying", "--delay-seconds", "0"
 
 
 @click.command(cls=Command, examples=[("cqueue consumers", "show which consumers hold jobs, and which are waiting")])
@@ -246,7 +265,7 @@ def consumers(nodes: NodeOptions, freshness: Any, *, as_json: bool) -> None:
     """List consumers that hold jobs, longest-held first, then consumers that wait for a job."""
     with connect(nodes) as client:
         body, found = client.run(with_body(queries.consumers(**freshness)))
-    now = datetime.now(UTC)
+        now = _time_of(client)
     rows = [
         (
             each.name or "(no name)",

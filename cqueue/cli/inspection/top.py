@@ -226,14 +226,18 @@ def drawn(sample: Sample | None, trouble: str, size: ConsoleDimensions, first: i
         if len(shown) < len(worst):
             parts.append(Text(f"{first + 1} to {first + len(shown)} of {len(worst)}", style="dim"))
         parts.append(Text())
-        parts += [_failures(sample.failures), Text()] if sample.failures else []
+        parts += [_failures(sample.failures, _time_of(sample.cluster)), Text()] if sample.failures else []
     keys = Text("arrows scroll, q or Ctrl-C quits", style="dim")
     return Group(*parts, Text(escaped(trouble), style="bold red") if trouble else keys)
 
 
+def _time_of(cluster: Cluster) -> datetime:
+    return (cluster.time or datetime.now(UTC)).astimezone(UTC)
+
+
 def _head(cluster: Cluster) -> Iterator[str | tuple[str, str]]:
     title, style, about = health_of(cluster)
-    yield from (("cqueue  ", "bold"), (title, style), f"{about}  {datetime.now(UTC):%H:%M:%S}Z  ")
+    yield from (("cqueue  ", "bold"), (title, style), f"{about}  {_time_of(cluster):%H:%M:%S}Z  ")
     yield "no leader is known" if cluster.leader is None else f"leader {cluster.leader}"
     yield f"  {cluster.mode}  term {cluster.term}  index {cluster.applied_index:,}"
 
@@ -279,9 +283,9 @@ def _figures(sample: Sample, queues: Sequence[Queue]) -> Iterator[_Cell]:
     yield output.age(max(ages)) if ages else ""
 
 
-def _failures(failures: Sequence[Failure]) -> Table:
-    now = datetime.now(UTC)
-    columns = {"failed": _NUMBER, "ago": _NUMBER, "type": {"max_width": 24}, "error": {}}
+def _failures(failures: Sequence[Failure], now: datetime) -> Table:
+    """The table of failures. The error gets the width that the other columns leave."""
+    columns = {"failed": _NUMBER, "ago": _NUMBER, "type": {"max_width": 24}, "error": {"ratio": 1}}
     rows = [
         (
             f"{each.attempts:,}",
@@ -291,7 +295,9 @@ def _failures(failures: Sequence[Failure]) -> Table:
         )
         for each in failures
     ]
-    return _table(columns, rows)
+    table = _table(columns, rows)
+    table.expand = True
+    return table
 
 
 def _table(columns: Mapping[str, Mapping[str, Any]], rows: Iterable[Sequence[_Cell]]) -> Table:

@@ -71,6 +71,12 @@ class Criteria(TypedDict, total=False):
     """Only jobs that were created then or later."""
     created_before: datetime | str
     """Only jobs that were created before this time."""
+    changed_from: datetime | str
+    """Only jobs that were enqueued, began, failed, ended or changed otherwise at this time or later."""
+    changed_before: datetime | str
+    """The end of the period in which the jobs have changed."""
+    failed: bool
+    """True: only jobs that have an error. With a period of changes, the error must be from that period."""
     text: str
     """Only jobs with this text in the payload or an error, in upper or lower case."""
     consumer: str

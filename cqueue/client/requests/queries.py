@@ -191,13 +191,14 @@ class HistoryFilter(Freshness, total=False):
     """Which job statistics `queue_history` returns.
 
     `range` is the last hour in steps of a minute, or the last day in steps of half an hour. With `by`, the result also
-    has the sums of each queue or type.
+    has the sums of each queue or type, and with `trend` also the course of each over the steps.
     """
 
     range: Literal["hour", "day"]
     queue: str
     type: str
     by: Literal["queue", "type"]
+    trend: bool
 
 
 class FailureFilter(TypedDict, total=False):

@@ -114,6 +114,14 @@ class FiguresFound(Struct, array_like=True, frozen=True, tag=24):
     is_whole: bool
 
 
+class Trend(Struct, gc=False):
+    """For each period of a range: the concluded jobs, the failed attempts, and the median run time (0: none)."""
+
+    concluded: list[int]
+    failed: list[int]
+    run_ms: list[int]
+
+
 class Report:
     """Sums up the figures of the last hour or day for an HTTP answer: by period, by queue or by type.
 
@@ -154,6 +162,36 @@ class Report:
                 total.add(figures)
         return total
 
+    def trends(self, by: By, pause: Callable[[], object] = int) -> dict[str | None, Trend]:
+        """The course of each queue or type over the periods. The arguments and keys are those of `totals`."""
+        trends: dict[str | None, Trend] = {}
+        length = PERIODS[self.over]
+        for period in [each for each in self._found.periods if each.number >= self._first]:
+            sums: dict[str | None, Figures] = {}
+            for name, figures in self._named(period, by):
+                if name in sums:
+                    sums[name].add(figures)
+                else:
+                    sums[name] = figures
+            at = period.number - self._first
+            for name, figures in sums.items():
+                if name not in trends:
+                    trends[name] = Trend([0] * length, [0] * length, [0] * length)
+                trend = trends[name]
+                trend.concluded[at], trend.failed[at] = figures.concluded, figures.failed
+                trend.run_ms[at] = percentile(figures.runs, 50) if figures.runs else 0
+            pause()
+        return trends
+
+    def _named(self, period: Period, by: By) -> Iterator[tuple[str | None, Figures]]:
+        """The figures of each wanted series of a period, with the name of its queue or type."""
+        for number, figures in period.figures():
+            names = self._names.get(number)
+            if names is not None:
+                yield names[_PLACES[by]], figures
+            elif self._found.is_whole:
+                yield None, figures
+
     def totals(self, by: By, pause: Callable[[], object] = int) -> dict[str | None, Figures]:
         """Sum the figures of each queue or type over all periods, with the present depth. The catch-all has key None.
 
@@ -163,15 +201,12 @@ class Report:
         for period in self._found.periods:
             for total in totals.values():
                 total.depth = 0
-            for number, figures in period.figures():
-                names = self._names.get(number)
-                if names is not None or self._found.is_whole:
-                    name = None if names is None else names[_PLACES[by]]
-                    total = totals.setdefault(name, Figures())
-                    if period.number >= self._first:
-                        total.add(figures)
-                    else:
-                        total.depth += figures.depth
+            for name, figures in self._named(period, by):
+                total = totals.setdefault(name, Figures())
+                if period.number >= self._first:
+                    total.add(figures)
+                else:
+                    total.depth += figures.depth
             pause()
         return totals
 

@@ -47,6 +47,7 @@ class ListJobs(Struct, array_like=True, frozen=True, tag=67):
     newest_first: list by descending id instead, from `until` down, and below `after` unless that is 0.
     count: the most jobs in the page. Only a purge asks for more than 1,000.
     created_from_ms, created_before_ms: jobs created at or after the first time, and before the second.
+    changed_from_ms, changed_before_ms: jobs whose history has a change in this period; with `has_failed`, an error.
     text: jobs with this text in the payload or in an error, in upper or lower case.
     consumer: jobs that were last handed out to this consumer.
     tag_value: jobs that have a tag of any name with this value.
@@ -109,6 +110,8 @@ class ListJobs(Struct, array_like=True, frozen=True, tag=67):
     held_keys: tuple[str, ...] = ()
     results_of: frozenset[str] = frozenset()
     is_retrying: bool = False
+    changed_from_ms: Amount = 0
+    changed_before_ms: Amount = 0
 
 
 class GetHistory(Struct, array_like=True, frozen=True, tag=68):

@@ -58,10 +58,8 @@ def add_routes(app: Application, replica: ReplicaClient, status: StatusReader) -
         by = None if given.by is UNSET else given.by
         query = GetFigures(given.range, parameters.queue(given.queue), _type(given.type), by is not None)
         found, index = replica.query(environ, statistics.decode_figures, query, given)
-        report = Report(found, now_ms())
-        # Other requests go on while this one adds up the figures of a thousand queues.
-        series = None if by is None else report.totals(by, partial(gevent.sleep, 0))
-        return Answer(200, statistics.history_json(report, series, by), index)
+        body = statistics.history_json(Report(found, now_ms()), by, partial(gevent.sleep, 0), has_trends=given.trend)
+        return Answer(200, body, index)
 
     @route(
         app,

@@ -34,6 +34,7 @@ _LIMITED_BY: Final = _like(dict[str, fields.Time | None], None, {"throttled": "2
 _CANCELLED: Final = _like(int, "how many other jobs were cancelled because they depend on this job", 1, ge=0)
 _CONSUMERS: Final = _like(dict[str, int], None, {"mailer-1": 420})
 _FAILURE: Final = _like(str, "the id of a failure group", "9f2c0b1d6e5a4f30", pattern="^[0-9a-f]{16}$")
+_REASON: Final = _like(str, "why a SCHEDULED job waits", "backing_off")
 _SLOT: Final = _like(
     str, "the scheduled run time for which the job was enqueued (RFC 3339)", "2026-01-02T02:00:00.000Z", schema=_AS_TIME
 )
@@ -102,6 +103,9 @@ _TYPES: Final[dict[str, Any]] = {
     "ExplanationAnswer.parked": fields.ParkedReason,
     "ExplanationAnswer.paused_queues": fields.QueueName,
     "ExplanationAnswer.unset_limit": fields.LimitName,
+    "FailingChildAnswer.error": _like(str, None, "order 4711 not found"),
+    "JobAnswer.reason": _REASON,
+    "NodeAnswer.reason": _REASON,
     "FailedNowAnswer.consumers": _CONSUMERS,
     "FailedNowAnswer.tags": _TAGS,
     "FailingAnswer.consumers": _CONSUMERS,

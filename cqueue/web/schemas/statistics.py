@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any, Final, Literal, NamedTuple, get_args
 
@@ -13,7 +13,7 @@ from msgspec.structs import asdict, replace
 
 from cqueue.client import models
 from cqueue.core.types.constants import LATELY_MS, RETRYING_ATTEMPTS
-from cqueue.core.types.histograms import MINUTES, PERIODS, By, Cells, Figures, FiguresFound, Report, percentile
+from cqueue.core.types.histograms import MINUTES, PERIODS, By, Cells, Figures, FiguresFound, Report, Trend, percentile
 from cqueue.core.types.results import (
     ConsumersFound,
     ConsumerState,
@@ -155,6 +155,7 @@ class HistoryAnswer(models.QueueHistory, frozen=True, omit_defaults=True):
 
 
 TimesAnswer = answer_of(models.Times)
+TrendAnswer = answer_of(models.Trend)
 BucketAnswer = answer_of(models.Bucket)
 FailedNowAnswer = answer_of(models.FailedNow)
 FailureAnswer = answer_of(models.Failure)
@@ -170,14 +171,23 @@ decode_consumers: Final = msgspec.msgpack.Decoder(Refusal | ConsumersFound).deco
 encode: Final = msgspec.json.Encoder().encode
 
 
-def history_json(report: Report, series: dict[str | None, Figures] | None, by: By | None) -> bytes:
-    """Encode the response of `GET /history`. `series` has the totals of each queue or type, if requested."""
+def history_json(report: Report, by: By | None, pause: Callable[[], object], *, has_trends: bool) -> bytes:
+    """Encode the response of `GET /history`. `pause` lets other requests go on while a thousand queues are added up."""
     buckets = [BucketAnswer(at=shown_time(at_ms), **_shown(figures)) for at_ms, figures in report.periods()]
     worst: tuple[SeriesAnswer, ...] | UnsetType = UNSET
-    if series is not None and by is not None:
-        rows = sorted(series.items(), key=lambda row: (*_goodness(row[1]), row[0] or ""))
-        worst = tuple([SeriesAnswer(**{**_shown(figures), by: name}) for name, figures in rows])
+    if by is not None:
+        rows = sorted(report.totals(by, pause).items(), key=lambda row: (*_goodness(row[1]), row[0] or ""))
+        trends = report.trends(by, pause) if has_trends else {}
+        worst = tuple(
+            [SeriesAnswer(**{**_shown(figures), by: name, "trend": _trend(trends.get(name))}) for name, figures in rows]
+        )
     return encode(HistoryAnswer(report.over, report.length_ms // 1000, tuple(buckets), worst))
+
+
+def _trend(trend: Trend | None) -> models.Trend | None:
+    if trend is None:
+        return None
+    return TrendAnswer(tuple(trend.concluded), tuple(trend.failed), tuple(map(shown_seconds, trend.run_ms)))
 
 
 def _goodness(figures: Figures) -> tuple[int, ...]:

@@ -63,7 +63,10 @@ _DOCS_PAGE: Final = """\
 
 # No validator: by default Swagger UI sends the document's URL to an online service.
 _START: Final = """\
+const FIRST = ["put /jobs/enqueue", "post /jobs/dequeue", "post /jobs/{id}/conclude"];
+const place = (route) => FIRST.toReversed().indexOf(`${route.get("method")} ${route.get("path")}`);
 SwaggerUIBundle({
+  operationsSorter: (one, other) => place(other) - place(one),
   url: "openapi.json",
   dom_id: "#page",
   deepLinking: true,

@@ -27,6 +27,8 @@ expect.set_options(timeout=PATIENCE_MS)
 BIG = "12345678901234567890123"
 VIEWS = (
     "#/",
+    "#/tasks",
+    "#/tasks/NOT_TIME_CRITICAL",
     "#/failures",
     "#/consumers",
     "#/queues",
@@ -108,7 +110,7 @@ def test_a_waiting_job_can_be_changed(start_node: StartNode, open_page: OpenPage
     tags = {"to": "ada, and all", "by": "x:y"}
     node.call("PUT", "/jobs/enqueue", {"delay_seconds": 3_600, "tags": tags, "max_attempts": 3, "payload": 1})
     page = open_ui(open_page, node, "#/jobs/1")
-    expect_status(page, "Scheduled")
+    expect_status(page, "Delayed")
     page.get_by_role("button", name="Change…").click()
     dialog = page.get_by_role("dialog")
     dialog.get_by_label("Priority").fill("7")
@@ -718,7 +720,7 @@ def test_the_page_offers_only_what_the_role_allows(start_node: StartNode, open_p
     expect(page.get_by_role("navigation", name="Views").get_by_role("link")).to_have_text(["Jobs"])
     page.get_by_label("Job id").fill("1")
     page.get_by_role("button", name="Go", exact=True).click()
-    expect_status(page, "Scheduled")
+    expect_status(page, "Sleeping or waiting")
     expect(page.get_by_role("button", name="Answer")).to_be_visible()
     expect(page.get_by_role("button", name="Cancel")).to_have_count(0)
 

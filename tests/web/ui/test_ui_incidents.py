@@ -94,7 +94,7 @@ def test_the_page_begins_with_what_fails(start_node: StartNode, user: User) -> N
     assert [problem["subject"] for problem in status["problems"]] == ["payments", "mail"]
     expect(page.get_by_role("heading", level=1)).to_have_text(status["summary"])
     troubles = page.get_by_role("list", name="Problems").get_by_role("listitem")
-    expect(troubles.first).to_contain_text(re.compile(r"payments · critical since \d\d:\d\d.*release:2.41.0"))
+    expect(troubles.first).to_contain_text(re.compile(r"payments .*release:2.41.0.*Critical since \d\d:\d\d [A-Z]+"))
     expect(troubles.nth(1)).to_contain_text(status["problems"][1]["message"])
     expect(page).to_have_title(re.compile("^.*payments.* . Overview . cqueue$"))
     expect(page.locator("#icon")).to_have_attribute("href", "ui/icon-alarm.svg")
@@ -272,7 +272,7 @@ def test_the_slowest_hour_of_yesterday_is_one_click_away(start_node: StartNode, 
     open_ui(page, node)
     user.click_link("Day")
     chart = page.get_by_role("figure").filter(has_text="Run time")
-    expect(chart).to_contain_text("Slowest hour: yesterday, 22:00 to 23:00, 95 % within 1 min 35 s")
+    expect(chart).to_contain_text("Slowest hour: yesterday, 22:00 to 23:00 UTC, 95 % within 1 min 35 s")
 
 
 # -- errors ---------------------------------------------------------------------------------------------
@@ -349,6 +349,7 @@ def test_a_tag_is_found_by_its_value(start_node: StartNode, user: User) -> None:
     about.get_by_role("link", name="to:ada, and all").click()
     expect(rows).to_have_count(9)
     rows.first.get_by_role("link", name="a, b").click()
+    page.get_by_role("link", name="All jobs").click()
     expect(page).to_have_url(re.compile("type=a%2C"))
     page.get_by_role("button", name="Search", exact=True).click()
     expect(rows).to_have_count(9)

@@ -31,7 +31,7 @@ export const nodes = [home, ...listed.filter((url) => url && url !== location.or
 /**
  * "node": another node answers than before. "offline", "online": no node answers, or one does again.
  * "refused": a node could not do what it was asked, such as write without a leader. "chosen": the views are about
- * another cluster, also after the browser's Back.
+ * another cluster, also after the browser's Back. "clock": the page has corrected its time.
  */
 export const wire = new EventTarget();
 

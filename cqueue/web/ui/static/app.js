@@ -21,10 +21,11 @@ const NOTICE_MS = 2_000;
 const RESTORE_MS = 5_000;
 /**
  * The views, each with the route that it needs. They are loaded after the first one is shown, so that the page opens fast
- * and still works if its node dies. On narrow screens the state of the cluster, in the header, leads to the last one.
+ * and still works if its node dies. On narrow screens the logo leads to the first one, and the state of the cluster to the last one.
  */
 const VIEWS = [
-  { name: "Overview", parts: [], views: [{ route: "GET /jobs/stats", load: () => import("./overview.js") }] },
+  { name: "Overview", parts: [], views: [{ route: "GET /jobs/stats", load: () => import("./overview.js") }], kind: "wide" },
+  { name: "Tasks", parts: ["tasks"], views: [{ route: "GET /history", load: () => import("./tasks.js") }, { route: "GET /history", load: () => import("./task.js") }] },
   { name: "Failures", parts: ["failures"], views: [{ route: "GET /failures", load: () => import("./failures.js") }] },
   {
     name: "Jobs",

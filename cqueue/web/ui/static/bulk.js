@@ -169,7 +169,7 @@ export function ask(verb, filter, onDone) {
     if (isRunning) return;
     const all = total();
     const counted_as = verb === "redrive" ? checked() : statuses;
-    const named = all ? `${all.isAll ? "" : "more than "}${many(all.jobs, counted_as.length === 1 ? `${statusWords(counted_as)} job` : "job")}` : "jobs";
+    const named = all ? `${all.isAll ? "" : "more than "}${many(all.jobs, counted_as.length === 1 ? `${filter.retrying ? "retrying" : statusWords(counted_as)} job` : "job")}` : "jobs";
     const what = verb === "move back" ? `Move ${named} back to ${filter.dead_letter_source}` : phrase(verb, named);
     dialog.querySelector("h2").textContent = `${what}?`;
     send.textContent = what;

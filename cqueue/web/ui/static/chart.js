@@ -4,6 +4,8 @@ import { fill, h } from "./dom.js";
 
 let Plot = null;
 const HEIGHT = 184;
+/** A shorter move of the pressed pointer is a click. */
+const DRAG_PX_MIN = 6;
 /** Steps of an axis with times, in seconds, so that each label has one unit. */
 const SECONDS = [0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1, 2, 5, 10, 20, 60, 120, 300, 600, 1_200, 3_600, 7_200, 18_000, 36_000, 86_400, 172_800, 432_000, 864_000];
 const UNITS = [[86_400, "d"], [3_600, "h"], [60, "min"], [1, "s"], [0.001, "ms"]];
@@ -31,12 +33,15 @@ const label = (value, format) => (value < 100 ? String(Number(value.toPrecision(
  * A chart whose legend shows the values under the pointer, or the last ones.
  * series: [{name, title, colour: a custom property, area}]; format: makes texts of values; whole: they are counts;
  * isTime: they are seconds; isDay: half an hour passes between two values, not a minute; hasNote: there is a line of text below.
+ * onPeriod: gets the start and the end, in seconds, of the period that the user has clicked or dragged over.
  */
-export function chart(title, series, { format, whole = false, isTime = false, isDay = false, hasNote = false, signal }) {
-  const canvas = h("div", { class: "plot", role: "img", "data-own": true });
+export function chart(title, series, { format, whole = false, isTime = false, isDay = false, hasNote = false, onPeriod, signal }) {
+  const stepS = isDay ? 1_800 : 60;
+  const heading = h("h2", {}, title);
+  const canvas = h("div", { class: onPeriod ? "plot touchable" : "plot", role: "img", "data-own": true });
   const legend = h("div", { class: "legend" });
   const note = hasNote && h("p", { class: "hint chart-note" });
-  const element = h("figure", { class: "card chart" }, h("figcaption", {}, h("h2", {}, title), legend), canvas, note);
+  const element = h("figure", { class: "card chart" }, h("figcaption", {}, heading, legend), canvas, note);
   let plot = null;
   let data = null;
 
@@ -51,7 +56,7 @@ export function chart(title, series, { format, whole = false, isTime = false, is
       ),
     );
     if (position === undefined) {
-      canvas.setAttribute("aria-label", `${title}: ${series.map((one, number) => `${one.title} ${said[number]}`).join(", ")}`);
+      canvas.setAttribute("aria-label", `${heading.textContent}: ${series.map((one, number) => `${one.title} ${said[number]}`).join(", ")}`);
     }
   }
 
@@ -66,7 +71,7 @@ export function chart(title, series, { format, whole = false, isTime = false, is
         height: HEIGHT,
         legend: { show: false },
         padding: [8, 16, 0, 0],
-        cursor: { y: false, drag: { x: false, y: false }, points: { size: 7 } },
+        cursor: { y: false, drag: { x: Boolean(onPeriod), y: false, setScale: false, dist: DRAG_PX_MIN, click: () => {} }, points: { size: 7 } },
         scales: { y: { range: (_, low, high) => [Math.min(0, low ?? 0), Math.max(whole || !high ? 1 : 0, (high ?? 0) * 1.15)] } },
         axes: [
           { ...axis, size: 28, grid: { show: false }, space: 70, incrs: isDay ? [3_600, 7_200, 14_400, 21_600] : [120, 300, 600, 900], values: "{HH}:{mm}" },
@@ -81,11 +86,23 @@ export function chart(title, series, { format, whole = false, isTime = false, is
             points: { show: false, filter: alone, size: 5, fill: colour(one.colour) },
           })),
         ],
-        hooks: { setCursor: [(self) => tell(self.cursor.idx ?? undefined)] },
+        hooks: { setCursor: [(self) => tell(self.cursor.idx ?? undefined)], setSelect: [chooseDragged] },
       },
       columns(),
       canvas,
     );
+    plot.over.onclick = ({ offsetX }) => plot.select.width || choose(offsetX, offsetX);
+  }
+
+  function chooseDragged({ select: { left, width } }) {
+    if (width > 0) choose(left, left + width);
+  }
+
+  /** Tell the period between the points nearest to these positions. A point is drawn at the start of its step. */
+  function choose(leftPx, rightPx) {
+    const [first, last] = [leftPx, rightPx].map((px) => plot.posToIdx(px));
+    const isLastIncluded = first === last || last === data.time.length - 1;
+    onPeriod?.(data.time[first], data.time[last] + (isLastIncluded ? stepS : 0));
   }
 
   const columns = () => ["time", ...series.map((one) => one.name)].map((name) => data?.[name] ?? []);
@@ -98,16 +115,17 @@ export function chart(title, series, { format, whole = false, isTime = false, is
 
   return {
     element,
-    /** Draw these columns: {time, [name]: values}; null leaves a gap. text: a line below. */
-    draw(next, text = "") {
+    /** Draw these columns: {time, [name]: values}; null leaves a gap. text: a line below. name: the title from now on. */
+    draw(next, text = "", name = title) {
       if (!Plot) {
         import("./uplot.js").then((module) => {
           Plot = module.default;
-          if (!signal.aborted) this.draw(next, text);
+          if (!signal.aborted) this.draw(next, text, name);
         }, () => {}); // No node answers: the next figures try again.
         return;
       }
       data = next;
+      heading.textContent = name;
       if (note) note.textContent = text;
       if (plot === null) {
         fill(canvas);

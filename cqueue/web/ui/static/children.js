@@ -2,10 +2,10 @@
 
 import { look } from "./api.js";
 import { h } from "./dom.js";
-import { count, tallied } from "./format.js";
+import { count, described, tallied } from "./format.js";
+import { jobLink, stateBadge, taskLink } from "./job-parts.js";
 import { to } from "./router.js";
 import { may } from "./session.js";
-import { badge } from "./widgets.js";
 
 const LISTED_MAX = 5;
 /** Only the newest groups list children, as that takes two requests for each group. */
@@ -19,10 +19,11 @@ export function groupsOf(id, { gathers = {} }, steps = []) {
   return Promise.all(
     names.map(async (name, at) => {
       const [tally, filter] = [gathers[name], { parent_id: id, gather: name }];
-      const list = async (status) => (await look("/jobs", { ...filter, status, limit: LISTED_MAX, payload: false })).jobs;
+      const list = async (which) => (await look("/jobs", { ...filter, ...which, limit: LISTED_MAX, payload: false })).jobs;
       if (at < names.length - GROUPS_LISTED_MAX || !may("GET /jobs")) return { name, tally, filter, jobs: [] };
       // Of a large group, a few arbitrary children would say nothing.
-      const [failed, others] = await Promise.all([tally.failed > 0 ? list(FAILED) : [], tally.total <= LISTED_MAX ? list(OTHERS) : []]);
+      const isSmall = tally.total <= LISTED_MAX;
+      const [failed, others] = await Promise.all([tally.failed > 0 ? list({ status: FAILED }) : [], isSmall || tally.unfinished > 0 ? list(isSmall ? { status: OTHERS } : { retrying: true }) : []]);
       return { name, tally, filter, jobs: [...failed, ...others] };
     }),
   );
@@ -60,7 +61,8 @@ const child = (job) =>
   h(
     "li",
     { "data-key": job.id },
-    h("a", { href: to(["jobs", String(job.id)]) }, `#${job.id} ${job.type}`),
-    badge(job.status),
-    job.status !== "CONCLUDED" && job.last_error && h("span", { class: "code", title: job.last_error }, job.last_error),
+    jobLink(job.id),
+    taskLink(job.type, { class: "plain-link" }),
+    stateBadge(job),
+    job.status !== "CONCLUDED" && job.last_error && h("span", { class: "code", title: job.last_error }, described(job.last_error)),
   );

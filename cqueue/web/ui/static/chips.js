@@ -6,11 +6,12 @@ import { STATUSES } from "./filter.js";
 import { short } from "./format.js";
 import { badge } from "./widgets.js";
 
-/** Kinds of waiting jobs, by the name of their filter. A job has only one, so they exclude all other chips. */
+/** Kinds of jobs, by the name of their filter, with their colour. Each excludes all other chips. */
 const KINDS = {
-  retrying: ["Retrying", "Jobs that have failed, and wait for their next try"],
-  asleep: ["Waits for an answer", "Jobs whose handlers wait for an answer, or sleep"],
-  parked: ["Parked", "Jobs that the code of the workers cannot continue"],
+  failed: ["DEAD", "Has failed", "Jobs with a failed attempt, within the period if one is chosen"],
+  retrying: ["RETRYING", "Retrying", "Jobs that have failed, and wait for their next try"],
+  asleep: ["SCHEDULED", "Sleeping or waiting", "Jobs whose handlers sleep, or wait for an answer or for children"],
+  parked: ["RETRYING", "Parked", "Jobs that the code of the workers cannot continue"],
 };
 /** For how long one refresh lets the node search. The remaining chips then have no number. */
 const COUNT_MS = 1_000;
@@ -35,7 +36,7 @@ export function chips(onChange) {
     { class: "chips" },
     h("legend", { class: "unseen" }, "Status"),
     STATUSES.map((status) => chip("status", status, badge(status))),
-    Object.entries(KINDS).map(([name, [text, title]]) => chip(name, "true", badge("SCHEDULED", text), title)),
+    Object.entries(KINDS).map(([name, [colour, text, title]]) => chip(name, "true", badge(colour, text), title)),
   );
 }
 
@@ -78,7 +79,7 @@ async function numbersOf({ queue, ...others }, signal) {
   };
   const isNarrowed = Object.keys(others).length > 0;
   const numbers = {};
-  for (const kind of Object.keys(KINDS)) numbers[kind] = await search({ [kind]: true });
+  for (const kind of Object.keys(KINDS)) numbers[kind] = await search({ [kind]: true }).catch(() => ""); // An older node may lack the filter.
   for (const status of STATUSES) numbers[status] = isNarrowed ? await search({ status }) : short(totalOf(status));
   return numbers;
 }

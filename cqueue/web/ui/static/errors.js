@@ -34,8 +34,8 @@ function grouped(failures) {
   return groups;
 }
 
-/** Nodes keep only the end of long earlier texts, after "…". */
-const isSame = (text, earlier) => text === earlier || (earlier.startsWith("…") && text.endsWith(earlier.slice(1)));
+/** Nodes keep only the end of long earlier texts, after "…", and only the main line of a repeated text. */
+const isSame = (text, earlier) => text === earlier || earlier === brief(text) || (earlier.startsWith("…") && text.endsWith(earlier.slice(1)));
 
 const lineOf = ({ text, attempts }) => (text ? brief(text) : happened(attempts[0].event));
 

@@ -3,6 +3,7 @@
 import { look } from "./api.js";
 import { fill, h, svg } from "./dom.js";
 import { count, many } from "./format.js";
+import { taskLink } from "./job-parts.js";
 import { keepFresh } from "./live.js";
 import { allOf, listing, most } from "./listing.js";
 import { to } from "./router.js";
@@ -38,7 +39,7 @@ export function show(main, { query, signal, kept }) {
     orders: ORDERS,
     name: (one) => one.id,
     text: (one) => [one.type, one.error, ...one.queues].join(" "),
-    rows: (failures) => h("ol", { class: "failures" }, failures.map((one) => item(one, samples, refresh))),
+    rows: (failures) => failureList(failures, samples, refresh),
     none: () => empty("No failures", "Failed attempts and dead jobs appear here, grouped by their error."),
   });
   fill(main, head("Failures"), list.element);
@@ -55,6 +56,9 @@ export function show(main, { query, signal, kept }) {
 
   keepFresh(refresh, { filter: {}, signal });
 }
+
+/** Groups of failures with their actions. samples: a Map that the view keeps for the unfolded examples. */
+export const failureList = (failures, samples, refresh) => h("ol", { class: "failures" }, failures.map((one) => item(one, samples, refresh)));
 
 /** The error, with a link to the jobs that have it. */
 const errorLink = (one) => h("a", { class: "error-line", href: to(["jobs"], { failure: one.id }) }, one.error || "No error text");
@@ -74,7 +78,7 @@ function item(one, samples, refresh) {
     h(
       "p",
       { class: "hint" },
-      h("a", { href: to(["failures"], { search: one.type }) }, one.type),
+      taskLink(one.type, { class: null }),
       " in ",
       one.queues.map((name, at) => [at > 0 && ", ", h("a", { href: to(["queues", name]) }, name)]).flat(),
       " · last ",
@@ -83,7 +87,7 @@ function item(one, samples, refresh) {
       since(one.first_at),
       common && [" · ", h("b", {}, common)],
     ),
-    h("div", { class: "actions" }, h("a", { class: "button small", href: to(["jobs"], filter) }, "Jobs"), one.queues.length === 1 && moveBackButton({ ...filter, dead_letter_source: one.queues[0] }, now.dead_letters, refresh, { kind: "small" }), ["redrive", "cancel", "purge"].map((verb) => (verb !== "redrive" || now.dead > 0) && bulkButton(verb, filter, refresh))),
+    h("div", { class: "actions" }, h("a", { class: "button small", href: to(["jobs"], filter) }, "Jobs"), now.jobs > dead(one) && bulkButton("run now", { ...filter, retrying: "true" }, refresh), one.queues.length === 1 && moveBackButton({ ...filter, dead_letter_source: one.queues[0] }, now.dead_letters, refresh, { kind: "small" }), ["redrive", "cancel", "purge"].map((verb) => (verb !== "redrive" || now.dead > 0) && bulkButton(verb, filter, refresh))),
     h("details", { ontoggle: (event) => event.currentTarget.open && !sample.firstChild && showSample(one, sample) }, h("summary", {}, "Newest example"), sample),
   );
 }

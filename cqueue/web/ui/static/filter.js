@@ -4,8 +4,9 @@ import { clock, words } from "./format.js";
 
 const SEVERAL = ["status", "type", "tag"];
 export const KEYS = ["fairness_key", "limit_key", "order_key", "shared_limit"];
-const FLAGS = ["retrying", "asleep", "parked", "parent_failed"];
-const SINGLE = [...KEYS, "text", "queue", "consumer", "tag_value", "failure", "dead_letter_source", "created_from", "created_before", "died_from", "waiting_for", ...FLAGS, "parent_id", "gather"];
+export const TIMES = ["created_from", "created_before", "changed_from", "changed_before"];
+const FLAGS = ["failed", "retrying", "asleep", "parked", "parent_failed"];
+const SINGLE = [...KEYS, "text", "queue", "consumer", "tag_value", "failure", "dead_letter_source", ...TIMES, "died_from", "waiting_for", ...FLAGS, "parent_id", "gather"];
 
 /** As `died_from`: all dead jobs and dead letters. */
 export const EVER = "1970-01-01T00:00:00Z";
@@ -43,6 +44,7 @@ const WORDED = {
   dead_letter_source: (value) => `that died in ${value}`,
   died_from: (value) => (value === EVER ? "that are dead or dead letters" : `that died from ${clock(value)} on`),
   waiting_for: (value) => `that wait for ${value}`,
+  failed: () => "that have failed",
   retrying: () => "that wait for a retry",
   asleep: () => "that wait for an answer or sleep",
   parked: () => "that are parked",
@@ -51,6 +53,8 @@ const WORDED = {
   gather: (value) => `of the step ${value}`,
   created_from: (value) => `created from ${clock(value)} on`,
   created_before: (value) => `created before ${clock(value)}`,
+  changed_from: (value) => `changed from ${clock(value)} on`,
+  changed_before: (value) => `changed before ${clock(value)}`,
   type: (values) => `of type ${values.join(" or ")}`,
   tag: (values) => `tagged ${values.join(" and ")}`,
 };

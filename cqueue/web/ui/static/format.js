@@ -42,6 +42,12 @@ export function brief(text) {
   return (found ?? lines.at(-1) ?? error).trim();
 }
 
+/** 0.034 → "3.4 %". */
+export const percent = (share) => `${share > 0 && share < 0.001 ? "< 0.1" : Number((100 * share).toFixed(share < 0.1 ? 1 : 0))} %`;
+
+/** A number per second → "12/s", and for a quiet queue the count of a minute, "3/min". */
+export const pace = (perSecond) => (!perSecond ? "0" : perSecond >= 1 ? `${rate(perSecond)}/s` : `${Math.max(1, Math.round(60 * perSecond))}/min`);
+
 /** A number per second. */
 export function rate(number) {
   if (number === null || number === undefined) return "–";
@@ -62,22 +68,43 @@ export function span(seconds, most = 2) {
   return parts.join(" ");
 }
 
+/** A smaller difference between two clocks may be the time that a response took. */
+const SKEW_MS_MIN = 1_500;
+let skewMs = 0;
+
+/** The cluster's time in milliseconds. The clock of the user's machine may be wrong. */
+export const now = () => Date.now() + skewMs;
+
+/** Follow the cluster's clock, which has shown this time within the last `tookMs`. Returns whether `now` has moved. */
+export function followClock(text, tookMs) {
+  const aheadMs = Date.parse(text) + tookMs / 2 - now();
+  const isOff = Math.abs(aheadMs) > SKEW_MS_MIN + tookMs / 2;
+  if (isOff) skewMs += aheadMs;
+  return isOff;
+}
+
 /** A time → how long ago, or how long until then. parts: how exactly. */
 export function ago(text, parts = 2) {
-  const seconds = (Date.now() - Date.parse(text)) / 1000;
+  const seconds = (now() - Date.parse(text)) / 1000;
   if (Math.abs(seconds) < 1) return "now";
   return seconds > 0 ? `${span(Math.floor(seconds), parts)} ago` : `in ${span(Math.ceil(-seconds), parts)}`;
 }
 
-const CLOCK = new Intl.DateTimeFormat("en-GB", { hour: "2-digit", minute: "2-digit", second: "2-digit" });
+const CLOCK = new Intl.DateTimeFormat("en-GB", { hour: "2-digit", minute: "2-digit", second: "2-digit", timeZoneName: "short" });
 const DAY = new Intl.DateTimeFormat("en-GB", { day: "numeric", month: "short", year: "numeric" });
 
-/** A time → "14:03:07", with the day if it is another one. */
+/** A time → "14:03:07 CET", in the browser's zone, with the day if it is another one. */
 export function clock(text) {
   const time = new Date(text);
-  const today = time.toDateString() === new Date().toDateString();
+  const today = time.toDateString() === new Date(now()).toDateString();
   return today ? CLOCK.format(time) : `${DAY.format(time)}, ${CLOCK.format(time)}`;
 }
+
+/** The same without the seconds. */
+export const minute = (text) => clock(text).replace(/(\d\d:\d\d):\d\d/, "$1");
+
+/** The name of the browser's time zone, as `clock` shows it now. */
+export const zone = () => CLOCK.formatToParts(now()).find(({ type }) => type === "timeZoneName").value;
 
 const EVENTS = {
   enqueue: "Enqueued",

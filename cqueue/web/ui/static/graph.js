@@ -9,12 +9,12 @@
 import { look } from "./api.js";
 import { fill, h, svg } from "./dom.js";
 import { count, jobsNamed, tallied } from "./format.js";
+import { stateBadge, stateOf } from "./job-parts.js";
 import { keepFresh } from "./live.js";
 import { to } from "./router.js";
-import { badge } from "./widgets.js";
 
 const DRAWN_MAX = 200;
-const WIDTH = 164;
+const WIDTH = 204;
 const HEIGHT = 58;
 const GAP = 14;
 const BETWEEN = 42;
@@ -129,12 +129,12 @@ const node = (job, id) =>
     "a",
     {
       href: to(["jobs", String(job.id)]),
-      "data-status": job.status,
+      "data-status": stateOf(job)[0],
       "aria-current": job.id === id && "true",
       title: `${job.type} in ${job.queue}${job.depends_on ? `, depends on ${jobsNamed(job.depends_on)}` : ""}${job.children ? `; children: ${tallied(job.children)}` : ""}`,
     },
     h("span", { class: "graph-name" }, h("b", {}, `#${job.id}`), ` ${job.type}`),
-    h("span", { class: "row" }, badge(job.status), job.children && h("span", { class: "hint" }, `${Math.floor((100 * job.children.concluded) / job.children.total)} %`)),
+    h("span", { class: "row" }, stateBadge(job), job.children && h("span", { class: "hint" }, `${Math.floor((100 * job.children.concluded) / job.children.total)} %`)),
   );
 
 /** Scroll to the shown job if the graph is larger than its frame. */

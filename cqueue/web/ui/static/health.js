@@ -6,7 +6,7 @@
  */
 
 import { ask, cluster, isElsewhere, look, node, nodes, prefer, Problem, reach, wire } from "./api.js";
-import { count } from "./format.js";
+import { count, followClock } from "./format.js";
 import { may } from "./session.js";
 
 const EVERY_MS = 3_000;
@@ -68,7 +68,9 @@ async function checked() {
       return { kind: "good", title: "Writable", about: "", advice: "" };
     }
     if (!isElsewhere()) askOthers();
+    const askedMs = performance.now();
     const seen = await look("/cluster");
+    if (seen.time && followClock(seen.time, performance.now() - askedMs)) wire.dispatchEvent(new Event("clock"));
     hear(node(), seen);
     const next = judged(seen);
     leaveIfCutOff(next);

@@ -4,19 +4,23 @@ import { look, looked } from "./api.js";
 import { children, groupsOf } from "./children.js";
 import { chooseThatOf } from "./clusters.js";
 import { fill, h } from "./dom.js";
-import { ago, brief, clock, count, described, happened, many, span, typed, UNTYPED } from "./format.js";
+import { ago, brief, clock, count, described, happened, many, now, span, typed, UNTYPED } from "./format.js";
 import { graph } from "./graph.js";
+import { jobLink, stateBadge, taskLink } from "./job-parts.js";
 import { member, parsed } from "./json.js";
 import { keepFresh } from "./live.js";
 import { output } from "./output.js";
 import { to } from "./router.js";
 import { reason } from "./schedules.js";
 import { may } from "./session.js";
-import { badge, block, complain, empty, facts, head, moment, wrapped } from "./widgets.js";
+import { timeline, withStarts } from "./timeline.js";
+import { badge, block, complain, empty, facts, head, moment, shortened } from "./widgets.js";
 import { errors } from "./errors.js";
 import { actions, stepsOf } from "./job-actions.js";
 
 const LINKS_MAX = 5;
+/** How many children the timeline draws. One request lists no more. */
+const CHILDREN_MAX = 1_000;
 /** Longer values of steps are folded. */
 const VALUE_LENGTH_MAX = 90;
 /** Fields that are shown in their own way, or not at all. Other texts are shown under their names. */
@@ -78,8 +82,12 @@ export function show(main, { parts, signal }) {
         may("GET /jobs/{id}/log") && look(`${path}/log`),
       ]);
       if (!signal.aborted) chooseThatOf(id);
-      const groups = await groupsOf(id, why, found.json.steps);
-      if (!signal.aborted) fill(main, view(found, { history, why, log, groups, written }, dependencies, path, refresh));
+      const listsChildren = why.children && may("GET /jobs");
+      const [groups, drawn] = await Promise.all([
+        groupsOf(id, why, found.json.steps),
+        listsChildren ? look("/jobs", { parent_id: id, payload: false, limit: CHILDREN_MAX }) : { jobs: [] },
+      ]);
+      if (!signal.aborted) fill(main, view(found, { history, why, log, groups, drawn, written }, dependencies, path, refresh));
     } catch (error) {
       if (signal.aborted) return;
       if (error.code === "gone") fill(main, head(`Job ${id}`, { above: crumb() }), empty("This job is no longer kept", "The job was purged, or it finished and was removed later."));
@@ -94,12 +102,16 @@ export function show(main, { parts, signal }) {
 
 const crumb = () => h("a", { class: "crumb", href: to(["jobs"]) }, "Jobs");
 
-function view({ json: job, text }, { history, why, log, groups, written }, dependencies, path, refresh) {
+function view({ json: job, text }, { history, why, log, groups, drawn, written }, dependencies, path, refresh) {
+  const waiting = { ...job, reason: why.reasons[0] };
+  const stored = withStarts(stepsOf(parsed(text)), history.changes);
   return [
-    head(job.type === UNTYPED ? `Job ${job.id}` : [...wrapped(job.type), ` #${job.id}`], { above: crumb(), beside: [badge(job.status)], actions: actions(job, why, text, path, refresh) }),
+    head(job.type === UNTYPED ? `Job ${job.id}` : [taskLink(job.type, { class: "plain-link" }), ` #${job.id}`], { above: crumb(), beside: [stateBadge(waiting)], actions: actions(job, why, text, path, refresh) }),
+    why.failing_child && heldUp(why.failing_child),
     explained(why, job),
-    children(groups),
     dependencies,
+    timeline(waiting, history, stored, drawn),
+    children(groups),
     h(
       "div",
       { class: "two wide-first" },
@@ -107,17 +119,20 @@ function view({ json: job, text }, { history, why, log, groups, written }, depen
         "div",
         { class: "column" },
         job.errors && errors(job),
-        (job.steps || job.step_errors) && steps(stepsOf(parsed(text)), history.changes),
+        stored.length > 0 && steps(stored),
         written,
         block("Payload", described(member(text, "payload"))),
         "result" in job && block("Result", described(member(text, "result"))),
         job.attributes && attributes(job),
         log && log.lines.length > 0 && logged(log),
       ),
-      h("div", { class: "column" }, about(job, history.changes), timeline(history)),
+      h("div", { class: "column" }, about(job, history.changes), changes(history)),
     ),
   ];
 }
+
+const heldUp = ({ id, type, attempt, error }) =>
+  h("p", { class: "callout bad", "data-key": "child" }, "This job is held up by ", jobLink(id), " (", taskLink(type), `), attempt ${attempt}: `, h("b", { class: "code" }, described(error) || "its worker was lost, or sent no error"));
 
 const keyLink = (job, name) => h("a", { href: to(["jobs"], { [name]: job[name] }) }, job[name]);
 
@@ -139,26 +154,21 @@ function explained(why, job) {
 /** Why a job waits that lacks a consumer: that comes first. */
 const unattended = ({ ahead }, { queue, type }) => [`No consumer takes the ${typed(type)} from the queue ${queue}. Start a worker that does.`, ahead > 0 && `${many(ahead, "job")} will be delivered before it.`].filter(Boolean);
 
-/** The steps on a line of time. */
-function steps(stored, changes) {
-  // A step follows the hand-out of the same millisecond; other changes of that time follow the step.
-  const times = [...changes, ...stored].map((one) => Date.parse(one.at) - (one.event === "hand_out" ? 0.5 : 0)).sort((one, other) => one - other);
-  // The end of a wait, which no attempt has stored, precedes that hand-out: it is its cause.
-  const began = ({ at, attempt: by }) => times.filter((time) => time < Date.parse(at) - (by ? 0 : 0.5)).pop();
+/** The steps with their values, oldest first. */
+function steps(stored) {
   return h(
     "section",
     { class: "card", "aria-label": "Steps" },
     h("div", { class: "card-head" }, h("h2", {}, "Steps"), h("span", { class: "hint" }, count(stored.length))),
     h(
       "div",
-      { class: "steps from-end", role: "group", tabindex: "0", "aria-label": "Timeline" },
-      h("ol", { class: "timeline" }, stored.map((step) => stepped(step, began(step)))),
+      { class: "steps from-end", role: "group", tabindex: "0", "aria-label": "Stored values" },
+      h("ol", { class: "timeline" }, stored.map(stepped)),
     ),
   );
 }
 
-/** beganMs: when something happened to the job before. */
-function stepped({ name, error, value = error, at, attempt: by, timed_out: timedOut, has_children: hasChildren }, beganMs) {
+function stepped({ name, error, value = error, at, attempt: by, timed_out: timedOut, has_children: hasChildren, beganMs }) {
   // The queue stores a sleep like a wait that has got no answer, so these words have to fit both.
   const line = timedOut ? "waited the full time" : hasChildren ? `children ${value.map(([first, last]) => (first === last ? first : `${first} to ${last}`)).join(", ")}` : /FailedPositions$/.test(error?.class) ? error.message : described(JSON.stringify(value));
   const took = beganMs === undefined ? "" : span((Date.parse(at) - beganMs) / 1000);
@@ -168,7 +178,7 @@ function stepped({ name, error, value = error, at, attempt: by, timed_out: timed
     h("b", {}, name),
     h("div", { class: "hint" }, h("time", { datetime: at }, clock(at)), took && ` · ${error !== undefined ? "failed after" : by ? "took" : "after"} ${took}`, by && ` · attempt ${by}`),
     line.length > VALUE_LENGTH_MAX && !name.endsWith("#gathered")
-      ? h("details", {}, h("summary", { class: "code" }, `${line.slice(0, VALUE_LENGTH_MAX)}…`), h("pre", { class: "code", tabindex: "0", "aria-label": `Value of ${name}` }, JSON.stringify(value, null, 2)))
+      ? h("details", {}, h("summary", { class: "code" }, `${line.slice(0, VALUE_LENGTH_MAX)}…`), h("pre", { class: "code", tabindex: "0", "aria-label": `Value of ${name}` }, shortened(JSON.stringify(value, null, 2))))
       : h("div", { class: "code" }, line),
   );
 }
@@ -178,7 +188,7 @@ const attributes = (job) =>
     "section",
     { class: "card", "aria-label": "Attributes" },
     h("div", { class: "card-head" }, h("h2", {}, "Attributes")),
-    facts(Object.entries(job.attributes).map(([name, { data_type: type, value }]) => [name, value, " ", h("span", { class: "hint" }, type)])),
+    facts(Object.entries(job.attributes).map(([name, { data_type: type, value }]) => [name, shortened(value), " ", h("span", { class: "hint" }, type)])),
   );
 
 function logged({ lines, forgotten }) {
@@ -229,7 +239,7 @@ function about(job, changes) {
       job.parent_id && ["Child of", ...links([job.parent_id]).flat(Infinity)],
       job.given_up_by && ["Given up by", ...links([job.given_up_by]).flat(Infinity)],
       job.dead_letter_source && ["Moved from", queueLink(job.dead_letter_source)],
-      ["Type", jobsLink({ type: job.type }, wrapped(job.type)), job.type === UNTYPED && h("span", { class: "hint" }, " the default type")],
+      ["Type", taskLink(job.type), job.type === UNTYPED && h("span", { class: "hint" }, " the default type")],
       consumer && [job.consumer ? "Consumer" : "Last consumer", consumerLink(consumer)],
       ["Priority", count(job.priority)],
       ["Attempt", `${count(job.attempt)} of ${count(job.max_attempts)}`],
@@ -263,7 +273,7 @@ function lastAttempt(job, changes) {
   const handedOutMs = Date.parse(changes[at].at);
   const waited = ready < at ? (handedOutMs - Date.parse(changes[ready].at)) / 1000 : null;
   const end = changes[at + 1]?.event === "request_cancel" ? changes[at + 2] : changes[at + 1];
-  const endMs = end ? Date.parse(end.at) : job.status === "IN_PROGRESS" ? Date.now() : null;
+  const endMs = end ? Date.parse(end.at) : job.status === "IN_PROGRESS" ? now() : null;
   return { consumer: changes[at].consumer, waited, ran: endMs === null ? null : Math.max(0, (endMs - handedOutMs) / 1000) };
 }
 
@@ -272,7 +282,7 @@ const progress = ({ percent, note }) => [
   note,
 ];
 
-const timeline = (history) =>
+const changes = (history) =>
   h(
     "section",
     { class: "card", "aria-label": "History" },

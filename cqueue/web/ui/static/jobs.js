@@ -7,12 +7,13 @@
 
 import { curl, look } from "./api.js";
 import { fill, h } from "./dom.js";
-import { brief, count, described, happened, many, typed, words } from "./format.js";
-import { filterOf, KEYS, worded } from "./filter.js";
+import { brief, count, described, happened, many, words, zone } from "./format.js";
+import { filterOf, KEYS, TIMES, worded } from "./filter.js";
+import { duration, stateBadge, taskLink } from "./job-parts.js";
 import { keepFresh } from "./live.js";
 import { go, to } from "./router.js";
 import { may } from "./session.js";
-import { badge, button, copyButton, empty, field, finder, head, meter, since, table, toast, wrapped } from "./widgets.js";
+import { badge, button, copyButton, empty, field, finder, head, meter, since, table, toast } from "./widgets.js";
 import { suggestions, typesWith } from "./suggestions.js";
 import { bulkButton, selectedButton } from "./bulk.js";
 import { chips, showCounts } from "./chips.js";
@@ -28,6 +29,8 @@ const VERBS = ["run now", "redrive", "cancel", "purge"];
 const ORDERS = ["newest", "oldest"];
 /** Filters that only links set. Above the rows, each has a tag that removes it. */
 const WITHOUT_FIELD = ["failure", "dead_letter_source", "died_from", "waiting_for", "parent_failed", "parent_id", "gather"];
+/** A task's page and the charts set these. They have tags, too, so that their fields can stay folded away. */
+const TAGGED = ["type", "changed_from", "changed_before"];
 const ID = { inputmode: "numeric", pattern: "[1-9][0-9]{0,18}", title: "a positive whole number" };
 const COLUMNS = [
   { title: "Selected", unseen: true },
@@ -37,6 +40,7 @@ const COLUMNS = [
   { title: "Type", task: true },
   { title: "Attempt", number: true, minor: true },
   { title: "Arguments, and last error or consumer", line: true },
+  { title: "Ran", number: true, minor: true },
 ];
 
 export function show(main, { query, signal, kept }) {
@@ -145,7 +149,7 @@ async function showById(text, list, signal) {
   if (!id) return;
   try {
     const job = await look(`/jobs/${id}`);
-    if (!signal.aborted) list.before(h("p", { class: "callout", "data-own": true }, h("a", { href: to(["jobs", id]) }, `Job ${id}`), ` has this id: ${job.type} in ${job.queue}, ${words(job.status).toLowerCase()}.`));
+    if (!signal.aborted) list.before(h("p", { class: "callout", "data-own": true }, h("a", { href: to(["jobs", id]) }, `Job ${id}`), " has this id: ", taskLink(job.type), ` in ${job.queue}, ${words(job.status).toLowerCase()}.`));
   } catch {
     // There is no such job.
   }
@@ -201,8 +205,7 @@ function form(filter) {
         field("Tag", text("tag", "name:value, or a value")),
         field("Consumer", text("consumer", "any")),
         KEYS.map((name) => field(words(name), h("input", { name, placeholder: "any", spellcheck: "false", autocomplete: "off" }))),
-        field("Created from", time("created_from")),
-        field("Created before", time("created_before")),
+        TIMES.map((name) => field(`${words(name)} (${zone()})`, time(name))),
         field("Order", h("select", { name: "order", onchange: search }, ORDERS.map((one) => h("option", { value: one }, `${words(one)} first`)))),
       ),
     ),
@@ -217,8 +220,7 @@ const shownIn = (filter) => ({
   tag: [...(filter.tag ?? []), filter.tag_value].filter(Boolean).join(", "),
   consumer: filter.consumer ?? "",
   ...Object.fromEntries(KEYS.map((name) => [name, filter[name] ?? ""])),
-  created_from: localTime(filter.created_from),
-  created_before: localTime(filter.created_before),
+  ...Object.fromEntries(TIMES.map((name) => [name, localTime(filter[name])])),
 });
 
 /** A time as a field shows it: to the minute, in the zone of the browser. */
@@ -233,15 +235,15 @@ function setFields(form, filter, order) {
   for (const box of form.querySelectorAll(".chip input")) box.checked = [filter[box.name]].flat().includes(box.value);
   form.elements.order.value = order;
   const more = form.querySelector("details");
-  more.open ||= order !== "newest" || [...more.querySelectorAll("input")].some((input) => input.value);
+  more.open ||= order !== "newest" || [...more.querySelectorAll("input")].some((input) => input.value && !TAGGED.includes(input.name));
 }
 
 /** Go to the results of what the form says. before: the filter until now, whose values may contain commas. */
 function find(form, before) {
   const data = new FormData(form);
   const shown = shownIn(before);
-  const next = { status: data.getAll("status"), retrying: data.get("retrying"), asleep: data.get("asleep"), parked: data.get("parked"), ...Object.fromEntries(WITHOUT_FIELD.map((name) => [name, before[name]])) };
-  for (const name of ["created_from", "created_before"]) next[name] = data.get(name) === shown[name] ? before[name] : data.get(name) && new Date(data.get(name)).toISOString();
+  const next = { status: data.getAll("status"), failed: data.get("failed"), retrying: data.get("retrying"), asleep: data.get("asleep"), parked: data.get("parked"), ...Object.fromEntries(WITHOUT_FIELD.map((name) => [name, before[name]])) };
+  for (const name of TIMES) next[name] = data.get(name) === shown[name] ? before[name] : data.get(name) && new Date(data.get(name)).toISOString();
   for (const name of ["text", "queue", "consumer", ...KEYS]) next[name] = data.get(name).trim();
   const split = (name) => data.get(name).split(",").map((one) => one.trim()).filter(Boolean);
   next.type = data.get("type") === shown.type ? before.type : split("type");
@@ -264,7 +266,7 @@ const bar = (state, filter, asked, reload) =>
         ? button(`${count(state.unseen)}${state.isMore ? "+" : ""} new`, reload, { kind: "small primary", title: "Show them" })
         : h("span", { class: "hint" }, state.next ? `${count(state.rows.length)} shown` : many(state.rows.length, "job")),
     ),
-    WITHOUT_FIELD.map((name) => filter[name] && h("span", { class: "tag", "data-key": name }, `${worded({ [name]: filter[name] })} `, h("a", { href: to(["jobs"], { ...filter, ...(name === "parent_id" && { gather: "" }), [name]: "" }), "aria-label": "Remove this filter" }, "×"))),
+    [...WITHOUT_FIELD, ...TAGGED].map((name) => filter[name] && h("span", { class: "tag", "data-key": name }, `${worded({ [name]: filter[name] })} `, h("a", { href: to(["jobs"], { ...filter, ...(name === "parent_id" && { gather: "" }), [name]: "" }), "aria-label": "Remove this filter" }, "×"))),
     h(
       "div",
       { class: "actions" },
@@ -296,11 +298,12 @@ function row(job, filter, isSelected, select) {
     cells: [
       h("input", { type: "checkbox", checked: isSelected, "aria-label": `Select job ${job.id}`, onchange: (event) => select(job.id, event.currentTarget.checked) }),
       h("a", { class: "id whole", href: to(["jobs", String(job.id)]) }, `#${job.id}`),
-      job.isGone ? badge("CANCELLED", "Changed") : badge(job.status, filter.retrying && "Retrying"),
+      job.isGone ? badge("CANCELLED", "Changed") : stateBadge(filter.retrying ? { ...job, reason: "backing_off" } : job),
       h("a", { class: "name plain-link", href: to(["queues", job.queue]) }, job.queue),
-      h("a", { class: "name plain-link", href: to(["jobs"], { ...filter, type: job.type }), title: typed(job.type) }, wrapped(job.type)),
+      taskLink(job.type, { class: "name plain-link" }),
       `${count(job.attempt)} of ${count(job.max_attempts)}`,
       [h("span", { class: "clip code" }, job.payload === "null" ? null : described(job.payload)), h("span", { class: "clip state" }, stateOf(job, filter))],
+      duration(job),
       time ? since(time) : "–",
     ],
   };

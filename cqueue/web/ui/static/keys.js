@@ -8,6 +8,7 @@ const SETTING = "cqueue.keys";
 const SEQUENCE_MS = 1_500;
 const PLACES = {
   o: ["Overview", []],
+  t: ["Tasks", ["tasks"]],
   f: ["Failures", ["failures"]],
   j: ["Jobs", ["jobs"]],
   q: ["Queues", ["queues"]],

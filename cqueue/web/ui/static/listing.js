@@ -46,7 +46,7 @@ export function listing({ one, parts, query, kept, orders, name, text = name, is
   /** After the user has changed the search or the order: the address has them, too. */
   function rearrange() {
     const place = { search: search.value.trim(), order: order.value === first ? "" : order.value };
-    history.replaceState(history.state, "", to(parts, place));
+    history.replaceState(history.state, "", to(parts, { ...Object.fromEntries(query), ...place }));
     state.most = SHOWN;
     arrange();
   }

@@ -59,7 +59,7 @@ export function keepFresh(refresh, { filter = null, everyMs = LOOK_MS, onEvent, 
   }
 
   signal.addEventListener("abort", () => clearTimeout(timer));
-  for (const what of ["node", "online"]) wire.addEventListener(what, lookElsewhere, { signal });
+  for (const what of ["node", "online", "clock"]) wire.addEventListener(what, lookElsewhere, { signal });
   document.addEventListener("visibilitychange", () => document.hidden || lookSoon(), { signal });
   run();
   if (filter !== null && may("GET /events")) {

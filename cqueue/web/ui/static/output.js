@@ -2,7 +2,8 @@
 
 import { look } from "./api.js";
 import { fill, h } from "./dom.js";
-import { described } from "./format.js";
+import { count, described } from "./format.js";
+import { copyButton, SHOWN_CHARS_MAX } from "./widgets.js";
 
 /** How soon to ask again after new events, and after none. */
 const BUSY_MS = 250;
@@ -29,10 +30,13 @@ export function output(id, signal) {
     events.forEach(take);
     if (after !== before) {
       card.hidden = texts.length === 0 && !isCut;
+      const text = texts.join("");
+      const isLong = text.length > SHOWN_CHARS_MAX;
+      const notes = [isCut && "incomplete: chunks are missing", isLong && `the last ${count(SHOWN_CHARS_MAX)} of ${count(text.length)} characters`].filter(Boolean);
       fill(
         card,
-        h("div", { class: "card-head" }, h("h2", {}, "Output"), isCut && h("span", { class: "hint" }, "incomplete: chunks are missing")),
-        h("div", { class: "log from-end", role: "group", tabindex: "0", "aria-label": "Text" }, h("div", { class: "code" }, texts.join(""))),
+        h("div", { class: "card-head" }, h("h2", {}, "Output"), h("span", { class: "hint" }, notes.join("; ")), isLong && copyButton("Copy", () => text, { "aria-label": "Copy the whole output" })),
+        h("div", { class: "log from-end", role: "group", tabindex: "0", "aria-label": "Text" }, h("div", { class: "code" }, text.slice(-SHOWN_CHARS_MAX).toWellFormed())),
       );
     }
     setTimeout(refresh, after === before ? QUIET_MS : BUSY_MS);

@@ -3,7 +3,7 @@
 import { change, look } from "./api.js";
 import { chooseThatHas } from "./clusters.js";
 import { fill, h } from "./dom.js";
-import { count, many, rate, span, words } from "./format.js";
+import { count, many, pace, span, words } from "./format.js";
 import { keepFresh } from "./live.js";
 import { go, to } from "./router.js";
 import { may } from "./session.js";
@@ -11,7 +11,7 @@ import { badge, button, complain, confirm, empty, facts, head, pauseButton, tabl
 import { ask, moveBackButton } from "./bulk.js";
 import { enqueueButton } from "./enqueue.js";
 import { configure } from "./queue-settings.js";
-import { limitsOf, problemRow, problemsOf, status } from "./status.js";
+import { byCause, limitsOf, problemRow, problemsOf, status } from "./status.js";
 import { rangeOf, ranges, trends } from "./trends.js";
 
 /** Problems that this view shows together with what to do about them. */
@@ -66,7 +66,7 @@ async function deadLetters(queue) {
 /** What is wrong with a queue. */
 function troubles({ name }) {
   const problems = problemsOf(name).filter((one) => !SHOWN_ELSEWHERE.includes(one.code));
-  return problems.length > 0 && h("ol", { class: "card troubles", "aria-label": "Problems" }, problems.map((one) => problemRow(one)));
+  return problems.length > 0 && h("ol", { class: "card troubles", "aria-label": "Problems" }, byCause(problems).map((group) => problemRow(group)));
 }
 
 function view(queue, path, { letters, range, wrong, charts, refresh }) {
@@ -96,7 +96,7 @@ function view(queue, path, { letters, range, wrong, charts, refresh }) {
         "section",
         { class: "card" },
         h("div", { class: "card-head" }, h("h2", {}, "Events"), may("GET /failures") ? h("a", { href: to(["failures"], { search: queue.name }) }, "Failures") : h("span", { class: "hint" }, "since the queue was created")),
-        table("Events", [{ title: "Event" }, { title: "Jobs", number: true }, { title: "Per second", number: true }], happened(queue)),
+        table("Events", [{ title: "Event" }, { title: "Jobs", number: true }, { title: "Now", number: true }], happened(queue)),
       ),
       settings(queue, path, refresh),
     ),
@@ -107,7 +107,7 @@ const statusTile = (name, status, jobs) =>
   h("a", { class: "tile", "data-key": status, href: to(["jobs"], { queue: name, status }) }, h("span", { class: "tile-title" }, badge(status)), h("span", { class: "tile-value" }, count(jobs)));
 
 const happened = (queue) =>
-  Object.entries(queue.totals).map(([name, jobs]) => ({ key: name, cells: [words(name), count(jobs), rate(queue.rates[name])] }));
+  Object.entries(queue.totals).map(([name, jobs]) => ({ key: name, cells: [words(name), count(jobs), name in queue.rates ? pace(queue.rates[name]) : "–"] }));
 
 function settings(queue, path, refresh) {
   const set = queue.settings;

@@ -1,7 +1,7 @@
 /** All queues, those in trouble first. */
 
 import { fill, h } from "./dom.js";
-import { count, rate, size, span } from "./format.js";
+import { count, pace, size, span } from "./format.js";
 import { keepFresh } from "./live.js";
 import { allOf, listing, most } from "./listing.js";
 import { to } from "./router.js";
@@ -18,9 +18,9 @@ const COLUMNS = [
   { title: "Dead", by: "dead", number: true },
   { title: "Oldest", by: "oldest", number: true, minor: true },
   { title: "Memory", by: "bytes", number: true, minor: true },
-  { title: "Failed/s", by: "failed", number: true, minor: true },
-  { title: "Enqueued/s", by: "enqueued", number: true, minor: true },
-  { title: "Concluded/s", by: "concluded", number: true, minor: true },
+  { title: "Failed", by: "failed", number: true, minor: true },
+  { title: "Enqueued", by: "enqueued", number: true, minor: true },
+  { title: "Concluded", by: "concluded", number: true, minor: true },
   { title: "Actions", unseen: true, number: true, minor: true },
 ];
 
@@ -87,8 +87,8 @@ const cells = (queue, refresh) => [
   queue.jobs.DEAD ? h("a", { class: "bad-text", href: to(["jobs"], { queue: queue.name, status: "DEAD" }) }, count(queue.jobs.DEAD)) : "0",
   queue.oldest_age_seconds === undefined ? "–" : span(Math.floor(queue.oldest_age_seconds)),
   size(queue.bytes),
-  rate(failures(queue)),
-  rate(queue.rates.enqueued),
-  rate(queue.rates.concluded),
+  pace(failures(queue)),
+  pace(queue.rates.enqueued),
+  pace(queue.rates.concluded),
   pauseInRow(queue, `/queues/${encodeURIComponent(queue.name)}`, refresh),
 ];

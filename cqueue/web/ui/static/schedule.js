@@ -3,15 +3,17 @@
 import { change, look, looked } from "./api.js";
 import { fill, h } from "./dom.js";
 import { ago, clock, count } from "./format.js";
+import { jobLink, jobTable, taskLink } from "./job-parts.js";
 import { member } from "./json.js";
 import { keepFresh } from "./live.js";
 import { go, to } from "./router.js";
-import { reason, rule, state } from "./schedules.js";
+import { lastJob, outcome, reason, rule, state } from "./schedules.js";
 import { may } from "./session.js";
-import { attempt, badge, block, button, complain, confirm, empty, facts, head, pauseButton, table, toast } from "./widgets.js";
+import { attempt, block, button, card, complain, confirm, empty, facts, head, pauseButton, table, toast } from "./widgets.js";
 import { added } from "./enqueue.js";
 import { changeSchedule, scheduleButton } from "./set-schedule.js";
 
+const RUNS_SHOWN = 10;
 const MISSED = {
   skip: () => "no job",
   once: () => "one job for the first missed run",
@@ -23,12 +25,13 @@ const SKIPPED = { missed: "it was missed", overlap: "the last job was not finish
 export function show(main, { parts, signal }) {
   const name = parts[1];
   const path = `/schedules/${encodeURIComponent(name)}`;
+  const runs = may("GET /jobs") && recentRuns(name, signal);
 
   async function refresh() {
     try {
       const { json: schedule, text } = await looked(path);
       const last = schedule.last && (await lastJob(schedule.last.id));
-      if (!signal.aborted) fill(main, view(schedule, text, last, path, refresh));
+      if (!signal.aborted) fill(main, view(schedule, text, { last, runs }, path, refresh));
     } catch (error) {
       if (signal.aborted) return;
       if (error.code === "schedule_not_found") fill(main, head(name, { above: crumb() }), empty("Schedule not found", "It was deleted, or never created.", scheduleButton("Create it", name)));
@@ -42,21 +45,26 @@ export function show(main, { parts, signal }) {
 
 const crumb = () => h("a", { class: "crumb", href: to(["schedules"]) }, "Schedules");
 
-/** Its last job, unless that is no longer kept. */
-async function lastJob(id) {
-  try {
-    return await look(`/jobs/${id}`);
-  } catch (error) {
-    if (error.code === "gone") return null;
-    throw error;
+/** A card that shows how the schedule's newest jobs have ended. It keeps itself up to date. */
+function recentRuns(name, signal) {
+  const element = h("div", { "data-own": true });
+  async function refresh() {
+    // The view reports errors.
+    const page = await look("/jobs", { tag: `schedule:${name}`, order: "newest", preview: true, limit: RUNS_SHOWN }).catch(() => null);
+    if (!page || signal.aborted) return;
+    const isPartial = page.next && page.jobs.length < RUNS_SHOWN;
+    const note = isPartial ? "only the newest jobs were searched" : "of the jobs that are still kept";
+    fill(element, card("Recent runs", note, page.jobs.length ? jobTable("List of recent runs", page.jobs) : empty("None", "")));
   }
+  keepFresh(refresh, { signal });
+  return element;
 }
 
-function view(schedule, text, last, path, refresh) {
+function view(schedule, text, { last, runs }, path, refresh) {
   return [
     head(schedule.name, {
       above: crumb(),
-      beside: [state(schedule)],
+      beside: [state(schedule, last)],
       actions: [
         may("POST /schedules/{name}/run") && button("Run now", async () => (await attempt(`Run ${schedule.name}`, () => change("POST", `${path}/run`), added)) && refresh()),
         may("POST /schedules/{name}/pause") && pauseButton(schedule, path, refresh),
@@ -64,6 +72,7 @@ function view(schedule, text, last, path, refresh) {
       ],
     }),
     schedule.paused && h("p", { class: "callout" }, "This schedule is paused: it enqueues nothing. After you resume it, it continues with its next run."),
+    runs,
     h("div", { class: "two" }, h("div", { class: "column" }, times(schedule), block("Job", member(text, "job"))), settings(schedule, text, last, refresh)),
   ];
 }
@@ -72,7 +81,7 @@ const times = (schedule) =>
   h(
     "section",
     { class: "card" },
-    h("div", { class: "card-head" }, h("h2", {}, "Next runs"), h("span", { class: "hint" }, "in the time zone of this browser")),
+    h("div", { class: "card-head" }, h("h2", {}, "Next runs")),
     schedule.paused ? empty("None", "No runs are planned while the schedule is paused.") : table("Next runs", [{ title: "Time" }, { title: "From now", number: true }], schedule.next.map((at) => ({ key: at, cells: [h("time", { datetime: at }, clock(at)), ago(at)] }))),
   );
 
@@ -84,10 +93,10 @@ const settings = (schedule, text, last, refresh) =>
     facts([
       ["When", rule(schedule)],
       ["Queue", h("a", { href: to(["queues", schedule.job.queue]) }, schedule.job.queue)],
-      ["Type", schedule.job.type],
+      ["Type", taskLink(schedule.job.type)],
       ["For missed runs", MISSED[schedule.missed](schedule.missed_max)],
       ["While the last job is unfinished", OVERLAP[schedule.overlap]],
-      schedule.last && ["Last job", h("a", { href: to(["jobs", String(schedule.last.id)]) }, `#${schedule.last.id}`), " ", last ? badge(last.status) : "no longer kept", " ", reason(schedule.last)],
+      schedule.last && ["Last job", jobLink(schedule.last.id), " ", outcome(last), " ", reason(schedule.last)],
       schedule.skipped && ["Last skipped", `${clock(schedule.skipped.slot_at)}, as ${SKIPPED[schedule.skipped.duplicate ? "duplicate" : schedule.skipped.why]}`],
       ["All its jobs", h("a", { href: to(["jobs"], { tag: `schedule:${schedule.name}` }) }, `tag schedule:${schedule.name}`)],
     ]),

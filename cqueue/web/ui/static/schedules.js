@@ -3,13 +3,16 @@
 import { look } from "./api.js";
 import { fill, h } from "./dom.js";
 import { clock, span } from "./format.js";
+import { jobLink, taskLink } from "./job-parts.js";
 import { keepFresh } from "./live.js";
 import { to } from "./router.js";
 import { may } from "./session.js";
-import { badge, complain, empty, finder, head, moment, pages, pauseInRow, table } from "./widgets.js";
+import { badge, complain, empty, finder, head, moment, pages, pauseInRow, since, table } from "./widgets.js";
 import { scheduleButton } from "./set-schedule.js";
 
 const LIMIT = 50;
+/** How long the outcome of a finished job is used before it is read again. A redrive changes it. */
+const OUTCOME_MS = 30_000;
 const COLUMNS = [
   { title: "Schedule" },
   { title: "When", minor: true },
@@ -17,7 +20,7 @@ const COLUMNS = [
   { title: "Next" },
   { title: "Queue", minor: true },
   { title: "Type", minor: true },
-  { title: "Last job", number: true, minor: true },
+  { title: "Last job", minor: true },
   { title: "Actions", unseen: true, number: true, minor: true },
 ];
 const FIRST = "cqueue schedule set nightly --cron '0 3 * * *' --queue reports";
@@ -27,10 +30,23 @@ export function show(main, { query, signal }) {
   const cursor = query.get("cursor");
   fill(main, head("Schedules", { actions: [finder("schedules", "Schedule name", { maxlength: 128, spellcheck: "false" }), scheduleButton()] }), list);
 
+  /** What was read last, and when, by the id of the job. */
+  let known = new Map();
+
+  async function readLastJobs(schedules) {
+    const read = async (id) => {
+      const seen = known.get(id);
+      const isFresh = seen && performance.now() < seen.atMs + OUTCOME_MS && (seen.job === null || seen.job.finished_at);
+      return [id, isFresh ? seen : { job: await lastJob(id), atMs: performance.now() }];
+    };
+    known = new Map(await Promise.all(schedules.filter(({ last }) => last).map(({ last }) => read(last.id))));
+  }
+
   async function refresh() {
     try {
       const { schedules, next } = await look("/schedules", { limit: LIMIT, cursor });
-      fill(list, schedules.length ? rows(schedules, refresh) : none(), pages(["schedules"], { next, cursor }));
+      await readLastJobs(schedules);
+      fill(list, schedules.length ? rows(schedules, known, refresh) : none(), pages(["schedules"], { next, cursor }));
     } catch (error) {
       if (!signal.aborted) complain(error);
     }
@@ -43,28 +59,49 @@ export function show(main, { query, signal }) {
 const none = () =>
   empty("No schedules yet", "A schedule enqueues a job at certain times. Create the first one here, or in a shell:", h("p", {}, h("code", { class: "code" }, FIRST)), scheduleButton("Create the first schedule"));
 
-function rows(schedules, refresh) {
+function rows(schedules, known, refresh) {
   const acts = may("POST /schedules/{name}/pause");
   const columns = acts ? COLUMNS : COLUMNS.slice(0, -1);
-  return table("Schedules", columns, schedules.map((schedule) => ({ key: schedule.name, cells: cells(schedule, refresh).slice(0, columns.length) })));
+  return table("Schedules", columns, schedules.map((schedule) => ({ key: schedule.name, cells: cells(schedule, known.get(schedule.last?.id)?.job, refresh).slice(0, columns.length) })));
 }
 
-const cells = (schedule, refresh) => [
+const cells = (schedule, last, refresh) => [
   h("a", { class: "name", href: to(["schedules", schedule.name]) }, schedule.name),
   rule(schedule),
-  state(schedule),
+  state(schedule, last),
   schedule.next.length ? moment(schedule.next[0]) : "–",
   schedule.job.queue,
-  h("span", { class: "name" }, schedule.job.type),
-  schedule.last ? h("a", { class: "id", href: to(["jobs", String(schedule.last.id)]) }, `#${schedule.last.id}`) : "–",
+  taskLink(schedule.job.type, { class: "name plain-link" }),
+  schedule.last ? [jobLink(schedule.last.id), " ", outcome(last)] : "–",
   pauseInRow(schedule, `/schedules/${encodeURIComponent(schedule.name)}`, refresh),
 ];
 
 /** When a schedule has slots. */
 export const rule = ({ cron, time_zone: zone, every_seconds: seconds }) => (cron ? [h("span", { class: "code" }, cron), " ", h("span", { class: "hint" }, zone)] : `every ${span(seconds)}`);
 
-/** Whether it is paused. */
-export const state = ({ paused }) => badge(paused ? "PAUSED" : "ACTIVE");
+/** A schedule's last job; null if the nodes no longer keep the job, or if it was moved beyond the caller's queues. */
+export async function lastJob(id) {
+  try {
+    return await look(`/jobs/${id}`);
+  } catch (error) {
+    if (["gone", "not_found"].includes(error.code)) return null;
+    throw error;
+  }
+}
+
+/** The colour and the words for a last job that is in trouble. */
+function troubleOf(job) {
+  if (job?.status === "DEAD" || job?.dead_letter_source) return ["DEAD", "Last run failed"];
+  if (job?.status === "EXPIRED") return ["DEAD", "Last run expired"];
+  if (job?.parked) return ["RETRYING", "Last run is parked"];
+  return job?.errors && !job.finished_at && !job.waiting_for ? ["RETRYING", "Last run is retrying"] : null;
+}
+
+/** Whether a schedule is paused, or else whether its last job is in trouble. */
+export const state = ({ paused }, last) => (paused ? badge("PAUSED") : badge(...(troubleOf(last) ?? ["ACTIVE"])));
+
+/** How the last job has ended, and when. */
+export const outcome = (job) => (job ? [badge(job.status), job.finished_at && [" ", h("span", { class: "hint" }, since(job.finished_at))]] : h("span", { class: "hint" }, "no longer kept"));
 
 /** Why a schedule has enqueued a job. */
 export const reason = ({ slot_at: at }) => h("span", { class: "hint" }, at ? `for ${clock(at)}` : "run by hand");

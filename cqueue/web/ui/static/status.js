@@ -6,7 +6,7 @@
 
 import { cluster, isElsewhere, look, wire } from "./api.js";
 import { h } from "./dom.js";
-import { clock, count } from "./format.js";
+import { clock, count, minute, words } from "./format.js";
 import { health } from "./health.js";
 import { to } from "./router.js";
 
@@ -76,21 +76,40 @@ const BUTTONS = {
   queue_nearly_full: "Add consumers, or open the queue and raise this limit in its settings.",
 };
 
-/** A problem in a list, in the words of the node. action: a button. */
-export function problemRow(one, action) {
-  const view = { queue: ["queues", one.subject], quota: ["queues"], shared_limit: ["queues"] }[one.scope] ?? ["cluster"];
-  const jobs = one.job_id ? within(one, ["jobs", String(one.job_id)]) : one.jobs && within(one, ["jobs"], one.jobs);
-  const command = !BUTTONS[one.code] && one.command && [one.command, one.cluster].filter(Boolean).join(" --cluster ");
-  const advice = (BUTTONS[one.code] ?? one.advice).split("`").map((text, at) => (at % 2 ? h("code", { class: "code" }, text) : text));
+const SUBJECTS_SHOWN = 3;
+
+/** Problems have one cause if their errors differ only in long numbers, or if they name no jobs and say the same. */
+const causeOf = (one) => one.error?.replace(/\d{4,}/g, "") || (jobsOf(one) ? `${one.code} ${one.subject} ${one.message}` : one.message);
+
+/** The problems in groups that have one cause. */
+export const byCause = (problems) => [...Map.groupBy(problems, (one) => `${one.cluster}/${causeOf(one)}`).values()];
+
+/** One line for a group of problems, in the words of the node, with the rest folded away. actionOf: returns a problem's button. */
+export function problemRow(group, actionOf = () => null) {
+  const [first, ...others] = group;
+  const subjects = [...new Map(group.map((one) => [one.subject, one])).values()];
+  const more = subjects.length > SUBJECTS_SHOWN && ` and ${count(subjects.length - SUBJECTS_SHOWN)} more`;
   return h(
     "li",
-    { class: one.severity === "critical" ? "trouble bad" : "trouble", "data-key": [one.cluster, one.code, one.subject].join("/"), "data-code": one.code },
-    h("p", {}, `${one.scope.replace("_", " ")} `, one.subject && h("a", { class: "name", href: within(one, view) }, one.subject), isOfOther(one) && ` (${one.cluster})`, h("span", { class: "hint" }, ` · ${one.severity} since ${minute(one.since)}`)),
-    h("div", { class: "actions" }, action),
-    h("p", { class: "detail" }, jobs ? h("a", { href: jobs }, one.message) : one.message),
-    one.error && h("a", { class: "error-line", href: jobs }, one.error),
-    h("p", { class: "detail hint" }, advice, command && [" ", h("code", { class: "code" }, command)]),
+    { class: first.severity === "critical" ? "trouble bad" : "trouble", "data-key": [first.cluster, first.code, first.subject].join("/"), "data-code": first.code },
+    h("p", { class: "trouble-line" }, h("span", {}, `${first.scope.replace("_", " ")} `, subjects.slice(0, SUBJECTS_SHOWN).map((one, at) => [at > 0 && ", ", subjectOf(one)]), more), " ", h("span", {}, messageOf(first)), first.error && [" ", h("a", { class: "error-line", href: jobsOf(first) }, first.error)]),
+    h("div", { class: "actions" }, subjects.length === 1 && group.map(actionOf).find(Boolean)),
+    h("details", {}, h("summary", {}, "Details"), adviceOf(first), others.map((one) => [h("p", { class: "detail" }, subjectOf(one), " ", messageOf(one)), one.advice !== first.advice && adviceOf(one)]), subjects.length > 1 && subjects.map((one) => actionOf(one) && h("p", { class: "detail row" }, actionOf(one), one.subject))),
   );
+}
+
+function subjectOf(one) {
+  const view = { queue: ["queues", one.subject], quota: ["queues"], shared_limit: ["queues"] }[one.scope] ?? ["cluster"];
+  return [one.subject && h("a", { class: "name", href: within(one, view) }, one.subject), isOfOther(one) && ` (${one.cluster})`].filter(Boolean);
+}
+
+const jobsOf = (one) => (one.job_id ? within(one, ["jobs", String(one.job_id)]) : one.jobs && within(one, ["jobs"], one.jobs));
+const messageOf = (one) => (jobsOf(one) ? h("a", { href: jobsOf(one) }, one.message) : one.message);
+
+function adviceOf(one) {
+  const command = !BUTTONS[one.code] && one.command && [one.command, one.cluster].filter(Boolean).join(" --cluster ");
+  const advice = (BUTTONS[one.code] ?? one.advice).split("`").map((text, at) => (at % 2 ? h("code", { class: "code" }, text) : text));
+  return h("p", { class: "detail hint" }, `${words(one.severity)} since ${minute(one.since)}. `, advice, command && [" ", h("code", { class: "code" }, command)]);
 }
 
 /** "all with the tag release:2.41.0", "9 of 10 of consumer mailer-1"; "": nothing sets these jobs apart. */
@@ -101,8 +120,6 @@ export function shared({ jobs, tags = {}, consumers = {} }) {
     ...Object.entries(consumers).map(([name, number]) => `${some(number)} by ${name}`),
   ].join(", ");
 }
-
-const minute = (time) => clock(time).replace(/:\d\d$/, "");
 
 const LIMITS = { in_progress_limit: "the limit on jobs in progress", rate_limit: "the rate limit", cost_limit: "the cost limit", throttled: "the throttling pause" };
 const OWNERS = { key_: "its limit key", shared_: "its shared limit", "": "the queue" };

@@ -2,11 +2,13 @@
 
 import { change, Unreachable } from "./api.js";
 import { fill, h, icon } from "./dom.js";
-import { ago, clock, words } from "./format.js";
+import { ago, clock, count, words } from "./format.js";
 import { go, to } from "./router.js";
 
 const TOAST_MS = 6_000;
 const TOAST_BAD_MS = 15_000;
+/** The time that a browser takes to lay out a text in several alphabets grows with the square of its length. */
+export const SHOWN_CHARS_MAX = 10_000;
 let lastId = 0;
 
 /** A status in words, with its colour beside them. */
@@ -41,11 +43,11 @@ async function once(element, action) {
 
 /**
  * A table. columns: [{title, number, minor, line, by}]: `number` aligns to the right; `minor` is hidden on narrow screens,
- * where `line` takes a line of its own; `by` is what a click on the title sorts by. rows: [{key, cells, faded}].
+ * where `line` takes a line of its own; `rest` gets the width that is left; `by` is what a click on the title sorts by. rows: [{key, cells, faded}].
  * by, onSort: the order now, and how to change it.
  */
 export function table(caption, columns, rows, { by = "", onSort = null } = {}) {
-  const kind = (column) => ["number", "minor", "line", "task"].filter((name) => column[name]).join(" ") || null;
+  const kind = (column) => ["number", "minor", "line", "task", "rest"].filter((name) => column[name]).join(" ") || null;
   const title = (column) => {
     if (column.unseen) return h("span", { class: "unseen" }, column.title);
     return onSort && column.by ? h("button", { type: "button", class: "sort", onclick: () => onSort(column.by) }, column.title) : column.title;
@@ -87,13 +89,27 @@ export const since = (text) => h("time", { datetime: text, title: clock(text) },
 /** A time, and how far away it is. */
 export const moment = (text) => [h("time", { datetime: text }, clock(text)), " ", h("span", { class: "hint" }, ago(text))];
 
+/** A card with a title. beside: a hint or a link. */
+export const card = (title, beside, ...content) =>
+  h("section", { class: "card", "aria-label": title }, h("div", { class: "card-head" }, h("h2", {}, title), beside && h("span", { class: "hint" }, beside)), content);
+
+/** A figure, which is a link if `href` is given. kind: "bad" or nothing. */
+export function tile(title, value, about, href, kind = "") {
+  const inside = [h("span", { class: "tile-title" }, title), h("span", { class: "tile-value" }, value), h("span", { class: "tile-about" }, about)];
+  return h(href ? "a" : "div", { class: `tile ${kind}`, href, "data-key": title }, inside);
+}
+
+/** The start of a long text, and how long the whole text is. */
+export const shortened = (text) =>
+  text?.length > SHOWN_CHARS_MAX ? `${text.slice(0, SHOWN_CHARS_MAX).toWellFormed()}…\n\n(the first ${count(SHOWN_CHARS_MAX)} of ${count(text.length)} characters)` : text;
+
 /** A card with a text as it is, such as JSON, and a button to copy it. */
 export const block = (title, text) =>
   h(
     "section",
     { class: "card", "aria-label": title },
     h("div", { class: "card-head" }, h("h2", {}, title), copyButton("Copy", () => text, { "aria-label": `Copy ${title.toLowerCase()}` })),
-    h("pre", { class: "code", tabindex: "0", "aria-label": title }, text),
+    h("pre", { class: "code", tabindex: "0", "aria-label": title }, shortened(text)),
   );
 
 /** A small button that copies a text. textOf: returns it. */

@@ -1,0 +1,134 @@
+/** One task: what has changed, its charts and errors, its recent and slowest jobs, its schedules and its workers. */
+
+import { look } from "./api.js";
+import { fill, h } from "./dom.js";
+import { enqueueButton } from "./enqueue.js";
+import { failureList } from "./failures.js";
+import { count, many, percent } from "./format.js";
+import { jobTable, secondsOf } from "./job-parts.js";
+import { keepFresh } from "./live.js";
+import { to } from "./router.js";
+import { rule } from "./schedules.js";
+import { may } from "./session.js";
+import { changeLine, shareOf, tasksOf } from "./tasks.js";
+import { fittingRange, ranges, trends } from "./trends.js";
+import { card, complain, empty, facts, head, tile } from "./widgets.js";
+
+const SHOWN = 8;
+/** Among so many of the newest concluded jobs the slowest are sought. One request lists no more. */
+const SCANNED = 1_000;
+const EVERY_MS = 10_000;
+/** The search for the slowest jobs costs the node most. */
+const SLOWEST_EVERY_MS = 60_000;
+const NO_FIGURES = { concluded: 0, failed: 0, dead: 0, depth: 0, changes: [] };
+
+export async function show(main, { parts, query, signal }) {
+  const type = parts[1];
+  const above = h("a", { class: "crumb", href: to(["tasks"]) }, "Tasks");
+  fill(main, head(type, { above }));
+  const range = await fittingRange(query);
+  if (signal.aborted) return;
+
+  /** A part of the page that loads by itself, so that a slow search delays no other part. */
+  function part(route, contentOf, everyMs = EVERY_MS) {
+    if (!may(route)) return null;
+    const element = h("div", { class: "column", "data-own": true });
+    async function refresh() {
+      try {
+        const content = await contentOf(refresh);
+        if (!signal.aborted) fill(element, content);
+      } catch (error) {
+        if (!signal.aborted) complain(error);
+      }
+    }
+    keepFresh(refresh, { everyMs, signal });
+    return element;
+  }
+
+  const samples = new Map();
+  const allJobs = may("GET /jobs") && h("a", { class: "button", href: to(["jobs"], { type }) }, "All jobs");
+  const pair = (...both) => h("div", { class: "two", "data-own": true }, both);
+  fill(
+    main,
+    head(type, { above, beside: [ranges(parts, range)], actions: [allJobs, enqueueButton("Enqueue", { type })] }),
+    part("GET /history", () => figures(type, range)),
+    trends({ type }, range, signal),
+    part("GET /failures", (refresh) => errors(type, samples, refresh)),
+    pair(
+      part("GET /jobs", () => recent(type)),
+      part("GET /jobs", () => slowest(type), SLOWEST_EVERY_MS),
+    ),
+    pair(
+      part("GET /schedules", () => schedules(type)),
+      part("GET /consumers", () => workers(type)),
+    ),
+  );
+}
+
+async function figures(type, range) {
+  const [task = NO_FIGURES] = await tasksOf(range, { type });
+  const jobs = (filter) => may("GET /jobs") && to(["jobs"], { type, ...filter });
+  const period = `in the last ${range}`;
+  const failures = `${percent(shareOf(task))} of the attempts`;
+  return [
+    task.changes.length > 0 && h("div", { class: "callout" }, task.changes.map(changeLine)),
+    h(
+      "div",
+      { class: "tiles" },
+      tile("Concluded", count(task.concluded), period, jobs({ status: "CONCLUDED" })),
+      tile("Failed attempts", count(task.failed), failures, jobs({ failed: "true" }), task.failed ? "bad" : ""),
+      tile("Died", count(task.dead), period, jobs({ status: "DEAD" }), task.dead ? "bad" : ""),
+      tile("Waiting", count(task.depth), "now", jobs({ status: ["QUEUED", "SCHEDULED", "BLOCKED"] })),
+    ),
+  ];
+}
+
+async function errors(type, samples, refresh) {
+  const { failures, next } = await look("/failures", { type, now: true, limit: SHOWN });
+  const more = next && h("a", { href: to(["failures"], { search: type }) }, "All errors");
+  return card("Errors", more, failures.length ? failureList(failures, samples, refresh) : empty("No errors", ""));
+}
+
+const newest = (type, query) => look("/jobs", { type, order: "newest", preview: true, ...query });
+
+const noJobs = (isPartial) =>
+  empty("No jobs", isPartial ? "The search has ended before it reached the older jobs." : "The nodes keep none now.");
+
+async function recent(type) {
+  const { jobs, next } = await newest(type, { limit: SHOWN });
+  const isPartial = Boolean(next) && jobs.length < SHOWN;
+  const note = isPartial && "only the newest jobs were searched";
+  return card("Recent jobs", note, jobs.length ? jobTable("List of recent jobs", jobs) : noJobs(isPartial));
+}
+
+async function slowest(type) {
+  const { jobs, next } = await newest(type, { status: "CONCLUDED", limit: SCANNED });
+  const longest = jobs.toSorted((one, other) => secondsOf(other) - secondsOf(one)).slice(0, SHOWN);
+  const note = jobs.length > 0 && `among the ${next ? "newest" : "kept"} ${many(jobs.length, "concluded job")}`;
+  return card("Slowest jobs", note, jobs.length ? jobTable("List of the slowest jobs", longest) : noJobs(next));
+}
+
+async function schedules(type) {
+  const { schedules: all, next } = await look("/schedules", { limit: SCANNED });
+  const own = all.filter(({ job }) => job.type === type);
+  const rowOf = (one) => [h("a", { href: to(["schedules", one.name]) }, one.name), rule(one), one.paused && ", paused"];
+  const note = next && `among the first ${count(all.length)}`;
+  return card("Schedules", note, own.length ? facts(own.map(rowOf)) : empty("No schedule enqueues this task", ""));
+}
+
+/** The consumers that run a job of the task now, or wait for one. */
+async function workers(type) {
+  const [{ consumers }, { jobs }] = await Promise.all([
+    look("/consumers", { type }),
+    may("GET /jobs") ? newest(type, { status: "IN_PROGRESS", limit: SCANNED }) : { jobs: [] },
+  ]);
+  const held = Map.groupBy(jobs, (job) => job.consumer ?? null);
+  const rowOf = ({ name }) => [
+    name === null ? "without a name" : h("a", { href: to(["jobs"], { type, consumer: name }) }, name),
+    held.has(name) ? `runs ${many(held.get(name).length, "job")}` : "waits for a job",
+  ];
+  const own = consumers.filter((one) => held.has(one.name) || one.waits_in?.length);
+  const none = empty("No worker runs this task now, or waits for it", "Workers may be busy with other tasks.");
+  const note = own.length > SHOWN && `${SHOWN} of ${count(own.length)}`;
+  return card("Workers", note, own.length ? facts(own.slice(0, SHOWN).map(rowOf)) : none);
+}

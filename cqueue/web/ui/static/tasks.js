@@ -1,0 +1,129 @@
+/** All tasks of the last hour or day, first those that have clearly changed. */
+
+import { look } from "./api.js";
+import { changesOf } from "./changes.js";
+import { fill, h, svg } from "./dom.js";
+import { count, minute, percent, span } from "./format.js";
+import { taskLink } from "./job-parts.js";
+import { listing, most } from "./listing.js";
+import { keepFresh } from "./live.js";
+import { to } from "./router.js";
+import { fittingRange, ranges } from "./trends.js";
+import { badge, complain, empty, head, table } from "./widgets.js";
+
+const EVERY_MS = 10_000;
+const SPARK_HEIGHT = 22;
+/** The name under which the nodes count all tasks beyond the most used ones. No task has an empty name. */
+const OTHERS = "";
+const COLUMNS = [
+  { title: "Task", by: "name" },
+  { title: "Attempts over time", minor: true },
+  { title: "Concluded", by: "concluded", number: true, minor: true },
+  { title: "Failed", by: "failed", number: true, minor: true },
+  { title: "Failing", by: "share", number: true },
+  { title: "Waiting", by: "waiting", number: true, minor: true },
+  { title: "Run: median, 95 %", by: "slowest", number: true },
+  { title: "Wait: median, 95 %", by: "waited", number: true, minor: true },
+];
+
+/** The share of a task's attempts that have failed. */
+export const shareOf = ({ failed, concluded }) => (failed ? failed / (failed + concluded) : 0);
+
+const urgencyOf = ({ changes }) => changes.reduce((total, { kind }) => total + (kind === "failing" ? 2 : 1), 0);
+const ORDERS = {
+  changed: {
+    title: "Changed first",
+    compare: (a, b) => urgencyOf(b) - urgencyOf(a) || b.failed - a.failed || b.concluded - a.concluded,
+  },
+  name: { title: "By name", compare: () => 0 },
+  concluded: { title: "Most concluded", compare: most((task) => task.concluded) },
+  failed: { title: "Most failed attempts", compare: most((task) => task.failed) },
+  share: { title: "Highest share of failures", compare: most(shareOf) },
+  waiting: { title: "Most waiting", compare: most((task) => task.depth) },
+  slowest: { title: "Slowest", compare: most((task) => task.run_seconds?.p95 ?? -1) },
+  waited: { title: "Longest wait", compare: most((task) => task.wait_seconds?.p95 ?? -1) },
+};
+
+/** The tasks of a range, each with its `changes`. filter: {type} or {}. */
+export async function tasksOf(range, filter = {}) {
+  const query = { ...filter, range, by: "type" };
+  const { series, buckets } = await look("/history", { ...query, trend: true }).catch((error) => {
+    if (error.code !== "invalid_field") throw error;
+    return look("/history", query); // Nodes before version 1.3 have no trends.
+  });
+  const dated = (change) => ({ ...change, since: buckets[change.at].at });
+  return series.map((task) => ({ ...task, type: task.type ?? OTHERS, changes: changesOf(task).map(dated) }));
+}
+
+export async function show(main, { query, signal, kept }) {
+  fill(main, head("Tasks"));
+  const range = await fittingRange(query);
+  if (signal.aborted) return;
+  const rowOf = (task) => ({ key: task.type, faded: task.isGone, cells: cellsOf(task, range) });
+  const list = listing({
+    one: "task",
+    parts: ["tasks"],
+    query,
+    kept,
+    orders: ORDERS,
+    name: (task) => task.type,
+    rows: (tasks, sorting) => table("Tasks", COLUMNS, tasks.map(rowOf), sorting),
+    none: () => empty(`No jobs in the last ${range}`, "A task appears here as soon as one of its jobs is enqueued."),
+  });
+  fill(main, head("Tasks", { beside: [ranges(["tasks"], range, { order: query.get("order") })] }), list.element);
+
+  async function refresh() {
+    try {
+      const tasks = await tasksOf(range);
+      if (!signal.aborted) list.update(tasks);
+    } catch (error) {
+      if (!signal.aborted) complain(error);
+    }
+  }
+
+  keepFresh(refresh, { everyMs: EVERY_MS, signal });
+}
+
+const cellsOf = (task, range) => [
+  [
+    task.type === OTHERS ? "All rare tasks" : taskLink(task.type, { href: to(["tasks", task.type], { range }) }),
+    task.changes.map(changeLine),
+  ],
+  task.trend ? sparkline(task.trend) : "",
+  count(task.concluded),
+  count(task.failed),
+  task.failed ? h("span", { class: "bad-text" }, percent(shareOf(task))) : "0 %",
+  count(task.depth),
+  times(task.run_seconds),
+  times(task.wait_seconds),
+];
+
+const times = (seconds) =>
+  seconds ? [span(seconds.median), h("span", { class: "hint" }, `, ${span(seconds.p95)}`)] : "–";
+
+/** A change in words: "Slower: 4 s since 14:00 CET, before 300 ms". */
+export function changeLine({ kind, since, before, after }) {
+  const [mark, format] =
+    kind === "failing" ? [badge("DEAD", "Fails more"), percent] : [badge("RETRYING", "Slower"), span];
+  const text = `${format(after)} since ${minute(since)}, before ${format(before)}`;
+  return h("p", { class: "change", "data-key": kind }, mark, " ", h("span", { class: "hint" }, text));
+}
+
+/** A bar for each period: the concluded jobs, and above them the failed attempts. */
+function sparkline({ concluded, failed }) {
+  const highest = Math.max(1, ...concluded.map((jobs, at) => jobs + failed[at]));
+  const heightOf = (jobs) => (jobs ? Math.max(1.5, (SPARK_HEIGHT * jobs) / highest) : 0);
+  const bar = (at, below, jobs) => (jobs ? `M${at + 0.5} ${SPARK_HEIGHT - heightOf(below)}v${-heightOf(jobs)}` : "");
+  return svg(
+    "svg",
+    {
+      viewBox: `0 0 ${failed.length} ${SPARK_HEIGHT}`,
+      preserveAspectRatio: "none",
+      class: "spark",
+      "aria-hidden": "true",
+    },
+    svg("path", { class: "axis", d: `M0 ${SPARK_HEIGHT}h${failed.length}` }),
+    svg("path", { "data-status": "CONCLUDED", d: concluded.map((jobs, at) => bar(at, 0, jobs)).join("") }),
+    svg("path", { "data-status": "DEAD", d: failed.map((jobs, at) => bar(at, concluded[at], jobs)).join("") }),
+  );
+}
