@@ -266,7 +266,8 @@ class _LeasedJobs:
         run_max = count if is_simple and not suspects.may_meet(queue, operation) else 0
         while len(taken) < count:
             if run_max:
-                run, self._room = fair.hand_out_run(min(run_max, count - len(taken)), self._room, state.now_ms)
+                wanted, is_old = min(run_max, count - len(taken)), not state.rules.late_turns_join_the_end
+                run, self._room = fair.hand_out_run(wanted, self._room, state.now_ms, serves_late_turns=is_old)
                 taken += run
                 # `hand_out_run` looks up the whole batch first: keep the next one small if this one ended early.
                 run_max = 2 * len(run) + _RUN_MIN

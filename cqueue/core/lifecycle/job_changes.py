@@ -14,6 +14,7 @@ from cqueue.core.lifecycle.retention import load_finished, rank_again
 from cqueue.core.state.queues import Queue
 from cqueue.core.state.state import State
 from cqueue.core.structures.containers import TimeCounts
+from cqueue.core.structures.fair_queue import FairQueue
 from cqueue.core.types.jobs import CONCLUDED, IN_PROGRESS, NEVER, QUEUED, WAITING, Details, Job, Own
 from cqueue.core.types.rules import Rules, rules_after
 from cqueue.core.types.settings import QueueSettings
@@ -248,6 +249,14 @@ def change_rules(state: State, level: int) -> None:
         for limit in state.shared_limits:
             for weight, name, _ in limit.places:
                 turns.show_or_hide(state, state.queues[name], limit.name, weight)
+    if state.rules.late_turns_join_the_end and not before.late_turns_join_the_end:
+        _sort_keys_again(state)
+
+
+def _sort_keys_again(state: State) -> None:
+    for queue in state.queues.values():
+        if isinstance(queue.ready, FairQueue):
+            queue.ready.sort_again()
 
 
 def _convert_all(state: State) -> None:

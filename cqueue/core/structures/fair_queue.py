@@ -154,15 +154,17 @@ class FairQueue:
         is_requested = types is None or any(kind in self.types or kind in self._few for kind in types)
         return is_requested and not self.keys.settings.fairness_weights and not self.order.ageing_ms
 
-    def hand_out_run(self, count: int, room: int, now_ms: int) -> tuple[list[Job], int]:
+    def hand_out_run(self, count: int, room: int, now_ms: int, *, serves_late_turns: bool) -> tuple[list[Job], int]:
         """Remove up to `count` jobs in fair order, within `room` bytes. Returns the jobs and the bytes left.
 
         Call this only if `is_simple`. It stops at the first job that does not fit, has expired or is not next in order;
-        use `first` for that job.
+        use `first` for that job. That includes the job of a key whose turn is late, because dequeues of other types
+        have passed the key over. Only old log entries need `serves_late_turns`.
         """
         taken: list[Job] = []
         self.selections.by_types.clear()  # a single type needs none
-        if self._ranking.first() is None:
+        first = self._ranking.first()
+        if first is None or (first[0] < self.keys.now and not serves_late_turns):
             return taken, room
         alike, _ = self._ranking.front()
         while len(taken) < count and (rows := alike.front_rows(count - len(taken))):
@@ -182,6 +184,12 @@ class FairQueue:
         self._unlimited -= len(taken)
         self._account.grow(len(taken) * GROUP_KEYS_BYTES)
         return taken, room
+
+    def sort_again(self) -> None:
+        """Repair the order of the keys, which `serves_late_turns` may have damaged."""
+        for alike in (self._others, *self.types.values()):
+            alike.sort_again()
+            self._ranking.enter(alike, UNKNOWN)
 
     def _serve(
         self, alike: TypeQueue, rows: list[tuple[Rank, KeyedJobs]], taken: list[Job], room: int, now_ms: int

@@ -23,7 +23,7 @@ from msgspec.structs import replace
 from cqueue.core.memory.accounts import Account
 from cqueue.core.memory.job_memory import FAIRNESS_KEY_BYTES, LIMIT_KEY_BYTES
 from cqueue.core.structures.budgets import Budget
-from cqueue.core.structures.containers import Counts, Sharded
+from cqueue.core.structures.containers import Counts, Sharded, SortedList
 from cqueue.core.structures.limiters import KeyLimiter
 from cqueue.core.structures.ranking import UNKNOWN, Ageing, Rank, Ranking
 from cqueue.core.structures.ready_queue import Lines, Search, Tag
@@ -490,6 +490,13 @@ class TypeQueue(Ranking[KeyedJobs | Group]):
         self._places.extend(requeued)  # type: ignore[arg-type]
         self.size -= count
         self.free -= count
+
+    def sort_again(self) -> None:
+        """Rank all rows and groups from scratch, whatever the present order has."""
+        things = [*(row for row in self.rows.values() if row.group is None), *self._groups.values()]
+        self._places = SortedList()
+        self._places.extend([(UNKNOWN, thing) for thing in things])
+        self._sort_anew()
 
     def wake(self, limiter: KeyLimiter, group_keys: GroupKeys | None) -> None:
         """Rank the jobs with `group_keys` again as their limit key reopens; with None, the limiter's whole group."""

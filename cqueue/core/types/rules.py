@@ -267,6 +267,8 @@ class Rules(Struct, frozen=True):
     """Before, a job always returned to the place of its id after a delay or a lost lease, ahead of all newer jobs."""
     repeated_errors_are_short: Annotated[bool, V1_3]
     """Before, an older error kept `constants.OLD_ERROR_CHARS_MAX` characters even if an earlier error was the same."""
+    late_turns_join_the_end: Annotated[bool, V1_3]
+    """Before, a batch gave a fairness key that had been passed over a turn in the past, which unsorted the keys."""
 
 
 SINCE: Final[dict[str, int]] = {rule.name: get_args(rule.type)[1] for rule in fields(Rules) if rule.name != "level"}

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
+from random import Random
 
 import pytest
 
+from cqueue.core.structures.fair_queue import FairQueue
+from cqueue.core.types.feature_level import LEVEL, V1_1
 from cqueue.core.types.jobs import GroupKeys
 from cqueue.core.types.operations import Dequeue
 from cqueue.simulation.invariants import check
@@ -252,4 +255,41 @@ def test_one_large_dequeue_equals_many_small_ones(queue: Driver) -> None:
     at_once = [job_id for _ in range(2) for job_id in queue.dequeue_ids(900)]
     assert at_once == [job_id for _ in range(0, len(at_once), 13) for job_id in other.dequeue_ids(13)]
     assert len(at_once) == 34 * 50 + 6 * 3 + 20
+    assert check(queue.machine) == []
+
+
+def serve_two_types(queue, seed, rounds):
+    """Some dequeues take only mails, and so pass over the keys of the hooks. Returns the ids in their order."""
+    dice, served = Random(seed), []  # noqa: S311 - no secret
+    for _ in range(rounds):
+        for kind in ("hook", "hook", "mail"):
+            queue.enqueue(*[kind] * dice.randint(1, 3), group_keys=GroupKeys(dice.choice("abcde")))
+        served += queue.dequeue_ids(9, types=("mail",))
+        hooks = queue.dequeue_ids(dice.randint(1, 5))
+        for job_id in hooks[1:]:
+            queue.release(job_id)
+        served += hooks
+    return served
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_batches_serve_keys_that_were_passed_over_in_the_order_of_single_jobs(seed, monkeypatch):
+    queue = Driver()
+    in_batches = serve_two_types(queue, seed, 40)
+    assert check(queue.machine) == []
+    monkeypatch.setattr(FairQueue, "is_simple", lambda *_: False)
+    assert in_batches == serve_two_types(Driver(), seed, 40)
+
+
+def test_the_upgrade_repairs_the_order_that_version_1_2_has_damaged():
+    queue = Driver(level=V1_1)
+    for key in "abc":
+        queue.enqueue(*["hook"] * 3, group_keys=GroupKeys(key))
+    queue.enqueue(*["mail"] * 4, group_keys=GroupKeys("b"))
+    queue.enqueue("plain", queue="other")
+    queue.dequeue(4, types=("mail",))
+    queue.enqueue(*["hook"] * 3, group_keys=GroupKeys("d"))
+    assert queue.dequeue_ids(2) == [1, 7]
+    queue.level = LEVEL
+    assert queue.dequeue_ids(10) == [2, 8, 4, 15, 3, 9, 5, 16, 6, 17]
     assert check(queue.machine) == []
