@@ -47,6 +47,7 @@ class AdviceAnswer(Struct):
     ready_types: the types that are ready in the worker's queues. With `ok_elsewhere`, also those of other workers.
     unserved: by queue, the types of ready jobs that no consumer takes, if the worker has either the queue or the type.
     watch: whether to check in every 5 seconds even without jobs, in order to learn of such types.
+    level: the feature level of the cluster.
     """
 
     give_back: fields.Flag
@@ -54,6 +55,7 @@ class AdviceAnswer(Struct):
     ready_types: list[fields.TypeName]
     unserved: Annotated[dict[str, list[fields.TypeName]], Meta(examples=[{"mail": ["receipt"]}])]
     watch: fields.Flag
+    level: ipc.Level
 
 
 def load_of(environ: dict[str, Any], key: str | None = None, ended: int = 0) -> ipc.Load:

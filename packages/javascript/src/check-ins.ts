@@ -8,7 +8,7 @@ import { Health, TYPES_MAX } from "./health.js";
 import type { Held, Plan } from "./held.js";
 import type { Job } from "./jobs.js";
 import { Outlived } from "./outlived.js";
-import { SlowFailures } from "./slow-failures.js";
+import { SLOW_MS, SlowFailures } from "./slow-failures.js";
 
 const WAITED_MS = 50;
 const STEPPED_BACK_MS = 250;
@@ -17,11 +17,12 @@ const IDLE_MS = 300_000;
 const HOLD_AGAIN_MS = 1_000;
 const REFUSED_MS = 60_000;
 const TRY_SECONDS = 1;
+const LEVEL_FOR_FAIRNESS_KEYS = 12;
 const TYPE_DEFAULT = "NOT_TIME_CRITICAL";
 const NO_TYPE = "these jobs were enqueued without a type: call enqueue(payload, { type })";
 const NO_HANDLER = "this worker has no such handler: register one with `job`, and restart the worker";
 const OTHER_QUEUE = "this worker has the handler, but other `queues` or `tags`: start a worker for these jobs";
-const ALONE: AdviceAnswer = { give_back: false, ok_elsewhere: [], ready_types: [], unserved: {}, watch: true };
+const ALONE: AdviceAnswer = { give_back: false, ok_elsewhere: [], ready_types: [], unserved: {}, watch: true, level: 0 };
 
 export class CheckIns {
   readonly #plan: Plan;
@@ -41,6 +42,8 @@ export class CheckIns {
   #mayHoldMs = 0;
   #hasQuestion = false;
   #isHolding = false;
+  /** A slow failure of a job with a fairness key, which counts if the next response has a high enough level. */
+  #putOff: [job: Job, endedMs: number, tookMs: number] | undefined;
   /** When the worker last got all the jobs that it had asked for, which shows that no other worker was idle. */
   backlogMs = -Infinity;
 
@@ -91,7 +94,8 @@ export class CheckIns {
   }
 
   /** Count an outcome. A worker that may have to step back takes no jobs until a node has said whether it must. */
-  note({ job, context, verdict, error, beganMs }: Attempt): void {
+  note(attempt: Attempt): void {
+    const { job, context, verdict, error } = attempt;
     if (context.firmReason === "cancelled") return;
     const nowMs = now();
     if (verdict === "success") {
@@ -100,9 +104,23 @@ export class CheckIns {
     }
     if (error === undefined) return;
     if (verdict === "fault") this.#health.note(job, nowMs, error);
-    const isNewlySlow = this.slowFailures.noteFailure(job, nowMs, nowMs - (beganMs ?? nowMs));
-    const isSuspect = verdict === "fault" && this.#health.isSuspect(job.type);
-    if (isSuspect || (isNewlySlow && this.#needsTypes)) this.#hold(nowMs);
+    this.noteDurationOfFailure(attempt, nowMs);
+    if (verdict === "fault" && this.#health.isSuspect(job.type)) this.#hold(nowMs);
+  }
+
+  /** Count a failure if it is slow. A time limit calls this, too, because a hanging handler gets its outcome late. */
+  noteDurationOfFailure({ job, beganMs }: Attempt, nowMs: number): void {
+    const tookMs = nowMs - (beganMs ?? nowMs);
+    if (tookMs < SLOW_MS) return;
+    if (job.fairness_key && !this.#mayLeaveOutKeys) {
+      this.#putOff = [job, nowMs, tookMs];
+      this.#hold(nowMs);
+    } else if (this.slowFailures.noteFailure(job, nowMs, tookMs) && this.#needsTypes) this.#hold(nowMs);
+  }
+
+  /** Nodes before version 1.3 send no level. */
+  get #mayLeaveOutKeys(): boolean {
+    return (this.#advice.level ?? 0) >= LEVEL_FOR_FAIRNESS_KEYS;
   }
 
   /** Check in soon, and take no jobs until the response, unless the worker has just waited in vain. */
@@ -170,6 +188,8 @@ export class CheckIns {
     const stepsBack = this.#health.compare(advice.ok_elsewhere, now());
     this.#logUnserved(advice);
     this.#advice = advice;
+    if (this.#putOff && this.#mayLeaveOutKeys) this.slowFailures.noteFailure(...this.#putOff);
+    this.#putOff = undefined;
     if (stepsBack || advice.give_back) this.#releaseWaiting();
     return stepsBack;
   }

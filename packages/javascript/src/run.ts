@@ -316,6 +316,7 @@ export class Run {
       attempt.context.stop("timed_out");
       if (attempt.calls > 0 && attempt.hasPlace) this.#checkIns.outlived.add(attempt);
       if (attempt.hasEnded) return this.#timeOut(attempt);
+      this.#checkIns.noteDurationOfFailure(attempt, now());
       // No retry, clean-up, or next job of an order key or a limit may start beside the handler. Other jobs do.
       const holdSeconds = Math.max(this.#plan.graceSeconds, this.#plan.cleanupSeconds);
       attempt.timer = setTimeout(() => this.#timeOut(attempt, STILL_RUNS), holdSeconds * 1000).unref();

@@ -6,7 +6,7 @@ import { TYPES_MAX } from "./health.js";
 import type { Plan } from "./held.js";
 import type { Job } from "./jobs.js";
 
-const SLOW_MS = 250;
+export const SLOW_MS = 250;
 const PAUSE_MS = 30_000;
 const DRAINED_MS = 100;
 const WORSE_MS = 1_000;

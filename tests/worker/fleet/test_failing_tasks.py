@@ -88,6 +88,17 @@ def test_failing_jobs_do_not_yield(settings, options):
     simulate(1, scenario, nodes=1)
 
 
+@pytest.mark.parametrize(("level_needed", "mails"), [(12, 16), (99, 0)])
+def test_a_type_with_fairness_keys_is_left_out_only_if_the_nodes_can_bear_that(monkeypatch, level_needed, mails):
+    monkeypatch.setattr("cqueue.worker.engine.check_ins.LEVEL_FOR_FAIRNESS_KEYS", level_needed)
+
+    async def scenario(fleet):
+        await outage(fleet, options={"fairness_key": "ada"})
+        assert len(await mail_waits(fleet, fairness_key="ada")) == mails
+
+    simulate(1, scenario, nodes=1)
+
+
 def test_failing_jobs_keep_half_of_the_slots_beside_a_backlog_until_one_succeeds():
     async def scenario(fleet):
         worker = await outage(fleet)
