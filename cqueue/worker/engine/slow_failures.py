@@ -61,7 +61,7 @@ class SlowFailures:
 
     def __init__(self, plan: Plan) -> None:
         settings = plan.settings
-        self._is_on = not settings.never_step_back and settings.concurrency * settings.processes > 1
+        self.is_on = not settings.never_step_back and settings.concurrency * settings.processes > 1
         self._slots, self._queues, self._note = settings.concurrency, plan.options["queues"], plan.shared_note
         self.failing: dict[str, _Failing] = {}
         if self._note is not None and (inherited := self._note.read()):
@@ -75,7 +75,7 @@ class SlowFailures:
     def note_failure(self, job: Job, ended_s: float, took_s: float) -> bool:
         """Count a failed attempt. Returns whether its type has not been failing slowly before."""
         is_new = job.type not in self.failing
-        if took_s < SLOW_S or not self._is_on or (is_new and len(self.failing) >= TYPES_MAX):
+        if took_s < SLOW_S or not self.is_on or (is_new and len(self.failing) >= TYPES_MAX):
             return False
         self.failing[job.type] = _Failing(self._rank_of(job), ended_s, took_s)
         self._has_backlog = True

@@ -58,6 +58,8 @@ class Suspects:
         self._handover, self._held, self._release, self._run_here = handover, held, release, run_here
         self._loop = asyncio.get_running_loop()
         self._has_run = has_run
+        self.has_old_nodes: Callable[[], bool] = bool
+        """Returns whether dequeues must not leave out a doubted type, so that only the suspects run apart."""
         self.doubted: dict[str, set[int]] = {}
         """The doubted types, with the ids of their jobs that have crashed alone, up to `CRASHES_MIN`."""
         self._survivors: set[str] = set()
@@ -120,7 +122,7 @@ class Suspects:
 
     def _is_in_doubt(self, kind: str) -> bool:
         """Whether the new jobs of a type have to wait for the solo process."""
-        if kind not in self.doubted or self._handover.flags[UNAVAILABLE]:
+        if kind not in self.doubted or self._handover.flags[UNAVAILABLE] or self.has_old_nodes():
             return False
         has_long_job = self._sent is not None and self._loop.time() >= self._sent_s + WAIT_S_MAX
         return not has_long_job or len(self.doubted[kind]) >= CRASHES_MIN

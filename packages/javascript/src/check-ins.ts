@@ -17,7 +17,7 @@ const IDLE_MS = 300_000;
 const HOLD_AGAIN_MS = 1_000;
 const REFUSED_MS = 60_000;
 const TRY_SECONDS = 1;
-const LEVEL_FOR_FAIRNESS_KEYS = 12;
+const LEVEL_MIN = 12;
 const TYPE_DEFAULT = "NOT_TIME_CRITICAL";
 const NO_TYPE = "these jobs were enqueued without a type: call enqueue(payload, { type })";
 const NO_HANDLER = "this worker has no such handler: register one with `job`, and restart the worker";
@@ -42,8 +42,10 @@ export class CheckIns {
   #mayHoldMs = 0;
   #hasQuestion = false;
   #isHolding = false;
-  /** A slow failure of a job with a fairness key, which counts if the next response has a high enough level. */
-  #putOff: [job: Job, endedMs: number, tookMs: number] | undefined;
+  /** The cluster's feature level, from the first response on. Nodes before version 1.3 count as level 0. */
+  #level: number | undefined;
+  /** By type, the slow failures from before the first response, which count if the level is high enough. */
+  readonly #putOff = new Map<string, [job: Job, endedMs: number, tookMs: number]>();
   /** When the worker last got all the jobs that it had asked for, which shows that no other worker was idle. */
   backlogMs = -Infinity;
 
@@ -111,16 +113,11 @@ export class CheckIns {
   /** Count a failure if it is slow. A time limit calls this, too, because a hanging handler gets its outcome late. */
   noteDurationOfFailure({ job, beganMs }: Attempt, nowMs: number): void {
     const tookMs = nowMs - (beganMs ?? nowMs);
-    if (tookMs < SLOW_MS) return;
-    if (job.fairness_key && !this.#mayLeaveOutKeys) {
-      this.#putOff = [job, nowMs, tookMs];
+    if (tookMs < SLOW_MS || !this.slowFailures.isOn || (this.#level ?? LEVEL_MIN) < LEVEL_MIN) return;
+    if (this.#level === undefined) {
+      this.#putOff.set(job.type, [job, nowMs, tookMs]);
       this.#hold(nowMs);
     } else if (this.slowFailures.noteFailure(job, nowMs, tookMs) && this.#needsTypes) this.#hold(nowMs);
-  }
-
-  /** Nodes before version 1.3 send no level. */
-  get #mayLeaveOutKeys(): boolean {
-    return (this.#advice.level ?? 0) >= LEVEL_FOR_FAIRNESS_KEYS;
   }
 
   /** Check in soon, and take no jobs until the response, unless the worker has just waited in vain. */
@@ -188,8 +185,9 @@ export class CheckIns {
     const stepsBack = this.#health.compare(advice.ok_elsewhere, now());
     this.#logUnserved(advice);
     this.#advice = advice;
-    if (this.#putOff && this.#mayLeaveOutKeys) this.slowFailures.noteFailure(...this.#putOff);
-    this.#putOff = undefined;
+    this.#level = advice.level ?? 0;
+    if (this.#level >= LEVEL_MIN) for (const each of this.#putOff.values()) this.slowFailures.noteFailure(...each);
+    this.#putOff.clear();
     if (stepsBack || advice.give_back) this.#releaseWaiting();
     return stepsBack;
   }

@@ -20,7 +20,7 @@ interface Ranked {
 }
 
 export class SlowFailures {
-  readonly #isOn: boolean;
+  readonly isOn: boolean;
   readonly #share: number;
   /** The queues in order of preference; none with weights. */
   readonly #listed: readonly string[];
@@ -37,7 +37,7 @@ export class SlowFailures {
   #room = Infinity;
 
   constructor({ neverStepBack, concurrency, which }: Plan) {
-    this.#isOn = !neverStepBack && concurrency > 1;
+    this.isOn = !neverStepBack && concurrency > 1;
     this.#share = Math.floor(concurrency / 2);
     this.#listed = Array.isArray(which.queues) ? which.queues : [];
   }
@@ -45,7 +45,7 @@ export class SlowFailures {
   /** Count a failed attempt. Returns whether its type has not been failing slowly before. */
   noteFailure(job: Job, endedMs: number, tookMs: number): boolean {
     const isNew = !this.failing.has(job.type);
-    if (tookMs < SLOW_MS || !this.#isOn || (isNew && this.failing.size >= TYPES_MAX)) return false;
+    if (tookMs < SLOW_MS || !this.isOn || (isNew && this.failing.size >= TYPES_MAX)) return false;
     this.failing.set(job.type, { rank: this.#rankOf(job), untilMs: endedMs + tookMs + PAUSE_MS });
     this.#hasBacklog = true;
     return isNew;

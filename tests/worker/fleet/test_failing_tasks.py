@@ -89,12 +89,12 @@ def test_failing_jobs_do_not_yield(settings, options):
 
 
 @pytest.mark.parametrize(("level_needed", "mails"), [(12, 16), (99, 0)])
-def test_a_type_with_fairness_keys_is_left_out_only_if_the_nodes_can_bear_that(monkeypatch, level_needed, mails):
-    monkeypatch.setattr("cqueue.worker.engine.check_ins.LEVEL_FOR_FAIRNESS_KEYS", level_needed)
+def test_a_type_is_left_out_only_if_the_nodes_can_bear_that(monkeypatch, level_needed, mails):
+    monkeypatch.setattr("cqueue.worker.engine.check_ins.LEVEL_MIN", level_needed)
 
     async def scenario(fleet):
-        await outage(fleet, options={"fairness_key": "ada"})
-        assert len(await mail_waits(fleet, fairness_key="ada")) == mails
+        await outage(fleet)
+        assert len(await mail_waits(fleet)) == mails
 
     simulate(1, scenario, nodes=1)
 
