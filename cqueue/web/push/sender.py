@@ -51,10 +51,7 @@ _PORTS: Final = {"http": 80, "https": 443}
 _NOT_NOW: Final = (429, 503)
 _TEXT: Final = ("text/", "application/json", "application/problem+json")
 
-_UNFINISHED: Final = (
-    "the target began a response with {status}, but did not end it within {seconds:g} s; "
-    "to acknowledge a job before the work is done, send the header Content-Length"
-)
+_ACKNOWLEDGE: Final = "; to acknowledge a job before the work is done, send the header Content-Length"
 _SECONDS: Final = re.compile(r"[0-9]+(\.[0-9]*)?")
 """RFC 9110 allows only whole seconds in `Retry-After`, but many servers print a float."""
 
@@ -170,10 +167,14 @@ class Sender:
             headers = {**self._signature(job, sent), "Host": self._named, **_HEADERS}
             connection.request("POST", self._path, sent, headers, preload_content=False, decode_content=False)
             answer = connection.getresponse()
+            began = f"the target began a response with {answer.status}"
             try:
                 body = answer.read(ANSWER_BYTES_MAX + 1)
             except gevent.Timeout:  # A target that streams its response may still fail, so its status is not enough.
-                return Failed(_UNFINISHED.format(status=answer.status, seconds=self._timeout_s))
+                hint = _ACKNOWLEDGE * (answer.status < HTTPStatus.MULTIPLE_CHOICES and answer.length_remaining is None)
+                return Failed(f"{began}, but did not end it within {self._timeout_s:g} s{hint}")
+            if answer.length_remaining and len(body) <= ANSWER_BYTES_MAX:
+                return Failed(f"{began}, but closed the connection before the end of its body")
             is_complete = answer.closed  # a `read` that raises closes the response too, although it is incomplete
             return answer_of(answer.status, answer.headers, body)
         finally:

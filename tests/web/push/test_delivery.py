@@ -211,6 +211,7 @@ def test_a_slow_target_fails_the_attempt(start_node: StartNode, wording) -> None
     assert len(job["errors"]) >= 2
     assert {error["event"] for error in job["errors"]} == {"retry_now"}
     assert job["errors"][0]["error"] == wording
+    assert "within 1 s" in job["errors"][1]["error"]
 
 
 def test_an_unreachable_target_uses_no_attempt(start_node: StartNode, ports: Ports, wording) -> None:

@@ -80,9 +80,10 @@ def test_a_connection_is_not_reused_after_an_incomplete_response(send, broken):
     assert len({delivery.port for delivery in receiver.deliveries}) == 2
 
 
-def test_a_response_that_does_not_end_names_its_status_and_the_remedy(send, wording):
-    with Receiver(lambda _: Says(200, b"{", {"Content-Length": "99"})) as receiver:
-        assert send(port_of(receiver), timeout_ms=2_000)().error == wording
+def test_a_response_that_is_cut_off_fails_the_attempt(send, wording):
+    cut = Says(200, b"123", {**JSON, "Content-Length": "6", "Connection": "close"})
+    with Receiver(lambda _: cut) as receiver:
+        assert send(port_of(receiver))().error == wording
 
 
 def test_a_job_is_not_repeated_at_once_after_an_interim_response(send, bind, wording):
