@@ -9,6 +9,7 @@ from __future__ import annotations
 import gc
 import os
 import signal
+import time
 from collections.abc import Generator
 
 import pytest
@@ -50,6 +51,10 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 # The tests of the README run `make` as a user does, without the options of the `make` that runs the tests.
 for name in ("MAKEFLAGS", "MAKELEVEL"):
     os.environ.pop(name, None)
+# The commands name the zone of a local time, and snapshots hold their output.
+os.environ["TZ"] = "UTC"
+if hasattr(time, "tzset"):
+    time.tzset()
 
 # With its default of 700, the garbage collector takes a tenth of the time of a simulation.
 gc.set_threshold(20_000)

@@ -43,8 +43,8 @@ def test_lists_without_payloads_and_graphs_say_why_a_job_is_scheduled(q):
     q.fail(retrying)
     q.release(asleep, wait_for="approval", delay_seconds=HOUR_S)
     q.release(parent, children="parts", enqueue=[{}])
-    q.release(parked, parked="the key is missing", delay_seconds=HOUR_S)
     q.advance(2)
+    q.release(parked, parked="the key is missing", delay_seconds=HOUR_S)
     q.conclude(done)
 
     jobs = q.list_jobs(payload=False).jobs

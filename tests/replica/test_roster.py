@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from cqueue.core.types.feature_level import LEVEL
 from cqueue.core.types.operations import Enqueue, NewJob
 from cqueue.node import ipc
 from cqueue.replica import roster
@@ -155,7 +156,7 @@ def test_workers_beyond_the_limit_are_served_like_other_consumers(calm, monkeypa
     known, further = Worker(calm, "known"), Worker(calm, "further")
     known.poll()
     do(calm, NODE, Enqueue(ENQUEUE.jobs * 2))
-    assert (job_ids(further.poll()), further.check_in()) == ([1, 2], ipc.Advice())
+    assert (job_ids(further.poll()), further.check_in()) == ([1, 2], ipc.Advice(level=LEVEL))
     let_pass(calm, 2 * SWEEP_S)
     assert further.check_in().watch
     let_pass(calm, 2 * SWEEP_S)

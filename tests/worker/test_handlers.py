@@ -154,13 +154,14 @@ def test_no_exception_of_a_handler_ends_the_worker(q: LocalQueue, error: BaseExc
     assert q.get(good.id).result == "done"
 
 
-def test_of_a_long_error_the_end_is_kept(q: LocalQueue, caplog: pytest.LogCaptureFixture) -> None:
+def test_of_a_long_error_the_name_and_the_end_are_kept(q: LocalQueue, caplog: pytest.LogCaptureFixture) -> None:
     """Also if the text cannot be encoded."""
     # pytest could not report a log with text that cannot be encoded.
     caplog.set_level("CRITICAL", "cqueue.worker")
     error = done(q, raises(ValueError("x" * ERROR_CHARS_MAX + "\ud800 the end"))).errors[0].error
     assert error is not None
-    assert error.startswith("…xxx")
+    assert error.startswith("Traceback")
+    assert "\nValueError: xxx" in error
     assert error.endswith("x? the end")
     assert len(error) == ERROR_CHARS_MAX
 

@@ -17,6 +17,8 @@ from cqueue.worker.processes.this_process import StopSignals
 class Child:
     """A worker, in place of `Popen`. It ends with the code 0 when the reloader waits for it after a signal."""
 
+    pid = 2
+
     def __init__(self, events):
         self.returncode, self._events, self._is_asked = None, events, False
         events.append("start")
