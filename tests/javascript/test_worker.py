@@ -214,6 +214,22 @@ def test_a_type_waits_while_100_of_its_handlers_have_outlived_their_limit(run: R
     assert 100 <= handlers < 110
 
 
+@pytest.mark.parametrize(("scope", "warnings"), [("unfinished", 1), ("queued", 0)])
+def test_a_handler_that_is_its_own_duplicate_gets_a_warning(run: Run, scope: str, warnings: int) -> None:
+    program = """
+        const events = [];
+        const logged = new Client(undefined, { log: (event) => events.push(event) });
+        const options = { unique_key: "account 7", unique_scope: SCOPE };
+        await logged.enqueue("first", options);
+        await logged.enqueue("an ordinary duplicate", options);
+        await new Worker(undefined, { log() {} }).job(async (job) => {
+          if (job.payload === "first") await logged.enqueue("next", options);
+        }).run({ untilEmpty: true });
+        show(events);
+    """
+    assert run(program.replace("SCOPE", json.dumps(scope))) == [["duplicate_of_running_job"] * warnings]
+
+
 def test_a_worker_gives_heartbeats_and_names_the_jobs_of_its_stop(run: Run, tmp_path: Path) -> None:
     program = """
         const { existsSync, rmSync } = await import("node:fs");

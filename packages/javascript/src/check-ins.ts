@@ -22,7 +22,14 @@ const TYPE_DEFAULT = "NOT_TIME_CRITICAL";
 const NO_TYPE = "these jobs were enqueued without a type: call enqueue(payload, { type })";
 const NO_HANDLER = "this worker has no such handler: register one with `job`, and restart the worker";
 const OTHER_QUEUE = "this worker has the handler, but other `queues` or `tags`: start a worker for these jobs";
-const ALONE: AdviceAnswer = { give_back: false, ok_elsewhere: [], ready_types: [], unserved: {}, watch: true, level: 0 };
+const ALONE: AdviceAnswer = {
+  give_back: false,
+  ok_elsewhere: [],
+  ready_types: [],
+  unserved: {},
+  watch: true,
+  level: 0,
+};
 
 export class CheckIns {
   readonly #plan: Plan;

@@ -15,6 +15,7 @@ import { Keeper } from "./keeper.js";
 import { Leases } from "./leases.js";
 import { throughMiddleware } from "./middleware.js";
 import { type Outcome, outcomeOf } from "./outcomes.js";
+import { runningWithKey } from "./own-keys.js";
 import { Reports, waiting } from "./reports.js";
 import { withoutRepeats } from "./settings.js";
 import { Settler } from "./settler.js";
@@ -282,8 +283,10 @@ export class Run {
     const act =
       middleware.length === 0 ? call : () => throughMiddleware(middleware, job, context, leavable(attempt, call));
     attempt.calls++;
+    if (job.unique_key) runningWithKey.add(job.id);
     // With a resource of its own, not even `enterWith` of an `AsyncLocalStorage` reaches another job.
     let outcome = await new AsyncResource("cqueue.job").runInAsyncScope(outcomeOf, undefined, act);
+    if (job.unique_key) runningWithKey.delete(job.id);
     attempt.returned();
     attempt.leave = undefined;
     if (attempt.isLeft) {
