@@ -104,6 +104,17 @@ async def test_a_stop_hands_back_the_jobs_of_handlers_that_go_on_but_names_no_ca
 
 
 @played(STOP)
+async def test_a_stop_names_the_interrupted_functions_that_have_not_ended(line, monkeypatch):
+    monkeypatch.setattr(engine, "interrupt_for_exit", lambda _: True)
+    line.add(4, 60)
+    line.start_forked(stubborn, grace_s=2, unwind_s=2)
+    await sleep(0.1)
+    line.engine.stop()
+    assert (await line.exit())[1] == "QUEUED"
+    assert [each["jobs"] for each in line.logged("cleanup_not_finished")] == ["mail #2"]
+
+
+@played(STOP)
 async def test_a_stopping_worker_without_a_node_gives_up_its_requests_and_names_the_lost_outcomes(line):
     line.add(0.2)
     line.start(work, grace_s=2)
