@@ -495,7 +495,7 @@ class TypeQueue(Ranking[KeyedJobs | Group]):
         """Rank all rows and groups from scratch, whatever the present order has."""
         things = [*(row for row in self.rows.values() if row.group is None), *self._groups.values()]
         self._places = SortedList()
-        self._places.extend([(UNKNOWN, thing) for thing in things])
+        self._places.extend([(UNKNOWN, thing) for thing in things])  # type: ignore[misc]
         self._sort_anew()
 
     def wake(self, limiter: KeyLimiter, group_keys: GroupKeys | None) -> None:
