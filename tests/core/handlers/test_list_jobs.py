@@ -327,3 +327,22 @@ def test_parent_failed_finds_the_jobs_that_stay_blocked(queue: Driver) -> None:
     kinds = [DependsOn((dead,), "block"), DependsOn((dead,)), DependsOn((waiting,), "block")]
     [stuck], *_ = [queue.enqueue("mail", depends_on=depends_on) for depends_on in kinds]
     assert [job.id for job in queue.page(has_failed_parent=True).jobs] == [stuck]
+
+
+def test_a_period_finds_the_jobs_that_changed_or_failed_in_it(queue: Driver) -> None:
+    """Job 1 fails before the period and job 2 in it. Job 3 ends in it, 4 only waits, 5 is added in it, and 6 after it."""
+    queue.enqueue("mail", "mail", "mail", "mail")
+    queue.dequeue(3)
+    queue.fail(1, retry_in_ms=60_000)
+    queue.pass_time(1_000)
+    queue.fail(2, retry_in_ms=60_000)
+    queue.conclude(3)
+    queue.enqueue("mail")
+    queue.pass_time(1_000)
+    queue.enqueue("mail")
+
+    period = {"changed_from_ms": START_MS + 1_000, "changed_before_ms": START_MS + 2_000}
+    assert ids(queue.page(**period)) == [2, 3, 5]
+    assert ids(queue.page(**period, newest_first=True)) == [5, 3, 2]
+    assert ids(queue.page(**period, has_failed=True)) == [2]
+    assert ids(queue.page(changed_from_ms=START_MS + 2_000)) == [6]

@@ -93,6 +93,20 @@ def test_a_day_has_half_hours(queue: Driver) -> None:
     assert report_of(queue, over="day", by_series=True).totals("queue") == {"default": Figures(depth=3)}
 
 
+def test_a_trend_has_each_minute_of_a_type_over_all_its_queues(queue: Driver) -> None:
+    for name in ("default", "default", "a"):
+        queue.enqueue("mail", queue=name)
+    queue.dequeue(3, queues=("default", "a"), lease_ms=HOUR_MS)
+    queue.fail(1, retry_in_ms=HOUR_MS)
+    queue.pass_time(MINUTE_MS)
+    queue.conclude(2)
+    queue.conclude(3)
+
+    trend = report_of(queue, by_series=True).trends("type")["mail"]
+    assert (trend.failed[-2:], trend.concluded[-2:]) == ([1, 0], [0, 2])
+    assert trend.run_ms[-1] == pytest.approx(MINUTE_MS, rel=0.25)
+
+
 def test_the_figures_of_each_queue_and_type_are_summed(queue: Driver) -> None:
     """Only of the queues that the caller may access."""
     queue.enqueue("mail", "scan")

@@ -44,6 +44,7 @@ def test_cluster_shows_the_node_and_its_members(web: Web) -> None:
         "last_index": 8,
         "last_term": 3,
         "origin": "",
+        "time": "1970-01-01T00:00:00.000Z",
         "differing": [],
     }
 

@@ -422,9 +422,10 @@ def test_a_page_without_payloads_has_the_last_line_of_errors(web: Web) -> None:
 
     whole = web.send("GET", "/jobs/1").json
     assert (whole.pop("errors")[0]["error"], whole.pop("attributes").keys()) == (error, {"a"})
+    assert whole["created_at"] <= dead.pop("started_at") <= whole["finished_at"]
     assert dead == whole | {"payload": None, "last_error": "ValueError: blank address"}
     assert lost["last_error"] == ""
-    assert concluded.keys() == lost.keys() - {"last_error"} | {"finished_at"}
+    assert concluded.keys() == lost.keys() - {"last_error"} | {"started_at", "finished_at"}
 
 
 @pytest.mark.parametrize(("query", "matched"), [("", 5), ("status=QUEUED", 4), ("queue=mail&text=BIG", 2)])

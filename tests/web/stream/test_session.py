@@ -283,7 +283,7 @@ def test_a_job_that_the_client_ends_makes_room_at_once(own_web: Web) -> None:
         before = len(own_web.replica.kinds)
         done = {"id": job["id"], "lease_token": job["lease_token"]}
         client.send([client.message("conclude", {"jobs": [done]}), client.message("enqueue", {})])
-        eventually(lambda: own_web.replica.kinds[before:] == [ipc.OPERATE] * 3)
+        eventually(lambda: own_web.replica.kinds[before:] == [ipc.OPERATE, ipc.OPERATE, ipc.STREAM])
     own_web.replica.silent = False
 
 
@@ -347,7 +347,7 @@ def test_a_job_whose_lease_the_client_ends_early_makes_room_for_another(web: Web
         client.ask("end-lease", {"jobs": [{"id": 1, "in_seconds": 0.1}]})
         assert [job["id"] for job in client.jobs(1)] == [1]
         client.ask("end-lease", {"ids": [1]})
-        assert [job["attempt"] for job in client.jobs(1)] == [3]
+        assert [job["id"] for job in client.jobs(1)] == [2], "after its second return, job 1 is last in line"
 
 
 def test_a_job_that_the_client_purges_makes_room_for_another(web: Web) -> None:
