@@ -330,7 +330,7 @@ def test_parent_failed_finds_the_jobs_that_stay_blocked(queue: Driver) -> None:
 
 
 def test_a_period_finds_the_jobs_that_changed_or_failed_in_it(queue: Driver) -> None:
-    """Job 1 fails before the period and job 2 in it. Job 3 ends in it, 4 only waits, 5 is added in it, and 6 after it."""
+    """Job 1 fails before the period. In it, 2 fails, 3 ends, 4 only waits and 5 is added. Job 6 follows it."""
     queue.enqueue("mail", "mail", "mail", "mail")
     queue.dequeue(3)
     queue.fail(1, retry_in_ms=60_000)
