@@ -9,7 +9,7 @@ HOUR_S = 3_600
 
 @pytest.mark.parametrize("order", ["oldest", "newest"])
 def test_a_period_selects_the_jobs_that_changed_or_failed_in_it(q, order):
-    names = ("ended before", "waits", "fails", "failed before", "begins", "ends", "is cancelled")
+    names = ("ended before", "waits", "fails", "failed before", "begins", "ends", "cancelled")
     ids = {name: q.enqueue(queue=name.replace(" ", "-"), backoff={"seconds": 9 * HOUR_S}).id for name in names}
 
     def take(name):
@@ -23,13 +23,13 @@ def test_a_period_selects_the_jobs_that_changed_or_failed_in_it(q, order):
     q.fail(take("fails"), error="new")
     take("begins")
     q.conclude(ends)
-    q.cancel(ids["is cancelled"])
-    ids["is added"] = q.enqueue().id
+    q.cancel(ids["cancelled"])
+    ids["added"] = q.enqueue().id
     q.advance(600)
     q.purge(q.enqueue_many([{}] * 5)[2].id)
 
     changed = {job.id for job in q.iter_jobs(**period, order=order, limit=2)}
-    assert {name for name in ids if ids[name] in changed} == {"fails", "begins", "ends", "is cancelled", "is added"}
+    assert {name for name in ids if ids[name] in changed} == {"fails", "begins", "ends", "cancelled", "added"}
     assert len(changed) == 5
     assert [job.id for job in q.iter_jobs(**period, failed=True)] == [ids["fails"]]
     assert q.count_jobs(failed=True) == 2

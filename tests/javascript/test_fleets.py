@@ -121,7 +121,7 @@ def test_a_type_that_fails_slowly_leaves_slots_to_a_healthy_type(run: Run, handl
     assert run(FLEET + program) == [True]
 
 
-@pytest.mark.parametrize(("text", "events"), [("no customer 7", []), ("the disk is full", ["worker_steps_back"])])
+@pytest.mark.parametrize(("text", "events"), [("no customer 7", []), ("no room left", ["worker_steps_back"])])
 def test_retries_count_against_a_worker_only_with_another_error(run: Run, text: str, events: list[str]) -> None:
     program = f"""
         let hasBegun, failures = 0;

@@ -86,7 +86,7 @@ def test_a_batch_keeps_its_key_after_the_call_that_sent_it_has_given_up(cqueue_q
 
     async def give_up_and_enqueue(client: AsyncClient) -> None:
         with pytest.raises(OutcomeUnknown):
-            await client.run(jobs.enqueue("given up")._replace(timeout_s=0))
+            await client.run(jobs.enqueue("abandoned")._replace(timeout_s=0))
         cqueue_queue.enqueue("later")
 
     async def use(client: AsyncClient, wire: Wire) -> None:
@@ -104,7 +104,7 @@ def test_a_batch_keeps_its_key_after_the_call_that_sent_it_has_given_up(cqueue_q
 
     in_loop(cqueue_queue.address, use, lose_the_response_to_the_first_batch)
     payloads = [job.payload for job in cqueue_queue.iter_jobs() if job.payload]
-    assert sorted(payloads) == ["given up", "later", "waiting"]
+    assert sorted(payloads) == ["abandoned", "later", "waiting"]
 
 
 def test_a_task_cancelled_before_its_batch_is_sent_adds_no_job(cqueue_queue: LocalQueue) -> None:
