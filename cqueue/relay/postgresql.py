@@ -100,8 +100,25 @@ CREATE TRIGGER cqueue_outbox_notify AFTER INSERT ON cqueue_outbox
         )
         encoding = self._connection.info.parameter_status("server_encoding")
         self.execute(f"SET client_encoding = '{encoding}'")
+        if encoding not in {"UTF8", "SQL_ASCII"}:
+            self._keep_undecodable_texts()
         listen(self._connection)
         self.close = self._connection.close
+
+    def _keep_undecodable_texts(self) -> None:
+        """Read a text as bytes if it has a byte without a character, as 0x81 in WIN1252, so that only its row fails."""
+        from psycopg.adapt import Loader  # noqa: PLC0415 - as above
+
+        codec = self._connection.info.encoding
+
+        class TextOrBytes(Loader):
+            def load(self, data: Any) -> str | bytes:
+                try:
+                    return bytes(data).decode(codec)
+                except UnicodeDecodeError:
+                    return bytes(data)
+
+        self._connection.adapters.register_loader("text", TextOrBytes)
 
     @staticmethod
     def errors() -> type[Exception]:

@@ -48,9 +48,10 @@ def test_every_json_value_is_moved(encoding: str, tmp_path: Path, request: pytes
 
 
 def test_text_in_an_unknown_encoding_is_set_aside(server: Server, tmp_path: Path) -> None:
-    """PostgreSQL with SQL_ASCII, and SQLite, take any bytes."""
+    """PostgreSQL with SQL_ASCII or WIN1252, and SQLite, take any bytes."""
     for outbox, latin1 in (
         (server.create("SQL_ASCII"), r"E'{\"payload\":\"\351\"}'"),
+        (server.create("WIN1252"), r"E'{\"payload\":\"\351 \201\"}'"),
         (File(tmp_path), "CAST(x'e9' AS TEXT)"),
     ):
         with outbox.transaction() as connection:
