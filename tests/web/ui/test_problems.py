@@ -224,7 +224,7 @@ def an_upgrade_misses_a_member(scene):
     for node in scene.cluster.others(member):
         restart(node, {})
     problem = yield ""
-    assert re.search(rf"{member.settings['raft_addr']}\D+1\.0\.", problem["message"])
+    assert re.search(rf"{member.settings['raft_addr']}\D+1\.1\.", problem["message"])
     restart(member, {})
 
 

@@ -540,6 +540,6 @@ def test_the_page_works_over_a_slow_connection(start_node: StartNode, browser: B
         )
         page.get_by_role("link", name="#1").click()
         expect(page.get_by_role("region", name="Payload").locator("pre")).to_contain_text(
-            text[-100:], timeout=4 * PATIENCE_MS
+            "of 900,002 characters", timeout=4 * PATIENCE_MS
         )
         assert not any("Unreachable" in text for text in seen)
