@@ -15,7 +15,7 @@ import pytest
 from benchmarks.cluster import limits
 from benchmarks.node import memory
 from benchmarks.peers import report as peers
-from benchmarks.peers.results import CQUEUE, STREAMED
+from benchmarks.peers.results import CQUEUE, ENQUEUES_ALONE, STREAMED
 from benchmarks.production import waits
 from benchmarks.reports import report, scale
 from benchmarks.reports.results import ONE_BY_ONE
@@ -60,7 +60,12 @@ OPTIONS = {
     "purged by a filter": "purged by a filter while it waits",
     "failed for good": "that fails for good",
 }
-"""These four: {name in the results: name in the docs}."""
+OUTAGE = {
+    "a mail's wait, median": "a mail's wait, median",
+    "a mail's wait, p99": "a mail's wait, p99",
+    "webhooks drain in": "until the webhooks are done, once the service is back",
+}
+"""These five: {name in the results: name in the docs}."""
 
 
 def _near(value: float, step: int = 1) -> str:
@@ -113,6 +118,13 @@ def _lifecycle_rates(how: str) -> str:
     """Single jobs a second from enqueue to conclude, with several clients, in memory."""
     rows = [row for row in peers.read(DOCS / "peers.json").rows if row.peer == how and row.stage.endswith("/memory")]
     return _span((row.jobs_per_s for row in rows if row.batch == 1 and row.clients > 1), 100)
+
+
+def _lone_enqueues() -> str:
+    """The median time of an enqueue on three synced nodes, in cqueue and in RabbitMQ."""
+    rows = [row for row in peers.read(DOCS / "peers.json").rows if row.stage == "three/fsync" and row.clients == 1]
+    ours, theirs = (row.p50_ms for row in rows if row.peer.endswith(ENQUEUES_ALONE))
+    return f"a lone enqueue takes {ours:.1f} ms, and {theirs:.1f} ms with RabbitMQ"
 
 
 def _idle_percent() -> str:
@@ -225,10 +237,18 @@ def _waits_row(what: str) -> str:
     return _row(what, *(_one("waits", f"{name}.*: {what}") for name in ("cqueue", "Celery", "an ideal")))
 
 
+def _outage_row(what: str) -> str:
+    return _row(OUTAGE[what], *(_tenths("outage", f"{name}.*: {what}") for name in ("cqueue", "Celery")))
+
+
 WAITS = (*(what for what, *_ in waits.BARS), f"{waits._BURST}, median ms", waits._IN_USE)
 CLAIMS: dict[str, Callable[[], str]] = {
     **{f"waits: {what}": partial(_waits_row, what) for what in WAITS},
     **{f"production: {name}": partial(_production_row, name) for name in ("cqueue", "Celery")},
+    **{f"outage: {what}": partial(_outage_row, what) for what in OUTAGE},
+    "mail in an outage": lambda: "a mail waits {:.0f} second in the median, and {:.0f} with Celery".format(
+        *_all("outage", ".*: a mail's wait, median")
+    ),
     "steps": lambda: f"stores {_one('durable_steps', 'cqueue, 32', 100)} [steps](steps.md) a second",
     "steps of DBOS": lambda: f"on PostgreSQL 18 stores {_one('durable_steps', 'DBOS.*, 32', 10)}.",
     "steps of one job": lambda: (
@@ -254,6 +274,7 @@ CLAIMS: dict[str, Callable[[], str]] = {
     "batches": lambda: f"{_batch_rates('one')} jobs a second on one node, {_batch_rates('three')} on three",
     "replica": lambda: f"the replica takes about {_replica_percent()} % of the CPU time",
     "flask": _price_of_flask,
+    "lone enqueues": _lone_enqueues,
     "latency": lambda: f"{_enqueue_ms('one'):.1f} ms on one node, {_enqueue_ms('three'):.1f} ms on three",
     "fsync": lambda: f"{_percent_less('fsync', '')} % fewer jobs a second",
     "delivery": lambda: f"{_tenths('waiting', '5,000 wait: single job')} ms to one of 5,000 waiting consumers",
@@ -301,7 +322,7 @@ CLAIMS: dict[str, Callable[[], str]] = {
     "children": lambda: f"the longest iteration took {_one('steps', 'a parent.*longest')} ms",
     "ageing": lambda: f"took {_all('steps', 'ageing among 100,000')[0] / 1000:.1f} s for 100,000 keys",
     "large request": lambda: f"up to {_near(max(_all('steps', '.*memory among 1,000,000')))} MB for a large request",
-    "job": lambda: f"{_one('deep', 'memory', 10)} bytes for a waiting job",
+    "job": lambda: f"{_one('deep', 'memory', 5)} bytes for a waiting job",
     "uncounted": lambda: f"{_uncounted_percent()} % less than the resident memory",
     "encryption": lambda: (
         f"needs {_one('encryption', 'encrypted: CPU')} µs instead of {_one('encryption', 'plain: CPU')} µs for an empty"
