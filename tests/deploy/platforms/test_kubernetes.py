@@ -49,9 +49,7 @@ def test_workers_in_another_namespace_run_jobs(site):
 
 @pytest.mark.usefixtures("workers")
 def test_a_plain_client_in_a_pod_can_enqueue(site):
-    client = f"cqueue.Client({inline(GUIDE, 'token=')})"
-
-    job_id = site.run_in_worker(f"import os, cqueue; print({client}.enqueue('hello', queue='plain').id)")
+    job_id = site.run_in_worker("import cqueue; print(cqueue.Client().enqueue('hello', queue='plain').id)")
 
     assert site.client.get(int(job_id)).payload == "hello"
 
