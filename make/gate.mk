@@ -2,8 +2,8 @@
 # The marks of a test say where it runs; see tests/README.md.
 
 # This phase follows `make test`. Its tests use the processors while the downloads for the later phases wait.
-gate-in-process: $(DEV) ## the first phase of .ci/run, after `make test`: types, docs, coverage and simulations
-	@$(MAKE) --no-print-directory --output-sync -j 3 gate-programs simulations core types lint-javascript docs gate-environments
+gate-in-process: $(DEV) ## the first phase of .ci/run, after `make test`: types, docs and simulations
+	@$(MAKE) --no-print-directory --output-sync -j 3 gate-programs simulations types lint-javascript docs gate-environments
 
 simulations: $(DEV) ## a step of `make gate-in-process`: the slow and long tests of that phase
 	exec $(PYTEST) -q -n 2 --dist worksteal --phase in-process --tier slow --tier long $(call files_with,slow|hypothesis|long)
@@ -20,12 +20,12 @@ gate-nodes: gate-environments postgresql pgbouncer ## the second phase of .ci/ru
 
 gate-clusters: $(DEV) ## the third phase of .ci/run: tests with clusters
 	@$(if $(IS_ROOT),,echo 'the tests that need root are left out; `sudo make root` runs them')
-	exec $(WITH_ENGINE) $(PYTEST) -q -n 2 --dist worksteal --phase clusters $(if $(IS_ROOT),,-m 'not root') tests
+	exec $(WITH_ENGINE) $(PYTEST) -q -n 3 --dist worksteal --phase clusters $(if $(IS_ROOT),,-m 'not root') tests
 
 RELEASE_TIERS := long root docker processes browser probe javascript test-package celery frameworks sqs relay realtime
 
 release-check: environments ## all that .ci/run leaves out, one tier after another; as root
-	$(MAKE) --no-print-directory -k -j 1 CI=true PHASE=release audit lowest newest newest-python $(RELEASE_TIERS)
+	$(MAKE) --no-print-directory -k -j 1 CI=true PHASE=release audit core lowest newest newest-python $(RELEASE_TIERS)
 
 BUGS ?= 50
 BUGS_IN ?= $(addprefix cqueue/,archive raft replica worker)

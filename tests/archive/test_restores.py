@@ -60,6 +60,7 @@ def test_the_checklist_names_what_happened_after_the_moment(archived, tmp_path, 
     assert re.sub(r"\d{4}-\S+Z|(?<=index )\d+", "…", messages.replace(str(tmp_path), "")).splitlines() == wording
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("has_earlier_gap", [False, True])
 def test_the_export_of_the_checklist_needs_a_folder_that_includes_the_restore(archived, tmp_path, has_earlier_gap):
     archived.do(job(1))
@@ -110,6 +111,7 @@ def test_the_export_names_the_creator_of_a_next_job_instead_of_ready_options(arc
     assert "--id 2" not in warnings
 
 
+@pytest.mark.long
 def test_the_checklist_knows_a_restored_cluster_although_a_later_one_has_higher_ids(archived, tmp_path):
     archived.do(job(1))
     before = time_text(archived.replica.machine.now_ms)
@@ -264,6 +266,7 @@ def test_an_archiver_deletes_old_files_although_it_cannot_write(archived, monkey
     assert archived.names() == ["2.open", "2.snapshot"]
 
 
+@pytest.mark.long
 def test_a_loss_is_not_reported_after_a_restore(archived, tmp_path):
     archived.do(job(1), job(2), job(3))
     archived.catch_up()
@@ -336,6 +339,7 @@ def test_the_ids_of_a_cluster_that_started_empty_are_not_taken_for_restored_jobs
     assert written(archived.path, "--finished") == [2]
 
 
+@pytest.mark.long
 def test_an_export_names_a_job_that_was_added_again_after_an_earlier_restore(archived):
     archived.do(ENQUEUE)
     archived.catch_up()

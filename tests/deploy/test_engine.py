@@ -14,6 +14,7 @@ ROOT: Final = Path(__file__).parents[2]
 NOBODY: Final = "unix:///nobody/listens/here"
 
 
+@pytest.mark.release
 @pytest.mark.usefixtures("subprocesses")
 @pytest.mark.parametrize(
     ("variables", "exit_code", "said"),

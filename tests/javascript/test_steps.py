@@ -264,8 +264,9 @@ def test_a_mistake_with_steps_is_not_retried(run: Run, handler: str, error: str)
     assert error in (job.errors[0].error or "")
 
 
+@pytest.mark.release
 @pytest.mark.timeout(600 + 5 * trial.PROGRAMS)
-@pytest.mark.parametrize("is_interrupted", [pytest.param(False, marks=pytest.mark.release), True])
+@pytest.mark.parametrize("is_interrupted", [False, True])
 def test_a_generated_program_returns_what_it_would_without_a_queue(
     project: Path, tmp_path: Path, *, is_interrupted: bool
 ) -> None:
@@ -345,6 +346,7 @@ def test_a_child_that_leaves_its_parents_queue_by_omission_warns_once(
     assert printed.count("child_without_queue") == warnings
 
 
+@pytest.mark.release
 @pytest.mark.timeout(600 + 5 * series.SERIES)
 def test_accepted_changes_pass_the_check_and_hide_no_later_repeat(project: Path, tmp_path: Path) -> None:
     """In series of five deployments, with jobs of each version still waiting."""

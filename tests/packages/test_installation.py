@@ -206,7 +206,6 @@ def version_of(environment: Environment) -> str:
     return environment.run("cqueue", "version").strip()
 
 
-@pytest.mark.gate("nodes")
 def test_each_distribution_can_be_installed_and_removed_beside_the_other(
     create_environment: CreateEnvironment, dist: Path
 ) -> None:

@@ -11,6 +11,7 @@ from cqueue.simulation.runner import check_progress, simulated
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("rule", mutations.TURNS)
 def test_a_seed_fails_without_a_rule_of_turns(rule: str) -> None:
     """The same seed passes with the rule."""

@@ -18,7 +18,6 @@ from tests.simulation.rest import checked_at_rest  # noqa: F401
 DESIGN = Path(node.__file__).with_name("DESIGN.md").read_text(encoding="utf-8")
 
 
-@pytest.mark.gate("in-process")
 @pytest.mark.long
 @pytest.mark.parametrize("name", FIXES)
 def test_a_scenario_fails_without_its_fix(name: str) -> None:

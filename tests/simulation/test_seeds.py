@@ -76,6 +76,7 @@ def test_five_nodes_have_no_violations() -> None:
     assert [run(seed, nodes=5, seconds=SECONDS).violations for seed in range(3)] == [[]] * 3
 
 
+@pytest.mark.release
 @pytest.mark.usefixtures("subprocesses")
 def test_a_seed_has_the_same_trace_in_every_process() -> None:
     """It depends neither on the process nor on the hash seed."""

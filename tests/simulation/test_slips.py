@@ -220,7 +220,6 @@ def test_a_member_that_was_forced_by_mistake_wins_no_election_against_newer_jobs
     assert "/forced-" in status(stage, N3).not_ready
 
 
-@pytest.mark.gate("in-process")
 @pytest.mark.long
 def test_a_seed_with_slips_fails_if_origins_are_ignored():
     def violations(seed, without):

@@ -50,7 +50,6 @@ def test_a_lease_outlasts_the_stall_of_a_majority_of_the_disks(nodes):
         assert replica_of(stage.cluster, "n1:1").machine.state.jobs[1].status == IN_PROGRESS
 
 
-@pytest.mark.gate("in-process")
 @pytest.mark.long
 def test_a_seed_fails_if_a_disk_counts_before_its_sync():
     def violations(seed, without):

@@ -147,7 +147,7 @@ def generated_tasks():
             yield kind, Signature("echo", echo_of(kind), is_batch=False), values
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize(("send", "refusal"), [(as_argument, TypeError), (as_result, Dead)])
 def test_each_generated_value_arrives_or_its_sender_is_told(warned, send, refusal):
     outcomes = Counter()

@@ -127,6 +127,7 @@ with cqueue.testing.queue() as q:
 """
 
 
+@pytest.mark.release
 @pytest.mark.usefixtures("subprocesses")
 @pytest.mark.parametrize(
     "case",

@@ -35,7 +35,7 @@ def test_no_fault_makes_a_worker_lose_or_repeat_work() -> None:
         simulate(seed)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("owner", "name", "broken"),
     [

@@ -1,6 +1,7 @@
 # The rules for parents and their children. Children are in the queue $queue-parts, so that each runs when the scenario says.
 
 - name: A parent survives new and removed fields, and an update, a move and a redrive of its children
+  release: true
   steps:
     - {enqueue: [1, {queue: $queue, type: parent}], as: added}
     - work: {queues: $queue}
@@ -18,6 +19,7 @@
     - {get: [$added], gives: {status: CONCLUDED, result: [{page: {n: 1}}, right]}}
 
 - name: A list of children that differs is noticed before any child is added
+  release: true
   steps:
     - {enqueue_many: [[{queue: $queue, type: grown}, {queue: $queue, type: changed}]]}
     - {work: {queues: $queue}, types: {"*": [{gather: [parts, [&ada {queue: $queue-parts, type: echo, payload: {name: ada}}]]}]}}
@@ -48,6 +50,7 @@
     - {iter_jobs: [{queue: $queue-parts}], gives: [{payload: 1}, {payload: 7}, {payload: 2}]}
 
 - name: A parent gets the same errors again, whatever became of its children, and with the line that names the error
+  release: true
   steps:
     - {enqueue: [1, {queue: $queue, type: parent}], as: added}
     - &seeing
@@ -84,6 +87,7 @@
     - {iter_jobs: [{queue: $queue-late}], gives: [{status: CANCELLED}]}
 
 - name: A gather takes no answer, and a purge by filter leaves its children
+  release: true
   steps:
     - {enqueue: [1, {queue: $queue, type: parent}], as: added}
     - &waiting {work: {queues: $queue}, types: {parent: [{each: [{gather: [parts, [{queue: $queue-parts, payload: 1}]]}, {wait_for: [review]}]}]}}
@@ -105,6 +109,7 @@
     - {iter_jobs: [{queue: $queue}], gives: [{type: parent, result: [1, {like: unreadable}]}]}
 
 - name: A redrive from the outcomes of a gather runs the failed children of a waiting parent again
+  release: true
   steps:
     - {enqueue: [1, {queue: $queue, type: parent}], as: added}
     - &repaired {work: {queues: $queue}, types: {parent: [{each: [{gather_texts: [parts, [{queue: $queue-parts}]]}, {wait_for: [review]}]}]}}

@@ -243,6 +243,7 @@
     - {concluded: 1}
 
 - name: A job whose payload a proxy blocks in the answer to a dequeue is left to its lease, and the other jobs run
+  release: true
   nodes: [lossy]
   steps:
     - {enqueue: [fine, {queue: $queue, type: echo, max_attempts: 1}], as: before}
@@ -420,6 +421,7 @@
     - {send: [GET, /jobs/$later.id/explain, ""], gives: {reasons: [next, key_cost_limit]}}
 
 - name: A 429 that is only replayed from a stored step pauses nothing, and the step runs again
+  release: true
   steps:
     - {enqueue: [1, {queue: $queue, type: asks, max_attempts: 1}], as: added}
     - work: {queues: $queue}
@@ -442,6 +444,7 @@
     - {stop: []}
 
 - name: A step runs again if its error has led to a throttle, also after another step
+  release: true
   steps:
     - {enqueue: [1, {queue: $queue, type: asks, max_attempts: 1}], as: added}
     - work: {queues: $queue}

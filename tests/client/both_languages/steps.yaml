@@ -2,6 +2,7 @@
 # test_scenarios.py describes the format.
 
 - name: A mistake with steps is not retried, even if the handler catches it
+  release: true
   steps:
     - {enqueue_many: [[{queue: $queue, type: twice}, {queue: $queue, type: within}, {queue: $queue, type: circle}, {queue: $queue, type: large, payload: 1048576}, {queue: $queue, type: many}]]}
     - work: {queues: $queue}
@@ -278,6 +279,7 @@
     - {dequeue_many: [5, {queue: $queue-next}], gives: [{payload: 7}]}
 
 - name: Other children than in the last call park the job, whatever the handler catches
+  release: true
   steps:
     - {enqueue_many: [[{queue: $queue, type: shorter}, {queue: $queue, type: reordered}]]}
     - work: {queues: $queue}
@@ -294,6 +296,7 @@
         - {parked: {reason: {like: payload}}}
 
 - name: A handler that has gone on sees the same failed child again, although that child has succeeded since
+  release: true
   steps:
     - {enqueue: [1, {queue: $queue, type: parent}], as: parent}
     - work: {queues: $queue}
@@ -337,6 +340,7 @@
       gives: [{status: DEAD, errors: [{error: {like: out of stock}}, {error: {like: clean-up}}]}]
 
 - name: A dead letter that its family has given up does not run
+  release: true
   steps:
     - {send: [PATCH, /queues/$queue-parts, '{"dead_letter_queue": "$queue-dead"}']}
     - {enqueue: [1, {queue: $queue, type: order}], as: added}
@@ -348,6 +352,7 @@
       gives: [{status: DEAD, errors: [{error: {like: carrier}}, {error: {like: given it up}}]}]
 
 - name: A handler for all types can report a dead letter with a clean-up, but can run no step
+  release: true
   steps:
     - {send: [PATCH, /queues/$queue, '{"dead_letter_queue": "$queue-dead"}']}
     - &order {enqueue: [1, {queue: $queue, type: order, on_failure: refund}]}

@@ -47,6 +47,7 @@ eventually: repeat the call until it gives that. $queue is a queue of the scenar
 With `tls`, the server of `lossy` has HTTPS. $certificates is the folder of the files, and $nodes the address.
 $lossy and $closed are the host and port of those places, and $text(n) is a text of so many characters.
 A scenario with `realtime` needs a machine that keeps up with the clock, and runs in `make realtime`.
+A scenario with `release` takes too long for the gate. It runs in `make javascript` and before a release.
 """
 
 from __future__ import annotations
@@ -75,6 +76,8 @@ def driver_of(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[st
 def parameter_of(scenario: dict[str, Any]) -> object:
     """A scenario with its name, in its tier."""
     marks = [pytest.mark.realtime, pytest.mark.release] if "realtime" in scenario else []
+    if "release" in scenario:
+        marks.append(pytest.mark.release)
     return pytest.param(scenario, id=scenario["name"], marks=marks)
 
 

@@ -120,6 +120,7 @@
     - {work: {queues: /}, types: {echo: []}, fails: true}
 
 - name: A handler that hangs gives up its place and its order key at the time limit of its type
+  release: true
   steps:
     - {enqueue: [1, {queue: $queue, type: hangs, order_key: k, max_attempts: 1}], as: first}
     - {enqueue: [2, {queue: $queue, type: next, order_key: k}], as: second}
@@ -261,6 +262,7 @@
     - {get: [$second.id], gives: {result: [10]}}
 
 - name: A job does not run without the result of a parent that was purged
+  release: true
   steps:
     - {enqueue: [1, {queue: $queue, type: first}], as: first}
     - {send: [PUT, /jobs/enqueue, '{"queue": "$queue", "type": "second", "depends_on": [$first.id]}'], as: second}

@@ -63,9 +63,7 @@ call_command("cqueue_worker", "--until-empty", "--concurrency", "1")
 """
 
 
-@pytest.mark.parametrize(
-    "name", [pytest.param("django", marks=pytest.mark.gate("nodes")), "django-backport"], ids=["Sentry 3", "Sentry 2"]
-)
+@pytest.mark.parametrize("name", ["django", "django-backport"], ids=["Sentry 3", "Sentry 2"])
 @pytest.mark.parametrize(("program", "dead"), [(TASKS, 12), (DJANGO, 2)], ids=["tasks", "Django"])
 def test_each_dead_job_is_one_event(name: str, program: str, dead: int) -> None:
     """It has the job's id and type, the exception of the program, and the user that this job has set."""

@@ -50,7 +50,6 @@ def test_results_feed_and_snapshots_are_those_of_the_release(level, restores):
         assert replay(recording, level, restores=restores) == []
 
 
-@pytest.mark.gate("in-process")
 @pytest.mark.long
 @pytest.mark.parametrize("rule", [rule for rule, level in SINCE.items() if level < LEVEL and rule not in TOO_RARE])
 def test_a_flipped_rule_fails_a_replay(rule, monkeypatch):

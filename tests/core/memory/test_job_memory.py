@@ -129,7 +129,7 @@ def test_the_counted_memory_of_jobs_matches_the_allocated_memory(queue: Driver, 
         tracemalloc.stop()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("shape", ["nothing", "delay", "a tag that all have", "a unique key"])
 @pytest.mark.parametrize("how", RETURNS)
 @pytest.mark.no_cover

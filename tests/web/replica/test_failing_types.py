@@ -61,7 +61,7 @@ def check_day(q, chance, per_hour):
     assert messages == [[], ["jobs_retrying"], ["jobs_dead", "jobs_retrying"]]
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_a_day_with_few_mails_and_some_bad_addresses_is_quiet(q):
     check_day(q, random.Random(1), per_hour=4)  # noqa: S311 - reproducible
 

@@ -135,7 +135,7 @@ def test_a_worker_keeps_the_jobs_of_an_explicit_prefetch() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("seconds", "jobs"), [(0.01, 2_000), (30, 100)])
+@pytest.mark.parametrize(("seconds", "jobs"), [(0.01, 2_000), pytest.param(30, 100, marks=pytest.mark.long)])
 def test_no_job_dies_of_a_broken_machine_and_the_repaired_one_gets_its_share(seconds: float, jobs: int) -> None:
     async def scenario(fleet: Fleet) -> None:
         broken, *_ = await started(fleet, 0, 1, 2)

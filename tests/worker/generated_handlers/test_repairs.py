@@ -15,7 +15,6 @@ from tests.worker.generated_handlers.repairs import PROGRAMS, faults_of
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600 + 2 * PROGRAMS)]
 
 
-@pytest.mark.gate("nodes")
 def test_the_advised_repairs_do_no_harm() -> None:
     faults, commands = faults_of(range(PROGRAMS))
     assert faults == []
