@@ -24,8 +24,8 @@ gate-clusters: $(DEV) ## the third phase of .ci/run: tests with clusters
 
 RELEASE_TIERS := long root docker processes browser probe javascript test-package celery frameworks sqs relay realtime
 
-release-check: environments ## all that .ci/run leaves out, one tier after another; as root
-	$(MAKE) --no-print-directory -k -j 1 CI=true PHASE=release audit core lowest newest newest-python $(RELEASE_TIERS)
+release-check: environments core ## all that .ci/run leaves out, one tier after another; as root
+	$(MAKE) --no-print-directory -k -j 1 CI=true PHASE=release audit lowest newest newest-python $(RELEASE_TIERS)
 
 BUGS ?= 50
 BUGS_IN ?= $(addprefix cqueue/,archive raft replica worker)
