@@ -223,7 +223,10 @@ import time
 from cqueue.cli.producers import enqueue_file
 from cqueue.cli import main
 enqueue_file.PART_BYTES_MAX = 80
-enqueue_file._named = lambda *refusal: time.sleep(600)
+def wait(*refusal):
+    while True:
+        time.sleep(0.05)  # Python handles a signal that arrives just before a sleep only after that sleep
+enqueue_file._named = wait
 main()
 """
     command = [sys.executable, "-c", program, "enqueue", "--file", str(file), "--node", q.address]
@@ -250,13 +253,13 @@ def test_an_import_that_is_killed_repeatedly_adds_each_line_once(q: LocalQueue, 
 def code_of_killed(q: LocalQueue, file: Path, number: signal.Signals) -> int:
     """Start the import, send it a signal as soon as it has added some jobs, and return its exit code."""
     before = q.stats().total + 50  # the last part of the import before may still arrive
-    process = started(q, file)
-    try:
-        eventually(lambda: process.poll() is not None or q.stats().total > before, within_s=START_S)
-        process.send_signal(number)
-        _, said = process.communicate(timeout=START_S)
-    finally:
-        process.kill()
+    with started(q, file) as process:
+        try:
+            eventually(lambda: process.poll() is not None or q.stats().total > before, within_s=START_S)
+            process.send_signal(number)
+            _, said = process.communicate(timeout=START_S)
+        finally:
+            process.kill()
     assert "Traceback" not in said
     return process.returncode
 
