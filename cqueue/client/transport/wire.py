@@ -116,6 +116,17 @@ class _Headers(Mapping[str, str]):
         return len(self._names)
 
 
+def _raise_interruption(error: Exception) -> None:
+    """Raise an interruption, such as Ctrl-C, that has hit a method of `Responses`. httptools wraps it in `error`."""
+    import httptools  # noqa: PLC0415 - loaded only with the first connection
+
+    if not isinstance(error, httptools.HttpParserCallbackError):
+        return
+    cause = error.__context__
+    if cause is not None and not isinstance(cause, Exception):
+        raise cause from None
+
+
 class Responses:
     """Parses the HTTP responses of one connection. httptools calls the methods that begin with `on_`.
 
@@ -158,6 +169,7 @@ class Responses:
         try:
             self._parser.feed_data(data)
         except self._errors as error:
+            _raise_interruption(error)
             self.end(f"the response is not HTTP: {error.__context__ or error}")
         if not self.status:
             self._head_bytes += len(data)

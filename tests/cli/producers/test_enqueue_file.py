@@ -223,10 +223,7 @@ import time
 from cqueue.cli.producers import enqueue_file
 from cqueue.cli import main
 enqueue_file.PART_BYTES_MAX = 80
-def wait(*refusal):
-    while True:
-        time.sleep(0.05)  # Python handles a signal that arrives just before a sleep only after that sleep
-enqueue_file._named = wait
+enqueue_file._named = lambda *refusal: time.sleep(600)
 main()
 """
     command = [sys.executable, "-c", program, "enqueue", "--file", str(file), "--node", q.address]

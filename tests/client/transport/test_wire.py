@@ -168,3 +168,11 @@ def test_a_key_may_have_quotes_and_backslashes(cqueue_queue: LocalQueue, key: st
     """It is the same key over HTTP and on a stream."""
     with Client(cqueue_queue.address) as client, client.stream(credit=0) as stream:
         assert client.enqueue(key=key).id == stream.enqueue(key=key).id
+
+
+@pytest.mark.parametrize("interruption", [KeyboardInterrupt, SystemExit])
+def test_an_interruption_inside_the_parser_is_not_taken_for_a_bad_response(monkeypatch, interruption):
+    monkeypatch.setattr(wire, "_Headers", Mock(side_effect=interruption))
+
+    with pytest.raises(interruption):
+        wire.Responses().feed(WHOLE)
