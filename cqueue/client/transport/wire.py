@@ -6,11 +6,12 @@ httptools, which wraps the parser of Node.js, is imported with the first connect
 
 from __future__ import annotations
 
+import zlib
 from base64 import b64encode
 from collections.abc import Iterator, Mapping
 from functools import lru_cache, partial
 from operator import setitem
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, NoReturn
 from urllib.parse import unquote, urlsplit
 
 import msgspec
@@ -116,17 +117,6 @@ class _Headers(Mapping[str, str]):
         return len(self._names)
 
 
-def _raise_interruption(error: Exception) -> None:
-    """Raise an interruption, such as Ctrl-C, that has hit a method of `Responses`. httptools wraps it in `error`."""
-    import httptools  # noqa: PLC0415 - loaded only with the first connection
-
-    if not isinstance(error, httptools.HttpParserCallbackError):
-        return
-    cause = error.__context__
-    if cause is not None and not isinstance(cause, Exception):
-        raise cause from None
-
-
 class Responses:
     """Parses the HTTP responses of one connection. httptools calls the methods that begin with `on_`.
 
@@ -136,8 +126,8 @@ class Responses:
     """
 
     __slots__ = (
-        *("_errors", "_head_bytes", "_inflate", "_is_timeout", "_lines", "_parser", "_parts"),
-        *("failure", "headers", "is_over", "is_reusable", "on_header", "status"),
+        *("_callback_error", "_errors", "_head_bytes", "_inflate", "_is_rejected", "_is_timeout", "_lines", "_parser"),
+        *("_parts", "failure", "headers", "is_over", "is_reusable", "on_header", "status"),
     )
 
     def __init__(self) -> None:
@@ -147,6 +137,8 @@ class Responses:
         self.on_header = partial(setitem, self._lines)  # quicker than the method
         self._parser = httptools.HttpResponseParser(self)
         self._errors = httptools.HttpParserError, httptools.HttpParserUpgrade
+        self._callback_error = httptools.HttpParserCallbackError
+        self._is_rejected = False
         self.begin()
 
     def begin(self) -> None:
@@ -168,9 +160,13 @@ class Responses:
             return
         try:
             self._parser.feed_data(data)
+        except self._callback_error as error:
+            if not self._is_rejected:
+                # httptools has wrapped an interruption, such as Ctrl-C or a time limit. If the caller is inside an
+                # `except` block, Python has replaced the context with the exception of that block.
+                raise error.__context__ or error from None
         except self._errors as error:
-            _raise_interruption(error)
-            self.end(f"the response is not HTTP: {error.__context__ or error}")
+            self.end(f"the response is not HTTP: {error}")
         if not self.status:
             self._head_bytes += len(data)
             if self._head_bytes > HEAD_BYTES_MAX:
@@ -201,10 +197,16 @@ class Responses:
             return Response(self.status, self.headers, self.take_body())
         return Lost(self.failure, self._is_timeout)
 
+    def _reject(self, why: str) -> NoReturn:
+        """End a bad response from inside a callback. Only an exception stops the parser."""
+        self.end(f"the response is not HTTP: {why}")
+        self._is_rejected = True
+        raise ValueError(why)
+
     def on_message_begin(self) -> None:
         """Reject a second response to one request, which would be mistaken for the response to the next request."""
         if self.is_over:
-            raise ValueError("the server sent a second response to one request")
+            self._reject("the server sent a second response to one request")
 
     def on_headers_complete(self) -> None:
         """Record the status and headers, unless they belong to an interim response such as 103 Early Hints."""
@@ -215,13 +217,14 @@ class Responses:
         self.status = status
         self.headers = _Headers(self._lines.copy())
         if self.headers.get("content-encoding") in {"gzip", "deflate"}:  # a proxy may compress without being asked
-            import zlib  # noqa: PLC0415
-
             self._inflate = zlib.decompressobj(_ANY_ZLIB_HEADER).decompress
 
     def on_body(self, part: bytes) -> None:
         """Keep a part of the body."""
-        self._parts.append(part if self._inflate is None else self._inflate(part))
+        try:
+            self._parts.append(part if self._inflate is None else self._inflate(part))
+        except zlib.error as error:
+            self._reject(str(error))
 
     def on_message_complete(self) -> None:
         """End the response, unless it was an interim one."""

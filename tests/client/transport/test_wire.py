@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import gzip
 import socket
+import sys
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -170,9 +171,23 @@ def test_a_key_may_have_quotes_and_backslashes(cqueue_queue: LocalQueue, key: st
         assert client.enqueue(key=key).id == stream.enqueue(key=key).id
 
 
-@pytest.mark.parametrize("interruption", [KeyboardInterrupt, SystemExit])
+@pytest.mark.parametrize("interruption", [KeyboardInterrupt, SystemExit, RuntimeError, ValueError])
 def test_an_interruption_inside_the_parser_is_not_taken_for_a_bad_response(monkeypatch, interruption):
+    """A signal handler may raise any exception. Celery's soft time limit raises an ordinary one."""
     monkeypatch.setattr(wire, "_Headers", Mock(side_effect=interruption))
 
     with pytest.raises(interruption):
         wire.Responses().feed(WHOLE)
+
+
+@pytest.mark.parametrize("response", [WHOLE * 2, OK + b"Content-Encoding: gzip\r\nContent-Length: 2\r\n\r\n{}", b"SSH"])
+def test_a_bad_response_is_not_taken_for_the_interruption_that_the_caller_handles(response):
+    outside, inside = wire.Responses(), wire.Responses()
+    outside.feed(response)
+
+    try:
+        sys.exit()
+    except SystemExit:
+        inside.feed(response)
+
+    assert (inside.is_over, inside.is_reusable, inside.failure) == (True, False, outside.failure)
