@@ -98,15 +98,22 @@ def is_readable(descriptor: int) -> bool:
 
     A client uses no idle connection that is readable: a request on it would have an unknown outcome, although no node
     has ever read the request.
+    """
+    return is_ready(descriptor, 0, is_writing=False)
+
+
+def is_ready(descriptor: int, timeout_s: float, *, is_writing: bool) -> bool:
+    """Wait up to `timeout_s` until a socket can be read or written, or has failed. Returns False if the time is up.
 
     Windows has no `poll`, and Unix has no `select` for descriptors above 1023. Source: Python, `select`.
     eventlet removes `poll`, and its own `select` has no such limit.
     """
     if sys.platform == "win32" or not hasattr(select, "poll"):
-        return bool(select.select([descriptor], [], [], 0)[0])
+        readers, writers = ([], [descriptor]) if is_writing else ([descriptor], [])
+        return any(select.select(readers, writers, [], timeout_s))
     watch = select.poll()
-    watch.register(descriptor, select.POLLIN)
-    return bool(watch.poll(0))
+    watch.register(descriptor, select.POLLOUT if is_writing else select.POLLIN)
+    return bool(watch.poll(timeout_s * 1000))
 
 
 def text_of(error: ConnectionError) -> str | None:

@@ -30,16 +30,14 @@ def test_a_locked_file_can_be_read_but_not_locked_again(tmp_path: Path) -> None:
         assert first.read() == second.read() == b"job"
 
 
-def test_a_wait_for_data_ends_with_the_time_limit_of_the_socket() -> None:
-    """Or with the data."""
+def test_a_wait_for_a_socket_ends_with_its_time_limit() -> None:
+    """Or as soon as the socket is ready."""
     reader, writer = socket.socketpair()
     with reader, writer:
-        reader.settimeout(0.01)
-        with pytest.raises(TimeoutError):
-            signals.wait_for_data(reader)
-        reader.settimeout(120)
+        assert not signals.wait_for_socket(reader.fileno(), 0.12, is_writing=False)
+        assert signals.wait_for_socket(writer.fileno(), 120, is_writing=True)
         writer.send(b".")
-        signals.wait_for_data(reader)
+        assert signals.wait_for_socket(reader.fileno(), 120, is_writing=False)
         assert sockets.is_readable(reader.fileno())
 
 

@@ -1,15 +1,20 @@
-"""The connections of `Client`: blocking sockets, which threads take from a pool one at a time.
+"""The connections of `Client`: sockets that threads take from a pool, one at a time.
 
 The pool needs no lock, which a fork could copy while another thread holds it: each of its changes is one atomic
 operation on a list. For the same reason, a thread that waits for several nodes starts no threads, but takes turns.
+
+The sockets have no time limits of their own. Their `TimeoutError` would look like one that the program raises in a
+signal handler, which may happen just after a socket has taken or delivered data.
 """
 
 from __future__ import annotations
 
 import socket
+import sys
 import time
 from collections.abc import Callable, Generator
 from contextlib import ExitStack, suppress
+from errno import ETIMEDOUT
 from functools import partial
 from typing import Any, Final, cast
 from weakref import finalize
@@ -30,7 +35,7 @@ from cqueue.client.transport.retry import (
     release_of,
 )
 from cqueue.client.transport.wire import PIECE_BYTES
-from cqueue.system.signals import WAITS_IGNORE_CTRL_C, wait_for_data
+from cqueue.system.signals import wait_for_socket
 from cqueue.system.sockets import is_readable, unacknowledged_bytes
 
 CONNECTIONS_MAX: Final = 32
@@ -38,7 +43,7 @@ CONNECTIONS_MAX: Final = 32
 
 _OK: Final = 200
 _WAIT_S_MAX: Final = 1_000_000
-"""A socket accepts no infinite time limit."""
+"""A wait for a socket accepts no infinite time limit."""
 _ARRIVED_S: Final = 0.05
 """How long to wait for a response after the request could not be sent to its end."""
 
@@ -91,34 +96,51 @@ class Connection:
     def set_turn(self, turn_s: float) -> None:
         """Let `read` return after this many seconds of silence, or when the request fails."""
         left_s = self._until_s - time.monotonic() if self._until_s else self._answer_s
-        if turn_s != self._turn_s or left_s < turn_s:
-            self._turn_s = max(min(turn_s, left_s, _WAIT_S_MAX), TURN_S)
-            with suppress(OSError):  # `read` reports a closed socket
-                self.socket.settimeout(self._turn_s)
+        self._turn_s = max(min(turn_s, left_s, _WAIT_S_MAX), TURN_S)
 
     def read(self) -> bool:
         """Send the rest of the request, and wait for a part of the response. Returns False after a silent turn."""
         try:
-            while self._unsent:
-                self._unsent = self._unsent[self.socket.send(self._unsent) :]
-                self._until_s = 0.0
-            if WAITS_IGNORE_CTRL_C:
-                wait_for_data(self.socket)
-            self.responses.feed(self.socket.recv(PIECE_BYTES))
-            self._until_s = 0.0
+            is_silent = not self._transfer()
         except OSError as error:
+            _raise_interruption(error)
+            self._fail(why_failed(error), is_timeout=isinstance(error, TimeoutError))
+            return True
+        if is_silent:
             if self._seen_bytes:
                 self._note_progress()
             self._until_s = self._until_s or time.monotonic() - self._turn_s + self._answer_s
-            if isinstance(error, TimeoutError) and time.monotonic() < self._until_s:
+            if time.monotonic() < self._until_s:
                 return False
-            if self._unsent:
-                # A server that refuses a large body hangs up or stops reading. Its response may have arrived.
-                self.begin(b"", _ARRIVED_S)
-                self.set_turn(_ARRIVED_S)
-                self.read_all()
-            self.responses.end(why_failed(error), is_timeout=isinstance(error, TimeoutError))
+            self._fail(wire.SILENT, is_timeout=True)
         return True
+
+    def _transfer(self) -> bool:
+        """Send the rest of the request, and parse a part of the response. Returns False after a silent turn."""
+        while True:
+            is_writing = bool(self._unsent)
+            try:
+                if not is_writing:
+                    self.responses.feed(self.socket.recv(PIECE_BYTES))
+                    self._until_s = 0.0
+                    return True
+                if size := self.socket.send(self._unsent):  # With TLS, gevent returns 0 instead of raising an error.
+                    self._unsent, self._until_s = self._unsent[size:], 0.0
+                    continue
+            except BlockingIOError:
+                pass
+            except OSError as error:
+                is_writing = _tls_wants_to_write(error)
+            if not wait_for_socket(self.socket.fileno(), self._turn_s, is_writing=is_writing):
+                return False
+
+    def _fail(self, why: str, *, is_timeout: bool) -> None:
+        if self._unsent:
+            # A server that refuses a large body hangs up or stops reading. Its response may have arrived.
+            self.begin(b"", _ARRIVED_S)
+            self.set_turn(_ARRIVED_S)
+            self.read_all()
+        self.responses.end(why, is_timeout=is_timeout)
 
     def read_all(self) -> None:
         """Wait for the rest of the response, or until a turn ends in silence."""
@@ -288,26 +310,44 @@ class Http:
         try:
             connection = Connection(*(yield from self.connector.connect(address, partial(_shake_hands, tls))))
         except (OSError, UnicodeError) as error:
+            _raise_interruption(error)
             return NotSent(why_failed(error))
         connection.begin(data, request.answer_s)
         return connection
 
 
+def _raise_interruption(error: Exception) -> None:
+    """Raise `error` if it is a time limit of the program. A timeout of the system or the client has an error number."""
+    if isinstance(error, TimeoutError) and error.errno is None:
+        raise error
+
+
+def _tls_wants_to_write(error: OSError) -> bool:
+    """Whether TLS waits to write, rather than to read. Raises `error` if that is no request of TLS to wait."""
+    ssl = sys.modules.get("ssl")  # loaded only with the first connection that has TLS
+    if ssl is None or not isinstance(error, ssl.SSLWantReadError | ssl.SSLWantWriteError):
+        raise error
+    return isinstance(error, ssl.SSLWantWriteError)
+
+
 def _shake_hands(tls: dict[str, Any], plain: socket.socket) -> Turns[socket.socket]:
     if not tls:
         return plain
-    plain.settimeout(TURN_S)
     secure = tls["ssl"].wrap_socket(plain, server_hostname=tls["server_hostname"], do_handshake_on_connect=False)
     until_s = time.monotonic() + CONNECT_S_MAX
     with ExitStack() as on_failure:
         on_failure.callback(secure.close)
         while time.monotonic() < until_s:
-            with suppress(TimeoutError):
+            try:
                 secure.do_handshake()
+            except OSError as error:
+                is_writing = _tls_wants_to_write(error)
+            else:
                 on_failure.pop_all()
                 return cast("socket.socket", secure)
-            yield
-    raise TimeoutError("the TLS handshake timed out")
+            if not wait_for_socket(secure.fileno(), TURN_S, is_writing=is_writing):
+                yield
+    raise TimeoutError(ETIMEDOUT, "the TLS handshake timed out")
 
 
 def _reuse(pool: list[Connection] | None, request: Send) -> Connection | None:

@@ -15,6 +15,7 @@ import socket
 import time
 from collections.abc import Callable, Generator, Iterable
 from contextlib import closing, suppress
+from errno import ETIMEDOUT
 from itertools import zip_longest
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
 
@@ -161,11 +162,12 @@ def _race(peers: list[Peer], failures: list[OSError]) -> Turns[tuple[socket.sock
                 while not (ended := attempts.select(TURN_S)) and time.monotonic() < until_s:
                     yield
                 if not ended and not untried:
-                    failures.append(TimeoutError())
+                    failures.append(TimeoutError(ETIMEDOUT, "timed out"))
                     break
                 for key, _ in ended:
-                    attempt = cast("socket.socket", attempts.unregister(key.fileobj).fileobj)
+                    attempt = cast("socket.socket", key.fileobj)
                     number = attempt.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+                    attempts.unregister(attempt)
                     if not number:
                         return attempt, key.data
                     attempt.close()

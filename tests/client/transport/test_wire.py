@@ -191,3 +191,25 @@ def test_a_bad_response_is_not_taken_for_the_interruption_that_the_caller_handle
         inside.feed(response)
 
     assert (inside.is_over, inside.is_reusable, inside.failure) == (True, False, outside.failure)
+
+
+@pytest.mark.parametrize("step", ["getsockopt", "send", "recv"])
+def test_a_timeout_error_of_the_program_is_not_taken_for_a_silent_node(cqueue_queue, monkeypatch, step):
+    """A handler of SIGALRM raises it just after the step. A request that was sent again would shift all responses."""
+    ids = [cqueue_queue.enqueue(number).id for number in range(3)]
+    real, caller, time_up = getattr(socket.socket, step), threading.current_thread(), TimeoutError("time is up")
+
+    def interrupted(*arguments):
+        result = real(*arguments)
+        if threading.current_thread() is not caller:
+            return result
+        monkeypatch.setattr(socket.socket, step, real)
+        raise time_up
+
+    with Client(cqueue_queue.address) as client:
+        monkeypatch.setattr(socket.socket, step, interrupted)
+        with pytest.raises(TimeoutError) as raised:
+            client.get(ids[0])
+
+        assert raised.value is time_up
+        assert [client.get(each).id for each in reversed(ids)] == ids[::-1]
