@@ -9,7 +9,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 DIRECTORY_BYTES_MAX: Final = 64
 """The longest directory path for Unix sockets, whose whole path has at most 103 bytes on macOS. Source: unix(4)."""
@@ -30,6 +30,7 @@ _SO_NWRITE: Final = 0x1024
 
 Option = tuple[int, int, int]
 """The arguments of `setsockopt`."""
+Direction = Literal["read", "write"]
 
 
 # -- TCP -------------------------------------------------------------------------------------------
@@ -99,20 +100,20 @@ def is_readable(descriptor: int) -> bool:
     A client uses no idle connection that is readable: a request on it would have an unknown outcome, although no node
     has ever read the request.
     """
-    return is_ready(descriptor, 0, is_writing=False)
+    return is_ready(descriptor, 0, "read")
 
 
-def is_ready(descriptor: int, timeout_s: float, *, is_writing: bool) -> bool:
+def is_ready(descriptor: int, timeout_s: float, direction: Direction) -> bool:
     """Wait up to `timeout_s` until a socket can be read or written, or has failed. Returns False if the time is up.
 
     Windows has no `poll`, and Unix has no `select` for descriptors above 1023. Source: Python, `select`.
     eventlet removes `poll`, and its own `select` has no such limit.
     """
     if sys.platform == "win32" or not hasattr(select, "poll"):
-        readers, writers = ([], [descriptor]) if is_writing else ([descriptor], [])
+        readers, writers = ([], [descriptor]) if direction == "write" else ([descriptor], [])
         return any(select.select(readers, writers, [], timeout_s))
     watch = select.poll()
-    watch.register(descriptor, select.POLLOUT if is_writing else select.POLLIN)
+    watch.register(descriptor, select.POLLOUT if direction == "write" else select.POLLIN)
     return bool(watch.poll(timeout_s * 1000))
 
 

@@ -34,10 +34,10 @@ def test_a_wait_for_a_socket_ends_with_its_time_limit() -> None:
     """Or as soon as the socket is ready."""
     reader, writer = socket.socketpair()
     with reader, writer:
-        assert not signals.wait_for_socket(reader.fileno(), 0.12, is_writing=False)
-        assert signals.wait_for_socket(writer.fileno(), 120, is_writing=True)
+        assert not signals.wait_for_socket(reader.fileno(), 0.12, "read")
+        assert signals.wait_for_socket(writer.fileno(), 120, "write")
         writer.send(b".")
-        assert signals.wait_for_socket(reader.fileno(), 120, is_writing=False)
+        assert signals.wait_for_socket(reader.fileno(), 120, "read")
         assert sockets.is_readable(reader.fileno())
 
 

@@ -36,7 +36,7 @@ from cqueue.client.transport.retry import (
 )
 from cqueue.client.transport.wire import PIECE_BYTES
 from cqueue.system.signals import wait_for_socket
-from cqueue.system.sockets import is_readable, unacknowledged_bytes
+from cqueue.system.sockets import Direction, is_readable, unacknowledged_bytes
 
 CONNECTIONS_MAX: Final = 32
 """Idle connections to keep for each node. Threads may open more, which are closed after use."""
@@ -100,39 +100,39 @@ class Connection:
 
     def read(self) -> bool:
         """Send the rest of the request, and wait for a part of the response. Returns False after a silent turn."""
-        try:
-            is_silent = not self._transfer()
-        except OSError as error:
-            _raise_interruption(error)
-            self._fail(why_failed(error), is_timeout=isinstance(error, TimeoutError))
-            return True
-        if is_silent:
-            if self._seen_bytes:
-                self._note_progress()
-            self._until_s = self._until_s or time.monotonic() - self._turn_s + self._answer_s
-            if time.monotonic() < self._until_s:
-                return False
-            self._fail(wire.SILENT, is_timeout=True)
+        while waits_to := self._transfer():
+            if not wait_for_socket(self.socket.fileno(), self._turn_s, waits_to):
+                return self._has_timed_out()
         return True
 
-    def _transfer(self) -> bool:
-        """Send the rest of the request, and parse a part of the response. Returns False after a silent turn."""
-        while True:
-            is_writing = bool(self._unsent)
-            try:
-                if not is_writing:
-                    self.responses.feed(self.socket.recv(PIECE_BYTES))
-                    self._until_s = 0.0
-                    return True
-                if size := self.socket.send(self._unsent):  # With TLS, gevent returns 0 instead of raising an error.
-                    self._unsent, self._until_s = self._unsent[size:], 0.0
-                    continue
-            except BlockingIOError:
-                pass
-            except OSError as error:
-                is_writing = _tls_wants_to_write(error)
-            if not wait_for_socket(self.socket.fileno(), self._turn_s, is_writing=is_writing):
-                return False
+    def _transfer(self) -> Direction | None:
+        """Send and read without waiting. Returns what to wait for, or None after a part of the response or an error."""
+        try:
+            while self._unsent:
+                size = self.socket.send(self._unsent)
+                if not size:  # With TLS, gevent returns 0 instead of raising an error.
+                    return "write"
+                self._unsent, self._until_s = self._unsent[size:], 0.0
+            self.responses.feed(self.socket.recv(PIECE_BYTES))
+            self._until_s = 0.0
+        except BlockingIOError:
+            return "write" if self._unsent else "read"
+        except OSError as error:
+            if waits_to := _tls_waits_to(error):
+                return waits_to
+            _raise_interruption(error)
+            self._fail(why_failed(error), is_timeout=isinstance(error, TimeoutError))
+        return None
+
+    def _has_timed_out(self) -> bool:
+        """Count a silent turn, and end the request if its time is up."""
+        if self._seen_bytes:
+            self._note_progress()
+        self._until_s = self._until_s or time.monotonic() - self._turn_s + self._answer_s
+        if time.monotonic() < self._until_s:
+            return False
+        self._fail(wire.SILENT, is_timeout=True)
+        return True
 
     def _fail(self, why: str, *, is_timeout: bool) -> None:
         if self._unsent:
@@ -322,12 +322,14 @@ def _raise_interruption(error: Exception) -> None:
         raise error
 
 
-def _tls_wants_to_write(error: OSError) -> bool:
-    """Whether TLS waits to write, rather than to read. Raises `error` if that is no request of TLS to wait."""
-    ssl = sys.modules.get("ssl")  # loaded only with the first connection that has TLS
-    if ssl is None or not isinstance(error, ssl.SSLWantReadError | ssl.SSLWantWriteError):
-        raise error
-    return isinstance(error, ssl.SSLWantWriteError)
+def _tls_waits_to(error: OSError) -> Direction | None:
+    """What TLS has to wait for, or None if `error` is a failure."""
+    if ssl := sys.modules.get("ssl"):  # loaded only with the first connection that has TLS
+        if isinstance(error, ssl.SSLWantReadError):
+            return "read"
+        if isinstance(error, ssl.SSLWantWriteError):
+            return "write"
+    return None
 
 
 def _shake_hands(tls: dict[str, Any], plain: socket.socket) -> Turns[socket.socket]:
@@ -341,11 +343,13 @@ def _shake_hands(tls: dict[str, Any], plain: socket.socket) -> Turns[socket.sock
             try:
                 secure.do_handshake()
             except OSError as error:
-                is_writing = _tls_wants_to_write(error)
+                waits_to = _tls_waits_to(error)
+                if waits_to is None:
+                    raise
             else:
                 on_failure.pop_all()
                 return cast("socket.socket", secure)
-            if not wait_for_socket(secure.fileno(), TURN_S, is_writing=is_writing):
+            if not wait_for_socket(secure.fileno(), TURN_S, waits_to):
                 yield
     raise TimeoutError(ETIMEDOUT, "the TLS handshake timed out")
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import gzip
 import socket
 import sys
@@ -213,3 +214,13 @@ def test_a_timeout_error_of_the_program_is_not_taken_for_a_silent_node(cqueue_qu
 
         assert raised.value is time_up
         assert [client.get(each).id for each in reversed(ids)] == ids[::-1]
+
+
+@pytest.mark.parametrize("error", [TimeoutError(errno.ETIMEDOUT, "time is up"), InterruptedError(), BlockingIOError()])
+def test_any_error_of_the_program_ends_the_wait_for_a_response(monkeypatch, error):
+    monkeypatch.setattr(blocking_http, "wait_for_socket", Mock(side_effect=error))
+
+    with socket.create_server(("127.0.0.1", 0)) as silent, pytest.raises(OSError) as raised:
+        blocking([Send(f"http://127.0.0.1:{silent.getsockname()[1]}", "PUT", "/", {}, b"{}", 30)], int)
+
+    assert raised.value is error
