@@ -53,7 +53,8 @@ def test_the_name_of_a_task_leads_to_its_page_from_every_view(q, open_page):
     q.enqueue_many([{"queue": "broken", "type": name, "max_attempts": 1}] * 5)
     q.fail_many(q.dequeue_many(5, queue="broken"))
     page.evaluate(PLACE, "#/")
-    page.locator(".trouble-line").get_by_role("link").filter(has_text=name).press("Enter")
+    # After some seconds, a second line says that no worker takes this type, and links to a job.
+    page.locator(".trouble-line a.name").filter(has_text=name).press("Enter")
     expect(title).to_have_text(name)
 
     page.evaluate(PLACE, f"#/jobs/{second.id}")
