@@ -9,6 +9,7 @@ users.
     processes      the end of a child with its parent; forks on macOS; the CPU time and memory of a process
     cgroups        the limits of a container or a unit of systemd
     signals        waiting for signals; asking a child to stop; Ctrl-C during a wait
+    green_threads  waiting for a socket in a program that has patched its sockets, but not `select`
     terminal       encodings of the standard streams; single keys
     clock          the real clock, while a test has frozen the time; a clock that counts a suspend
     programs       ending the programs that a hanging handler has started
