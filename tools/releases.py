@@ -27,6 +27,7 @@ COMMITS: Final = {
     9: "eddf34b5",
     10: "44ad1230",
     11: "d50b6f82",
+    12: "2fe8d0a2",
 }
 """The releases that are not the last commit of their level."""
 _LEVEL: Final = re.compile(r"^LEVEL: Final = (\d+)$", re.MULTILINE)

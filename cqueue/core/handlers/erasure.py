@@ -53,6 +53,8 @@ def go_on(state: State) -> None:
         derived = derived_ids(state, job_id)
         state.erasing += derived
         state.erasing_tags += [tags] * len(derived)
+    if state.rules.erasure_spares_shared_limits:
+        limit_keys = {(queue, key) for queue, key in limit_keys if queue}  # without a queue, a key is a shared limit
     queue_limits.forget_unused_keys(state, sorted(limit_keys))
     state.erased_index, state.erased_ms = state.index, state.now_ms
     if not state.erasing:

@@ -11,7 +11,7 @@ from typing import Annotated, Final, get_args
 from msgspec import Struct
 from msgspec.structs import fields
 
-from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V1_0, V1_1, V1_3
+from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V1_0, V1_1, V1_3, V1_4
 
 
 class Rules(Struct, frozen=True):
@@ -269,6 +269,9 @@ class Rules(Struct, frozen=True):
     """Before, an older error kept `constants.OLD_ERROR_CHARS_MAX` characters even if an earlier error was the same."""
     late_turns_join_the_end: Annotated[bool, V1_3]
     """Before, a batch gave a fairness key that had been passed over a turn in the past, which unsorted the keys."""
+
+    erasure_spares_shared_limits: Annotated[bool, V1_4]
+    """Before, an erasure forgot the state of a shared limit that had the name of the erased job's limit key."""
 
 
 SINCE: Final[dict[str, int]] = {rule.name: get_args(rule.type)[1] for rule in fields(Rules) if rule.name != "level"}
