@@ -124,21 +124,32 @@ def rebuild(folder: Folder, until: Until, warn: Warn) -> Moment:
     Raises:
         Unusable: the folder does not have this moment.
     """
-    for number in snapshots_before(folder, until):
+    with replaying(folder):
+        return _replay(folder, *chain_before(folder, until, warn), until, warn)
+
+
+def chain_before(folder: Folder, until: Until, warn: Warn) -> tuple[Chain, StateMachine]:
+    """The chain of the newest snapshot before a moment that loads, and the state in that snapshot."""
+    unreadable = None
+    for number in snapshots_before(folder, until):  # An older snapshot may lead to the same moment.
         try:
             chain = Chain(folder, number)
+            return chain, first_state(chain)
         except DamagedFile as error:
-            warn(error.detail)  # an older snapshot may lead to the same moment
-        else:
-            with replaying(folder):
-                return _replay(folder, chain, until, warn)
+            warn(error.detail)
+        except UnreadableSnapshot as error:
+            unreadable = str(error)
+            warn(f"{folder.snapshots[number]}: {error}")
+            if until == Until():
+                break  # Without a chosen moment, a gap after the older snapshot would silently end the restore.
+    if unreadable:
+        raise UnreadableSnapshot(unreadable)
     if not folder.snapshots:
         raise Unusable(f"{folder.path}: the folder contains no backup. Name the folder that has the .snapshot files")
     raise Unusable(f"{folder.path}: the folder has no usable snapshot from that moment or before; see `cqueue inspect`")
 
 
-def _replay(folder: Folder, chain: Chain, until: Until, warn: Warn) -> Moment:
-    machine = first_state(chain)
+def _replay(folder: Folder, chain: Chain, machine: StateMachine, until: Until, warn: Warn) -> Moment:
     index, term, time_ms = chain.start.position.index, chain.start.position.term, chain.start.time_ms
     entries = chain.entries()
     for entry in entries:

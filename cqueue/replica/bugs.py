@@ -5,6 +5,7 @@ The message of an exception may quote a payload, so only its type and its place 
 
 from __future__ import annotations
 
+import shlex
 import signal
 import threading
 import traceback
@@ -15,6 +16,7 @@ from types import FrameType
 from typing import Any, Final, TypeVar
 
 from cqueue import logs
+from cqueue.core.handlers.schedules import run_due_slots
 from cqueue.core.state.queues import Queue
 from cqueue.core.state_machine import Applied, StateMachine, run_due
 from cqueue.core.types import log_entry
@@ -44,16 +46,17 @@ _INTERNAL: Final = ipc.encode(
 
 
 class EntryFailed(Unusable):
-    """Applying the log entry `index` raised an exception. The state may be half changed, and must not be used."""
+    """Applying the log entry `index` raised an exception. The state may be half changed, and must not be used.
+
+    timer_of: the job, schedule or queue whose timer has failed, and would fail again after a restore; or None.
+    """
 
     def __init__(self, index: int, data: bytes, error: Exception) -> None:
-        if isinstance(error, _Hung):
-            why = str(error)
-        else:
-            frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
-            why = f"{_culprit(data, frames)} raised {place_of(error)}"
+        frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
+        why = str(error) if isinstance(error, _Hung) else f"{_culprit(data, frames)} raised {place_of(error)}"
         super().__init__(f"log entry {index} cannot be applied, because {why}")
         self.index = index
+        self.timer_of = _owner_of_timer(frames)
 
 
 class _Hung(Exception):
@@ -149,16 +152,55 @@ def operations_in(entry: Entry) -> list[Operation]:
     return []
 
 
-def describe_left_out(entries: Iterable[Entry]) -> str:
-    """Count what a recovery loses that ends before a failed entry. `entries` are that entry and all later entries."""
+def count_left_out(entries: Iterable[Entry]) -> str:
+    """Say how many log entries these are, and how many jobs they add."""
     count = jobs = 0
     for entry in entries:
         count += entry.command[:1] == REGULAR
         jobs += sum([len(getattr(each, "new_jobs", ())) for each in operations_in(entry)])
+    added = "1 job" if jobs == 1 else f"{jobs:,} jobs"
+    return f"1 log entry, which adds {added}" if count == 1 else f"{count:,} log entries, which add {added}"
+
+
+def describe_left_out(entries: Iterable[Entry]) -> str:
+    """Count what a recovery loses that ends before a failed entry. `entries` are that entry and all later entries."""
     return (
-        f"The state before that entry leaves out {count:,} log entries, which add {jobs:,} jobs. If another version "
+        f"The state before that entry leaves out {count_left_out(entries)}. If another version "
         "of cqueue has applied these entries, they were confirmed to clients: go back to that version first"
     )
+
+
+def last_message(error: EntryFailed, data_dir: str, unapplied: Iterable[Entry]) -> str:
+    """What a node says as it stops. `unapplied` are the failed entry and all later entries of its log."""
+    if data_dir:
+        options, also_lacks = _without_timer(error.timer_of)
+        moment = ["--until", str(error.index - 1), "--pause-all", *options]
+        output = ["--output", f"recovery-{error.index - 1}.cqueue"]
+        command = shlex.join(["cqueue", "restore", str(Path(data_dir).absolute()), *moment, *output])
+        way_out = (
+            f"run `{command}`. The command only writes that new file, which lacks the log from entry {error.index} on "
+            f"({count_left_out(unapplied)}){also_lacks}. Then restore the file on all nodes"
+        )
+    else:
+        way_out = "restore a backup, because nodes without --data-dir lose their jobs"
+    return (
+        f"{error.detail}. This is a bug in cqueue. If you have just upgraded, first start the previous version again. "
+        f"Otherwise, if no member keeps running, {way_out}: see docs/how-to/recover-a-cluster.md#after-a-bug"
+    )
+
+
+def _without_timer(owner: Job | Schedule | Queue | None) -> tuple[list[str], str]:
+    """The options of `restore` that keep a failed timer from firing again, and what they cost."""
+    if isinstance(owner, Job):
+        return ["--without-job", str(owner.id)], f", and job {owner.id}, whose timer would fail again"
+    if isinstance(owner, Queue):
+        return [
+            "--without-queue",
+            owner.name,
+        ], f", and ALL jobs of the queue {owner.name}, whose timer would fail again"
+    if isinstance(owner, Schedule):
+        return ["--paused"], f", and has its schedules and push queues paused, because {owner.name} would fail again"
+    return [], ""
 
 
 class ReadGuard:
@@ -199,8 +241,7 @@ def _culprit(data: bytes, frames: list[FrameType]) -> str:
 
     The variables of the failed calls have these facts, so the state machine needs no bookkeeping for this rare case.
     """
-    # The variables of `run_due` may be left over from an earlier timer.
-    values = [value for frame in frames if frame.f_code is not run_due.__code__ for value in frame.f_locals.values()]
+    values = _variables(frames)
     last = {type(value): value for value in values}
     operations: list[Any] = []
     if any(frame.f_code.co_name == "_perform_all" for frame in frames):
@@ -221,6 +262,19 @@ def _culprit(data: bytes, frames: list[FrameType]) -> str:
     about += [f"queue {name}" for name in list(dict.fromkeys(queues))[:_NAMES_MAX]]
     what = f"the operation {' or '.join(kinds)}" if kinds else "a timer"
     return f"{what} ({', '.join(about)})" if about else what
+
+
+def _variables(frames: list[FrameType]) -> list[Any]:
+    """The values in these frames, outermost first. Those of `run_due` may be left over from an earlier timer."""
+    return [value for frame in frames if frame.f_code is not run_due.__code__ for value in frame.f_locals.values()]
+
+
+def _owner_of_timer(frames: list[FrameType]) -> Job | Schedule | Queue | None:
+    codes = {frame.f_code for frame in frames}
+    outermost = {type(value): value for value in reversed(_variables(frames))}
+    if run_due_slots.__code__ in codes:
+        return outermost.get(Schedule)
+    return outermost.get(Job, outermost.get(Queue)) if run_due.__code__ in codes else None
 
 
 def _queues_of(operation: Any) -> list[str]:

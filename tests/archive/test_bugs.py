@@ -1,6 +1,7 @@
 """An exception is planted in each kind of handler, in timers, in reads and in snapshots of a simulated node."""
 
 import re
+import shlex
 import time
 from functools import partial
 
@@ -9,11 +10,13 @@ import pytest
 from cqueue.cli.nodes.backup import read_backup
 from cqueue.core import state_machine
 from cqueue.core.state.change_feed import ChangeFilter, Feed
+from cqueue.core.state.queues import Queue
 from cqueue.core.state_machine import StateMachine
 from cqueue.core.types import log_entry
 from cqueue.core.types import operations as ops
 from cqueue.core.types.jobs import Options
 from cqueue.core.types.queries import GetStats
+from cqueue.errors import Unusable
 from cqueue.node import ipc, vitals
 from cqueue.replica import bugs, replica, watchdog
 from cqueue.replica.bugs import EntryFailed, apply_entry
@@ -148,3 +151,44 @@ def test_a_read_that_raises_fails_alone(archived, monkeypatch, kind, body, owner
     written = operate(archived.cluster, archived.node, ENQUEUE)
     answered(archived.cluster, written)
     assert (asked.failure, written.answer[0], archived.cluster.violations) == ("internal", ipc.RESULT, [])
+
+
+@pytest.mark.parametrize("kind", ["directory", "folder"])
+@pytest.mark.parametrize("target", ["--output", "--data-dir"])
+def test_a_restore_whose_state_would_not_load_names_the_last_entry_that_does(archived, monkeypatch, kind, target):
+    loading = archived.do(ENQUEUE)
+    last = archived.do(ops.Enqueue([ops.NewJob("A", b"1", "damaged")]), *[ENQUEUE] * 4)
+    archived.catch_up()
+    archived.cluster.crash(archived.node, wipe=False)
+    load = Queue.load
+    monkeypatch.setattr(
+        Queue, "load", lambda record, *rest: (raising if record.name == "damaged" else load)(record, *rest)
+    )
+    source = archived.path if kind == "folder" else archived.cluster.nodes[archived.node].disk.path
+    written = archived.path.with_name("restored")
+
+    with pytest.raises(Unusable) as refused:
+        command("restore", source, target, written, "--until", last)
+    assert re.findall(r"(?<= )\d+", refused.value.detail) == [str(last), str(loading), "5", "5", str(loading)]
+    assert PAYLOAD not in refused.value.detail
+    assert not written.exists()
+    assert command("restore", source, target, written, "--until", loading).exit_code == 0
+
+
+@pytest.mark.parametrize(("failing", "left"), [("operation", [1, 2]), ("timer", [2])])
+def test_the_command_in_the_last_message_of_a_node_works_as_printed(archived, monkeypatch, tmp_path, failing, left):
+    monkeypatch.chdir(tmp_path)
+    archived.do(ops.Enqueue([ops.NewJob("A", b"1", "mail", Options(delay_ms=500))]), ENQUEUE)
+    if failing == "timer":
+        monkeypatch.setattr(state_machine, "requeue", bug)
+    else:
+        monkeypatch.setitem(state_machine._HANDLERS, ops.Cancel, bug)
+        operate(archived.cluster, archived.node, ops.Cancel([1]))
+    stops(archived)
+    directory = archived.cluster.nodes[archived.node].disk.path
+    with pytest.raises(EntryFailed) as failed:
+        machine_in(directory)
+
+    _, *words = shlex.split(bugs.last_message(failed.value, str(directory), []).split("`")[1])
+    assert command(*words).exit_code == 0
+    assert [job.id for job in read_backup(words[-1])[2].state.jobs] == left

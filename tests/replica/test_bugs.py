@@ -15,7 +15,7 @@ from cqueue.core.types.feature_level import LEVEL
 from cqueue.errors import Unusable
 from cqueue.node import ipc
 from cqueue.replica.admin_commands import AdminCommands
-from cqueue.replica.bugs import EntryFailed, ReadGuard, apply_entry
+from cqueue.replica.bugs import EntryFailed, ReadGuard, apply_entry, last_message
 from cqueue.replica.host_checks import HostChecks
 from cqueue.simulation.cluster import Setup
 from tests.replica.simulated import ENQUEUE, operate, replica_of, until
@@ -49,6 +49,7 @@ def test_a_failed_slot_names_its_schedule(monkeypatch):
     with pytest.raises(EntryFailed) as failed:
         apply(machine, at_ms=1_000)
     assert subjects_of(failed.value) == ["schedule nightly", "queue mail"]
+    assert "--paused" in last_message(failed.value, "data", []).split()
 
 
 @pytest.mark.parametrize(

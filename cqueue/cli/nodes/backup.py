@@ -248,7 +248,7 @@ def restore(
     options on every node, or the file that --output writes. To repair one member of a running cluster, use `cqueue
     cluster rejoin` instead. See docs/how-to/recover-a-cluster.md.
     """
-    from cqueue.archive import moments  # noqa: PLC0415 - as above
+    from cqueue.archive import load_check, moments  # noqa: PLC0415 - as above
     from cqueue.archive.folder import Folder  # noqa: PLC0415
     from cqueue.archive.losses import amount  # noqa: PLC0415
     from cqueue.cli.nodes import archive  # noqa: PLC0415
@@ -268,10 +268,13 @@ def restore(
         moments.skip_known_numbers(source, state)
         state.has_archiver = True
     _change(moment.machine, **changes)
+    if encoded is None or any(changes.values()):
+        encoded = memoryview(load_check.encode_checked(moment, source, wanted))
     if data_dir is not None:
-        _install(moment, None if any(changes.values()) else encoded, Path(data_dir), force=force)
+        _install(moment, encoded, Path(data_dir), force=force)
     else:
         _save(moment, str(output_file))
+    del encoded  # The checklist needs the memory.
     if source is not None or changes["pause_all"] or changes["paused"]:
         archive.print_checklist(source, wanted, moment, next_id)
     remarks = "" if source is None else f" ({time_text(state.now_ms)})"
@@ -296,13 +299,13 @@ def _change(
         moments.pause_all(machine.state)
 
 
-def _install(moment: Moment, encoded: memoryview | None, directory: Path, *, force: bool) -> None:
-    """Make a state the data of a directory. encoded: that state in its encoded form, if the caller has it."""
+def _install(moment: Moment, encoded: memoryview, directory: Path, *, force: bool) -> None:
+    """Make a state the data of a directory. encoded: that state in its encoded form."""
     from cqueue.cli.nodes import archive  # noqa: PLC0415 - as above
     from cqueue.replica import backups  # noqa: PLC0415
 
     later = archive.later_entries(directory, moment) if force else 0
-    backups.restore(moment.index, moment.term, encoded or moment.machine.snapshot(), directory, force=force)
+    backups.restore(moment.index, moment.term, encoded, directory, force=force)
     if later:
         entries = "1 later log entry" if later == 1 else f"{later:,} later log entries"
         archive.warn(
