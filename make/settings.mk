@@ -48,6 +48,7 @@ UNIX_ONLY := ^cqueue/(raft|replica|simulation|web)/|^cqueue/(forking|node/(log_o
 UNIX_ONLY := $(UNIX_ONLY)|^cqueue/worker/(engine/keeper_process|processes/(child|dead_jobs|importing|pool|supervisor))\.py|^cqueue/system/sessions\.py
 SEEDS ?= 1-2000
 SECONDS ?= 60
+SWARM_SECONDS ?= 60
 FUZZ ?= 100000
 # The seeds of a night follow from the date, so each night has new ones, and NIGHT=20270131 repeats those of that day.
 NIGHT ?= $(shell date -u +%Y%m%d)

@@ -15,7 +15,7 @@ concurrency:
 jobs:
   nightly:
     runs-on: ubuntu-24.04
-    timeout-minutes: 300
+    timeout-minutes: 360
     permissions:
       contents: read
     steps:

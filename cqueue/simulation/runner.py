@@ -16,7 +16,7 @@ import pysyncobj.syncobj as pysyncobj_module
 from msgspec.structs import replace
 
 from cqueue.core.types import constants, log_entry
-from cqueue.core.types.feature_level import LEVEL, LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V1_1
+from cqueue.core.types.feature_level import LEVEL, LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V1_1, V1_3
 from cqueue.node import ipc
 from cqueue.raft import compaction, raft_log
 from cqueue.replica import erasures
@@ -37,6 +37,7 @@ from cqueue.simulation.calls import Program, simulated_client
 from cqueue.simulation.checkers import Undecided
 from cqueue.simulation.cluster import Cluster, Setup, SimNode
 from cqueue.simulation.faults import FAULTS, Faults
+from cqueue.simulation.features import Subset
 from cqueue.simulation.mutations import replaced
 from cqueue.simulation.scenario_steps import SCENARIOS, Failed, Stage
 from cqueue.simulation.virtual_time import START_S, World
@@ -84,7 +85,7 @@ LIMITS: Final = {
     "SWEEP_SLOTS_MAX": 2,
 }
 """Overrides for `types.constants`, small enough to be reached in a run and for the slow model to keep up."""
-LEVELS: Final = (LEVEL_FIRST, LEVEL, LEVEL, V0_3, V1_1, V0_9, V0_4, V0_5, V0_6, V0_7, V0_8)
+LEVELS: Final = (LEVEL_FIRST, LEVEL, LEVEL, V0_3, V1_1, V0_9, V0_4, V0_5, V0_6, V0_7, V0_8, V1_3, LEVEL)
 """The feature levels that clusters start with, chosen by seed. Older clusters are upgraded during the run."""
 NUMBERS: Final = (None, None, 0, None, None, 1, None)
 """The cluster numbers, chosen by seed. A number selects a range of job ids; None is a standalone cluster."""
@@ -126,11 +127,11 @@ def run(
     """Simulate a cluster under random faults, repair the faults, wait for the nodes to agree, and check the run.
 
     Args:
-        seed: determines the whole run.
+        seed: determines the whole run, and which features its clients use.
         nodes: 1 to 9.
         seconds: simulated duration.
         faults: names from `KINDS`.
-        without: a fix to switch off, see `cqueue.simulation.mutations`.
+        without: a fix to switch off, see `cqueue.simulation.mutations`. The clients then use all features.
         with_children: whether consumers also add child jobs and follow-up jobs, and odd seeds have quotas.
         with_calls: whether a program also calls the cluster through the shipped client, unless the run is short.
             Half of the other clients then send their load, as workers do.
@@ -164,6 +165,7 @@ def run(
             only_original=is_short,
             with_children=with_children,
             with_quotas=with_children and seed % 2 == 1,
+            subset=None if is_short or without else Subset(seed),
         )
         workload = Workload(world, cluster, generator, workers=3 if with_calls and not is_short else 0)
         program = Program(cluster) if with_calls and not is_short else None

@@ -44,6 +44,7 @@ from cqueue.core.types.settings import LimitSettings
 from cqueue.core.types.tag_hashes import hashes_of
 from cqueue.node import ipc
 from cqueue.simulation.cluster import Cluster
+from cqueue.simulation.features import Subset
 from cqueue.simulation.rule_checkers import TAG
 from cqueue.simulation.virtual_time import World
 
@@ -256,9 +257,9 @@ class OperationGenerator:
     _writers: ids of jobs that may have output. _paused: the queue to resume next, if any.
     leases_ms: the lease lengths for dequeues.
     only_original: generate only enqueue, dequeue and conclude, and only queries for one job and for the job counts.
-    with_children: also let consumers add new jobs, costs and output, and erase jobs. Older seeds reproduce their bug
-        without that.
+    with_children: also let consumers add new jobs, costs and output, and erase jobs.
     with_quotas: also set quotas, which are small enough to be reached.
+    subset: use only these features; None: all.
     """
 
     def __init__(
@@ -269,7 +270,9 @@ class OperationGenerator:
         only_original: bool = False,
         with_children: bool = True,
         with_quotas: bool = False,
+        subset: Subset | None = None,
     ) -> None:
+        self._subset = subset
         self._with_quotas = with_quotas and not only_original
         self._with_children = with_children and not only_original
         self._rng = rng
@@ -336,7 +339,7 @@ class OperationGenerator:
 
     def operation(self, number: int) -> Operation:
         """Generate an operation that contains `number`, sometimes with an idempotency key."""
-        operation: Any = numbered(self._plain(), number)
+        operation: Any = numbered(self._of_subset(), number)
         if isinstance(operation, IN_KEY) or (self._chance(0.3) and not isinstance(operation, ops.Erase)):
             return ops.Idempotent(str(number), b"", operation, CALLERS[number % len(CALLERS)])
         return cast("Operation", operation)
@@ -357,6 +360,14 @@ class OperationGenerator:
         session = f"client-{client}-life-{number // CLIENT_LIFE:04}"
         has_awaited = (number + is_retry) % 5 > 0
         return replace(operation, key=f"{session}.{number}", caller=CALLERS[client % 2], awaited=number * has_awaited)
+
+    def _of_subset(self) -> Operation:
+        if self._subset is None:
+            return self._plain()
+        held = list(self._held)
+        while not self._subset.allows(operation := self._plain()):
+            self._held = list(held)
+        return cast("Operation", self._subset.reduced(operation))
 
     def _plain(self) -> Operation:
         draw = self._rng.random()

@@ -30,6 +30,7 @@ from cqueue.core.types.queries import Explain, GetHistory, GetJob, GetQueue, Get
 from cqueue.simulation import invariants
 from tests.compatibility.releases.recordings import record, replay
 from tests.core.driver import LEASE_MS, Driver, batch, encode
+from tests.core.families import gather
 from tests.core.random_logs import random_log
 
 STATISTICS = Snapshot.__struct_fields__.index("statistics")
@@ -216,3 +217,14 @@ def test_restored_jobs_share_their_equal_values(queue: Driver) -> None:
     first, second = queue.machine.state.jobs
     for name in ("type", "queue", "priority", "created_ms", "consumer", "started_ms", "due_ms"):
         assert getattr(first, name) is getattr(second, name), name
+
+
+def test_a_node_that_has_loaded_a_snapshot_explains_a_refused_spawn_like_the_others(queue):
+    queue.perform(SetBounds(1, 1_000_000))
+    queue.enqueue("order")
+    gather(queue, "order", "ship", "invoice")
+    queue.release(1, delay_ms=5_000)
+    before = queue.explain(1)
+    queue.restart()
+    assert "spawn_refused" in before.reasons
+    assert queue.explain(1) == before

@@ -127,6 +127,23 @@ def test_a_removed_node_receives_the_log_only_for_a_while(event):
     assert leader.wire.wanted == {B}
 
 
+def test_a_node_follows_a_leader_whose_removal_only_its_own_log_has():
+    """The node has appended the removal as the leader, and has stopped before any other node got the entry."""
+    member = given_leader()
+    order(member, REMOVE, C)
+    before_removal = member.raft.last_term, member.raft.last_index
+    member.acknowledge(B)
+    member.run()
+    member.restart()
+    member.run()
+    assert member.raft.members == [ME, B]
+    assert member.wire.wanted == {B, C}
+
+    member.connect(C)
+    member.append(C, JOB, after=before_removal, term=3)
+    assert (member.raft.members, member.raft.leader_id) == ([ME, B, C], C)
+
+
 def test_a_leader_whose_removal_is_in_its_log_takes_no_order_and_steps_down_after_the_commit():
     member = given_follower()
     member.append(B, entry_of(configuration(B, C, number=2)), unsynced=True)

@@ -181,3 +181,15 @@ def test_an_election_timeout_during_an_iteration_starts_no_election(
     consensus.is_full_tick = True
     consensus.tick()
     assert (consensus.term, consensus._role) == (term, FOLLOWER)
+
+
+def test_no_node_is_emptied_while_another_may_have_to_recover_from_a_power_cut(world):
+    """Two of three nodes would be without their data, which no cluster survives."""
+    cluster = given_cluster(world)
+    leader = leader_of(cluster)
+    away, other = (node_id for node_id in cluster.first_ids if node_id != leader)
+    cluster.network.stall(leader, away)
+    enqueued(cluster, leader)
+    assert cluster.may_lose_data(other)
+    cluster.lost_entries = True
+    assert not cluster.may_lose_data(other)

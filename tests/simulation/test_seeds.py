@@ -22,8 +22,8 @@ SECONDS = 10.0
 TOGETHER = 10
 
 
-def _violations(seed: int, *, with_children: bool = True, with_calls: bool = False) -> str:
-    verdict = run(seed, seconds=SECONDS, with_children=with_children, with_calls=with_calls, with_progress=True)
+def _violations(seed: int, *, with_calls: bool = False) -> str:
+    verdict = run(seed, seconds=SECONDS, with_calls=with_calls, with_progress=True)
     again = f"cqueue simulate --seed {seed} --seconds {SECONDS:g} --story"
     return "\n".join(f"{again}: {line}" for line in verdict.violations) if verdict.violations else ""
 
@@ -36,30 +36,6 @@ def test_one_seed_has_no_violations() -> None:
 def test_fixed_seeds_have_no_violations() -> None:
     """They are the same in every run."""
     assert [_violations(seed, with_calls=True) for seed in range(1, TOGETHER)] == [""] * (TOGETHER - 1)
-
-
-def test_no_node_is_emptied_while_another_is_about_to_recover_from_a_power_cut() -> None:
-    """Two of three nodes would be without their data, which no cluster survives. This seed did that."""
-    assert _violations(30_422, with_children=False) == ""
-
-
-def test_a_node_follows_a_leader_whose_removal_only_its_own_log_has() -> None:
-    """The node had appended the removal as the leader, and had stopped before any other node got the entry."""
-    assert _violations(423_809_410_012, with_children=False) == ""
-
-
-def test_a_node_with_entries_that_the_cluster_has_lost_follows_the_leader_of_a_new_term() -> None:
-    """With `--fsync never`, the others had lost power. The node asked for a snapshot in its old term, for ever."""
-    assert _violations(45_372, with_children=False) == ""
-
-
-def test_a_node_whose_log_starts_after_the_end_of_the_leaders_log_follows_that_leader() -> None:
-    """With `--fsync never`, the others had lost power. The node kept its state, as it could compare no entry."""
-    assert _violations(140_392_559_828) == ""
-
-
-def test_a_node_that_has_loaded_a_snapshot_explains_a_refused_spawn_like_the_others() -> None:
-    assert _violations(928_465_779_935) == ""
 
 
 @pytest.mark.long

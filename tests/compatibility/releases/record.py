@@ -15,28 +15,18 @@ from tests.core.random_logs import random_log
 from tools.releases import export, previous, variables_of
 
 ENTRIES: Final = 200
-SEEDS: Final = {
-    1: (),
-    2: (34,),
-    3: (2, 7, 26),
-    4: (25, 26, 35, 37),
-    5: (15, 25, 37, 42),
-    6: (17, 41, 43),
-    7: (1, 2, 47),
-    9: (1, 5, 9),
-    10: (1, 5, 9),
-}
-"""By level, a few seeds whose logs depend on as many rules as possible. One more log rises through all levels.
+SEEDS: Final = range(1, 7)
+"""The seeds of a level's logs. One more log rises through all levels.
 
 Since 0.6, a rewind to the step `s` renames an earlier step `s#2` to `s`, also in entries of 0.5, which did not do that.
-So some logs of level 5, such as that of seed 46, do not replay equally.
+So some logs of level 5 would not replay equally.
 """
 
 
 def main() -> None:
     """Write the missing files."""
     for level in [level for level in range(LEVEL_FIRST, LEVEL) if not file_of(level).exists()]:
-        logs = [random_log(seed, [level], ENTRIES, level) for seed in SEEDS.get(level, (1, 2, 3))]
+        logs = [random_log(seed, [level], ENTRIES, level) for seed in SEEDS]
         logs.append(random_log(0, range(LEVEL_FIRST, level + 1), ENTRIES, level))
         with TemporaryDirectory() as directory:
             release = export(previous(level + 1), Path(directory))

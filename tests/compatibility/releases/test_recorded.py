@@ -18,7 +18,7 @@ from cqueue.core.types.operations import ClientOperation, Idempotent, Operation
 from cqueue.core.types.results import Enqueued, Refusal
 from cqueue.core.types.rules import SINCE, Rules
 from tests.compatibility.releases.recordings import differences, recorded_by, recorded_fields, replay
-from tests.core.random_logs import fields_after
+from tests.core.swarm.requests import fields_after
 
 RELEASES: Final = range(LEVEL_FIRST, LEVEL)
 TOO_RARE: Final = (

@@ -41,7 +41,7 @@ from cqueue.core.types.operations import (
     SetSchedule,
     Update,
 )
-from tests.core.random_logs import fields_after
+from tests.core.swarm.requests import fields_after
 
 # Feature levels: which operations each version can read.
 
