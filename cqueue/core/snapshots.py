@@ -19,11 +19,12 @@ from msgspec.structs import astuple
 
 from cqueue.core.handlers.idempotency import ClientSession, IdempotencyStore, Remembered
 from cqueue.core.lifecycle import expiry, queue_limits, turns
+from cqueue.core.lifecycle.finished_lists import load_finished
 from cqueue.core.lifecycle.queue_limits import plan_key_refill, plan_refill
-from cqueue.core.lifecycle.retention import load_finished
 from cqueue.core.memory.job_memory import BEYOND_SIZE_BYTES, RESERVED_FOR_NEW_BYTES, size
 from cqueue.core.state.children import Family, Sweep
 from cqueue.core.state.deduplication import Delivered, Deliveries, Sessions, SessionState
+from cqueue.core.state.early_deletions import EarlyDeletion
 from cqueue.core.state.erasure_notes import ErasureNotes
 from cqueue.core.state.outages import Grace
 from cqueue.core.state.output import Output
@@ -113,6 +114,7 @@ class Snapshot(Struct, array_like=True):
     erasing_tags: list[TagHashes] = []
     erasure_notes: ErasureNotes = msgspec.field(default_factory=ErasureNotes)
     places: list[Place] = []
+    early_deletions: dict[str, EarlyDeletion] = {}
 
 
 _encoder = msgspec.msgpack.Encoder()
@@ -166,6 +168,7 @@ def dump(state: State, sessions: Sessions, keys: IdempotencyStore) -> Iterator[P
         list(state.erasing_tags) if any(state.erasing_tags) else [],
         state.erasure_notes,
         sorted([place for _, place in state.jobs.places], key=int),
+        state.early_deletions,
     )
     fields = astuple(snapshot)
     yield _array_head(len(fields))
@@ -236,6 +239,7 @@ def _load_state(snapshot: Snapshot) -> State:
     state.erasure_notes = snapshot.erasure_notes
     state.erased_index, state.erased_ms = snapshot.erased_index, snapshot.erased_ms
     state.paused_ms = snapshot.paused_ms
+    state.early_deletions = snapshot.early_deletions
     state.has_archiver, state.archiver_ms = snapshot.has_archiver, snapshot.archiver_ms
     state.uniques.load(snapshot.uniques)
     state.deliveries = Deliveries.load(snapshot.deliveries)

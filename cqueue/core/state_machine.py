@@ -95,13 +95,15 @@ def _follow_up(state: State) -> None:
 
 
 def _end_entry(state: State) -> None:
-    """After the operations of an entry, continue an erasure, and update children, parents and the lines at limits."""
+    """After the operations of an entry, continue an erasure, and update children, retention, parents and lines."""
     if state.erasing or state.erased_index == state.index:
         erasure.go_on(state)
         _follow_up(state)
     if state.children.sweeps and not state.erasing:
         sweep_children(state)
         _follow_up(state)
+    if state.surplus_now:
+        retention.delete_surplus(state)
     if state.children.parents_to_wake:
         wake_parents(state)
     if state.lines.changed:
@@ -279,6 +281,7 @@ class StateMachine:
         """Change a state that is about to be restored. Unlike a log entry, this runs no timer, which might raise."""
         for operation in operations:
             self._perform(operation)
+        retention.delete_surplus(self.state)
 
     def _perform_all(self, operations: list[ops.Operation]) -> list[Result]:
         """Apply the operations in order, consecutive ones of the same type as one batch where possible.

@@ -17,7 +17,7 @@ from itertools import islice
 from typing import Any, Final
 
 from cqueue.core.handlers import operator_verbs, queue_settings, update
-from cqueue.core.lifecycle import expiry, retention, transitions
+from cqueue.core.lifecycle import expiry, finished_lists, transitions
 from cqueue.core.memory import job_memory
 from cqueue.core.state.deduplication import Sessions
 from cqueue.core.state.outages import Grace
@@ -378,7 +378,7 @@ _OLD_RULES: Final[dict[str, tuple[Any, str, Any]]] = {
     "no-circles": (queue_settings, "closes_circle", _always(False)),
     "own-values-only": (Rules, "jobs_follow_queue_settings", False),
     "pauses-stop-expiry": (expiry, "ends_ms", lambda queue, ready_ms: ready_ms + queue.settings.expires_in_ms),
-    "successes-go-first": (retention, "_LINES", dict.fromkeys(retention._LINES, 0)),
+    "successes-go-first": (finished_lists, "_BY_STATUS", dict.fromkeys(finished_lists._BY_STATUS, 0)),
     "time-to-renew": (Grace, "prolong", _always(0)),
     "whatever-stopped-returns": (operator_verbs, "may_restart", lambda _state, job: job.status == DEAD),
 }

@@ -48,6 +48,9 @@ def diagnose(state: State, reach: Reach | None, now_ms: int) -> Diagnosis:
         for job in map(state.jobs.get, state.refused_spawns)
         if job and (detail := state.why_spawn_waits(job)) and reaches(reach, job.queue)
     ]
+    for name, deleted in state.early_deletions.items():
+        if deleted.is_recent(now_ms) and reaches(reach, name) and not name.endswith(TRANSIENT):
+            findings.append(Finding("dead_deleted", name, deleted.at_ms, detail=deleted.describe()))
     for name in state.unread_answers.by_queue:
         if reaches(reach, name):
             findings += _unread(state, name, now_ms)

@@ -22,7 +22,7 @@ from cqueue.core.handlers.steps import (
 )
 from cqueue.core.handlers.update import check_growth, check_newest, check_update, update, wake
 from cqueue.core.lifecycle import cleanups, eviction, given_up, transitions
-from cqueue.core.lifecycle.retention import resized
+from cqueue.core.lifecycle.finished_lists import resized
 from cqueue.core.lifecycle.rewinds import answers_after
 from cqueue.core.lifecycle.steps import steps_of, waits_of
 from cqueue.core.state.children import open_groups
@@ -40,6 +40,8 @@ def apply(state: State, job: Job, operation: ops.ById) -> Outcome:
     outcome = foresee(state, job, operation)
     if isinstance(outcome, Refusal):
         return outcome
+    if state.jobs.get(job.id) is None and isinstance(operation, ops.Purge | ops.Redrive):
+        return state.missing(job.id)  # Below feature level 13, the end of its lease has just deleted the job.
     refusal = _CHANGES[type(operation)](state, job, operation)
     is_cancelling = job.status == IN_PROGRESS and job.cancel_requested
     return refusal or replace(outcome, status=job.status, cancel_requested=is_cancelling)

@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from cqueue.core.handlers.queries import find_limit, limit_state, queue_state
 from cqueue.core.lifecycle import eviction, expiry, rollouts
+from cqueue.core.lifecycle.finished_lists import rebuild_if_damaged
 from cqueue.core.lifecycle.queue_limits import change_limit, plan_refill, update_key, update_limit
 from cqueue.core.lifecycle.retention import check_queues, delete_job, delete_queue, plan_check
 from cqueue.core.lifecycle.transitions import requeue
@@ -129,6 +130,7 @@ def drop_queue(state: State, operation: DropQueue) -> Accepted | Refusal:
         return Refusal("queue_not_empty", f"the queue {queue.name} has jobs whose results other jobs still need")
     if listed > constants.SETTLE_JOBS_MAX:
         return Refusal("queue_not_empty", f"the queue {queue.name} keeps too many finished jobs: purge them first")
+    rebuild_if_damaged(state, queue)
     # Oldest first, from level 6 on: the order decides in which order parents in other queues are no longer spared.
     for job_id in sorted(queue.finished_ids()) if state.rules.redrivable_jobs_keep_parents else queue.finished_ids():
         job = state.jobs[job_id]

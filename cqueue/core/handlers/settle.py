@@ -123,12 +123,12 @@ def settle_one(state: State, operation: ops.PerJob, item: Any, reach: Reach | No
     """Apply `operation` to one job. `item` is the job's id, or the element of `operation.jobs` that names the job."""
     job_id = _id(item)
     job = state.jobs.get(job_id)
-    if job is None:
-        return _settle_missing(state, operation, job_id, reach)
-    if reach is not None:
+    if job is not None and reach is not None:
         if not _is_accessible(state, operation, job, item, reach):
             return out_of_reach(job_id)
-        job = state.jobs[job_id]  # the check may have replaced the job by a copy
+        job = state.jobs.get(job_id)  # The check may have copied the job or, below feature level 13, deleted it.
+    if job is None:
+        return _settle_missing(state, operation, job_id, reach)
     job = _current(state, job)
     if type(item) is int:
         return operator_verbs.apply(state, job, operation)  # type: ignore[arg-type] # only `ops.ById` has bare ids

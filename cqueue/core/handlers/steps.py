@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from cqueue.core.lifecycle import eviction, rewinds
 from cqueue.core.lifecycle.cleanups import drop_action
-from cqueue.core.lifecycle.retention import resized
+from cqueue.core.lifecycle.finished_lists import resized
 from cqueue.core.lifecycle.steps import (
     NULL,
     StoredSteps,

@@ -10,9 +10,9 @@ from __future__ import annotations
 from bisect import insort
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping
-from itertools import islice
 from typing import Final, NamedTuple
 
+from cqueue.core.lifecycle.finished_lists import oldest
 from cqueue.core.lifecycle.retention import delete_job
 from cqueue.core.memory.accounts import LINES, Quota
 from cqueue.core.memory.job_memory import (
@@ -257,11 +257,12 @@ def _delete(state: State, queues: Collection[str], lines: int, is_over: Callable
         at, _, name = place = fullest.pop()
         if place not in _places(state, name, lines):
             continue  # The list has changed, and is in `fullest` again under its new size.
-        jobs = state.jobs.some(list(islice(state.queues[name].lines[-at], constants.SWEEP_JOBS_MAX)))
+        jobs = oldest(state, state.queues[name], -at, constants.SWEEP_JOBS_MAX)
         parents = state.jobs.find([parent_id for job in jobs if job.parents for parent_id in job.parents.ids])
         for job in jobs:
             if not is_over():
                 break
+            state.note_early_deletion([job], "memory")
             delete_job(state, job)
             deleted += 1
         # Parents that are no longer spared have joined the lists of their queues.

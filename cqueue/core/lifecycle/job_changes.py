@@ -10,7 +10,7 @@ from typing import Any, Final, Literal, NamedTuple, get_args
 
 from cqueue.core.lifecycle import expiry, turns
 from cqueue.core.lifecycle.expiry import expire_in, set_deadline
-from cqueue.core.lifecycle.retention import load_finished, rank_again
+from cqueue.core.lifecycle.finished_lists import load_finished, rank_again, rebuild_if_damaged
 from cqueue.core.state.queues import Queue
 from cqueue.core.state.state import State
 from cqueue.core.structures.containers import TimeCounts
@@ -240,12 +240,16 @@ def change_rules(state: State, level: int) -> None:
     """Take on the rules for an entry of another feature level, and convert the state if these rules need that."""
     before, state.rules = state.rules, rules_after(state.rules, level)
     if before.jobs_follow_queue_settings and state.rules is not before:
-        rank_again(state)
+        for queue in state.queues.values():
+            if state.rules.retention_follows_operations:
+                rebuild_if_damaged(state, queue)
+            rank_again(state, queue)
     elif state.rules.jobs_follow_queue_settings and not before.jobs_follow_queue_settings:
         _convert_all(state)
     if state.rules.jobs_take_defaults and not before.jobs_take_defaults:
         state.defaults_index = state.index + 1
-    if state.rules.limits_give_turns and not before.limits_give_turns:
+    may_be_blocked = state.rules.erasure_spares_shared_limits and not before.erasure_spares_shared_limits
+    if may_be_blocked or (state.rules.limits_give_turns and not before.limits_give_turns):
         for limit in state.shared_limits:
             for weight, name, _ in limit.places:
                 turns.show_or_hide(state, state.queues[name], limit.name, weight)

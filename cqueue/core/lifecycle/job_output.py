@@ -8,7 +8,7 @@ of a dead-letter queue neither write nor replace any output.
 from __future__ import annotations
 
 from cqueue.core.lifecycle import eviction
-from cqueue.core.lifecycle.retention import resized
+from cqueue.core.lifecycle.finished_lists import resized
 from cqueue.core.lifecycle.steps import steps_of
 from cqueue.core.state.output import OUTPUT_BYTES, RUN_BYTES, Output
 from cqueue.core.state.state import State

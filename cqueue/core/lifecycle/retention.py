@@ -3,60 +3,45 @@
 A queue keeps as many finished jobs, and as long, as its settings say. Jobs that others depend on are kept regardless,
 because those may read their results: for unfinished jobs always, and for redrivable jobs while there is memory. The
 children of a job are kept for the same reason, until the job is concluded or deleted, and are then deleted before it.
+
+The number is enforced at the end of a log entry, so that no job disappears while a transition or a request uses it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
-from typing import Final
+from itertools import islice
 
 from cqueue.core.lifecycle.cleanups import drop_action
+from cqueue.core.lifecycle.finished_lists import (
+    COUNTED,
+    FAILURES,
+    STOPPED,
+    SUCCESSES,
+    exempt,
+    has_empty_list,
+    is_listed,
+    make_deletable,
+    oldest_of_each,
+    rebuild,
+)
 from cqueue.core.memory.job_memory import BEYOND_SIZE_BYTES, book, carried_by, labels_bytes, memory_of
-from cqueue.core.state.children import groups_of, has_passed_failures
+from cqueue.core.state.children import groups_of
 from cqueue.core.state.queues import Queue
 from cqueue.core.state.state import State
 from cqueue.core.structures.containers import by_queue, grouped
 from cqueue.core.structures.fair_queue import FairQueue
 from cqueue.core.types import constants
 from cqueue.core.types.jobs import (
-    CANCELLED,
     CONCLUDED,
     DEAD,
-    EXPIRED,
-    FINISHED,
     REDRIVABLE,
     WAITING,
     Details,
     Job,
     Parents,
-    Status,
 )
 from cqueue.core.types.operations import NewJob, Reach, reaches
 from cqueue.core.types.results import Refusal
-
-_LINES: Final[dict[Status, int]] = {CONCLUDED: 0, CANCELLED: 1, EXPIRED: 1, DEAD: 2}
-"""The retention list of each final status. Lower lists are deleted first: successes first, DEAD jobs last."""
-_RANKS: Final = (0, 2, 3)
-"""The position in `Queue.lines` of each list of `Queue.finished`."""
-
-
-def _rank_of(state: State, job: Job) -> int:
-    """The position in `Queue.lines` of a finished job's retention list, unless an unfinished job depends on the job."""
-    rules, details = state.rules, job.details
-    if details is not None:
-        if details.is_parent and rules.redrivable_jobs_keep_parents and state.dependencies.redrivable(job.id):
-            return 1 if job.status == CONCLUDED else 4
-        if job.status == CONCLUDED and rules.partial_success_stays_longer and has_passed_failures(job):
-            return _RANKS[_LINES[DEAD]]  # Otherwise its failed children would push its result out.
-    return _RANKS[_LINES[job.status]] if rules.successes_are_deleted_first else 0
-
-
-def make_deletable(state: State, job: Job) -> None:
-    """Append a finished job to its retention list, so that it can be deleted. Change its size only inside `resized`."""
-    queue, rank = state.queues[job.queue], _rank_of(state, job)
-    queue.lines[rank].add([job.id])
-    queue.account.grow_finished(rank, memory_of([job]))
 
 
 def apply_to(state: State, job: Job) -> None:
@@ -66,72 +51,105 @@ def apply_to(state: State, job: Job) -> None:
         keep_newest(state, state.queues[job.queue], 1)
 
 
-def exempt(state: State, job: Job) -> None:
-    """Remove a finished job from its retention list, so that retention does not delete it."""
-    queue, rank = state.queues[job.queue], _rank_of(state, job)
-    queue.lines[rank].discard(job.id)
-    queue.account.grow_finished(rank, -memory_of([job]))
+def keep_newest(state: State, queue: Queue, added: int) -> None:
+    """After `added` jobs were listed, have at most that many deleted while the queue exceeds `retention_jobs`."""
+    if sum(queue.counts.values()) > queue.settings.retention_jobs:
+        over = min(queue.kept - queue.settings.retention_jobs, added)
+        if over > 0 and state.rules.retention_follows_operations:
+            state.surplus_now[queue.name] = state.surplus_now.get(queue.name, 0) + over
+        elif over > 0:
+            _delete_at_once(state, queue, over)
+    if not queue.retention_due_ms:
+        plan_check(state, queue, only_by_age=state.rules.retention_follows_operations)
 
 
-@contextmanager
-def resized(state: State, job: Job) -> Iterator[None]:
-    """Wrap a change of a job's size, to keep the memory of its retention list correct if the job is deletable."""
-    before_bytes = memory_of([job])
-    yield
-    if is_listed(state, job):
-        state.account_of(job).grow_finished(_rank_of(state, job), memory_of([job]) - before_bytes)
+def delete_surplus(state: State) -> None:
+    """At the end of a log entry, delete the jobs that its finished jobs have pushed beyond `retention_jobs`."""
+    surplus, state.surplus_now = state.surplus_now, {}
+    for name in sorted(surplus):
+        if (queue := state.queues.get(name)) is None:
+            continue
+        left = surplus[name]
+        for rank, count in _surplus_of(state, queue).items():
+            deleted = min(count, left)
+            left -= deleted
+            # Only successes go in one batch: the deletion of a redrivable job may list its dependencies.
+            for batch in (deleted,) if rank == SUCCESSES else [1] * deleted:
+                _delete_first(state, queue, rank, batch)
 
 
-def load_finished(state: State, job_ids: list[int]) -> None:
-    """Append these finished jobs to their retention lists. `job_ids` must be in the order in which they finished."""
-    for job in state.jobs.some(job_ids):
-        make_deletable(state, job)
+def _surplus_of(state: State, queue: Queue) -> dict[int, int]:
+    """How many jobs of each list exceed `retention_jobs`. Lists without such jobs are left out.
+
+    The newest successes keep a share. It displaces cancelled and expired jobs, but beside DEAD jobs it comes on top.
+    """
+    most = queue.settings.retention_jobs
+    successes, stopped, dead = map(len, queue.finished)
+    share = -(-most // constants.SUCCESSES_SHARE) if state.rules.successes_keep_share else 0
+    room = most - stopped - dead
+    if room >= share:
+        return {SUCCESSES: successes - room} if successes > room else {}
+    stopped_max = max(most - dead - min(successes, share), 0)
+    surplus = {SUCCESSES: successes - share, STOPPED: stopped - stopped_max, FAILURES: dead - most}
+    return {rank: count for rank, count in surplus.items() if count > 0}
 
 
-def plan_check(state: State, queue: Queue) -> None:
+def _delete_first(state: State, queue: Queue, rank: int, count: int) -> None:
+    if count:
+        ids = queue.lines[rank].take(count)
+        jobs = state.jobs.some(ids)
+        queue.account.grow_finished(rank, -memory_of(jobs))
+        if rank == FAILURES:
+            state.note_early_deletion(jobs, "retention_jobs")
+        _delete(state, ids, queue)
+
+
+def _delete_at_once(state: State, queue: Queue, over: int) -> None:
+    """Below feature level 13, delete `over` jobs in the middle of the transition that has listed another job."""
+    for rank in COUNTED:
+        count = min(over, len(queue.lines[rank]))
+        ids = list(islice(queue.lines[rank], count))
+        if len(set(ids)) < count or not all(state.jobs.find(ids)):
+            rebuild(state, queue)
+            keep_newest(state, queue, over)
+            return
+        _delete_first(state, queue, rank, count)
+        over -= count
+        if not over:
+            return
+
+
+def plan_check(state: State, queue: Queue, *, only_by_age: bool = False) -> None:
     """Schedule the next check of the finished jobs of `queue`, according to its settings.
 
     If its oldest finished job is deleted before that, the check finds nothing to do and schedules the next one.
     """
     due_ms = 0
-    if oldest := [state.jobs[line.first].finished_ms for line in queue.finished if line]:
-        is_over = queue.kept > queue.settings.retention_jobs
-        due_ms = state.now_ms if is_over else min(oldest) + queue.settings.retention_ms
+    if ends_ms := [job.finished_ms for job in oldest_of_each(state, queue).values()]:
+        is_over = not only_by_age and _surplus_of(state, queue)
+        due_ms = state.now_ms if is_over else min(ends_ms) + queue.settings.retention_ms
     queue.retention_due_ms = state.retention.move(queue.name, queue.retention_due_ms, due_ms)
 
 
 def first_deletion_of_dead(state: State, queue: Queue) -> int:
     """When a queue's list for DEAD jobs loses its first job by age; 0 if the queue has no such job to delete."""
-    line = queue.finished[_LINES[DEAD]]
-    if not (queue.counts[DEAD] and line):
-        return 0
-    return state.jobs[line.first].finished_ms + queue.settings.retention_ms
+    line = queue.lines[FAILURES]
+    first = state.jobs.get(line.first) if queue.counts[DEAD] and line else None
+    return 0 if first is None else first.finished_ms + queue.settings.retention_ms
 
 
 def check(state: State, queue: Queue) -> None:
     """Delete the finished jobs that are too old or too many, up to `constants.SWEEP_JOBS_MAX`."""
-    settings = queue.settings
+    too_old_ms = state.now_ms - queue.settings.retention_ms
     for _ in range(constants.SWEEP_JOBS_MAX):
-        are_too_many = queue.kept > settings.retention_jobs
-        firsts = [state.jobs[line.first] for line in queue.finished if line]
-        over = [job for job in firsts if are_too_many or job.finished_ms + settings.retention_ms <= state.now_ms]
+        firsts, surplus = oldest_of_each(state, queue), _surplus_of(state, queue)
+        over = [job for rank, job in firsts.items() if rank in surplus or job.finished_ms <= too_old_ms]
         if not over:
             break
+        if over[0].finished_ms > too_old_ms:
+            state.note_early_deletion(over[:1], "retention_jobs")
         delete_job(state, over[0])
     if queue.name in state.queues:
-        plan_check(state, queue)
-
-
-def keep_newest(state: State, queue: Queue, added: int) -> None:
-    """After `added` jobs finished, delete at most that many finished jobs while the queue exceeds `retention_jobs`."""
-    if sum(queue.counts.values()) > queue.settings.retention_jobs:
-        over = min(queue.kept - queue.settings.retention_jobs, added)
-        for rank, line in zip(_RANKS, queue.finished, strict=True) if over > 0 else ():
-            if ids := line.take(min(over, len(line))):
-                queue.account.grow_finished(rank, -memory_of(state.jobs.some(ids)))
-                _delete(state, ids, queue)
-                over -= len(ids)
-    if not queue.retention_due_ms:
         plan_check(state, queue)
 
 
@@ -160,7 +178,7 @@ def _stop_sparing(state: State, parents: Parents) -> None:
     for parent_id in parents.ids:
         parent = state.jobs.get(parent_id)
         is_last = state.rules.redrivable_jobs_keep_parents and state.dependencies.redrivable(parent_id) == 1
-        if parent is None or not is_last or not is_listed(state, parent):
+        if parent is None or not is_last or not is_listed(state, parent) or _is_ending(state, parent):
             state.dependencies.count(parent_id, 0, -1)
             continue
         exempt(state, parent)
@@ -170,24 +188,11 @@ def _stop_sparing(state: State, parents: Parents) -> None:
         plan_check(state, state.queues[parent.queue])
 
 
-def rank_again(state: State) -> None:
-    """After a change of the feature level, move each finished job to the retention list that the new rules give it."""
-    for queue in state.queues.values():
-        for rank, line in zip(_RANKS, queue.finished, strict=True):
-            others = [job for job in state.jobs.some(list(line)) if job.details and _rank_of(state, job) != rank]
-            for job in others:
-                line.discard(job.id)
-                queue.account.grow_finished(rank, -memory_of([job]))
-                make_deletable(state, job)
-
-
-def is_listed(state: State, job: Job) -> bool:
-    """Whether a job is in a retention list: it is finished, and neither its parent nor a dependent still needs it."""
-    details = job.details
-    if details is None or job.status not in FINISHED:
-        return job.status in FINISHED
-    is_kept = (details.origin is not None and details.origin.is_kept) or job.id in state.children.retiring
-    return not is_kept and not (details.is_parent and state.dependencies.is_needed(job.id))
+def _is_ending(state: State, job: Job) -> bool:
+    """Whether a finished job has yet to join its empty list. Only below feature level 13 is a job deleted so early."""
+    if has_empty_list(state, job):
+        rebuild(state, state.queues[job.queue])
+    return has_empty_list(state, job)
 
 
 def delete_job(state: State, job: Job) -> None:

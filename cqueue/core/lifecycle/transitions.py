@@ -13,7 +13,7 @@ from typing import cast
 
 from msgspec.structs import replace
 
-from cqueue.core.lifecycle import expiry, job_output, queue_limits, retention, returns
+from cqueue.core.lifecycle import expiry, finished_lists, job_output, queue_limits, retention, returns
 from cqueue.core.lifecycle.cleanups import new_cleanup
 from cqueue.core.lifecycle.job_changes import JobChange, own_of, renew
 from cqueue.core.lifecycle.steps import end_waits
@@ -393,8 +393,8 @@ def _is_superseded(state: State, job: Job, details: Details) -> bool:
 
 def reopen(state: State, job: Job) -> None:
     """Undo the end of a DEAD or CANCELLED job, and what it caused. The caller then gives it another status."""
-    if retention.is_listed(state, job):
-        retention.exempt(state, job)
+    if finished_lists.is_listed(state, job):
+        finished_lists.exempt(state, job)
     job.finished_ms = job.finished_index = 0
     state.account_of(job).reserve(reserved(job))
     if not job.is_dead_letter:

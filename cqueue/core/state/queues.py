@@ -347,6 +347,10 @@ class Finished:
         """Append jobs that have just finished, none of which may be present."""
         self._order += ids
 
+    def clear(self) -> None:
+        """Remove all ids."""
+        self._order, self._gone, self._gone_places = deque(), {}, 0
+
     def discard(self, job_id: int) -> None:
         """Remove an id, which must be present, from any position."""
         order, gone = self._order, self._gone

@@ -18,6 +18,7 @@ from cqueue.core.memory.job_memory import add_changes, book, is_error, unrecorde
 from cqueue.core.state.change_feed import Feed, FeedEvent
 from cqueue.core.state.children import Children, Family
 from cqueue.core.state.deduplication import Deliveries
+from cqueue.core.state.early_deletions import Cause, EarlyDeletion, note
 from cqueue.core.state.erasure_notes import ErasureNotes
 from cqueue.core.state.outages import Grace
 from cqueue.core.state.output import Output
@@ -33,7 +34,7 @@ from cqueue.core.types import constants
 from cqueue.core.types.feature_level import LEVEL_FIRST
 from cqueue.core.types.histograms import MINUTE_MS
 from cqueue.core.types.id_ranges import token_at
-from cqueue.core.types.jobs import FAILURES, TRANSIENT, WAITING, Change, ChangeEvent, Job
+from cqueue.core.types.jobs import DEAD, FAILURES, TRANSIENT, WAITING, Change, ChangeEvent, Job
 from cqueue.core.types.results import Refusal
 from cqueue.core.types.rules import Rules, rules_at
 from cqueue.core.types.settings import QueueSettings
@@ -69,6 +70,7 @@ class State:
         expiries: deadlines of waiting jobs. queue_expiries: when a job has waited too long for its first consumer, by
             queue.
         retention: when to check the finished jobs of a queue.
+        early_deletions: the DEAD jobs that were deleted because of a limit, by queue.
         refills: when the rate limit of a queue allows the next job.
         key_refills: when to check the rate limit of a limit key, as (queue, key).
         lines: the consumers that wait for their turn at a limit.
@@ -95,6 +97,7 @@ class State:
         ready_now: what it made ready.
         finished_now: ids of jobs that finished, were purged unfinished, or became dead letters.
         written_now: ids of jobs whose output has changed.
+        surplus_now: {queue: how many jobs it has finished beyond `retention_jobs`}.
         gone_now: jobs that it finished and deleted, so that waiting clients still see their result.
         ran_now: {job id: how long its handler ran in ms}, for the jobs that it concluded with such a time.
         looked_now, notified_now: number of dependents that it examined, and that it notified of the end of a parent.
@@ -134,6 +137,7 @@ class State:
     expiries: TimerWheel[int] = field(default_factory=TimerWheel)
     queue_expiries: TimerWheel[str] = field(default_factory=TimerWheel)
     retention: TimerWheel[str] = field(default_factory=TimerWheel)
+    early_deletions: dict[str, EarlyDeletion] = field(default_factory=dict)
     refills: TimerWheel[str] = field(default_factory=TimerWheel)
     key_refills: TimerWheel[tuple[str, str]] = field(default_factory=TimerWheel)
     outputs: dict[int, Output] = field(default_factory=dict)
@@ -159,6 +163,7 @@ class State:
     ready_now: set[Ready] = field(default_factory=set)
     finished_now: list[int] = field(default_factory=list)
     written_now: list[int] = field(default_factory=list)
+    surplus_now: dict[str, int] = field(default_factory=dict)
     gone_now: dict[int, Job] = field(default_factory=dict)
     ran_now: dict[int, int] = field(default_factory=dict)
     looked_now: int = 0
@@ -243,6 +248,12 @@ class State:
             self.statistics.failures.forget_errors(is_meant)
         if self.feed is not None:
             self.feed.forget_errors(list(filter(is_meant, self.feed.errors)) if job_ids is None else job_ids)
+
+    def note_early_deletion(self, jobs: list[Job], cause: Cause) -> None:
+        """Record for the status that a limit deletes these jobs, as far as they are DEAD."""
+        for job in jobs:
+            if job.status == DEAD and self.rules.successes_keep_share:
+                note(self.early_deletions, job.queue, cause, self.now_ms)
 
     def work_queues(self) -> dict[str, Queue]:
         """The queues whose waiting jobs are a backlog: all but the transient queues."""

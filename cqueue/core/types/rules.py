@@ -272,6 +272,10 @@ class Rules(Struct, frozen=True):
 
     erasure_spares_shared_limits: Annotated[bool, V1_4]
     """Before, an erasure forgot the state of a shared limit that had the name of the erased job's limit key."""
+    retention_follows_operations: Annotated[bool, V1_4]
+    """Before, `retention_jobs` deleted a job in the middle of the transition that had finished another job."""
+    successes_keep_share: Annotated[bool, V1_4]
+    """Before, failed jobs could push all successes out of `retention_jobs`, and DEAD jobs were deleted unnoticed."""
 
 
 SINCE: Final[dict[str, int]] = {rule.name: get_args(rule.type)[1] for rule in fields(Rules) if rule.name != "level"}

@@ -121,6 +121,7 @@ class Model(State):
         if self.planned and not self.erasing:
             settle.sweep_children(self)
             follow_up(self)
+        self.delete_surplus()
         settle.wake_parents(self)
         for job in [job for job in self.jobs_of(None, "BLOCKED") if cleanup_of(job).failed_id]:
             go_on(self, job)

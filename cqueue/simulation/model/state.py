@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from math import ceil
 from typing import Final
 
 from msgspec.structs import asdict
@@ -12,7 +13,7 @@ from cqueue.core.memory.accounts import CHANGE_BYTES
 from cqueue.core.memory.job_memory import ORDER_KEY_BYTES, TIME_BYTES, UNIQUE_KEY_BYTES
 from cqueue.core.structures.waiting_lines import LimitId, Selector
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V1_1, V1_3
+from cqueue.core.types.feature_level import LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V1_1, V1_3, V1_4
 from cqueue.core.types.settings import QueueSettings
 from cqueue.core.types.tag_hashes import TagHashes
 from cqueue.simulation.model import children, cleanups, jobs, output, own_values, steps
@@ -47,6 +48,7 @@ class State:
     index, now_ms: the index and time of the last log entry.
     rules: the feature level (version of the behaviour) that applies to that entry.
     deleted: jobs that the last entry both finished and deleted.
+    surplus: the queue of each job that the current entry has finished beyond `retention_jobs`.
     notifications: finished and redriven jobs whose dependent jobs have not been notified yet.
     examined, notified: how many dependent jobs the last entry examined and notified.
     planned: (action, child id) for each action that a change of a parent job still has to apply to a child.
@@ -75,6 +77,7 @@ class State:
         self.schedules: list[Record] = []
         self.shared_limits: list[Record] = []
         self.deleted: list[Record] = []
+        self.surplus: list[str] = []
         self.notifications: list[Record] = []
         self.planned: list[tuple[str, int]] = []
         self.erasing: list[tuple[int, TagHashes]] = []
@@ -565,16 +568,33 @@ class State:
             self.last_finish_number += 1
             job["finish_number"] = self.last_finish_number
             finished = self.deletable(queue["name"])
-            if len(finished) > queue["retention_jobs"]:
+            if len(finished) > queue["retention_jobs"] and self.rules >= V1_4:
+                self.surplus = [*self.surplus, queue["name"]]
+            elif len(finished) > queue["retention_jobs"]:
                 self.delete(finished[0])
             if queue["cleanup_ms"] is None:
                 self.plan_cleanup(queue)
+
+    def too_many(self, queue: Record) -> list[Record]:
+        """The finished jobs beyond `retention_jobs`. From level 13 on, never the newest successes."""
+        most, finished = queue["retention_jobs"], self.deletable(queue["name"])
+        successes, stopped, dead = ([job for job in finished if self.importance(job) == rank] for rank in range(3))
+        newest = successes[::-1][: ceil(most / constants.SUCCESSES_SHARE)] if self.rules >= V1_4 else []
+        in_order = successes[: len(successes) - len(newest)] + stopped + newest + dead
+        return [job for job in in_order[: max(len(finished) - most, 0)] if job not in newest]
+
+    def delete_surplus(self) -> None:
+        """At the end of an entry, delete at most one job for each job that has finished beyond `retention_jobs`."""
+        for name in filter(self.has_queue, sorted(set(self.surplus))):
+            for job in self.too_many(self.queue(name))[: self.surplus.count(name)]:
+                self.delete(job)
+        self.surplus = []
 
     def plan_cleanup(self, queue: Record) -> None:
         """Set when the queue's finished jobs are checked next; later changes do not move this time."""
         finished = self.deletable(queue["name"])
         queue["cleanup_ms"] = None
-        if len(finished) > queue["retention_jobs"]:
+        if self.too_many(queue):
             queue["cleanup_ms"] = self.now_ms
         elif finished:
             oldest_ms = min(job["finished_ms"] for job in self.first_of_each_kind(finished))

@@ -117,9 +117,9 @@ def clean_up(state: State, queue: Record) -> None:
     """Delete finished jobs of a queue that are too many or too old, up to the limit per entry."""
     for _ in range(constants.SWEEP_JOBS_MAX):
         finished = state.deletable(queue["name"])
-        are_too_many = len(finished) > queue["retention_jobs"]
+        too_many = state.too_many(queue)
         for job in state.first_of_each_kind(finished):
-            if are_too_many or job["finished_ms"] + queue["retention_ms"] <= state.now_ms:
+            if job in too_many or job["finished_ms"] + queue["retention_ms"] <= state.now_ms:
                 state.delete(job)
                 break
     state.plan_cleanup(queue)

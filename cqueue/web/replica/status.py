@@ -154,7 +154,7 @@ def _reads_jobs(caller: Principal) -> bool:
 
 def _without_texts(finding: Finding) -> Finding:
     """Replace the detail of a problem of a queue, which can quote an error, a reason or a key of a job."""
-    if finding.code in {"limit_missing", "schedule_unclaimed"}:  # the detail is the name of a queue or schedule
+    if finding.code in {"limit_missing", "schedule_unclaimed", "dead_deleted"}:  # the detail says nothing of a job
         return finding
     return replace(finding, detail=_NEUTRAL_DETAILS.get(finding.code, _NO_REASON))
 

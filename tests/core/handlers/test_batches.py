@@ -13,7 +13,7 @@ from cqueue.core.lifecycle import transitions
 from cqueue.core.memory.job_memory import TIME_BYTES
 from cqueue.core.state_machine import StateMachine
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import LEVEL, LEVEL_FIRST
+from cqueue.core.types.feature_level import LEVEL, LEVEL_FIRST, V1_3
 from cqueue.core.types.jobs import Backoff, DependsOn, GroupKeys, Unique
 from cqueue.core.types.operations import (
     Conclude,
@@ -137,8 +137,9 @@ def test_jobs_with_options_are_concluded_as_a_batch(options: Options, *, has_tok
 
 
 @pytest.mark.parametrize("options", [OPTIONS["tag"], OPTIONS["none"]], ids=["a tag", "by id"])
-def test_concludes_in_one_entry_do_not_show_jobs_that_are_deleted_at_once(queue: Driver, options: Options) -> None:
+def test_concludes_in_an_old_entry_do_not_show_jobs_that_are_deleted_at_once(options: Options) -> None:
     """As in earlier versions, because the receipt of an idempotency key stores whether the job was shown."""
+    queue = Driver(V1_3)
     queue.set_queue(retention_jobs=0)
     queue.perform(Enqueue([NewJob("mail", b"1", options=options)] * 2))
     results = queue.perform(*[Conclude([Conclusion(job_id)]) for job_id in queue.dequeue_ids(2)])

@@ -159,9 +159,9 @@ def test_concluding_many_jobs_at_once_equals_concluding_them_one_by_one() -> Non
         )
     ]  # fmt: skip
     [settled] = together.perform(Conclude(said))
-    outcomes = [apart.perform(Conclude([each]))[0].outcomes[0] for each in said]
+    outcomes = [alone.outcomes[0] for alone in apart.perform(*[Conclude([each]) for each in said])]
     assert [word(outcome) for outcome in settled.outcomes] == [word(outcome) for outcome in outcomes]
-    assert [word(outcome) for outcome in outcomes].count("gone") == 1
+    assert together.stats("a") == {"CONCLUDED": 2}
     for queue in (together, apart):
         assert not invariants.check(queue.machine)
     assert together.stats("a") == apart.stats("a")

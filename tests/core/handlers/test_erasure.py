@@ -9,10 +9,11 @@ import pytest
 
 from cqueue.core.state.change_feed import ChangeFilter
 from cqueue.core.types import operations as ops
-from cqueue.core.types.feature_level import V0_8, V0_9, V1_0, level_of
+from cqueue.core.types.feature_level import LEVEL, V0_8, V0_9, V1_0, V1_3, level_of
 from cqueue.core.types.jobs import Attribute, DependsOn, GroupKeys, Options, Unique
 from cqueue.core.types.queries import GetChildren, ListFailures, TraceJobs
 from cqueue.core.types.results import Traced
+from cqueue.core.types.settings import LimitSettings
 from cqueue.core.types.tag_hashes import hashes_of
 from tests.compatibility.replicated_texts import REMOVED
 from tests.core.driver import Driver
@@ -322,3 +323,19 @@ def test_the_children_and_next_jobs_of_shared_work_stay(shop: Driver, tags: Any,
     add_next(shop, "index", "publish", tags=tags)
     erase(shop, 1, 2, **BUYER)
     assert stored(shop) == left
+
+
+@pytest.mark.parametrize("level", [V1_3, LEVEL])
+def test_an_erasure_leaves_the_shared_limit_with_the_name_of_a_limit_key_open(level):
+    """An old entry still blocks the limit, but the upgrade opens it again."""
+    queue = Driver(level)
+    queue.perform(ops.SetLimit("api", LimitSettings(max_in_progress=1)))
+    queue.enqueue("mail", queue="other", group_keys=GroupKeys(limit="api"))
+    queue.enqueue("call", "call", group_keys=GroupKeys(shared="api"))
+    assert queue.dequeue_ids() + queue.dequeue_ids() == [2]
+    erase(queue, 1)
+    queue.conclude(2)
+    if level == V1_3:
+        assert queue.dequeue_ids() == []
+        queue.level = LEVEL
+    assert queue.dequeue_ids() == [3]

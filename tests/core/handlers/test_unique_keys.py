@@ -171,7 +171,8 @@ def test_a_window_ends_exactly_at_its_time(queue: Driver, limit: Callable[..., N
     queue.enqueue("mail", unique=WINDOW)
     queue.dequeue()
     queue.conclude(1)
-    queue.cancel(*queue.enqueue("mail"))
+    queue.enqueue("mail")
+    queue.conclude(*queue.dequeue_ids())
     assert queue.status(1) == "gone"
     limit(SWEEP_JOBS_MAX=0)
     queue.pass_time(9_999)

@@ -27,7 +27,7 @@ from cqueue.core.types.operations import (
     SetSchedule,
 )
 from cqueue.simulation import invariants
-from tests.core.driver import LEASE_MS, START_MS, Driver, given_a_dead_job, word
+from tests.core.driver import LEASE_MS, START_MS, Driver, given_a_dead_job, given_a_job, word
 
 SECOND_MS = 1_000
 MINUTE_MS = 60_000
@@ -440,14 +440,14 @@ def kept(queue: Driver, ids: list[int]) -> list[int]:
 
 
 def test_a_lower_retention_keeps_the_dead_job(queue: Driver) -> None:
-    """Successes go first, although they are newer; then the older of the other two."""
+    """The older of the other two failures goes first. The only success keeps its share, at last on top."""
     ids = given_one_of_each(queue)
     left = []
     for retention_jobs in (3, 2, 1):
         queue.set_queue(retention_jobs=retention_jobs)
         queue.pass_time(0)
         left.append(kept(queue, ids))
-    assert left == [ids[:3], [ids[0], ids[2]], ids[:1]]
+    assert left == [[ids[0], *ids[2:]], [ids[0], ids[3]], [ids[0], ids[3]]]
 
 
 def test_time_ends_the_retention_of_all_alike(queue: Driver) -> None:
@@ -518,7 +518,7 @@ def test_a_needed_parent_is_kept_beyond_all_limits(queue: Driver) -> None:
     dead = given_a_dead_job(queue)
     assert queue.statuses(1, dead) == ["CONCLUDED", "DEAD"]
     queue.cancel(child)
-    queue.pass_time(0)
+    given_a_job(queue, "CONCLUDED")
     assert queue.statuses(1, child, dead) == ["gone", "gone", "DEAD"]
 
 
@@ -528,6 +528,7 @@ def test_a_dead_job_that_is_repaired_counts_as_a_success(queue: Driver) -> None:
     queue.redrive(repaired)
     take(queue)
     queue.conclude(repaired)
+    given_a_job(queue, "CONCLUDED")
     queue.set_queue(retention_jobs=1)
     queue.pass_time(0)
     assert queue.statuses(repaired, dead) == ["gone", "DEAD"]

@@ -11,8 +11,18 @@ from cqueue.core.memory import job_memory
 from cqueue.core.types import constants
 from cqueue.core.types.feature_level import V0_6
 from cqueue.core.types.jobs import Unique
-from cqueue.core.types.operations import Conclude, Conclusion, Enqueue, NewJob, Options, SetBounds
-from cqueue.core.types.queries import GetHistory, GetJob, ScopedQuery
+from cqueue.core.types.operations import (
+    Cancel,
+    Conclude,
+    Conclusion,
+    DropQueue,
+    Enqueue,
+    NewJob,
+    Options,
+    SetBounds,
+    SetQueue,
+)
+from cqueue.core.types.queries import Diagnose, GetHistory, GetJob, ScopedQuery
 from cqueue.core.types.results import Accepted, Refusal
 from cqueue.simulation import invariants
 from tests.core.driver import LEASE_MS, START_MS, Driver, given_a_dead_job, given_a_job
@@ -342,3 +352,50 @@ def test_the_first_dead_job_is_deleted_when_its_retention_ends(queue: Driver) ->
     dead = queue.job(given_a_dead_job(queue))
     state = queue.machine.state
     assert first_deletion_of_dead(state, state.queues["default"]) == dead.finished_ms + 5_000
+
+
+@pytest.mark.parametrize(
+    ("failed", "kept"),
+    [
+        ({"CANCELLED": 20}, {"CONCLUDED": 2, "CANCELLED": 18}),
+        ({"DEAD": 20}, {"CONCLUDED": 2, "DEAD": 20}),
+        ({"DEAD": 19, "EXPIRED": 1}, {"CONCLUDED": 2, "DEAD": 19}),
+        ({"DEAD": 17}, {"CONCLUDED": 3, "DEAD": 17}),
+    ],
+)
+def test_the_newest_successes_keep_a_tenth_that_displaces_no_dead_job(shop, failed, kept):
+    shop.set_queue(retention_jobs=20)
+    ids = [given_a_job(shop, status) for status, jobs in {**failed, "CONCLUDED": 5}.items() for _ in range(jobs)]
+    assert shop.stats() == kept
+    assert shop.statuses(*ids[-2:]) == ["CONCLUDED"] * 2
+    assert early_deletions(shop) == {}
+
+
+def early_deletions(queue, reach=None):
+    findings = queue.machine.query(Diagnose(reach)).findings
+    return {each.subject: each.detail for each in findings if each.code == "dead_deleted"}
+
+
+@pytest.mark.parametrize(
+    "change", [SetQueue("default", retention_jobs=1), SetBounds(100, 1_500)], ids=["count", "memory"]
+)
+def test_the_status_says_for_an_hour_that_a_limit_has_deleted_dead_jobs(queue, change, wording):
+    for _ in range(2):
+        given_a_job(queue, "DEAD")
+    queue.perform(change)
+    given_a_job(queue, "DEAD")
+    queue.restart()
+    assert early_deletions(queue) == wording
+    assert early_deletions(queue, ("others",)) == {}
+    queue.pass_time(3_600_000)
+    assert early_deletions(queue) == {}
+
+
+def test_early_deletions_are_remembered_for_a_limited_number_of_queues(queue, limit):
+    limit(QUEUES_MAX=1)
+    for name in "ab":
+        queue.set_queue(name, retention_jobs=1)
+        given_a_dead_job(queue, queue=name)
+        given_a_dead_job(queue, queue=name)
+        queue.perform(Cancel(queue.enqueue("mail", queue=name)), DropQueue(name))
+    assert list(early_deletions(queue)) == ["b"]
