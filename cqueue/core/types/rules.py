@@ -272,6 +272,8 @@ class Rules(Struct, frozen=True):
 
     erasure_spares_shared_limits: Annotated[bool, V1_4]
     """Before, an erasure forgot the state of a shared limit that had the name of the erased job's limit key."""
+    replaced_keys_are_skipped: Annotated[bool, V1_4]
+    """Before, a replaced idempotency key delayed the deletion of expired keys, except after a restart."""
     retention_follows_operations: Annotated[bool, V1_4]
     """Before, `retention_jobs` deleted a job in the middle of the transition that had finished another job."""
     successes_keep_share: Annotated[bool, V1_4]

@@ -20,6 +20,7 @@ from cqueue.core.types.operations import (
     DropQueue,
     Enqueue,
     Held,
+    Idempotent,
     NewJob,
     Options,
     Purge,
@@ -313,3 +314,17 @@ def test_a_snapshot_contains_the_keys(queue: Driver) -> None:
     queue.perform(under("k", ONE_JOB))
     queue.machine = StateMachine.restore(queue.machine.snapshot())
     assert queue.perform(under("k", ONE_JOB)) == [Enqueued([1])]
+
+
+def test_a_restart_does_not_change_which_expired_keys_are_deleted(limit):
+    limit(KEYS_FORGOTTEN_MAX=1)
+    running, restarted = Driver(), Driver()
+    for queue in (running, restarted):
+        keyed = [Idempotent(key, b"", Enqueue([NewJob("mail", b"1")])) for key in "abcd"]
+        queue.perform(*keyed[:3])
+        queue.pass_time(constants.KEY_MS)
+        queue.perform(keyed[1])
+        if queue is restarted:
+            queue.restart()
+        queue.perform(keyed[3])
+    assert running.machine.snapshot() == restarted.machine.snapshot()

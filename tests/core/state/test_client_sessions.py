@@ -84,7 +84,7 @@ def test_a_session_is_kept_for_a_fixed_time_after_its_last_use(queue: Driver) ->
         queue.pass_time(constants.KEY_MS - 1)
         assert outcomes(queue, request(1)) == [1]
     queue.pass_time(constants.KEY_MS)
-    queue.machine.keys.forget_expired(queue.now_ms)
+    queue.machine.keys.forget_expired(queue.machine.state)
     assert queue.machine.keys.weight == 0
 
 

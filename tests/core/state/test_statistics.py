@@ -586,3 +586,16 @@ def test_reading_the_statistics_does_not_change_them() -> None:
                 report_of(queue)
 
     assert read.machine.snapshot() == unread.machine.snapshot()
+
+
+def test_a_read_does_not_change_the_sample_of_the_types_beyond_the_limit(limit):
+    limit(HISTORY_SERIES_MAX=0, HISTORY_SERIES_NEW_MAX=0)
+    unread, read = Driver(), Driver()
+    for queue in (unread, read):
+        queue.enqueue("mail", "scan", "mail")
+        for job_id in queue.dequeue_ids(3):
+            queue.pass_time(1_000)
+            queue.conclude(job_id)
+            if queue is read:
+                queue.machine.query(GetFigures())
+    assert unread.machine.snapshot() == read.machine.snapshot()
