@@ -71,7 +71,7 @@ class Case:
         weights = {kind: rng.choice(choices) for kind, choices in usual.items()}
         for kind in OPERATIONS:
             if kind.__name__ in self.requests.features or rng.random() < self.requests.stray + 0.08:
-                is_frequent = kind in usual or issubclass(kind, ops.PerJob)
+                is_frequent = kind in usual or issubclass(kind, ops.PerJob | ops.Erase)
                 weights[kind] = rng.choice((1, 3, 6)) * (1 if is_frequent else 0.2)
         return weights
 

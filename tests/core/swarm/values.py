@@ -136,6 +136,7 @@ LIMIT_THEMES = [
     "GroupKeys.limit key_rate_milli key_rate_burst",
     "shared weight SetLimit max_in_progress",
     "shared SetLimit rate_milli",
+    "shared GroupKeys.limit SetLimit LimitSettings.max_in_progress",
     "cost used cost_milli key_cost_milli",
     "Release pause_ms consumers_adjust",
     "max_in_progress types",
