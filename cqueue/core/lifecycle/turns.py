@@ -20,9 +20,9 @@ from cqueue.core.state.matching import count_wanted, has_next, next_rank
 from cqueue.core.state.queues import Queue
 from cqueue.core.state.state import State
 from cqueue.core.structures.budgets import Budget
-from cqueue.core.structures.containers import NEVER_MS
 from cqueue.core.structures.fair_queue import FairQueue
 from cqueue.core.structures.limiters import ROOM_MAX, KeyLimiter, TokenBucket
+from cqueue.core.structures.timers import NEVER_MS
 from cqueue.core.structures.waiting_lines import LimitId, MissedTurn, Selector, Waiter
 from cqueue.core.types import constants
 from cqueue.core.types.jobs import IN_PROGRESS, Job, shared_key

@@ -21,7 +21,6 @@ from cqueue.core.structures.containers import (
     Ids,
     Sharded,
     SortedList,
-    TimerWheel,
     add_id,
     discard_id,
     each_of,
@@ -29,6 +28,7 @@ from cqueue.core.structures.containers import (
     with_id,
     without_id,
 )
+from cqueue.core.structures.timers import TimerWheel
 from cqueue.core.types.jobs import DEAD, FINISHED, QUEUED, REDRIVABLE, Job, Parents, Status, Unique
 
 

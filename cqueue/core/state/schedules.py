@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from cqueue.core.memory.job_memory import needed_by
-from cqueue.core.structures.containers import TimerWheel
+from cqueue.core.structures.timers import TimerWheel
 from cqueue.core.types import constants
 from cqueue.core.types.schedules import Schedule
 

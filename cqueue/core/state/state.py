@@ -27,8 +27,9 @@ from cqueue.core.state.relations import DeadDebounced, Dependencies, OrderKeys, 
 from cqueue.core.state.schedules import Schedules
 from cqueue.core.state.statistics import Statistics
 from cqueue.core.state.unread_answers import UnreadAnswers
-from cqueue.core.structures.containers import ById, Ids, Jobs, TimerWheel, with_id, without_id
+from cqueue.core.structures.containers import ById, Ids, Jobs, with_id, without_id
 from cqueue.core.structures.limiters import SharedLimits
+from cqueue.core.structures.timers import TimerWheel
 from cqueue.core.structures.waiting_lines import WaitingLines
 from cqueue.core.types import constants
 from cqueue.core.types.feature_level import LEVEL_FIRST

@@ -415,12 +415,7 @@ class Lines:
 
     def extend(self, priority: int, places: list[int] | list[Place]) -> None:
         """Add jobs with any places, in ascending order."""
-        line = self._line(priority)
-        if line and line.last > places[0]:
-            for place in places:
-                line.add(place)
-        else:
-            line.extend(places)
+        self._line(priority).add_all(places)
         self._size += len(places)
 
     def put_back(self, priority: int, place: Place) -> None:

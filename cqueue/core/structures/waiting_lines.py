@@ -6,7 +6,8 @@ from collections import OrderedDict
 from functools import lru_cache
 from typing import NamedTuple
 
-from cqueue.core.structures.containers import Counts, TimerWheel
+from cqueue.core.structures.containers import Counts
+from cqueue.core.structures.timers import TimerWheel
 from cqueue.core.types import constants
 from cqueue.core.types.jobs import Job
 from cqueue.core.types.operations import Dequeue

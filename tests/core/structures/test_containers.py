@@ -15,7 +15,8 @@ from cqueue.core.state import state
 from cqueue.core.state_machine import Applied, StateMachine
 from cqueue.core.structures import containers
 from cqueue.core.structures import containers as shards
-from cqueue.core.structures.containers import NEVER_MS, Jobs, Sharded, SortedList, TimerWheel
+from cqueue.core.structures.containers import Jobs, Sharded, SortedList
+from cqueue.core.structures.timers import NEVER_MS, TimerWheel
 from cqueue.core.types import log_entry
 from cqueue.core.types.feature_level import LEVEL
 from cqueue.core.types.jobs import IN_PROGRESS, QUEUED, DependsOn, GroupKeys, Job
@@ -470,3 +471,16 @@ def test_a_postponed_timer_is_due_at_its_new_time(due_ms: int, *, is_sorted: boo
         wheel.next_ms()
     wheel.postpone("a", 642, due_ms)
     assert [wheel.take_due(now_ms, 9) for now_ms in (due_ms - 1, due_ms)] == [[], ["a"]]
+
+
+def test_a_large_slot_stays_in_order_while_timers_come_and_go(monkeypatch):
+    monkeypatch.setattr("cqueue.core.structures.timers._UNSORTED_MAX", 2)
+    wheel = TimerWheel()
+    for due_ms, keys in ((641, [9, 5]), (640, [7]), (641, [3, 8, 6]), (642, [1, 2])):
+        wheel.add(due_ms, keys)
+    for due_ms, absent in ((641, 1), (641, 7), (643, 9)):
+        wheel.discard(due_ms, absent)
+    wheel.discard_all(641, [8, 5])
+    wheel.discard_all(642, [2, 1])
+    assert wheel.count_due(1_000) == 4
+    assert wheel.take_due(1_000, 9) == [7, 3, 6, 9]
