@@ -45,8 +45,8 @@ from cqueue.core.lifecycle.transitions import finish, requeue
 from cqueue.core.state.change_feed import Feed
 from cqueue.core.state.deduplication import Sessions
 from cqueue.core.state.state import State
-from cqueue.core.structures.containers import NEVER_MS
 from cqueue.core.structures.fair_queue import FairQueue
+from cqueue.core.structures.timers import NEVER_MS
 from cqueue.core.types import constants, log_entry
 from cqueue.core.types import operations as ops
 from cqueue.core.types.id_ranges import id_after_outage, token_after_outage

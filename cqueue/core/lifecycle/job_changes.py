@@ -13,8 +13,8 @@ from cqueue.core.lifecycle.expiry import expire_in, set_deadline
 from cqueue.core.lifecycle.finished_lists import load_finished, rank_again, rebuild_if_damaged
 from cqueue.core.state.queues import Queue
 from cqueue.core.state.state import State
-from cqueue.core.structures.containers import TimeCounts
 from cqueue.core.structures.fair_queue import FairQueue
+from cqueue.core.structures.timers import TimeCounts
 from cqueue.core.types.jobs import CONCLUDED, IN_PROGRESS, NEVER, QUEUED, WAITING, Details, Job, Own
 from cqueue.core.types.rules import Rules, rules_after
 from cqueue.core.types.settings import QueueSettings
