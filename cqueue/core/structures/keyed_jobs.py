@@ -253,9 +253,15 @@ _FEW: Final = 10_000
 _SERVED_MAX: Final = 32
 """How many served ids collect at the front of the list in `KeyedJobs` before they are deleted together."""
 _NEAR_MAX: Final = 16
-"""The most rows (jobs with equal keys) of one limit key that are grouped by their fairness key.
+"""How many rows (jobs with equal keys) of one limit key are always grouped by their fairness key.
 
 Further rows share one group, so that opening a limit key with thousands of fairness keys stays cheap.
+"""
+_NEAR_PER_GROUP: Final = 4
+"""How many rows more a limit key needs for a group of its own, for each such group that exists.
+
+One turn of a fairness key may outdate the ranks of all these groups. This rule keeps both the number of these groups
+and the rows that an opening key wakes near the square root of all rows.
 """
 
 
@@ -422,9 +428,10 @@ class TypeQueue(Ranking[KeyedJobs | Group]):
         size: number of jobs.
         free: number of jobs without a limit key.
         _near: {limiter: number of its rows that are grouped by fairness key}.
+        _near_max: the number of such rows from which a limiter gets a group of its own.
     """
 
-    __slots__ = ("_groups", "_near", "free", "jobs_by_keys", "order", "rows", "size", "what")
+    __slots__ = ("_groups", "_near", "_near_max", "free", "jobs_by_keys", "order", "rows", "size", "what")
 
     def __init__(self, what: What, order: Ageing) -> None:
         super().__init__()
@@ -435,6 +442,7 @@ class TypeQueue(Ranking[KeyedJobs | Group]):
         self.free = self.size = 0
         self._groups: Sharded[Flow | KeyLimiter, Group] = Sharded()
         self._near: Counts[KeyLimiter] = Counts()
+        self._near_max = _NEAR_MAX
 
     def rank(self) -> Rank | None:
         """The sort key (rank) of the next job, or None if no job may be handed out."""
@@ -522,13 +530,15 @@ class TypeQueue(Ranking[KeyedJobs | Group]):
     def _join_group(self, flow: Flow, limiter: KeyLimiter) -> Flow | KeyLimiter:
         """Assign a new row of jobs to the group of its fairness key or of its limiter, and return that group's key."""
         key: Flow | KeyLimiter = limiter
-        if self._near.of(limiter) < _NEAR_MAX:
+        if self._near.of(limiter) < self._near_max and limiter not in self._groups:
             key = flow
             self._near.change(limiter, 1)
         group = self._groups.get(key)
         if group is None:
             group = Group(self.what, key)
             self._groups.put(key, group)
+            if key is limiter:
+                self._near_max += _NEAR_PER_GROUP
         group.rows += 1
         return key
 
@@ -545,4 +555,5 @@ class TypeQueue(Ranking[KeyedJobs | Group]):
         if key is not limiter:
             self._near.change(limiter, -1)
         elif not group.rows:
+            self._near_max -= _NEAR_PER_GROUP
             limiter.held_back.pop((self.what, None), None)
