@@ -230,18 +230,20 @@ def restart(state: State, job: Job) -> None:
 def cancelled_with(state: State, job_id: int, counted: set[int]) -> int:
     """Count the direct and indirect dependents that cancelling a job will cancel, except those in `counted`.
 
-    Their ids are added to `counted`.
+    Their ids are added to `counted`. Beyond `constants.LOOK_JOBS_MAX` dependents, the count may be too low.
     """
     pending, before = [job_id], len(counted)
+    look_max = constants.LOOK_JOBS_MAX if state.rules.fan_outs_are_bounded else None
     while pending and len(counted) < constants.LOOK_JOBS_MAX:
-        new_ids = [each for each in doomed_dependents(state, pending.pop()) if each not in counted]
+        new_ids = [each for each in doomed_dependents(state, pending.pop(), look_max) if each not in counted]
         counted.update(new_ids)
         pending += new_ids
     return len(counted) - before
 
 
-def doomed_dependents(state: State, job_id: int) -> list[int]:
-    """The ids of the direct dependents that are cancelled if the job ends without success."""
-    blocked = [job for job in state.jobs.find(state.dependencies.children(job_id)) if job and job.status == BLOCKED]
+def doomed_dependents(state: State, job_id: int, look_max: int | None = None) -> list[int]:
+    """The ids of the direct dependents that are cancelled if the job ends without success, of the first `look_max`."""
+    dependents = state.jobs.find(state.dependencies.children(job_id, look_max))
+    blocked = [job for job in dependents if job and job.status == BLOCKED]
     awaiting = [(job.id, job.parents) for job in blocked if job.parents and job_id in job.parents.waits_for]
     return [dependent_id for dependent_id, parents in awaiting if parents.on_failure == "cancel"]

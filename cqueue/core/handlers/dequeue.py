@@ -4,6 +4,10 @@ Queues are used in the consumer's order or by weight, and on request first by th
 queue the best job comes first, by priority and place; fairness keys take turns. At a limit, the consumers take turns;
 see `lifecycle.turns`.
 
+A dequeue *sets aside* the jobs that it cannot deliver: it expires a job, puts off a suspect, or joins the line at a
+job's limit. Once a log entry has done that `State.due_max` times, each further such job *interrupts* its dequeue. The
+dequeue then continues with its other queues, and if it gets no job, its node tries again in a later entry.
+
 Clients may repeat a dequeue whose answer was lost, see `operations.DequeueKey`. The effect depends on the key's number,
 compared with the last number under the same name:
 
@@ -114,12 +118,21 @@ def dequeue_each(state: State, operations: list[Dequeue]) -> list[Dequeued] | No
     for first, alike in groupby(operations):
         count = len(list(alike))
         are_simple = count > 1 and first.count == 1 and first.tags is None and first.weights is None
-        if are_simple and turns.begin(state, first, _open_queues(state, first)) is None:
+        if are_simple and _may_merge(state, first):
             jobs = dequeue(state, replace(first, count=count)).jobs
             results += [Dequeued([job]) for job in jobs]
             count -= len(jobs)
         results += [dequeue(state, first) for _ in range(count)]
     return results
+
+
+def _may_merge(state: State, operation: Dequeue) -> bool:
+    """Whether equal dequeues get the same jobs as one larger dequeue: they take no turns, and none is interrupted."""
+    queues = _open_queues(state, operation)
+    for queue in queues:
+        if queue.ready_suspects and state.rules.dequeues_set_aside_few:
+            return False
+    return turns.begin(state, operation, queues) is None
 
 
 def shares(weights: Sequence[int], count: int, token: int) -> list[int]:
@@ -143,11 +156,13 @@ class _LeasedJobs:
     """Collects the leased jobs of one dequeue.
 
     _room: bytes left in the answer; negative: the next job did not fit.
+    _is_interrupted: whether the dequeue was interrupted in its present queue.
     """
 
     def __init__(self, state: State, operation: Dequeue, visit: turns.Visit | None) -> None:
         self._state, self._operation, self._visit = state, operation, visit
         self._room = constants.DEQUEUE_PAYLOAD_BYTES_MAX
+        self._is_interrupted = False
         self.jobs: list[Job] = []
 
     @property
@@ -199,6 +214,7 @@ class _LeasedJobs:
         """Lease up to `count` jobs of a queue. Returns whether it delivered all of them."""
         if not count and self._state.rules.weights_skip_idle_queues:
             return True
+        self._is_interrupted = False
         if self._visit is None or self.is_full:
             return self._take(queue, count)
         before = len(self.jobs)
@@ -206,7 +222,8 @@ class _LeasedJobs:
             has_all = all(self._take_in_line(queue, self._visit) for _ in range(count))
         else:
             has_all = self._take(queue, count)
-        self._visit.leave_queue(queue, self.jobs[before:], wants_more=not has_all and not self.is_full)
+        is_turned_away = not (has_all or self.is_full or self._is_interrupted)
+        self._visit.leave_queue(queue, self.jobs[before:], wants_more=is_turned_away)
         return has_all
 
     def _take_in_line(self, queue: Queue, visit: turns.Visit) -> bool:
@@ -229,12 +246,47 @@ class _LeasedJobs:
             if queue.ready.is_plain:
                 queue.ready = queue.ready.plain
         else:
-            jobs = self._fitting(queue.ready, _take(state, queue, queue.ready, operation, wanted))
+            jobs = self._fitting(queue.ready, self._take_plain(queue, queue.ready, wanted))
         if jobs:
             hand_out(state, queue, jobs, operation.lease_ms, operation.consumer)
             has_expiry = queue.first_waits is not None and state.rules.leases_show_queue_expiry
             self.jobs += [with_expiry_of_queue(queue, job) for job in jobs] if has_expiry else jobs
         return len(jobs) == count
+
+    def _take_plain(self, queue: Queue, ready: ReadyJobs, count: int) -> list[Job]:
+        """Remove up to `count` matching jobs from the ready jobs of a queue without keys."""
+        state, operation = self._state, self._operation
+        types, search = types_of(queue, operation), search_of(queue, operation)
+        now_ms = state.now_ms
+        has_overdue = state.expiries.from_ms <= now_ms or (queue.expiry_due_ms and queue.has_overdue(now_ms))
+        needs_checks = has_overdue or state.shown or queue.ready_suspects
+        taken: list[Job] = []
+        while len(taken) < count and not self._is_interrupted:
+            if search is not None:
+                jobs = state.jobs.some([int(place) for _, place in islice(ready.found_by(search), count - len(taken))])
+                for job in jobs:
+                    ready.discard(job)
+            else:
+                jobs = state.jobs.some(ready.take(count - len(taken), types))
+                for job in [job for job in jobs if job.details is not None and job.details.tags]:
+                    ready.discard_tags(job)
+            if not jobs:
+                break
+            taken += self._deliverable(queue, ready, jobs) if needs_checks else jobs
+        return taken
+
+    def _deliverable(self, queue: Queue, ready: ReadyJobs, jobs: list[Job]) -> list[Job]:
+        """Return those of the removed `jobs` that may be delivered. Set the others aside, or put them back."""
+        state, taken = self._state, []
+        for job in jobs:
+            if self._is_interrupted:
+                ready.put_back(job)
+            elif _is_held_up(state, queue, self._operation, job):
+                ready.put_back(job)
+                self._set_aside(queue, job)
+            else:
+                taken.append(state.writable(job) if state.shown else job)
+        return taken
 
     def _fitting(self, ready: ReadyJobs, jobs: list[Job]) -> list[Job]:
         """Return the jobs that fit into the answer's byte limit, and put the remaining jobs back into `ready`."""
@@ -264,7 +316,7 @@ class _LeasedJobs:
         first = partial(fair.first, types) if search is None else partial(fair.first_found, search)
         is_simple = search is None and not queue.has_overdue(state.now_ms) and fair.is_simple(types)
         run_max = count if is_simple and not suspects.may_meet(queue, operation) else 0
-        while len(taken) < count:
+        while len(taken) < count and not self._is_interrupted:
             if run_max:
                 wanted, is_old = min(run_max, count - len(taken)), not state.rules.late_turns_join_the_end
                 run, self._room = fair.hand_out_run(wanted, self._room, state.now_ms, serves_late_turns=is_old)
@@ -277,11 +329,7 @@ class _LeasedJobs:
             if rank is None:
                 break
             job = state.jobs[int(rank[-1])]
-            if _is_held_up(state, queue, operation, job):
-                _set_aside(state, queue, operation, job)
-                continue
-            visit = self._visit if self._visit is not None and job.limiter_key else None
-            if visit is not None and not visit.admits(queue, job):
+            if not self._admit(queue, job):
                 continue
             self._room -= len(job.payload) if job.details is None else carried(job)
             if self._room < 0 and (taken or self.jobs):
@@ -289,10 +337,40 @@ class _LeasedJobs:
             if job.group_keys is not None:
                 queue_limits.take(state, queue, job.group_keys, job.cost)
             fair.hand_out(job)
-            if visit is not None:
-                visit.use_turn(*turns.limit_of(job))
+            if self._visit is not None and job.limiter_key:
+                self._visit.use_turn(*turns.limit_of(job))
             taken.append(job)
         return [state.writable(job) for job in taken] if state.shown else taken
+
+    def _admit(self, queue: Queue, job: Job) -> bool:
+        """Return whether the next job of a queue with keys may be delivered. If not, set the job aside or skip it."""
+        visit = self._visit
+        if _is_held_up(self._state, queue, self._operation, job):
+            self._set_aside(queue, job)
+            return False
+        if visit is None or not job.limiter_key:
+            return True
+        joins = visit.joins
+        if visit.admits(queue, job):
+            return True
+        if visit.joins > joins:
+            self._count_set_aside(queue)
+        return False
+
+    def _set_aside(self, queue: Queue, job: Job) -> None:
+        """Expire or delay a ready job that `_is_held_up`."""
+        state = self._state
+        if has_expired(state, queue, job):
+            finish(state, state.writable(job), "expire")
+        else:
+            requeue(state, state.writable(job), "delay", suspects.wait_ms(state, self._operation, job))
+        self._count_set_aside(queue)
+
+    def _count_set_aside(self, queue: Queue) -> None:
+        self._state.set_aside_now += 1
+        if self._state.interrupts_dequeues:
+            self._is_interrupted = True
+            self._state.ready_now.add((queue.name, None))  # so that waiting dequeues try again
 
 
 def available(state: State, operation: Dequeue, count_max: int) -> int:
@@ -332,46 +410,9 @@ def _open_queues(state: State, operation: Dequeue) -> list[Queue]:
     return [known[name] for name in names if name in known and not known[name].settings.paused]
 
 
-def _take(state: State, queue: Queue, ready: ReadyJobs, operation: Dequeue, count: int) -> list[Job]:
-    """Remove up to `count` matching jobs from the ready jobs."""
-    types, search = types_of(queue, operation), search_of(queue, operation)
-    has_overdue = state.expiries.from_ms <= state.now_ms or (queue.expiry_due_ms and queue.has_overdue(state.now_ms))
-    needs_checks = has_overdue or suspects.may_meet(queue, operation)
-    taken: list[Job] = []
-    while len(taken) < count:
-        if search is not None:
-            jobs = state.jobs.some([int(place) for _, place in islice(ready.found_by(search), count - len(taken))])
-            for job in jobs:
-                ready.discard(job)
-        else:
-            jobs = state.jobs.some(ready.take(count - len(taken), types))
-            for job in [job for job in jobs if job.details is not None and job.details.tags]:
-                ready.discard_tags(job)
-            if jobs and not state.shown and not needs_checks:
-                taken += jobs
-                continue
-        if not jobs:
-            break
-        for job in jobs:
-            if _is_held_up(state, queue, operation, job):
-                ready.put_back(job)
-                _set_aside(state, queue, operation, job)
-            else:
-                taken.append(state.writable(job) if state.shown else job)
-    return taken
-
-
 def _is_held_up(state: State, queue: Queue, operation: Dequeue, job: Job) -> bool:
     """Whether the job that a dequeue has chosen has expired, or is a suspect that has to wait."""
     return has_expired(state, queue, job) or (queue.ready_suspects > 0 and suspects.wait_ms(state, operation, job) > 0)
-
-
-def _set_aside(state: State, queue: Queue, operation: Dequeue, job: Job) -> None:
-    """Expire or delay a ready job that `_is_held_up`."""
-    if has_expired(state, queue, job):
-        finish(state, state.writable(job), "expire")
-    else:
-        requeue(state, state.writable(job), "delay", suspects.wait_ms(state, operation, job))
 
 
 def _available_by_turns(state: State, fair: FairQueue, types: tuple[str, ...] | None, search: Search | None) -> int:

@@ -99,7 +99,8 @@ class _Cancelled:
         while pending:
             job_id = pending.pop()
             below = () if job_id in self.descendants else self._state.children.unfinished_descendants(job_id)
-            for found, ids in ((self.descendants, below), (self.dependents, doomed_dependents(self._state, job_id))):
+            doomed = doomed_dependents(self._state, job_id, constants.LOOK_JOBS_MAX)
+            for found, ids in ((self.descendants, below), (self.dependents, doomed)):
                 new_ids = [each for each in self._limited(ids) if each not in self.descendants and each not in found]
                 found.update(new_ids)
                 pending += new_ids

@@ -4,6 +4,7 @@
 - A dequeue joins for the job that it chooses first. A second place for a job of another weight would cancel priorities.
 - The first waiter is called when its units are free. They are then reserved until it takes a job, finds none, or lets
   `constants.TURN_MS` pass. `missed_turns` says what follows then.
+- One log entry calls at most `State.due_max` waiters. The next entry calls further waiters.
 - Dequeues do not visit the jobs that a limit hides, as there may be millions of limit keys. Instead, a queue records
   the consumers that it has turned away. These join the line when another consumer gets a job of their limit.
 
@@ -78,6 +79,12 @@ def advance_lines(state: State) -> None:
         _advance(state, limit)
 
 
+def load_timers(state: State) -> None:
+    """Set the timers of the lines in a snapshot, without calling the waiters that the last entry has left."""
+    state.called_now = state.due_max
+    advance_lines(state)
+
+
 def _advance(state: State, limit: LimitId) -> None:
     """End the turns whose time is over, call the waiters whose units are free, and set the line's timer."""
     lines, line, usage = state.lines, state.lines.by_limit[limit], _usage(state, limit)
@@ -94,6 +101,10 @@ def _advance(state: State, limit: LimitId) -> None:
             if _fits_remainder(state, limit, (first, 1)):
                 state.ready_now.update([(name, None) for name in first.queues])
             break
+        if state.called_now >= state.due_max and state.rules.fan_outs_are_bounded:
+            due_ms = state.now_ms
+            break
+        state.called_now += 1
         if waiter in line.standing_by:
             _end_standing_by(state, limit, waiter)
         lines.remove(limit, waiter)
@@ -205,6 +216,7 @@ def begin(state: State, operation: Dequeue, queues: list[Queue]) -> Visit | None
 class Visit:
     """One dequeue at the lines of its limits.
 
+    joins: the number of lines that the dequeue has joined for the jobs that it has chosen.
     _skipped: {key of a limiter that is closed for this dequeue only: (one of its jobs, its room before)}.
     _had_turn: the limits at which the dequeue has used a turn.
     _passed_over: the limits at which it has left a job, because its place in line was for another weight. It takes no
@@ -212,6 +224,7 @@ class Visit:
     """
 
     def __init__(self, state: State, operation: Dequeue, queues: list[Queue]) -> None:
+        self.joins = 0
         self._queues = queues
         self._state, self._operation, self._selector = state, operation, Selector.of(operation)
         self._had_turn: set[LimitId] = set()
@@ -288,6 +301,7 @@ class Visit:
                 return _fits_remainder(state, limit, waiter)
             if limit in self._passed_over:
                 return False
+            self.joins += 1
             _join(state, limit, waiter)
             _advance(state, limit)
         return waiter in state.lines.by_limit[limit].called and usage.opens_ms(weight, 0) <= state.now_ms

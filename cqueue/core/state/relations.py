@@ -8,6 +8,7 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from collections import deque
 from collections.abc import Iterable, Iterator, Sized
+from itertools import islice, takewhile
 from typing import cast
 
 from msgspec import Struct
@@ -123,10 +124,10 @@ class Dependencies:
         children = self._children.get(job_id)
         return 0 if children is None else children.redrivable
 
-    def children(self, job_id: int) -> list[int]:
-        """The ids of the jobs that depend on it, ascending."""
+    def children(self, job_id: int, count_max: int | None = None) -> list[int]:
+        """The ids of the jobs that depend on it, ascending: all of them, or the first `count_max`."""
         children = self._children.get(job_id)
-        return [] if children is None else list(each_of(children.ids))
+        return [] if children is None else list(islice(each_of(children.ids), count_max))
 
     def parents_among(self, ids: list[int]) -> list[int]:
         """Those of `ids` on which a stored job depends."""
@@ -269,16 +270,18 @@ class UniqueKeys:
 
     _taken: {queue and key, see `name_of`: entry}. windows: when the windows end, by the same names.
     _left: {job id: names of the keys that stay taken although the job was deleted or has moved away}.
+    _left_names: the same names in order, so that those of one queue are adjacent.
     _leased: {name: ids of the jobs in progress}, for keys that only waiting jobs hold.
     """
 
-    __slots__ = ("_accounts", "_leased", "_left", "_taken", "windows")
+    __slots__ = ("_accounts", "_leased", "_left", "_left_names", "_taken", "windows")
 
     def __init__(self, accounts: Accounts) -> None:
         self._accounts = accounts
         self._taken: Sharded[str, Taken] = Sharded()
         self.windows: TimerWheel[str] = TimerWheel()
         self._left: ById[tuple[str, ...]] = ById()
+        self._left_names: SortedList[str] = SortedList()
         self._leased: Sharded[str, Few] = Sharded()
 
     def __len__(self) -> int:
@@ -374,6 +377,7 @@ class UniqueKeys:
         if taken is not None and taken.job_id == job_id and not taken.is_left:
             self._taken.put(name, replace(taken, is_left=True))
             self._left.put(job_id, (*(self._left.get(job_id) or ()), name))
+            self._left_names.add(name)
 
     def left_by(self, job_id: int) -> list[Taken]:
         """The unique keys that a job still holds in queues from which it was deleted or has moved away."""
@@ -381,8 +385,9 @@ class UniqueKeys:
 
     def left_in(self, queue: str) -> list[Taken]:
         """The unique keys of a queue that are still taken although their jobs were deleted or have moved away."""
-        names = (name for _, names in self._left for name in names if name.startswith(name_of(queue, "")))
-        return [self._taken[name] for name in sorted(names)]
+        prefix = name_of(queue, "")
+        names = takewhile(lambda name: name.startswith(prefix), self._left_names.since(prefix))
+        return [self._taken[name] for name in names]
 
     def free(self, taken: Taken) -> None:
         """Free a key, whatever its scope."""
@@ -394,6 +399,7 @@ class UniqueKeys:
     def _unlist(self, taken: Taken) -> None:
         if taken.is_left:
             own = name_of(taken.queue, taken.key)
+            self._left_names.remove(own)
             self._left.put(taken.job_id, tuple([name for name in self._left[taken.job_id] if name != own]))
             if not self._left[taken.job_id]:
                 self._left.remove(taken.job_id)

@@ -102,6 +102,8 @@ class State:
         gone_now: jobs that it finished and deleted, so that waiting clients still see their result.
         ran_now: {job id: how long its handler ran in ms}, for the jobs that it concluded with such a time.
         looked_now, notified_now: number of dependents that it examined, and that it notified of the end of a parent.
+        set_aside_now: number of jobs that its dequeues have expired or put off, and of lines that they have joined.
+        called_now: number of waiters that it has called at their limits.
     """
 
     index: int = 0
@@ -169,6 +171,8 @@ class State:
     ran_now: dict[int, int] = field(default_factory=dict)
     looked_now: int = 0
     notified_now: int = 0
+    set_aside_now: int = 0
+    called_now: int = 0
 
     def __post_init__(self) -> None:
         self.accounts = Accounts(self.usage, self.queues)
@@ -184,7 +188,7 @@ class State:
             if minutes:
                 self._turn_minutes(minutes)
         self.entry_token = self.next_token = token_at(self.next_token, self.now_ms)
-        self.looked_now = self.notified_now = 0
+        self.looked_now = self.notified_now = self.set_aside_now = self.called_now = 0
         if self.shown:
             self.shown = set()
         if self.ready_now:
@@ -314,6 +318,11 @@ class State:
         """The most due items of each kind, and the most dependents of ended jobs, that one log entry processes."""
         most = constants.SWEEP_JOBS_MAX
         return min(constants.DUE_JOBS_MAX, most) if self.rules.due_work_is_smaller else most
+
+    @property
+    def interrupts_dequeues(self) -> bool:
+        """Whether this log entry has set aside so many jobs that a dequeue leaves a queue after one more such job."""
+        return self.set_aside_now >= self.due_max and self.rules.dequeues_set_aside_few
 
     @property
     def is_behind(self) -> bool:

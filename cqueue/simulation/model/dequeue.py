@@ -8,7 +8,7 @@ from functools import partial
 from cqueue.core.handlers.dequeue import shares
 from cqueue.core.structures.waiting_lines import LimitId, Selector
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_6, V0_8
+from cqueue.core.types.feature_level import V0_6, V0_8, V1_4
 from cqueue.core.types.operations import Dequeue, Reach
 from cqueue.simulation.model import given_up, output, own_values, rate_limits, retries, turns
 from cqueue.simulation.model import state as fairness
@@ -170,23 +170,33 @@ class Answer:
             return not count
         state, before = self.state, len(self.jobs)
         skipped: list[tuple[LimitId, int]] = []
-        while len(self.jobs) < before + count and self.has_room():
+        is_interrupted = False
+        while len(self.jobs) < before + count and self.has_room() and not is_interrupted:
             ready = [job for job in self.visible(name) if turns.limits_of(job)[-1] not in skipped]
             if not ready or not self.may_take((name, ""), 1):
                 break
             job = min(ready, key=partial(fairness.rank, state.queue(name)))
+            limit = turns.limits_of(job)[-1]
+            was_in_line = turns.find(state, self.selector, *limit)
             if own_values.has_expired(state, job):
                 state.finish(job, "expire", "EXPIRED")
             elif wait_ms := retries.suspect_wait_ms(state, self.operation, job):
                 state.change_status(job, "delay", "SCHEDULED")
                 job["due_ms"] = state.now_ms + wait_ms
-            elif self.may_take(*turns.limits_of(job)[-1]):
+            elif self.may_take(*limit):
                 self.add(job)
+                continue
             else:
-                skipped.append(turns.limits_of(job)[-1])
+                skipped.append(limit)
+                if was_in_line or not turns.find(state, self.selector, *limit):
+                    continue
+            state.set_aside += 1
+            is_interrupted = state.set_aside >= state.due_max and state.rules >= V1_4
         has_all = len(self.jobs) == before + count
         if state.rules >= V0_8:
-            self.leave_queue(name, self.jobs[before:], wants_more=not has_all and self.has_room())
+            self.leave_queue(
+                name, self.jobs[before:], wants_more=not has_all and self.has_room() and not is_interrupted
+            )
         return has_all
 
     def add(self, job: Record) -> None:

@@ -51,6 +51,7 @@ class State:
     surplus: the queue of each job that the current entry has finished beyond `retention_jobs`.
     notifications: finished and redriven jobs whose dependent jobs have not been notified yet.
     examined, notified: how many dependent jobs the last entry examined and notified.
+    set_aside, called: how many jobs the dequeues of the last entry set aside, and how many waiters that entry called.
     planned: (action, child id) for each action that a change of a parent job still has to apply to a child.
     erasing: the jobs that an erasure has yet to delete, with its tags. erased_index: the last entry that erased.
     erased_children: the erased jobs that a parent needed. shared_tags: by job, the tags in which duplicates differed.
@@ -86,7 +87,7 @@ class State:
         self.erased_ids: list[int] = []
         self.erased_index = 0
         self.deliveries: list[Record] = []
-        self.examined = self.notified = 0
+        self.examined = self.notified = self.set_aside = self.called = 0
         self.ended_orders: list[tuple[str, str]] = []
         self.last_job_id = self.last_token = self.last_finish_number = 0
         self.jobs_max = constants.JOBS_MAX_DEFAULT

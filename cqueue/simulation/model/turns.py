@@ -6,6 +6,7 @@ from math import inf
 
 from cqueue.core.structures.waiting_lines import LimitId, Selector
 from cqueue.core.types import constants
+from cqueue.core.types.feature_level import V1_4
 from cqueue.simulation.model import costs, rate_limits
 from cqueue.simulation.model.jobs import Record, limit_key, shared_limit
 from cqueue.simulation.model.state import State
@@ -90,6 +91,9 @@ def advance(state: State, only: LimitId | None = None) -> None:
             for queue in state.queues:
                 forget(queue, late["who"])
         while (call := next_call(state, limit))[0] <= state.now_ms:
+            if state.called >= state.due_max and state.rules >= V1_4:
+                break
+            state.called += 1
             state.waiters.remove(waiter := call[1])
             state.waiters.append(waiter)
             waiter.update(called_ms=state.now_ms, ends_ms=state.now_ms + turn_ms(state, waiter))
@@ -136,7 +140,8 @@ def forget(queue: Record, selector: Selector) -> None:
 
 def due_times(state: State) -> list[int]:
     """When turns end or begin."""
-    times = [time for each in state.waiters for time in (each["ends_ms"], next_call(state, each["limit"])[0])]
+    times = [each["ends_ms"] for each in state.waiters]
+    times += [max(next_call(state, each["limit"])[0], state.now_ms) for each in state.waiters]
     times += [each["stands_until_ms"] for each in state.waiters if stands_by(state, each)]
     return [int(time) for time in times if 0 < time < inf]
 
