@@ -268,7 +268,7 @@ def _load_state(snapshot: Snapshot) -> State:
     for pattern, max_bytes in snapshot.quotas.items():
         state.accounts.add_quota(pattern, max_bytes, state.schedules.memory())
         state.accounts.quotas[pattern].family_id = snapshot.quota_families.get(pattern, 0)
-    turns.advance_lines(state)  # sets their timers
+    turns.load_timers(state)
     return state
 
 

@@ -278,6 +278,10 @@ class Rules(Struct, frozen=True):
     """Before, `retention_jobs` deleted a job in the middle of the transition that had finished another job."""
     successes_keep_share: Annotated[bool, V1_4]
     """Before, failed jobs could push all successes out of `retention_jobs`, and DEAD jobs were deleted unnoticed."""
+    dequeues_set_aside_few: Annotated[bool, V1_4]
+    """Before, one dequeue expired or put off any number of jobs, and joined any number of lines."""
+    fan_outs_are_bounded: Annotated[bool, V1_4]
+    """Before, one entry called the waiters of any number of limits, and a cancel examined all dependents of its job."""
 
 
 SINCE: Final[dict[str, int]] = {rule.name: get_args(rule.type)[1] for rule in fields(Rules) if rule.name != "level"}

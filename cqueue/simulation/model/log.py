@@ -103,7 +103,7 @@ class Model(State):
         if self.last_token >= 10**15 - 1:
             # When several clusters serve one API, lease tokens are derived from the time.
             self.last_token = max(self.last_token, self.now_ms * 1_000 - 1)
-        self.examined = self.notified = 0
+        self.examined = self.notified = self.set_aside = self.called = 0
         self.deleted = []
         if self.rules >= V0_6:
             room.trim_results(self)

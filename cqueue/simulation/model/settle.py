@@ -12,7 +12,7 @@ from cqueue.core.lifecycle.eviction import FULL, MARGIN
 from cqueue.core.memory.job_memory import CHILD_BYTES, STEP_BYTES, tail
 from cqueue.core.state.output import OUTPUT_BYTES, RUN_BYTES
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V1_1, V1_3
+from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V1_1, V1_3, V1_4
 from cqueue.core.types.jobs import GroupKeys, JobLog, LogLine, Origin, Step, Wait
 from cqueue.core.types.operations import (
     AnswerStep,
@@ -96,7 +96,9 @@ def cancelled_with(state: State, job_id: int, counted: set[int]) -> int:
     before, pending = len(counted), [job_id]
     while pending and len(counted) < constants.LOOK_JOBS_MAX:
         parent_id = pending.pop()
-        children = [job for job in state.jobs_of(None, "BLOCKED") if job["parents"] and job["id"] not in counted]
+        children = [job for job in state.jobs if job["parents"] and parent_id in job["parents"].ids]
+        children = children[: constants.LOOK_JOBS_MAX] if state.rules >= V1_4 else children
+        children = [job for job in children if job["status"] == "BLOCKED" and job["id"] not in counted]
         children = [job for job in children if parent_id in job["parents"].waits_for]
         ids = [job["id"] for job in children if job["parents"].on_failure == "cancel"]
         counted.update(ids)
