@@ -16,7 +16,8 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from cqueue.core.state.matching import count_wanted
+from cqueue.core.handlers.dequeue import needs_index
+from cqueue.core.state.matching import estimate_wanted
 from cqueue.core.state_machine import StateMachine
 from cqueue.core.structures.fair_queue import FairQueue
 from cqueue.core.types.constants import DEQUEUE_JOBS_MAX
@@ -90,7 +91,7 @@ class Offer:
         self._is_first = bool(new) or self.left <= 1
         # For jobs with keys, the estimate 1 may stand for any number.
         unsure = filter(None, map(machine.state.queues.get, operation.queues)) if available == 1 else ()
-        self._uncounted = sum([count_wanted(it, operation, 1) for it in unsure if isinstance(it.ready, FairQueue)])
+        self._uncounted = sum([estimate_wanted(it, operation, 1) for it in unsure if isinstance(it.ready, FairQueue)])
 
     def suits(self, operation: Dequeue) -> bool:
         """Whether a plain dequeue can get some of the jobs."""
@@ -281,8 +282,7 @@ class Dispatcher:
         claim = self.claims.get(request)
         count = min(share, claim.operation.count) if claim else share
         if count != request.operation.count:
-            request.body = _with_count(request.body, count)
-            request.encoded = ipc.encode(request.body)
+            set_count(request, count)
         promised = min(count, offer.left)
         self._supply.add(request, self._supply.promised, offer.key, promised)
         if claim:
@@ -328,6 +328,19 @@ def ready_kinds(machine: StateMachine, queues: tuple[str, ...]) -> list[Kind]:
     """The queues and types of the ready jobs in these queues."""
     known = filter(None, map(machine.state.queues.get, queues))
     return [(queue.name, kind.removesuffix(WITH_ERRORS)) for queue in known for kind in queue.ready.all_types()]
+
+
+def withhold(request: Request, machine: StateMachine) -> None:
+    """Let a dequeue with tags ask for no job while the nodes index its jobs; see `core.structures.searches`."""
+    if needs_index(machine.state, request.operation):
+        request.withheld = request.operation.count
+        set_count(request, 0)
+
+
+def set_count(request: Request, count: int) -> None:
+    """Change how many jobs a dequeue asks for."""
+    request.body = _with_count(request.body, count)
+    request.encoded = ipc.encode(request.body)
 
 
 def _with_count(operation: Any, count: int) -> Any:

@@ -32,11 +32,12 @@ from cqueue.core.lifecycle.given_up import with_given_up_by
 from cqueue.core.lifecycle.transitions import finish, hand_out, requeue
 from cqueue.core.memory.job_memory import carried, carried_by_ready
 from cqueue.core.state.deduplication import Delivered
-from cqueue.core.state.matching import has_next, next_priority, search_of, types_of
+from cqueue.core.state.matching import has_next, is_prepared, next_priority, prepare, search_of, types_of
 from cqueue.core.state.queues import Queue
 from cqueue.core.state.state import State
 from cqueue.core.structures.fair_queue import FairQueue
-from cqueue.core.structures.ready_queue import ReadyJobs, Search
+from cqueue.core.structures.ready_queue import ReadyJobs
+from cqueue.core.structures.searches import Search
 from cqueue.core.types import constants
 from cqueue.core.types.jobs import QUEUED, Job
 from cqueue.core.types.operations import Dequeue, DequeueKey, Held, Release
@@ -92,6 +93,9 @@ def _remember(state: State, delivered: Delivered, key: DequeueKey, jobs: list[Jo
 def dequeue(state: State, operation: Dequeue) -> Dequeued:
     """Lease up to `count` jobs, limited by `constants.DEQUEUE_PAYLOAD_BYTES_MAX`."""
     queues = _open_queues(state, operation)
+    if operation.tags:
+        for queue in queues:
+            prepare(state, queue, operation)
     visit = turns.begin(state, operation, queues)
     if visit is not None and state.lines.missed and operation.count:
         visit.claim_second_turn()
@@ -312,7 +316,7 @@ class _LeasedJobs:
         fair = queue.as_fair()
         taken: list[Job] = []
         types, search = types_of(queue, operation), search_of(queue, operation)
-        fair.note_dequeue(types if search is None else ())
+        fair.note_dequeue(types if search is None else search)
         first = partial(fair.first, types) if search is None else partial(fair.first_found, search)
         is_simple = search is None and not queue.has_overdue(state.now_ms) and fair.is_simple(types)
         run_max = count if is_simple and not suspects.may_meet(queue, operation) else 0
@@ -373,11 +377,18 @@ class _LeasedJobs:
             self._state.ready_now.add((queue.name, None))  # so that waiting dequeues try again
 
 
+def needs_index(state: State, operation: Dequeue) -> bool:
+    """Whether a dequeue has to be logged with a count of 0 for now, because its jobs are not indexed yet."""
+    return not all(is_prepared(queue, operation) for queue in _open_queues(state, operation))
+
+
 def available(state: State, operation: Dequeue, count_max: int) -> int:
     """How many jobs `operation` could get now, ignoring its `count`; at most `count_max`.
 
     At limits the number is approximate. It is 0 only if the dequeue would get no job, and has nothing to do at a line.
     """
+    if operation.tags and needs_index(state, operation):
+        return 1
     count, queues = 0, _open_queues(state, operation)
     visit = turns.begin(state, operation, queues)
     if visit is not None and state.lines.missed:
@@ -395,7 +406,7 @@ def _available_in(state: State, queue: Queue, operation: Dequeue, count_max: int
     if isinstance(queue.ready, FairQueue):
         return min(_available_by_turns(state, queue.ready, types, search), wanted)
     if search is not None:
-        return len(list(islice(queue.ready.found_by(search), wanted)))
+        return min(queue.ready.count_found(search), wanted)
     return min(queue.ready.count(types), wanted)
 
 

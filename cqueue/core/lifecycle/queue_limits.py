@@ -15,7 +15,7 @@ from cqueue.core.state.state import State
 from cqueue.core.structures.budgets import paused
 from cqueue.core.structures.fair_queue import FairQueue
 from cqueue.core.structures.limiters import ROOM_MAX, KeyLimiter, SharedLimit
-from cqueue.core.structures.ready_queue import Tag
+from cqueue.core.structures.searches import Tag
 from cqueue.core.types.jobs import IN_PROGRESS, WITH_ERRORS, GroupKeys, Job, shared_key
 from cqueue.core.types.settings import LimitSettings
 

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from itertools import islice
+from typing import Any, cast
 
 from cqueue.core.state.queues import Queue
 from cqueue.core.state.state import State
 from cqueue.core.structures import containers
 from cqueue.core.structures.fair_queue import FairQueue
 from cqueue.core.structures.ranking import Rank
-from cqueue.core.structures.ready_queue import Search, Tag
+from cqueue.core.structures.searches import Search, Searches, Tag
 from cqueue.core.types.jobs import WITH_ERRORS
 from cqueue.core.types.operations import Dequeue
 
@@ -48,8 +48,37 @@ def count_wanted(queue: Queue, operation: Dequeue, look_max: int) -> int:
     types, search, ready = types_of(queue, operation), search_of(queue, operation), queue.ready
     if search is None:
         return len(ready) if types is None else sum(map(ready.size_of, set(types)))
-    plain, with_keys = (ready.plain, ready.tags.found_by(search).size) if isinstance(ready, FairQueue) else (ready, 0)
-    return with_keys + len(list(islice(plain.found_by(search), look_max)))
+    if not isinstance(ready, FairQueue):
+        return min(ready.count_found(search), look_max)
+    return sum([alike.size for alike in ready.found_by(search)]) + min(ready.plain.count_found(search), look_max)
+
+
+def estimate_wanted(queue: Queue, operation: Dequeue, look_max: int) -> int:
+    """Like `count_wanted`, for queries. The result is `look_max` while a new search has further jobs to examine."""
+    search = search_of(queue, operation)
+    if search is None or all(each.is_complete_after(search, look_max) for each in _searches(queue)):
+        return count_wanted(queue, operation, look_max)
+    return look_max
+
+
+def is_prepared(queue: Queue, operation: Dequeue) -> bool:
+    """Whether all nodes can find the jobs of a dequeue quickly; see `structures.searches`."""
+    search = search_of(queue, operation)
+    return search is None or all(each.is_prepared(search) for each in _searches(queue))
+
+
+def prepare(state: State, queue: Queue, operation: Dequeue) -> None:
+    """Continue to index the jobs for a logged dequeue with tags."""
+    search = cast("Search", search_of(queue, operation))
+    for each in _searches(queue):
+        if not each.is_prepared(search):
+            state.ready_now.add((queue.name, None))  # so that waiting dequeues try again
+        each.prepare(search, state.index)
+
+
+def _searches(queue: Queue) -> tuple[Searches[Any], ...]:
+    ready = queue.ready
+    return (ready.plain.searches, ready.tags.searches) if isinstance(ready, FairQueue) else (ready.searches,)
 
 
 def next_rank(queue: Queue, operation: Dequeue) -> Rank | None:

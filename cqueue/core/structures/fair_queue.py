@@ -15,15 +15,16 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cqueue.core.memory.accounts import Account
-from cqueue.core.memory.job_memory import GROUP_KEYS_BYTES, TAG_KEY_BYTES, TAG_ROW_BYTES, carried
+from cqueue.core.memory.job_memory import GROUP_KEYS_BYTES, carried
 from cqueue.core.structures import containers
-from cqueue.core.structures.containers import Few, Jobs, Sharded, SortedList, discard_id, few_of, ids_of, without
+from cqueue.core.structures.containers import Few, Sharded, SortedList, discard_id, few_of, ids_of
 from cqueue.core.structures.keyed_jobs import ROUND, KeyedJobs, QueueKeys, TypeQueue, What
 from cqueue.core.structures.limiters import KeyLimiter
 from cqueue.core.structures.ranking import UNKNOWN, Ageing, Rank, Ranking
-from cqueue.core.structures.ready_queue import ReadyJobs, Search, Tag, found_by, tags_of
-from cqueue.core.structures.selections import Selections
+from cqueue.core.structures.ready_queue import ReadyJobs
+from cqueue.core.structures.searches import PartKey, Search, Tag
+from cqueue.core.structures.selections import Selections, Wanted
+from cqueue.core.structures.tag_index import TagIndex
 from cqueue.core.types.jobs import GroupKeys, Job
 from cqueue.core.types.settings import QueueSettings
 
@@ -253,11 +254,15 @@ class FairQueue:
                 self._ranking.enter(alike, alike.add(job, *self.keys.of(job)))
         return alike
 
-    def note_dequeue(self, types: tuple[str, ...] | None) -> None:
-        """Prepare for this and further dequeues of `types`, if these are too many to compare for each job."""
-        are_many = len(self.types if types is None else types) > containers.OWN_MAX
+    def note_dequeue(self, wanted: Wanted) -> None:
+        """Prepare for this and further dequeues, if the `wanted` types are too many to compare for each job."""
+        if isinstance(wanted, Search):
+            count = len(self.tags.found_by(wanted))
+        else:
+            count = len(self.types if wanted is None else wanted)
+        are_many = count > containers.OWN_MAX
         if are_many or self.selections.by_types:
-            self.selections.note_dequeue(types, are_many=are_many)
+            self.selections.note_dequeue(wanted, are_many=are_many)
 
     def first(self, types: tuple[str, ...] | None) -> Rank | None:
         """The sort key of the next job of `types` (of any type if None), or None if no job may be handed out."""
@@ -281,16 +286,21 @@ class FairQueue:
     def has_limited(self, key: str, types: tuple[str, ...] | None, search: Search | None) -> bool:
         """Whether a job that `search` finds, or else a job of `types` (any if None), has the limiter of this key."""
         if search is not None:
-            return self.tags.found_by(search).has_limited(self.keys.limiters[key])
+            return any(alike.has_limited(self.keys.limiters[key]) for alike in self.found_by(search))
         if (selected := self.selections.of(types)) is not None:
             return selected.has_limited(self.keys.limiters[key])
         queues = [self._others, *self.types.values()] if types is None else self._of_types(types)
         return any(alike.has_limited(self.keys.limiters[key]) for alike in queues)
 
+    def found_by(self, search: Search) -> list[TypeQueue]:
+        """The lists that together have the jobs with keys that `search` finds."""
+        selected = self.selections.of(search)
+        return self.tags.found_by(search) if selected is None else [selected]
+
     def first_found(self, search: Search) -> Rank | None:
         """The sort key (rank) of the next job that `search` finds, or None if no such job may be handed out."""
-        plain = self.plain.first_found(search, self.order)
-        ranks = self.tags.found_by(search).first(), plain and self.turn_of(plain)
+        plain = self.plain.first_found(search, self.order) if len(self.plain) else None
+        ranks = *[alike.first() for alike in self.found_by(search)], plain and self.turn_of(plain)
         return min([rank for rank in ranks if rank is not None], default=None)
 
     def _first_plain(self, types: tuple[str, ...] | None) -> Rank | None:
@@ -368,8 +378,8 @@ class FairQueue:
         for what, group_keys in held_back:
             if isinstance(what, Tag):
                 alike: TypeQueue | None = self.tags.jobs_with(what)
-            elif isinstance(what, Search | int):
-                alike = self.selections.numbered(what) if isinstance(what, int) else self.tags.searches.get(what)
+            elif isinstance(what, PartKey | int):
+                alike = self.selections.numbered(what) if isinstance(what, int) else self.tags.part(what)
             else:
                 alike = own = self._others if what is None else self.types[what]
                 self._ranking.enter(own, UNKNOWN)
@@ -394,89 +404,3 @@ class FairQueue:
 def _own(group_keys: GroupKeys | None) -> GroupKeys:
     """The keys of a job as its client set them, without the `late_ms` that ageing adds."""
     return replace(group_keys, late_ms=0) if group_keys is not None and group_keys.late_ms else group_keys or _NO_KEYS
-
-
-class TagIndex:
-    """An index by tag of the ready jobs with fairness or limit keys, in fair order. Rare tags store only ids.
-
-    searches: the cached jobs of each recent search.
-    """
-
-    __slots__ = ("_account", "_by_tag", "_jobs", "_keys", "_order", "searches")
-
-    def __init__(self, jobs: Jobs, keys: QueueKeys, order: Ageing, account: Account) -> None:
-        self._jobs, self._keys, self._order, self._account = jobs, keys, order, account
-        self._by_tag: Sharded[Tag, Few | TypeQueue] = Sharded()
-        self.searches: dict[Search, TypeQueue] = {}
-
-    def __len__(self) -> int:
-        return len(self._by_tag)
-
-    def add(self, job: Job) -> None:
-        """Index a job by its tags."""
-        for search, found in self.searches.items():
-            if search.fits(job):
-                found.add(job, *self._keys.of(job))
-        for tag in tags_of(job):
-            held = self._by_tag.add(tag, job.id)
-            if held is None:
-                self._account.grow(TAG_KEY_BYTES)
-            elif isinstance(held, TypeQueue):
-                self._account.grow(-_row_bytes(held))
-                held.add(job, *self._keys.of(job))
-                self._account.grow(_row_bytes(held))
-            else:
-                ids = (*ids_of(held), job.id)
-                self._by_tag.put(tag, few_of(ids))
-                if len(ids) > containers.FEW_MAX:
-                    self._account.grow(_row_bytes(self.jobs_with(tag)))
-
-    def discard(self, job: Job) -> None:
-        """Remove a job, which must be present."""
-        for search, found in self.searches.items():
-            if search.fits(job):
-                found.discard(job)
-        for tag in tags_of(job):
-            held = self._by_tag[tag]
-            if isinstance(held, TypeQueue):
-                self._account.grow(-_row_bytes(held))
-                left: Few | TypeQueue | None = held if held.discard(job) else None
-                self._account.grow(_row_bytes(held))
-            else:
-                left = without(held, job.id)
-            if left is None:
-                self._by_tag.remove(tag)
-                self._account.grow(-TAG_KEY_BYTES)
-            elif left is not held:
-                self._by_tag.put(tag, left)
-
-    def found_by(self, search: Search) -> TypeQueue:
-        """The jobs that a search finds, in the order of their turns."""
-        if search.is_one_tag:
-            return self.jobs_with(search.tags[0])
-        return found_by(search, self.searches, self._find)
-
-    def _find(self, search: Search) -> TypeQueue:
-        found = TypeQueue(search, self._order)
-        rarest = min(map(self.jobs_with, search.tags), key=lambda tagged: tagged.size)
-        for job in self._jobs.some([int(place) for row in rarest.rows.values() for _, place in row]):
-            if search.fits(job):
-                found.add(job, *self._keys.of(job))
-        return found
-
-    def jobs_with(self, tag: Tag) -> TypeQueue:
-        """The jobs with this tag, in the order of their turns."""
-        held = self._by_tag.get(tag)
-        if isinstance(held, TypeQueue):
-            return held
-        tagged = TypeQueue(tag, self._order)
-        for job in self._jobs.some(list(ids_of(held))):
-            tagged.add(job, *self._keys.of(job))
-        if tagged.size:
-            self._by_tag.put(tag, tagged)
-        return tagged
-
-
-def _row_bytes(tagged: TypeQueue) -> int:
-    """The bytes counted for a tag's groups of jobs with equal keys; 0 if the tag has only a few jobs."""
-    return len(tagged.jobs_by_keys) * TAG_ROW_BYTES if tagged.size > containers.FEW_MAX else 0

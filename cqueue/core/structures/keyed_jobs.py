@@ -26,7 +26,8 @@ from cqueue.core.structures.budgets import Budget
 from cqueue.core.structures.containers import Counts, Sharded, SortedList
 from cqueue.core.structures.limiters import KeyLimiter
 from cqueue.core.structures.ranking import UNKNOWN, Ageing, Rank, Ranking
-from cqueue.core.structures.ready_queue import Lines, Search, Tag
+from cqueue.core.structures.ready_queue import Lines
+from cqueue.core.structures.searches import PartKey, Tag
 from cqueue.core.types.fast_fields import fast_fields
 from cqueue.core.types.jobs import GroupKeys, Job
 from cqueue.core.types.places import Place
@@ -245,7 +246,7 @@ class QueueKeys:
         return {key: settings[values] for key, values in turns.outdated}
 
 
-What = str | Tag | Search | int | None
+What = str | Tag | PartKey | int | None
 """What the jobs of a `TypeQueue` have in common: type, tag, search or selection; None: types with few jobs each."""
 
 _FEW: Final = 10_000
@@ -313,6 +314,12 @@ class KeyedJobs(Struct, eq=False, gc=False):
         if self.many is not None:
             return iter(self.many)
         return zip(repeat(self.priority), islice(self._list(), self.at, None))
+
+    def walk(self) -> Iterator[Place]:
+        """Every place; see `Lines.walk`."""
+        if self.many is not None:
+            return self.many.walk()
+        return iter(self._list()[self.at :] if self.ids else ())
 
     def add(self, priority: int, place: Place) -> None:
         """Add a job with any place."""

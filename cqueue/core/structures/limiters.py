@@ -19,9 +19,9 @@ from cqueue.core.types.jobs import GroupKeys, shared_key
 from cqueue.core.types.settings import LimitSettings, QueueSettings
 
 if TYPE_CHECKING:
-    from cqueue.core.structures.ready_queue import Search, Tag
+    from cqueue.core.structures.searches import PartKey, Tag
 
-    HeldBack = tuple[str | Tag | Search | int | None, GroupKeys | None]
+    HeldBack = tuple[str | Tag | PartKey | int | None, GroupKeys | None]
     """Jobs held back by a limit key at its limit: (type or tag, their keys, or None for the key's whole group)."""
 
 

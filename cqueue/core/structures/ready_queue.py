@@ -8,12 +8,10 @@ its `ready_type`.
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from heapq import merge
 from itertools import starmap
-from typing import Any, Final, TypeVar
-
-from msgspec import Struct
+from typing import Any, Final
 
 from cqueue.core.memory.accounts import Account
 from cqueue.core.memory.job_memory import TAG_KEY_BYTES
@@ -30,7 +28,7 @@ from cqueue.core.structures.containers import (
     without,
 )
 from cqueue.core.structures.ranking import Ageing, Fronts, Rank, Ranking
-from cqueue.core.types import constants
+from cqueue.core.structures.searches import PartKey, Search, Searches, Tag, tags_of
 from cqueue.core.types.jobs import Job
 from cqueue.core.types.places import Place, Rejoined
 
@@ -49,7 +47,7 @@ class ReadyJobs:
         _fronts: the types of the last dequeue, by their best job.
         _rejoined: the ids of the jobs whose place is `Rejoined`.
         tags: {tag: its jobs}; only ids if there are few.
-        searches: the cached jobs of each recent search.
+        searches: the indexes of recent searches.
     """
 
     __slots__ = (
@@ -76,7 +74,7 @@ class ReadyJobs:
         self._fronts: Fronts[str] | None = None
         self._rejoined: SortedList[int] = SortedList()
         self.tags: Sharded[Tag, Few | Lines] = Sharded()
-        self.searches: dict[Search, Lines] = {}
+        self.searches = _PlainSearches(jobs, self.tags)
         self._size = 0
 
     def __len__(self) -> int:
@@ -139,9 +137,8 @@ class ReadyJobs:
         """Index a job by its tags."""
         if job.details is None or not job.details.tags:
             return
-        for search, lines in self.searches.items():
-            if search.fits(job):
-                lines.put_back(job.priority, place)
+        if self.searches.indexes:
+            self.searches.add(job)
         for tag in starmap(Tag, job.details.tags.items()):
             held = self.tags.add(tag, job.id)
             if held is None:
@@ -158,9 +155,8 @@ class ReadyJobs:
         if len(job_ids) == 1:
             self._append_tags(like, like.id)
             return
-        for search, lines in self.searches.items():
-            if search.fits(like):
-                lines.extend(like.priority, job_ids)
+        if self.searches.indexes:
+            self.searches.add_alike(like, job_ids)
         for tag in tags_of(like):
             held = self.tags.get(tag)
             if held is None:
@@ -179,9 +175,8 @@ class ReadyJobs:
         if job.details is None or not job.details.tags:
             return
         place = self.jobs.place_of(job) if job.lease_token else job.id  # saves a call for most jobs
-        for search, lines in self.searches.items():
-            if search.fits(job):
-                lines.discard(job.priority, place)
+        if self.searches.indexes:
+            self.searches.discard(job)
         for tag in starmap(Tag, job.details.tags.items()):
             held = self.tags[tag]
             left: Few | Lines | None = held
@@ -292,27 +287,34 @@ class ReadyJobs:
 
     def found_by(self, search: Search) -> Iterator[Rank]:
         """Every `(priority, place)` that a search finds, best first, without removing it."""
-        found = self._found(search)
-        return iter(found if isinstance(found, Lines) else sorted(self._ranks(found)))
+        return merge(*[held if isinstance(held, Lines) else sorted(self._ranks(held)) for held in self._found(search)])
+
+    def count_found(self, search: Search) -> int:
+        """Number of jobs that a search finds."""
+        return sum(map(_size, self._found(search)))
 
     def first_found(self, search: Search, order: Ageing) -> Rank | None:
         """The `(priority, place)` of the best job that a search finds, or None."""
-        return self._aged_front(self._found(search), order) if order.ageing_ms else next(self.found_by(search), None)
+        if search.is_one_tag:
+            return self._best_of(self.tags.get(search.tags[0]), order)
+        parts = self.searches.complete(search.key)
 
-    def _found(self, search: Search) -> Few | Lines | None:
-        return self.tags.get(search.tags[0]) if search.is_one_tag else found_by(search, self.searches, self._find)
+        def rank_of(kind: str) -> Rank | None:
+            job = self._best_of(parts[kind], order) if kind in parts else None
+            return order.aged(job) if job and order.ageing_ms else job
 
-    def _find(self, search: Search) -> Lines:
-        rarest = min([self.tags.get(tag) for tag in search.tags], key=_size)
-        ids = [int(place) for _, place in rarest] if isinstance(rarest, Lines) else ids_of(rarest)
-        found: dict[int, list[Place]] = {}
-        for job in self.jobs.some(list(ids)):
-            if search.fits(job):
-                found.setdefault(job.priority, []).append(self.jobs.place_of(job))
-        lines = Lines()
-        for priority, places in found.items():
-            lines.extend(priority, sorted(places))
-        return lines
+        if self._fronts is None or self._fronts.purpose != (search, order.ageing_ms):
+            self._fronts = Fronts((search, order.ageing_ms), search.kinds, rank_of)
+        best = self._fronts.first(rank_of)
+        return None if best is None else self._best_of(parts[best], order)
+
+    def _best_of(self, held: Few | Lines | None, order: Ageing) -> Rank | None:
+        if order.ageing_ms:
+            return self._aged_front(held, order)
+        return held.first() if isinstance(held, Lines) else min(self._ranks(held), default=None)
+
+    def _found(self, search: Search) -> Sequence[Few | Lines | None]:
+        return [self.tags.get(search.tags[0])] if search.is_one_tag else self.searches.parts(search)
 
     def ahead_of(self, job: Job) -> int:
         """Number of jobs of its type that are handed out before `job`."""
@@ -487,6 +489,14 @@ class Lines:
         """The places over all priorities from the id `start` on, ascending."""
         return merge(*[line.since(start) for line in self._by_priority.values()])
 
+    def walk(self) -> Iterator[Place]:
+        """Every place. Jobs may come and go during the iteration, which may or may not include these jobs."""
+        for line, last in [(line, line.last) for line in self._by_priority.values()]:
+            place = line.first if line else None
+            while place is not None and not last < place:
+                yield place
+                place = line.after(place)
+
     def _line(self, priority: int) -> SortedList[Any]:
         """The list for jobs of this priority that are about to be added."""
         self._fronts = None
@@ -502,49 +512,28 @@ class Lines:
             del self._order[bisect_left(self._order, priority)]
 
 
-F = TypeVar("F")
+class _PlainSearches(Searches[Lines]):
+    """The searches among the jobs without keys."""
 
+    __slots__ = ("_by_tag",)
 
-class Tag(Struct, frozen=True, gc=False):
-    """A tag as a dictionary key. Unlike a tuple, it does not make the garbage collector visit the dictionary."""
+    def __init__(self, jobs: Jobs, by_tag: Sharded[Tag, Few | Lines]) -> None:
+        super().__init__(jobs)
+        self._by_tag = by_tag
 
-    name: str
-    value: str
+    def _count(self, tag: Tag) -> int:
+        return _size(self._by_tag.get(tag))
 
+    def _places(self, tag: Tag) -> Iterator[Place]:
+        held = self._by_tag.get(tag)
+        return held.walk() if isinstance(held, Lines) else iter(ids_of(held))
 
-def tags_of(job: Job) -> list[Tag]:
-    """The tags of a job, as keys."""
-    return list(starmap(Tag, job.tags.items()))
+    def _new_part(self, key: PartKey) -> Lines:
+        return Lines(key.kind)
 
+    def _insert(self, part: Lines, job: Job) -> None:
+        part.put_back(job.priority, self._jobs.place_of(job))
 
-class Search(Struct, frozen=True, gc=False):
-    """A dequeue's filter: jobs must have all `tags` (at least one), and one of the `types` unless that is None."""
-
-    tags: tuple[Tag, ...]
-    types: tuple[str, ...] | None
-    skips_step_errors: bool = False
-
-    @property
-    def is_one_tag(self) -> bool:
-        """Whether the search asks only for a single tag, so that the index by tag already has its jobs."""
-        return len(self.tags) == 1 and self.types is None and not self.skips_step_errors
-
-    def fits(self, job: Job) -> bool:
-        """Whether `job` matches this search."""
-        if self.skips_step_errors and job.ready_type != job.type:
-            return False
-        own = job.tags
-        return (self.types is None or job.type in self.types) and all(
-            own.get(tag.name) == tag.value for tag in self.tags
-        )
-
-
-def found_by(search: Search, known: dict[Search, F], find: Callable[[Search], F]) -> F:
-    """Return the cached result of a search from `known`, or call `find` and cache its result, evicting the oldest."""
-    found = known.pop(search, None)
-    if found is None:
-        found = find(search)
-        if len(known) >= constants.SEARCHES_MAX:
-            del known[next(iter(known))]
-    known[search] = found  # the last one to be forgotten
-    return found
+    def _remove(self, part: Lines, job: Job) -> int:
+        part.discard(job.priority, self._jobs.place_of(job))
+        return len(part)

@@ -13,7 +13,11 @@ from typing import Final
 from cqueue.core.structures.containers import Jobs, SortedList
 from cqueue.core.structures.keyed_jobs import QueueKeys, TypeQueue
 from cqueue.core.structures.ranking import Ageing
+from cqueue.core.structures.searches import Search
 from cqueue.core.types.jobs import Job
+
+Wanted = tuple[str, ...] | Search | None
+"""The jobs that a dequeue asks for: those of some types, those that a search finds, or all."""
 
 _SELECTIONS_MAX: Final = 8
 """The most selections of a queue. Dequeues for further lists of types compare their types one by one."""
@@ -24,21 +28,26 @@ _FILL_JOBS: Final = 2_000
 
 
 class _Selection:
-    """The jobs of `types`, or of all types if that is None.
+    """The jobs that are `wanted`.
 
     end: jobs from this id on are still missing; None once the selection is complete.
     used: the number of the last dequeue that has asked for it.
     """
 
-    __slots__ = ("end", "jobs", "types", "used")
+    __slots__ = ("end", "jobs", "used", "wanted")
 
-    def __init__(self, types: tuple[str, ...] | None, jobs: TypeQueue) -> None:
-        self.types, self.jobs = None if types is None else frozenset(types), jobs
+    def __init__(self, wanted: Wanted, jobs: TypeQueue) -> None:
+        self.wanted = frozenset(wanted) if isinstance(wanted, tuple) else wanted
+        self.jobs = jobs
         self.end: int | None = 0
         self.used = 0
 
     def covers(self, job: Job) -> bool:
-        return (self.end is None or job.id < self.end) and (self.types is None or job.ready_type in self.types)
+        if self.end is not None and job.id >= self.end:
+            return False
+        if isinstance(self.wanted, Search):
+            return self.wanted.fits(job)
+        return self.wanted is None or job.ready_type in self.wanted
 
 
 class Selections:
@@ -48,10 +57,10 @@ class Selections:
 
     def __init__(self, jobs: Jobs, ids: SortedList[int], keys: QueueKeys, order: Ageing) -> None:
         self._jobs, self._ids, self._keys, self._order = jobs, ids, keys, order
-        self.by_types: dict[tuple[str, ...] | None, _Selection] = {}
+        self.by_types: dict[Wanted, _Selection] = {}
         self._dequeues = 0
 
-    def note_dequeue(self, types: tuple[str, ...] | None, *, are_many: bool) -> None:
+    def note_dequeue(self, types: Wanted, *, are_many: bool) -> None:
         """Drop unused selections. If the dequeue's types `are_many`, begin or continue to fill their selection."""
         self._dequeues += 1
         for unused in [key for key, each in self.by_types.items() if each.used + _UNUSED_MAX < self._dequeues]:
@@ -66,7 +75,7 @@ class Selections:
                 for job in filter(selection.covers, self._jobs.some(ids)):
                     selection.jobs.add(job, *self._keys.of(job))
 
-    def of(self, types: tuple[str, ...] | None) -> TypeQueue | None:
+    def of(self, types: Wanted) -> TypeQueue | None:
         """The jobs of these types, if their selection is complete."""
         selection = self.by_types.get(types)
         return selection.jobs if selection is not None and selection.end is None else None

@@ -232,7 +232,7 @@ def test_the_last_dequeue_of_a_batch_gets_nothing_when_there_are_too_few_jobs(qu
 
 def test_dequeues_of_one_batch_skip_jobs_that_have_just_expired(queue: Driver, limit: Callable[..., None]) -> None:
     """More jobs expire than one entry sweeps, so the dequeues expire the others."""
-    limit(SWEEP_JOBS_MAX=1)
+    limit(SWEEP_JOBS_MAX=2)
     queue.enqueue("mail", "mail", "mail", expires_in_ms=10)
     queue.enqueue("mail")
     queue.now_ms += 10

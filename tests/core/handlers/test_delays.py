@@ -103,7 +103,7 @@ def test_an_expired_job_is_not_handed_out_even_before_the_sweep(
     queue.enqueue("mail", "mail", tags={"to": "ann"})
     queue.pass_time(1_000)
     assert queue.statuses(1, 2) == ["QUEUED", "QUEUED"]
-    assert queue.dequeue_ids(1, **of) == [3]
+    assert [queue.dequeue_ids(1, **of) for _ in range(3)] == [[], [], [3]]
     assert queue.statuses(1, 2) == ["EXPIRED", "EXPIRED"]
 
 

@@ -68,7 +68,8 @@ def test_each_further_dequeue_of_an_entry_puts_off_one_suspect():
 @pytest.mark.parametrize(("level", "counts"), [(LEVEL, [2, 4, 5]), (V1_3, [5, 5, 5])])
 def test_many_lines_are_joined_and_called_in_steps(level, counts):
     """A restart between the steps calls no further waiter."""
-    queue = Compared(level=level)
+    queue = Compared()
+    queue.level = level
     for name in "abcde":
         queue.perform(SetLimit(name, LimitSettings(rate_milli=1_000)))
         queue.enqueue("mail", "mail", group_keys=GroupKeys(name, shared=name))

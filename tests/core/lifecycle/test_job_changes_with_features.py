@@ -283,7 +283,7 @@ def test_a_dequeue_gets_no_expired_job_before_the_timers_reach_it(
     queue.set_queue(paused=True)
     queue.set_queue(paused=False)
     [fresh] = queue.enqueue("mail", group_keys=group_keys)
-    assert queue.dequeue_ids(9) == [fresh]
+    assert [queue.dequeue_ids(9) for _ in range(2)] == [[], [fresh]]
     assert queue.stats() == {"EXPIRED": 6, "IN_PROGRESS": 1}
 
 

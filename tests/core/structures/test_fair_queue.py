@@ -186,7 +186,7 @@ def test_jobs_without_all_requested_tags_are_skipped(queue: Driver) -> None:
 
 def test_an_expired_job_does_not_use_a_turn(queue: Driver, limit: Callable[..., None]) -> None:
     """It is not handed out, even if the sweep has not processed it yet."""
-    limit(SWEEP_JOBS_MAX=1)
+    limit(SWEEP_JOBS_MAX=2)
     queue.enqueue("mail", "mail", "mail", group_keys=ANN, expires_in_ms=1_000)
     queue.enqueue("mail", group_keys=ANN)
     queue.enqueue("mail", group_keys=BOB)

@@ -9,7 +9,7 @@ from random import Random
 
 import pytest
 
-from cqueue.core.structures import containers, keyed_jobs, ranking, ready_queue, selections
+from cqueue.core.structures import containers, keyed_jobs, ranking, ready_queue, searches, selections
 from cqueue.core.types.jobs import GroupKeys
 from cqueue.core.types.operations import Dequeue, SetLimit
 from cqueue.core.types.settings import LimitSettings
@@ -32,6 +32,7 @@ def _low_thresholds(monkeypatch, limit):
         (keyed_jobs, ["_COUNTED_MAX", "_FEW", "_NEAR_MAX", "_SERVED_MAX"]),
         (ranking, ["_MOVES_MIN"]),
         (ready_queue, ["_COMPARED_MAX"]),
+        (searches, ["_FILL_JOBS"]),
         (selections, ["_FILL_JOBS"]),
     ):
         for name in names:
@@ -50,12 +51,14 @@ def test_jobs_are_delivered_in_the_order_of_the_model(keys, seed):  # noqa: C901
     actions = {"enqueue": 10, "dequeue": 5, "settle": 5, "cancel": 5, "update": 1, "look": 1, "set": 1, "restart": 0.3}
     for action in rng.choices(list(actions), list(actions.values()), k=200):
         queue.now_ms += rng.randrange(100)
-        wanted = rng.choice([{}, tags, {"types": tuple(types[:3])}, {"types": ("v",), **tags}])
+        wanted = rng.choice(
+            [{}, tags, {"types": tuple(types[:3])}, {"types": tuple(types[: rng.choice([1, 4])]), **tags}]
+        )
         if action == "enqueue":
             options = {"priority": rng.randrange(5), "delay_ms": rng.choice([0, 0, 100, 500]), **tags}
             ids += queue.enqueue(rng.choice(types), group_keys=rng.choice(keys), **options)
         elif action == "dequeue":
-            held += queue.dequeue_ids(rng.choice([1, 2]), **wanted)
+            held += queue.dequeue_ids(rng.choice([0, 1, 2, 2]), **wanted)
         elif action == "settle" and held:
             rng.choice([queue.conclude, queue.release])(held.pop())
         elif action == "cancel":

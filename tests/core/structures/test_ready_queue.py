@@ -13,7 +13,8 @@ from cqueue.core.memory.accounts import Account
 from cqueue.core.memory.job_memory import TAG_KEY_BYTES
 from cqueue.core.structures import containers
 from cqueue.core.structures.containers import Jobs
-from cqueue.core.structures.ready_queue import Lines, ReadyJobs, Search, Tag, tags_of
+from cqueue.core.structures.ready_queue import Lines, ReadyJobs
+from cqueue.core.structures.searches import Search, Tag, tags_of
 from cqueue.core.types.jobs import Details, Job
 from cqueue.simulation.invariants import places_in
 from cqueue.simulation.mutations import replaced
