@@ -14,7 +14,8 @@ from cqueue.core.state.queues import Queue
 from cqueue.core.state.relations import Taken
 from cqueue.core.state_machine import StateMachine
 from cqueue.core.structures.containers import few_of
-from cqueue.core.structures.ready_queue import Lines, Search, Tag
+from cqueue.core.structures.ready_queue import Lines
+from cqueue.core.structures.searches import Search, Tag
 from cqueue.core.types.jobs import Change, DependsOn, Job, Parents, Unique
 from cqueue.simulation import invariants
 from tests.core.driver import LEASE_MS, START_MS, Driver
@@ -143,7 +144,7 @@ def add_a_window(machine: StateMachine) -> None:
 def forget_a_found_job(machine: StateMachine) -> None:
     """Remember of a search that it found nothing."""
     search = Search((Tag("to", "ann"),), ("mail",))
-    default(machine).ready.searches[search] = Lines()
+    default(machine).ready.searches.complete(search.key).clear()
 
 
 def loosen_a_unique_key(machine: StateMachine) -> None:
