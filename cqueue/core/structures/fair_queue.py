@@ -95,9 +95,10 @@ class FairQueue:
         limiter_key = job.limiter_key
         limiter = self.keys.limiter(limiter_key) if limiter_key else None
         alike = self._queue_for(job)
-        self._ranking.enter(alike, alike.add(job, flow, limiter))
+        if rank := alike.add(job, flow, limiter):
+            self._ranking.enter(alike, rank)
         if job.details is not None:
-            self.tags.add(job)
+            self.tags.add(job, flow, limiter)
         if self.selections.by_types:
             self.selections.add(job)
         self._ids.add(job.id)
@@ -251,7 +252,8 @@ class FairQueue:
             self._few.remove(kind)
             for job in self._jobs.some(list(ids_of(known))):
                 self._others.discard(job)
-                self._ranking.enter(alike, alike.add(job, *self.keys.of(job)))
+                if rank := alike.add(job, *self.keys.of(job)):
+                    self._ranking.enter(alike, rank)
         return alike
 
     def note_dequeue(self, wanted: Wanted) -> None:

@@ -198,7 +198,8 @@ class QueueKeys:
                 self._count_passing(other, sign * min(ready[other], room))
         elif was_counted:
             self._count_passing(kind, min(before + jobs, room) - min(before, room))
-        self._account(limiter, had_jobs=had_jobs)
+        if not (had_jobs and ready):
+            self._account(limiter, had_jobs=had_jobs)
 
     def _count_passing(self, kind: str, jobs: int) -> None:
         if jobs:
@@ -320,6 +321,14 @@ class KeyedJobs(Struct, eq=False, gc=False):
         if self.many is not None:
             return self.many.walk()
         return iter(self._list()[self.at :] if self.ids else ())
+
+    def append(self, priority: int, place: Place) -> bool:
+        """Add a job only if it belongs at the end of the plain list, as most jobs do. Returns whether it was added."""
+        ids = self.ids
+        if type(ids) is not list or priority != self.priority or len(ids) >= _FEW or place < ids[-1]:
+            return False
+        ids.append(place)
+        return True
 
     def add(self, priority: int, place: Place) -> None:
         """Add a job with any place."""
@@ -455,10 +464,14 @@ class TypeQueue(Ranking[KeyedJobs | Group]):
         """The sort key (rank) of the next job, or None if no job may be handed out."""
         return self.first()
 
-    def add(self, job: Job, flow: Flow, limiter: KeyLimiter | None) -> Rank:
-        """Add a job. Returns its rank."""
+    def add(self, job: Job, flow: Flow, limiter: KeyLimiter | None) -> Rank | None:
+        """Add a job. Returns its rank, or None if the job is behind a job with the same keys, so no rank changes."""
         keys = row_keys(job.group_keys)
         place = self.order.jobs.place_of(job) if job.lease_token else job.id  # saves a call for most jobs
+        if isinstance(self.what, Tag):
+            self.jobs_by_keys.change(job.group_keys, 1)
+        self.size += 1
+        self.free += limiter is None
         row = self.rows.get(keys)
         if row is None:
             group = None if limiter is None else self._join_group(flow, limiter)
@@ -468,11 +481,9 @@ class TypeQueue(Ranking[KeyedJobs | Group]):
             row.add_late(job.priority, job.id)
         else:
             job.group_keys = row.group_keys  # share one object: it is then in the CPU cache when the jobs are served
+            if row.append(job.priority, place):
+                return None
             row.add(job.priority, place)
-        if isinstance(self.what, Tag):
-            self.jobs_by_keys.change(job.group_keys, 1)
-        self.size += 1
-        self.free += limiter is None
         return self._offer(row, self.order.rank((job.priority, place)))
 
     def discard(self, job: Job) -> int:

@@ -8,7 +8,8 @@ from cqueue.core.memory.accounts import Account
 from cqueue.core.memory.job_memory import TAG_KEY_BYTES, TAG_ROW_BYTES
 from cqueue.core.structures import containers
 from cqueue.core.structures.containers import Few, Jobs, Sharded, few_of, ids_of, without
-from cqueue.core.structures.keyed_jobs import QueueKeys, TypeQueue
+from cqueue.core.structures.keyed_jobs import Flow, QueueKeys, TypeQueue
+from cqueue.core.structures.limiters import KeyLimiter
 from cqueue.core.structures.ranking import Ageing
 from cqueue.core.structures.searches import PartKey, Search, Searches, Tag, tags_of
 from cqueue.core.types.jobs import Job
@@ -31,7 +32,7 @@ class TagIndex:
     def __len__(self) -> int:
         return len(self._by_tag)
 
-    def add(self, job: Job) -> None:
+    def add(self, job: Job, flow: Flow, limiter: KeyLimiter | None) -> None:
         """Index a job by its tags."""
         if self.searches.indexes:
             self.searches.add(job)
@@ -40,9 +41,10 @@ class TagIndex:
             if held is None:
                 self._account.grow(TAG_KEY_BYTES)
             elif isinstance(held, TypeQueue):
-                self._account.grow(-_row_bytes(held))
-                held.add(job, *self._keys.of(job))
-                self._account.grow(_row_bytes(held))
+                before_bytes = _row_bytes(held)
+                held.add(job, flow, limiter)
+                if grown_bytes := _row_bytes(held) - before_bytes:
+                    self._account.grow(grown_bytes)
             else:
                 ids = (*ids_of(held), job.id)
                 self._by_tag.put(tag, few_of(ids))
