@@ -21,7 +21,7 @@ from cqueue.core.handlers.idempotency import ClientSession, IdempotencyStore, Re
 from cqueue.core.lifecycle import expiry, queue_limits, turns
 from cqueue.core.lifecycle.finished_lists import load_finished
 from cqueue.core.lifecycle.queue_limits import plan_key_refill, plan_refill
-from cqueue.core.memory.job_memory import BEYOND_SIZE_BYTES, RESERVED_FOR_NEW_BYTES, size
+from cqueue.core.memory.job_memory import BEYOND_SIZE_BYTES, RESERVED_FOR_NEW_BYTES, book, carried_by
 from cqueue.core.state.children import Family, Sweep
 from cqueue.core.state.deduplication import Delivered, Deliveries, Sessions, SessionState
 from cqueue.core.state.early_deletions import EarlyDeletion
@@ -32,11 +32,11 @@ from cqueue.core.state.queues import Queue, QueueRecord
 from cqueue.core.state.relations import Ended, Taken
 from cqueue.core.state.state import State
 from cqueue.core.state.statistics import Statistics
-from cqueue.core.structures.containers import grouped
+from cqueue.core.structures.containers import by_queue, grouped
 from cqueue.core.structures.fair_queue import FairQueue
 from cqueue.core.structures.limiters import LimitRecord
 from cqueue.core.structures.waiting_lines import LineRecord, MissedTurn, Selector
-from cqueue.core.types import id_ranges
+from cqueue.core.types import constants, id_ranges
 from cqueue.core.types.feature_level import V0_4
 from cqueue.core.types.jobs import FINISHED, IN_PROGRESS, QUEUED, SCHEDULED, WAITING, Details, GroupKeys, Job
 from cqueue.core.types.places import Place, Rejoined
@@ -334,6 +334,7 @@ def _load_jobs(state: State, encoded: Raw, finished: list[list[int]], places: li
     for jobs in _decode_jobs(encoded):
         for _, consecutive in grouped([job.id - at for at, job in enumerate(jobs)], jobs):
             state.jobs.append([job.id for job in consecutive], consecutive)
+        _book_jobs(state, jobs)
         for job in jobs:
             _load_job(state, job, ready)
     for (name, kind, priority), ids in ready.items():
@@ -344,6 +345,17 @@ def _load_jobs(state: State, encoded: Raw, finished: list[list[int]], places: li
         state.queues[job.queue].demand.count_leased(job, 1)
     for of_queue in finished:
         load_finished(state, of_queue)
+
+
+def _book_jobs(state: State, jobs: list[Job]) -> None:
+    """Count the memory of jobs, for each queue at once."""
+    for name, of_queue in by_queue(jobs):
+        account = state.queues[name].account
+        account.grow(len(of_queue) * BEYOND_SIZE_BYTES)
+        book(account, of_queue, size=len(of_queue) * constants.JOB_BYTES + carried_by(of_queue))
+        unfinished = len([job for job in of_queue if job.status not in FINISHED])
+        state.live += unfinished
+        account.reserve(unfinished * RESERVED_FOR_NEW_BYTES)
 
 
 def _load_rejoined(state: State, places: list[Place]) -> None:
@@ -363,12 +375,6 @@ def _load_job(state: State, job: Job, ready: dict[tuple[str, str, int], list[int
         queue.count_ready(job, 1)
     elif job.status == SCHEDULED:
         queue.demand.count_scheduled(job, 1)
-    queue.account.grow(BEYOND_SIZE_BYTES, size=size(job))
-    if job.details is not None or job.group_keys is not None:
-        state.book(job)
-    if job.status not in FINISHED:
-        state.live += 1
-        queue.account.reserve(RESERVED_FOR_NEW_BYTES)
     if job.group_keys is not None:
         _load_group_keys(state, queue, job, job.group_keys)
     elif job.status == QUEUED and state.jobs.place_of(job) == job.id:
