@@ -43,6 +43,8 @@ RUNS: Final = {
     "million": "benchmarks.cluster.million",
     "erase": "benchmarks.cluster.erase",
     "purge": "benchmarks.cluster.purge",
+    "expiry": "benchmarks.cluster.expiry",
+    "restart": "benchmarks.node.restart",
     "failover": "benchmarks.cluster.failover",
     "fsync": "benchmarks.cluster.fsync",
     "slow_disks": "benchmarks.cluster.slow_disks",

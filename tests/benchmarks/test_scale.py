@@ -37,6 +37,8 @@ MOMENTS = {
     "million": ["--jobs", "2000", "--slices", "1", "--slice-s", "0.25"],
     "erase": ["--jobs", "2000", "--quiet-s", "0.05"],
     "purge": ["--jobs", "3000", "--quiet-s", "0.05"],
+    "expiry": ["--jobs", "2000", "--quiet-s", "0.05"],
+    "restart": ["--jobs", "1000"],
     "memory": ["--jobs", "1000"],
     "options": ["--rounds", "1"],
     "batching": ["--calls", "1000", "--pairs", "1"],
