@@ -6,9 +6,7 @@ run, so the speed of the machine does not matter.
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterator
-from types import FrameType
 from typing import Any, Final, get_args
 
 import pytest
@@ -19,6 +17,7 @@ from cqueue.core.types import operations as ops
 from cqueue.core.types.jobs import Backoff, GroupKeys, Options, Unique
 from cqueue.core.types.settings import LimitSettings
 from tests.core.driver import START_MS, Driver
+from tests.simulation.work import counting_lines
 
 SMALL: Final = 50
 LARGE: Final = 250
@@ -129,21 +128,11 @@ def backlogs() -> Iterator[Backlogs]:
 
 def lines_run(queue: Driver, operation: ops.Operation) -> int:
     """The work of the entry with this operation, and of the next entry, which may go on with it."""
-    lines = 0
-
-    def count(_frame: FrameType, _event: str, _argument: object) -> Any:
-        nonlocal lines
-        lines += 1
-        return count
-
-    before = sys.gettrace()
-    sys.settrace(count)
-    try:
+    counts = []
+    with counting_lines(counts):
         queue.perform(operation)
         queue.pass_time(0)
-    finally:
-        sys.settrace(before)
-    return lines
+    return counts[0]
 
 
 def growth(backlogs: Backlogs, *operations: ops.Operation) -> float:
