@@ -6,7 +6,8 @@ quotas that match the queue's name. So no count needs a scan. `cqueue.core.memor
 
 from __future__ import annotations
 
-from collections.abc import Container
+from bisect import bisect_left, insort
+from collections.abc import Collection, Container
 from typing import Final
 
 from cqueue.core.types import constants
@@ -16,6 +17,8 @@ CHANGE_BYTES: Final = 150
 """The bytes counted for each change in a job's history. From feature level 5 on, a job's first change counts twice."""
 LINES: Final = 5
 """The number of a queue's retention lists; see `Queue.lines`. The jobs of the last list are not deleted for room."""
+ListKey = tuple[int, int, str]
+"""The sort key of a retention list: (its negated number, its bytes, its queue). The highest key is emptied first."""
 
 
 class Usage:
@@ -25,13 +28,15 @@ class Usage:
     later_bytes: what counts from feature level 4 on: labels of queues, and non-ASCII text in the logs of jobs.
     histories: number of jobs with stored changes.
     finished_bytes: the memory of the finished jobs in each kind of retention list.
+    unsorted: the accounts whose `finished_bytes` have changed since `Accounts.retention_lists` sorted them.
     """
 
-    __slots__ = ("bytes", "finished_bytes", "histories", "later_bytes", "size")
+    __slots__ = ("bytes", "finished_bytes", "histories", "later_bytes", "size", "unsorted")
 
     def __init__(self) -> None:
         self.size = self.bytes = self.later_bytes = self.histories = 0
         self.finished_bytes = [0] * LINES
+        self.unsorted: set[str] = set()
 
 
 class Quota:
@@ -76,9 +81,10 @@ class Account:
     reserved: the room that its unfinished jobs have not used yet; see `job_memory.reserved`. Only quotas count it.
     """
 
-    __slots__ = ("_overfull", "_usage", "bytes", "finished_bytes", "quotas", "reserved")
+    __slots__ = ("_overfull", "_usage", "bytes", "finished_bytes", "name", "quotas", "reserved")
 
-    def __init__(self, usage: Usage | None = None, overfull: set[str] | None = None) -> None:
+    def __init__(self, usage: Usage | None = None, overfull: set[str] | None = None, name: str = "") -> None:
+        self.name = name
         self._usage = usage or Usage()
         self._overfull = set() if overfull is None else overfull
         self.bytes = 0
@@ -114,6 +120,7 @@ class Account:
         """Book memory that joins one of the queue's retention lists, or leaves it if negative."""
         self.finished_bytes[line] += grown
         self._usage.finished_bytes[line] += grown
+        self._usage.unsorted.add(self.name)
         for quota in self.quotas:
             quota.finished_bytes[line] += grown
 
@@ -122,6 +129,7 @@ class Accounts:
     """All accounts and quotas. An account outlives its queue while unique keys stay taken there.
 
     overfull: the patterns of the quotas that may be exceeded. Only these can need deletions.
+    _lists, _lists_of: the keys of all retention lists with jobs, in order and by queue, as of the last sorting.
     """
 
     def __init__(self, usage: Usage, queues: Container[str]) -> None:
@@ -129,13 +137,15 @@ class Accounts:
         self.by_queue: dict[str, Account] = {}
         self.quotas: dict[str, Quota] = {}
         self.overfull: set[str] = set()
+        self._lists: list[ListKey] = []
+        self._lists_of: dict[str, list[ListKey]] = {}
 
     def of(self, queue: str) -> Account:
         """The account of a queue, which is opened if necessary."""
         account = self.by_queue.get(queue)
         if account is None:
             quotas = self.quotas_of(queue)
-            account = self.by_queue[queue] = Account(self._usage, self.overfull)
+            account = self.by_queue[queue] = Account(self._usage, self.overfull, queue)
             account.quotas = quotas
             for quota in quotas:
                 quota.queues.add(queue)
@@ -146,9 +156,30 @@ class Accounts:
         account = self.of(queue)
         account.grow(beyond)
         if not account.bytes and queue not in self._queues:
+            self._sort_lists(queue)
             del self.by_queue[queue]
             for quota in account.quotas:
                 quota.queues.remove(queue)
+
+    def retention_lists(self, queues: Collection[str], lines: int) -> list[ListKey]:
+        """The sorted keys of the first `lines` retention lists of these queues, as far as the lists have jobs.
+
+        A full cluster needs this order for each job that grows, so only the changed queues are sorted again.
+        """
+        for queue in list(self._usage.unsorted):
+            self._sort_lists(queue)
+        if queues is self._queues:
+            return self._lists[bisect_left(self._lists, (1 - lines,)) :]
+        return [key for key in self._lists if key[2] in queues and -key[0] < lines]
+
+    def _sort_lists(self, queue: str) -> None:
+        self._usage.unsorted.discard(queue)
+        for key in self._lists_of.pop(queue, ()):
+            del self._lists[bisect_left(self._lists, key)]
+        for line, size in enumerate(self.by_queue[queue].finished_bytes):
+            if size:
+                self._lists_of.setdefault(queue, []).append((-line, size, queue))
+                insort(self._lists, (-line, size, queue))
 
     def quotas_of(self, queue: str) -> tuple[Quota, ...]:
         """The quotas that match the name of a queue, by pattern."""

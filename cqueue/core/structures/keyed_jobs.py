@@ -539,6 +539,8 @@ class TypeQueue(Ranking[KeyedJobs | Group]):
         turn = (row.flow.turn, row.flow.since, *added)
         if row.group is None:
             self.enter(row, turn)
+        elif row.listed is None and row.group is row.flow and row.limiter is not None and not row.limiter.room:
+            row.limiter.held_back[self.what, row.group_keys] = None  # so that no dequeue has to pass all such rows
         else:
             group = self._groups[row.group]
             group.enter(row, turn if row.group is row.limiter else added)

@@ -45,6 +45,7 @@ class ReadyJobs:
         _few: {type: ids} for all other types.
         _others: the jobs of these types, together.
         _fronts: the types of the last dequeue, by their best job.
+        _priorities: the priorities that the jobs have had so far.
         _rejoined: the ids of the jobs whose place is `Rejoined`.
         tags: {tag: its jobs}; only ids if there are few.
         searches: the indexes of recent searches.
@@ -54,6 +55,7 @@ class ReadyJobs:
         "_few",
         "_fronts",
         "_others",
+        "_priorities",
         "_ranking",
         "_rejoined",
         "_size",
@@ -72,6 +74,7 @@ class ReadyJobs:
         self._others = Lines()
         self._ranking: Ranking[Lines] = Ranking()
         self._fronts: Fronts[str] | None = None
+        self._priorities: set[int] = set()
         self._rejoined: SortedList[int] = SortedList()
         self.tags: Sharded[Tag, Few | Lines] = Sharded()
         self.searches = _PlainSearches(jobs, self.tags)
@@ -94,6 +97,7 @@ class ReadyJobs:
         else:
             lines.extend(priority, job_ids)
             self._ranking.enter(lines, (priority, job_ids[0]))
+        self._priorities.add(priority)
         self._size += len(job_ids)
 
     def put_back(self, job: Job) -> None:
@@ -104,6 +108,7 @@ class ReadyJobs:
             self._ranking.enter(lines, (job.priority, place))
         if type(place) is Rejoined:
             self._rejoined.add(job.id)
+        self._priorities.add(job.priority)
         self._size += 1
         self._append_tags(job, place)
 
@@ -330,7 +335,11 @@ class ReadyJobs:
 
     def oldest(self) -> int:
         """The lowest id. There must be a job."""
-        return min([int(place) for lines in self.lines() for _, place in lines.firsts()] + self._rejoined.front(1))
+        if len(self._priorities) == 1:  # The totals ask each queue, so this saves a visit to all types of all queues.
+            firsts = [self._ranking.first(), *self._others.firsts()]
+        else:
+            firsts = [first for lines in self.lines() for first in lines.firsts()]
+        return min([int(first[1]) for first in firsts if first] + self._rejoined.front(1))
 
     def _lines_for(self, kind: str, job_ids: list[int]) -> Lines:
         """The list for jobs of this type that are about to be added. Creates one if the type has too many to share."""

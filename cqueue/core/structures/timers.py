@@ -47,6 +47,12 @@ class _SortedSlot(Generic[Timed]):
             if not keys:
                 del self.by_time[due_ms]
 
+    def take(self, due_ms: int, count_max: int) -> list[Timed]:
+        taken = self.by_time[due_ms].take(count_max)
+        if not self.by_time[due_ms]:
+            del self.by_time[due_ms]
+        return taken
+
     def remove_all(self, due_ms: int, keys: list[Timed]) -> None:
         self.by_time[due_ms].remove_all(sorted(keys))
         if not self.by_time[due_ms]:
@@ -144,7 +150,7 @@ class TimerWheel(Generic[Timed]):
 
     def next_ms(self) -> int | None:
         """The earliest due time, or None. This may sort a slot: call it only once `from_ms` has passed."""
-        return None if self._first() is None else self.from_ms
+        return None if self._sort_next_slot() is None else self.from_ms
 
     def count_due(self, now_ms: int) -> int:
         """The number of keys that are due, without those of the current slot of 64 ms."""
@@ -155,14 +161,15 @@ class TimerWheel(Generic[Timed]):
         """Remove and return up to `count_max` keys due at or before `now_ms`: earliest first, then by key."""
         taken: list[Timed] = []
         while self.from_ms <= now_ms and len(taken) < count_max:
-            first = self._first()
-            if first is not None and first[0] <= now_ms:
-                self.discard(*first)
-                taken.append(first[1])
+            slot = self._sort_next_slot()
+            if slot is not None and self.from_ms <= now_ms:
+                taken += slot.take(self.from_ms, count_max - len(taken))
+                if not slot:
+                    del self.spans[self._order[0]][self._next_slot]
         return taken
 
-    def _first(self) -> tuple[int, Timed] | None:
-        """The earliest `(due_ms, key)`, or None. Makes `from_ms` exact."""
+    def _sort_next_slot(self) -> _SortedSlot[Timed] | None:
+        """Return the earliest slot with keys, if any, and make `from_ms` exact."""
         slot = self._find_next_slot()
         if slot is None:
             self.from_ms = NEVER_MS
@@ -170,7 +177,7 @@ class TimerWheel(Generic[Timed]):
         if isinstance(slot, dict):
             slot = self.spans[self._order[0]][self._next_slot] = _SortedSlot(slot)
         self.from_ms = min(slot.by_time)
-        return self.from_ms, slot.by_time[self.from_ms].first
+        return slot
 
     def _find_next_slot(self) -> dict[Timed, int] | _SortedSlot[Timed] | None:
         """The earliest slot with keys, or None."""
