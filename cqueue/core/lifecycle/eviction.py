@@ -252,7 +252,11 @@ def _delete(state: State, queues: Collection[str], lines: int, is_over: Callable
     if len(state.jobs) == state.live:
         return
     deleted = 0
-    fullest = sorted([place for name in queues for place in _places(state, name, lines)])
+    # A quota with a small share of all queues sorts its own lists faster.
+    if state.rules.eviction_goes_by_bytes and 20 * len(queues) > len(state.queues):
+        fullest = state.accounts.retention_lists(queues, lines)
+    else:
+        fullest = sorted([place for name in queues for place in _places(state, name, lines)])
     while is_over() and deleted < constants.ROOM_JOBS_MAX and fullest:
         at, _, name = place = fullest.pop()
         if place not in _places(state, name, lines):
