@@ -41,6 +41,7 @@ def test_jobs_may_come_and_go_while_an_index_is_filled(keys):
         queue.purge(job_id)
     queue.update(7, tags={"region": "us"})
     queue.update(9, priority=0)
+    queue.update(14, tags={**EU, "gpu": "yes"})
     queue.enqueue("b", "b", tags=EU, group_keys=keys)
     assert entries_until_prepared(queue) > 1
     queue.enqueue("b", "b", tags={"region": "us"}, group_keys=keys)
@@ -83,3 +84,16 @@ def test_a_search_for_many_types_skips_errors_of_steps_on_request(queue):
     assert search.fits(job)
     job.details.has_step_errors = True
     assert not search.fits(job)
+
+
+def test_a_limit_key_opens_after_its_held_back_jobs_have_left_with_a_dropped_index(queue, limit):
+    limit(SEARCHES_MAX=1)
+    queue.set_queue(key_max_in_progress=1)
+    queue.enqueue("a", "a", tags=EU, group_keys=GroupKeys(limit="smtp"))
+    assert queue.dequeue_ids(2, **WANTED) == [1]
+    queue.dequeue(types=("a",), tags={"gpu": "yes"})
+    queue.cancel(2)
+    queue.enqueue("a", "a", tags=EU, group_keys=GroupKeys("ann"))
+    assert queue.dequeue_ids(**WANTED) == [3]
+    queue.conclude(1)
+    assert queue.dequeue_ids(**WANTED) == [4]
