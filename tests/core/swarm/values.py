@@ -194,6 +194,8 @@ THRESHOLDS = {
     "structures.ranking": "_MOVES_MIN=3",
     "structures.keyed_jobs": "_COUNTED_MAX _FEW _SERVED_MAX _NEAR_MAX",
     "structures.ready_queue": "_COMPARED_MAX",
+    "structures.searches": "_FILL_JOBS",
+    "structures.timers": "_UNSORTED_MAX",
     "structures.selections": "_SELECTIONS_MAX _UNUSED_MAX _FILL_JOBS",
     "state.queues": "_GONE_MIN",
     "state.output": "DROPS_MAX=2",
