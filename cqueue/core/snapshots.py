@@ -26,6 +26,7 @@ from cqueue.core.state.children import Family, Sweep
 from cqueue.core.state.deduplication import Delivered, Deliveries, Sessions, SessionState
 from cqueue.core.state.early_deletions import EarlyDeletion
 from cqueue.core.state.erasure_notes import ErasureNotes
+from cqueue.core.state.margin import Margin, MarginRecord
 from cqueue.core.state.outages import Grace
 from cqueue.core.state.output import Output
 from cqueue.core.state.queues import Queue, QueueRecord
@@ -115,6 +116,7 @@ class Snapshot(Struct, array_like=True):
     erasure_notes: ErasureNotes = msgspec.field(default_factory=ErasureNotes)
     places: list[Place] = []
     early_deletions: dict[str, EarlyDeletion] = {}
+    margin: MarginRecord = msgspec.field(default_factory=MarginRecord)
 
 
 _encoder = msgspec.msgpack.Encoder()
@@ -169,6 +171,7 @@ def dump(state: State, sessions: Sessions, keys: IdempotencyStore) -> Iterator[P
         state.erasure_notes,
         sorted([place for _, place in state.jobs.places], key=int),
         state.early_deletions,
+        state.margin.dump(),
     )
     fields = astuple(snapshot)
     yield _array_head(len(fields))
@@ -240,6 +243,7 @@ def _load_state(snapshot: Snapshot) -> State:
     state.erased_index, state.erased_ms = snapshot.erased_index, snapshot.erased_ms
     state.paused_ms = snapshot.paused_ms
     state.early_deletions = snapshot.early_deletions
+    state.margin = Margin(snapshot.margin)
     state.has_archiver, state.archiver_ms = snapshot.has_archiver, snapshot.archiver_ms
     state.uniques.load(snapshot.uniques)
     state.deliveries = Deliveries.load(snapshot.deliveries)
@@ -258,6 +262,7 @@ def _load_state(snapshot: Snapshot) -> State:
         _load_jobs(state, snapshot.jobs, [record.finished for record in snapshot.queues], snapshot.places)
     except (KeyError, AttributeError) as error:
         raise UnreadableSnapshot(f"damaged snapshot: a job is of a queue it does not hold, {error}") from error
+    _load_waiters(state, snapshot.margin)
     state.order_keys.load(state.jobs, snapshot.firsts)
     for record in snapshot.limits:
         queue_limits.update_limit(state, state.shared_limits.load(record))
@@ -270,6 +275,11 @@ def _load_state(snapshot: Snapshot) -> State:
         state.accounts.quotas[pattern].family_id = snapshot.quota_families.get(pattern, 0)
     turns.load_timers(state)
     return state
+
+
+def _load_waiters(state: State, record: MarginRecord) -> None:
+    for job_id, waiter in record.waiters.items():
+        state.add_waiter(state.jobs[job_id], waiter)
 
 
 def _load_turns(state: State, snapshot: Snapshot) -> None:
@@ -393,6 +403,8 @@ def _load_details(state: State, job: Job, details: Details) -> None:
     if job.status == IN_PROGRESS and details.unique is not None:
         state.uniques.lease(job, details.unique)
     state.dependencies.load(job)
+    if job.status == QUEUED:
+        state.count_begun(state.queues[job.queue], job, 1)
     state.children.note(job)
     state.link_creator(job.id, details.creator_id)
     state.dead_debounced.add(job)

@@ -38,7 +38,7 @@ from cqueue.core.handlers.queue_settings import (
 )
 from cqueue.core.handlers.schedules import change_schedule, plan, run_due_slots, set_schedule
 from cqueue.core.handlers.settle import conclude_each, reaches_all, settle
-from cqueue.core.lifecycle import eviction, expiry, job_output, retention, rollouts, turns
+from cqueue.core.lifecycle import eviction, expiry, job_output, margin, retention, rollouts, turns
 from cqueue.core.lifecycle.job_changes import change_rules
 from cqueue.core.lifecycle.queue_limits import refill, refresh_key, update_limit
 from cqueue.core.lifecycle.transitions import finish, requeue
@@ -106,6 +106,8 @@ def _end_entry(state: State) -> None:
         retention.delete_surplus(state)
     if state.children.parents_to_wake:
         wake_parents(state)
+    if state.margin.waiters and not state.paused_ms:
+        margin.wake_waiters(state)
     if state.lines.changed:
         turns.advance_lines(state)
 

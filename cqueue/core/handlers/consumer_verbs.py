@@ -21,7 +21,7 @@ from cqueue.core.handlers.steps import (
     wanted_waits,
 )
 from cqueue.core.handlers.update import check_moved_memory
-from cqueue.core.lifecycle import eviction, job_output, queue_limits, retries, transitions
+from cqueue.core.lifecycle import eviction, job_output, margin, queue_limits, retries, transitions
 from cqueue.core.lifecycle.job_changes import expire_when_due
 from cqueue.core.lifecycle.steps import steps_of
 from cqueue.core.memory.job_memory import (
@@ -247,6 +247,8 @@ def _release(state: State, job: Job, item: ops.Held) -> Refusal | None:
         wait_ms, why = _back_off(job, item.pause_ms)
     if item.parked:
         park(state, job, item)
+    elif item.delay_ms and not waits and margin.was_refused(state, job):
+        margin.wait_for_room(state, job, item.delay_ms)
     else:
         event: Event = "release_later" if wait_ms else "release"
         transitions.requeue(state, job, event, wait_ms, why, keeps_wait=is_throttled)

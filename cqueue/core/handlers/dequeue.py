@@ -206,7 +206,7 @@ class _LeasedJobs:
 
     def _can_deliver(self, queue: Queue) -> bool:
         if self._visit is None:
-            if self._operation.tags or queue.with_step_errors:
+            if self._operation.tags or queue.with_step_errors or queue.gates.waiting:
                 return has_next(queue, self._operation)
             return self._operation.types is None or any(map(queue.ready.size_of, self._operation.types))
         if _available_in(self._state, queue, self._operation, 1, self._visit):
@@ -238,8 +238,10 @@ class _LeasedJobs:
         return is_taken
 
     def _take(self, queue: Queue, count: int) -> bool:
-        # Each job may put the queue in debt, or make the next suspect wait.
-        if count > 1 and (queue.settings.cost_milli or suspects.may_meet(queue, self._operation)):
+        # Each job may put the queue in debt, close the gate of its type, or make the next suspect wait.
+        if count > 1 and (
+            queue.settings.cost_milli or queue.gates.waiting or suspects.may_meet(queue, self._operation)
+        ):
             return all(self._take(queue, 1) for _ in range(count))
         if self.is_full:
             return False

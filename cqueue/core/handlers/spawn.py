@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Callable
+from functools import partial
 from itertools import islice
 
 import msgspec
@@ -10,14 +12,14 @@ from msgspec.structs import replace
 
 from cqueue.core.handlers.enqueue import enqueue
 from cqueue.core.handlers.steps import check_room, step_exists, wanted_waits
-from cqueue.core.lifecycle import eviction, families
+from cqueue.core.lifecycle import eviction, families, margin
 from cqueue.core.lifecycle.steps import NULL, replace_steps, steps_of
 from cqueue.core.state.children import Ranges, count_in, ids_in, ranges_of
 from cqueue.core.state.state import State
 from cqueue.core.types import constants
 from cqueue.core.types.jobs import GroupKeys, Job, Options, Origin, Step
 from cqueue.core.types.operations import Enqueue, NewJob, Reach, Spawning
-from cqueue.core.types.results import Refusal
+from cqueue.core.types.results import Enqueued, Refusal
 
 REFUSED_SPAWNS_MAX = 1_000
 """For how many jobs `State.refused_spawns` has the reason. Beyond this number, the oldest reason is forgotten."""
@@ -35,6 +37,7 @@ def bring(state: State, job: Job, item: Spawning, reach: Reach | None) -> list[i
 
     The stored job may be a copy of `job` afterwards.
     """
+    state.drop_waiter(job)
     ids = (_add_children if item.step else _add_next_jobs)(state, job, item, reach)
     state.refused_spawns.pop(job.id, None)
     if isinstance(ids, Refusal) and ids.code == "queue_full" and state.rules.oldest_family_finishes:
@@ -56,9 +59,8 @@ def _add_next_jobs(state: State, job: Job, item: Spawning, reach: Reach | None) 
     replaced, is_child = job if passes_key_on else None, job.origin is not None
     refusal = (None if is_child else _check_depth(state, item.jobs)) or _check_steps(state, job, item, [])
     creator_id = job.id if state.rules.next_jobs_store_creator else 0
-    enqueued = refusal or enqueue(
-        state, Enqueue(item.jobs), reach, replaced, creator_id=creator_id, ignores_depth=is_child, share=eviction.MARGIN
-    )
+    add = partial(enqueue, state, Enqueue(item.jobs), reach, replaced, creator_id=creator_id, ignores_depth=is_child)
+    enqueued = refusal or _add_with_margin(state, job, item, add, eviction.MARGIN)
     return enqueued if isinstance(enqueued, Refusal) else enqueued.ids
 
 
@@ -87,7 +89,8 @@ def _add_children(state: State, job: Job, item: Spawning, reach: Reach | None) -
     # A lone child may take the margin of a full cluster. Otherwise a backlog of chains could never shrink.
     is_lone = end == 1 and state.rules.full_cluster_takes_results
     allowed = share._replace(cluster_percent=eviction.MARGIN.percent) if is_lone else share
-    enqueued = enqueue(state, Enqueue(item.jobs), reach, origin=origin, ignores_depth=True, share=allowed)
+    add = partial(enqueue, state, Enqueue(item.jobs), reach, origin=origin, ignores_depth=True)
+    enqueued = _add_with_margin(state, job, item, add, allowed)
     if isinstance(enqueued, Refusal):
         return enqueued
     if has_families:
@@ -98,6 +101,21 @@ def _add_children(state: State, job: Job, item: Spawning, reach: Reach | None) -
     replace_steps(state, job, steps, job.with_details().waits)
     job.with_details().uncounted_attempts = job.attempt - 1
     return enqueued.ids
+
+
+def _add_with_margin(
+    state: State, job: Job, item: Spawning, add: Callable[..., Enqueued | Refusal], share: eviction.Share
+) -> Enqueued | Refusal:
+    """Enqueue the new jobs with `add`. Those that the cluster's margin does not take get only what `share` allows."""
+    if not state.rules.begun_work_has_margin:
+        return add(share=share)
+    plan, first_id = margin.plan(state, job, item), state.next_id
+    enqueued = add(share=share._replace(cluster_percent=margin.ADMITTED_PERCENT) if plan.is_admitted else share)
+    if isinstance(enqueued, Enqueued):
+        margin.record(state, job, item, plan.loan, sorted({each for each in enqueued.ids if each >= first_id}))
+    elif enqueued.code == "queue_full" and not plan.is_admitted:
+        return margin.refuse(state, job, plan.growth) or enqueued
+    return enqueued
 
 
 def _extended(ranges: Ranges, first: int, last: int) -> Ranges:

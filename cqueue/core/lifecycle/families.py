@@ -22,7 +22,7 @@ from cqueue.core.types.results import Refusal
 
 def share_of_children(state: State, parent: Job, children: list[NewJob]) -> Share | Refusal:
     """How much of their quotas children may fill. `queue_full`: the parent waits; `lease_lost`: it has to die."""
-    needs, root_id = needs_of(children, CHILD_BYTES), _root_id(state, parent)
+    needs, root_id = needs_of(children, CHILD_BYTES), root_id_of(state, parent)
     for quota, added_bytes in by_quota(state, needs).items():
         family = state.families.setdefault(root_id, Family())
         family.granted.setdefault(quota.pattern, 0)
@@ -52,16 +52,23 @@ def share_of_children(state: State, parent: Job, children: list[NewJob]) -> Shar
 def record_children(state: State, parent: Job, children: list[NewJob]) -> None:
     """Count the children that `share_of_children` has admitted."""
     for quota, added_bytes in by_quota(state, needs_of(children, CHILD_BYTES)).items():
-        family = state.families[_root_id(state, parent)]
+        family = state.families[root_id_of(state, parent)]
         family.granted[quota.pattern] += added_bytes
         family.lacked_bytes = 0
         state.family_bytes[quota.pattern] += added_bytes
 
 
-def _root_id(state: State, parent: Job) -> int:
+def root_id_of(state: State, parent: Job) -> int:
     """The id of the oldest ancestor that has not ended, or else of the job itself."""
     ids = [job.id for job in state.family_line(parent) if job.status not in FINISHED and not job.is_dead_letter]
     return min(ids, default=parent.id)
+
+
+def family_id_of(state: State, job: Job) -> int:
+    """The family for which a job borrows from the cluster's margin. Next jobs may continue their creator's family."""
+    root_id, loans = root_id_of(state, job), state.margin.loans
+    loan = loans.get(job.id, loans.get(root_id))
+    return root_id if loan is None else loan.family_id
 
 
 def _older_ids(state: State, quota: Quota, root_id: int) -> list[int]:

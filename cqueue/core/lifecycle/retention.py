@@ -236,6 +236,8 @@ def _delete(state: State, job_ids: list[int], queue: Queue) -> None:
         if job.finished_index == state.index:
             state.gone_now[job.id] = job
         if job.details is not None:
+            if state.margin.failed:
+                state.margin.forget_failure(job.id)
             _forget_links(state, job, job.details)
             state.mark_if_failed(job)
 

@@ -4,11 +4,13 @@ A job *returns* when it becomes ready after a lost lease, or after a delay with 
 sleep, a wait that ran out, or a release with a delay. The first return keeps the job's place, because one failure is
 common. Each later return puts the job behind all jobs of its priority that exist at that time.
 
-A job that ends, or moves to another queue, forgets its returns; see `Jobs.forget_place`.
+A job that ends, or moves to another queue, forgets its returns; see `Jobs.forget_place`. A job that uses the
+margin of a full cluster, or waits for it, keeps its place, because the backlog may be waiting for that job.
 """
 
 from __future__ import annotations
 
+from cqueue.core.lifecycle.families import family_id_of
 from cqueue.core.memory.job_memory import last_event
 from cqueue.core.state.state import State
 from cqueue.core.types.jobs import Event, Job
@@ -17,10 +19,15 @@ from cqueue.core.types.places import Rejoined
 
 def count_if_return(state: State, job: Job, event: Event) -> None:
     """Choose the place of a job, if the event that is about to happen to the job is a return."""
-    if state.rules.returning_jobs_go_behind and _is_return(job, event):
+    if state.rules.returning_jobs_go_behind and _is_return(job, event) and not _needs_margin(state, job):
         places = state.jobs.places
         is_first = places.get(job.id) is None
         places.put(job.id, job.id if is_first else Rejoined(state.next_id - 1, state.now_ms, job.id))
+
+
+def _needs_margin(state: State, job: Job) -> bool:
+    margin = state.margin
+    return job.id in margin.waiters or (bool(margin.loans) and family_id_of(state, job) in margin.families)
 
 
 def _is_return(job: Job, event: Event) -> bool:

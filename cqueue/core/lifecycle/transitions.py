@@ -143,6 +143,8 @@ def _index_details(state: State, jobs: list[Job]) -> None:
             continue
         if details.origin is not None:
             state.children.note(job)
+            if job.status == QUEUED and job.group_keys is None:  # `make_ready` counts the jobs with keys
+                state.count_begun(state.queues[job.queue], job, 1)
         if details.creator_id:
             state.link_creator(job.id, details.creator_id)
         if details.unique is not None:
@@ -168,6 +170,7 @@ def _index_tags(state: State, jobs: list[Job]) -> None:
 
 def add_delay(state: State, job: Job, due_ms: int) -> None:
     """Set the time at which a SCHEDULED job becomes ready. The job must have no timer."""
+    state.drop_waiter(job)
     job.due_ms = due_ms
     state.due.add(due_ms, [job.id])
     state.queues[job.queue].demand.count_scheduled(job, 1)
@@ -178,6 +181,8 @@ def drop_timer(state: State, job: Job) -> None:
     state.due.discard(job.due_ms, job.id)
     if job.status == SCHEDULED:
         state.queues[job.queue].demand.count_scheduled(job, -1)
+        if job.id in state.margin.waiters:
+            state.margin.note_awake(job.id)
 
 
 def make_ready(state: State, queue: Queue, job: Job) -> None:
@@ -187,7 +192,9 @@ def make_ready(state: State, queue: Queue, job: Job) -> None:
     ) and state.rules.ageing_starts_when_ready:
         _set_late(state, queue, job)
     queue.ready_times.add(job.ready_ms, 1)
-    queue.count_ready(job, 1)
+    if job.details is not None:
+        queue.count_ready(job, 1)
+        state.count_begun(queue, job, 1)
     if queue.first_waits is not None:
         expiry.enter(state, queue, job.ready_ms, [job])
     ready = queue.ready if job.group_keys is None else queue.as_fair()
@@ -216,7 +223,9 @@ def take_out(state: State, queue: Queue, job: Job) -> None:
     """Remove one job from the ready jobs of its queue."""
     queue.ready.discard(job)
     queue.ready_times.remove(job.ready_ms, 1)
-    queue.count_ready(job, -1)
+    if job.details is not None:
+        queue.count_ready(job, -1)
+        state.count_begun(queue, job, -1)
     if queue.first_waits is not None:
         expiry.leave(state, queue, [job])
     if job.group_keys is not None and job.group_keys.shared:
@@ -290,6 +299,8 @@ def hand_out(state: State, queue: Queue, jobs: list[Job], lease_ms: int, consume
 
 
 def _begin_lease(state: State, queue: Queue, job: Job, details: Details) -> None:
+    if queue.gates.begun:
+        state.count_begun(queue, job, -1)
     if details.has_step_errors or details.parking is not None or details.lost_leases:
         queue.count_ready(job, -1)
         queue.demand.count_leased(job, 1)
@@ -396,6 +407,7 @@ def reopen(state: State, job: Job) -> None:
     if finished_lists.is_listed(state, job):
         finished_lists.exempt(state, job)
     job.finished_ms = job.finished_index = 0
+    state.margin.forget_failure(job.id)
     state.account_of(job).reserve(reserved(job))
     if not job.is_dead_letter:
         state.dead_debounced.discard(job)
@@ -481,10 +493,8 @@ def _end(state: State, job: Job, queue: Queue, *, lives_on: bool = False) -> Non
     state.finished_now.append(job.id)
     if (details := job.details) is None:
         return
-    if details.changes:
-        state.jobs.forget_place(job)
-    if job.id in state.families:
-        state.family_bytes -= Counter(state.families.pop(job.id).granted)
+    state.jobs.forget_place(job)
+    _release_room(state, job)
     if job.output_bytes:
         job_output.plan_deletion(state, job, queue.settings.output_retention_ms)
     if not lives_on:
@@ -495,6 +505,15 @@ def _end(state: State, job: Job, queue: Queue, *, lives_on: bool = False) -> Non
         state.dependencies.end(job.id, job.status if job.status in FINISHED else None)
     if details.cleanup is not None and details.cleanup.is_reserved and (lives_on or job.status in REDRIVABLE):
         _add_cleanup(state, job, queue.name)
+
+
+def _release_room(state: State, job: Job) -> None:
+    """Free what a job that ends has got for its family, of quotas and of the cluster's margin."""
+    if job.id in state.families:
+        state.family_bytes -= Counter(state.families.pop(job.id).granted)
+    if job.id in state.margin.loans:
+        state.margin.repay(job.id, keeps_children=job.status != CONCLUDED and state.children.is_parent(job.id))
+    state.drop_waiter(job)
 
 
 def _release_links(state: State, job: Job, details: Details) -> None:
@@ -537,6 +556,8 @@ def ends_alone(state: State, job: Job, details: Details) -> bool:
         or details.cancel_requested_ms
         or job.output_bytes
         or job.id in state.families
+        or job.id in state.margin.loans
+        or job.id in state.margin.waiters
     )
 
 
@@ -588,8 +609,9 @@ def _conclude_details(state: State, jobs: list[Job]) -> None:
             state.queues[job.queue].account.reserve(RESERVED_FOR_NEW_BYTES - reserved(job))
         if details.changes:
             state.mark_if_failed(job)
-            state.jobs.forget_place(job)
             state.queues[job.queue].demand.count_leased(job, -1)
+        if details.changes or details.creator_id or details.unique is not None:  # a duplicate may unlink a next job
+            state.jobs.forget_place(job)
 
 
 def _book_concluded(queue: Queue, jobs: list[Job]) -> None:
@@ -743,6 +765,7 @@ def change_queue(state: State, job: Job, name: str) -> None:
     if job.status == QUEUED:
         take_out(state, old, job)
     state.jobs.forget_place(job)
+    state.drop_waiter(job)
     if job.order_key:
         state.order_keys.leave(job)
     old.count(job.status, job.type, -1)
@@ -809,4 +832,5 @@ def join_line(state: State, job: Job) -> None:
         state.book(job, -1)
         job.with_details().run_at_ms = job.due_ms or job.with_details().run_at_ms
         state.book(job)
+        state.drop_waiter(job)
         requeue(state, job, "hold_back")

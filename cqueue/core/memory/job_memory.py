@@ -335,6 +335,15 @@ def add_changes(job: Job, added: tuple[Change, ...], account: Account, rules: Ru
         account.reserve(_reserved_for_history(changes) - _reserved_for_history(before))
 
 
+def forget_last_changes(job: Job, count: int, account: Account) -> None:
+    """Drop the newest `count` changes from a job's history."""
+    details = job.with_details()
+    book(account, [job], -1, size(job))
+    details.changes = details.changes[:-count]
+    details.changes_forgotten += count
+    book(account, [job], 1, size(job))
+
+
 def _least_important(changes: tuple[Change, ...]) -> int:
     """The position of the change to drop: the oldest that is no error or, if most are errors, the second error."""
     errors = [at for at, change in enumerate(changes) if is_error(change)]

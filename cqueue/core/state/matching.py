@@ -16,7 +16,7 @@ from cqueue.core.types.operations import Dequeue
 
 def types_of(queue: Queue, operation: Dequeue) -> tuple[str, ...] | None:
     """The values of `Job.ready_type` that the dequeue may get from a queue now; None if it may get every job."""
-    types = operation.types
+    types = _open_types(queue, operation) if queue.gates.waiting else operation.types
     if types is not None:
         if queue.with_step_errors and operation.knows_step_errors:
             types = (*types, *[kind + WITH_ERRORS for kind in types])
@@ -34,11 +34,22 @@ def types_of(queue: Queue, operation: Dequeue) -> tuple[str, ...] | None:
     return tuple(sorted([kind for kind in queue.ready.all_types() if not kind.endswith(WITH_ERRORS)]))
 
 
+def _open_types(queue: Queue, operation: Dequeue) -> tuple[str, ...] | None:
+    """The types that the dequeue asks for, without those that a full cluster holds back; None for all types."""
+    closed, types = queue.gates.closed_types(), operation.types
+    if not closed:
+        return types
+    if types is None:
+        types = tuple(sorted({kind.removesuffix(WITH_ERRORS) for kind in queue.ready.all_types()}))
+    return tuple([kind for kind in types if kind not in closed])
+
+
 def search_of(queue: Queue, operation: Dequeue) -> Search | None:
     """The search for the tags and types that the dequeue asks for; None if the dequeue names no tags."""
     if not operation.tags:
         return None
-    types = None if operation.types is None else tuple(sorted(set(operation.types)))
+    wanted = _open_types(queue, operation) if queue.gates.waiting else operation.types
+    types = None if wanted is None else tuple(sorted(set(wanted)))
     tags = tuple([Tag(*tag) for tag in sorted(operation.tags.items())])
     return Search(tags, types, skips_step_errors=queue.with_step_errors > 0 and not operation.knows_step_errors)
 

@@ -16,6 +16,7 @@ from cqueue.core.structures.budgets import Budget, budget_for
 from cqueue.core.structures.containers import Counts, Jobs
 from cqueue.core.structures.demand import Demand
 from cqueue.core.structures.fair_queue import FairQueue
+from cqueue.core.structures.gates import Gates
 from cqueue.core.structures.keyed_jobs import Turns
 from cqueue.core.structures.limiters import ROOM_MAX, KeyLimiter, TokenBucket, bucket_for, content_of
 from cqueue.core.structures.ready_queue import ReadyJobs
@@ -76,6 +77,7 @@ class Queue:
             before the previous one.
         ready_times: how many of the ready jobs became ready at each time.
         demand: when the SCHEDULED jobs are due, and which shared limits the jobs name.
+        gates: which types are held back in a full cluster.
         with_step_errors: how many of the ready jobs have errors of steps.
         ready_suspects: how many of the ready jobs keep losing their worker.
         finished: ids of the finished jobs that no unfinished job depends on, the least important kind first.
@@ -109,6 +111,7 @@ class Queue:
         self.leased: dict[int, None] = {}
         self.ready_times = TimeCounts()
         self.demand = Demand()
+        self.gates = Gates()
         self.with_step_errors = 0
         self.ready_suspects = 0
         self.finished = (Finished([]), Finished([]), Finished([]))

@@ -20,6 +20,7 @@ from cqueue.core.state.children import Children, Family
 from cqueue.core.state.deduplication import Deliveries
 from cqueue.core.state.early_deletions import Cause, EarlyDeletion, note
 from cqueue.core.state.erasure_notes import ErasureNotes
+from cqueue.core.state.margin import Margin, Waiter
 from cqueue.core.state.outages import Grace
 from cqueue.core.state.output import Output
 from cqueue.core.state.queues import Queue
@@ -27,6 +28,7 @@ from cqueue.core.state.relations import DeadDebounced, Dependencies, OrderKeys, 
 from cqueue.core.state.schedules import Schedules
 from cqueue.core.state.statistics import Statistics
 from cqueue.core.state.unread_answers import UnreadAnswers
+from cqueue.core.structures import gates
 from cqueue.core.structures.containers import ById, Ids, Jobs, with_id, without_id
 from cqueue.core.structures.limiters import SharedLimits
 from cqueue.core.structures.timers import TimerWheel
@@ -35,7 +37,7 @@ from cqueue.core.types import constants
 from cqueue.core.types.feature_level import LEVEL_FIRST
 from cqueue.core.types.histograms import MINUTE_MS
 from cqueue.core.types.id_ranges import token_at
-from cqueue.core.types.jobs import DEAD, FAILURES, TRANSIENT, WAITING, Change, ChangeEvent, Job
+from cqueue.core.types.jobs import DEAD, FAILURES, SCHEDULED, TRANSIENT, WAITING, Change, ChangeEvent, Job
 from cqueue.core.types.results import Refusal
 from cqueue.core.types.rules import Rules, rules_at
 from cqueue.core.types.settings import QueueSettings
@@ -77,6 +79,7 @@ class State:
         lines: the consumers that wait for their turn at a limit.
         families: the unfinished families with children under a quota, by the id of their root, oldest first.
         family_bytes: {pattern of a quota: the room that the children of these families have got}.
+        margin: the jobs that use the room beyond the cluster's limits, or wait for it.
         outputs: the output of the jobs that have any, by id. output_ends: when to delete it.
         switching: names of the queues in which a change of the settings has not reached all jobs or keys yet.
         pushed: settings of the queues with a push target, by name; replaced on every change.
@@ -130,6 +133,7 @@ class State:
     lines: WaitingLines = field(default_factory=WaitingLines)
     families: dict[int, Family] = field(default_factory=dict)
     family_bytes: Counter[str] = field(default_factory=Counter)
+    margin: Margin = field(default_factory=Margin)
     deliveries: Deliveries = field(default_factory=Deliveries)
     type_names: dict[str, str] = field(default_factory=dict)
     due: TimerWheel[int] = field(default_factory=TimerWheel)
@@ -367,6 +371,30 @@ class State:
         """Why the new jobs of a waiting job were refused during its last lease; "" if they were not."""
         lease_token, reason = self.refused_spawns.get(job.id, (0, ""))
         return reason if job.status in WAITING and job.lease_token == lease_token else ""
+
+    def add_waiter(self, job: Job, waiter: Waiter) -> None:
+        """Record that a job waits for room in the cluster."""
+        self.margin.waiters[job.id] = waiter
+        gates.count(self.queues[job.queue].gates.waiting, waiter.type, waiter.weight)
+        if job.status == SCHEDULED:
+            self.margin.asleep.add((waiter.rank, job.id))
+
+    def drop_waiter(self, job: Job) -> None:
+        """Record that a job no longer waits for room, if it did."""
+        if job.id in self.margin.waiters:
+            self.margin.note_awake(job.id)
+            waiter, queue = self.margin.waiters.pop(job.id), self.queues[job.queue]
+            gates.count(queue.gates.waiting, waiter.type, -waiter.weight)
+            self.ready_now.add((queue.name, None))
+
+    def count_begun(self, queue: Queue, job: Job, sign: int) -> None:
+        """Count a job that becomes ready (`sign` 1) or leaves (-1), if the job opens the gate of its type.
+
+        A job at the end of the line does not: the whole backlog would pass the gate before it.
+        """
+        is_behind = not job.lease_token or self.jobs.place_of(job) > job.id
+        if not is_behind or job.origin is not None or job.id in self.margin.loans:
+            gates.count(queue.gates.begun, job.type, sign)
 
     def mark_ready(self, job: Job) -> None:
         """Record in `ready_now` that a job became ready. Beyond 1,000 records, record only the job's queue."""

@@ -467,7 +467,7 @@ class TypeQueue(Ranking[KeyedJobs | Group]):
     def add(self, job: Job, flow: Flow, limiter: KeyLimiter | None) -> Rank | None:
         """Add a job. Returns its rank, or None if the job is behind a job with the same keys, so no rank changes."""
         keys = row_keys(job.group_keys)
-        place = self.order.jobs.place_of(job) if job.lease_token else job.id  # saves a call for most jobs
+        place = self.order.jobs.place_of(job) if job.details else job.id  # saves a call for most jobs
         if isinstance(self.what, Tag):
             self.jobs_by_keys.change(job.group_keys, 1)
         self.size += 1
@@ -489,7 +489,7 @@ class TypeQueue(Ranking[KeyedJobs | Group]):
     def discard(self, job: Job) -> int:
         """Remove a job, which must be present. Returns how many are left."""
         row = self.rows[row_keys(job.group_keys)]
-        row.discard(job.priority, self.order.jobs.place_of(job) if job.lease_token else job.id)
+        row.discard(job.priority, self.order.jobs.place_of(job) if job.details else job.id)
         if isinstance(self.what, Tag):
             self.jobs_by_keys.change(job.group_keys, -1)
         self.size -= 1

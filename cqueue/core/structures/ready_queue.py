@@ -47,6 +47,7 @@ class ReadyJobs:
         _fronts: the types of the last dequeue, by their best job.
         _priorities: the priorities that the jobs have had so far.
         _rejoined: the ids of the jobs whose place is `Rejoined`.
+        _may_be_ahead: whether one of these places may lie before its job's id.
         tags: {tag: its jobs}; only ids if there are few.
         searches: the indexes of recent searches.
     """
@@ -54,6 +55,7 @@ class ReadyJobs:
     __slots__ = (
         "_few",
         "_fronts",
+        "_may_be_ahead",
         "_others",
         "_priorities",
         "_ranking",
@@ -76,6 +78,7 @@ class ReadyJobs:
         self._fronts: Fronts[str] | None = None
         self._priorities: set[int] = set()
         self._rejoined: SortedList[int] = SortedList()
+        self._may_be_ahead = False
         self.tags: Sharded[Tag, Few | Lines] = Sharded()
         self.searches = _PlainSearches(jobs, self.tags)
         self._size = 0
@@ -107,6 +110,7 @@ class ReadyJobs:
         if lines is not self._others:
             self._ranking.enter(lines, (job.priority, place))
         if type(place) is Rejoined:
+            self._may_be_ahead = place.behind < job.id or (self._may_be_ahead and bool(self._rejoined))
             self._rejoined.add(job.id)
         self._priorities.add(job.priority)
         self._size += 1
@@ -179,7 +183,7 @@ class ReadyJobs:
         """Remove a job from the index by tags."""
         if job.details is None or not job.details.tags:
             return
-        place = self.jobs.place_of(job) if job.lease_token else job.id  # saves a call for most jobs
+        place = self.jobs.place_of(job) if job.details else job.id  # saves a call for most jobs
         if self.searches.indexes:
             self.searches.discard(job)
         for tag in starmap(Tag, job.details.tags.items()):
@@ -330,11 +334,15 @@ class ReadyJobs:
 
     def ids(self, start: int = 0) -> Iterator[int]:
         """The ids of all jobs from `start` on, ascending."""
-        places = merge(self._rejoined.since(start), *[lines.places(start) for lines in self.lines() if len(lines)])
-        return (place for place in places if isinstance(place, int))
+        of_types = [lines.places(start) for lines in self.lines() if len(lines)]
+        if self._may_be_ahead:  # Many places may come before the first id. A filter skips them far faster than `merge`.
+            of_types = [filter(int.__instancecheck__, places) for places in of_types]
+        return (place for place in merge(self._rejoined.since(start), *of_types) if isinstance(place, int))
 
     def oldest(self) -> int:
         """The lowest id. There must be a job."""
+        if self._may_be_ahead and self._rejoined:
+            return next(self.ids())
         if len(self._priorities) == 1:  # The totals ask each queue, so this saves a visit to all types of all queues.
             firsts = [self._ranking.first(), *self._others.firsts()]
         else:

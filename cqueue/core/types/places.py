@@ -8,7 +8,8 @@ from msgspec import Struct
 class Rejoined(Struct, array_like=True, frozen=True, gc=False):
     """The place of a job that has joined the end of the line. It sorts among the ids, which are the other places.
 
-    behind: the newest job id at the time `at_ms`, when the job became ready again.
+    behind: the newest job id at the time `at_ms`, when the job became ready again. For a job that takes the place of
+    its parent instead (`lifecycle.margin`), these are the parent's id and time of creation.
     """
 
     behind: int

@@ -282,6 +282,8 @@ class Rules(Struct, frozen=True):
     """Before, one dequeue expired or put off any number of jobs, and joined any number of lines."""
     fan_outs_are_bounded: Annotated[bool, V1_4]
     """Before, one entry called the waiters of any number of limits, and a cancel examined all dependents of its job."""
+    begun_work_has_margin: Annotated[bool, V1_4]
+    """Before, next jobs and all but lone children were refused in a full cluster, which then might never drain."""
 
 
 SINCE: Final[dict[str, int]] = {rule.name: get_args(rule.type)[1] for rule in fields(Rules) if rule.name != "level"}

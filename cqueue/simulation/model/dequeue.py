@@ -10,7 +10,7 @@ from cqueue.core.structures.waiting_lines import LimitId, Selector
 from cqueue.core.types import constants
 from cqueue.core.types.feature_level import V0_6, V0_8, V1_4
 from cqueue.core.types.operations import Dequeue, Reach
-from cqueue.simulation.model import given_up, output, own_values, rate_limits, retries, turns
+from cqueue.simulation.model import given_up, margin, output, own_values, rate_limits, retries, turns
 from cqueue.simulation.model import state as fairness
 from cqueue.simulation.model.jobs import (
     Record,
@@ -257,11 +257,13 @@ def lease(state: State, job: Record, operation: Dequeue) -> None:
 
 
 def wanted_jobs(state: State, operation: Dequeue, queue: str) -> list[Record]:
-    """The ready jobs of a queue that a dequeue asks for."""
+    """The ready jobs of a queue that a dequeue asks for, unless a full cluster holds them back."""
+    closed = margin.closed_types(state, queue)
     return [
         job
         for job in state.jobs_of(queue, "QUEUED")
         if (operation.types is None or job["type"] in operation.types)
+        and job["type"] not in closed
         and has_tags(job, operation.tags)
         and (operation.knows_step_errors or not has_step_errors(job))
     ]

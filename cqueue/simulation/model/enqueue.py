@@ -317,6 +317,9 @@ def add(state: State, new: NewJob, parents: list[int], origin: Origin | None, *,
         "is_taken": False,
         "returns": 0,
         "rejoined": None,
+        "loan": None,
+        "failed_bytes": 0,
+        "waiter": None,
         "was_taken": False,
         "is_debounced": debounces(new) and state.rules >= V0_6,
         "newer_id": 0,
@@ -478,7 +481,7 @@ def change(state: State, job: Record, changes: Changes, which_wait: str | None =
     if job["status"] == "QUEUED" and (changes.priority, changes.tags) != (None, None):
         state.set_late(job)
     if is_rescheduled and job["status"] != "BLOCKED":
-        job["due_ms"] = run_at_ms if waits else 0
+        job.update(due_ms=run_at_ms if waits else 0, waiter=None if waits else job["waiter"])
         if waits and job["status"] == "QUEUED":
             state.change_status(job, "delay", "SCHEDULED")
         elif not waits and job["status"] == "SCHEDULED":

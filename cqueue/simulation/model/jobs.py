@@ -27,7 +27,7 @@ INTERNAL: Final = (
     *("history", "kept", "forgotten", "finish_number", "expires_in_ms", "cancelled_by_parent", "is_held_back"),
     *("own", "receives_before", "was_dead_letter", "usual_attempts", "ready_ms", "late_ms", "is_taken", "newer_id"),
     *("was_taken", "is_debounced", "grace_ms", "prolonged_ms", "output", "throttles", "overrun"),
-    *("lost_leases", "retry_ms", "returns", "rejoined"),
+    *("lost_leases", "retry_ms", "returns", "rejoined", "loan", "failed_bytes", "waiter"),
 )
 CHANGEABLE: Final = (
     *("payload", "priority", "tags", "max_attempts", "backoff", "run_at_ms", "expires_ms", "order", "log"),

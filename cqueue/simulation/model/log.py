@@ -33,7 +33,7 @@ from cqueue.core.types.operations import (
     SetQueue,
 )
 from cqueue.core.types.settings import LimitSettings
-from cqueue.simulation.model import erasure, given_up, queue_settings, rate_limits, room, settle, timers, turns
+from cqueue.simulation.model import erasure, given_up, margin, queue_settings, rate_limits, room, settle, timers, turns
 from cqueue.simulation.model.children import has_passed_failures
 from cqueue.simulation.model.dependencies import follow_up, go_on
 from cqueue.simulation.model.dequeue import dequeue
@@ -125,6 +125,7 @@ class Model(State):
         settle.wake_parents(self)
         for job in [job for job in self.jobs_of(None, "BLOCKED") if cleanup_of(job).failed_id]:
             go_on(self, job)
+        margin.wake_waiters(self)
         turns.advance(self)
 
     def add_cleanup(self, job: Record, queue: str) -> None:

@@ -66,15 +66,6 @@ def share_of_children(state: State, parent: Record, news: list[NewJob]) -> Share
     return MARGIN if state.full_quota(needs, PARENTS) and not any(is_awake(state, each) for each in others) else PARENTS
 
 
-def family_of(state: State, parent: Record) -> int:
-    """The id of the oldest ancestor that has not ended, or else of the job itself."""
-    root, job = parent, state.find(parent["id"])
-    while job:
-        root = job if job["status"] in UNFINISHED and not job["dead_letter_source"] else root
-        job = job["origin"] and state.find(job["origin"].parent_id)
-    return int(root["id"])
-
-
 def children_bytes(state: State, news: list[NewJob]) -> Counter[str]:
     """What children need in each quota."""
     needs: Counter[str] = Counter()
@@ -85,7 +76,7 @@ def children_bytes(state: State, news: list[NewJob]) -> Counter[str]:
 
 def share_of_family(state: State, parent: Record, news: list[NewJob]) -> Share | str | None:
     """From level 8 on: how much of their quotas children may fill, or why their parent dies. None: it has to wait."""
-    root_id, share = family_of(state, parent), FULL
+    root_id, share = state.root_of(parent)["id"], FULL
     for pattern, size in children_bytes(state, news).items():
         family = state.roots.setdefault(root_id, {"bytes": Counter(), "lacks": []})
         family["bytes"][pattern] += 0

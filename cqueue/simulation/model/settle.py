@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -46,6 +47,7 @@ from cqueue.simulation.model import (
     deployments,
     given_up,
     jobs,
+    margin,
     output,
     own_values,
     rate_limits,
@@ -403,14 +405,21 @@ def release(state: State, job: Record, item: Any) -> str | None:
             first = min(waits, key=lambda wait: wait.ends_ms)
             job["waits_for"], wait_ms = first.names[0], max(first.ends_ms - state.now_ms, 0)
     correct_cost(state, job, item.used)
-    how = ("release_later", "SCHEDULED") if wait_ms else ("release", "QUEUED")
-    if item.parked:
-        deployments.park(state, job, item)
-    else:
-        state.wait_again(job, *how, wait_ms=wait_ms)
+    put_back(state, job, item, wait_ms)
     job["attempt"] -= 1
     own_values.wait_for_delay(state, job)
     return None
+
+
+def put_back(state: State, job: Record, item: Held, wait_ms: int) -> None:
+    """Let a released job wait: as a parked job, for room in the cluster, or for `wait_ms`."""
+    if item.parked:
+        deployments.park(state, job, item)
+    elif wait_ms and not waits_of(item) and job["waiter"] and job["waiter"]["token"] == job["lease_token"]:
+        margin.wait_for_room(state, job, wait_ms)
+    else:
+        how = ("release_later", "SCHEDULED") if wait_ms else ("release", "QUEUED")
+        state.wait_again(job, *how, wait_ms=wait_ms)
 
 
 def give_back(state: State, job: Record, pause_ms: int) -> None:
@@ -443,6 +452,7 @@ def spawn(state: State, job: Record, item: Spawning, reach: Reach | None) -> Rec
         return {"code": "not_upgraded"}
     added: Record = {"ids": []}
     if job["status"] == "IN_PROGRESS" and not (job["cancel_requested_ms"] and (item.conclusion or item.held)):
+        job["waiter"] = None
         added = add_children(state, job, item, reach) if item.step else add_next(state, job, item, reach)
         if "code" in added:
             return added
@@ -462,15 +472,16 @@ def add_next(state: State, job: Record, item: Spawning, reach: Reach | None) -> 
     if has_no_room(state, job, item, []):
         return {"code": "steps_full"}
     passes_key_on = item.conclusion and not (job["unique"] and job["unique"].scope == "window")
-    return enqueue(
+    add = partial(
+        enqueue,
         state,
         Enqueue(item.jobs),
         reach,
         job if passes_key_on else None,
         creator_id=job["id"] if state.rules >= V0_9 else 0,
         ignores_depth=bool(job["origin"]),
-        share=MARGIN,
     )
+    return margin.add_jobs(state, job, item, MARGIN, add)
 
 
 def add_children(state: State, job: Record, item: Spawning, reach: Reach | None) -> Record:
@@ -498,10 +509,11 @@ def store_children(state: State, job: Record, item: Spawning, reach: Reach | Non
     if isinstance(share, str):
         return refuse_and_fail(state, job, share)
     allowed = share._replace(cluster_percent=MARGIN.percent) if len(ids) == 1 and state.rules >= V0_9 else share
-    added = enqueue(state, Enqueue(item.jobs), reach, None, Origin(job["id"], ids[0]), share=allowed)
+    add = partial(enqueue, state, Enqueue(item.jobs), reach, None, Origin(job["id"], ids[0]))
+    added = margin.add_jobs(state, job, item, allowed, add)
     if "ids" in added:
         if state.rules >= V0_8 and (sizes := room.children_bytes(state, item.jobs)):
-            family = state.roots[room.family_of(state, job)]
+            family = state.roots[state.root_of(job)["id"]]
             family["bytes"].update(sizes)
             family["lacks"] = []
         patterns = [pattern for new in item.jobs for pattern in state.quotas_of(new.queue) if share == MARGIN]

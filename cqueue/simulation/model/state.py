@@ -258,7 +258,11 @@ class State:
         if status in FINISHED:
             self.roots.pop(job["id"], None)
             job.update(returns=0, rejoined=None)
-        if self.rules >= V1_3 and (event == "lose_lease" or (event == "become_due" and was_put_off(job))):
+            self.repay(job, status)
+        if status not in {"QUEUED", "IN_PROGRESS", job.get("status")}:
+            job["waiter"] = None
+        is_return = event == "lose_lease" or (event == "become_due" and was_put_off(job))
+        if self.rules >= V1_3 and is_return and not self.needs_margin(job):
             job["returns"] += 1
             job["rejoined"] = (self.last_job_id, self.now_ms) if job["returns"] > 1 else None
         job["status"] = status
@@ -270,6 +274,32 @@ class State:
                 job["ready_ms"] = self.now_ms if since_ms is None else since_ms
                 self.set_late(job)
             self.update_turns(job["queue"])
+
+    def repay(self, job: Record, status: str) -> None:
+        """End the loan of a job that ends with this status. The bytes of a failed job's children still count."""
+        if job["loan"] and status != "CONCLUDED":
+            has_children = any(each["origin"] and each["origin"].parent_id == job["id"] for each in self.jobs)
+            job["failed_bytes"] += job["loan"]["size"].bytes if has_children else 0
+        job["loan"] = None
+
+    def root_of(self, job: Record) -> Record:
+        """The oldest ancestor that has not ended, or else the job itself."""
+        root, each = job, self.find(job["id"])
+        while each:
+            root = each if each["status"] in UNFINISHED and not each["dead_letter_source"] else root
+            each = each["origin"] and self.find(each["origin"].parent_id)
+        return root
+
+    def borrower_of(self, job: Record) -> int:
+        """The id of the family for which a job borrows from the cluster's margin."""
+        loan = job["loan"] or self.root_of(job)["loan"]
+        return int(loan["family_id"] if loan else self.root_of(job)["id"])
+
+    def needs_margin(self, job: Record) -> bool:
+        """Whether a job waits for room, or its family has a loan."""
+        return bool(job["waiter"]) or self.borrower_of(job) in [
+            it["loan"]["family_id"] for it in self.jobs if it["loan"]
+        ]
 
     def is_paused(self, name: str) -> bool:
         """Whether a queue is paused, by itself or by a restore."""
@@ -425,6 +455,7 @@ class State:
     def finish(self, job: Record, event: str, status: str, error: str | None = None) -> None:
         """Finish a job, or conclude a DEAD one late. Only the newest finished jobs are kept."""
         was_unfinished = job["status"] in UNFINISHED
+        job["failed_bytes"] *= was_unfinished
         job.update(due_ms=0, finished_ms=self.now_ms, finished_index=self.index, finish_number=None)
         self.change_status(job, event, status, error)
         job["usual_attempts"] = job["usual_attempts"] or self.settings(job["queue"])["max_attempts"]
@@ -449,7 +480,7 @@ class State:
 
     def revive(self, job: Record, status: str) -> None:
         """Reset a finished job, and schedule notifications to the jobs that were cancelled because of it."""
-        job.update(finished_ms=0, finished_index=0, cancel_requested_ms=0, result=None, waits_for="")
+        job.update(finished_ms=0, finished_index=0, cancel_requested_ms=0, result=None, waits_for="", failed_bytes=0)
         self.forget_attempts(job)
         if self.rules >= V0_5:
             own_values.set_expiry(self, job, job["expires_in_ms"])
@@ -499,7 +530,7 @@ class State:
             queue["events"].append((self.now_ms, "enqueue"))
             if job["was_dead_letter"] or job["dead_letter_source"]:
                 own_values.set_expiry(self, job, job["expires_in_ms"])
-        job.update(queue=name, returns=0, rejoined=None)
+        job.update(queue=name, returns=0, rejoined=None, waiter=None)
         if job["status"] == "QUEUED":
             self.set_late(job)
         has_window = bool(job["unique"]) and job["unique"].scope == "window" and self.rules >= V0_4

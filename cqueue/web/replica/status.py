@@ -28,6 +28,7 @@ from cqueue.status_problems import (
     of_failing,
     problem,
     problems_in,
+    with_full_cluster,
     with_problems,
     with_slot_holder,
     with_stored_errors,
@@ -113,7 +114,7 @@ class StatusReader:
         )
         # The released field `failing` counts attempts. For the problems, the broken types take its place.
         judged = replace(report, failing=(), attention=tuple(_attention(states, found, set(broken), at_ms)))
-        problems = _problems(judged, node, caller, diagnosis, found)
+        problems = with_full_cluster(_problems(judged, node, caller, diagnosis, found))
         problems = [_with_share_of_errors(each, report.limits, diagnosis) for each in problems]
         problems = _with_slot_holders(problems, node, caller)
         if _reads_jobs(caller):

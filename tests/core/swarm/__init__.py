@@ -6,5 +6,6 @@ A run that mixes all features never reaches a fast path, because a fast path nee
     requests    builds operations and queries from their structs; `validity` keeps them to what the HTTP API sends
     cases       draws the features and the steps of one run
     runs        plays the steps, and holds the checks; `endings` has the checks at the end of a run
+    families    fills a cluster with workflows, all of which have to finish
     shrinking   reduces a failed case, and prints it
 """

@@ -5,6 +5,7 @@ from __future__ import annotations
 from random import Random
 from typing import Any, NamedTuple, get_args
 
+from cqueue.core.lifecycle.margin import was_refused
 from cqueue.core.types import log_entry, queries
 from cqueue.core.types import operations as ops
 from cqueue.core.types.feature_level import LEVEL, level_of
@@ -87,6 +88,9 @@ class Case:
     def steps(self, run):
         """Yield the steps. Each one depends on the state in which the earlier steps have left `run`."""
         rng, requests = self.rng, self.requests
+        if rng.random() < 0.01:  # Such a run takes twenty times as long as others.
+            yield from (Step("upgrade"), Step("fill_with_workflows", rng.getrandbits(32)), Step("purge"))
+            return
         upgrade_at = rng.randrange(self.length)
         chances = {"restore": rng.choice((0, 0.02, 0.06)), "check": 0.008}
         if ops.ResumeAll in self.weights:
@@ -121,6 +125,8 @@ class Case:
             operations = [ops.Conclude([ops.Conclusion(name, CURRENT) for name in held[3:]])]
         else:
             operations = [self._wrapped(requests.make(kind)) for kind in self._kinds()]
+        for name in requests.jobs["refused"] if ops.Outage not in map(type, operations) else ():  # as a worker would
+            operations.append(ops.Release([ops.Held(name, CURRENT, 1_000)]))
         known = [operation for operation in operations if level_of(operation) <= requests.level]
         return Step("apply", sorted(known, key=log_entry.rank), requests.now_ms, number)
 
@@ -174,5 +180,6 @@ def _names_of_jobs(run, now_ms):
         "live": [name for name, job in jobs if job.status not in FINISHED],
         "held": [name for name, job in jobs if job.status == IN_PROGRESS],
         "due": [name for name, job in jobs if 0 < job.due_ms <= now_ms],
+        "refused": [name for name, job in jobs if job.status == IN_PROGRESS and was_refused(run.state, job)],
         "failed": [name for name, job in jobs if job.details and has_failed(job)],
     }

@@ -123,7 +123,7 @@ class Requests:
             "parent_id": partial(job, "any"),
             "ids": lambda: some(lambda: job(choice(targets)), (1, 1, 2, 4)),
             "lease_token": partial(choice, (None, STALE, *[CURRENT] * 26)),
-            "parents": lambda: tuple(some(lambda: choice((0, -1, job("live"), job("any"))))),
+            "parents": lambda: tuple(some(lambda: choice((0, -1, job("live"), job("held"), job("failed"))))),
             "run_at_ms": lambda: choice((1, self.now_ms + 1_000)),
             "ended_ms": lambda: self.now_ms,
             "plans": list,

@@ -36,6 +36,7 @@ from cqueue.simulation import invariants
 from cqueue.simulation.mutations import replaced
 from tests.core.swarm import endings
 from tests.core.swarm.cases import START_MS
+from tests.core.swarm.families import Workflows
 from tests.core.swarm.validity import STALE
 
 HUNG_S = 120
@@ -125,6 +126,10 @@ class Run:
     def purge(self, _step):
         self.story.append(("purge all",))
         endings.purge(self)
+
+    def fill_with_workflows(self, step):
+        workflows = Workflows(self, step.value)
+        workflows.finish(workflows.fill())
 
     @property
     def is_upgraded(self):

@@ -57,6 +57,7 @@ const REASONS = {
   asleep: ({ until, reason: kind }, { waiting_for: name }) => [STEP_WAITS[kind] ?? "This job waits for the step ", h("b", {}, name), ` until ${clock(until)}, ${ago(until)}.`],
   children: ({ until }, { waiting_for: name }) => ["This job waits for the children of the step ", h("b", {}, name), until ? ` until ${clock(until)}, ${ago(until)}.` : "."],
   cleanup_waits: () => "This job is the clean-up of a failed job, and starts when that job's children have ended.",
+  cluster_full: () => "The cluster is full, and older jobs of this type wait for room for their children or next jobs.",
   step_errors: () => "This job has stored step errors, so it is delivered only to workers of version 0.6 or later.",
   backing_off: ({ until }) => `An attempt failed; the job can be retried ${ago(until)}.`,
   held: ({ until }, { consumer }) => [consumer ? ["Consumer ", consumerLink(consumer)] : "A consumer", ` holds this job. The lease ends ${ago(until)}.`],

@@ -1,0 +1,205 @@
+"""Lets work that has begun finish in a full cluster: children and next jobs may borrow from a margin beyond its limits.
+
+Parents keep their children until they end, so families that each got a part of what they need would wait for each other
+for ever. As at a quota (`lifecycle.families`), the oldest family therefore has room of its own. But no job dies here.
+
+- The oldest family may borrow one *part*, which is 1/`constants.MARGIN_SHARE` of each limit.
+- All other families share a second part. A family may start to borrow while half of that part is free, and continue
+  while a quarter is free. The last quarter is for a family whose older families all rest, which may take days.
+- The children of failed parents may keep a third part. Beyond that, nothing is lent.
+
+A job that gets no loan waits, and holds back the jobs of its type that have not begun (`structures.gates`). That is
+rare, because in a crowded cluster, new jobs take the place of their parent in the line.
+"""
+
+from __future__ import annotations
+
+from itertools import chain, islice, takewhile
+from typing import Final, NamedTuple
+
+from cqueue.core.lifecycle import transitions
+from cqueue.core.lifecycle.families import family_id_of, root_id_of
+from cqueue.core.lifecycle.finished_lists import SPARED_FAILURES, SUCCESSES
+from cqueue.core.memory.job_memory import (
+    BASE_BYTES,
+    CHILD_BYTES,
+    RESERVED_FOR_NEW_BYTES,
+    forget_last_changes,
+    needed_by,
+)
+from cqueue.core.state.margin import Size, Waiter
+from cqueue.core.state.state import State
+from cqueue.core.types import constants
+from cqueue.core.types.jobs import FINISHED, IN_PROGRESS, QUEUED, Job
+from cqueue.core.types.operations import Spawning
+from cqueue.core.types.places import Rejoined
+from cqueue.core.types.results import Refusal
+
+NO_ROOM: Final = "the cluster had no room for the jobs that this job tried to enqueue"
+"""The reason in the history of a job that waits for room."""
+ADMITTED_PERCENT: Final = 1 << 40
+"""As `Share.cluster_percent`, this lifts the cluster's limits, unless a lack of disk space has set them to 0."""
+NEWCOMER_RANK: Final = 1 << 60
+OVERSIZED_RANK: Final = 1 << 61
+"""The ranks of waiters whose family has no loan, and of those whose family exceeds a whole part."""
+WAKING_QUARTERS, STARTING_QUARTERS, CONTINUING_QUARTERS, ALL_QUARTERS = 1, 2, 3, 4
+"""Up to how many quarters of the shared part a newcomer is woken, a family starts to borrow, and a family continues."""
+
+
+class Plan(NamedTuple):
+    """What the new jobs of a report add to the cluster, and what they borrow. `loan` is None if they get none."""
+
+    growth: Size
+    loan: Size | None
+    is_admitted: bool
+
+
+def plan(state: State, job: Job, item: Spawning) -> Plan:
+    """Decide whether the new jobs of a report fit into the cluster or its margin, without evicting a failed job."""
+    growth = Size(len(item.jobs), needed_by(item.jobs) + len(item.jobs) * CHILD_BYTES)
+    if growth.fits(_free(state)):
+        return Plan(growth, None, is_admitted=True)
+    passed_on = Size()
+    if item.step and not item.offset:
+        growth += Size(0, RESERVED_FOR_NEW_BYTES)  # for the steps and the history of the parent
+    elif not item.step and item.conclusion is not None:
+        is_kept = job.origin is not None or state.dependencies.is_needed(job.id)
+        growth -= Size(1, 0 if is_kept else BASE_BYTES + len(job.payload))
+        passed_on = state.margin.size_of(job.id)
+    loan = (growth + passed_on).at_most(growth - _free(state))
+    family_id, added = family_id_of(state, job), loan - passed_on
+    is_admitted = _may_borrow(state, family_id, added, STARTING_QUARTERS) or _may_overtake(state, family_id, added)
+    return Plan(growth, loan if is_admitted else None, is_admitted)
+
+
+def _free(state: State, lists: int = SUCCESSES + 1) -> Size:
+    """The room below the cluster's limits if so many retention lists were emptied. It may be negative."""
+    kept_bytes = state.taken_bytes - sum(state.usage.finished_bytes[:lists])
+    return Size(state.max_jobs - state.live, state.max_bytes - kept_bytes)
+
+
+def _part(state: State, quarters: int = ALL_QUARTERS) -> Size:
+    divisor = ALL_QUARTERS * constants.MARGIN_SHARE
+    return Size(state.max_jobs * quarters // divisor, state.max_bytes * quarters // divisor)
+
+
+def _borrowed_by(state: State, family_id: int) -> Size:
+    family = state.margin.families.get(family_id)
+    return Size() if family is None else family.size
+
+
+def _fits_shared_part(state: State, added: Size, quarters: int) -> bool:
+    shared = state.margin.size - _borrowed_by(state, next(iter(state.margin.families), 0))
+    return (shared + added).fits(_part(state, quarters))
+
+
+def _may_borrow(state: State, family_id: int, added: Size, quarters: int) -> bool:
+    """Whether a family may borrow more. quarters: how much of the shared part it may fill, even as a newcomer."""
+    families = state.margin.families
+    if added.fits(Size()):
+        return True
+    if state.margin.failed_bytes > _part(state).bytes:
+        return False
+    if family_id == next(iter(families), family_id):
+        return (_borrowed_by(state, family_id) + added).fits(_part(state))
+    return _fits_shared_part(state, added, max(quarters, CONTINUING_QUARTERS) if family_id in families else quarters)
+
+
+def _may_overtake(state: State, family_id: int, added: Size) -> bool:
+    """Whether a family may fill the shared part, because all older families rest. Too many jobs count as awake."""
+    if not _may_borrow(state, family_id, added, ALL_QUARTERS):
+        return False
+    families = state.margin.families
+    holder_ids = (each for older in takewhile(family_id.__ne__, families) for each in families[older].holder_ids)
+    ids = chain.from_iterable(chain([each], state.children.unfinished_descendants(each)) for each in holder_ids)
+    are_resting = all(_rests(state, state.jobs[job_id]) for job_id in islice(ids, constants.OLDER_FAMILIES_MAX))
+    return are_resting and next(ids, None) is None
+
+
+def _rests(state: State, job: Job) -> bool:
+    """Whether a job will not free any room soon, and does not wait for room that it could get."""
+    if job.id in state.margin.waiters:
+        return state.margin.waiters[job.id].rank == OVERSIZED_RANK
+    return job.status not in {QUEUED, IN_PROGRESS}
+
+
+def record(state: State, job: Job, item: Spawning, loan: Size | None, new_ids: list[int]) -> None:
+    """Book the loan for the jobs that a report has added. In a crowded cluster, let these jobs go first."""
+    is_crowded = not Size(state.max_jobs // 2, state.max_bytes // 2).fits(_free(state, SPARED_FAILURES))
+    if loan is None and not is_crowded:
+        return
+    added = [each for each in state.jobs.find(new_ids) if each is not None and each.status not in FINISHED]
+    if not added:
+        return
+    family_id, rank = family_id_of(state, job), new_ids[0]
+    if loan is not None and item.step:
+        state.margin.lend(job.id, family_id, rank, loan)
+        _return_to_own_place(state, job)
+    elif loan is not None and len(added) == 1 and _fits_shared_part(state, loan, ALL_QUARTERS):
+        family_id = added[0].id  # Otherwise an endless chain would stay the oldest family for ever.
+    # A next job takes the id of its creator as its place. With the creator's place, a chain could stay ahead for ever.
+    ahead = state.jobs[root_id_of(state, job)] if item.step else job
+    for number, new in enumerate(added):
+        with transitions.unindexed(state, new, is_ready=True):
+            state.jobs.places.put(new.id, Rejoined(ahead.id, ahead.created_ms, new.id))
+            if loan is not None and not item.step:
+                own = Size((loan.jobs + number) // len(added), (loan.bytes + number) // len(added))
+                state.margin.lend(new.id, family_id, rank, own)
+
+
+def _return_to_own_place(state: State, job: Job) -> None:
+    """Bring a leased job back from the end of the line, where a closed gate could keep it."""
+    if state.jobs.place_of(job) > job.id:
+        state.jobs.places.put(job.id, job.id)
+
+
+def refuse(state: State, job: Job, growth: Size) -> Refusal | None:
+    """Let a job without a loan wait for room. Returns None if another limit than the cluster's has refused it."""
+    free = _free(state, SPARED_FAILURES)
+    if growth.fits(free):
+        return None
+    family_id = family_id_of(state, job)
+    rank, weight, why = NEWCOMER_RANK, constants.OVERSIZED_WAITERS_MAX, "is in use"
+    if not (_borrowed_by(state, family_id) + growth.at_most(growth - _free(state))).fits(_part(state)):
+        rank, weight, why = OVERSIZED_RANK, 1, "is too small for this job's family"
+    elif family_id in state.margin.families:
+        rank = state.margin.families[family_id].rank
+    job.with_details()  # so that its end takes no path for plain jobs
+    state.add_waiter(job, Waiter(job.type, job.lease_token, growth, rank, weight))
+    _return_to_own_place(state, job)
+    limit = f"--max-jobs of {state.max_jobs}" if growth.jobs > free.jobs else f"--max-bytes of {state.max_bytes}"
+    return Refusal("queue_full", f"the cluster has reached its {limit}, and the margin for work that has begun {why}")
+
+
+def was_refused(state: State, job: Job) -> bool:
+    """Whether the new jobs of a leased job have found no room under this lease."""
+    waiter = state.margin.waiters.get(job.id)
+    return waiter is not None and waiter.lease_token == job.lease_token
+
+
+def wait_for_room(state: State, job: Job, delay_ms: int) -> None:
+    """Release a job that `was_refused`. Its history keeps only the last try.
+
+    The more jobs wait, the longer is the delay. Otherwise their tries could keep the workers from freeing any room.
+    """
+    waiter, changes = state.margin.waiters[job.id], job.with_details().changes[-3:]
+    if [change.error for change in changes] == [None, NO_ROOM, None]:  # a lease, its release, and the end of the delay
+        forget_last_changes(job, len(changes), state.account_of(job))
+    spread_ms = min(len(state.margin.waiters) * constants.WAITER_GAP_MS, constants.PARKED_MS_MAX)
+    transitions.requeue(state, job, "release_later", max(delay_ms, spread_ms), NO_ROOM)
+    if job.status not in FINISHED:  # A newer job with its unique key may have replaced it.
+        state.add_waiter(job, waiter)
+
+
+def wake_waiters(state: State) -> None:
+    """At the end of a log entry, end the delay of the first waiters if they would get their room now.
+
+    A newcomer is woken only when much room is free, because a refusal of next jobs makes their handler run again.
+    """
+    margin = state.margin
+    while margin.asleep and len(margin.waiters) - len(margin.asleep) < constants.WOKEN_WAITERS_MAX:
+        job = state.jobs[margin.asleep.first[1]]
+        growth = margin.waiters[job.id].growth
+        if not _may_borrow(state, family_id_of(state, job), growth.at_most(growth - _free(state)), WAKING_QUARTERS):
+            return
+        transitions.requeue(state, state.writable(job), "become_due")

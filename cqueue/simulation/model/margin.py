@@ -1,0 +1,168 @@
+"""The model's margin beyond the cluster's limits. Each job has its own `loan` and `waiter`, and all sums are new."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from cqueue.core.lifecycle.eviction import Share
+from cqueue.core.lifecycle.margin import ADMITTED_PERCENT, NEWCOMER_RANK, NO_ROOM, OVERSIZED_RANK
+from cqueue.core.memory.job_memory import BASE_BYTES, CHILD_BYTES, RESERVED_FOR_NEW_BYTES
+from cqueue.core.state.margin import Size
+from cqueue.core.types import constants
+from cqueue.core.types.feature_level import V1_4
+from cqueue.core.types.operations import Spawning
+from cqueue.simulation.model.jobs import UNFINISHED, Record, needed_bytes
+from cqueue.simulation.model.state import State, place
+
+
+def add_jobs(state: State, job: Record, item: Spawning, share: Share, enqueue: Callable[..., Record]) -> Record:
+    """Enqueue the new jobs of a report, if necessary with a loan. A job that gets no room becomes a waiter."""
+    if state.rules < V1_4:
+        return enqueue(share=share)
+    growth = Size(len(item.jobs), sum(needed_bytes(new) + CHILD_BYTES for new in item.jobs))
+    fits, loan, passed_on, last_id = growth.fits(free(state)), None, Size(), state.last_job_id
+    if item.step and not item.offset:
+        growth += Size(0, RESERVED_FOR_NEW_BYTES)
+    if not item.step and item.conclusion:
+        growth -= Size(1, 0 if job["origin"] or job["id"] in state.needed_ids() else BASE_BYTES + len(job["payload"]))
+        passed_on = total([job])
+    wanted = (growth + passed_on).at_most(growth - free(state))
+    if not fits and may_borrow(state, job, wanted - passed_on, 4 if older_ones_rest(state, job) else 2):
+        loan = wanted
+    added = enqueue(share=share._replace(cluster_percent=ADMITTED_PERCENT) if fits or loan else share)
+    if "ids" in added:
+        lend(state, job, item, loan, [each for each in added["ids"] if each > last_id])
+    elif added["code"] == "queue_full" and not (fits or loan or growth.fits(free(state, only_concluded=False))):
+        own = holders(state, state.borrower_of(job))
+        is_oversized = not (total(own) + growth.at_most(growth - free(state))).fits(part(state, 4))
+        rank = OVERSIZED_RANK if is_oversized else rank_of(own, NEWCOMER_RANK)
+        job["waiter"] = {"type": job["type"], "token": job["lease_token"], "growth": growth, "rank": rank}
+        come_forward(job)
+    return added
+
+
+def lend(state: State, job: Record, item: Spawning, loan: Size | None, ids: list[int]) -> None:
+    """Give the loan to the parent or to the next jobs. In a cluster that is half full, the new jobs go first."""
+    news = [new for new in state.jobs_of(None, *UNFINISHED) if new["id"] in ids]
+    if loan or not Size(state.jobs_max // 2, state.bytes_max // 2).fits(free(state, only_concluded=False)):
+        ahead = state.root_of(job) if item.step else job
+        for new in news:
+            new.update(returns=1, rejoined=(ahead["id"], ahead["created_ms"]))
+    if not (loan and news):
+        return
+    family_id = state.borrower_of(job)
+    if not item.step and len(news) == 1 and (shared(state) + loan).fits(part(state, 4)):
+        family_id = news[0]["id"]
+    owners, rank = [job] if item.step else news, rank_of(holders(state, family_id), ids[0])
+    for number, owner in enumerate(owners):
+        size = total([owner]) + Size((loan.jobs + number) // len(owners), (loan.bytes + number) // len(owners))
+        owner["loan"] = {"family_id": family_id, "rank": rank, "size": size}
+        come_forward(owner)
+
+
+def come_forward(job: Record) -> None:
+    """Undo that a job has joined the end of the line."""
+    if place(job) > (job["id"],):
+        job["rejoined"] = None
+
+
+def free(state: State, *, only_concluded: bool = True) -> Size:
+    """The room below the cluster's limits without the finished jobs that may be deleted."""
+    kept_bytes = state.taken_bytes() - state.deletable_bytes(only_concluded=only_concluded)
+    return Size(state.jobs_max - len(state.jobs_of(None, *UNFINISHED)), state.bytes_max - kept_bytes)
+
+
+def part(state: State, quarters: int) -> Size:
+    """So many quarters of what the oldest family may borrow."""
+    return Size(*(most * quarters // (4 * constants.MARGIN_SHARE) for most in (state.jobs_max, state.bytes_max)))
+
+
+def holders(state: State, family_id: int | None = None) -> list[Record]:
+    """The jobs with a loan, of one family or of all."""
+    return [job for job in state.jobs if job["loan"] and family_id in {None, job["loan"]["family_id"]}]
+
+
+def rank_of(owners: list[Record], default: int) -> int:
+    """The rank of the oldest family of these jobs, which have loans."""
+    return min((int(job["loan"]["rank"]) for job in owners), default=default)
+
+
+def total(jobs: list[Record]) -> Size:
+    """The sum of the loans of these jobs."""
+    return sum((job["loan"]["size"] for job in jobs if job["loan"]), Size())
+
+
+def shared(state: State) -> Size:
+    """What all families but the oldest have borrowed."""
+    return total([job for job in holders(state) if job["loan"]["rank"] > rank_of(holders(state), 0)])
+
+
+def may_borrow(state: State, job: Record, added: Size, quarters: int) -> bool:
+    """Whether the family of a job may borrow more, if a newcomer may fill so many quarters of the shared part."""
+    own = holders(state, state.borrower_of(job))
+    if rank_of(own, 0) == rank_of(holders(state), 0):
+        fits = (total(own) + added).fits(part(state, 4))
+    else:
+        fits = (shared(state) + added).fits(part(state, max(quarters, 3) if own else quarters))
+    return added.fits(Size()) or (fits and sum(each["failed_bytes"] for each in state.jobs) <= part(state, 4).bytes)
+
+
+def older_ones_rest(state: State, job: Record) -> bool:
+    """Whether no job of an older family is ready, runs, or waits for room that it could get."""
+    rank = rank_of(holders(state, state.borrower_of(job)), NEWCOMER_RANK)
+    older = [each for each in holders(state) if each["loan"]["rank"] < rank]
+    older += [each for holder in older for each in descendants(state, holder)]
+    return len(older) <= constants.OLDER_FAMILIES_MAX and all(
+        each["waiter"]["rank"] == OVERSIZED_RANK if each["waiter"] else each["status"] in {"SCHEDULED", "BLOCKED"}
+        for each in older
+    )
+
+
+def descendants(state: State, job: Record) -> list[Record]:
+    """The descendants of a job that have not ended."""
+    own = [each for each in state.jobs if each["origin"] and each["origin"].parent_id == job["id"]]
+    unfinished = [each for each in own if each["status"] in UNFINISHED and not each["dead_letter_source"]]
+    return unfinished + [each for child in own for each in descendants(state, child)]
+
+
+def wait_for_room(state: State, job: Record, delay_ms: int) -> None:
+    """Release a waiter, and drop its previous try from its history."""
+    if [change["error"] for change in job["kept"][-3:]] == [None, NO_ROOM, None]:
+        job.update(kept=job["kept"][:-3], forgotten=job["forgotten"] + 3)
+    waiter, spread_ms = job["waiter"], constants.WAITER_GAP_MS * len([each for each in state.jobs if each["waiter"]])
+    state.wait_again(job, "release_later", "SCHEDULED", NO_ROOM, wait_ms=max(delay_ms, spread_ms))
+    job["waiter"] = waiter if job["status"] == "SCHEDULED" else None
+
+
+def wake_waiters(state: State) -> None:
+    """Make the first waiters ready while they would get their room, and only a few waiters are awake."""
+    waiters = sorted([job for job in state.jobs if job["waiter"]], key=lambda job: job["waiter"]["rank"])
+    for job in [job for job in waiters if job["status"] == "SCHEDULED" and not state.paused_ms]:
+        growth, awake = job["waiter"]["growth"], [each for each in waiters if each["status"] != "SCHEDULED"]
+        has_room = may_borrow(state, job, growth.at_most(growth - free(state)), 1)
+        if not has_room or len(awake) >= constants.WOKEN_WAITERS_MAX:
+            return
+        job["due_ms"] = 0
+        state.change_status(job, "become_due", "QUEUED")
+
+
+def guarded_types(state: State, queue: str) -> set[str]:
+    """The types of a queue with a job that waits for room, or with many jobs whose families are too large."""
+    waiters = [job["waiter"] for job in state.jobs if job["waiter"] and job["queue"] == queue]
+    kinds = [each["type"] for each in waiters]
+    many = {kind for kind in kinds if kinds.count(kind) >= constants.OVERSIZED_WAITERS_MAX}
+    return many | {each["type"] for each in waiters if each["rank"] != OVERSIZED_RANK}
+
+
+def guards(state: State, queue: str, types: tuple[str, ...] | None) -> bool:
+    """Whether a consumer of these types has to stay for jobs that wait for room."""
+    return not state.is_paused(queue) and any(kind in (types or [kind]) for kind in guarded_types(state, queue))
+
+
+def closed_types(state: State, queue: str) -> set[str]:
+    """The guarded types without a ready job that is a child, has a loan, or has run and kept its place."""
+    guarded = guarded_types(state, queue)
+    for job in state.jobs_of(queue, "QUEUED") if guarded else ():
+        if job["origin"] or job["loan"] or (job["lease_token"] and place(job) <= (job["id"],)):
+            guarded.discard(job["type"])
+    return guarded
