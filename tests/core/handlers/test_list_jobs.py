@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from cqueue.core.handlers import job_queries
+from cqueue.core.handlers import job_lists
 from cqueue.core.types.jobs import Attribute, DependsOn
 from cqueue.core.types.operations import Cancel, Purge
 from cqueue.core.types.queries import ListJobs, ScopedQuery
@@ -102,7 +102,7 @@ def test_one_page_examines_a_limited_number_of_ids(queue: Driver, limit: Callabl
 
 @pytest.mark.parametrize("has_many", [False, True])
 def test_a_few_jobs_in_progress_are_found_without_examining_the_others(queue, limit, monkeypatch, has_many):
-    monkeypatch.setattr(job_queries, "LEASES_MAX", 2 if has_many else 3)
+    monkeypatch.setattr(job_lists, "LEASES_MAX", 2 if has_many else 3)
     queue.enqueue(*["mail"] * 9)
     for _ in range(3):
         queue.dequeue()

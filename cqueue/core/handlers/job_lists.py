@@ -1,0 +1,276 @@
+"""Lists and counts the jobs that match a filter. The work of each query is limited."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterator
+from itertools import chain, islice
+from json import dumps
+from typing import Final
+
+from msgspec.structs import replace
+
+from cqueue.core.handlers.content_search import ContentSearch
+from cqueue.core.handlers.explanations import LEASES_MAX, has_failed_parent, kind_of_wait, why_later
+from cqueue.core.lifecycle.expiry import as_answer
+from cqueue.core.lifecycle.steps import awaited_names
+from cqueue.core.memory.job_memory import carried, errors_of
+from cqueue.core.state.children import groups_of, ids_in
+from cqueue.core.state.state import State
+from cqueue.core.structures.timers import NEVER_MS
+from cqueue.core.types import constants
+from cqueue.core.types.jobs import (
+    DEAD,
+    FINISHED,
+    IN_PROGRESS,
+    RESULTS,
+    SCHEDULED,
+    STATUSES,
+    TRANSIENT,
+    WAITING,
+    Change,
+    Details,
+    Job,
+    Unique,
+)
+from cqueue.core.types.operations import Reach, reaches
+from cqueue.core.types.queries import ListJobs
+from cqueue.core.types.results import Page, Room
+
+_NO_PAYLOAD: Final = b"null"
+_RUN_IDS: Final = 500
+"""Ids that are looked up at a time."""
+PREVIEW_BYTES: Final = 200
+
+
+def list_jobs(state: State, query: ListJobs, reach: Reach | None = None) -> Page:
+    """Answer `ListJobs`. reach: queues that the caller may access; None: all."""
+    page = _find_page(state, query, reach)
+    if query.show in {"summary", "preview"}:
+        later = [state.jobs[job.id] for job in page.jobs if job.status == SCHEDULED]
+        return replace(page, reasons={job.id: kind_of_wait(job) for job in later})
+    return replace(page, jobs=[], ids=[job.id for job in page.jobs]) if query.show == "ids" else page
+
+
+def _find_page(state: State, query: ListJobs, reach: Reach | None) -> Page:
+    newest = state.next_id - 1
+    counted = ListJobs(count=query.count, queue=query.queue, statuses=query.statuses, show="count")
+    if query == replace(counted, without_results=query.without_results):
+        return Page([], None, newest, _counted(state, query, reach))
+    until = _within_period(state, query, min(query.until or newest, newest))
+    step = -1 if query.newest_first else 1
+    last = 1 if query.newest_first else until
+    search = ContentSearch(query.text, query.failure) if query.text or query.failure else None
+    jobs: list[Job] = []
+    matched = read = 0
+    room, ids = Room(), _ids(state, query, until)
+    while run := list(islice(ids, min(_RUN_IDS, constants.LOOK_JOBS_MAX - read))):
+        read += len(run)
+        found = _matching(state.jobs.find(run), query, reach)
+        for job in [job for job in found if has_failed_parent(state, job)] if query.has_failed_parent else found:
+            if search is None or search.finds(job):
+                if query.show == "count":
+                    matched += 1
+                elif query.show == "ids":
+                    jobs.append(job)
+                elif room.admits(carried(shown := _shown(as_answer(state, job), query))):
+                    jobs.append(shown)
+                else:
+                    return Page(jobs, job.id - step, newest)
+            if len(jobs) == query.count or (search is not None and search.left <= 0):
+                return Page(jobs, job.id if job.id != last else None, newest, matched)
+        if read == constants.LOOK_JOBS_MAX:
+            return Page(jobs, run[-1] if run[-1] != last else None, newest, matched)
+    return Page(jobs, None, newest, matched)
+
+
+def _within_period(state: State, query: ListJobs, until: int) -> int:
+    """Lower `until` for a first page, so that it skips the jobs that were created after its period of changes."""
+    if query.after or not query.changed_before_ms:
+        return until
+
+    def created_ms(job_id: int) -> int:
+        nearest = next(filter(None, map(state.jobs.get, state.jobs.ids_down(job_id))), None)
+        return nearest.created_ms if nearest else 0
+
+    return bisect_left(range(1, until + 1), query.changed_before_ms, key=created_ms)
+
+
+def _counted(state: State, query: ListJobs, reach: Reach | None) -> int:
+    """Count the jobs with the query's queue and statuses from the counters of the queues, without reading any job."""
+    queues = [each for each in state.queues.values() if query.queue is None or each.name == query.queue]
+    queues = [each for each in queues if not (query.without_results and each.name.endswith(RESULTS))]
+    counts = [each.counts for each in queues if reaches(reach, each.name)]
+    return sum([each[status] for each in counts for status in query.statuses or STATUSES])
+
+
+def _ids(state: State, query: ListJobs, until: int) -> Iterator[int]:
+    """The ids to read for a list, in its order."""
+    if query.held_keys:
+        holders = {state.uniques.holder(query.queue or "", key, state.now_ms) or 0 for key in query.held_keys}
+        return iter(sorted([job_id for job_id in holders if query.after < job_id <= until]))
+    holder = state.uniques.holder(query.queue or "", query.unique_key, state.now_ms) if query.is_for_answer else None
+    if query.unique_key and query.statuses == (SCHEDULED,) and query.queue and query.queue.endswith(TRANSIENT):
+        holder = state.uniques.holder(query.queue, query.unique_key, state.now_ms) or 0  # a result of Celery
+    if holder is not None:
+        return iter([holder] if query.after < holder <= until else [])
+    if query.parent_id:
+        return _child_ids(state, query, until)
+    return _any_ids(state, query, until)
+
+
+def _any_ids(state: State, query: ListJobs, until: int) -> Iterator[int]:
+    """The same for a list that names neither a key nor a parent."""
+    lowest, highest = _bounds(query, until)
+    if query.statuses == (IN_PROGRESS,):  # Running jobs are few, and may lie behind millions of waiting jobs.
+        leased = list(islice(chain(*[queue.leased for queue in state.queues.values()]), LEASES_MAX + 1))
+        if len(leased) <= LEASES_MAX:
+            return iter(sorted([each for each in leased if lowest <= each <= highest], reverse=query.newest_first))
+    return state.jobs.ids_down(highest) if query.newest_first else state.jobs.ids(lowest, highest + 1)
+
+
+def _bounds(query: ListJobs, until: int) -> tuple[int, int]:
+    """The lowest and the highest id that a list has not passed yet."""
+    if query.newest_first:
+        return 1, min(query.after - 1, until) if query.after else until
+    return query.after + 1, until
+
+
+def _child_ids(state: State, query: ListJobs, until: int) -> Iterator[int]:
+    """The same for a list of the children of a job."""
+    parent = state.jobs.get(query.parent_id)
+    groups = [ranges for name, ranges in (groups_of(parent) if parent else {}).items() if query.gather in {"", name}]
+    lowest, highest = _bounds(query, until)
+    if query.newest_first:
+        return chain(*[range(min(last, highest), first - 1, -1) for first, last in sorted(chain(*groups))[::-1]])
+    return ids_in([(max(first, lowest), min(last, highest)) for first, last in sorted(chain(*groups))])
+
+
+def _matching(jobs: list[Job | None], query: ListJobs, reach: Reach | None) -> list[Job]:
+    """The jobs that pass the query's filters, except its content search. A filter that is not set costs nothing."""
+    found = _with_properties([job for job in jobs if job is not None], query)
+    if query.has_failed_parent:
+        found = [job for job in found if job.details is not None and job.details.parents]
+    for name, key in query.keys.items():
+        found = [job for job in found if getattr(job, name) == key]
+    if query.died_from_ms is not None:
+        found = [job for job in found if (job.status == DEAD or _source_of(job)) and _has_died(job, query)]
+    elif query.queue is not None:
+        by_source = query.has_died or query.is_for_answer
+        found = [job for job in found if job.queue == query.queue or (by_source and _source_of(job) == query.queue)]
+    if query.waiting_for:
+        found = [job for job in found if job.status not in FINISHED and query.waiting_for in awaited_names(job)]
+    if query.without_cleanups:
+        found = [job for job in found if not job.cleanup.failed_id]
+    if query.is_asleep:
+        found = [job for job in found if job.status in WAITING and job.details and job.details.waits_for]
+    if query.unique_key or query.results_of:
+        found = [
+            job for job in found if job.details and job.details.unique and _has_key(job, job.details.unique, query)
+        ]
+    if query.tags or query.tag_value is not None or query.dead_letter_source is not None or query.is_parked:
+        found = [job for job in found if job.details is not None and _has_details(job, job.details, query)]
+    return _in_wanted_queues(_retrying(found, query), query, reach)
+
+
+def _with_properties(found: list[Job], query: ListJobs) -> list[Job]:
+    """The jobs with the status, type, times, consumer and failure that the query asks for."""
+    if statuses := frozenset(query.statuses):
+        found = [job for job in found if job.status in statuses]
+    if query.types:
+        found = [job for job in found if job.type in query.types]
+    if query.created_from_ms or query.created_before_ms:
+        times_ms = range(query.created_from_ms, query.created_before_ms or NEVER_MS)
+        found = [job for job in found if job.created_ms in times_ms]
+    if query.consumer is not None:
+        found = [job for job in found if job.consumer == query.consumer]
+    if query.has_failed:
+        found = [job for job in found if job.details is not None and errors_of(job.details)]
+    if query.has_died:
+        found = [job for job in found if job.status == DEAD or _source_of(job) is not None]
+    if query.changed_from_ms or query.changed_before_ms:
+        period_ms = range(query.changed_from_ms, query.changed_before_ms or NEVER_MS)
+        found = [job for job in found if _has_changed_in(job, period_ms, by_failure=query.has_failed)]
+    return found
+
+
+def _has_changed_in(job: Job, period_ms: range, *, by_failure: bool) -> bool:
+    """Whether the job's history has a change in the period. With `by_failure`, only an error counts."""
+    if by_failure:
+        return any(error.at_ms in period_ms for error in errors_of(job.with_details()))
+    if job.created_ms in period_ms or (job.lease_token and job.started_ms in period_ms):
+        return True
+    if job.status in FINISHED and job.finished_ms in period_ms:
+        return True
+    return job.details is not None and any(change.at_ms in period_ms for change in job.details.changes)
+
+
+def _retrying(found: list[Job], query: ListJobs) -> list[Job]:
+    """The jobs that wait for their next attempt, if the query asks for only those."""
+    if not query.is_retrying:
+        return found
+    # Most delayed jobs have no changes, which is the fastest check.
+    changed = [job for job in found if job.status == SCHEDULED and job.details and job.details.changes]
+    return [job for job in changed if why_later(job) == "backing_off"]
+
+
+def _in_wanted_queues(found: list[Job], query: ListJobs, reach: Reach | None) -> list[Job]:
+    """The jobs in queues that the caller may access, and that the query does not leave out."""
+    unwanted = {
+        name
+        for name in {job.queue for job in found}
+        if not reaches(reach, name)
+        or (query.without_transient and name.endswith(TRANSIENT))
+        or (query.without_results and name.endswith(RESULTS))
+    }
+    return [job for job in found if job.queue not in unwanted] if unwanted else found
+
+
+def _has_key(job: Job, unique: Unique, query: ListJobs) -> bool:
+    if not query.results_of:
+        return unique.key == query.unique_key
+    _, is_result, task_id = unique.key.partition("celery-task-meta-")
+    return bool(is_result) and task_id in query.results_of and job.queue.endswith(TRANSIENT)
+
+
+def _has_details(job: Job, details: Details, query: ListJobs) -> bool:
+    return (
+        (not query.tags or query.tags.items() <= job.tags.items())
+        and (query.tag_value is None or query.tag_value in job.tags.values())
+        and (query.dead_letter_source is None or details.dead_letter_source == query.dead_letter_source)
+        and (not query.is_parked or job.parking is not None)
+    )
+
+
+def _has_died(job: Job, query: ListJobs) -> bool:
+    """Whether a DEAD job or a waiting dead letter died in the queue of the query, and late enough."""
+    errors = errors_of(job.with_details())
+    is_in_queue = query.queue in {None, _source_of(job) or job.queue}
+    return is_in_queue and (errors[-1].at_ms if errors else 0) >= (query.died_from_ms or 0)
+
+
+def _source_of(job: Job) -> str | None:
+    """The queue from which a waiting dead letter came; None if the job is not a waiting dead letter."""
+    return job.details.dead_letter_source or None if job.details is not None and job.status in WAITING else None
+
+
+def _shown(job: Job, query: ListJobs) -> Job:
+    if query.show == "all":
+        return job
+    details = None
+    if job.details is not None:
+        errors = errors_of(job.details)
+        first = _first_in_a_row(job, errors) if query.has_failed else []
+        details = replace(job.details, changes=(*first, *errors[-1:]), attributes=None, log=None, steps=None)
+    payload = _NO_PAYLOAD
+    if query.show == "preview":
+        start = job.payload[:PREVIEW_BYTES].decode(errors="ignore")
+        payload = dumps(start + "…" * (len(job.payload) > PREVIEW_BYTES)).encode()
+    return replace(job, payload=payload, result=None, details=details)
+
+
+def _first_in_a_row(job: Job, errors: list[Change]) -> list[Change]:
+    """The first of a job's latest failures, without its text, unless it is the last. The status needs its time."""
+    first_attempt = job.attempt - job.counted_attempts + 1
+    first = next((each for each in reversed(errors) if each.attempt <= first_attempt), errors[0])
+    return [] if first is errors[-1] else [replace(first, error=None)]
