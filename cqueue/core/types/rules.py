@@ -284,6 +284,10 @@ class Rules(Struct, frozen=True):
     """Before, one entry called the waiters of any number of limits, and a cancel examined all dependents of its job."""
     begun_work_has_margin: Annotated[bool, V1_4]
     """Before, next jobs and all but lone children were refused in a full cluster, which then might never drain."""
+    jobs_record_tries: Annotated[bool, V1_4]
+    """Before, a job stored neither the sum of its runs nor its failed tries, and the statistics left out steps."""
+    each_error_finds_its_group: Annotated[bool, V1_4]
+    """Before, most errors of a burst joined the newest group, some HTTP statuses shared a group, and URLs split one."""
 
 
 SINCE: Final[dict[str, int]] = {rule.name: get_args(rule.type)[1] for rule in fields(Rules) if rule.name != "level"}
