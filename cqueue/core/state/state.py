@@ -364,7 +364,8 @@ class State:
         """Let the status read a changed job again, if the job has failed, or a failed dependency may block it."""
         if (details := job.details) is not None:
             may_block = details.parents is not None and details.parents.on_failure == "block"
-            if may_block or (details.changes and any(map(is_error, reversed(details.changes)))):
+            has_errors = details.changes and any(map(is_error, reversed(details.changes)))
+            if may_block or has_errors or details.has_step_errors:
                 self.jobs.mark(job.id, self.index)
 
     def why_spawn_waits(self, job: Job) -> str:
