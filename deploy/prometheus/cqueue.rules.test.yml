@@ -128,6 +128,10 @@ tests:
       - {series: 'cqueue_jobs_dead_total{job="queue", instance="a", queue="images"}', values: "7x30"}
       - {series: 'cqueue_queue_oldest_job_age_seconds{job="queue", instance="a", queue="mail"}', values: "1x30"}
       - {series: 'cqueue_queue_oldest_job_age_seconds{job="queue", instance="a", queue="images"}', values: "600+60x30"}
+      - {series: 'cqueue_queue_problems{job="queue", instance="a", queue="images", code="queue_late"}', values: "1x30"}
+      - {series: 'cqueue_queue_oldest_job_age_seconds{job="queue", instance="a", queue="letters"}', values: "600+60x30"}
+      - {series: 'cqueue_queue_oldest_job_age_seconds{job="queue", instance="a", queue="held"}', values: "600+60x30"}
+      - {series: 'cqueue_queue_problems{job="queue", instance="a", queue="held", code="queue_paused"}', values: "1x30"}
     alert_rule_test:
       - {alertname: CqueueDeadJobsGrow, eval_time: 5m}
       - alertname: CqueueDeadJobsGrow
@@ -144,6 +148,21 @@ tests:
             exp_annotations:
               summary: The oldest job of the queue images of queue waits for 20m 0s.
               runbook: docs/reference/operations.md#cqueuejobswaittoolong
+
+  - name: the first job of a queue dies before the next scrape
+    interval: 1m
+    input_series:
+      - {series: 'cqueue_jobs_dead_total{job="queue", instance="a", queue="billing"}', values: "_x20 1x40"}
+      - {series: 'cqueue_queue_problems{job="queue", instance="a", queue="billing", code="jobs_dead"}', values: "_x20 1x40"}
+    alert_rule_test:
+      - alertname: CqueueDeadJobsGrow
+        eval_time: 26m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: queue, queue: billing}
+            exp_annotations:
+              summary: Jobs of the queue billing of queue are dying.
+              runbook: docs/reference/operations.md#cqueuedeadjobsgrow
+      - {alertname: CqueueDeadJobsGrow, eval_time: 40m}
 
   - name: a rolling deployment parks mails for a while, and orders stay parked
     interval: 1m

@@ -63,7 +63,14 @@ groups:
           runbook: docs/reference/operations.md#cqueuenodelags
 
       - alert: CqueueDeadJobsGrow
-        expr: max by (job, queue) (increase(cqueue_jobs_dead_total[15m])) > 0
+        # The counter of a new queue can start above 0, which is no increase. The status says if its deaths are recent.
+        expr: >-
+          max by (job, queue) (increase(cqueue_jobs_dead_total[15m])) > 0
+          or (
+            max by (job, queue) (cqueue_jobs_dead_total) > 0
+            and on (job, queue) cqueue_queue_problems{code=~"jobs_dead|failing"}
+            unless on (job, queue) cqueue_jobs_dead_total offset 15m
+          )
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -81,7 +88,10 @@ groups:
 
       - alert: CqueueJobsWaitTooLong
         # Ten minutes are a guess: say what your jobs can bear.
-        expr: max by (job, queue) (cqueue_queue_oldest_job_age_seconds{queue!~".*[.]transient"}) > 600
+        # The status leaves out paused, limited, transient and dead-letter queues, and waits of less than five minutes.
+        expr: >-
+          max by (job, queue) (cqueue_queue_oldest_job_age_seconds) > 600
+          and on (job, queue) cqueue_queue_problems{code=~"queue_late|no_consumer"}
         for: 5m
         labels: {severity: warning}
         annotations:
