@@ -491,6 +491,10 @@ class Figures(Struct, frozen=True, kw_only=True):
 
     `depth` is the number of jobs waiting at the end of the period. `wait_seconds` is how long jobs were ready before
     they were handed out, and `run_seconds` how long they then ran. Both are None if no job ended.
+
+    total_run_seconds: the sum of all runs of a concluded job, of which `run_seconds` has only the last.
+    step_tries: the failed tries of steps, which `failed` does not count.
+    failed_jobs: how many jobs had their first failed attempt or try.
     """
 
     enqueued: int
@@ -500,6 +504,9 @@ class Figures(Struct, frozen=True, kw_only=True):
     depth: int
     wait_seconds: Times | None = None
     run_seconds: Times | None = None
+    total_run_seconds: Times | None = None
+    step_tries: int = 0
+    failed_jobs: int = 0
 
 
 class Bucket(Figures, frozen=True, kw_only=True):
@@ -509,11 +516,14 @@ class Bucket(Figures, frozen=True, kw_only=True):
 
 
 class Trend(Struct, frozen=True):
-    """For each bucket: the concluded jobs, the failed attempts, and the median run time, which is 0 without jobs."""
+    """For each bucket: its counts, and the medians of its run times, which are 0 without jobs."""
 
     concluded: tuple[int, ...]
     failed: tuple[int, ...]
     run_seconds: tuple[float, ...]
+    step_tries: tuple[int, ...] = ()
+    failed_jobs: tuple[int, ...] = ()
+    total_run_seconds: tuple[float, ...] = ()
 
 
 class Series(Figures, frozen=True, kw_only=True):
@@ -688,6 +698,8 @@ class Failure(Struct, frozen=True):
     dead: how many of the attempts left their job dead.
     jobs: the ids of the jobs that failed most recently.
     now: the jobs whose latest attempt has this error, if the request asked for them.
+    current: the same for the jobs that are failing with this error, also in a step, or have died of it.
+    step_tries: how many tries of steps have failed with this error. They are no attempts.
     """
 
     id: str
@@ -700,6 +712,8 @@ class Failure(Struct, frozen=True):
     queues: tuple[str, ...]
     jobs: tuple[int, ...]
     now: FailedNow | None = None
+    current: FailedNow | None = None
+    step_tries: int = 0
 
 
 class FailurePage(Struct, frozen=True):

@@ -581,7 +581,7 @@ class OperationGenerator:
                 ops.Purge(ids[:2], force=self._chance(0.5)),
                 ops.Purge(sorted(ids)[:5]),  # the oldest may be forgotten, and still hold a unique key
                 *(ops.Redrive(rng.choice((ids, self._stopped, self._stopped, self._stopped, self._waiting))),) * 5,
-                *(ops.Update(waiting, self._changes(), rng.choice((None, None, "", "t"))),) * 2,
+                *(self._update(waiting),) * 2,
                 *(ops.Update(waiting, ops.Changes(queue=self._queue())),) * 3,
                 ops.Update(waiting, self._own_values()),
                 ops.Update(waiting, ops.Changes(from_step=rng.choice(STEPS), queue=rng.choice((None, *QUEUES)))),
@@ -591,6 +591,10 @@ class OperationGenerator:
             )
         )
         return self._with_choices(operation)
+
+    def _update(self, ids: list[int]) -> ops.Update:
+        changes, which_wait = self._changes(), self._rng.choice((None, None, "", "t"))
+        return ops.Update(ids, changes, which_wait, ends_retries=which_wait == "" and changes.delay_ms == 0)
 
     def _administer(self) -> Operation:
         """Generate an operation on queues, limits or schedules. After a pause, the next call resumes the queue."""

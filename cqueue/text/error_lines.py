@@ -81,6 +81,13 @@ _OTHERS: Final = (
 """Patterns for values other than numbers, each with a substring that is checked first because that is faster."""
 _SEVERAL: Final = re.compile(r"(?:(?<!\w)[-+])?#(?:(?:, ?|[-.:/+ ])?[-+]?#)*", re.ASCII)
 """Matches a run of `#` placeholders that form one value: a time, an IP address with its port, a list of ids."""
+_ADDRESS: Final = re.compile(r"(?:://|url: /|host=')[^\s'\"]*", re.ASCII)
+"""Matches a URL after its scheme, and a path or a host that the error names as such."""
+_STATUS: Final = re.compile(r"[345][0-9][0-9](?<![\w./-]...)(?![\w-]|\.[0-9])", re.ASCII)
+_BEFORE_STATUS: Final = re.compile(
+    r"(?:(?:http|status|code|respon[sd]|returned)[a-z_]*(?: with)?\W{1,4}|error ['\"])$", re.ASCII | re.IGNORECASE
+)
+"""Matches the words that make a number from 300 to 599 an HTTP status. Without such words, the number may be an id."""
 
 
 def last_line(error: str) -> str:
@@ -102,7 +109,12 @@ def last_line(error: str) -> str:
             lines = error.split("\n")
             error = "\n".join(lines[:_PART_LINES] + lines[-_PART_LINES:])
         start = _start_above_frames(error)
-    line, _, rest = error[start : start + _PART_CHARS].partition("\n")
+    return first_line(error[start : start + _PART_CHARS])
+
+
+def first_line(text: str) -> str:
+    """The main line of a text that starts with that line."""
+    line, _, rest = text[:_PART_CHARS].partition("\n")
     line = " ".join(line.split())
     if line.endswith(":"):
         following = " ".join(rest.lstrip().partition("\n")[0].split())
@@ -142,9 +154,25 @@ def failure_id(kind: str, error: str | None) -> str:
     return id_of_line(kind, last_line(error or ""))
 
 
-def id_of_line(kind: str, line: str) -> str:
-    """The `failure_id` of an error whose `last_line` is `line`."""
-    return blake2b(f"{kind}\n{folded(line)}".encode(), digest_size=8).hexdigest()
+def id_of_line(kind: str, line: str, *, by_status: bool = True) -> str:
+    """The `failure_id` of an error whose `last_line` is `line`.
+
+    by_status: HTTP statuses make errors distinct, and URLs do not. False gives the id of feature levels up to 12. For
+    most errors, both ids are the same.
+    """
+    text = _folded_with_statuses(line) if by_status else folded(line)
+    return blake2b(f"{kind}\n{text}".encode(), digest_size=8).hexdigest()
+
+
+def _folded_with_statuses(line: str) -> str:
+    if "/" in line or "host=" in line:  # faster than the pattern
+        line = _ADDRESS.sub(lambda found: "host='#" if found[0].startswith("host") else "#", line)
+    text = folded(line)
+    for found in _STATUS.finditer(line):
+        before = line[max(found.start() - 24, 0) : found.start()]
+        if found[0] not in text and _BEFORE_STATUS.search(before):
+            text += f"\n{found[0]}"
+    return text
 
 
 def _start_above_frames(error: str) -> int:

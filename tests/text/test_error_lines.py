@@ -226,3 +226,20 @@ def test_any_text_has_a_line_and_a_group(error: str) -> None:
     assert len(line.splitlines()) <= 1
     assert line or not error.strip(" \n\t|")
     assert len(failure_id("mail", error)) == 16
+
+
+@pytest.mark.parametrize(
+    "error",
+    [
+        "httpx.HTTPStatusError: Client error '{status} ' for url 'https://{host}/orders/{order}'",
+        "requests.exceptions.HTTPError: {status} Client Error: None for url: https://{host}/{order}",
+        "aiohttp.ClientResponseError: {status}, message='', url='https://{host}'",
+        "MaxRetryError: Pool(host='{host}'): order {order} with url: /{host} responded with {status}",
+        "ApiError: {{'statusCode': {status}, 'order': {order}}}",
+    ],
+)
+def test_http_statuses_make_errors_distinct_while_ids_and_addresses_do_not(error):
+    def group(status, host, order):
+        return failure_id("hook", error.format(status=status, host=host, order=order))
+
+    assert group(404, "a.test", 404) == group(404, "b.test", 503) != group(429, "a.test", 404)

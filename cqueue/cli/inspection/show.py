@@ -53,7 +53,7 @@ def value_of(job: Job, name: str) -> Any:
 
 STEP_BYTES_MAX: Final = 200
 """How many bytes of a value are shown for each step (stored intermediate result) of a job."""
-_IN_LINES: Final = frozenset(("errors", "own_values", "parked", "progress", "step_errors", "steps", "waits"))
+_IN_LINES: Final = frozenset(("errors", "own_values", "parked", "progress", "step_errors", "steps", "tries", "waits"))
 """Fields of a job that `record_of` shows in lines of their own."""
 
 
@@ -82,6 +82,7 @@ def record_of(job: Job, why: Explanation | None = None) -> Pairs:
     kept = (values | {"status": _state_of(why) if why else job.status}).items()
     always = {"payload", "attempt", "priority"}
     pairs: Pairs = [(name, value) for name, value in kept if name in always or value not in (None, False, {}, ())]
+    pairs += _tries_of(job)
     if job.parked is not None:
         pairs += [("parked", described_text(job.parked.reason)), ("parked since", job.parked.since)]
     if job.progress is not None and (job.progress.percent, job.progress.note) != (None, None):
@@ -103,6 +104,14 @@ def record_of(job: Job, why: Explanation | None = None) -> Pairs:
     if why and why.failing_child:
         pairs.append(("held up by", failing_text(why.failing_child)))
     return pairs + _attempts_of(job)
+
+
+def _tries_of(job: Job) -> Pairs:
+    tries = job.tries
+    if tries is None:
+        return []
+    pairs: Pairs = [("run_seconds", f"at least {tries.run_seconds}" if tries.is_partial else tries.run_seconds)]
+    return [*pairs, ("failing_since", tries.failing_since)] if tries.failing_since else pairs
 
 
 def _attempts_of(job: Job) -> Pairs:

@@ -128,8 +128,8 @@ _type_option: Final = click.option("--type", metavar="NAME", help="Only jobs of 
 def history(nodes: NodeOptions, over: str, freshness: Any, *, as_json: bool, **which: str | None) -> None:
     """Show how many jobs were enqueued, concluded and so on, and how long they took.
 
-    `wait` is how long jobs were ready before they ran, and `run` is how long they ran. Both are in seconds, as the
-    median and the 95th percentile.
+    `wait` is how long jobs were ready before they ran, and `run` is the sum of a job's runs. Both are in seconds,
+    as the median and the 95th percentile.
     """
     given: Any = {"range": over, **{name: value for name, value in which.items() if value is not None}, **freshness}
     with connect(nodes) as client:
@@ -150,7 +150,8 @@ def _counts(figures: Figures) -> tuple[int, ...]:
 
 def _figures(figures: Figures) -> tuple[object, ...]:
     """The cells of a row of `cqueue history`, in the order of `_FIGURES`: job counts, wait times and run times."""
-    return (*_counts(figures), *_seconds(figures.wait_seconds), *_seconds(figures.run_seconds))
+    runs = figures.total_run_seconds or figures.run_seconds
+    return (*_counts(figures), *_seconds(figures.wait_seconds), *_seconds(runs))
 
 
 def _seconds(times: Times | None) -> tuple[float | None, float | None]:
@@ -173,11 +174,11 @@ def _seconds(times: Times | None) -> tuple[float | None, float | None]:
 def failures(
     nodes: NodeOptions, limit: int, freshness: Any, *, frequent: bool, as_json: bool, **which: str | None
 ) -> None:
-    """List failed attempts, grouped by type and error.
+    """List failed attempts and steps, grouped by type and error.
 
     Errors that differ only in ids, numbers and other values are one group. On a terminal, groups with recent failures
-    come first, and each shows how many of its jobs are still dead. Otherwise prints a line for each group, the most
-    recent first: attempts, deaths, time, type, newest job, error, ID.
+    come first, and each shows how many of its jobs retry or are dead. Otherwise prints a line for each group, the
+    most recent first: attempts, deaths, time, type, newest job, error, ID.
     """
     given: Any = {name: value for name, value in which.items() if value is not None}
     order = "frequent" if frequent else "recent"
@@ -218,7 +219,7 @@ _QUEUES_SHOWN_MAX: Final = 3
 
 def _failing_first(group: Failure) -> tuple[float, ...]:
     """Sort key as in the web UI: most failures in the last ten minutes, then most dead jobs, then latest failure."""
-    now = group.now
+    now = group.current or group.now
     if now is None:
         return 0, 0, -group.last_at.timestamp()
     return -sum(now.minutes[-_LATELY_MINUTES:]), -now.dead - now.dead_letters, -group.last_at.timestamp()
@@ -234,28 +235,40 @@ def _print(groups: Sequence[Failure], now: datetime, cluster: str | None, queue:
             output.echo()
         output.echo(output.shown(group.error) or _NO_TEXT)
         about = [f"{output.shown(group.type)} in {output.shown(output.first(group.queues, _QUEUES_SHOWN_MAX))}"]
-        if group.now is not None:
-            about += [f"{group.now.dead:,} dead"] if group.now.dead else []
-            about += [f"{group.now.dead_letters:,} dead letters"] if group.now.dead_letters else []
-        about.append(f"{group.attempts:,} failed attempt{'s' * (group.attempts != 1)}")
+        about += _numbers_of(group)
         about.append(f"last {output.age(max((now - group.last_at).total_seconds(), 0))} ago")
-        if group.now is not None and (common := output.shown(shared_text(group.now, group.now.jobs))):
+        jobs = group.current or group.now
+        if jobs is not None and (common := output.shown(shared_text(jobs, jobs.jobs))):
             about.append(common)
         output.echo(f"  {', '.join(about)}")
-        which = "--failure", group.id, *(("--queue", queue) if queue else ())
+        by = "--failing-with" if group.current else "--failure"  # nodes before version 1.4 lack the first
+        which = by, group.id, *(("--queue", queue) if queue else ())
         retries = [_command(cluster, verb, *which, *options) for verb, *options in _retries_of(group)]
         output.echo("; ".join([f"  newest job {group.jobs[0]}", *retries[:1]]))
         for retry in retries[1:]:
             output.echo(f"  for the jobs that wait for a retry: {retry}")
 
 
+def _numbers_of(group: Failure) -> list[str]:
+    """How many jobs of a group retry or have died, and how many tries have failed."""
+    numbers = {}
+    if (jobs := group.current or group.now) is not None:
+        died = jobs.dead + jobs.dead_letters
+        numbers = {"retrying": jobs.jobs - died, "dead": jobs.dead, "dead letters": jobs.dead_letters}
+        numbers["died and since redriven or deleted"] = group.dead - died if jobs.is_all else 0
+    numbers["failed attempt" if group.attempts == 1 else "failed attempts"] = group.attempts
+    numbers["failed try of a step" if group.step_tries == 1 else "failed tries of steps"] = group.step_tries
+    return [f"{number:,} {words}" for words, number in numbers.items() if number > 0]
+
+
 def _retries_of(group: Failure) -> Iterator[tuple[str, ...]]:
     """The commands, with their options, that start the group's dead jobs again, and that run its retries now."""
-    now = group.now
+    now = group.current or group.now
     if now is None or now.dead or now.dead_letters or not now.is_all:
         yield "redrive", "--skip-handled"
     if now is not None and now.jobs > now.dead + now.dead_letters:
-        yield "update", "--retrying", "--delay-seconds", "0"
+        options = "--failing --status SCHEDULED --run-now" if group.current else "--retrying --delay-seconds 0"
+        yield "update", *options.split()
 
 
 @click.command(cls=Command, examples=[("cqueue consumers", "show which consumers hold jobs, and which are waiting")])

@@ -107,6 +107,10 @@ class Criteria(TypedDict, total=False):
     """True: only jobs that sleep, or wait for an answer."""
     retrying: bool
     """True: only jobs that have failed, and wait for their next attempt. The nodes need version 1.1."""
+    failing: bool
+    """True: only unfinished jobs without progress since a failed attempt or step. The nodes need version 1.4."""
+    failing_with: str
+    """Only jobs that are failing with an error of this group, or have died of one. The nodes need version 1.4."""
     parked: bool
     """True: only parked jobs, which the code of their consumers cannot continue."""
     parent_failed: bool

@@ -21,7 +21,7 @@ from cqueue.core.handlers.steps import (
     wanted_waits,
 )
 from cqueue.core.handlers.update import check_moved_memory
-from cqueue.core.lifecycle import eviction, job_output, margin, queue_limits, retries, transitions
+from cqueue.core.lifecycle import eviction, job_output, margin, queue_limits, retries, transitions, tries
 from cqueue.core.lifecycle.job_changes import expire_when_due
 from cqueue.core.lifecycle.steps import steps_of
 from cqueue.core.memory.job_memory import (
@@ -36,6 +36,7 @@ from cqueue.core.memory.job_memory import (
     tail,
 )
 from cqueue.core.memory.repeated_errors import last_error, shorten_if_repeated
+from cqueue.core.state.failing import tries_of
 from cqueue.core.state.state import State
 from cqueue.core.types import constants
 from cqueue.core.types import operations as ops
@@ -47,6 +48,7 @@ from cqueue.core.types.jobs import (
     Details,
     Event,
     Job,
+    Tries,
     delay_ms,
 )
 from cqueue.core.types.operations import Reach
@@ -142,6 +144,7 @@ def run_out(state: State, job: Job) -> None:
 
 def _expire_lease(state: State, job: Job) -> None:
     """Handle an expired lease: cancel the job if requested, else requeue it, or let it die if no attempts are left."""
+    tries.fail_attempt(state, job, None)
     if job.cancel_requested:
         transitions.finish(state, job, "cancel")
     elif job.counted_attempts >= state.queues[job.queue].attempts_max(job):
@@ -179,11 +182,18 @@ def _conclude(state: State, job: Job, item: ops.Conclusion) -> None:
     if job.status != IN_PROGRESS and state.rules.late_conclude_undoes_failure:
         transitions.undo_failure(state, job, lost_in(job))
     _correct_cost(state, job, item.used)
+    if job.details is not None and job.status == IN_PROGRESS and _stores_last_run(job, job.details):
+        tries.end_run(state, job, tries_of(job), item.run_ms)
     if not job.cancel_requested:
         if job.output_bytes:
             job_output.conclude(state, job)
         transitions.note_runs(state, [item])
     transitions.finish(state, job, "cancel" if job.cancel_requested else "conclude", result=item.result)
+
+
+def _stores_last_run(job: Job, details: Details) -> bool:
+    """Whether a conclusion adds to the job's record. A batch of conclusions does not, but it has no such jobs."""
+    return bool(details.steps and details.changes) or job.cancel_requested
 
 
 def _correct_cost(state: State, job: Job, used: int | None) -> None:
@@ -194,6 +204,7 @@ def _correct_cost(state: State, job: Job, used: int | None) -> None:
 
 def _fail(state: State, job: Job, item: ops.FailedAttempt) -> None:
     _correct_cost(state, job, item.used)
+    tries.fail_attempt(state, job, item.run_ms)
     is_cancelled = job.cancel_requested
     counts_run = state.rules.reports_give_run_times and not is_cancelled
     if counts_run and item.run_ms is not None and state.statistics is not None:
@@ -229,12 +240,15 @@ def _has_room_for_error(state: State, job: Job, error_bytes: int) -> bool:
 
 def _release(state: State, job: Job, item: ops.Held) -> Refusal | None:
     if item.is_unbegun and state.rules.unbegun_jobs_use_nothing:
+        tries.end_run(state, job, tries_of(job), 0)
         transitions.undo_hand_out(state, job)
         return None
     waits = () if job.cancel_requested else wanted_waits(item)
+    record = tries.with_waits(job, waits)
     wait_ms = begin_waits(state, job, waits) if waits else item.delay_ms
     if isinstance(wait_ms, Refusal):
         return wait_ms
+    _end_released_run(state, job, item, record)
     is_throttled = item.pause_ms > 0 and state.rules.throttling_pauses_limits
     _correct_cost(state, job, (item.used or 0) if is_throttled else item.used)
     if is_throttled:
@@ -257,6 +271,12 @@ def _release(state: State, job: Job, item: ops.Held) -> Refusal | None:
     return None
 
 
+def _end_released_run(state: State, job: Job, item: ops.Held, record: Tries) -> None:
+    tries.end_run(state, job, record, item.run_ms)
+    if wanted_waits(item) and state.rules.jobs_record_tries and state.statistics is not None:
+        state.statistics.suspended(job, state.now_ms, item.run_ms)
+
+
 def _back_off(job: Job, pause_ms: int) -> tuple[int, str | None]:
     """Count that a job was throttled. From the second time on, returns a wait beyond the pause, and its reason."""
     details, pause_ms = job.with_details(), min(pause_ms, constants.PAUSE_MS_MAX)
@@ -273,10 +293,12 @@ def spawn(state: State, job: Job, item: ops.Spawning, reach: Reach | None) -> Ou
         return Refusal("not_upgraded", "the cluster is about to change to feature level 6: try again")
     ends_lease = item.conclusion is not None or item.held is not None
     adds_nothing = job.status == CONCLUDED or (job.cancel_requested and ends_lease)
+    before, step = tries_of(job), steps_of(job).get(item.step)
     ids = [] if adds_nothing else bring(state, job, item, reach)
     if isinstance(ids, Refusal):
         return refuse_and_fail(state, job, ids.detail) if ids.code == "lease_lost" else ids
     job, refusal = state.jobs[job.id], None
+    tries.note_steps(state, job, before, has_progress=steps_of(job).get(item.step) != step)
     if item.conclusion is not None:
         _conclude(state, job, item.conclusion)
     elif item.held is not None:

@@ -8,12 +8,12 @@ from json import dumps
 from typing import Final
 
 from cqueue.core.lifecycle.steps import steps_of
-from cqueue.core.memory.job_memory import errors_of
+from cqueue.core.state.failing import FailedTry, failure_of, last_failed_attempt
 from cqueue.core.types import constants
 from cqueue.core.types.jobs import (
     Job,
 )
-from cqueue.text.error_lines import failure_id
+from cqueue.core.types.queries import ListJobs
 
 _JOB_COST: Final = 1_000
 _FAILURE_COST: Final = 15_000
@@ -31,15 +31,16 @@ class ContentSearch:
     also as `\u00e9`, `/` as `\/`, and with or without white space between tokens.
 
     text: the text to find; see `queries.ListJobs`. If empty, every job matches.
-    failure: the id of a group of errors. If empty, every job matches.
+    failure, failing_with: ids of groups of errors, as in `queries.ListJobs`. If empty, every job matches.
 
     Attributes:
         left: number of bytes that may still be searched; the job that exceeds it is searched, too.
     """
 
-    __slots__ = ("_failure", "_forms", "_has_case", "_is_for_key", "_spaced", "left")
+    __slots__ = ("_failing_with", "_failure", "_forms", "_has_case", "_is_for_key", "_spaced", "left")
 
-    def __init__(self, text: str, failure: str) -> None:
+    def __init__(self, text: str, failure: str, failing_with: str) -> None:
+        self._failing_with = failing_with
         self.left = constants.SEARCH_BYTES_MAX
         self._failure, self._is_for_key = failure, text.startswith("$cqueue:")
         self._forms = tuple(dict.fromkeys(_forms_of(text))) if text else ()
@@ -48,18 +49,26 @@ class ContentSearch:
         if self._is_for_key:  # The keys `acme` and `Acme` belong to different customers.
             self._forms, self._spaced, self._has_case = (text.encode(), text.replace("/", "\\/").encode()), [], False
 
+    @classmethod
+    def of(cls, query: ListJobs) -> ContentSearch | None:
+        """The search of a query, or None if the query needs none."""
+        wanted = query.text, query.failure, query.failing_with
+        return cls(*wanted) if any(wanted) else None
+
     def finds(self, job: Job) -> bool:
         """Whether the job has the wanted text and error group. The cost of the check is subtracted from `left`."""
         self.left -= _JOB_COST
-        return (not self._failure or self._is_in_group(job)) and (not self._forms or self._has_text(job))
-
-    def _is_in_group(self, job: Job) -> bool:
-        errors = errors_of(job.details) if job.details is not None else ()
-        if not errors:
+        if self._failure and not self._is_in_group(job, last_failed_attempt(job), self._failure):
             return False
-        error = errors[-1].error
-        self.left -= _FAILURE_COST + len(error or "")
-        return failure_id(job.type, error) == self._failure
+        if self._failing_with and not self._is_in_group(job, failure_of(job), self._failing_with):
+            return False
+        return not self._forms or self._has_text(job)
+
+    def _is_in_group(self, job: Job, failed: FailedTry | None, group_id: str) -> bool:
+        if failed is None:
+            return False
+        self.left -= _FAILURE_COST + len(failed.error)
+        return failed.group(job.type)[0] == group_id
 
     def _has_text(self, job: Job) -> bool:
         if self._occurs_in(job.payload[: constants.SEARCH_JOB_BYTES_MAX]):
@@ -68,7 +77,12 @@ class ContentSearch:
             values = [job.result or b"", *(step.value for step in steps_of(job).values())]
             if any(self._occurs_in(value[: constants.SEARCH_JOB_BYTES_MAX]) for value in values):
                 return True
-        changes = job.details.changes if job.details is not None else ()
+        if job.details is None:
+            return False
+        retried = [step for step in steps_of(job).values() if step.kind == "retry"] if job.has_step_errors else []
+        if any(self._occurs_in(step.value[: constants.SEARCH_JOB_BYTES_MAX]) for step in retried):
+            return True
+        changes = job.details.changes
         return any(change.error is not None and self._occurs_in(change.error.encode()) for change in changes)
 
     def _occurs_in(self, text: bytes) -> bool:

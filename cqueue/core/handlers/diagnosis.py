@@ -10,7 +10,8 @@ from typing import Final
 from cqueue.core.lifecycle.queue_limits import limits_reached
 from cqueue.core.lifecycle.retention import first_deletion_of_dead
 from cqueue.core.memory.accounts import CHANGE_BYTES
-from cqueue.core.memory.job_memory import errors_of, is_backing_off
+from cqueue.core.memory.job_memory import errors_of
+from cqueue.core.state.failing import failure_of, tries_of
 from cqueue.core.state.queues import Queue
 from cqueue.core.state.state import State
 from cqueue.core.state.unread_answers import JOBS_MAX, unread_answers
@@ -120,8 +121,10 @@ def _health(state: State, queue: Queue, now_ms: int, visits: int, *, takes_dead_
 
 def _behind_retries(state: State, queue: Queue, visits: int) -> int:
     jobs = [state.jobs[job_id] for job_id in islice(queue.demand.ordered_retries, visits)]
-    failing = [job for job in jobs if job.counted_attempts >= constants.RETRYING_ATTEMPTS and is_backing_off(job)]
-    return sum([state.order_keys.count_behind(job) for job in failing if not job.is_polling])
+    failing = [job for job in jobs if tries_of(job).failures >= constants.RETRYING_ATTEMPTS]
+    return sum(
+        [state.order_keys.count_behind(job) for job in failing if (last := failure_of(job)) and not last.is_poll]
+    )
 
 
 def _may_be_attended(state: State, queue: Queue, now_ms: int) -> bool:

@@ -9,9 +9,10 @@ from typing import Final
 
 from cqueue.core.lifecycle.steps import awaited_names
 from cqueue.core.state.children import groups_of, ids_in
+from cqueue.core.state.failing import failure_of, last_failed_attempt
 from cqueue.core.state.state import State
 from cqueue.core.types import constants
-from cqueue.core.types.jobs import DEAD, FAILURES, FINISHED, WAITING, Details, Job
+from cqueue.core.types.jobs import DEAD, WAITING, Job
 from cqueue.core.types.operations import Reach, reaches
 from cqueue.core.types.results import FailingChild
 
@@ -50,14 +51,8 @@ def _descendants(state: State, job: Job, reach: Reach | None) -> Iterator[Job]:
 
 
 def _trouble(child: Job) -> str | None:
-    """Why the child is parked, or the error of its last attempt ("" without a text). None: the child is healthy."""
+    """Why the child is parked, or the error of its failed try ("" without a text). None: the child is healthy."""
     if child.parking is not None:
         return child.parking.reason
-    details = child.details or Details()
-    failure = next((change for change in reversed(details.changes) if change.event in FAILURES), None)
-    if failure is None:
-        return None
-    has_died = child.status == DEAD or child.is_dead_letter
-    is_recent = details.uncounted_attempts < failure.attempt <= child.attempt
-    is_retried = child.status not in FINISHED and is_recent and not details.waits_for
-    return failure.error or "" if has_died or is_retried else None
+    failure = last_failed_attempt(child) if child.is_dead_letter else failure_of(child)
+    return None if failure is None else failure.error

@@ -16,6 +16,7 @@ from cqueue.core.lifecycle.expiry import as_answer
 from cqueue.core.lifecycle.steps import awaited_names
 from cqueue.core.memory.job_memory import carried, errors_of
 from cqueue.core.state.children import groups_of, ids_in
+from cqueue.core.state.failing import is_failing, tries_of
 from cqueue.core.state.state import State
 from cqueue.core.structures.timers import NEVER_MS
 from cqueue.core.types import constants
@@ -28,7 +29,6 @@ from cqueue.core.types.jobs import (
     STATUSES,
     TRANSIENT,
     WAITING,
-    Change,
     Details,
     Job,
     Unique,
@@ -60,7 +60,7 @@ def _find_page(state: State, query: ListJobs, reach: Reach | None) -> Page:
     until = _within_period(state, query, min(query.until or newest, newest))
     step = -1 if query.newest_first else 1
     last = 1 if query.newest_first else until
-    search = ContentSearch(query.text, query.failure) if query.text or query.failure else None
+    search = ContentSearch.of(query)
     jobs: list[Job] = []
     matched = read = 0
     room, ids = Room(), _ids(state, query, until)
@@ -185,13 +185,17 @@ def _with_properties(found: list[Job], query: ListJobs) -> list[Job]:
     if query.consumer is not None:
         found = [job for job in found if job.consumer == query.consumer]
     if query.has_failed:
-        found = [job for job in found if job.details is not None and errors_of(job.details)]
+        found = _with_errors(found, or_failing=query.or_failing)
     if query.has_died:
         found = [job for job in found if job.status == DEAD or _source_of(job) is not None]
     if query.changed_from_ms or query.changed_before_ms:
         period_ms = range(query.changed_from_ms, query.changed_before_ms or NEVER_MS)
         found = [job for job in found if _has_changed_in(job, period_ms, by_failure=query.has_failed)]
     return found
+
+
+def _with_errors(found: list[Job], *, or_failing: bool) -> list[Job]:
+    return [job for job in found if job.details and (errors_of(job.details) or (or_failing and is_failing(job)))]
 
 
 def _has_changed_in(job: Job, period_ms: range, *, by_failure: bool) -> bool:
@@ -206,7 +210,9 @@ def _has_changed_in(job: Job, period_ms: range, *, by_failure: bool) -> bool:
 
 
 def _retrying(found: list[Job], query: ListJobs) -> list[Job]:
-    """The jobs that wait for their next attempt, if the query asks for only those."""
+    """The jobs that are failing, or wait for their next attempt, if the query asks for only those."""
+    if query.is_failing:
+        found = [job for job in found if job.lease_token and job.details is not None and is_failing(job)]
     if not query.is_retrying:
         return found
     # Most delayed jobs have no changes, which is the fastest check.
@@ -257,11 +263,7 @@ def _source_of(job: Job) -> str | None:
 def _shown(job: Job, query: ListJobs) -> Job:
     if query.show == "all":
         return job
-    details = None
-    if job.details is not None:
-        errors = errors_of(job.details)
-        first = _first_in_a_row(job, errors) if query.has_failed else []
-        details = replace(job.details, changes=(*first, *errors[-1:]), attributes=None, log=None, steps=None)
+    details = job.details and _summary_of(job, job.details)
     payload = _NO_PAYLOAD
     if query.show == "preview":
         start = job.payload[:PREVIEW_BYTES].decode(errors="ignore")
@@ -269,8 +271,9 @@ def _shown(job: Job, query: ListJobs) -> Job:
     return replace(job, payload=payload, result=None, details=details)
 
 
-def _first_in_a_row(job: Job, errors: list[Change]) -> list[Change]:
-    """The first of a job's latest failures, without its text, unless it is the last. The status needs its time."""
-    first_attempt = job.attempt - job.counted_attempts + 1
-    first = next((each for each in reversed(errors) if each.attempt <= first_attempt), errors[0])
-    return [] if first is errors[-1] else [replace(first, error=None)]
+def _summary_of(job: Job, details: Details) -> Details:
+    """A job's details with only the errors that `cqueue.core.state.failing` reads."""
+    tries = tries_of(job) if details.tries or details.changes else None
+    stored = details.steps or {}
+    steps = {tries.step: stored[tries.step]} if tries and tries.step in stored else None
+    return replace(details, changes=tuple(errors_of(details)[-1:]), attributes=None, log=None, steps=steps, tries=tries)

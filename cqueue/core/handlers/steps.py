@@ -13,12 +13,13 @@ fixed when it began. `cqueue.core.lifecycle.steps` describes how the outcomes of
 from __future__ import annotations
 
 import json
+from collections import Counter
 from collections.abc import Collection
 
 import msgspec
 from msgspec.structs import replace
 
-from cqueue.core.lifecycle import eviction, rewinds
+from cqueue.core.lifecycle import eviction, rewinds, tries
 from cqueue.core.lifecycle.cleanups import drop_action
 from cqueue.core.lifecycle.finished_lists import resized
 from cqueue.core.lifecycle.steps import (
@@ -38,6 +39,7 @@ from cqueue.core.lifecycle.steps import (
 from cqueue.core.lifecycle.transitions import unindexed
 from cqueue.core.memory.job_memory import STEP_BYTES, add_step, wait_chars
 from cqueue.core.state.children import Ranges, gathered_name, groups_of, open_groups, ranges_of, timeout_name
+from cqueue.core.state.failing import tries_of
 from cqueue.core.state.state import State
 from cqueue.core.types import constants
 from cqueue.core.types.jobs import CONCLUDED, FINISHED, IN_PROGRESS, Job, Step, Wait
@@ -68,15 +70,38 @@ def store_report(state: State, job: Job, report: Report) -> Refusal | None:
     if new:
         added_bytes = sum([len(step.value) for step in new.values()])
         eviction.make_room(state, added_bytes, only_concluded=state.rules.full_cluster_takes_results)
-    details = job.with_details()
-    if has_errors:
-        replace_steps(state, job, {**kept, **new}, details.waits)
-    else:
+    _store(state, job, kept if has_errors else None, new)
+    return None
+
+
+def _store(state: State, job: Job, kept: StoredSteps | None, new: StoredSteps) -> None:
+    """Add new steps to a job. kept: the stored steps that remain, or None if no errors are involved."""
+    details, before = job.with_details(), tries_of(job)
+    failed = [name for name, step in new.items() if _is_new_try(job, name, step)]
+    if kept is None:
         for name, step in new.items():
             add_step(job, name, step, state.account_of(job))
-    if state.rules.steps_renew_attempts and not all(step.is_error for step in new.values()):
+    else:
+        counted = _with_retries(job, new, failed) if state.rules.jobs_record_tries else new
+        replace_steps(state, job, {**kept, **counted}, details.waits)
+    has_progress = not all(step.is_error for step in new.values())
+    if state.rules.steps_renew_attempts and has_progress:
         details.uncounted_attempts, details.throttles = job.attempt - 1, 0
-    return None
+    tries.note_steps(state, job, before, has_progress=has_progress, failed=failed)
+
+
+def _is_new_try(job: Job, name: str, step: Step) -> bool:
+    """Whether a step is a failed try that will be retried, and no repeated report of the same lease."""
+    stored = steps_of(job).get(name)
+    is_repeat = stored is not None and stored.value == step.value and stored.at_ms >= job.started_ms
+    return step.kind == "retry" and not is_repeat
+
+
+def _with_retries(job: Job, new: StoredSteps, failed: list[str]) -> StoredSteps:
+    """The new steps, each with the retries of the error that it replaces, and one more if it is among `failed`."""
+    retries = Counter(failed)
+    retries.update({name: steps_of(job)[name].retries for name in new if name in steps_of(job)})
+    return {name: replace(step, retries=retries[name]) for name, step in new.items()}
 
 
 def _kept_beside(stored: StoredSteps, new: StoredSteps, removed: set[str]) -> StoredSteps:
@@ -306,8 +331,15 @@ def move_wait(job: Job, name: str | None, ends_ms: int) -> int:
     return first.ends_ms
 
 
+def awaited_retries(job: Job) -> list[str]:
+    """The names of the steps whose backoff has begun and not ended."""
+    waits = job.details.waits if job.details is not None else ()
+    return [wait.names[0] for wait in waits if tries.is_retry(job, wait.names)]
+
+
 def change_steps(state: State, job: Job, steps: StoredSteps, waits: tuple[Wait, ...]) -> None:
     """Replace the steps and waits of a job in any status, and reindex it: step errors restrict who may dequeue it."""
+    state.mark_if_failed(job)
     with resized(state, job), unindexed(state, job, is_ready=job.with_details().has_step_errors) as details:
         set_steps(details, steps, waits)
 

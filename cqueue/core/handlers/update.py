@@ -7,7 +7,14 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from cqueue.core.handlers.blocking import unblock, withdraw_cleanup
-from cqueue.core.handlers.steps import check_step, end_waits_of_dead_letter, forget_steps, move_wait, redrive_children
+from cqueue.core.handlers.steps import (
+    awaited_retries,
+    check_step,
+    end_waits_of_dead_letter,
+    forget_steps,
+    move_wait,
+    redrive_children,
+)
 from cqueue.core.lifecycle import cleanups, eviction, expiry, retries
 from cqueue.core.lifecycle.job_changes import (
     effect_of,
@@ -42,7 +49,7 @@ def check_update(state: State, job: Job, operation: Update, *, force: bool = Fal
         return Refusal("in_progress", f"job {job.id} is held by a consumer")
     if job.status in FINISHED:
         return Refusal("already_finished", f"job {job.id} is {job.status}")
-    if operation.which_wait == "" and job.details is not None and job.details.waits_for:
+    if _stays_asleep(job, operation):
         return Refusal("asleep", f"job {job.id} sleeps, or waits for an answer")
     refusal = None
     source = state.queues[job.queue].settings if "max_attempts" in changes.of_queue else changes
@@ -58,10 +65,22 @@ def check_update(state: State, job: Job, operation: Update, *, force: bool = Fal
     return refusal or check_step(state, job, changes.from_step) or check_growth(state, job, changes)
 
 
+def _stays_asleep(job: Job, operation: Update) -> bool:
+    """Whether a job sleeps, and the update may end none of its waits."""
+    is_asleep = job.details is not None and bool(job.details.waits_for)
+    return is_asleep and operation.which_wait == "" and not _retries_to_end(job, operation)
+
+
+def _retries_to_end(job: Job, operation: Update) -> list[str]:
+    return awaited_retries(job) if operation.ends_retries and operation.changes.delay_ms == 0 else []
+
+
 def update(state: State, job: Job, operation: Update) -> None:
     """Apply an update that `check_update` has accepted."""
     changes, name = operation.changes, operation.changes.queue or job.queue
     may_grow = _may_grow(job, changes)
+    for step in _retries_to_end(job, operation):
+        move_wait(job, step, state.now_ms)
     if name == job.queue:
         _change(state, job, changes, operation.which_wait)
     else:

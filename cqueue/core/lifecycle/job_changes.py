@@ -8,14 +8,17 @@ from __future__ import annotations
 
 from typing import Any, Final, Literal, NamedTuple, get_args
 
+from msgspec.structs import replace
+
 from cqueue.core.lifecycle import expiry, turns
 from cqueue.core.lifecycle.expiry import expire_in, set_deadline
 from cqueue.core.lifecycle.finished_lists import load_finished, rank_again, rebuild_if_damaged
+from cqueue.core.state.failing import recovered
 from cqueue.core.state.queues import Queue
 from cqueue.core.state.state import State
 from cqueue.core.structures.fair_queue import FairQueue
 from cqueue.core.structures.timers import TimeCounts
-from cqueue.core.types.jobs import CONCLUDED, IN_PROGRESS, NEVER, QUEUED, WAITING, Details, Job, Own
+from cqueue.core.types.jobs import CONCLUDED, IN_PROGRESS, NEVER, QUEUED, WAITING, Details, Job, Own, Tries
 from cqueue.core.types.rules import Rules, rules_after
 from cqueue.core.types.settings import QueueSettings
 
@@ -144,6 +147,7 @@ def renew(state: State, job: Job, change: JobChange) -> None:
             details.receives_before += job.attempt
         job.attempt = details.uncounted_attempts = 0
         details.is_taken = False
+        details.tries = details.tries and _tries_after(change, details.tries)
     if not state.rules.jobs_follow_queue_settings:
         _renew_by_old_rules(state, job, rule)
     elif "expires_in_seconds" in rule.restarts:
@@ -153,6 +157,13 @@ def renew(state: State, job: Job, change: JobChange) -> None:
     is_free = "unique_seconds" in rule.restarts and state.uniques.other_holder(job, state.now_ms) is None
     if is_free and details.unique is not None:
         state.uniques.take_for(job, details.unique, state.now_ms)
+
+
+def _tries_after(change: JobChange, tries: Tries) -> Tries:
+    """The record of a job whose attempts start again. A dead letter keeps the failures of which it has died."""
+    if change == "dead letter":
+        return tries
+    return replace(tries, failures=0) if change in {"move", "debounce"} else recovered(tries)
 
 
 def options_of(job: Job, names: tuple[Property, ...]) -> dict[str, Any]:

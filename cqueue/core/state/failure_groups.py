@@ -17,7 +17,7 @@ from cqueue.text.error_lines import id_of_line, last_line
 
 JOBS_KEPT: Final = 5
 _READ_MAX: Final = 100
-"""How many errors in a second of log time are parsed to find their group. After that, one in `_READ_EVERY` is."""
+"""Up to feature level 12, so many errors a second were parsed to find their group, and then one in `_READ_EVERY`."""
 _READ_EVERY: Final = 64
 
 
@@ -27,7 +27,7 @@ REMOVED: Final = "[removed]"
 
 @fast_fields
 class Failure(Struct, array_like=True, gc=False, omit_defaults=True):
-    """Failed attempts of the jobs of one queue and type with equal errors, except for ids and other values.
+    """Failed tries of the jobs of one queue and type with equal errors, except for ids and other values.
 
     Attributes:
         id: see `error_lines.failure_id`.
@@ -36,6 +36,7 @@ class Failure(Struct, array_like=True, gc=False, omit_defaults=True):
         first_ms, last_ms: when the first and the newest happened.
         jobs: ids of the newest ones, newest first.
         source_id: the job that reported `error`, or 0 if that was before feature level 9.
+        step_tries: number of failed tries of steps, which are no attempts.
     """
 
     id: str
@@ -48,13 +49,14 @@ class Failure(Struct, array_like=True, gc=False, omit_defaults=True):
     last_ms: int = 0
     jobs: tuple[int, ...] = ()
     source_id: int = 0
+    step_tries: int = 0
 
 
 @lru_cache(maxsize=1)
-def _read_error(kind: str, error: str) -> tuple[str, str]:
+def _read_error(kind: str, error: str, *, by_status: bool) -> tuple[str, str]:
     """The id of an error's group, and the line that names the error. In an outage, most errors repeat the last one."""
     line = last_line(error)
-    return id_of_line(kind, line), line
+    return id_of_line(kind, line, by_status=by_status), line
 
 
 class FailuresRecord(Struct, array_like=True, frozen=True):
@@ -74,14 +76,16 @@ class Failures:
     Attributes:
         _by_id: {(id, queue): group}, the least recent first.
         _newest: {(queue, type): its most recent group}.
+        _sizes: {queue: the number of its groups}.
         _second, _count: the last second of log time with an error, and the number of errors in it.
     """
 
-    __slots__ = ("_by_id", "_count", "_newest", "_second")
+    __slots__ = ("_by_id", "_count", "_newest", "_second", "_sizes")
 
     def __init__(self) -> None:
         self._by_id: dict[tuple[str, str], Failure] = {}
         self._newest: dict[tuple[str, str], Failure] = {}
+        self._sizes: Counter[str] = Counter()
         self._second = self._count = 0
 
     def __iter__(self) -> Iterator[Failure]:
@@ -93,6 +97,16 @@ class Failures:
         failure = self._group_of(job, error, now_ms, rules)
         failure.attempts += 1
         failure.dead += job.status == DEAD
+        self._renew(failure, job, now_ms, rules)
+
+    def add_step(self, job: Job, group: tuple[str, str], now_ms: int, rules: Rules) -> None:
+        """Count a failed try of a step. group: the id of its group, and the line that names its error."""
+        failure = self._take(job, *group, now_ms, rules)
+        failure.step_tries += 1
+        self._renew(failure, job, now_ms, rules)
+
+    def _renew(self, failure: Failure, job: Job, now_ms: int, rules: Rules) -> None:
+        """Put a group back as the most recent one, and drop another group if there are too many."""
         failure.last_ms = now_ms
         others = [job_id for job_id in failure.jobs if job_id != job.id] if job.id in failure.jobs else failure.jobs
         failure.jobs = (job.id, *others[: JOBS_KEPT - 1])
@@ -100,6 +114,9 @@ class Failures:
         if len(self._by_id) > constants.FAILURES_MAX:
             has_share = rules.failure_groups_have_shares
             oldest = self._by_id.pop(self._first_of_many() if has_share else next(iter(self._by_id)))
+            self._sizes[oldest.queue] -= 1
+            if not self._sizes[oldest.queue]:
+                del self._sizes[oldest.queue]
             if self._newest[oldest.queue, oldest.type] is oldest:
                 del self._newest[oldest.queue, oldest.type]
 
@@ -114,22 +131,23 @@ class Failures:
 
     def _first_of_many(self) -> tuple[str, str]:
         """The key of the group to drop: the oldest of a queue with more than its share, or else the oldest of all."""
-        counts, most = Counter([queue for _, queue in self._by_id]), constants.FAILURES_MAX // constants.SHARE
-        return next((key for key in self._by_id if counts[key[1]] > most), next(iter(self._by_id)))
+        most = constants.FAILURES_MAX // constants.SHARE
+        return next((key for key in self._by_id if self._sizes[key[1]] > most), next(iter(self._by_id)))
 
     def _group_of(self, job: Job, error: str | None, now_ms: int, rules: Rules) -> Failure:
-        """Find or create the group of a failed attempt, and take it out of the index until the caller puts it back.
-
-        Parsing an error takes longer than failing a job. So when thousands fail in a second, most are counted in the
-        most recent group of their queue and type.
-        """
+        """Take the group of a failed attempt."""
+        is_exact = rules.each_error_finds_its_group
         newest = self._newest.get((job.queue, job.type))
-        if error and not self._is_read(now_ms) and newest is not None:
+        if not is_exact and error and not self._is_read(now_ms) and newest is not None:
             return self._by_id.pop((newest.id, newest.queue))
-        group_id, line = _read_error(job.type, error or "")
-        failure = self._by_id.pop((group_id, job.queue), None) or Failure(
-            group_id, job.queue, job.type, first_ms=now_ms
-        )
+        return self._take(job, *_read_error(job.type, error or "", by_status=is_exact), now_ms, rules)
+
+    def _take(self, job: Job, group_id: str, line: str, now_ms: int, rules: Rules) -> Failure:
+        """Find or create a group, and take it out of the index until the caller puts it back."""
+        failure = self._by_id.pop((group_id, job.queue), None)
+        if failure is None:
+            failure = Failure(group_id, job.queue, job.type, first_ms=now_ms)
+            self._sizes[job.queue] += 1
         failure.error, failure.source_id = line, job.id if rules.purge_removes_errors else 0
         return failure
 
@@ -153,5 +171,6 @@ class Failures:
         failures = cls()
         for failure in record.failures:
             failures._put(failure)
+            failures._sizes[failure.queue] += 1
         failures._second, failures._count = record.second, record.count
         return failures

@@ -9,7 +9,7 @@ from typing import Final, Literal
 
 import msgspec
 from msgspec import Struct
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from cqueue.core.types.fast_fields import fast_fields
 
@@ -36,6 +36,9 @@ class Figures(Struct, array_like=True, gc=False):
         depth: waiting jobs at the end of the period.
         waits: how long jobs were ready until they were handed out. Of many jobs, a weighted sample is recorded.
         runs: how long jobs took from their hand-out until they were concluded, sampled like `waits`.
+        sums: the same for the sums of all runs of those jobs. It stays empty as long as it would equal `runs`.
+        step_tries: failed tries of steps.
+        repeats: failed attempts and tries of jobs that had failed before.
     """
 
     enqueued: int = 0
@@ -45,15 +48,35 @@ class Figures(Struct, array_like=True, gc=False):
     depth: int = 0
     waits: Cells = {}
     runs: Cells = {}
+    sums: Cells = {}
+    step_tries: int = 0
+    repeats: int = 0
+
+    @property
+    def total_runs(self) -> Cells:
+        """How long the concluded jobs ran in all their runs."""
+        return self.sums or self.runs
+
+    @property
+    def failed_jobs(self) -> int:
+        """How many jobs had their first failed try."""
+        return self.failed + self.step_tries - self.repeats
+
+    def packed(self) -> tuple[object, ...]:
+        """The fields to encode: without the last three if these are empty, as versions before 1.4 encode them."""
+        fields = astuple(self)
+        return fields if self.sums or self.step_tries or self.repeats else fields[:-3]
 
     @property
     def is_empty(self) -> bool:
         """Whether nothing happened, and no job waits."""
-        return not (self.enqueued or self.waits or self.concluded or self.failed or self.depth)
+        return not (self.enqueued or self.waits or self.concluded or self.failed or self.depth or self.step_tries)
 
     def condensed(self, depth: int) -> Figures:
         """A copy with the given `depth`, and with each histogram reduced to at most four buckets."""
-        return replace(self, depth=depth, waits=condensed(self.waits), runs=condensed(self.runs))
+        return replace(
+            self, depth=depth, waits=condensed(self.waits), runs=condensed(self.runs), sums=condensed(self.sums)
+        )
 
     def add(self, other: Figures) -> None:
         """Add the figures of other jobs, or of another period."""
@@ -62,7 +85,13 @@ class Figures(Struct, array_like=True, gc=False):
         self.failed += other.failed
         self.dead += other.dead
         self.depth += other.depth
-        for own, cells in ((self.waits, other.waits), (self.runs, other.runs)):
+        self.step_tries += other.step_tries
+        self.repeats += other.repeats
+        pairs = [(self.waits, other.waits), (self.runs, other.runs)]
+        if self.sums or other.sums:
+            self.sums = self.sums or dict(self.runs)
+            pairs.append((self.sums, other.total_runs))
+        for own, cells in pairs:
             for cell, jobs in cells.items():
                 own[cell] = own.get(cell, 0) + jobs
 
@@ -85,7 +114,7 @@ class Period(Struct, array_like=True, frozen=True, gc=False):
         total = Figures()
         for _, figures in rows:
             total.add(figures)
-        return cls(number, total, _encode(rows))
+        return cls(number, total, _encode([(series, figures.packed()) for series, figures in rows]))
 
     def figures(self) -> list[tuple[int, Figures]]:
         """The number and figures of each series."""
@@ -115,11 +144,14 @@ class FiguresFound(Struct, array_like=True, frozen=True, tag=24):
 
 
 class Trend(Struct, gc=False):
-    """For each period of a range: the concluded jobs, the failed attempts, and the median run time (0: none)."""
+    """For each period of a range: counts as in `Figures`, and the medians of the run times (0: none)."""
 
     concluded: list[int]
     failed: list[int]
     run_ms: list[int]
+    step_tries: list[int]
+    failed_jobs: list[int]
+    total_run_ms: list[int]
 
 
 class Report:
@@ -176,10 +208,12 @@ class Report:
             at = period.number - self._first
             for name, figures in sums.items():
                 if name not in trends:
-                    trends[name] = Trend([0] * length, [0] * length, [0] * length)
+                    trends[name] = Trend(*[[0] * length for _ in Trend.__struct_fields__])
                 trend = trends[name]
                 trend.concluded[at], trend.failed[at] = figures.concluded, figures.failed
                 trend.run_ms[at] = percentile(figures.runs, 50) if figures.runs else 0
+                trend.step_tries[at], trend.failed_jobs[at] = figures.step_tries, figures.failed_jobs
+                trend.total_run_ms[at] = percentile(figures.sums, 50) if figures.sums else trend.run_ms[at]
             pause()
         return trends
 

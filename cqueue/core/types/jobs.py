@@ -267,6 +267,7 @@ class Step(Struct, array_like=True, frozen=True, gc=False):
     `cqueue.core.lifecycle.rewinds` uses these fields.
 
     former: the first value of an answer that an operator has replaced. Its sender may still repeat that value.
+    retries: how many failed tries of the step have led to a retry.
     """
 
     value: bytes
@@ -278,6 +279,7 @@ class Step(Struct, array_like=True, frozen=True, gc=False):
     turn: int = 0
     is_read: bool = False
     former: bytes = b""
+    retries: int = 0
 
     @property
     def wait_chars(self) -> int:
@@ -323,6 +325,28 @@ class Parking(Struct, array_like=True, frozen=True, gc=False):
 
     reason: str
     since_ms: int
+
+
+class Tries(Struct, array_like=True, frozen=True, gc=False):
+    """What a job remembers of its tries, for which its history is too short; see `cqueue.core.state.failing`.
+
+    run_ms, lease_token: the sum of its runs, up to the run under this lease.
+    is_partial: the sum lacks runs from before feature level 13, which the history had already dropped.
+    has_failed, is_failing: whether a try has ever failed, and whether one has since the job's last progress.
+    failures, since_ms: how many tries have failed in a row, and when the first did. A move starts this count again.
+    step: the step whose try has failed last; "" if an attempt has.
+    by_status: how the error of its last attempt was grouped; see `error_lines.id_of_line`.
+    """
+
+    run_ms: int = 0
+    lease_token: int = 0
+    is_partial: bool = False
+    has_failed: bool = False
+    is_failing: bool = False
+    failures: int = 0
+    since_ms: int = 0
+    step: str = ""
+    by_status: bool = False
 
 
 class Origin(Struct, array_like=True, frozen=True, gc=False):
@@ -480,6 +504,7 @@ class Details(Struct, array_like=True, gc=False):
         creator_id: for a next job, the job with whose report it came; 0 for other jobs, and once others ask for it.
         lost_leases: how many of its leases in a row have expired, since a step last stored a result.
         retry_ms: when its last backoff ends, if new work may bring that retry forward; otherwise `CHOSEN` or 0.
+        tries: None until a try has failed, or a lease has ended without a conclusion.
     """
 
     tags: dict[str, str] | None = None
@@ -522,6 +547,7 @@ class Details(Struct, array_like=True, gc=False):
     creator_id: int = 0
     lost_leases: int = 0
     retry_ms: int = 0
+    tries: Tries | None = None
 
     def has_expired(self, now_ms: int) -> bool:
         """Whether the job, if it still waits, has reached its expiry time."""
@@ -654,6 +680,11 @@ class Job(Struct, array_like=True, gc=False):
     def has_steps(self) -> bool:
         """Whether the job has stored steps or waits from which it resumes. No newer job may replace such a job."""
         return self.details is not None and bool(self.details.steps or self.details.waits_for or self.details.waits)
+
+    @property
+    def has_step_errors(self) -> bool:
+        """Whether the job has stored the error of a step."""
+        return self.details is not None and self.details.has_step_errors
 
     @property
     def parking(self) -> Parking | None:

@@ -339,7 +339,7 @@ class Held(Struct, array_like=True, frozen=True, gc=False):
     is_unbegun: no handler has begun the job, so its hand-out is undone; see `transitions.undo_hand_out`. Such a job has
     neither a delay nor waits. Below feature level 6, this is an ordinary release.
 
-    used: see `Conclusion`.
+    used, run_ms: see `Conclusion`.
     pause_ms: unless 0, the job was throttled, and pauses its limit for this long; see `queue_limits.pause`. Such a job
     has neither a delay nor waits. pauses_queue: the pause is for the whole queue.
 
@@ -357,6 +357,7 @@ class Held(Struct, array_like=True, frozen=True, gc=False):
     pause_ms: Amount = 0
     pauses_queue: bool = False
     parked: str = ""
+    run_ms: Amount | None = None
 
 
 class Release(Struct, array_like=True, frozen=True, tag=6):
@@ -566,6 +567,7 @@ class Update(Struct, array_like=True, frozen=True, tag=19):
 
     which_wait: the name of the wait whose end a new delay moves. None selects the wait for which the job sleeps. With
     "", no wait may move, so a sleeping job is refused as `asleep`.
+    ends_retries: with a delay of 0, the backoffs of the job's steps end now, even if `which_wait` is "".
     must_exist: refuse with `queue_not_found` instead of creating the queue to which the jobs move.
     by_filter, skip_handled: see `Redrive`. They apply to dead letters that move to another queue.
 
@@ -581,6 +583,7 @@ class Update(Struct, array_like=True, frozen=True, tag=19):
     must_exist: bool = False
     by_filter: bool = False
     skip_handled: bool = False
+    ends_retries: bool = False
 
 
 class AnswerStep(Struct, array_like=True, frozen=True, tag=25):

@@ -52,8 +52,10 @@ class ListJobs(Struct, array_like=True, frozen=True, tag=67):
     consumer: jobs that were last handed out to this consumer.
     tag_value: jobs that have a tag of any name with this value.
     failure: jobs whose newest error has this `error_lines.failure_id`.
+    is_failing: jobs that are failing; see `cqueue.core.state.failing`.
+    failing_with: jobs that are failing with an error of this group, or have died of one.
     dead_letter_source: dead letters that came from this queue.
-    has_failed: jobs with a failed attempt.
+    has_failed: jobs with a failed attempt; with `or_failing`, also the jobs that are failing in a step.
     has_died: DEAD jobs and waiting dead letters. `queue` then also matches the queue that a dead letter came from.
     died_from_ms: DEAD jobs and waiting dead letters that died at this time or later, in `queue` if that is given.
     waiting_for: unfinished jobs that wait for an answer with this name.
@@ -112,6 +114,9 @@ class ListJobs(Struct, array_like=True, frozen=True, tag=67):
     is_retrying: bool = False
     changed_from_ms: Amount = 0
     changed_before_ms: Amount = 0
+    is_failing: bool = False
+    failing_with: str = ""
+    or_failing: bool = False
 
 
 class GetHistory(Struct, array_like=True, frozen=True, tag=68):

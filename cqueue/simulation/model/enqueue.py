@@ -349,7 +349,6 @@ def update(
 
     asked: the operation that asks for the change.
     """
-    which_wait = asked.which_wait if isinstance(asked, Update) else None
     if job["status"] not in WAITING:
         return "in_progress" if job["status"] == "IN_PROGRESS" else "already_finished"
     if cleanup_of(job).failed_id and (changes.expires_in_ms or "expires_in_ms" in changes.of_queue):
@@ -367,7 +366,7 @@ def update(
     if code := code or given_up.why_skipped(state, job, asked if isinstance(asked, Redrive) else None):
         return code
     grows = may_grow(job, changes)
-    change(state, job, changes, which_wait)
+    change(state, job, changes, steps.begin_update(job, asked, state.now_ms))
     if grows:
         room.trim(state, [job["queue"]])
     return None
@@ -420,7 +419,7 @@ def move(state: State, job: Record, changes: Changes, asked: Redrive | Update | 
         job.update(waits=tuple(wait for wait in job["waits"] if not wait.is_of_dead_letter), waits_for="")
         enter_again(state, job)
     state.change_queue(job, queue)
-    change(state, job, changes, asked.which_wait if isinstance(asked, Update) else None)
+    change(state, job, changes, steps.begin_update(job, asked, state.now_ms))
     if job["was_dead_letter"]:
         children.plan_redrive(state, job)
         cleanups.withdraw(state, job, "redriven")

@@ -133,7 +133,7 @@ def settle_one(state: State, operation: PerJob, job_id: int, item: Any, reach: R
     ):
         code = "queue_not_found"
     elif isinstance(operation, Update) and operation.which_wait == "" and job["status"] in WAITING and job["waits_for"]:
-        code = "asleep"
+        code = None if steps.retries_to_end(job, operation) else "asleep"
     steps_before, notes = list(job["steps"]), notes_on(state, job, operation) if state.rules >= V0_9 else {}
     outcome = {"code": code} if code else carry_out(state, operation, job, item, reach, is_done=is_done)
     if "code" in outcome:
@@ -669,7 +669,7 @@ def store_steps(state: State, job: Record, report: Report) -> str | None:
         return "steps_full"
     if added:
         room.make_room(state, sum(len(step.value) for step in added), only_concluded=state.rules >= V0_9)
-    job["steps"] = trial["steps"]
+    job["steps"] = steps.with_retries(job, trial["steps"], new, state.rules)
     if state.rules >= V0_6 and any(not step.is_error for step in added):
         job.update(uncounted_attempts=job["attempt"] - 1, throttles=0)
     return None

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Container
 
 from msgspec.structs import replace
 
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_6, V0_7, V0_8, V0_9
+from cqueue.core.types.feature_level import V0_6, V0_7, V0_8, V0_9, V1_4
 from cqueue.core.types.jobs import Step, Wait
+from cqueue.core.types.operations import Update
 from cqueue.simulation.model.jobs import Record
 
 
@@ -80,6 +82,31 @@ def move_wait(job: Record, name: str | None, ends_ms: int) -> int:
         job["waits_for"] = first.names[0]
         return int(first.ends_ms)
     return ends_ms
+
+
+def retries_to_end(job: Record, asked: Update) -> list[str]:
+    """The steps whose backoff an update ends."""
+    waits = [wait.names for wait in job["waits"] if asked.ends_retries and asked.changes.delay_ms == 0]
+    return [name for name, step in job["steps"] if step.kind == "retry" and (name,) in waits]
+
+
+def begin_update(job: Record, asked: object, now_ms: int) -> str | None:
+    """End the backoffs of steps, if the operation asks for that. Returns the wait that its delay is for."""
+    if not isinstance(asked, Update):
+        return None
+    for name in retries_to_end(job, asked):
+        move_wait(job, name, now_ms)
+    return asked.which_wait
+
+
+def with_retries(job: Record, after: list[tuple[str, Step]], new: Container[str], rules: int) -> list[tuple[str, Step]]:
+    """The steps `after` a report. From feature level 13 on, each `new` step counts its retried tries."""
+    counted = dict(after)
+    for name, step in [each for each in after if each[0] in new and rules >= V1_4]:
+        old = step_of(job, name) or Step(b"", 0)
+        is_another_try = old.value != step.value or old.at_ms < job["started_ms"]
+        counted[name] = replace(step, retries=old.retries + (step.kind == "retry" and is_another_try))
+    return [*counted.items()]
 
 
 def has_step(job: Record, name: str, rules: int) -> bool:

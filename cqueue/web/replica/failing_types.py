@@ -60,7 +60,7 @@ def with_replaced_attempts(jobs: list[FailedJob], hour: FiguresFound) -> list[Fa
     without_success = list(takewhile(lambda figures: not figures.concluded, minutes))
     if sum(figures.enqueued for figures in without_success) <= 1:
         return jobs
-    failures = sum(figures.failed for figures in without_success)
+    failures = sum(figures.failed + figures.step_tries for figures in without_success)
     return [job._replace(attempts=max(job.attempts, failures))]
 
 

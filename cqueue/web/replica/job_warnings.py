@@ -57,13 +57,13 @@ def _retrying(jobs: list[FailedJob], behind: int) -> StatusProblem:
     detail += ", and will be retried" if alive else ", and died within the last day"
     if behind:
         detail += f", with {behind:,} waiting behind for the same order key"
-    which = {"status": ["SCHEDULED"], "failure": [group[0].failure]}
+    which = {"status": ["SCHEDULED"], "failing": ["true"], "failing_with": [group[0].failure]}
     found = problem("jobs_retrying", queue, _since(jobs), which, detail=detail, error=group[0].error)
     if alive:
         return found
     advice = "Fix the cause of the error, and then redrive the dead jobs, or purge them."
     command = shlex.join(["cqueue", "failures", "--queue", queue])
-    return replace(found, advice=advice, command=command, jobs={"failure": which["failure"]})
+    return replace(found, advice=advice, command=command, jobs={"failing_with": which["failing_with"]})
 
 
 def _since(jobs: list[FailedJob]) -> datetime:

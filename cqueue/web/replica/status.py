@@ -92,9 +92,9 @@ class StatusReader:
             environ, replace(given, consistency="stale"), is_current=is_current
         )
         states, at_ms = diagnosis.queues, diagnosis.now_ms
-        failing = _failing(replica, environ, statistics.candidates(diagnosis, found.jobs), diagnosis)
+        failing = _failing(replica, environ, statistics.candidates(diagnosis, found.erred), diagnosis)
         by_queue: defaultdict[str, list[statistics.FailedJob]] = defaultdict(list)
-        for job in found.jobs if failing else ():
+        for job in found.erred if failing else ():
             by_queue[job.queue].append(job)
         answers = [_failing_answer(each, found._replace(jobs=by_queue[each.queue])) for each in failing]
         if not _reads_jobs(caller):

@@ -165,6 +165,8 @@ _TYPES: Final[dict[str, Any]] = {
     "StepAnswer.name": _like(str, "a step's name; later outcomes of the same step end in `#2`, `#3`, etc.", "approval"),
     "StepErrorAnswer.error": fields.StepValue,
     "StepErrorAnswer.name": fields.StepName,
+    "TriesAnswer.step": fields.StepName,
+    "TriesAnswer.error": _like(str, None, "order 4711 not found"),
     "WaitAnswer.names": fields.StepName,
     "StepAnswer.value": fields.StepValue,
     "StatsAnswer.queues": _like(

@@ -41,14 +41,14 @@ Trait = tuple[str, str]
 
 
 class FailedJob(NamedTuple):
-    """A job whose last attempt failed.
+    """A job with one of its failed tries.
 
     failure: the id of the group of similar errors that its error belongs to.
     queue, at_ms: where and when the job failed last.
     is_dead, is_dead_letter: whether no attempt follows, and whether the job was moved to a dead-letter queue.
     error: the line of the error text that names the error.
     cleanup_id: the job's own id if it is a clean-up; otherwise 0.
-    attempts, first_ms: how many of its attempts have failed in a row, and when the first of them did. `attempts` is 0
+    attempts, first_ms: how many of its tries have failed in a row, and when the first of them did. `attempts` is 0
         if the job polls, or has made progress since.
     lost_leases: how many leases it has lost in a row.
     is_of_schedule, is_waiting, is_parked: whether a schedule has added it, and whether it waits, or is parked.
@@ -78,8 +78,10 @@ class FailedJob(NamedTuple):
 
 
 class FailedJobs(NamedTuple):
-    """The jobs whose last attempt failed, as read from the replica.
+    """The failed jobs, as read from the replica.
 
+    jobs: those that are failing or have died.
+    erred: those with a failed attempt, even if they have recovered since. The fields `now` and `failing` count these.
     usual: by queue, the tags and consumers that most concluded jobs have.
     is_all: False if the read stopped before it had found all failed jobs.
     stuck: by queue, how many BLOCKED jobs wait for a job that has failed.
@@ -90,6 +92,7 @@ class FailedJobs(NamedTuple):
     is_all: bool
     at_index: int
     stuck: Counter[str]
+    erred: Sequence[FailedJob] = ()
 
     def shared(self, jobs: Sequence[FailedJob]) -> dict[Trait, int]:
         """Return the tags and consumers that most of `jobs` have but most concluded jobs lack, with job counts."""
@@ -187,18 +190,26 @@ def history_json(report: Report, by: By | None, pause: Callable[[], object], *, 
 def _trend(trend: Trend | None) -> models.Trend | None:
     if trend is None:
         return None
-    return TrendAnswer(tuple(trend.concluded), tuple(trend.failed), tuple(map(shown_seconds, trend.run_ms)))
+    return TrendAnswer(
+        tuple(trend.concluded),
+        tuple(trend.failed),
+        tuple(map(shown_seconds, trend.run_ms)),
+        tuple(trend.step_tries),
+        tuple(trend.failed_jobs),
+        tuple(map(shown_seconds, trend.total_run_ms)),
+    )
 
 
 def _goodness(figures: Figures) -> tuple[int, ...]:
     """The sort key of a queue or type: most dead jobs first, then most failed attempts, then most waiting jobs."""
-    return -figures.dead, -figures.failed, -figures.depth, -figures.enqueued
+    return -figures.dead, -figures.failed - figures.step_tries, -figures.depth, -figures.enqueued
 
 
 def _shown(figures: Figures) -> dict[str, Any]:
     """Return the counts and the wait and run times in `figures`, as fields of a response."""
-    counts = {name: getattr(figures, name) for name in ("enqueued", "concluded", "failed", "dead", "depth")}
-    return {**counts, "wait_seconds": _times(figures.waits), "run_seconds": _times(figures.runs)}
+    names = ("enqueued", "concluded", "failed", "dead", "depth", "step_tries", "failed_jobs")
+    times = {"wait_seconds": figures.waits, "run_seconds": figures.runs, "total_run_seconds": figures.total_runs}
+    return {name: getattr(figures, name) for name in names} | {name: _times(cells) for name, cells in times.items()}
 
 
 def _times(cells: Cells) -> models.Times | None:
@@ -207,7 +218,8 @@ def _times(cells: Cells) -> models.Times | None:
 
 def failures_json(failures: list[FailureGroup], cursor: str | None, found: FailedJobs | None, now_ms: int) -> bytes:
     """One page of failures. found: the jobs whose last attempt failed, if requested."""
-    by_group = by_failure(found.jobs if found else ())
+    erred = by_failure(found.erred if found else ())
+    current = by_failure(found.jobs if found else ())
     answers = [
         FailureAnswer(
             group.id,
@@ -219,7 +231,9 @@ def failures_json(failures: list[FailureGroup], cursor: str | None, found: Faile
             shown_time(group.last_ms),
             tuple(group.queues),
             tuple(group.jobs),
-            found and _failed_now(found, by_group.get(group.id, []), now_ms),
+            found and _failed_now(found, erred.get(group.id, []), now_ms),
+            found and _failed_now(found, current.get(group.id, []), now_ms),
+            group.step_tries,
         )
         for group in failures
     ]

@@ -169,4 +169,5 @@ def test_the_jobs_behind_the_order_key_of_a_job_that_keeps_failing_are_counted(q
         queue.fail(*queue.dequeue_ids(), error="refused")
         assert queue.machine.query(Diagnose()).queues[0].behind_retries == behind
     [job] = queue.page(show="summary", has_failed=True, is_retrying=True).jobs
-    assert [(each.attempt, each.error) for each in job.details.changes] == [(1, None), (5, "refused")]
+    assert [(each.attempt, each.error) for each in job.details.changes] == [(5, "refused")]
+    assert job.details.tries.since_ms == queue.now_ms - 4 * 60_000

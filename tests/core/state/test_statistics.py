@@ -445,14 +445,16 @@ def test_a_queue_with_few_groups_keeps_them(queue: Driver, limit: Callable[..., 
     assert "mine" in {group.error for group in groups}
 
 
-def test_thousands_of_errors_in_a_second_are_not_all_read(queue: Driver) -> None:
-    """Most count for the group of the previous one of their queue and type, which takes less time."""
+@pytest.mark.parametrize(("level", "fewest"), [(12, 50), (13, 150)])
+def test_each_error_of_a_burst_finds_its_group_from_level_13_on(level: int, fewest: int) -> None:
+    """Before, most counted for the group of the previous error of their queue and type."""
+    queue = Driver(level)
     ids = queue.enqueue(*["mail"] * 300)
     queue.dequeue(300)
     queue.perform(Fail([FailedAttempt(job_id, error=f"{'ab'[job_id % 2]} failed") for job_id in ids]))
     found = {group.error: group.attempts for group in failures_of(queue)}
     assert sum(found.values()) == 300
-    assert min(found.values()) == 50
+    assert min(found.values()) == fewest
     fail(queue, "scan", "c failed")
     assert failures_of(queue, kind="scan")[0].error == "c failed"
 

@@ -1,0 +1,73 @@
+"""Keeps the record of a job's tries: the sum of its runs, and its failures since its last progress.
+
+`state.failing` reads the record. A job that is concluded in its first run never gets one. Each function that takes
+`before` needs `tries_of` the job from before the operation changed the job's steps or waits.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from cqueue.core.lifecycle.steps import steps_of
+from cqueue.core.state.failing import failed_step, recovered, tries_of
+from cqueue.core.state.state import State
+from cqueue.core.state.statistics import run_ms_of
+from cqueue.core.types.jobs import Job, Tries
+from cqueue.core.types.operations import NewWait
+
+
+def end_run(state: State, job: Job, before: Tries, reported_ms: int | None) -> None:
+    """Add the run under a lease that is about to end. reported_ms: how long the handler ran, if its consumer says."""
+    if state.rules.jobs_record_tries:
+        run_ms = before.run_ms + run_ms_of(job, state.now_ms, reported_ms)
+        job.with_details().tries = replace(before, run_ms=run_ms, lease_token=job.lease_token)
+
+
+def fail_attempt(state: State, job: Job, reported_ms: int | None) -> None:
+    """Record that the attempt of a leased job has failed, unless the job is about to be cancelled."""
+    if not state.rules.jobs_record_tries:
+        return
+    tries = tries_of(job)
+    if not job.cancel_requested:
+        tries = replace(_with_failure(state, job, tries, ""), by_status=state.rules.each_error_finds_its_group)
+    end_run(state, job, tries, reported_ms)
+
+
+def note_steps(state: State, job: Job, before: Tries, *, has_progress: bool, failed: Iterable[str] = ()) -> None:
+    """Record the steps that a consumer has just stored. failed: the names of those with a new failed try."""
+    tries = recovered(before) if has_progress and before.is_failing else before
+    if before.is_failing or failed:
+        state.jobs.mark(job.id, state.index)
+    if not state.rules.jobs_record_tries:
+        return
+    for name in failed:
+        tries = _with_failure(state, job, tries, name)
+        if state.statistics is not None:
+            state.statistics.step_failed(job, failed_step(job, name).group(job.type), state.now_ms, state.rules)
+    if tries is not before:
+        job.with_details().tries = tries
+
+
+def with_waits(job: Job, wanted: Iterable[NewWait]) -> Tries:
+    """The record that a leased job has once these waits begin. A new wait is progress, except that for a retry."""
+    tries = tries_of(job)
+    if not tries.is_failing:
+        return tries
+    running = {wait.names: wait.number for wait in job.with_details().waits}
+    new = [wait for wait in wanted if running.get(wait.names, -1) < wait.number]
+    return tries if all(is_retry(job, wait.names) for wait in new) else recovered(tries)
+
+
+def is_retry(job: Job, names: tuple[str, ...]) -> bool:
+    """Whether a wait for these names is the backoff of a step."""
+    step = steps_of(job).get(names[0])
+    return len(names) == 1 and step is not None and step.kind == "retry"
+
+
+def _with_failure(state: State, job: Job, tries: Tries, step: str) -> Tries:
+    if tries.has_failed and state.statistics is not None:
+        state.statistics.failed_again(job)
+    since_ms = tries.since_ms if tries.failures else state.now_ms
+    return replace(tries, has_failed=True, is_failing=True, failures=tries.failures + 1, since_ms=since_ms, step=step)

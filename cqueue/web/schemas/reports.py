@@ -1,0 +1,351 @@
+"""The reports of a consumer on a job that it holds: their schemas, and how each becomes an item of an operation."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Annotated
+
+import msgspec
+from msgspec import UNSET, Meta, Raw, UnsetType
+
+from cqueue.core.memory.job_memory import tail
+from cqueue.core.types import constants
+from cqueue.core.types.jobs import Backoff, Options
+from cqueue.core.types.operations import (
+    Conclusion,
+    EarlyEnd,
+    Extension,
+    FailedAttempt,
+    Held,
+    NewWait,
+    Report,
+    StepError,
+    Written,
+)
+from cqueue.web.http import request_body
+from cqueue.web.http.request_body import SHALLOW_BYTES
+from cqueue.web.http.spellings import NullableBody
+from cqueue.web.schemas import fields
+from cqueue.web.schemas.fields import place
+
+
+class HeldBody(NullableBody):
+    """The fields of every request about a leased job. Entries of an array `jobs` also have the job's `id`."""
+
+    lease_token: fields.LeaseToken | UnsetType = UNSET
+
+    @classmethod
+    def refuses_null(cls, _given: Collection[str]) -> Collection[str]:
+        """A report without its token could end the attempt of another consumer."""
+        return ("lease_token",)
+
+
+class EndBody(HeldBody):
+    """The fields of every request with which a consumer ends its work on a leased job."""
+
+    run_seconds: fields.RunSeconds | UnsetType = UNSET
+    used: fields.Cost | UnsetType = UNSET
+
+
+class ConcludeBody(EndBody):
+    """The job is done."""
+
+    result: fields.Result | UnsetType = UNSET
+
+
+class FailBody(EndBody):
+    """The attempt failed.
+
+    error: what went wrong; a long text is truncated at the start.
+    retryable: false makes the job `DEAD` at once.
+    retry_in_seconds: the delay before the next attempt, instead of the backoff.
+    """
+
+    error: fields.ErrorText | UnsetType = UNSET
+    retryable: fields.Flag = True
+    retry_in_seconds: fields.Delay | UnsetType = UNSET
+
+
+class WaitBody(NullableBody):
+    """Lets a job sleep until it is sent an answer under one of `names`, for at most `seconds` (default 366 days).
+
+    answers_seen: how many answers under these names the consumer has used; if the job has more, it is ready at once.
+    number: if the job already has a wait for the same names, a wait with a higher number replaces it.
+    """
+
+    names: Annotated[list[fields.StepName], Meta(min_length=1, max_length=constants.STEPS_MAX)]
+    seconds: fields.Seconds | UnsetType = UNSET
+    answers_seen: Annotated[int, Meta(ge=0, le=constants.STEPS_MAX, examples=[0])] = 0
+    number: Annotated[int, Meta(ge=0, le=constants.STEPS_MAX, examples=[0])] = 0
+
+
+class ReleaseBody(EndBody):
+    """The job goes back to its queue, for other consumers after `delay_seconds`. This does not count as an attempt.
+
+    wait_for: the name of a step; the delay ends as soon as the job has a value under this name. With `wait_for` the
+        default delay is 366 days, otherwise 0.
+    waits: replaces `delay_seconds` and `wait_for`; the job sleeps until the first of these waits ends.
+    begun: false says that no work on the job has begun, and excludes the three fields above. Rate limits then get back
+        what the job used, and the job can still expire as its queue specifies.
+    pause_seconds: the job was throttled. It keeps its place, and pauses its limit for this long, an hour at most.
+    pause_queue: that pause is for the job's queue, even if the job has a limit key or a shared limit.
+    parked: the consumer's code cannot continue the job, for this reason. The job is tried again after a growing delay
+        of up to an hour, which `delay_seconds` then limits.
+    """
+
+    delay_seconds: fields.Delay | UnsetType = UNSET
+    wait_for: fields.StepName | UnsetType = UNSET
+    waits: Annotated[list[WaitBody], Meta(min_length=1, max_length=constants.STEPS_MAX)] | UnsetType = UNSET
+    begun: fields.Flag = True
+    pause_seconds: fields.SecondsAboveZero | UnsetType = UNSET
+    pause_queue: fields.Flag = False
+    parked: fields.ParkedReason | UnsetType = UNSET
+
+
+class ExtendBody(HeldBody):
+    """The lease is extended: it ends `lease_seconds` from now, by default after the job's usual lease time."""
+
+    lease_seconds: fields.LeaseSeconds | UnsetType = UNSET
+
+
+class EndLeaseBody(HeldBody):
+    """The lease ends after `in_seconds`, by default now, as if it had expired: the attempt counts."""
+
+    in_seconds: Annotated[float, Meta(ge=0, le=constants.LEASE_MS_MAX // 1000, examples=[5])] = 0
+
+
+class StepBody(NullableBody):
+    """A step: a value that the job stores under a name. The first value stored under a name is never replaced."""
+
+    name: fields.StepName
+    value: fields.StepValue
+
+
+class StepErrorBody(NullableBody):
+    """The error of a failed step of a job. An `error` of null removes the stored error.
+
+    will_retry: true if the step runs again after the job has waited under the step's name.
+    """
+
+    name: fields.StepName
+    error: fields.StepValue
+    will_retry: fields.Flag = False
+
+
+class OutputBody(NullableBody):
+    """Chunks of output. `step` names the step that wrote them, and is omitted for output outside of steps.
+
+    A `step` without chunks says that the consumer has passed that stored step, so that later chunks follow its output.
+    """
+
+    chunks: list[fields.Chunk] = []  # noqa: RUF012 - msgspec copies it
+    step: fields.StepName | UnsetType = UNSET
+
+
+class ReadBody(NullableBody):
+    """An answer without `was_awaited` that the program has read. after: the step that the program had got before it."""
+
+    name: fields.StepName
+    after: fields.StepName | UnsetType = UNSET
+
+
+class DefaultsBody(NullableBody):
+    """The options that the consumer's code declares for this type of job.
+
+    The job stores each option, unless it has a value of its own, or its queue's setting differs from the default.
+    """
+
+    max_attempts: fields.Attempts | UnsetType = UNSET
+    backoff: fields.BackoffBody | UnsetType = UNSET
+    on_failure: fields.TypeName | UnsetType = UNSET
+    cleanup_max_attempts: fields.Attempts | UnsetType = UNSET
+    cleanup_backoff: fields.BackoffBody | UnsetType = UNSET
+
+
+class ProgressBody(HeldBody):
+    """The job's progress. Omitted fields keep their last value. log: lines to add to the job's log.
+
+    A consumer that stores step errors sends `step_errors`, even if empty, whenever it sends `steps`.
+
+    output_number: counts the reports with `output` under this lease from 1, so that a repeated report adds nothing.
+    used: the cost incurred under this lease so far. Any amount above the job's estimate is charged at once.
+    """
+
+    percent: Annotated[float, fields.about("0 to 100; rounded down", 40, ge=0, lt=101)] | UnsetType = UNSET
+    note: fields.Note | UnsetType = UNSET
+    log: (
+        Annotated[list[str], Meta(max_length=constants.LOG_REPORT_LINES_MAX, examples=[["page 1 of 3"]])] | UnsetType
+    ) = UNSET
+    steps: Annotated[list[StepBody], Meta(max_length=constants.STEPS_MAX)] | UnsetType = UNSET
+    step_errors: Annotated[list[StepErrorBody], Meta(max_length=constants.STEPS_MAX)] | UnsetType = UNSET
+    output: Annotated[list[OutputBody], Meta(max_length=constants.OUTPUT_RUNS_MAX)] | UnsetType = UNSET
+    output_number: Annotated[int, Meta(ge=1, le=fields.ID_MAX, examples=[1])] | UnsetType = UNSET
+    used: fields.Cost | UnsetType = UNSET
+    defaults: DefaultsBody | UnsetType = UNSET
+    answers_read: Annotated[list[ReadBody], Meta(max_length=constants.STEPS_MAX)] | UnsetType = UNSET
+
+
+def _token(body: HeldBody) -> int | None:
+    return None if body.lease_token is UNSET else body.lease_token
+
+
+def _run_ms(body: EndBody) -> int | None:
+    seconds = body.run_seconds
+    return None if seconds is UNSET else round(seconds * 1000)
+
+
+def _used(body: EndBody | ProgressBody) -> int | None:
+    return None if body.used is UNSET else body.used
+
+
+def conclusion(job_id: int, body: ConcludeBody, array: str | None, position: int) -> Conclusion:
+    """Convert the request for one job to its entry in a `Conclude` operation."""
+    token, raw = body.lease_token, body.result
+    result = None if raw is UNSET else bytes(raw)
+    if result is not None and len(result) > SHALLOW_BYTES:
+        request_body.check_nesting(result, place(position, array), "result")
+    if body.run_seconds is UNSET and body.used is UNSET:  # the two calls would take a fiftieth of a job's time
+        return Conclusion(job_id, None if token is UNSET else token, result)
+    return Conclusion(job_id, _token(body), result, _run_ms(body), _used(body))
+
+
+def failed(job_id: int, body: FailBody, array: str | None, position: int) -> FailedAttempt:
+    """Convert the request for one job to its entry in a `Fail` operation."""
+    retry_in_ms = None if body.retry_in_seconds is UNSET else fields.delay_ms(body.retry_in_seconds)
+    if retry_in_ms is not None and not body.retryable:
+        raise request_body.invalid_field(
+            f"{place(position, array)}/retry_in_seconds", "cannot be set when `retryable` is false"
+        )
+    error = None if body.error is UNSET else tail(body.error, constants.ERROR_CHARS_MAX)
+    return FailedAttempt(job_id, _token(body), error, body.retryable, retry_in_ms, _run_ms(body), _used(body))
+
+
+def held(job_id: int, body: ReleaseBody, array: str | None, position: int) -> Held:
+    """Convert the request for one job to its entry in a `Release` operation."""
+    convert = _released if body.parked is UNSET else _parked
+    return msgspec.structs.replace(convert(job_id, body, array, position), run_ms=_run_ms(body))
+
+
+def _parked(job_id: int, body: ReleaseBody, array: str | None, position: int) -> Held:
+    if (body.wait_for, body.waits, body.pause_seconds) != (UNSET, UNSET, UNSET) or body.pause_queue or not body.begun:
+        why = "cannot be combined with a wait (`wait_for`, `waits`), a pause or `begun`; omit those fields"
+        raise request_body.invalid_field(f"{place(position, array)}/parked", why)
+    return Held(job_id, _token(body), fields.delay_ms(body.delay_seconds), used=_used(body), parked=body.parked or "")
+
+
+def _released(job_id: int, body: ReleaseBody, array: str | None, position: int) -> Held:
+    has_wait, used = (body.delay_seconds, body.wait_for, body.waits) != (UNSET, UNSET, UNSET), _used(body)
+    if body.pause_seconds is not UNSET or body.pause_queue:
+        if body.pause_seconds is UNSET:
+            raise request_body.invalid_field(
+                f"{place(position, array)}/pause_seconds", "the field is required when `pause_queue` is set"
+            )
+        if has_wait or not body.begun:
+            why = (
+                "cannot be combined with a delay (`delay_seconds`), a wait (`wait_for`, `waits`) or `begun`; "
+                "omit those fields"
+            )
+            raise request_body.invalid_field(f"{place(position, array)}/pause_seconds", why)
+        return Held(
+            job_id, _token(body), used=used, pause_ms=fields.ms(body.pause_seconds), pauses_queue=body.pause_queue
+        )
+    if not body.begun:
+        if has_wait:
+            why = "`begun: false` requeues the job at once, so omit `delay_seconds`, `wait_for` and `waits`"
+            raise request_body.invalid_field(f"{place(position, array)}/begun", why)
+        return Held(job_id, _token(body), is_unbegun=True)
+    delay_ms = fields.delay_ms(body.delay_seconds)
+    if body.waits is not UNSET:
+        pointer = f"{place(position, array)}/waits"
+        if body.wait_for is not UNSET or body.delay_seconds is not UNSET:
+            raise request_body.invalid_field(pointer, "cannot be combined with `wait_for` or `delay_seconds`")
+        waits = [_wait(wait, place(at, pointer)) for at, wait in enumerate(body.waits)]
+        return Held(job_id, _token(body), waits=tuple(waits), used=used)
+    if body.wait_for is UNSET:
+        return Held(job_id, _token(body), delay_ms, used=used)
+    step = fields.check_printable(body.wait_for, f"{place(position, array)}/wait_for")
+    return Held(
+        job_id, _token(body), constants.DELAY_MS_MAX if body.delay_seconds is UNSET else delay_ms, step, used=used
+    )
+
+
+def _wait(body: WaitBody, pointer: str) -> NewWait:
+    names = [fields.check_printable(name, f"{pointer}/names/{at}") for at, name in enumerate(body.names)]
+    delay_ms = constants.DELAY_MS_MAX if body.seconds is UNSET else fields.ms(body.seconds)
+    return NewWait(tuple(dict.fromkeys(names)), delay_ms, body.answers_seen, body.number)
+
+
+def extension(job_id: int, body: ExtendBody, _array: str | None, _position: int) -> Extension:
+    """Convert the request for one job to its entry in an `Extend` operation."""
+    return Extension(job_id, _token(body), fields.ms(body.lease_seconds))
+
+
+def early_end(job_id: int, body: EndLeaseBody, _array: str | None, _position: int) -> EarlyEnd:
+    """Convert the request for one job to its entry in an `EndLease` operation."""
+    return EarlyEnd(job_id, _token(body), fields.ms(body.in_seconds))
+
+
+def report(job_id: int, body: ProgressBody, array: str | None, position: int) -> Report:
+    """Convert the request for one job to its entry in a `Progress` operation."""
+    percent = None if body.percent is UNSET else int(body.percent)
+    note = None if body.note is UNSET else body.note
+    log = () if body.log is UNSET else tuple([line[: constants.LOG_LINE_CHARS_MAX] for line in body.log])
+    pointer = place(position, array)
+    steps = ((), None) if body.steps is UNSET and body.step_errors is UNSET else _steps(body, pointer)
+    output = tuple([_written(part, f"{pointer}/output/{at}") for at, part in enumerate(body.output or ())])
+    number, defaults = body.output_number or 0, _defaults(body.defaults, pointer) if body.defaults else None
+    read = tuple([(each.name, each.after or "") for each in body.answers_read or ()])
+    return Report(job_id, _token(body), percent, note, log, *steps, output, number, _used(body), defaults, read)
+
+
+def _defaults(body: DefaultsBody, pointer: str) -> Options:
+    def backoff(name: str) -> Backoff | None:
+        return fields.backoff_of(given, f"{pointer}/defaults/{name}") if (given := getattr(body, name)) else None
+
+    return Options(
+        max_attempts=body.max_attempts or 0,
+        backoff=backoff("backoff"),
+        on_failure=fields.check_printable(body.on_failure, f"{pointer}/defaults/on_failure") if body.on_failure else "",
+        cleanup_max_attempts=body.cleanup_max_attempts or 0,
+        cleanup_backoff=backoff("cleanup_backoff"),
+    )
+
+
+def _written(body: OutputBody, pointer: str) -> Written:
+    """Check a part of the output, and put each of its chunks on one line."""
+    lines = []
+    for raw in body.chunks:
+        chunk = bytes(raw)
+        if len(chunk) > SHALLOW_BYTES:
+            request_body.check_nesting(chunk, pointer, "chunks")
+        lines.append(chunk.translate(None, b"\r\n") + b"\n")  # JSON has line breaks only between its tokens
+    return Written("" if body.step is UNSET else fields.check_printable(body.step, f"{pointer}/step"), b"".join(lines))
+
+
+def _steps(body: ProgressBody, pointer: str) -> tuple[tuple[tuple[str, bytes], ...], tuple[StepError, ...] | None]:
+    """Return the step results and the step errors in a progress report. Refuse a step name that occurs twice."""
+    names: set[str] = set()
+
+    def checked(name: str, value: Raw, at: str, field: str) -> tuple[str, bytes]:
+        if name in names:
+            raise request_body.invalid_field(
+                f"{at}/name", "an earlier step has this name; the steps in one request need unique names"
+            )
+        names.add(name)
+        return step_of(name, value, at, field)
+
+    steps, errors = [], []
+    for position, step in enumerate(body.steps or ()):
+        steps.append(checked(step.name, step.value, f"{pointer}/steps/{position}", "value"))
+    for position, failure in enumerate(body.step_errors or ()):
+        name, value = checked(failure.name, failure.error, f"{pointer}/step_errors/{position}", "error")
+        errors.append(StepError(name, None if value == b"null" else value, failure.will_retry))
+    return tuple(steps), None if body.step_errors is UNSET else tuple(errors)
+
+
+def step_of(name: str, raw: Raw, pointer: str = "", field: str = "value") -> tuple[str, bytes]:
+    """Check and return the name and JSON value of the step at `pointer`. `field` names the value in errors."""
+    value = bytes(raw)
+    if len(value) > SHALLOW_BYTES:
+        request_body.check_nesting(value, pointer, field)
+    return fields.check_printable(name, f"{pointer}/name"), value
