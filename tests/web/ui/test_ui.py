@@ -177,17 +177,10 @@ def test_a_job_shows_its_steps_and_takes_the_answer_that_it_waits_for(open_page:
         expect(page.locator(".callout")).to_have_text(
             re.compile(f"This job waits for the step {awaited} until .*, in 1[45] d.*")
         )
-        steps = page.get_by_role("region", name="Steps").get_by_role("listitem")
-        expect(steps).to_have_text(
-            [
-                re.compile(r'^charge.* · took 12 s · attempt 1\{"id":"ch_3"\}$'),
-                re.compile("^cooling-off.* · after 1 dwaited the full time$"),
-                re.compile(r"^reserve.*\[0,1,2,.*…"),
-            ]
-        )
-        expect(page.get_by_label("Value of reserve")).to_be_hidden()
-        steps.nth(2).locator("summary").press("Enter")
-        expect(page.get_by_label("Value of reserve")).to_contain_text("99")
+        expect(page.locator(".lane-name")).to_have_text([re.compile("#1"), "charge", "cooling-off", "reserve", awaited])
+        expect(page.locator(".lane-note")).to_contain_text(["12 s", "1 d"])
+        page.get_by_role("treeitem", name="reserve").press("Enter")
+        expect(page.get_by_role("region", name="Selected row").locator("pre")).to_contain_text("99")
 
         page.get_by_role("button", name="Answer…").press("Enter")
         dialog = page.get_by_role("dialog")
@@ -200,7 +193,8 @@ def test_a_job_shows_its_steps_and_takes_the_answer_that_it_waits_for(open_page:
         dialog.get_by_label("Value").fill(f'{{"by": {BIG}}}')
         dialog.get_by_role("button", name="Answer").click()
         expect_status(page, "Queued")
-        expect(steps.nth(3)).to_contain_text(f'{{"by":{BIG}}}')
+        page.get_by_role("treeitem").last.press("Enter")
+        expect(page.get_by_role("region", name="Selected row")).to_contain_text(f'"by": {BIG}')
         expect(page.get_by_role("button", name="Answer…", exact=True)).to_have_count(0)
         assert BIG.encode() in queue.get(1).steps[3].value_json
 
@@ -227,7 +221,7 @@ def test_a_job_goes_on_from_a_chosen_step(open_page: OpenPage) -> None:
         page.get_by_role("button", name="Change…").click()
         dialog.get_by_label("Continue from").select_option("pack")
         dialog.get_by_role("button", name="Save").click()
-        expect(page.get_by_role("region", name="Steps").get_by_role("listitem")).to_have_count(1)
+        expect(page.get_by_role("treeitem", level=2)).to_have_count(1)
         page.get_by_role("button", name="Cancel…").click()
         page.get_by_role("button", name="Cancel the job").click()
         page.get_by_role("button", name="Redrive…").click()
@@ -499,13 +493,15 @@ def test_a_parent_and_its_children_link_to_each_other(start_node: StartNode, ope
     node.call("POST", "/jobs/2/conclude")
     node.call("POST", "/jobs/3/fail", {"retryable": False})
     page = open_ui(open_page, node, "#/jobs/1")
-    group = page.get_by_role("region", name="Children")
-    expect(group).to_contain_text("1 of 3 done, 1 failed, 1 unfinished")
-    expect(group.get_by_role("listitem")).to_contain_text(["#3", "#2", "#4"])
+    group = page.get_by_role("region", name="Timeline")
+    expect(group).to_contain_text("1 of 3 done, 1 failed")
+    expect(group.get_by_role("treeitem", level=3)).to_contain_text(["#2", "#3", "#4"])
     expect(page.get_by_role("button", name="Answer…")).to_have_count(0)
-    group.get_by_role("link", name="List all 3").click()
+    group.get_by_role("treeitem", name="parts").click()
+    group.get_by_role("link", name="1 of 3 done").click()
     expect(page.locator("tbody tr")).to_have_count(3)
     page.go_back()
+    group.get_by_role("treeitem", name="#3").click()
     group.get_by_role("link", name="#3").click()
     expect(page.get_by_role("heading", level=1)).to_have_text("part #3")
     page.get_by_role("region", name="About").get_by_role("link", name="#1", exact=True).click()
@@ -801,11 +797,10 @@ def test_every_view_is_accessible(start_node: StartNode, browser: Browser, schem
         page.locator(".tile").first.wait_for()
         for place in VIEWS:
             page.evaluate(PLACE, place)
-            page.locator("tbody tr, .tile, .timeline, .failure, .empty").first.wait_for()
+            page.locator("tbody tr, .tile, .lanes, .failure, .empty").first.wait_for()
             assert findings(page) == []
             assert page.evaluate("document.documentElement.scrollWidth <= innerWidth"), place
         page.evaluate(PLACE, "#/failures")
-        page.get_by_text("Newest example").click()
         page.get_by_role("region", name="Errors of job 1").wait_for()
         assert findings(page) == []
         page.evaluate(PLACE, "#/queues/mail")
@@ -814,7 +809,7 @@ def test_every_view_is_accessible(start_node: StartNode, browser: Browser, schem
             assert findings(page) == []
             page.keyboard.press("Escape")
         page.evaluate(PLACE, "#/jobs/1")
-        page.get_by_role("region", name="Steps").locator("summary").click()
+        page.get_by_role("treeitem").last.click()
         assert findings(page) == []
         page.get_by_role("button", name="Redrive…").click()
         assert findings(page) == []

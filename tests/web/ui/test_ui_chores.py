@@ -55,15 +55,14 @@ def test_a_search_that_finds_nothing_offers_its_words_and_no_action(q, open_page
 def test_a_group_of_failures_shows_a_payload_and_calms_down_after_the_repair(q, open_page):
     given_a_failed_receipt(q)
     page = open_page(f"http://{q.address}/ui#/failures")
-    page.get_by_text("Newest example").click()
     expect(page.get_by_role("region", name="Payload")).to_contain_text("grace")
-    expect(page.get_by_role("button", name="Correct…")).to_have_count(2)
+    expect(page.get_by_role("button", name="Correct…")).to_have_count(1)
     page.get_by_role("button", name="Redrive…").click()
     expect(page.get_by_role("dialog")).to_contain_text(f"receipt: {HOSTILE}")
     page.get_by_role("button", name="Redrive 1").click()
     expect(page.get_by_role("dialog")).to_have_count(0)
     q.conclude(q.dequeue())
-    expect(page.locator(".failure.over > .actions > *")).to_have_text(["Jobs"])
+    expect(page.locator(".failure.over > .actions")).to_be_empty()
 
 
 def test_the_overview_names_a_failed_schedule_and_a_slower_task(q, open_page):

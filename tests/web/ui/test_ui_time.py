@@ -30,11 +30,11 @@ def test_a_timeline_shows_short_steps_beside_a_long_sleep_and_the_child_that_fai
     expect(page.locator(".head .badge")).to_have_text("Waiting for children")
     expect(page.locator(".callout.bad")).to_contain_text(f"#{bad.id} (pack), attempt 1: {HOSTILE}")
     rows = page.locator(".lanes li")
-    expect(rows).to_have_count(20)
+    expect(rows).to_have_count(15)
     expect(rows.filter(has_text=f"#{bad.id}")).to_contain_text("Retrying")
     expect(rows.filter(has_text="trial").last).to_contain_text("30 d")
-    expect(rows.filter(has_text="other children")).to_contain_text("986")
-    expect(rows.last).to_contain_text("Now: Waiting for children (parts)")
+    expect(rows.filter(has_text="Show more")).to_contain_text("990")
+    expect(rows.first).to_contain_text("Waiting for children")
     step = rows.filter(has_text=HOSTILE).locator("rect:not(.cut)")
     assert step.bounding_box()["width"] > 20
     assert page.evaluate("window.hit") is None
@@ -46,8 +46,8 @@ def test_a_timeline_gives_no_duration_to_steps_whose_history_is_gone(q, open_pag
         q.release(q.dequeue(), wait_for=f"nap {number}", delay_seconds=60)
         q.advance(61)
     page = open_page(f"http://{q.address}/ui#/jobs/1")
-    expect(page.locator('.lanes [data-key="step nap 0"] .lane-note')).to_have_text("\N{EN DASH}")
-    expect(page.locator('.lanes [data-key="step nap 17"] .lane-note')).to_contain_text("1 min")
+    expect(page.locator('.lanes [data-key="step 1 nap 0"] .lane-note')).to_have_text("\N{EN DASH}")
+    expect(page.locator('.lanes [data-key="step 1 nap 17"] .lane-note')).to_contain_text("1 min")
     expect(page.get_by_role("region", name="Timeline")).to_contain_text("not kept")
 
 

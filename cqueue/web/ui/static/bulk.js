@@ -38,11 +38,11 @@ const VERBS = {
     statuses: ["SCHEDULED"],
     chosen: ["SCHEDULED"],
     done: "ready to run",
-    text: "The jobs no longer wait for their backoff or delay. A try that fails uses up an attempt.",
-    body: () => ({ changes: { delay_seconds: 0 } }),
+    text: "The jobs no longer wait for their backoff or delay. Sleeps and waits for answers continue. A try that fails counts as usual.",
+    body: () => ({ changes: { run_now: true } }),
     // A list of all jobs may hide reminders that must not be sent early.
-    isOffered: (filter) => Boolean(filter.retrying || filter.parked) || String(filter.status) === "SCHEDULED",
-    spares: (job) => job.waiting_for,
+    isOffered: (filter) => Boolean(filter.failing || filter.failing_with || filter.retrying || filter.parked) || String(filter.status) === "SCHEDULED",
+    spares: (job) => job.waiting_for && job.reason !== "step_retry" && !job.tries?.step,
   },
   /** For dead letters: a filter with `dead_letter_source`. */
   "move back": {
@@ -67,7 +67,8 @@ const verbOf = (verb, filter) => (isOfDied(verb, filter) ? { ...VERBS.redrive, s
 /** The statuses that an action on this filter can apply to. */
 function statusesOf(verb, filter) {
   const wanted = filter.retrying ? ["SCHEDULED"] : filter.status;
-  return verbOf(verb, filter).statuses.filter((status) => !wanted?.length || wanted.includes(status));
+  const isPossible = (status) => VERBS.cancel.statuses.includes(status) || (!filter.failing && (!filter.failing_with || status === "DEAD"));
+  return verbOf(verb, filter).statuses.filter((status) => isPossible(status) && (!wanted?.length || wanted.includes(status)));
 }
 
 const isHarmful = (verb) => ["cancel", "purge"].includes(verb);
@@ -189,7 +190,7 @@ export function ask(verb, filter, onDone) {
     if (isRunning) return;
     const all = total();
     const counted_as = verb === "redrive" ? checked() : statuses;
-    const named = all ? `${all.isAll ? "" : "at least "}${many(all.jobs, counted_as.length === 1 ? `${filter.retrying ? "retrying" : statusWords(counted_as)} job` : "job")}` : "jobs";
+    const named = all ? `${all.isAll ? "" : "at least "}${many(all.jobs, counted_as.length === 1 ? `${filter.failing || filter.retrying ? "retrying" : statusWords(counted_as)} job` : "job")}` : "jobs";
     const what = verb === "move back" ? `Move ${named} back to ${filter.dead_letter_source}` : phrase(verb, named);
     dialog.querySelector("h2").textContent = `${what}?`;
     send.textContent = what;
@@ -215,7 +216,8 @@ export function ask(verb, filter, onDone) {
   }
 
   choose();
-  if (filter.failure) nameFailure(filter.failure, error);
+  const group = filter.failing_with ?? filter.failure;
+  if (group) nameFailure(group, error);
 }
 
 /** Show the task and the error of a group of failures, of which a filter has only the id. */

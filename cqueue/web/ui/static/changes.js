@@ -5,11 +5,9 @@
  * any task, and therefore the thresholds are strict. A change that is over does not count.
  */
 
-/** So many jobs or attempts must lie before a change, and after it. */
+/** So many jobs must lie before a change, and after it. */
 const BEFORE_MIN = 20;
 const AFTER_MIN = 10;
-/** A single job may fail ten times, so failures need this many jobs in the whole range. */
-const ENQUEUED_MIN = 30;
 const SHARE_RATIO_MIN = 2;
 const SHARE_RISE_MIN = 0.03;
 /** In standard deviations. With five, chance still marked about one of a thousand tasks. */
@@ -26,18 +24,19 @@ const weightOf = (periods) => sum(periods.map(({ weight }) => weight));
 const meanOf = (periods) => sum(periods.map(({ weight, value }) => weight * value)) / weightOf(periods);
 
 /** [{kind, at, before, after}]. kind: "failing", with shares, or "slower", with seconds. at: the first bucket. */
-export function changesOf({ enqueued, trend }) {
+export function changesOf({ trend }) {
   if (!trend) return [];
-  return [enqueued >= ENQUEUED_MIN && failing(trend), slower(trend)].filter(Boolean);
+  return [failing(trend), slower(trend)].filter(Boolean);
 }
 
-function failing({ concluded, failed }) {
+/** Each job counts once, at its first failure. Nodes before version 1.4 count only attempts, and so give no mark. */
+function failing({ concluded, failed_jobs: failed = [] }) {
   if (!failed.some(Boolean)) return null;
   const periods = failed.map((count, at) => {
     const weight = count + concluded[at];
     return { at, weight, value: count / weight };
   });
-  // The logarithm of the likelihood of these outcomes, if all attempts fail with the same chance.
+  // The logarithm of the likelihood of these outcomes, if all jobs fail with the same chance.
   const likelihood = ({ weight, mean }) => weight * (mean * Math.log(mean || 1) + (1 - mean) * Math.log(1 - mean || 1));
   const rise = clearestRise(periods, (before, after, all) =>
     Math.sqrt(2 * (likelihood(before) + likelihood(after) - likelihood(all))),
@@ -46,7 +45,7 @@ function failing({ concluded, failed }) {
   return isLarge && { kind: "failing", ...rise };
 }
 
-function slower({ concluded, run_seconds: seconds }) {
+function slower({ concluded, run_seconds: last, total_run_seconds: seconds = last }) {
   const periods = seconds.map((median, at) => ({ at, weight: concluded[at], value: Math.log(median || 0.001) }));
   const count = periods.filter(({ weight }) => weight > 0).length;
   if (count < PERIODS_MIN) return null;

@@ -9,7 +9,7 @@ import { badge } from "./widgets.js";
 /** Kinds of jobs, by the name of their filter, with their colour. Each excludes all other chips. */
 const KINDS = {
   failed: ["DEAD", "Has failed", "Jobs with a failed attempt, within the period if one is chosen"],
-  retrying: ["RETRYING", "Retrying", "Jobs that have failed, and wait for their next try"],
+  failing: ["RETRYING", "Retrying", "Unfinished jobs without progress since a failed attempt or step"],
   asleep: [
     "SCHEDULED",
     "Waiting at a step",

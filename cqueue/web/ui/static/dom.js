@@ -32,6 +32,7 @@ const ICONS = {
   moon: "M20 14.5A8 8 0 0 1 9.5 4 8 8 0 1 0 20 14.5Z",
   auto: "M12 4a8 8 0 1 0 0 16 8 8 0 0 0 0-16ZM12 4v16M15 5.5v13M18 8v8",
   plus: "M12 5v14M5 12h14",
+  next: "M9 6l6 6-6 6",
   close: "M6 6l12 12M18 6 6 18",
   out: "M14 4h5v16h-5M10 8l-4 4 4 4M6 12h9",
   copy: "M9 9h10v11H9zM15 9V4H5v11h4",

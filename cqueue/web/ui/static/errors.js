@@ -1,13 +1,14 @@
-/** The errors of a job: the newest in full, with the line that names it on top; earlier ones folded, equal texts once. Of a concluded job, all are folded. */
+/** The errors of a job: the newest in full, with the line that names it on top; earlier ones folded, equal texts once. Of a job that has recovered, all are folded. */
 
 import { h } from "./dom.js";
 import { brief, clock, described, happened, many } from "./format.js";
+import { hasRecovered } from "./job-parts.js";
 import { copyButton } from "./widgets.js";
 
 /** label: for screen readers. */
 export function errors(job, label = "Errors") {
   const [newest, ...older] = grouped(job.errors);
-  const isOver = job.status === "CONCLUDED";
+  const isOver = hasRecovered(job) || Boolean(job.tries?.step);
   return h(
     "section",
     { class: "card errors", "aria-label": label },

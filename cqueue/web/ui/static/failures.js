@@ -1,7 +1,8 @@
-/** Failed attempts and dead jobs, grouped by type and by the line that names the error, without its ids and numbers. */
+/** Failed attempts and steps, grouped by type and by the line that names the error, without its ids and numbers. */
 
-import { looked } from "./api.js";
+import { look, looked } from "./api.js";
 import { fill, h, svg } from "./dom.js";
+import { EVER } from "./filter.js";
 import { count, described, many } from "./format.js";
 import { correctButton } from "./job-actions.js";
 import { taskLink } from "./job-parts.js";
@@ -17,10 +18,11 @@ import { errors } from "./errors.js";
 /** Nodes of older versions do not say how the jobs are now. */
 const NOTHING = { jobs: 0, dead: 0, dead_letters: 0, minutes: [] };
 const LATELY_MINUTES = 10;
-const nowOf = (one) => one.now ?? NOTHING;
+const nowOf = (one) => one.current ?? one.now ?? NOTHING;
 const sum = (numbers) => numbers.reduce((total, number) => total + number, 0);
 const lately = (one) => sum(nowOf(one).minutes.slice(-LATELY_MINUTES));
 const dead = (one) => nowOf(one).dead + nowOf(one).dead_letters;
+const triesOf = (one) => one.attempts + (one.step_tries ?? 0);
 const isRetried = (one) => nowOf(one).jobs > dead(one);
 /** Whether the node has examined all jobs of the group, so that a count of 0 is certain. */
 const isKnown = (one) => Boolean(nowOf(one).is_all);
@@ -29,7 +31,7 @@ const ORDERS = {
   now: { title: "Still failing first", compare: (a, b) => lately(b) - lately(a) || isRetried(b) - isRetried(a) || dead(b) - dead(a) || Date.parse(b.last_at) - Date.parse(a.last_at) },
   recent: { title: "Most recent", compare: most((one) => Date.parse(one.last_at)) },
   dead: { title: "Most dead", compare: most(dead) },
-  frequent: { title: "Most frequent", compare: most((one) => one.attempts) },
+  frequent: { title: "Most frequent", compare: most(triesOf) },
 };
 
 export function show(main, { query, signal, kept }) {
@@ -45,8 +47,8 @@ export function show(main, { query, signal, kept }) {
     orders: ORDERS,
     name: (one) => one.id,
     text: (one) => [one.type, one.error, ...one.queues].join(" "),
-    rows: (failures) => failureList(failures, samples, refresh),
-    none: () => empty("No failures", "Failed attempts and dead jobs appear here, grouped by their error."),
+    rows: (failures) => failureList(failures, samples, refresh, failures.length === 1),
+    none: () => empty("No failures", "Failed attempts and steps appear here, grouped by their error."),
   });
   fill(main, head("Failures"), list.element);
 
@@ -64,43 +66,74 @@ export function show(main, { query, signal, kept }) {
 }
 
 /** Groups of failures with their actions. samples: a Map that the view keeps for the unfolded examples. */
-export const failureList = (failures, samples, refresh) => h("ol", { class: "failures" }, failures.map((one) => item(one, samples, refresh)));
+export const failureList = (failures, samples, refresh, isOpen = false) => h("ol", { class: "failures" }, failures.map((one) => item(one, samples, refresh, isOpen)));
 
-/** The error, with a link to the jobs that have it. */
-function errorLink({ id, error, jobs }) {
+/** The error, with a link to the jobs that have it, or else to those that had it. */
+function errorLink(one) {
+  const { id, error, jobs } = one;
+  const filter = one.current && !isOver(one) ? { failing_with: id } : { failure: id };
   const text = error === "[removed]" ? "An error whose text was deleted with its job" : error || "No error text";
   // The other jobs may have other numbers in their errors.
   const isExample = jobs.length > 1 && /\d/.test(text);
-  return h("a", { class: "error-line", href: to(["jobs"], { failure: id }), "data-example": isExample }, text);
+  return h("a", { class: "error-line", href: to(["jobs"], filter), "data-example": isExample }, text);
 }
 
-function item(one, samples, refresh) {
+/** How many jobs of a group retry, and how many have died. Nothing is green, because deleted jobs look like recovered ones. */
+function numbersOf(one) {
+  const now = nowOf(one);
+  const some = (number) => `${count(number)}${isKnown(one) ? "" : "+"}`;
+  const gone = isKnown(one) ? one.dead - dead(one) : 0;
+  return [
+    isRetried(one) && badge("RETRYING", `${some(now.jobs - dead(one))} retrying`),
+    now.dead > 0 && badge("DEAD", `${some(now.dead)} dead`),
+    now.dead_letters > 0 && badge("DEAD", many(now.dead_letters, "dead letter")),
+    gone > 0 && badge("UNKNOWN", `${count(gone)} died, since redriven or deleted`),
+    gone <= 0 && isOver(one) && badge("UNKNOWN", "No job fails with this now"),
+  ];
+}
+
+/** [repairs, others]: the buttons of a group. Nodes before version 1.4 cannot tell which unfinished jobs still fail. */
+function buttonsOf(one, refresh) {
+  const now = nowOf(one);
+  const filter = one.current ? { failing_with: one.id } : { failure: one.id, died_from: EVER };
+  const onlyQueue = one.queues.length === 1 && one.queues[0];
+  const redrives = now.dead > 0 || (now.dead_letters > 0 && !onlyQueue);
+  const repairs = [
+    redrives && bulkButton("redrive", now.dead_letters ? { ...filter, died_from: EVER } : filter, refresh),
+    onlyQueue && moveBackButton({ ...filter, dead_letter_source: onlyQueue }, now.dead_letters, refresh, { kind: "small" }),
+    one.current && isRetried(one) && bulkButton("run now", { ...filter, failing: "true" }, refresh),
+  ];
+  const others = [(!isKnown(one) || now.jobs > now.dead) && bulkButton("cancel", filter, refresh), !isOver(one) && bulkButton("purge", filter, refresh)];
+  return [repairs.filter(Boolean), others];
+}
+
+/** A group shows one button, for its likeliest repair. The other buttons unfold with its example. */
+function item(one, samples, refresh, isOpen) {
   if (!samples.has(one.id)) samples.set(one.id, h("div", { "data-own": true }));
   const sample = samples.get(one.id);
-  const filter = { failure: one.id };
-  const now = nowOf(one);
-  const { minutes } = now;
-  const common = shared(now);
-  const applies = { redrive: now.dead > 0, cancel: !isKnown(one) || now.jobs > now.dead || now.dead_letters > 0, purge: !isOver(one) };
+  const { minutes } = nowOf(one);
+  const common = shared(nowOf(one));
+  const [[repair, ...repairs], others] = buttonsOf(one, refresh);
+  const ontoggle = (event) => event.currentTarget.open && !sample.firstChild && showSample(one, sample, refresh);
   return h(
     "li",
     { class: `failure ${one.isGone ? "faded" : ""} ${isOver(one) ? "over" : ""}`, "data-key": one.id },
     errorLink(one),
-    h("p", { class: "failure-numbers" }, isOver(one) && [badge("CONCLUDED", "No job fails with this now"), " "], minutes.some(Boolean) && line(minutes), now.dead > 0 && [h("b", { class: "bad-text" }, count(now.dead)), " dead · "], now.dead_letters > 0 && `${many(now.dead_letters, "dead letter")} · `, h("span", { class: "together" }, many(one.attempts, "failed attempt"))),
+    h("p", { class: "failure-numbers row" }, minutes.some(Boolean) && line(minutes), numbersOf(one)),
     h(
       "p",
       { class: "hint" },
       taskLink(one.type, { class: null }),
       " in ",
       one.queues.map((name, at) => [at > 0 && ", ", h("a", { href: to(["queues", name]) }, name)]).flat(),
-      " · last ",
+      ` · ${one.step_tries ? many(triesOf(one), "failed try", "failed tries") : many(one.attempts, "failed attempt")} · last `,
       since(one.last_at),
       " · first ",
       since(one.first_at),
       common && [" · ", h("b", {}, common)],
     ),
-    h("div", { class: "actions" }, h("a", { class: "button small", href: to(["jobs"], filter) }, "Jobs"), one.jobs.length === 1 && now.dead === 1 && correctButton({ id: one.jobs[0], status: "DEAD" }, refresh), isRetried(one) && bulkButton("run now", { ...filter, retrying: "true" }, refresh), one.queues.length === 1 && moveBackButton({ ...filter, dead_letter_source: one.queues[0] }, now.dead_letters, refresh, { kind: "small" }), Object.keys(applies).map((verb) => applies[verb] && bulkButton(verb, filter, refresh))),
-    h("details", { ontoggle: (event) => event.currentTarget.open && !sample.firstChild && showSample(one, sample, refresh) }, h("summary", {}, "Newest example"), sample),
+    h("div", { class: "actions" }, repair),
+    h("details", { open: isOpen, ontoggle }, h("summary", {}, "Details"), h("div", { class: "actions" }, repairs, others), sample),
   );
 }
 
@@ -111,15 +144,16 @@ function line(minutes) {
   return svg("svg", { viewBox: "0 0 60 16", preserveAspectRatio: "none", class: "minutes", role: "img", "aria-label": `${count(sum(minutes))} of its jobs failed in the last hour, ${count(sum(minutes.slice(-LATELY_MINUTES)))} in the last ${LATELY_MINUTES} minutes` }, svg("path", { d }), svg("path", { class: "axis", d: "M0 15.75h60" }));
 }
 
-/** Show the payload and the errors of the newest job of a group that is still kept. */
+/** Show the payload and the errors of the newest job of a group that still has its error, or else that is kept. */
 async function showSample(group, sample, refresh) {
   fill(sample, h("p", { class: "hint" }, "Loading…"));
-  for (const id of group.jobs) {
+  const query = { failing_with: group.id, order: "newest", limit: 1, payload: false };
+  const { jobs } = await look("/jobs", query).catch(() => ({ jobs: [] }));
+  for (const id of [...jobs.map((job) => job.id), ...group.jobs]) {
     try {
       const { json: job, text } = await looked(`/jobs/${id}`);
-      const isRetrying = job.status === "SCHEDULED" && !job.waiting_for && !job.parked;
-      const correct = correctButton({ ...job, reason: isRetrying && "backing_off" }, () => Promise.all([refresh(), showSample(group, sample, refresh)]));
-      fill(sample, h("p", { class: "row" }, h("a", { href: to(["jobs", String(id)]) }, `Job ${id}`), correct), block(`Payload of job ${id}`, described(member(text, "payload"))), job.errors && errors(job, `Errors of job ${id}`));
+      const correct = correctButton(job, () => Promise.all([refresh(), showSample(group, sample, refresh)]));
+      fill(sample, h("p", { class: "row" }, h("a", { href: to(["jobs", String(id)]) }, `Job ${id}`), h("span", { class: "hint" }, "is the newest example", job.tries?.step && `, and fails in the step ${job.tries.step}`), correct), block(`Payload of job ${id}`, described(member(text, "payload"))), job.errors && errors(job, `Errors of job ${id}`));
       return;
     } catch {
       // It is not kept any more.

@@ -5,8 +5,8 @@ import { clock, minute, words } from "./format.js";
 const SEVERAL = ["status", "type", "tag"];
 export const KEYS = ["fairness_key", "limit_key", "order_key", "shared_limit"];
 export const TIMES = ["created_from", "created_before", "changed_from", "changed_before"];
-const FLAGS = ["failed", "retrying", "asleep", "parked", "parent_failed"];
-const SINGLE = [...KEYS, "text", "queue", "consumer", "tag_value", "failure", "dead_letter_source", ...TIMES, "died_from", "waiting_for", ...FLAGS, "parent_id", "gather"];
+const FLAGS = ["failed", "failing", "retrying", "asleep", "parked", "parent_failed"];
+const SINGLE = [...KEYS, "text", "queue", "consumer", "tag_value", "failure", "failing_with", "dead_letter_source", ...TIMES, "died_from", "waiting_for", ...FLAGS, "parent_id", "gather"];
 
 /** As `died_from`: all dead jobs and dead letters. */
 export const EVER = "1970-01-01T00:00:00Z";
@@ -42,7 +42,9 @@ const WORDED = {
   queue: (value) => `in ${value}`,
   consumer: (value) => `of consumer ${value}`,
   tag_value: (value) => `tagged ${value}`,
-  failure: () => "with the same error",
+  failure: () => "that last failed with the same error, even if they have recovered",
+  failing_with: () => "that retry or died with the same error",
+  failing: () => "that are retrying",
   dead_letter_source: (value) => `that died in ${value}`,
   died_from: (value) => (value === EVER ? "that are dead or dead letters" : `that died at ${time(value)} or later`),
   waiting_for: (value) => `that wait for ${value}`,

@@ -3,7 +3,7 @@
  *
  * Jobs have places in layers. A line that crosses a layer has a place there, too, so that it goes past the jobs and not
  * behind them. Of large graphs only the jobs nearest to this one are drawn. Children are drawn only on the way to this job:
- * children.js shows them as groups.
+ * timeline.js shows the others.
  */
 
 import { look } from "./api.js";

@@ -3,6 +3,7 @@
 import { change, curl, looked } from "./api.js";
 import { h } from "./dom.js";
 import { brief, many } from "./format.js";
+import { isFailing } from "./job-parts.js";
 import { joined, member } from "./json.js";
 import { plainConsent } from "./plain-values.js";
 import { preview } from "./preview.js";
@@ -20,7 +21,7 @@ const canRedrive = (job) => ENDED.includes(job.status) || (WAITING.includes(job.
 /** A button that corrects a job of a list, if the job has died or waits for a retry. A list lacks the whole payload. */
 export function correctButton({ id, ...listed }, refresh) {
   const hasDied = listed.status === "DEAD" || (WAITING.includes(listed.status) && listed.dead_letter_source);
-  const isOffered = hasDied ? may("POST /jobs/{id}/redrive") : listed.reason === "backing_off" && may("POST /jobs/{id}/update");
+  const isOffered = hasDied ? may("POST /jobs/{id}/redrive") : listed.status === "SCHEDULED" && isFailing(listed) && may("POST /jobs/{id}/update");
   async function open() {
     const path = `/jobs/${id}`;
     const { json: job, text } = await looked(path);
@@ -39,11 +40,12 @@ export function actions(job, why, text, path, refresh) {
   const canRestart = canRedrive(job) || why.reasons.includes("parent_failed");
   const awaited = job.waiting_for && Object.hasOwn(why.gathers ?? {}, job.waiting_for) ? why.gathers[job.waiting_for] : null;
   const payload = member(text, "payload");
+  const isRetry = why.reason === "step_retry" || Boolean(job.tries?.step);
   const needsDialog = stepsOf(job).length > 0 || job.cleanup_id || job.parent_id;
   return [
-    may("POST /jobs/{id}/answer") && job.waiting_for && !awaited && button("Answer…", () => answer(job, path, refresh), { kind: "primary" }),
+    may("POST /jobs/{id}/answer") && job.waiting_for && !awaited && button("Answer…", () => answer(job, path, refresh), { kind: isRetry ? "" : "primary" }),
     may("POST /jobs/{id}/redrive") && awaited?.failed > 0 && !canRestart && button("Redrive failed children", act("Redrive", "redrive", undefined, `The failed children of job ${job.id} are started again`)),
-    may("POST /jobs/{id}/update") && job.status === "SCHEDULED" && !job.waiting_for && button("Run now", act("Run", "update", { delay_seconds: 0 }, `Job ${job.id} is no longer delayed`)),
+    may("POST /jobs/{id}/update") && job.status === "SCHEDULED" && (!job.waiting_for || isRetry) && button("Run now", act("Run", "update", { run_now: true }, `Job ${job.id} is no longer delayed`)),
     may("POST /jobs/{id}/update") && isWaiting && button("Change…", () => edit(job, payload, path, refresh)),
     may("POST /jobs/{id}/redrive") && canRestart && (needsDialog ? button("Redrive…", () => redrive(job, payload, path, refresh), { kind: "primary" }) : button("Redrive", act("Redrive", "redrive", undefined, `Job ${job.id} is started again`), { kind: "primary" })),
     may("POST /jobs/{id}/redrive") && canRestart && !needsDialog && button("Correct…", () => redrive(job, payload, path, refresh, true), { title: CORRECTS }),
@@ -114,7 +116,10 @@ function payloadField(job, payload, hasFocus = false) {
 }
 
 /** The task and the last error of a job, for the dialog in which the user corrects its payload. */
-const lastError = ({ type, errors }) => Boolean(errors?.at(-1).error) && h("p", { class: "error-line" }, `${type}: ${brief(errors.at(-1).error)}`);
+function lastError({ type, errors, tries }) {
+  const error = tries?.error ?? errors?.at(-1).error;
+  return Boolean(error) && h("p", { class: "error-line" }, `${type}: ${brief(error)}`);
+}
 
 /** The form to correct a job that waits for its next try. */
 function retry(job, payload, path, refresh) {
@@ -124,7 +129,7 @@ function retry(job, payload, path, refresh) {
     fields: [lastError(job), corrected.element],
     submit: "Run now",
     onSubmit: async () => {
-      await change("POST", `${path}/update`, corrected.added({ delay_seconds: 0 }));
+      await change("POST", `${path}/update`, corrected.added({ run_now: true }));
       toast(`Job ${job.id} is ready to run`);
       refresh();
     },

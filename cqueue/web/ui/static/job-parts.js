@@ -34,14 +34,28 @@ export function taskLink(type, attributes = {}) {
 
 export const jobLink = (id) => h("a", { class: "id", href: to(["jobs", String(id)]) }, `#${id}`);
 
-/** The seconds from the delivery of a job's last attempt to its end, or until now. null: the list does not say. */
-export function secondsOf({ started_at: startedAt, finished_at: finishedAt }) {
+/** The sum of a job's runs in seconds, with the present one. null: the job has not run, or the list does not say. */
+export function secondsOf({ status, started_at: startedAt, finished_at: finishedAt, tries }) {
+  if (tries && status !== "IN_PROGRESS") return tries.run_seconds;
   if (!startedAt) return null;
   const endMs = finishedAt ? Date.parse(finishedAt) : now();
-  return Math.max(0, endMs - Date.parse(startedAt)) / 1000;
+  return (tries?.run_seconds ?? 0) + Math.max(0, endMs - Date.parse(startedAt)) / 1000;
 }
 
-export const duration = (job) => (secondsOf(job) === null ? "–" : span(secondsOf(job)));
+export function duration(job) {
+  const seconds = secondsOf(job);
+  if (seconds === null) return "–";
+  return job.tries?.is_partial ? `at least ${span(seconds)}` : span(seconds);
+}
+
+/** The node decides whether a job is failing. */
+export const isFailing = (job) => Boolean(job.tries?.failing_since);
+
+/** Whether the errors of a job's attempts are over. Nodes before version 1.4 say that only of concluded jobs. */
+export function hasRecovered(job) {
+  if (job.finished_at) return job.status === "CONCLUDED";
+  return Boolean(job.tries) && !job.dead_letter_source && !isFailing(job);
+}
 
 const COLUMNS = [
   { title: "Job" },
@@ -64,7 +78,8 @@ export function jobTable(caption, jobs, actionOf = () => null) {
   return table(caption, COLUMNS, rows);
 }
 
-function about({ status, last_error: error, payload }) {
-  if (error && status !== "CONCLUDED") return h("span", { class: "clip code bad-text" }, described(error));
+function about({ payload, ...job }) {
+  const error = job.tries?.error ?? job.last_error;
+  if (error && !hasRecovered(job)) return h("span", { class: "clip code bad-text" }, described(error));
   return h("span", { class: "clip code" }, payload === "null" ? "" : described(payload));
 }

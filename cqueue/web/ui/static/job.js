@@ -1,32 +1,26 @@
 /** One job: what it is, why it does not run, what went wrong, and what happened to it. */
 
 import { look, looked } from "./api.js";
-import { children, groupsOf } from "./children.js";
 import { chooseThatOf } from "./clusters.js";
 import { fill, h } from "./dom.js";
-import { ago, brief, clock, count, described, happened, many, now, span, UNTYPED } from "./format.js";
+import { ago, clock, count, described, many, span, UNTYPED } from "./format.js";
 import { graph } from "./graph.js";
-import { jobLink, stateBadge, taskLink } from "./job-parts.js";
+import { duration, jobLink, stateBadge, taskLink } from "./job-parts.js";
 import { member, parsed } from "./json.js";
 import { keepFresh } from "./live.js";
 import { output } from "./output.js";
 import { to } from "./router.js";
 import { reason } from "./schedules.js";
 import { may } from "./session.js";
-import { timeline, withStarts } from "./timeline.js";
-import { badge, block, complain, empty, facts, head, moment, pauseButton, shortened } from "./widgets.js";
+import { timeline } from "./timeline.js";
+import { changeList, forgottenWords } from "./timeline-details.js";
+import { block, card, complain, empty, facts, head, moment, pauseButton, shortened } from "./widgets.js";
 import { errors } from "./errors.js";
 import { actions, stepsOf } from "./job-actions.js";
 
 const LINKS_MAX = 5;
-/** How many children the timeline draws. One request lists no more. */
-const CHILDREN_MAX = 1_000;
-/** Longer values of steps are folded. */
-const VALUE_LENGTH_MAX = 90;
 /** Fields that are shown in their own way, or not at all. Other texts are shown under their names. */
-const SHOWN = /^(type|status|queue|payload|result|consumer|on_parent_failure|on_failure|dead_letter_source|last_error|shared_limit|waiting_for|\w+_at|(unique|fairness|limit|order)_key)$/;
-/** The history names the job's last consumer for these events, too, although no consumer causes them. */
-const NOT_BY_CONSUMER = ["update", "redrive", "answer", "cancel", "request_cancel", "become_due", "expire"];
+const SHOWN = /^(type|status|queue|payload|result|consumer|on_parent_failure|on_failure|dead_letter_source|last_error|reason|shared_limit|waiting_for|\w+_at|(unique|fairness|limit|order)_key)$/;
 const STEP_WAITS = { answer: "This job waits for the answer ", step_retry: "This job waits for the next try of the failed step " };
 const REASONS = {
   next: () => "This job is next in line for a consumer that takes its type and tags.",
@@ -87,6 +81,7 @@ export function show(main, { parts, signal }) {
   const path = `/jobs/${encodeURIComponent(id)}`;
   const dependencies = graph(id, signal);
   const written = output(id, signal);
+  const drawTimeline = timeline(signal);
 
   async function refresh() {
     try {
@@ -97,14 +92,9 @@ export function show(main, { parts, signal }) {
         may("GET /jobs/{id}/log") && look(`${path}/log`),
       ]);
       if (!signal.aborted) chooseThatOf(id);
-      const listsChildren = why.children && may("GET /jobs");
       const asksQueue = why.reasons.includes("queue_paused") && may("GET /queues/{name}");
-      const [groups, drawn, queue] = await Promise.all([
-        groupsOf(id, why, found.json.steps),
-        listsChildren ? look("/jobs", { parent_id: id, payload: false, limit: CHILDREN_MAX }) : { jobs: [] },
-        asksQueue && look(queuePath(found.json)).catch(() => null),
-      ]);
-      if (!signal.aborted) fill(main, view(found, { history, why: { ...why, queue }, log, groups, drawn, written }, dependencies, path, refresh));
+      const queue = asksQueue && (await look(queuePath(found.json)).catch(() => null));
+      if (!signal.aborted) fill(main, view(found, { history, why: { ...why, queue }, log, drawTimeline, written }, dependencies, path, refresh));
     } catch (error) {
       if (signal.aborted) return;
       if (error.code === "gone") fill(main, head(`Job ${id}`, { above: crumb() }), empty("This job is no longer kept", "The job was purged, or it finished and was removed later."));
@@ -119,16 +109,18 @@ export function show(main, { parts, signal }) {
 
 const crumb = () => h("a", { class: "crumb", href: to(["jobs"]) }, "Jobs");
 
-function view({ json: job, text }, { history, why, log, groups, drawn, written }, dependencies, path, refresh) {
-  const waiting = { ...job, reason: why.reason ?? why.reasons[0] };
-  const stored = withStarts(stepsOf(parsed(text)), history.changes);
+function view({ json: job, text }, { history, why, log, drawTimeline, written }, dependencies, path, refresh) {
+  const lastRun = history.changes.findLast((one) => one.event === "hand_out");
+  const listed = { reason: why.reason ?? why.reasons[0], started_at: lastRun?.at };
+  const waiting = { ...job, ...listed };
+  const isWorkflow = stepsOf(job).length > 0 || job.waits;
   return [
     head(job.type === UNTYPED ? `Job ${job.id}` : [taskLink(job.type, { class: "plain-link" }), ` #${job.id}`], { above: crumb(), beside: [stateBadge(waiting)], actions: actions(job, why, text, path, refresh) }),
     why.failing_child && heldUp(why.failing_child),
+    job.tries?.step && failingStep(job.tries),
     explained(why, job, refresh),
     dependencies,
-    timeline(waiting, history, stored, drawn),
-    children(groups),
+    drawTimeline({ job: { ...parsed(text), ...listed, tries: job.tries }, history, why }),
     h(
       "div",
       { class: "two wide-first" },
@@ -136,20 +128,22 @@ function view({ json: job, text }, { history, why, log, groups, drawn, written }
         "div",
         { class: "column" },
         job.errors && errors(job),
-        stored.length > 0 && steps(stored, job, why),
         written,
         block("Payload", described(member(text, "payload"))),
         "result" in job && block("Result", described(member(text, "result"))),
         job.attributes && attributes(job),
         log && log.lines.length > 0 && logged(log),
       ),
-      h("div", { class: "column" }, about(job, history.changes), changes(history)),
+      h("div", { class: "column" }, about(waiting, history.changes), !isWorkflow && card("History", forgottenWords(history), changeList(history))),
     ),
   ];
 }
 
 const heldUp = ({ id, type, attempt, error }) =>
-  h("p", { class: "callout bad", "data-key": "child" }, "This job is held up by ", jobLink(id), " (", taskLink(type), `), attempt ${attempt}: `, h("b", { class: "code" }, described(error) || "its worker was lost, or sent no error"));
+  h("p", { class: "callout bad", "data-key": "child" }, "This job is held up by ", jobLink(id), " (", taskLink(type), attempt ? `), attempt ${attempt}: ` : "): ", h("b", { class: "code" }, described(error) || "its worker was lost, or sent no error"));
+
+const failingStep = ({ step, error, failing_since: since }) =>
+  h("p", { class: "callout bad", "data-key": "step" }, `This job is failing since ${clock(since)}, in the step `, h("b", {}, step), ": ", h("b", { class: "code" }, error));
 
 const keyLink = (job, name) => h("a", { href: to(["jobs"], { [name]: job[name] }) }, job[name]);
 
@@ -170,42 +164,6 @@ function explained(why, job, refresh) {
 
 /** Why a job waits that lacks a consumer: that comes first. */
 const unattended = ({ ahead }, { queue, type }) => [["No consumer takes the ", typeLink(type), ` from the queue ${queue}. Start a worker that does.`], ahead > 0 && `${many(ahead, "job")} will be delivered before it.`].filter(Boolean);
-
-/** The steps with their values, oldest first. */
-function steps(stored, job, why) {
-  // A step with children is stored when they are added, long before they end.
-  const statusOf = ({ name, error, attempt, has_children: hasChildren }) => {
-    if (error !== undefined) return "DEAD";
-    if (hasChildren && name === job.waiting_for) return why.failing_child ? "RETRYING" : "SCHEDULED";
-    return attempt ? "CONCLUDED" : "SCHEDULED";
-  };
-  return h(
-    "section",
-    { class: "card", "aria-label": "Steps" },
-    h("div", { class: "card-head" }, h("h2", {}, "Steps"), h("span", { class: "hint" }, count(stored.length))),
-    h(
-      "div",
-      { class: "steps from-end", role: "group", tabindex: "0", "aria-label": "Stored values" },
-      h("ol", { class: "timeline" }, stored.map((step) => stepped(step, statusOf(step)))),
-    ),
-  );
-}
-
-function stepped({ name, error, value = error, at, attempt: by, timed_out: timedOut, has_children: hasChildren, beganMs }, status) {
-  // The queue stores a sleep like a wait that has got no answer, so these words have to fit both.
-  const line = timedOut ? "waited the full time" : hasChildren ? `children ${value.map(([first, last]) => (first === last ? first : `${first} to ${last}`)).join(", ")}` : /FailedPositions$/.test(error?.class) ? error.message : described(JSON.stringify(value));
-  const took = beganMs === undefined ? "" : span((Date.parse(at) - beganMs) / 1000);
-  return h(
-    "li",
-    { "data-key": name, "data-status": status },
-    h("b", {}, name),
-    hasChildren && ["RETRYING", "SCHEDULED"].includes(status) && [" ", badge(status, "Waiting for children")],
-    h("div", { class: "hint" }, h("time", { datetime: at }, clock(at)), took && ` · ${error !== undefined ? "failed after" : by ? "took" : "after"} ${took}`, by && ` · attempt ${by}`),
-    line.length > VALUE_LENGTH_MAX && !name.endsWith("#gathered")
-      ? h("details", {}, h("summary", { class: "code" }, `${line.slice(0, VALUE_LENGTH_MAX)}…`), h("pre", { class: "code", tabindex: "0", "aria-label": `Value of ${name}` }, shortened(JSON.stringify(value, null, 2))))
-      : h("div", { class: "code" }, line),
-  );
-}
 
 const attributes = (job) =>
   h(
@@ -250,7 +208,7 @@ const queueLink = (name) => (may("GET /queues/{name}") ? h("a", { href: to(["que
 const titled = (name) => name[0].toUpperCase() + name.slice(1).replaceAll("_", " ");
 
 function about(job, changes) {
-  const { consumer, waited, ran } = lastAttempt(job, changes);
+  const { consumer, waited } = lastAttempt(job, changes);
   return h(
     "section",
     { class: "card", "aria-label": "About" },
@@ -273,8 +231,8 @@ function about(job, changes) {
       job.lease_token && ["Lease token", String(job.lease_token)],
       job.expires_at && ["Expires", ...moment(job.expires_at)],
       job.finished_at && ["Finished", ...moment(job.finished_at)],
-      waited !== null && ["Waited", span(waited), job.attempt > 1 && h("span", { class: "hint" }, " before the last attempt")],
-      ran !== null && [job.status === "IN_PROGRESS" ? "Runs for" : "Ran", span(ran)],
+      waited !== null && ["Waited", span(waited), job.tries && h("span", { class: "hint" }, " before the last run")],
+      (job.started_at || job.tries) && [job.status === "IN_PROGRESS" ? "Runs for" : "Ran", duration(job), job.tries && h("span", { class: "hint" }, " in all runs")],
       job.tags?.schedule && may("GET /schedules/{name}") && ["Schedule", h("a", { href: to(["schedules", job.tags.schedule]) }, job.tags.schedule), " ", reason(job)],
       job.unique_key && ["Unique key", job.unique_key],
       job.fairness_key && ["Fairness key", job.fairness_key],
@@ -288,47 +246,19 @@ function about(job, changes) {
   );
 }
 
-/** {consumer, waited, ran}: who had the job last, how long it was ready before that, and how long it ran, in seconds. */
+/** {consumer, waited}: who had the job last, and for how many seconds it was ready before that. */
 function lastAttempt(job, changes) {
   const at = changes.findLastIndex((one) => one.event === "hand_out");
-  if (at < 0) return { consumer: null, waited: null, ran: null };
+  if (at < 0) return { consumer: null, waited: null };
   let ready = at;
   while (ready > 0 && changes[ready - 1].status === "QUEUED") ready -= 1;
   const handedOutMs = Date.parse(changes[at].at);
-  const waited = ready < at ? (handedOutMs - Date.parse(changes[ready].at)) / 1000 : null;
-  const end = changes[at + 1]?.event === "request_cancel" ? changes[at + 2] : changes[at + 1];
-  const endMs = end ? Date.parse(end.at) : job.status === "IN_PROGRESS" ? now() : null;
-  return { consumer: changes[at].consumer, waited, ran: endMs === null ? null : Math.max(0, (endMs - handedOutMs) / 1000) };
+  // The history does not say that a worker gave the job back unrun, but `ready_at` does.
+  const readyMs = Math.min(...[changes[ready].at, job.tries?.ready_at].filter(Boolean).map(Date.parse));
+  return { consumer: changes[at].consumer, waited: ready < at ? (handedOutMs - readyMs) / 1000 : null };
 }
 
 const progress = ({ percent, note }) => [
   percent !== undefined && [h("progress", { max: 100, value: percent, "aria-label": "Progress" }), ` ${percent} % `],
   note,
 ];
-
-const changes = (history) =>
-  h(
-    "section",
-    { class: "card", "aria-label": "History" },
-    h("div", { class: "card-head" }, h("h2", {}, "History"), history.forgotten && h("span", { class: "hint" }, `${many(history.forgotten, "older change")} not kept`)),
-    h("ol", { class: "timeline" }, history.changes.map(changed)),
-  );
-
-function changed(one, number, all) {
-  const before = all[number - 1];
-  const after = before && (Date.parse(one.at) - Date.parse(before.at)) / 1000;
-  return h(
-    "li",
-    { "data-key": `${one.index}-${number}`, "data-status": one.status },
-    h("div", { class: "row" }, h("b", {}, happened(one.event)), badge(one.status)),
-    h(
-      "div",
-      { class: "hint" },
-      h("time", { datetime: one.at }, clock(one.at)),
-      before && ` · ${after < 0.0005 ? "at once" : `${span(after)} later`}`,
-      one.attempt && ` · attempt ${one.attempt}`,
-      one.consumer && !NOT_BY_CONSUMER.includes(one.event) && ` · ${one.consumer}`,
-    ),
-    one.error && h("div", { class: "timeline-error" }, brief(one.error)),
-  );
-}

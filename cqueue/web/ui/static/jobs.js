@@ -10,7 +10,7 @@ import { fill, h } from "./dom.js";
 import { brief, count, described, happened, many, minute, words, zone } from "./format.js";
 import { filterOf, KEYS, TIMES, worded } from "./filter.js";
 import { correctButton } from "./job-actions.js";
-import { duration, stateBadge, taskLink } from "./job-parts.js";
+import { duration, hasRecovered, stateBadge, taskLink } from "./job-parts.js";
 import { keepFresh } from "./live.js";
 import { go, to } from "./router.js";
 import { lastJob } from "./schedules.js";
@@ -35,9 +35,11 @@ const VERBS = ["run now", "redrive", "cancel", "purge"];
 const PARTS_MAX = 6;
 const ORDERS = ["newest", "oldest"];
 /** Filters that only links set. */
-const WITHOUT_FIELD = ["failure", "dead_letter_source", "died_from", "waiting_for", "parent_failed", "parent_id", "gather"];
+const WITHOUT_FIELD = ["failure", "failing_with", "retrying", "dead_letter_source", "died_from", "waiting_for", "parent_failed", "parent_id", "gather"];
 /** Above the rows, each of these filters has a tag that removes it, so that the fields can stay folded away. */
 const TAGGED = [...WITHOUT_FIELD, "queue", "type", "tag", "tag_value", "consumer", ...KEYS, ...TIMES];
+const FINISHED = ["CONCLUDED", "DEAD", "CANCELLED", "EXPIRED"];
+const OF_UNFINISHED = ["failing", "retrying", "asleep", "parked", "parent_failed", "waiting_for"];
 const ID = { inputmode: "numeric", pattern: "[1-9][0-9]{0,18}", title: "a positive whole number" };
 const COLUMNS = [
   { title: "Selected", unseen: true },
@@ -69,7 +71,7 @@ export function show(main, { query, signal, kept }) {
 
   function draw() {
     if (signal.aborted || !state.rows) return;
-    fill(list, bar(state, filter, asked, () => reload().then(recount)), results(state, filter, select, refresh), onward(state, searchOn));
+    fill(list, bar(state, filter, asked, () => reload().then(recount)), results(state, filter, select, refresh), onward(state, searchOn), deletedNote(filter));
   }
 
   /** An action on all matches must not ignore what the user has typed but not yet searched for. */
@@ -277,7 +279,7 @@ function setFields(form, filter, order) {
 function find(form, before) {
   const data = new FormData(form);
   const shown = shownIn(before);
-  const next = { status: data.getAll("status"), failed: data.get("failed"), retrying: data.get("retrying"), asleep: data.get("asleep"), parked: data.get("parked"), ...Object.fromEntries(WITHOUT_FIELD.map((name) => [name, before[name]])) };
+  const next = { status: data.getAll("status"), failed: data.get("failed"), failing: data.get("failing"), asleep: data.get("asleep"), parked: data.get("parked"), ...Object.fromEntries(WITHOUT_FIELD.map((name) => [name, before[name]])) };
   for (const name of TIMES) next[name] = data.get(name) === shown[name] ? before[name] : data.get(name) && new Date(data.get(name)).toISOString();
   for (const name of ["text", "queue", "consumer", ...KEYS]) next[name] = data.get(name).trim();
   const split = (name) => data.get(name).split(",").map((one) => one.trim()).filter(Boolean);
@@ -330,6 +332,12 @@ function searchHint(filter) {
   return ['The whole text must occur in an error, or in the JSON of a payload, such as "order": 17. Case does not matter.', h("p", { class: "parts" }, links)];
 }
 
+/** A list that can have finished jobs may be shorter than the figure that has led to it. */
+function deletedNote({ status = FINISHED, ...others }) {
+  const isOfUnfinished = OF_UNFINISHED.some((name) => others[name]) || !status.some((one) => FINISHED.includes(one));
+  return !isOfUnfinished && h("p", { class: "hint foot-note" }, "This list lacks finished jobs that were purged, or deleted by their queue's retention.");
+}
+
 const onward = ({ rows, next }, searchOn) =>
   next && h("div", { class: "pages" }, button(rows.length && rows.length % LIMIT === 0 ? "Show more" : "Search further back", searchOn));
 
@@ -353,9 +361,9 @@ function row(job, filter, isSelected, select, refresh) {
 }
 
 /** The last column has the time that matters for the chosen jobs. */
-function timeColumn({ status, retrying, failed, changed_from: from, changed_before: before }) {
+function timeColumn({ status, failing, retrying, failed, changed_from: from, changed_before: before }) {
   const column = (title, field) => ({ title, field, number: true });
-  if (retrying) return column("Next try", "run_at");
+  if (failing || retrying) return column("Next try", "run_at");
   if (String(status) === "SCHEDULED") return column("Due", "run_at");
   if (String(status) === "IN_PROGRESS") return column("Started", "started_at");
   return failed || from || before || String(status) === "DEAD" ? column("Ended", "finished_at") : column("Created", "created_at");
@@ -375,9 +383,10 @@ function stateOf(job, filter) {
     const text = [hasPercent && `${percent} %`, job.consumer && `held by ${job.consumer}`, note].filter(Boolean).join(" · ");
     return [hasPercent && meter("Progress", percent, 100), text];
   }
+  if (job.tries?.step) return `${job.tries.step}: ${job.tries.error}`;
   if (job.waiting_for) return h("a", { class: "plain-link", href: to(["jobs"], { ...filter, waiting_for: job.waiting_for }) }, `waits for ${job.waiting_for}`);
   const error = errorOf(job);
-  return error && job.status === "CONCLUDED" ? `Earlier error: ${error}` : error;
+  return error && hasRecovered(job) ? `Earlier error: ${error}` : error;
 }
 
 /** The line that names the last error. Nodes of older versions send all errors instead. */

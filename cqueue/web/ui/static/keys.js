@@ -68,6 +68,7 @@ export function showKeys() {
         { class: "facts keys" },
         row(["/"], "Search"),
         row(["j", "k"], "Next and previous row; Enter opens it"),
+        row(["↑", "↓", "←", "→"], "In a timeline: move, fold and unfold; Enter shows a row's details"),
         Object.entries(PLACES).map(([key, [title]]) => row(["g", key], title)),
         row(["?"], "This list"),
       ),

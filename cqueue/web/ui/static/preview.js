@@ -12,6 +12,7 @@ const OTHER_JOBS = {
   started_cleanups: (jobs) => `${many(jobs, "clean-up")} will start.`,
 };
 const REASONS = {
+  asleep: "sleeps, or waits for an answer or for children",
   given_up: "given up by an ancestor, for example a cancelled one",
   handled: "the job or its parent has continued after the failure",
   needed_by_parent: "still needed by a parent job",

@@ -3,7 +3,7 @@
 import { look } from "./api.js";
 import { fill, h } from "./dom.js";
 import { clock, span } from "./format.js";
-import { jobLink, taskLink } from "./job-parts.js";
+import { isFailing, jobLink, taskLink } from "./job-parts.js";
 import { keepFresh } from "./live.js";
 import { allOf } from "./listing.js";
 import { go, to } from "./router.js";
@@ -106,14 +106,25 @@ export const hasDied = (job) => job?.status === "DEAD" || Boolean(job?.dead_lett
 
 /** The colour and the words for a last job that is in trouble. */
 function troubleOf(job) {
+  if (job === null) return ["UNKNOWN", "Last outcome unknown"];
   if (hasDied(job)) return ["DEAD", "Last run failed"];
   if (job?.status === "EXPIRED") return ["DEAD", "Last run expired"];
   if (job?.parked) return ["RETRYING", "Last run is parked"];
-  return job?.errors && !job.finished_at && !job.waiting_for ? ["RETRYING", "Last run is retrying"] : null;
+  return job && isFailing(job) ? ["RETRYING", "Last run is retrying"] : null;
 }
 
-/** Whether a schedule is paused, or else whether its last job is in trouble. */
-export const state = ({ paused }, last) => (paused ? badge("PAUSED") : badge(...(troubleOf(last) ?? ["ACTIVE"])));
+/** The same for a schedule whose newest slot got no job. */
+function skipOf({ last, skipped }, job) {
+  if (!skipped || skipped.slot_at <= (last?.slot_at ?? job?.created_at ?? "")) return null;
+  return ["RETRYING", job && !job.finished_at ? "Skips its runs" : "Skipped its last run"];
+}
+
+/** Whether a schedule is paused, or else whether its last job is in trouble, and whether it skips runs. */
+export function state(schedule, job) {
+  if (schedule.paused) return badge("PAUSED");
+  const marks = [schedule.last && troubleOf(job), skipOf(schedule, job)].filter(Boolean);
+  return marks.length > 0 ? h("span", { class: "row" }, marks.map((mark) => badge(...mark))) : badge("ACTIVE");
+}
 
 /** How the last job has ended, and when. */
 export const outcome = (job) => (job ? [badge(job.status), job.finished_at && [" ", h("span", { class: "hint" }, since(job.finished_at))]] : h("span", { class: "hint" }, "no longer kept"));

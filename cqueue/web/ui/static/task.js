@@ -4,7 +4,7 @@ import { look } from "./api.js";
 import { fill, h } from "./dom.js";
 import { enqueueButton } from "./enqueue.js";
 import { failureList } from "./failures.js";
-import { count, many, percent } from "./format.js";
+import { count, many, now, percent } from "./format.js";
 import { correctButton } from "./job-actions.js";
 import { jobTable, secondsOf } from "./job-parts.js";
 import { keepFresh } from "./live.js";
@@ -22,6 +22,7 @@ const SCANNED = 1_000;
 const EVERY_MS = 10_000;
 /** The search for the slowest jobs costs the node most. */
 const SLOWEST_EVERY_MS = 60_000;
+const RANGES_MS = { hour: 3_600_000, day: 86_400_000 };
 const NO_FIGURES = { concluded: 0, failed: 0, dead: 0, depth: 0, changes: [] };
 
 export async function show(main, { parts, query, signal }) {
@@ -79,15 +80,25 @@ async function figures(type, range) {
   const [task = NO_FIGURES] = await tasksOf(range, { type });
   const jobs = (filter) => may("GET /jobs") && to(["jobs"], { type, ...filter });
   const period = `in the last ${range}`;
-  const failures = `${percent(shareOf(task))} of the attempts`;
+  const from = task.from ?? new Date(now() - RANGES_MS[range]).toISOString();
+  const ofSteps = task.step_tries ?? 0;
+  const attempts = task.failed - ofSteps;
+  const failures = `${percent(shareOf({ ...task, failed: attempts }))} of the attempts`;
   return [
     task.changes.length > 0 && h("div", { class: "callout" }, task.changes.map(changeLine)),
     h(
       "div",
       { class: "tiles" },
-      tile("Concluded", count(task.concluded), period, jobs({ status: "CONCLUDED" })),
-      tile("Failed attempts", count(task.failed), failures, jobs({ failed: "true" }), task.failed ? "bad" : ""),
-      tile("Died", count(task.dead), period, jobs({ status: "DEAD" }), task.dead ? "bad" : ""),
+      tile("Concluded", count(task.concluded), period, jobs({ status: "CONCLUDED", changed_from: from })),
+      tile(
+        "Failed attempts",
+        count(attempts),
+        failures,
+        jobs({ failed: "true", changed_from: from }),
+        attempts ? "bad" : "",
+      ),
+      ofSteps > 0 && tile("Failed tries of steps", count(ofSteps), period, to(["failures"], { search: type }), "bad"),
+      tile("Died", count(task.dead), period, jobs({ died_from: from }), task.dead ? "bad" : ""),
       tile("Waiting", count(task.depth), "now", jobs({ status: ["QUEUED", "SCHEDULED", "BLOCKED"] })),
     ),
   ];

@@ -8,7 +8,7 @@ import { taskLink } from "./job-parts.js";
 import { listing, most } from "./listing.js";
 import { keepFresh } from "./live.js";
 import { to } from "./router.js";
-import { fittingRange, ranges } from "./trends.js";
+import { fittingRange, ofAllTries, ranges } from "./trends.js";
 import { badge, complain, empty, head, table } from "./widgets.js";
 
 const EVERY_MS = 10_000;
@@ -17,16 +17,16 @@ const SPARK_HEIGHT = 22;
 const OTHERS = "";
 const COLUMNS = [
   { title: "Task", by: "name" },
-  { title: "Attempts over time", minor: true },
+  { title: "Tries over time", minor: true },
   { title: "Concluded", by: "concluded", number: true, minor: true },
-  { title: "Failed", by: "failed", number: true, minor: true },
-  { title: "Failing", by: "share", number: true },
+  { title: "Failed tries", by: "failed", number: true, minor: true },
+  { title: "Of all tries", by: "share", number: true },
   { title: "Waiting", by: "waiting", number: true, minor: true },
   { title: "Run: median, 95 %", by: "slowest", number: true },
   { title: "Wait: median, 95 %", by: "waited", number: true, minor: true },
 ];
 
-/** The share of a task's attempts that have failed. */
+/** The share of a task's tries that have failed. */
 export const shareOf = ({ failed, concluded }) => (failed ? failed / (failed + concluded) : 0);
 
 const urgencyOf = ({ changes }) => changes.reduce((total, { kind }) => total + (kind === "failing" ? 2 : 1), 0);
@@ -37,14 +37,14 @@ const ORDERS = {
   },
   name: { title: "By name", compare: () => 0 },
   concluded: { title: "Most concluded", compare: most((task) => task.concluded) },
-  failed: { title: "Most failed attempts", compare: most((task) => task.failed) },
+  failed: { title: "Most failed tries", compare: most((task) => task.failed) },
   share: { title: "Highest share of failures", compare: most(shareOf) },
   waiting: { title: "Most waiting", compare: most((task) => task.depth) },
   slowest: { title: "Slowest", compare: most((task) => task.run_seconds?.p95 ?? -1) },
   waited: { title: "Longest wait", compare: most((task) => task.wait_seconds?.p95 ?? -1) },
 };
 
-/** The tasks of a range, each with its `changes`. filter: {type} or {}. */
+/** The tasks of a range, each with its `changes`, and the start of the range in `from`. filter: {type} or {}. */
 export async function tasksOf(range, filter = {}) {
   const query = { ...filter, range, by: "type" };
   const { series, buckets } = await look("/history", { ...query, trend: true }).catch((error) => {
@@ -52,7 +52,12 @@ export async function tasksOf(range, filter = {}) {
     return look("/history", query); // Nodes before version 1.3 have no trends.
   });
   const dated = (change) => ({ ...change, since: buckets[change.at].at });
-  return series.map((task) => ({ ...task, type: task.type ?? OTHERS, changes: changesOf(task).map(dated) }));
+  return series.map((task) => ({
+    ...ofAllTries(task),
+    from: buckets[0].at,
+    type: task.type ?? OTHERS,
+    changes: changesOf(task).map(dated),
+  }));
 }
 
 export async function show(main, { query, signal, kept }) {
@@ -114,8 +119,9 @@ export function changeLine(change) {
   return h("p", { class: "change", "data-key": change.kind }, mark, " ", words);
 }
 
-/** A bar for each period: the concluded jobs, and above them the failed attempts. */
-function sparkline({ concluded, failed }) {
+/** A bar for each period: the concluded jobs, and above them the failed tries. */
+function sparkline({ concluded, failed: attempts, step_tries: ofSteps = [] }) {
+  const failed = attempts.map((number, at) => number + (ofSteps[at] ?? 0));
   const highest = Math.max(1, ...concluded.map((jobs, at) => jobs + failed[at]));
   const heightOf = (jobs) => (jobs ? Math.max(1.5, (SPARK_HEIGHT * jobs) / highest) : 0);
   const bar = (at, below, jobs) => (jobs ? `M${at + 0.5} ${SPARK_HEIGHT - heightOf(below)}v${-heightOf(jobs)}` : "");

@@ -1,24 +1,12 @@
-/**
- * A job's waits, attempts, steps, sleeps and children on one axis of time.
- *
- * A row has bars: {from, to, status, name, isWork, isOpen}, with times in milliseconds. No time is invented: where the
- * nodes no longer keep the history, the waits and attempts are missing, and a step is only a mark at its end.
- */
+/** A job with its steps and children as one tree on one axis of time, and beside it the details of the selected row. */
 
-import { h, svg } from "./dom.js";
-import { clock, count, many, now, span, words } from "./format.js";
-import { jobLink, stateOf, taskLink } from "./job-parts.js";
-import { card } from "./widgets.js";
+import { fill, h, icon } from "./dom.js";
+import { clock, many, span } from "./format.js";
+import { axisOf, ruler, track } from "./timeline-axis.js";
+import { jobRow } from "./timeline-rows.js";
 
-/** Of more steps and children, those in trouble and the longest get rows, and the others share one. */
-const ROWS_MAX = 16;
-/** If a job's life is this many times longer than its work, the times in which nothing ran are drawn shorter. */
-const IDLE_RATIO_MAX = 20;
-const WIDTH = 1_000;
-const BAR_WIDTH_MIN = 4;
-const FAILURES = ["retry", "retry_now", "give_up", "lose_lease", "lose_last_lease"];
-const FINISHED = ["CONCLUDED", "DEAD", "CANCELLED", "EXPIRED"];
-const TROUBLES = ["DEAD", "RETRYING"];
+/** How many reads run at once. The browser's other connections stay free for the rest of the page. */
+const READS_MAX = 4;
 const COLOURS = {
   QUEUED: "Waiting for a worker",
   SCHEDULED: "Sleeping, waiting or delayed",
@@ -27,213 +15,182 @@ const COLOURS = {
   CONCLUDED: "Succeeded",
   DEAD: "Failed",
   RETRYING: "Waiting for a retry",
-  CANCELLED: "Cancelled",
-  EXPIRED: "Expired",
+  UNKNOWN: "Not known",
 };
 
-const keyOf = (status, text) => h("span", { class: "legend-item" }, h("i", { "data-status": status }), text);
-const lengthOf = (bars) => bars.reduce((total, { from, to }) => total + to - from, 0);
-const spanOf = (bars) => span(lengthOf(bars) / 1000);
+/** Returns a function that draws {job, history, why}, always in the same card, which keeps what the user has unfolded. */
+export function timeline(signal) {
+  const card = h("section", { class: "card", "aria-label": "Timeline", "data-own": true });
+  /** round: counts the updates of the page. limits: how many children a step shows, by the key of its row. */
+  const tree = { read, round: 0, limits: new Map() };
+  const unfolded = new Map();
+  const reads = new Map();
+  let reading = 0;
+  let frame = 0;
+  let found = null;
+  let rows = [];
+  let focused = "root";
+  let selected = null;
 
-/** job: with its `reason`. steps: from `withStarts`. children: a page of a list without payloads. */
-export function timeline(job, history, steps, children) {
-  const changes = gapless(history);
-  const knownMs = history.forgotten ? Date.parse(changes[0]?.at ?? history.changes.at(-1).at) : -Infinity;
-  const own = ownBars(job, changes);
-  const [runs, waits] = [own.filter((bar) => bar.isWork), own.filter((bar) => !bar.isWork)];
-  const stepRows = steps.filter(isOfProgram).map((step) => stepRow(step, knownMs));
-  const childRows = children.jobs.map(childRow);
-  const present = waits.find((bar) => bar.isOpen);
-  const rows = [
-    waits.length > 0 && { key: "waits", label: "Waiting", bars: waits, note: spanOf(waits) },
-    runs.length > 0 && {
-      key: "runs",
-      label: `Running${runs.length > 1 ? `, ${runs.length} times` : ""}`,
-      bars: runs,
-      note: spanOf(runs),
-    },
-    ...fewest([...stepRows, ...childRows]),
-    present && {
-      key: "now",
-      label: h("b", {}, `Now: ${present.name}`),
-      bars: [present],
-      note: `${spanOf([present])} so far`,
-    },
-  ].filter(Boolean);
-  const bars = [...own, ...[...stepRows, ...childRows].flatMap((row) => row.bars)];
-  const axis = axisOf(Date.parse(job.created_at), bars);
-  const notes = [
-    axis.cuts.length > 0 && "Shaded times, in which nothing ran, are drawn shorter.",
-    stepRows.length > 0 && "Only the end of a step is stored, so its bar begins at the event before it.",
-    history.forgotten > 0 && `The oldest ${many(history.forgotten, "change")} are not kept, and are not drawn.`,
-    children.next && `Only the first ${many(childRows.length, "child", "children")} are drawn.`,
-  ].filter(Boolean);
-  const end = bars.some((bar) => bar.isOpen) ? "now" : clock(axis.endMs);
-  return card(
-    "Timeline",
-    span((axis.endMs - axis.startMs) / 1000),
-    h("p", { class: "lane-axis hint" }, h("span", {}, clock(axis.startMs)), h("span", {}, end)),
-    h(
-      "ol",
-      { class: "lanes" },
-      rows.map((row) => lane(row, axis)),
-    ),
-    h(
-      "p",
-      { class: "row lane-key" },
-      Object.entries(COLOURS).map(([status, text]) => bars.some((bar) => bar.status === status) && keyOf(status, text)),
-    ),
-    notes.length > 0 && h("p", { class: "hint foot-note" }, notes.join(" ")),
-  );
-}
-
-/** The stored steps, each with `beganMs`: when something last happened to the job before the step has ended. */
-export function withStarts(steps, changes) {
-  // A step follows the hand-out of the same millisecond; other changes of that time follow the step.
-  const timeOf = (one) => Date.parse(one.at) - (one.event === "hand_out" ? 0.5 : 0);
-  const times = [...changes, ...steps].map(timeOf).sort((one, other) => one - other);
-  return steps.map((step) => {
-    // The end of a wait, which no attempt has stored, precedes that hand-out: it is its cause.
-    const endMs = Date.parse(step.at) - (step.attempt ? 0 : 0.5);
-    return { ...step, beganMs: times.findLast((time) => time < endMs) };
-  });
-}
-
-/** The newest changes, between which none is missing. Of the older ones, the nodes keep only the enqueue and errors. */
-function gapless({ changes, forgotten }) {
-  if (!forgotten) return changes;
-  const first = changes.findIndex((change, at) => at > 0 && !change.error && !FAILURES.includes(change.event));
-  return first < 0 ? changes.slice(-1) : changes.slice(first);
-}
-
-/** One bar for each time in which the job has kept a status. */
-function ownBars(job, changes) {
-  const moves = changes.filter((change, at) => change.status !== changes[at - 1]?.status);
-  return moves.flatMap((move, at) => {
-    if (FINISHED.includes(move.status)) return [];
-    const next = moves[at + 1];
-    const from = Date.parse(move.at);
-    const bar = { from, to: next ? Date.parse(next.at) : Math.max(from, now()), isOpen: !next };
-    if (move.status === "IN_PROGRESS") return { ...bar, ...attemptOf(move, next), isWork: true };
-    return { ...bar, ...(next ? pastWait(move) : presentWait(job)) };
-  });
-}
-
-function attemptOf({ attempt }, end) {
-  if (FAILURES.includes(end?.event)) return { status: "DEAD", name: `Attempt ${attempt} failed` };
-  return { status: end?.event === "conclude" ? "CONCLUDED" : "IN_PROGRESS", name: `Attempt ${attempt}` };
-}
-
-function pastWait({ status, event }) {
-  if (event === "retry") return { status: "RETRYING", name: "Waited for the retry" };
-  return {
-    status,
-    name: { QUEUED: "Waited for a worker", BLOCKED: "Blocked" }[status] ?? "Slept, waited or was delayed",
-  };
-}
-
-function presentWait(job) {
-  const [status, name = words(status)] = stateOf(job);
-  return { status, name: job.waiting_for ? `${name} (${job.waiting_for})` : name };
-}
-
-/** Two steps only record that children were added, and that their outcomes were read. */
-const isOfProgram = (step) => !step.has_children && !step.name.endsWith("#gathered");
-
-function stepRow({ name, at, attempt, error, beganMs }, knownMs) {
-  const to = Date.parse(at);
-  const isKnown = beganMs >= knownMs - 1;
-  const outcome = attempt ? "CONCLUDED" : "SCHEDULED";
-  const bar = { from: isKnown ? Math.ceil(beganMs) : to, to, status: error === undefined ? outcome : "DEAD", name };
-  return { key: `step ${name}`, kind: "steps", label: name, bars: [bar], note: isKnown ? spanOf([bar]) : "–" };
-}
-
-function childRow(child) {
-  const [status, name = words(status)] = stateOf(child);
-  const from = Date.parse(child.created_at);
-  const isOpen = !child.finished_at;
-  const to = isOpen ? Math.max(from, now()) : Date.parse(child.finished_at);
-  const startedMs = child.started_at ? Date.parse(child.started_at) : from;
-  const last = {
-    from: startedMs,
-    to,
-    status,
-    name: `#${child.id}: ${name}`,
-    isWork: Boolean(child.started_at),
-    isOpen,
-  };
-  const before = { from, to: startedMs, status: "QUEUED", name: `#${child.id}: before its last attempt` };
-  const label = [jobLink(child.id), " ", taskLink(child.type, { class: "plain-link" })];
-  const note = child.status === "CONCLUDED" ? spanOf([last]) : name;
-  return { key: `job ${child.id}`, kind: "children", label, bars: startedMs > from ? [before, last] : [last], note };
-}
-
-/** At most `ROWS_MAX` of these rows in the order of time, and one more row for the other rows of each kind. */
-function fewest(rows) {
-  const rankOf = ({ bars }) => (TROUBLES.includes(bars.at(-1).status) ? 2 : Number(Boolean(bars.at(-1).isOpen)));
-  const ranked = rows.toSorted(
-    (a, b) => rankOf(b) - rankOf(a) || lengthOf(b.bars.slice(-1)) - lengthOf(a.bars.slice(-1)),
-  );
-  const shown = new Set(rows.length > ROWS_MAX + 2 ? ranked.slice(0, ROWS_MAX) : rows);
-  const others = Map.groupBy(
-    rows.filter((row) => !shown.has(row)),
-    (row) => row.kind,
-  );
-  const joined = [...others].map(([kind, group]) => ({
-    key: kind,
-    label: h(
-      "span",
-      { class: "hint" },
-      `${count(group.length)} other ${group.length === 1 ? { steps: "step", children: "child" }[kind] : kind}`,
-    ),
-    bars: group.map((row) => row.bars.at(-1)).sort((a, b) => a.from - b.from),
-    note: "",
-  }));
-  return [...rows.filter((row) => shown.has(row)).sort((a, b) => a.bars[0].from - b.bars[0].from), ...joined];
-}
-
-/** {startMs, endMs, cuts, place}. `place` turns a time into a position, and `cuts` are the times that it shortens. */
-function axisOf(startMs, bars) {
-  const endMs = bars.reduce((latest, bar) => Math.max(latest, bar.to), startMs);
-  const idle = [];
-  let reachedMs = startMs;
-  for (const { from, to } of [
-    ...bars.filter((bar) => bar.isWork).sort((a, b) => a.from - b.from),
-    { from: endMs, to: endMs },
-  ]) {
-    if (from > reachedMs) idle.push({ from: reachedMs, to: from });
-    reachedMs = Math.max(reachedMs, to);
+  /** The last value that `load` gave for `key`. A new `version` loads it again, and then draws the tree. */
+  function read(key, version, load) {
+    const known = reads.get(key) ?? {};
+    const wanted = JSON.stringify(version);
+    const isDue = known.version !== wanted && !known.isLoading && known.failedRound !== tree.round;
+    if (isDue && reading < READS_MAX) {
+      reads.set(key, { ...known, isLoading: true });
+      reading += 1;
+      load()
+        .then((value) => reads.set(key, { value, version: wanted }))
+        .catch(() => reads.set(key, { ...known, failedRound: tree.round }))
+        .finally(() => {
+          reading -= 1;
+          if (!frame) frame = requestAnimationFrame(draw);
+        });
+    }
+    return known.value;
   }
-  const workMs = endMs - startMs - lengthOf(idle);
-  const isMostlyIdle = workMs > 0 && endMs - startMs > IDLE_RATIO_MAX * workMs;
-  const cutMs = workMs / 2;
-  const cuts = isMostlyIdle ? idle.filter(({ from, to }) => to - from > cutMs) : [];
-  const savedMs = (ms, { from, to }) => Math.min(Math.max(ms - from, 0), to - from) * (1 - cutMs / (to - from));
-  const drawnMs = (ms) => cuts.reduce((left, cut) => left - savedMs(ms, cut), ms - startMs);
-  const wholeMs = drawnMs(endMs) || 1;
-  return { startMs, endMs, cuts, place: (ms) => ((WIDTH - BAR_WIDTH_MIN) * drawnMs(ms)) / wholeMs };
+
+  function flattened(row, level, parent) {
+    const isOpen = Boolean(row.below && (unfolded.get(row.key) ?? row.startsOpen));
+    const below = isOpen ? row.below().flatMap((each) => flattened(each, level + 1, row.key)) : [];
+    return [{ ...row, level, parent, isOpen }, ...below];
+  }
+
+  function draw() {
+    frame = 0;
+    if (signal.aborted) return;
+    const hadFocus = document.activeElement?.matches(".lanes > li");
+    rows = flattened(jobRow(found, tree), 1, null);
+    if (!rows.some(({ key }) => key === focused)) focused = "root";
+    const bars = rows.flatMap((row) => row.bars);
+    const axis = axisOf(Date.parse(found.job.created_at), bars);
+    const chosen = rows.find(({ key, details }) => key === selected && details);
+    const period = `${span((axis.endMs - axis.startMs) / 1000)} from ${clock(axis.startMs)}`;
+    const lanes = rows.map((row) => lane(row, axis));
+    fill(
+      card,
+      h("div", { class: "card-head" }, h("h2", {}, "Timeline"), h("span", { class: "hint" }, period)),
+      h(
+        "div",
+        { class: "tree" },
+        h(
+          "div",
+          { class: "tree-rows" },
+          h("div", { class: "lane-axis" }, ruler(axis)),
+          h("ol", { class: "lanes", role: "tree", "aria-label": "Steps and children", onkeydown }, lanes),
+        ),
+        chosen && panel(chosen),
+      ),
+      legend(bars, axis, found),
+    );
+    if (hadFocus) focus({ preventScroll: true });
+  }
+
+  const focus = (options) => card.querySelector('.lanes > [tabindex="0"]').focus(options);
+
+  function lane(row, axis) {
+    const attributes = {
+      role: "treeitem",
+      class: row.action && "lane-action",
+      "data-key": row.key,
+      "aria-level": row.level,
+      "aria-expanded": Boolean(row.below) && String(row.isOpen),
+      "aria-selected": String(row.key === selected),
+      tabindex: row.key === focused ? "0" : "-1",
+      onclick: (event) => (row.below && event.target.closest(".lane-fold") ? fold(row) : activate(row)),
+    };
+    const indents = Array.from({ length: row.level - 1 }, () => h("span", { class: "lane-indent" }));
+    const name = [
+      h("span", { class: "lane-fold" }, Boolean(row.below) && icon("next")),
+      row.status && h("i", { "data-status": row.status }),
+      h("span", { class: "lane-name", title: row.label }, row.label),
+    ];
+    const note = h("span", { class: "lane-note", title: row.note }, row.note);
+    return h("li", attributes, h("span", { class: "lane-head" }, indents, name), track(row.bars, axis), note);
+  }
+
+  function panel(row) {
+    const closer = h(
+      "button",
+      { type: "button", class: "plain", "aria-label": "Close", onclick: close },
+      icon("close"),
+    );
+    return h(
+      "section",
+      { class: "tree-details", "aria-label": "Selected row", "data-key": row.key, tabindex: "0" },
+      h("div", { class: "card-head" }, h("h3", {}, row.label), closer),
+      row.details(),
+    );
+  }
+
+  /** Open details follow the focus. */
+  function moveTo(key = focused) {
+    focused = key;
+    selected &&= key;
+    draw();
+    focus();
+  }
+
+  function close() {
+    selected = null;
+    moveTo();
+  }
+
+  function fold(row) {
+    unfolded.set(row.key, !row.isOpen);
+    moveTo(row.key);
+  }
+
+  function activate(row) {
+    row.action?.();
+    const isSecondClick = row.key === selected || !row.details;
+    unfolded.set(row.key, !(row.isOpen && isSecondClick));
+    if (row.details) selected = row.key;
+    moveTo(row.key);
+  }
+
+  function onkeydown(event) {
+    const at = rows.findIndex(({ key }) => key === event.target.dataset.key);
+    const row = rows[at];
+    const act = {
+      ArrowDown: () => moveTo(rows[at + 1]?.key),
+      ArrowUp: () => moveTo(rows[at - 1]?.key),
+      ArrowRight: () => row.below && (row.isOpen ? moveTo(rows[at + 1]?.key) : fold(row)),
+      ArrowLeft: () => (row.isOpen ? fold(row) : moveTo(row.parent ?? row.key)),
+      Home: () => moveTo("root"),
+      End: () => moveTo(rows.at(-1).key),
+      Enter: () => activate(row),
+      " ": () => activate(row),
+      Escape: close,
+    }[event.key];
+    if (!act || event.altKey || event.ctrlKey || event.metaKey) return;
+    event.preventDefault();
+    act();
+  }
+
+  return (newest) => {
+    found = newest;
+    tree.round += 1;
+    draw();
+    return card;
+  };
 }
 
-function lane({ key, label, bars, note }, { cuts, place }) {
-  const box = ({ from, to }) => ({ x: place(from), width: Math.max(BAR_WIDTH_MIN, place(to) - place(from)) });
-  const drawn = (bar) =>
-    svg(
-      "rect",
-      { ...box(bar), y: 6, height: 12, "data-status": bar.status, class: bar.isOpen && "open" },
-      svg("title", {}, `${bar.name}: ${spanOf([bar])}, from ${clock(bar.from)}`),
-    );
-  // Of a thousand bars, those that would lie exactly on another one are left out.
-  const visible = new Map(bars.map((bar) => [[bar.status, ...Object.values(box(bar)).map(Math.round)].join(), bar]));
+function legend(bars, { cuts }, { job, history }) {
+  const used = Object.entries(COLOURS).filter(([status]) => bars.some((bar) => bar.status === status));
+  const keys = used.map(([status, text]) =>
+    h("span", { class: "legend-item" }, h("i", { "data-status": status }), text),
+  );
+  const notes = [
+    cuts.length > 0 && "Shaded times are drawn shorter.",
+    job.steps && "Only the end of a step is stored, so its bar begins at the event before it.",
+    history.forgotten > 0 && `The oldest ${many(history.forgotten, "change")} are not kept.`,
+  ];
   return h(
-    "li",
-    { "data-key": key },
-    h("span", { class: "lane-name" }, label),
-    svg(
-      "svg",
-      { viewBox: `0 0 ${WIDTH} 24`, preserveAspectRatio: "none", "aria-hidden": "true" },
-      cuts.map((cut) => svg("rect", { ...box(cut), height: 24, class: "cut" })),
-      [...visible.values()].map(drawn),
-    ),
-    h("span", { class: "lane-note hint" }, note),
+    "p",
+    { class: "row lane-key foot-note" },
+    keys,
+    h("span", { class: "hint" }, notes.filter(Boolean).join(" ")),
   );
 }

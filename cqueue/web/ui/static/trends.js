@@ -29,6 +29,9 @@ export async function fittingRange(query) {
   return buckets.slice(0, -6).some(hasJobs) ? "day" : "hour";
 }
 
+/** The figures of a bucket or series as the page shows them: with the failed tries of steps, and with all runs of a job. */
+export const ofAllTries = (one) => ({ ...one, failed: one.failed + (one.step_tries ?? 0), run_seconds: one.total_run_seconds ?? one.run_seconds });
+
 const hasJobs = (bucket) => bucket.enqueued || bucket.concluded || bucket.failed || bucket.depth;
 
 /** Links to the ranges of a view. query: what else its address has. */
@@ -58,7 +61,7 @@ export function trends(filter, range, signal) {
   function draw({ buckets: all, step_seconds: step }) {
     // A new cluster has no figures from before its first job.
     const first = all.findIndex(hasJobs);
-    const buckets = all.slice(Math.max(0, Math.min(first, all.length - SHOWN_MIN)));
+    const buckets = all.slice(Math.max(0, Math.min(first, all.length - SHOWN_MIN))).map(ofAllTries);
     const time = buckets.map((one) => Date.parse(one.at) / 1000);
     // The last bucket is not over yet; at its start it says little.
     const seconds = time.map((at) => Math.min(step, now() / 1000 - at));
@@ -97,7 +100,7 @@ function slowest(buckets, name, range) {
     if (seconds !== undefined && seconds !== null) worst.set(fromMs, Math.max(seconds, worst.get(fromMs) ?? 0));
   }
   const [found] = [...worst].sort(([, one], [, other]) => other - one);
-  if (!found) return "No jobs ran.";
+  if (!found) return name === "run_seconds" ? "No job was concluded." : "No run has ended.";
   const [fromMs, seconds] = found;
   const day = new Date(fromMs).toDateString() === new Date(now()).toDateString() ? (range === "day" ? "today, " : "") : "yesterday, ";
   const times = range === "day" ? `${CLOCK.format(fromMs)} to ${CLOCK.format(fromMs + stepMs)}` : CLOCK.format(fromMs);
