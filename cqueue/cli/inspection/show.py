@@ -265,7 +265,7 @@ def list_(
     if is_preview:  # only such a list says why a job is SCHEDULED
         wanted["preview"] = True
     columns = ("id", "status", "queue", "type", "attempt", "created", "error" if errors else "payload")
-    last = _preview_of if is_preview else partial(value_of, name="last_error" if errors else "payload")
+    last = _preview_of if is_preview else _error_of if errors else partial(value_of, name="payload")
     more = False
     with connect(nodes) as client:
         if count:
@@ -283,6 +283,11 @@ def list_(
             )
     if more:
         output.words("more jobs match: use --limit N or --all")
+
+
+def _error_of(job: Job) -> Any:
+    """The main line of a job's newest error, which may be that of a step."""
+    return (job.tries and job.tries.error) or value_of(job, "last_error")
 
 
 def _preview_of(job: Job) -> Any:

@@ -117,7 +117,7 @@ def test_a_step_whose_child_fails_is_not_shown_as_done(q, open_page):
     q.release(q.dequeue(), children="pack", enqueue=[{"backoff": {"seconds": 1_800}}])
     q.fail(q.dequeue(), error="no bin")
     page = open_page(f"http://{q.address}/ui#/jobs/1")
-    expect(page.locator(".steps li")).to_have_attribute("data-status", "RETRYING")
+    expect(page.get_by_role("treeitem", level=2).locator("i")).to_have_attribute("data-status", "RETRYING")
     expect(page.locator(".lane-key [data-status=RETRYING]")).to_be_visible()
 
 

@@ -23,16 +23,16 @@ MARKED = """async ({ jobs, share, seconds, from = 0, to = 0, tasks }) => {
   const normal = () => Math.sqrt(-2 * Math.log(random())) * Math.cos(2 * Math.PI * random());
   const marked = { failing: 0, slower: 0 };
   for (let task = 0; task < tasks; task++) {
-    const trend = { concluded: [], failed: [], run_seconds: [] };
+    const trend = { concluded: [], failed_jobs: [], run_seconds: [] };
     for (let at = 0; at < 48; at++) {
       const changed = Number(at >= from && at < to);
       const runs = Array.from({ length: Math.round(2 * jobs * random()) }, () => seconds[changed] * Math.exp(normal()));
       const good = runs.filter(() => random() >= share[changed]).sort((one, other) => one - other);
       trend.concluded.push(good.length);
-      trend.failed.push(runs.length - good.length);
+      trend.failed_jobs.push(runs.length - good.length);
       trend.run_seconds.push(good[good.length >> 1] ?? 0);
     }
-    for (const { kind } of changesOf({ enqueued: 48 * jobs, trend })) marked[kind]++;
+    for (const { kind } of changesOf({ trend })) marked[kind]++;
   }
   return [marked.failing, marked.slower];
 }"""

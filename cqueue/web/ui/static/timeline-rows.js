@@ -86,15 +86,16 @@ function gatherRow({ job, why }, step, key, tree) {
   const tally = why.gathers[step.name];
   const filter = { parent_id: job.id, gather: step.name };
   return {
-    status: statusOf(tally),
+    status: statusOf(tally, why.failing_child && job.waiting_for === step.name),
     note: tallied(tally),
     details: () => ofChildren(step, tally, filter),
     below: may("GET /jobs") && (() => childRows(filter, tally, key, tree)),
   };
 }
 
-function statusOf({ total, concluded, failed, unfinished }) {
+function statusOf({ total, concluded, failed, unfinished }, isHeldUp) {
   if (failed > 0) return "DEAD";
+  if (isHeldUp) return "RETRYING";
   if (unfinished > 0) return "SCHEDULED";
   return concluded === total ? "CONCLUDED" : "UNKNOWN";
 }
