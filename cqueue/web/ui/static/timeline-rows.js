@@ -6,6 +6,7 @@
  */
 
 import { look, looked } from "./api.js";
+import { childrenOf } from "./children.js";
 import { count, many, tallied, UNTYPED, words } from "./format.js";
 import { duration, stateOf } from "./job-parts.js";
 import { parsed } from "./json.js";
@@ -112,24 +113,6 @@ function childRows(filter, tally, key, tree) {
   const label = next ? `Show more of ${count(left)} others` : `List all ${count(tally.total)}`;
   const action = () => (next ? tree.limits.set(key, next) : go(["jobs"], filter));
   return [...rows, { key: `more ${key}`, label, bars: [], action }];
-}
-
-/** The first children of a step. If there are more, those in trouble come first, and then the running ones. */
-async function childrenOf(filter, { total, failed, unfinished }, limit) {
-  const list = async (which) => (await look("/jobs", { ...filter, ...which, limit, payload: false })).jobs;
-  if (total <= limit) return list({});
-  const wanted = [
-    unfinished > 0 && [{ failing: true }, { parked: true }],
-    failed > 0 && [{ died: true }, { status: ["CANCELLED", "EXPIRED"] }],
-    unfinished > 0 && { status: "IN_PROGRESS" },
-  ];
-  // An older node lacks the filter `failing`.
-  const first = wanted
-    .filter(Boolean)
-    .flat()
-    .map((which) => list(which).catch(() => []));
-  const jobs = (await Promise.all([...first, list({})])).flat();
-  return [...new Map(jobs.map((job) => [job.id, job])).values()].slice(0, limit);
 }
 
 function childRow(listed, tree) {
