@@ -197,3 +197,11 @@ def test_a_group_of_level_12_keeps_its_jobs_and_gets_no_new_ones():
 )
 def test_any_json_can_be_the_error_of_a_step(error, line, is_poll):
     assert read_step_error(json.dumps(error).encode()) == (line, 0, is_poll)
+
+
+def test_beyond_the_limit_of_groups_a_queue_can_lose_its_only_group(queue, limit):
+    limit(FAILURES_MAX=1)
+    for name in ("first", "second"):
+        queue.enqueue("order", queue=name)
+        queue.fail(*queue.dequeue_ids(queues=(name,)), error=LINE)
+    assert [group.queues for group in groups(queue)] == [["second"]]
