@@ -40,11 +40,12 @@ def note_steps(state: State, job: Job, before: Tries, *, has_progress: bool, fai
     tries = recovered(before) if has_progress and before.is_failing else before
     if before.is_failing or failed:
         state.jobs.mark(job.id, state.index)
-    if not state.rules.jobs_record_tries or state.statistics is None:
+    if not state.rules.jobs_record_tries:
         return
     for name in failed:
         tries = _with_failure(state, job, tries, name)
-        state.statistics.step_failed(job, failed_step(job, name).group(job.type), state.now_ms, state.rules)
+        if state.statistics is not None:
+            state.statistics.step_failed(job, failed_step(job, name).group(job.type), state.now_ms, state.rules)
     if tries is not before:
         job.with_details().tries = tries
 

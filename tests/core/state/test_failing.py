@@ -205,3 +205,12 @@ def test_beyond_the_limit_of_groups_a_queue_can_lose_its_only_group(queue, limit
         queue.enqueue("order", queue=name)
         queue.fail(*queue.dequeue_ids(queues=(name,)), error=LINE)
     assert [group.queues for group in groups(queue)] == [["second"]]
+
+
+def test_a_step_is_failing_before_an_upgraded_cluster_has_statistics():
+    queue = Driver(1)
+    queue.enqueue("order")
+    queue.dequeue()
+    queue.level = LEVEL
+    fail_step(queue)
+    assert (ids(queue, is_failing=True), groups(queue)) == ([1], [])

@@ -8,7 +8,7 @@ const IDLE_RATIO_MAX = 20;
 const WIDTH = 1_000;
 const BAR_WIDTH_MIN = 5;
 /** Leaves room for the label of each tick, also on a phone. */
-const TICK_GAP_MIN = 170;
+const TICK_GAP_MIN = 230;
 const TICKS_MS = [
   [1, [1, 2, 5, 10, 20, 50, 100, 200, 500]],
   [1_000, [1, 2, 5, 10, 15, 30]],
