@@ -20,6 +20,7 @@ from cqueue import logs
 from cqueue.node.ipc import ADD, TRANSFER, Change, Failure, Order
 from cqueue.raft.clock import Clock
 from cqueue.raft.configuration import CatchUp, forced_term
+from cqueue.raft.giving_way import GivingWay
 from cqueue.raft.membership import Membership
 from cqueue.raft.origins import Origins
 from cqueue.raft.pysyncobj_base import Peer, Timing
@@ -68,6 +69,7 @@ class MemberChanges:
     _change: the change under way, or None. _removed: {removed node: until when it receives the log}.
     _outcomes: {order's key: its outcome}, for the latest orders of this leader.
     _leaving: whether this node is shutting down. _gives_up: whether it leads, but is behind its disk.
+    giving_way: names a successor while this leader's links are slow.
     """
 
     def __init__(self, raft: Membership, origins: Origins, writer: Writer, clock: Clock, timing: Timing) -> None:
@@ -76,6 +78,7 @@ class MemberChanges:
         self._writer = writer
         self._clock = clock
         self._timing = timing
+        self.giving_way = GivingWay(raft, clock, timing)
         self._change: _Change | None = None
         self._removed: dict[Peer, float] = {}
         self._outcomes: dict[tuple[str, int, int], Failure | None] = {}
@@ -91,6 +94,7 @@ class MemberChanges:
         """Forget the orders of an earlier term, before this node begins to lead."""
         self._abandon_change()
         self._outcomes.clear()
+        self.giving_way.on_elected()
 
     # -- changes, on the leader ----------------------------------------------------------------
 
@@ -122,6 +126,7 @@ class MemberChanges:
             under_way = f"another change is in progress: {change.verb} {change.node or 'leadership'}"
             done(Failure("change_in_progress", under_way, 1))
         elif not self._raft.has_uncommitted():  # else an entry must be committed first; the order will be sent again
+            self.giving_way.successor = None
             self._begin(_Change(order, key, done, self._clock.monotonic_s() + order.wait_ms / 1000))
 
     @property
@@ -152,6 +157,7 @@ class MemberChanges:
     def advance(self) -> None:
         """Continue the change under way; give it up if this node no longer leads."""
         self._check_disk()
+        self._check_links()
         if not self._raft.is_leader:
             self._abandon_change()
             return
@@ -300,7 +306,15 @@ class MemberChanges:
     @property
     def is_handing_over(self) -> bool:
         """Whether proposals are refused, so that another member can catch up and take over (Raft 3.10)."""
-        return self._leaving or self._gives_up or (self._change is not None and self._change.hands_over)
+        if self._leaving or self._gives_up or self.giving_way.successor is not None:
+            return True
+        return self._change is not None and self._change.hands_over
+
+    def _check_links(self) -> None:
+        """Hand leadership over while this node's links are slow, and another member may have faster links."""
+        self.giving_way.advance(may_begin=not self.is_busy)
+        if self.giving_way.successor is not None:
+            self._hand_over(self.giving_way.successor)
 
     def _check_disk(self) -> None:
         """Hand leadership over while this node is behind its disk."""

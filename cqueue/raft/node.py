@@ -26,6 +26,7 @@ from cqueue.raft.clock import Clock, LeaderClock
 from cqueue.raft.compaction import COMPACT_BYTES, TRAILING_ENTRIES, LogCompaction
 from cqueue.raft.configuration import MEMBERS, ORIGINS_LEVEL, Configuration, Origin, short_digest, single_log_name
 from cqueue.raft.elections import Recovery
+from cqueue.raft.giving_way import GIVING_WAY
 from cqueue.raft.held_proposals import HeldProposals, Proposal
 from cqueue.raft.lag import Lag
 from cqueue.raft.member_changes import MemberChanges
@@ -166,6 +167,7 @@ class Consensus(Membership):
         # The parts have to exist before PySyncObj's constructor runs, because it reads every property.
         self.origins = Origins(self, journal, self._first, repair)
         self.changes = MemberChanges(self, self.origins, journal.writer, clock, timing)
+        self._checks[GIVING_WAY] = self.changes.giving_way.on_message
         # PySyncObj's own clock, the kernel's raw one, drifts from the monotonic clock.
         pysyncobj_module.monotonicTime = clock.monotonic_s
         with _replaced_parts(journal):
@@ -492,6 +494,15 @@ class Consensus(Membership):
         self._held = HeldProposals()
         super()._become_leader()
         self.outages.on_elected(is_new_cluster=is_new_cluster)
+
+    def _learn_time(self, node: Peer, message: Message) -> None:
+        super()._learn_time(node, message)
+        if self.is_leader and self._is_time_unused() and self._leader_clock.catch_up([peer.id for peer in self._peers]):
+            self.outages.end_outage()
+
+    def _is_time_unused(self) -> bool:
+        """Whether no entry can have begun a lease or a delay since all nodes were down, which a jump would shorten."""
+        return self._time_started_term == self.term and not self.outages.has_stamped
 
     def _note_leader(self, node: Peer, message: Message) -> None:
         self.origins.on_leader_message(node)

@@ -30,6 +30,7 @@ class Outages:
     silence_s_max: the longest silence of a leader that is no outage.
     served_ms: the log time at which a leader last worked, as far as this node knows; 0 after a start. The rest of a
         running grace period is subtracted, so that the next leader grants it even if the outage was never committed.
+    has_stamped: whether this node has given an entry its time since the node started.
     _grace_ends_ms: when the grace period ends that this node has begun as leader.
     _served_s: on the leader, when a majority had last answered, on the monotonic clock.
     _outage: the outage that this leader has not logged yet. An idle cluster logs nothing.
@@ -43,6 +44,7 @@ class Outages:
     ) -> None:
         self.silence_s_max = heartbeat_s + SILENCE_S
         self.served_ms = 0
+        self.has_stamped = False
         self._clock = clock
         self._leader_clock = leader_clock
         self._answered_s = answered_s
@@ -59,7 +61,7 @@ class Outages:
         """This node has become the leader, which ends an outage unless the cluster has never served."""
         self._served_s, self._outage = self._clock.monotonic_s(), None
         if not is_new_cluster:
-            self._end_outage()
+            self.end_outage()
 
     def note_service(self) -> None:
         """On the leader: record until when a majority has answered, and notice if that ends a silence."""
@@ -67,11 +69,12 @@ class Outages:
         served_s = self._answered_s(now_s)
         if served_s > self._served_s:
             if served_s - self._served_s > self.silence_s_max:
-                self._end_outage()
+                self.end_outage()
             served_ms = self._leader_clock.now_ms() - int((now_s - served_s) * 1000)
             self._served_s, self.served_ms = served_s, served_ms - max(self._grace_ends_ms - served_ms, 0)
 
-    def _end_outage(self) -> None:
+    def end_outage(self) -> None:
+        """On the leader: count the time since the last service as an outage, whose grace period begins now."""
         now_ms = self._leader_clock.now_ms()
         length_ms = min(max(now_ms - self.served_ms, 0), constants.GRACE_MS_MAX)
         self._outage = Outage(now_ms, length_ms)
@@ -90,6 +93,7 @@ class Outages:
         An outage that is not logged yet comes first.
         """
         now_ms = self._leader_clock.now_ms()
+        self.has_stamped = True
         entries = []
         if self._outage is not None:
             # The leader may have slowed the log's time down since.

@@ -34,8 +34,26 @@ class SignsOfLife(LogReplication):
 
     def _bear_with_full_links(self) -> None:
         """Count the peers as alive whose slow message has only paused."""
-        for peer in self._transport.slow_links.full(self._clock.monotonic_s()):
+        for peer in self.full_links():
             self._note_progress(Peer(peer))
+
+    def full_links(self) -> list[str]:
+        """The ids of the peers on whose links a slow message is under way, or was a moment ago."""
+        return self._transport.slow_links.full(self._clock.monotonic_s())
+
+    def connected_voters(self) -> list[str]:
+        """On the leader: the ids of the other members that are connected and may vote, the longest log first."""
+        voters = [peer for peer in self._peers & self._connected if not self._recovering.get(peer)]
+        return [peer.id for peer in sorted(voters, key=lambda peer: (-self._match_index[peer], peer.id))]
+
+    def is_behind_links(self) -> bool:
+        """On the leader: whether each commit needs a full link, while the other members are a majority alone."""
+        full = self.full_links()
+        if not full:
+            return False
+        voters = self.connected_voters()
+        free = [member for member in voters if member not in full]
+        return self._is_majority(len(voters)) and not self._is_majority(len(free) + 1)
 
     def _note_leader(self, node: Peer, message: Message) -> None:
         super()._note_leader(node, message)

@@ -32,6 +32,7 @@ from cqueue.raft.configuration import Configuration, decode_members, majority
 from cqueue.raft.elections import Elections, Place, Recovery
 from cqueue.raft.file_log_store import FileStore
 from cqueue.raft.forced_bootstrap import Histories
+from cqueue.raft.giving_way import GivingWay
 from cqueue.raft.held_proposals import HeldProposals
 from cqueue.raft.log_replication import LogReplication
 from cqueue.raft.member_changes import MemberChanges
@@ -349,6 +350,11 @@ _REPLACEMENTS: Final[dict[str, tuple[Any, str, Any]]] = {
     "synced-is-told": (LogReplication, "_on_synced", _always(False)),
     "tail-behind-snapshot": (Journal, "start_over", _start_over_empty),
     "terms-of-its-own": (member_changes, "forced_term", lambda term, _node_id, _wall_ms: term),
+    "one-turn-each": (GivingWay, "on_message", _always(False)),
+    "slow-leader-gives-way": (SignsOfLife, "is_behind_links", _always(False)),
+    "third-clock-awaited": (LeaderClock, "awaits_clocks", _always(False)),
+    "third-clock-counts": (LeaderClock, "catch_up", _always(False)),
+    "used-time-stays": (Consensus, "_is_time_unused", _always(True)),
     "time-continues": (LeaderClock, "lead", _start_from_wall_clock),
     "time-from-voters": (Elections, "_on_pre_vote_granted", _ignore_time_of_voter),
     "truncated-is-unwritten": (Journal, "_forget_stored", _always(None)),

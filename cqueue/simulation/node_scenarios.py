@@ -8,6 +8,7 @@ from shutil import rmtree
 from cqueue.core.types.feature_level import V0_3
 from cqueue.node import ipc
 from cqueue.node.ipc import ADD, REMOVE, Order
+from cqueue.raft.clock import AWAIT_CLOCKS_S
 from cqueue.raft.configuration import MEMBERS, decode_members
 from cqueue.raft.data_directory import JOURNAL
 from cqueue.raft.log_replication import PIECE_BYTES
@@ -243,10 +244,58 @@ def full_restart_with_a_wrong_clock(stage: Stage, n1: str, n2: str, n3: str) -> 
     stage.cluster.nodes[n3].clock.far_ms = 365 * 86_400_000
     for node_id in (n2, n3):
         stage.cluster.start(node_id)
+    stage.run(AWAIT_CLOCKS_S)
     stage.lead(n3)
     stage.write_through(n3)
     jump_ms = abs(stage.node(n3).now_ms() - before_ms)
     stage.expect("the log's time is that of a right clock", lambda: jump_ms < 3 * SKEW_MS_MAX)
+
+
+def _restart_with_a_late_clock(stage: Stage, late: str, right: str) -> None:
+    """All nodes were down for eight hours. Two of them start, one with a clock that is two hours late."""
+    for node_id, node in stage.cluster.nodes.items():
+        stage.cluster.crash(node_id, wipe=False)
+        node.clock.far_ms = (6 if node_id == late else 8) * 3_600_000
+    stage.cluster.start(late)
+    stage.cluster.start(right)
+
+
+def _has_right_time(stage: Stage, right: str) -> bool:
+    log_ms = stage.node(right).log_ms or 0
+    return abs(log_ms - stage.cluster.nodes[right].clock.wall_ms()) < 3 * SKEW_MS_MAX
+
+
+@scenario("third-clock-awaited", Setup(3))
+def third_clock_comes_soon(stage: Stage, n1: str, n2: str, n3: str) -> None:
+    """After a full restart with one late clock, a client is there at once, and the third node after some seconds."""
+    _restart_with_a_late_clock(stage, n1, n2)
+    for _ in range(4):
+        stage.write(n2)
+        stage.run(1.0)
+    stage.cluster.start(n3)
+    stage.expect("the log's time is that of the right clocks", lambda: _has_right_time(stage, n2), 5.0)
+
+
+@scenario("third-clock-counts", Setup(3))
+def third_clock_comes_late(stage: Stage, n1: str, n2: str, n3: str) -> None:
+    """After a full restart with one late clock, the third node comes after the election, but before any client."""
+    _restart_with_a_late_clock(stage, n1, n2)
+    stage.reach(lambda: stage.node(n2).is_current, AWAIT_CLOCKS_S + 5)
+    stage.cluster.start(n3)
+    stage.expect("the log's time is that of the right clocks", lambda: _has_right_time(stage, n2), 5.0)
+    stage.write_through(n3)
+
+
+@scenario("used-time-stays", Setup(3))
+def third_clock_comes_after_a_client(stage: Stage, n1: str, n2: str, n3: str) -> None:
+    """After a full restart with one late clock, the third node comes when an entry may have begun a lease."""
+    _restart_with_a_late_clock(stage, n1, n2)
+    stage.reach(lambda: stage.node(n2).is_current, AWAIT_CLOCKS_S + 5)
+    stage.write_through(n2)
+    stage.cluster.start(n3)
+    stage.reach(lambda: stage.node(n3).is_current, 5.0)
+    stage.write_through(n3)
+    stage.expect("the log's time has not jumped", lambda: not _has_right_time(stage, n2))
 
 
 @scenario("handed-over", Setup(3))

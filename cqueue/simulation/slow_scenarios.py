@@ -1,6 +1,6 @@
 """Scripted scenarios in which links or all disks are slow; each fails if one fix is switched off.
 
-A slow cluster has to keep committing, without elections, and must not send or store anything twice.
+A slow cluster has to keep committing, without needless elections, and must not send or store anything twice.
 """
 
 from __future__ import annotations
@@ -85,6 +85,35 @@ def pause_on_full_links(stage: Stage, n1: str, n2: str, n3: str) -> None:
         stage.expect("the job is stored", lambda: is_done(job), 2.0)
     stage.isolate(n1)
     stage.expect("another node leads", lambda: stage.node(n2).is_leader or stage.node(n3).is_leader, 6.0)
+
+
+def _write_for(stage: Stage, node_id: str, seconds: int) -> list[Request]:
+    """Enqueue a large job every two seconds."""
+    jobs = []
+    for _ in range(seconds // 2):
+        jobs.append(stage.write(node_id, JOB_BYTES // 2))
+        stage.run(2.0)
+    return jobs
+
+
+@scenario("slow-leader-gives-way", Setup(3))
+def only_the_leader_sends_slowly(stage: Stage, n1: str, n2: str, n3: str) -> None:
+    """The leader's uplink is slow, and all other links are fast."""
+    term = stage.node(n1).term
+    stage.network.bytes_per_s = {(n1, n2): SLOW_BYTES_PER_S / 2, (n1, n3): SLOW_BYTES_PER_S / 2}
+    jobs = _write_for(stage, n2, 22)
+    stage.expect("one other node leads", lambda: not stage.node(n1).is_leader and stage.node(n2).term == term + 1)
+    stage.expect("all jobs are stored", lambda: is_done(*jobs))
+
+
+@scenario("one-turn-each", Setup(3))
+def all_links_stay_slow(stage: Stage, n1: str, n2: str, _n3: str) -> None:
+    """All links are slow for longer than each member needs for its turn as the leader."""
+    term = stage.node(n1).term
+    _narrow(stage, SLOW_BYTES_PER_S)
+    jobs = _write_for(stage, n2, 36)
+    stage.expect("the third leader stays", lambda: stage.node(n2).term == term + 2)
+    stage.expect("all jobs are stored", lambda: is_done(*jobs))
 
 
 @scenario("writers-show-life", Setup(3))

@@ -138,3 +138,22 @@ def test_the_first_leader_starts_at_the_lower_median_of_the_plausible_clocks(own
 def test_a_start_long_after_the_newest_entry_is_logged(wrong_ms, warnings, caplog) -> None:
     LeaderClock(WallClock(wrong_ms)).lead(1_000_000)
     assert caplog.text.count("clock_far_after_log") == warnings
+
+
+@pytest.mark.parametrize(
+    ("own_ms", "others_ms", "jump_ms"),
+    [
+        (0, [HOUR_MS, DAY_MS], HOUR_MS),
+        (DAY_MS, [0, 0], 0),
+        (DAY_MS, [None, None], 0),
+        (0, [DAY_MS, DAY_MS, None, None], 0),
+        (0, [-HOUR_MS, -HOUR_MS], 0),
+    ],
+)
+def test_the_time_catches_up_only_with_a_majority_of_all_members(own_ms, others_ms, jump_ms) -> None:
+    clock = LeaderClock(WallClock(own_ms))
+    clock.follow(1_000_000)
+    for number, wall_ms in enumerate(others_ms):
+        clock.note_wall_clock(str(number), None if wall_ms is None else 1_000_000 + wall_ms)
+    assert clock.catch_up([str(number) for number in range(len(others_ms))]) == bool(jump_ms)
+    assert clock.now_ms() == 1_000_000 + jump_ms

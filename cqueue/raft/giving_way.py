@@ -1,0 +1,92 @@
+"""Decides when a leader with slow links lets another member lead. `member_changes` hands the leadership over.
+
+A leader cannot tell whether only its own link is slow, because the other members send each other nothing large. So the
+members try in turn. Each leader tells the other members who has had a turn, and the last member keeps the leadership.
+"""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Final
+
+from cqueue import logs
+from cqueue.raft.clock import Clock
+from cqueue.raft.membership import Membership
+from cqueue.raft.pysyncobj_base import Message, Peer, Timing
+
+log = logs.of(__name__)
+
+GIVING_WAY: Final = "giving_way"
+"""The type of the message with the members that have been `tried`. Versions before 1.4 ignore it, and keep leading."""
+SLOW_S: Final = 8.0
+"""A leader gives way once no majority has had free links to it for this long."""
+HANDOVER_S_MAX: Final = 30.0
+"""How long a leader refuses proposals while its successor still receives the rest of the log."""
+TURNS_AGAIN_S: Final = 3_600.0
+"""After the links have been free for this long, every member may be tried again."""
+
+
+class GivingWay:
+    """Chooses the successor of a leader whose links are slow.
+
+    successor: the member that is to take over now, or None. _until_s: when this leader stops waiting for that member.
+    _tried: the members that have had a turn. _tried_s: when the last turn was announced.
+    _free_s, _slow_s: when this leader's links were last free, and last slow.
+    """
+
+    def __init__(self, raft: Membership, clock: Clock, timing: Timing) -> None:
+        self._raft = raft
+        self._clock = clock
+        self._timing = timing
+        self.successor: str | None = None
+        self._tried: set[str] = set()
+        self._tried_s = self._free_s = self._slow_s = self._until_s = -inf
+
+    def on_message(self, _node: Peer, message: Message) -> bool:
+        """Note which members have had a turn, because this node may lead next."""
+        self._tried = set(message["tried"])
+        self._tried_s = self._clock.monotonic_s()
+        return False
+
+    def on_elected(self) -> None:
+        """Begin to watch the links. After an election for another reason, such as a restart, the turns begin anew."""
+        self._free_s = self._slow_s = now_s = self._clock.monotonic_s()
+        self.successor = None
+        if now_s > self._tried_s + 2 * HANDOVER_S_MAX:
+            self._tried = set()
+
+    def advance(self, *, may_begin: bool) -> None:
+        """Set `successor`. may_begin: whether no other change of the members or the leader is under way."""
+        now_s = self._clock.monotonic_s()
+        if not self._raft.is_leader:
+            self.successor = None
+        elif self.successor is not None:
+            self._await_successor(self.successor, now_s)
+        elif self._raft.is_behind_links():
+            if now_s > self._slow_s + TURNS_AGAIN_S:
+                self._tried = set()
+            self._slow_s = now_s
+            if may_begin and now_s >= self._free_s + SLOW_S:
+                self._choose_successor(now_s)
+        else:
+            self._free_s = now_s
+
+    def _choose_successor(self, now_s: float) -> None:
+        voters = self._raft.connected_voters()
+        self.successor = next((member for member in voters if member not in self._tried), None)
+        if self.successor is None:
+            return
+        self._tried |= {self._raft.node_id, self.successor}
+        self._tried_s = now_s
+        self._until_s = now_s + HANDOVER_S_MAX
+        log.warning("leader_behind_links", successor=self.successor)
+        for member in voters:
+            self._raft.send_message(member, GIVING_WAY, tried=sorted(self._tried))
+
+    def _await_successor(self, successor: str, now_s: float) -> None:
+        is_receiving = successor in self._raft.full_links() and not self._raft.has_successor(successor)
+        if not is_receiving:
+            self._until_s = min(self._until_s, now_s + self._timing.election_s_max + self._raft.disks_s)
+        if now_s >= self._until_s:
+            self.successor = None
+            self._free_s = now_s
