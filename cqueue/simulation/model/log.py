@@ -12,7 +12,7 @@ from cqueue.core.handlers import receipts
 from cqueue.core.handlers.idempotency import KEY_BYTES, SESSION_BYTES, SESSION_KEY
 from cqueue.core.types import constants, log_entry
 from cqueue.core.types import operations as ops
-from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, without_ignorable
+from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V1_4, without_ignorable
 from cqueue.core.types.jobs import NEVER, Cleanup, GroupKeys, Options, Parents
 from cqueue.core.types.operations import (
     Dequeue,
@@ -45,6 +45,7 @@ from cqueue.simulation.model.responses import show_queue
 from cqueue.simulation.model.settle import items_of, settle_one
 from cqueue.simulation.model.state import State
 from cqueue.simulation.model.timers import process_due, show_schedule
+from cqueue.simulation.model.traces import without_trace
 
 
 class Model(State):
@@ -190,10 +191,13 @@ class Model(State):
         same = [
             each for each in self.keys if each["key"] == operation.key and each["caller"] in {operation.caller, None}
         ]
+        ignores_trace = self.rules >= V1_4 and bool(operation.untraced)
+        compared = without_trace(operation.operation) if ignores_trace else operation.operation
         if same:
             # A caller's own key takes precedence over one from the time when all callers shared their keys.
             known = min(same, key=lambda each: each["caller"] is None)
-            is_same = without_ignorable(known["operation"], V0_5) == without_ignorable(operation.operation, V0_5)
+            forms = without_ignorable(operation.operation, V0_5), without_ignorable(compared, V0_5)
+            is_same = without_ignorable(known["operation"], V0_5) in forms
             return self.repeat(known["response"], operation.operation) if is_same else {"code": "key_reused"}
         counts_bytes = self.rules >= V0_6
         key_bytes = KEY_BYTES + len(operation.caller) + 1 + len(operation.key)
@@ -214,7 +218,7 @@ class Model(State):
                     "key": operation.key,
                     "session": session,
                     "number": number,
-                    "operation": operation.operation,
+                    "operation": compared,
                     "since_ms": self.now_ms,
                     "weight": weight + (listed_bytes(response) if counts_bytes else 0),
                     "response": deepcopy(response),
