@@ -719,6 +719,8 @@ class Idempotent(Struct, array_like=True, frozen=True, tag=4):
     awaited: for a key of a session, the lowest number whose answer the client still awaits; 0: the request does not
     say. See `cqueue.core.handlers.idempotency`. Levels below 6 ignore this field, so it needs no level.
 
+    untraced: if new jobs have a trace, the fingerprint without it. Levels below 13 ignore this field.
+
     Answer: that of the operation, or `Refusal` key_reused (the key was used for another operation, or is no longer
     awaited) or keys_full. A retry does the operation again after a dequeue that found nothing, after queue_full, and,
     unless the key belongs to a session, after any other refusal of the whole operation.
@@ -729,6 +731,7 @@ class Idempotent(Struct, array_like=True, frozen=True, tag=4):
     operation: ClientOperation
     caller: str = ""
     awaited: Amount = 0
+    untraced: bytes = b""
 
     @property
     def weight(self) -> int:

@@ -270,6 +270,8 @@ class Rules(Struct, frozen=True):
     late_turns_join_the_end: Annotated[bool, V1_3]
     """Before, a batch gave a fairness key that had been passed over a turn in the past, which unsorted the keys."""
 
+    idempotency_ignores_traces: Annotated[bool, V1_4]
+    """Before, a repeated request was refused with `key_reused` if its new jobs had another trace."""
     erasure_spares_shared_limits: Annotated[bool, V1_4]
     """Before, an erasure forgot the state of a shared limit that had the name of the erased job's limit key."""
     replaced_keys_are_skipped: Annotated[bool, V1_4]
