@@ -59,3 +59,9 @@ class Database(Protocol):
 
     def wait(self) -> None:
         """Wait for new rows, up to `POLL_S`."""
+
+
+def has_creation_times(database: Database) -> bool:
+    """Whether the outbox has the column `created_at`, which a table that a user has defined may lack."""
+    columns = database.execute("SELECT * FROM cqueue_outbox LIMIT 0").description
+    return any(column[0].lower() == "created_at" for column in columns)

@@ -12,7 +12,7 @@ from threading import Lock, Thread
 from typing import Final
 
 from cqueue import logs
-from cqueue.relay.database import Blocked
+from cqueue.relay.database import Blocked, has_creation_times
 from cqueue.relay.postgresql import PostgreSQL
 from cqueue.relay.sqlite import SQLite
 
@@ -78,13 +78,17 @@ class Metrics:
             self._counting.release()
 
     def _count(self) -> bytes:
-        query = f"SELECT COUNT(*) - COUNT(error), {self._kind.oldest_age_s}, COUNT(error) FROM cqueue_outbox"  # noqa: S608 - a constant
         try:
             with closing(self._kind(self._url)) as database:
                 database.check_access()
+                has_ages = has_creation_times(database)
+                age = self._kind.oldest_age_s if has_ages else "NULL"
+                query = f"SELECT COUNT(*) - COUNT(error), {age}, COUNT(error) FROM cqueue_outbox"  # noqa: S608 - constants
                 figures = database.execute(query).fetchone()
         except self._errors as error:
             log.warning("database_failed", error=" ".join(str(error).split()))
             return _gauge(READABLE, _READABLE_HELP, 0)
         gauges = [_gauge(*metric, float(figure or 0)) for metric, figure in zip(METRICS.items(), figures, strict=True)]
+        if not has_ages:
+            del gauges[1]  # An age of 0 would look healthy.
         return b"".join([*gauges, _gauge(READABLE, _READABLE_HELP, 1)])

@@ -35,7 +35,7 @@ from cqueue.client.requests import jobs as requests
 from cqueue.client.requests.request import cursor_after
 from cqueue.client.sync_client import Client
 from cqueue.errors import CqueueError, Refused, Unavailable
-from cqueue.relay.database import Blocked, Database
+from cqueue.relay.database import Blocked, Database, has_creation_times
 from cqueue.relay.postgresql import ROW_SECURITY
 from cqueue.text.formatting import escaped
 
@@ -100,7 +100,8 @@ class Mover:
 
     def __init__(self, database: Database, client: Client, queue: str = QUEUE_DEFAULT) -> None:
         self._database, self._client, self._queue = database, client, queue
-        self._select = f"SELECT id, {database.text}, {database.created}"
+        self._select = ""
+        """The start of the query for rows. The first turn sets it."""
         self._check_at_s = 0.0
         self._sees_all_rows = True
         self._rows_max = ROWS_MAX
@@ -138,6 +139,7 @@ class Mover:
         database = self._database
         with database.turn():
             self._check_access()
+            self._select = self._select or _select_for(database)
             position = database.execute(f"{_LAST_MARKER}{database.lock}").fetchone()
             if position is None:  # another relay holds the lock, or the table was emptied, as by `manage.py flush`
                 return database.execute(_LAST_MARKER).fetchone() is None and database.restore_position()
@@ -383,6 +385,17 @@ class Mover:
 
 def _marker_in(job: Job) -> _Marker:
     return _Marker(job.id, job.tags[_GROUP])
+
+
+def _select_for(database: Database) -> str:
+    if has_creation_times(database):
+        return f"SELECT id, {database.text}, {database.created}"
+    reason = (
+        "after a failover or a restore of the database, the relay may delete a new row unsent, if an earlier row had"
+        " the same id and job; add the column as `cqueue relay --print-schema` shows it, and restart the relay"
+    )
+    log.warning("outbox_without_created_at", reason=reason)
+    return f"SELECT id, {database.text}, ''"
 
 
 def _where(ids: Sequence[int]) -> str:

@@ -184,3 +184,11 @@ def test_each_row_of_the_final_database_becomes_a_job(own_outbox, q, start_comma
         jobs = Counter(payloads(q))
         assert shop.orders() - jobs == Counter()
         assert rewinds or jobs == shop.orders()
+
+
+def test_a_table_without_creation_times_is_relayed_with_a_warning(outbox, q, caplog):
+    with outbox.transaction() as connection:
+        connection.execute("ALTER TABLE cqueue_outbox DROP COLUMN created_at")
+    outbox.add({"payload": "old"})
+    drain(outbox, q)
+    assert (payloads(q), outbox.rows(), caplog.text.count("outbox_without_created_at")) == (["old"], [(0,)], 1)
