@@ -215,3 +215,12 @@ def test_an_enqueue_in_a_callback_warns_and_can_be_bound_to_its_job(q, client, r
       return codes;""")
     assert warnings == [["tags_from_callback", 2]]
     assert [job.tags == job.payload for job in client.iter_jobs(queue="later")] == [True] * 6
+
+
+def test_a_result_fetches_no_other_value_of_its_job(q, client, run):
+    client.enqueue(PRIVATE)
+    client.conclude(client.dequeue(), "done")
+    run("""let fetched = 0;
+    const counting = { name: "encrypted", encode() {}, decode: () => Buffer.from(String(++fetched)) };
+    await new Client().enqueue([await new Client(undefined, { codec: counting }).result(1), fetched]);""")
+    assert q.get(2).payload == [1, 1]

@@ -72,7 +72,7 @@ async function read(client: Client, job: Job, { name, jobs, mustRead }: Gatherin
     // Most reads before the end only find out that the job has to wait again.
     const limit = cursor || mustRead || jobs.length <= REPORT_JOBS_MAX ? REPORT_JOBS_MAX : 1;
     const what = `the request for the children of the step ${name} was`;
-    const page = (await insist(what, (how) => client.childrenPage(job, { name, cursor, limit }, how)))!;
+    const page = (await insist(what, (how) => client.childrenPage(job, { name, cursor, limit }, how, mustRead)))!;
     if (page.unfinished && !mustRead) return undefined;
     const erased = new Set(page.erased);
     const gone = (page.gone ?? []).map((id) => ({ id, isErased: erased.has(id) }));

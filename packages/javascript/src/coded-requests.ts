@@ -15,7 +15,7 @@ type Fields = Record<string, any>;
 
 const ROUTE = /^\/jobs\/(?:(\d+)\/)?(conclude|fail|release|progress|answer|update|redrive)(?:\/(\d+))?(?:\?.*)?$/;
 /** The fields of a report that have values. */
-const VALUES = ["result", "error", "parked", "log", "steps", "step_errors", "output", "enqueue"];
+export const VALUES = ["result", "error", "parked", "log", "steps", "step_errors", "output", "enqueue"];
 /** A later attempt may store these records again, and its worker may have version 0.9, which knows no places. */
 const REPEATED_STEP = /#(handled|of-\d+)$/;
 /** The limit for an encoded log line or reason for parking. */
@@ -36,7 +36,7 @@ export class CodedRequests {
 
   run(call: Call): Promise<Answer> {
     // A worker without a codec only escapes the values that look like envelopes.
-    if (!call.body || !(this.#codecs.chain.length > 0 || call.body.includes(PREFIX))) return this.#send(call);
+    if (!call.body || call.isEncoded || !(this.#codecs.chain.length > 0 || call.body.includes(PREFIX))) return this.#send(call);
     const [, idBefore, verb, id = idBefore] = ROUTE.exec(call.target) ?? [];
     const isNew = /^((PUT|POST) \/jobs\/enqueue|PUT \/schedules\/)/.test(`${call.method} ${call.target}`);
     if (!verb && !isNew) return this.#send(call);
@@ -45,6 +45,13 @@ export class CodedRequests {
     const jobs = call.target.startsWith("/jobs/enqueue") ? [body].flat() : [body["job"] ?? {}];
     const encoding = verb ? this.#encodeReports(call, body, Number(id)) : this.#encodeJobs(jobs, {});
     return encoding.then(() => this.#send({ ...call, body: encode(body) }));
+  }
+
+  /** Encode one job's item of a request with reports. how: for the request that may have to ask for the job's keys. */
+  async encodeReport(line: string, how: Partial<Call>): Promise<string> {
+    const report = decode(line) as Fields;
+    await this.#encodeReports(how as Call, { jobs: [report] }, 0);
+    return encode(report);
   }
 
   /** A job without a payload gets an encoded null, so that it has a key, too. */

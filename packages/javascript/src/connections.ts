@@ -28,7 +28,9 @@ export interface Handle {
   drop?: () => void;
   address?: string | undefined;
   /** Is called whenever an upload has made progress. */
-  onProgress?: () => void;
+  onProgress?: (isFinished: boolean) => void;
+  /** Whether to use no idle connection, because a firewall may have forgotten them all. */
+  needsNewConnection?: boolean;
   /** A silent request to the same name. This request then takes a new connection, if possible to another address. */
   insteadOf?: Handle | undefined;
 }
@@ -146,7 +148,7 @@ export class Connections {
       this.#warn = undefined;
       return Promise.reject(this.#distrust);
     }
-    const agent = this.#agents[waits ? `${protocol}waits` : protocol];
+    const agent = handle.needsNewConnection ? false : this.#agents[waits ? `${protocol}waits` : protocol];
     if (handle.insteadOf?.address) this.#suspect(handle.insteadOf.address);
     return new Promise((resolve, reject) => {
       let isSent = false;
@@ -215,10 +217,12 @@ export class Connections {
       });
       if (!isUpload(body)) return void request.end(body);
       const upload = new Upload(request, body);
-      looking = setTimeout(() => {
-        if (upload.hasMoved()) {
+      looking = setTimeout(async () => {
+        const hasMoved = await upload.hasMoved();
+        if (isOver) return;
+        if (hasMoved) {
           request.socket?.setTimeout(silenceMs);
-          handle.onProgress?.();
+          handle.onProgress?.(upload.isFinished);
         }
         looking?.refresh();
       }, LOOK_MS);

@@ -4,6 +4,7 @@
  * A silent node may still carry out its request, even minutes later. So each request has one of these modes:
  *
  *     copy          after each delay one more node gets a copy, and the first response wins; after that, as `leave`
+ *     copy late     as `leave`, but an upload that stands still for seconds gets one copy, on a new connection
  *     leave         the node is checked, and if the check fails, the client hangs up before it asks the next node
  *     check first   the request is sent once, after a check of the node
  *     check         the request is such a check, `GET /readyz`, which fails if another node is the first to be ready
@@ -13,9 +14,10 @@
 import { clearTimeout, now, setImmediate, setTimeout } from "./clock.js";
 import { type Address, type Connections, type Handle, lostAt, type Reply, type Send, Timeout } from "./connections.js";
 import { type CqueueError, OutcomeUnknown, Refused, Unavailable } from "./errors.js";
+import { uploads } from "./uploads.js";
 
 /** What to do when a node has been silent for `delayMs`. */
-export type Watch = { mode: "copy" | "leave" | "check first" | "check"; delayMs: number };
+export type Watch = { mode: "copy" | "copy late" | "leave" | "check first" | "check"; delayMs: number };
 type Outcome = Reply | Error;
 
 export const HEDGE_MS = 250;
@@ -36,6 +38,10 @@ const CHECK_EVERY_MS = 2_000;
 const EARLY_MS = 10;
 /** For this long, new clients do not begin with a node that another client has passed over. */
 const AVOID_MS = 10_000;
+const STUCK_MS = 2_000;
+const UNANSWERED_MS = 4_000;
+const SLOW_BYTES_PER_MS = 125;
+const SILENCE_SHARE = 0.6;
 const COPIES_MAX = 10;
 const REQUESTS_PER_COPY = 10;
 const PASSED_OVER = "the node was skipped because it is unresponsive or not ready";
@@ -116,6 +122,11 @@ export class Hedging {
       let own: Outcome | undefined;
       let doubt: Outcome | undefined;
       let isOver = false;
+      let mayCopyLate = watch.mode === "copy late";
+      /** `uploads.steps` at the last progress of an unfinished upload. */
+      let uploadSteps: number | undefined;
+      /** False while an upload waits for a connection, behind other uploads. */
+      let hasBegun = false;
 
       const finish = (outcome: Outcome) => {
         isOver = true;
@@ -125,7 +136,9 @@ export class Hedging {
         else reject(outcome);
       };
       const lose = (why: string) => finish(lostAt(node.origin, new Timeout(why)));
-      const onProgress = () => {
+      const onProgress = (isFinished: boolean) => {
+        hasBegun = true;
+        uploadSteps = isFinished ? undefined : uploads.steps;
         beganMs = now();
         timer.refresh();
       };
@@ -133,6 +146,7 @@ export class Hedging {
       const ask = (asked: Address, isOwn: boolean) => {
         // A single address may be a load balancer, which gives a new connection to another node.
         const handle: Handle = { insteadOf: isOwn || this.hasOthers ? undefined : handles[0], onProgress };
+        if (!isOwn && watch.mode === "copy late") handle.needsNewConnection = true;
         const end = (outcome: Outcome) => isOver || ended(asked, outcome, isOwn);
         handles.push(handle);
         open++;
@@ -164,7 +178,11 @@ export class Hedging {
         if (isOver || request.signal?.aborted) return;
         if (!isCheck && hasFailedSince(node, beganMs)) return lose(PASSED_OVER);
         timer.refresh();
-        untried ??= watch.mode === "leave" ? [] : this.hasOthers ? this.#others(node) : [node, node];
+        untried ??= watch.mode === "leave" || mayCopyLate ? [] : this.hasOthers ? this.#others(node) : [node, node];
+        if (mayCopyLate && hasBegun && now() >= beganMs + lateCopyMs(request, uploadSteps === uploads.steps)) {
+          mayCopyLate = false;
+          untried = [this.#others(node)[0] ?? node];
+        }
         if (untried.length > 0 && (isCheck || takeCopy())) return ask(untried.shift()!, false);
         if (own) return lose("the request was also sent to a second node, which has not responded");
         const kind = `${node.origin} ${watch.delayMs}`;
@@ -190,6 +208,12 @@ export class Hedging {
     if ("Idempotency-Key" in headers) return error instanceof Refused && isStored(headers, reply);
     return error instanceof Refused && !NODE_CODES.has(error.code) && !error.code.startsWith("http_");
   }
+}
+
+/** How long an upload stands still before its copy. isStuck: it is unfinished, and no other upload uses the link. */
+function lateCopyMs({ body, silenceMs }: Send, isStuck: boolean): number {
+  const patienceMs = isStuck ? STUCK_MS : UNANSWERED_MS + body!.length / SLOW_BYTES_PER_MS;
+  return Math.min(patienceMs, SILENCE_SHARE * silenceMs) - EARLY_MS;
 }
 
 function hasFailedSince({ origin }: Address, sinceMs: number): boolean {

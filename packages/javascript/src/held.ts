@@ -7,6 +7,7 @@ import type { Context } from "./context.js";
 import type { Job } from "./jobs.js";
 import type { Middleware } from "./middleware.js";
 import type { Log } from "./settings.js";
+import { Unreported } from "./unreported.js";
 import type { ErrorClass } from "./step-errors.js";
 
 /** What a worker gives each of its runs. */
@@ -40,6 +41,7 @@ export class Held {
   readonly attempts = new Map<Job, Attempt>();
   /** The line of attempts whose handlers have not begun. An attempt that loses its lease stays until its turn. */
   readonly waiting: Attempt[] = [];
+  readonly unreported = new Unreported();
   /** How many places handlers take up. */
   running = 0;
   readonly #onMove: (attempt: Attempt) => void;
@@ -59,7 +61,10 @@ export class Held {
     if (attempt.hasPlace) this.running--;
     attempt.phase = phase;
     if (attempt.hasPlace) this.running++;
-    if (!attempt.isHeld) this.attempts.delete(attempt.job);
+    if (!attempt.isHeld) {
+      this.attempts.delete(attempt.job);
+      this.unreported.delete(attempt.job);
+    }
     this.#onMove(attempt);
     // The report of an outcome takes the next jobs itself, and a dequeue must not get ahead of that report.
     if (phase !== "running" && phase !== "reporting") this.wake();

@@ -10,6 +10,7 @@ import type { Held, Plan } from "./held.js";
 import type { Job } from "./jobs.js";
 import { PAUSE_MS } from "./reports.js";
 import { isFinal } from "./retry.js";
+import { SIZE_MAX } from "./unreported.js";
 
 const TAKEN_JOBS_MAX = 1_000;
 /** How long a node may hold a dequeue that finds no job. */
@@ -25,6 +26,7 @@ const AHEAD_MS = 250;
 /** Such a job that waits this long returns to the queue, and none are prefetched for a while. */
 const STRANDED_MS = 1_000;
 const STALLED_MS = 5_000;
+const HELD_BACK_MS_MIN = 10;
 /** How long the client retries a dequeue by itself. */
 const TAKE_SECONDS = 5;
 /** A job is left to its lease after this many dequeues in a row have failed although a node answers. */
@@ -55,6 +57,8 @@ export class Intake {
   /** How many jobs to prefetch by default. */
   #ahead = 0;
   #stalledUntilMs = 0;
+  /** Since when each dequeue has left out a type whose outcomes wait. */
+  #heldBackMs: number | undefined;
   /** How many dequeues in a row have failed although a node answers, and how many jobs to take one by one. */
   #lostAnswers = 0;
   #singles = 0;
@@ -85,6 +89,11 @@ export class Intake {
       const mayWait = !isFull && !this.#wantsHealthy;
       let jobs: Job[] | undefined;
       if (this.#checkIns.hasSteppedBack) wait = Math.min(wait, STEPPED_BACK_SECONDS);
+      if (this.#heldBackMs !== undefined) {
+        // The wait is brief at first, because most reports pass in a moment.
+        const waitMs = Math.max(Math.round((now() - this.#heldBackMs) / 4), HELD_BACK_MS_MIN);
+        wait = Math.min(wait, STEPPED_BACK_SECONDS, waitMs / 1000);
+      }
       try {
         jobs = await this.#dequeue({ ...takes, wait: mayWait ? wait : 0 }, closing);
         this.onAccepted?.();
@@ -151,7 +160,7 @@ export class Intake {
     if (this.#held.attempts.size - active > TAKEN_JOBS_MAX) return undefined; // too many wait to be reported
     const count = Math.min(Math.floor(concurrency + prefetch) - active, TAKEN_JOBS_MAX);
     if (count <= 0) return undefined;
-    const types = this.#checkIns.narrow(this.#types());
+    const types = this.#withoutHeldBack(this.#checkIns.narrow(this.#types()));
     if (types?.length === 0) return undefined;
     const chosen = this.#checkIns.slowFailures.failing.size > 0 ? this.#healthyFirst(count, types) : { count };
     if (chosen.count <= 0) return undefined;
@@ -159,6 +168,17 @@ export class Intake {
     this.#count = chosen.count;
     this.#wantsHealthy = chosen.healthy !== undefined;
     return { ...which, types: chosen.healthy ?? types, count: chosen.count, wait: 0 };
+  }
+
+  /** A dequeue for all types cannot leave a type out, so it has to wait. */
+  #withoutHeldBack(types: string[] | undefined): string[] | undefined {
+    const heldBack = this.#held.unreported.heldBack(this.#plan.concurrency);
+    if (heldBack.length === 0) {
+      this.#heldBackMs = undefined;
+      return types;
+    }
+    this.#heldBackMs ??= now();
+    return (types ?? []).filter((type) => !heldBack.includes(type));
   }
 
   /** Narrow the next dequeue while types fail slowly. */
@@ -174,7 +194,13 @@ export class Intake {
 
   #defaultPrefetch(): number {
     const most = TAKEN_JOBS_MAX - this.#plan.concurrency; // so that one request takes all
-    return now() < this.#stalledUntilMs ? 0 : Math.min(Math.max(this.#ahead, this.#endedAtOnce), most);
+    return now() < this.#stalledUntilMs ? 0 : Math.min(Math.max(this.#ahead, this.#endedAtOnce), most, this.#fitting());
+  }
+
+  /** How many jobs have had outcomes of `SIZE_MAX` together, lately. */
+  #fitting(): number {
+    const { addedSize } = this.#held.unreported;
+    return addedSize > 0 ? (SIZE_MAX * this.#ended) / addedSize : Infinity;
   }
 
   took(jobs: readonly Job[]): void {
@@ -195,7 +221,8 @@ export class Intake {
   adapt(): boolean {
     const nowMs = now();
     const endedAhead = (this.#ended / Math.max(1, nowMs - this.#measuredMs)) * AHEAD_MS;
-    this.#ahead = nowMs < this.#stalledUntilMs ? 0 : Math.min((this.#ahead + endedAhead) / 2, TAKEN_JOBS_MAX);
+    this.#ahead = nowMs < this.#stalledUntilMs ? 0 : Math.min((this.#ahead + endedAhead) / 2, TAKEN_JOBS_MAX, this.#fitting());
+    this.#held.unreported.addedSize = 0;
     this.#ended = this.#endedAtOnce = 0;
     this.#measuredMs = nowMs;
     const [oldest] = this.#held.waiting;

@@ -9,6 +9,7 @@ import type { Attempt } from "./attempts.js";
 import { halves, type Item, takeBatch } from "./batcher.js";
 import { clearTimeout, nextTurn, now, setTimeout, sleep } from "./clock.js";
 import { CODEC_FAILED } from "./codecs.js";
+import { VALUES } from "./coded-requests.js";
 import { causeOf, codeOf, decide, type Decision, type IfNever, NOT_UPGRADED, type Shape } from "./decisions.js";
 import { messageOf } from "./error-text.js";
 import { Cancelled, CqueueError, Dead, Retry } from "./errors.js";
@@ -58,6 +59,8 @@ interface Report extends Tried, Item<ResultAnswer> {
   ifNever: IfNever;
   /** The version of cqueue that knows all fields of `json`: 6 stands for 0.6, and 5 also for older versions. */
   needs: 5 | 6 | 7 | typeof NEWEST;
+  /** Whether `json` has values that the codecs have not encoded yet. */
+  needsCodec: boolean;
 }
 
 /** A request is not repeated any more. The cause is its last error. */
@@ -109,10 +112,12 @@ export class Reports {
   }
 
   /** Send a report until a node answers. Throws `Undeliverable`, or `Cancelled` if the report is no longer needed. */
-  send(attempt: Attempt, verb: string, fields: object, ifNever: IfNever): Promise<ResultAnswer> {
+  send(attempt: Attempt, verb: string, fields: object, ifNever: IfNever, onSize?: (chars: number) => void): Promise<ResultAnswer> {
     return new Promise((resolve, reject) => {
-      const report: Report = { attempt, verb, fields, ifNever, resolve, reject, json: "", needs: NEWEST };
-      if (this.#encode(report, NEWEST)) this.#add(report);
+      const report: Report = { attempt, verb, fields, ifNever, resolve, reject, json: "", needs: NEWEST, needsCodec: false };
+      if (!this.#encode(report, NEWEST)) return;
+      onSize?.(report.json.length);
+      this.#add(report);
     });
   }
 
@@ -165,6 +170,7 @@ export class Reports {
     try {
       const toJson = "result" in fields && fields.result !== undefined ? encodeWellFormed : encode;
       report.json = toJson({ id: attempt.lease.id, lease_token: attempt.lease.lease_token, ...fields, run_seconds });
+      report.needsCodec = this.#hasCodec && VALUES.some((name) => Reflect.get(fields, name) !== undefined);
       return true;
     } catch (error) {
       report.reject(new Undeliverable(error));
@@ -172,7 +178,23 @@ export class Reports {
     }
   }
 
+  get #hasCodec(): boolean {
+    return Boolean(this.#plan.client.codecs?.chain.length);
+  }
+
+  /** A report joins other reports only when it is encoded, so that none of them waits for its codec. */
+  async #addWhenEncoded(report: Report): Promise<void> {
+    try {
+      report.json = await this.#plan.client.encodeReport(report.json, this.#how);
+    } catch (error) {
+      return this.#closing.aborted ? report.reject(new Cancelled("stopping")) : this.#recover([report], error);
+    }
+    report.needsCodec = false;
+    this.#add(report);
+  }
+
   #add(report: Report): void {
+    if (report.needsCodec) return void this.#addWhenEncoded(report);
     const group = `${report.verb} ${Math.floor(report.attempt.lease.id / IDS_EACH)}`;
     const waiting = this.#waiting.get(group);
     if (waiting) waiting.push(report);
@@ -207,7 +229,8 @@ export class Reports {
     let next: Job[] = [];
     try {
       const lines = reports.map(({ json }) => json);
-      const answer = await this.#settle(verb, lines, takes);
+      const isEncoded = this.#hasCodec && !reports.some(({ needsCodec }) => needsCodec);
+      const answer = await this.#settle(verb, lines, takes, isEncoded);
       next = answer.next;
       reports.forEach(({ resolve }, at) => resolve(answer.results[at]!));
     } catch (error) {
@@ -220,10 +243,10 @@ export class Reports {
     if (takes) this.#taker.took(next);
   }
 
-  #settle(verb: string, lines: string[], takes?: DequeueBody) {
+  #settle(verb: string, lines: string[], takes?: DequeueBody, isEncoded = false) {
     // Without a key, repeated log lines may be there twice. Keys of busy workers could use up the limit.
     const again = isKept(verb) || verb === "conclude" ? "always" : "with key";
-    return this.#plan.client.settle(verb, lines, { ...this.#how, again, takes, isUrgent: verb === "extend" });
+    return this.#plan.client.settle(verb, lines, { ...this.#how, again, takes, isEncoded, isUrgent: verb === "extend" });
   }
 
   async #recover(reports: Report[], error: unknown): Promise<void> {

@@ -75,6 +75,8 @@ export interface Call extends CallOptions {
   closing?: AbortSignal;
   /** Whether it must not wait for the function that gives the token, as long as the last token is accepted. */
   isUrgent?: boolean;
+  /** Whether the values in its body have passed the codecs already. */
+  isEncoded?: boolean;
   /** Is asked after each failure, with the error so far and the time of the next try. */
   givesUp?: (error: CqueueError, nextMs: number) => boolean;
 }
@@ -331,7 +333,7 @@ export class RetryPolicy {
   #watchOf(call: Call, isHarmless: boolean, body: Buffer | undefined): Watch | undefined {
     const { takes, leases = Boolean(takes), waitSeconds } = call;
     const { hasOthers } = this.#hedging;
-    if (isHarmless && isUpload(body)) return { mode: "leave", delayMs: HEDGE_UPLOAD_MS };
+    if (isHarmless && isUpload(body)) return { mode: leases || waitSeconds ? "leave" : "copy late", delayMs: HEDGE_UPLOAD_MS };
     if (isHarmless && !waitSeconds && !leases) return { mode: "copy", delayMs: hasOthers ? HEDGE_MS : HEDGE_ALONE_MS };
     if (!hasOthers) return undefined;
     if (isHarmless) return { mode: "leave", delayMs: waitSeconds ? HEDGE_WAITING_MS : HEDGE_MS };

@@ -230,7 +230,8 @@ export class Run {
       if (nowMs - this.#turnMs > TURN_MS_MAX) return;
       const attempt = this.#held.waiting.shift()!;
       const isUnfit = hasExpired(attempt, this.#plan.leaseSeconds) || this.#leases.isInDoubt(attempt, nowMs);
-      const isAtBound = this.#checkIns.outlived.full.has(attempt.job.type);
+      const { type } = attempt.job;
+      const isAtBound = this.#checkIns.outlived.full.has(type) || this.#held.unreported.refuses(type, this.#plan.concurrency);
       if (isUnfit || isAtBound || attempt.context.firmReason || !this.#keeper.claim(attempt)) this.#settler.end(attempt, "release", UNBEGUN);
       else void this.#run(attempt, nowMs);
     }

@@ -9,6 +9,7 @@ import { messageOf, reasonOf, shortened, traceOf } from "./error-text.js";
 import { Cancelled, CodecError, Dead, MissingKey, Parked, Retry, Throttled } from "./errors.js";
 import type { Held, Plan } from "./held.js";
 import { JobLines } from "./job-lines.js";
+import { encode } from "./jobs.js";
 import type { Leases } from "./leases.js";
 import type { Outcome } from "./outcomes.js";
 import { RefusedReports } from "./refused-reports.js";
@@ -114,8 +115,13 @@ export class Settler {
   }
 
   async #report(attempt: Attempt, verb: Verb, fields: object, ifNever: IfNever): Promise<void> {
+    const { job, context } = attempt;
+    const count = (size: number) => this.#held.unreported.add(job, size);
+    const progress = attempt.sending ?? this.#leases.sendProgress(attempt);
+    // Other outcomes are counted when they are sent, which is at once, and saves making their JSON twice.
+    if (progress || context.unsentOutput || context.nextJobs?.length) count(sizeOf(fields, context.nextJobs));
     // A job that has ended takes neither progress nor output.
-    if (attempt.sending) await attempt.sending;
+    if (progress) await progress;
     if (this.#leases.sendProgress(attempt)) await attempt.sending;
     if (attempt.context.unsentOutput) await this.#leases.sendOutput(attempt);
     if (verb === "fail" && attempt.unstoredAttempts) await this.#leases.storeAttempts(attempt);
@@ -126,7 +132,7 @@ export class Settler {
     let detail: string | undefined;
     try {
       if (jobs) await this.#concludeWithJobs(attempt, fields, jobs);
-      else ({ code, status } = await this.#reports.send(attempt, verb, fields, ifNever));
+      else ({ code, status } = await this.#reports.send(attempt, verb, fields, ifNever, count));
     } catch (error) {
       if (error instanceof Cancelled) return; // the run has ended
       if (error instanceof Parked) return this.#report(attempt, "release", this.#parking(attempt, error), "give_up");
@@ -265,6 +271,15 @@ export class Settler {
         throw cancelled(attempt);
       }
     });
+  }
+}
+
+/** The characters in the JSON of an outcome and its next jobs; 0 if it has no JSON, for which its report will fail. */
+function sizeOf(fields: object, nextJobs: readonly string[] = []): number {
+  try {
+    return nextJobs.reduce((sum, job) => sum + job.length, encode(fields).length);
+  } catch {
+    return 0;
   }
 }
 
