@@ -29,13 +29,15 @@ except ModuleNotFoundError as missing:
 
 from cqueue import __version__
 from cqueue.client import async_client, sync_client
+from cqueue.client.job_fields import TYPE_DEFAULT
 from cqueue.client.models import Enqueued, Job
 from cqueue.client.requests.jobs import read_next
 from cqueue.client.requests.request import Request
+from cqueue.client.requests.trace_tags import traced
 from cqueue.client.transport.retry import Attempts, RetryPolicy
-from cqueue.client.values.values import encode
 from cqueue.errors import CqueueError
 from cqueue.tasks import app
+from cqueue.worker.context import Context as JobContext
 from cqueue.worker.outcomes import Parked, Suspended
 from cqueue.worker.settings import WorkerSettings
 
@@ -46,9 +48,10 @@ __all__ = ["App", "AsyncClient", "Client", "process"]
 
 T = TypeVar("T")
 
-TAGS_MAX: Final = 16
 TAG_CHARS_MAX: Final = 128
-"""Limits for the tags of a job. Source: docs/reference/api/jobs.md#put-jobsenqueue."""
+"""The limit for the value of a tag. Source: docs/reference/api/jobs.md#put-jobsenqueue."""
+GENERATIONS_MAX: Final = 32
+"""After so many jobs have each added the next one, a new trace begins, so that no trace grows for ever."""
 
 OPERATIONS: Final = {
     "enqueue": "send",
@@ -63,7 +66,8 @@ _DEQUEUE: Final = "dequeue"
 _PROCESS: Final = "process"
 _QUEUE_DEFAULT: Final = "default"
 _PROPAGATOR: Final = TraceContextTextMapPropagator()
-_PARENT: Final = "traceparent"
+_GENERATION: Final = "cqueue"
+"""The entry of `tracestate` that counts these jobs. Each span passes it on to its children."""
 
 _read_jobs: Final = msgspec.json.Decoder(dict[str, Raw] | list[dict[str, Raw]]).decode
 _read: Final = msgspec.json.Decoder().decode
@@ -83,14 +87,15 @@ class TracedPolicy(RetryPolicy):
         attributes: dict[str, Any] = {}
         if verb == "enqueue":
             jobs = _jobs_of(call)
-            attributes = _about([_queue_of(job) for job in jobs])
+            attributes = _about([_field_of(job, "queue", _QUEUE_DEFAULT) for job in jobs])
+            attributes |= _about_types([_field_of(job, "type", TYPE_DEFAULT) for job in jobs])
         elif place != "/jobs":
             attributes = {"messaging.message.id": place.rpartition("/")[2]}
         begun_ns = time.time_ns()
         span = _begun(verb, attributes, begun_ns)
         try:
-            if verb == "enqueue":
-                call = _with_context(call, jobs, span)
+            if verb == "enqueue" and not call.is_encoded:
+                call = traced(call, _tags_of(span))
             result = yield from super().attempts(call)
         except CqueueError as error:
             _failed(span, error.code)
@@ -126,7 +131,7 @@ class TracedPolicy(RetryPolicy):
         attributes = self._consumer_of(call)
         jobs = [job for job in (result if isinstance(result, list) else [result]) if isinstance(job, Job)]
         if jobs:
-            attributes |= _about([job.queue for job in jobs])
+            attributes |= _about([job.queue for job in jobs]) | _about_types([job.type for job in jobs])
             if isinstance(result, list):
                 attributes["messaging.batch.message_count"] = len(jobs)
             else:
@@ -160,6 +165,9 @@ class App(app.App):
 
     _client_types = (Client, AsyncClient)
 
+    def _trace_tags(self) -> dict[str, str]:
+        return _tags_of(trace.get_current_span())
+
     def worker(self, **settings: Unpack[WorkerSettings]) -> AppWorker:
         """Create a worker as `cqueue.App` does, with a middleware that runs each job in a span."""
         if process not in self._middleware:
@@ -173,15 +181,17 @@ def process(job: Job, _context: object = None) -> Iterator[Span]:
 
     Spans created within it belong to that trace. A job without trace context joins the current trace.
     """
-    creator = _creator_of(job)
-    current = trace.get_current_span().get_span_context()
+    parent, links = _place_of(job)
+    attributes = {**_about([job.queue]), **_about_types([job.type]), "messaging.message.id": str(job.id)}
     with _tracer.start_as_current_span(
         f"{_PROCESS} {job.queue}",
-        context=None if creator is None else trace.set_span_in_context(creator),
+        context=None if parent is None else trace.set_span_in_context(parent),
         kind=SpanKind.CONSUMER,
-        attributes={**_named(_PROCESS, _PROCESS), **_about([job.queue]), "messaging.message.id": str(job.id)},
-        links=[Link(current)] if creator is not None and current.is_valid else None,
+        attributes={**_named(_PROCESS, _PROCESS), **attributes},
+        links=links,
     ) as span:
+        if isinstance(_context, JobContext):
+            _context.trace_tags = _tags_of(span)
         try:
             yield span
         except (Parked, Suspended):  # the job goes on later, in a span of its own
@@ -189,6 +199,24 @@ def process(job: Job, _context: object = None) -> Iterator[Span]:
         except BaseException as error:
             span.set_attribute("error.type", type(error).__qualname__)
             raise
+
+
+def _place_of(job: Job) -> tuple[Span | None, list[Link]]:
+    """The parent and the links of the span for a job's work. With None, the parent is the current span."""
+    creator = _creator_of(job)
+    if creator is None:
+        return None, []
+    current = trace.get_current_span().get_span_context()
+    links = [Link(current)] if current.is_valid else []
+    made = creator.get_span_context()
+    counted = made.trace_state.get(_GENERATION, "")
+    generation = int(counted) if counted.isdecimal() else 0
+    if generation >= GENERATIONS_MAX:
+        return trace.INVALID_SPAN, [Link(made), *links]
+    others = [entry for entry in made.trace_state.items() if entry[0] != _GENERATION]
+    state = trace.TraceState([(_GENERATION, str(generation + 1)), *others])
+    parent = trace.SpanContext(made.trace_id, made.span_id, made.is_remote, made.trace_flags, state)
+    return trace.NonRecordingSpan(parent), links
 
 
 def _begun(verb: str, attributes: dict[str, Any], begun_ns: int, links: list[Link] | None = None) -> Span:
@@ -211,6 +239,11 @@ def _about(queues: list[str]) -> dict[str, Any]:
     return {"messaging.destination.name": queues[0]} if len(set(queues)) == 1 else {}
 
 
+def _about_types(types: list[str]) -> dict[str, Any]:
+    """Return the span attribute that names the task, or no attribute if the jobs have different types."""
+    return {"messaging.cqueue.job.type": types[0]} if len(set(types)) == 1 else {}
+
+
 def _about_result(result: Enqueued | list[Any]) -> dict[str, Any]:
     if isinstance(result, list):
         return {"messaging.batch.message_count": len(result)}
@@ -227,23 +260,21 @@ def _jobs_of(call: Request[Any]) -> list[dict[str, Raw]]:
     return read if isinstance(read, list) else [read]
 
 
-def _queue_of(job: dict[str, Raw]) -> str:
-    return str(_read(job["queue"])) if "queue" in job else _QUEUE_DEFAULT
+def _field_of(job: dict[str, Raw], name: str, default: str) -> str:
+    return str(_read(job[name])) if name in job else default
 
 
-def _with_context(call: Request[T], jobs: list[dict[str, Raw]], span: Span) -> Request[T]:
-    """Add the span's context to the tags of each job that has room for it. Unchanged if the span is not sampled."""
-    if not span.get_span_context().trace_flags.sampled:
-        return call
-    carried: dict[str, str] = {}
-    _PROPAGATOR.inject(carried, trace.set_span_in_context(span))
-    carried = {name: value for name, value in carried.items() if len(value) <= TAG_CHARS_MAX}
-    for job in jobs:
-        tags = _read(job["tags"]) if "tags" in job else {}
-        # Tags that are not an object are left for the node to refuse.
-        if isinstance(tags, dict) and _PARENT not in tags and len(tags) + len(carried) <= TAGS_MAX:
-            job["tags"] = Raw(encode({**tags, **carried}))
-    return call._replace(body=encode(jobs if (call.body or b"").startswith(b"[") else jobs[0]))
+def _tags_of(span: Span) -> dict[str, str]:
+    """The tags with which a new job continues the trace of a span; none if the span is not sampled."""
+    tags: dict[str, str] = {}
+    if span.get_span_context().trace_flags.sampled:
+        _PROPAGATOR.inject(tags, trace.set_span_in_context(span))
+    if len(tags.get("tracestate", "")) > TAG_CHARS_MAX:
+        del tags["tracestate"]
+        generation = span.get_span_context().trace_state.get(_GENERATION, "")
+        if 0 < len(generation) <= len(str(GENERATIONS_MAX)):
+            tags["tracestate"] = f"{_GENERATION}={generation}"
+    return tags
 
 
 def _creator_of(job: Job) -> Span | None:

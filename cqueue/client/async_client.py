@@ -22,6 +22,7 @@ from cqueue.client.transport.hedging import CHECK_EVERY_S
 from cqueue.client.transport.per_process import PerProcess
 from cqueue.client.transport.retry import CONNECT_S_MAX, Attempts, Pause, RetryPolicy, Send, SendOutcome
 from cqueue.client.transport.streams import CREDIT_DEFAULT, EventFilter, EventReader, StreamProtocol
+from cqueue.client.values.codec_threads import in_codec_thread
 from cqueue.errors import CqueueError
 
 if TYPE_CHECKING:
@@ -42,7 +43,7 @@ async def drive(steps: Attempts[T], send: Callable[[Send], Awaitable[SendOutcome
             result: T = done.value
             return result
         if isinstance(step, Pause):
-            await (sleep(step.seconds) if step.work is None else asyncio.to_thread(step.work))
+            await (sleep(step.seconds) if step.work is None else in_codec_thread(step.work))
         else:
             reply = await send(step)
 
@@ -195,7 +196,7 @@ class _Link:
         codecs = self._protocol.policy.codecs
         if job is None or codecs is None:
             return job
-        return await asyncio.to_thread(codecs.decode_job, job) if codecs.blocks else codecs.decode_job(job)
+        return await in_codec_thread(lambda: codecs.decode_job(job)) if codecs.blocks else codecs.decode_job(job)
 
     async def close(self) -> None:
         """See `AsyncStream.close`."""

@@ -19,7 +19,7 @@ from cqueue.client.models import Enqueued
 from cqueue.client.requests import cluster as members
 from cqueue.client.requests import erasure, jobs, queries, queues
 from cqueue.client.requests.request import Request, Seconds
-from cqueue.client.transport.credentials import Tls
+from cqueue.client.transport.credentials import Tls, hidden
 from cqueue.client.transport.retry import ANSWER_S_DEFAULT, TIMEOUT_S_DEFAULT, RetryPolicy
 
 P = ParamSpec("P")
@@ -242,6 +242,7 @@ class Base(Operations):
         Raises:
             ValueError: an argument is invalid.
         """
+        token = hidden(token)
         self._policy = self._policy_type(
             nodes,
             token=token,

@@ -6,6 +6,8 @@ import atexit
 import os
 import threading
 import time
+from itertools import groupby
+from operator import attrgetter
 from typing import Final
 
 from cqueue import logs
@@ -41,19 +43,25 @@ class KeptCalls:
     def add(self, calls: list[Unsent]) -> None:
         """Keep these calls, and give up those for which there is no capacity."""
         with self._changed:
-            for call in calls:
-                size = sum(CALL_BYTES + len(encode(job.get("payload"))) for job in call.jobs)
-                if self._bytes + size > BYTES_MAX:
-                    _give_up(call, f"the buffer for unsent task calls is full ({BYTES_MAX >> 20} MiB)")
-                else:
-                    call.why_no_id = "no node has responded, so the call is buffered until a node is back"
-                    self._calls[call] = time.monotonic() + self._keep_s, size
-                    self._bytes += size
+            for _, whole in groupby(calls, attrgetter("whole")):
+                self._keep(list(whole))
             if self._calls and not self.is_sending:
                 threading.Thread(target=self._run, name="cqueue-kept-calls", daemon=True).start()
                 self.is_sending = True
                 atexit.register(self._flush)
                 log.warning("calls_kept", seconds=self._keep_s)
+
+    def _keep(self, calls: list[Unsent]) -> None:
+        """Keep all of these calls, or none."""
+        sizes = [sum(CALL_BYTES + len(encode(job.get("payload"))) for job in call.jobs) for call in calls]
+        fits = self._bytes + sum(sizes) <= BYTES_MAX
+        for call, size in zip(calls, sizes, strict=True):
+            if fits:
+                call.why_no_id = "no node has responded, so the call is buffered until a node is back"
+                self._calls[call] = time.monotonic() + self._keep_s, size
+                self._bytes += size
+            else:
+                _give_up(call, f"the buffer for unsent task calls is full ({BYTES_MAX >> 20} MiB)")
 
     def _run(self) -> None:
         while calls := self._waiting():
@@ -69,12 +77,11 @@ class KeptCalls:
         """Forget the calls that were sent, refused or kept for too long, and return the others."""
         with self._changed:
             now_s = time.monotonic()
-            # A request that may have arrived can be repeated only as a whole.
-            late = {call.request_key or call for call, (until_s, _) in self._calls.items() if until_s <= now_s}
+            late = {call.whole for call, (until_s, _) in self._calls.items() if until_s <= now_s}
             for call in list(self._calls):
                 if call.is_lost:
                     _give_up(call, call.why_no_id)
-                elif call.added is None and (call.request_key or call) in late:
+                elif call.added is None and call.whole in late:
                     _give_up(call, f"no node has responded within {self._keep_s:g} s")
                 if call.is_lost or call.added is not None:
                     self._bytes -= self._calls.pop(call)[1]

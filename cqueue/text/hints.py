@@ -183,8 +183,11 @@ def for_keywords(function: F) -> F:
     known = [name for name, each in signature(function).parameters.items() if each.kind is not each.VAR_POSITIONAL]
 
     def call(*args: Any, **kwargs: Any) -> Any:
-        refuse_unknown(kwargs, known)
-        return function(*args, **kwargs)
+        try:
+            refuse_unknown(kwargs, known)
+            return function(*args, **kwargs)
+        finally:
+            del kwargs  # They may have a token, which an error tracker would show among the variables.
 
     async def call_async(*args: Any, **kwargs: Any) -> Any:
         return await call(*args, **kwargs)

@@ -153,7 +153,7 @@ class Context(StepAndWaitMethods):
         *("_cancelled", "_is_log_due", "_job", "_link", "_log", "_progress", "_sent", "_slot", "_steps"),
         *("_is_in_doubt", "on_stop", "firm_reason", "has_seen_doubt", "next_jobs", "result", "used_cost"),
         *("codecs", "has_returned", "is_cut_short", "max_attempts", "parks", "unsent_output"),
-        *("interruption", "line_watch"),
+        *("interruption", "line_watch", "trace_tags"),
     )
 
     def __init__(
@@ -177,6 +177,8 @@ class Context(StepAndWaitMethods):
         """For the worker: whether an `async def` handler has returned, so that a stop can no longer cut it short."""
         self.next_jobs: Sequence[bytes] = ()
         """The JSON of the jobs that the handler has passed to `enqueue_next`."""
+        self.trace_tags: dict[str, str] | None = None
+        """For the worker: the tags with which children and next jobs continue the trace of this job."""
         self.used_cost: int | None = None
         """The sum of what the handler has passed to `used`; None if it has passed nothing."""
         self.unsent_output: UnsentOutput | None = None

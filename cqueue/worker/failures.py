@@ -58,7 +58,13 @@ def report_job(job: Job, text: str, error: BaseException | None = None, *, is_la
     if is_last and (sentry := _sentry()):
         # A framework that has logged an exception itself raises another one, to tell the worker what to store.
         original = error.__context__ if error is not None and _is_logged(error) else error
-        sentry.capture_exception(original or AttemptFailed(text), tags=_tags_of(job))
+        with _NO_SCOPE if running_job.get(None) is job else _own_scope(sentry, job):
+            if original is None:  # Without a stack, Sentry would group the failures of all tasks by their text.
+                sentry.capture_exception(
+                    AttemptFailed(text), tags=_tags_of(job), fingerprint=["{{ default }}", job.type]
+                )
+            else:
+                sentry.capture_exception(original, tags=_tags_of(job))
     if _is_logged(error):
         return
     # An exception that a handler raises on purpose needs no traceback.
@@ -95,6 +101,7 @@ def scope_of(job: Job) -> AbstractContextManager[Any]:
 def _own_scope(sentry: Any, job: Job) -> Iterator[None]:
     with sentry.isolation_scope() as scope:
         scope.clear_breadcrumbs()
+        scope.set_new_propagation_context()
         for name, value in _tags_of(job).items():
             scope.set_tag(name, value)
         yield

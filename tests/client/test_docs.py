@@ -7,9 +7,10 @@ import re
 from pathlib import Path
 
 import cqueue
+from cqueue.client.requests.trace_tags import TAGS_MAX
 from cqueue.client.transport import batching, blocking_http, connections, retry, wire
 from cqueue.core.types import constants
-from cqueue.otel import OPERATIONS, TAG_CHARS_MAX, TAGS_MAX
+from cqueue.otel import OPERATIONS, TAG_CHARS_MAX
 from cqueue.text.addresses import NODE_VARIABLE
 from tests.docs.examples import run_examples
 from tests.harness.fixtures import StartNode

@@ -9,62 +9,20 @@ from collections.abc import Iterator
 
 import pytest
 from opentelemetry import trace
-from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
-from opentelemetry.sdk.trace.export import SimpleSpanProcessor
-from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
-from opentelemetry.sdk.trace.sampling import ALWAYS_ON, Decision, Sampler, SamplingResult
 from opentelemetry.trace import SpanKind, StatusCode
+from sqlalchemy import create_engine, text
+from sqlalchemy.orm import Session
 
 import cqueue
 from cqueue import Refused, otel, testing
-from cqueue.otel import TAG_CHARS_MAX, TAGS_MAX
+from cqueue.client.requests.trace_tags import TAGS_MAX
+from cqueue.otel import TAG_CHARS_MAX
+from cqueue.relay import SQLite
 from cqueue.worker.outcomes import Suspended
+from tests.client.encrypted import encryption
+from tests.client.traced import Spans, any_app, spans
 
-
-class _Choice(Sampler):
-    """Samples all spans, or none."""
-
-    takes = True
-
-    def should_sample(self, *arguments: object, **named: object) -> SamplingResult:
-        return ALWAYS_ON.should_sample(*arguments, **named) if self.takes else SamplingResult(Decision.DROP)
-
-    def get_description(self) -> str:
-        return "all or none"
-
-
-class Spans:
-    """The spans that have ended since the test began."""
-
-    def __init__(self, exporter: InMemorySpanExporter, sampler: _Choice) -> None:
-        self.exporter, self.sampler = exporter, sampler
-
-    def all(self) -> list[ReadableSpan]:
-        """All spans, in the order in which they ended."""
-        return list(self.exporter.get_finished_spans())
-
-    def one(self, name: str) -> ReadableSpan:
-        """The only span with this name."""
-        [span] = [span for span in self.all() if span.name == name]
-        return span
-
-
-@pytest.fixture(scope="session")
-def program() -> Spans:
-    """Keep spans in memory; a process has only one tracer provider."""
-    exporter, sampler = InMemorySpanExporter(), _Choice()
-    provider = TracerProvider(sampler=sampler)
-    provider.add_span_processor(SimpleSpanProcessor(exporter))
-    trace.set_tracer_provider(provider)
-    return Spans(exporter, sampler)
-
-
-@pytest.fixture
-def spans(program: Spans) -> Spans:
-    """The recorded spans, initially none."""
-    program.exporter.clear()
-    program.sampler.takes = True
-    return program
+__all__ = ["any_app", "spans"]
 
 
 @pytest.fixture
@@ -115,7 +73,7 @@ def test_spans_have_the_attributes_of_the_conventions(
     client.release(client.dequeue(queue="mail"))
     port = int(queue.address.rpartition(":")[2])
     node = {"server.address": "127.0.0.1", "server.port": port}
-    of_mail = {"messaging.destination.name": "mail", "messaging.message.id": "1"}
+    of_mail = {"messaging.destination.name": "mail", "messaging.message.id": "1", "messaging.cqueue.job.type": job.type}
     told = {span.name: (span.kind, dict(span.attributes or {})) for span in spans.all()}
     kinds = {"enqueue mail": SpanKind.PRODUCER, "process mail": SpanKind.CONSUMER}
     expected = {
@@ -301,3 +259,70 @@ def test_clients_with_spans_are_clients() -> None:
     """They are subclasses, so they can be passed wherever a client is expected."""
     assert issubclass(otel.Client, cqueue.Client)
     assert issubclass(otel.AsyncClient, cqueue.AsyncClient)
+
+
+def test_a_call_is_recognised_under_its_key_also_in_a_block(q, any_app):
+    app = any_app()
+    mail = app.task(name="mail")(lambda to: to).using(key="once")
+    first = mail.enqueue("eve")
+    with app.collect():
+        collected = mail.enqueue("eve")
+    assert first.id == collected.id == asyncio.run(mail.enqueue_async("eve")).id == 1
+    with pytest.raises(Refused) as raised:
+        mail.enqueue("bob")
+    assert (raised.value.code, len(q.list_jobs().jobs)) == ("key_reused", 1)
+
+
+def test_children_and_next_jobs_continue_the_trace_where_its_tags_fit(q, spans):
+    app = otel.App()
+    leaf, full = (app.task(name=name)(lambda: None) for name in ("leaf", "full"))
+
+    @app.task(name="parent")
+    def parent():
+        calls = [leaf.call(), full.using(tags={str(number): "" for number in range(TAGS_MAX)}).call()]
+        cqueue.context().gather("parts", calls)
+        cqueue.context().enqueue_next(calls)
+
+    parent.enqueue()
+    q.run_due(app)
+    trace_id = spans.one("enqueue default").context.trace_id
+    runs = [span for span in spans.all() if span.kind is SpanKind.CONSUMER]
+    found = [(span.attributes["messaging.cqueue.job.type"], span.context.trace_id == trace_id) for span in runs]
+    assert sorted(found) == 2 * [("full", False)] + 2 * [("leaf", True)] + 2 * [("parent", True)]
+
+
+def test_a_long_chain_continues_in_a_new_trace_with_a_link(q, spans, monkeypatch):
+    monkeypatch.setattr(otel, "GENERATIONS_MAX", 3)
+    app = otel.App()
+
+    @app.task
+    def chain(left: int):
+        if left % 2:
+            chain.enqueue(left - 1)
+        elif left:
+            cqueue.context().enqueue_next([chain.call(left - 1)])
+
+    chain.enqueue(4)
+    q.run_due(app)
+    runs = sorted((span for span in spans.all() if span.kind is SpanKind.CONSUMER), key=lambda span: span.start_time)
+    first, *_, last = ids = [span.context.trace_id for span in runs]
+    assert (ids.count(first), ids.count(last), runs[3].links[0].context.trace_id) == (3, 2, first)
+
+
+@pytest.mark.usefixtures("spans")
+@pytest.mark.parametrize(("codec", "chars"), [(None, 1_000), (encryption(), 700)], ids=["plain", "encrypted"])
+def test_a_request_that_its_trace_would_make_too_large_has_no_trace(q, codec, chars):
+    with otel.Client(q.address, codec=codec) as client:
+        added = client.enqueue_many([{"payload": "x" * chars}] * 1_000)
+        assert (client.get(added[0]).tags, client.get(added[0]).payload) == ({}, "x" * chars)
+
+
+@pytest.mark.usefixtures("q", "spans")
+def test_a_row_of_the_outbox_has_the_trace_of_its_call():
+    engine = create_engine("sqlite://")
+    with Session(engine) as session, trace.get_tracer("shop").start_as_current_span("POST") as span:
+        session.connection().connection.executescript(SQLite.schema)
+        otel.App(outbox=True).task(name="mail")(lambda: None).using(on_commit=session).enqueue()
+        session.commit()
+        assert f"{span.context.trace_id:032x}" in session.scalar(text("SELECT job FROM cqueue_outbox"))
+    engine.dispose()

@@ -10,11 +10,14 @@ from typing import Any
 import pytest
 from sqlalchemy.orm import Session
 
-from cqueue import App, Client, NotSent, OutcomeUnknown, Refused
+from cqueue import App, Client, NotSent, OutcomeUnknown, Refused, Unavailable
 from cqueue.tasks import kept_calls
 from cqueue.testing import LocalQueue
+from tests.client.traced import any_app
 from tests.support import eventually
 from tests.tasks.notes import numbers_in, task_of
+
+__all__ = ["any_app"]
 
 
 @pytest.fixture
@@ -60,7 +63,7 @@ def test_the_store_is_bounded_in_time_and_size(
     monkeypatch.setattr(kept_calls, "BYTES_MAX", 2_500)
     note = task_of(app := App(keep_unsent_s=0.05))
     with app.collect():
-        handles = [note.enqueue(number) for number in range(3)]
+        handles = [note.enqueue(0), note.enqueue(1), note.using(key="apart").enqueue(2)]
     eventually(lambda: caplog.text.count("call_given_up") == 3)
     for handle in handles:
         with pytest.raises(NotSent) as raised:
@@ -76,6 +79,32 @@ def test_a_job_fails_instead_of_keeping_its_calls(q: LocalQueue, is_back: thread
     is_back.clear()
     q.run_due(app)
     assert handle.status() == "DEAD"
+
+
+@pytest.mark.parametrize("code", ["queue_full", "no_leader"])
+def test_a_request_that_may_have_arrived_is_repeated_unchanged(q, any_app, monkeypatch, code):
+    """Although its repetition is put off, and has another trace, and the encryption has a new key."""
+    app, run, sent = any_app(keep_unsent_s=600), Client.run, []
+    errors = [OutcomeUnknown("the response was lost"), Unavailable("later", code=code)]
+
+    def failing(client, request):
+        result = run(client, request)
+        if request.target == "/jobs/enqueue":
+            sent.append(request.key)
+            for codec in app.codec:
+                monkeypatch.setattr(codec, "_default", "new")
+            if errors:
+                raise errors.pop(0)
+        return result
+
+    monkeypatch.setattr(Client, "run", failing)
+    monkeypatch.setattr(kept_calls, "PAUSE_S", 0.01)
+    note = task_of(app)
+    with app.collect():
+        handles = [note.enqueue(1), note.enqueue(2)]
+    eventually(lambda: not app._kept.get().is_sending)
+    assert [handle.id for handle in handles] == [job.id for job in q.iter_jobs()] == [1, 2]
+    assert sent == 3 * sent[:1]
 
 
 EXITING = """

@@ -19,7 +19,10 @@ from sqlalchemy.orm import Session, scoped_session, sessionmaker
 from cqueue import App, AsyncClient, Client, Context, Job, NotSent, Refused, Unavailable, context, logs
 from cqueue.tasks import unsent
 from cqueue.testing import LocalQueue
+from tests.client.traced import any_app
 from tests.tasks.notes import numbers_in, task_of
+
+__all__ = ["any_app"]
 
 
 @pytest.fixture
@@ -95,8 +98,9 @@ def test_a_block_applies_to_its_asyncio_tasks_while_it_is_open(app: App, note: A
     assert sorted(numbers_in(q)) == [1, 2, 3, 4]
 
 
-def test_keys_and_dependencies_keep_their_meaning(app: App, note: Any) -> None:
+def test_keys_and_dependencies_keep_their_meaning(q: LocalQueue, any_app: Any) -> None:
     """A call may depend on a handle that is not sent yet, and positions count within their own `enqueue_many`."""
+    note = task_of(app := any_app(q.address))
     earlier = note.using(key="once").enqueue(0)
     with app.collect():
         parent = note.enqueue(1)

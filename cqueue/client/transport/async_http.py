@@ -18,7 +18,7 @@ from typing import Final, cast
 from cqueue.client.transport import hedging, wire
 from cqueue.client.transport.async_connections import connect
 from cqueue.client.transport.connections import Connector, Peer, why_failed
-from cqueue.client.transport.credentials import Tls
+from cqueue.client.transport.credentials import SecretBytes, Tls
 from cqueue.client.transport.hedging import CHECK_EVERY_S, PASSED_OVER, Race, check_of
 from cqueue.client.transport.per_process import PerProcess
 from cqueue.client.transport.retry import UPLOAD_BYTES_MIN, Lost, NotSent, Send, SendOutcome, Watch, release_of
@@ -265,6 +265,7 @@ class Http:
         responses = connection.responses
         if race is not None:
             race.unsent_bytes = connection.unsent_bytes
+            race.suspect_address = partial(self.connector.note_failure, connection.peer)
         try:
             if not waited_s:
                 waited_s = min(request.patience_s() / 2, request.answer_s)
@@ -364,7 +365,7 @@ class Http:
             address = wire.address_of(request.node)
         except ValueError as error:
             return NotSent(str(error))
-        data = wire.encode_request(request, address)
+        data = SecretBytes(wire.encode_request(request, address))
         loop, tls = asyncio.get_running_loop(), self.connector.tls_options(address)
 
         async def open_at(ip_address: str, port: int) -> Connection:

@@ -21,7 +21,7 @@ from weakref import finalize
 
 from cqueue.client.transport import hedging, wire
 from cqueue.client.transport.connections import TURN_S, Connector, Peer, Turns, complete, why_failed
-from cqueue.client.transport.credentials import Tls
+from cqueue.client.transport.credentials import SecretBytes, Tls
 from cqueue.client.transport.hedging import CHECK_EVERY_S, PASSED_OVER, Race, check_of
 from cqueue.client.transport.per_process import PerProcess
 from cqueue.client.transport.retry import (
@@ -227,6 +227,7 @@ class Http:
             return connection
         if race is not None:
             race.unsent_bytes = connection.unsent_bytes
+            race.suspect_address = partial(self.connector.note_failure, connection.peer)
         try:
             while True:
                 connection.set_turn(turn_s())
@@ -306,7 +307,7 @@ class Http:
             address = wire.address_of(request.node)
         except ValueError as error:
             return NotSent(str(error))
-        data, tls = wire.encode_request(request, address), self.connector.tls_options(address)
+        data, tls = SecretBytes(wire.encode_request(request, address)), self.connector.tls_options(address)
         try:
             connection = Connection(*(yield from self.connector.connect(address, partial(_shake_hands, tls))))
         except (OSError, UnicodeError) as error:

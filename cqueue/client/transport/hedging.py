@@ -4,7 +4,9 @@ A silent node may still carry out its request, even minutes later. So the reques
 
     copy          A late request is harmless, as with an idempotency key. After each delay one more node gets a copy (a
                   hedged request), and the first response wins. When no copy is left or allowed, as `leave`.
-    leave         The request waits on purpose, is an upload, or leases jobs, which a copy would release. The client
+    copy late     The request is an upload. As `leave`, but after seconds without progress it gets one copy on a new
+                  connection, because only its connection may be dead.
+    leave         The request waits on purpose, or leases jobs, which a copy would release. The client
                   checks the node, and if the check fails, hangs up before it asks the next node.
     check first   A late request would do harm, as a purge by a filter does. It is sent once, after a check of the node.
     check         The request is such a check, `GET /readyz`. It fails if another node is the first to be ready.
@@ -40,6 +42,13 @@ CHECK_EVERY_S: Final = 2.0
 COPIES_MAX: Final = 10
 REQUESTS_PER_COPY: Final = 10
 """A process may send `COPIES_MAX` copies at once, and earns another one with this many requests."""
+STUCK_S: Final = 2.0
+"""An unfinished upload gets its copy after this time without progress, unless other uploads use the link."""
+UNANSWERED_S: Final = 4.0
+SLOW_BYTES_PER_S: Final = 125_000
+"""Any other upload may wait for slow disks and links, so it has `UNANSWERED_S` plus its time at this rate."""
+ANSWER_SHARE: Final = 0.6
+"""At the latest, the copy leaves after this share of `answer_s`, so that it has the rest of that time."""
 PASSED_OVER: Final = NotSent("the node was skipped because it is unresponsive or not ready")
 """The outcome of a check that has failed."""
 
@@ -83,7 +92,8 @@ class Race:
 
     outcome: the outcome for the caller, once it is known. All requests that are still open are then to be dropped.
     unsent_bytes: returns how much of the request has not reached the node. The driver sets it once it has a connection.
-    _began_s: when the node's silence began.
+    suspect_address: lets new connections prefer other addresses of the node's name. The driver sets it, too.
+    _began_s: when the node's silence began. _upload_steps: `shared.upload_steps` at that time.
     """
 
     def __init__(self, request: Send, watch: Watch, waited_s: float = 0.0) -> None:
@@ -91,11 +101,14 @@ class Race:
         self._began_s = time.monotonic() - waited_s
         self._due_s = self._began_s + watch.delay_s
         self.unsent_bytes: Callable[[], int | None] = lambda: None
+        self.suspect_address: Callable[[], None] = lambda: None
         self._seen_bytes: int | None = None
+        self._upload_steps = shared.upload_steps
+        self._may_copy_late = watch.mode == "copy late"
         self._others = watch.policy.others(request.node)
         # A single address may be a load balancer, which gives a new connection to another node.
         self.needs_new_connections = not self._others
-        self._untried = [] if watch.mode == "leave" else list(self._others or [request.node] * 2)
+        self._untried = [] if watch.mode in {"leave", "copy late"} else list(self._others or [request.node] * 2)
         self._open_copies = 0
         self._own: SendOutcome | None = None
         self._doubt: SendOutcome | None = None
@@ -116,7 +129,21 @@ class Race:
             self._seen_bytes = unsent_bytes
             self._began_s, self._due_s = now_s, now_s + self._watch.delay_s
             shared.upload_steps += bool(unsent_bytes)
+            self._upload_steps = shared.upload_steps
         return bool(unsent_bytes) and now_s < self._began_s + self._watch.delay_s
+
+    def _plan_late_copy(self, now_s: float) -> None:
+        """Name a node for the only copy of an upload, once that copy is due."""
+        if not self._may_copy_late or self._own is not None:
+            return
+        request = self._request
+        is_stuck = bool(self._seen_bytes) and self._upload_steps == shared.upload_steps
+        patience_s = STUCK_S if is_stuck else UNANSWERED_S + len(request.body or b"") / SLOW_BYTES_PER_S
+        if now_s >= self._began_s + min(patience_s, ANSWER_SHARE * request.answer_s):
+            self._may_copy_late = False
+            self._untried = self._others[:1] or [request.node]
+            self.needs_new_connections = True  # A firewall may have forgotten all idle connections.
+            self.suspect_address()
 
     def next_request(self) -> Send | None:
         """Return the extra request that is due now, if any. May also set `outcome`."""
@@ -128,6 +155,7 @@ class Race:
         if self.outcome is not None or now_s < self._due_s:
             return None
         self._due_s = now_s + watch.delay_s
+        self._plan_late_copy(now_s)
         if self._untried and (watch.mode == "check" or shared.take_copy()):
             self._open_copies += 1
             return request._replace(node=self._untried.pop(0), watch=None)

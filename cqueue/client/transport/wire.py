@@ -78,6 +78,7 @@ def encode_request(request: Send, address: Address) -> bytes:
     for name, value in headers.items():
         text = f"{name}: {value}"
         if "\n" in text or "\r" in text:
+            del own, text  # An error tracker would show the token in these variables.
             raise ValueError(
                 f"the header {name} contains a line break: check the token, the consumer name and the idempotency key"
             )

@@ -31,6 +31,7 @@ from cqueue.worker.engine.check_ins import CheckIns
 from cqueue.worker.engine.decisions import BAD_TOKEN, FAILURES, code_of, is_decided, is_unclear
 from cqueue.worker.engine.executors import Executors
 from cqueue.worker.engine.lease_keeper import JOBS_MAX, PAUSE_S
+from cqueue.worker.engine.unreported import AHEAD_BYTES_MAX
 from cqueue.worker.engine.watched_client import WatchedClient
 from cqueue.worker.plan import Plan
 
@@ -195,7 +196,7 @@ class Intake:
         plan, now_s = self._plan, self._loop.time()
         if plan.settings.prefetch is not None or plan.until_empty or plan.settings.max_jobs is not None:
             return 0
-        if self._has_backlog or self._is_full() or now_s < self._no_spare_until_s:
+        if self._has_backlog or self._is_full() or now_s < self._no_spare_until_s or self._held.unreported.outcomes:
             return 0
         if now_s > self._ended_s + AHEAD_S:  # The new jobs may be long ones, whose even spread matters more.
             return 0
@@ -215,7 +216,7 @@ class Intake:
         if self._is_full() or self._wants_healthy:
             wait_s = 0.0
         elif self.wanted is not self.options:
-            wait_s = min(wait_s, STEPPED_BACK_WAIT_S)
+            wait_s = self._held.unreported.wait_s(min(wait_s, STEPPED_BACK_WAIT_S), self._loop.time())
         try:
             jobs = await (send(1, 0, PAUSE_S) if self._singles else send(count, wait_s, TAKE_S))
         except FAILURES as error:
@@ -249,6 +250,7 @@ class Intake:
         if not count:
             return 0
         wanted = self.options if self.check_ins is None else self.check_ins.narrow(self.options)
+        wanted = self._held.unreported.narrow(wanted, self._loop.time())
         if wanted is None:
             return 0
         self.wanted, self._wants_healthy = wanted, False
@@ -293,7 +295,7 @@ class Intake:
 
     def note_ended(self, jobs: int) -> None:
         """Count jobs that have given up their room, and take further jobs."""
-        self._prefetch.ended(jobs)
+        self._prefetch.ended(jobs, self._held.unreported.take_added_bytes())
         self._ended_s = self._loop.time()
         self._stalled_until_s = 0.0
         self._held.changed.set()
@@ -315,16 +317,19 @@ class Prefetch:
 
     def __init__(self, now_s: float) -> None:
         self._since_s, self._ended, self._per_s = now_s, 0, 0.0
+        self._ended_bytes = 0
 
-    def ended(self, jobs: int) -> None:
-        """Count finished jobs."""
+    def ended(self, jobs: int, outcome_bytes: int = 0) -> None:
+        """Count finished jobs, and the size of their outcomes."""
+        self._ended_bytes += outcome_bytes
         self._ended += jobs
 
     def ahead(self, now_s: float) -> int:
         """How many jobs to prefetch, from the rate in the last window."""
         elapsed_s = now_s - self._since_s
         if elapsed_s >= WINDOW_S:
-            self._per_s = self._ended / elapsed_s
+            self._per_s = self._ended / max(elapsed_s, AHEAD_S * self._ended_bytes / AHEAD_BYTES_MAX)
+            self._ended_bytes = 0
             self._since_s, self._ended = now_s, 0
         return min(int(self._per_s * AHEAD_S), AHEAD_JOBS_MAX)
 

@@ -25,6 +25,15 @@
     - {enqueue: [$text(200000), {queue: $queue}], as: added}
     - {send: [POST, /jobs/left, '{"queue": "$queue"}'], gives: {ready: 1}}
 
+- name: An upload gets past a dead connection to its only address
+  realtime: true
+  nodes: [lossy]
+  settings: *patient
+  steps:
+    - {proxy: {refusals: [{silent: true}]}}
+    - {enqueue: [$text(40000), {queue: $queue}], as: added}
+    - {requests: ^/jobs/enqueue, gives: {count: 2}}
+
 - name: An upload that takes longer than the time limit is sent once
   realtime: true
   nodes: [lossy, node]

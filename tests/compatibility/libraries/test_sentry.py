@@ -82,3 +82,5 @@ def test_each_dead_job_is_one_event(name: str, program: str, dead: int) -> None:
         kind = "AttemptFailed" if job.type in {"slow", "crash"} else "ValueError"
         found = event["tags"]["job_type"], event["exception"]["values"][-1]["type"], event.get("user", {}).get("id")
         assert found == (job.type, kind, user)
+        assert (job.type in event.get("fingerprint", ())) == (kind == "AttemptFailed")
+    assert len({event["contexts"]["trace"]["trace_id"] for event in events}) == dead

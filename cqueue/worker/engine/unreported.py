@@ -1,0 +1,84 @@
+"""Bounds the bytes of the outcomes that wait for their report, so that a worker that stops can still deliver them.
+
+Beyond the bound, the worker takes no jobs of the types whose outcomes wait. Other types continue, because their reports
+may not need the slow codec. packages/javascript/src/unreported.ts has the same rules.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Hashable
+from typing import Final
+
+from cqueue.client.requests.options import DequeueOptions
+
+BYTES_MAX: Final = 4 * 1024 * 1024
+"""The bound. Beyond twice as much, prefetched jobs of these types return to the queue, too."""
+AHEAD_BYTES_MAX: Final = BYTES_MAX
+"""A worker prefetches no more jobs than have had outcomes of this size lately, so that few jobs have to return."""
+OUTCOME_BYTES_MIN: Final = 4_096
+"""A smaller outcome is not counted, because the limit of 1,000 unreported jobs is bound enough."""
+TYPE_BYTES_MIN: Final = 256 * 1024
+"""A type with fewer waiting bytes is never held back."""
+WAIT_S_MIN: Final = 0.01
+
+
+class UnreportedBytes:
+    """The large outcomes that wait. The threads of handlers use this class, too, so each change is one atomic step.
+
+    outcomes: {attempt: the type of its job, and the size of its outcome}.
+    _added_bytes: for `take_added_bytes`. An update that threads lose does no harm.
+    _narrowed_s: since when each dequeue has left out a type, or None.
+    """
+
+    def __init__(self, concurrency: int) -> None:
+        self._concurrency = concurrency
+        self.outcomes: dict[Hashable, tuple[str, int]] = {}
+        self._added_bytes = 0
+        self._narrowed_s: float | None = None
+
+    def add(self, attempt: Hashable, kind: str, size_bytes: int) -> None:
+        """Count the outcome of an attempt."""
+        self.outcomes[attempt] = kind, size_bytes
+        self._added_bytes += size_bytes
+
+    def take_added_bytes(self) -> int:
+        """The size of the outcomes that were added since the last call."""
+        added_bytes, self._added_bytes = self._added_bytes, 0
+        return added_bytes
+
+    def _held_back(self, bytes_max: int) -> set[str]:
+        # Half of the slots may have an outcome of any size under way. Otherwise one upload would idle all slots.
+        if 2 * len(self.outcomes) < self._concurrency:
+            return set()
+        waiting = self.outcomes.copy().values()
+        if sum([size_bytes for _, size_bytes in waiting]) <= bytes_max:
+            return set()
+        by_type: Counter[str] = Counter()
+        for kind, size_bytes in waiting:
+            by_type[kind] += size_bytes
+        return {kind for kind, size_bytes in by_type.items() if size_bytes >= TYPE_BYTES_MIN}
+
+    def refuses(self, kind: str) -> bool:
+        """Whether a job of this type must not begin, although the worker has taken it."""
+        return kind in self._held_back(2 * BYTES_MAX)
+
+    def narrow(self, options: DequeueOptions | None, now_s: float) -> DequeueOptions | None:
+        """The options of a dequeue without the types that are held back. None means to take no job.
+
+        A dequeue for all types cannot leave a type out, so it has to wait.
+        """
+        held_back = self._held_back(BYTES_MAX)
+        if options is None or not held_back:
+            self._narrowed_s = None
+            return options
+        if self._narrowed_s is None:
+            self._narrowed_s = now_s
+        types = [kind for kind in options.get("types") or () if kind not in held_back]
+        return {**options, "types": types} if types else None
+
+    def wait_s(self, usual_s: float, now_s: float) -> float:
+        """How long that dequeue may wait for a job: briefly at first, because most reports pass in a moment."""
+        if self._narrowed_s is None:
+            return usual_s
+        return min(usual_s, max((now_s - self._narrowed_s) / 4, WAIT_S_MIN))

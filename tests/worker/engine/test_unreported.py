@@ -1,0 +1,45 @@
+"""A worker bounds the bytes that wait for their report, and holds back only the types whose outcomes wait."""
+
+import subprocess
+
+import pytest
+
+from cqueue.worker.engine.intake import Prefetch
+from cqueue.worker.engine.unreported import AHEAD_BYTES_MAX, BYTES_MAX, WAIT_S_MIN, UnreportedBytes
+from tests.harness.processes import environment
+from tests.worker.languages import command_of, in_both_languages
+
+BOTH = {"types": ["report", "mail"]}
+
+
+@in_both_languages
+@pytest.mark.usefixtures("subprocesses")
+def test_mails_pass_hanging_uploads_whose_bytes_are_bounded(q, language, tmp_path_factory):
+    """The worker has prefetched all reports. Those that return to the queue lose no attempt."""
+    reports = q.enqueue_many([{"type": "report", "max_attempts": 1}] * 70)
+    command = command_of("uploading", language, tmp_path_factory)
+    with subprocess.Popen(command, env=environment(CQUEUE_NODE=q.address)) as worker:
+        try:
+            for _ in range(3):
+                assert BYTES_MAX < q.result(q.enqueue(type="mail")) * 200_000 < 2 * BYTES_MAX + 3 * 200_000
+            q.enqueue(type="repair")
+            assert {q.wait(each).result for each in reports} == {"$cqueue:bucket:key:"}
+            assert q.result(q.enqueue(type="mail")) == 70
+        finally:
+            worker.kill()
+
+
+def test_a_type_is_held_back_once_half_of_the_slots_have_a_waiting_outcome():
+    unreported = UnreportedBytes(4)
+    unreported.add(1, "report", 10 * BYTES_MAX)
+    assert unreported.narrow(BOTH, 0) is BOTH
+    unreported.add(2, "mail", 10_000)
+    assert unreported.narrow(BOTH, 0) == {"types": ["mail"]}
+    assert unreported.narrow({}, 0) is None
+    assert (unreported.wait_s(0.5, 0), unreported.wait_s(0.5, 60)) == (WAIT_S_MIN, 0.5)
+
+
+def test_large_outcomes_shrink_the_prefetch():
+    prefetch = Prefetch(0)
+    prefetch.ended(1_000, 100 * AHEAD_BYTES_MAX)
+    assert prefetch.ahead(1) == 10
