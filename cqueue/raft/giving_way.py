@@ -18,7 +18,7 @@ log = logs.of(__name__)
 
 GIVING_WAY: Final = "giving_way"
 """The type of the message with the members that have been `tried`. Versions before 1.4 ignore it, and keep leading."""
-SLOW_S: Final = 8.0
+SLOW_S: Final = 10.0
 """A leader gives way once no majority has had free links to it for this long."""
 HANDOVER_S_MAX: Final = 30.0
 """How long a leader refuses proposals while its successor still receives the rest of the log."""

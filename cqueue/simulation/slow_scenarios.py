@@ -101,7 +101,7 @@ def only_the_leader_sends_slowly(stage: Stage, n1: str, n2: str, n3: str) -> Non
     """The leader's uplink is slow, and all other links are fast."""
     term = stage.node(n1).term
     stage.network.bytes_per_s = {(n1, n2): SLOW_BYTES_PER_S / 2, (n1, n3): SLOW_BYTES_PER_S / 2}
-    jobs = _write_for(stage, n2, 22)
+    jobs = _write_for(stage, n2, 26)
     stage.expect("one other node leads", lambda: not stage.node(n1).is_leader and stage.node(n2).term == term + 1)
     stage.expect("all jobs are stored", lambda: is_done(*jobs))
 
@@ -111,7 +111,7 @@ def all_links_stay_slow(stage: Stage, n1: str, n2: str, _n3: str) -> None:
     """All links are slow for longer than each member needs for its turn as the leader."""
     term = stage.node(n1).term
     _narrow(stage, SLOW_BYTES_PER_S)
-    jobs = _write_for(stage, n2, 36)
+    jobs = _write_for(stage, n2, 42)
     stage.expect("the third leader stays", lambda: stage.node(n2).term == term + 2)
     stage.expect("all jobs are stored", lambda: is_done(*jobs))
 

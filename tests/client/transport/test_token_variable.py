@@ -34,7 +34,7 @@ def test_a_token_that_replaces_a_login_gets_one_warning(monkeypatch, caplog, log
     [
         lambda node: Client(node, token=TOKEN).get(9),
         lambda node: asyncio.run(AsyncClient(node, token=TOKEN).get(9)),
-        lambda node: Client(node, token=TOKEN, consumer="line\nbreak").get(9),
+        lambda node: Client(node, token=TOKEN, consumer="a\nb").get(9),
         lambda node: Client(node, token=TOKEN, timeout_s=-1),
         lambda node: App(node, token=TOKEN, keep_unsent_s=-1),
         lambda node: Worker(node, token=TOKEN, concurrency=-1),
