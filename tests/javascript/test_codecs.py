@@ -219,7 +219,7 @@ def test_an_enqueue_in_a_callback_warns_and_can_be_bound_to_its_job(q, client, r
 
 def test_a_result_fetches_no_other_value_of_its_job(q, client, run):
     client.enqueue(PRIVATE)
-    client.conclude(client.dequeue(), "done")
+    client.conclude(client.dequeue(), result="done")
     run("""let fetched = 0;
     const counting = { name: "encrypted", encode() {}, decode: () => Buffer.from(String(++fetched)) };
     await new Client().enqueue([await new Client(undefined, { codec: counting }).result(1), fetched]);""")

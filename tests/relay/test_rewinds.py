@@ -186,9 +186,13 @@ def test_each_row_of_the_final_database_becomes_a_job(own_outbox, q, start_comma
         assert rewinds or jobs == shop.orders()
 
 
-def test_a_table_without_creation_times_is_relayed_with_a_warning(outbox, q, caplog):
-    with outbox.transaction() as connection:
-        connection.execute("ALTER TABLE cqueue_outbox DROP COLUMN created_at")
+def test_a_table_without_creation_times_is_relayed_with_a_warning(outbox, q, caplog, cleanup):
+    def rename(old, new):
+        with outbox.transaction() as connection:
+            connection.execute(f"ALTER TABLE cqueue_outbox RENAME COLUMN {old} TO {new}")
+
+    rename("created_at", "added_at")
+    cleanup.callback(rename, "added_at", "created_at")
     outbox.add({"payload": "old"})
     drain(outbox, q)
     assert (payloads(q), outbox.rows(), caplog.text.count("outbox_without_created_at")) == (["old"], [(0,)], 1)

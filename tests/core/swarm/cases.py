@@ -17,7 +17,7 @@ from tests.core.swarm.values import END_THEMES, LIFE_THEMES, LIMIT_THEMES, ORDER
 START_MS = 1_800_000_000_000
 WRAPPERS = {
     ops.Scoped: ("reach", "operation"),
-    ops.Idempotent: ("key", "fingerprint", "operation", "caller", "awaited"),
+    ops.Idempotent: ("key", "fingerprint", "operation", "caller", "awaited", "untraced"),
 }
 """The operations that wrap another one, with the fields that `Case._wrapped` and `Run.resolve` fill in."""
 OPERATIONS = [kind for kind in get_args(ops.Operation) if kind not in WRAPPERS]

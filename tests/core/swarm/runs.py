@@ -32,6 +32,7 @@ from cqueue.core.types import operations as ops
 from cqueue.core.types.feature_level import LEVEL, fingerprint, level_of
 from cqueue.core.types.jobs import Job
 from cqueue.core.types.results import Result
+from cqueue.core.types.traces import untraced_fingerprint
 from cqueue.simulation import invariants
 from cqueue.simulation.mutations import replaced
 from tests.core.swarm import endings
@@ -169,7 +170,10 @@ class Run:
             return type(value)(map(self.resolve, value))
         if isinstance(value, ops.Idempotent):
             inner = self.resolve(value.operation)
-            return self._keyed.setdefault(value.key, replace(value, operation=inner, fingerprint=fingerprint(inner)))
+            keyed = replace(
+                value, operation=inner, fingerprint=fingerprint(inner), untraced=untraced_fingerprint(inner)
+            )
+            return self._keyed.setdefault(value.key, keyed)
         if isinstance(value, ops.Plan):
             return ops.Plan([_planned(schedule) for schedule in self.state.schedules if len(schedule.slots) < 5])
         changes = {name: self.resolve(part) for name in _referring(type(value)) if (part := getattr(value, name))}
