@@ -25,7 +25,7 @@ class SomeOf(NamedTuple):
 TIMES_MS = [1, 300, 1_000, 2_000, 5_000, 70_000]
 COSTS = [1, 5, 40]
 JSON = [b"1", b"2", b"null", b'"%s"' % (b"x" * 300), b'"%s"' % (b"y" * 3_000), b'{"a":1,"b":2}', b'{"b":2, "a":1}']
-TAGS = [{"k": "1"}, {"k": "2"}, {"l": "1"}, {"k": "1", "l": "1"}, {"task_id": "k0"}]
+TAGS = [{"k": "1"}, {"k": "2"}, {"l": "1"}, {"k": "1", "l": "1"}, {"task_id": "k0"}, {"traceparent": "a"}]
 REACHES = [("*",), ("a*",), ("default",), ("*a*t",)]
 
 POOLS = {
