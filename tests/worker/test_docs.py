@@ -48,6 +48,7 @@ def test_every_name_is_documented() -> None:
         "context.only_replay",
         "context.parked_for_bug",
         "context.parks",
+        "context.trace_tags",
         "context.request_defaults",
         "context.stop",
         "context.take_reports",
