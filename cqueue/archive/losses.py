@@ -314,6 +314,18 @@ def _name_blocked(state: State, lost_ids: set[int], warn: Warn) -> None:
         warn(f"{found}: once its work is done, run `cqueue redrive ID`")
 
 
+def name_costs(left_out: list[Job], cancelled_ids: list[int], warn: Warn) -> None:
+    """Say which work a restore without these jobs may repeat, and which jobs have waited for them."""
+    if begun := [job.id for job in left_out if job.status not in FINISHED and steps_run_by(job)]:
+        warn(about(begun, "{} had completed steps, which run again if you add [that job|those jobs] again"))
+    if cancelled_ids:
+        found = about(cancelled_ids, "{} waited for a job that is left out, and [is|are] cancelled", as_arguments)
+        warn(
+            f"{found}: once that work is done, run `cqueue redrive ID`. "
+            "If a job needs the missing result, enqueue it again with --depends-on and the new id"
+        )
+
+
 def _obstacle(job: Job, which: JobFilter, in_gaps: Container[int]) -> str:
     """Why a new job would not simply continue the work of a job; empty if it would."""
     if job.status in FINISHED and not which.statuses:

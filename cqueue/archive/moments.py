@@ -17,7 +17,7 @@ from cqueue.core.state.state import State
 from cqueue.core.state_machine import StateMachine
 from cqueue.core.types import operations as ops
 from cqueue.core.types.id_ranges import number_of
-from cqueue.core.types.jobs import Job
+from cqueue.core.types.jobs import BLOCKED, Job
 from cqueue.core.types.log_entry import UnreadableEntry
 from cqueue.errors import Unusable
 from cqueue.raft import snapshots
@@ -303,8 +303,10 @@ def pause_all(state: State) -> None:
     state.paused_ms = state.paused_ms or max(state.now_ms, 1)
 
 
-def leave_out(machine: StateMachine, job_ids: Collection[int], queues: Collection[str]) -> list[Job]:
-    """Delete jobs, and queues with their jobs, without running a timer. Returns the deleted jobs.
+def leave_out(machine: StateMachine, job_ids: Collection[int], queues: Collection[str]) -> tuple[list[Job], list[int]]:
+    """Delete jobs, and queues with their jobs, without running a timer.
+
+    Returns the deleted jobs, and the ids of the cancelled jobs that waited for them.
 
     Raises:
         Unusable: the state lacks one of them, or one of them cannot be deleted.
@@ -315,9 +317,21 @@ def leave_out(machine: StateMachine, job_ids: Collection[int], queues: Collectio
         raise Unusable(f"the backup has no {missing[0]}")
     jobs = [job for job in state.jobs if job.id in job_ids or job.queue in queues]
     ids = [job.id for job in jobs]
+    waiting = _blocked_by(state, set(ids))
+    # A purge alone would start the jobs that also run after a failure, although the work before them is still to come.
+    machine.repair([ops.Cancel([job_id]) for job_id in reversed(waiting)])
     machine.repair([ops.Purge([job_id], force=True) for job_id in ids])
     machine.repair([ops.DropQueue(name) for name in queues])
     left = [f"job {each}" for each in ids if state.jobs.get(each) is not None]
     if left := left + [f"queue {name}" for name in queues if name in state.queues]:
         raise Unusable(f"the {left[0]} cannot be left out")
-    return jobs
+    return jobs, waiting
+
+
+def _blocked_by(state: State, ids: set[int]) -> list[int]:
+    """The other jobs that wait for these jobs, directly or through each other, in the order of their ids."""
+    awaited = set(ids)
+    for job in state.jobs:
+        if job.status == BLOCKED and job.parents and not awaited.isdisjoint(job.parents.ids):
+            awaited.add(job.id)
+    return sorted(awaited - ids)

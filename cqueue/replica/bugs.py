@@ -185,7 +185,7 @@ def last_message(error: EntryFailed, data_dir: str, unapplied: Iterable[Entry]) 
         way_out = "restore a backup, because nodes without --data-dir lose their jobs"
     return (
         f"{error.detail}. This is a bug in cqueue. If you have just upgraded, first start the previous version again. "
-        f"Otherwise, if no member keeps running, {way_out}: see docs/how-to/recover-a-cluster.md#after-a-bug"
+        f"Otherwise, unless a majority keeps running, {way_out}: see docs/how-to/recover-a-cluster.md#after-a-bug"
     )
 
 
@@ -254,14 +254,20 @@ def _culprit(data: bytes, frames: list[FrameType]) -> str:
         queues, about = [job.queue], [f"job {job.id}"]
     elif schedule := last.get(Schedule):
         queues, about = [schedule.settings.job.queue], [f"schedule {schedule.name}"]
+    elif not queues and (jobs := _stored_jobs_of(operations, last.get(StateMachine))):
+        queues, about = [job.queue for job in jobs], ["job " + " or ".join([str(job.id) for job in jobs])]
     elif Queue in last and not queues:
         queues = [last[Queue].name]
-    elif not queues and (machine := last.get(StateMachine)):
-        ids = [getattr(each, "id", each) for op in operations for each in getattr(op, "ids", getattr(op, "jobs", ()))]
-        queues = [found.queue for job_id in ids if (found := machine.state.jobs.get(job_id))]
     about += [f"queue {name}" for name in list(dict.fromkeys(queues))[:_NAMES_MAX]]
     what = f"the operation {' or '.join(kinds)}" if kinds else "a timer"
     return f"{what} ({', '.join(about)})" if about else what
+
+
+def _stored_jobs_of(operations: list[Any], machine: StateMachine | None) -> list[Job]:
+    """The stored jobs that these operations name. A worker reports several jobs in one operation."""
+    named = [each for op in operations for each in getattr(op, "ids", getattr(op, "jobs", ()))]
+    ids = [getattr(each, "id", each) for each in named]
+    return [job for job_id in ids if machine and (job := machine.state.jobs.get(job_id))]
 
 
 def _variables(frames: list[FrameType]) -> list[Any]:

@@ -68,6 +68,15 @@ def test_a_restore_saves_the_state_before_an_operation_that_raises(archived, kin
     assert [job.id for job in machine.state.jobs] == [1]
 
 
+def test_the_message_names_all_jobs_of_a_failed_report(archived, monkeypatch):
+    archived.do(ENQUEUE, ENQUEUE, ops.Dequeue(2))
+    monkeypatch.setitem(state_machine._HANDLERS, ops.Conclude, bug)
+    report = ops.Conclude([ops.Conclusion(1), ops.Conclusion(2)])
+    archived.cluster.nodes[archived.node].consensus.propose(log_entry.encode(0, 0, 0, [ipc.encode(report)]))
+
+    assert "Conclude (job 1 or 2, queue default)" in stops(archived)
+
+
 @pytest.mark.parametrize("timer", ["run_out", "requeue", "finish"])
 def test_a_restore_leaves_out_the_job_whose_timer_raises(archived, timer, monkeypatch, tmp_path):
     monkeypatch.chdir(tmp_path)

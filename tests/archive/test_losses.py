@@ -52,6 +52,18 @@ def test_a_left_out_child_is_not_written_and_the_named_command_repairs_its_paren
     assert advised(archived.path, "--at", "end") == [[]]  # The parent would start its children again.
 
 
+def test_jobs_that_wait_for_a_left_out_job_do_not_run_before_they_are_redriven(archived, tmp_path):
+    archived.do(job(1), job(2, depends_on=DependsOn((1,), "run")), job(3, depends_on=DependsOn((2,), "run")))
+    archived.catch_up()
+
+    machine, messages = restored(archived, tmp_path / "new", "--without-job", 1)
+
+    assert [each.status for each in machine.state.jobs] == ["CANCELLED", "CANCELLED"]
+    assert "2 jobs (2 3) waited for a job that is left out" in messages
+    machine.repair([ops.Redrive([2, 3])])
+    assert [each.status for each in machine.state.jobs] == ["QUEUED", "BLOCKED"]
+
+
 def test_only_purged_jobs_are_written_and_dead_ones_on_request(archived):
     archived.do(job(1), job(2), job(3), job(4), ops.Dequeue(2))
     before = archived.do(ops.Fail([ops.FailedAttempt(2, retryable=False)]))

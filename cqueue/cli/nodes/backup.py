@@ -292,7 +292,9 @@ def _change(
     from cqueue.cli.nodes.archive import warn  # noqa: PLC0415
 
     if job_ids or queues:
-        losses.name_parents(machine.state, moments.leave_out(machine, job_ids, queues), warn)
+        left_out, cancelled_ids = moments.leave_out(machine, job_ids, queues)
+        losses.name_parents(machine.state, left_out, warn)
+        losses.name_costs(left_out, cancelled_ids, warn)
     for command, name in moments.pause(machine) if paused else ():
         output.words(f"paused until you run: {command} {escaped(shlex.quote(name))}")
     if pause_all:
