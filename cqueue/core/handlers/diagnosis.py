@@ -49,15 +49,20 @@ def diagnose(state: State, reach: Reach | None, now_ms: int) -> Diagnosis:
         for job in map(state.jobs.get, state.refused_spawns)
         if job and (detail := state.why_spawn_waits(job)) and reaches(reach, job.queue)
     ]
-    for name, deleted in state.early_deletions.items():
-        if deleted.is_recent(now_ms) and reaches(reach, name) and not name.endswith(TRANSIENT):
-            findings.append(Finding("dead_deleted", name, deleted.at_ms, detail=deleted.describe()))
+    findings += _deleted_early(state, reach, now_ms)
     for name in state.unread_answers.by_queue:
         if reaches(reach, name):
             findings += _unread(state, name, now_ms)
     health = [_health(state, queue, now_ms, visits, takes_dead_letters=queue.name in letters) for queue in queues]
     error_bytes = {name: taken for name, taken in _error_bytes(state).items() if reaches(reach, name)}
     return Diagnosis(now_ms, state.now_ms // MINUTE_MS, health, findings, state.jobs.marked(), error_bytes)
+
+
+def _deleted_early(state: State, reach: Reach | None, now_ms: int) -> Iterator[Finding]:
+    """The queues that have recently lost DEAD jobs to a count or to a lack of memory."""
+    for name, deleted in state.early_deletions.items():
+        if deleted.is_recent(now_ms) and reaches(reach, name) and not name.endswith(TRANSIENT):
+            yield Finding("dead_deleted", name, deleted.at_ms, detail=deleted.describe())
 
 
 def _error_bytes(state: State) -> Counter[str]:

@@ -33,12 +33,17 @@ def add_jobs(state: State, job: Record, item: Spawning, share: Share, enqueue: C
     if "ids" in added:
         lend(state, job, item, loan, [each for each in added["ids"] if each > last_id])
     elif added["code"] == "queue_full" and not (fits or loan or growth.fits(free(state, only_concluded=False))):
-        own = holders(state, state.borrower_of(job))
-        is_oversized = not (total(own) + growth.at_most(growth - free(state))).fits(part(state, 4))
-        rank = OVERSIZED_RANK if is_oversized else rank_of(own, NEWCOMER_RANK)
-        job["waiter"] = {"type": job["type"], "token": job["lease_token"], "growth": growth, "rank": rank}
-        come_forward(job)
+        become_waiter(state, job, growth)
     return added
+
+
+def become_waiter(state: State, job: Record, growth: Size) -> None:
+    """Note that a job waits for so much room."""
+    own = holders(state, state.borrower_of(job))
+    is_oversized = not (total(own) + growth.at_most(growth - free(state))).fits(part(state, 4))
+    rank = OVERSIZED_RANK if is_oversized else rank_of(own, NEWCOMER_RANK)
+    job["waiter"] = {"type": job["type"], "token": job["lease_token"], "growth": growth, "rank": rank}
+    come_forward(job)
 
 
 def lend(state: State, job: Record, item: Spawning, loan: Size | None, ids: list[int]) -> None:

@@ -224,7 +224,7 @@ def an_upgrade_misses_a_member(scene):
     for node in scene.cluster.others(member):
         restart(node, {})
     eventually(
-        lambda: re.search(rf"{member.settings['raft_addr']}\D+1\.2\.", scene.send("GET", "/status").data.decode())
+        lambda: re.search(rf"{member.settings['raft_addr']}\D+1\.3\.", scene.send("GET", "/status").data.decode())
     )
     yield ""
     restart(member, {})
@@ -244,7 +244,9 @@ def a_reload_fails_on_another_member(scene):
 def the_cluster_is_full(scene):
     scene.url = scene.fixture("start_node")(max_jobs=2).url
     scene.send("PUT", "/jobs/enqueue", [{}, {}])
+    assert scene.send("PUT", "/jobs/enqueue", {}).status == 503
     yield "jobs"
+    assert b"raise --max-jobs" in scene.send("GET", "/status").data
     scene.type("cqueue purge 1 2 --yes")
 
 
