@@ -54,6 +54,11 @@ CLUSTER_BYTES_FULL: Final = "the jobs of the cluster take up {max_bytes} bytes, 
 """At the cluster's memory limit."""
 CLUSTER_JOBS_FULL: Final = "the cluster holds its maximum of {max_jobs} jobs that are not finished"
 """At the cluster's limit of jobs."""
+MARGIN_TOO_SMALL: Final = (
+    "the cluster has reached its --max-jobs of {max_jobs}, and the margin for work that has begun is too small for "
+    "this job's family"
+)
+"""The same from level 13 on."""
 QUEUE_FULL: Final = "the queue {queue} holds its maximum of {max_depth} jobs"
 """At the `max_depth` of a queue."""
 UNIQUE_KEYS_FULL: Final = "{keys_max} unique keys are taken, the most there may be"

@@ -11,6 +11,7 @@ import pytest
 
 import cqueue.core
 from cqueue.core.types import operations as ops
+from cqueue.core.types.feature_level import V1_3
 from cqueue.core.types.jobs import Options, Unique
 from tests.compatibility import replicated_texts
 from tests.core.driver import Driver, given_a_dead_job
@@ -55,6 +56,7 @@ def test_the_reason_for_children_that_wait_at_a_quota_is_stored(queue: Driver) -
 
 
 def test_the_reason_for_next_jobs_beyond_the_memory_of_the_cluster_is_stored(queue: Driver) -> None:
+    queue.level = V1_3
     queue.perform(ops.SetBounds(100, 10_000))
     queue.enqueue("first")
     reason = spawn(queue, ops.NewJob("next", b"1" * 10_000))
@@ -62,9 +64,16 @@ def test_the_reason_for_next_jobs_beyond_the_memory_of_the_cluster_is_stored(que
 
 
 def test_the_reason_for_next_jobs_beyond_the_jobs_of_the_cluster_is_stored(queue: Driver) -> None:
+    queue.level = V1_3
     queue.perform(ops.SetBounds(2, 1_000_000))
     queue.enqueue("first")
     assert spawn(queue, ops.NewJob("next", b"1"), 3) == replicated_texts.CLUSTER_JOBS_FULL.format(max_jobs=2)
+
+
+def test_the_reason_for_next_jobs_beyond_the_margin_is_stored(queue: Driver) -> None:
+    queue.perform(ops.SetBounds(2, 1_000_000))
+    queue.enqueue("first")
+    assert spawn(queue, ops.NewJob("next", b"1"), 3) == replicated_texts.MARGIN_TOO_SMALL.format(max_jobs=2)
 
 
 def test_the_reason_for_a_next_job_beyond_the_depth_of_its_queue_is_stored(queue: Driver) -> None:

@@ -114,7 +114,7 @@ def _add_with_margin(
     if isinstance(enqueued, Enqueued):
         margin.record(state, job, item, plan.loan, sorted({each for each in enqueued.ids if each >= first_id}))
     elif enqueued.code == "queue_full" and not plan.is_admitted:
-        return margin.refuse(state, job, plan.growth) or enqueued
+        return margin.refuse(state, job, item, plan.growth) or enqueued
     return enqueued
 
 

@@ -10,6 +10,9 @@ for ever. As at a quota (`lifecycle.families`), the oldest family therefore has 
 
 A job that gets no loan waits, and holds back the jobs of its type that have not begun (`structures.gates`). That is
 rare, because in a crowded cluster, new jobs take the place of their parent in the line.
+
+A slow customer soon has the oldest family. So further parents with that family's fairness key are *followers*: they
+start to borrow only within the first quarter, and hold their type back only if very many of them wait.
 """
 
 from __future__ import annotations
@@ -40,8 +43,9 @@ NO_ROOM: Final = "the cluster had no room for the jobs that this job tried to en
 ADMITTED_PERCENT: Final = 1 << 40
 """As `Share.cluster_percent`, this lifts the cluster's limits, unless a lack of disk space has set them to 0."""
 NEWCOMER_RANK: Final = 1 << 60
+FOLLOWER_RANK: Final = NEWCOMER_RANK + 1
 OVERSIZED_RANK: Final = 1 << 61
-"""The ranks of waiters whose family has no loan, and of those whose family exceeds a whole part."""
+"""The ranks of waiters whose family has no loan, of followers, and of those whose family exceeds a whole part."""
 WAKING_QUARTERS, STARTING_QUARTERS, CONTINUING_QUARTERS, ALL_QUARTERS = 1, 2, 3, 4
 """Up to how many quarters of the shared part a newcomer is woken, a family starts to borrow, and a family continues."""
 
@@ -68,8 +72,17 @@ def plan(state: State, job: Job, item: Spawning) -> Plan:
         passed_on = state.margin.size_of(job.id)
     loan = (growth + passed_on).at_most(growth - _free(state))
     family_id, added = family_id_of(state, job), loan - passed_on
-    is_admitted = _may_borrow(state, family_id, added, STARTING_QUARTERS) or _may_overtake(state, family_id, added)
+    quarters = WAKING_QUARTERS if _is_follower(state, job, item) else STARTING_QUARTERS
+    is_admitted = _may_borrow(state, family_id, added, quarters) or _may_overtake(state, family_id, added)
     return Plan(growth, loan if is_admitted else None, is_admitted)
+
+
+def _is_follower(state: State, job: Job, item: Spawning) -> bool:
+    """Whether a parent has the fairness key of the oldest family. Refusing next jobs would repeat their handler."""
+    if not item.step or not job.fairness_key:
+        return False
+    oldest = state.jobs.get(next(iter(state.margin.families), 0))
+    return oldest is not None and oldest.fairness_key == job.fairness_key
 
 
 def _free(state: State, lists: int = SUCCESSES + 1) -> Size:
@@ -153,7 +166,7 @@ def _return_to_own_place(state: State, job: Job) -> None:
         state.jobs.places.put(job.id, job.id)
 
 
-def refuse(state: State, job: Job, growth: Size) -> Refusal | None:
+def refuse(state: State, job: Job, item: Spawning, growth: Size) -> Refusal | None:
     """Let a job without a loan wait for room. Returns None if another limit than the cluster's has refused it."""
     free = _free(state, SPARED_FAILURES)
     if growth.fits(free):
@@ -164,6 +177,8 @@ def refuse(state: State, job: Job, growth: Size) -> Refusal | None:
         rank, weight, why = OVERSIZED_RANK, 1, "is too small for this job's family"
     elif family_id in state.margin.families:
         rank = state.margin.families[family_id].rank
+    elif _is_follower(state, job, item):
+        rank, weight = FOLLOWER_RANK, 1
     job.with_details()  # so that its end takes no path for plain jobs
     state.add_waiter(job, Waiter(job.type, job.lease_token, growth, rank, weight))
     _return_to_own_place(state, job)

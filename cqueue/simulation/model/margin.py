@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from cqueue.core.lifecycle.eviction import Share
-from cqueue.core.lifecycle.margin import ADMITTED_PERCENT, NEWCOMER_RANK, NO_ROOM, OVERSIZED_RANK
+from cqueue.core.lifecycle.margin import ADMITTED_PERCENT, FOLLOWER_RANK, NEWCOMER_RANK, NO_ROOM, OVERSIZED_RANK
 from cqueue.core.memory.job_memory import BASE_BYTES, CHILD_BYTES, RESERVED_FOR_NEW_BYTES
 from cqueue.core.state.margin import Size
 from cqueue.core.types import constants
 from cqueue.core.types.feature_level import V1_4
 from cqueue.core.types.operations import Spawning
-from cqueue.simulation.model.jobs import UNFINISHED, Record, needed_bytes
+from cqueue.simulation.model.jobs import UNFINISHED, Record, fairness_key, needed_bytes
 from cqueue.simulation.model.state import State, place
 
 
@@ -27,21 +27,36 @@ def add_jobs(state: State, job: Record, item: Spawning, share: Share, enqueue: C
         growth -= Size(1, 0 if job["origin"] or job["id"] in state.needed_ids() else BASE_BYTES + len(job["payload"]))
         passed_on = total([job])
     wanted = (growth + passed_on).at_most(growth - free(state))
-    if not fits and may_borrow(state, job, wanted - passed_on, 4 if older_ones_rest(state, job) else 2):
+    if not fits and may_borrow(state, job, wanted - passed_on, quarters_for(state, job, item)):
         loan = wanted
     added = enqueue(share=share._replace(cluster_percent=ADMITTED_PERCENT) if fits or loan else share)
     if "ids" in added:
         lend(state, job, item, loan, [each for each in added["ids"] if each > last_id])
     elif added["code"] == "queue_full" and not (fits or loan or growth.fits(free(state, only_concluded=False))):
-        become_waiter(state, job, growth)
+        become_waiter(state, job, item, growth)
     return added
 
 
-def become_waiter(state: State, job: Record, growth: Size) -> None:
+def is_follower(state: State, job: Record, item: Spawning) -> bool:
+    """Whether a parent has the fairness key of the first job of the oldest family."""
+    loans = sorted([each["loan"] for each in holders(state)], key=lambda loan: loan["rank"])
+    keys = [fairness_key(each) for each in state.jobs if loans and each["id"] == loans[0]["family_id"]]
+    return bool(item.step and fairness_key(job)) and fairness_key(job) in keys
+
+
+def quarters_for(state: State, job: Record, item: Spawning) -> int:
+    """How many quarters of the shared part a job may fill as a newcomer."""
+    if older_ones_rest(state, job):
+        return 4
+    return 1 if is_follower(state, job, item) else 2
+
+
+def become_waiter(state: State, job: Record, item: Spawning, growth: Size) -> None:
     """Note that a job waits for so much room."""
     own = holders(state, state.borrower_of(job))
     is_oversized = not (total(own) + growth.at_most(growth - free(state))).fits(part(state, 4))
-    rank = OVERSIZED_RANK if is_oversized else rank_of(own, NEWCOMER_RANK)
+    without_loan = FOLLOWER_RANK if is_follower(state, job, item) else NEWCOMER_RANK
+    rank = OVERSIZED_RANK if is_oversized else rank_of(own, without_loan)
     job["waiter"] = {"type": job["type"], "token": job["lease_token"], "growth": growth, "rank": rank}
     come_forward(job)
 
@@ -152,11 +167,11 @@ def wake_waiters(state: State) -> None:
 
 
 def guarded_types(state: State, queue: str) -> set[str]:
-    """The types of a queue with a job that waits for room, or with many jobs whose families are too large."""
+    """The types of a queue with a job that waits for room, or with many followers or oversized families."""
     waiters = [job["waiter"] for job in state.jobs if job["waiter"] and job["queue"] == queue]
     kinds = [each["type"] for each in waiters]
     many = {kind for kind in kinds if kinds.count(kind) >= constants.OVERSIZED_WAITERS_MAX}
-    return many | {each["type"] for each in waiters if each["rank"] != OVERSIZED_RANK}
+    return many | {each["type"] for each in waiters if each["rank"] < FOLLOWER_RANK}
 
 
 def guards(state: State, queue: str, types: tuple[str, ...] | None) -> bool:

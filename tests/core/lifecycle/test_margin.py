@@ -68,6 +68,18 @@ def test_a_family_may_fill_the_shared_part_while_the_older_one_rests(full):
     assert spawn(full, 8)
 
 
+def test_the_customer_of_the_oldest_family_leaves_room_and_holds_no_other_customer_back(shop):
+    shop.perform(ops.SetBounds(64, MANY))
+    shop.enqueue(*["order"] * 63, group_keys=GroupKeys("slow"))
+    shop.enqueue("order", group_keys=GroupKeys("quick"), delay_ms=1_000)
+    assert [spawn(shop, 4), spawn(shop, 4)] == [True, False]
+
+    shop.pass_time(1_000)
+
+    assert [spawn(shop, 4), spawn(shop, 4)] == [False, True]
+    assert list(shop.machine.state.margin.families) == [1, 64]
+
+
 def test_an_older_family_that_is_too_large_rests(full):
     assert spawn(full, 1, kind="chapter")
     assert not spawn(full, 9, "chapter")
