@@ -495,6 +495,7 @@ class Figures(Struct, frozen=True, kw_only=True):
     total_run_seconds: the sum of all runs of a concluded job, of which `run_seconds` has only the last.
     step_tries: the failed tries of steps, which `failed` does not count.
     failed_jobs: how many jobs had their first failed attempt or try.
+    suspended: the runs that ended in a sleep or wait, of jobs that were not failing.
     """
 
     enqueued: int
@@ -507,6 +508,7 @@ class Figures(Struct, frozen=True, kw_only=True):
     total_run_seconds: Times | None = None
     step_tries: int = 0
     failed_jobs: int = 0
+    suspended: int = 0
 
 
 class Bucket(Figures, frozen=True, kw_only=True):

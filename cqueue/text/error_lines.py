@@ -88,6 +88,10 @@ _BEFORE_STATUS: Final = re.compile(
     r"(?:(?:http|status|code|respon[sd]|returned)[a-z_]*(?: with)?\W{1,4}|error ['\"])$", re.ASCII | re.IGNORECASE
 )
 """Matches the words that make a number from 300 to 599 an HTTP status. Without such words, the number may be an id."""
+_UNNAMED: Final = re.compile(r"(?:^|(?<=\w: ))[0-9]{3}(?=[,:]? )|(?<=[(\[])(?<!\S.)[0-9]{3}(?=[)\],])", re.ASCII)
+"""Matches a number that no word names, as "order" would: the number opens a message or a bracket."""
+_ERROR_STATUSES: Final = frozenset(map(str, (*range(400, 432), 451, *range(500, 512))))
+"""An unnamed number counts only in these ranges of HTTP, so that ids in such a place make few groups."""
 
 
 def last_line(error: str) -> str:
@@ -170,7 +174,8 @@ def _folded_with_statuses(line: str) -> str:
     text = folded(line)
     for found in _STATUS.finditer(line):
         before = line[max(found.start() - 24, 0) : found.start()]
-        if found[0] not in text and _BEFORE_STATUS.search(before):
+        is_unnamed_status = found[0] in _ERROR_STATUSES and _UNNAMED.match(line, found.start())
+        if found[0] not in text and (is_unnamed_status or _BEFORE_STATUS.search(before)):
             text += f"\n{found[0]}"
     return text
 

@@ -235,6 +235,10 @@ def test_any_text_has_a_line_and_a_group(error: str) -> None:
         "requests.exceptions.HTTPError: {status} Client Error: None for url: https://{host}/{order}",
         "aiohttp.ClientResponseError: {status}, message='', url='https://{host}'",
         "MaxRetryError: Pool(host='{host}'): order {order} with url: /{host} responded with {status}",
+        "ClientError: An error occurred ({status}) when calling the HeadObject operation for order {order}",
+        "ApiException: ({status})",
+        "{status} Server Error: for url: https://{host}/{order}",
+        "cannot ship rows[{order}] (caused by Refusal: {status} from the carrier)",
         "ApiError: {{'statusCode': {status}, 'order': {order}}}",
     ],
 )

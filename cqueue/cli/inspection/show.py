@@ -299,6 +299,16 @@ def _preview_of(job: Job) -> Any:
         return described(start) if is_envelope(start) else job.payload
 
 
+def _why_of(found: Explanation, job: Job | None) -> str:
+    """Why a job is not running, beginning with its failing step, if it has one."""
+    why = why_waiting(found, job)
+    if job is None or job.tries is None or not job.tries.step:
+        return why
+    retry = f"the step {job.tries.step} has failed, and will be retried"
+    waits_only_for_retry = found.reason == "step_retry" and len(found.reasons) == 1 and found.children is None
+    return retry if waits_only_for_retry else f"{retry}; {why}"
+
+
 @click.command(cls=Command, examples=[("cqueue explain 17", "show why job 17 is not running, and until when")])
 @ids_argument
 @output.header_option
@@ -310,10 +320,11 @@ def explain(nodes: NodeOptions, ids: list[int], freshness: Any, *, as_json: bool
     """
     with connect(nodes) as client:
         found = [client.run(with_body(queries.explain(job_id, **freshness))) for job_id in ids]
-        # Fetch the jobs whose explanation names their type, queue, key or limit.
-        ready = [] if as_json else [each.id for _, each in found if {*READY, "order"} & set(each.reasons)]
-        jobs = {job_id: client.run(queries.get(job_id, **freshness)) for job_id in ready}
-    rows = ((each.id, _state_of(each), why_waiting(each, jobs.get(each.id)), each.until) for _, each in found)
+        # Fetch the jobs whose explanation names their type, queue, key, limit or failing step.
+        needs_job = {*READY, "order", "asleep", "children"}
+        named = [] if as_json else [each.id for _, each in found if needs_job & set(each.reasons)]
+        jobs = {job_id: client.run(queries.get(job_id, **freshness)) for job_id in named}
+    rows = ((each.id, _state_of(each), _why_of(each, jobs.get(each.id)), each.until) for _, each in found)
     output.table(
         ("id", "status", "why", "until"), rows, wide="why", json=[body for body, _ in found] if as_json else None
     )

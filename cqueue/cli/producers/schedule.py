@@ -183,8 +183,18 @@ def _row_of(found: Schedule) -> tuple[object, ...]:
         _when(found),
         found.next[0] if found.next else None,
         found.last and found.last.id,
-        "paused" if found.paused else "",
+        "paused" if found.paused else _skip_of(found),
     )
+
+
+def _skip_of(found: Schedule) -> str:
+    """A remark if the latest scheduled time got no job. After a run by hand, the order of the two is unknown."""
+    if found.skipped is None:
+        return ""
+    if found.last is not None and found.last.slot_at is None:
+        return "skipped a run"
+    last_at = found.last.slot_at if found.last else None
+    return "" if last_at and last_at >= found.skipped.slot_at else "skipped its last run"
 
 
 def _when(found: Schedule) -> str:

@@ -274,7 +274,7 @@ def _release(state: State, job: Job, item: ops.Held) -> Refusal | None:
 def _end_released_run(state: State, job: Job, item: ops.Held, record: Tries) -> None:
     tries.end_run(state, job, record, item.run_ms)
     if wanted_waits(item) and state.rules.jobs_record_tries and state.statistics is not None:
-        state.statistics.suspended(job, state.now_ms, item.run_ms)
+        state.statistics.suspended(job, state.now_ms, item.run_ms, is_failing=record.is_failing)
 
 
 def _back_off(job: Job, pause_ms: int) -> tuple[int, str | None]:

@@ -6,7 +6,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
 from msgspec.structs import replace
 
@@ -43,6 +43,8 @@ def note_steps(state: State, job: Job, before: Tries, *, has_progress: bool, fai
     if not state.rules.jobs_record_tries:
         return
     for name in failed:
+        if earlier := steps_of(job)[name].retries - 1:
+            tries = _still_retrying(job, tries, name, earlier)
         tries = _with_failure(state, job, tries, name)
         if state.statistics is not None:
             state.statistics.step_failed(job, failed_step(job, name).group(job.type), state.now_ms, state.rules)
@@ -50,14 +52,25 @@ def note_steps(state: State, job: Job, before: Tries, *, has_progress: bool, fai
         job.with_details().tries = tries
 
 
-def with_waits(job: Job, wanted: Iterable[NewWait]) -> Tries:
-    """The record that a leased job has once these waits begin. A new wait is progress, except that for a retry."""
+def with_waits(job: Job, wanted: Collection[NewWait]) -> Tries:
+    """The record that a leased job has once these waits begin. A new wait is progress, unless a retry is awaited."""
     tries = tries_of(job)
+    retried = [wait.names[0] for wait in wanted if is_retry(job, wait.names)]
+    if retried:
+        return _still_retrying(job, tries, retried[0], steps_of(job)[retried[0]].retries)
     if not tries.is_failing:
         return tries
     running = {wait.names: wait.number for wait in job.with_details().waits}
-    new = [wait for wait in wanted if running.get(wait.names, -1) < wait.number]
-    return tries if all(is_retry(job, wait.names) for wait in new) else recovered(tries)
+    has_new_wait = any(running.get(wait.names, -1) < wait.number for wait in wanted)
+    return recovered(tries) if has_new_wait else tries
+
+
+def _still_retrying(job: Job, tries: Tries, name: str, failures: int) -> Tries:
+    """Let a job be failing at the step `name` again, if the progress of another branch has ended that."""
+    if tries.is_failing:
+        return tries
+    since_ms = tries.since_ms or steps_of(job)[name].at_ms
+    return replace(tries, has_failed=True, is_failing=True, failures=max(failures, 1), since_ms=since_ms, step=name)
 
 
 def is_retry(job: Job, names: tuple[str, ...]) -> bool:

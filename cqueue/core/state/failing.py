@@ -1,8 +1,9 @@
 """The one definition of a failing job, and of a job's run time. `lifecycle.tries` writes what these functions read.
 
 An unfinished job is *failing* if its last try has failed, and the job has made no progress since. A *try* is an
-attempt, or a call of a step that will be retried. *Progress* is a newly completed step, or a new wait other than that
-for a retry. A redriven job starts afresh.
+attempt, or a call of a step that will be retried. *Progress* is a newly completed step, a new wait, or going on without
+the failed step. A job that waits for the retry of a step is failing, whatever its other branches have done. A redriven
+job starts afresh.
 """
 
 from __future__ import annotations
@@ -101,13 +102,14 @@ def tries_of(job: Job) -> Tries:
     if tries is None:
         return _with_failures(_runs_in_history(details), job, details) if details.changes else _NO_TRIES
     step = (details.steps or {}).get(tries.step)
-    is_answered = step is not None and not step.is_error  # an operator has sent the result of the failing step
-    return recovered(tries) if is_answered else tries
+    # The handler has caught the last error of the failing step, or an operator has sent the step's result.
+    is_settled = step is not None and step.kind != "retry"
+    return recovered(tries) if is_settled else tries
 
 
 def recovered(tries: Tries) -> Tries:
-    """The record of a job that is no longer failing."""
-    return replace(tries, is_failing=False, failures=0, since_ms=0, step="")
+    """The record of a job that is no longer failing. `since_ms` stays, because another branch may still retry."""
+    return replace(tries, is_failing=False, failures=0, step="")
 
 
 def _last_error(details: Details) -> Change | None:

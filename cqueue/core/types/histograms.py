@@ -39,6 +39,7 @@ class Figures(Struct, array_like=True, gc=False):
         sums: the same for the sums of all runs of those jobs. It stays empty as long as it would equal `runs`.
         step_tries: failed tries of steps.
         repeats: failed attempts and tries of jobs that had failed before.
+        suspended: runs that ended in a sleep or wait, of jobs that were not failing.
     """
 
     enqueued: int = 0
@@ -51,6 +52,7 @@ class Figures(Struct, array_like=True, gc=False):
     sums: Cells = {}
     step_tries: int = 0
     repeats: int = 0
+    suspended: int = 0
 
     @property
     def total_runs(self) -> Cells:
@@ -63,9 +65,9 @@ class Figures(Struct, array_like=True, gc=False):
         return self.failed + self.step_tries - self.repeats
 
     def packed(self) -> tuple[object, ...]:
-        """The fields to encode: without the last three if these are empty, as versions before 1.4 encode them."""
+        """The fields to encode: without the last four if these are empty, as versions before 1.4 encode them."""
         fields = astuple(self)
-        return fields if self.sums or self.step_tries or self.repeats else fields[:-3]
+        return fields if self.sums or self.step_tries or self.repeats or self.suspended else fields[:-4]
 
     @property
     def is_empty(self) -> bool:
@@ -87,6 +89,7 @@ class Figures(Struct, array_like=True, gc=False):
         self.depth += other.depth
         self.step_tries += other.step_tries
         self.repeats += other.repeats
+        self.suspended += other.suspended
         pairs = [(self.waits, other.waits), (self.runs, other.runs)]
         if self.sums or other.sums:
             self.sums = self.sums or dict(self.runs)

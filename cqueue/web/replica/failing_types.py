@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 
 from cqueue.core.types.constants import RETRYING_ATTEMPTS
 from cqueue.core.types.histograms import MINUTE_MS, MINUTES, PERIODS, FiguresFound
+from cqueue.core.types.jobs import Job
 from cqueue.web.schemas.statistics import NOW_MINUTES, QUIET_MINUTES, FailedJob
 
 SPARE_JOBS: Final = 4
@@ -22,6 +23,8 @@ HEALED_JOBS: Final = 20
 """Failures no longer count once this many later jobs of their type were concluded."""
 LOST_LEASES_MIN: Final = 3
 """Fewer lost leases in a row say nothing about a type, because one lost machine takes many jobs with it."""
+SLEEPERS_READ_S: Final = 0.1
+"""How long a status looks for sleeping jobs of the types that seem broken. Older jobs that it misses do not count."""
 
 QueueAndType = tuple[str, str]
 
@@ -81,6 +84,16 @@ def last_day(minutes: Counter[int], half_hours: Counter[int], now_ms: int) -> di
     recent = {each * MINUTE_MS: minutes[each] for each in range(minute, border * length - 1, -1)}
     earlier = range(border - 1, minute // length - PERIODS["day"], -1)
     return recent | {each * length * MINUTE_MS: half_hours[each] for each in earlier}
+
+
+def with_sleepers(periods: dict[int, int], sleepers: list[Job]) -> dict[int, int]:
+    """Count healthy jobs that sleep or wait like concluded ones, each in the period in which it was enqueued.
+
+    Scheduled jobs are left out: each new one would end its schedule's row of failures, only to fail after its sleep.
+    """
+    times_ms = [job.created_ms for job in sleepers if not job.with_details().slot_ms]
+    counts = Counter([next(start_ms for start_ms in periods if start_ms <= at_ms) for at_ms in times_ms])
+    return {start_ms: jobs + counts[start_ms] for start_ms, jobs in periods.items()}
 
 
 def judge(jobs: list[FailedJob], periods: dict[int, int], now_ms: int) -> Broken | None:

@@ -20,7 +20,7 @@ from cqueue.core.memory.job_memory import BASE_BYTES, RESERVED_FOR_NEW_BYTES
 from cqueue.core.types import constants
 from cqueue.core.types.histograms import MINUTE_MS, FiguresFound, Range
 from cqueue.core.types.operations import Reach, reaches
-from cqueue.core.types.queries import GetFigures, ListQuotas
+from cqueue.core.types.queries import GetFigures, ListJobs, ListQuotas
 from cqueue.core.types.results import Diagnosis, Finding, QueueHealth, Quotas
 from cqueue.node.ipc import QUERY, STATUS, WITH_WORKERS, NodeStatus, decode_status, encode
 from cqueue.status_problems import (
@@ -38,7 +38,7 @@ from cqueue.web.http import Environ
 from cqueue.web.http.problems import Problem
 from cqueue.web.replica import failing_types
 from cqueue.web.replica.client import STALE, ReplicaClient
-from cqueue.web.replica.failed_jobs import CALLERS_MAX, FailedJobsReader
+from cqueue.web.replica.failed_jobs import CALLERS_MAX, FailedJobsReader, healthy_sleepers
 from cqueue.web.replica.job_warnings import warnings_of
 from cqueue.web.schemas import statistics
 from cqueue.web.schemas.fields import shown_seconds, shown_time, time_if
@@ -273,7 +273,12 @@ def _broken_types(
             periods = failing_types.last_day(hour[key], day[key], now_ms)
         else:  # the history has no separate figures for rarely used types
             periods = {(diagnosis.minute - 1) * MINUTE_MS: of_queues.get(queue, 0)}
-        if broken := failing_types.judge(failing_types.with_replaced_attempts(jobs, of_hour), periods, now_ms):
+        failed = failing_types.with_replaced_attempts(jobs, of_hour)
+        if not failing_types.judge(failed, periods, now_ms):
+            continue
+        of_type = ListJobs(queue=queue, types=(jobs[0].type,), created_from_ms=max(min(periods), 0), count=1_000)
+        sleepers = healthy_sleepers(replica, environ, of_type, failing_types.SLEEPERS_READ_S / len(candidates))
+        if broken := failing_types.judge(failed, failing_types.with_sleepers(periods, sleepers), now_ms):
             by_queue[queue].append(broken)
     return by_queue
 

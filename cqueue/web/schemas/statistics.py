@@ -207,7 +207,7 @@ def _goodness(figures: Figures) -> tuple[int, ...]:
 
 def _shown(figures: Figures) -> dict[str, Any]:
     """Return the counts and the wait and run times in `figures`, as fields of a response."""
-    names = ("enqueued", "concluded", "failed", "dead", "depth", "step_tries", "failed_jobs")
+    names = ("enqueued", "concluded", "failed", "dead", "depth", "step_tries", "failed_jobs", "suspended")
     times = {"wait_seconds": figures.waits, "run_seconds": figures.runs, "total_run_seconds": figures.total_runs}
     return {name: getattr(figures, name) for name in names} | {name: _times(cells) for name, cells in times.items()}
 

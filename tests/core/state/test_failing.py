@@ -214,3 +214,36 @@ def test_a_step_is_failing_before_an_upgraded_cluster_has_statistics():
     queue.level = LEVEL
     fail_step(queue)
     assert (ids(queue, is_failing=True), groups(queue)) == ([1], [])
+
+
+def test_a_job_that_has_caught_the_last_error_of_its_step_is_not_failing(either):
+    fail_step(either)
+    run_again(either)
+    either.settle(ops.Progress([ops.Report(1, step_errors=(ops.StepError("ask", DOWN),))]))
+    assert ids(either, is_failing=True) == ids(either, failing_with=failure_id("order", LINE)) == []
+
+
+def test_another_branch_hides_no_retry_until_the_handler_gives_that_retry_up(shop):
+    shop.enqueue("order")
+    since_ms = set()
+    for number in (1, 2, 3):
+        run_again(shop)
+        shop.settle(ops.Progress([ops.Report(1, steps=((f"before {number}", b"1"),))]))
+        report_try(shop)
+        shop.settle(ops.Progress([ops.Report(1, steps=((f"after {number}", b"1"),))]))
+        marks = shop.machine.query(Diagnose()).failed_ranges
+        fail_step(shop, ops.NewWait((f"nap {number}",), 5))
+        assert (ids(shop, is_failing=True), tries_of(shop.job(1)).failures) == ([1], number)
+        assert marks != shop.machine.query(Diagnose()).failed_ranges
+        since_ms.add(tries_of(shop.job(1)).since_ms)
+    run_again(shop)
+    shop.release(1, delay_ms=5, wait_for="approval")
+    assert (ids(shop, is_failing=True), len(since_ms), figures(shop).suspended) == ([], 1, 1)
+
+
+def test_an_attempt_that_ends_after_a_cancel_is_no_failed_try(queue):
+    queue.enqueue("order")
+    queue.dequeue()
+    queue.cancel(1)
+    fail_attempt(queue)
+    assert (queue.job(1).status, tries_of(queue.job(1)).has_failed) == ("CANCELLED", False)

@@ -1,5 +1,6 @@
 """An application records what it really does. The status, statistics, groups and bulk actions must agree with that."""
 
+import asyncio
 import random
 from collections import Counter, defaultdict
 from dataclasses import dataclass
@@ -8,6 +9,7 @@ import pytest
 
 from cqueue import App, Dead, Refused, Retry, context
 from cqueue.web.schemas import reports
+from tests.cli.running import run
 from tests.support import SEED
 
 pytestmark = pytest.mark.usefixtures("still_clock")
@@ -188,3 +190,47 @@ def test_run_now_takes_no_delay(q):
     with pytest.raises(Refused) as refusal:
         q.update(q.enqueue(), run_now=True, delay_seconds=5)
     assert refusal.value.code == "invalid_field"
+
+
+@pytest.mark.parametrize("other", ["approval", "children"])
+def test_a_retry_beside_another_wait_is_failing_and_can_run_now(q, other):
+    app, calls = App(), []
+
+    async def ship():
+        calls.append("ship")
+        raise OSError("down")
+
+    @app.task
+    def pack():
+        context().sleep("dry", 600)
+
+    @app.task
+    async def order():
+        steps = context()
+        wait = steps.wait_for_async("ok", 600) if other == "approval" else steps.gather_async("all", [pack.call()])
+        await asyncio.gather(steps.retrying(9, backoff=BACKOFF).step_async("ship", ship), wait)
+
+    job_id = order.enqueue().id
+    q.run_due(app)
+    q.update_where({"failing": True}, run_now=True)
+    q.run_due(app)
+    assert (len(calls), listed(q, failing=True)) == (2, {job_id})
+    assert other == "children" or listed(q, waiting_for="ok") == {job_id}
+    assert "step ship" in run("explain", job_id, node=q.address).stdout
+
+
+@pytest.mark.parametrize(("asleep", "codes"), [(0, ["failing"]), (10, [])])
+def test_jobs_that_sleep_count_as_successes_of_their_type(q, asleep, codes):
+    app = App()
+
+    @app.task(backoff=BACKOFF)
+    def order(number: int):
+        if number >= asleep:
+            raise OSError("declined")
+        context().sleep("cool", 86_400)
+
+    for number in range(asleep + 5):
+        order.enqueue(number)
+    q.run_due(app)
+    assert [each.code for each in q.status().problems] == codes
+    assert q.queue_history(by="type").series[0].suspended == asleep

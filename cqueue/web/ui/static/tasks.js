@@ -26,8 +26,8 @@ const COLUMNS = [
   { title: "Wait: median, 95 %", by: "waited", number: true, minor: true },
 ];
 
-/** The share of a task's tries that have failed. */
-export const shareOf = ({ failed, concluded }) => (failed ? failed / (failed + concluded) : 0);
+/** The share of a task's tries that have failed. A run that has reached a sleep or wait is a good try. */
+export const shareOf = ({ failed, concluded, suspended = 0 }) => (failed ? failed / (failed + concluded + suspended) : 0);
 
 const urgencyOf = ({ changes }) => changes.reduce((total, { kind }) => total + (kind === "failing" ? 2 : 1), 0);
 const ORDERS = {
