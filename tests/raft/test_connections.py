@@ -124,6 +124,7 @@ def test_a_part_of_a_message_is_reported_before_the_message(nodes):
     parts, caller = [], Caller(a, third_of(a, b))
     a.transport.on_part = lambda node: parts.append(node.id)
     caller.open()
+    turn_until(nodes, lambda: third_of(a, b) in a.peers)  # A part that is read with the handshake is not reported.
     frame = caller.link.seal({"type": "long"})
     caller.say(frame[:-1])
     turn_until(nodes, lambda: parts)
