@@ -211,6 +211,7 @@ export class CheckIns {
     for (const [queue, types] of Object.entries(unserved)) {
       for (const type of types.filter((each) => !known.get(queue)?.includes(each))) {
         const remedy = handlers.has(type) || handlers.has(undefined) ? OTHER_QUEUE : NO_HANDLER;
+        if (remedy === OTHER_QUEUE && this.#takesAllOf(queue)) continue; // The nodes may not have heard of a new process yet.
         log("no_worker_for_type", {
           type,
           queue,
@@ -218,6 +219,12 @@ export class CheckIns {
         });
       }
     }
+  }
+
+  #takesAllOf(queue: string): boolean {
+    const { queues = [], tags } = this.#plan.which;
+    const names = Array.isArray(queues) ? queues : Object.keys(queues);
+    return names.includes(queue) && Object.keys(tags ?? {}).length === 0;
   }
 
   #endHold(pauseMs: number): void {

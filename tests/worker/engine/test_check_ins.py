@@ -139,6 +139,16 @@ def test_a_warning_of_a_type_without_a_worker_says_what_to_do(wording):
     play(script)
 
 
+def test_a_worker_does_not_warn_of_the_jobs_that_it_takes_itself():
+    async def script(line):
+        line.advice = {"unserved": {"default": ["mail"], "other": ["mail"]}}
+        line.start(work, options={"queues": ["default"], "types": ["mail"]})
+        await line.stop_after(11)
+        assert [fields["queue"] for fields in line.logged("no_worker_for_type")] == ["other"]
+
+    play(script)
+
+
 def test_a_busy_worker_offers_its_prefetched_jobs_once_in_a_tick_and_only_after_the_backlog():
     async def script(line):
         line.add(*[0.012] * 80)

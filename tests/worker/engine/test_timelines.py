@@ -270,7 +270,7 @@ async def test_a_suspect_of_a_crash_does_not_wait_for_ever(line, event, status):
 @played(DEQUEUES, CHECK_INS)
 async def test_prefetched_jobs_go_to_an_idle_worker(line):
     line.add(*[0] * 8, 2, 0, 0)
-    line.advice = {"give_back": True, "unserved": {"default": ["video"]}}
+    line.advice = {"give_back": True, "unserved": {"other": ["video"]}}
     line.start(work, prefetch=None, concurrency=1)
     await sleep(0.4)
     assert line.statuses[-2:] == ["QUEUED"] * 2
