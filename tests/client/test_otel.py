@@ -326,3 +326,18 @@ def test_a_row_of_the_outbox_has_the_trace_of_its_call():
         session.commit()
         assert f"{span.context.trace_id:032x}" in session.scalar(text("SELECT job FROM cqueue_outbox"))
     engine.dispose()
+
+
+@pytest.mark.parametrize("is_kept", [False, True])
+@pytest.mark.usefixtures("spans")
+def test_calls_that_are_sent_later_keep_their_own_traces(q, is_kept):
+    app = otel.App(keep_unsent_s=600)
+    mail, kept, traces = app.task(name="mail")(lambda: None), app._kept.get(), []
+    kept.is_sending = is_kept
+    with app.collect():
+        for _ in range(2):
+            with trace.get_tracer("shop").start_as_current_span("POST") as span:
+                traces.append(f"{span.context.trace_id:032x}")
+                mail.enqueue()
+    kept._run()
+    assert [job.tags["traceparent"].split("-")[1] for job in q.iter_jobs()] == traces

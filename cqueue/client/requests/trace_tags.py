@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final, TypeVar
 
 import msgspec
@@ -40,9 +40,21 @@ def traced(call: Request[T], trace_tags: Mapping[str, str] | None) -> Request[T]
     else:
         report = _fields(call.body)
         body = encode(report | {"enqueue": Raw(_traced_jobs(bytes(report["enqueue"]), trace_tags))})
-    if len(call.body) <= BODY_BYTES_MAX < len(body):
+    return _with_body(call, body)
+
+
+def traced_each(call: Request[T], traces: Sequence[Mapping[str, str]]) -> Request[T]:
+    """Like `traced`, for an enqueue of a list of jobs. `traces` has the tags for each job, which may be empty."""
+    if not any(traces):
         return call
-    return call._replace(body=body, untraced_body=call.body)
+    jobs = zip(_items(call.body or b""), traces, strict=True)
+    return _with_body(call, encode([Raw(traced_job(bytes(job), tags)) if tags else job for job, tags in jobs]))
+
+
+def _with_body(call: Request[T], body: bytes) -> Request[T]:
+    if len(call.body or b"") <= BODY_BYTES_MAX < len(body):
+        return call
+    return call._replace(body=body, untraced_body=call.untraced_body or call.body)
 
 
 def _traced_jobs(jobs: bytes, trace_tags: Mapping[str, str]) -> bytes:
