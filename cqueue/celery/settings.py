@@ -12,6 +12,7 @@ from msgspec import Meta, Struct
 
 from cqueue import logs
 from cqueue.client.transport.retry import TIMEOUT_S_MAX
+from cqueue.client.values.decoders import convert
 from cqueue.worker.settings import absolute
 
 log = logs.of(__package__)
@@ -80,7 +81,7 @@ def settings_of(connection: Any) -> tuple[tuple[str, ...], Settings]:
         options["queue_name_prefix"] = f"{unquote(path)}-{options.get('queue_name_prefix', '')}"
     files = {name: absolute(path) for name, path in options.items() if name.endswith("_file")}
     try:
-        settings = msgspec.convert({**options, **files, "token": connection.password}, Settings, strict=False)
+        settings = convert({**options, **files, "token": connection.password}, Settings, strict=False)
     except msgspec.ValidationError as error:
         raise ValueError(f"an option in the URL or in the transport options is invalid: {error}") from None
     protocol = "https" if scheme == "cqueues" else "http"

@@ -33,6 +33,7 @@ from cqueue.client.models import (
 )
 from cqueue.client.requests.options import Criteria, WhichJob, id_of
 from cqueue.client.requests.request import Request, Seconds, encode_fields, path, query, reader
+from cqueue.client.values.decoders import convert
 
 OUTPUT_WAIT_S: Final = 20
 """How long a request waits for more output: less than the time after which proxies give up."""
@@ -112,7 +113,7 @@ def _read_events(body: bytes) -> list[OutputEvent]:
         return reader(_Output)(body).events
     except msgspec.DecodeError:  # A number such as 1e400 must not stop the reader.
         with suppress(ValueError, msgspec.ValidationError):
-            return msgspec.convert(json.loads(body), _Output).events
+            return convert(json.loads(body), _Output).events
         raise
 
 

@@ -23,6 +23,7 @@ from typing import Any, Final, NoReturn
 import msgspec
 from msgspec import Struct, field
 
+from cqueue.client.values.decoders import convert
 from cqueue.client.values.model_classes import class_in_module, name_of
 from cqueue.client.values.values import decode_as, encode
 from cqueue.worker.outcomes import summary_of, text_of
@@ -96,7 +97,7 @@ class ErrorRecord(Struct, omit_defaults=True):
 def read_record(value: Any) -> ErrorRecord:
     """Parse the stored error of a step. Any other JSON, which another consumer may store, gets an unknown class."""
     try:
-        return msgspec.convert(value, ErrorRecord)
+        return convert(value, ErrorRecord)
     except msgspec.ValidationError:
         return ErrorRecord("an unknown class", encode(value).decode()[:MESSAGE_CHARS_MAX])
 

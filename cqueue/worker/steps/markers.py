@@ -11,6 +11,7 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
+from cqueue.client.values.decoders import convert
 from cqueue.worker.outcomes import Parked
 from cqueue.worker.steps.stored_steps import StoredSteps, part_name
 
@@ -43,7 +44,7 @@ def missed_markers(stored: StoredSteps) -> dict[str, Marker]:
         change, _, part = name.rpartition("#")
         if part == _PART and name in stored.results:
             try:
-                marker = msgspec.convert(stored.results[name].value, Marker)
+                marker = convert(stored.results[name].value, Marker)
             except msgspec.ValidationError:  # a step of the program that has such a name
                 continue
             errors = map(stored.error_of, marker.after_errors)

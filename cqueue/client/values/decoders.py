@@ -1,0 +1,31 @@
+"""Builds the decoders that are first needed after the import, one thread at a time.
+
+msgspec stores its description of a class in that class before the description is complete. If another thread decodes
+with the class at that moment, the process crashes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from threading import RLock
+from typing import Any, Final, TypeVar
+
+import msgspec
+
+from cqueue.client.transport.per_process import PerProcess
+
+T = TypeVar("T")
+
+_building: Final = PerProcess(RLock)
+
+
+def json_decoder(kind: type[T], dec_hook: Callable[[Any, Any], Any] | None = None) -> msgspec.json.Decoder[T]:
+    """Like `msgspec.json.Decoder`, but safe in any thread."""
+    with _building.get():
+        return msgspec.json.Decoder(kind, dec_hook=dec_hook)
+
+
+def convert(value: object, kind: type[T], *, strict: bool = True) -> T:
+    """Like `msgspec.convert`, but safe in any thread."""
+    json_decoder(kind)  # completes the description
+    return msgspec.convert(value, kind, strict=strict)
