@@ -43,7 +43,8 @@ export class CodedRequests {
     const body = decode(call.body) as Fields;
     if (verb === "answer" || verb === "update" || verb === "redrive") return this.#change(call, body, Number(id), verb);
     const jobs = call.target.startsWith("/jobs/enqueue") ? [body].flat() : [body["job"] ?? {}];
-    const encoding = verb ? this.#encodeReports(call, body, Number(id)) : this.#encodeJobs(jobs, {});
+    const encodeValues = () => (verb ? this.#encodeReports(call, body, Number(id)) : this.#encodeJobs(jobs, {}));
+    const encoding = call.turns?.toCodecs.run(call.body.length, encodeValues) ?? encodeValues();
     return encoding.then(() => this.#send({ ...call, body: encode(body) }));
   }
 

@@ -16,6 +16,7 @@ import { Cancelled, CqueueError, Dead, Retry } from "./errors.js";
 import type { Plan } from "./held.js";
 import { encode, encodeWellFormed, type Job } from "./jobs.js";
 import { isTimeout, type Call } from "./retry.js";
+import { type Pace, TO_CODECS, TO_NODES, Turns } from "./turns.js";
 import { uploads } from "./uploads.js";
 
 /** Between two tries of a request. It is also how long the client retries, and how long newer reports wait. */
@@ -97,6 +98,8 @@ export class Reports {
   readonly #how: Partial<Call>;
   /** The reports for the next request of each verb and cluster. */
   readonly #waiting = new Map<string, Report[]>();
+  /** Those for the codecs by type of job, and those for the nodes by the number of the cluster. */
+  readonly #turns = new Map<string | number, Turns>();
   /** When a failure of each verb was last logged. */
   readonly #loggedMs = new Map<string, number>();
   /** Whether a conclusion takes the next jobs, which an older node refuses. */
@@ -127,11 +130,13 @@ export class Reports {
    */
   async insist<Answer>(attempt: Attempt, verb: string, request: Request<Answer>, parts = 1) {
     const tried: Tried = { attempt, verb };
+    const toCodecs = this.#turnsOf(attempt.job.type, TO_CODECS);
+    const toNodes = this.#turnsOf(Math.floor(attempt.lease.id / IDS_EACH), TO_NODES);
     const { hasEnded } = attempt; // a request of a handler ends with its attempt
     while (attempt.hasEnded === hasEnded && !this.#closing.aborted) {
       const runSeconds = this.#runSecondsOf(attempt);
       try {
-        return await request(this.#how, runSeconds);
+        return await request({ ...this.#how, turns: { toCodecs, toNodes } }, runSeconds);
       } catch (error) {
         const hasNewFields = runSeconds !== undefined;
         const code = codeOf(error);
@@ -152,6 +157,11 @@ export class Reports {
       }
     }
     throw new Cancelled("the attempt has ended");
+  }
+
+  #turnsOf(key: string | number, pace: Pace): Turns {
+    if (!this.#turns.has(key)) this.#turns.set(key, new Turns(pace, this.#closing));
+    return this.#turns.get(key)!;
   }
 
   #runSecondsOf({ runSeconds }: Attempt): number | undefined {
@@ -185,7 +195,8 @@ export class Reports {
   /** A report joins other reports only when it is encoded, so that none of them waits for its codec. */
   async #addWhenEncoded(report: Report): Promise<void> {
     try {
-      report.json = await this.#plan.client.encodeReport(report.json, this.#how);
+      const turns = this.#turnsOf(report.attempt.job.type, TO_CODECS);
+      report.json = await turns.run(report.json.length, () => this.#plan.client.encodeReport(report.json, this.#how));
     } catch (error) {
       return this.#closing.aborted ? report.reject(new Cancelled("stopping")) : this.#recover([report], error);
     }
