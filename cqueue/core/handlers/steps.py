@@ -304,7 +304,10 @@ def redrive_children(state: State, job: Job) -> None:
     """Let the failed children of a job run again, with a new timeout, unless the job has used their outcomes."""
     groups, steps = open_groups(job), steps_of(job)
     state.children.plan("redrive", groups.values())
-    if state.rules.gathers_time_out and (timeouts := steps.keys() & map(timeout_name, groups)):
+    timeouts = steps.keys() & map(timeout_name, groups)
+    if timeouts and state.rules.redrive_keeps_all_children:
+        timeouts -= groups_of(job).keys()
+    if timeouts and state.rules.gathers_time_out:
         kept = {name: step for name, step in steps.items() if name not in timeouts}
         change_steps(state, job, kept, job.with_details().waits)
 

@@ -286,6 +286,8 @@ class Rules(Struct, frozen=True):
     """Before, one entry called the waiters of any number of limits, and a cancel examined all dependents of its job."""
     begun_work_has_margin: Annotated[bool, V1_4]
     """Before, next jobs and all but lone children were refused in a full cluster, which then might never drain."""
+    redrive_keeps_all_children: Annotated[bool, V1_4]
+    """Before, a redrive forgot a step with children if that step had the name of another step's timeout."""
     jobs_record_tries: Annotated[bool, V1_4]
     """Before, a job stored neither the sum of its runs nor its failed tries, and the statistics left out steps."""
     each_error_finds_its_group: Annotated[bool, V1_4]

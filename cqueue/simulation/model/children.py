@@ -7,7 +7,7 @@ from collections.abc import Collection
 from typing import TYPE_CHECKING
 
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_7
+from cqueue.core.types.feature_level import V0_7, V1_4
 from cqueue.core.types.results import Tally
 from cqueue.simulation.model.jobs import REDRIVABLE, Record, has_step_errors
 
@@ -84,6 +84,8 @@ def plan_redrive(state: State, job: Record) -> None:
     """Plan a redrive of the failed children whose outcome the job has not stored, and forget their timeout."""
     for name in unused(job):
         plan(state, "redrive", groups_of(job)[name])
+        if state.rules >= V1_4 and f"{name}#timeout" in groups_of(job):
+            continue
         if state.rules >= V0_7 and f"{name}#timeout" in dict(job["steps"]):
             if job["status"] == "QUEUED" and has_step_errors(job):
                 state.set_late(job)  # Such a job is indexed anew when its steps change.

@@ -548,3 +548,15 @@ def test_a_purge_by_id_has_the_fingerprint_of_version_0_6() -> None:
     """A client may repeat it with the same key at a node of that version."""
     assert fingerprint(ops.Purge([1], force=True)) == sha256(msgspec.msgpack.encode([11, [1], True])).digest()
     assert fingerprint(ops.Purge([1], force=True, by_filter=True)) != fingerprint(ops.Purge([1], force=True))
+
+
+def test_a_redrive_keeps_children_under_the_name_of_a_timeout(queue):
+    queue.enqueue("order")
+    [job] = queue.dequeue()
+    for step in ("parts", "parts#timeout"):
+        queue.settle(ops.Spawn([ops.Spawning(1, job.lease_token, [ops.NewJob("page", b"1")], step)]))
+    queue.fail(1, job.lease_token, retryable=False)
+
+    queue.redrive(1)
+
+    assert list(queue.details(1).steps) == ["parts", "parts#timeout"]
