@@ -29,9 +29,22 @@ def fail_attempt(state: State, job: Job, reported_ms: int | None) -> None:
     """Record that the attempt of a leased job has failed, unless the job is about to be cancelled."""
     if not state.rules.jobs_record_tries:
         return
+    by_status = state.rules.each_error_finds_its_group
+    if job.details is None:  # In an outage, most failures are the first one of a plain job.
+        run_ms = run_ms_of(job, state.now_ms, reported_ms)
+        job.with_details().tries = Tries(
+            run_ms,
+            job.lease_token,
+            has_failed=True,
+            is_failing=True,
+            failures=1,
+            since_ms=state.now_ms,
+            by_status=by_status,
+        )
+        return
     tries = tries_of(job)
     if not job.cancel_requested:
-        tries = replace(_with_failure(state, job, tries, ""), by_status=state.rules.each_error_finds_its_group)
+        tries = replace(_with_failure(state, job, tries, ""), by_status=by_status)
     end_run(state, job, tries, reported_ms)
 
 
