@@ -189,9 +189,9 @@ def test_a_job_with_the_maximum_of_tags_carries_no_context(client: otel.Client, 
     assert not work.links
 
 
-def test_an_unsampled_context_is_not_added(client: otel.Client, spans: Spans) -> None:
+def test_an_unsampled_context_is_not_added(client: otel.Client, spans: Spans, monkeypatch) -> None:
     """The job gets no tags."""
-    spans.sampler.takes = False
+    monkeypatch.setattr(spans.sampler, "takes", False)
     client.enqueue(queue="mail")
     assert client.dequeue(queue="mail").tags == {}
     assert spans.all() == []

@@ -24,7 +24,7 @@ def add_jobs(state: State, job: Record, item: Spawning, share: Share, enqueue: C
     if item.step and not item.offset:
         growth += Size(0, RESERVED_FOR_NEW_BYTES)
     if not item.step and item.conclusion:
-        growth -= Size(1, 0 if job["origin"] or job["id"] in state.needed_ids() else BASE_BYTES + len(job["payload"]))
+        growth -= freed_by(state, job)
         passed_on = total([job])
     wanted = (growth + passed_on).at_most(growth - free(state))
     if not fits and may_borrow(state, job, wanted - passed_on, quarters_for(state, job, item)):
@@ -35,6 +35,11 @@ def add_jobs(state: State, job: Record, item: Spawning, share: Share, enqueue: C
     elif added["code"] == "queue_full" and not (fits or loan or growth.fits(free(state, only_concluded=False))):
         become_waiter(state, job, item, growth)
     return added
+
+
+def freed_by(state: State, job: Record) -> Size:
+    """The room that the conclusion of a job frees."""
+    return Size(1, 0 if job["origin"] or job["id"] in state.needed_ids() else BASE_BYTES + len(job["payload"]))
 
 
 def is_follower(state: State, job: Record, item: Spawning) -> bool:

@@ -185,7 +185,9 @@ def test_an_upload_gets_no_copy_and_its_node_is_checked_only_when_it_stands_stil
 
 
 @pytest.mark.parametrize(("unsent_bytes", "other_steps", "copied_s"), [(1, 0, 2.0), (1, 1, 4.5), (0, 0, 4.5)])
-def test_an_upload_that_stands_still_gets_one_copy_on_a_new_connection(clock, unsent_bytes, other_steps, copied_s):
+def test_an_upload_that_stands_still_gets_one_copy_on_a_new_connection(
+    clock, unsent_bytes, other_steps, copied_s, monkeypatch
+):
     """The copy comes later if other uploads use the link, or if the node may be at work on the request."""
     sent = first_send(jobs.enqueue("x" * retry.UPLOAD_BYTES_MIN))
     race, copies_s = Race(sent, sent.watch), []
@@ -194,7 +196,7 @@ def test_an_upload_that_stands_still_gets_one_copy_on_a_new_connection(clock, un
         if (extra := race.next_request()) and extra.body:
             copies_s.append(clock.now_s)
         clock.now_s += 0.5
-        hedging.shared.upload_steps += other_steps
+        monkeypatch.setattr(hedging.shared, "upload_steps", hedging.shared.upload_steps + other_steps)
     assert (copies_s, race.needs_new_connections) == ([copied_s], True)
 
 

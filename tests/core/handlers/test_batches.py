@@ -38,7 +38,7 @@ from tests.core.random_logs import Log, random_log
 @pytest.mark.parametrize("seed", range(2))
 def test_a_batch_has_the_same_results_as_single_operations(level: int, seed: int) -> None:
     """The same answers, the same snapshot and the same change feed."""
-    log = random_log(100 * seed + level, [level], 200)
+    log = random_log(100 * seed + level, [level], 250)
     with replaced(constants, **log.constants):
         batches = []
         noting = {kind: partial(noted, batches, handle) for kind, handle in state_machine._BATCH_HANDLERS.items()}

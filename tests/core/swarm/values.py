@@ -134,7 +134,7 @@ ORDER_THEMES = [
 LIMIT_THEMES = [
     "GroupKeys.limit key_max_in_progress",
     "GroupKeys.limit key_rate_milli key_rate_burst",
-    "shared weight SetLimit max_in_progress",
+    "shared weight SetLimit max_in_progress",  # no message: names of fields
     "shared SetLimit rate_milli",
     "shared GroupKeys.limit SetLimit LimitSettings.max_in_progress",
     "cost used cost_milli key_cost_milli",
