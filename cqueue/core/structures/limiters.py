@@ -164,6 +164,8 @@ class KeyLimiter:
         self.bucket = bucket and TokenBucket(settings.key_rate_milli, settings.key_rate_burst, *bucket)
         self.budget = budget
         self.refresh(settings, budget.at_ms if budget else self.bucket.at_ms if self.bucket else 0)
+        if budget is not None and not budget.rate_milli and self.budget is not None and not self.budget.rate_milli:
+            self.budget = budget  # A mere pause has no burst yet on the members that have not restarted.
 
     @property
     def has_jobs(self) -> bool:

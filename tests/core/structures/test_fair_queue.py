@@ -11,7 +11,7 @@ import pytest
 from cqueue.core.structures.fair_queue import FairQueue
 from cqueue.core.types.feature_level import LEVEL, V1_1
 from cqueue.core.types.jobs import GroupKeys
-from cqueue.core.types.operations import Dequeue
+from cqueue.core.types.operations import Dequeue, Held, Release
 from cqueue.simulation.invariants import check
 from tests.core.driver import Driver
 
@@ -293,3 +293,14 @@ def test_the_upgrade_repairs_the_order_that_version_1_2_has_damaged():
     queue.level = LEVEL
     assert queue.dequeue_ids(10) == [2, 8, 4, 15, 3, 9, 5, 16, 6, 17]
     assert check(queue.machine) == []
+
+
+def test_a_restart_leaves_the_pause_of_a_limit_key_as_it_is(queue):
+    queue.set_queue(key_cost_burst=1)
+    queue.enqueue("mail", group_keys=GroupKeys(limit="host"))
+    [job] = queue.dequeue()
+    queue.perform(Release([Held(1, job.lease_token, pause_ms=70_000)]))
+
+    snapshot = queue.machine.snapshot()
+
+    assert queue.machine.restore(snapshot).snapshot() == snapshot

@@ -19,7 +19,8 @@ from tests.core.swarm.endings import DAY_MS, wait_for_timer
 
 NO_ROOM_MS = 5_000
 """The delay with which the workers give back a job whose new jobs were refused."""
-ROUNDS_PER_JOB = 30
+STALLED_MS = 600_000
+"""A run fails if no job concludes for this long."""
 
 
 class Level(NamedTuple):
@@ -76,7 +77,8 @@ class Workflows:
 
     def finish(self, workflows):
         run, jobs = self.run, workflows * (1 + self._descendants().jobs)
-        for _ in range(jobs * ROUNDS_PER_JOB):
+        reached_ms = {}
+        while run.now_ms < reached_ms.setdefault(self.concluded, run.now_ms) + STALLED_MS:
             if not run.state.live or not (self._work() or wait_for_timer(run, DAY_MS)):
                 break
             if self.rng.random() < 0.01:
