@@ -106,7 +106,8 @@
     - {enqueue: [1, {queue: $queue, type: parent}], as: added}
     - work: {queues: $queue}
       types: {parent: [{gather_texts: [parts, [{queue: $queue, type: echo, payload: 1}, {queue: $queue, type: bad}]]}], echo: [{echo: true}], bad: [{dead: unreadable}]}
-    - {iter_jobs: [{queue: $queue}], gives: [{type: parent, result: [1, {like: unreadable}]}]}
+    # The dead child is gone. The newest success keeps its share beside a parent with failed children.
+    - {iter_jobs: [{queue: $queue}], gives: [{type: parent, result: [1, {like: unreadable}]}, {type: echo}]}
 
 - name: A redrive from the outcomes of a gather runs the failed children of a waiting parent again
   release: true

@@ -22,7 +22,7 @@ FIRST, LAST = map(int, os.environ.get("CLUSTER_SEEDS", "1-8").split("-"))
 CALLS: Final = 80
 CONFLICT: Final = 409
 VARYING: Final = re.compile(
-    r"index|bytes|totals|rates|lease_token|until|.*_at|.*_seconds|at|instance|request_id|next_run.*"
+    r"index|bytes|totals|rates|lease_token|until|.*_at|tries|.*_seconds|at|instance|request_id|next_run.*"
 )
 """Fields with times, tokens and the like, and the counters and bytes of attempts that were taken back."""
 LATE: Final = {"kind": "fixed", "seconds": 3600}

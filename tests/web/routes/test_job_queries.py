@@ -28,13 +28,13 @@ def test_a_job_shows_the_fields_of_its_status(web: Web, replica: StandInReplica)
         web.send("POST", "/jobs/dequeue", {"lease_seconds": 1}, consumer_id="c")
         job = web.send("GET", "/jobs/1").json
         assert job["attempt"] == attempt
-        errors = {"errors"} if attempt > 1 else set()
+        errors = {"errors", "tries"} if attempt > 1 else set()
         assert job.keys() == ALWAYS | {"lease_token", "lease_expires_at", "consumer"} | errors
         replica.clock_ahead_ms += 1_000
     assert web.send("POST", "/jobs/dequeue").status == 204
     job = web.send("GET", "/jobs/1").json
     assert job["status"] == "DEAD"
-    assert job.keys() == ALWAYS | {"finished_at", "errors"}
+    assert job.keys() == ALWAYS | {"finished_at", "errors", "tries"}
 
 
 def test_a_concluded_job_shows_its_result(web: Web) -> None:
@@ -425,7 +425,7 @@ def test_a_page_without_payloads_has_the_last_line_of_errors(web: Web) -> None:
     assert whole["created_at"] <= dead.pop("started_at") <= whole["finished_at"]
     assert dead == whole | {"payload": None, "last_error": "ValueError: blank address"}
     assert lost["last_error"] == ""
-    assert concluded.keys() == lost.keys() - {"last_error"} | {"started_at", "finished_at"}
+    assert concluded.keys() == lost.keys() - {"last_error", "tries"} | {"started_at", "finished_at"}
 
 
 @pytest.mark.parametrize(("query", "matched"), [("", 5), ("status=QUEUED", 4), ("queue=mail&text=BIG", 2)])

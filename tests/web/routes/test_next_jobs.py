@@ -45,7 +45,8 @@ def test_a_request_settles_a_job_and_gets_the_next_one(web: Web, path: str, stat
     assert (reply.json["job"]["id"], reply.json["job"]["status"]) == (1, status)
     found = reply.json["next"]
     assert (found["id"], found["consumer"], found["lease_token"]) == (next_id, "mailer-1", token + 1)
-    assert found == web.send("GET", f"/jobs/{next_id}").json
+    read = web.send("GET", f"/jobs/{next_id}").json
+    assert found == {name: value for name, value in read.items() if name != "tries"}  # Only reads show the tries.
 
 
 def test_without_a_job_next_is_null_or_an_empty_list(web: Web) -> None:
