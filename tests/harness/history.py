@@ -206,7 +206,7 @@ def told(what: Operation | Query, result: Result) -> bytes:  # noqa: PLR0911 - o
         return job.job_json(result.jobs[0]) if result.jobs else b""
     if isinstance(result, Stats):
         return job.stats_json(result)
-    return job.job_json(_shown(result.job if isinstance(result, Found) else None))
+    return job.found_json(_shown(result.job if isinstance(result, Found) else None))
 
 
 def _shown(shown: Job | None) -> Job:
