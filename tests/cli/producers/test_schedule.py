@@ -106,12 +106,13 @@ def test_an_invalid_schedule_is_refused(q: LocalQueue, wording) -> None:
 
 
 @pytest.mark.usefixtures("still_clock")
-def test_the_list_says_that_a_schedule_skips_until_it_runs_again(q: LocalQueue) -> None:
+def test_the_list_says_that_a_schedule_skips_until_it_runs_again(q: LocalQueue, wording) -> None:
     def next_remark():
         q.advance(900)
         return run("schedule", "list", node=q.address).rows[0][4]
 
     q.set_schedule("a", job={}, every_seconds=900, overlap="skip")
-    assert [next_remark(), next_remark()] == ["", "skipped its last run"]
+    assert next_remark() == ""
+    assert next_remark() == wording
     q.cancel(1)
     assert next_remark() == ""

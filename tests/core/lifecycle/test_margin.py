@@ -191,3 +191,10 @@ def test_the_children_of_dead_parents_close_the_margin_until_they_are_purged(sho
     assert not spawn(shop, 10)
     shop.purge(1)
     assert spawn(shop, 10)
+
+
+def test_children_that_come_in_several_requests_add_up_to_one_loan(full):
+    lease, news = take(full, "order"), [ops.NewJob("page", b"null")] * 2
+    for offset in (0, 2):
+        full.settle(ops.Spawn([ops.Spawning(*lease, news, "parts", offset=offset)]))
+    assert full.machine.state.margin.size_of(1).jobs == 4

@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
+from cqueue.core.lifecycle import retention
 from cqueue.core.lifecycle.retention import first_deletion_of_dead
 from cqueue.core.memory import job_memory
 from cqueue.core.types import constants
@@ -399,3 +400,11 @@ def test_early_deletions_are_remembered_for_a_limited_number_of_queues(queue, li
         given_a_dead_job(queue, queue=name)
         queue.perform(Cancel(queue.enqueue("mail", queue=name)), DropQueue(name))
     assert list(early_deletions(queue)) == ["b"]
+
+
+def test_the_deletion_of_old_levels_ends_with_the_last_finished_job(queue):
+    queue.enqueue("mail", "mail")
+    queue.cancel(1)
+    state = queue.machine.state
+    retention._delete_at_once(state, state.queues["default"], 2)
+    assert [job.id for job in state.jobs] == [2]

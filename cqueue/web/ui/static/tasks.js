@@ -27,7 +27,8 @@ const COLUMNS = [
 ];
 
 /** The share of a task's tries that have failed. A run that has reached a sleep or wait is a good try. */
-export const shareOf = ({ failed, concluded, suspended = 0 }) => (failed ? failed / (failed + concluded + suspended) : 0);
+export const shareOf = ({ failed, concluded, suspended = 0 }) =>
+  failed ? failed / (failed + concluded + suspended) : 0;
 
 const urgencyOf = ({ changes }) => changes.reduce((total, { kind }) => total + (kind === "failing" ? 2 : 1), 0);
 const ORDERS = {
