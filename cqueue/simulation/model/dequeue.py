@@ -123,9 +123,9 @@ class Answer:
             turns.miss(self.state, waiter, full_queue)
         turns.leave(self.state, waiter)
 
-    def visible(self, name: str) -> list[Record]:
+    def visible(self, name: str, closed: set[str] | None = None) -> list[Record]:
         """The jobs of a queue that the dequeue may take, or wait in line for."""
-        state, wanted = self.state, wanted_jobs(self.state, self.operation, name)
+        state, wanted = self.state, wanted_jobs(self.state, self.operation, name, closed)
         if state.rules < V0_8:
             return [job for job in wanted if not rate_limits.reasons(state, job)]
         is_closed = wanted and rate_limits.queue_reasons(state, state.queue(name))
@@ -171,8 +171,9 @@ class Answer:
         state, before = self.state, len(self.jobs)
         skipped: list[tuple[LimitId, int]] = []
         is_interrupted = False
+        closed = margin.closed_types(state, name)  # The gates are read once for each leased job.
         while len(self.jobs) < before + count and self.has_room() and not is_interrupted:
-            ready = [job for job in self.visible(name) if turns.limits_of(job)[-1] not in skipped]
+            ready = [job for job in self.visible(name, closed) if turns.limits_of(job)[-1] not in skipped]
             if not ready or not self.may_take((name, ""), 1):
                 break
             job = min(ready, key=partial(fairness.rank, state.queue(name)))
@@ -185,6 +186,7 @@ class Answer:
                 job["due_ms"] = state.now_ms + wait_ms
             elif self.may_take(*limit):
                 self.add(job)
+                closed = margin.closed_types(state, name)
                 continue
             else:
                 skipped.append(limit)
@@ -256,9 +258,9 @@ def lease(state: State, job: Record, operation: Dequeue) -> None:
     state.release_key(job)
 
 
-def wanted_jobs(state: State, operation: Dequeue, queue: str) -> list[Record]:
+def wanted_jobs(state: State, operation: Dequeue, queue: str, closed: set[str] | None = None) -> list[Record]:
     """The ready jobs of a queue that a dequeue asks for, unless a full cluster holds them back."""
-    closed = margin.closed_types(state, queue)
+    closed = margin.closed_types(state, queue) if closed is None else closed
     return [
         job
         for job in state.jobs_of(queue, "QUEUED")
