@@ -42,7 +42,7 @@ class Node(Driver):
         self.pick = Random(1).randrange  # noqa: S311 - not for secrets
 
     def step(self, function, *arguments):
-        """Make one call, during which a replica would serve nobody else."""
+        """Make one call, during which a replica would serve no other client."""
         if self.work is None:
             return function(*arguments)
         with counting_lines(self.work):
