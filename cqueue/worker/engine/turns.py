@@ -35,6 +35,11 @@ TO_NODES: Final = Pace(UPLOAD_BYTES_MIN, 512 * 1024, 1.0, 1.0, lambda: hedging.s
 TO_CODECS: Final = Pace(256 * 1024, 4 * 1024 * 1024, 5.0, 10.0, lambda: 0)
 
 
+def bytes_at_a_time(size_bytes: int, values: int) -> int:
+    """How much of a request is under way to a codec, which gets the request's values one after another."""
+    return min(size_bytes, max(size_bytes // values, TO_CODECS.bytes_min))
+
+
 class Turns:
     """The uploads to one destination, which begin in their order."""
 

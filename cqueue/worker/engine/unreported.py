@@ -6,14 +6,20 @@ may not need the slow codec. packages/javascript/src/unreported.ts has the same 
 
 from __future__ import annotations
 
-from collections import Counter
+import time
+from collections import Counter, deque
 from collections.abc import Hashable
 from typing import Final
 
 from cqueue.client.requests.options import DequeueOptions
 
 BYTES_MAX: Final = 4 * 1024 * 1024
-"""The bound. Beyond twice as much, prefetched jobs of these types return to the queue, too."""
+BYTES_MIN: Final = 1024 * 1024
+LATELY_S: Final = 5.0
+"""The bound is the size of the outcomes that were reported within this time, between `BYTES_MIN` and `BYTES_MAX`.
+
+Beyond twice the bound, prefetched jobs of these types return to the queue, too.
+"""
 AHEAD_BYTES_MAX: Final = BYTES_MAX
 """A worker prefetches no more jobs than have had outcomes of this size lately, so that few jobs have to return."""
 OUTCOME_BYTES_MIN: Final = 4_096
@@ -28,13 +34,15 @@ class UnreportedBytes:
 
     outcomes: {attempt: the type of its job, and the size of its outcome}.
     _added_bytes: for `take_added_bytes`. An update that threads lose does no harm.
+    _reported, _reported_bytes: when the latest outcomes were reported and their sizes, oldest first, and the sum.
     _narrowed_s: since when each dequeue has left out a type, or None.
     """
 
     def __init__(self, concurrency: int) -> None:
         self._concurrency = concurrency
         self.outcomes: dict[Hashable, tuple[str, int]] = {}
-        self._added_bytes = 0
+        self._added_bytes = self._reported_bytes = 0
+        self._reported: deque[tuple[float, int]] = deque()
         self._narrowed_s: float | None = None
 
     def add(self, attempt: Hashable, kind: str, size_bytes: int) -> None:
@@ -42,15 +50,27 @@ class UnreportedBytes:
         self.outcomes[attempt] = kind, size_bytes
         self._added_bytes += size_bytes
 
+    def remove(self, attempt: Hashable) -> None:
+        """Stop counting the outcome of an attempt whose job is no longer held. Call this in the engine's thread."""
+        if outcome := self.outcomes.pop(attempt, None):
+            self._reported.append((time.monotonic(), outcome[1]))
+            self._reported_bytes += outcome[1]
+            self._forget_old_reports()
+
+    def _forget_old_reports(self) -> None:
+        while self._reported and self._reported[0][0] < time.monotonic() - LATELY_S:
+            self._reported_bytes -= self._reported.popleft()[1]
+
     def take_added_bytes(self) -> int:
         """The size of the outcomes that were added since the last call."""
         added_bytes, self._added_bytes = self._added_bytes, 0
         return added_bytes
 
-    def _held_back(self, bytes_max: int) -> set[str]:
+    def _held_back(self, bounds: int) -> set[str]:
         # Half of the slots may have an outcome of any size under way. Otherwise one upload would idle all slots.
         if 2 * len(self.outcomes) < self._concurrency:
             return set()
+        bytes_max = bounds * min(max(self._reported_bytes, BYTES_MIN), BYTES_MAX)
         waiting = self.outcomes.copy().values()
         if sum([size_bytes for _, size_bytes in waiting]) <= bytes_max:
             return set()
@@ -61,14 +81,15 @@ class UnreportedBytes:
 
     def refuses(self, kind: str) -> bool:
         """Whether a job of this type must not begin, although the worker has taken it."""
-        return kind in self._held_back(2 * BYTES_MAX)
+        return kind in self._held_back(bounds=2)
 
     def narrow(self, options: DequeueOptions | None, now_s: float) -> DequeueOptions | None:
         """The options of a dequeue without the types that are held back. None means to take no job.
 
         A dequeue for all types cannot leave a type out, so it has to wait.
         """
-        held_back = self._held_back(BYTES_MAX)
+        self._forget_old_reports()
+        held_back = self._held_back(bounds=1)
         if options is None or not held_back:
             self._narrowed_s = None
             return options

@@ -10,6 +10,7 @@ import { MissingKey, Refused } from "./errors.js";
 import { decode, encode, encodeWellFormed, Job } from "./jobs.js";
 import type { Answer, Call } from "./retry.js";
 import { callOf } from "./routes.js";
+import { sizeAtATime } from "./turns.js";
 
 type Fields = Record<string, any>;
 
@@ -44,7 +45,8 @@ export class CodedRequests {
     if (verb === "answer" || verb === "update" || verb === "redrive") return this.#change(call, body, Number(id), verb);
     const jobs = call.target.startsWith("/jobs/enqueue") ? [body].flat() : [body["job"] ?? {}];
     const encodeValues = () => (verb ? this.#encodeReports(call, body, Number(id)) : this.#encodeJobs(jobs, {}));
-    const encoding = call.turns?.toCodecs.run(call.body.length, encodeValues) ?? encodeValues();
+    const size = sizeAtATime(call.body.length, (body["enqueue"]?.length ?? 0) + 1);
+    const encoding = call.turns?.toCodecs.run(size, encodeValues) ?? encodeValues();
     return encoding.then(() => this.#send({ ...call, body: encode(body) }));
   }
 

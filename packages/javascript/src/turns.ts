@@ -18,6 +18,11 @@ export const TO_CODECS = {
 };
 export type Pace = typeof TO_NODES;
 
+/** How much of a request is under way to a codec, which gets the request's values one after another. */
+export function sizeAtATime(size: number, values: number): number {
+  return Math.min(size, Math.max(Math.floor(size / values), TO_CODECS.sizeMin));
+}
+
 /** The uploads to one destination, which begin in their order. */
 export class Turns {
   readonly #pace: Pace;

@@ -1,7 +1,10 @@
 /** Bounds the outcomes that wait for their report. cqueue/worker/engine/unreported.py explains the rules. */
+import { setTimeout } from "./clock.js";
 
 /** Sizes count the characters of JSON. */
 export const SIZE_MAX = 4 * 1024 * 1024;
+const SIZE_MIN = 1024 * 1024;
+const LATELY_MS = 5_000;
 const OUTCOME_SIZE_MIN = 4_096;
 const TYPE_SIZE_MIN = 256 * 1024;
 
@@ -11,6 +14,7 @@ export class Unreported {
   readonly #sizes = new Map<object, number>();
   readonly #sizesOfTypes = new Map<string, number>();
   #totalSize = 0;
+  #reportedSize = 0;
 
   /** Count the outcome of a job until `delete` is called. */
   add(job: { type: string }, size: number): void {
@@ -25,6 +29,10 @@ export class Unreported {
     if (!size) return;
     this.#sizes.delete(job);
     this.#change(job.type, -size);
+    this.#reportedSize += size;
+    setTimeout(() => {
+      this.#reportedSize -= size;
+    }, LATELY_MS).unref();
   }
 
   #change(type: string, size: number): void {
@@ -35,13 +43,14 @@ export class Unreported {
   }
 
   /** The types of which the worker takes no jobs now. */
-  heldBack(concurrency: number, sizeMax = SIZE_MAX): string[] {
+  heldBack(concurrency: number, bounds = 1): string[] {
+    const sizeMax = bounds * Math.min(Math.max(this.#reportedSize, SIZE_MIN), SIZE_MAX);
     if (this.#totalSize <= sizeMax || 2 * this.#sizes.size < concurrency) return [];
     return [...this.#sizesOfTypes].filter(([, size]) => size >= TYPE_SIZE_MIN).map(([type]) => type);
   }
 
   /** Whether a job of this type must not begin, although the worker has taken it. */
   refuses(type: string, concurrency: number): boolean {
-    return this.#totalSize > 0 && this.heldBack(concurrency, 2 * SIZE_MAX).includes(type);
+    return this.#totalSize > 0 && this.heldBack(concurrency, 2).includes(type);
   }
 }

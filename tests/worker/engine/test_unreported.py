@@ -5,7 +5,7 @@ import subprocess
 import pytest
 
 from cqueue.worker.engine.intake import Prefetch
-from cqueue.worker.engine.unreported import AHEAD_BYTES_MAX, BYTES_MAX, WAIT_S_MIN, UnreportedBytes
+from cqueue.worker.engine.unreported import AHEAD_BYTES_MAX, BYTES_MAX, BYTES_MIN, WAIT_S_MIN, UnreportedBytes
 from tests.harness.processes import environment
 from tests.worker.languages import command_of, in_both_languages
 
@@ -21,7 +21,7 @@ def test_mails_pass_hanging_uploads_whose_bytes_are_bounded(q, language, tmp_pat
     with subprocess.Popen(command, env=environment(CQUEUE_NODE=q.address)) as worker:
         try:
             for _ in range(3):
-                assert BYTES_MAX < q.result(q.enqueue(type="mail")) * 200_000 < 2 * BYTES_MAX + 3 * 200_000
+                assert BYTES_MIN < q.result(q.enqueue(type="mail")) * 200_000 < 2 * BYTES_MIN + 3 * 200_000
             q.enqueue(type="repair")
             assert {q.wait(each).result for each in reports} == {"$cqueue:bucket:key:"}
             assert q.result(q.enqueue(type="mail")) == 70
@@ -37,6 +37,18 @@ def test_a_type_is_held_back_once_half_of_the_slots_have_a_waiting_outcome():
     assert unreported.narrow(BOTH, 0) == {"types": ["mail"]}
     assert unreported.narrow({}, 0) is None
     assert (unreported.wait_s(0.5, 0), unreported.wait_s(0.5, 60)) == (WAIT_S_MIN, 0.5)
+
+
+def test_the_bound_follows_what_was_reported_lately(monkeypatch):
+    unreported = UnreportedBytes(2)
+    unreported.add(1, "report", 2 * BYTES_MIN)
+    assert unreported.narrow(BOTH, 0) == {"types": ["mail"]}
+    monkeypatch.setattr("cqueue.worker.engine.unreported.LATELY_S", 3_600)
+    unreported.remove(1)
+    unreported.add(2, "report", 2 * BYTES_MIN)
+    assert unreported.narrow(BOTH, 0) is BOTH
+    monkeypatch.setattr("cqueue.worker.engine.unreported.LATELY_S", -1)
+    assert unreported.narrow(BOTH, 0) == {"types": ["mail"]}
 
 
 def test_large_outcomes_shrink_the_prefetch():
