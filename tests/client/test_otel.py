@@ -14,15 +14,15 @@ from sqlalchemy import create_engine, text
 from sqlalchemy.orm import Session
 
 import cqueue
-from cqueue import Refused, otel, testing
+from cqueue import App, Refused, otel, testing
 from cqueue.client.requests.trace_tags import TAGS_MAX
 from cqueue.otel import TAG_CHARS_MAX
 from cqueue.relay import SQLite
 from cqueue.worker.outcomes import Suspended
 from tests.client.encrypted import encryption
-from tests.client.traced import Spans, any_app, spans
+from tests.client.traced import Spans, spans, with_features
 
-__all__ = ["any_app", "spans"]
+__all__ = ["spans", "with_features"]
 
 
 @pytest.fixture
@@ -261,8 +261,8 @@ def test_clients_with_spans_are_clients() -> None:
     assert issubclass(otel.AsyncClient, cqueue.AsyncClient)
 
 
-def test_a_call_is_recognised_under_its_key_also_in_a_block(q, any_app):
-    app = any_app()
+def test_a_call_is_recognised_under_its_key_also_in_a_block(q, with_features):
+    app = with_features(App)()
     mail = app.task(name="mail")(lambda to: to).using(key="once")
     first = mail.enqueue("eve")
     with app.collect():

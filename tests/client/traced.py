@@ -1,4 +1,4 @@
-"""The tracer provider of the tests, and the kinds of app under which repeated calls must stay recognised."""
+"""The tracer provider of the tests, and the features under which repeated calls must stay recognised."""
 
 from functools import cache, partial
 
@@ -9,7 +9,7 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from opentelemetry.sdk.trace.sampling import ALWAYS_ON, Decision, Sampler, SamplingResult
 
-from cqueue import App, otel
+from cqueue import otel
 from tests.client.encrypted import encryption
 
 
@@ -61,7 +61,10 @@ def spans() -> Spans:
 
 
 @pytest.fixture(params=["plain", "traced", "encrypted"])
-def any_app(request):
-    """A function like `App`. The encrypted app is traced, too."""
+def with_features(request):
+    """Turns `App`, `Client` or `AsyncClient` into its plain, traced or encrypted kind. The last is traced, too."""
     _program().sampler.takes = True
-    return {"plain": App, "traced": otel.App, "encrypted": partial(otel.App, codec=encryption())}[request.param]
+    if request.param == "plain":
+        return lambda kind: kind
+    codec = encryption() if request.param == "encrypted" else None
+    return lambda kind: partial(getattr(otel, kind.__name__), codec=codec)

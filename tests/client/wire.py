@@ -45,12 +45,13 @@ def in_loop(
     address: str,
     use: Callable[[AsyncClient, Wire], Coroutine[Any, Any, None]],
     answer: Answering = lambda _: None,
+    kind: Callable[..., AsyncClient] = AsyncClient,
     **settings: Any,
 ) -> None:
     """Run `use` with a new client."""
 
     async def main() -> None:
-        async with asyncio.timeout(DEADLINE_S), AsyncClient(address, **settings) as client:
+        async with asyncio.timeout(DEADLINE_S), kind(address, **settings) as client:
             await use(client, Wire(client, answer))
 
     asyncio.run(main())

@@ -13,11 +13,11 @@ from sqlalchemy.orm import Session
 from cqueue import App, Client, NotSent, OutcomeUnknown, Refused, Unavailable
 from cqueue.tasks import kept_calls
 from cqueue.testing import LocalQueue
-from tests.client.traced import any_app
+from tests.client.traced import with_features
 from tests.support import eventually
 from tests.tasks.notes import numbers_in, task_of
 
-__all__ = ["any_app"]
+__all__ = ["with_features"]
 
 
 @pytest.fixture
@@ -36,11 +36,9 @@ def is_back(monkeypatch: pytest.MonkeyPatch) -> threading.Event:
     return event
 
 
-def test_kept_calls_arrive_once_and_in_order(
-    q: LocalQueue, is_back: threading.Event, caplog: pytest.LogCaptureFixture, wording
-) -> None:
+def test_kept_calls_arrive_once_and_in_order(q, is_back, caplog, wording, with_features):
     """A refusal is logged if the call was kept, and raised otherwise."""
-    note = task_of(App(keep_unsent_s=600))
+    note = task_of(with_features(App)(keep_unsent_s=600))
     with Session() as session, session.begin():
         handles = [note.using(on_commit=session).enqueue(number) for number in (1, 2)]
     note.using(depends_on=[99]).enqueue(3)
@@ -50,7 +48,7 @@ def test_kept_calls_arrive_once_and_in_order(
     assert str(raised.value) == wording
     is_back.set()
     eventually(lambda: not note.app._kept.get().is_sending)
-    assert (numbers_in(q), last.id, caplog.text.count("call_given_up")) == ([1, 2, 4], 3, 1)
+    assert (numbers_in(note.app.client), last.id, caplog.text.count("call_given_up")) == ([1, 2, 4], 3, 1)
     with pytest.raises(Refused):
         note.using(depends_on=[99]).enqueue(5)
 
@@ -82,9 +80,9 @@ def test_a_job_fails_instead_of_keeping_its_calls(q: LocalQueue, is_back: thread
 
 
 @pytest.mark.parametrize("code", ["queue_full", "no_leader"])
-def test_a_request_that_may_have_arrived_is_repeated_unchanged(q, any_app, monkeypatch, code):
+def test_a_request_that_may_have_arrived_is_repeated_unchanged(q, with_features, monkeypatch, code):
     """Although its repetition is put off, and has another trace, and the encryption has a new key."""
-    app, run, sent = any_app(keep_unsent_s=600), Client.run, []
+    app, run, sent = with_features(App)(keep_unsent_s=600), Client.run, []
     errors = [OutcomeUnknown("the response was lost"), Unavailable("later", code=code)]
 
     def failing(client, request):

@@ -19,10 +19,10 @@ from sqlalchemy.orm import Session, scoped_session, sessionmaker
 from cqueue import App, AsyncClient, Client, Context, Job, NotSent, Refused, Unavailable, context, logs
 from cqueue.tasks import unsent
 from cqueue.testing import LocalQueue
-from tests.client.traced import any_app
+from tests.client.traced import with_features
 from tests.tasks.notes import numbers_in, task_of
 
-__all__ = ["any_app"]
+__all__ = ["with_features"]
 
 
 @pytest.fixture
@@ -98,9 +98,9 @@ def test_a_block_applies_to_its_asyncio_tasks_while_it_is_open(app: App, note: A
     assert sorted(numbers_in(q)) == [1, 2, 3, 4]
 
 
-def test_keys_and_dependencies_keep_their_meaning(q: LocalQueue, any_app: Any) -> None:
+def test_keys_and_dependencies_keep_their_meaning(q: LocalQueue, with_features: Any) -> None:
     """A call may depend on a handle that is not sent yet, and positions count within their own `enqueue_many`."""
-    note = task_of(app := any_app(q.address))
+    note = task_of(app := with_features(App)(q.address))
     earlier = note.using(key="once").enqueue(0)
     with app.collect():
         parent = note.enqueue(1)

@@ -17,7 +17,10 @@ from cqueue.client.transport.batching import CALLS_MAX
 from cqueue.client.transport.retry import Lost, Send
 from cqueue.errors import OutcomeUnknown
 from cqueue.testing import LocalQueue
+from tests.client.traced import with_features
 from tests.client.wire import Wire, in_loop
+
+__all__ = ["with_features"]
 
 
 async def outcomes_of(*calls: Coroutine[Any, Any, Any]) -> list[Any]:
@@ -81,7 +84,7 @@ def test_a_cancelled_task_leaves_its_batch(cqueue_queue: LocalQueue, keys: bool)
     in_loop(cqueue_queue.address, use, keys=keys)
 
 
-def test_a_batch_keeps_its_key_after_the_call_that_sent_it_has_given_up(cqueue_queue: LocalQueue) -> None:
+def test_a_batch_keeps_its_key_after_the_call_that_sent_it_has_given_up(cqueue_queue, with_features):
     """The next request in the same session would outdate the key, and a job would run twice."""
 
     async def give_up_and_enqueue(client: AsyncClient) -> None:
@@ -102,8 +105,9 @@ def test_a_batch_keeps_its_key_after_the_call_that_sent_it_has_given_up(cqueue_q
         cqueue_queue._http.send(request)
         return losses.pop()
 
-    in_loop(cqueue_queue.address, use, lose_the_response_to_the_first_batch)
-    payloads = [job.payload for job in cqueue_queue.iter_jobs() if job.payload]
+    in_loop(cqueue_queue.address, use, lose_the_response_to_the_first_batch, with_features(AsyncClient))
+    with with_features(Client)(cqueue_queue.address) as reader:
+        payloads = [job.payload for job in reader.iter_jobs() if job.payload]
     assert sorted(payloads) == ["abandoned", "later", "waiting"]
 
 

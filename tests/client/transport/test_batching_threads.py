@@ -20,7 +20,10 @@ from cqueue.client.transport.batching import CALLS_MAX
 from cqueue.client.transport.retry import Lost, NotSent, Response, Send, SendOutcome
 from cqueue.errors import OutcomeUnknown, Refused
 from cqueue.testing import LocalQueue
+from tests.client.traced import with_features
 from tests.client.wire import DEADLINE_S, Wire
+
+__all__ = ["with_features"]
 
 
 class Held:
@@ -142,7 +145,7 @@ class TimeLimitExceeded(Exception):
 
 
 @pytest.mark.parametrize("keys", [True, False])
-def test_a_time_limit_is_raised_only_in_its_own_thread(cqueue_queue: LocalQueue, held: Held, keys: bool) -> None:  # noqa: FBT001
+def test_a_time_limit_is_raised_only_in_its_own_thread(cqueue_queue, held, keys, with_features):
     """Without keys, the others cannot know whether their jobs were added."""
 
     def exceed(request: Send) -> None:
@@ -150,7 +153,7 @@ def test_a_time_limit_is_raised_only_in_its_own_thread(cqueue_queue: LocalQueue,
         if len(wire.batches) == 1 and request is wire.batches[0]:
             raise TimeLimitExceeded
 
-    with Client(cqueue_queue.address, keys=keys) as client, ThreadPoolExecutor(20) as threads:
+    with with_features(Client)(cqueue_queue.address, keys=keys) as client, ThreadPoolExecutor(20) as threads:
         wire = Wire(client, exceed)
         calls = [threads.submit(client.enqueue) for _ in range(20)]
         wait_for_batch(client, 20 - CALLS_MAX)

@@ -26,11 +26,14 @@ from cqueue.client.transport import async_connections, blocking_http, connection
 from cqueue.client.transport.hedging import Race
 from cqueue.client.transport.retry import Response, Send
 from tests.client.both_languages.lossy import LossyServer
+from tests.client.traced import with_features
 from tests.client.transport.driven_policy import ADDED, BROKEN, GONE, NO_LEADER, Drive, problem
 from tests.harness.fixtures import StartCluster
 from tests.harness.patches import patch
 from tests.raft.authority import Authority
 from tests.support import eventually
+
+__all__ = ["with_features"]
 
 HOUR_S = 3_600
 both_clients = pytest.mark.parametrize("kind", [Client, AsyncClient])
@@ -231,11 +234,11 @@ def test_a_new_client_gets_past_a_connection_that_never_opens(  # noqa: PLR0917 
 
 
 @both_clients
-def test_a_single_address_gets_a_copy_on_a_new_connection(kind: type, node: str, cleanup: ExitStack) -> None:
+def test_a_single_address_gets_a_copy_on_a_new_connection(kind, node, cleanup, with_features):
     """A load balancer gives that connection to another node."""
     proxy = proxy_of(node, cleanup)
     proxy.refusals = [{"silent": True}]
-    assert enqueue_with(kind(proxy.url, answer_s=HOUR_S)) == 1
+    assert enqueue_with(with_features(kind)(proxy.url, answer_s=HOUR_S)) == 1
     assert len({request.headers["Idempotency-Key"] for request in proxy.requests}) == 1
 
 

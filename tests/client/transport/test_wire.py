@@ -19,7 +19,9 @@ from cqueue import Client
 from cqueue.client.transport import async_http, blocking_http, wire
 from cqueue.client.transport.credentials import Tls
 from cqueue.client.transport.retry import Lost, Response, Send, SendOutcome
-from cqueue.testing import LocalQueue
+from tests.client.traced import with_features
+
+__all__ = ["with_features"]
 
 OK = b"HTTP/1.1 200 OK\r\n"
 WHOLE = OK + b"Content-Length: 2\r\n\r\n{}"
@@ -166,9 +168,9 @@ def test_a_name_and_a_password_in_the_address_are_for_a_proxy() -> None:
 
 
 @pytest.mark.parametrize("key", ["DOMAIN\\user-17", '{"order":17}'])
-def test_a_key_may_have_quotes_and_backslashes(cqueue_queue: LocalQueue, key: str) -> None:
+def test_a_key_may_have_quotes_and_backslashes(cqueue_queue, key, with_features):
     """It is the same key over HTTP and on a stream."""
-    with Client(cqueue_queue.address) as client, client.stream(credit=0) as stream:
+    with with_features(Client)(cqueue_queue.address) as client, client.stream(credit=0) as stream:
         assert client.enqueue(key=key).id == stream.enqueue(key=key).id
 
 
