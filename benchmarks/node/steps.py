@@ -90,7 +90,7 @@ def _measure(jobs: int) -> list[Figure]:
 
 
 def _of_ageing(node: Node, keys: int) -> Figure:
-    """The longest iteration if ageing is turned on among so many limit keys, which the next dequeue has to sort."""
+    """The longest iteration if ageing is turned on among so many limit keys, which have to be sorted anew."""
     for start in range(0, keys, FEW):
         numbers = range(start, min(start + FEW, keys))
         options = [ops.Options(priority=number % 5, group_keys=GroupKeys(limit=str(number))) for number in numbers]
@@ -98,6 +98,7 @@ def _of_ageing(node: Node, keys: int) -> Figure:
     node.go_on(lambda: len(node.machine.state.queues["ageing"].ready) == keys)
     node.rounds_ms.clear()
     node.ask(SetQueue("ageing", ageing_ms=60_000))
+    node.go_on(lambda: not node.machine.state.switching)
     node.ask(ops.Dequeue(1, 60_000, None, ("ageing",)))
     return scale.at_most(f"ageing among {keys:,} limit keys", max(node.rounds_ms), "ms", ROUND_MS_MAX)
 

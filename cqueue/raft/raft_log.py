@@ -207,9 +207,11 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
         if not self._store.has_files or not self._entries:
             return
         base, held_from = self._entries[0].index, self.reach_back(self._stored_index, HELD_BYTES)
+        if held_from <= self._held_from:
+            return
         for index in range(max(self._held_from, base), held_from):
             self._entries[index - base] = Entry(b"", index, self._entries[index - base].term)
-        self._held_from = max(self._held_from, held_from)
+        self._held_from = held_from
 
     def bytes_between(self, first: int, last: int) -> int:
         """Size in bytes of the commands held after log index `first`, up to and including `last`."""

@@ -262,6 +262,11 @@ CLAIMS: dict[str, Callable[[], str]] = {
         f"{_sustained_rate()} jobs a second in the last ten minutes of an hour: "
         f"{_one('soak', 'singly', 100)} with single calls and {_one('soak', 'batches', 100)} with batches of 1,000"
     ),
+    "expiry": lambda: f"jobs expired in {_one('expiry', 'until')} s",
+    "enqueue during an expiry": lambda: "took {} ms in the median, {} ms at the p99, and {} ms at most".format(
+        *[_near(each, 10) for each in _all("expiry", "an enqueue during")]
+    ),
+    "restart with keys": lambda: f"two tags each was ready after {_one('restart', 'until')} s",
     "backlog": lambda: (
         f"Adding five million jobs took {_one('purge', 'adding')} s, and purging them {_one('purge', 'purging')} s. "
         f"The largest node had {_one('purge', 'memory.* before', 10)} MiB before the purge, "
@@ -320,7 +325,6 @@ CLAIMS: dict[str, Callable[[], str]] = {
     "purge": lambda: _row("purge 10,000", _longest_ms("purge")),
     "in all": lambda: f"{max(_all('steps', '.*in all among 1,000,000')) / 1000:.1f} s of CPU time in all",
     "children": lambda: f"the longest iteration took {_one('steps', 'a parent.*longest')} ms",
-    "ageing": lambda: f"took {_all('steps', 'ageing among 100,000')[0] / 1000:.1f} s for 100,000 keys",
     "large request": lambda: f"up to {_near(max(_all('steps', '.*memory among 1,000,000')))} MB for a large request",
     "job": lambda: f"{_one('deep', 'memory', 5)} bytes for a waiting job",
     "uncounted": lambda: f"{_uncounted_percent()} % less than the resident memory",

@@ -8,7 +8,7 @@ import pytest
 
 from cqueue.core.handlers import diagnosis
 from cqueue.core.state_machine import StateMachine
-from cqueue.core.structures import containers, keyed_jobs, searches, selections, timers
+from cqueue.core.structures import containers, fair_queue, keyed_jobs, searches, selections, timers
 from cqueue.core.types import constants, queries
 from cqueue.core.types import operations as ops
 from cqueue.core.types.jobs import DependsOn, GroupKeys, Options, Unique
@@ -25,6 +25,7 @@ EXCEPTIONS = {
         "queues": ["totals", "status", "page", "hours later", "weeks later"],
         "queues in full memory": ["totals", "status", "page", "hours later", "weeks later"],
     },
+    "An erasure lists all children of a job. There are at most 10,000.": {"large family": ["erase"]},
     "The first eviction sorts the queues whose finished jobs have changed. Later evictions reuse that order.": {
         "queues in full memory": ["enqueue"],
     },
@@ -32,13 +33,11 @@ EXCEPTIONS = {
         "used shared rates": ["totals", "weeks later"],
         "lines at shared rates": ["totals", "two pools", "hours later", "weeks later"],
     },
-    "A new ageing period changes the order of all keys and priorities, so the next dequeue sorts them once.": {
+    "After a change of ageing, the next dequeue sorts at most 1,000 priorities and 10,000 shared limits once.": {
         "ageing": ["new ageing"],
-        "hosts": ["new ageing"],
         "used shared rates": ["new ageing", "new expiry"],
     },
-    "A dequeue passes each key that has reached its limit once. Many such keys may be next to each other.": {
-        "rates used in one round": ["worker"],
+    "A dequeue passes each shared limit that is reached once. There are at most 10,000.": {
         "lines at shared rates": ["worker", "new ageing", "pause and resume"],
     },
 }
@@ -218,6 +217,11 @@ def update_and_purge(node):
     node.perform(ops.Purge(some_ids(node)))
 
 
+def erase(node):
+    node.ask(queries.TraceJobs([1]))
+    node.perform(ops.Erase([1]))
+
+
 def work_after(wait_ms, *changes):
     def story(node):
         node.wait(wait_ms, 2)
@@ -226,6 +230,14 @@ def work_after(wait_ms, *changes):
         work(node)
 
     return story
+
+
+def new_ageing(node):
+    work_after(0, {"ageing_ms": 5_000})(node)
+    while "age_order" in node.machine.state.queues["default"].unreached:
+        node.ask(queries.Diagnose(), queries.Explain(1), queries.GetStats())
+        node.pass_time(0)
+    work(node)
 
 
 LISTS = [queries.ListJobs(**each) for each in ({"statuses": ("DEAD",)}, {"tags": {"a": "b"}}, {"is_retrying": True})]
@@ -258,10 +270,11 @@ STORIES = [
     },
     {
         "weights": lambda node: work(node, queues=("default", "q1"), weights=(2, 1), by_priority=True),
-        "new ageing": work_after(0, {"ageing_ms": 5_000}),
+        "new ageing": new_ageing,
         "new expiry": work_after(5_000, {"expires_in_ms": 1_000}),
     },
     {"pause and resume": work_after(0, {"paused": True}, {"paused": False}), "two pools": two_pools},
+    {"erase": erase},
 ]
 """The stories of one dict run in turn. Each further dict starts from a snapshot of the shape."""
 
@@ -271,7 +284,8 @@ def _small_steps(monkeypatch):
     """Lower the sizes of steps and the thresholds of indexes, so that the small state reaches them."""
     for module, names, value in (
         (constants, ["LOOK_JOBS_MAX", "GRAPH_IDS_MAX"], 40),
-        (constants, ["SWEEP_JOBS_MAX"], 4),
+        (constants, ["SWEEP_JOBS_MAX", "SORTED_JOBS_MAX"], 4),
+        (fair_queue, ["_CLOSED_ROWS_MAX"], 20),
         (containers, ["OWN_MAX", "FEW_MAX"], 2),
         (diagnosis, ["SAMPLE_JOBS", "VISITS_MAX"], 10),
         (keyed_jobs, ["_NEAR_MAX"], 2),

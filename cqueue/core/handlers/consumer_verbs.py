@@ -203,13 +203,14 @@ def _correct_cost(state: State, job: Job, used: int | None) -> None:
 
 
 def _fail(state: State, job: Job, item: ops.FailedAttempt) -> None:
-    _correct_cost(state, job, item.used)
+    if item.used is not None:
+        _correct_cost(state, job, item.used)
     tries.fail_attempt(state, job, item.run_ms)
     is_cancelled = job.cancel_requested
     counts_run = state.rules.reports_give_run_times and not is_cancelled
     if counts_run and item.run_ms is not None and state.statistics is not None:
         state.statistics.runs_ms[job.id] = item.run_ms
-    if item.error and job.details is not None and state.rules.old_errors_are_shortened:
+    if item.error and job.details is not None and job.details.changes and state.rules.old_errors_are_shortened:
         _shorten_older_errors(state, job, job.details)
     if item.error and state.rules.errors_need_memory and not _has_room_for_error(state, job, len(item.error)):
         item = replace(item, error=tail(item.error, constants.SHORT_ERROR_CHARS_MAX))

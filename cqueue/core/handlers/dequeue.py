@@ -346,6 +346,8 @@ class _LeasedJobs:
             if self._visit is not None and job.limiter_key:
                 self._visit.use_turn(*turns.limit_of(job))
             taken.append(job)
+        if fair.keys.waiting_keys:
+            fair.note_closed_keys(types if search is None else search, taken)
         return [state.writable(job) for job in taken] if state.shown else taken
 
     def _admit(self, queue: Queue, job: Job) -> bool:
@@ -419,8 +421,12 @@ def _shares_a_limit(queue: Queue) -> bool:
 def _open_queues(state: State, operation: Dequeue) -> list[Queue]:
     if state.paused_ms:
         return []
-    known, names = state.queues, dict.fromkeys(operation.queues)
-    return [known[name] for name in names if name in known and not known[name].settings.paused]
+    queues = []
+    for name in dict.fromkeys(operation.queues):
+        queue = state.queues.get(name)
+        if queue is not None and not queue.settings.paused and "age_order" not in queue.unreached:
+            queues.append(queue)
+    return queues
 
 
 def _is_held_up(state: State, queue: Queue, operation: Dequeue, job: Job) -> bool:

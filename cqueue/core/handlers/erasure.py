@@ -105,9 +105,8 @@ def _source_of(job: Job) -> str:
 
 def derived_ids(state: State, job_id: int) -> list[int]:
     """The ids of the stored clean-ups, children and next jobs of a job, which may itself be deleted."""
-    cleanup_ids = [each for each in state.dependencies.children(job_id) if state.jobs[each].cleanup.failed_id == job_id]
     child_ids = state.children.ids_of(job_id) if state.children.is_parent(job_id) else ()
-    return [*cleanup_ids, *child_ids, *each_of(state.next_jobs.get(job_id))]
+    return [*state.dependencies.cleanups(job_id), *child_ids, *each_of(state.next_jobs.get(job_id))]
 
 
 def _stored_or_linked(state: State, ids: list[int]) -> list[int]:
@@ -141,7 +140,7 @@ def trace(state: State, query: TraceJobs) -> Traced:
 def _add_traced(state: State, job: Job, traced: Traced) -> None:
     """Add a job to the answer, with what its erasure means for other jobs."""
     traced.ids.append(job.id)
-    traced.dependents += doomed_dependents(state, job.id)
+    traced.dependents += doomed_dependents(state, job.id, constants.LOOK_JOBS_MAX)
     if job.status == IN_PROGRESS:
         traced.running.append(job.id)
     if parent := _needing_parent(state, job):

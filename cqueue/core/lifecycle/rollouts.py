@@ -4,6 +4,9 @@ One log entry must not take long, however many jobs wait. So a switch is applied
 ids, `State.due_max` jobs in each entry. Up to feature level 5, it is applied to all jobs at once.
 
 A change of the limits for each key reaches the keys in the same way, by their names, from feature level 7 on.
+
+A new ageing period changes the order of all limit keys that share a fairness key. The next dequeue sorts a few such
+keys at once. Many keys are sorted in steps by the switch "age_order", and their queue delivers no job meanwhile.
 """
 
 from __future__ import annotations
@@ -29,7 +32,15 @@ def begin(state: State, queue: Queue, before: QueueSettings) -> None:
             _reach(state, queue, "expiry", range(state.next_id))
     if bool(queue.settings.ageing_ms) != bool(before.ageing_ms):
         _reach(state, queue, "ageing", range(state.next_id))
+    if queue.settings.ageing_ms != before.ageing_ms and _sorts_in_steps(state, queue):
+        _reach(state, queue, "age_order", range(state.next_id))
     _remember(state, queue)
+
+
+def _sorts_in_steps(state: State, queue: Queue) -> bool:
+    keys = queue.ready.keys if isinstance(queue.ready, FairQueue) else None
+    are_many = keys is not None and keys.waiting_keys - len(keys.flows) > constants.SWEEP_JOBS_MAX
+    return are_many and state.rules.fan_outs_are_bounded
 
 
 def change_key_limits(state: State, queue: Queue, before: QueueSettings) -> None:
@@ -62,6 +73,8 @@ def go_on(state: State) -> None:
 def _reach(state: State, queue: Queue, switch: Switch, ids: range) -> None:
     """Apply a switch to the first ready jobs with these ids, and leave the others for later entries."""
     count = _step_size(state) if state.rules.job_rollouts_are_gradual else len(queue.ready)
+    if switch == "age_order":
+        count = constants.SORTED_JOBS_MAX
     found = list(islice(takewhile(ids.__contains__, queue.ready.ids(ids.start)), count + 1))
     queue.unreached.pop(switch, None)
     if len(found) > count:
@@ -69,6 +82,11 @@ def _reach(state: State, queue: Queue, switch: Switch, ids: range) -> None:
     jobs = state.jobs.some(found)
     if switch == "expiry":
         expiry.enter_all(state, queue, jobs)
+        return
+    if switch == "age_order":
+        for job in [job for job in jobs if job.group_keys is not None]:
+            queue.as_fair().rank_again(job)
+        state.mark_open(queue)
         return
     for job in jobs:
         if job.ready_ms != job.created_ms:

@@ -261,7 +261,7 @@ def hand_out(state: State, queue: Queue, jobs: list[Job], lease_ms: int, consume
     status = TRANSITIONS[QUEUED, "hand_out"]
     now_ms, index = state.now_ms, state.index
     allowed, ends_ms = queue.settings.max_attempts, now_ms + (lease_ms or queue.settings.lease_ms)
-    since = [job.created_ms if job.details is None else job.ready_ms for job in jobs]
+    since = [job.created_ms if job.details is None else job.details.ready_ms or job.created_ms for job in jobs]
     if since.count(since[0]) == len(jobs):
         queue.ready_times.remove(since[0], len(jobs))
     else:
@@ -494,7 +494,8 @@ def _end(state: State, job: Job, queue: Queue, *, lives_on: bool = False) -> Non
     if (details := job.details) is None:
         return
     state.jobs.forget_place(job)
-    _release_room(state, job)
+    if state.families or state.margin.loans or state.margin.waiters:
+        _release_room(state, job)
     if job.output_bytes:
         job_output.plan_deletion(state, job, queue.settings.output_retention_ms)
     if not lives_on:
@@ -604,7 +605,9 @@ def _conclude_details(state: State, jobs: list[Job]) -> None:
             continue
         if details.unique is not None:
             state.uniques.end_lease(job, details.unique)
-        _release_links(state, job, details)
+            state.uniques.release(job)
+        if details.order is not None:
+            state.order_keys.leave(job)
         if details.changes or details.waits or details.cleanup is not None:
             state.queues[job.queue].account.reserve(RESERVED_FOR_NEW_BYTES - reserved(job))
         if details.changes:
@@ -734,9 +737,11 @@ def _release_limits(state: State, queue: Queue, job: Job) -> None:
     """Free the share that a leased job had in the concurrency limits of its queue and keys, as its lease ends."""
     state.grace.allowed_ms.pop(job.id, None)
     queue.end_leases((job,))
-    queue.demand.count_leased(job, -1)
-    if job.details is not None and job.details.unique is not None:
-        state.uniques.end_lease(job, job.details.unique)
+    if (details := job.details) is not None:
+        if details.lost_leases:
+            queue.demand.count_leased(job, -1)
+        if details.unique is not None:
+            state.uniques.end_lease(job, details.unique)
     if job.group_keys is not None:
         queue_limits.release(state, queue, job.group_keys)
     if queue.is_limited:

@@ -14,7 +14,7 @@ from cqueue.core.lifecycle.steps import steps_of
 from cqueue.core.state.failing import failed_step, recovered, tries_of
 from cqueue.core.state.state import State
 from cqueue.core.state.statistics import run_ms_of
-from cqueue.core.types.jobs import Job, Tries
+from cqueue.core.types.jobs import Details, Job, Tries
 from cqueue.core.types.operations import NewWait
 
 
@@ -32,15 +32,9 @@ def fail_attempt(state: State, job: Job, reported_ms: int | None) -> None:
     by_status = state.rules.each_error_finds_its_group
     if job.details is None:  # In an outage, most failures are the first one of a plain job.
         run_ms = run_ms_of(job, state.now_ms, reported_ms)
-        job.with_details().tries = Tries(
-            run_ms,
-            job.lease_token,
-            has_failed=True,
-            is_failing=True,
-            failures=1,
-            since_ms=state.now_ms,
-            by_status=by_status,
-        )
+        job.details = details = Details()
+        # The fields are not named, because keywords are much slower.
+        details.tries = Tries(run_ms, job.lease_token, False, True, True, 1, state.now_ms, "", by_status)
         return
     tries = tries_of(job)
     if not job.cancel_requested:

@@ -99,7 +99,7 @@ def reserved(job: Job) -> int:
     details = job.details
     if job.finished_index or details is None:
         return 0 if job.finished_index else RESERVED_FOR_NEW_BYTES
-    room = _reserved_for_history(details.changes)
+    room = _reserved_for_history(details.changes) if details.changes else constants.RESERVED_HISTORY_BYTES
     room += reserved_for_steps(job) if details.steps or details.waits else constants.RESERVED_STEPS_BYTES
     return room if details.cleanup is None else room + details.cleanup.is_reserved * RESERVED_FOR_NEW_BYTES
 
@@ -144,7 +144,7 @@ def _footprint(jobs: Sequence[Job]) -> tuple[int, int, int, int]:
             beyond += GROUP_KEYS_BYTES + len(keys.fairness + keys.limit + keys.shared)
         if (details := job.details) is None:
             continue
-        times, order = (details.run_at_ms > 0) + (details.expires_ms > 0), details.order
+        times, order = (1 if details.run_at_ms > 0 else 0) + (1 if details.expires_ms > 0 else 0), details.order
         if times or order is not None or details.unique is not None or details.tags or details.attributes:
             beyond += _options_bytes(details, times, "" if order is None else order.key)
         if details.changes:
@@ -255,15 +255,20 @@ def carried_by(jobs: list[Job]) -> int:
     """The sum of `carried` over these jobs."""
     taken = 0
     for job in jobs:
-        taken += len(job.payload) + len(job.result or b"") if job.details is None else carried(job)
+        if job.details is not None:
+            taken += carried(job)
+        elif job.result is None:
+            taken += len(job.payload)
+        else:
+            taken += len(job.payload) + len(job.result)
     return taken
 
 
 def carried(job: Job) -> int:
     """The bytes of a job's variable data, such as payload, result, tags and errors, which it adds to an answer."""
-    taken, details = len(job.payload) + len(job.result or b""), job.details
-    if details is not None:
-        taken += len(details.note or "")
+    taken = len(job.payload) if job.result is None else len(job.payload) + len(job.result)
+    if (details := job.details) is not None:
+        taken += 0 if details.note is None else len(details.note)
         if details.parking is not None:
             taken += len(details.parking.reason)
         if details.tags:
@@ -316,14 +321,15 @@ def change_of(job: Job, event: ChangeEvent, status: Status, at_ms: int, index: i
 
 def add_changes(job: Job, added: tuple[Change, ...], account: Account, rules: Rules) -> None:
     """Add changes to a job's history, and drop others if the history is full or a quota is exceeded."""
-    details, chars = job.with_details(), 0
+    details, chars = job.details or job.with_details(), 0
     is_at_quota = any(quota.is_exceeded for quota in account.quotas) if account.quotas else False
     kept_max = constants.QUOTA_CHANGES_KEPT_MAX if is_at_quota else constants.CHANGES_KEPT_MAX
     # A tuple, not a list: with a million jobs, the garbage collector would have to visit every list.
     before = changes = details.changes
     for change in added:
         changes += (change,)
-        chars += len(change.error or "")
+        if change.error:
+            chars += len(change.error)
         while len(changes) > kept_max:
             at = _least_important(changes) if rules.history_keeps_errors else 0
             chars -= len(changes[at].error or "")
@@ -354,12 +360,14 @@ def _least_important(changes: tuple[Change, ...]) -> int:
 
 def unrecorded_lease(job: Job) -> tuple[Change, ...]:
     """The history entry for the current lease of a job, unless its history already has that entry."""
-    for change in reversed(job.details.changes) if job.details is not None else ():
+    for change in job.details.changes[::-1] if job.details is not None else ():
         if change.event == "hand_out":
             if change.lease_token == job.lease_token:
                 return ()
             break
-    return (change_of(job, "hand_out", IN_PROGRESS, job.started_ms, job.started_index),)
+    return (
+        Change("hand_out", IN_PROGRESS, job.started_ms, job.started_index, job.attempt, job.lease_token, job.consumer),
+    )
 
 
 def is_error(change: Change) -> bool:

@@ -53,7 +53,7 @@ class Failure(Struct, array_like=True, gc=False, omit_defaults=True):
 
 
 @lru_cache(maxsize=1)
-def _read_error(kind: str, error: str, *, by_status: bool) -> tuple[str, str]:
+def _read_error(kind: str, error: str, *, by_status: bool = True) -> tuple[str, str]:
     """The id of an error's group, and the line that names the error. In an outage, most errors repeat the last one."""
     line = last_line(error)
     return id_of_line(kind, line, by_status=by_status), line
@@ -94,7 +94,11 @@ class Failures:
 
     def add(self, job: Job, error: str | None, now_ms: int, rules: Rules) -> None:
         """Count an attempt that has just failed. `error` is the whole error text, or None if there is none."""
-        failure = self._group_of(job, error, now_ms, rules)
+        if rules.each_error_finds_its_group:
+            group_id, line = _read_error(job.type, error or "")
+            failure = self._take(job, group_id, line, now_ms, rules)
+        else:
+            failure = self._take_sampled(job, error, now_ms, rules)
         failure.attempts += 1
         failure.dead += job.status == DEAD
         self._renew(failure, job, now_ms, rules)
@@ -109,7 +113,7 @@ class Failures:
         """Put a group back as the most recent one, and drop another group if there are too many."""
         failure.last_ms = now_ms
         others = [job_id for job_id in failure.jobs if job_id != job.id] if job.id in failure.jobs else failure.jobs
-        failure.jobs = (job.id, *others[: JOBS_KEPT - 1])
+        failure.jobs = (job.id, *others)[:JOBS_KEPT]
         self._put(failure)
         if len(self._by_id) > constants.FAILURES_MAX:
             has_share = rules.failure_groups_have_shares
@@ -134,13 +138,12 @@ class Failures:
         most = constants.FAILURES_MAX // constants.SHARE
         return next((key for key in self._by_id if self._sizes[key[1]] > most), next(iter(self._by_id)))
 
-    def _group_of(self, job: Job, error: str | None, now_ms: int, rules: Rules) -> Failure:
-        """Take the group of a failed attempt."""
-        is_exact = rules.each_error_finds_its_group
+    def _take_sampled(self, job: Job, error: str | None, now_ms: int, rules: Rules) -> Failure:
+        """Up to feature level 12, take the group of a failed attempt, or in a burst the newest group of its type."""
         newest = self._newest.get((job.queue, job.type))
-        if not is_exact and error and not self._is_read(now_ms) and newest is not None:
+        if error and not self._is_read(now_ms) and newest is not None:
             return self._by_id.pop((newest.id, newest.queue))
-        return self._take(job, *_read_error(job.type, error or "", by_status=is_exact), now_ms, rules)
+        return self._take(job, *_read_error(job.type, error or "", by_status=False), now_ms, rules)
 
     def _take(self, job: Job, group_id: str, line: str, now_ms: int, rules: Rules) -> Failure:
         """Find or create a group, and take it out of the index until the caller puts it back."""

@@ -29,8 +29,8 @@ from cqueue.core.types.settings import PushNote, QueueSettings
 DEFAULTS = QueueSettings()
 COUNTED = ("enqueue", *get_args(Event), "cost")
 """The keys of `totals`: the events of `cqueue.core.types.jobs`, enqueue, and the cost that jobs have paid."""
-Switch = Literal["ageing", "expiry"]
-"""A queue setting whose switching on or off must be applied to every ready job; see `lifecycle.rollouts`."""
+Switch = Literal["age_order", "ageing", "expiry"]
+"""A change of a queue's settings that must be applied to every ready job; see `lifecycle.rollouts`."""
 _LATER = frozenset((SCHEDULED, BLOCKED))
 """The statuses of jobs that wait but cannot be handed out yet."""
 _CHANGEABLE = [name for name in QueueSettings.__struct_fields__ if name in SetQueue.__struct_fields__]
@@ -100,6 +100,41 @@ class Queue:
         turned_away: the consumers that have asked for jobs which limits held back; see `lifecycle.turns`.
         _later: {type: number of SCHEDULED and BLOCKED jobs}.
     """
+
+    # CPython 3.11 is slower with 30 attributes or more in a dictionary.
+    __slots__ = (
+        "_later",
+        "_totals_before",
+        "_totals_before_that",
+        "account",
+        "bucket",
+        "budget",
+        "counts",
+        "demand",
+        "expired_ms",
+        "expiry_due_ms",
+        "finished",
+        "first_waiting",
+        "first_waits",
+        "gates",
+        "leased",
+        "lines",
+        "name",
+        "pauses",
+        "push",
+        "ready",
+        "ready_suspects",
+        "ready_times",
+        "refill_due_ms",
+        "retention_due_ms",
+        "settings",
+        "spared",
+        "totals",
+        "turned_away",
+        "unreached",
+        "unreached_keys",
+        "with_step_errors",
+    )
 
     def __init__(self, name: str, jobs: Jobs, account: Account) -> None:
         self.account = account

@@ -53,6 +53,7 @@ class _Children(Struct, gc=False):
     ids: Ids
     unfinished: int = 0
     redrivable: int = 0
+    cleanup_ids: tuple[int, ...] = ()
 
     @property
     def last(self) -> int:
@@ -88,6 +89,8 @@ class Dependencies:
             self.add(job.id, job.parents)
             for parent_id in job.parents.ids:
                 self.count(parent_id, job.status not in FINISHED, job.status in REDRIVABLE)
+                if parent_id == job.cleanup.failed_id:
+                    self._children[parent_id].cleanup_ids += (job.id,)
 
     def add(self, job_id: int, parents: Parents) -> None:
         """Register a job with its parents. Add jobs in order of id, and call `count` for each parent afterwards."""
@@ -107,6 +110,8 @@ class Dependencies:
                 self._children.remove(parent_id)
             else:
                 children.ids = left
+            if job_id in children.cleanup_ids:
+                children.cleanup_ids = tuple([each for each in children.cleanup_ids if each != job_id])
 
     def count(self, parent_id: int, unfinished: int, redrivable: int) -> None:
         """Add to the numbers of a job's unfinished and redrivable children, or subtract from them."""
@@ -128,6 +133,11 @@ class Dependencies:
         """The ids of the jobs that depend on it, ascending: all of them, or the first `count_max`."""
         children = self._children.get(job_id)
         return [] if children is None else list(islice(each_of(children.ids), count_max))
+
+    def cleanups(self, job_id: int) -> tuple[int, ...]:
+        """The ids of the stored clean-ups of a job, which may itself be deleted."""
+        children = self._children.get(job_id)
+        return () if children is None else children.cleanup_ids
 
     def parents_among(self, ids: list[int]) -> list[int]:
         """Those of `ids` on which a stored job depends."""

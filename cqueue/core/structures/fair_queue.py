@@ -9,6 +9,7 @@ again. So each closed key is skipped only once.
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from heapq import merge
 from typing import Final
@@ -29,6 +30,8 @@ from cqueue.core.types.jobs import GroupKeys, Job
 from cqueue.core.types.settings import QueueSettings
 
 _NO_KEYS: Final = GroupKeys()
+_CLOSED_ROWS_MAX: Final = 10_000
+"""How many rows of closed limit keys may be left for a later dequeue to pass."""
 
 
 class FairQueue:
@@ -47,6 +50,7 @@ class FairQueue:
         _unlimited: number of jobs with a fairness key only.
         _ids: the ids of the jobs with keys, to find the oldest.
         _size: the number of jobs with keys.
+        _closed: {limit key: the keys of the job that has closed it}, oldest first; see `note_closed_keys`.
     """
 
     def __init__(self, plain: ReadyJobs, settings: QueueSettings) -> None:
@@ -63,6 +67,7 @@ class FairQueue:
         self._ids: SortedList[int] = SortedList()
         self.selections = Selections(plain.jobs, self._ids, self.keys, self.order)
         self._size = 0
+        self._closed: OrderedDict[str, GroupKeys | None] = OrderedDict()
         if len(plain):
             self.keys.arrive("", len(plain))
 
@@ -266,6 +271,28 @@ class FairQueue:
         if are_many or self.selections.by_types:
             self.selections.note_dequeue(wanted, are_many=are_many)
 
+    def note_closed_keys(self, wanted: Wanted, taken: list[Job]) -> None:
+        """After a dequeue, hold back the other types of the keys that have closed first, if very many keys are closed.
+
+        Otherwise one dequeue might have to pass all these rows. Doing this for every key would slow down each job.
+        """
+        if self.keys.waiting_jobs <= _CLOSED_ROWS_MAX:
+            return
+        for job in taken:
+            if job.limit_key and not self.keys.limiter(job.limit_key).room:
+                self._closed[job.limit_key] = job.group_keys
+        lists = self._lists_of(wanted)
+        for _ in range(min(len(taken), len(self._closed) - _CLOSED_ROWS_MAX // max(len(lists), 1))):
+            _, group_keys = self._closed.popitem(last=False)
+            for alike in lists:
+                alike.rank_again(group_keys)
+
+    def rank_again(self, job: Job) -> None:
+        """After a change of ageing, move the rows of a ready job with keys to their new ranks."""
+        selected = [each.jobs for each in self.selections.by_types.values()]
+        for alike in (self.types.get(job.ready_type, self._others), *selected, *self.tags.lists_for(job)):
+            alike.rank_again(job.group_keys)
+
     def first(self, types: tuple[str, ...] | None) -> Rank | None:
         """The sort key of the next job of `types` (of any type if None), or None if no job may be handed out."""
         if self.selections.by_types and (selected := self.selections.of(types)) is not None:
@@ -287,12 +314,14 @@ class FairQueue:
 
     def has_limited(self, key: str, types: tuple[str, ...] | None, search: Search | None) -> bool:
         """Whether a job that `search` finds, or else a job of `types` (any if None), has the limiter of this key."""
-        if search is not None:
-            return any(alike.has_limited(self.keys.limiters[key]) for alike in self.found_by(search))
-        if (selected := self.selections.of(types)) is not None:
-            return selected.has_limited(self.keys.limiters[key])
-        queues = [self._others, *self.types.values()] if types is None else self._of_types(types)
-        return any(alike.has_limited(self.keys.limiters[key]) for alike in queues)
+        return any(alike.has_limited(self.keys.limiters[key]) for alike in self._lists_of(search or types))
+
+    def _lists_of(self, wanted: Wanted) -> list[TypeQueue]:
+        if isinstance(wanted, Search):
+            return self.found_by(wanted)
+        if (selected := self.selections.of(wanted)) is not None:
+            return [selected]
+        return [self._others, *self.types.values()] if wanted is None else self._of_types(wanted)
 
     def found_by(self, search: Search) -> list[TypeQueue]:
         """The lists that together have the jobs with keys that `search` finds."""
@@ -376,6 +405,7 @@ class FairQueue:
         self.keys.update(limiter, change)
         if not was_closed or not limiter.room:
             return limiter, []
+        self._closed.pop(key, None)
         held_back, limiter.held_back = limiter.held_back, {}
         for what, group_keys in held_back:
             if isinstance(what, Tag):

@@ -524,6 +524,19 @@ class TypeQueue(Ranking[KeyedJobs | Group]):
         self._places.extend([(UNKNOWN, thing) for thing in things])  # type: ignore[misc]
         self._sort_anew()
 
+    def rank_again(self, group_keys: GroupKeys | None) -> None:
+        """Move the row with these keys to its present rank in its group, so that no dequeue has to do that later."""
+        row = self.rows.get(row_keys(group_keys))
+        if row is None or row.group is None or row.listed is None:
+            return
+        group, rank = self._groups[row.group], row.rank()
+        if rank != row.listed:
+            group.leave(row)
+            if rank is not None:
+                group.enter(row, rank)
+            elif group.is_empty:
+                self.leave(group)
+
     def wake(self, limiter: KeyLimiter, group_keys: GroupKeys | None) -> None:
         """Rank the jobs with `group_keys` again as their limit key reopens; with None, the limiter's whole group."""
         row = None if group_keys is None else self.rows.get(group_keys)

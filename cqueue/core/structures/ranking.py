@@ -103,6 +103,11 @@ class Ranking(Generic[R]):
     def __lt__(self, other: object) -> bool:
         return id(self) < id(other)
 
+    @property
+    def is_empty(self) -> bool:
+        """Whether no item is stored."""
+        return not self._places
+
     def enter(self, thing: R, rank: Rank) -> None:
         """Add or move up an item whose real rank is `rank` or worse, unless it is stored with a better rank."""
         if thing.listed is None or rank < thing.listed:

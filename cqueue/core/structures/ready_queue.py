@@ -183,14 +183,13 @@ class ReadyJobs:
         """Remove a job from the index by tags."""
         if job.details is None or not job.details.tags:
             return
-        place = self.jobs.place_of(job) if job.details else job.id  # saves a call for most jobs
         if self.searches.indexes:
             self.searches.discard(job)
         for tag in starmap(Tag, job.details.tags.items()):
             held = self.tags[tag]
             left: Few | Lines | None = held
             if isinstance(held, Lines):
-                held.discard(job.priority, place)
+                held.discard(job.priority, self.jobs.place_of(job))
                 left = held if len(held) else None
             else:
                 left = without(held, job.id)

@@ -73,6 +73,12 @@ class TagIndex:
         """The lists that together have the jobs of a search, each in the order of their turns."""
         return [self.jobs_with(search.tags[0])] if search.is_one_tag else self.searches.parts(search)
 
+    def lists_for(self, job: Job) -> list[TypeQueue]:
+        """The lists of tags and of searches that may have a ready job."""
+        by_tag = map(self._by_tag.get, tags_of(job))
+        parts = [index.parts.get(key.kind_of(job)) for key, index in self.searches.indexes.items()]
+        return [each for each in (*by_tag, *parts) if isinstance(each, TypeQueue)]
+
     def part(self, key: PartKey) -> TypeQueue | None:
         """A part of the index of a search, unless that part was dropped."""
         index = self.searches.indexes.get(key.index)

@@ -283,7 +283,10 @@ class Rules(Struct, frozen=True):
     dequeues_set_aside_few: Annotated[bool, V1_4]
     """Before, one dequeue expired or put off any number of jobs, and joined any number of lines."""
     fan_outs_are_bounded: Annotated[bool, V1_4]
-    """Before, one entry called the waiters of any number of limits, and a cancel examined all dependents of its job."""
+    """Before, one entry called the waiters of any number of limits, and a cancel examined all dependents of its job.
+
+    After a change of ageing, the next dequeue sorted any number of limit keys.
+    """
     begun_work_has_margin: Annotated[bool, V1_4]
     """Before, next jobs and all but lone children were refused in a full cluster, which then might never drain."""
     redrive_keeps_all_children: Annotated[bool, V1_4]

@@ -28,7 +28,7 @@ def dequeue(state: State, operation: Dequeue, _reach: Reach | None = None) -> Re
     turns.advance(state)
     answer = Answer(state, operation)
     weights = dict.fromkeys(operation.queues, 1) | dict(zip(operation.queues, operation.weights or (), strict=False))
-    names = [name for name in weights if state.has_queue(name) and not state.is_paused(name)]
+    names = [name for name in weights if state.has_queue(name) and state.delivers(name)]
     batch_max = operation.count
     called = [(each["who"], each["limit"], each["weight"]) for each in state.waiters if each["ends_ms"]]
     if operation.count:
@@ -75,7 +75,7 @@ class Answer:
             name
             for name in self.selector.queues
             if any(turn in turns.limits_of(job) for job in wanted_jobs(state, self.operation, name))
-            and not state.is_paused(name)
+            and state.delivers(name)
             and (waiter["limit"][1] or is_limited(state.queue(name)))
         ]
 

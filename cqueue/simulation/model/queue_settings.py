@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from cqueue.core.lifecycle.eviction import MARGIN
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_8
+from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_8, V1_4
 from cqueue.core.types.operations import DropQueue, NotePush, Reach, SetBounds, SetQueue
 from cqueue.core.types.settings import KEY_LIMITS, PushNote
 from cqueue.simulation.model import costs, jobs, own_values, rate_limits, room
 from cqueue.simulation.model.enqueue import are_too_many
-from cqueue.simulation.model.jobs import FINISHED, UNFINISHED, Record
+from cqueue.simulation.model.jobs import FINISHED, UNFINISHED, Record, fairness_key, limit_key
 from cqueue.simulation.model.responses import label_chars, show_queue
 from cqueue.simulation.model.settle import purge
 from cqueue.simulation.model.state import SETTINGS, State
@@ -67,6 +67,10 @@ def begin_switches(state: State, queue: Record, before: Record) -> None:
         state.reach(queue, "expiry", stored_ids if queue["expires_in_ms"] else range(0))
     if bool(before["ageing_ms"]) != bool(queue["ageing_ms"]):
         state.reach(queue, "ageing", stored_ids)
+    ready = state.jobs_of(queue["name"], "QUEUED")
+    excess = len(set(map(limit_key, ready)) - {""}) - len(set(map(fairness_key, ready)))
+    if before["ageing_ms"] != queue["ageing_ms"] and excess > constants.SWEEP_JOBS_MAX and state.rules >= V1_4:
+        state.reach(queue, "age_order", stored_ids)
 
 
 def closes_circle(state: State, operation: SetQueue) -> bool:

@@ -301,6 +301,10 @@ class State:
             it["loan"]["family_id"] for it in self.jobs if it["loan"]
         ]
 
+    def delivers(self, name: str) -> bool:
+        """Whether an existing queue is neither paused, nor sorting its limit keys for a new ageing period."""
+        return not self.is_paused(name) and "age_order" not in self.queue(name)["unreached"]
+
     def is_paused(self, name: str) -> bool:
         """Whether a queue is paused, by itself or by a restore."""
         return bool(self.paused_ms or self.settings(name)["paused"])
@@ -339,6 +343,8 @@ class State:
         """Apply a queue's toggled "ageing" or "expiry" setting to the next batch of ready jobs in `ids`, by id."""
         ready = [job for job in self.jobs_of(queue["name"], "QUEUED") if job["id"] in ids]
         count = self.rollout_max if self.rules >= V0_6 else len(ready)
+        if switch == "age_order":
+            count = constants.SORTED_JOBS_MAX
         queue["unreached"] = {other: left for other, left in queue["unreached"].items() if other != switch}
         if ready[count:]:
             queue["unreached"][switch] = range(ready[count]["id"], ids.stop)

@@ -6,11 +6,12 @@ from collections.abc import Callable
 
 import pytest
 
-from cqueue.core.types.feature_level import V0_5
+from cqueue.core.types.feature_level import LEVEL, V0_5, V1_3
 from cqueue.core.types.jobs import GroupKeys
 from cqueue.core.types.operations import DropQueue, Purge
 from cqueue.simulation.invariants import check
 from tests.core.driver import Driver
+from tests.simulation.compared import Compared
 
 SECOND_MS = 1_000
 GROUP_KEYS = pytest.mark.parametrize("group_keys", [None, GroupKeys("ann")])
@@ -81,3 +82,21 @@ def test_a_queue_can_be_deleted_before_a_switch_has_ended(queue: Driver) -> None
     queue.set_queue(ageing_ms=SECOND_MS)
     queue.perform(Purge(ids), DropQueue("default"))
     assert (queue.has_queue("default"), queue.machine.next_due_ms()) == (False, None)
+
+
+@pytest.mark.parametrize(("level", "empty_dequeues"), [(LEVEL, 2), (V1_3, 0)])
+def test_a_queue_delivers_nothing_while_it_sorts_many_limit_keys(limit, level, empty_dequeues):
+    limit(SORTED_JOBS_MAX=3)
+    queue, wanted = Compared(), {"types": ("mail",), "tags": {"region": "eu"}}
+    queue.level = level
+    queue.set_queue(ageing_ms=SECOND_MS)
+    for host in range(6):
+        queue.now_ms += 10
+        queue.enqueue("mail", "mail", priority=9 - host, group_keys=GroupKeys(limit=str(host)), tags=wanted["tags"])
+    assert queue.dequeue_ids(**wanted) == [11]
+
+    queue.set_queue(ageing_ms=1)
+    queue.restart()
+
+    assert [queue.dequeue_ids(3, **wanted) for _ in range(empty_dequeues + 1)] == [[]] * empty_dequeues + [[1, 2, 3]]
+    assert check(queue.machine) == []

@@ -304,3 +304,19 @@ def test_a_restart_leaves_the_pause_of_a_limit_key_as_it_is(queue):
     snapshot = queue.machine.snapshot()
 
     assert queue.machine.restore(snapshot).snapshot() == snapshot
+
+
+@pytest.mark.parametrize("has_fairness_keys", [False, True])
+def test_other_types_return_after_their_closed_key_has_held_them_back_early(queue, monkeypatch, has_fairness_keys):
+    monkeypatch.setattr("cqueue.core.structures.fair_queue._CLOSED_ROWS_MAX", 1)
+    queue.set_queue(key_max_in_progress=1)
+    queue.enqueue("fetch")
+    for kind in ("fetch", "scan"):
+        for host in "abc":
+            queue.enqueue(kind, group_keys=GroupKeys(host * has_fairness_keys, host))
+    assert [queue.dequeue_ids(4), queue.dequeue_ids(4)] == [[1, 2, 3, 4], []]
+
+    queue.conclude(3)
+
+    assert queue.dequeue_ids(4) == [6]
+    assert check(queue.machine) == []
