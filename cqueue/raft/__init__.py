@@ -32,6 +32,7 @@ calling `super()`. Three calls go down the table: `Histories` calls `LogReplicat
 `Consensus` passes events to a part by calling methods such as `on_elected`. A part uses only the public names of other
 objects: `MemberChanges` and `Origins` act on Raft through those of `Membership`, such as `append_configuration`.
 
+messages.py declares all messages between nodes.
 A message from another node reaches `Consensus._receive`, which finds its handler in the table `_checks`. PySyncObj
 processes the message afterwards if the handler returns True, or if there is no handler. Handlers change memory and
 queue messages. `Consensus.flush` then passes the changes to the journal's thread, and `HoldingTransport` keeps each

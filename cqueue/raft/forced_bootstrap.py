@@ -18,12 +18,13 @@ from typing import Final, NamedTuple
 from cqueue import logs
 from cqueue.core.types.feature_level import LEVEL
 from cqueue.errors import Unusable
+from cqueue.raft import messages
 from cqueue.raft.clock import SystemClock
 from cqueue.raft.configuration import MEMBERS, Configuration, encode_members, forced_term, history_of
 from cqueue.raft.data_directory import EXIT_DATA, JOURNAL, SQLITE_JOURNAL, damaged
 from cqueue.raft.elections import Elections
 from cqueue.raft.file_log_store import ANY_NODE, FileStore
-from cqueue.raft.pysyncobj_base import NO_OP, Message, Peer
+from cqueue.raft.pysyncobj_base import NO_OP, Peer
 from cqueue.raft.raft_log import Journal
 from cqueue.raft.snapshots import EncodeState, FileSnapshots, Snapshots
 
@@ -134,7 +135,7 @@ class Histories(Elections):
         """Whether this node must be brought up to date before it counts, or a snapshot must replace its state."""
         return self._needs_replacement or super().recovering
 
-    def _refuses_history(self, node: Peer, message: Message) -> bool:
+    def _refuses_history(self, node: Peer, message: messages.FromLeader) -> bool:
         """If a leader has another history, either refuse it with a reason and return True, or take over its term.
 
         It is refused if its history is older than this node's, if this node still hears from another leader, or if
@@ -162,7 +163,7 @@ class Histories(Elections):
         """Send a leader the reason why this node does not take its log."""
         self._send(leader, "other_history", why=f"{self._me.id} {why}")
 
-    def _is_committed_conflict(self, node: Peer, message: Message, index: int) -> bool:
+    def _is_committed_conflict(self, node: Peer, message: messages.AppendEntries, index: int) -> bool:
         """Handle a conflict with the leader's entry at `index`; True if the entry here is committed.
 
         A committed entry cannot be deleted, since the state would keep its effect. The leader is asked for a snapshot

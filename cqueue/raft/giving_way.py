@@ -10,14 +10,13 @@ from math import inf
 from typing import Final
 
 from cqueue import logs
+from cqueue.raft import messages
 from cqueue.raft.clock import Clock
 from cqueue.raft.membership import Membership
-from cqueue.raft.pysyncobj_base import Message, Peer, Timing
+from cqueue.raft.pysyncobj_base import Peer, Timing
 
 log = logs.of(__name__)
 
-GIVING_WAY: Final = "giving_way"
-"""The type of the message with the members that have been `tried`. Versions before 1.4 ignore it, and keep leading."""
 SLOW_S: Final = 10.0
 """A leader gives way once no majority has had free links to it for this long."""
 HANDOVER_S_MAX: Final = 30.0
@@ -42,7 +41,7 @@ class GivingWay:
         self._tried: set[str] = set()
         self._tried_s = self._free_s = self._slow_s = self._until_s = -inf
 
-    def on_message(self, _node: Peer, message: Message) -> bool:
+    def on_message(self, _node: Peer, message: messages.GivingWay) -> bool:
         """Note which members have had a turn, because this node may lead next."""
         self._tried = set(message["tried"])
         self._tried_s = self._clock.monotonic_s()
@@ -81,7 +80,7 @@ class GivingWay:
         self._until_s = now_s + HANDOVER_S_MAX
         log.warning("leader_behind_links", successor=self.successor)
         for member in voters:
-            self._raft.send_message(member, GIVING_WAY, tried=sorted(self._tried))
+            self._raft.send_message(member, "giving_way", tried=sorted(self._tried))
 
     def _await_successor(self, successor: str, now_s: float) -> None:
         is_receiving = successor in self._raft.full_links() and not self._raft.has_successor(successor)

@@ -17,11 +17,12 @@ from typing import Final
 
 from cqueue import logs
 from cqueue.core.snapshots import Piece
+from cqueue.raft import messages
 from cqueue.raft.compaction import LogCompaction
 from cqueue.raft.configuration import decode_members
 from cqueue.raft.forced_bootstrap import Histories
 from cqueue.raft.outages import Outages
-from cqueue.raft.pysyncobj_base import Message, Peer
+from cqueue.raft.pysyncobj_base import Peer
 from cqueue.raft.raft_log import Entry
 from cqueue.raft.snapshots import Image, UnreadableImage
 
@@ -50,7 +51,7 @@ class _Outgoing:
     offset: int = 0
     sent_s: float = float("-inf")
 
-    def is_lost(self, answer: Message, now_s: float) -> bool:
+    def is_lost(self, answer: messages.SnapshotReceived, now_s: float) -> bool:
         """Whether an answer with the old offset shows that the last piece is no longer under way.
 
         Messages arrive in order, so the answer to a later heartbeat does. Versions before 1.3 do not say which message
@@ -160,7 +161,6 @@ class LogReplication(Histories):
             acknowledged = self._window_from.setdefault(peer, previous.index)
             on_its_way = self._journal.bytes_between(acknowledged, previous.index)
             entries = self._journal.slice(following[peer], APPEND_BYTES_MAX) if on_its_way < WINDOW_BYTES_MAX else []
-            # Without this field, the follower counts the leader's copy of all entries up to the message's last one.
             unsynced = {"unsynced": True} if previous.index + len(entries) > self._journal.stored_index else {}
             self._send(
                 peer,
@@ -223,7 +223,7 @@ class LogReplication(Histories):
 
     # -- leader: acknowledgements --------------------------------------------------------------
 
-    def _is_answer(self, node: Peer, message: Message) -> bool:
+    def _is_answer(self, node: Peer, message: messages.FromFollower) -> bool:
         """Whether a message answers this leader in its current term; if so, note that the node is alive (Raft 3.5).
 
         PySyncObj's acknowledgements carry no term, so one for another term's log would count.
@@ -236,7 +236,7 @@ class LogReplication(Histories):
             self._alive_s[node] = self._answered_s[node] = self._clock.monotonic_s()
         return True
 
-    def _keeps_leader(self, message: Message) -> bool:
+    def _keeps_leader(self, message: messages.FromFollower) -> bool:
         """Whether a follower's answer counts toward the majority that a leader must hear from to stay leader.
 
         Answers of nodes that are recovering lost data do not count: if there are too many such nodes, nothing is
@@ -259,7 +259,7 @@ class LogReplication(Histories):
         """On the leader: whether the member `node_id` has the whole log. With None, any other member will do."""
         return any(self._match_index[peer] == self.last_index for peer in self._peers if node_id in {None, peer.id})
 
-    def _on_next_node_idx(self, node: Peer, message: Message) -> bool:
+    def _on_next_node_idx(self, node: Peer, message: messages.Acknowledgement) -> bool:
         """Count a follower's acknowledgement of AppendEntries.
 
         In PySyncObj, an acknowledgement of an earlier message resets the next index, and everything sent since is sent
@@ -268,7 +268,7 @@ class LogReplication(Histories):
         if self._is_answer(node, message):
             next_index = message["next_node_idx"]
             self._recovering[node] = message["life"]
-            if message.get("idle"):  # versions before 0.9 do not send it
+            if message.get("idle"):
                 self._idle.add(node)
             else:
                 self._idle.discard(node)
@@ -295,7 +295,7 @@ class LogReplication(Histories):
                 self._unsent_entries = True
         return False
 
-    def _is_rewound(self, node: Peer, refusal: Message) -> bool:
+    def _is_rewound(self, node: Peer, refusal: messages.Acknowledgement) -> bool:
         """Whether a follower refuses a message from before this leader went back, so that the remedy is under way.
 
         The follower refuses every message that was sent behind a gap. Each refusal would repeat a whole window.
@@ -316,11 +316,11 @@ class LogReplication(Histories):
 
     # -- follower: entries ---------------------------------------------------------------------
 
-    def _note_leader(self, node: Peer, message: Message) -> None:
+    def _note_leader(self, node: Peer, message: messages.FromLeader) -> None:
         super()._note_leader(node, message)
         self._leader_rewinds = message.get("rewinds")
 
-    def _on_append_entries(self, node: Peer, message: Message) -> bool:
+    def _on_append_entries(self, node: Peer, message: messages.AppendEntries) -> bool:
         if self._is_outdated(node, message) or self._refuses_history(node, message):
             return False
         self._note_leader(node, message)
@@ -331,7 +331,7 @@ class LogReplication(Histories):
             self._stop_receiving()  # a new leader has the entries that this node lacks
         return not self._skip_known_entries(node, message)
 
-    def _skip_known_entries(self, node: Peer, message: Message) -> bool:
+    def _skip_known_entries(self, node: Peer, message: messages.AppendEntries) -> bool:
         """Remove the entries that this node has from an AppendEntries; return True if the message was answered here.
 
         PySyncObj deletes everything after `prevLogIdx` and appends the entries anew, so that a late message deletes
@@ -365,7 +365,7 @@ class LogReplication(Histories):
             held = mine
             known += 1
         _, index, term = held
-        message.update(prevLogIdx=index, prevLogTerm=term, entries=entries[known:])
+        message.update({"prevLogIdx": index, "prevLogTerm": term, "entries": entries[known:]})
         if known < len(entries) or self.last_index == index:
             return False
         # This log has more entries than the message covers: acknowledge only those it covers.
@@ -374,7 +374,7 @@ class LogReplication(Histories):
         self._answer_append_entries(node, nextNodeIdx=index + 1, success=True)
         return True
 
-    def _on_committed(self, node: Peer, message: Message) -> bool:
+    def _on_committed(self, node: Peer, message: messages.UpToIndex) -> bool:
         """Take over the commit index that the leader announced.
 
         What this node acknowledged in a term cannot change within that term, so the log needs no check (Raft 3.5). The
@@ -394,7 +394,7 @@ class LogReplication(Histories):
             self.commit_index = index
             self._journal.setRaftCommitIndex(index)
 
-    def _on_synced(self, node: Peer, message: Message) -> bool:
+    def _on_synced(self, node: Peer, message: messages.UpToIndex) -> bool:
         """On a follower: the leader has synced entries that it sent earlier, so count its copy toward a majority."""
         term, index = self._acknowledged
         if node == self._leader and message["term"] == term == self.term:
@@ -504,7 +504,7 @@ class LogReplication(Histories):
             self._catching_up = {peer for peer in receivers if self._next_index[peer] <= self.commit_index}
         return bool(self._catching_up)
 
-    def _on_snapshot_received(self, node: Peer, message: Message) -> bool:
+    def _on_snapshot_received(self, node: Peer, message: messages.SnapshotReceived) -> bool:
         outgoing = self._outgoing.get(node)
         if not self._is_answer(node, message) or outgoing is None or outgoing.image.index != message["index"]:
             return False
@@ -515,7 +515,7 @@ class LogReplication(Histories):
 
     # -- follower: snapshots -------------------------------------------------------------------
 
-    def _on_install_snapshot(self, node: Peer, message: Message) -> bool:
+    def _on_install_snapshot(self, node: Peer, message: messages.InstallSnapshot) -> bool:
         if self._is_outdated(node, message) or self._refuses_history(node, message):
             return False
         self._note_leader(node, message)

@@ -22,6 +22,7 @@ from cqueue import logs
 from cqueue.core.types.feature_level import LEVEL, level_of
 from cqueue.core.types.log_entry import UnreadableEntry
 from cqueue.core.types.operations import Operation
+from cqueue.raft import messages
 from cqueue.raft.configuration import (
     MEMBERS,
     Configuration,
@@ -31,7 +32,7 @@ from cqueue.raft.configuration import (
     short_digest,
 )
 from cqueue.raft.elections import Recovery
-from cqueue.raft.pysyncobj_base import NO_OP, Message, Peer
+from cqueue.raft.pysyncobj_base import NO_OP, Peer
 from cqueue.raft.signs_of_life import SignsOfLife
 
 log = logs.of(__name__)
@@ -241,13 +242,13 @@ class Membership(SignsOfLife):
         self._with_tickets.discard(node)
         super()._on_disconnected(node)
 
-    def _on_configuration(self, node: Peer, message: Message) -> bool:
+    def _on_configuration(self, node: Peer, message: messages.Introduction) -> bool:
         self._levels[node] = message["level"]
-        self._holds[node] = message.get("hold", 0)  # versions before 1.0 do not send it
+        self._holds[node] = message.get("hold", 0)
         self._learn_time(node, message)
         if "tickets" in message:
             self._with_tickets.add(node)
-        if "life" in message:  # versions before 0.4 do not send it
+        if "life" in message:
             self._incarnations[node] = message["life"]
         theirs = decode_members(message["configuration"])
         if theirs is None:
@@ -374,7 +375,7 @@ class Membership(SignsOfLife):
         if reported:
             self.append_configuration(held.reporting(reported))
 
-    def _learn_of_joining(self, message: Message) -> None:
+    def _learn_of_joining(self, message: messages.Introduction) -> None:
         """Become a voter, because a peer's configuration shows that this node was added with the data that it has now.
 
         The leader that added this node may need its vote before it can send the entry with that configuration. Voting

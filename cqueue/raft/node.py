@@ -22,18 +22,19 @@ from cqueue.core.snapshots import Piece
 from cqueue.core.types import log_entry
 from cqueue.core.types.feature_level import LEVEL, LEVEL_FIRST
 from cqueue.errors import Unusable
+from cqueue.raft import messages
 from cqueue.raft.clock import Clock, LeaderClock
 from cqueue.raft.compaction import COMPACT_BYTES, TRAILING_ENTRIES, LogCompaction
 from cqueue.raft.configuration import MEMBERS, ORIGINS_LEVEL, Configuration, Origin, short_digest, single_log_name
 from cqueue.raft.elections import Recovery
-from cqueue.raft.giving_way import GIVING_WAY
 from cqueue.raft.held_proposals import HeldProposals, Proposal
 from cqueue.raft.lag import Lag
 from cqueue.raft.member_changes import MemberChanges
 from cqueue.raft.membership import Membership
+from cqueue.raft.messages import Message
 from cqueue.raft.origins import WITH_LOG_END, Origins
 from cqueue.raft.outages import Outages
-from cqueue.raft.pysyncobj_base import LEADER, NO_OP, PYSYNCOBJ_VERSION, REGULAR, LoopPoller, Message, Peer, Timing
+from cqueue.raft.pysyncobj_base import LEADER, NO_OP, PYSYNCOBJ_VERSION, REGULAR, LoopPoller, Peer, Timing
 from cqueue.raft.raft_log import Entry, Journal
 from cqueue.raft.snapshots import EncodeState, Image, Snapshots
 
@@ -133,7 +134,7 @@ class Consensus(Membership):
         self.is_full_tick = True
         # Handlers by message type. A handler returns whether PySyncObj should process the message as well.
         self.heard: set[str] = set()  # who has sent a part, or a message for `on_message`; the reader clears it
-        self._checks: dict[str, Callable[[Peer, Message], bool]] = {
+        self._checks: dict[str, Callable[[Peer, Any], bool]] = {
             "alive": self._on_alive,
             "append_entries": self._on_append_entries,
             "apply_command": self._on_apply_command,
@@ -167,7 +168,7 @@ class Consensus(Membership):
         # The parts have to exist before PySyncObj's constructor runs, because it reads every property.
         self.origins = Origins(self, journal, self._first, repair)
         self.changes = MemberChanges(self, self.origins, journal.writer, clock, timing)
-        self._checks[GIVING_WAY] = self.changes.giving_way.on_message
+        self._checks["giving_way"] = self.changes.giving_way.on_message
         # PySyncObj's own clock, the kernel's raw one, drifts from the monotonic clock.
         pysyncobj_module.monotonicTime = clock.monotonic_s
         with _replaced_parts(journal):
@@ -259,7 +260,7 @@ class Consensus(Membership):
         """The time with which the leader stamps new log entries, in ms since the Unix epoch."""
         return self._leader_clock.now_ms()
 
-    def on_message(self, kind: str, handler: Callable[[str, Message], None]) -> None:
+    def on_message(self, kind: str, handler: Callable[[str, Any], None]) -> None:
         """Register `handler` for a message type that Raft does not use; it is called with (node id, message)."""
 
         def check(node: Peer, message: Message) -> bool:
@@ -299,8 +300,8 @@ class Consensus(Membership):
         else:
             self.on_lost(ticket)
 
-    def is_late(self, message: Message) -> bool:
-        """Whether a forwarded request was under way for too long. Versions before 0.9 do not say when they sent it."""
+    def is_late(self, message: messages.Forwarded) -> bool:
+        """Whether a forwarded request was under way for too long."""
         return "sent_ms" in message and self.now_ms() - message["sent_ms"] > FORWARD_MS_MAX
 
     def poll(self, timeout_s: float) -> None:
@@ -381,19 +382,19 @@ class Consensus(Membership):
         leads = self._role == LEADER
         return self._heartbeat_at_s if leads else self._election_at_s
 
-    def _on_apply_command(self, node: Peer, message: Message) -> bool:
+    def _on_apply_command(self, node: Peer, message: messages.Proposal) -> bool:
         if not self.is_late(message):
             self._proposer = node
             self._idle.discard(node)
             self._take_proposal(node, message.get("ticket", 0), message["command"][1:], message.get("sent_ms", 0))
         return False
 
-    def _on_proposal_query(self, node: Peer, message: Message) -> bool:
+    def _on_proposal_query(self, node: Peer, message: messages.ProposalQuery) -> bool:
         if not self.is_leader or not self._held.holds(node, message["ticket"], message["applied"]):
             self._send(node, "proposal_lost", ticket=message["ticket"])
         return False
 
-    def _on_proposal_lost(self, _node: Peer, message: Message) -> bool:
+    def _on_proposal_lost(self, _node: Peer, message: messages.ProposalLost) -> bool:
         self.on_lost(message["ticket"])
         return False
 
@@ -495,7 +496,7 @@ class Consensus(Membership):
         super()._become_leader()
         self.outages.on_elected(is_new_cluster=is_new_cluster)
 
-    def _learn_time(self, node: Peer, message: Message) -> None:
+    def _learn_time(self, node: Peer, message: messages.WithClocks) -> None:
         super()._learn_time(node, message)
         if self.is_leader and self._is_time_unused() and self._leader_clock.catch_up([peer.id for peer in self._peers]):
             self.outages.end_outage()
@@ -504,7 +505,7 @@ class Consensus(Membership):
         """Whether no entry can have begun a lease or a delay since all nodes were down, which a jump would shorten."""
         return self._time_started_term == self.term and not self.outages.has_stamped
 
-    def _note_leader(self, node: Peer, message: Message) -> None:
+    def _note_leader(self, node: Peer, message: messages.FromLeader) -> None:
         self.origins.on_leader_message(node)
         super()._note_leader(node, message)
         self.outages.on_leader_message(message)
@@ -514,12 +515,12 @@ class Consensus(Membership):
             self.heard.add(str(node.id))
             super()._on_part(node)
 
-    def _on_next_node_idx(self, node: Peer, message: Message) -> bool:
+    def _on_next_node_idx(self, node: Peer, message: messages.Acknowledgement) -> bool:
         if self.changes.is_adding(node) and message["success"] and self._is_answer(node, message):
             self.changes.on_progress(message["next_node_idx"] - 1, message["life"])
         return super()._on_next_node_idx(node, message)
 
-    def _on_other_history(self, node: Peer, message: Message) -> bool:
+    def _on_other_history(self, node: Peer, message: messages.OtherHistory) -> bool:
         self.changes.on_refused(node, message["why"])
         return False
 

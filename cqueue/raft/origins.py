@@ -28,7 +28,8 @@ from cqueue.raft.configuration import (
 from cqueue.raft.elections import Place
 from cqueue.raft.forced_bootstrap import ADD_AGAIN
 from cqueue.raft.membership import Membership
-from cqueue.raft.pysyncobj_base import GREETING, Message, Peer
+from cqueue.raft.messages import Message
+from cqueue.raft.pysyncobj_base import GREETING, Peer
 from cqueue.raft.raft_log import Journal
 
 log = logs.of(__name__)

@@ -17,8 +17,9 @@ import msgspec
 from cqueue.core.types import constants, log_entry
 from cqueue.core.types.feature_level import V0_7
 from cqueue.core.types.operations import Outage
+from cqueue.raft import messages
 from cqueue.raft.clock import Clock, LeaderClock
-from cqueue.raft.pysyncobj_base import REGULAR, Message
+from cqueue.raft.pysyncobj_base import REGULAR
 
 SILENCE_S: Final = 1.0
 """A leader's silence is an outage if it exceeds the time between two heartbeats by this much."""
@@ -52,7 +53,7 @@ class Outages:
         self._served_s = 0.0
         self._outage: Outage | None = None
 
-    def on_leader_message(self, message: Message) -> None:
+    def on_leader_message(self, message: messages.FromLeader) -> None:
         """On a follower: note when the cluster last served, according to its leader."""
         # The leader's time, not this node's: a node that was suspended reads messages which are long out of date.
         self.served_ms = message.get("served_ms", self.served_ms)

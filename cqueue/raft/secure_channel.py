@@ -14,7 +14,7 @@ from __future__ import annotations
 import hmac
 import struct
 from collections.abc import Container, Iterator
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 from cryptography.exceptions import InvalidTag
@@ -22,6 +22,8 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+
+from cqueue.raft.messages import Message
 
 MAGIC: Final = b"cqueue2\n"
 """First bytes of a greeting and of an acceptance; they identify the version of the protocol."""
@@ -36,8 +38,6 @@ _LENGTH = struct.Struct(">I")
 _COUNT = struct.Struct(">IQ")
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder().decode
-
-Message = dict[str, Any]
 
 
 class LinkRefused(Exception):

@@ -10,8 +10,9 @@ from __future__ import annotations
 
 from math import inf
 
+from cqueue.raft import messages
 from cqueue.raft.log_replication import LogReplication
-from cqueue.raft.pysyncobj_base import Message, Peer
+from cqueue.raft.pysyncobj_base import Peer
 
 
 class SignsOfLife(LogReplication):
@@ -55,7 +56,7 @@ class SignsOfLife(LogReplication):
         free = [member for member in voters if member not in full]
         return self._is_majority(len(voters)) and not self._is_majority(len(free) + 1)
 
-    def _note_leader(self, node: Peer, message: Message) -> None:
+    def _note_leader(self, node: Peer, message: messages.FromLeader) -> None:
         super()._note_leader(node, message)
         if self._journal.is_writing and self._journal.writer.busy_s > self._timing.heartbeat_s:
             self._show_life(node)
@@ -68,7 +69,7 @@ class SignsOfLife(LogReplication):
             is_full = self._transport.slow_links.is_slow_from(leader.id)
             self._send(leader, "alive", counts=self._recovery is None, is_full=is_full)
 
-    def _on_alive(self, node: Peer, message: Message) -> bool:
+    def _on_alive(self, node: Peer, message: messages.Alive) -> bool:
         if self.is_leader and message["term"] == self.term:
             self._note_alive(node, counts=message["counts"])
             if message.get("is_full"):
@@ -76,5 +77,5 @@ class SignsOfLife(LogReplication):
         return False
 
     def _note_alive(self, node: Peer, *, counts: bool) -> None:
-        if node in self._peers and self._keeps_leader({"counts": counts}):
+        if node in self._peers and self._keeps_leader({"term": self.term, "counts": counts}):
             self._alive_s[node] = self._clock.monotonic_s()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from cqueue.node import ipc
 from cqueue.node.ipc import (
@@ -15,17 +15,11 @@ from cqueue.node.ipc import (
     Order,
     Ordered,
 )
+from cqueue.raft import messages
 from cqueue.raft.node import Consensus
 from cqueue.raft.pysyncobj_base import Epoch
 from cqueue.replica.requests import Request
 
-ORDER: Final = "order"
-ANSWER: Final = "order_answer"
-"""Types of the messages that carry an operator's order to the leader (ORDER), and its outcome back (ANSWER).
-
-Both have the fields number, life (the random start id of the asking node) and attempt. ORDER also has verb, node,
-wait_ms and sent_ms; ANSWER also has failure and members.
-"""
 SEND_AGAIN_S: Final = 1.0
 
 
@@ -61,8 +55,8 @@ class AdminCommands:
         self._number = 0
         self.open: dict[int, _Open] = {}
         self._consensus = consensus
-        consensus.on_message(ORDER, self._on_order)
-        consensus.on_message(ANSWER, self._on_answer)
+        consensus.on_message("order", self._on_order)
+        consensus.on_message("order_answer", self._on_answer)
 
     def take(self, request: Request, index: int, wait_ms: int) -> None:  # noqa: ARG002 - required by the interface
         """Accept an order for the leader. A forced bootstrap runs here at once; a node without a cluster refuses."""
@@ -105,7 +99,7 @@ class AdminCommands:
         opened.epoch, opened.sent_s = epoch, now_s
         opened.sends += 1
         order = opened.order
-        message = {
+        message: messages.Order = {
             "number": number,
             "life": self._life,
             "attempt": opened.sends,
@@ -117,9 +111,9 @@ class AdminCommands:
         if leader == self._consensus.node_id:
             self._on_order(leader, message)
         else:
-            self._consensus.send_message(leader, ORDER, **message)
+            self._consensus.send_message(leader, "order", **message)
 
-    def _on_answer(self, _node_id: str, message: dict[str, Any]) -> None:
+    def _on_answer(self, _node_id: str, message: messages.OrderAnswer) -> None:
         if message["life"] == self._life:
             failure = None if message["failure"] is None else Failure(*message["failure"])
             self._on_done(message["number"], message["attempt"], failure, message["members"])
@@ -158,7 +152,7 @@ class AdminCommands:
     def _answer(self, request: Request, outcome: int, body: Failure | Ordered) -> None:
         request.answer(outcome, self._consensus.applied_index, ipc.encode(body))
 
-    def _on_order(self, node_id: str, message: dict[str, Any]) -> None:
+    def _on_order(self, node_id: str, message: messages.Order) -> None:
         if self._consensus.is_late(message):
             return
         key = (node_id, message["life"], message["number"])
@@ -173,4 +167,4 @@ class AdminCommands:
         else:
             refusal = None if failure is None else [failure.code, failure.detail, failure.retry_after_s]
             answer = {"number": number, "life": life, "attempt": attempt, "failure": refusal, "members": members}
-            self._consensus.send_message(node_id, ANSWER, **answer)
+            self._consensus.send_message(node_id, "order_answer", **answer)

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Collection
 from hashlib import sha256
 from math import inf
-from typing import Any, Final
+from typing import Final
 
 from cqueue import logs
 from cqueue.core.types import log_entry
@@ -17,6 +17,7 @@ from cqueue.node.ipc import (
     MemberDigest,
     Verdict,
 )
+from cqueue.raft import messages
 from cqueue.raft.clock import Clock
 from cqueue.raft.node import Consensus
 from cqueue.raft.snapshots import EncodeState
@@ -29,12 +30,6 @@ MARK_AGAIN_S: Final = 1.0
 ASK_AGAIN_S: Final = 0.1
 OWN_WAIT_MS: Final = 120_000
 """How long the members have for their digests in a comparison that no operator has requested."""
-DIGEST_WANTED: Final = "digest_wanted"
-"""Type of the message that asks a node for the digest of its state, by the number of the comparison."""
-DIGEST: Final = "digest"
-"""Type of the message with a node's state digest: number, index, and digest (empty if it could not be computed)."""
-DIGEST_DIFFERS: Final = "digest_differs"
-"""Type of the message that tells a node that a majority has another digest in the comparison with this number."""
 _KEPT_MAX: Final = 16
 """How many digests of its state a node keeps; comparisons that need older digests have timed out."""
 
@@ -84,9 +79,9 @@ class ConsistencyCheck:
         self._work: Work | None = None
         self._work_for = (0, 0)
         self._kept: dict[int, tuple[int, bytes]] = {}
-        consensus.on_message(DIGEST_WANTED, self._on_wanted)
-        consensus.on_message(DIGEST, self._on_digest)
-        consensus.on_message(DIGEST_DIFFERS, self._on_differs)
+        consensus.on_message("digest_wanted", self._on_wanted)
+        consensus.on_message("digest", self._on_digest)
+        consensus.on_message("digest_differs", self._on_differs)
 
     def take(self, request: Request, index: int, wait_ms: int) -> None:
         """Start a comparison, unless another one is running or the members run different versions."""
@@ -135,7 +130,7 @@ class ConsistencyCheck:
             comparison.asked_s = now_s
             for node_id in silent:
                 if node_id != me:
-                    self._consensus.send_message(node_id, DIGEST_WANTED, number=comparison.number)
+                    self._consensus.send_message(node_id, "digest_wanted", number=comparison.number)
 
     def stop(self, request: Request, index: int) -> None:  # noqa: ARG002 - required by the interface
         """End the request's comparison early: the next `advance` answers with the digests known so far."""
@@ -164,13 +159,13 @@ class ConsistencyCheck:
         if node_id == self._consensus.node_id:
             self._consensus.origins.diverge()
         else:
-            self._consensus.send_message(node_id, DIGEST_DIFFERS, number=number)
+            self._consensus.send_message(node_id, "digest_differs", number=number)
 
-    def _on_differs(self, _node_id: str, message: dict[str, Any]) -> None:
+    def _on_differs(self, _node_id: str, message: messages.Numbered) -> None:
         if message["number"] in self._kept:  # otherwise this node has restarted since, and may have been repaired
             self._consensus.origins.diverge()
 
-    def _on_digest(self, node_id: str, message: dict[str, Any]) -> None:
+    def _on_digest(self, node_id: str, message: messages.Digest) -> None:
         comparison = self.open
         if comparison is not None and message["number"] == comparison.number:
             comparison.digests[node_id] = message["index"], message["digest"]
@@ -221,11 +216,11 @@ class ConsistencyCheck:
         if len(self._kept) > _KEPT_MAX:
             del self._kept[next(iter(self._kept))]
 
-    def _on_wanted(self, node_id: str, message: dict[str, Any]) -> None:
+    def _on_wanted(self, node_id: str, message: messages.Numbered) -> None:
         kept = self._kept.get(message["number"])
         if kept is not None:
             index, digest = kept
-            self._consensus.send_message(node_id, DIGEST, number=message["number"], index=index, digest=digest)
+            self._consensus.send_message(node_id, "digest", number=message["number"], index=index, digest=digest)
 
 
 def compare_digests(

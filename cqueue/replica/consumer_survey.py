@@ -4,17 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
 from cqueue.node import ipc
+from cqueue.raft import messages
 from cqueue.raft.clock import Clock
 from cqueue.raft.node import Consensus
 from cqueue.replica.requests import Request
 from cqueue.replica.roster import Roster
 
-WAITS_WANTED: Final = "waits_wanted"
-WAITS: Final = "waits"
-"""Types of the messages that ask which consumers wait at a node, and answer with `ipc.Waits`; both have a number."""
 SURVEY_S: Final = 1.0
 """How long members have to report their waiting consumers. Members of older versions never answer."""
 
@@ -46,8 +44,8 @@ class ConsumerSurvey:
         self._consensus, self._clock, self._waits = consensus, clock, waits
         self._number = 0
         self.open: dict[int, _Survey] = {}
-        consensus.on_message(WAITS_WANTED, self._on_wanted)
-        consensus.on_message(WAITS, self._on_waits)
+        consensus.on_message("waits_wanted", self._on_wanted)
+        consensus.on_message("waits", self._on_waits)
 
     def take(self, request: Request, index: int, wait_ms: int) -> None:  # noqa: ARG002 - required by the interface
         """Start a survey: note this node's waiting consumers, and ask the connected members for theirs."""
@@ -56,7 +54,7 @@ class ConsumerSurvey:
         until_s = self._clock.monotonic_s() + SURVEY_S
         self.open[self._number] = _Survey(request, until_s, others, dict.fromkeys(self._waits(request.body)))
         for node_id in others:
-            self._consensus.send_message(node_id, WAITS_WANTED, number=self._number, types=request.body)
+            self._consensus.send_message(node_id, "waits_wanted", number=self._number, types=request.body)
         self._end_if_complete(self._number)
 
     def advance(self, index: int, now_s: float) -> None:  # noqa: ARG002 - required by the interface
@@ -76,11 +74,11 @@ class ConsumerSurvey:
             found = ipc.Survey(list(survey.waits), self._roster.slots())
             survey.request.answer(ipc.RESULT, self._consensus.applied_index, ipc.encode(found))
 
-    def _on_wanted(self, node_id: str, message: dict[str, Any]) -> None:
-        waits = self._waits(message.get("types", []))  # members before version 0.7 name no types
-        self._consensus.send_message(node_id, WAITS, number=message["number"], waits=waits)
+    def _on_wanted(self, node_id: str, message: messages.WaitsWanted) -> None:
+        waits = self._waits(message.get("types", []))
+        self._consensus.send_message(node_id, "waits", number=message["number"], waits=waits)
 
-    def _on_waits(self, node_id: str, message: dict[str, Any]) -> None:
+    def _on_waits(self, node_id: str, message: messages.Waits) -> None:
         survey = self.open.get(message["number"])
         if survey is not None and node_id in survey.silent:
             survey.silent.remove(node_id)

@@ -15,19 +15,14 @@ from typing import Final
 from cqueue import logs
 from cqueue.core.state.state import State
 from cqueue.node import ipc
+from cqueue.raft import messages
 from cqueue.raft.configuration import majority
 from cqueue.raft.elections import Place
 from cqueue.raft.node import Consensus
-from cqueue.raft.pysyncobj_base import Message
 from cqueue.replica.consistency_check import ConsistencyCheck
 
 log = logs.of(__name__)
 
-SUMMARIES: Final = "state_summaries"
-"""The type of the message whose field `summaries` has a list of (term, index, summary).
-
-From version 0.9 on, the leader's field `equal` names the members whose whole states were equal in its last comparison.
-"""
 SEND_S: Final = 1.0
 CHECKPOINT_MS: Final = 2_000
 """Busy members are never at the same entry at once, so all note their state at the start of each such period."""
@@ -79,7 +74,7 @@ class DivergenceWatch:
         self._send_at_s = 0.0
         self._checkpoint: dict[Place, Summary] = {}
         self._known: dict[Place, dict[str, Summary]] = {}
-        consensus.on_message(SUMMARIES, self._on_summaries)
+        consensus.on_message("state_summaries", self._on_summaries)
 
     @property
     def differing(self) -> set[str]:
@@ -107,7 +102,7 @@ class DivergenceWatch:
         summaries = [(*place, summary) for place, summary in (self._checkpoint | self._present(state)).items()]
         connected = [node_id for node_id, is_connected in self._consensus.peer_states if is_connected]
         for node_id in connected:
-            self._consensus.send_message(node_id, SUMMARIES, summaries=summaries, equal=sorted(self._equal))
+            self._consensus.send_message(node_id, "state_summaries", summaries=summaries, equal=sorted(self._equal))
         self._on_summaries(self._consensus.node_id, {"summaries": summaries})
 
     def _forget_disconnected(self) -> None:
@@ -137,7 +132,7 @@ class DivergenceWatch:
         ignored = RECOUNTED if self._consensus.is_mixed else ()
         return all(other.get(name, number) == number for name, number in one.items() if name not in ignored)
 
-    def _on_summaries(self, node_id: str, message: Message) -> None:
+    def _on_summaries(self, node_id: str, message: messages.Summaries) -> None:
         if node_id == self._consensus.leader_id != self._consensus.node_id:
             self._equal = set(message.get("equal", ()))
         for term, index, summary in message["summaries"]:

@@ -12,14 +12,11 @@ from typing import Final
 
 from cqueue.core.state.state import State
 from cqueue.node import ipc
+from cqueue.raft import messages
 from cqueue.raft.clock import Clock
 from cqueue.raft.node import Consensus
-from cqueue.raft.pysyncobj_base import Message
 from cqueue.replica.requests import Request
 
-OLDEST_WANTED: Final = "oldest_wanted"
-OLDEST: Final = "oldest"
-"""Types of the messages that ask for a member's `LogCompaction.oldest_index`, and answer with `index` and `origin`."""
 ASK_S: Final = 0.1
 SILENT_S: Final = 3.0
 """A connected member counts as unreachable if it has not responded for this long."""
@@ -52,8 +49,8 @@ class Erasures:
         self._consensus, self._clock, self._state = consensus, clock, state
         self._since_s = self._ask_at_s = self._rest_until_s = 0.0
         self.open: list[_Check] = []
-        consensus.on_message(OLDEST_WANTED, self._on_wanted)
-        consensus.on_message(OLDEST, self._on_oldest)
+        consensus.on_message("oldest_wanted", self._on_wanted)
+        consensus.on_message("oldest", self._on_oldest)
 
     def take(self, request: Request, index: int, wait_ms: int) -> None:  # noqa: ARG002 - required by the interface
         """Begin to wait for the members, for at most `wait_ms`."""
@@ -75,7 +72,7 @@ class Erasures:
         if self.open and now_s >= self._ask_at_s:
             self._ask_at_s = now_s + ASK_S
             for member, _ in consensus.peer_states:
-                consensus.send_message(member, OLDEST_WANTED)
+                consensus.send_message(member, "oldest_wanted")
             self._note(consensus.node_id, compaction.oldest_index)
             for check in list(self.open):
                 if not self._progress(check).pending or check.until_s <= now_s or check.request.done:
@@ -96,11 +93,11 @@ class Erasures:
                 (found.pending if is_there else found.unreachable).append(member)
         return found
 
-    def _on_wanted(self, member: str, _message: Message) -> None:
+    def _on_wanted(self, member: str, _message: messages.InTerm) -> None:
         consensus, self._rest_until_s = self._consensus, 0.0
-        consensus.send_message(member, OLDEST, index=consensus.compaction.oldest_index, origin=consensus.origins.name)
+        consensus.send_message(member, "oldest", index=consensus.compaction.oldest_index, origin=consensus.origins.name)
 
-    def _on_oldest(self, member: str, message: Message) -> None:
+    def _on_oldest(self, member: str, message: messages.Oldest) -> None:
         if message["origin"] == self._consensus.origins.name:  # the indexes of other data mean nothing here
             self._note(member, message["index"])
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from math import inf
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -25,6 +25,7 @@ from cqueue.core.types.results import Refusal, Result
 from cqueue.errors import Unusable
 from cqueue.node import ipc
 from cqueue.node.ipc import Failure
+from cqueue.raft import messages
 from cqueue.raft.clock import Clock
 from cqueue.raft.data_directory import EXIT_DATA
 from cqueue.raft.node import Consensus
@@ -34,12 +35,6 @@ from cqueue.system import files
 
 log = logs.of(__name__)
 
-TIME_QUERY: Final = "time_query"
-TIME_ANSWER: Final = "time_answer"
-"""Types of the messages that ask another member for its wall clock, and that answer.
-
-asked_ms: the asking node's monotonic clock. wall_ms: the answering node's wall clock.
-"""
 ASK_TIME_S: Final = 5.0
 ROUND_TRIP_MS_MAX: Final = 1_000
 """Slower answers about a member's clock are ignored, since they may be wrong by half of their round trip."""
@@ -52,8 +47,6 @@ TIME_OFF_MS: Final = 60_000
 CLOCK_RIGHT_MS: Final = 2_000
 """A clock that was reported as wrong counts as right again when its offset falls below this value."""
 
-DISK_SPACE: Final = "disk_space"
-"""Message type that tells the leader whether a node is low on space. It may be lost: see `REPORT_S_MAX`."""
 MEASURE_S: Final = 0.1
 """Time between two measurements of free disk space; a fast client writes a few megabytes in this time."""
 NOTIFY_S: Final = 1.0
@@ -357,7 +350,7 @@ class DiskReserve:
     def attach(self, consensus: Consensus) -> None:
         """Set the consensus whose leader is notified."""
         self._consensus = consensus
-        consensus.on_message(DISK_SPACE, self._on_space)
+        consensus.on_message("disk_space", self._on_space)
 
     def prepare(self) -> None:
         """If the disk is full, delete the ballast file, which only reserves space; called before the log is opened."""
@@ -397,7 +390,7 @@ class DiskReserve:
         leader = self._consensus.leader_id
         if now_s >= self._notify_at_s and leader not in {None, self._consensus.node_id}:
             self._notify_at_s = now_s + NOTIFY_S if self.is_low else inf
-            self._consensus.send_message(str(leader), DISK_SPACE, is_low=self.is_low)
+            self._consensus.send_message(str(leader), "disk_space", is_low=self.is_low)
 
     def _update_is_low(self, free_bytes: int, reserve_bytes: int) -> None:
         """Update `is_low`. It is cleared only with an extra quarter of the reserve free, so that it does not flap."""
@@ -422,7 +415,7 @@ class DiskReserve:
                 raise OSError(f"the disk is nearly full: the snapshot needs {size} bytes, and {free_bytes} are free")
         return state()
 
-    def _on_space(self, node_id: str, message: dict[str, Any]) -> None:
+    def _on_space(self, node_id: str, message: messages.DiskSpace) -> None:
         if message["is_low"]:
             self._low_s[node_id] = self._clock.monotonic_s()
         else:
@@ -492,8 +485,8 @@ class ClockOffset:
     def attach(self, consensus: Consensus) -> None:
         """Set the consensus whose members are asked."""
         self._consensus = consensus
-        consensus.on_message(TIME_QUERY, self._on_query)
-        consensus.on_message(TIME_ANSWER, self._on_answer)
+        consensus.on_message("time_query", self._on_query)
+        consensus.on_message("time_answer", self._on_answer)
 
     def advance(self, now_s: float) -> None:
         """Ask the other members for their time, if that is due."""
@@ -503,13 +496,15 @@ class ClockOffset:
         self._answers = {member: heard for member, heard in self._answers.items() if now_s - heard[0] < OFFSET_KEPT_S}
         for member, is_linked in self._consensus.peer_states:
             if is_linked:
-                self._consensus.send_message(member, TIME_QUERY, asked_ms=int(now_s * 1000))
+                self._consensus.send_message(member, "time_query", asked_ms=int(now_s * 1000))
         self._update_offset()
 
-    def _on_query(self, node_id: str, message: dict[str, Any]) -> None:
-        self._consensus.send_message(node_id, TIME_ANSWER, asked_ms=message["asked_ms"], wall_ms=self._clock.wall_ms())
+    def _on_query(self, node_id: str, message: messages.TimeQuery) -> None:
+        self._consensus.send_message(
+            node_id, "time_answer", asked_ms=message["asked_ms"], wall_ms=self._clock.wall_ms()
+        )
 
-    def _on_answer(self, node_id: str, message: dict[str, Any]) -> None:
+    def _on_answer(self, node_id: str, message: messages.TimeAnswer) -> None:
         now_s = self._clock.monotonic_s()
         round_trip_ms = int(now_s * 1000) - message["asked_ms"]
         if 0 <= round_trip_ms <= ROUND_TRIP_MS_MAX:

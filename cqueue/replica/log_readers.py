@@ -17,13 +17,11 @@ from cqueue.core.types import log_entry
 from cqueue.core.types.operations import NoteArchiver
 from cqueue.core.types.results import Finding
 from cqueue.node import ipc
+from cqueue.raft import messages
 from cqueue.raft.node import Consensus
-from cqueue.raft.pysyncobj_base import Message
 from cqueue.raft.raft_log import Entry
 from cqueue.replica.requests import Request
 
-PROGRESS: Final = "archiver_progress"
-"""The type of the message whose field `progress` has a `Progress`."""
 SEND_S: Final = 1.0
 PAGE_BYTES_MAX: Final = 2 * 1024 * 1024
 LATE_MS: Final = 60_000
@@ -78,7 +76,7 @@ class LogReaders:
         self._progress: Progress | None = None
         self._send_at_s = self._entry_s = 0.0
         self._measured = consensus.applied_index, 0.0
-        consensus.on_message(PROGRESS, self._on_progress)
+        consensus.on_message("archiver_progress", self._on_progress)
 
     def read(self, request: Request, time_ms: int) -> None:
         """Answer a request at once. `time_ms` is the time of the last applied entry."""
@@ -108,7 +106,7 @@ class LogReaders:
             known = known._replace(saved_ms=known.goal_ms, goal_index=applied, goal_ms=now_ms)
         self._progress = known._replace(read_ms=now_ms, index=applied if index is None else index)
 
-    def _on_progress(self, _node_id: str, message: Message) -> None:
+    def _on_progress(self, _node_id: str, message: messages.ArchiverProgress) -> None:
         theirs = Progress(*message["progress"][: len(Progress._fields)])
         is_newer = self._progress is None or theirs.read_ms > self._progress.read_ms
         if is_newer and not self._is_retired(theirs):
@@ -133,7 +131,7 @@ class LogReaders:
         if self._progress is not None and now_s >= self._send_at_s:
             self._send_at_s = now_s + SEND_S
             for member, _ in consensus.peer_states:
-                consensus.send_message(member, PROGRESS, progress=list(self._progress))
+                consensus.send_message(member, "archiver_progress", progress=list(self._progress))
             if consensus.is_leader and consensus.is_current and not self._state().has_archiver:
                 self._log_archiver()
 

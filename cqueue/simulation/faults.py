@@ -16,7 +16,7 @@ from typing import Final
 from cqueue.node import ipc
 from cqueue.node.ipc import ADD, REMOVE, TRANSFER, Order
 from cqueue.raft.configuration import LIVES_LEVEL
-from cqueue.raft.pysyncobj_base import Message
+from cqueue.raft.messages import Message
 from cqueue.replica import event_loop
 from cqueue.simulation import forks
 from cqueue.simulation.cluster import LEVEL_SIMULATED, OPERATOR_S, Cluster, SimNode

@@ -253,7 +253,7 @@ def _start_from_wall_clock(self: Any, *_: object) -> None:
 
 
 def _ignore_time_of_voter(self: Any, node: Any, message: Any) -> bool:
-    return _count_pre_vote(self, node, {**message, "log_ms": None})
+    return _count_pre_vote(self, node, message | {"log_ms": None})
 
 
 def _most_applied(cluster: Cluster, survivors: Any) -> Any:
@@ -267,7 +267,7 @@ def _ignore_older_term(self: Any, _node: Any, message: Any) -> bool:
 class _RecoveryByMajority(Recovery):
     """Ends recovery once a majority has answered and the node has the leader's log."""
 
-    def answered(self, node_id: str, answer: dict[str, Any], last_index: int) -> bool:
+    def answered(self, node_id: str, answer: Any, last_index: int) -> bool:
         super().answered(node_id, answer, last_index)
         return False
 

@@ -12,7 +12,7 @@ from cqueue.raft.clock import AWAIT_CLOCKS_S
 from cqueue.raft.configuration import MEMBERS, decode_members
 from cqueue.raft.data_directory import JOURNAL
 from cqueue.raft.log_replication import PIECE_BYTES
-from cqueue.raft.pysyncobj_base import Message
+from cqueue.raft.messages import Message
 from cqueue.simulation.cluster import SKEW_MS_MAX, Setup
 from cqueue.simulation.scenario_steps import (
     LARGE,

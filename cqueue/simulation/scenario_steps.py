@@ -17,8 +17,8 @@ from cqueue.core.types import log_entry
 from cqueue.core.types.operations import Enqueue, NewJob
 from cqueue.node import ipc
 from cqueue.node.ipc import Order
+from cqueue.raft.messages import Message
 from cqueue.raft.node import Consensus
-from cqueue.raft.pysyncobj_base import Message
 from cqueue.simulation import forks
 from cqueue.simulation.cluster import REQUEST_TIMEOUT_S, Cluster, Setup
 from cqueue.simulation.network import Direction

@@ -12,9 +12,10 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
+from cqueue.raft.messages import Message
 from cqueue.raft.pysyncobj_base import LoopPoller, Peer
 from cqueue.raft.raft_log import Journal, Store
-from cqueue.raft.secure_channel import Link, Message
+from cqueue.raft.secure_channel import Link
 from cqueue.raft.tls import Certificates
 from cqueue.raft.transport import LinkSettings, Resolver, TcpTransport, host_of, port_of
 from tests.raft.media import ManualClock

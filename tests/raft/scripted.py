@@ -18,9 +18,10 @@ from cqueue.core.types import log_entry
 from cqueue.core.types.feature_level import LEVEL
 from cqueue.raft.configuration import MEMBERS, Configuration, Origin, encode_members
 from cqueue.raft.file_log_store import FileStore
+from cqueue.raft.messages import Message
 from cqueue.raft.node import FULL_TICK_S, Consensus
 from cqueue.raft.origins import Claim
-from cqueue.raft.pysyncobj_base import GREETING, REGULAR, HoldingTransport, Message, Peer, Timing
+from cqueue.raft.pysyncobj_base import GREETING, REGULAR, HoldingTransport, Peer, Timing
 from cqueue.raft.raft_log import Journal, Store
 from cqueue.raft.snapshots import FileSnapshots
 from cqueue.simulation import disk

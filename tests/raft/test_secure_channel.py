@@ -16,7 +16,8 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cqueue.raft.secure_channel import HANDSHAKE_BYTES_MAX, Link, LinkRefused, Message
+from cqueue.raft.messages import Message
+from cqueue.raft.secure_channel import HANDSHAKE_BYTES_MAX, Link, LinkRefused
 
 SECRET = b"s" * 32
 HELLO: Message = {"type": "hello", "entries": [[b"\x00\xff", 7, 1]], "nothing": None}

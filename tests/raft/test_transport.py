@@ -19,7 +19,7 @@ import pytest
 from cqueue import logs
 from cqueue.raft import transport
 from cqueue.raft import transport as dns
-from cqueue.raft.secure_channel import Message
+from cqueue.raft.messages import Message
 from tests.harness.wording import without_numbers
 from tests.raft.linked import (
     ATTACKER,

@@ -13,8 +13,8 @@ from cqueue.core.types.operations import Dequeue, Enqueue, Idempotent, NewJob, O
 from cqueue.core.types.results import Dequeued
 from cqueue.node import ipc
 from cqueue.node.ipc import encode
+from cqueue.raft.messages import Message
 from cqueue.raft.node import Consensus
-from cqueue.raft.pysyncobj_base import Message
 from cqueue.replica.bugs import operations_in
 from cqueue.replica.replica import Replica
 from cqueue.simulation.cluster import Cluster, Setup

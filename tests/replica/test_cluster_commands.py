@@ -11,8 +11,7 @@ from cqueue.core.types.operations import Dequeue
 from cqueue.node import ipc
 from cqueue.node.ipc import Verdict
 from cqueue.raft.node import FORWARD_MS_MAX
-from cqueue.replica import consistency_check, consumer_survey
-from cqueue.replica.admin_commands import ANSWER, ORDER
+from cqueue.replica import consistency_check
 from cqueue.replica.consistency_check import compare_digests
 from cqueue.simulation.cluster import Cluster, Setup
 from tests.replica.simulated import (
@@ -170,14 +169,14 @@ def test_old_marks_are_ignored_after_a_restart(cluster: Cluster) -> None:
 
 def test_members_can_be_compared_more_often_than_they_keep_digests(cluster: Cluster) -> None:
     asking, other, _ = cluster.ids
-    questions = Tap(cluster, other, consistency_check.DIGEST_WANTED)
+    questions = Tap(cluster, other, "digest_wanted")
     for _ in range(consistency_check._KEPT_MAX + 2):
         asked = Asked(cluster, asking, ipc.VERIFY, b"", 5_000)
         answered(cluster, asked)
         assert verdict_of(asked).result == "equal"
 
     let_pass(cluster, 0.2)
-    digests, oldest, newest = Tap(cluster, asking, consistency_check.DIGEST), questions.seen[0], questions.seen[-1]
+    digests, oldest, newest = Tap(cluster, asking, "digest"), questions.seen[0], questions.seen[-1]
     for question in (oldest, newest):
         questions.deliver(*question)
     let_pass(cluster, 0.2)
@@ -187,7 +186,7 @@ def test_members_can_be_compared_more_often_than_they_keep_digests(cluster: Clus
 def test_a_follower_repeats_an_open_order_about_once_a_second(cluster: Cluster) -> None:
     leader, follower, _ = leader_and_others(cluster)
     received = []
-    cluster.nodes[leader].consensus.on_message(ORDER, lambda _sender, message: received.append(message["attempt"]))
+    cluster.nodes[leader].consensus.on_message("order", lambda _sender, message: received.append(message["attempt"]))
     Asked(cluster, follower, ipc.ORDER, ipc.encode(ipc.Order("transfer")))
     cluster.world.run_until(cluster.world.now_s + 2.7)
     assert received == [1, 2, 3]
@@ -238,7 +237,7 @@ def test_of_a_mark_that_is_logged_twice_only_the_first_entry_counts(calm: Cluste
 @pytest.mark.slow
 def test_a_late_digest_does_not_count_in_the_next_comparison(calm: Cluster) -> None:
     leader, _, _ = leader_and_others(calm)
-    digests = Tap(calm, leader, consistency_check.DIGEST, holds=True)
+    digests = Tap(calm, leader, "digest", holds=True)
     assert Counter(states_in(calm, Asked(calm, leader, ipc.VERIFY, b"", 500)).values()) == {"equal": 1, "silent": 2}
     again = Asked(calm, leader, ipc.VERIFY, b"", 5_000)
     digests.release()
@@ -258,7 +257,7 @@ def test_concurrent_surveys_end_as_soon_as_all_members_have_answered(calm: Clust
     leader, follower, _ = leader_and_others(calm)
     Asked(calm, follower, ipc.OPERATE, ipc.encode(Dequeue(1, consumer="ann", types=("A",))), 60_000)
     until(calm, lambda: replica_of(calm, follower).status().consumers_waiting)
-    answers = Tap(calm, leader, consumer_survey.WAITS, holds=True)
+    answers = Tap(calm, leader, "waits", holds=True)
     surveys = [Asked(calm, leader, ipc.WAITS, ipc.encode([kind])) for kind in "AB"]
     until(calm, lambda: len(answers.seen) == 4, 0.1)
     answers.deliver(*answers.seen[0])
@@ -289,7 +288,7 @@ def test_a_node_without_a_cluster_refuses_orders(calm: Cluster) -> None:
 def test_an_order_is_not_carried_out_after_its_operator_has_given_up(calm: Cluster) -> None:
     """The node does not repeat it, and the leader ignores a message that was under way for too long."""
     leader, follower, other = leader_and_others(calm)
-    orders = Tap(calm, leader, ORDER, holds=True)
+    orders = Tap(calm, leader, "order", holds=True)
     asked = order(calm, follower, ipc.REMOVE, other)
     until(calm, lambda: orders.seen)
     replica_of(calm, follower).cancel(asked.request)
@@ -304,7 +303,7 @@ def test_an_order_is_not_carried_out_after_its_operator_has_given_up(calm: Clust
 def test_only_the_answer_to_the_last_attempt_ends_an_order(calm: Cluster) -> None:
     """A later attempt may end differently."""
     _, follower, _ = leader_and_others(calm)
-    answers = Tap(calm, follower, ANSWER, holds=True)
+    answers = Tap(calm, follower, "order_answer", holds=True)
     asked = order(calm, follower, ipc.TRANSFER, "n9:1")
     until(calm, lambda: len(answers.seen) == 2)
     answers.deliver(*answers.seen[0])

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from cqueue.replica import divergence
-from cqueue.replica.divergence import CHECKPOINT_MS, COMPARE_AGAIN_S, SEND_S, SUMMARIES, summary_of
+from cqueue.replica.divergence import CHECKPOINT_MS, COMPARE_AGAIN_S, SEND_S, summary_of
 from tests.replica.simulated import (
     ENQUEUE,
     Tap,
@@ -46,7 +46,7 @@ class Followers:
     def __init__(self, cluster):
         self.cluster = cluster
         self.leader, self.observer, self.other = leader_and_others(cluster)
-        self._tap = Tap(cluster, self.observer, SUMMARIES, holds=True)
+        self._tap = Tap(cluster, self.observer, "state_summaries", holds=True)
         self.index = self.next_entry()
 
     def next_entry(self):
@@ -116,7 +116,7 @@ def test_busy_members_have_the_first_entry_of_a_period_in_common(calm):
     for _ in range(3):
         do(calm, leader, ENQUEUE)
         noted.append([replica.index, summary_of(replica.machine.state)])
-    tap = Tap(calm, follower, SUMMARIES)
+    tap = Tap(calm, follower, "state_summaries")
     let_pass(calm, SEND_S + 0.2)
     assert [each[1:] for each in dict(tap.seen)[leader]["summaries"]] == [noted[0], noted[-1]]
 

@@ -113,7 +113,7 @@ def test_late_answers_wait_for_the_end_of_a_rest_or_for_a_check(lazy: Cluster) -
 def test_a_node_asks_ten_times_a_second_and_only_while_a_client_waits(lazy: Cluster, end: str) -> None:
     leader, follower, _ = leader_and_others(lazy)
     do(lazy, leader, WITH_SECRET, ops.Erase([1]))
-    questions, answers = Tap(lazy, follower, erasures.OLDEST_WANTED), Tap(lazy, leader, erasures.OLDEST, holds=True)
+    questions, answers = Tap(lazy, follower, "oldest_wanted"), Tap(lazy, leader, "oldest", holds=True)
     asked = Asked(lazy, leader, ipc.ERASED, b"", 8_000)
     let_pass(lazy, 1)
     assert 5 <= len(questions.seen) <= 11

@@ -8,7 +8,7 @@ from cqueue.core.types.feature_level import V0_9
 from cqueue.core.types.operations import NoteArchiver
 from cqueue.node import ipc
 from cqueue.replica import log_readers
-from cqueue.replica.log_readers import PROGRESS, SEND_S
+from cqueue.replica.log_readers import SEND_S
 from cqueue.simulation.cluster import Setup
 from tests.replica.disks import Disks
 from tests.replica.simulated import (
@@ -53,7 +53,7 @@ def test_all_members_keep_the_log_for_the_archiver_while_their_disks_allow(calm,
     disks, (first, second, _) = Disks(calm, tmp_path), calm.ids
     index = read(calm, first).answer[1]
     until(calm, lambda: kept_from(calm) == [index] * 3, 0.5)
-    progress = Tap(calm, second, PROGRESS)
+    progress = Tap(calm, second, "archiver_progress")
     disks.fill(second)
     let_pass(calm, 1.5 * SEND_S)
     assert kept_from(calm) == [index, None, index]
@@ -92,7 +92,7 @@ def test_an_archiver_that_stays_away_is_forgotten_only_if_the_state_cannot_recor
 
 def test_a_retired_archiver_is_no_problem_at_once_and_does_not_count_against_its_successor(calm):
     leader, _, _ = leader_and_others(calm)
-    progress = Tap(calm, leader, PROGRESS)
+    progress = Tap(calm, leader, "archiver_progress")
     read(calm, leader)
     let_pass(calm, LIMIT_S + 0.5)
     assert problems(calm, leader) == ["archiver_stopped"]

@@ -7,7 +7,7 @@ import pytest
 from cqueue.core.types.feature_level import V0_7
 from cqueue.core.types.operations import Enqueue, NewJob
 from cqueue.node import vitals
-from cqueue.replica.member_watch import REPORT, SILENT_ROUNDS, WINDOW_ROUNDS
+from cqueue.replica.member_watch import SILENT_ROUNDS, WINDOW_ROUNDS
 from cqueue.simulation.cluster import Setup
 from tests.replica.simulated import (
     ENQUEUE,
@@ -86,7 +86,7 @@ def test_a_member_that_dies_never_looks_like_a_broken_link(watched):
 def test_a_member_is_duplicated_if_a_replaced_process_reports_again(watched, processes, is_duplicated):
     leader, member, _ = leader_and_others(watched)
     for process in processes:
-        watched.nodes[member].consensus.send_message(leader, REPORT, applied=99, codes=[], process=process)
+        watched.nodes[member].consensus.send_message(leader, "member_report", applied=99, codes=[], process=process)
     replica_of(watched, member).member_watch._process = processes[-1]
     watched.world.run_until(watched.world.now_s + 3)
     codes = {each.code for replica in replicas(watched) for each in replica.member_watch.findings(())}

@@ -30,7 +30,7 @@ from cqueue.core.types.operations import (
 )
 from cqueue.node import ipc
 from cqueue.replica.ipc_server import submit_next
-from cqueue.replica.memory import COLLECT_JOBS, MEMORY, MIB, Memory, MemoryWatch, measure
+from cqueue.replica.memory import COLLECT_JOBS, MIB, Memory, MemoryWatch, measure
 from cqueue.simulation.cluster import Cluster, Setup
 from cqueue.simulation.runner import simulated
 from cqueue.simulation.virtual_time import World
@@ -231,7 +231,7 @@ def test_a_shortage_its_end_and_each_new_limit_are_logged_once(machines: Machine
 def test_a_member_that_is_short_reports_each_measurement_and_counts_only_while_it_runs(machines: Machines) -> None:
     cluster, short = machines.cluster, machines.follower
     machines.limit_with(LARGE._replace(free_bytes=MIB), LARGE)
-    reports = Tap(cluster, machines.leader, MEMORY)
+    reports = Tap(cluster, machines.leader, "memory")
     let_pass(cluster, 1.2)
     counts = Counter(sender for sender, _ in reports.seen)
     assert (counts[short] >= 3, counts[machines.other] <= 2) == (True, True)

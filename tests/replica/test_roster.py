@@ -10,7 +10,7 @@ from cqueue.core.types.operations import Enqueue, NewJob
 from cqueue.node import ipc
 from cqueue.replica import roster
 from cqueue.replica.dispatcher import CLAIMS_MAX
-from cqueue.replica.roster import CHANGES, SWEEP_S, WATCHERS_MAX
+from cqueue.replica.roster import SWEEP_S, WATCHERS_MAX
 from cqueue.simulation.cluster import REQUEST_TIMEOUT_S
 from cqueue.web.auth.principal import ANYBODY, PRINCIPAL
 from cqueue.web.schemas import check_in
@@ -108,7 +108,7 @@ def test_a_report_at_another_member_frees_a_slot_for_the_waiting_dequeue(calm):
 @pytest.mark.slow
 def test_the_older_record_of_another_member_does_not_replace_a_load_that_has_just_arrived(calm):
     leader, follower, _ = leader_and_others(calm)
-    worker, records = Worker(calm, "other", follower), Tap(calm, leader, CHANGES, holds=True)
+    worker, records = Worker(calm, "other", follower), Tap(calm, leader, "workers", holds=True)
     worker.wait()
     worker.node_id = leader
     worker.state_load(SLOTS)

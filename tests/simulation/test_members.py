@@ -9,7 +9,8 @@ from cqueue.core.types.log_entry import UnreadableEntry
 from cqueue.node.ipc import ADD, REMOVE, TRANSFER, Order
 from cqueue.raft.configuration import MEMBERS
 from cqueue.raft.member_changes import REMOVED_GRACE_S
-from cqueue.raft.pysyncobj_base import FOLLOWER, Message
+from cqueue.raft.messages import Message
+from cqueue.raft.pysyncobj_base import FOLLOWER
 from cqueue.simulation.virtual_time import World
 from tests.simulation.clusters import consensus_of, done, enqueued, given_cluster, leader_of, ordered, run, until
 

@@ -18,6 +18,7 @@ from cqueue.core.types.operations import Dequeue, Enqueue, NewJob
 from cqueue.node import ipc
 from cqueue.node.ipc import Order
 from cqueue.raft import log_replication, rejoin
+from cqueue.raft.messages import FIELDS
 from cqueue.simulation.cluster import Cluster, Setup
 from cqueue.simulation.disk import Disk
 from cqueue.simulation.network import SimTransport
@@ -42,6 +43,9 @@ class Meter:
         def count_messages(transport, messages):
             self._counts.update(message["type"] for _, message in messages)
             self._counts["(entries)"] += sum(len(message.get("entries", ())) for _, message in messages)
+            for _, message in messages:
+                declared = FIELDS[message["type"]]
+                assert declared.__required_keys__ <= set(message) <= {"type", "term", *declared.__annotations__}
             write(transport, messages)
 
         def count_sync(*arguments):
