@@ -15,6 +15,7 @@ from cqueue.core.types.operations import NewJob, Operation
 FEATURES: Final = (
     "GroupKeys.fairness",
     "SetQueue.fairness_weights",
+    "SetQueue.fairness_by",
     "SetQueue.ageing_ms",
     "GroupKeys.limit",
     "GroupKeys.shared GroupKeys.weight SetLimit DropLimit",

@@ -263,7 +263,7 @@ class Policies:
       as not begun.
     - Limits that jobs of several queues share are kept.
     - A key that always has a ready job is not starved: until it is served, no other key is served more often than their
-      weights allow.
+      weights allow. Where the keys share time, only the model checks their turns.
 
     _handed_out: (time, 1) of each job since the settings of its queue changed; a refund has -1.
     _leased: the jobs that were leased before the entry, by lease token.
@@ -297,6 +297,7 @@ class Policies:
         self._changing = {queue.name for queue in machine.state.queues.values() if queue.unreached_keys}
         yield from self._shared_limits.check(machine, plain, leased, new)
         ready = [job for job in jobs if job.status == QUEUED and not job.limiter_key]
+        ready = [job for job in ready if machine.state.queues[job.queue].settings.fairness_by == "jobs"]
         dequeues = [each for each in plain if isinstance(each, Dequeue)]
         if not all(each.knows_step_errors for each in dequeues):  # such a consumer must not get jobs with errors
             ready = [job for job in ready if job.ready_type == job.type]

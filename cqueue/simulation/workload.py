@@ -606,6 +606,8 @@ class OperationGenerator:
             return SetQueue(self._paused[0], paused=True)
         if self._with_children and self._chance(0.25):
             return self._cost_limit()
+        if self._with_children and self._chance(0.2):
+            return SetQueue(self._queue(), fairness_by=rng.choice(("jobs", "time", "time")))
         return rng.choice(
             (
                 SetQueue(self._queue(), max_attempts=rng.choice((1, 5)), lease_ms=rng.choice((1_000, 3_000))),

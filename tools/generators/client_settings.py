@@ -74,6 +74,8 @@ def _taken(name: str, setting: FieldInfo) -> str:
     kind: Any = type(setting.default).__name__
     if name == "backoff":
         kind = "BackoffOptions"
+    elif name == "fairness_by":
+        kind = 'Literal["jobs", "time"]'
     elif name in _MAPS:
         kind = f"Mapping[str, {_MAPS[name]}]"
     elif name.endswith("_per_second"):

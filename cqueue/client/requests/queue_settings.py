@@ -54,6 +54,7 @@ class QueueSettings(Struct, frozen=True):
     key_cost_burst: int = 0
     output_retention_seconds: float = 3600
     max_steps_bytes: int = 16777216
+    fairness_by: str = "jobs"
 
 
 class Settings(TypedDict, total=False):
@@ -125,3 +126,5 @@ class Settings(TypedDict, total=False):
     """How long a job's output is kept after the job has ended."""
     max_steps_bytes: int
     """How many bytes all steps of one job may store."""
+    fairness_by: Literal["jobs", "time"]
+    """What fairness keys share: the number of delivered `jobs`, or the workers' `time`."""

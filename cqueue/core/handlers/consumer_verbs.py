@@ -21,7 +21,7 @@ from cqueue.core.handlers.steps import (
     wanted_waits,
 )
 from cqueue.core.handlers.update import check_moved_memory
-from cqueue.core.lifecycle import eviction, job_output, margin, queue_limits, retries, transitions, tries
+from cqueue.core.lifecycle import eviction, job_output, margin, queue_limits, retries, shared_time, transitions, tries
 from cqueue.core.lifecycle.job_changes import expire_when_due
 from cqueue.core.lifecycle.steps import steps_of
 from cqueue.core.memory.job_memory import (
@@ -144,6 +144,8 @@ def run_out(state: State, job: Job) -> None:
 
 def _expire_lease(state: State, job: Job) -> None:
     """Handle an expired lease: cancel the job if requested, else requeue it, or let it die if no attempts are left."""
+    if state.queues[job.queue].settings.fairness_by == "time":
+        shared_time.charge(state, job, None)
     tries.fail_attempt(state, job, None)
     if job.cancel_requested:
         transitions.finish(state, job, "cancel")
@@ -181,6 +183,8 @@ def _conclude(state: State, job: Job, item: ops.Conclusion) -> None:
         return
     if job.status != IN_PROGRESS and state.rules.late_conclude_undoes_failure:
         transitions.undo_failure(state, job, lost_in(job))
+    if state.queues[job.queue].settings.fairness_by == "time" and job.status == IN_PROGRESS:
+        shared_time.charge(state, job, item.run_ms)
     _correct_cost(state, job, item.used)
     if job.details is not None and job.status == IN_PROGRESS and _stores_last_run(job, job.details):
         tries.end_run(state, job, tries_of(job), item.run_ms)
@@ -203,6 +207,8 @@ def _correct_cost(state: State, job: Job, used: int | None) -> None:
 
 
 def _fail(state: State, job: Job, item: ops.FailedAttempt) -> None:
+    if state.queues[job.queue].settings.fairness_by == "time":
+        shared_time.charge(state, job, item.run_ms)
     if item.used is not None:
         _correct_cost(state, job, item.used)
     tries.fail_attempt(state, job, item.run_ms)
@@ -273,6 +279,8 @@ def _release(state: State, job: Job, item: ops.Held) -> Refusal | None:
 
 
 def _end_released_run(state: State, job: Job, item: ops.Held, record: Tries) -> None:
+    if state.queues[job.queue].settings.fairness_by == "time":
+        shared_time.charge(state, job, item.run_ms)
     tries.end_run(state, job, record, item.run_ms)
     if wanted_waits(item) and state.rules.jobs_record_tries and state.statistics is not None:
         state.statistics.suspended(job, state.now_ms, item.run_ms, is_failing=record.is_failing)

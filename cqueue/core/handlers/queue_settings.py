@@ -49,6 +49,8 @@ def set_queue(state: State, operation: SetQueue) -> QueueState | Refusal:
         return refusal
     queue = state.queue_of(name)
     before = queue.settings
+    if operation.fairness_by == "time":
+        queue.as_fair()
     queue.change(operation, state.now_ms, is_explicit=state.rules.configured_queue_stays)
     plan_check(state, queue)
     plan_refill(state, queue)

@@ -13,7 +13,7 @@ from typing import cast
 
 from msgspec.structs import replace
 
-from cqueue.core.lifecycle import expiry, finished_lists, job_output, queue_limits, retention, returns
+from cqueue.core.lifecycle import expiry, finished_lists, job_output, queue_limits, retention, returns, shared_time
 from cqueue.core.lifecycle.cleanups import new_cleanup
 from cqueue.core.lifecycle.job_changes import JobChange, own_of, renew
 from cqueue.core.lifecycle.steps import end_waits
@@ -593,6 +593,8 @@ def conclude_all(state: State, jobs: list[Job], items: list[Conclusion]) -> None
             state.mark_open(queue)
         if isinstance(queue.ready, FairQueue):
             for job in state.jobs.some(concluded):
+                if queue.settings.fairness_by == "time":
+                    shared_time.charge(state, job, state.ran_now.get(job.id))
                 if job.group_keys is not None:
                     queue_limits.release(state, queue, job.group_keys)
         retention.keep_newest(state, queue, len(concluded))

@@ -77,8 +77,10 @@ class FairQueue:
     @property
     def is_plain(self) -> bool:
         """Whether no key or ageing affects the order any more, so that the simpler `plain` can replace this object."""
+        if self.keys.settings.fairness_by == "time":
+            return False
         flow = self.keys.flows.get("")
-        is_new = flow is None or flow.turn == self.keys.now + ROUND
+        is_new = flow is None or (flow.turn == self.keys.now + ROUND and not flow.usual_ms and not flow.paid_ms)
         return is_new and not self._size and not len(self.keys.limiters) and not self.order.ageing_ms
 
     def append(self, kind: str, priority: int, job_ids: list[int]) -> None:
@@ -157,6 +159,8 @@ class FairQueue:
         That requires that all jobs have keys and the same, requested type, and no tags, limit keys or ageing.
         """
         if len(self.types) + len(self._few) != 1 or len(self.plain) or len(self.tags) or len(self.keys.limiters):
+            return False
+        if self.keys.settings.fairness_by == "time":
             return False
         is_requested = types is None or any(kind in self.types or kind in self._few for kind in types)
         return is_requested and not self.keys.settings.fairness_weights and not self.order.ageing_ms
@@ -428,7 +432,7 @@ class FairQueue:
 
     def change(self, settings: QueueSettings) -> None:
         """Apply new queue settings, keeping the order of fairness keys. The caller then calls `update_limiter`."""
-        self.keys.settings = settings
+        self.keys.change(settings)
         if settings.ageing_ms != self.order.ageing_ms:
             self.order.change(settings.ageing_ms)
 

@@ -4,6 +4,8 @@ Fairness keys take turns by start-time fair queueing, with integer virtual time.
 round when its first job arrives, and again after each job it is served. So no key starves, and a key without ready jobs
 needs no memory. Jobs without a fairness key share the key "".
 
+If the keys share time, the distance to the next turn is the expected run time; see `lifecycle.shared_time`.
+
 There are no reference cycles, so that removed objects are freed at once, without the garbage collector.
 
 Source: Goyal, Vin, Cheng: Start-time Fair Queueing (1996).
@@ -28,6 +30,7 @@ from cqueue.core.structures.limiters import KeyLimiter
 from cqueue.core.structures.ranking import UNKNOWN, Ageing, Rank, Ranking
 from cqueue.core.structures.ready_queue import Lines
 from cqueue.core.structures.searches import PartKey, Tag
+from cqueue.core.types import constants
 from cqueue.core.types.fast_fields import fast_fields
 from cqueue.core.types.jobs import GroupKeys, Job
 from cqueue.core.types.places import Place
@@ -35,6 +38,8 @@ from cqueue.core.types.settings import KEY_LIMITS, QueueSettings, key_limits_of
 
 ROUND: Final = 720_720
 """Virtual time between two turns of a key with weight 1. Divisible by 1 to 16."""
+TICKS_PER_MS: Final = 252
+"""Virtual time for a millisecond of a run. It fills 64 bits after two million years of runs."""
 _COUNTED_MAX: Final = 16
 """The most types of one limit key that `QueueKeys.passing_by_type` counts, because each lease changes all of them."""
 
@@ -45,6 +50,7 @@ class Turns(Struct, array_like=True, frozen=True):
     flows: (fairness key, turn, since). buckets: (limit key, parts, at_ms), by key.
     budgets: (limit key, budget), by key.
     outdated: (limit key, values of `KEY_LIMITS`) for the keys that a change of the limits has not reached yet.
+    paces: (fairness key, usual_ms, paid_ms) for each `Flow` that has these.
     """
 
     now: int
@@ -53,6 +59,8 @@ class Turns(Struct, array_like=True, frozen=True):
     buckets: list[tuple[str, int, int]]
     budgets: list[tuple[str, Budget]] = []
     outdated: list[tuple[str, tuple[int, ...]]] = []
+    paces: list[tuple[str, int, int]] = []
+    debts_end: int = 0
 
 
 @fast_fields
@@ -62,12 +70,16 @@ class Flow(Struct, eq=False, gc=False):
     ready: the number of the key's ready jobs.
     turn: the virtual time at which the key is served next.
     since: orders keys with the same `turn`; the key with the lowest value has waited longest.
+    usual_ms: if the keys share time, how long the key's next run is expected to take; 0: unknown.
+    paid_ms: the time that the key has paid at its turns, and that no run has used up yet.
     """
 
     key: str
     ready: int = 0
     turn: int = 0
     since: int = 0
+    usual_ms: int = 0
+    paid_ms: int = 0
 
 
 class QueueKeys:
@@ -78,6 +90,7 @@ class QueueKeys:
         limits: the queue's settings when the per-key limits last changed.
         now: the virtual time, which is the turn served last.
         joined: how often a fairness key has joined a round.
+        debts_end: the latest turn to which run times have put off a key.
         flows: {fairness key: its turn}, for keys with ready jobs.
         limiters: {limit key: limiter}, for keys that have ready or leased jobs or a token bucket that is not full; and
             those of shared limits, which `cqueue.core.lifecycle.queue_limits` adds and deletes.
@@ -90,6 +103,7 @@ class QueueKeys:
     __slots__ = (
         "_busy",
         "_memory",
+        "debts_end",
         "flows",
         "joined",
         "limiters",
@@ -105,7 +119,7 @@ class QueueKeys:
     def __init__(self, settings: QueueSettings, account: Account) -> None:
         self.settings = self.limits = settings
         self._memory = account
-        self.now = self.joined = self.passing = self.waiting_jobs = self.waiting_keys = 0
+        self.now = self.joined = self.debts_end = self.passing = self.waiting_jobs = self.waiting_keys = 0
         self.flows: Sharded[str, Flow] = Sharded()
         self.limiters: Sharded[str, KeyLimiter] = Sharded()
         self.passing_by_type: Counts[str] = Counts()
@@ -130,7 +144,49 @@ class QueueKeys:
         """Schedule the next turn of a key, after the keys that wait already."""
         self.joined += 1
         flow.since = self.joined
-        flow.turn = self.now + ROUND // self.settings.fairness_weights.get(flow.key, 1)
+        if self.settings.fairness_by == "jobs":
+            flow.turn = self.now + ROUND // self.settings.fairness_weights.get(flow.key, 1)
+            return
+        cost_ms = max(flow.usual_ms, constants.CHARGED_RUN_MS_MIN)
+        flow.paid_ms = min(flow.paid_ms + cost_ms, constants.TIME_DEBT_MS_MAX)
+        flow.turn = self.now + self._ticks(flow.key, cost_ms)
+        if cost_ms > constants.CHARGED_RUN_MS_MIN:
+            self.debts_end = max(self.debts_end, flow.turn)
+
+    def charge(self, key: str, run_ms: int) -> None:
+        """Put off the turn of a fairness key by the part of a run that the key has not paid in advance."""
+        run_ms = min(max(run_ms, constants.CHARGED_RUN_MS_MIN), constants.TIME_DEBT_MS_MAX)
+        flow = self.flows.get(key)
+        if flow is None:
+            # The time passes for the waiting keys. Otherwise a stream of new keys would starve the keys with debts.
+            passed = self._ticks(key, run_ms) // max(len(self.flows), 1)
+            self.now = max(self.now, min(self.now + passed, self.debts_end))
+            return
+        # The estimate rises slowly and falls at once, because a turn can be put off, but not brought forward.
+        flow.usual_ms = min(run_ms, (flow.usual_ms + run_ms) // 2)
+        unpaid_ms = run_ms - flow.paid_ms
+        flow.paid_ms = max(-unpaid_ms, 0)
+        if unpaid_ms > 0:
+            turn = max(flow.turn, self.now) + self._ticks(key, unpaid_ms)
+            flow.turn = min(turn, self.now + constants.TIME_DEBT_MS_MAX * TICKS_PER_MS)
+            self.joined += 1
+            flow.since = self.joined
+            self.debts_end = max(self.debts_end, flow.turn)
+
+    def forgive(self, key: str) -> None:
+        """End the debts of all fairness keys, and forget how long the runs of `key` take."""
+        self.now = max(self.now, self.debts_end)
+        if flow := self.flows.get(key):
+            flow.usual_ms = flow.paid_ms = 0
+
+    def _ticks(self, key: str, run_ms: int) -> int:
+        return run_ms * TICKS_PER_MS // self.settings.fairness_weights.get(key, 1)
+
+    def change(self, settings: QueueSettings) -> None:
+        """Adopt new settings. After a change of `fairness_by`, all waiting keys are due, in their present order."""
+        if settings.fairness_by != self.settings.fairness_by:
+            self.now = max(self.now + ROUND, self.debts_end)
+        self.settings = settings
 
     def _add(self, flow: Flow) -> None:
         self.flows.put(flow.key, flow)
@@ -222,13 +278,20 @@ class QueueKeys:
         ]
         others = [(each.key, key_limits_of(each.settings)) for each in busy if each.settings is not self.limits]
         outdated = [(key, values) for key, values in others if values != key_limits_of(self.limits)]
-        return Turns(self.now, self.joined, sorted(flows), buckets, budgets, outdated)
+        return Turns(self.now, self.joined, sorted(flows), buckets, budgets, outdated, self._paces(), self.debts_end)
+
+    def _paces(self) -> list[tuple[str, int, int]]:
+        flows = [flow for flow in self.flows.values() if flow.usual_ms or flow.paid_ms]
+        return sorted([(flow.key, flow.usual_ms, flow.paid_ms) for flow in flows])
 
     def load(self, turns: Turns) -> None:
         """Restore from a snapshot; the caller adds the jobs, and then calls `keep_outdated`."""
-        self.now, self.joined = turns.now, turns.joined
+        self.now, self.joined, self.debts_end = turns.now, turns.joined, turns.debts_end
         for key, turn, since in turns.flows:
             self._add(Flow(key, 0, turn, since))
+        for key, usual_ms, paid_ms in turns.paces:
+            self.flows[key].usual_ms = usual_ms
+            self.flows[key].paid_ms = paid_ms
         buckets, budgets = {key: (parts, at_ms) for key, parts, at_ms in turns.buckets}, dict(turns.budgets)
         outdated = self._outdated(turns)
         for key in buckets | budgets:

@@ -71,12 +71,14 @@ if TYPE_CHECKING:
         push_url: str | None
         dead_letter_queue: str | None
         must_exist: bool
+        fairness_by: str | None
 
         def __init__(self, queue: str, **changes: object) -> None: ...
 
 else:
     _SETTINGS = [(each.name, each.type | None, None) for each in fields(QueueSettings) if each.name != "is_explicit"]
     _LABELS_AT = [name for name, _, _ in _SETTINGS].index("labels")
+    _FAIRNESS_AT = [name for name, _, _ in _SETTINGS].index("fairness_by")
     SetQueue = defstruct(
         "SetQueue",
         [
@@ -84,8 +86,9 @@ else:
             *_SETTINGS[:_LABELS_AT],
             ("labels", dict[str, str | None] | None, None),
             ("reach", Reach | None, None),
-            *_SETTINGS[_LABELS_AT + 1 :],
+            *_SETTINGS[_LABELS_AT + 1 : _FAIRNESS_AT],
             ("must_exist", bool, False),
+            *_SETTINGS[_FAIRNESS_AT:],
         ],
         module=__name__,
         namespace={

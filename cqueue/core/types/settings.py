@@ -17,6 +17,7 @@ Burst = Annotated[int, Meta(ge=0, le=2**32)]
 CostRate = Annotated[int, Meta(ge=0, le=constants.COST_MAX * 1_000)]
 """A cost in 1,000 s. The bound keeps a debt, in fractions of a unit, within a snapshot's 64 bits."""
 Weight = Annotated[int, Meta(ge=1, le=constants.WEIGHT_MAX)]
+FairnessBy = Literal["jobs", "time"]
 PushState = Literal["taking", "failing", "backing_off", "refused"]
 """State of a push target: it accepted the last job, failed, asked for a pause, or the node may not call its address."""
 
@@ -122,6 +123,9 @@ class QueueSettings(Struct, array_like=True, frozen=True):
     max_steps_bytes: Annotated[
         Amount, about("How many bytes all steps of one job may store.", constants.STEPS_BYTES_HIGHEST, low=1)
     ] = constants.STEPS_BYTES_DEFAULT
+    fairness_by: Annotated[
+        FairnessBy, about("What fairness keys share: the number of delivered `jobs`, or the workers' `time`.")
+    ] = "jobs"
 
 
 KEY_LIMITS: Final = ("key_max_in_progress", "key_rate_milli", "key_rate_burst", "key_cost_milli", "key_cost_burst")

@@ -251,7 +251,8 @@ def lease(state: State, job: Record, operation: Dequeue) -> None:
     job.update(grace_ms=job["due_ms"] - state.now_ms, prolonged_ms=0, overrun=0)
     queue = state.queue(job["queue"])
     job["usual_attempts"] = queue["max_attempts"]
-    fairness.serve(queue, fairness_key(job))
+    ready_keys = [fairness_key(each) for each in state.jobs_of(job["queue"], "QUEUED") if each is not job]
+    fairness.serve(queue, fairness_key(job), has_more=fairness_key(job) in ready_keys)
     state.change_status(job, "hand_out", "IN_PROGRESS")
     output.begin_lease(job)
     rate_limits.pay(state, job, 1, job["cost"])

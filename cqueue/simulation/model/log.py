@@ -43,6 +43,7 @@ from cqueue.simulation.model.own_values import convert, show_now
 from cqueue.simulation.model.rate_limits import show_limit
 from cqueue.simulation.model.responses import show_queue
 from cqueue.simulation.model.settle import items_of, settle_one
+from cqueue.simulation.model.shared_time import charge
 from cqueue.simulation.model.state import State
 from cqueue.simulation.model.timers import process_due, show_schedule
 from cqueue.simulation.model.traces import without_trace
@@ -128,6 +129,10 @@ class Model(State):
             go_on(self, job)
         margin.wake_waiters(self)
         turns.advance(self)
+
+    def charge_run(self, job: Record, reported_ms: int | None) -> None:
+        """Charge a run that ends to the job's fairness key."""
+        charge(self, job, reported_ms)
 
     def add_cleanup(self, job: Record, queue: str) -> None:
         """Add the clean-up of a job that has failed in `queue`, if the job asks for one and has none."""

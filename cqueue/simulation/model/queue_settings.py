@@ -12,7 +12,7 @@ from cqueue.simulation.model.enqueue import are_too_many
 from cqueue.simulation.model.jobs import FINISHED, UNFINISHED, Record, fairness_key, limit_key
 from cqueue.simulation.model.responses import label_chars, show_queue
 from cqueue.simulation.model.settle import purge
-from cqueue.simulation.model.state import SETTINGS, State
+from cqueue.simulation.model.state import ROUND, SETTINGS, State
 
 
 def set_queue(state: State, operation: SetQueue, _reach: Reach | None) -> Record:
@@ -45,6 +45,8 @@ def set_queue(state: State, operation: SetQueue, _reach: Reach | None) -> Record
     if state.rules < V0_3 or any(before[name] != queue[name] for name in KEY_LIMITS):
         queue.update(old_limits=old_limits, unreached_keys=list(old_limits))
         rate_limits.reach_keys(state, queue)
+    if before["fairness_by"] != queue["fairness_by"]:
+        queue["served"] = max(queue["served"] + ROUND, queue["debts_end"])
     if operation.push_url is not None:
         queue["push"] = None
     left = rate_limits.queue_tokens(queue, state.now_ms) if left is None else left

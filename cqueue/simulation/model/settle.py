@@ -301,6 +301,7 @@ def check_lease(state: State, job: Record, token: int | None, *, is_done: bool, 
 def conclude(state: State, job: Record, item: Any) -> None:
     """Conclude the job, or cancel it if that was requested. A late conclusion undoes the failure of the last lease."""
     job["result"] = item.result
+    state.charge_run(job, item.run_ms)
     correct_cost(state, job, item.used)
     if state.rules >= V0_4 and job["status"] != "IN_PROGRESS":
         if "dead_letter" in (events_since_lease(job) or ()):
@@ -321,6 +322,7 @@ def correct_cost(state: State, job: Record, used: int | None) -> None:
 
 def pay_for_release(state: State, job: Record, item: Held) -> bool:
     """Correct the cost of a job that is given back, and pause its limit if it was throttled. Returns whether it was."""
+    state.charge_run(job, item.run_ms)
     is_throttled = item.pause_ms > 0 and state.rules >= V0_7
     correct_cost(state, job, 0 if is_throttled and item.used is None else item.used)
     if is_throttled:
@@ -330,6 +332,7 @@ def pay_for_release(state: State, job: Record, item: Held) -> bool:
 
 def fail(state: State, job: Record, item: Any) -> None:
     """Retry the job later or at once, or make it DEAD or CANCELLED."""
+    state.charge_run(job, item.run_ms)
     correct_cost(state, job, item.used)
     if item.error and state.rules >= V0_3:
         shorten_errors(state, job)
@@ -404,6 +407,7 @@ def release(state: State, job: Record, item: Any) -> str | None:
         if unanswered == wanted:
             first = min(waits, key=lambda wait: wait.ends_ms)
             job["waits_for"], wait_ms = first.names[0], max(first.ends_ms - state.now_ms, 0)
+    state.charge_run(job, item.run_ms)
     correct_cost(state, job, item.used)
     put_back(state, job, item, wait_ms)
     job["attempt"] -= 1

@@ -38,6 +38,8 @@ DELETED_FIRST: Final = ("CONCLUDED", "CANCELLED EXPIRED", "DEAD")
 """The statuses of finished jobs, in groups, in the order in which retention deletes the jobs."""
 ROUND: Final = 720_720
 """The virtual time between two turns of a fairness key with weight 1; divisible by all small weights."""
+TICKS_PER_MS: Final = 252
+"""The virtual time for a millisecond of a run, where fairness keys share time."""
 
 
 class State:
@@ -406,6 +408,7 @@ class State:
 
         A lease of n ms has ended exactly n ms after its start, not one millisecond later.
         """
+        self.charge_run(job, None)
         if job["cancel_requested_ms"]:
             self.finish(job, "cancel", "CANCELLED")
         elif jobs.counted_attempts(job) >= own_values.value(self, job, "max_attempts"):
@@ -444,6 +447,10 @@ class State:
 
     def add_cleanup(self, job: Record, queue: str) -> None:
         """Add the clean-up of a job that has failed in `queue`, if it asks for one. `Model` knows how to add jobs."""
+        raise NotImplementedError
+
+    def charge_run(self, job: Record, reported_ms: int | None) -> None:
+        """Charge a run that ends to the job's fairness key. `Model` knows the limits, on which that depends."""
         raise NotImplementedError
 
     def steps_bytes(self, job: Record) -> int:
@@ -722,6 +729,7 @@ class State:
         new |= default_settings()
         new.update(bucket=None, refill_ms=None, buckets={}, turns={}, served=0, joined=0, expired_ms=0)
         new.update(balance=Balance(), balances={}, costs=[], old_limits={}, unreached_keys=[], turned_away=[])
+        new.update(paces={}, debts_end=0)
         self.queues.append(new)
         return new
 
@@ -787,6 +795,7 @@ def was_put_off(job: Record) -> bool:
 def set_keys(queue: Record, keys: set[str]) -> None:
     """Keep only these fairness keys in the queue's round-robin order. New keys go behind the waiting keys."""
     queue["turns"] = {key: turn for key, turn in queue["turns"].items() if key in keys}
+    queue["paces"] = {key: pace for key, pace in queue["paces"].items() if key in keys}
     for key in keys - queue["turns"].keys():
         add_turn(queue, key)
 
@@ -794,11 +803,20 @@ def set_keys(queue: Record, keys: set[str]) -> None:
 def add_turn(queue: Record, key: str) -> None:
     """Schedule when a fairness key is served next: sooner with a higher weight, and in order of joining on a tie."""
     queue["joined"] += 1
-    turn = queue["served"] + ROUND // queue["fairness_weights"].get(key, 1)
+    weight = queue["fairness_weights"].get(key, 1)
+    turn = queue["served"] + ROUND // weight
+    if queue["fairness_by"] == "time":
+        usual_ms, paid_ms = queue["paces"].get(key, (0, 0))
+        cost_ms = max(usual_ms, constants.CHARGED_RUN_MS_MIN)
+        queue["paces"] = {**queue["paces"], key: (usual_ms, min(paid_ms + cost_ms, constants.TIME_DEBT_MS_MAX))}
+        turn = queue["served"] + cost_ms * TICKS_PER_MS // weight
+        if usual_ms > constants.CHARGED_RUN_MS_MIN:
+            queue["debts_end"] = max(queue["debts_end"], turn)
     queue["turns"] = {**queue["turns"], key: (turn, queue["joined"])}
 
 
-def serve(queue: Record, key: str) -> None:
+def serve(queue: Record, key: str, *, has_more: bool) -> None:
     """Record that a job with this fairness key was handed out, and schedule when the key is served next."""
     queue["served"] = max(queue["served"], queue["turns"][key][0])
-    add_turn(queue, key)
+    if has_more:
+        add_turn(queue, key)

@@ -20,7 +20,7 @@ from cqueue.core.types import constants
 from cqueue.core.types.jobs import WAITING
 from cqueue.core.types.operations import SetLimit, SetQueue
 from cqueue.core.types.results import Accepted, Limits, LimitState, QueueHealth, Queues, QueueState, Refusal
-from cqueue.core.types.settings import COUNT_MAX, RATE_MAX, LimitSettings, QueueSettings
+from cqueue.core.types.settings import COUNT_MAX, RATE_MAX, FairnessBy, LimitSettings, QueueSettings
 from cqueue.web.auth.push_hosts import Forbidden, PushHosts
 from cqueue.web.http import request_body
 from cqueue.web.schemas import fields
@@ -187,6 +187,7 @@ _WEIGHTS: Final = _numbers_by(
     {"customer-7": 3},
 )
 _QUEUE: Final = Annotated[str, Meta(max_length=constants.QUEUE_CHARS_MAX, examples=["mail-dead"])]
+_FAIRNESS_BY: Final = Annotated[FairnessBy, Meta(examples=["time"])]
 _LABEL_NAMES: Final = {"minLength": 1, "maxLength": constants.LABEL_NAME_CHARS_MAX, "pattern": fields.PRINTABLE}
 
 
@@ -202,6 +203,7 @@ _OTHERS: Final = {
     "backoff": Setting("backoff", fields.BackoffBody, fields.BackoffAnswer, fields.backoff_of, fields.backoff_answer),
     "priorities": Setting("priorities", *_PRIORITIES),
     "fairness_weights": Setting("fairness_weights", *_WEIGHTS),
+    "fairness_by": Setting("fairness_by", _FAIRNESS_BY, _FAIRNESS_BY, _same, _same),
     "push_url": Setting("push_url", _Url, _Url, _same, _same),
     "push_secret": Setting("push_secret", _Secret, None, _same, _same),
     "dead_letter_queue": Setting("dead_letter_queue", _QUEUE, _QUEUE, _dead_letter_queue, _same),

@@ -127,6 +127,7 @@ ORDER_THEMES = [
     "fairness",
     "fairness types",
     "fairness fairness_weights",
+    "fairness fairness_by run_ms",
     "tags",
     "priority ageing_ms Options.delay_ms",
     "types",
@@ -190,7 +191,7 @@ THRESHOLDS = {
         OUTPUT_BYTES_MAX=100 OUTPUT_RUNS_MAX STEPS_MAX=5 KEY_MS=3000 KEYS_FORGOTTEN_MAX SESSION_KEYS_MAX
         OLDER_FAMILIES_MAX EARLY_CHILDREN_MAX EARLY_GAP_MS FAMILY_STUCK_MS=3000 QUEUES_MAX=3 SCHEDULES_MAX=2
         QUOTAS_MAX=2 UNIQUE_KEYS_MAX=3 CHILDREN_MAX=12 RUNNABLE_LIMITS_MAX GRAPH_IDS_MAX=5
-        OVERSIZED_WAITERS_MAX WOKEN_WAITERS_MAX SORTED_JOBS_MAX
+        OVERSIZED_WAITERS_MAX WOKEN_WAITERS_MAX SORTED_JOBS_MAX TIME_DEBT_MS_MAX=3000
     """,
     "structures.containers": "FEW_MAX OWN_MAX _PART_KEYS _PART_MAX=3 _RUN_MIN",
     "structures.fair_queue": "_CLOSED_ROWS_MAX",

@@ -1,0 +1,30 @@
+"""Charges runs to fairness keys, in a queue with `fairness_by="time"`. `QueueKeys` turns the charges into turns.
+
+A key pays the expected run time at each turn, so that a slow key cannot take all free slots at once, and pays the rest
+when the run ends. A key without ready jobs is forgotten with its debt. A job that no handler has begun is no run.
+
+Callers check the setting themselves, so that the jobs of other queues pay no call.
+"""
+
+from __future__ import annotations
+
+from cqueue.core.lifecycle.queue_limits import limits_reached
+from cqueue.core.state.queues import Queue
+from cqueue.core.state.state import State
+from cqueue.core.state.statistics import run_ms_of
+from cqueue.core.types.jobs import Job
+
+
+def charge(state: State, job: Job, reported_ms: int | None) -> None:
+    """Charge the run under a lease that is about to end. reported_ms: how long the handler ran, if that is known."""
+    queue = state.queues[job.queue]
+    keys = queue.as_fair().keys
+    if _is_bound_by_rate(state, queue, job):
+        keys.forgive(job.fairness_key)
+    else:
+        keys.charge(job.fairness_key, run_ms_of(job, state.now_ms, reported_ms))
+
+
+def _is_bound_by_rate(state: State, queue: Queue, job: Job) -> bool:
+    """Whether a consumer waits in vain while a rate holds back such jobs. The workers then have time to spare."""
+    return bool(queue.turned_away) and any(ends_ms for _, ends_ms in limits_reached(state, queue, job))
