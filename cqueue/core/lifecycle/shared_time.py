@@ -9,9 +9,11 @@ Callers check the setting themselves, so that the jobs of other queues pay no ca
 from __future__ import annotations
 
 from cqueue.core.lifecycle.queue_limits import limits_reached
+from cqueue.core.lifecycle.turns import limit_of, usage_of
 from cqueue.core.state.queues import Queue
 from cqueue.core.state.state import State
 from cqueue.core.state.statistics import run_ms_of
+from cqueue.core.structures.waiting_lines import LimitId
 from cqueue.core.types.jobs import Job
 
 
@@ -27,4 +29,18 @@ def charge(state: State, job: Job, reported_ms: int | None) -> None:
 
 def _is_bound_by_rate(state: State, queue: Queue, job: Job) -> bool:
     """Whether a consumer waits in vain while a rate holds back such jobs. The workers then have time to spare."""
-    return bool(queue.turned_away) and any(ends_ms for _, ends_ms in limits_reached(state, queue, job))
+    if not queue.turned_away:
+        return False
+    if any(ends_ms for _, ends_ms in limits_reached(state, queue, job)):
+        return True
+    return _has_few_tokens(state, (queue.name, "")) or _has_few_tokens(state, limit_of(job)[0])
+
+
+def _has_few_tokens(state: State, limit: LimitId) -> bool:
+    """Whether a token bucket is at most half full. Even a saturated rate has a token just before each delivery."""
+    max_in_progress, _, bucket, _ = usage_of(state, limit)
+    if bucket is None:
+        return False
+    # A burst of one is full at that moment. That counts, unless the consumer may be waiting for a lease to end.
+    few = max(bucket.burst // 2, 0 if max_in_progress else 1)
+    return bucket.room(state.now_ms) <= few

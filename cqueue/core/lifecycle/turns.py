@@ -52,7 +52,8 @@ class _Usage(NamedTuple):
         return max(bucket.has_ms(reserved + weight) if bucket else 0, budget.opens_ms if budget else 0)
 
 
-def _usage(state: State, limit: LimitId) -> _Usage:
+def usage_of(state: State, limit: LimitId) -> _Usage:
+    """The state of a limit. One that does not exist limits nothing."""
     name, key = limit
     if not name and (shared := state.shared_limits.defined.get(key)):
         return _Usage(shared.settings.max_in_progress, shared.in_use, shared.bucket, shared.budget)
@@ -87,7 +88,7 @@ def load_timers(state: State) -> None:
 
 def _advance(state: State, limit: LimitId) -> None:
     """End the turns whose time is over, call the waiters whose units are free, and set the line's timer."""
-    lines, line, usage = state.lines, state.lines.by_limit[limit], _usage(state, limit)
+    lines, line, usage = state.lines, state.lines.by_limit[limit], usage_of(state, limit)
     for waiter in [waiter for waiter, (_, ends_ms) in line.called.items() if ends_ms <= state.now_ms]:
         _miss(state, limit, waiter)
     for waiter in [waiter for waiter, until_ms in line.standing_by.items() if until_ms <= state.now_ms]:
@@ -134,7 +135,7 @@ def _fits_remainder(state: State, limit: LimitId, light: Waiter) -> bool:
     line = state.lines.by_limit[limit]
     if line.called:
         return False
-    (selector, weight), (first, heavy), usage = light, next(iter(line.waiting)), _usage(state, limit)
+    (selector, weight), (first, heavy), usage = light, next(iter(line.waiting)), usage_of(state, limit)
     if selector != first or not weight < heavy < usage.max_in_progress < usage.in_use + heavy:
         return False
     is_spare = _lighter_units(state, limit, heavy) + weight <= usage.max_in_progress % heavy
@@ -162,7 +163,7 @@ def _join(state: State, limit: LimitId, waiter: Waiter) -> None:
 def _leave(state: State, limit: LimitId, waiter: Waiter) -> None:
     """End the turn of a waiter."""
     if state.lines.second_turn(limit, waiter):
-        line, usage = state.lines.by_limit[limit], _usage(state, limit)
+        line, usage = state.lines.by_limit[limit], usage_of(state, limit)
         reserved = sum([weight for _, weight in line.called])
         is_whole = 0 < usage.max_in_progress <= reserved or (usage.bucket and usage.bucket.burst <= reserved)
         called_ms, _ = line.called[waiter]
@@ -292,7 +293,7 @@ class Visit:
         state, waiter, line = self._state, (self._selector, weight), self._state.lines.by_limit.get(limit)
         if line is None and limit[0]:
             return True  # queues and limit keys without room hide their jobs
-        usage = _usage(state, limit)
+        usage = usage_of(state, limit)
         if line is None or waiter not in line:
             if usage.opens_ms(weight, line.units if line else 0, had_turn=limit in self._had_turn) <= state.now_ms:
                 return True
@@ -395,5 +396,5 @@ class Visit:
             # A second turn for a job of another weight may be kept, and until its end the consumer gets no other place.
             missed = self._state.lines.missed.get(self._selector)
             has_second = missed is not None and missed.back_ms > 0 and missed.limit == limit
-            return has_second and _usage(self._state, limit).opens_ms(weight, line.units) > self._state.now_ms
+            return has_second and usage_of(self._state, limit).opens_ms(weight, line.units) > self._state.now_ms
         return waiter in line.waiting or not _fits_remainder(self._state, limit, waiter)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from cqueue.core.types import constants
-from cqueue.simulation.model import rate_limits
+from cqueue.simulation.model import rate_limits, turns
 from cqueue.simulation.model.jobs import Record, fairness_key
 from cqueue.simulation.model.state import TICKS_PER_MS, State
 
@@ -13,7 +13,7 @@ def charge(state: State, job: Record, reported_ms: int | None) -> None:
     queue, key = state.queue(job["queue"]), fairness_key(job)
     if queue["fairness_by"] != "time" or job["status"] != "IN_PROGRESS":
         return
-    if queue["turned_away"] and any(dict(rate_limits.reasons(state, job)).values()):
+    if queue["turned_away"] and is_at_a_rate(state, job):
         queue.update(served=max(queue["served"], queue["debts_end"]), paces=rate_limits.without(queue["paces"], key))
         return
     held_ms = min(state.now_ms - job["started_ms"], constants.TIME_DEBT_MS_MAX)
@@ -31,3 +31,15 @@ def charge(state: State, job: Record, reported_ms: int | None) -> None:
         turn = queue["served"] + min(debt, constants.TIME_DEBT_MS_MAX * TICKS_PER_MS)
         queue.update(joined=queue["joined"] + 1, debts_end=max(queue["debts_end"], turn))
         queue["turns"] = {**queue["turns"], key: (turn, queue["joined"])}
+
+
+def is_at_a_rate(state: State, job: Record) -> bool:
+    """Whether a limit of the job is closed for a time, or has hardly any tokens."""
+    for limit_id, _ in turns.limits_of(job):
+        limit = turns.settings_of(state, limit_id)
+        if limit and limit["rate_milli"]:
+            tokens = rate_limits.shared_tokens(limit, state.now_ms) // 1
+            is_half_empty = 2 * tokens <= rate_limits.size(limit["rate_milli"], limit["rate_burst"])
+            if is_half_empty or (tokens == 1 and not limit["max_in_progress"]):
+                return True
+    return any(dict(rate_limits.reasons(state, job)).values())

@@ -53,20 +53,21 @@ def test_a_key_that_is_alone_gets_all_slots_and_owes_only_its_last_runs(queue):
 
 
 @pytest.mark.parametrize("keys", [{}, {"limit": "api"}, {"shared": "api"}])
-def test_keys_share_jobs_while_a_rate_is_the_bottleneck(queue, keys):
-    queue.set_queue(fairness_by="time", rate_milli=0 if keys else 3_000, key_rate_milli=3_000)
-    queue.perform(ops.SetLimit("api", LimitSettings(rate_milli=3_000)))
+@pytest.mark.parametrize("rate_milli", [1_000, 3_000])
+def test_keys_share_jobs_while_a_rate_is_the_bottleneck(queue, keys, rate_milli):
+    queue.set_queue(fairness_by="time", rate_milli=0 if keys else rate_milli, key_rate_milli=rate_milli)
+    queue.perform(ops.SetLimit("api", LimitSettings(rate_milli=rate_milli)))
     add(queue, "slow", 100, **keys)
     add(queue, "fast", 100, **keys)
     started = work(queue, 8, 30)
     assert started["slow"] == pytest.approx(started["fast"], rel=0.15)
 
 
-def test_a_rate_that_is_not_reached_changes_nothing(queue):
-    queue.set_queue(fairness_by="time", rate_milli=100_000)
+def test_keys_share_the_time_of_a_concurrency_limit_beside_a_generous_rate(queue):
+    queue.set_queue(fairness_by="time", rate_milli=100_000, max_in_progress=2)
     add(queue, "slow", 100)
     add(queue, "fast", 400)
-    started = work(queue, 2, 20)
+    started = work(queue, 8, 20)
     assert started["fast"] > 15 * started["slow"]
 
 
