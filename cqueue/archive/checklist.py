@@ -40,6 +40,7 @@ from cqueue.core.types import constants
 from cqueue.core.types.jobs import CANCELLED, CONCLUDED, DEAD, FINISHED, IN_PROGRESS, TRANSIENT, Job
 from cqueue.core.types.log_entry import UnreadableEntry
 from cqueue.core.types.operations import AnswerStep
+from cqueue.core.types.settings import QueueSettings
 from cqueue.raft.raft_log import Entry
 from cqueue.raft.stored_log import StoredLog
 from cqueue.replica.bugs import EntryFailed, apply_all, describe_left_out, operations_in
@@ -347,6 +348,11 @@ def _pauses(found: Aftermath) -> Iterator[str]:
     then = found.then
     paused = {name for name, queue in then.queues.items() if queue.settings.paused}
     commands = [["pause", name] for name, settings in found.queues.items() if settings.paused and name not in paused]
+    for name, later in found.queues.items():
+        restored = then.queues[name].settings if name in then.queues else DEFAULTS
+        commands += [
+            ["pause", name, "--limit-key", key] for key in sorted(_paused_keys(later) - _paused_keys(restored))
+        ]
     active = {each.name for each in then.schedules if not each.paused}
     commands += [
         ["schedule", "pause", name] for name, each in found.schedules.items() if each.paused and name in active
@@ -354,6 +360,10 @@ def _pauses(found: Aftermath) -> Iterator[str]:
     if commands:
         yield "- Pauses: these pauses began later, and are undone. Repeat those that you still need:"
         yield from (f"    {shlex.join(['cqueue', *words])}" for words in commands)
+
+
+def _paused_keys(settings: QueueSettings) -> set[str]:
+    return {key for key, override in settings.key_overrides.items() if override.paused}
 
 
 def _settings(found: Aftermath) -> Iterator[str]:

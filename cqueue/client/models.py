@@ -223,6 +223,7 @@ class Explanation(Struct, frozen=True):
     busy_with: with the reason `workers_busy`, the type of jobs that holds at least half of the workers' slots.
     failing_child: of the children and later descendants for which the job waits, the one in the worst trouble.
     reason: `answer` or `step_retry` if a job that is `asleep` certainly waits for that, as in `Job.reason`.
+    busy_limit_key, busy_fairness_key: the keys of other jobs of the queue that hold most of the slots that it needs.
     """
 
     id: int
@@ -241,6 +242,8 @@ class Explanation(Struct, frozen=True):
     busy_with: str | None = None
     failing_child: FailingChild | None = None
     reason: str | None = None
+    busy_limit_key: str | None = None
+    busy_fairness_key: str | None = None
 
 
 class Node(Struct, frozen=True):
@@ -335,6 +338,49 @@ class QueuePage(Struct, frozen=True):
 
     queues: tuple[Queue, ...]
     next: str | None
+
+
+class Key(Struct, frozen=True):
+    """The jobs of a queue that have one limit key or fairness key.
+
+    kinds: whether the jobs have the key as their `limit_key`, their `fairness_key`, or both.
+    in_progress, queued: the numbers of running and of ready jobs.
+    failing: the number of unfinished jobs whose last try has failed.
+    oldest_age_seconds: how long the longest-waiting job has been QUEUED.
+    paused, max_in_progress, rate_per_second: see `KeyOverride`.
+    """
+
+    key: str
+    kinds: tuple[Literal["limit_key", "fairness_key"], ...]
+    in_progress: int
+    queued: int
+    failing: int
+    oldest_age_seconds: float | None = None
+    paused: bool = False
+    max_in_progress: int | None = None
+    rate_per_second: float | None = None
+
+
+class Keys(Struct, frozen=True):
+    """The busiest keys of a queue, and all its limit keys with a pause or limits of their own.
+
+    is_partial: only some jobs were examined, so keys may be missing, and figures other than `queued` may be too low.
+    """
+
+    keys: tuple[Key, ...]
+    is_partial: bool
+
+
+class KeyOverride(Struct, frozen=True):
+    """What an operator has set for one limit key of a queue.
+
+    max_in_progress, rate_per_second: the key's own limits, if it has any. They replace the queue's; 0 means no limit.
+    """
+
+    limit_key: str
+    paused: bool
+    max_in_progress: int | None = None
+    rate_per_second: float | None = None
 
 
 class Limit(Struct, frozen=True):

@@ -17,7 +17,7 @@ from cqueue.client.codecs import CodecOption, Codecs
 from cqueue.client.job_fields import JobOptions
 from cqueue.client.models import Enqueued
 from cqueue.client.requests import cluster as members
-from cqueue.client.requests import erasure, jobs, queries, queues
+from cqueue.client.requests import erasure, jobs, keys, queries, queues
 from cqueue.client.requests.request import Request, Seconds
 from cqueue.client.transport.credentials import Tls, hidden
 from cqueue.client.transport.retry import ANSWER_S_DEFAULT, TIMEOUT_S_DEFAULT, RetryPolicy
@@ -168,6 +168,10 @@ class Operations(StreamOperations):
     resume_queue = operation(queues.resume_queue)
     purge_queue = operation(queues.purge_queue)
     redrive_queue = operation(queues.redrive_queue)
+    list_keys = operation(keys.list_keys)
+    pause_key = operation(keys.pause_key)
+    resume_key = operation(keys.resume_key)
+    set_key_limits = operation(keys.set_key_limits)
     set_limit = operation(queues.set_limit)
     get_limit = operation(queues.get_limit)
     list_limits = operation(queues.list_limits)

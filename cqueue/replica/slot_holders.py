@@ -1,4 +1,4 @@
-"""Finds the type of jobs that holds the slots of busy workers, for `explain` and the status."""
+"""Finds the type and the keys of the jobs that hold the slots of busy workers, for `explain` and the status."""
 
 from __future__ import annotations
 
@@ -7,9 +7,11 @@ from collections.abc import Collection, Iterator
 from itertools import islice
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
 from cqueue.core.state.state import State
-from cqueue.core.types.jobs import QUEUED
-from cqueue.core.types.results import Finding
+from cqueue.core.types.jobs import QUEUED, Job
+from cqueue.core.types.results import Explanation, Finding
 from cqueue.replica.roster import Roster, Worker
 
 LEASES_MAX: Final = 1_000
@@ -29,12 +31,34 @@ class Holder(NamedTuple):
     is_failing: bool
 
 
-def holder_of(state: State, workers: Collection[Worker]) -> Holder | None:
-    """The type that holds the slots of these workers; None if no type does, or if half of their slots are free."""
+def running_at(state: State, workers: Collection[Worker]) -> list[Job]:
+    """The jobs that these workers hold, among the oldest leases of their queues."""
     names = {each.record.consumer for each in workers}
     queues = filter(None, map(state.queues.get, sorted({name for each in workers for name in each.wish.queues})))
     leased = state.jobs.some(list(islice((job_id for queue in queues for job_id in queue.leased), LEASES_MAX)))
-    jobs = [job for job in leased if job.consumer in names]
+    return [job for job in leased if job.consumer in names]
+
+
+def running_in(state: State, queue: str) -> list[Job]:
+    """The jobs with the oldest leases of a queue."""
+    return state.jobs.some(list(islice(state.queues[queue].leased, LEASES_MAX)))
+
+
+def with_busy_keys(found: Explanation, job: Job, running: list[Job]) -> Explanation:
+    """Name the keys that most of the running jobs have, except the job's own keys, and those of other queues."""
+    neighbours = [each for each in running if each.queue == job.queue]
+
+    def majority(keys: list[str], own: str) -> str:
+        return next((key for key, held in Counter(keys).items() if 2 * held > len(running) and key != own), "")
+
+    limit_key = majority([each.limit_key for each in neighbours], job.limit_key)
+    fairness_key = majority([each.fairness_key for each in neighbours], job.fairness_key)
+    return replace(found, busy_limit_key=limit_key, busy_fairness_key=fairness_key)
+
+
+def holder_of(state: State, workers: Collection[Worker]) -> Holder | None:
+    """The type that holds the slots of these workers; None if no type does, or if half of their slots are free."""
+    jobs = running_at(state, workers)
     if not jobs or 2 * sum([each.record.busy for each in workers]) < sum([each.record.slots for each in workers]):
         return None
     [((queue, kind), held)] = Counter([(job.queue, job.type) for job in jobs]).most_common(1)

@@ -45,11 +45,16 @@ class _Drain:
         return result
 
     def produce(self, rng: Random) -> list[int]:
-        """Stop the schedules, and add the last jobs. Returns the ids of those that have to succeed."""
+        """Stop the schedules, resume the keys, and add the last jobs. Returns the ids of those that must succeed."""
         state = self.machine.state
         operations: list[ops.Operation] = [
             *(ops.ChangeSchedule(schedule.name, "drop") for schedule in state.schedules),
             *(ops.DropQuota(pattern) for pattern in state.accounts.quotas if ops.reaches((pattern,), PARTS)),
+            *(
+                ops.SetQueue(name, key_change=ops.KeyChange(key, paused=False))
+                for name, queue in state.queues.items()
+                for key in queue.settings.key_overrides
+            ),
             ops.SetBounds(constants.JOBS_MAX_DEFAULT, constants.BYTES_MAX_DEFAULT),
             ops.SetQuota("team-*", QUOTA_BYTES),
             ops.SetQueue("prompts", max_in_progress=1),

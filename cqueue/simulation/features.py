@@ -17,7 +17,7 @@ FEATURES: Final = (
     "SetQueue.fairness_weights",
     "SetQueue.fairness_by",
     "SetQueue.ageing_ms",
-    "GroupKeys.limit",
+    "GroupKeys.limit SetQueue.key_change",
     "GroupKeys.shared GroupKeys.weight SetLimit DropLimit",
     "SetQueue.max_in_progress SetQueue.rate_milli",
     "Options.cost SetQueue.cost_milli SetQueue.key_cost_milli Conclusion.used",

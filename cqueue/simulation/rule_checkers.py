@@ -29,7 +29,7 @@ from cqueue.core.types.operations import (
     Update,
 )
 from cqueue.core.types.results import Dequeued, Result
-from cqueue.core.types.settings import QueueSettings
+from cqueue.core.types.settings import NO_OVERRIDE, QueueSettings
 from cqueue.node import cron
 
 TAG = "schedule"
@@ -322,6 +322,8 @@ class Policies:
     def _limits(self, machine: StateMachine, leased: list[Job], new: list[Job]) -> Iterator[str]:
         held = Counter(whose for job in leased for whose in _all_of(job))
         for job in new:
+            if machine.state.queues[job.queue].settings.key_overrides.get(job.limit_key, NO_OVERRIDE).paused:
+                yield f"job {job.id} was delivered although its limit key is paused"
             for whose in _all_of(job):
                 most, rate_milli, burst = _limits_of(machine.state.queues[job.queue].settings, whose)
                 if 0 < most < held[whose]:
@@ -429,4 +431,9 @@ def _limits_of(settings: QueueSettings, whose: Whose) -> tuple[int, int, int]:
         most, rate_milli, burst = settings.max_in_progress, settings.rate_milli, settings.rate_burst
     else:
         most, rate_milli, burst = settings.key_max_in_progress, settings.key_rate_milli, settings.key_rate_burst
+        own = settings.key_overrides.get(whose[1], NO_OVERRIDE).limits
+        if own.max_in_progress is not None:
+            most = own.max_in_progress
+        if own.rate_milli is not None:
+            rate_milli, burst = own.rate_milli, 0
     return most, rate_milli, burst or max(1, rate_milli // 1_000)

@@ -40,7 +40,7 @@ from cqueue.core.types.operations import (
 )
 from cqueue.core.types.queries import Query
 from cqueue.core.types.results import Dequeued, Done, Enqueued, Page, Result, Settled
-from cqueue.core.types.settings import LimitSettings
+from cqueue.core.types.settings import KeyLimits, LimitSettings
 from cqueue.core.types.tag_hashes import hashes_of
 from cqueue.node import ipc
 from cqueue.simulation.cluster import Cluster
@@ -606,8 +606,8 @@ class OperationGenerator:
             return SetQueue(self._paused[0], paused=True)
         if self._with_children and self._chance(0.25):
             return self._cost_limit()
-        if self._with_children and self._chance(0.2):
-            return SetQueue(self._queue(), fairness_by=rng.choice(("jobs", "time", "time")))
+        if self._with_children and self._chance(0.25):
+            return self._of_keys()
         return rng.choice(
             (
                 SetQueue(self._queue(), max_attempts=rng.choice((1, 5)), lease_ms=rng.choice((1_000, 3_000))),
@@ -634,6 +634,15 @@ class OperationGenerator:
                 ops.ChangeSchedule(rng.choice(SCHEDULES), rng.choice(VERBS)),
             )
         )
+
+    def _of_keys(self) -> SetQueue:
+        """Change what the fairness keys share, or pause, resume or limit one limit key."""
+        rng = self._rng
+        if self._chance(0.5):
+            return SetQueue(self._queue(), fairness_by=rng.choice(("jobs", "time", "time")))
+        limits = KeyLimits(rng.choice((None, 0, 1)), rng.choice((None, 0, 2_000)))
+        change = ops.KeyChange(rng.choice(("smtp", "ftp")), rng.choice((None, True, False)), rng.choice((None, limits)))
+        return SetQueue(self._queue(), key_change=change)
 
     def _set_dead_letter_queue(self) -> SetQueue:
         """Let jobs move to another queue after few attempts, whose late conclusions may still count."""

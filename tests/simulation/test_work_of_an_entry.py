@@ -38,6 +38,8 @@ SETTINGS: Final[dict[str, Any]] = {
     **dict.fromkeys(("max_attempts", "max_depth", "retention_jobs", "max_in_progress", "push_concurrency"), 2),
     **dict.fromkeys(("rate_milli", "rate_burst", "key_max_in_progress", "key_rate_milli", "key_rate_burst"), 2),
     "max_steps_bytes": 1_000,
+    "fairness_by": "time",
+    "key_change": ops.KeyChange("smtp", paused=True),
     **dict.fromkeys(("cost_milli", "cost_burst", "key_cost_milli", "key_cost_burst", "output_retention_ms"), 2_000),
     "backoff": Backoff("fixed", 5, 5, 0),
     "dead_letter_queue": "dead",

@@ -321,7 +321,7 @@ def explain(nodes: NodeOptions, ids: list[int], freshness: Any, *, as_json: bool
     with connect(nodes) as client:
         found = [client.run(with_body(queries.explain(job_id, **freshness))) for job_id in ids]
         # Fetch the jobs whose explanation names their type, queue, key, limit or failing step.
-        needs_job = {*READY, "order", "asleep", "children"}
+        needs_job = {*READY, "order", "key_paused", "asleep", "children"}
         named = [] if as_json else [each.id for _, each in found if needs_job & set(each.reasons)]
         jobs = {job_id: client.run(queries.get(job_id, **freshness)) for job_id in named}
     rows = ((each.id, _state_of(each), _why_of(each, jobs.get(each.id)), each.until) for _, each in found)

@@ -50,12 +50,21 @@ def diagnose(state: State, reach: Reach | None, now_ms: int) -> Diagnosis:
         if job and (detail := state.why_spawn_waits(job)) and reaches(reach, job.queue)
     ]
     findings += _deleted_early(state, reach, now_ms)
+    findings += _paused_keys(queues)
     for name in state.unread_answers.by_queue:
         if reaches(reach, name):
             findings += _unread(state, name, now_ms)
     health = [_health(state, queue, now_ms, visits, takes_dead_letters=queue.name in letters) for queue in queues]
     error_bytes = {name: taken for name, taken in _error_bytes(state).items() if reaches(reach, name)}
     return Diagnosis(now_ms, state.now_ms // MINUTE_MS, health, findings, state.jobs.marked(), error_bytes)
+
+
+def _paused_keys(queues: list[Queue]) -> Iterator[Finding]:
+    """The first limit keys that operators have paused in each queue, also if these keys have no jobs now."""
+    for queue in queues:
+        if overrides := queue.settings.key_overrides:
+            paused = (key for key, override in overrides.items() if override.paused)
+            yield from (Finding("key_paused", queue.name, detail=key) for key in islice(paused, NAMED_MAX))
 
 
 def _deleted_early(state: State, reach: Reach | None, now_ms: int) -> Iterator[Finding]:

@@ -31,6 +31,7 @@ from cqueue.core.types.jobs import (
 )
 from cqueue.core.types.operations import Reach, reaches
 from cqueue.core.types.results import Explanation
+from cqueue.core.types.settings import NO_OVERRIDE
 
 HOLDERS_MAX: Final = 10
 """How many of the jobs that use up a limit an explanation names."""
@@ -68,10 +69,9 @@ def explain(state: State, job: Job, reach: Reach | None = None) -> Explanation:
         for reason, passes_ms in list(limits_reached(state, queue, job)) or _turns_of_others(state, job):
             reasons.append(reason)
             until_ms = max(until_ms, passes_ms)
-    if job.status not in FINISHED and job.status != IN_PROGRESS and 0 < expires_ms(state, job) <= until_ms:
+    if job.status in WAITING and 0 < expires_ms(state, job) <= until_ms:
         reasons.append("expires_first")
-    if state.is_paused(queue) and job.status not in FINISHED and job.status != IN_PROGRESS:
-        reasons.append("queue_paused")
+    reasons += _pauses_of(state, queue, job)
     shared = job.shared_limit if job.status not in FINISHED else ""
     unset = "" if shared in state.shared_limits.defined else shared
     explanation = Explanation(job.status, reasons, until_ms, ahead, waits_for, unset, attended_ms)
@@ -79,6 +79,16 @@ def explain(state: State, job: Job, reach: Reach | None = None) -> Explanation:
     explanation = replace(explanation, reason=kind_of_wait(job)) if job.status == SCHEDULED else explanation
     explanation = replace(explanation, parked=job.parking.reason) if job.parking else explanation
     return _with_children(state, job, explanation, reach) if job.has_steps else explanation
+
+
+def _pauses_of(state: State, queue: Queue, job: Job) -> list[str]:
+    """The pauses that hold back a waiting job. The paused key of a ready job is among its limits instead."""
+    reasons = []
+    if job.status in {SCHEDULED, BLOCKED} and queue.settings.key_overrides.get(job.limit_key, NO_OVERRIDE).paused:
+        reasons.append("key_paused")
+    if job.status in WAITING and state.is_paused(queue):
+        reasons.append("queue_paused")
+    return reasons
 
 
 def _turns_of_others(state: State, job: Job) -> list[tuple[str, int]]:

@@ -15,12 +15,14 @@ from cqueue.core.state.queues import Queue
 from cqueue.core.state.state import State
 from cqueue.core.structures.budgets import resumed
 from cqueue.core.structures.fair_queue import FairQueue
+from cqueue.core.structures.limiters import KeyLimiter
 from cqueue.core.types import constants
 from cqueue.core.types.id_ranges import TIMED_TOKENS
 from cqueue.core.types.operations import (
     DropLimit,
     DropQueue,
     DropQuota,
+    KeyChange,
     NotePush,
     ResumeLimit,
     SetBounds,
@@ -29,7 +31,7 @@ from cqueue.core.types.operations import (
     SetQuota,
 )
 from cqueue.core.types.results import Accepted, LimitState, QueueState, Refusal
-from cqueue.core.types.settings import PushNote
+from cqueue.core.types.settings import NO_OVERRIDE, KeyOverride, PushNote
 
 
 def set_queue(state: State, operation: SetQueue) -> QueueState | Refusal:
@@ -39,6 +41,7 @@ def set_queue(state: State, operation: SetQueue) -> QueueState | Refusal:
         return Refusal("queue_not_found", f"there is no queue {name}")
     refusal = None if name in state.queues else check_queues(state, [name], operation.reach)
     refusal = refusal or _check_circle(state, name, operation.dead_letter_queue or "")
+    refusal = refusal or _check_overrides(state, name, operation.key_change)
     if refusal is None and operation.labels is not None:
         labels = _add_labels(state, name, operation.labels)
         if isinstance(labels, Refusal):
@@ -47,7 +50,10 @@ def set_queue(state: State, operation: SetQueue) -> QueueState | Refusal:
             operation = replace(operation, labels=labels)
     if refusal is not None:
         return refusal
-    queue = state.queue_of(name)
+    return _change_queue(state, state.queue_of(name), operation)
+
+
+def _change_queue(state: State, queue: Queue, operation: SetQueue) -> QueueState:
     before = queue.settings
     if operation.fairness_by == "time":
         queue.as_fair()
@@ -63,6 +69,8 @@ def set_queue(state: State, operation: SetQueue) -> QueueState | Refusal:
     rollouts.change_key_limits(state, queue, before)
     if operation.paused is False and state.rules.resume_ends_throttling:
         _end_throttling(state, queue)
+    if operation.key_change is not None:
+        _change_key(state, queue, operation.key_change)
     state.settings_changed(queue)
     if not queue.settings.paused:
         # Jobs may have been held back by the previous settings.
@@ -71,6 +79,42 @@ def set_queue(state: State, operation: SetQueue) -> QueueState | Refusal:
     if queue.is_forgettable:
         delete_queue(state, queue)
     return shown
+
+
+def _overrides_after(queue: Queue, change: KeyChange) -> dict[str, KeyOverride]:
+    overrides = dict(queue.settings.key_overrides)
+    before = overrides.pop(change.limit_key, NO_OVERRIDE)
+    paused = before.paused if change.paused is None else change.paused
+    after = KeyOverride(paused, change.limits or before.limits)
+    if after != NO_OVERRIDE:
+        overrides[change.limit_key] = after
+    return overrides
+
+
+def _check_overrides(state: State, name: str, change: KeyChange | None) -> Refusal | None:
+    most = constants.KEY_OVERRIDES_MAX
+    if change is None or name not in state.queues or len(_overrides_after(state.queues[name], change)) <= most:
+        return None
+    what = f"the queue {name} has {most} limit keys with a pause or limits of their own"
+    return Refusal("too_many_limits", f"{what}: resume a key, or remove its limits")
+
+
+def _change_key(state: State, queue: Queue, change: KeyChange) -> None:
+    """Pause, resume or limit one limit key. A resume also ends the key's throttling."""
+    key, is_resume = change.limit_key, change.paused is False
+    queue.settings = replace(queue.settings, key_overrides=_overrides_after(queue, change))
+
+    def adopt(limiter: KeyLimiter) -> None:
+        limiter.override = queue.settings.key_overrides.get(key, NO_OVERRIDE)
+        limiter.refresh(queue.settings, state.now_ms)
+        if is_resume:
+            limiter.resume(state.now_ms)
+
+    if isinstance(queue.ready, FairQueue):
+        queue.ready.change(queue.settings)
+        update_key(state, queue, key, adopt)
+    if is_resume:
+        _wake_throttled(state, [job_id for job_id in queue.demand.throttled if state.jobs[job_id].limit_key == key])
 
 
 def _end_throttling(state: State, queue: Queue) -> None:

@@ -592,12 +592,17 @@ def conclude_all(state: State, jobs: list[Job], items: list[Conclusion]) -> None
         if queue.is_limited:
             state.mark_open(queue)
         if isinstance(queue.ready, FairQueue):
-            for job in state.jobs.some(concluded):
-                if queue.settings.fairness_by == "time":
-                    shared_time.charge(state, job, state.ran_now.get(job.id))
-                if job.group_keys is not None:
-                    queue_limits.release(state, queue, job.group_keys)
+            _release_keys(state, queue, of_queue)
         retention.keep_newest(state, queue, len(concluded))
+
+
+def _release_keys(state: State, queue: Queue, jobs: list[Job]) -> None:
+    """Charge the runs of concluded jobs to their fairness keys, and free their shares of limits."""
+    for job in jobs:
+        if queue.settings.fairness_by == "time":
+            shared_time.charge(state, job, state.ran_now.get(job.id))
+        if job.group_keys is not None:
+            queue_limits.release(state, queue, job.group_keys)
 
 
 def _conclude_details(state: State, jobs: list[Job]) -> None:

@@ -28,6 +28,7 @@ from cqueue.core.structures.waiting_lines import LimitId, MissedTurn, Selector, 
 from cqueue.core.types import constants
 from cqueue.core.types.jobs import IN_PROGRESS, Job, shared_key
 from cqueue.core.types.operations import Dequeue
+from cqueue.core.types.settings import NO_OVERRIDE
 
 
 class _Usage(NamedTuple):
@@ -64,8 +65,8 @@ def usage_of(state: State, limit: LimitId) -> _Usage:
         return _Usage(queue.settings.max_in_progress, queue.counts[IN_PROGRESS], queue.bucket, queue.budget)
     limiter = queue.limiter_of(key)
     if limiter is None or limiter.is_idle:  # an idle limiter may have outdated settings
-        limiter = KeyLimiter(key, queue.settings)
-    return _Usage(limiter.settings.key_max_in_progress, limiter.held, limiter.bucket, limiter.budget)
+        limiter = KeyLimiter(key, queue.settings, override=queue.settings.key_overrides.get(key, NO_OVERRIDE))
+    return _Usage(limiter.held_max, limiter.held, limiter.bucket, limiter.budget)
 
 
 def limit_of(job: Job) -> tuple[LimitId, int]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import islice
 from typing import Any, cast
 
 from cqueue.core.state.queues import Queue
@@ -70,6 +71,20 @@ def estimate_wanted(queue: Queue, operation: Dequeue, look_max: int) -> int:
     if search is None or all(each.is_complete_after(search, look_max) for each in _searches(queue)):
         return count_wanted(queue, operation, look_max)
     return look_max
+
+
+def count_of_paused_keys(queue: Queue, operation: Dequeue, look_max: int) -> int:
+    """How many of the jobs that `estimate_wanted` counts have a paused limit key. A search may find too few."""
+    paused = [limiter for limiter in queue.overridden() if limiter.override.paused]
+    if not paused:
+        return 0
+    types, search = types_of(queue, operation), search_of(queue, operation)
+    if search is None:
+        return sum([jobs for each in paused for kind, jobs in each.ready.items() if types is None or kind in types])
+    if not all(each.is_complete_after(search, 0) for each in _searches(queue)):
+        return 0
+    rows = (row for alike in queue.as_fair().found_by(search) for row in alike.rows.values())
+    return sum([len(row) for row in islice(rows, look_max) if row.limiter and row.limiter.override.paused])
 
 
 def is_prepared(queue: Queue, operation: Dequeue) -> bool:

@@ -263,6 +263,10 @@ class Queue:
         """The limiter for a value of `Job.limiter_key`, if the queue has one."""
         return self.ready.keys.limiters.get(key) if isinstance(self.ready, FairQueue) else None
 
+    def overridden(self) -> list[KeyLimiter]:
+        """The limiters of the limit keys that have an override and ready jobs."""
+        return [each for each in map(self.limiter_of, self.settings.key_overrides) if each is not None and each.waiting]
+
     def turn_minutes(self, minutes: int) -> None:
         """Advance the window of `recent` event counts after `minutes` of log time have passed."""
         totals = dict(self.totals)

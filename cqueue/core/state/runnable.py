@@ -16,12 +16,13 @@ from msgspec.structs import replace
 
 from cqueue.core.state.queues import Queue
 from cqueue.core.state.state import State
-from cqueue.core.structures.budgets import Budget, budget_for
+from cqueue.core.structures.budgets import Budget
 from cqueue.core.structures.demand import SLOT_MS
 from cqueue.core.structures.fair_queue import FairQueue
-from cqueue.core.structures.limiters import ROOM_MAX, SharedLimit, TokenBucket
+from cqueue.core.structures.limiters import ROOM_MAX, KeyLimiter, SharedLimit, TokenBucket
 from cqueue.core.types import constants
 from cqueue.core.types.jobs import IN_PROGRESS, QUEUED, SCHEDULED, TRANSIENT
+from cqueue.core.types.settings import NO_OVERRIDE, KeyOverride
 
 
 def count_runnable(state: State, queue: Queue, now_ms: int) -> int:
@@ -54,14 +55,22 @@ class _Minute:
 
     def held_by_keys(self) -> int:
         """How many ready jobs their limit keys hold back at least."""
-        settings, ready = self._queue.settings, self._queue.ready
+        ready = self._queue.ready
         if not isinstance(ready, FairQueue):
             return 0
-        rate_milli = settings.key_rate_milli
-        bucket = TokenBucket.full(rate_milli, settings.key_rate_burst, self._now_ms) if rate_milli else None
-        budget = budget_for(settings.key_cost_milli, settings.key_cost_burst, None, self._now_ms)
-        allowed = ready.keys.waiting_keys * self.starts(settings.key_max_in_progress, bucket, budget)
-        return max(ready.keys.waiting_jobs - allowed, 0)
+        special = self._queue.overridden()
+        starts = {each: self._starts_of_key(each) for each in {NO_OVERRIDE, *[limiter.override for limiter in special]}}
+        held = sum([max(limiter.waiting - starts[limiter.override], 0) for limiter in special])
+        other_jobs = ready.keys.waiting_jobs - sum([limiter.waiting for limiter in special])
+        other_keys = ready.keys.waiting_keys - len(special)
+        return held + max(other_jobs - other_keys * starts[NO_OVERRIDE], 0)
+
+    def _starts_of_key(self, override: KeyOverride) -> int:
+        """How many jobs of an unused limit key may start in the minute."""
+        if override.paused:
+            return 0
+        unused = KeyLimiter("", self._queue.settings, override=override)
+        return self.starts(unused.held_max, unused.bucket, unused.budget)
 
     def held_by_shared_limits(self) -> int:
         """How many ready and due jobs their shared limits hold back; 0 if the jobs name too many limits to visit."""

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from cqueue.core.memory.job_memory import GROUP_KEYS_BYTES, carried
 from cqueue.core.structures import containers
 from cqueue.core.structures.containers import Few, Sharded, SortedList, discard_id, few_of, ids_of
-from cqueue.core.structures.keyed_jobs import ROUND, KeyedJobs, QueueKeys, TypeQueue, What
+from cqueue.core.structures.keyed_jobs import ROUND, KeyedJobs, QueueKeys, TypeQueue, What, row_keys
 from cqueue.core.structures.limiters import KeyLimiter
 from cqueue.core.structures.ranking import UNKNOWN, Ageing, Rank, Ranking
 from cqueue.core.structures.ready_queue import ReadyJobs
@@ -389,6 +389,12 @@ class FairQueue:
             )
         rows = alike.rows.get(keys), alike.rows.get(replace(keys, late_ms=1))
         return plain + sum([row.ahead_of(*rank) for row in rows if row is not None])
+
+    def next_like(self, job: Job) -> Job | None:
+        """The next of the ready jobs with the type and the keys of `job`, unless that type has only a few jobs."""
+        alike = self.types.get(job.ready_type)
+        row = None if alike is None else alike.rows.get(row_keys(job.group_keys))
+        return None if row is None else self._jobs[int(row.best()[-1])]
 
     def ids(self, start: int = 0) -> Iterator[int]:
         """The ids of all jobs from `start` on, ascending."""

@@ -34,7 +34,7 @@ from cqueue.core.types import constants
 from cqueue.core.types.fast_fields import fast_fields
 from cqueue.core.types.jobs import GroupKeys, Job
 from cqueue.core.types.places import Place
-from cqueue.core.types.settings import KEY_LIMITS, QueueSettings, key_limits_of
+from cqueue.core.types.settings import KEY_LIMITS, NO_OVERRIDE, QueueSettings, key_limits_of
 
 ROUND: Final = 720_720
 """Virtual time between two turns of a key with weight 1. Divisible by 1 to 16."""
@@ -206,7 +206,9 @@ class QueueKeys:
         """The limiter of a limit key, created if necessary."""
         limiter = self.limiters.get(key)
         if limiter is None:
-            limiter = KeyLimiter(key, self.limits)
+            overrides = self.settings.key_overrides
+            override = overrides.get(key, NO_OVERRIDE) if overrides else NO_OVERRIDE
+            limiter = KeyLimiter(key, self.limits, override=override)
             self.limiters.put(key, limiter)
         return limiter
 
@@ -295,7 +297,8 @@ class QueueKeys:
         buckets, budgets = {key: (parts, at_ms) for key, parts, at_ms in turns.buckets}, dict(turns.budgets)
         outdated = self._outdated(turns)
         for key in buckets | budgets:
-            self.limiters.put(key, KeyLimiter(key, outdated.get(key, self.limits), buckets.get(key), budgets.get(key)))
+            settings, override = outdated.get(key, self.limits), self.settings.key_overrides.get(key, NO_OVERRIDE)
+            self.limiters.put(key, KeyLimiter(key, settings, buckets.get(key), budgets.get(key), override))
             self._busy[key] = None
 
     def keep_outdated(self, turns: Turns) -> None:

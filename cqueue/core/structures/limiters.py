@@ -16,7 +16,7 @@ from cqueue.core.structures.budgets import PARTS, Budget, budget_for, paused, re
 from cqueue.core.structures.containers import Sharded
 from cqueue.core.structures.timers import TimerWheel
 from cqueue.core.types.jobs import GroupKeys, shared_key
-from cqueue.core.types.settings import LimitSettings, QueueSettings
+from cqueue.core.types.settings import NO_OVERRIDE, KeyOverride, LimitSettings, QueueSettings
 
 if TYPE_CHECKING:
     from cqueue.core.structures.searches import PartKey, Tag
@@ -135,6 +135,8 @@ class KeyLimiter:
         planned_ms: the time for which the next `refresh` is scheduled.
         held_back: what was held back since the key closed.
         settings: the queue settings in use. An idle key gets newer settings on its next use; see `QueueKeys.update`.
+        override: what an operator has set for this key.
+        held_max: how many jobs may be leased, by the override or else the settings; 0: any number.
 
     Args:
         bucket, budget: from a snapshot. `bucket` has the parts and at_ms of a token bucket.
@@ -146,7 +148,9 @@ class KeyLimiter:
         "due_ms",
         "held",
         "held_back",
+        "held_max",
         "key",
+        "override",
         "planned_ms",
         "ready",
         "room",
@@ -155,13 +159,21 @@ class KeyLimiter:
     )
 
     def __init__(
-        self, key: str, settings: QueueSettings, bucket: tuple[int, int] | None = None, budget: Budget | None = None
+        self,
+        key: str,
+        settings: QueueSettings,
+        bucket: tuple[int, int] | None = None,
+        budget: Budget | None = None,
+        override: KeyOverride = NO_OVERRIDE,
     ) -> None:
         self.key = key
+        self.override = override
         self.held = self.planned_ms = self.waiting = 0
         self.ready: dict[str, int] = {}
         self.held_back: dict[HeldBack, None] = {}
-        self.bucket = bucket and TokenBucket(settings.key_rate_milli, settings.key_rate_burst, *bucket)
+        own_milli = override.limits.rate_milli
+        rate = (settings.key_rate_milli, settings.key_rate_burst) if own_milli is None else (own_milli, 0)
+        self.bucket = bucket and TokenBucket(*rate, *bucket)
         self.budget = budget
         self.refresh(settings, budget.at_ms if budget else self.bucket.at_ms if self.bucket else 0)
         if budget is not None and not budget.rate_milli and self.budget is not None and not self.budget.rate_milli:
@@ -184,7 +196,9 @@ class KeyLimiter:
 
     def reasons(self) -> Iterator[tuple[str, int]]:
         """Yield (reason, end time) for each limit that holds back the key's jobs; time 0 if a lease must end."""
-        if 0 < self.settings.key_max_in_progress <= self.held:
+        if self.override.paused:
+            yield "key_paused", 0
+        if 0 < self.held_max <= self.held:
             yield "key_in_progress_limit", 0
         if self.bucket is not None and self.bucket.next_ms():
             yield "key_rate_limit", self.bucket.next_ms()
@@ -230,7 +244,11 @@ class KeyLimiter:
 
     def refresh(self, settings: QueueSettings, now_ms: int) -> None:
         """Update the token bucket and the budget to `now_ms`, and apply the settings."""
+        own = self.override.limits
         rate_milli, burst = settings.key_rate_milli, settings.key_rate_burst
+        if own.rate_milli is not None:
+            rate_milli, burst = own.rate_milli, 0
+        self.held_max = settings.key_max_in_progress if own.max_in_progress is None else own.max_in_progress
         self.settings = settings
         self.budget = budget_for(settings.key_cost_milli, settings.key_cost_burst, self.budget, now_ms)
         if not rate_milli:
@@ -242,7 +260,7 @@ class KeyLimiter:
         self._update()
 
     def _update(self) -> None:
-        self.room = max((self.settings.key_max_in_progress or ROOM_MAX) - self.held, 0)
+        self.room = 0 if self.override.paused else max((self.held_max or ROOM_MAX) - self.held, 0)
         opens_ms = full_ms = 0
         if self.bucket is not None:
             self.room = min(self.room, self.bucket.parts // PARTS)

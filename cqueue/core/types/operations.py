@@ -17,11 +17,10 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Annotated, Literal
 
 from msgspec import Meta, Struct, defstruct
-from msgspec.structs import fields
 
 from cqueue.core.types import constants
 from cqueue.core.types.jobs import DEFAULT_QUEUE, Amount, Backoff, Cost, Job, Options
-from cqueue.core.types.settings import LimitSettings, PushState, QueueSettings, Weight
+from cqueue.core.types.settings import SETTABLE, KeyLimits, LimitSettings, PushState, Weight
 from cqueue.core.types.tag_hashes import TagHashes
 
 Reach = tuple[str, ...]
@@ -59,6 +58,14 @@ def _fits(pattern: str, name: str) -> bool:
 QueueName = Annotated[str, Meta(min_length=1)]
 
 
+class KeyChange(Struct, array_like=True, frozen=True):
+    """Pauses, resumes or limits one limit key; None keeps the current value."""
+
+    limit_key: Annotated[str, Meta(min_length=1)]
+    paused: bool | None = None
+    limits: KeyLimits | None = None
+
+
 if TYPE_CHECKING:
 
     class SetQueue(Struct, frozen=True):
@@ -72,11 +79,12 @@ if TYPE_CHECKING:
         dead_letter_queue: str | None
         must_exist: bool
         fairness_by: str | None
+        key_change: KeyChange | None
 
         def __init__(self, queue: str, **changes: object) -> None: ...
 
 else:
-    _SETTINGS = [(each.name, each.type | None, None) for each in fields(QueueSettings) if each.name != "is_explicit"]
+    _SETTINGS = [(each.name, each.type | None, None) for each in SETTABLE]
     _LABELS_AT = [name for name, _, _ in _SETTINGS].index("labels")
     _FAIRNESS_AT = [name for name, _, _ in _SETTINGS].index("fairness_by")
     SetQueue = defstruct(
@@ -88,6 +96,7 @@ else:
             ("reach", Reach | None, None),
             *_SETTINGS[_LABELS_AT + 1 : _FAIRNESS_AT],
             ("must_exist", bool, False),
+            ("key_change", KeyChange | None, None),
             *_SETTINGS[_FAIRNESS_AT:],
         ],
         module=__name__,
@@ -98,7 +107,7 @@ else:
             reach: queues that the caller may access, of which it has a share; None: all.
             must_exist: refuse with queue_not_found instead of creating the queue.
 
-            Answer: `QueueState`, or `Refusal` too_many_queues, invalid_field (too many or too large labels).
+            Answer: `QueueState`, or `Refusal` too_many_queues, too_many_limits, invalid_field (labels beyond a limit).
             """
         },
         array_like=True,

@@ -144,6 +144,12 @@ class ListQueues(Struct, array_like=True, frozen=True, tag=71):
     count: Count = 100
 
 
+class ListKeys(Struct, array_like=True, frozen=True, tag=95):
+    """The busiest limit keys and fairness keys of a queue. Answer: `KeysFound`, or `Refusal` queue_not_found."""
+
+    queue: str
+
+
 class ListNamesInUse(Struct, array_like=True, frozen=True, tag=87):
     """The names of all queues with jobs that may still run, and of all schedules. Answer: `NamesInUse`."""
 
@@ -339,6 +345,7 @@ Query = (
     | ListJobs
     | GetQueue
     | ListQueues
+    | ListKeys
     | ListNamesInUse
     | ScopedQuery
     | GetSchedule

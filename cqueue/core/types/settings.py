@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Annotated, Final, Literal
 
 from msgspec import Meta, Struct, field
+from msgspec.structs import fields
 
 from cqueue.core.types import constants
 from cqueue.core.types.jobs import BACKOFF_DEFAULT, Amount, Backoff, Cost
@@ -28,6 +29,23 @@ def about(text: str, high: float = COUNT_MAX, *, low: int = 0) -> Meta:
     Stored values are not checked against the range.
     """
     return Meta(description=text, extra={"low": low, "high": high})
+
+
+class KeyLimits(Struct, array_like=True, frozen=True):
+    """The limits of one limit key. None: the queue's setting applies; 0: no limit. The burst is one second's worth."""
+
+    max_in_progress: Amount | None = None
+    rate_milli: Amount | None = None
+
+
+class KeyOverride(Struct, array_like=True, frozen=True):
+    """What an operator has set for one limit key."""
+
+    paused: bool = False
+    limits: KeyLimits = KeyLimits()
+
+
+NO_OVERRIDE: Final = KeyOverride()
 
 
 class QueueSettings(Struct, array_like=True, frozen=True):
@@ -126,8 +144,12 @@ class QueueSettings(Struct, array_like=True, frozen=True):
     fairness_by: Annotated[
         FairnessBy, about("What fairness keys share: the number of delivered `jobs`, or the workers' `time`.")
     ] = "jobs"
+    key_overrides: dict[str, KeyOverride] = {}
+    """By limit key, without `NO_OVERRIDE`. `SetQueue.key_change` changes one key, and replaces the dictionary."""
 
 
+SETTABLE: Final = [each for each in fields(QueueSettings) if each.name not in {"is_explicit", "key_overrides"}]
+"""The fields that clients set and read as settings."""
 KEY_LIMITS: Final = ("key_max_in_progress", "key_rate_milli", "key_rate_burst", "key_cost_milli", "key_cost_burst")
 """The settings of a queue that apply to each of its limit keys."""
 

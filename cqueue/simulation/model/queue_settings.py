@@ -22,6 +22,11 @@ def set_queue(state: State, operation: SetQueue, _reach: Reach | None) -> Record
         return {"code": "queue_not_found" if is_missing else "too_many_queues"}
     if state.rules >= V0_5 and closes_circle(state, operation):
         return {"code": "invalid_field"}
+    if (
+        len(rate_limits.overrides_after(state.settings(operation.queue), operation.key_change))
+        > constants.KEY_OVERRIDES_MAX
+    ):
+        return {"code": "too_many_limits"}
     labels = {**state.settings(operation.queue)["labels"], **(operation.labels or {})}
     labels = {name: value for name, value in labels.items() if value is not None}
     if len(labels) > constants.LABELS_MAX or label_chars(labels) > constants.LABELS_CHARS_MAX:
@@ -32,6 +37,11 @@ def set_queue(state: State, operation: SetQueue, _reach: Reach | None) -> Record
         or (state.rules >= V0_4 and not room.make_room(state, grown_bytes))
     ):
         return {"code": "queue_full"}
+    return change_queue(state, operation, labels)
+
+
+def change_queue(state: State, operation: SetQueue, labels: dict[str, str]) -> Record:
+    """Carry out a change of settings that was accepted. labels: all that the queue has afterwards."""
     queue = state.queue(operation.queue)
     before = dict(queue)
     given = {name: value for name in SETTINGS if (value := getattr(operation, name, None)) is not None}
@@ -57,6 +67,8 @@ def set_queue(state: State, operation: SetQueue, _reach: Reach | None) -> Record
         begin_switches(state, queue, before)
     if operation.paused is False and state.rules >= V0_8:
         rate_limits.resume(state, queue, state.jobs_of(operation.queue, "SCHEDULED"))
+    if operation.key_change is not None:
+        rate_limits.change_key(state, queue, operation.key_change)
     shown = show_queue(state, operation.queue)
     state.delete_unused_queues()
     return shown

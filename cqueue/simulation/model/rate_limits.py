@@ -6,13 +6,13 @@ from fractions import Fraction
 from math import ceil
 from typing import TypeVar
 
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from cqueue.core.types import constants
 from cqueue.core.types.feature_level import V0_7, V0_8
-from cqueue.core.types.operations import DropLimit, Reach, ResumeLimit, SetLimit
+from cqueue.core.types.operations import DropLimit, KeyChange, Reach, ResumeLimit, SetLimit
 from cqueue.core.types.queries import GetLimit
-from cqueue.core.types.settings import KEY_LIMITS, LimitSettings
+from cqueue.core.types.settings import KEY_LIMITS, NO_OVERRIDE, KeyOverride, LimitSettings
 from cqueue.simulation.model import costs
 from cqueue.simulation.model.costs import Balance, Rate
 from cqueue.simulation.model.jobs import Record, limit_key, shared_limit
@@ -95,8 +95,50 @@ def limits_of_key(state: State, queue: Record, key: str) -> Record:
     """The limits of a key. They are old ones as long as the key is busy, and a change has not reached it."""
     if key in queue["old_limits"] and key not in busy_keys(state, queue):
         queue["old_limits"] = without(queue["old_limits"], key)
-    own: Record = queue["old_limits"].get(key) or {name: queue[name] for name in KEY_LIMITS}
+    own: Record = queue["old_limits"].get(key) or newest_limits(queue, key)
     return own
+
+
+def newest_limits(queue: Record, key: str) -> Record:
+    """The queue's limits for each key, with the changes that an operator has made for this key."""
+    limits, own = {name: queue[name] for name in KEY_LIMITS}, override_of(queue, key).limits
+    if own.max_in_progress is not None:
+        limits.update(key_max_in_progress=own.max_in_progress)
+    if own.rate_milli is not None:
+        limits.update(key_rate_milli=own.rate_milli, key_rate_burst=0)
+    return limits
+
+
+def override_of(queue: Record, key: str) -> KeyOverride:
+    """What an operator has set for a key."""
+    override: KeyOverride = queue["key_overrides"].get(key, NO_OVERRIDE)
+    return override
+
+
+def has_paused_key(state: State, job: Record) -> bool:
+    """Whether an operator has paused the job's limit key."""
+    return override_of(state.settings(job["queue"]), limit_key(job)).paused
+
+
+def overrides_after(queue: Record, change: KeyChange | None) -> dict[str, KeyOverride]:
+    """The overrides that a queue has after a change of one key."""
+    overrides = dict(queue["key_overrides"])
+    if change is not None:
+        given = {name: value for name in ("paused", "limits") if (value := getattr(change, name)) is not None}
+        overrides[change.limit_key] = replace(override_of(queue, change.limit_key), **given)
+    return {key: override for key, override in overrides.items() if override != NO_OVERRIDE}
+
+
+def change_key(state: State, queue: Record, change: KeyChange) -> None:
+    """Refill a key at its old rates, and then pause, resume or limit it."""
+    key = change.limit_key
+    pay_for_key(state, queue, key)
+    queue.update(key_overrides=overrides_after(queue, change), old_limits=without(queue["old_limits"], key))
+    if change.paused is False:
+        if key in queue["balances"]:
+            queue["balances"] = {**queue["balances"], key: queue["balances"][key]._replace(paused_ms=0)}
+        wake_throttled(state, [job for job in state.jobs_of(queue["name"], "SCHEDULED") if limit_key(job) == key])
+    pay_for_key(state, queue, key)
 
 
 def without(by_key: dict[str, T], key: str) -> dict[str, T]:
@@ -139,7 +181,8 @@ def reach_keys(state: State, queue: Record) -> None:
 def key_reasons(state: State, queue: Record, key: str) -> list[tuple[str, int]]:
     """The reasons why the limits of a key hold back its jobs, as of the key's last update, each with its end time."""
     own, bucket = limits_of_key(state, queue, key), queue["buckets"].get(key)
-    found = [("key_in_progress_limit", 0)] * (0 < own["key_max_in_progress"] <= leased_with(state, queue, key))
+    found = [("key_paused", 0)] * override_of(queue, key).paused
+    found += [("key_in_progress_limit", 0)] * (0 < own["key_max_in_progress"] <= leased_with(state, queue, key))
     found += [("key_rate_limit", filled_ms(bucket, own["key_rate_milli"], 1))] if bucket and bucket[1] < 1 else []
     return found + costs.reasons(queue["balances"].get(key, Balance()), rate_of(own, "key_"), "key_", 0)
 
@@ -240,6 +283,11 @@ def resume(state: State, owner: Record, scheduled: list[Record]) -> None:
         if balance.paused_ms:
             owner["balances"] = {**owner["balances"], key: balance._replace(paused_ms=0)}
             pay_for_key(state, owner, key)
+    wake_throttled(state, scheduled)
+
+
+def wake_throttled(state: State, scheduled: list[Record]) -> None:
+    """End the backoff of those jobs that were throttled repeatedly."""
     for job in [job for job in scheduled if job["throttles"] > 1][: constants.SWEEP_JOBS_MAX]:
         job["due_ms"] = 0
         state.change_status(job, "become_due", "QUEUED")

@@ -27,10 +27,7 @@ def count(state: State, queue: Record, recent: dict[str, int]) -> int:
     )
     waiting = ready + [job for job in scheduled if first <= job["due_ms"] // SLOT_MS <= last]
 
-    with_keys = [job for job in ready if limit_key(job)]
-    unused_key = {"bucket": None, "balance": Balance()} | {setting: queue[f"key_{setting}"] for setting in _OF_A_LIMIT}
-    allowed = len({limit_key(job) for job in with_keys}) * _starts(state, unused_key, len(with_keys), cost=cost)
-    held = max(len(with_keys) - allowed, 0)
+    held = _held_by_keys(state, queue, [limit_key(job) for job in ready if limit_key(job)], cost)
 
     names = {shared_limit(job) for job in ready + leased + scheduled} - {""}
     for limit in state.shared_limits if len(names) <= constants.RUNNABLE_LIMITS_MAX else ():
@@ -46,6 +43,18 @@ def count(state: State, queue: Record, recent: dict[str, int]) -> int:
             one_light_job = _starts(state, at_best, 1, cost=cost, running=len(running))
             held += len(wanting) - max(of_mean_weight, one_light_job)
     return len(leased) + _starts(state, queue, len(waiting) - held, cost=cost, running=len(leased))
+
+
+def _held_by_keys(state: State, queue: Record, keys: list[str], cost: int) -> int:
+    """How many ready jobs with these limit keys must wait. The keys without an override pool their allowances."""
+    held = 0
+    for special in ("", *queue["key_overrides"]):
+        alike = [key for key in keys if (key if key in queue["key_overrides"] else "") == special]
+        limits = rate_limits.newest_limits(queue, special)
+        unused = {"bucket": None, "balance": Balance()} | {name: limits[f"key_{name}"] for name in _OF_A_LIMIT}
+        starts = 0 if rate_limits.override_of(queue, special).paused else _starts(state, unused, len(alike), cost=cost)
+        held += max(len(alike) - len(set(alike)) * starts, 0)
+    return held
 
 
 def _starts(state: State, limit: Record, wanting: int, *, cost: int, running: int = 0, weight: int = 1) -> int:

@@ -58,6 +58,7 @@ _NO_REASON: Final = "your token may not read the reason"
 _NEUTRAL_DETAILS: Final = {
     "jobs_parked": "Jobs are parked",
     "answer_unread": "your token may not read the names of the answers",
+    "key_paused": "(hidden from your token)",
     "no_worker": "your token may not read their names",
     "throttled": "the queue, a limit key or a job",
     "worker_stepped_back": "your token may not read their names",
@@ -187,7 +188,7 @@ def _problems(
         if caller.has_queue(queue) and not reaches(full, queue):
             findings.append(Finding("jobs_refused", queue, detail=refusal.detail))
     if not _reads_jobs(caller):
-        findings = list(map(_without_texts, findings))
+        findings = list(dict.fromkeys(map(_without_texts, findings)))
     waiting = {each.queue: f"; the queue has {each.depth:,} waiting" for each in diagnosis.queues if each.depth}
     for each in (*member_findings(node, caller), *findings):
         detail = waiting.get(each.subject, "") if each.code == "no_progress" else _readable_detail(each)

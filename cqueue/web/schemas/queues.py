@@ -20,7 +20,7 @@ from cqueue.core.types import constants
 from cqueue.core.types.jobs import WAITING
 from cqueue.core.types.operations import SetLimit, SetQueue
 from cqueue.core.types.results import Accepted, Limits, LimitState, QueueHealth, Queues, QueueState, Refusal
-from cqueue.core.types.settings import COUNT_MAX, RATE_MAX, FairnessBy, LimitSettings, QueueSettings
+from cqueue.core.types.settings import COUNT_MAX, RATE_MAX, SETTABLE, FairnessBy, LimitSettings, QueueSettings
 from cqueue.web.auth.push_hosts import Forbidden, PushHosts
 from cqueue.web.http import request_body
 from cqueue.web.schemas import fields
@@ -236,7 +236,7 @@ def _setting(each: msgspec.structs.FieldInfo) -> tuple[str, Setting]:
     return name, Setting(each.name, taken, shown, fields.thousandths, fields.shown_seconds)
 
 
-SETTINGS: Final = dict(_setting(each) for each in msgspec.structs.fields(QueueSettings) if each.name != "is_explicit")
+SETTINGS: Final = dict(_setting(each) for each in SETTABLE)
 """{name over HTTP: setting}, in the order of the responses."""
 
 QueueBody = defstruct(

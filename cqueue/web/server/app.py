@@ -20,6 +20,7 @@ from cqueue.web.routes import (
     events,
     job_queries,
     jobs,
+    keys,
     metrics,
     output,
     queues,
@@ -52,6 +53,7 @@ def create_app(
     erasure.add_routes(app, replica)
     job_queries.add_routes(app, replica)
     queues.add_routes(app, replica, PushHosts(settings.push_hosts))
+    keys.add_routes(app, replica)
     schedules.add_routes(app, replica)
     queues.add_limit_routes(app, replica)
     quotas.add_routes(app, replica)

@@ -47,6 +47,8 @@ export function whyWaiting(found: ExplanationAnswer, job: Job): string {
   const texts = (specific.length > 0 ? specific : found.reasons).map(textOf);
   if (found.busy_with && !specific.includes("failing_type"))
     texts.push("jobs of the type {busy_with} hold their slots");
+  if (found.busy_limit_key) texts.push(textOf("busy_limit_key"));
+  else if (found.busy_fairness_key) texts.push(textOf("busy_fairness_key"));
   const text = texts.join("; ");
   return text.replace(/\{(?:job\.)?(\w+)\}/g, (_, name: string) => String(values[name]));
 }

@@ -20,6 +20,8 @@ def drain(run):
     state = run.state
     _stop_schedules(run)
     run.perform(*[ops.SetQueue(name, paused=False) for name, queue in state.queues.items() if queue.settings.paused])
+    keys = [(name, key) for name, queue in state.queues.items() for key in queue.settings.key_overrides]
+    run.perform(*[ops.SetQueue(name, key_change=ops.KeyChange(key, paused=False)) for name, key in keys])
     for _ in range(200 + 20 * state.live):
         if not state.live or not _work(run):
             break

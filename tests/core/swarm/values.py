@@ -44,7 +44,7 @@ _VALUES = {
     "queues attempts_of": SomeOf("queues"),
     "type kind Options.on_failure": OneOf("types"),
     "types": SomeOf("types"),
-    "fairness GroupKeys.limit Unique.key order_key unique_key": OneOf("keys"),
+    "fairness GroupKeys.limit Unique.key order_key unique_key limit_key": OneOf("keys"),
     "held_keys results_of": SomeOf("keys"),
     "shared limit": OneOf("limits"),
     "tags": OneOf("tags"),
@@ -134,6 +134,7 @@ ORDER_THEMES = [
 ]
 LIMIT_THEMES = [
     "GroupKeys.limit key_max_in_progress",
+    "GroupKeys.limit key_change KeyChange.paused limits KeyLimits.max_in_progress KeyLimits.rate_milli",
     "GroupKeys.limit key_rate_milli key_rate_burst",
     "shared weight SetLimit max_in_progress",  # no message: names of fields
     "shared SetLimit rate_milli",
@@ -191,7 +192,7 @@ THRESHOLDS = {
         OUTPUT_BYTES_MAX=100 OUTPUT_RUNS_MAX STEPS_MAX=5 KEY_MS=3000 KEYS_FORGOTTEN_MAX SESSION_KEYS_MAX
         OLDER_FAMILIES_MAX EARLY_CHILDREN_MAX EARLY_GAP_MS FAMILY_STUCK_MS=3000 QUEUES_MAX=3 SCHEDULES_MAX=2
         QUOTAS_MAX=2 UNIQUE_KEYS_MAX=3 CHILDREN_MAX=12 RUNNABLE_LIMITS_MAX GRAPH_IDS_MAX=5
-        OVERSIZED_WAITERS_MAX WOKEN_WAITERS_MAX SORTED_JOBS_MAX TIME_DEBT_MS_MAX=3000
+        OVERSIZED_WAITERS_MAX WOKEN_WAITERS_MAX SORTED_JOBS_MAX TIME_DEBT_MS_MAX=3000 KEY_OVERRIDES_MAX
     """,
     "structures.containers": "FEW_MAX OWN_MAX _PART_KEYS _PART_MAX=3 _RUN_MIN",
     "structures.fair_queue": "_CLOSED_ROWS_MAX",

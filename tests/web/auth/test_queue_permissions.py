@@ -52,6 +52,8 @@ def secured(own_replica: StandInReplica, tmp_path: Path) -> Iterator[SecuredApp]
         ("POST", "/jobs/update", {"filter": {"queue": "mail-1"}, "changes": {"queue": "other"}}),
         ("DELETE", "/queues/other", None),
         ("POST", "/queues/other/pause", None),
+        ("GET", "/queues/other/keys", None),
+        ("POST", "/queues/other/keys/pause", {"limit_key": "ada"}),
         ("POST", "/queues/other/resume", None),
         ("POST", "/queues/other/purge", None),
         ("POST", "/queues/other/redrive", None),

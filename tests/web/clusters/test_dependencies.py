@@ -87,6 +87,16 @@ def test_a_queue_that_is_first_configured_after_its_jobs_were_added_is_paused_th
     assert take(two, "south-late") == []
 
 
+def test_a_limit_key_is_paused_and_resumed_in_each_cluster_with_jobs_of_its_queue(two: Two, parent: int) -> None:
+    ada = {"limit_key": "ada"}
+    two.north.call("POST", "/queues/south-keys/keys/pause", ada)
+    assert two.north.call("GET", "/queues/south-keys/keys").body["keys"][0]["paused"]
+    two.north.call("POST", "/jobs/enqueue", {"queue": "south-keys", "depends_on": [parent], **ada})
+    assert take(two, "south-keys") == []
+    two.south.call("POST", "/queues/south-keys/keys/resume", ada)
+    assert len(take(two, "south-keys")) == 1
+
+
 def test_the_depth_of_a_queue_is_limited_for_the_first_request(two: Two, parent: int) -> None:
     """The settings are copied before the jobs are added."""
     two.south.call("PATCH", "/queues/south-small", {"max_depth": 2})

@@ -34,6 +34,7 @@ DEFAULTS = {
     "output_retention_seconds": 3_600,
     "max_steps_bytes": 16_777_216,
     "fairness_weights": {},
+    "fairness_by": "jobs",
     "ageing_seconds": 0,
     "push_url": "",
     "push_timeout_seconds": 10,

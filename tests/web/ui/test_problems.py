@@ -349,6 +349,11 @@ def a_provider_throttles_a_shared_limit(scene):
     yield from a_provider_throttles(scene, "bank", shared_limit="bank")
 
 
+def a_customer_is_paused(scene):
+    scene.q.pause_key("default", "ada's shop")
+    scene.type((yield "default")["command"])
+
+
 def a_shared_limit_is_missing(scene):
     scene.running(shared_limit="bank")
     yield "bank"
@@ -392,6 +397,7 @@ INCIDENTS = {
     no_worker_runs: "no_consumer",
     the_workers_are_too_few: "queue_late",
     a_provider_throttles: "throttled",
+    a_customer_is_paused: "key_paused",
     a_provider_throttles_a_shared_limit: "limit_throttled",
     a_shared_limit_is_missing: "limit_missing",
     a_queue_is_paused: "queue_paused",

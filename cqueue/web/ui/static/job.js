@@ -25,14 +25,15 @@ const STEP_WAITS = { answer: "This job waits for the answer ", step_retry: "This
 const REASONS = {
   next: () => "This job is next in line for a consumer that takes its type and tags.",
   behind: ({ ahead }, { type }) => ["This job waits for a consumer that takes the ", typeLink(type), `, with ${many(ahead, "job")} before it.`],
-  workers_busy: ({ busy_with: type }) => ["All workers that take this job are busy", type ? [", mostly with the ", typeLink(type)] : "", "."],
+  workers_busy: ({ busy_with: type, ...why }, job) => ["All workers that take this job are busy", type ? [", mostly with the ", typeLink(type)] : "", ".", busyKey(why, job)],
   failing_type: () => "Jobs of that type keep failing, so fix their cause first.",
   blocked: ({ waits_for: ids }) => ["This job waits for ", links(ids), "."],
   order: ({ waits_for: ids }, job) => ["Jobs with the order key ", keyLink(job, "order_key"), " run one at a time, and this job waits for ", links(ids.slice(-1)), "."],
   parent_failed: () => "A dependency failed or was purged: redrive the dependency, or redrive this job to skip the dependency.",
   queue_paused: ({ queue }, job, refresh) => paused(queue, job, refresh),
   expires_first: () => "This job will expire before it can run.",
-  in_progress_limit: () => "The queue has reached its limit of jobs in progress.",
+  key_paused: (_, job) => ["The limit key ", keyLink(job, "limit_key"), " is paused. You can resume it on ", queuePage(job), "."],
+  in_progress_limit: (why, job) => ["The queue has reached its limit of jobs in progress.", busyKey(why, job)],
   rate_limit: ({ until }) => `The queue has reached its rate limit; the next job is delivered ${ago(until)}.`,
   key_in_progress_limit: () => "The queue's limit of jobs in progress per key is reached for this job's limit key.",
   key_rate_limit: ({ until }) => `The queue's per-key rate limit is reached for this job's limit key; the next job is delivered ${ago(until)}.`,
@@ -146,6 +147,14 @@ const failingStep = ({ step, error, failing_since: since }) =>
   h("p", { class: "callout bad", "data-key": "step" }, `This job is failing since ${clock(since)}, in the step `, h("b", {}, step), ": ", h("b", { class: "code" }, error));
 
 const keyLink = (job, name) => h("a", { href: to(["jobs"], { [name]: job[name] }) }, job[name]);
+
+const queuePage = (job) => h("a", { href: to(["queues", job.queue]) }, "the queue's page");
+
+/** Names the key whose jobs hold most slots, and the remedy. */
+function busyKey({ busy_limit_key: limit, busy_fairness_key: fairness }, job) {
+  if (limit) return [" The limit key ", h("b", {}, limit), " holds most slots. You can pause or limit it on ", queuePage(job), "."];
+  return fairness ? [" The fairness key ", h("b", {}, fairness), " holds most slots. You can let the keys share time in the settings on ", queuePage(job), "."] : "";
+}
 
 function explained(why, job, refresh) {
   // That a job is next in line, or delayed, does not matter if there is a more specific reason.

@@ -48,7 +48,8 @@ const NUMBERS = [
   ],
 ];
 /** Settings with inputs of their own. A number or flag that is in none of these tables is shown by its name. */
-const TEXTS = ["backoff", "priorities", "fairness_weights", "push_url", "dead_letter_queue", "labels"];
+const TEXTS = ["backoff", "priorities", "fairness_weights", "fairness_by", "push_url", "dead_letter_queue", "labels"];
+const SHARES = { jobs: "The number of jobs", time: "The workers' time" };
 const BACKOFF = { exponential: "Exponential", linear: "Linear", fixed: "Fixed" };
 
 /** Open the form. queue: as GET /queues/{name} returns it. */
@@ -67,6 +68,7 @@ export function configure(queue, path, refresh) {
   const backoff = ["seconds", "cap_seconds", "jitter"].map((name) => h("input", { ...decimal(name === "jitter" ? 100 : SECONDS_MAX), ...(name === "jitter" && { step: 1 }), value: set.backoff[name] }));
   const priorities = area(pairLines(set.priorities), "receipt: 100");
   const weights = area(pairLines(set.fairness_weights), "customer-7: 3");
+  const shares = h("select", {}, Object.entries(SHARES).map(([value, title]) => h("option", { value, selected: value === set.fairness_by }, title)));
   const labels = area(JSON.stringify(set.labels ?? {}, null, 2), '{"team": "mail"}');
   const url = text(set.push_url, { type: "url", maxlength: 2_048, placeholder: "https://example.org/jobs" });
   const secret = text("", { maxlength: 100, pattern: "whsec_.+", placeholder: set.push_url ? "unchanged" : "whsec_…" });
@@ -84,7 +86,8 @@ export function configure(queue, path, refresh) {
     ]),
     section("Order", [
       field("Priorities", priorities, "one “type: priority” per line, from 0 (first) to 1000; the default is 500"),
-      field("Weights", weights, "one “fairness key: jobs per turn” per line; the default is 1"),
+      field("Weights", weights, "one “fairness key: weight” per line; the default is 1"),
+      set.fairness_by && field("Fairness keys share", shares),
       field("Ageing", number(set, "ageing_seconds", decimal(86_400)), "seconds of waiting after which a job's priority improves by one; 0: never"),
     ]),
     section("Push", [
@@ -119,6 +122,7 @@ export function configure(queue, path, refresh) {
       }
       if (priorities.value !== pairLines(set.priorities)) body.priorities = numbersOf(priorities.value, "priority");
       if (weights.value !== pairLines(set.fairness_weights)) body.fairness_weights = numbersOf(weights.value, "weight");
+      if (set.fairness_by) add("fairness_by", shares.value);
       Object.assign(body, labelsOf(labels.value, set.labels ?? {}));
       if (url.value !== set.push_url) body.push_url = url.value;
       if (secret.value) body.push_secret = secret.value;

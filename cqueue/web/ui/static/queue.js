@@ -10,13 +10,14 @@ import { go, to } from "./router.js";
 import { may } from "./session.js";
 import { badge, button, complain, confirm, empty, facts, head, pauseButton, table, toast } from "./widgets.js";
 import { ask, moveBackButton } from "./bulk.js";
+import { busiestKeys } from "./busiest-keys.js";
 import { enqueueButton } from "./enqueue.js";
 import { configure } from "./queue-settings.js";
 import { byCause, limitsOf, problemRow, problemsOf, status } from "./status.js";
 import { rangeOf, ranges, trends } from "./trends.js";
 
 /** Problems that this view shows together with what to do about them. */
-const SHOWN_ELSEWHERE = ["queue_paused", "jobs_dead"];
+const SHOWN_ELSEWHERE = ["queue_paused", "key_paused", "jobs_dead"];
 
 export function show(main, { parts, query, signal }) {
   const name = parts[1];
@@ -24,6 +25,7 @@ export function show(main, { parts, query, signal }) {
   const range = rangeOf(query);
   const charts = trends({ queue: name }, range, signal);
   const wrong = h("div", { class: "wrong-now", "data-own": true });
+  const keys = busiestKeys(name, path, signal);
   let seen = null;
   const drawWrong = () => seen && fill(wrong, troubles(seen.queue));
 
@@ -34,7 +36,7 @@ export function show(main, { parts, query, signal }) {
       if (signal.aborted) return;
       seen = { queue, letters };
       drawWrong();
-      fill(main, view(queue, path, { letters, range, wrong, charts, refresh }));
+      fill(main, view(queue, path, { letters, range, wrong, keys, charts, refresh }));
     } catch (error) {
       if (signal.aborted) return;
       if (error.code === "queue_not_found") {
@@ -70,7 +72,7 @@ function troubles({ name }) {
   return problems.length > 0 && h("ol", { class: "card troubles", "aria-label": "Problems" }, byCause(problems).map((group) => problemRow(group)));
 }
 
-function view(queue, path, { letters, range, wrong, charts, refresh }) {
+function view(queue, path, { letters, range, wrong, keys, charts, refresh }) {
   return [
     head(queue.name, {
       above: crumb(),
@@ -89,6 +91,7 @@ function view(queue, path, { letters, range, wrong, charts, refresh }) {
     ),
     wrong,
     h("section", { class: "tiles compact", "aria-label": "Jobs by status" }, Object.entries(queue.jobs).map(([status, jobs]) => statusTile(queue.name, status, jobs))),
+    keys,
     charts,
     h(
       "div",
@@ -126,6 +129,7 @@ function settings(queue, path, refresh) {
       limitsOf(queue) && ["Held back by", limitsOf(queue)],
       ["Per limit key", [set.key_cost_per_second && `a cost of ${count(set.key_cost_per_second)} a second`, set.key_max_in_progress && `${count(set.key_max_in_progress)} in progress`, set.key_rate_per_second && `${set.key_rate_per_second} a second${set.key_rate_burst ? `, ${count(set.key_rate_burst)} at once` : ""}`].filter(Boolean).join("; ") || "no limit"],
       ["Weights of fairness keys", Object.entries(set.fairness_weights).map(([key, weight]) => `${key} ${weight}`).join(", ") || "1 for all"],
+      set.fairness_by === "time" && ["Fairness keys share", "the workers' time"],
       set.ageing_seconds && ["Priorities improve", `by one in ${span(set.ageing_seconds)}`],
       ["Waiting at most", set.max_depth ? `${count(set.max_depth)} jobs` : "no limit"],
       set.delay_seconds && ["Delay", span(set.delay_seconds)],

@@ -143,7 +143,7 @@ export function shared({ jobs, tags = {}, consumers = {} }) {
   ].join(", ");
 }
 
-const LIMITS = { in_progress_limit: "the limit on jobs in progress", rate_limit: "the rate limit", cost_limit: "the cost limit", throttled: "the throttling pause" };
+const LIMITS = { in_progress_limit: "the limit on jobs in progress", rate_limit: "the rate limit", cost_limit: "the cost limit", throttled: "the throttling pause", paused: "the pause" };
 const OWNERS = { key_: "its limit key", shared_: "its shared limit", "": "the queue" };
 
 /** "the cost limit of the queue until 12:00:20", for each limit that holds back the oldest job of a queue. */

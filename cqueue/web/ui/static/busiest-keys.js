@@ -1,0 +1,108 @@
+/** The busiest limit keys and fairness keys of a queue, with the actions that hold back one limit key. */
+
+import { change, look } from "./api.js";
+import { fill, h } from "./dom.js";
+import { count, span, words } from "./format.js";
+import { keepFresh } from "./live.js";
+import { to } from "./router.js";
+import { may } from "./session.js";
+import { attempt, badge, button, card, complain, field, openDialog, table, toast } from "./widgets.js";
+
+const COLUMNS = [
+  { title: "Key", line: true },
+  { title: "In progress", number: true },
+  { title: "Queued", number: true },
+  { title: "Longest wait", number: true },
+  { title: "Failing", number: true },
+  { title: "Actions", unseen: true, number: true, line: true },
+];
+const PARTIAL = "From a sample: keys may be missing, and all figures but “Queued” may be too low";
+const ROWS_SHOWN = 5;
+const EVERY_MS = 5_000;
+
+/** An element that keeps itself up to date; it is hidden without keys. path: that of the queue. */
+export function busiestKeys(queue, path, signal) {
+  const element = h("div", { class: "busiest-keys", "data-key": "keys", "data-own": true, hidden: true });
+  let showsAll = false;
+
+  function showAll() {
+    showsAll = true;
+    return refresh();
+  }
+
+  async function refresh() {
+    try {
+      const { keys, is_partial: isPartial } = await look(`${path}/keys`);
+      const shown = keys.filter((one, at) => showsAll || at < ROWS_SHOWN || one.paused || one.failing || limits(one));
+      const rows = shown.map((one) => row(one, queue, path, refresh));
+      const more = shown.length < keys.length && button(`Show all ${keys.length}`, showAll, { kind: "small" });
+      element.hidden = !keys.length;
+      fill(element, keys.length > 0 && card("Busiest keys", isPartial && PARTIAL, table("Keys", COLUMNS, rows), more));
+    } catch (error) {
+      // The queue may not exist, and a node of an older version lacks the route.
+      if (!signal.aborted && error.status !== 404) complain(error);
+    }
+  }
+
+  if (may("GET /queues/{name}/keys")) keepFresh(refresh, { everyMs: EVERY_MS, signal });
+  return element;
+}
+
+/** The limits that a key has of its own, in words; "" without any. */
+function limits({ max_in_progress: most, rate_per_second: rate }) {
+  const parts = [];
+  if (most !== undefined) parts.push(`${most || "any number"} at a time`);
+  if (rate !== undefined) parts.push(`${rate || "any number"} a second`);
+  return parts.join(", ");
+}
+
+function row(one, queue, path, refresh) {
+  const [kind] = one.kinds;
+  const jobs = (filter) => to(["jobs"], { queue, [kind]: one.key, ...filter });
+  const link = (number, filter) => (number ? h("a", { href: jobs(filter) }, count(number)) : "0");
+  const mayChange = kind === "limit_key" && may("POST /queues/{name}/keys/pause");
+  const hint = h("span", { class: "hint" }, kind === "limit_key" ? limits(one) : "fairness key");
+  return {
+    key: `${kind}/${one.key}`,
+    cells: [
+      [h("a", { class: "name", href: jobs({}) }, one.key), " ", one.paused && badge("PAUSED"), " ", hint],
+      link(one.in_progress, { status: "IN_PROGRESS" }),
+      link(one.queued, { status: "QUEUED" }),
+      one.oldest_age_seconds === undefined ? "–" : span(one.oldest_age_seconds),
+      link(one.failing, { failing: "true" }),
+      mayChange && actions(one, path, refresh),
+    ],
+  };
+}
+
+function actions(one, path, refresh) {
+  const verb = one.paused ? "resume" : "pause";
+  const label = `${words(verb)} ${one.key}`;
+  async function toggle() {
+    const send = () => change("POST", `${path}/keys/${verb}`, { limit_key: one.key });
+    if (await attempt(label, send, `${one.key} is ${verb}d`)) await refresh();
+  }
+  return [
+    button(words(verb), toggle, { kind: "small", "aria-label": label }),
+    " ",
+    button("Limit…", () => edit(one, path, refresh), { kind: "small", "aria-label": `Limit ${one.key}` }),
+  ];
+}
+
+function edit(one, path, refresh) {
+  const most = h("input", { type: "number", min: 0, value: one.max_in_progress });
+  const rate = h("input", { type: "number", min: 0, step: "any", value: one.rate_per_second });
+  const numberIn = (input) => (input.value === "" ? null : Number(input.value));
+  openDialog({
+    title: `Limit ${one.key}`,
+    text: "If a field is empty, the queue's limit for each key applies. 0 means no limit.",
+    fields: [h("div", { class: "fields" }, field("In progress at most", most), field("Delivered per second", rate))],
+    submit: "Save",
+    onSubmit: async () => {
+      const body = { limit_key: one.key, max_in_progress: numberIn(most), rate_per_second: numberIn(rate) };
+      await change("POST", `${path}/keys/limit`, body);
+      toast(`The limits of ${one.key} are saved`);
+      refresh();
+    },
+  });
+}
