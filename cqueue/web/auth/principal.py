@@ -56,7 +56,7 @@ PRINCIPAL: Final = "cqueue.principal"
 AUDIT_FIELDS: Final = "cqueue.audit"
 """Key in the WSGI environment for a dict with further fields of the request's line in the audit log."""
 _PER_JOB: Final = get_args(PerJob)
-_OF_QUEUE: Final = (queries.GetQueue, queries.ListJobs, queries.GetFigures, queries.ListFailures)
+_OF_QUEUE: Final = (queries.GetQueue, queries.ListKeys, queries.ListJobs, queries.GetFigures, queries.ListFailures)
 _WITH_REACH: Final = (
     *(queries.GetSchedule, queries.ListSchedules, queries.ListLimits, queries.ListQuotas),
     *(queries.GetFigures, queries.ListFailures, queries.ListConsumers, queries.Diagnose, queries.Preview),
@@ -180,7 +180,7 @@ class Principal(Struct, frozen=True):
             return query
         if isinstance(query, queries.GetQueue | queries.ScopedQuery | queries.GetLimit | queries.ListNamesInUse):
             return query
-        if isinstance(query, queries.TraceJobs):  # no route shows the ids that it finds
+        if isinstance(query, queries.ListKeys | queries.TraceJobs):  # no route shows the ids that a trace finds
             return query
         if isinstance(query, _WITH_REACH):
             return replace(query, reach=self.queues)

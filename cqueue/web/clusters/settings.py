@@ -13,10 +13,10 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import asdict, replace
 
-from cqueue.core.types.operations import Enqueue, SetQueue, Spawn
+from cqueue.core.types.operations import Enqueue, KeyChange, SetQueue, Spawn
 from cqueue.core.types.queries import GetQueue
 from cqueue.core.types.results import QueueState, Refusal
-from cqueue.core.types.settings import QueueSettings
+from cqueue.core.types.settings import NO_OVERRIDE, QueueSettings
 from cqueue.errors import CqueueError, Refused, Unavailable
 from cqueue.node.clusters import Clusters
 from cqueue.node.ipc import OPERATE, PEEK, RESULT, encode
@@ -112,8 +112,16 @@ def _copy(forwarder: Forwarder, environ: Environ, name: str, *, is_strict: bool)
         changes = {key: value for key, value in changes.items() if key not in _NOT_COPIED}
         if not changes:
             break
-        own = _run(forwarder, OPERATE, SetQueue(name, **changes, reach=principal_of(environ).queues))
+        changes.pop("key_overrides", None)
+        for each in (changes, *[{"key_change": change} for change in _key_changes(own, settings)]):
+            own = _run(forwarder, OPERATE, SetQueue(name, **each, reach=principal_of(environ).queues))
     return own
+
+
+def _key_changes(own: QueueSettings, home: QueueSettings) -> list[KeyChange]:
+    """The changes that give the limit keys the overrides of the home. Removals come first, to stay within the limit."""
+    wanted = dict.fromkeys(own.key_overrides, NO_OVERRIDE) | home.key_overrides
+    return [KeyChange(key, it.paused, it.limits) for key, it in wanted.items() if it != own.key_overrides.get(key)]
 
 
 def _check(clusters: Clusters, name: str, dead_letter_queue: str, *, lacks_target: bool) -> None:

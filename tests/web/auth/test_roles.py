@@ -68,6 +68,7 @@ TABLE: Final = """
     GET /stream                    -      yes      yes      -       -      -         -         yes      -      yes
     GET /queues                    -      -        -        -       yes    -         -         yes      -      yes
     GET /queues/{name}             -      -        -        -       yes    -         -         yes      -      yes
+    GET /queues/{name}/keys        -      -        -        -       yes    -         -         yes      -      yes
     GET /limits                    -      -        -        -       yes    -         -         yes      -      yes
     GET /limits/{name}             -      -        -        -       yes    -         -         yes      -      yes
     GET /status                    -      -        -        yes     yes    -         -         yes      -      yes
@@ -92,6 +93,9 @@ TABLE: Final = """
     PATCH /queues/{name}           -      -        -        -       -      -         -         yes      -      yes
     DELETE /queues/{name}          -      -        -        -       -      -         -         yes      -      yes
     POST /queues/{name}/pause      -      -        -        -       -      -         -         yes      -      yes
+    POST /queues/{name}/keys/pause -      -        -        -       -      -         -         yes      -      yes
+    POST /queues/{name}/keys/resume -      -        -        -       -      -         -         yes      -      yes
+    POST /queues/{name}/keys/limit -      -        -        -       -      -         -         yes      -      yes
     POST /queues/{name}/resume     -      -        -        -       -      -         -         yes      -      yes
     POST /queues/{name}/purge      -      -        -        -       -      -         -         yes      -      yes
     POST /queues/{name}/redrive    -      -        -        -       -      -         -         yes      -      yes
