@@ -45,6 +45,12 @@ def test_jobs_that_had_ended_or_have_not_changed_need_no_item(archived, items_af
     assert items_after(before) == []
 
 
+def test_a_later_pause_of_a_key_can_be_repeated(archived, items_after, wording):
+    before = archived.do(ops.SetQueue("mail", key_change=ops.KeyChange("ada", paused=True)))
+    archived.do(ops.SetQueue("mail", key_change=ops.KeyChange("bob", paused=True)))
+    assert items_after(before) == wording
+
+
 def test_resumes_are_undone_settings(archived, items_after, wording):
     archived.do(ops.SetQueue("mail", paused=True), ops.SetSchedule("s", HOURLY))
     before = archived.do(ops.ChangeSchedule("s", "pause"))

@@ -19,9 +19,9 @@ from cqueue.core.types.jobs import IN_PROGRESS, QUEUED, SCHEDULED, Job
 from cqueue.core.types.queries import ListKeys
 from cqueue.core.types.results import KeysFound, KeyState, Refusal
 
-JOBS_MAX: Final = 1_000
+JOBS_MAX: Final = 500
 """How many jobs are examined of each sort: running jobs, the oldest ready jobs, retries, and a sample of all jobs."""
-BLOCKS_MAX: Final = 5
+BLOCKS_MAX: Final = 4
 """How many blocks of ids are searched for retries: those in which failed jobs have changed last."""
 LEADERS_MAX: Final = 10
 """How many keys of each kind are listed for each of `_FIGURES`."""

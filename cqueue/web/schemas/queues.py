@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from base64 import b64decode
 from collections.abc import Callable
-from typing import Annotated, Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple, get_args
 from urllib.parse import urlsplit
 
 import msgspec
@@ -156,6 +156,11 @@ def _dead_letter_queue(name: str, pointer: str) -> str:
     return fields.check_queue(name, pointer) if name else ""
 
 
+def _fairness_by(word: str, pointer: str) -> str:
+    allowed: tuple[str, ...] = get_args(FairnessBy)
+    return fields.check_one_of(word, allowed, pointer)
+
+
 def _labels(labels: dict[str, str | None], pointer: str) -> dict[str, str | None]:
     for name in labels:
         place = f"{pointer}/{request_body.step(name)}"
@@ -187,7 +192,7 @@ _WEIGHTS: Final = _numbers_by(
     {"customer-7": 3},
 )
 _QUEUE: Final = Annotated[str, Meta(max_length=constants.QUEUE_CHARS_MAX, examples=["mail-dead"])]
-_FAIRNESS_BY: Final = Annotated[FairnessBy, Meta(examples=["time"])]
+_FAIRNESS_BY: Final = Annotated[str, fields.one_of(get_args(FairnessBy))]
 _LABEL_NAMES: Final = {"minLength": 1, "maxLength": constants.LABEL_NAME_CHARS_MAX, "pattern": fields.PRINTABLE}
 
 
@@ -203,7 +208,7 @@ _OTHERS: Final = {
     "backoff": Setting("backoff", fields.BackoffBody, fields.BackoffAnswer, fields.backoff_of, fields.backoff_answer),
     "priorities": Setting("priorities", *_PRIORITIES),
     "fairness_weights": Setting("fairness_weights", *_WEIGHTS),
-    "fairness_by": Setting("fairness_by", _FAIRNESS_BY, _FAIRNESS_BY, _same, _same),
+    "fairness_by": Setting("fairness_by", _FAIRNESS_BY, _FAIRNESS_BY, _fairness_by, _same),
     "push_url": Setting("push_url", _Url, _Url, _same, _same),
     "push_secret": Setting("push_secret", _Secret, None, _same, _same),
     "dead_letter_queue": Setting("dead_letter_queue", _QUEUE, _QUEUE, _dead_letter_queue, _same),

@@ -10,7 +10,7 @@ from typing import Final
 
 import pytest
 
-from cqueue.core.types.feature_level import LEVEL, V0_5, V0_6, V0_8, V0_9, V1_0
+from cqueue.core.types.feature_level import LEVEL, V0_5, V0_6, V0_8, V0_9, V1_0, V1_4
 from tools.releases import ROOT, NoHistory, export, previous, variables_of
 
 EXPORTS: Final = ROOT / ".sdks" / "releases"
@@ -51,6 +51,12 @@ def without_parking(subprocesses: None) -> Mapping[str, str]:
 def without_paused_restores(subprocesses: None) -> Mapping[str, str]:
     """The same for version 0.9, the last one that cannot read a paused restore."""
     return _version_before(V1_0)
+
+
+@pytest.fixture(scope="session")
+def without_paused_keys(subprocesses: None) -> Mapping[str, str]:
+    """The same for version 1.3, the last one that cannot pause one limit key."""
+    return _version_before(V1_4)
 
 
 def _version_before(level: int) -> Mapping[str, str]:

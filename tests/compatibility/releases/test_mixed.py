@@ -16,7 +16,7 @@ from cqueue import Client, Context, Worker
 from cqueue.client.models import Job
 from cqueue.client.transport.blocking_http import Connection
 from cqueue.core.state.queues import DEFAULTS
-from cqueue.core.types.feature_level import LEVEL, V0_7, V0_9
+from cqueue.core.types.feature_level import LEVEL, V0_7, V0_9, V1_3
 from cqueue.core.types.id_ranges import TIMED_TOKENS
 from tests.cli.running import run
 from tests.compatibility.releases.upgrades import install, restart
@@ -310,6 +310,17 @@ def test_a_worker_does_without_errors_of_steps_until_the_upgrade(
         assert [each.name for each in client.answer(added, "paid", 1).step_errors] == ["card"]
         worker.run(until_empty=True)
         assert client.get(added).result == 1
+
+
+def test_the_pause_of_a_key_is_refused_until_the_upgrade(start_cluster, without_paused_keys, wording):
+    new, old, _ = start_cluster(durable=True, variables=without_paused_keys).nodes
+    wait_level([new], V1_3)
+    restart(new, {})
+    for node in (old, new):
+        refused = run("pause", "mail", "--limit-key", "ada", node=node.url)
+        assert refused.exit_code != 0
+        assert without_numbers(refused.stderr) == wording
+    assert run("queues", node=new.url).stdout == ""
 
 
 def test_a_settings_file_that_needs_the_upgrade_changes_nothing(

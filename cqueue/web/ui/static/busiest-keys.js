@@ -12,9 +12,9 @@ const COLUMNS = [
   { title: "Key", line: true },
   { title: "In progress", number: true },
   { title: "Queued", number: true },
-  { title: "Longest wait", number: true },
+  { title: "Longest wait", number: true, minor: true },
   { title: "Failing", number: true },
-  { title: "Actions", unseen: true, number: true, line: true },
+  { title: "Actions", unseen: true, number: true },
 ];
 const PARTIAL = "From a sample: keys may be missing, and all figures but “Queued” may be too low";
 const ROWS_SHOWN = 5;
@@ -22,7 +22,7 @@ const EVERY_MS = 5_000;
 
 /** An element that keeps itself up to date; it is hidden without keys. path: that of the queue. */
 export function busiestKeys(queue, path, signal) {
-  const element = h("div", { class: "busiest-keys", "data-key": "keys", "data-own": true, hidden: true });
+  const element = h("div", { "data-key": "keys", "data-own": true, hidden: true });
   let showsAll = false;
 
   function showAll() {
