@@ -30,7 +30,7 @@ WITHOUT_BODY: Final = """
     POST /queues/{name}/resume  POST /queues/{name}/purge  POST /queues/{name}/redrive  GET /limits  GET /limits/{name}
     GET /quotas  DELETE /quotas/{name}  GET /jobs/{id}/output  GET /jobs/{id}/output-events
     POST /jobs/{id}/output-ticket  GET /declarations
-    POST /limits/{name}/resume
+    POST /limits/{name}/resume  GET /queues/{name}/keys
     DELETE /limits/{name}  GET /schedules  GET /schedules/{name}  DELETE /schedules/{name}  POST /schedules/{name}/run
     POST /schedules/{name}/pause  POST /schedules/{name}/resume  GET /clusters  GET /clusters/queues/{name}
     GET /cluster/log  POST /cluster/resume  DELETE /cluster/archiver
@@ -50,6 +50,7 @@ BODIES: Final[dict[str, Any]] = {
     "POST /jobs/left": {"queue": QUEUE},
     "POST /queues/{name}/lookup": {"unique_keys": [PRIVATE]},
     "PATCH /queues/{name}": {"paused": True},
+    **{f"POST /queues/{{name}}/keys/{verb}": {"limit_key": "ada"} for verb in ("pause", "resume", "limit")},
     "PUT /quotas/{name}": {"max_bytes": 1},
     "PUT /limits/{name}": {"max_in_progress": 1},
     "PUT /schedules/{name}": {"every_seconds": 60, "job": {"queue": "mail"}},
@@ -69,7 +70,7 @@ def secured(own_replica: StandInReplica, tmp_path: Path) -> Iterator[SecuredApp]
     callers = Callers(tmp_path)
     callers.add("admin", "admin")
     callers.add("mail", "operator", queues=("mail",))
-    job = {"queue": QUEUE, "type": PRIVATE, "payload": PRIVATE, "tags": {PRIVATE: PRIVATE}}
+    job = {"queue": QUEUE, "type": PRIVATE, "payload": PRIVATE, "tags": {PRIVATE: PRIVATE}, "limit_key": PRIVATE}
     with given_secured_app_with_replica(callers, own_replica) as secured:
 
         def call(method: str, path: str, body: Any, consumer: str = PRIVATE) -> Any:
@@ -84,6 +85,7 @@ def secured(own_replica: StandInReplica, tmp_path: Path) -> Iterator[SecuredApp]
         token = call("POST", "/jobs/dequeue", {"queue": "mail"}, "mailer")["lease_token"]
         call("POST", f"/jobs/{OWN}/progress", {"lease_token": token, "children": "pay", "enqueue": [job]}, "mailer")
         call("PUT", f"/schedules/{QUEUE}", {"cron": "0 0 1 1 *", "job": job})
+        call("POST", f"/queues/{QUEUE}/keys/pause", {"limit_key": PRIVATE})
         yield secured
 
 
