@@ -38,21 +38,29 @@ from tests.core.random_logs import Log, random_log
 @pytest.mark.parametrize("seed", range(2))
 def test_a_batch_has_the_same_results_as_single_operations(level: int, seed: int) -> None:
     """The same answers, the same snapshot and the same change feed."""
-    log = random_log(100 * seed + level, [level], 250)
-    with replaced(constants, **log.constants):
-        batches = []
-        noting = {kind: partial(noted, batches, handle) for kind, handle in state_machine._BATCH_HANDLERS.items()}
-        with replaced(state_machine, _BATCH_HANDLERS=noting):
-            at_once = list(outcomes_of(log))
-        assert any(results is not None for results in batches), "no batch was applied, so both ways are the same"
-        with (
-            replaced(state_machine, _BATCH_HANDLERS={}),
-            replaced(settle, _find_plain=lambda _state, items: ([], [False] * len(items))),
-            replaced(settle, _purge_ready=lambda _state, _ids, _reach: []),
-            replaced(transitions, conclude_all=None),  # a call would fail the test
-        ):
-            for in_batches, in_turn in zip(at_once, outcomes_of(log), strict=True):
-                assert in_batches == in_turn
+    log, at_once = log_with_a_batch(100 * seed + level, level)
+    with (
+        replaced(constants, **log.constants),
+        replaced(state_machine, _BATCH_HANDLERS={}),
+        replaced(settle, _find_plain=lambda _state, items: ([], [False] * len(items))),
+        replaced(settle, _purge_ready=lambda _state, _ids, _reach: []),
+        replaced(transitions, conclude_all=None),  # a call would fail the test
+    ):
+        for in_batches, in_turn in zip(at_once, outcomes_of(log), strict=True):
+            assert in_batches == in_turn
+
+
+def log_with_a_batch(first_seed, level):
+    """A random log of which some operations are applied as a batch, and its outcomes. A few seeds give no batch."""
+    batches = []
+    noting = {kind: partial(noted, batches, handle) for kind, handle in state_machine._BATCH_HANDLERS.items()}
+    for seed in range(first_seed, 3_000, 1_000):
+        log = random_log(seed, [level], 250)
+        with replaced(constants, **log.constants), replaced(state_machine, _BATCH_HANDLERS=noting):
+            outcomes = list(outcomes_of(log))
+        if any(results is not None for results in batches):
+            return log, outcomes
+    raise AssertionError("no batch was applied, so both ways are the same")
 
 
 def noted(batches: list[object], handle: Callable[..., object], *arguments: object) -> object:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from cqueue.core.structures import searches
 from cqueue.core.types import operations as ops
 from cqueue.core.types.feature_level import V1_4, level_of, without_ignorable
 from cqueue.core.types.jobs import GroupKeys
@@ -91,8 +92,9 @@ def test_a_worker_that_runs_until_empty_does_not_wait_for_a_paused_key(queue, wi
     assert (left.ready, left.paused) == (1, 2)
 
 
-def test_jobs_count_as_ready_until_a_search_has_examined_them(queue, limit):
-    limit(LOOK_JOBS_MAX=1, INDEX_JOBS_MAX=1)
+def test_jobs_count_as_ready_until_a_search_has_examined_them(queue, limit, monkeypatch):
+    limit(LOOK_JOBS_MAX=1)
+    monkeypatch.setattr(searches, "_FILL_JOBS", 1)
     change(queue, paused=True)
     queue.enqueue(*["hook"] * 9, group_keys=ADA, tags={"a": "1", "b": "1"})
     left = queue.machine.query(CountLeft(ops.Dequeue(1, tags={"a": "1", "b": "1"})))
