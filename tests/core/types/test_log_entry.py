@@ -300,6 +300,7 @@ def test_the_tags_of_operations_and_queries_do_not_change() -> None:
         "Diagnose": 92,
         "Preview": 93,
         "TraceJobs": 94,
+        "ListKeys": 95,
     }
     tags = [each.__struct_config__.tag for each in get_args(Result)]
     assert len(tags) == len(set(tags))
