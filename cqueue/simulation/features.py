@@ -14,8 +14,7 @@ from cqueue.core.types.operations import NewJob, Operation
 
 FEATURES: Final = (
     "GroupKeys.fairness",
-    "SetQueue.fairness_weights",
-    "SetQueue.fairness_by",
+    "SetQueue.fairness_weights SetQueue.fairness_by",
     "SetQueue.ageing_ms",
     "GroupKeys.limit SetQueue.key_change",
     "GroupKeys.shared GroupKeys.weight SetLimit DropLimit",

@@ -15,7 +15,7 @@ from cqueue.core.state_machine import StateMachine
 from cqueue.core.types import constants
 from cqueue.core.types import operations as ops
 from cqueue.core.types.jobs import Backoff, GroupKeys, Options, Unique
-from cqueue.core.types.settings import LimitSettings
+from cqueue.core.types.settings import LimitSettings, QueueSettings
 from tests.core.driver import START_MS, Driver
 from tests.simulation.work import counting_lines
 
@@ -166,6 +166,6 @@ def test_the_work_of_an_operation_does_not_grow(backlogs: Backlogs, operation: o
 @pytest.mark.parametrize("name", SETTINGS)
 def test_the_work_of_a_setting_does_not_grow(backlogs: Backlogs, name: str) -> None:
     """Neither when it is set, nor when it gets its default again."""
-    default = getattr(ops.QueueSettings(), name, None)
+    default = getattr(QueueSettings(), name, None)
     changes = [ops.SetQueue("default", **{name: value}) for value in (SETTINGS[name], default)]
     assert growth(backlogs, *changes) < 1.3
