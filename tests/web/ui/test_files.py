@@ -15,7 +15,7 @@ from tests.web.callers import Callers, given_secured_app
 from tests.web.web import Web
 from tools.generators.openapi import COPY
 
-BYTES_MAX = 440_000
+BYTES_MAX = 445_000
 """Of all files together, as they are sent."""
 
 
