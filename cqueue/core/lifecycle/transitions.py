@@ -261,12 +261,7 @@ def hand_out(state: State, queue: Queue, jobs: list[Job], lease_ms: int, consume
     status = TRANSITIONS[QUEUED, "hand_out"]
     now_ms, index = state.now_ms, state.index
     allowed, ends_ms = queue.settings.max_attempts, now_ms + (lease_ms or queue.settings.lease_ms)
-    since = [job.created_ms if job.details is None else job.details.ready_ms or job.created_ms for job in jobs]
-    if since.count(since[0]) == len(jobs):
-        queue.ready_times.remove(since[0], len(jobs))
-    else:
-        for ready_ms in since:
-            queue.ready_times.remove(ready_ms, 1)
+    _remove_ready_times(queue, jobs)
     if queue.first_waits is not None:
         expiry.leave(state, queue, jobs)
     cost = 0
@@ -296,6 +291,15 @@ def hand_out(state: State, queue: Queue, jobs: list[Job], lease_ms: int, consume
     if state.statistics is not None:
         state.statistics.handed_out(queue.name, consumer, len(jobs), now_ms)
     state.emit("hand_out", jobs)
+
+
+def _remove_ready_times(queue: Queue, jobs: list[Job]) -> None:
+    since = [job.created_ms if job.details is None else job.details.ready_ms or job.created_ms for job in jobs]
+    if since.count(since[0]) == len(jobs):
+        queue.ready_times.remove(since[0], len(jobs))
+    else:
+        for ready_ms in since:
+            queue.ready_times.remove(ready_ms, 1)
 
 
 def _begin_lease(state: State, queue: Queue, job: Job, details: Details) -> None:
