@@ -91,9 +91,8 @@ def _error_bytes(state: State) -> Counter[str]:
 
 
 def _health(state: State, queue: Queue, now_ms: int, visits: int, *, takes_dead_letters: bool) -> QueueHealth:
-    settings, counts, depth, ready_ms = queue.settings, queue.counts, queue.depth, queue.ready_times.first
-    has_limits = counts[QUEUED] and (queue.is_limited or type(queue.ready) is FairQueue)
-    limited_by = dict(limits_reached(state, queue, state.jobs[queue.ready.oldest()])) if has_limits else {}
+    settings, counts, depth = queue.settings, queue.counts, queue.depth
+    ready_ms, limited_by = _longest_wait(state, queue)
     is_transient = queue.name.endswith(TRANSIENT)
     # Dead letters wait until a person looks at them.
     needs_consumer = counts[QUEUED] and not (state.is_paused(queue) or takes_dead_letters or is_transient)
@@ -131,6 +130,20 @@ def _health(state: State, queue: Queue, now_ms: int, visits: int, *, takes_dead_
         0 if is_transient else first_deletion_of_dead(state, queue),
         _behind_retries(state, queue, visits),
     )
+
+
+def _longest_wait(state: State, queue: Queue) -> tuple[int, dict[str, int]]:
+    """Since when the oldest ready job waits, and the limits that hold it back.
+
+    If that job's key is paused, the next job of the other keys counts. Otherwise the pause would hide missing workers.
+    """
+    ready = queue.ready
+    has_limits = queue.counts[QUEUED] and (queue.is_limited or type(ready) is FairQueue)
+    limited_by = dict(limits_reached(state, queue, state.jobs[ready.oldest()])) if has_limits else {}
+    if "key_paused" in limited_by and "age_order" not in queue.unreached and (rank := queue.as_fair().first(None)):
+        job = state.jobs[int(rank[-1])]
+        return job.ready_ms, dict(limits_reached(state, queue, job))
+    return queue.ready_times.first, limited_by
 
 
 def _behind_retries(state: State, queue: Queue, visits: int) -> int:

@@ -104,3 +104,13 @@ def test_jobs_count_as_ready_until_a_search_has_examined_them(queue, limit, monk
 @pytest.mark.parametrize("fields", [{"key_change": ops.KeyChange("ada", paused=True)}, {"fairness_by": "time"}])
 def test_a_cluster_with_older_members_must_refuse_the_change(fields):
     assert level_of(without_ignorable(ops.SetQueue("default", **fields))) == V1_4
+
+
+def test_a_paused_key_does_not_hide_that_other_keys_lack_a_worker(shop):
+    change(shop, paused=True)
+    shop.enqueue("hook", group_keys=ADA)
+    shop.pass_time(900_000)
+    shop.enqueue("hook", group_keys=BOB)
+    assert [reason for each in shop.machine.query(Diagnose()).queues for reason in each.reasons] == []
+    shop.pass_time(900_000)
+    assert shop.machine.query(Diagnose()).queues[0].reasons == ["late", "no_consumer"]
