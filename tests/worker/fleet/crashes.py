@@ -19,7 +19,7 @@ class Container(Member):
         super().__init__(fleet, fleet.nodes[0], slots, lease_s=30, **settings)
         fleet.workers.append(self)
 
-    def _entry(self):
+    def _entry(self, _kind):
         batching = Batching(self._run, True, self._batch, 1, BatchContext) if self._batch else None
         return Entry(self._handle, is_async=True, timeout_s=None, batching=batching)
 

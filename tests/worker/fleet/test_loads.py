@@ -1,0 +1,81 @@
+"""The table of ordinary loads. A scheduling rule that helps one load often harms another, and the timeline shows that.
+
+After a change of such a rule, run this file with `--timeline-update`, and explain each row that gets over 5 % worse.
+"""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.worker.fleet.loads import Load, Stream, play
+
+pytestmark = pytest.mark.long
+
+FAIR, BOTH = ("fairness_key",), ("fairness_key", "limit_key")
+MAILS = Stream("mail", per_s=2)
+BULK = Stream("mail", 0.5, 600)
+HANGING = Stream("hook", backlog=300, bad=1)
+SLOW = Stream("hook", 5, 300)
+LONG = Stream("report", 2, 300)
+BURST = Stream("hook", 0.1, 300, keys=FAIR)
+
+LOADS = {
+    "tasks: a service hangs": Load(hooks=HANGING, mails=MAILS),
+    "tasks: a service is slow": Load(hooks=SLOW, mails=MAILS),
+    "tasks: two slow tasks": Load(hooks=SLOW, reports=LONG, mails=MAILS),
+    "tasks: half of the calls hang": Load(hooks=HANGING._replace(bad=0.5), mails=MAILS),
+    "tasks: a retried step hangs": Load(hooks=HANGING._replace(in_step=True), mails=MAILS),
+    "tasks: three workers": Load(hooks=SLOW, mails=MAILS, workers=3, span_s=40),
+    "tasks: one slot": Load(hooks=SLOW, mails=MAILS, worker={"slots": 1}),
+    "tasks: processes with one slot": Load(hooks=SLOW, mails=MAILS, workers=2, worker={"slots": 1, "processes": 2}),
+    "order: urgent long jobs": Load(reports=LONG._replace(options={"priority": 0}), mails=MAILS, span_s=30),
+    "order: urgent mails": Load(hooks=SLOW, mails=MAILS._replace(options={"priority": 0})),
+    "order: a later queue": Load(
+        hooks=SLOW, mails=MAILS._replace(options={"queue": "later"}), worker={"queues": ("default", "later")}
+    ),
+    "healthy: only long jobs": Load(reports=LONG),
+    "healthy: long jobs and rare mails": Load(reports=LONG, mails=MAILS._replace(per_s=0.1)),
+    "healthy: long jobs, then a bulk": Load(reports=LONG, mails=BULK, span_s=30),
+    "healthy: two long tasks": Load(hooks=SLOW, reports=Stream("report", 3, per_s=1)),
+    "healthy: quick jobs": Load(hooks=Stream("hook", 0.01, 2_000), mails=MAILS, span_s=1.5),
+    "healthy: long and quick jobs of one task": Load(
+        long=Stream("hook", 10, 5), quick=Stream("hook", 0.01, 1_500), span_s=4
+    ),
+    "healthy: spare slots": Load(reports=Stream("report", 4, per_s=1.2), mails=MAILS),
+    "sleeps: workflows": Load(flows=Stream("flow", 0.3, 300, sleeps=2), span_s=15),
+    "sleeps: pollers": Load(pollers=Stream("flow", 0.5, 50, sleeps=99), mails=MAILS, span_s=25),
+    "batches: bad items": Load(
+        items=Stream("index", 0.6, 2_000, bad=0.3, timeout_s=0.6, options={"max_attempts": 1}), mails=BULK, span_s=6
+    ),
+    "batches: a service hangs": Load(items=Stream("index", backlog=800, bad=1, timeout_s=5), mails=MAILS, span_s=20),
+    "batches: long runs": Load(items=Stream("index", 5, 1_000), mails=MAILS, span_s=20),
+    "keys: one of twenty hangs, limit 6": Load(
+        hanging=HANGING._replace(keys=BOTH),
+        others=Stream("hook", per_s=3, keys=BOTH, customers=19),
+        queue={"key_max_in_progress": 6},
+    ),
+    "keys: one hangs beside a burst": Load(hanging=HANGING._replace(keys=FAIR), burst=BURST),
+    "keys: one hangs, prefetch 50": Load(hanging=HANGING._replace(keys=FAIR), burst=BURST, worker={"prefetch": 50}),
+    "keys: four hang, limit 2": Load(
+        hanging=HANGING._replace(keys=BOTH, customers=4, timeout_s=5),
+        burst=BURST._replace(keys=BOTH),
+        queue={"key_max_in_progress": 2},
+    ),
+    "keys: long jobs beside an import": Load(long=SLOW._replace(keys=FAIR), rows=Stream("hook", 0.5, 700, keys=FAIR)),
+    "keys: one customer alone": Load(long=SLOW._replace(keys=FAIR)),
+    "keys: weight 3": Load(
+        heavy=LONG._replace(keys=FAIR), light=LONG._replace(keys=FAIR), queue={"fairness_weights": {"heavy-0": 3}}
+    ),
+    "keys: a rate is the bottleneck": Load(
+        long=SLOW._replace(keys=FAIR), burst=BURST, queue={"rate_milli": 4_000}, worker={"slots": 64}
+    ),
+}
+
+
+def rows(label, tallies):
+    return [f"{label:8}{name:8}{tally}" for name, tally in tallies.items()]
+
+
+@pytest.mark.parametrize("name", LOADS)
+def test_waits_and_throughput(name, timeline):
+    assert "\n".join(rows("plain", play(LOADS[name]))) == timeline
