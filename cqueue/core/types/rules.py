@@ -295,6 +295,8 @@ class Rules(Struct, frozen=True):
     """Before, a job stored neither the sum of its runs nor its failed tries, and the statistics left out steps."""
     each_error_finds_its_group: Annotated[bool, V1_4]
     """Before, most errors of a burst joined the newest group, some HTTP statuses shared a group, and URLs split one."""
+    first_sleeps_keep_place: Annotated[bool, V1_4]
+    """Before, a job joined the end of the line after its second sleep."""
 
 
 SINCE: Final[dict[str, int]] = {rule.name: get_args(rule.type)[1] for rule in fields(Rules) if rule.name != "level"}
