@@ -2,7 +2,8 @@
 
 A job *returns* when it becomes ready after a lost lease, or after a delay with which a lease has ended: a backoff, a
 sleep, a wait that ran out, or a release with a delay. The first return keeps the job's place, because one failure is
-common. Each later return puts the job behind all jobs of its priority that exist at that time.
+common. Each later return puts the job behind all jobs of its priority that exist at that time. A job's first
+`SLEEPS_IN_PLACE` sleeps keep its place, too, so that the workflows of a backlog do not all begin before the first ends.
 
 A job that ends, or moves to another queue, forgets its returns; see `Jobs.forget_place`. A job that uses the
 margin of a full cluster, or waits for it, keeps its place, because the backlog may be waiting for that job.
@@ -11,8 +12,10 @@ margin of a full cluster, or waits for it, keeps its place, because the backlog 
 from __future__ import annotations
 
 from cqueue.core.lifecycle.families import family_id_of
+from cqueue.core.lifecycle.steps import steps_of
 from cqueue.core.memory.job_memory import last_event
 from cqueue.core.state.state import State
+from cqueue.core.types import constants
 from cqueue.core.types.jobs import Event, Job
 from cqueue.core.types.places import Rejoined
 
@@ -21,8 +24,19 @@ def count_if_return(state: State, job: Job, event: Event) -> None:
     """Choose the place of a job, if the event that is about to happen to the job is a return."""
     if state.rules.returning_jobs_go_behind and _is_return(job, event) and not _needs_margin(state, job):
         places = state.jobs.places
-        is_first = places.get(job.id) is None
-        places.put(job.id, job.id if is_first else Rejoined(state.next_id - 1, state.now_ms, job.id))
+        if places.get(job.id) is None:
+            places.put(job.id, job.id)
+        elif not (state.rules.first_sleeps_keep_place and _ends_early_sleep(job)):
+            places.put(job.id, Rejoined(state.next_id - 1, state.now_ms, job.id))
+
+
+def _ends_early_sleep(job: Job) -> bool:
+    """Whether a job wakes from one of its first sleeps. A wait for an answer that runs out is a sleep, too."""
+    steps, name = steps_of(job), job.with_details().waits_for
+    if not name or (name in steps and steps[name].kind in {"retry", "children"}):
+        return False
+    woken_ms = {step.at_ms for step in steps.values() if step.kind == "timeout"}
+    return len(woken_ms) < constants.SLEEPS_IN_PLACE
 
 
 def _needs_margin(state: State, job: Job) -> bool:

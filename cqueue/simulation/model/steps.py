@@ -35,6 +35,13 @@ def awaited(job: Record) -> list[str]:
     return [name for wait in job["waits"] for name in wait.names] or [name for name in [job["waits_for"]] if name]
 
 
+def is_in_early_sleep(job: Record) -> bool:
+    """Whether the job sleeps, and has woken from sleeps only a few times."""
+    others = [name for name, step in job["steps"] if step.kind in {"retry", "children"}]
+    moments = {step.at_ms for _, step in job["steps"] if step.kind == "timeout"}
+    return job["waits_for"] not in {"", *others} and len(moments) < constants.SLEEPS_IN_PLACE
+
+
 def put(job: Record, name: str, step: Step | None) -> None:
     """Remove the step called `name`, and append `step` under that name unless `step` is None."""
     job["steps"] = [each for each in job["steps"] if each[0] != name] + ([(name, step)] if step else [])

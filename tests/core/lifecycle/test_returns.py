@@ -7,9 +7,9 @@ from random import Random
 import pytest
 
 from cqueue.core.structures import containers
-from cqueue.core.types.feature_level import LEVEL, V1_1
+from cqueue.core.types.feature_level import LEVEL, V1_1, V1_3
 from cqueue.core.types.jobs import GroupKeys, Unique
-from cqueue.core.types.operations import Held, Release
+from cqueue.core.types.operations import Held, Progress, Release, Report, StepError
 from cqueue.simulation import invariants
 from tests.core.driver import LEASE_MS
 from tests.simulation.compared import Compared
@@ -51,6 +51,11 @@ def postpone(queue, job_id):
     waited(queue, queue.update(job_id, delay_ms=DELAY_MS))
 
 
+def retry_step(queue, job_id):
+    queue.settle(Progress([Report(job_id, step_errors=(StepError("call", b"{}", will_retry=True),))]))
+    waited(queue, queue.release(job_id, None, DELAY_MS, "call"))
+
+
 RETURNS = {
     "backoff": lambda queue, job_id: waited(queue, queue.fail(job_id, retry_in_ms=DELAY_MS)),
     "backoff that is ended early": end_backoff,
@@ -81,13 +86,30 @@ def come_back(queue, how, times, **of):
         how(queue, 1)
 
 
-@pytest.mark.parametrize("how", RETURNS)
+@pytest.mark.parametrize("how", [how for how in RETURNS if how != "sleep"])
 def test_the_second_return_joins_the_end_of_its_priority(queue, how):
     queue.enqueue("hook", "mail", priority=1)
     queue.enqueue("report", priority=2)
     come_back(queue, RETURNS[how], 2)
     queue.enqueue("mail", priority=1)
     assert queue.dequeue_ids(4) == [2, 1, 4, 3]
+
+
+@pytest.mark.parametrize(("level", "sleeps"), [(LEVEL, 6), (V1_3, 2)])
+def test_a_job_keeps_its_place_for_five_sleeps(level, sleeps):
+    queue = Compared()
+    queue.level = level
+    queue.enqueue("poll", "mail")
+    come_back(queue, RETURNS["sleep"], sleeps)
+    assert queue.dequeue_ids(2) == [2, 1]
+
+
+@pytest.mark.parametrize("how", [retry_step, RETURNS["backoff"], RETURNS["release with a delay"]])
+def test_another_return_after_a_sleep_joins_the_end(queue, how):
+    queue.enqueue("flow", "mail")
+    come_back(queue, RETURNS["sleep"], 1)
+    come_back(queue, how, 1)
+    assert queue.dequeue_ids(2, knows_step_errors=True) == [2, 1]
 
 
 @pytest.mark.parametrize("how", NO_RETURNS)
