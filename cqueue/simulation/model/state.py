@@ -265,8 +265,7 @@ class State:
             job["waiter"] = None
         is_return = event == "lose_lease" or (event == "become_due" and was_put_off(job))
         if self.rules >= V1_3 and is_return and not self.needs_margin(job):
-            job["returns"] += 1
-            job["rejoined"] = (self.last_job_id, self.now_ms) if job["returns"] > 1 else None
+            self.count_return(job)
         job["status"] = status
         self.remember(job, event, error)
         if event not in {"answer", "request_cancel", "update"}:
@@ -276,6 +275,14 @@ class State:
                 job["ready_ms"] = self.now_ms if since_ms is None else since_ms
                 self.set_late(job)
             self.update_turns(job["queue"])
+
+    def count_return(self, job: Record) -> None:
+        """Send a job to the end of the line, unless this is its first return or one of its first sleeps."""
+        job["returns"] += 1
+        if job["returns"] == 1:
+            job["rejoined"] = None
+        elif self.rules < V1_4 or not steps.is_in_early_sleep(job):
+            job["rejoined"] = (self.last_job_id, self.now_ms)
 
     def repay(self, job: Record, status: str) -> None:
         """End the loan of a job that ends with this status. The bytes of a failed job's children still count."""
