@@ -6,6 +6,7 @@ If no solo process can start, the suspects take turns in the worker process.
 
 A task may crash with each of its jobs. So the type of a suspect is *doubted*, and its new jobs go to the solo process,
 too, until one job of the type has ended there or here without a crash. One bad job thus delays its type only once.
+A long job need not end for that: the doubt rests while the solo job has run for much longer than the crashes took.
 """
 
 from __future__ import annotations
@@ -27,6 +28,12 @@ WAIT_S_MAX: Final = 5.0
 """A suspect that has waited for a busy solo process for this long returns to the queue, for another worker."""
 CRASHES_MIN: Final = 2
 """Unless so many jobs of a doubted type have crashed alone, its new jobs wait only `WAIT_S_MAX` for a long solo job."""
+OUTLIVED: Final = 2
+"""After more crashes, they also wait until the solo job has run this many times as long as the slowest crash took."""
+CRASHES_MAX: Final = 100
+"""So many crashed jobs of a type are remembered."""
+WATCH_S: Final = 0.1
+"""The pause between two checks whether the solo job has crashed, which measure how long a crash takes."""
 CROWD: Final = 2
 """While so many jobs of a doubted type wait for the solo process, dequeues leave the type out."""
 
@@ -42,6 +49,12 @@ def is_suspect(job: Job) -> bool:
     error = last.error or ""
     has_blocked = error.startswith("timed out") and BLOCKED in error
     return (error.startswith(CRASHED) or has_blocked) and not has_advanced
+
+
+def _crash_s_max(job: Job) -> float:
+    """An upper bound for how long a suspect ran before its crash. A leased job does not say when that run began."""
+    before = job.errors[-2].at if len(job.errors) > 1 else job.created_at
+    return (job.errors[-1].at - before).total_seconds()
 
 
 class Suspects:
@@ -60,8 +73,8 @@ class Suspects:
         self._has_run = has_run
         self.has_old_nodes: Callable[[], bool] = bool
         """Returns whether dequeues must not leave out a doubted type, so that only the suspects run apart."""
-        self.doubted: dict[str, set[int]] = {}
-        """The doubted types, with the ids of their jobs that have crashed alone, up to `CRASHES_MIN`."""
+        self.doubted: dict[str, dict[int, float]] = {}
+        """The doubted types, with the ids of their jobs that have crashed alone, and after how many seconds."""
         self._survivors: set[str] = set()
         """The types of which a job has ended in the solo process."""
         self._sent: Job | None = None
@@ -96,14 +109,20 @@ class Suspects:
     def _doubt_if_crashed(self, job: Job) -> None:
         error = (job.errors[-1].error or "") if is_suspect(job) else ""
         if error.startswith(CRASHED) and job.type not in self._survivors:
-            self.doubted.setdefault(job.type, set())
-            if not error.endswith(WITH_OTHERS):
-                self._count_crash(job)
+            crashed = self.doubted.setdefault(job.type, {})
+            if not error.endswith(WITH_OTHERS) and job.id not in crashed:
+                self._count_crash(job, _crash_s_max(job))
 
-    def _count_crash(self, job: Job) -> None:
-        crashed = self.doubted.get(job.type)
-        if crashed is not None and len(crashed) < CRASHES_MIN:
-            crashed.add(job.id)
+    def _count_crash(self, job: Job, after_s: float) -> None:
+        crashed = self.doubted.get(job.type, {})
+        crashed[job.id] = after_s
+        if len(crashed) > CRASHES_MAX:
+            del crashed[next(iter(crashed))]
+
+    def _watch(self, sent: Job) -> None:
+        self._update_doubts()
+        if self._sent is sent:
+            self._loop.call_later(WATCH_S, self._watch, sent)
 
     def _update_doubts(self) -> None:
         """Learn how the last job of the solo process has ended, and clear the types that have run without a crash."""
@@ -112,7 +131,7 @@ class Suspects:
             self._survivors.add(self._sent.type)
             self._sent = None
         elif self._sent is not None and flags[DIED]:
-            self._count_crash(self._sent)
+            self._count_crash(self._sent, self._loop.time() - self._sent_s)
             self._sent = None
         for kind in [kind for kind in self.doubted if kind in self._survivors or self._has_run(kind)]:
             del self.doubted[kind]
@@ -124,8 +143,12 @@ class Suspects:
         """Whether the new jobs of a type have to wait for the solo process."""
         if kind not in self.doubted or self._handover.flags[UNAVAILABLE] or self.has_old_nodes():
             return False
-        has_long_job = self._sent is not None and self._loop.time() >= self._sent_s + WAIT_S_MAX
-        return not has_long_job or len(self.doubted[kind]) >= CRASHES_MIN
+        run_s, crashes_s = self._loop.time() - self._sent_s, self.doubted[kind].values()
+        if self._sent is None or run_s < WAIT_S_MAX:
+            return True
+        if len(crashes_s) < CRASHES_MIN:
+            return False
+        return self._sent.type != kind or run_s < OUTLIVED * max(crashes_s)
 
     def _run_cleared(self) -> None:
         """Run the new jobs here whose types are no longer in doubt."""
@@ -136,8 +159,8 @@ class Suspects:
 
     def _urgency(self, attempt: Attempt) -> tuple[int, bool]:
         """Sorts the jobs that are least likely to crash first, because a crash costs the start of a process."""
-        crashed = self.doubted.get(attempt.job.type, set())
-        return len(crashed), attempt.job.id in crashed
+        crashed = self.doubted.get(attempt.job.type, {})
+        return min(len(crashed), CRASHES_MIN), attempt.job.id in crashed
 
     def release_all(self) -> None:
         """Return the suspects to the queue, because this process stops or retires."""
@@ -171,6 +194,7 @@ class Suspects:
             self._held.move(attempt, "settled")
             self._sent, self._sent_s = attempt.job, self._loop.time()
             self._handover.send(attempt.job)
+            self._watch(attempt.job)
         if len(self._waiting) < count:  # A type may no longer be crowded.
             self._held.changed.set()
         if self._waiting:

@@ -175,3 +175,30 @@ async def test_new_jobs_do_not_wait_for_a_long_job_after_a_single_crash(line):
     await sleep(WAIT_S_MAX + 0.5)
     line.intervene("conclude", job_id)
     assert await line.stop_after(0) == ["QUEUED", DONE, DONE]
+
+
+@pytest.mark.parametrize(("crash_s", "doubt_s"), [(0.1, WAIT_S_MAX), (4, 8)])
+@played()
+async def test_after_two_crashes_new_jobs_wait_until_a_solo_job_has_outlived_them(line, crash_s, doubt_s):
+    handover = Handover()
+    add_suspects(line, 0, 0)
+    line.start(work, handover=handover)
+    await sleep(0.1)
+    for _ in range(2):
+        job_id = await take_in_solo(handover)
+        await sleep(crash_s)
+        handover.flags[DIED] = 1
+        line.intervene("fail", job_id, error=CRASHED, retryable=False)
+    await sleep(10)  # This pause does not count as the time until a crash.
+    line.add(0, 0)
+    while not handover.flags[WANTED]:  # noqa: ASYNC110 - as the parent does
+        await sleep(0.1)
+    job_id = await take_in_solo(handover)
+    line.intervene("extend", job_id, lease_seconds=60)
+    for pause_s, has_run in [(doubt_s - 1, False), (1, True)]:
+        await sleep(pause_s)
+        line.node.changed.set()  # The waiting job may have returned to the queue.
+        await sleep(0.5)
+        assert (DONE in line.statuses) == has_run
+    line.intervene("conclude", job_id)
+    assert await line.stop_after(0) == ["DEAD", "DEAD", DONE, DONE]
