@@ -32,7 +32,7 @@ from cqueue.worker.bugs import PARKED_AT_FAILURE, parked_for_bug
 from cqueue.worker.outcomes import Cancelled, Dead, Parked, text_of
 from cqueue.worker.steps.accepted import Accepted
 from cqueue.worker.steps.callers import complete, sleep_blocking, sleep_to_the_end
-from cqueue.worker.steps.children import REPORT_JOBS_MAX, Child, Gathering, NewChildren, encoded
+from cqueue.worker.steps.children import REPORT_JOBS_MAX, Child, Gathering, NewChildren, encoded, with_limit_key_of
 from cqueue.worker.steps.flow import PARKS_NOTHING
 from cqueue.worker.steps.methods import StepAndWaitMethods
 from cqueue.worker.steps.steps import Steps
@@ -153,7 +153,7 @@ class Context(StepAndWaitMethods):
         *("_cancelled", "_is_log_due", "_job", "_link", "_log", "_progress", "_sent", "_slot", "_steps"),
         *("_is_in_doubt", "on_stop", "firm_reason", "has_seen_doubt", "next_jobs", "result", "used_cost"),
         *("codecs", "has_returned", "is_cut_short", "max_attempts", "parks", "unsent_output"),
-        *("interruption", "line_watch", "trace_tags"),
+        *("failed_step_s", "interruption", "line_watch", "passes_limit_key", "trace_tags"),
     )
 
     def __init__(
@@ -189,6 +189,10 @@ class Context(StepAndWaitMethods):
         """For the worker: the job's `max_attempts` after it has taken defaults; 0 if it has not."""
         self.parks = PARKS_NOTHING
         """For the worker: what else parks the job, apart from stored data that does not fit."""
+        self.passes_limit_key = False
+        """For the worker: whether children and next jobs may inherit the job's limit key."""
+        self.failed_step_s = 0.0
+        """For the worker: the duration of the longest try of a step that has failed in this run."""
         self.result: Any = None
         """For middleware, after its `yield`: what the handler has returned."""
         self.on_stop: Callable[[Context, str], None] | None = None
@@ -331,7 +335,7 @@ class Context(StepAndWaitMethods):
         """
         if self._steps is not None:
             self._steps.flow.check_outside("enqueue_next")
-        news = encoded(jobs, REPORT_JOBS_MAX - len(self.next_jobs))
+        news = encoded(self._with_limit_key(jobs), REPORT_JOBS_MAX - len(self.next_jobs))
         try:
             check_jobs(news, len(self.next_jobs))
         except Refused as error:
@@ -343,6 +347,9 @@ class Context(StepAndWaitMethods):
                 raise Dead(f"a new job cannot be encoded: {error}") from error
         with _creating:
             self.next_jobs = [*self.next_jobs, *news]
+
+    def _with_limit_key(self, jobs: Iterable[NewJob]) -> list[NewJob]:
+        return [with_limit_key_of(self.job, new) for new in jobs] if self.passes_limit_key else list(jobs)
 
     @property
     def has_reports(self) -> bool:
@@ -443,7 +450,7 @@ class Context(StepAndWaitMethods):
         return self._steps
 
     def _children_of(self, name: str, jobs: Iterable[Any]) -> NewChildren:
-        news = list(jobs)
+        news = self._with_limit_key(jobs)
         if self.job.queue != "default" and any(isinstance(new, Mapping) and not new.get("queue") for new in news):
             hint = (
                 "a child job without `queue` goes to the queue `default`, not to its parent's queue: set `queue` on "

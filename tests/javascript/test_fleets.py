@@ -145,3 +145,67 @@ def test_retries_count_against_a_worker_only_with_another_error(run: Run, text: 
         await end();
     """
     assert run(FLEET + program) == [events]
+
+
+def test_the_slow_failure_of_a_step_leaves_slots_to_a_healthy_type(run: Run) -> None:
+    program = """
+        let hung = 0, before;
+        const hang = async () => (hung++, await new Promise((resolve) => setTimeout(resolve, 300)), fail("down")());
+        await add(100);
+        await add(1, { type: "mail" });
+        const worker = new Worker(undefined, { log, concurrency: 4 }).job("mail", () => void (before = hung));
+        workers.push(worker.job("a", (job, context) => context.step("call", hang, { maxAttempts: 9 })));
+        void worker.run();
+        await until(() => before !== undefined);
+        show(before < 50);
+        await end();
+    """
+    assert run(FLEET + program) == [True]
+
+
+def test_a_type_with_long_runs_yields_and_leaves_a_slot_free(run: Run) -> None:
+    program = """
+        const ends = [];
+        let mails = 0;
+        const worker = new Worker(undefined, { log, concurrency: 4, prefetch: 0, defaults: "1.4" });
+        worker.job("a", () => Promise.race([gate, new Promise((resolve) => ends.push(resolve))]));
+        workers.push(worker.job("mail", () => void mails++));
+        await add(100);
+        await add(1, { type: "mail" });
+        void worker.run();
+        const timer = setInterval(() => mails || ends.shift()?.(), 500);
+        await until(() => mails === 1);
+        clearInterval(timer);
+        for (const id of [102, 103]) await add(1, { type: "mail" }), await client.wait(id);
+        show([ends.length < 4, (await client.get(50)).status]);
+        await end();
+    """
+    assert run(FLEET + program) == [[True, "QUEUED"]]
+
+
+def test_a_clogged_worker_gives_back_its_prefetch_if_keys_share_time(run: Run) -> None:
+    program = """
+        let begun = 0;
+        await client.call("PATCH /queues/{name}", { name: "default" }, { fairness_by: "time" });
+        await add(5, { fairness_key: "ada" });
+        start(() => (begun++, gate), { concurrency: 2, prefetch: 3, defaults: "1.4" });
+        await until(async () => begun === 2 && (await client.get(5)).status === "QUEUED");
+        show((await client.get(2)).status);
+        await end();
+    """
+    assert run(FLEET + program) == ["IN_PROGRESS"]
+
+
+@pytest.mark.parametrize(("defaults", "key"), [("1.4", "ada"), ("1.3", None)])
+def test_children_and_next_jobs_inherit_a_customers_limit_key(run: Run, defaults: str, key: str | None) -> None:
+    program = """
+        await add(1, { fairness_key: "ada", limit_key: "ada" });
+        const worker = new Worker(undefined, { log, defaults }).job(() => {});
+        worker.job("a", async (job, context) => {
+          await context.gather("parts", [{}]);
+          context.enqueueNext([{}, { limit_key: "b" }, { fairness_key: "b" }, { shared_limit: "b" }, { queue: "b" }]);
+        });
+        await worker.run({ untilEmpty: true });
+        for (let id = 2; id <= 7; id++) show((await client.get(id)).limit_key ?? null);
+    """
+    assert run(f'{FLEET}const defaults = "{defaults}";{program}') == [key, key, "b", None, None, None]

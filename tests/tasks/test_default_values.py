@@ -142,3 +142,21 @@ def test_a_skipped_slot_brings_forward_the_retry_of_a_child(q):
     outage.clear()
     run_for(1)
     assert q.get(1).status == "CONCLUDED"
+
+
+@pytest.mark.parametrize(
+    ("defaults", "own", "key"), [("1.4", "ada", "ada"), ("1.4", "host", None), ("1.3", "ada", None)]
+)
+def test_children_and_next_jobs_inherit_a_customers_limit_key(q, defaults, own, key):
+    app = App(defaults=defaults)
+    row = app.task(name="row")(lambda: None)
+    others = [{field: "b"} for field in ("limit_key", "fairness_key", "shared_limit", "queue")]
+
+    @app.task
+    def export():
+        context().gather("rows", [row.call()])
+        context().enqueue_next([row.using(**options).call() for options in ({"fairness_key": "ada"}, *others)])
+
+    export.using(fairness_key="ada", limit_key=own).enqueue()
+    q.run_due(app)
+    assert [q.get(job_id).limit_key for job_id in range(2, 8)] == [key, key, "b", None, None, None]

@@ -48,6 +48,8 @@ def test_every_name_is_documented() -> None:
         "context.only_replay",
         "context.parked_for_bug",
         "context.parks",
+        "context.passes_limit_key",
+        "context.failed_step_s",
         "context.trace_tags",
         "context.request_defaults",
         "context.stop",

@@ -48,6 +48,7 @@ class AdviceAnswer(Struct):
     unserved: by queue, the types of ready jobs that no consumer takes, if the worker has either the queue or the type.
     watch: whether to check in every 5 seconds even without jobs, in order to learn of such types.
     level: the feature level of the cluster.
+    shares_time: whether one of the worker's queues has `fairness_by` set to `time`.
     """
 
     give_back: fields.Flag
@@ -56,6 +57,7 @@ class AdviceAnswer(Struct):
     unserved: Annotated[dict[str, list[fields.TypeName]], Meta(examples=[{"mail": ["receipt"]}])]
     watch: fields.Flag
     level: ipc.Level
+    shares_time: fields.Flag
 
 
 def load_of(environ: dict[str, Any], key: str | None = None, ended: int = 0) -> ipc.Load:

@@ -34,6 +34,8 @@ class BatchContext(Context):
     def __init__(self, members: Sequence[Context]) -> None:
         super().__init__()
         self.members = members
+        self.has_results = False
+        """For the worker: whether the function has returned, and at least one of the jobs has succeeded."""
         self._cuts = 0
 
     def note_cut(self) -> None:
@@ -201,6 +203,7 @@ class Collector:
             if isawaitable(returned):
                 returned = await returned
             batch.outcomes = dict(zip(batch.items, _outcomes_of(returned, len(batch.items)), strict=True))
+            context.has_results = not all(isinstance(each, BaseException) for each in batch.outcomes.values())
             if context.is_cut_short:
                 context.note_returned(batch.outcomes.values())
         except BaseException as error:  # noqa: BLE001 - any exception ends only these attempts

@@ -85,7 +85,8 @@ class Intake:
         """The options of the dequeue in flight."""
         self._is_taking = self._has_backlog = False
         self._wants_healthy = False
-        """Whether the last dequeue has left out the types that fail slowly, so that a usual one may have to follow."""
+        """Whether the last dequeue has left out the slow types, so that a usual one may have to follow."""
+        self._healthy_wait_s = 0.0
         self.unwanted: set[int] = set()
         """While `put` runs: the ids of the jobs to give back, because other jobs have to come first."""
         self._count = 0
@@ -201,7 +202,9 @@ class Intake:
         if now_s > self._ended_s + AHEAD_S:  # The new jobs may be long ones, whose even spread matters more.
             return 0
         check_ins = self.check_ins
-        if check_ins is None or check_ins.slow_failures.failing or check_ins.narrow(self.options) is not self.options:
+        if check_ins is None or check_ins.slow_failures.slow or check_ins.narrow(self.options) is not self.options:
+            return 0
+        if not check_ins.may_prefetch:
             return 0
         return min(self._prefetch.ahead(now_s), plan.settings.concurrency - self._executors.busy, self._room())
 
@@ -213,8 +216,10 @@ class Intake:
             options: DequeueOptions = {**self.wanted, "wait": wait_s}
             return client.run(requests.dequeue_many(count, **options)._replace(timeout_s=timeout_s))
 
-        if self._is_full() or self._wants_healthy:
+        if self._is_full():
             wait_s = 0.0
+        elif self._wants_healthy:
+            wait_s = self._healthy_wait_s
         elif self.wanted is not self.options:
             wait_s = self._held.unreported.wait_s(min(wait_s, STEPPED_BACK_WAIT_S), self._loop.time())
         try:
@@ -254,18 +259,18 @@ class Intake:
         if wanted is None:
             return 0
         self.wanted, self._wants_healthy = wanted, False
-        if self.check_ins is not None and self.check_ins.slow_failures.failing:
+        if self.check_ins is not None and self.check_ins.slow_failures.slow:
             count = self._put_healthy_first(self.check_ins, count)
         self._is_taking, self._count = count > 0, count
         return count
 
     def _put_healthy_first(self, check_ins: CheckIns, count: int) -> int:
-        """Narrow the next dequeue while types fail slowly, and return its count."""
-        held = [attempt.job for attempt in self._held if attempt.phase in {"waiting", "running"}]
+        """Narrow the next dequeue while types are slow, and return its count."""
         types, free = check_ins.types_of(self.wanted), self.concurrency - self._executors.busy
-        request = check_ins.slow_failures.choose(count, types, held, free, self._loop.time())
+        request = check_ins.slow_failures.choose(count, types, free, self._loop.time())
         if request.types is not None:
             self.wanted, self._wants_healthy = {**self.wanted, "types": request.types}, True
+            self._healthy_wait_s = request.wait_s
         return request.count
 
     def end_taking(self, jobs: Sequence[Job]) -> None:
@@ -275,7 +280,7 @@ class Intake:
         self._held.changed.set()
 
     def _accept(self, jobs: Sequence[Job]) -> None:
-        if self.check_ins is not None and self.check_ins.slow_failures.failing:
+        if self.check_ins is not None:
             self.unwanted = self.check_ins.slow_failures.refuse(jobs, self._count, self._loop.time())
         self._has_backlog = len(jobs) == self._count and not self.unwanted
         if self._has_backlog and self.check_ins is not None:
@@ -290,6 +295,8 @@ class Intake:
         if len(self._held) - running > self._unreported_max or now_s < self._stalled_until_s:
             return 0
         ahead = self._prefetch.ahead(now_s) if plan.settings.prefetch is None else plan.settings.prefetch
+        if self.check_ins is not None and not self.check_ins.may_prefetch:
+            ahead = 0
         free_slots = self._held.slots.slots - len(self._held)
         return max(0, int(min(plan.settings.concurrency + ahead - running, JOBS_MAX, free_slots, self.jobs_allowed)))
 

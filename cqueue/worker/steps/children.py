@@ -13,7 +13,7 @@ docs/reference/steps.md is the guide, and packages/javascript/src/children.ts ha
 from __future__ import annotations
 
 import shlex
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass
 from datetime import datetime
@@ -108,6 +108,22 @@ class Gathering:
 
 RequestChildren = Callable[[Gathering], Future[list[Child] | None]]
 """Adds the children that are missing. The future has all children once they have ended, and until then None."""
+
+
+def with_limit_key_of(parent: Job, new: NewJob) -> NewJob:
+    """A child or next job with its parent's limit key, if both jobs belong to one customer and one queue.
+
+    A limit key that equals the fairness key names a customer. Another one may name a host that the new job never calls.
+    """
+    key = parent.limit_key
+    if not key or key != parent.fairness_key or not isinstance(new, Mapping):
+        return new
+    has_own_limit = new.get("limit_key") is not None or new.get("shared_limit") is not None
+    is_same_customer = new.get("fairness_key") in (None, key)
+    is_same_queue = (new.get("queue") or "default") == parent.queue
+    if has_own_limit or not (is_same_customer and is_same_queue):
+        return new
+    return {**new, "limit_key": key}
 
 
 def encoded(news: Iterable[NewJob], count_max: int) -> list[bytes]:

@@ -53,6 +53,7 @@ PARKS_NOTHING: Final = Parks()
 class Host(Protocol):
     """The part of a handler's `Context` that steps use."""
 
+    failed_step_s: float
     firm_reason: Any
     has_seen_doubt: bool
     is_cut_short: bool

@@ -7,6 +7,7 @@ import { Refused } from "./errors.js";
 import { Health, TYPES_MAX } from "./health.js";
 import type { Held, Plan } from "./held.js";
 import type { Job } from "./jobs.js";
+import { LongRuns } from "./long-runs.js";
 import { Outlived } from "./outlived.js";
 import { SLOW_MS, SlowFailures } from "./slow-failures.js";
 
@@ -29,6 +30,7 @@ const ALONE: AdviceAnswer = {
   unserved: {},
   watch: true,
   level: 0,
+  shares_time: false,
 };
 
 export class CheckIns {
@@ -38,6 +40,9 @@ export class CheckIns {
   readonly #releaseWaiting: () => void;
   readonly #health: Health;
   readonly slowFailures: SlowFailures;
+  readonly #longRuns: LongRuns;
+  /** False while prefetched jobs of slow keys would take the slots that a queue shares between keys by time. */
+  mayPrefetch = true;
   readonly outlived: Outlived;
   readonly #name = randomBytes(8).toString("hex");
   #advice = ALONE;
@@ -62,13 +67,18 @@ export class CheckIns {
     this.#closing = closing;
     this.#releaseWaiting = releaseWaiting;
     this.#health = new Health(!plan.neverStepBack, plan.log);
-    this.slowFailures = new SlowFailures(plan);
+    this.slowFailures = new SlowFailures(plan, () => this.#inSlots());
+    this.#longRuns = new LongRuns(plan.concurrency, () => this.#inSlots());
     this.outlived = new Outlived(plan.log, () => held.wake());
   }
 
   /** Whether the worker takes all types and has to leave some out, so that it needs the names of the others. */
   get #needsTypes(): boolean {
-    return this.slowFailures.failing.size + this.outlived.full.size > 0 && this.#plan.handlers.has(undefined);
+    return this.slowFailures.slow.size + this.outlived.full.size > 0 && this.#plan.handlers.has(undefined);
+  }
+
+  #inSlots(): Attempt[] {
+    return [...this.#held.attempts.values()].filter((each) => each.hasPlace || each.phase === "waiting");
   }
 
   /** The types that stand for all types in a dequeue: those that were ready or have run lately. */
@@ -78,7 +88,8 @@ export class CheckIns {
 
   /** The value of the header `Consumer-Load`. */
   load(takesJobs: boolean): string {
-    const slots = takesJobs ? this.#plan.concurrency + (this.#plan.prefetch ?? 0) : 0;
+    const prefetch = this.mayPrefetch ? this.#plan.prefetch : 0;
+    const slots = takesJobs ? this.#plan.concurrency + (prefetch ?? 0) : 0;
     return `${this.#name}.${this.#held.running + this.#held.waiting.length}.${slots}`;
   }
 
@@ -114,8 +125,9 @@ export class CheckIns {
     const nowMs = now();
     if (verdict === "success") {
       this.#health.note(job, nowMs);
-      this.slowFailures.failing.delete(job.type);
+      this.slowFailures.noteSuccess(attempt, nowMs);
     }
+    if (context.failedStepMs > 0) this.#noteIfSlow(job, nowMs, context.failedStepMs);
     if (error === undefined) return;
     if (verdict === "fault") this.#health.note(job, nowMs, error);
     this.noteDurationOfFailure(attempt, nowMs);
@@ -124,12 +136,31 @@ export class CheckIns {
 
   /** Count a failure if it is slow. A time limit calls this, too, because a hanging handler gets its outcome late. */
   noteDurationOfFailure({ job, beganMs }: Attempt, nowMs: number): void {
-    const tookMs = nowMs - (beganMs ?? nowMs);
+    this.#noteIfSlow(job, nowMs, nowMs - (beganMs ?? nowMs));
+  }
+
+  #noteIfSlow(job: Job, nowMs: number, tookMs: number): void {
     if (tookMs < SLOW_MS || !this.slowFailures.isOn || (this.#level ?? LEVEL_MIN) < LEVEL_MIN) return;
     if (this.#level === undefined) {
       this.#putOff.set(job.type, [job, nowMs, tookMs]);
       this.#hold(nowMs);
     } else if (this.slowFailures.noteFailure(job, nowMs, tookMs) && this.#needsTypes) this.#hold(nowMs);
+  }
+
+  #noteLongRuns(nowMs: number): void {
+    this.#longRuns.sample(nowMs);
+    const couldPrefetch = this.mayPrefetch;
+    this.mayPrefetch = !(this.#advice.shares_time && this.#longRuns.isClogged(nowMs));
+    if (couldPrefetch && !this.mayPrefetch) this.#releaseWaiting();
+    if (!this.slowFailures.countsLongRuns || (this.#level ?? LEVEL_MIN) < LEVEL_MIN) return;
+    const isCrowded = this.#longRuns.fillMostSlots;
+    if (this.#level === undefined) {
+      this.#hasQuestion ||= isCrowded && nowMs >= this.#sentMs + HOLD_AGAIN_MS;
+      return;
+    }
+    for (const run of this.#longRuns.ofMainTypes()) {
+      if (isCrowded || this.slowFailures.slow.has(run.job.type)) this.slowFailures.noteLongRun(run);
+    }
   }
 
   /** Check in soon, and take no jobs until the response, unless the worker has just waited in vain. */
@@ -144,6 +175,7 @@ export class CheckIns {
   async checkInIfDue(): Promise<void> {
     const nowMs = now();
     this.outlived.forgetOld(nowMs);
+    this.#noteLongRuns(nowMs);
     if (nowMs < this.#maySendMs) return;
     this.slowFailures.forgetOld(nowMs);
     const states = this.#health.states(nowMs);
@@ -157,8 +189,9 @@ export class CheckIns {
     this.#maySendMs = Infinity;
     for (const { type } of this.#held.attempts.keys()) if (!states.has(type)) states.set(type, "ok");
     // Without these, the nodes would think that a type has no worker.
-    const leftOut = [...this.slowFailures.leftOut, ...this.outlived.full];
-    for (const type of leftOut) if (!states.has(type)) states.set(type, "flaky");
+    for (const type of this.outlived.full) if (!states.has(type)) states.set(type, "flaky");
+    const health = this.slowFailures.hasFailingType ? "flaky" : "ok";
+    for (const type of this.slowFailures.leftOut) if (!states.has(type)) states.set(type, health);
     try {
       const advice = await this.#send({ health: Object.fromEntries([...states].slice(0, TYPES_MAX)), waiting });
       const stepsBack = this.#follow(advice);

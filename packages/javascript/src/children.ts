@@ -3,6 +3,7 @@
  * when. cqueue/worker/steps/children.py has the same rules.
  */
 import type { EnqueueBody, Json } from "./api.js";
+import { isObject } from "./checks.js";
 import type { Client } from "./client.js";
 import { requireDecoded } from "./codecs.js";
 import { mainLineOf } from "./error-text.js";
@@ -200,4 +201,15 @@ export function outcomesOf(
       );
     return parsed(job.exact.result ?? null);
   });
+}
+
+/** A child or next job with its parent's limit key, if both jobs belong to one customer and one queue. */
+export function withLimitKeyOf(parent: Job, job: object): object {
+  const key = parent.limit_key;
+  if (!key || key !== parent.fairness_key || !isObject(job)) return job;
+  const { limit_key, shared_limit, fairness_key, queue } = job;
+  const hasOwnLimit = (limit_key ?? shared_limit ?? undefined) !== undefined;
+  const isSameCustomer = (fairness_key ?? key) === key;
+  const isSameQueue = (queue ?? "default") === parent.queue;
+  return !hasOwnLimit && isSameCustomer && isSameQueue ? { ...job, limit_key: key } : job;
 }

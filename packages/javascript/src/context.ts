@@ -14,7 +14,7 @@ import {
   SECONDS_MAX,
   wholeBetween,
 } from "./checks.js";
-import { CHILDREN_MAX, REPORT_JOBS_MAX } from "./children.js";
+import { CHILDREN_MAX, REPORT_JOBS_MAX, withLimitKeyOf } from "./children.js";
 import { messageOf } from "./error-text.js";
 import { Cancelled, type ChildFailed, ChildrenFailed, Dead } from "./errors.js";
 import { Floating } from "./floating.js";
@@ -43,6 +43,7 @@ export type Parse<Value> = (value: Json) => Value;
 
 /** What a context needs of its worker. */
 export interface Host extends StepHost {
+  passesLimitKey?: boolean;
   parents(job: Job): Promise<Job[]>;
 }
 
@@ -89,6 +90,8 @@ export class Context<Jobs = Undeclared> {
   nextJobs: string[] | undefined;
   /** @internal For the worker: the sum of what `used` has got. */
   usedCost: number | undefined;
+  /** @internal For the worker: the duration of the longest try of a step that has failed in this run. */
+  failedStepMs = 0;
   /** @internal For the worker: what `write` has got. */
   unsentOutput: UnsentOutput | undefined;
 
@@ -272,7 +275,7 @@ export class Context<Jobs = Undeclared> {
   ): Promise<unknown[]> {
     return this.watched(async () => {
       const { parse, returnErrors, timeoutSeconds } = checked("options of gather", options, GATHER_RULES);
-      const news = encoded(withInheritedTags(jobs, this), CHILDREN_MAX);
+      const news = encoded(this.#withInherited(jobs), CHILDREN_MAX);
       warnOfValues(this.#host.warnOnce, jobs);
       if (this.#job.queue !== "default" && jobs.some((job) => !job?.queue)) {
         const hint =
@@ -292,7 +295,7 @@ export class Context<Jobs = Undeclared> {
   enqueueNext(jobs: readonly NewJob<Jobs>[]): void {
     this.#steps?.checkOutside("enqueueNext");
     const before = this.nextJobs ?? [];
-    const news = encoded(withInheritedTags(jobs, this), REPORT_JOBS_MAX - before.length);
+    const news = encoded(this.#withInherited(jobs), REPORT_JOBS_MAX - before.length);
     warnOfValues(this.#host.warnOnce, jobs);
     try {
       checkJobs(news, before.length);
@@ -300,6 +303,12 @@ export class Context<Jobs = Undeclared> {
       throw new Dead(`a new job is invalid: ${messageOf(error)}`);
     }
     this.nextJobs = [...before, ...news];
+  }
+
+  #withInherited(jobs: readonly object[]): readonly object[] {
+    const tagged = withInheritedTags(jobs, this);
+    if (!this.#host.passesLimitKey || !Array.isArray(tagged)) return tagged;
+    return tagged.map((job) => withLimitKeyOf(this.#job, job));
   }
 
   /**

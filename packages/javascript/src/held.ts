@@ -26,6 +26,10 @@ export interface Plan {
   concurrency: number;
   prefetch: number | undefined;
   neverStepBack: boolean;
+  /** Whether a type that fills most slots with long runs yields, and a slot is reserved for other types. */
+  sharesSlots: boolean;
+  /** Whether children and next jobs inherit a limit key that names a customer. */
+  passesLimitKey: boolean;
   parkBugs: boolean;
   parkChangedSteps: boolean;
   /** For which jobs to log a line: for all, or for some with sums of the others; undefined: for none. */

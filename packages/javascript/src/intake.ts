@@ -10,6 +10,7 @@ import type { Held, Plan } from "./held.js";
 import type { Job } from "./jobs.js";
 import { PAUSE_MS } from "./reports.js";
 import { isFinal } from "./retry.js";
+import type { Choice } from "./slow-failures.js";
 import { SIZE_MAX } from "./unreported.js";
 
 const TAKEN_JOBS_MAX = 1_000;
@@ -42,8 +43,10 @@ export class Intake {
   readonly #stopping: AbortSignal;
   readonly #accept: Accept;
   #isTaking = false;
-  /** Whether the last dequeue has left out the types that fail slowly, so that a usual one may have to follow. */
+  /** Whether the last dequeue has left out the slow types, so that a usual one may have to follow. */
   #wantsHealthy = false;
+  /** How long that dequeue may wait for a job of another type. */
+  #healthyWaitSeconds = 0;
   /** Is called after the first dequeue that succeeds. */
   onAccepted: (() => void) | undefined;
   /** How many jobs the last request has asked for, and whether it has got them all. */
@@ -86,7 +89,7 @@ export class Intake {
       }
       // A job that is held may return to the queue just after the node has looked.
       const wasIdle = this.#held.attempts.size === 0;
-      const mayWait = !isFull && !this.#wantsHealthy;
+      const isUsual = !isFull && !this.#wantsHealthy;
       let jobs: Job[] | undefined;
       if (this.#checkIns.hasSteppedBack) wait = Math.min(wait, STEPPED_BACK_SECONDS);
       if (this.#heldBackMs !== undefined) {
@@ -94,8 +97,9 @@ export class Intake {
         const waitMs = Math.max(Math.round((now() - this.#heldBackMs) / 4), HELD_BACK_MS_MIN);
         wait = Math.min(wait, STEPPED_BACK_SECONDS, waitMs / 1000);
       }
+      if (this.#wantsHealthy) wait = this.#healthyWaitSeconds;
       try {
-        jobs = await this.#dequeue({ ...takes, wait: mayWait ? wait : 0 }, closing);
+        jobs = await this.#dequeue({ ...takes, wait: isFull ? 0 : wait }, closing);
         this.onAccepted?.();
         this.onAccepted = undefined;
       } catch (error) {
@@ -108,7 +112,7 @@ export class Intake {
       wait = untilEmpty ? 0 : WAIT_SECONDS;
       if (signal.aborted) return;
       if (!jobs) await this.#held.change(PAUSE_MS);
-      else if (untilEmpty && jobs.length === 0 && mayWait) {
+      else if (untilEmpty && jobs.length === 0 && isUsual) {
         const left = await this.#countLeft({ ...takes, types: this.#types() }, signal);
         if (signal.aborted) return;
         if (left.ready) wait = HELD_BACK_SECONDS;
@@ -158,15 +162,17 @@ export class Intake {
     const { which, concurrency, prefetch = this.#defaultPrefetch() } = this.#plan;
     const active = this.#held.running + this.#held.waiting.length;
     if (this.#held.attempts.size - active > TAKEN_JOBS_MAX) return undefined; // too many wait to be reported
-    const count = Math.min(Math.floor(concurrency + prefetch) - active, TAKEN_JOBS_MAX);
+    const ahead = this.#checkIns.mayPrefetch ? prefetch : 0;
+    const count = Math.min(Math.floor(concurrency + ahead) - active, TAKEN_JOBS_MAX);
     if (count <= 0) return undefined;
     const types = this.#withoutHeldBack(this.#checkIns.narrow(this.#types()));
     if (types?.length === 0) return undefined;
-    const chosen = this.#checkIns.slowFailures.failing.size > 0 ? this.#healthyFirst(count, types) : { count };
+    const chosen = this.#checkIns.slowFailures.slow.size > 0 ? this.#healthyFirst(count, types) : { count };
     if (chosen.count <= 0) return undefined;
     this.#isTaking = true;
     this.#count = chosen.count;
     this.#wantsHealthy = chosen.healthy !== undefined;
+    this.#healthyWaitSeconds = chosen.waitSeconds ?? 0;
     return { ...which, types: chosen.healthy ?? types, count: chosen.count, wait: 0 };
   }
 
@@ -181,11 +187,10 @@ export class Intake {
     return (types ?? []).filter((type) => !heldBack.includes(type));
   }
 
-  /** Narrow the next dequeue while types fail slowly. */
-  #healthyFirst(count: number, types = this.#checkIns.knownTypes): { count: number; healthy?: string[] } {
-    const { attempts, running, waiting } = this.#held;
-    const held = [...attempts.values()].filter((each) => each.hasPlace || each.phase === "waiting").map(({ job }) => job);
-    return this.#checkIns.slowFailures.choose(count, types, held, this.#plan.concurrency - running - waiting.length, now());
+  /** Narrow the next dequeue while types are slow. */
+  #healthyFirst(count: number, types = this.#checkIns.knownTypes): Choice {
+    const { running, waiting } = this.#held;
+    return this.#checkIns.slowFailures.choose(count, types, this.#plan.concurrency - running - waiting.length, now());
   }
 
   #types(): string[] | undefined {
@@ -205,8 +210,7 @@ export class Intake {
 
   took(jobs: readonly Job[]): void {
     this.#isTaking = false;
-    const { slowFailures } = this.#checkIns;
-    const unwanted = slowFailures.failing.size > 0 ? slowFailures.refuse(jobs, this.#count, now()) : [];
+    const unwanted = this.#checkIns.slowFailures.refuse(jobs, this.#count, now());
     this.#hasBacklog = jobs.length === this.#count && unwanted.length === 0;
     if (this.#hasBacklog) this.#checkIns.backlogMs = now();
     this.#accept(jobs, unwanted);

@@ -75,6 +75,7 @@ export class Run {
     this.#host = {
       parents: (job) => plan.client.parents(job).then((parents) => (parents.forEach(requireDecoded), parents)),
       errors: plan.errors,
+      passesLimitKey: plan.passesLimitKey,
       parkChangedSteps: plan.parkChangedSteps,
       warnOnce: withoutRepeats(plan.log),
       store: (job, name, report) => awaited(job, this.#settler.store(attempts.get(job), name, report)),

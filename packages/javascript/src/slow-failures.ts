@@ -1,17 +1,27 @@
 /**
- * `SlowFailures`: keeps types of jobs that fail slowly from filling all slots of a worker.
+ * `SlowFailures`: keeps types of jobs that fail slowly, or run long, from filling all slots of a worker.
  * cqueue/worker/engine/slow_failures.py explains the rules and numbers.
  */
+import type { Attempt } from "./attempts.js";
 import { TYPES_MAX } from "./health.js";
 import type { Plan } from "./held.js";
 import type { Job } from "./jobs.js";
+import { LONG_MS, type LongRun } from "./long-runs.js";
 
 export const SLOW_MS = 250;
 const PAUSE_MS = 30_000;
+const RECOVERED_MS = 2 * LONG_MS;
 const DRAINED_MS = 100;
 const WORSE_MS = 1_000;
+const RESERVE_SLOTS_MIN = 4;
+const LATELY_MS = 30_000;
+const RESERVE_WAIT_SHARE = 0.05;
+const RESERVE_WAIT_MS_MIN = 50;
+const RESERVE_WAIT_MS_MAX = 500;
 /** More than the worst priority, so that the position of a job's queue counts first in its rank. */
 const PRIORITIES = 1_000_000;
+/** Is added to the bound of a dequeue for `#minorTypes`, which comes between the dequeues for two ranks. */
+const MINOR = 0.5;
 
 /** The rank of a type's last job, lower is better, and until when the record counts. */
 interface Ranked {
@@ -19,80 +29,176 @@ interface Ranked {
   untilMs: number;
 }
 
+interface Slow extends Ranked {
+  /** Whether the type has failed slowly since its last success. */
+  isFailing: boolean;
+  /** When the type last had many long runs. */
+  longMs: number;
+}
+
+/** What the next dequeue may ask for. Without `healthy`, it has the usual types and the usual wait. */
+export interface Choice {
+  count: number;
+  healthy?: string[];
+  waitSeconds?: number;
+}
+
 export class SlowFailures {
   readonly isOn: boolean;
-  readonly #share: number;
+  readonly countsLongRuns: boolean;
+  readonly #slots: number;
+  readonly #inSlots: () => Attempt[];
   /** The queues in order of preference; none with weights. */
   readonly #listed: readonly string[];
-  /** Is empty most of the time, and then the other methods need not be called. */
-  readonly failing = new Map<string, Ranked>();
+  /** Is empty most of the time, and then `choose` need not be called. */
+  readonly slow = new Map<string, Slow>();
   readonly #seen = new Map<string, Ranked>();
-  /** Whether failing jobs may be ready, so that a usual dequeue must not ask for many jobs. */
+  /** The types that have had jobs lately. A healthy one has a claim to the reserved slot. */
+  readonly #lately = new Map<string, Ranked>();
+  /** Whether slow jobs may be ready, so that a usual dequeue must not ask for many jobs. */
   #hasBacklog = true;
-  /** The worst rank up to which no healthy job was ready. */
+  /** The last bound up to which no job was ready. */
   #drained: Ranked = { rank: 0, untilMs: -Infinity };
-  /** For a dequeue of healthy jobs, the worst rank that it accepts. */
+  /** For a dequeue that leaves types out, the worst rank that it accepts. */
   #bound: number | undefined;
-  /** For a usual dequeue, how many failing jobs it accepts if it gets all jobs that it has asked for. */
+  /** For a usual dequeue, how many slow jobs it accepts if it gets all jobs that it has asked for. */
   #room = Infinity;
+  /** When the last job of a slow type has arrived, and how long the last one has run. */
+  #takenMs = 0;
+  #runMs = 0;
 
-  constructor({ neverStepBack, concurrency, which }: Plan) {
+  /** inSlots: returns the attempts that run or wait. */
+  constructor({ neverStepBack, sharesSlots, concurrency, which }: Plan, inSlots: () => Attempt[]) {
     this.isOn = !neverStepBack && concurrency > 1;
-    this.#share = Math.floor(concurrency / 2);
+    this.countsLongRuns = this.isOn && sharesSlots;
+    this.#slots = concurrency;
+    this.#inSlots = inSlots;
     this.#listed = Array.isArray(which.queues) ? which.queues : [];
   }
 
-  /** Count a failed attempt. Returns whether its type has not been failing slowly before. */
+  /** Count a failed attempt or step. Returns whether its type has not been slow before. */
   noteFailure(job: Job, endedMs: number, tookMs: number): boolean {
-    const isNew = !this.failing.has(job.type);
-    if (tookMs < SLOW_MS || !this.isOn || (isNew && this.failing.size >= TYPES_MAX)) return false;
-    this.failing.set(job.type, { rank: this.#rankOf(job), untilMs: endedMs + tookMs + PAUSE_MS });
+    const isNew = !this.slow.has(job.type);
+    if (tookMs < SLOW_MS || !this.isOn || (isNew && this.slow.size >= TYPES_MAX)) return false;
+    const longMs = this.slow.get(job.type)?.longMs ?? -Infinity;
+    this.slow.set(job.type, { rank: this.#rankOf(job), untilMs: endedMs + tookMs + PAUSE_MS, isFailing: true, longMs });
     this.#hasBacklog = true;
+    this.#runMs = tookMs;
     return isNew;
   }
 
-  /** Forget the types whose failures have paused, and the outdated ranks of healthy types. */
+  /** Count a run of a type that has many long runs. */
+  noteLongRun({ job, seenMs, tookMs }: LongRun): void {
+    if (!this.slow.has(job.type)) this.#hasBacklog = true;
+    const before = this.slow.get(job.type) ?? { rank: this.#rankOf(job), isFailing: false };
+    this.slow.set(job.type, { ...before, untilMs: seenMs + tookMs + PAUSE_MS, longMs: seenMs });
+  }
+
+  /** Let the type of a concluded job use all slots again, unless its runs are still long. */
+  noteSuccess({ job, beganMs }: Attempt, endedMs: number): void {
+    const record = this.slow.get(job.type);
+    if (!record) return;
+    record.isFailing = false;
+    this.#runMs = endedMs - (beganMs ?? endedMs);
+    const memoryMs = this.#runMs < LONG_MS ? RECOVERED_MS : PAUSE_MS;
+    if (endedMs >= record.longMs + memoryMs) this.slow.delete(job.type);
+  }
+
+  /** Forget the types whose slow runs have paused, and the outdated ranks of healthy types. */
   forgetOld(nowMs: number): void {
-    for (const records of [this.failing, this.#seen]) {
+    for (const records of [this.slow, this.#seen, this.#lately]) {
       for (const [type, { untilMs }] of records) if (nowMs >= untilMs) records.delete(type);
     }
   }
 
-  /**
-   * Decide on the next dequeue, which would usually ask for `count` jobs of `types`. `refuse` has to follow.
-   * held: the jobs that run or wait. free: the free slots. Without `healthy`, the dequeue has the usual types.
-   */
-  choose(
-    count: number,
-    types: string[],
-    held: Job[],
-    free: number,
-    nowMs: number,
-  ): { count: number; healthy?: string[] } {
+  /** The types that a dequeue may leave out, although the worker takes them. */
+  get leftOut(): string[] {
+    return [...this.slow.keys(), ...this.#seen.keys()];
+  }
+
+  get hasFailingType(): boolean {
+    return [...this.slow.values()].some(({ isFailing }) => isFailing);
+  }
+
+  /** Decide on the next dequeue, which would usually ask for `count` jobs of `types`. `refuse` has to follow. */
+  choose(count: number, types: string[], freeSlots: number, nowMs: number): Choice {
     this.forgetOld(nowMs);
     this.#bound = undefined;
     this.#room = Infinity;
-    if (this.failing.size === 0) return { count };
-    const room = this.#share - held.filter(({ type }) => this.failing.has(type)).length;
-    const healthy = room > 0 ? [] : this.#healthyTypes(types, nowMs);
-    if (healthy.length > 0) return { count, healthy };
-    this.#room = room > 0 ? room : Math.max(free, 0);
-    return { count: this.#hasBacklog ? Math.min(count, this.#room) : count };
+    if (this.slow.size === 0) return { count };
+    const unreserved = this.#unreserved();
+    if (unreserved <= 0) return this.#forReservedSlot(count, types, nowMs);
+    let room = Math.floor(this.#slots / 2) - this.#heldTypes().length;
+    if (room <= 0) {
+      room = Math.min(Math.max(freeSlots, 0), unreserved);
+      const choice = this.#forOtherTypes(count, types, room, nowMs);
+      if (choice) return choice;
+    }
+    const isAlone = new Set([...this.#lately.keys(), ...this.slow.keys()]).size === 1;
+    if (isAlone && !this.hasFailingType) return { count }; // It needs its prefetch if it also has quick jobs.
+    this.#room = room;
+    return { count: this.#hasBacklog ? Math.min(count, room) : count };
   }
 
-  /** The types that come before the best failing jobs that have not yielded yet. Sets `#bound` to their rank. */
-  #healthyTypes(types: string[], nowMs: number): string[] {
+  /** The type of each slow job that runs or waits. */
+  #heldTypes(): string[] {
+    const types = this.#inSlots().map(({ job }) => job.type);
+    return types.filter((type) => this.slow.has(type));
+  }
+
+  /** The ranks of the slow types, the best first. */
+  #ranks(): number[] {
+    return [...new Set([...this.slow.values()].map(({ rank }) => rank))].sort((one, other) => one - other);
+  }
+
+  /** How many further slots the slow types may fill beside the reserved slot; Infinity if no slot is reserved. */
+  #unreserved(): number {
+    const best = Math.min(...this.#ranks());
+    const hasClaim = [...this.#lately].some(([type, { rank }]) => rank <= best && !this.slow.has(type));
+    if (!hasClaim || this.#slots < RESERVE_SLOTS_MIN) return Infinity;
+    return Math.max(this.#slots - 1 - this.#heldTypes().length, 0);
+  }
+
+  #forReservedSlot(count: number, types: string[], nowMs: number): Choice {
+    const best = Math.min(...this.#ranks());
+    const healthy = this.#typesBefore(best, types);
+    if (healthy.length === 0) {
+      this.#lately.clear(); // The worker avoids these types for another reason.
+      return { count: 1 };
+    }
+    this.#bound = best;
+    const waitMs = Math.round(RESERVE_WAIT_SHARE * Math.max(this.#runMs, nowMs - this.#takenMs));
+    return { count, healthy, waitSeconds: Math.min(Math.max(waitMs, RESERVE_WAIT_MS_MIN), RESERVE_WAIT_MS_MAX) / 1000 };
+  }
+
+  /** The dequeue for the first bound that may have ready jobs; undefined if the slow types have yielded to all. */
+  #forOtherTypes(count: number, types: string[], room: number, nowMs: number): Choice | undefined {
     const drained = nowMs < this.#drained.untilMs ? this.#drained.rank : -1;
-    const ranks = new Set([...this.failing.values()].map(({ rank }) => rank).filter((rank) => rank > drained));
-    for (const bound of [...ranks].sort((one, other) => one - other)) {
-      const yields = (type: string) => (this.failing.get(type)?.rank ?? -1) >= bound;
-      const isWorse = (type: string) => (this.#seen.get(type)?.rank ?? -1) > bound;
-      const healthy = types.filter((type) => !yields(type) && !isWorse(type));
+    const bounds = this.#ranks().flatMap((rank) => [rank, rank + MINOR]);
+    for (const bound of bounds.filter((each) => each > drained)) {
+      const takesMinor = !Number.isInteger(bound);
+      const healthy = takesMinor ? this.#minorTypes(bound - MINOR, types) : this.#typesBefore(bound, types);
       if (healthy.length === 0) continue;
       this.#bound = bound;
-      return healthy;
+      return { count: takesMinor ? Math.min(count, room) : count, healthy };
     }
-    return [];
+    return undefined;
+  }
+
+  /** The types that come before the slow jobs of this rank. */
+  #typesBefore(bound: number, types: string[]): string[] {
+    const yields = (type: string) => (this.slow.get(type)?.rank ?? -1) >= bound;
+    const isWorse = (type: string) => (this.#seen.get(type)?.rank ?? -1) > bound;
+    return types.filter((type) => !yields(type) && !isWorse(type));
+  }
+
+  /** The slow types of this rank that come next, so that they do not starve behind the one with most slots. */
+  #minorTypes(rank: number, types: string[]): string[] {
+    if (!this.countsLongRuns) return [];
+    const held = this.#heldTypes();
+    const slotsOf = (type: string) => held.filter((each) => each === type).length;
+    const equals = types.filter((type) => this.slow.get(type)?.rank === rank);
+    return equals.sort((one, other) => slotsOf(other) - slotsOf(one)).slice(1);
   }
 
   /** Learn from the response to a dequeue for `count` jobs. Returns the jobs to give back. */
@@ -100,24 +206,30 @@ export class SlowFailures {
     const [bound, room, isFull] = [this.#bound, this.#room, jobs.length === count];
     this.#bound = undefined;
     this.#room = Infinity;
-    for (const job of jobs) {
-      const record = this.failing.get(job.type);
-      if (record) record.rank = this.#rankOf(job);
-      else this.#seen.set(job.type, { rank: this.#rankOf(job), untilMs: nowMs + WORSE_MS });
+    if (this.countsLongRuns) {
+      const sample = this.slow.size > 0 ? jobs : jobs.slice(0, 1); // which costs quick jobs next to nothing
+      for (const job of sample) this.#lately.set(job.type, { rank: this.#rankOf(job), untilMs: nowMs + LATELY_MS });
     }
+    if (this.slow.size === 0) return [];
+    this.#noteRanks(jobs, nowMs);
     if (bound === undefined) {
-      const failing = jobs.filter(({ type }) => this.failing.has(type));
-      this.#hasBacklog = failing.length > 0 || (this.#hasBacklog && !isFull);
-      return isFull ? failing.slice(room) : [];
+      const slow = jobs.filter(({ type }) => this.slow.has(type));
+      this.#hasBacklog = slow.length > 0 || (this.#hasBacklog && !isFull);
+      return slow.slice(Math.min(isFull ? room : Infinity, this.#unreserved()));
     }
     const worse = jobs.filter((job) => this.#rankOf(job) > bound);
     if (worse.length > 0 || !isFull) this.#drained = { rank: bound, untilMs: nowMs + DRAINED_MS };
     return worse;
   }
 
-  /** The types that a dequeue may leave out, although the worker takes them. */
-  get leftOut(): string[] {
-    return [...this.failing.keys(), ...this.#seen.keys()];
+  #noteRanks(jobs: readonly Job[], nowMs: number): void {
+    for (const job of jobs) {
+      const record = this.slow.get(job.type);
+      if (record) {
+        record.rank = this.#rankOf(job);
+        this.#takenMs = nowMs;
+      } else this.#seen.set(job.type, { rank: this.#rankOf(job), untilMs: nowMs + WORSE_MS });
+    }
   }
 
   #rankOf({ queue, priority }: Job): number {

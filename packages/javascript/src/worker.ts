@@ -101,6 +101,8 @@ export class Worker<Jobs extends JobTypes<Jobs> = Undeclared> {
       concurrency,
       prefetch,
       neverStepBack,
+      sharesSlots: defaults ? DEFAULT_VALUES[defaults].sharesSlots : false,
+      passesLimitKey: defaults ? DEFAULT_VALUES[defaults].passesLimitKey : false,
       parkBugs,
       parkChangedSteps,
       jobLines: logJobs ? "all" : isForPerson ? "some" : undefined,

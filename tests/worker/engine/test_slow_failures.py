@@ -15,13 +15,13 @@ def test_a_new_process_knows_the_types_that_fail_slowly():
     plan = Plan({"queues": ["default"]}, Settings(concurrency=1, processes=2), shared_note=SharedNote())
 
     def types_of_new_process():
-        return SlowFailures(plan).choose(1, ["hook", "mail"], [], 1, 11).types
+        return SlowFailures(plan, list).choose(1, ["hook", "mail"], 1, 11).types
 
-    SlowFailures(plan).note_failure(HOOK, 10, SLOW_S / 2)
+    SlowFailures(plan, list).note_failure(HOOK, 10, SLOW_S / 2)
     assert types_of_new_process() is None
-    SlowFailures(plan).note_failure(HOOK, 10, 2)
+    SlowFailures(plan, list).note_failure(HOOK, 10, 2)
     assert types_of_new_process() == ["mail"]
-    SlowFailures(plan).note_success(HOOK)
+    SlowFailures(plan, list).note_success(HOOK, 11, 0)
     assert types_of_new_process() is None
 
 

@@ -123,9 +123,9 @@ def test_a_type_is_forgotten_when_its_failures_pause():
         worker.fails, worker.fails_after_s = ("a",), TIMEOUT_S
         await fleet.add(0, max_attempts=1)
         await asyncio.sleep(PAUSE_S)
-        assert list(worker.engine._check_ins.slow_failures.failing) == ["a"]
+        assert list(worker.engine._check_ins.slow_failures.slow) == ["a"]
         await asyncio.sleep(2 * TIMEOUT_S + 6)
-        assert not worker.engine._check_ins.slow_failures.failing
+        assert not worker.engine._check_ins.slow_failures.slow
 
     simulate(1, scenario, nodes=1)
 

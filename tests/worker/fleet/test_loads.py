@@ -1,5 +1,6 @@
 """The table of ordinary loads. A scheduling rule that helps one load often harms another, and the timeline shows that.
 
+The rows `1.4` have `defaults="1.4"`, and with keys also `fairness_by="time"`. The rows `plain` have neither.
 After a change of such a rule, run this file with `--timeline-update`, and explain each row that gets over 5 % worse.
 """
 
@@ -12,6 +13,7 @@ from tests.worker.fleet.loads import Load, Stream, play
 pytestmark = pytest.mark.long
 
 FAIR, BOTH = ("fairness_key",), ("fairness_key", "limit_key")
+BY_TIME = {"fairness_by": "time"}
 MAILS = Stream("mail", per_s=2)
 BULK = Stream("mail", 0.5, 600)
 HANGING = Stream("hook", backlog=300, bad=1)
@@ -78,4 +80,8 @@ def rows(label, tallies):
 
 @pytest.mark.parametrize("name", LOADS)
 def test_waits_and_throughput(name, timeline):
-    assert "\n".join(rows("plain", play(LOADS[name]))) == timeline
+    load = LOADS[name]
+    has_keys = any(stream.keys for stream in load.streams.values())
+    table = rows("plain", play(load))
+    table += rows("1.4", play(load, BY_TIME if has_keys else {}, shares_slots=True))
+    assert "\n".join(table) == timeline
