@@ -104,6 +104,7 @@ class Node:
 
     def __init__(self):
         self.machine, self.index, self.changed = StateMachine(), 0, asyncio.Event()
+        self.advice = {}
 
     def now_ms(self):
         """The time of the log."""
@@ -123,7 +124,7 @@ class Node:
             case ["dequeue"]:
                 return 200, job.jobs_json(self.apply(dequeue.read(environ, request.body).operation).jobs)
             case ["check-in"]:
-                return 200, b"{}"
+                return 200, json.dumps(self.advice).encode()
             case [job_id, verb]:
                 (outcome,) = self.apply(VERBS[verb].of_one(request.body, int(job_id)).operation).outcomes
                 if isinstance(outcome, Refusal):
@@ -177,6 +178,8 @@ class World:
         self.faults = {fault for fault in FAULTS if choose.random() < 0.4}
         self.lease_s, self.proxy = choose.choice((10, 30)), choose.choice((403, 413, 502, "closed"))
         self.node, self.outage, self.loop = Node(), None, asyncio.get_running_loop()
+        self.shares_slots = seed % 2 == 1
+        self.node.advice = {"level": LEVEL} if self.shares_slots else {}
         self.jobs, self.cancelled, self.workers = {}, set(), []
         self.runs, self.steps, self.returned_s, self.ended_s = [], Counter(), {}, {}
 
@@ -229,6 +232,7 @@ class World:
                 cleanup_s=CLEANUP_S,
             ),
             entries=entries,
+            shares_slots=self.shares_slots,
         )
         client = WatchedClient("node", answer_s=answer_s_of(self.lease_s))
         client._http, client._policy.clock = Network(self), self.loop.time
