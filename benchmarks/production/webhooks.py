@@ -10,12 +10,12 @@ from typing import Any, Final
 from cqueue import App
 
 WORK_S: Final = 0.05
-"""How long a mail takes, and a webhook once its service is back."""
+"""How long a healthy job takes, and any job once its service is back."""
 ATTEMPTS: Final = 25
 """As with cqueue's defaults. Celery would not retry by itself."""
 SLOTS: Final = 8
 
-app: Final = App(defaults="1.3")
+app: Final = App(defaults="1.4")
 
 
 def _note(name: str, value: float) -> None:
@@ -23,23 +23,20 @@ def _note(name: str, value: float) -> None:
         file.write(f"{value}\n")
 
 
-def webhook(timeout_s: float) -> None:
-    """Call a service that hangs until the file `recovered` exists, and note the time of the success."""
-    if not Path(os.environ["OUTAGE_FOLDER"], "recovered").exists():
-        time.sleep(timeout_s)
+def call_service(called_s: float, trouble_s: float, fails: bool) -> None:  # noqa: FBT001 - the arguments of a task
+    """A healthy call notes its wait. Others take `trouble_s` until the file `recovered` exists, and note their end."""
+    if not trouble_s:
+        _note("waits", time.monotonic() - called_s)
+        time.sleep(WORK_S)
+        return
+    has_recovered = Path(os.environ["OUTAGE_FOLDER"], "recovered").exists()
+    time.sleep(WORK_S if has_recovered else trouble_s)
+    if fails and not has_recovered:
         raise TimeoutError("the service does not respond")
-    time.sleep(WORK_S)
     _note("webhooks", time.monotonic())
 
 
-def mail(called_s: float) -> None:
-    """Note how long the call has waited."""
-    _note("mails", time.monotonic() - called_s)
-    time.sleep(WORK_S)
-
-
-cqueue_webhook: Final = app.task(name="webhook")(webhook)
-cqueue_mail: Final = app.task(name="mail")(mail)
+cqueue_tasks: Final = {name: app.task(name=name)(call_service) for name in ("webhook", "mail")}
 
 
 def celery_app() -> Any:
@@ -48,8 +45,8 @@ def celery_app() -> Any:
 
     celery = Celery(broker=os.environ["OUTAGE_BROKER"])
     retries = {"autoretry_for": (TimeoutError,), "max_retries": ATTEMPTS - 1, "retry_backoff": True}
-    celery.task(name="webhook", shared=False, **retries)(webhook)
-    celery.task(name="mail", shared=False)(mail)
+    for name in cqueue_tasks:
+        celery.task(name=name, shared=False, **retries)(call_service)
     return celery
 
 
