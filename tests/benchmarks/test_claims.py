@@ -16,7 +16,7 @@ from benchmarks.cluster import limits
 from benchmarks.node import memory
 from benchmarks.peers import report as peers
 from benchmarks.peers.results import CQUEUE, ENQUEUES_ALONE, STREAMED
-from benchmarks.production import waits
+from benchmarks.production import outage, waits
 from benchmarks.reports import report, scale
 from benchmarks.reports.results import ONE_BY_ONE
 from benchmarks.task_queues.__main__ import DEFAULT_WORKERS
@@ -60,12 +60,7 @@ OPTIONS = {
     "purged by a filter": "purged by a filter while it waits",
     "failed for good": "that fails for good",
 }
-OUTAGE = {
-    "a mail's wait, median": "a mail's wait, median",
-    "a mail's wait, p99": "a mail's wait, p99",
-    "webhooks drain in": "until the webhooks are done, once the service is back",
-}
-"""These five: {name in the results: name in the docs}."""
+"""These four: {name in the results: name in the docs}."""
 
 
 def _near(value: float, step: int = 1) -> str:
@@ -238,16 +233,17 @@ def _waits_row(what: str) -> str:
 
 
 def _outage_row(what: str) -> str:
-    return _row(OUTAGE[what], *(_tenths("outage", f"{name}.*: {what}") for name in ("cqueue", "Celery")))
+    pairs = [_all("outage", f".*: {what}, {figure}") for figure in ("median", "p99", "webhooks")]
+    return _row(what, *(" / ".join(f"{each:.{2 if each < 1 else 0}f}" for each in pair) for pair in pairs))
 
 
 WAITS = (*(what for what, *_ in waits.BARS), f"{waits._BURST}, median ms", waits._IN_USE)
 CLAIMS: dict[str, Callable[[], str]] = {
     **{f"waits: {what}": partial(_waits_row, what) for what in WAITS},
     **{f"production: {name}": partial(_production_row, name) for name in ("cqueue", "Celery")},
-    **{f"outage: {what}": partial(_outage_row, what) for what in OUTAGE},
-    "mail in an outage": lambda: "a mail waits {:.0f} second in the median, and {:.0f} with Celery".format(
-        *_all("outage", ".*: a mail's wait, median")
+    **{f"outage: {what}": partial(_outage_row, what) for what in outage.LOADS},
+    "mail in an outage": lambda: "a mail waits {:.2f} seconds in the median, and {:.0f} with Celery".format(
+        *_all("outage", ".*: the service hangs, median")
     ),
     "steps": lambda: f"stores {_one('durable_steps', 'cqueue, 32', 100)} [steps](steps.md) a second",
     "steps of DBOS": lambda: f"on PostgreSQL 18 stores {_one('durable_steps', 'DBOS.*, 32', 10)}.",
