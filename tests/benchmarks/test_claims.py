@@ -119,7 +119,7 @@ def _lone_enqueues() -> str:
     """The median time of an enqueue on three synced nodes, in cqueue and in RabbitMQ."""
     rows = [row for row in peers.read(DOCS / "peers.json").rows if row.stage == "three/fsync" and row.clients == 1]
     ours, theirs = (row.p50_ms for row in rows if row.peer.endswith(ENQUEUES_ALONE))
-    return f"a lone enqueue takes {ours:.1f} ms, and {theirs:.1f} ms with RabbitMQ"
+    return f"{ours:.1f} | {theirs:.1f} with [RabbitMQ]"
 
 
 def _idle_percent() -> str:
@@ -205,27 +205,14 @@ def _content_row(load: str) -> str:
     return _row(load, *(_one("task_queues", f"{name}: {load}$") for name in DEFAULT_WORKERS))
 
 
-def _worker_leads() -> str:
-    """How many times as fast a worker of cqueue is as each of the others, to two digits."""
-    ours, *others = (_all("task_queues", f"memory, {name}: worker")[0] for name in LIBRARIES)
-    words = "trivial tasks {:.2g} times as fast as Celery's, {:.2g} times Dramatiq's and {:.2g} times Taskiq's"
-    return words.format(*(ours / other for other in others))
-
-
-def _computing_lag() -> str:
-    """How many times as long a default worker of cqueue takes as Celery's."""
-    ours, celery = _all("task_queues", "(cqueue|celery): 16 tasks that compute")
-    return f"tasks that compute take {ours / celery:.1f} times as long as with Celery"
-
-
 def _broker_row(name: str) -> str:
     delay_us = _all("celery_broker", f"{name}: delay")[0]
     return _row(BROKERS[name], _one("celery_broker", f"{name}: tasks run", 100), f"{delay_us / 1000:.1f}")
 
 
 def _production_row(name: str) -> str:
-    enqueue_ms, *rates = _all("production", name)
-    return _row(name, f"{enqueue_ms:.1f}", *(_near(rate, 10) for rate in rates))
+    _, *rates = _all("production", name)
+    return _row(name, *(_near(rate, 10) for rate in rates))
 
 
 def _waits_row(what: str) -> str:
@@ -242,9 +229,6 @@ CLAIMS: dict[str, Callable[[], str]] = {
     **{f"waits: {what}": partial(_waits_row, what) for what in WAITS},
     **{f"production: {name}": partial(_production_row, name) for name in ("cqueue", "Celery")},
     **{f"outage: {what}": partial(_outage_row, what) for what in outage.LOADS},
-    "mail in an outage": lambda: "a mail waits {:.2f} seconds in the median, and {:.0f} with Celery".format(
-        *_all("outage", ".*: the service hangs, median")
-    ),
     "steps": lambda: f"stores {_one('durable_steps', 'cqueue, 32', 100)} [steps](steps.md) a second",
     "steps of DBOS": lambda: f"on PostgreSQL 18 stores {_one('durable_steps', 'DBOS.*, 32', 10)}.",
     "steps of one job": lambda: (
@@ -252,8 +236,6 @@ CLAIMS: dict[str, Callable[[], str]] = {
     ),
     "slow disks": lambda: "takes {:.1f} ms, and {:.1f} ms with".format(*_all("slow_disks", ".*healthy: median")),
     "stalled disk": lambda: f"the p99 is at most {max(_all('slow_disks', '.*/ healthy p99')):.1f} times",
-    "start": lambda: f"a task starts about {_one('waits', f'cqueue: {waits._STEADY}, median')} ms after its call",
-    "headline": lambda: f"the nodes sustained {_sustained_rate()} jobs a second",
     "sustained": lambda: (
         f"{_sustained_rate()} jobs a second in the last ten minutes of an hour: "
         f"{_one('soak', 'singly', 100)} with single calls and {_one('soak', 'batches', 100)} with batches of 1,000"
@@ -276,7 +258,14 @@ CLAIMS: dict[str, Callable[[], str]] = {
     "replica": lambda: f"the replica takes about {_replica_percent()} % of the CPU time",
     "flask": _price_of_flask,
     "lone enqueues": _lone_enqueues,
-    "latency": lambda: f"{_enqueue_ms('one'):.1f} ms on one node, {_enqueue_ms('three'):.1f} ms on three",
+    "latency": lambda: _row("one", "none", "minimal HTTP", f"{_enqueue_ms('one'):.1f}"),
+    "latency of three": lambda: _row("three", "none", "minimal HTTP", f"{_enqueue_ms('three'):.1f}"),
+    "latency in a cloud": lambda: (
+        f"{_tenths('production', 'cqueue')} | {_tenths('production', 'Celery')} with Celery on RabbitMQ"
+    ),
+    "headline": lambda: (
+        f"about {_all('production', 'cqueue')[-1] / _all('production', 'Celery')[-1]:.0f} times as fast as with Celery"
+    ),
     "fsync": lambda: f"{_percent_less('fsync', '')} % fewer jobs a second",
     "delivery": lambda: f"{_tenths('waiting', '5,000 wait: single job')} ms to one of 5,000 waiting consumers",
     "failover": lambda: (
@@ -295,9 +284,7 @@ CLAIMS: dict[str, Callable[[], str]] = {
         f"asyncio tasks {_one('batching', 'asyncio.* / ')} times as fast, "
         f"and 64 threads {_one('batching', '64 threads.* / ')} times"
     ),
-    "worker": _worker_leads,
-    "computing": _computing_lag,
-    "lone call": lambda: "takes {:.2f} ms, and a call of Dramatiq {:.2f} ms".format(
+    "lone call": lambda: "{:.1f} | {:.1f} with [Dramatiq".format(
         *(1000 / rate for rate in _all("task_queues", "memory, (cqueue|dramatiq): adds"))
     ),
     "bullmq": lambda: (
