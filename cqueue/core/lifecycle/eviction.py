@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Final, NamedTuple
 
-from cqueue.core.lifecycle.finished_lists import oldest
+from cqueue.core.lifecycle.finished_lists import STOPPED, SUCCESSES, oldest
 from cqueue.core.lifecycle.retention import delete_job
 from cqueue.core.memory.accounts import LINES, Quota
 from cqueue.core.memory.job_memory import (
@@ -30,6 +30,7 @@ from cqueue.core.types.jobs import QUEUED, Job
 from cqueue.core.types.operations import NewJob
 from cqueue.core.types.results import Refusal
 
+NEARLY_FULL_PERCENT: Final = 99
 _ALL: Final = LINES - 1
 _CONCLUDED: Final = 1
 """How many of a queue's retention lists may be emptied. A result is not worth a job that can be redriven."""
@@ -240,11 +241,27 @@ def trim_results(state: State) -> None:
         quota.is_exceeded = quota.bytes > quota.max_bytes
         if not quota.is_exceeded:
             accounts.overfull.discard(pattern)
-    if state.taken_bytes > state.max_bytes:
-        _delete(state, state.queues, _CONCLUDED, lambda: state.taken_bytes > state.max_bytes)
+    if 100 * state.taken_bytes > NEARLY_FULL_PERCENT * state.max_bytes:
+        _free_share_of_successes(state)
+        if state.taken_bytes > state.max_bytes:
+            _delete(state, state.queues, _CONCLUDED, lambda: state.taken_bytes > state.max_bytes)
 
 
-def _delete(state: State, queues: Collection[str], lines: int, is_over: Callable[[], bool]) -> None:
+def _free_share_of_successes(state: State) -> None:
+    """Delete cancelled and expired jobs until results have their share, or each result would push out the last one."""
+    finished_bytes = state.usage.finished_bytes
+    others_max = state.max_bytes - state.max_bytes // constants.SUCCESSES_SHARE
+
+    def is_over() -> bool:
+        return state.taken_bytes - finished_bytes[SUCCESSES] > others_max
+
+    if finished_bytes[SUCCESSES] and finished_bytes[STOPPED] and state.rules.successes_keep_share and is_over():
+        _delete(state, state.queues, STOPPED + 1, is_over, first_line=STOPPED)
+
+
+def _delete(
+    state: State, queues: Collection[str], lines: int, is_over: Callable[[], bool], first_line: int = 0
+) -> None:
     """Delete finished jobs of these queues while `is_over`: successes first, from the queue where they take the most.
 
     This stops after about `constants.ROOM_JOBS_MAX` jobs, and leaves the rest to later requests.
@@ -259,6 +276,8 @@ def _delete(state: State, queues: Collection[str], lines: int, is_over: Callable
         fullest = sorted([place for name in queues for place in _places(state, name, lines)])
     while is_over() and deleted < constants.ROOM_JOBS_MAX and fullest:
         at, _, name = place = fullest.pop()
+        if -at < first_line:
+            continue
         if place not in _places(state, name, lines):
             continue  # The list has changed, and is in `fullest` again under its new size.
         jobs = oldest(state, state.queues[name], -at, constants.SWEEP_JOBS_MAX)

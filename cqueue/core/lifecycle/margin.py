@@ -6,7 +6,8 @@ for ever. As at a quota (`lifecycle.families`), the oldest family therefore has 
 - The oldest family may borrow one *part*, which is 1/`constants.MARGIN_SHARE` of each limit.
 - All other families share a second part. A family may start to borrow while half of that part is free, and continue
   while a quarter is free. The last quarter is for a family whose older families all rest, which may take days.
-- The children of failed parents may keep a third part. Beyond that, nothing is lent.
+- The children of failed parents may keep a third part. Beyond that, only clean-ups borrow, within all three parts,
+  because a failed job cannot be deleted before its clean-up has ended.
 
 A job that gets no loan waits, and holds back the jobs of its type that have not begun (`structures.gates`). That is
 rare, because in a crowded cluster, new jobs take the place of their parent in the line.
@@ -46,6 +47,7 @@ NEWCOMER_RANK: Final = 1 << 60
 FOLLOWER_RANK: Final = NEWCOMER_RANK + 1
 OVERSIZED_RANK: Final = 1 << 61
 """The ranks of waiters whose family has no loan, of followers, and of those whose family exceeds a whole part."""
+PARTS: Final = 3
 WAKING_QUARTERS, STARTING_QUARTERS, CONTINUING_QUARTERS, ALL_QUARTERS = 1, 2, 3, 4
 """Up to how many quarters of the shared part a newcomer is woken, a family starts to borrow, and a family continues."""
 
@@ -73,7 +75,11 @@ def plan(state: State, job: Job, item: Spawning) -> Plan:
     loan = (growth + passed_on).at_most(growth - _free(state))
     family_id, added = family_id_of(state, job), loan - passed_on
     quarters = WAKING_QUARTERS if _is_follower(state, job, item) else STARTING_QUARTERS
-    is_admitted = _may_borrow(state, family_id, added, quarters) or _may_overtake(state, family_id, added)
+    is_admitted = _may_borrow(state, family_id, added, quarters)
+    families = state.margin.families
+    # Otherwise the resting families of a slow customer would fill the shared part, one after another.
+    if quarters == STARTING_QUARTERS or family_id in families or len(families) == 1:
+        is_admitted = is_admitted or _may_overtake(state, family_id, added)
     return Plan(growth, loan if is_admitted else None, is_admitted)
 
 
@@ -111,11 +117,18 @@ def _may_borrow(state: State, family_id: int, added: Size, quarters: int) -> boo
     families = state.margin.families
     if added.fits(Size()):
         return True
-    if state.margin.failed_bytes > _part(state).bytes:
+    if state.margin.failed_bytes > _part(state).bytes and not _is_cleanup_with_room(state, family_id, added):
         return False
     if family_id == next(iter(families), family_id):
         return (_borrowed_by(state, family_id) + added).fits(_part(state))
     return _fits_shared_part(state, added, max(quarters, CONTINUING_QUARTERS) if family_id in families else quarters)
+
+
+def _is_cleanup_with_room(state: State, family_id: int, added: Size) -> bool:
+    first = state.jobs.get(family_id)
+    if first is None or not first.cleanup.failed_id:
+        return False
+    return state.margin.failed_bytes + state.margin.size.bytes + added.bytes <= PARTS * _part(state).bytes
 
 
 def _may_overtake(state: State, family_id: int, added: Size) -> bool:

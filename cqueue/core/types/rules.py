@@ -279,7 +279,7 @@ class Rules(Struct, frozen=True):
     retention_follows_operations: Annotated[bool, V1_4]
     """Before, `retention_jobs` deleted a job in the middle of the transition that had finished another job."""
     successes_keep_share: Annotated[bool, V1_4]
-    """Before, failed jobs could push all successes out of `retention_jobs`, and DEAD jobs were deleted unnoticed."""
+    """Before, failed jobs could push all successes out of retention or memory, and DEAD jobs were deleted unnoticed."""
     dequeues_set_aside_few: Annotated[bool, V1_4]
     """Before, one dequeue expired or put off any number of jobs, and joined any number of lines."""
     fan_outs_are_bounded: Annotated[bool, V1_4]

@@ -11,7 +11,7 @@ from cqueue.core.state.margin import Size
 from cqueue.core.types import constants
 from cqueue.core.types.feature_level import V1_4
 from cqueue.core.types.operations import Spawning
-from cqueue.simulation.model.jobs import UNFINISHED, Record, fairness_key, needed_bytes
+from cqueue.simulation.model.jobs import UNFINISHED, Record, cleanup_of, fairness_key, needed_bytes
 from cqueue.simulation.model.state import State, place
 
 
@@ -51,7 +51,9 @@ def is_follower(state: State, job: Record, item: Spawning) -> bool:
 
 def quarters_for(state: State, job: Record, item: Spawning) -> int:
     """How many quarters of the shared part a job may fill as a newcomer."""
-    if older_ones_rest(state, job):
+    families = {each["loan"]["family_id"] for each in holders(state)}
+    stays_behind = is_follower(state, job, item) and len(families) > 1 and state.borrower_of(job) not in families
+    if older_ones_rest(state, job) and not stays_behind:
         return 4
     return 1 if is_follower(state, job, item) else 2
 
@@ -129,7 +131,15 @@ def may_borrow(state: State, job: Record, added: Size, quarters: int) -> bool:
         fits = (total(own) + added).fits(part(state, 4))
     else:
         fits = (shared(state) + added).fits(part(state, max(quarters, 3) if own else quarters))
-    return added.fits(Size()) or (fits and sum(each["failed_bytes"] for each in state.jobs) <= part(state, 4).bytes)
+    return added.fits(Size()) or (fits and is_open(state, job, added))
+
+
+def is_open(state: State, job: Record, added: Size) -> bool:
+    """Whether failed parents keep at most a part. For the family of a clean-up, all three parts count together."""
+    failed_bytes, most = sum(each["failed_bytes"] for each in state.jobs), part(state, 4).bytes
+    first = state.find(state.borrower_of(job))
+    is_cleanup = first is not None and cleanup_of(first).failed_id > 0
+    return failed_bytes <= most or (is_cleanup and failed_bytes + (total(state.jobs) + added).bytes <= 3 * most)
 
 
 def older_ones_rest(state: State, job: Record) -> bool:

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
+from functools import partial
 
 from cqueue.core.lifecycle.eviction import FULL, MARGIN, NEW_WORK, PARENTS, Share
+from cqueue.core.lifecycle.finished_lists import STOPPED
+from cqueue.core.memory.accounts import LINES
 from cqueue.core.memory.job_memory import CHILD_BYTES, RESERVED_FOR_NEW_BYTES
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_3, V0_7, V0_8
+from cqueue.core.types.feature_level import V0_3, V0_7, V0_8, V1_4
 from cqueue.core.types.operations import DropQuota, NewJob, Reach, SetQuota
 from cqueue.simulation.model.jobs import UNFINISHED, Record, is_within, needed_bytes, own_bytes, reserved_for_new
 from cqueue.simulation.model.state import State
@@ -147,10 +150,24 @@ def trim_results(state: State) -> None:
         trim_quota(state, pattern, most * constants.QUOTA_MARGIN_PERCENT // 100, only_concluded=True)
         state.exceeded = state.exceeded | {pattern} if state.quota_bytes(pattern) > most else state.exceeded - {pattern}
     if state.bytes_max < constants.BYTES_MAX_DEFAULT:
+        free_share_of_successes(state)
         delete(state, "*", lambda: state.taken_bytes() > state.bytes_max, only_concluded=True)
 
 
+def free_share_of_successes(state: State) -> None:
+    """From level 13 on, in a cluster that is 99 % full and has results, stopped jobs leave a tenth to these results."""
+    results = partial(state.deletable_bytes, only_concluded=True)
+    most = state.bytes_max - state.bytes_max // constants.SUCCESSES_SHARE
+    if state.rules >= V1_4 and 100 * state.taken_bytes() > 99 * state.bytes_max and results():
+        delete_ranks(state, "*", lambda: state.taken_bytes() - results() > most, [STOPPED])
+
+
 def delete(state: State, pattern: str, is_over: Callable[[], bool], *, only_concluded: bool) -> None:
+    """Delete concluded jobs, or any finished jobs."""
+    delete_ranks(state, pattern, is_over, range(1 if only_concluded else LINES))
+
+
+def delete_ranks(state: State, pattern: str, is_over: Callable[[], bool], ranks: Container[int]) -> None:
     """Delete finished jobs in batches: the least important status first, from the queue where they take the most."""
     batch: list[Record] = []
     deleted = 0
@@ -160,7 +177,7 @@ def delete(state: State, pattern: str, is_over: Callable[[], bool], *, only_conc
             sizes = {
                 name: sum(map(own_bytes, each)) if state.rules >= V0_7 else len(each) for name, each in lists.items()
             }
-            allowed = [(-rank, size, name) for (rank, name), size in sizes.items() if not rank or not only_concluded]
+            allowed = [(-rank, size, name) for (rank, name), size in sizes.items() if rank in ranks]
             if not allowed or deleted >= constants.ROOM_JOBS_MAX:
                 return
             rank, _, name = max(allowed)

@@ -198,3 +198,33 @@ def test_children_that_come_in_several_requests_add_up_to_one_loan(full):
     for offset in (0, 2):
         full.settle(ops.Spawn([ops.Spawning(*lease, news, "parts", offset=offset)]))
     assert full.machine.state.margin.size_of(1).jobs == 4
+
+
+def test_the_resting_families_of_one_customer_do_not_fill_the_shared_part(shop):
+    shop.perform(ops.SetBounds(64, MANY))
+    shop.enqueue(*["order"] * 63, group_keys=GroupKeys("slow"))
+    shop.enqueue("invoice", group_keys=GroupKeys("quick"))
+    assert [spawn(shop, 2, options=Options(delay_ms=DAY_MS)) for _ in range(3)] == [True, True, False]
+    assert spawn(shop, 4, "invoice")
+
+
+def test_a_clean_up_gets_children_although_dead_parents_have_closed_the_margin(shop):
+    shop.enqueue(*["order"] * 3, on_failure="undo")
+    shop.enqueue("ballast", payload=b"1" * 100_000)
+    shop.perform(ops.SetBounds(MANY, shop.machine.state.taken_bytes))
+    for _ in range(2):
+        assert spawn(shop, 10)
+        conclude_all(shop, "page")
+        kill(shop, "order")
+    assert [spawn(shop, 10), spawn(shop, 2, "undo")] == [False, True]
+
+
+def test_cancelled_jobs_that_fill_the_memory_leave_a_share_to_results(shop):
+    dead = given_a_dead_job(shop)
+    flood, mails = shop.enqueue(*["import"] * 20, payload=b"1" * 5_000), shop.enqueue("mail", "mail")
+    shop.perform(ops.Cancel(flood))
+    shop.perform(ops.SetBounds(MANY, shop.machine.state.taken_bytes))
+    for _ in mails:
+        shop.perform(ops.Conclude([ops.Conclusion(*take(shop, "mail"), b"1" * 4_000)]))
+    shop.pass_time(1)
+    assert [shop.status(each) for each in (dead, flood[3], *mails)] == ["DEAD", "CANCELLED", "CONCLUDED", "CONCLUDED"]
