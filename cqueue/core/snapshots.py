@@ -33,8 +33,8 @@ from cqueue.core.state.queues import Queue, QueueRecord
 from cqueue.core.state.relations import Ended, Taken
 from cqueue.core.state.state import State
 from cqueue.core.state.statistics import Statistics
-from cqueue.core.structures.containers import by_queue, grouped
 from cqueue.core.structures.fair_queue import FairQueue
+from cqueue.core.structures.grouping import by_queue, grouped
 from cqueue.core.structures.limiters import LimitRecord
 from cqueue.core.structures.waiting_lines import LineRecord, MissedTurn, Selector
 from cqueue.core.types import constants, id_ranges

@@ -13,7 +13,7 @@ from typing import Final
 
 from cqueue.core.state.schedules import Schedules
 from cqueue.core.state_machine import StateMachine
-from cqueue.core.structures.containers import grouped
+from cqueue.core.structures.grouping import grouped
 from cqueue.core.types.jobs import CONCLUDED, Job
 from cqueue.core.types.log_entry import inner_of
 from cqueue.core.types.operations import EndLease

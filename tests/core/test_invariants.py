@@ -13,7 +13,7 @@ from cqueue.core.handlers.receipts import Added
 from cqueue.core.state.queues import Queue
 from cqueue.core.state.relations import Taken
 from cqueue.core.state_machine import StateMachine
-from cqueue.core.structures.containers import few_of
+from cqueue.core.structures.id_sets import few_of
 from cqueue.core.structures.ready_queue import Lines
 from cqueue.core.structures.searches import Search, Tag
 from cqueue.core.types.jobs import Change, DependsOn, Job, Parents, Unique

@@ -8,7 +8,14 @@ import pytest
 
 from cqueue.core.handlers import diagnosis
 from cqueue.core.state_machine import StateMachine
-from cqueue.core.structures import containers, fair_queue, keyed_jobs, searches, selections, timers
+from cqueue.core.structures import (
+    fair_queue,
+    id_sets,
+    keyed_jobs,
+    searches,
+    selections,
+    timers,
+)
 from cqueue.core.types import constants, queries
 from cqueue.core.types import operations as ops
 from cqueue.core.types.jobs import DependsOn, GroupKeys, Options, Unique
@@ -286,7 +293,7 @@ def _small_steps(monkeypatch):
         (constants, ["LOOK_JOBS_MAX", "GRAPH_IDS_MAX"], 40),
         (constants, ["SWEEP_JOBS_MAX", "SORTED_JOBS_MAX"], 4),
         (fair_queue, ["_CLOSED_ROWS_MAX"], 20),
-        (containers, ["OWN_MAX", "FEW_MAX"], 2),
+        (id_sets, ["OWN_MAX", "FEW_MAX"], 2),
         (diagnosis, ["SAMPLE_JOBS", "VISITS_MAX"], 10),
         (keyed_jobs, ["_NEAR_MAX"], 2),
         (searches, ["_FILL_JOBS"], 20),

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import settings
 from hypothesis.stateful import run_state_machine_as_test
 
-from cqueue.core.structures import containers
+from cqueue.core.structures import id_sets, sharded
 from cqueue.core.types import constants
 from cqueue.core.types.feature_level import LEVEL, LEVEL_FIRST
 from tests.simulation.against_model import QueueAgainstModel
@@ -23,9 +23,9 @@ from tests.simulation.against_model import QueueAgainstModel
 @pytest.mark.parametrize("level", range(LEVEL_FIRST, LEVEL + 1))
 def test_the_state_machine_agrees_with_the_model(monkeypatch: pytest.MonkeyPatch, level: int, slice_jobs: int) -> None:
     """For random sequences of entries, in a cluster that starts at `level`."""
-    monkeypatch.setattr(containers, "_PART_KEYS", 2)
-    monkeypatch.setattr(containers, "FEW_MAX", 2)
-    monkeypatch.setattr(containers, "OWN_MAX", 1)
+    monkeypatch.setattr(sharded, "_PART_KEYS", 2)
+    monkeypatch.setattr(id_sets, "FEW_MAX", 2)
+    monkeypatch.setattr(id_sets, "OWN_MAX", 1)
     small = {
         "CHANGES_KEPT_MAX": 5,
         "CHILDREN_MAX": 4,

@@ -16,7 +16,7 @@ from cqueue.core.handlers.blocking import cancel_cleanup, doomed_dependents
 from cqueue.core.lifecycle import queue_limits, transitions
 from cqueue.core.state.children import groups_of
 from cqueue.core.state.state import State
-from cqueue.core.structures.containers import each_of
+from cqueue.core.structures.id_sets import each_of
 from cqueue.core.types import constants
 from cqueue.core.types.jobs import CANCELLED, CONCLUDED, EXPIRED, FINISHED, IN_PROGRESS, Job
 from cqueue.core.types.operations import Erase

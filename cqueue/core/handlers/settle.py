@@ -17,7 +17,7 @@ from cqueue.core.handlers.spawn import note_refused, with_fairness_key
 from cqueue.core.lifecycle import cleanups, eviction, transitions
 from cqueue.core.lifecycle.expiry import as_answer
 from cqueue.core.state.state import State
-from cqueue.core.structures.containers import follow_each_other
+from cqueue.core.structures.job_table import follow_each_other
 from cqueue.core.types import constants
 from cqueue.core.types import operations as ops
 from cqueue.core.types.jobs import (

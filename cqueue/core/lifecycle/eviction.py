@@ -24,7 +24,7 @@ from cqueue.core.memory.job_memory import (
     reserved_for,
 )
 from cqueue.core.state.state import State
-from cqueue.core.structures.containers import grouped
+from cqueue.core.structures.grouping import grouped
 from cqueue.core.types import constants
 from cqueue.core.types.jobs import QUEUED, Job
 from cqueue.core.types.operations import NewJob

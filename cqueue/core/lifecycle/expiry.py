@@ -15,7 +15,7 @@ from cqueue.core.lifecycle.given_up import with_given_up_by
 from cqueue.core.memory.job_memory import TIME_BYTES
 from cqueue.core.state.queues import Queue
 from cqueue.core.state.state import State
-from cqueue.core.structures.containers import grouped
+from cqueue.core.structures.grouping import grouped
 from cqueue.core.structures.timers import TimerWheel
 from cqueue.core.types import constants
 from cqueue.core.types.jobs import FINISHED, IN_PROGRESS, QUEUED, SCHEDULED, WAITING, Details, Job

@@ -28,8 +28,8 @@ from cqueue.core.memory.job_memory import BEYOND_SIZE_BYTES, book, carried_by, l
 from cqueue.core.state.children import groups_of
 from cqueue.core.state.queues import Queue
 from cqueue.core.state.state import State
-from cqueue.core.structures.containers import by_queue, grouped
 from cqueue.core.structures.fair_queue import FairQueue
+from cqueue.core.structures.grouping import by_queue, grouped
 from cqueue.core.types import constants
 from cqueue.core.types.jobs import (
     CONCLUDED,

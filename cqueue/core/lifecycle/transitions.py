@@ -29,8 +29,8 @@ from cqueue.core.memory.job_memory import (
 from cqueue.core.state.children import Sweep, groups_of
 from cqueue.core.state.queues import Queue
 from cqueue.core.state.state import State
-from cqueue.core.structures.containers import by_queue, grouped
 from cqueue.core.structures.fair_queue import FairQueue
+from cqueue.core.structures.grouping import by_queue, grouped
 from cqueue.core.structures.ready_queue import ReadyJobs
 from cqueue.core.types import constants
 from cqueue.core.types.jobs import (

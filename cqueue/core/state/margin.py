@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-from cqueue.core.structures.containers import SortedList
+from cqueue.core.structures.sorted_list import SortedList
 
 
 class Size(Struct, array_like=True, frozen=True, gc=False):

@@ -7,7 +7,7 @@ from typing import Any, cast
 
 from cqueue.core.state.queues import Queue
 from cqueue.core.state.state import State
-from cqueue.core.structures import containers
+from cqueue.core.structures import id_sets
 from cqueue.core.structures.fair_queue import FairQueue
 from cqueue.core.structures.ranking import Rank
 from cqueue.core.structures.searches import Search, Searches, Tag
@@ -28,7 +28,7 @@ def types_of(queue: Queue, operation: Dequeue) -> tuple[str, ...] | None:
         if are_all:
             return None
         # The selection for many types has to stay the same while types come and go.
-        has_selection = len(present) > containers.OWN_MAX and isinstance(queue.ready, FairQueue)
+        has_selection = len(present) > id_sets.OWN_MAX and isinstance(queue.ready, FairQueue)
         return types if has_selection else tuple(sorted(present))
     if not queue.with_step_errors or operation.knows_step_errors:
         return None

@@ -13,13 +13,14 @@ from msgspec.structs import replace
 from cqueue.core.memory.accounts import Account
 from cqueue.core.memory.job_memory import labels_bytes
 from cqueue.core.structures.budgets import Budget, budget_for
-from cqueue.core.structures.containers import Counts, Jobs
 from cqueue.core.structures.demand import Demand
 from cqueue.core.structures.fair_queue import FairQueue
 from cqueue.core.structures.gates import Gates
+from cqueue.core.structures.job_table import Jobs
 from cqueue.core.structures.keyed_jobs import Turns
 from cqueue.core.structures.limiters import ROOM_MAX, KeyLimiter, TokenBucket, bucket_for, content_of
 from cqueue.core.structures.ready_queue import ReadyJobs
+from cqueue.core.structures.sharded import Counts
 from cqueue.core.structures.timers import TimeCounts, TimerWheel
 from cqueue.core.structures.waiting_lines import Selector
 from cqueue.core.types.jobs import BLOCKED, SCHEDULED, STATUSES, WITH_ERRORS, Event, Job, Status

@@ -16,19 +16,10 @@ from msgspec.structs import replace
 
 from cqueue.core.memory.accounts import Accounts
 from cqueue.core.memory.job_memory import ORDER_KEY_BYTES, UNIQUE_KEY_BYTES
-from cqueue.core.structures.containers import (
-    ById,
-    Few,
-    Ids,
-    Sharded,
-    SortedList,
-    add_id,
-    discard_id,
-    each_of,
-    ids_of,
-    with_id,
-    without_id,
-)
+from cqueue.core.structures.id_sets import Few, Ids, add_id, discard_id, each_of, ids_of, with_id, without_id
+from cqueue.core.structures.job_table import ById
+from cqueue.core.structures.sharded import Sharded
+from cqueue.core.structures.sorted_list import SortedList
 from cqueue.core.structures.timers import TimerWheel
 from cqueue.core.types.jobs import DEAD, FINISHED, QUEUED, REDRIVABLE, Job, Parents, Status, Unique
 

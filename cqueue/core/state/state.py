@@ -29,7 +29,8 @@ from cqueue.core.state.schedules import Schedules
 from cqueue.core.state.statistics import Statistics
 from cqueue.core.state.unread_answers import UnreadAnswers
 from cqueue.core.structures import gates
-from cqueue.core.structures.containers import ById, Ids, Jobs, with_id, without_id
+from cqueue.core.structures.id_sets import Ids, with_id, without_id
+from cqueue.core.structures.job_table import ById, Jobs
 from cqueue.core.structures.limiters import SharedLimits
 from cqueue.core.structures.timers import TimerWheel
 from cqueue.core.structures.waiting_lines import WaitingLines

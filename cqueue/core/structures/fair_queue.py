@@ -17,14 +17,16 @@ from typing import Final
 from msgspec.structs import replace
 
 from cqueue.core.memory.job_memory import GROUP_KEYS_BYTES, carried
-from cqueue.core.structures import containers
-from cqueue.core.structures.containers import Few, Sharded, SortedList, discard_id, few_of, ids_of
+from cqueue.core.structures import id_sets
+from cqueue.core.structures.id_sets import Few, discard_id, few_of, ids_of
 from cqueue.core.structures.keyed_jobs import ROUND, KeyedJobs, QueueKeys, TypeQueue, What, row_keys
 from cqueue.core.structures.limiters import KeyLimiter
 from cqueue.core.structures.ranking import UNKNOWN, Ageing, Rank, Ranking
 from cqueue.core.structures.ready_queue import ReadyJobs
 from cqueue.core.structures.searches import PartKey, Search, Tag
 from cqueue.core.structures.selections import Selections, Wanted
+from cqueue.core.structures.sharded import Sharded
+from cqueue.core.structures.sorted_list import SortedList
 from cqueue.core.structures.tag_index import TagIndex
 from cqueue.core.types.jobs import GroupKeys, Job
 from cqueue.core.types.settings import QueueSettings
@@ -248,7 +250,7 @@ class FairQueue:
             return alike
         known = self._few.get(job.ready_type)
         ids = (*ids_of(known), job.id)
-        if len(ids) > containers.FEW_MAX or (known is None and len(self.types) < containers.OWN_MAX):
+        if len(ids) > id_sets.FEW_MAX or (known is None and len(self.types) < id_sets.OWN_MAX):
             return self._separate(job.ready_type)
         self._few.put(job.ready_type, few_of(ids))
         return self._others
@@ -271,7 +273,7 @@ class FairQueue:
             count = len(self.tags.found_by(wanted))
         else:
             count = len(self.types if wanted is None else wanted)
-        are_many = count > containers.OWN_MAX
+        are_many = count > id_sets.OWN_MAX
         if are_many or self.selections.by_types:
             self.selections.note_dequeue(wanted, are_many=are_many)
 

@@ -25,11 +25,12 @@ from msgspec.structs import replace
 from cqueue.core.memory.accounts import Account
 from cqueue.core.memory.job_memory import FAIRNESS_KEY_BYTES, LIMIT_KEY_BYTES
 from cqueue.core.structures.budgets import Budget
-from cqueue.core.structures.containers import Counts, Sharded, SortedList
 from cqueue.core.structures.limiters import KeyLimiter
 from cqueue.core.structures.ranking import UNKNOWN, Ageing, Rank, Ranking
 from cqueue.core.structures.ready_queue import Lines
 from cqueue.core.structures.searches import PartKey, Tag
+from cqueue.core.structures.sharded import Counts, Sharded
+from cqueue.core.structures.sorted_list import SortedList
 from cqueue.core.types import constants
 from cqueue.core.types.fast_fields import fast_fields
 from cqueue.core.types.jobs import GroupKeys, Job

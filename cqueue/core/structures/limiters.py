@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec import Struct
 
 from cqueue.core.structures.budgets import PARTS, Budget, budget_for, paused, resumed
-from cqueue.core.structures.containers import Sharded
+from cqueue.core.structures.sharded import Sharded
 from cqueue.core.structures.timers import TimerWheel
 from cqueue.core.types.jobs import GroupKeys, shared_key
 from cqueue.core.types.settings import NO_OVERRIDE, KeyOverride, LimitSettings, QueueSettings

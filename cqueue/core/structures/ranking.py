@@ -6,7 +6,8 @@ from collections.abc import Callable, Iterable
 from heapq import heappop, heapreplace
 from typing import Any, Final, Generic, Protocol, TypeVar
 
-from cqueue.core.structures.containers import Jobs, SortedList
+from cqueue.core.structures.job_table import Jobs
+from cqueue.core.structures.sorted_list import SortedList
 from cqueue.core.types.places import Rejoined
 
 Rank = tuple[Any, ...]

@@ -15,20 +15,14 @@ from typing import Any, Final
 
 from cqueue.core.memory.accounts import Account
 from cqueue.core.memory.job_memory import TAG_KEY_BYTES
-from cqueue.core.structures import containers
-from cqueue.core.structures.containers import (
-    Few,
-    Jobs,
-    Sharded,
-    SortedList,
-    discard_id,
-    few_of,
-    grouped,
-    ids_of,
-    without,
-)
+from cqueue.core.structures import id_sets
+from cqueue.core.structures.grouping import grouped
+from cqueue.core.structures.id_sets import Few, discard_id, few_of, ids_of, without
+from cqueue.core.structures.job_table import Jobs
 from cqueue.core.structures.ranking import Ageing, Fronts, Rank, Ranking
 from cqueue.core.structures.searches import PartKey, Search, Searches, Tag, tags_of
+from cqueue.core.structures.sharded import Sharded
+from cqueue.core.structures.sorted_list import SortedList
 from cqueue.core.types.jobs import Job
 from cqueue.core.types.places import Place, Rejoined
 
@@ -157,7 +151,7 @@ class ReadyJobs:
                 held.put_back(job.priority, place)
                 continue
             ids = (*ids_of(held), job.id)
-            self.tags.put(tag, few_of(ids) if len(ids) <= containers.FEW_MAX else self._gather(ids))
+            self.tags.put(tag, few_of(ids) if len(ids) <= id_sets.FEW_MAX else self._gather(ids))
 
     def append_tags(self, like: Job, job_ids: list[int]) -> None:
         """Index jobs by their tags. All have the same tags and priority as `like`, and `job_ids` must ascend."""
@@ -172,7 +166,7 @@ class ReadyJobs:
                 self.account.grow(TAG_KEY_BYTES)
             if not isinstance(held, Lines):
                 ids = (*ids_of(held), *job_ids)
-                if len(ids) <= containers.FEW_MAX:
+                if len(ids) <= id_sets.FEW_MAX:
                     self.tags.put(tag, few_of(ids))
                     continue
                 held = Lines() if held is None else self._gather(ids_of(held))
@@ -355,9 +349,9 @@ class ReadyJobs:
         if lines is not None:
             return lines
         known = self._few.get(kind)
-        if known is not None or len(self.types) >= containers.OWN_MAX:
+        if known is not None or len(self.types) >= id_sets.OWN_MAX:
             ids = (*ids_of(known), *job_ids)
-            if len(ids) <= containers.FEW_MAX:
+            if len(ids) <= id_sets.FEW_MAX:
                 self._few.put(kind, few_of(ids))
                 return self._others
         lines = self.types[kind] = Lines(kind)

@@ -17,7 +17,7 @@ from typing import Final, Generic, TypeVar
 
 from msgspec import Struct
 
-from cqueue.core.structures.containers import ById, Jobs
+from cqueue.core.structures.job_table import ById, Jobs
 from cqueue.core.types import constants
 from cqueue.core.types.jobs import WITH_ERRORS, Job
 from cqueue.core.types.places import Place

@@ -10,10 +10,11 @@ from __future__ import annotations
 from itertools import islice
 from typing import Final
 
-from cqueue.core.structures.containers import Jobs, SortedList
+from cqueue.core.structures.job_table import Jobs
 from cqueue.core.structures.keyed_jobs import QueueKeys, TypeQueue
 from cqueue.core.structures.ranking import Ageing
 from cqueue.core.structures.searches import Search
+from cqueue.core.structures.sorted_list import SortedList
 from cqueue.core.types.jobs import Job
 
 Wanted = tuple[str, ...] | Search | None

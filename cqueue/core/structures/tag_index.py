@@ -6,12 +6,14 @@ from collections.abc import Iterator
 
 from cqueue.core.memory.accounts import Account
 from cqueue.core.memory.job_memory import TAG_KEY_BYTES, TAG_ROW_BYTES
-from cqueue.core.structures import containers
-from cqueue.core.structures.containers import Few, Jobs, Sharded, few_of, ids_of, without
+from cqueue.core.structures import id_sets
+from cqueue.core.structures.id_sets import Few, few_of, ids_of, without
+from cqueue.core.structures.job_table import Jobs
 from cqueue.core.structures.keyed_jobs import Flow, QueueKeys, TypeQueue
 from cqueue.core.structures.limiters import KeyLimiter
 from cqueue.core.structures.ranking import Ageing
 from cqueue.core.structures.searches import PartKey, Search, Searches, Tag, tags_of
+from cqueue.core.structures.sharded import Sharded
 from cqueue.core.types.jobs import Job
 from cqueue.core.types.places import Place
 
@@ -48,7 +50,7 @@ class TagIndex:
             else:
                 ids = (*ids_of(held), job.id)
                 self._by_tag.put(tag, few_of(ids))
-                if len(ids) > containers.FEW_MAX:
+                if len(ids) > id_sets.FEW_MAX:
                     self._account.grow(_row_bytes(self.jobs_with(tag)))
 
     def discard(self, job: Job) -> None:
@@ -128,4 +130,4 @@ class _KeyedSearches(Searches[TypeQueue]):
 
 def _row_bytes(tagged: TypeQueue) -> int:
     """The bytes counted for a tag's groups of jobs with equal keys; 0 if the tag has only a few jobs."""
-    return len(tagged.jobs_by_keys) * TAG_ROW_BYTES if tagged.size > containers.FEW_MAX else 0
+    return len(tagged.jobs_by_keys) * TAG_ROW_BYTES if tagged.size > id_sets.FEW_MAX else 0

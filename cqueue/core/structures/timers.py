@@ -6,7 +6,8 @@ from collections.abc import Iterator
 from heapq import heappop, heappush
 from typing import Final, Generic, TypeVar
 
-from cqueue.core.structures.containers import SortedList, grouped
+from cqueue.core.structures.grouping import grouped
+from cqueue.core.structures.sorted_list import SortedList
 
 Timed = TypeVar("Timed", int, str, tuple[str, str])
 

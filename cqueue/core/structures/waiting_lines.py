@@ -6,7 +6,7 @@ from collections import OrderedDict
 from functools import lru_cache
 from typing import NamedTuple
 
-from cqueue.core.structures.containers import Counts
+from cqueue.core.structures.sharded import Counts
 from cqueue.core.structures.timers import TimerWheel
 from cqueue.core.types import constants
 from cqueue.core.types.jobs import Job

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from cqueue.core.memory import job_memory
 from cqueue.core.memory.accounts import CHANGE_BYTES
-from cqueue.core.structures import containers
+from cqueue.core.structures import id_sets
 from cqueue.core.types import constants
 from cqueue.core.types.jobs import FAILURES, NO_CLEANUP, Attribute, Cleanup, GroupKeys, LogLine, Options, Unique
 from cqueue.core.types.operations import NewJob, Reach
@@ -334,7 +334,7 @@ def shared_bytes(ready: list[Record], leased: list[Record]) -> int:
         (job["queue"], tag, stored_keys(job))
         for job in with_keys
         for tag in job["tags"].items()
-        if tagged[job["queue"], tag] > containers.FEW_MAX
+        if tagged[job["queue"], tag] > id_sets.FEW_MAX
     }
     return (
         len(tags) * job_memory.TAG_KEY_BYTES

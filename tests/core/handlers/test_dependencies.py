@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from cqueue.core.structures.containers import FEW_MAX
+from cqueue.core.structures.id_sets import FEW_MAX
 from cqueue.core.types import constants
 from cqueue.core.types.jobs import DependsOn, OnParentFailure, Unique
 from cqueue.core.types.operations import Conclude, Conclusion, DropQueue, Enqueue, NewJob, Options, Purge, Scoped

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from cqueue.core.structures import containers
+from cqueue.core.structures import id_sets
 from cqueue.core.types.jobs import DependsOn, GroupKeys, Unique
 from cqueue.core.types.operations import (
     Cancel,
@@ -136,7 +136,7 @@ def test_a_job_whose_turn_begins_wakes_waiting_dequeues(queue: Driver) -> None:
 
 def test_long_lines_stay_in_order(queue: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
     """They use another structure than short ones. Jobs leave from any place."""
-    monkeypatch.setattr(containers, "FEW_MAX", 2)
+    monkeypatch.setattr(id_sets, "FEW_MAX", 2)
     given_a_line(queue, 8)
     assert is_sound(queue)
     queue.cancel(6)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from cqueue.core.structures import containers
+from cqueue.core.structures import id_sets
 from cqueue.core.structures.ranking import Ageing
 from cqueue.core.types.jobs import GroupKeys
 from cqueue.simulation.invariants import check
@@ -81,7 +81,7 @@ def test_jobs_that_became_ready_at_different_times_are_alike(queue: Driver) -> N
 
 def test_ageing_applies_to_a_tag_that_many_jobs_have(queue: Driver) -> None:
     """Also if ageing is turned on while they wait."""
-    jobs = containers.FEW_MAX + 1
+    jobs = id_sets.FEW_MAX + 1
     queue.enqueue(*["mail"] * jobs, group_keys=GroupKeys("ann"), tags={"to": "x"})
     queue.now_ms += 60 * SECOND_MS
     queue.enqueue("mail", priority=499, group_keys=GroupKeys("ann"), tags={"to": "x"})

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from cqueue.core.structures import containers
+from cqueue.core.structures import id_sets
 from cqueue.core.types.feature_level import LEVEL, V1_1, V1_3
 from cqueue.core.types.jobs import GroupKeys, Unique
 from cqueue.core.types.operations import Held, Progress, Release, Report, StepError
@@ -174,7 +174,7 @@ def test_many_returning_jobs_have_the_order_of_the_model(queue, seed, limit, mon
     """Random workloads seldom let a job return twice, so this one does little else."""
     rng, ways = Random(seed), [*RETURNS.values(), *RETURNS.values(), *NO_RETURNS.values()]  # noqa: S311 - a fixed seed
     limit(DUE_JOBS_MAX=3)
-    monkeypatch.setattr(containers, "OWN_MAX", 1)
+    monkeypatch.setattr(id_sets, "OWN_MAX", 1)
     for turn in range(100):
         if turn % 8 == 0:
             options = {"priority": rng.randrange(2), "delay_ms": rng.choice((0, 0, 10))}

@@ -7,7 +7,7 @@ import pytest
 from cqueue.core.handlers import settle
 from cqueue.core.lifecycle import transitions
 from cqueue.core.memory import arenas
-from cqueue.core.structures import containers
+from cqueue.core.structures import id_sets, sorted_list
 from cqueue.core.types.histograms import MINUTE_MS
 from cqueue.core.types.jobs import GroupKeys
 from cqueue.core.types.operations import Cancel, Idempotent, Purge, Scoped
@@ -19,8 +19,8 @@ from tests.core.driver import Driver
 @pytest.mark.parametrize("ids", [[1, 2, 3, 4, 5], [14, 9, 1, 3, 12, 5, 8], list(range(1, 14))])
 def test_a_batch_leaves_the_same_jobs_as_single_purges(monkeypatch: pytest.MonkeyPatch, ids: list[int]) -> None:
     """With several priorities and parts of lists, and with a type that has no list of its own."""
-    monkeypatch.setattr(containers, "_PART_MAX", 3)
-    monkeypatch.setattr(containers, "OWN_MAX", 2)
+    monkeypatch.setattr(sorted_list, "_PART_MAX", 3)
+    monkeypatch.setattr(id_sets, "OWN_MAX", 2)
     found = []
     for patches in ({"settle_one": None}, {"_purge_ready": lambda *_: []}):  # a call of None fails the test
         queue = Driver()

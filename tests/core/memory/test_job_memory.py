@@ -13,7 +13,7 @@ import pytest
 from cqueue.core.memory import job_memory
 from cqueue.core.memory.arenas import IdStock
 from cqueue.core.state_machine import StateMachine
-from cqueue.core.structures import containers
+from cqueue.core.structures import id_sets
 from cqueue.core.types.jobs import Attribute, DependsOn, GroupKeys, Unique
 from cqueue.core.types.operations import (
     Conclude,
@@ -255,7 +255,7 @@ def test_the_counted_memory_includes_the_tag_index_of_jobs_with_keys(
     queue: Driver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It grows when many jobs with different keys share a tag, and shrinks as they leave."""
-    monkeypatch.setattr(containers, "FEW_MAX", 2)
+    monkeypatch.setattr(id_sets, "FEW_MAX", 2)
     for customer in "abcd":
         before_bytes = queue.machine.state.usage.bytes
         queue.enqueue("mail", group_keys=GroupKeys(customer), tags={"to": "ann"})

@@ -13,9 +13,11 @@ from msgspec.structs import replace
 
 from cqueue.core.state import state
 from cqueue.core.state_machine import Applied, StateMachine
-from cqueue.core.structures import containers
-from cqueue.core.structures import containers as shards
-from cqueue.core.structures.containers import Jobs, Sharded, SortedList
+from cqueue.core.structures import id_sets, sharded, sorted_list
+from cqueue.core.structures import job_table as shards
+from cqueue.core.structures.job_table import Jobs
+from cqueue.core.structures.sharded import Sharded
+from cqueue.core.structures.sorted_list import SortedList
 from cqueue.core.structures.timers import NEVER_MS, TimerWheel
 from cqueue.core.types import log_entry
 from cqueue.core.types.feature_level import LEVEL
@@ -51,7 +53,7 @@ def test_it_behaves_like_a_sorted_plain_list(steps: list[tuple[str, int, int]]) 
     """With many parts, each of up to four items."""
     items, plain = SortedList[int](), list[int]()
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(containers, "_PART_MAX", 4)
+        patch.setattr(sorted_list, "_PART_MAX", 4)
         for step, number, count in steps:
             if step == "add" and number not in plain:
                 items.add(number)
@@ -85,7 +87,7 @@ def test_it_behaves_like_a_sorted_plain_list(steps: list[tuple[str, int, int]]) 
 
 def test_the_next_item_is_found_within_a_part_and_in_the_next_part(monkeypatch: pytest.MonkeyPatch) -> None:
     """Also after an item that the list does not have."""
-    monkeypatch.setattr(containers, "_PART_MAX", 4)
+    monkeypatch.setattr(sorted_list, "_PART_MAX", 4)
     items = SortedList[int]()
     items.extend(list(range(2, 22, 2)))
     assert len(items._parts) > 1
@@ -100,7 +102,7 @@ def test_a_change_in_the_middle_replaces_only_one_part() -> None:
     items.add(50_001)
     items.remove(50_000)
     assert len({*map(id, items._parts)} - {*map(id, parts)}) == 1
-    assert max(map(len, parts)) <= containers._PART_MAX
+    assert max(map(len, parts)) <= sorted_list._PART_MAX
 
 
 # Small sets of ids are stored differently from large ones, with the same results.
@@ -181,8 +183,8 @@ def test_small_and_large_sets_give_the_same_results(random: Random, sizes: tuple
         answers = without_bytes(usual.apply(index, data)), [encode(usual.query(query)) for query in queries]
         available = [usual.available(operation, 99) > 0 for operation in asked]
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(containers, "FEW_MAX", sizes[0])
-            patch.setattr(containers, "OWN_MAX", sizes[1])
+            patch.setattr(id_sets, "FEW_MAX", sizes[0])
+            patch.setattr(id_sets, "OWN_MAX", sizes[1])
             patch.setattr(state, "_TYPE_NAMES_MAX", 2)
             assert (
                 without_bytes(other.apply(index, data)),
@@ -195,7 +197,7 @@ def test_small_and_large_sets_give_the_same_results(random: Random, sizes: tuple
 
 def test_the_keys_of_a_type_with_few_jobs_take_turns(queue: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
     """A cancelled job is skipped."""
-    monkeypatch.setattr(containers, "OWN_MAX", 0)
+    monkeypatch.setattr(id_sets, "OWN_MAX", 0)
     queue.enqueue("mail", "mail", group_keys=GroupKeys("ann"))
     queue.enqueue("mail", "mail", group_keys=GroupKeys("bob"))
     queue.cancel(3)
@@ -207,7 +209,7 @@ def test_the_keys_of_a_type_with_few_jobs_take_turns(queue: Driver, monkeypatch:
 
 def test_ageing_applies_to_many_jobs_with_one_tag(queue: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
     """An urgent job comes first, unless others have waited long enough."""
-    monkeypatch.setattr(containers, "FEW_MAX", 1)
+    monkeypatch.setattr(id_sets, "FEW_MAX", 1)
     queue.set_queue(ageing_ms=1_000)
     queue.enqueue("mail", "mail", tags={"to": "ann"}, priority=2)
     queue.now_ms += 1_500
@@ -221,8 +223,8 @@ def test_a_type_that_outgrows_the_shared_list_keeps_the_order_of_its_jobs(
     queue: Driver, monkeypatch: pytest.MonkeyPatch, group_keys: GroupKeys | None
 ) -> None:
     """Its jobs move into a list of their own. Before that, a job is released and another one is cancelled."""
-    monkeypatch.setattr(containers, "OWN_MAX", 0)
-    monkeypatch.setattr(containers, "FEW_MAX", 3)
+    monkeypatch.setattr(id_sets, "OWN_MAX", 0)
+    monkeypatch.setattr(id_sets, "FEW_MAX", 3)
     queue.enqueue("mail", "scan", "mail", "mail", group_keys=group_keys)
     assert queue.dequeue_ids() == [1]
     queue.release(1)
@@ -250,7 +252,7 @@ def test_the_names_of_types_are_forgotten_when_there_are_too_many(
 
 def test_a_map_splits_its_parts_as_it_grows_and_joins_them_as_it_shrinks(monkeypatch: pytest.MonkeyPatch) -> None:
     """At each size, it finds the keys that it has, and no others."""
-    monkeypatch.setattr(containers, "_PART_KEYS", 4)
+    monkeypatch.setattr(sharded, "_PART_KEYS", 4)
     values = Sharded[int, str]()
     for key in range(40):
         values.put(key, str(key))

@@ -9,7 +9,15 @@ from random import Random
 
 import pytest
 
-from cqueue.core.structures import containers, keyed_jobs, ranking, ready_queue, searches, selections
+from cqueue.core.structures import (
+    id_sets,
+    keyed_jobs,
+    ranking,
+    ready_queue,
+    searches,
+    selections,
+    sorted_list,
+)
 from cqueue.core.types.jobs import GroupKeys
 from cqueue.core.types.operations import Dequeue, SetLimit
 from cqueue.core.types.settings import LimitSettings
@@ -28,7 +36,8 @@ MIXED = [None, None, GroupKeys("", "ftp"), *FAIR, *LIMITED[:4], *SHARED[:3]]
 def _low_thresholds(monkeypatch, limit):
     limit(SWEEP_JOBS_MAX=2)
     for module, names in (
-        (containers, ["FEW_MAX", "OWN_MAX", "_PART_MAX"]),
+        (id_sets, ["FEW_MAX", "OWN_MAX"]),
+        (sorted_list, ["_PART_MAX"]),
         (keyed_jobs, ["_COUNTED_MAX", "_FEW", "_NEAR_MAX", "_SERVED_MAX"]),
         (ranking, ["_MOVES_MIN"]),
         (ready_queue, ["_COMPARED_MAX"]),

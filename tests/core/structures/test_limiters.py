@@ -7,8 +7,8 @@ from collections.abc import Callable
 import pytest
 
 from cqueue.core.state_machine import StateMachine
-from cqueue.core.structures.containers import Counts
 from cqueue.core.structures.limiters import KeyLimiter
+from cqueue.core.structures.sharded import Counts
 from cqueue.core.types.jobs import GroupKeys
 from cqueue.core.types.operations import Conclude, Conclusion, Dequeue, DropQueue
 from cqueue.simulation.invariants import check

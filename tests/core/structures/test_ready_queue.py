@@ -11,8 +11,8 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from cqueue.core.memory.accounts import Account
 from cqueue.core.memory.job_memory import TAG_KEY_BYTES
-from cqueue.core.structures import containers
-from cqueue.core.structures.containers import Jobs
+from cqueue.core.structures import id_sets, sorted_list
+from cqueue.core.structures.job_table import Jobs
 from cqueue.core.structures.ready_queue import Lines, ReadyJobs
 from cqueue.core.structures.searches import Search, Tag, tags_of
 from cqueue.core.types.jobs import Details, Job
@@ -49,11 +49,12 @@ class ReadyAgainstASortedList(RuleBasedStateMachine):
         self.next_id = 1
         self.patches = ExitStack()
 
-    @initialize(sizes=st.sampled_from([(1, 0, 2), (3, 1, 4), (containers.FEW_MAX, containers.OWN_MAX, 1_024)]))
+    @initialize(sizes=st.sampled_from([(1, 0, 2), (3, 1, 4), (id_sets.FEW_MAX, id_sets.OWN_MAX, 1_024)]))
     def have_many_early(self, sizes: tuple[int, int, int]) -> None:
         """Lower the sizes above which jobs, tags and types are stored differently."""
         few, own, part = sizes
-        self.patches.enter_context(replaced(containers, FEW_MAX=few, OWN_MAX=own, _PART_MAX=part))
+        self.patches.enter_context(replaced(id_sets, FEW_MAX=few, OWN_MAX=own))
+        self.patches.enter_context(replaced(sorted_list, _PART_MAX=part))
 
     def teardown(self) -> None:
         """Restore the sizes."""
@@ -143,7 +144,7 @@ def test_jobs_are_found_by_type_even_if_there_are_few() -> None:
     new = [job_of(number, kind, 500, {}) for number, kind in enumerate(["mail", "scan", "mail"], 1)]
     jobs.append([job.id for job in new], new)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(containers, "OWN_MAX", 0)
+        patch.setattr(id_sets, "OWN_MAX", 0)
         for job in new:
             ready.append(job.type, job.priority, [job.id])
     assert ready.types == {}

@@ -3,7 +3,7 @@
 import pytest
 
 from cqueue.core.handlers.dequeue import needs_index
-from cqueue.core.structures import containers, searches
+from cqueue.core.structures import id_sets, searches
 from cqueue.core.types.jobs import GroupKeys
 from cqueue.core.types.operations import Dequeue
 from cqueue.core.types.queries import CountLeft
@@ -17,7 +17,7 @@ FILL = Dequeue(0, **WANTED)
 
 @pytest.fixture(autouse=True)
 def _low_thresholds(monkeypatch):
-    for module, name in ((searches, "_FILL_JOBS"), (containers, "FEW_MAX"), (containers, "OWN_MAX")):
+    for module, name in ((searches, "_FILL_JOBS"), (id_sets, "FEW_MAX"), (id_sets, "OWN_MAX")):
         monkeypatch.setattr(module, name, 2)
 
 

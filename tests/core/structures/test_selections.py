@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from cqueue.core.structures import containers, keyed_jobs, selections
+from cqueue.core.structures import id_sets, keyed_jobs, selections
 from cqueue.core.types.jobs import GroupKeys, Options
 from cqueue.core.types.operations import Dequeue, Enqueue, NewJob
 from cqueue.simulation.invariants import check
@@ -16,7 +16,7 @@ TYPES = tuple("vwxyz")
 
 @pytest.fixture
 def _low_thresholds(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module, name in ((containers, "OWN_MAX"), (containers, "FEW_MAX"), (keyed_jobs, "_COUNTED_MAX")):
+    for module, name in ((id_sets, "OWN_MAX"), (id_sets, "FEW_MAX"), (keyed_jobs, "_COUNTED_MAX")):
         monkeypatch.setattr(module, name, 2)
     monkeypatch.setattr(selections, "_FILL_JOBS", 8)
 
@@ -40,7 +40,7 @@ def test_the_work_of_a_delivery_does_not_grow_with_the_types(
     """The work is measured by how often the rank of a row of jobs is computed."""
     ranked, counts, rank = [], [], keyed_jobs.KeyedJobs.rank
     monkeypatch.setattr(keyed_jobs.KeyedJobs, "rank", lambda row: ranked.append(None) or rank(row))
-    monkeypatch.setattr(containers, "FEW_MAX", 2)
+    monkeypatch.setattr(id_sets, "FEW_MAX", 2)
     for count in (20, 80):
         queue, types = Driver(), tuple(f"task-{number}" for number in range(count))
         queue.set_queue(key_max_in_progress=1)

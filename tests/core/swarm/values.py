@@ -194,7 +194,10 @@ THRESHOLDS = {
         QUOTAS_MAX=2 UNIQUE_KEYS_MAX=3 CHILDREN_MAX=12 RUNNABLE_LIMITS_MAX GRAPH_IDS_MAX=5
         OVERSIZED_WAITERS_MAX WOKEN_WAITERS_MAX SORTED_JOBS_MAX TIME_DEBT_MS_MAX=3000 KEY_OVERRIDES_MAX
     """,
-    "structures.containers": "FEW_MAX OWN_MAX _PART_KEYS _PART_MAX=3 _RUN_MIN",
+    "structures.id_sets": "FEW_MAX OWN_MAX",
+    "structures.sharded": "_PART_KEYS",
+    "structures.sorted_list": "_PART_MAX=3",
+    "structures.job_table": "_RUN_MIN",
     "structures.fair_queue": "_CLOSED_ROWS_MAX",
     "structures.ranking": "_MOVES_MIN=3",
     "structures.keyed_jobs": "_COUNTED_MAX _FEW _SERVED_MAX _NEAR_MAX",
