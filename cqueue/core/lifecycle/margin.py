@@ -186,6 +186,8 @@ def refuse(state: State, job: Job, item: Spawning, growth: Size) -> Refusal | No
         return None
     family_id = family_id_of(state, job)
     rank, weight, why = NEWCOMER_RANK, constants.OVERSIZED_WAITERS_MAX, "is in use"
+    if state.margin.failed_bytes > _part(state).bytes:
+        why = "is taken by the children of failed parents: redrive or purge these parents"
     if not (_borrowed_by(state, family_id) + growth.at_most(growth - _free(state))).fits(_part(state)):
         rank, weight, why = OVERSIZED_RANK, 1, "is too small for this job's family"
     elif family_id in state.margin.families:

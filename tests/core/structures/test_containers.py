@@ -13,8 +13,8 @@ from msgspec.structs import replace
 
 from cqueue.core.state import state
 from cqueue.core.state_machine import Applied, StateMachine
-from cqueue.core.structures import id_sets, sharded, sorted_list
-from cqueue.core.structures import job_table as shards
+from cqueue.core.structures import id_sets, sorted_list
+from cqueue.core.structures import sharded as shards
 from cqueue.core.structures.job_table import Jobs
 from cqueue.core.structures.sharded import Sharded
 from cqueue.core.structures.sorted_list import SortedList
@@ -252,7 +252,7 @@ def test_the_names_of_types_are_forgotten_when_there_are_too_many(
 
 def test_a_map_splits_its_parts_as_it_grows_and_joins_them_as_it_shrinks(monkeypatch: pytest.MonkeyPatch) -> None:
     """At each size, it finds the keys that it has, and no others."""
-    monkeypatch.setattr(sharded, "_PART_KEYS", 4)
+    monkeypatch.setattr(shards, "_PART_KEYS", 4)
     values = Sharded[int, str]()
     for key in range(40):
         values.put(key, str(key))
