@@ -6,6 +6,8 @@ Slow types share half of the slots, which are filled in the usual order. For the
 dequeue that leaves the slow types out. Only if that dequeue finds too few jobs do they get the remaining slots, and
 with `shares_slots`, not the last slot while healthy types have had jobs lately.
 A process with a single slot divides its time instead: after a slow run, other types come first for equally long.
+If a queue shares time, and a slow type is quick for some customers, each customer counts only once towards that half.
+Otherwise one hanging customer would fill the half, and the type's jobs of all other customers would have to yield.
 
 A slow job never yields to a job of a worse `Rank`. A dequeue cannot filter by priority, so the worker gives such a
 job back, and leaves its type out for a moment. packages/javascript has the same rules. Times are monotonic seconds.
@@ -82,6 +84,8 @@ class SlowFailures:
     slow: is empty most of the time, and then `choose` and `note_success` need not be called.
     _seen: {healthy type: the rank of its last job, and until when that rank counts}.
     _lately: the same, until the type no longer has a claim to the reserved slot.
+    shares_time: whether one of the worker's queues has `fairness_by="time"`, according to the last check-in.
+    _quick_s: {slow type: when it last had a quick success with a fairness key}.
     _has_backlog: whether slow jobs may be ready, so that a usual dequeue must not ask for many jobs.
     _drained: the last stage up to which no job was ready, and until when that counts.
     _stage: that of the dequeue in flight; None for a usual dequeue.
@@ -101,6 +105,8 @@ class SlowFailures:
             self.slow = msgpack.decode(inherited, type=dict[str, _Slow])
         self._seen: dict[str, tuple[Rank, float]] = {}
         self._lately: dict[str, tuple[Rank, float]] = {}
+        self.shares_time = False
+        self._quick_s: dict[str, float] = {}
         self._has_backlog = True
         self._drained: tuple[Stage, float] = (((0, 0), False), -math.inf)
         self._stage: Stage | None = None
@@ -136,6 +142,8 @@ class SlowFailures:
         if record is None:
             return
         record.is_failing, self._run_s = False, took_s
+        if self.shares_time and took_s < LONG_S and job.fairness_key:
+            self._quick_s[job.type] = ended_s
         memory_s = RECOVERED_S if took_s < LONG_S else PAUSE_S
         if ended_s >= record.long_s + memory_s:
             del self.slow[job.type]
@@ -149,6 +157,7 @@ class SlowFailures:
     def forget_old(self, now_s: float) -> None:
         """Forget the types whose slow runs have paused, and the outdated ranks of healthy types."""
         self.slow = {kind: it for kind, it in self.slow.items() if now_s < it.ended_s + it.took_s + PAUSE_S}
+        self._quick_s = {kind: quick_s for kind, quick_s in self._quick_s.items() if now_s < quick_s + LATELY_S}
         self._seen = {kind: seen for kind, seen in self._seen.items() if now_s < seen[1]}
         self._lately = {kind: seen for kind, seen in self._lately.items() if now_s < seen[1]}
 
@@ -179,8 +188,9 @@ class SlowFailures:
             return self._for_reserved_slot(count, types, now_s)
         room = self._share(now_s) - sum(held.values())
         if room <= 0:
+            has_to_yield = room + self._further_jobs_of_customers() <= 0
             room = max(free, 0) if unreserved is None else min(max(free, 0), unreserved)
-            if request := self._for_other_types(count, types, held, room, now_s):
+            if has_to_yield and (request := self._for_other_types(count, types, held, room, now_s)):
                 return request
         if not self._has_failing_type and len(self._lately.keys() | self.slow.keys()) == 1:
             return Request(count)  # A task that is alone needs its prefetch if it also has quick jobs.
@@ -193,6 +203,12 @@ class SlowFailures:
         batches = Counter({each.batch: each.job.type for each in attempts if each.batch is not None}.values())
         jobs = Counter([each.job.type for each in attempts if each.batch is None])
         return {kind: batches[kind] + jobs[kind] * self._slots_of_job(kind) for kind in self.slow}
+
+    def _further_jobs_of_customers(self) -> int:
+        """How many held jobs are not the first of their customer, among the slow types that are quick for others."""
+        kinds = (self._quick_s.keys() & self.slow.keys()) - self._batch_sizes.keys()
+        keys = [each.job.fairness_key for each in self._in_slots() if each.job.type in kinds and each.job.fairness_key]
+        return len(keys) - len(set(keys))
 
     def _slots_of_job(self, kind: str) -> Slots:
         return Fraction(1, self._batch_sizes[kind]) if kind in self._batch_sizes else 1

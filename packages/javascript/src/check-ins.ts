@@ -150,6 +150,7 @@ export class CheckIns {
   #noteLongRuns(nowMs: number): void {
     this.#longRuns.sample(nowMs);
     const couldPrefetch = this.mayPrefetch;
+    this.slowFailures.sharesTime = this.#advice.shares_time;
     this.mayPrefetch = !(this.#advice.shares_time && this.#longRuns.isClogged(nowMs));
     if (couldPrefetch && !this.mayPrefetch) this.#releaseWaiting();
     if (!this.slowFailures.countsLongRuns || (this.#level ?? LEVEL_MIN) < LEVEL_MIN) return;

@@ -55,6 +55,10 @@ export class SlowFailures {
   readonly #seen = new Map<string, Ranked>();
   /** The types that have had jobs lately. A healthy one has a claim to the reserved slot. */
   readonly #lately = new Map<string, Ranked>();
+  /** Whether one of the worker's queues shares time, according to the last check-in. */
+  sharesTime = false;
+  /** The slow types that have lately had a quick success with a fairness key. */
+  readonly #quick = new Map<string, { untilMs: number }>();
   /** Whether slow jobs may be ready, so that a usual dequeue must not ask for many jobs. */
   #hasBacklog = true;
   /** The last bound up to which no job was ready. */
@@ -100,13 +104,16 @@ export class SlowFailures {
     if (!record) return;
     record.isFailing = false;
     this.#runMs = endedMs - (beganMs ?? endedMs);
+    if (this.sharesTime && this.#runMs < LONG_MS && job.fairness_key) {
+      this.#quick.set(job.type, { untilMs: endedMs + LATELY_MS });
+    }
     const memoryMs = this.#runMs < LONG_MS ? RECOVERED_MS : PAUSE_MS;
     if (endedMs >= record.longMs + memoryMs) this.slow.delete(job.type);
   }
 
   /** Forget the types whose slow runs have paused, and the outdated ranks of healthy types. */
   forgetOld(nowMs: number): void {
-    for (const records of [this.slow, this.#seen, this.#lately]) {
+    for (const records of [this.slow, this.#seen, this.#lately, this.#quick]) {
       for (const [type, { untilMs }] of records) if (nowMs >= untilMs) records.delete(type);
     }
   }
@@ -130,8 +137,9 @@ export class SlowFailures {
     if (unreserved <= 0) return this.#forReservedSlot(count, types, nowMs);
     let room = Math.floor(this.#slots / 2) - this.#heldTypes().length;
     if (room <= 0) {
+      const hasToYield = room + this.#furtherJobsOfCustomers() <= 0;
       room = Math.min(Math.max(freeSlots, 0), unreserved);
-      const choice = this.#forOtherTypes(count, types, room, nowMs);
+      const choice = hasToYield && this.#forOtherTypes(count, types, room, nowMs);
       if (choice) return choice;
     }
     const isAlone = new Set([...this.#lately.keys(), ...this.slow.keys()]).size === 1;
@@ -144,6 +152,13 @@ export class SlowFailures {
   #heldTypes(): string[] {
     const types = this.#inSlots().map(({ job }) => job.type);
     return types.filter((type) => this.slow.has(type));
+  }
+
+  /** How many held jobs are not the first of their customer, among the slow types that are quick for others. */
+  #furtherJobsOfCustomers(): number {
+    const held = this.#inSlots().filter(({ job }) => this.slow.has(job.type) && this.#quick.has(job.type));
+    const keys = held.map(({ job }) => job.fairness_key).filter(Boolean);
+    return keys.length - new Set(keys).size;
   }
 
   /** The ranks of the slow types, the best first. */

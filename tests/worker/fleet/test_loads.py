@@ -56,6 +56,12 @@ LOADS = {
         others=Stream("hook", per_s=3, keys=BOTH, customers=19),
         queue={"key_max_in_progress": 6},
     ),
+    "keys: one hangs beside another task, limit 4": Load(
+        hanging=HANGING._replace(keys=BOTH),
+        others=Stream("hook", per_s=1, keys=BOTH),
+        reports=Stream("report", 0.5, 700, keys=BOTH, customers=2),
+        queue={"key_max_in_progress": 4},
+    ),
     "keys: one hangs beside a burst": Load(hanging=HANGING._replace(keys=FAIR), burst=BURST),
     "keys: one hangs, prefetch 50": Load(hanging=HANGING._replace(keys=FAIR), burst=BURST, worker={"prefetch": 50}),
     "keys: four hang, limit 2": Load(
