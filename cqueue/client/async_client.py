@@ -20,7 +20,8 @@ from cqueue.client.transport.async_http import Http
 from cqueue.client.transport.batching import Batches, is_enqueue
 from cqueue.client.transport.hedging import CHECK_EVERY_S
 from cqueue.client.transport.per_process import PerProcess
-from cqueue.client.transport.retry import CONNECT_S_MAX, Attempts, Pause, RetryPolicy, Send, SendOutcome
+from cqueue.client.transport.retry import Attempts, Pause, RetryPolicy
+from cqueue.client.transport.sends import CONNECT_S_MAX, Send, SendOutcome
 from cqueue.client.transport.streams import CREDIT_DEFAULT, EventFilter, EventReader, StreamProtocol
 from cqueue.client.values.codec_threads import in_codec_thread
 from cqueue.errors import CqueueError

@@ -24,7 +24,8 @@ from cqueue.client.transport.blocking_http import Http
 from cqueue.client.transport.connections import Turns, complete
 from cqueue.client.transport.hedging import CHECK_EVERY_S, PASSED_OVER
 from cqueue.client.transport.per_process import PerProcess
-from cqueue.client.transport.retry import Attempts, Lost, Pause, RetryPolicy, Send, SendOutcome
+from cqueue.client.transport.retry import Attempts, Pause, RetryPolicy
+from cqueue.client.transport.sends import Lost, Send, SendOutcome
 from cqueue.client.transport.sessions import KEY
 from cqueue.client.transport.streams import CREDIT_DEFAULT, EventFilter, EventReader, StreamProtocol
 from cqueue.errors import CqueueError

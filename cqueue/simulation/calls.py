@@ -26,7 +26,8 @@ from cqueue.client.requests.request import Request
 from cqueue.client.transport import hedging, retry, sessions
 from cqueue.client.transport.hedging import PASSED_OVER, Race, check_of
 from cqueue.client.transport.per_process import PerProcess
-from cqueue.client.transport.retry import Attempts, Lost, NotSent, Pause, Response, RetryPolicy, Send, SendOutcome
+from cqueue.client.transport.retry import Attempts, Pause, RetryPolicy
+from cqueue.client.transport.sends import Lost, NotSent, Response, Send, SendOutcome
 from cqueue.core.types import log_entry
 from cqueue.core.types import operations as ops
 from cqueue.core.types.constants import KEY_MS

@@ -9,6 +9,7 @@ from pathlib import Path
 import cqueue
 from cqueue.client.requests.trace_tags import TAGS_MAX
 from cqueue.client.transport import batching, blocking_http, connections, retry, wire
+from cqueue.client.transport.node_urls import NODE_DEFAULT
 from cqueue.core.types import constants
 from cqueue.otel import OPERATIONS, TAG_CHARS_MAX
 from cqueue.text.addresses import NODE_VARIABLE
@@ -53,7 +54,7 @@ def test_documented_defaults_and_limits_are_correct() -> None:
         [
             (settings, f"| `timeout_s` | {retry.TIMEOUT_S_DEFAULT:g} |", retry.TIMEOUT_S_MAX),
             (settings, f"| `answer_s` | {retry.ANSWER_S_DEFAULT:g} |"),
-            (settings, f"`{NODE_VARIABLE}`", f"`{retry.NODE_DEFAULT}`"),
+            (settings, f"`{NODE_VARIABLE}`", f"`{NODE_DEFAULT}`"),
             ("reference/client.md#connections", blocking_http.CONNECTIONS_MAX, wire.IDLE_S_MAX),
             ("reference/client.md#connections", f"{connections.NEXT_ADDRESS_S * 1000:g} ms"),
             (combined, "`enqueue`", batching.CALLS_MAX),

@@ -7,7 +7,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 from cqueue import AsyncClient, Client
-from cqueue.client.transport.retry import Send, SendOutcome
+from cqueue.client.transport.sends import Send, SendOutcome
 
 Answering = Callable[[Send], SendOutcome | None]
 DEADLINE_S = 30

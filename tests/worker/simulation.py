@@ -19,7 +19,7 @@ import sys
 from collections import Counter
 from unittest.mock import patch
 
-from cqueue.client.transport.retry import Lost, NotSent, Response
+from cqueue.client.transport.sends import Lost, NotSent, Response
 from cqueue.core.state_machine import StateMachine
 from cqueue.core.types import log_entry, operations
 from cqueue.core.types.feature_level import LEVEL

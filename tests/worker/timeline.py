@@ -26,7 +26,7 @@ from unittest.mock import Mock, patch
 import msgspec
 
 from cqueue.client.models import Outcome
-from cqueue.client.transport.retry import NotSent, Response, Send
+from cqueue.client.transport.sends import NotSent, Response, Send
 from cqueue.web.schemas import enqueue, job
 from cqueue.web.schemas.settle import VERBS
 from cqueue.worker.engine import engine, executors

@@ -14,7 +14,7 @@ from ipaddress import ip_address
 from typing import Any, Protocol, TypeVar
 
 from cqueue.client.transport.connections import NEXT_ADDRESS_S, Connector, Peer
-from cqueue.client.transport.retry import CONNECT_S_MAX
+from cqueue.client.transport.sends import CONNECT_S_MAX
 from cqueue.client.transport.wire import Address
 
 

@@ -19,9 +19,10 @@ from cqueue.client.transport import hedging, wire
 from cqueue.client.transport.async_connections import connect
 from cqueue.client.transport.connections import Connector, Peer, why_failed
 from cqueue.client.transport.credentials import SecretBytes, Tls
+from cqueue.client.transport.dequeue_keys import release_of
 from cqueue.client.transport.hedging import CHECK_EVERY_S, PASSED_OVER, Race, check_of
 from cqueue.client.transport.per_process import PerProcess
-from cqueue.client.transport.retry import UPLOAD_BYTES_MIN, Lost, NotSent, Send, SendOutcome, Watch, release_of
+from cqueue.client.transport.sends import UPLOAD_BYTES_MIN, Lost, NotSent, Send, SendOutcome, Watch
 from cqueue.system.sockets import is_readable, unacknowledged_bytes
 
 _OK: Final = 200

@@ -23,8 +23,9 @@ from msgspec import UNSET, Raw, Struct, UnsetType
 
 from cqueue.client.requests import jobs
 from cqueue.client.requests.request import Request, RetryMode
-from cqueue.client.transport import retry
-from cqueue.client.transport.retry import Lost, Response, RetryPolicy, Send, SendOutcome
+from cqueue.client.transport.failures import INVALID_TOKEN, MISDIRECTED, NODE_CODES
+from cqueue.client.transport.retry import RetryPolicy
+from cqueue.client.transport.sends import Lost, Response, Send, SendOutcome
 from cqueue.client.transport.sessions import AWAITED, KEY
 from cqueue.client.values.values import encode
 from cqueue.errors import OutcomeUnknown, Unavailable
@@ -44,7 +45,7 @@ JOB_BYTES_MAX: Final = 65_536
 _OK: Final = range(200, 300)
 _FULL: Final = frozenset(("queue_full", "keys_full"))
 """Errors that a smaller batch may avoid."""
-SHARED_CODES: Final = retry.MISDIRECTED | {"http_401", "unauthenticated", retry.INVALID_TOKEN}
+SHARED_CODES: Final = MISDIRECTED | {"http_401", "unauthenticated", INVALID_TOKEN}
 """Error codes that no single job causes, so that splitting the batch would not help."""
 
 _read_one: Final = jobs.enqueue().read
@@ -230,7 +231,7 @@ class Batches:
 
     def _has_added_nothing(self, batch: Batch, reply: SendOutcome, node: str) -> bool:
         """Whether no other node has added the jobs, which the halves of the batch would add again under other keys."""
-        if not batch.in_doubt or self._policy.error_of(reply, node).code not in retry.NODE_CODES:
+        if not batch.in_doubt or self._policy.error_of(reply, node).code not in NODE_CODES:
             return True
         batch.refused_by.add(node)
         return 2 * len(batch.refused_by) > len(self._policy.by_host)

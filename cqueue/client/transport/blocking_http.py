@@ -22,18 +22,10 @@ from weakref import finalize
 from cqueue.client.transport import hedging, wire
 from cqueue.client.transport.connections import TURN_S, Connector, Peer, Turns, complete, why_failed
 from cqueue.client.transport.credentials import SecretBytes, Tls
+from cqueue.client.transport.dequeue_keys import release_of
 from cqueue.client.transport.hedging import CHECK_EVERY_S, PASSED_OVER, Race, check_of
 from cqueue.client.transport.per_process import PerProcess
-from cqueue.client.transport.retry import (
-    CONNECT_S_MAX,
-    UPLOAD_BYTES_MIN,
-    Lost,
-    NotSent,
-    Send,
-    SendOutcome,
-    Watch,
-    release_of,
-)
+from cqueue.client.transport.sends import CONNECT_S_MAX, UPLOAD_BYTES_MIN, Lost, NotSent, Send, SendOutcome, Watch
 from cqueue.client.transport.wire import PIECE_BYTES
 from cqueue.system.signals import wait_for_socket
 from cqueue.system.sockets import Direction, is_readable, unacknowledged_bytes

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
 
 from cqueue import logs
 from cqueue.client.transport.credentials import Tls
-from cqueue.client.transport.retry import CONNECT_S_MAX
+from cqueue.client.transport.sends import CONNECT_S_MAX
 from cqueue.client.transport.wire import Address
 from cqueue.system import sockets
 

@@ -21,19 +21,8 @@ from collections.abc import Callable
 from math import inf
 from typing import Final
 
-from cqueue.client.transport.retry import (
-    FOREIGN,
-    LOOK_S,
-    NODE_CODES,
-    Lost,
-    NotSent,
-    Response,
-    Send,
-    SendOutcome,
-    Watch,
-    failure_of,
-    is_stored,
-)
+from cqueue.client.transport.failures import FOREIGN, NODE_CODES, failure_of, is_stored
+from cqueue.client.transport.sends import LOOK_S, Lost, NotSent, Response, Send, SendOutcome, Watch
 from cqueue.client.transport.sessions import KEY
 from cqueue.errors import OutcomeUnknown, Refused
 

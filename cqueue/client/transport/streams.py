@@ -24,22 +24,11 @@ from cqueue.client.models import Event, Job, Outcome
 from cqueue.client.requests import jobs
 from cqueue.client.requests.options import StreamOptions
 from cqueue.client.requests.request import Request, WholeSeconds, encode_fields, query, seconds_of, without_none
-from cqueue.client.transport import retry
 from cqueue.client.transport.connections import why_failed
-from cqueue.client.transport.retry import (
-    CONNECT_S_MAX,
-    HEADER,
-    PAUSE_S_MAX,
-    PAUSE_S_MIN,
-    RELEASE_S_MAX,
-    DequeueKeys,
-    Lost,
-    NotSent,
-    Response,
-    RetryPolicy,
-    Send,
-    SendOutcome,
-)
+from cqueue.client.transport.dequeue_keys import HEADER, RELEASE_S_MAX, DequeueKeys
+from cqueue.client.transport.failures import NO_ANSWER, NODE_CODES, failure_of, is_put_off
+from cqueue.client.transport.retry import PAUSE_S_MAX, PAUSE_S_MIN, RetryPolicy
+from cqueue.client.transport.sends import CONNECT_S_MAX, Lost, NotSent, Response, Send, SendOutcome
 from cqueue.client.transport.sessions import AWAITED, KEY, unquoted
 from cqueue.client.values.values import encode
 from cqueue.errors import CqueueError, OutcomeUnknown, Refused, Unavailable
@@ -159,10 +148,10 @@ class _Tour:
 
     def refusal_after(self, error: CqueueError) -> CqueueError | None:
         """Note an error of the present node, and return the refusal that ends the stream, if there is one by now."""
-        if isinstance(error, Refused) and error.code not in retry.NODE_CODES:
+        if isinstance(error, Refused) and error.code not in NODE_CODES:
             return error
         self.errors[self.node] = error
-        if self.errors.keys() < set(self._policy.nodes) or any(map(retry.is_put_off, self.errors.values())):
+        if self.errors.keys() < set(self._policy.nodes) or any(map(is_put_off, self.errors.values())):
             return None
         return next((each for each in self.errors.values() if isinstance(each, Refused)), None)
 
@@ -302,7 +291,7 @@ class StreamProtocol:
                 self.jobs.add(one.jobs)
                 self._keys.arrived(one.index)
             if one.re == _SUBSCRIBE and one.status not in _OK:
-                raise retry.failure_of(retry.Response(one.status, {}, bytes(one.body)))
+                raise failure_of(Response(one.status, {}, bytes(one.body)))
             if one.re == _SUBSCRIBE:
                 self._tries, self._until_s, self.tour.errors = 0, None, {}
             elif one.re in self.answers:
@@ -311,7 +300,7 @@ class StreamProtocol:
     def is_for_another_node(self, send: Send, reply: SendOutcome) -> bool:
         """Whether the stream's node has refused a message that the node in `send` may accept over HTTP."""
         is_error = isinstance(reply, Response) and reply.status not in _OK
-        return is_error and send.node != self.tour.node and self.policy.error_of(reply, "").code in retry.NODE_CODES
+        return is_error and send.node != self.tour.node and self.policy.error_of(reply, "").code in NODE_CODES
 
     def pop_reply(self, message: int) -> SendOutcome:
         """Remove and return the outcome of the message with this id, which is `Lost` if no response has arrived."""
@@ -335,7 +324,7 @@ class StreamProtocol:
             headers = {name.lower(): value for name, value in answer.headers.raw_items()}
             self.handshake_refused(Response(answer.status_code, headers, bytes(answer.body or b"")))
         elif isinstance(error, OSError | WebSocketException):
-            self._failed(OutcomeUnknown(f"{self.tour.node}: {why_failed(error)}", code=retry.NO_ANSWER))
+            self._failed(OutcomeUnknown(f"{self.tour.node}: {why_failed(error)}", code=NO_ANSWER))
             return True
         elif isinstance(error, CqueueError):
             self._failed(error)

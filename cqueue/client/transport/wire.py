@@ -17,7 +17,7 @@ from urllib.parse import unquote, urlsplit
 import msgspec
 
 from cqueue import __version__
-from cqueue.client.transport.retry import Lost, Response, Send
+from cqueue.client.transport.sends import Lost, Response, Send
 
 IDLE_S_MAX: Final = 30.0
 """A connection that was idle for longer is not used again, because a proxy may close it just as a request arrives."""

@@ -22,7 +22,7 @@ from typing import Final, Literal, TypeGuard
 import msgspec
 
 from cqueue.client.job_fields import NewJob
-from cqueue.client.transport.retry import FOREIGN, MISDIRECTED, NOT_UPGRADED, is_timeout
+from cqueue.client.transport.failures import FOREIGN, MISDIRECTED, NOT_UPGRADED, is_timeout
 from cqueue.errors import CqueueError, Refused, Unavailable
 from cqueue.worker.engine.refusals import BEYOND_MAX_DEPTH, REFUSALS
 

@@ -12,7 +12,8 @@ from cqueue import AsyncClient, Client, Refused, Unavailable, Worker
 from cqueue.cli.command import Exit
 from cqueue.client.requests import erasure
 from cqueue.client.requests.request import Pause
-from cqueue.client.transport.retry import NotSent, RetryPolicy
+from cqueue.client.transport.retry import RetryPolicy
+from cqueue.client.transport.sends import NotSent
 from cqueue.core.types import constants
 from cqueue.logs import AUDIT
 from cqueue.testing import LocalQueue

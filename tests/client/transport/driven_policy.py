@@ -7,7 +7,8 @@ from collections.abc import Callable
 from typing import Any
 
 from cqueue.client.requests.request import Request
-from cqueue.client.transport.retry import Attempts, Lost, NotSent, Pause, Response, RetryPolicy, Send, SendOutcome
+from cqueue.client.transport.retry import Attempts, Pause, RetryPolicy
+from cqueue.client.transport.sends import Lost, NotSent, Response, Send, SendOutcome
 
 ADDED = Response(201, {"x-cqueue-index": "7"}, b'{"id":1}')
 GONE = NotSent("connection refused")  # no message: the input of the tests

@@ -14,7 +14,7 @@ import pytest
 from cqueue import AsyncClient, Client
 from cqueue.client.requests import jobs
 from cqueue.client.transport.batching import CALLS_MAX
-from cqueue.client.transport.retry import Lost, Send
+from cqueue.client.transport.sends import Lost, Send
 from cqueue.errors import OutcomeUnknown
 from cqueue.testing import LocalQueue
 from tests.client.traced import with_features

@@ -17,7 +17,7 @@ import pytest
 from cqueue import Client
 from cqueue.client import sync_client
 from cqueue.client.transport.batching import CALLS_MAX
-from cqueue.client.transport.retry import Lost, NotSent, Response, Send, SendOutcome
+from cqueue.client.transport.sends import Lost, NotSent, Response, Send, SendOutcome
 from cqueue.errors import OutcomeUnknown, Refused
 from cqueue.testing import LocalQueue
 from tests.client.traced import with_features

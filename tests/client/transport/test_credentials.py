@@ -12,7 +12,8 @@ import pytest
 from cqueue import AsyncClient, Client, Worker
 from cqueue.client.requests import jobs
 from cqueue.client.sync_client import drive
-from cqueue.client.transport.retry import Lost, Response, RetryPolicy, Send, SendOutcome
+from cqueue.client.transport.retry import RetryPolicy
+from cqueue.client.transport.sends import Lost, Response, Send, SendOutcome
 from cqueue.errors import OutcomeUnknown, Refused
 from tests.client.transport.listener import listening
 from tests.harness.fixtures import StartNode

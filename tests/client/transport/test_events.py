@@ -9,7 +9,8 @@ import pytest
 
 from cqueue import Client
 from cqueue.client.models import Event
-from cqueue.client.transport.retry import Lost, NotSent, Response, RetryPolicy, SendOutcome
+from cqueue.client.transport.retry import RetryPolicy
+from cqueue.client.transport.sends import Lost, NotSent, Response, SendOutcome
 from cqueue.client.transport.streams import EventReader
 from cqueue.errors import Refused, Unavailable
 from tests.harness.fixtures import StartCluster, StartNode

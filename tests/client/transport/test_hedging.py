@@ -22,9 +22,9 @@ import pytest
 from cqueue import AsyncClient, Client, testing
 from cqueue.client.requests import jobs, queues
 from cqueue.client.requests.request import Request
-from cqueue.client.transport import async_connections, blocking_http, connections, hedging, retry
+from cqueue.client.transport import async_connections, blocking_http, connections, hedging
 from cqueue.client.transport.hedging import Race
-from cqueue.client.transport.retry import Response, Send
+from cqueue.client.transport.sends import HEDGE_S, HEDGE_UPLOAD_S, UPLOAD_BYTES_MIN, Response, Send
 from tests.client.both_languages.lossy import LossyServer
 from tests.client.traced import with_features
 from tests.client.transport.driven_policy import ADDED, BROKEN, GONE, NO_LEADER, Drive, problem
@@ -118,7 +118,7 @@ def test_only_a_request_that_is_harmless_later_is_copied(call: Request[Any], mod
 def test_the_refusal_of_a_copy_wins_only_if_the_cluster_has_stored_it(key, index, wins, clock) -> None:
     sent = first_send(queues.delete_queue("mail", key=key))
     race = Race(sent, sent.watch)
-    clock.now_s += retry.HEDGE_S
+    clock.now_s += HEDGE_S
     refusal = problem(409, "queue_not_empty", **({"x_cqueue_index": index} if index else {}))
     race.ended(race.next_request(), refusal)
     assert race.outcome == (refusal if wins else None)
@@ -132,13 +132,13 @@ def test_a_race_says_that_nothing_was_done_only_if_no_node_may_have_done_it(cloc
         sent = [first_send(jobs.enqueue())]
         race = Race(sent[0], sent[0].watch)
         for _ in range(2):
-            clock.now_s += retry.HEDGE_S
+            clock.now_s += HEDGE_S
             sent.append(race.next_request())
         assert len({each.node for each in sent}) == 3
         for at in order:
             if replies[at] is not None:
                 race.ended(sent[at], replies[at])
-        clock.now_s += retry.HEDGE_S
+        clock.now_s += HEDGE_S
         race.next_request()
         assert (race.outcome in not_done) == all(reply in not_done for reply in replies)
         assert race.outcome is not None or replies[0] is None
@@ -153,7 +153,7 @@ def test_extra_requests_are_bounded_while_all_nodes_are_slow(clock: SimpleNamesp
     races = [Race(sent, sent.watch) for sent in [first_send(jobs.enqueue()) for _ in range(1_000)]]
     extras: Counter[str] = Counter()
     while clock.now_s < 10:
-        clock.now_s += retry.HEDGE_S
+        clock.now_s += HEDGE_S
         extras.update(extra.target for race in races if (extra := race.next_request()))
     assert extras == {"/jobs/enqueue": hedging.COPIES_MAX, "/readyz": 5}
 
@@ -163,9 +163,9 @@ def test_a_request_takes_over_the_check_of_a_race_that_a_copy_has_won(clock: Sim
     patch(hedging.shared, credit=hedging.REQUESTS_PER_COPY)
     sent = first_send(jobs.enqueue())
     first, second = Race(sent, sent.watch), Race(sent, sent.watch)
-    clock.now_s += retry.HEDGE_S
+    clock.now_s += HEDGE_S
     copy = first.next_request()
-    clock.now_s += retry.HEDGE_S
+    clock.now_s += HEDGE_S
     assert first.next_request().target == "/readyz"
     first.ended(copy, ADDED)
     assert second.next_request().target == "/readyz"
@@ -173,7 +173,7 @@ def test_a_request_takes_over_the_check_of_a_race_that_a_copy_has_won(clock: Sim
 
 def test_an_upload_gets_no_copy_and_its_node_is_checked_only_when_it_stands_still(clock: SimpleNamespace) -> None:
     """While it makes progress, not even the failed check of another request ends it."""
-    sent = first_send(jobs.enqueue("x" * retry.UPLOAD_BYTES_MIN))
+    sent = first_send(jobs.enqueue("x" * UPLOAD_BYTES_MIN))
     race, unsent = Race(sent, sent.watch), SimpleNamespace(bytes=1_000)
     race.unsent_bytes = lambda: unsent.bytes
     for _ in range(100):
@@ -183,7 +183,7 @@ def test_an_upload_gets_no_copy_and_its_node_is_checked_only_when_it_stands_stil
             unsent.bytes -= moved_bytes
             assert (race.next_request(), race.outcome) == (None, None)
     hedging.shared.failed_s.clear()
-    clock.now_s += retry.HEDGE_UPLOAD_S
+    clock.now_s += HEDGE_UPLOAD_S
     assert race.next_request().target == "/readyz"
 
 
@@ -192,7 +192,7 @@ def test_an_upload_that_stands_still_gets_one_copy_on_a_new_connection(
     clock, unsent_bytes, other_steps, copied_s, monkeypatch
 ):
     """The copy comes later if other uploads use the link, or if the node may be at work on the request."""
-    sent = first_send(jobs.enqueue("x" * retry.UPLOAD_BYTES_MIN))
+    sent = first_send(jobs.enqueue("x" * UPLOAD_BYTES_MIN))
     race, copies_s = Race(sent, sent.watch), []
     race.unsent_bytes = lambda: unsent_bytes
     for _ in range(30):

@@ -12,7 +12,7 @@ import pytest
 from cqueue import Client, Job
 from cqueue.client.requests import jobs
 from cqueue.client.transport import blocking_http, per_process
-from cqueue.client.transport.retry import Response
+from cqueue.client.transport.sends import Response
 from cqueue.testing import LocalQueue
 from tests.client.transport.driven_policy import Drive
 

@@ -9,7 +9,8 @@ import pytest
 
 from cqueue.client.requests import jobs
 from cqueue.client.transport import per_process, sessions
-from cqueue.client.transport.retry import Response, RetryPolicy, SendOutcome
+from cqueue.client.transport.retry import RetryPolicy
+from cqueue.client.transport.sends import Response, SendOutcome
 from cqueue.client.transport.streams import StreamProtocol
 from cqueue.errors import CqueueError, OutcomeUnknown, Refused, Unavailable
 from tests.client.transport.driven_policy import ADDED, BROKEN, GONE, NO_LEADER, Drive, problem

@@ -18,7 +18,7 @@ import pytest
 from cqueue import Client
 from cqueue.client.transport import async_http, blocking_http, wire
 from cqueue.client.transport.credentials import Tls
-from cqueue.client.transport.retry import Lost, Response, Send, SendOutcome
+from cqueue.client.transport.sends import Lost, Response, Send, SendOutcome
 from tests.client.traced import with_features
 
 __all__ = ["with_features"]

@@ -42,7 +42,7 @@ PROGRAM_WITHOUT_SELECT: Final = """
 import socket, struct
 from cqueue.client.transport.blocking_http import Http
 from cqueue.client.transport.credentials import Tls
-from cqueue.client.transport.retry import Lost, Send
+from cqueue.client.transport.sends import Lost, Send
 
 listener, http = socket.socket(), Http(Tls())
 listener.bind(("127.0.0.1", 0))

@@ -7,7 +7,7 @@ from asyncio import sleep
 import pytest
 
 from cqueue import Refused, Retry
-from cqueue.client.transport.retry import Lost
+from cqueue.client.transport.sends import Lost
 from cqueue.worker.engine import intake
 from cqueue.worker.engine.health import SUSPECT_STREAK
 from tests.worker.timeline import DEQUEUES, DONE, NOTHING_LEFT, WAITS, played, work

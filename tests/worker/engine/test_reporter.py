@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from cqueue.client.codecs import CODEC_FAILED, KEY_MISSING
-from cqueue.client.transport.retry import Response
+from cqueue.client.transport.sends import Response
 from cqueue.worker.engine import reporter
 from cqueue.worker.outcomes import Cancelled, Parked, Retry
 from cqueue.worker.steps.children import Gathering

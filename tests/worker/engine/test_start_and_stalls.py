@@ -10,7 +10,7 @@ from contextlib import suppress
 import pytest
 
 from cqueue import Worker, testing
-from cqueue.client.transport.retry import Response
+from cqueue.client.transport.sends import Response
 from cqueue.testing import LocalQueue
 from cqueue.worker.engine import lifespans, watched_client
 from cqueue.worker.engine.attempts import Attempts

@@ -1,0 +1,33 @@
+"""Checks the addresses that a client is given, and turns them into URLs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Final
+from urllib.parse import urlsplit
+
+NODE_DEFAULT: Final = "http://localhost:3000"
+
+
+def is_plain(node: str) -> bool:
+    return node.startswith("http:")
+
+
+def urls_of(nodes: Iterable[str]) -> Iterator[str]:
+    for several in nodes:
+        if not isinstance(several, str):
+            raise TypeError(f"nodes: expected each address as a separate argument, but got {several!r}")
+        scheme = "http"
+        for node in several.split(","):
+            if node.strip() or "," not in several:
+                url = _url_of(node.strip(), scheme)
+                scheme = url.partition(":")[0]
+                yield url
+
+
+def _url_of(node: str, scheme: str) -> str:
+    """Validate a node's address and return its URL. `scheme` is used if the address has no scheme."""
+    parts = urlsplit(node if "://" in node else f"{scheme}://{node}")
+    if parts.scheme not in {"http", "https"} or not parts.netloc or parts.path not in {"", "/"} or parts.query:
+        raise ValueError(f"{node!r} is not the address of a node, such as {NODE_DEFAULT}")
+    return f"{parts.scheme}://{parts.netloc}"
