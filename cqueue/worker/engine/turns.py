@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final, NamedTuple, TypeVar
 
 from cqueue.client.transport import hedging
-from cqueue.client.transport.retry import UPLOAD_BYTES_MIN
+from cqueue.client.transport.sends import UPLOAD_BYTES_MIN
 
 T = TypeVar("T")
 
