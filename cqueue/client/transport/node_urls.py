@@ -10,10 +10,12 @@ NODE_DEFAULT: Final = "http://localhost:3000"
 
 
 def is_plain(node: str) -> bool:
+    """Whether a URL leads to a node without TLS."""
     return node.startswith("http:")
 
 
 def urls_of(nodes: Iterable[str]) -> Iterator[str]:
+    """Yield the URL of each address. A string may have several addresses, separated by commas."""
     for several in nodes:
         if not isinstance(several, str):
             raise TypeError(f"nodes: expected each address as a separate argument, but got {several!r}")
