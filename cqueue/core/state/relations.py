@@ -178,6 +178,10 @@ class OrderKeys:
         self._cleanups: dict[str, list[tuple[int, int]]] = {}
         self.ended: list[str] = []
 
+    def queues(self) -> Iterator[str]:
+        """The queue of each line."""
+        return (name.partition("\0")[0] for name in self._lines)
+
     def enter(self, job: Job) -> bool:
         """Add an unfinished job to the line of its order key. Returns whether the job is first, and so may run."""
         name = name_of(job.queue, job.order_key)
@@ -287,6 +291,10 @@ class UniqueKeys:
 
     def __len__(self) -> int:
         return len(self._taken)
+
+    def queues(self) -> Iterator[str]:
+        """The queue of each key that is taken."""
+        return (taken.queue for taken in self._taken.values())
 
     def holder(self, queue: str, key: str, now_ms: int) -> int | None:
         """The id of the job that holds `key`, or None."""

@@ -60,6 +60,7 @@ _OF_QUEUE: Final = (queries.GetQueue, queries.ListKeys, queries.ListJobs, querie
 _WITH_REACH: Final = (
     *(queries.GetSchedule, queries.ListSchedules, queries.ListLimits, queries.ListQuotas),
     *(queries.GetFigures, queries.ListFailures, queries.ListConsumers, queries.Diagnose, queries.Preview),
+    queries.GetPlacement,
 )
 """Queries that have the caller's queues in a field of their own."""
 

@@ -206,3 +206,13 @@ def for_caller(environ: Environ, method: str, path: str, body: bytes = b"") -> E
 def path_of(kind: str, name: str) -> str:
     """Build the path `/<kind>/<name>` of a queue or a schedule, encoded as WSGI's `PATH_INFO` is."""
     return f"/{kind}/{name}".encode().decode("latin-1")
+
+
+def lookup_failed(cluster: str, name: str, answer: Answer | None) -> Unavailable:
+    """The error for a cluster that has not said whether it has the queue or schedule `name`."""
+    return Unavailable(f"cannot look up {name!r}: the cluster {cluster} {how_failed(answer)}", code="not_ready")
+
+
+def how_failed(answer: Answer | None) -> str:
+    """The end of a sentence about a cluster that has given this error, or no answer."""
+    return "does not respond" if answer is None else f"responds with {answer.status}"

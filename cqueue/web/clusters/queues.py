@@ -46,14 +46,19 @@ def mark_of(queue: str) -> int:
     return crc32(queue.encode()) & _MARK_BITS
 
 
+def schedule_mark_of(name: str) -> int:
+    """The mark of a schedule, which differs from the marks of all queues."""
+    return mark_of(name) + _MARK_BITS + 1
+
+
 class News(Struct):
     """A node's periodic report to other clusters: which of their queues and schedules its cluster has.
 
     cluster: the name of the sender's cluster.
     digest: the hash of the sender's `--clusters` file.
-    marks: the hashed names of the schedules, and of the queues with ready jobs, that are assigned to other clusters.
+    marks: the hashed names of the queues with ready jobs that are assigned to other clusters.
         While the nodes have different files, they disagree about that assignment, and so all names are included.
-    later: the hashed names of such queues whose jobs are not ready, but may still run.
+    later: the hashed names of such queues whose jobs are not ready, but may still run, and of all schedules.
     """
 
     cluster: str
@@ -102,9 +107,13 @@ class ClusterQueues:
         return tuple(found)
 
     def had(self, cluster: str, name: str) -> bool:
-        """Whether `cluster` may have the schedule `name`, or unfinished jobs of that queue, by its last report."""
+        """Whether `cluster` may have unfinished jobs of the queue `name`, by its last report."""
         last = self._last.get(cluster, frozenset())
         return last is None or mark_of(name) in last
+
+    def had_schedule(self, cluster: str, name: str) -> bool:
+        """Whether `cluster` may have this schedule. Before version 1.4, nodes report schedules like queues."""
+        return self.had(cluster, name) or schedule_mark_of(name) in (self._last.get(cluster) or ())
 
     def learn(self, cluster: str, node: str, marks: Marks | None, later: Marks = frozenset()) -> None:
         """Record the hashed queue names that a node reports: `marks` have ready jobs, `later` have jobs to come.
@@ -143,8 +152,9 @@ class ClusterQueues:
                 self._asked_s = inf
                 if outcome == RESULT:
                     found = _decode(data)
-                    count = len(found.names) + len(found.later)
-                    self._own = News(own, self._clusters.digest, self._marks(found.names), self._marks(found.later))
+                    count = len(found.names) + len(found.later) + len(found.schedules)
+                    later = self._marks(found.later).union(map(schedule_mark_of, found.schedules))
+                    self._own = News(own, self._clusters.digest, self._marks(found.names), later)
                     self.learn(own, "", self._own.marks)
             gevent.sleep(EVERY_S + count / NAMES_PER_S)
 

@@ -21,8 +21,8 @@ from cqueue.errors import CqueueError, Refused, Unavailable
 from cqueue.node.clusters import Clusters
 from cqueue.node.ipc import OPERATE, PEEK, RESULT, encode
 from cqueue.web.auth.principal import principal_of
-from cqueue.web.clusters.forwarder import Forwarder, for_caller, path_of
-from cqueue.web.clusters.router import how_failed, ids_of
+from cqueue.web.clusters.forwarder import Forwarder, for_caller, how_failed, path_of
+from cqueue.web.clusters.router import ids_of
 from cqueue.web.http import Environ
 from cqueue.web.http.problems import Problem
 from cqueue.web.schemas.fields import Flag, about
@@ -95,9 +95,10 @@ def _copy(forwarder: Forwarder, environ: Environ, name: str, *, is_strict: bool)
     clusters = forwarder.clusters
     home, asked = clusters.of_queue(name), for_caller(environ, "GET", path_of("clusters/queues", name))
     own = _run(forwarder, PEEK, GetQueue(name))
+    has_copy = own is not _DEFAULTS  # A queue with default settings has had nothing to copy for its earlier jobs.
     for _ in range(ROUNDS_MAX):
         answer = forwarder.ask_soon(home, asked)
-        if (answer is None or not answer.status.startswith(("200", "404"))) and not own.is_explicit:
+        if (answer is None or not answer.status.startswith(("200", "404"))) and not has_copy:
             what = f"cannot read the settings of the queue {name!r}: its cluster {home} {how_failed(answer)}"
             raise Unavailable(what, code="not_ready")
         if answer is not None and answer.status.startswith("200"):
@@ -135,7 +136,7 @@ def _check(clusters: Clusters, name: str, dead_letter_queue: str, *, lacks_targe
 
 
 def _run(forwarder: Forwarder, kind: int, request: GetQueue | SetQueue) -> QueueSettings:
-    """Read or change a queue of this cluster, and return its settings."""
+    """Read or change a queue of this cluster, and return its settings: the object `_DEFAULTS` if it does not exist."""
     _, outcome, index, data = forwarder.link.ask(kind, encode(request))
     if outcome != RESULT:
         raise Problem.of_failure(data, index)

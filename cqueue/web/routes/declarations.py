@@ -68,7 +68,10 @@ def add_routes(app: Application, replica: ReplicaClient, hosts: PushHosts) -> No
             name: declaration
             for name, declaration in found.items()
             if not declarations.owner_of(declaration)
-            and (router is None or router.clusters.of_queue(name) == router.clusters.own)
+            and (
+                router is None
+                or router.clusters.of_queue(_placed_by(given.kind, name, declaration)) == router.clusters.own
+            )
         }
         answer = declarations.DeclarationsAnswer(own, parameters.cursor_of(following))
         return Answer(200, msgspec.json.encode(answer), index)
@@ -89,6 +92,11 @@ def add_routes(app: Application, replica: ReplicaClient, hosts: PushHosts) -> No
         if owner := declarations.owner_of(found.stored or {}) or declarations.owner_of(found.wanted):
             raise request_body.invalid_field("/name", f"a settings file cannot manage this entry: {owner}")
         return Answer(200, msgspec.json.encode(found))
+
+
+def _placed_by(kind: str, name: str, declaration: Declaration) -> str:
+    """The name that decides to which cluster a declaration belongs."""
+    return declaration.get("job", {}).get("queue", "default") if kind == "schedules" else name
 
 
 def _page(
@@ -160,6 +168,8 @@ class _Comparer:
 
     def schedules(self, data: bytes) -> ComparisonAnswer:
         operation = schedules.operation_of(data, self._name, fields.now_ms())
+        if self._replica.router is not None:  # This forwards the request to the home of the schedule's queue.
+            self._replica.router.check(self._environ, GetQueue(operation.settings.job.queue))
         found = self._stored(schedules.decode_schedule, GetSchedule(self._name))
         stored = found and declarations.of_schedule(self._name, found.schedule.settings)
         if not found:

@@ -25,8 +25,9 @@ from cqueue.core.types.tag_hashes import hashes_of
 from cqueue.errors import OutcomeUnknown, Refused, Unavailable
 from cqueue.node import ipc
 from cqueue.web.auth.principal import AUDIT_FIELDS, principal_of
+from cqueue.web.clusters.forwarder import how_failed
 from cqueue.web.clusters.links import FORWARDED
-from cqueue.web.clusters.router import ForwardRequest, Router, how_failed
+from cqueue.web.clusters.router import ForwardRequest, Router
 from cqueue.web.http import Environ, request_body
 from cqueue.web.http.problems import Problem
 from cqueue.web.http.response import Answer

@@ -103,7 +103,7 @@ def test_queues_with_ready_jobs_are_named(queue: Driver) -> None:
     queue.set_queue("paused", paused=True)
     queue.dequeue(queues=("held",))
     queue.perform(SetSchedule("nightly", ScheduleSettings(Rule(every_ms=5), NewJob("mail", b"1"))))
-    assert queue.machine.query(ListNamesInUse()) == NamesInUse(["ready", "paused", "nightly"], ["held", "later"])
+    assert queue.machine.query(ListNamesInUse()) == NamesInUse(["ready", "paused"], ["held", "later"], ["nightly"])
 
 
 def test_the_number_of_queues_is_limited(queue: Driver, limit: Callable[..., None]) -> None:

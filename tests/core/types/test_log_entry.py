@@ -294,6 +294,7 @@ def test_the_tags_of_operations_and_queries_do_not_change() -> None:
         "ListFailures": 85,
         "ListConsumers": 86,
         "ListNamesInUse": 87,
+        "GetPlacement": 97,
         "CountLeft": 88,
         "GetChildren": 89,
         "GetOutput": 91,

@@ -33,7 +33,7 @@ WITHOUT_BODY: Final = """
     POST /limits/{name}/resume  GET /queues/{name}/keys
     DELETE /limits/{name}  GET /schedules  GET /schedules/{name}  DELETE /schedules/{name}  POST /schedules/{name}/run
     POST /schedules/{name}/pause  POST /schedules/{name}/resume  GET /clusters  GET /clusters/queues/{name}
-    GET /cluster/log  POST /cluster/resume  DELETE /cluster/archiver
+    GET /cluster/log  POST /cluster/resume  DELETE /cluster/archiver  POST /clusters/lookup  GET /clusters/holdings
     GET /cluster  GET /cluster/backup  POST /cluster/bootstrap  POST /cluster/members  DELETE /cluster/members/{id}
     POST /cluster/transfer  POST /cluster/verify  GET /events
 """

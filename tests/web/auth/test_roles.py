@@ -78,7 +78,9 @@ TABLE: Final = """
     GET /schedules                 -      -        -        -       yes    -         yes       yes      -      yes
     GET /schedules/{name}          -      -        -        -       yes    -         yes       yes      -      yes
     GET /cluster                   -      -        -        -       yes    -         -         yes      -      yes
-    GET /clusters                  -      -        -        -       yes    -         -         yes      -      yes
+    POST /clusters/lookup          -      yes      yes      yes     yes    yes       yes       yes      yes    yes
+    GET /clusters/holdings         -      -        -        yes     yes    -         -         yes      -      yes
+    GET /clusters                  -      -        -        -       yes    -         yes       yes      -      yes
     GET /metrics                   -      -        -        yes     yes    -         -         yes      -      yes
     POST /jobs/{id}/update         -      -        -        -       -      -         -         yes      -      yes
     POST /jobs/update              -      -        -        -       -      -         -         yes      -      yes

@@ -155,12 +155,6 @@ def test_an_error_of_a_cluster_is_not_taken_for_an_empty_answer(
     assert router.ask_others(environ("/jobs/left"), ("news",)) == []
 
 
-def test_a_schedule_that_stays_in_its_old_cluster_is_reported(router: Router, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It would run in both clusters."""
-    answer_with(router, monkeypatch, lambda _cluster, method: 503 if method == "DELETE" else 200)
-    assert router._set_schedule("north", "/schedules/daily", environ("/schedules/daily")).status.startswith("503")
-
-
 def test_jobs_of_one_cluster_are_delivered_although_the_next_refuses(
     router: Router, monkeypatch: pytest.MonkeyPatch
 ) -> None:

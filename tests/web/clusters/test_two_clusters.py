@@ -203,7 +203,7 @@ def test_clients_of_sqs_reach_the_queues_of_all_clusters(two: Two) -> None:
         ("PUT", "/jobs/enqueue", {"queue": "a", "depends_on": [1, SOUTH]}),
         ("PUT", "/jobs/enqueue", {"queue": "a", "shared_limit": "south-api"}),
         ("PATCH", "/queues/a", {"dead_letter_queue": "south-dead"}),
-        ("PUT", "/schedules/nightly", {"cron": "0 3 * * *", "job": {"queue": "south-a"}}),
+        ("PUT", "/schedules/nightly", {"cron": "0 3 * * *", "job": {"queue": "south-a", "shared_limit": "gpu"}}),
     ],
 )
 def test_what_several_clusters_cannot_do_together_is_refused(

@@ -1,0 +1,55 @@
+"""Lists what this cluster has of each queue, so that the status can compare several clusters. Knows no homes."""
+
+from __future__ import annotations
+
+from itertools import chain, islice
+from typing import Final
+
+from cqueue.core.state.queues import Queue
+from cqueue.core.state.state import State
+from cqueue.core.types.operations import reaches
+from cqueue.core.types.queries import GetPlacement
+from cqueue.core.types.results import Placement, QueuePlacement
+
+KEYS_MAX: Final = 5_000
+"""How many order keys, and how many unique keys, are examined. No index has the keys of a single queue."""
+SHARED_LIMITS_MAX: Final = 10
+"""How many of the shared limits of a queue's jobs are listed."""
+_LIMITS: Final = {
+    "max_in_progress": "max_in_progress",
+    "rate_milli": "rate_per_second",
+    "cost_milli": "cost_per_second",
+    "key_max_in_progress": "key_max_in_progress",
+    "key_rate_milli": "key_rate_per_second",
+    "key_cost_milli": "key_cost_per_second",
+}
+"""The settings that limit the deliveries of a queue, with their names in the API."""
+
+
+def placement(state: State, query: GetPlacement) -> Placement:
+    """Answer `GetPlacement`."""
+    with_keys = {*islice(state.order_keys.queues(), KEYS_MAX), *islice(state.order_keys.queues(), KEYS_MAX)}
+    queues = {
+        name: QueuePlacement(
+            unfinished=queue.depth + len(queue.leased),
+            is_paused=queue.settings.paused,
+            limits=_limits_of(queue),
+            has_keys=name in with_keys or _has_key_in_front(state, queue),
+            shared_limits=list(islice(queue.demand.shares, SHARED_LIMITS_MAX)),
+        )
+        for name, queue in state.queues.items()
+        if reaches(query.reach, name)
+    }
+    schedules = {each.name: each.settings.job.queue for each in state.schedules}
+    return Placement(queues, {name: queue for name, queue in schedules.items() if reaches(query.reach, queue)})
+
+
+def _limits_of(queue: Queue) -> list[str]:
+    return [name for setting, name in _LIMITS.items() if getattr(queue.settings, setting)]
+
+
+def _has_key_in_front(state: State, queue: Queue) -> bool:
+    """Whether the oldest running or ready job has a key, which may be beyond `KEYS_MAX`."""
+    ready = [queue.ready.oldest()] if len(queue.ready) else []
+    jobs = [state.jobs[job_id] for job_id in chain(islice(queue.leased, 1), ready)]
+    return any(job.order_key or (job.details and job.details.unique) for job in jobs)

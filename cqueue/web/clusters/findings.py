@@ -1,0 +1,100 @@
+"""Finds what no longer holds because a queue's jobs, settings or schedules are outside its home. Does no I/O.
+
+Each cluster reports the problems whose remedy is a command to that cluster.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from datetime import datetime
+from typing import Annotated
+
+from msgspec import Struct
+
+from cqueue.client.models import StatusProblem
+from cqueue.core.types.operations import reaches
+from cqueue.core.types.results import Placement, QueuePlacement, Quotas
+from cqueue.node.clusters import Clusters
+from cqueue.status_problems import problem
+from cqueue.web.schemas.fields import about
+
+
+class HoldingsAnswer(Struct):
+    """What a cluster has that concerns other clusters.
+
+    paused: the queues of other clusters that are paused in this cluster.
+    limits: for queues of other clusters, the limits that they have in this cluster.
+    quotas: the bytes of each quota, by its pattern.
+    schedules: the schedules whose queues belong to this cluster.
+    """
+
+    paused: Annotated[list[str], about(None, ["mail"])]
+    limits: Annotated[dict[str, list[str]], about(None, {"mail": ["max_in_progress"]})]
+    quotas: Annotated[dict[str, int], about(None, {"shop-*": 1_048_576})]
+    schedules: Annotated[list[str], about(None, ["nightly"])]
+
+
+def holdings_of(clusters: Clusters, own: Placement, quotas: Quotas) -> HoldingsAnswer:
+    """What other clusters need to know of this cluster."""
+    foreign = {name: each for name, each in own.queues.items() if clusters.of_queue(name) != clusters.own}
+    return HoldingsAnswer(
+        [name for name, each in foreign.items() if each.is_paused],
+        {name: each.limits for name, each in foreign.items() if each.limits},
+        {each.pattern: each.max_bytes for each in quotas.quotas},
+        [name for name, queue in own.schedules.items() if clusters.of_queue(queue) == clusters.own],
+    )
+
+
+def problems_of(
+    clusters: Clusters, own: Placement, quotas: Quotas, others: Mapping[str, HoldingsAnswer], now: datetime
+) -> Iterator[StatusProblem]:
+    """The problems of this cluster. `others` has the other clusters that have responded."""
+    for name, queue in own.queues.items():
+        home = clusters.of_queue(name)
+        if home != clusters.own and queue.unfinished and (rules := _rules_of(clusters, queue)):
+            jobs = {"status": ["QUEUED", "SCHEDULED", "BLOCKED", "IN_PROGRESS"]}
+            yield problem("jobs_outside_home", name, now, jobs, count=queue.unfinished, other=home, detail=rules)
+    for name, queue_name in own.schedules.items():
+        if (home := clusters.of_queue(queue_name)) != clusters.own:
+            yield problem("schedule_left_behind", queue_name, now, other=home, detail=name)
+    for other, holdings in others.items():
+        yield from _settings_left_behind(clusters, own, other, holdings, now)
+        yield from _quotas_left_behind(own, quotas, other, holdings, now)
+        for name in sorted(own.schedules.keys() & holdings.schedules):
+            yield problem("schedule_duplicated", own.schedules[name], now, other=other, detail=name)
+
+
+def _rules_of(clusters: Clusters, queue: QueuePlacement) -> str:
+    """The keys and limits of a queue that hold only within one cluster; "" if it has none."""
+    rules = list(queue.limits)
+    if queue.has_keys:
+        rules.append("order keys and unique keys")
+    rules += [f"the shared limit {name}" for name in queue.shared_limits if clusters.of_queue(name) != clusters.own]
+    return ", ".join(rules)
+
+
+def _settings_left_behind(
+    clusters: Clusters, own: Placement, other: str, holdings: HoldingsAnswer, now: datetime
+) -> Iterator[StatusProblem]:
+    for name in holdings.paused:
+        is_paused = name in own.queues and own.queues[name].is_paused
+        if clusters.of_queue(name) == clusters.own and not is_paused:
+            yield problem("pause_left_behind", name, now, other=other)
+    for name, limits in holdings.limits.items():
+        present = own.queues[name].limits if name in own.queues else []
+        missing = [each for each in limits if each not in present]
+        if clusters.of_queue(name) == clusters.own and missing:
+            yield problem("limit_left_behind", name, now, other=other, detail=", ".join(missing))
+
+
+def _quotas_left_behind(
+    own: Placement, quotas: Quotas, other: str, holdings: HoldingsAnswer, now: datetime
+) -> Iterator[StatusProblem]:
+    """A quota is missing if it matches a queue of this cluster, and no quota as narrow covers that queue here."""
+    patterns = {each.pattern for each in quotas.quotas}
+    for pattern in sorted(holdings.quotas.keys() - patterns):
+        narrower = tuple([each for each in patterns if reaches((pattern,), each)])
+        prefix = pattern.partition("*")[0]  # for speed: there may be thousands of queues for each quota
+        matching = (name for name in own.queues if name.startswith(prefix) and reaches((pattern,), name))
+        if queue := next((name for name in matching if not reaches(narrower, name)), None):
+            yield problem("quota_left_behind", pattern, now, other=other, detail=queue, count=holdings.quotas[pattern])
