@@ -154,6 +154,12 @@ class ListNamesInUse(Struct, array_like=True, frozen=True, tag=87):
     """The names of all queues with jobs that may still run, and of all schedules. Answer: `NamesInUse`."""
 
 
+class GetPlacement(Struct, array_like=True, frozen=True, tag=97):
+    """What this cluster has of the queues that the caller may access (`reach`; None: all). Answer: `Placement`."""
+
+    reach: Reach | None = None
+
+
 class GetParents(Struct, array_like=True, frozen=True, tag=76):
     """The jobs that a job depends on, in the order of its request. Answer: `Page`, or `Refusal` not_found or gone.
 
@@ -347,6 +353,7 @@ Query = (
     | ListQueues
     | ListKeys
     | ListNamesInUse
+    | GetPlacement
     | ScopedQuery
     | GetSchedule
     | ListSchedules

@@ -40,6 +40,7 @@ from cqueue.web.replica import failing_types
 from cqueue.web.replica.client import STALE, ReplicaClient
 from cqueue.web.replica.failed_jobs import CALLERS_MAX, FailedJobsReader, healthy_sleepers
 from cqueue.web.replica.job_warnings import warnings_of
+from cqueue.web.replica.other_clusters import problems_between_clusters
 from cqueue.web.schemas import statistics
 from cqueue.web.schemas.fields import shown_seconds, shown_time, time_if
 from cqueue.web.schemas.parameters import QueryParameters
@@ -122,6 +123,7 @@ class StatusReader:
             problems = _with_errors_of_dead(problems, statistics.died_lately(found.jobs, at_ms))
         problems += [_of_broken(types, found, caller) for types in broken.values()]
         problems += warnings_of(found.jobs, diagnosis, reads_jobs=_reads_jobs(caller))
+        problems += problems_between_clusters(replica, environ, _time(at_ms))
         return with_problems(report, self._dated(problems, caller.queues, diagnosis)), index
 
     def _catch_up(self) -> bool:
