@@ -23,7 +23,7 @@ import click
 
 from cqueue import system
 from cqueue.cli import output
-from cqueue.cli.client import NodeOptions, administer, node_option
+from cqueue.cli.client import NodeOptions, administer, backup_option
 from cqueue.cli.command import Command, Decorator, Exit
 from cqueue.cli.job_selection import JOB_ID, filter_options
 from cqueue.errors import Unusable
@@ -86,7 +86,7 @@ def _moment_option(flag: str, text: str) -> Decorator:
     ],
 )
 @click.argument("file")
-@node_option
+@backup_option
 @click.option(
     "--stale", is_flag=True, help="Back up the state of one node, which may be out of date; works without a leader."
 )
@@ -111,6 +111,8 @@ def backup(
         raise click.UsageError(
             "--keep needs --follow, --data-dir needs --stale, and --follow needs a folder and a leader"
         )
+    if data_dir and nodes.cluster:
+        raise click.UsageError("--data-dir and --cluster cannot be combined")
     if (follow or data_dir) and not system.IS_UNIX:
         raise system.needs_unix("cqueue backup --follow" if follow else "cqueue backup --data-dir")
     if follow:

@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from cqueue.cli import output
 from cqueue.cli.nodes.backup import read_backup
 from cqueue.client.job_fields import Status
 from cqueue.client.job_reader import read_page
 from cqueue.client.models import Job, Page, Schedule
 from cqueue.client.requests.queue_settings import QueueSettings
 from cqueue.core.types import queries
+from cqueue.core.types.id_ranges import TIMED_TOKENS
 from cqueue.web.schemas.job import page_json
 from cqueue.web.schemas.queues import settings_answer
 from cqueue.web.schemas.schedules import schedule_answer
@@ -22,6 +24,8 @@ class BackupJobs:
     def __init__(self, file: str, statuses: tuple[Status, ...], page_jobs: int) -> None:
         self._machine, self._statuses = read_backup(file)[2], statuses
         self._page_jobs = page_jobs
+        if self._machine.state.next_token >= TIMED_TOKENS:
+            output.words("note: this backup has only one of several clusters; check a backup of each")
 
     def counts(self) -> dict[str, int]:
         """The number of jobs to check in each queue that has any."""
@@ -38,9 +42,9 @@ class BackupJobs:
         stored = sorted(self._machine.state.schedules, key=lambda each: each.name)
         return [schedule_answer(each, 1) for each in stored]
 
-    def jobs(self, queue: str, types: tuple[str, ...]) -> Callable[[str | None], Page]:
+    def jobs(self, queue: str, types: tuple[str, ...]) -> list[Callable[[str | None], Page]]:
         """Read the jobs to check in a queue; with `types`, only the jobs of these types."""
-        return self._pager(lambda after: queries.ListJobs(after, 0, self._page_jobs, queue, self._statuses, types))
+        return [self._pager(lambda after: queries.ListJobs(after, 0, self._page_jobs, queue, self._statuses, types))]
 
     def children(self, job: Job, name: str) -> Callable[[str | None], Page]:
         """Read the children of a job under one step."""

@@ -5,6 +5,7 @@
 import { Accepted } from "./accepted.js";
 import { gather } from "./children.js";
 import { clearTimeout, setTimeout } from "./clock.js";
+import { clustersOf } from "./clusters.js";
 import { requireDecoded } from "./codecs.js";
 import { Context, type Host } from "./context.js";
 import { messageOf } from "./error-text.js";
@@ -52,8 +53,10 @@ export async function checkJobs(plan: Plan, options: CheckOptions): Promise<Chec
   const check = { plan, types, report, accepted: report.accepted };
   const { queues = [] } = plan.which;
   const names = Array.isArray(queues) ? queues : Object.keys(queues);
-  for (const queue of new Set(names)) {
-    const which = { queue, status, limit: PAGE_JOBS, ...(types.length && { type: [...types] }) };
+  const clusters = await clustersOf(plan);
+  const places = clusters.flatMap((cluster) => [...new Set(names)].map((queue) => ({ cluster, queue })));
+  for (const { cluster, queue } of places) {
+    const which = { ...cluster, queue, status, limit: PAGE_JOBS, ...(types.length && { type: [...types] }) };
     const jobs = plan.client.iterJobs(which);
     const work = async () => {
       for await (const job of jobs) {
@@ -66,11 +69,13 @@ export async function checkJobs(plan: Plan, options: CheckOptions): Promise<Chec
   if (report.jobs === 0 && types.length > 0 && ![...types, undefined].some((type) => plan.handlers.has(type))) {
     throw new RangeError(`types: no job was checked, and the worker has no handler for ${types[0]}`);
   }
-  await noteQueues(plan, names, types, report);
-  await noteSchedules(plan, names, types, report).catch((error: unknown) => {
-    if (!(error instanceof Refused)) throw error;
-    plan.log("schedules_not_checked", { why: error.message });
-  });
+  for (const cluster of clusters) {
+    await noteQueues({ ...plan, cluster }, names, types, report);
+    await noteSchedules({ ...plan, cluster }, names, types, report).catch((error: unknown) => {
+      if (!(error instanceof Refused)) throw error;
+      plan.log("schedules_not_checked", { why: error.message });
+    });
+  }
   const findings = report.findings();
   const isBlind = strict ? report.blindReplays > 0 : report.isBlind;
   const harmless = strict && report.mayBeRenamed;

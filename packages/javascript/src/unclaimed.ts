@@ -1,8 +1,11 @@
 /** For `worker.check`: finds the fields, schedules and queues that are stored, and that the code does not claim. */
 import type { Json } from "./api.js";
 import { isObject } from "./checks.js";
+import type { InCluster } from "./clusters.js";
 import { quoted, type Report } from "./findings.js";
 import type { Plan } from "./held.js";
+
+type OfCluster = Plan & { cluster: InCluster };
 
 const PAGE = { limit: 1_000 };
 /** The settings whose protection a handler loses in silence when it moves to another queue. */
@@ -21,10 +24,10 @@ export function lostFields(stored: Json, value: unknown, path: string): string[]
 }
 
 /** Report the schedules that add jobs without a handler to the worker's queues. A Python app checks its own. */
-export async function noteSchedules(plan: Plan, queues: string[], types: readonly string[], report: Report) {
+export async function noteSchedules(plan: OfCluster, queues: string[], types: readonly string[], report: Report) {
   let cursor: string | null | undefined;
   do {
-    const page = await plan.client.call("GET /schedules", { ...PAGE, ...(cursor && { cursor }) });
+    const page = await plan.client.call("GET /schedules", { ...PAGE, ...plan.cluster, ...(cursor && { cursor }) });
     for (const { name, paused, job } of page.schedules) {
       const { type = "", queue = "default", tags = {} } = job;
       const isOwn = queues.includes(queue) && (types.length === 0 || types.includes(type)) && !("app" in tags);
@@ -43,18 +46,18 @@ const HOW_TO_MOVE =
   " with `cqueue update --queue OLD --to-queue NEW`";
 
 /** Report the queues with jobs or limits that the worker does not take. With `types`, only jobs of these count. */
-export async function noteQueues(plan: Plan, queues: string[], types: readonly string[], report: Report) {
+export async function noteQueues(plan: OfCluster, queues: string[], types: readonly string[], report: Report) {
   const { client } = plan;
-  let page = await client.call("GET /queues", PAGE);
+  let page = await client.call("GET /queues", { ...PAGE, ...plan.cluster });
   const all = [...page.queues];
   while (page.next) {
-    page = await client.call("GET /queues", { ...PAGE, cursor: page.next });
+    page = await client.call("GET /queues", { ...PAGE, ...plan.cluster, cursor: page.next });
     all.push(...page.queues);
   }
   const claimed = new Set([...queues, ...all.map(({ settings }) => settings.dead_letter_queue)]);
   for (const { name, settings, depth } of all) {
     if (claimed.has(name) || settings.push_url || name.endsWith(".transient")) continue;
-    if (types.length > 0 && !(await hasWaiting(client, name, types))) continue;
+    if (types.length > 0 && !(await hasWaiting(plan, name, types))) continue;
     const limits = Object.entries(settings).filter(([setting, value]) => LIMIT.test(setting) && value);
     const has = limits.map(([setting]) => `the limit ${setting}`);
     if (depth > 0) has.unshift(depth === 1 ? "1 job" : `${depth.toLocaleString("en-US")} jobs`);
@@ -72,14 +75,20 @@ export async function noteQueues(plan: Plan, queues: string[], types: readonly s
 }
 
 /** A type of the worker whose jobs wait in another queue, as they do after that queue was renamed in the code. */
-async function ownWaitingType({ client, handlers }: Plan, queue: string, types: readonly string[]) {
-  for (const type of types.length > 0 ? types : handlers.keys()) {
-    if (type !== undefined && (await hasWaiting(client, queue, [type]))) return type;
+async function ownWaitingType(plan: OfCluster, queue: string, types: readonly string[]) {
+  for (const type of types.length > 0 ? types : plan.handlers.keys()) {
+    if (type !== undefined && (await hasWaiting(plan, queue, [type]))) return type;
   }
   return undefined;
 }
 
-async function hasWaiting(client: Plan["client"], queue: string, types: readonly string[]): Promise<boolean> {
-  const jobs = client.iterJobs({ queue, type: [...types], status: ["SCHEDULED", "BLOCKED", "QUEUED"], limit: 1 });
+async function hasWaiting({ client, cluster }: OfCluster, queue: string, types: readonly string[]): Promise<boolean> {
+  const jobs = client.iterJobs({
+    ...cluster,
+    queue,
+    type: [...types],
+    status: ["SCHEDULED", "BLOCKED", "QUEUED"],
+    limit: 1,
+  });
   return !(await jobs.next()).done;
 }

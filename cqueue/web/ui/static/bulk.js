@@ -1,6 +1,7 @@
 /** Actions on all jobs that match a filter: count them, ask, show the progress, and report the outcome. */
 
 import { change } from "./api.js";
+import { otherClusters } from "./clusters.js";
 import { fill, h } from "./dom.js";
 import { count, many, words } from "./format.js";
 import { bodyOf, STATUSES, statusWords, worded } from "./filter.js";
@@ -146,7 +147,7 @@ export function ask(verb, filter, onDone) {
   const dialog = openDialog({
     title: `${words(verb)} jobs?`,
     text: [text, worded(filter) && ` Only jobs ${worded(filter)}.`],
-    fields: [error, statuses.length > 1 && !isOfDied(verb, filter) && choice, foreseen.element, state],
+    fields: [error, statuses.length > 1 && !isOfDied(verb, filter) && choice, foreseen.element, state, otherClusters()],
     submit: words(verb),
     kind: isHarmful(verb) ? "danger" : "primary",
     onSubmit: async () => {

@@ -18,6 +18,7 @@ export async function showClusters() {
   if (found && !found.clusters.length) return;
   seen = found ?? seen;
   draw();
+  wire.dispatchEvent(new Event("clusters"));
   setTimeout(showClusters, EVERY_MS);
 }
 
@@ -36,6 +37,13 @@ export async function chooseThatHas(path) {
     }
   }
   return false;
+}
+
+/** Say that a list or an action leaves out the other clusters, with a link to the same view of each. */
+export function otherClusters() {
+  const others = seen.clusters.filter(({ name }) => name !== cluster());
+  const links = others.flatMap(({ name }) => [" ", h("a", { href: `${location.pathname}?chosen=${name}${location.hash}` }, name)]);
+  return others.length > 0 && h("p", { class: "hint foot-note" }, `This covers only the cluster ${cluster()}. Other clusters:`, links);
 }
 
 function draw() {

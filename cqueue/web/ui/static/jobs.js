@@ -5,7 +5,8 @@
  * them. Nodes search for a limited time per request, so that a page may have few rows although there are more.
  */
 
-import { curl, look } from "./api.js";
+import { curl, look, wire } from "./api.js";
+import { otherClusters } from "./clusters.js";
 import { fill, h } from "./dom.js";
 import { brief, count, described, happened, many, minute, words, zone } from "./format.js";
 import { filterOf, KEYS, TIMES, worded } from "./filter.js";
@@ -66,12 +67,13 @@ export function show(main, { query, signal, kept }) {
   fill(main, head("Jobs", { actions: [enqueueButton()] }), form(filter), list);
   setFields(main.querySelector("form"), filter, order);
   list.addEventListener("click", searchFirst, { capture: true });
+  wire.addEventListener("clusters", draw, { signal, once: true });
   let listed = null;
   const recount = () => showCounts(main.querySelector("form"), filter, listed, signal);
 
   function draw() {
     if (signal.aborted || !state.rows) return;
-    fill(list, bar(state, filter, asked, () => reload().then(recount)), results(state, filter, select, refresh), onward(state, searchOn), deletedNote(filter));
+    fill(list, bar(state, filter, asked, () => reload().then(recount)), otherClusters(), results(state, filter, select, refresh), onward(state, searchOn), deletedNote(filter));
   }
 
   /** An action on all matches must not ignore what the user has typed but not yet searched for. */
