@@ -6,11 +6,13 @@ import atexit
 import os
 import threading
 import time
+from contextlib import suppress
 from itertools import groupby
 from operator import attrgetter
-from typing import Final
+from typing import Any, Final
 
 from cqueue import logs
+from cqueue.client.clusters import IDS_EACH, look_up_all
 from cqueue.client.transport.per_process import PerProcess
 from cqueue.client.values.values import encode
 from cqueue.errors import CqueueError
@@ -26,78 +28,151 @@ CALL_BYTES: Final = 1_000
 PAUSE_S: Final = 0.5
 EXIT_S: Final = 5.0
 """How long a process that exits waits for its calls to be sent."""
+UNSORTED: Final = -1
+"""The line of the calls whose cluster is not known. With a single cluster, that is the only line."""
 
 
 class KeptCalls:
-    """The calls of one app and one process, each kept for up to `keep_s`. A thread sends them in their order."""
+    """The calls of one app and one process, each kept for up to `keep_s`.
+
+    The calls wait in a line for each cluster, and a thread for each line sends them in their order.
+    """
 
     def __init__(self, keep_s: float) -> None:
         self._keep_s, self._pid = keep_s, os.getpid()
-        self._calls: dict[Unsent, tuple[float, int]] = {}
-        """When each call is given up, and its bytes."""
+        self._lines: dict[int, dict[Unsent, tuple[float, int]]] = {}
+        """By the number of the cluster: when each call is given up, and its bytes."""
+        self._homes: dict[str, int] = {}
+        """The number of each queue's cluster, as far as a node has named it during this outage."""
         self._bytes = 0
         self._changed = threading.Condition()
-        self.is_sending = False
-        """Whether calls wait here. New calls then join them at once, and so neither wait nor overtake."""
+
+    @property
+    def is_sending(self) -> bool:
+        """Whether calls wait here."""
+        return bool(self._lines)
+
+    def hold_back(self, calls: list[Unsent]) -> list[Unsent]:
+        """Keep the calls that would overtake the kept calls of their cluster, and return the others."""
+        if not self._lines:
+            return calls
+        with self._changed:
+            numbers = {call: self._cluster_of(call) for call in calls}
+            if UNSORTED in self._lines or UNSORTED in numbers.values():
+                self._keep(calls, UNSORTED)
+                return []
+            rest = []
+            for call, number in numbers.items():
+                if number in self._lines:
+                    self._keep([call], number)
+                else:
+                    rest.append(call)
+            return rest
 
     def add(self, calls: list[Unsent]) -> None:
         """Keep these calls, and give up those for which there is no capacity."""
         with self._changed:
-            for _, whole in groupby(calls, attrgetter("whole")):
-                self._keep(list(whole))
-            if self._calls and not self.is_sending:
-                threading.Thread(target=self._run, name="cqueue-kept-calls", daemon=True).start()
-                self.is_sending = True
+            self._keep(calls, UNSORTED)
+
+    def _keep(self, calls: list[Unsent], number: int) -> None:
+        for whole in _wholes(calls):
+            sizes = [sum(CALL_BYTES + len(encode(job.get("payload"))) for job in call.jobs) for call in whole]
+            fits = self._bytes + sum(sizes) <= BYTES_MAX
+            for call, size in zip(whole, sizes, strict=True):
+                if fits:
+                    call.why_no_id = "no node has responded, so the call is buffered until a node is back"
+                    self._line(number)[call] = time.monotonic() + self._keep_s, size
+                    self._bytes += size
+                else:
+                    _give_up(call, f"the buffer for unsent task calls is full ({BYTES_MAX >> 20} MiB)")
+
+    def _line(self, number: int) -> dict[Unsent, tuple[float, int]]:
+        """Return a line. A new line gets its thread, which begins when the caller has released the lock."""
+        if number not in self._lines:
+            threading.Thread(target=self._run, args=[number], name="cqueue-kept-calls", daemon=True).start()
+            if not self._lines:
                 atexit.register(self._flush)
                 log.warning("calls_kept", seconds=self._keep_s)
+        return self._lines.setdefault(number, {})
 
-    def _keep(self, calls: list[Unsent]) -> None:
-        """Keep all of these calls, or none."""
-        sizes = [sum(CALL_BYTES + len(encode(job.get("payload"))) for job in call.jobs) for call in calls]
-        fits = self._bytes + sum(sizes) <= BYTES_MAX
-        for call, size in zip(calls, sizes, strict=True):
-            if fits:
-                call.why_no_id = "no node has responded, so the call is buffered until a node is back"
-                self._calls[call] = time.monotonic() + self._keep_s, size
-                self._bytes += size
-            else:
-                _give_up(call, f"the buffer for unsent task calls is full ({BYTES_MAX >> 20} MiB)")
-
-    def _run(self) -> None:
-        while calls := self._waiting():
+    def _run(self, number: int) -> None:
+        while calls := self._waiting(number):
             try:
-                send(calls, are_kept=True)
+                if number == UNSORTED and self._sort(calls):
+                    continue
+                if number != UNSORTED or len(self._lines) == 1:  # Otherwise the calls could overtake sorted ones.
+                    send(calls, are_kept=True)
             except Exception as error:  # noqa: BLE001 - no caller could handle it, and the calls have to expire
                 code = error.code if isinstance(error, CqueueError) else type(error).__name__
                 log.warning("sending_failed", code=code, error=str(error))
             if calls[-1].added is None:
                 time.sleep(PAUSE_S)
 
-    def _waiting(self) -> list[Unsent]:
-        """Forget the calls that were sent, refused or kept for too long, and return the others."""
+    def _sort(self, calls: list[Unsent]) -> bool:
+        """Move unsorted calls to the lines of their clusters. Returns False if no node names these clusters."""
+        queues = {queue for call in calls for queue in call.queues}
+        with suppress(CqueueError):
+            for found in map(calls[0].sender.client.run, look_up_all(queues - self._homes.keys())):
+                self._homes.update({queue: found.numbers[home] for queue, home in found.homes.items()})
+        if not queues <= self._homes.keys():
+            return False
         with self._changed:
-            now_s = time.monotonic()
-            late = {call.whole for call, (until_s, _) in self._calls.items() if until_s <= now_s}
-            for call in list(self._calls):
+            for whole in _wholes(calls):
+                numbers = list(map(self._cluster_of, whole))
+                spans_clusters = len(set(numbers)) > 1
+                for call, number in zip(whole, numbers, strict=True):
+                    if spans_clusters:  # No node accepts such a request, so it has not arrived.
+                        call.in_doubt = None
+                    self._line(number)[call] = self._lines[UNSORTED].pop(call)
+        return True
+
+    def _cluster_of(self, call: Unsent) -> int:
+        """The number of the cluster that stores a call: that of its dependencies, or else the home of its queue."""
+        parents: list[Any] = [parent for job in call.jobs for parent in job.get("depends_on", ())]
+        for parent in parents:
+            earlier: Unsent | None = getattr(parent, "_unsent", None)
+            for number, line in self._lines.items():
+                if earlier in line:
+                    return number
+            # The id of a handle may need a request, which must not be sent under the lock.
+            sent = parent if earlier is None else next(iter(earlier.added or ()), None)
+            if isinstance(job_id := getattr(sent, "id", sent), int):
+                return job_id // IDS_EACH
+        return self._homes.get(call.queues[0], UNSORTED)
+
+    def _waiting(self, number: int) -> list[Unsent]:
+        """Forget the calls of a line that were sent, refused or kept for too long, and return the others."""
+        with self._changed:
+            line, now_s = self._lines[number], time.monotonic()
+            late = {call.whole for call, (until_s, _) in line.items() if until_s <= now_s}
+            for call in list(line):
                 if call.is_lost:
                     _give_up(call, call.why_no_id)
                 elif call.added is None and call.whole in late:
                     _give_up(call, f"no node has responded within {self._keep_s:g} s")
                 if call.is_lost or call.added is not None:
-                    self._bytes -= self._calls.pop(call)[1]
-            if not self._calls:
-                self.is_sending = False
+                    self._bytes -= line.pop(call)[1]
+            if not line:
+                del self._lines[number]
+            if not self._lines:
+                self._homes.clear()
                 atexit.unregister(self._flush)
                 self._changed.notify_all()
-            return list(self._calls)
+            return list(line)
 
     def _flush(self) -> None:
         if self._pid == os.getpid():  # a fork inherits the functions of `atexit`
             with self._changed:
-                self._changed.wait_for(lambda: not self._calls, EXIT_S)
-                for call in [each for each in self._calls if each.added is None]:
-                    _give_up(call, "the process exited before a node responded")
-                self._calls.clear()
+                self._changed.wait_for(lambda: not self._lines, EXIT_S)
+                for line in self._lines.values():
+                    for call in [each for each in line if each.added is None]:
+                        _give_up(call, "the process exited before a node responded")
+                    line.clear()
+
+
+def _wholes(calls: list[Unsent]) -> list[list[Unsent]]:
+    """Group the calls that are kept or given up only together."""
+    return [list(whole) for _, whole in groupby(calls, attrgetter("whole"))]
 
 
 def kept_calls(keep_s: float) -> PerProcess[KeptCalls] | None:

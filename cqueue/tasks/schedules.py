@@ -11,12 +11,13 @@ from hashlib import sha256
 from typing import Any, Final, cast
 
 from cqueue import logs
+from cqueue.client.clusters import clusters_of
 from cqueue.client.codecs import CODEC_FAILED, MissingKey
 from cqueue.client.job_fields import APP_TAG, JobOptions, Template
 from cqueue.client.models import Schedule
 from cqueue.client.requests.queues import Timetable
 from cqueue.client.sync_client import Client
-from cqueue.errors import CqueueError, Refused, Unavailable
+from cqueue.errors import CqueueError, Refused
 
 log = logs.of(__name__)
 
@@ -53,6 +54,7 @@ class DeclaredSchedules:
 
     def __init__(self, app: str, schedules: Mapping[str, Timetable], connect: Callable[[], Client]) -> None:
         self._app, self._schedules, self._connect = app, schedules, connect
+        self._unset: dict[str, Timetable] = {}
         self.share(mmap.mmap(-1, _HEADER_BYTES + len(schedules)))
 
     def share(self, shared: mmap.mmap) -> None:
@@ -73,9 +75,13 @@ class DeclaredSchedules:
         """Whether a process of this worker has set the schedules."""
         return bool(self._is_declared[0])
 
-    def declare(self, client: Client) -> None:
-        """Set all schedules, and warn of those that the code no longer has. Raises the errors of `_set_schedules`."""
-        _set_schedules(client, self._schedules)
+    def declare(self, client: Client, *, tries_all: bool = False) -> None:
+        """Set all schedules, and warn of those that the code no longer has; see `_set_schedules`.
+
+        After an error, the next call sets only the remaining schedules, so that it undoes no change of an operator.
+        """
+        self._unset = self._unset or dict(self._schedules)
+        _set_schedules(client, self._unset, tries_all=tries_all)
         self._is_declared[0] = 1
         with suppress(CqueueError):  # the token of a consumer may not list them
             self._log_digest[:], stored = _read(client)
@@ -117,36 +123,50 @@ class DeclaredSchedules:
 
 
 def _read(client: Client, **options: Any) -> tuple[bytes, dict[str, Schedule]]:
-    """Return a digest of the name of the cluster's log, and the stored schedules by name."""
-    pages = [client.list_schedules(limit=PAGE_MAX, **options)]
-    while pages[-1].next is not None:
-        pages.append(client.list_schedules(limit=PAGE_MAX, cursor=pages[-1].next, **options))
-    stored = {each.name: each for page in pages for each in page.schedules}
-    return sha256(pages[-1].log_name.encode()).digest(), stored
+    """Return a digest of the names of all clusters' logs, and the stored schedules by name."""
+    digest, stored = sha256(), {}
+    for cluster in clusters_of(client):
+        pages = [cluster.list_schedules(limit=PAGE_MAX, **options)]
+        while pages[-1].next is not None:
+            pages.append(cluster.list_schedules(limit=PAGE_MAX, cursor=pages[-1].next, **options))
+        stored.update({each.name: each for page in pages for each in page.schedules})
+        digest.update(pages[-1].log_name.encode())
+    return digest.digest(), stored
 
 
-def _set_schedules(client: Client, schedules: Mapping[str, Timetable]) -> None:
-    """Create or update these schedules.
+def is_one_cluster_down(client: Client) -> bool:
+    """Whether some of several clusters are down, while another can serve requests."""
+    with suppress(CqueueError):
+        return {cluster.problem is None for cluster in clusters_of(client)} == {True, False}
+    return False
+
+
+def _set_schedules(client: Client, schedules: dict[str, Timetable], *, tries_all: bool = False) -> None:
+    """Create or update these schedules, and remove each from `schedules` once it is done.
 
     Setting a schedule again keeps the times at which it is due, and keeps it paused if it was. A schedule whose key is
     missing is logged and left as it is stored, because the key of one tenant must not stop the work for all others.
+
+    tries_all: continue after an outage, because the next schedule may belong to another cluster.
 
     Raises:
         Refused: a schedule is invalid, or the token may not set it.
         Unavailable, OutcomeUnknown: no node has answered, or a codec has failed for one of the schedules.
     """
-    codec_failure = None
-    for name, timetable in schedules.items():
+    failure = None
+    for name, timetable in list(schedules.items()):
         try:
             client.set_schedule(name, **timetable)
         except MissingKey as error:
             log.error("schedule_key_missing", schedule=name, why=error.detail)  # noqa: TRY400 - no traceback
-        except Unavailable as error:
-            if error.code != CODEC_FAILED:
-                raise
-            codec_failure = error
         except Refused as error:
             hint = "; use --no-schedules to skip schedules" if error.code == "insufficient_scope" else ""
             raise Refused(f"the schedule {name} cannot be set: {error.detail}{hint}", code=error.code) from None
-    if codec_failure is not None:
-        raise codec_failure
+        except CqueueError as error:
+            if error.code != CODEC_FAILED and not tries_all:
+                raise
+            failure = error
+            continue
+        del schedules[name]
+    if failure is not None:
+        raise failure

@@ -18,6 +18,7 @@ from cqueue import App, Refused, otel, testing
 from cqueue.client.requests.trace_tags import TAGS_MAX
 from cqueue.otel import TAG_CHARS_MAX
 from cqueue.relay import SQLite
+from cqueue.tasks.kept_calls import UNSORTED
 from cqueue.worker.outcomes import Suspended
 from tests.client.encrypted import encryption
 from tests.client.traced import Spans, spans, with_features
@@ -333,11 +334,13 @@ def test_a_row_of_the_outbox_has_the_trace_of_its_call():
 def test_calls_that_are_sent_later_keep_their_own_traces(q, is_kept):
     app = otel.App(keep_unsent_s=600)
     mail, kept, traces = app.task(name="mail")(lambda: None), app._kept.get(), []
-    kept.is_sending = is_kept
+    if is_kept:
+        kept._lines[UNSORTED] = {}
     with app.collect():
         for _ in range(2):
             with trace.get_tracer("shop").start_as_current_span("POST") as span:
                 traces.append(f"{span.context.trace_id:032x}")
                 mail.enqueue()
-    kept._run()
+    if is_kept:
+        kept._run(UNSORTED)
     assert [job.tags["traceparent"].split("-")[1] for job in q.iter_jobs()] == traces
