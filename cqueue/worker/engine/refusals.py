@@ -25,7 +25,7 @@ REMEDIES: Final[Mapping[str, str]] = {
         "give the worker's token the roles consumer and producer, and the queues of all jobs that its handlers add"
     ),
     "too_many_queues": "delete the queues that you do not need",
-    "several_clusters": "move the queues of this job and of the jobs that it adds into one cluster",
+    "several_clusters": "move the queues and shared limits of this job and of the jobs that it adds into one cluster",
     BEYOND_MAX_DEPTH: "raise the max_depth of that queue",
     "headers_too_large": "use a shorter token, or let the proxy in front of the nodes add fewer headers",
     "invalid_http": _PROXY,

@@ -2,6 +2,7 @@
 
 The worker keeps the lease and sends the request again, for as many jobs as half of its slots. Further jobs are parked
 with the remedy as their reason, and so are all such jobs when the worker stops. So the worker's other jobs continue.
+A job whose new jobs cannot follow it into its cluster is parked at once: only then do the status and `explain` show it.
 """
 
 from __future__ import annotations
@@ -49,7 +50,8 @@ class RefusedReports:
                     if why.code not in REMEDIES:
                         raise
                     reason = f"the worker's report was {why}. To let the job continue, {REMEDIES[why.code]}"
-                if not is_counted and self._waiting < self._intake.concurrency // 2:
+                    may_wait = why.code != "several_clusters"
+                if may_wait and not is_counted and self._waiting < self._intake.concurrency // 2:
                     is_counted = True
                     self._waiting += 1
                 if not (is_counted or must_hold) or self._intake.is_ending or await self._is_called_off(attempt):

@@ -53,6 +53,9 @@ export class Attempt {
   #requests = 0;
   #askedMs = 0;
   #stalledMs = 0;
+  /** Whether the job's cluster is down, and whether another job may therefore use its place; see `ClusterOutages`. */
+  isClusterSilent = false;
+  isAside = false;
   /** Set while progress or log lines are on their way. */
   sending: Promise<void> | undefined;
   /** Lets the middleware go on without the handler, if the attempt ends while the handler has not. */
@@ -87,6 +90,10 @@ export class Attempt {
   /** For how long the handler has waited for a node that does not answer. That does not count for its time limit. */
   get stalledMs(): number {
     return this.#stalledMs + (this.#requests > 0 ? Math.max(now() - this.#askedMs - STALLED_MS, 0) : 0);
+  }
+
+  get waitsForNode(): boolean {
+    return this.#requests > 0;
   }
 
   /** Note for `stalledMs` that the handler waits for this request. */

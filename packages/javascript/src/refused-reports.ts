@@ -39,14 +39,16 @@ export class RefusedReports {
     try {
       while (true) {
         let reason: string;
+        let spansClusters: boolean;
         try {
           return await send();
         } catch (error) {
           const remedy = REMEDIES[codeOf(error)];
           if (!remedy) throw error;
+          spansClusters = codeOf(error) === "several_clusters";
           reason = `the worker's report was refused: ${messageOf(error)}. To let the job continue, ${remedy}`;
         }
-        if (!isCounted && this.#waiting < this.#waitingMax) {
+        if (!spansClusters && !isCounted && this.#waiting < this.#waitingMax) {
           isCounted = true;
           this.#waiting++;
         }

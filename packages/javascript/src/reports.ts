@@ -235,8 +235,8 @@ export class Reports {
 
   /** Send one request. mayTake: whether a conclusion may take the next jobs. This does not wait for further tries. */
   async #sendBatch(reports: Report[], mayTake = false): Promise<void> {
-    const { verb } = reports[0]!;
-    const takes = mayTake && verb === "conclude" && this.#takesNext ? this.#taker.takes() : undefined;
+    const { verb, attempt } = reports[0]!;
+    const takes = mayTake && verb === "conclude" && this.#takesNext && !attempt.isClusterSilent ? this.#taker.takes() : undefined;
     let next: Job[] = [];
     try {
       const lines = reports.map(({ json }) => json);
