@@ -292,7 +292,8 @@ class Intake:
 
     def _room(self) -> int:
         plan, now_s, running = self._plan, self._loop.time(), self._executors.busy
-        if len(self._held) - running > self._unreported_max or now_s < self._stalled_until_s:
+        unreported = len(self._held) - running - sum(self._held.of_silent_clusters.values())
+        if unreported > self._unreported_max or now_s < self._stalled_until_s:
             return 0
         ahead = self._prefetch.ahead(now_s) if plan.settings.prefetch is None else plan.settings.prefetch
         if self.check_ins is not None and not self.check_ins.may_prefetch:

@@ -48,6 +48,8 @@ export class Held {
   readonly unreported = new Unreported();
   /** How many places handlers take up. */
   running = 0;
+  /** How many attempts belong to clusters that are down. */
+  ofSilentClusters = 0;
   readonly #onMove: (attempt: Attempt) => void;
   readonly #waiters = new Set<() => void>();
 
@@ -62,6 +64,7 @@ export class Held {
 
   move(attempt: Attempt, phase: Phase): void {
     if (!TRANSITIONS[attempt.phase].includes(phase)) throw new Error(`invalid transition from ${attempt.phase} to ${phase}`);
+    this.setAside(attempt, false);
     if (attempt.hasPlace) this.running--;
     attempt.phase = phase;
     if (attempt.hasPlace) this.running++;
@@ -72,6 +75,13 @@ export class Held {
     this.#onMove(attempt);
     // The report of an outcome takes the next jobs itself, and a dequeue must not get ahead of that report.
     if (phase !== "running" && phase !== "reporting") this.wake();
+  }
+
+  /** Stop counting the place of a running handler, or count it again. */
+  setAside(attempt: Attempt, isAside: boolean): void {
+    if (attempt.isAside === isAside) return;
+    attempt.isAside = isAside;
+    this.running += isAside ? -1 : 1;
   }
 
   wake(): void {

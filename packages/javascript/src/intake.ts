@@ -161,7 +161,7 @@ export class Intake {
     if (this.#isTaking || this.#stopping.aborted) return undefined;
     const { which, concurrency, prefetch = this.#defaultPrefetch() } = this.#plan;
     const active = this.#held.running + this.#held.waiting.length;
-    if (this.#held.attempts.size - active > TAKEN_JOBS_MAX) return undefined; // too many wait to be reported
+    if (this.#held.attempts.size - active - this.#held.ofSilentClusters > TAKEN_JOBS_MAX) return undefined; // too many wait to be reported
     const ahead = this.#checkIns.mayPrefetch ? prefetch : 0;
     const count = Math.min(Math.floor(concurrency + ahead) - active, TAKEN_JOBS_MAX);
     if (count <= 0) return undefined;

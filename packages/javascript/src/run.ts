@@ -3,6 +3,7 @@ import { AsyncResource } from "node:async_hooks";
 import { Attempt, hasExpired, leavable } from "./attempts.js";
 import { CheckIns } from "./check-ins.js";
 import { clearInterval, now, setInterval, setTimeout, sharedController } from "./clock.js";
+import { ClusterOutages } from "./cluster-outages.js";
 import { requireDecoded } from "./codecs.js";
 import { Context, type Host } from "./context.js";
 import { attemptsFor, defaultsFor } from "./defaults.js";
@@ -45,6 +46,7 @@ export class Run {
   readonly #intake: Intake;
   readonly #keeper: Keeper;
   readonly #leases: Leases;
+  readonly #outages: ClusterOutages;
   readonly #settler: Settler;
   readonly #host: Host;
   /** The asynchronous context in which the program has called `run`. Each job gets a copy of its own. */
@@ -70,6 +72,7 @@ export class Run {
     const reports = new Reports(plan, this.#intake, this.#closing.signal);
     this.#keeper = new Keeper(plan);
     this.#leases = new Leases(plan, this.#held, reports, this.#keeper);
+    this.#outages = new ClusterOutages(plan, this.#held, () => this.#releaseWaiting());
     this.#settler = new Settler(plan, this.#held, reports, this.#leases);
     const awaited = <Answer>(job: Job, request: Promise<Answer>) => (attempts.get(job)?.waitsFor(request), request);
     this.#host = {
@@ -189,6 +192,7 @@ export class Run {
       if (refused.has(job)) this.#settler.end(this.#held.waiting.pop()!, "release", UNBEGUN);
     }
     if (this.isStopping) this.#releaseWaiting();
+    if (this.#held.ofSilentClusters > 0) this.#outages.check();
     this.#begin();
     this.#held.wake();
   }
@@ -207,6 +211,7 @@ export class Run {
     this.#keeper.beat();
     if (this.#held.waiting.some((each) => this.#keeper.hasTakenAway(each))) this.#releaseWaiting();
     this.#leases.watch();
+    if (this.#outages.check()) this.#begin();
     this.#settler.lines?.sumUp();
     if (this.#intake.adapt()) this.#releaseWaiting();
     void this.#checkIns.checkInIfDue();
