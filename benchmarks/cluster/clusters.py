@@ -46,7 +46,9 @@ def main(*, repetitions: int, slice_s: float, quota: int, file: Path, check: boo
 
 def _measure(repetitions: int, slice_s: float, quota: int) -> list[Figure]:
     with TemporaryDirectory() as name, ExitStack() as groups:
-        nodes = _nodes(Path(name) / "clusters.toml", [groups.enter_context(_group(each, quota)) for each in QUEUES])
+        nodes = start_clusters(
+            Path(name) / "clusters.toml", {each: groups.enter_context(_group(each, quota)) for each in QUEUES}
+        )
         with servers.running(nodes):
             north, south = nodes
             cases = {
@@ -71,22 +73,24 @@ def _measure(repetitions: int, slice_s: float, quota: int) -> list[Figure]:
     return figures
 
 
-def _nodes(file: Path, groups: list[Path | None]) -> list[Server]:
-    ports = [servers.free_port() for _ in QUEUES]
+def start_clusters(file: Path, groups: dict[str, Path | None]) -> list[Server]:
+    """Start a node for each {name of a cluster and of its queue: control group}. A single node gets no `file`."""
+    ports = [servers.free_port() for _ in groups]
     lines = [
         f'{name} = {{number = {number}, nodes = ["http://127.0.0.1:{port}"]}}'
-        for number, (name, port) in enumerate(zip(QUEUES, ports, strict=True))
+        for number, (name, port) in enumerate(zip(groups, ports, strict=True))
     ]
-    rules = [f'{name} = "{name}"' for name in QUEUES]
-    file.write_text("\n".join(["[clusters]", *lines, "[queues]", *rules, f'"*" = "{QUEUES[0]}"']))
+    rules = [f'{name} = "{name}"' for name in groups]
+    file.write_text("\n".join(["[clusters]", *lines, "[queues]", *rules, f'"*" = "{next(iter(groups))}"']))
     nodes = []
-    for name, port, group in zip(QUEUES, ports, groups, strict=True):
+    for (name, group), port in zip(groups.items(), ports, strict=True):
         command = [sys.executable, "-m", "cqueue", "serve", "--port", str(port), "--log-level", "error"]
-        command += ["--clusters", str(file), "--cluster", name]
+        if len(groups) > 1:
+            command += ["--clusters", str(file), "--cluster", name]
         if group is not None:
             command = ["sh", "-c", _IN_GROUP, str(group), *command]
         # Ready when the other cluster can be reached.
-        nodes.append(Server(command, port, _reaches_all))
+        nodes.append(Server(command, port, _reaches_all, raft_addr=name))
     return nodes
 
 

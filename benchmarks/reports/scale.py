@@ -50,6 +50,7 @@ RUNS: Final = {
     "slow_disks": "benchmarks.cluster.slow_disks",
     "limits": "benchmarks.cluster.limits",
     "clusters": "benchmarks.cluster.clusters",
+    "division": "benchmarks.cluster.division",
     "soak": "benchmarks.cluster.soak",
     "push": "benchmarks.features.push",
     "relay": "benchmarks.features.relay",

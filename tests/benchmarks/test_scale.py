@@ -50,6 +50,7 @@ MOMENTS = {
     "push": ["--jobs", "20"],
     "relay": ["--rows", "20", "--repetitions", "1", "--singles", "2"],
     "clusters": ["--repetitions", "1", "--slice-s", "0.05", "--quota", "0"],
+    "division": ["--jobs", "2"],
     "limits": ["--clients", "8", "--repetitions", "1", "--slice-s", "0.05"],
     "soak": ["--seconds", "0.2"],
     "task_queues": ["--jobs", "20", "--rounds", "1", "--only", "cqueue"],
@@ -60,7 +61,7 @@ MOMENTS = {
 }
 
 KEEPS_NOTHING = {
-    *("batching", "clusters", "deep", "encryption", "memory"),
+    *("batching", "clusters", "deep", "division", "encryption", "memory"),
     *("options", "outage", "relay", "scrape", "steps"),
 }
 """Those whose nodes have no data directories."""

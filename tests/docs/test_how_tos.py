@@ -1,10 +1,14 @@
 """Runs the example with which each how-to begins, and its twin for Node.js. Keeps the how-tos short."""
 
+import re
+from types import SimpleNamespace
+
 import pytest
 
 from cqueue import testing
 from tests.docs.how_tos import HOW_TOS, follow
 from tests.javascript.package import installed
+from tests.web.clusters.two_clusters import Two
 
 RUN_ELSEWHERE = {
     *("send-tasks-from-django", "send-tasks-from-fastapi", "use-djangos-tasks", "switch-celery"),  # tests/packages
@@ -44,6 +48,28 @@ def test_the_first_example_prints_what_the_page_shows(page, q, tmp_path, cleanup
 @pytest.mark.parametrize("page", [page for page, text in HOW_TOS.items() if NODE_JS in text])
 def test_the_example_for_node_js_prints_what_the_page_shows(page, q, tmp_path, cleanup):
     follow(HOW_TOS[page].partition(NODE_JS)[2], q, installed(tmp_path), cleanup)
+
+
+WITH_TASKS = re.compile(r"@app\.task|cqueue worker|Worker\(")
+PLACED = re.compile(r"""(?:queues?|shared_limit)["']?[=: ]+\[?["']?([\w-]+)""")
+"""Finds the names of a page's queues and shared limits."""
+FIRST_EXAMPLES = {page: HOW_TOS[page].partition("\n## ")[0] for page in sorted(HOW_TOS.keys() - RUN_ELSEWHERE)}
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("subprocesses")
+@pytest.mark.parametrize("page", [page for page, text in FIRST_EXAMPLES.items() if WITH_TASKS.search(text)])
+def test_an_example_with_tasks_prints_the_same_with_its_queues_in_another_cluster(page, tmp_path, ports, cleanup):
+    """No example is refused. The programs call south. Their queues are in north, whose ids the pages show."""
+    two = Two(tmp_path, ports)
+    rules = [f'"{name}" = "north"' for name in sorted({"default", *PLACED.findall(FIRST_EXAMPLES[page])})]
+    clusters = two.file.read_text().partition("[queues]")[0]
+    two.file.write_text("\n".join([clusters, "[queues]", *rules, '"*" = "south"']))
+    two.started(cleanup)
+    (folder := tmp_path / "example").mkdir()
+    follow(FIRST_EXAMPLES[page], SimpleNamespace(address=f"{two.south.host}:{two.south.port}"), folder, cleanup)
+    in_south = [each["name"] for each in two.south.ask("GET", "/queues").body["queues"]]
+    assert not in_south or "cqueue-relay" in in_south, "the test has overlooked a queue"
 
 
 def test_no_how_to_is_long_above_its_rules():

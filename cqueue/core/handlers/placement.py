@@ -28,7 +28,7 @@ _LIMITS: Final = {
 
 def placement(state: State, query: GetPlacement) -> Placement:
     """Answer `GetPlacement`."""
-    with_keys = {*islice(state.order_keys.queues(), KEYS_MAX), *islice(state.order_keys.queues(), KEYS_MAX)}
+    with_keys = {*islice(state.order_keys.queues(), KEYS_MAX), *islice(state.uniques.queues(), KEYS_MAX)}
     queues = {
         name: QueuePlacement(
             unfinished=queue.depth + len(queue.leased),

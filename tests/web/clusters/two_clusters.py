@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -40,6 +41,13 @@ class Two:
             """,
             encoding="utf-8",
         )
+
+    def started(self, cleanup: ExitStack) -> Two:
+        """Start both nodes, which `cleanup` ends."""
+        for node in (self.north, self.south):
+            cleanup.callback(node.close)
+        self.start_ready()
+        return self
 
     def start_ready(self) -> None:
         """Start or restart both, and wait until they are connected with each other."""

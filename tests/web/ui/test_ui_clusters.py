@@ -24,12 +24,7 @@ def test_a_user_sees_the_queues_of_each_cluster_and_whether_it_is_well(
     ports: Ports, cleanup: ExitStack, tmp_path: Path, open_page: OpenPage
 ) -> None:
     """The views follow the chosen cluster; jobs and schedules open wherever they are."""
-    two = Two(tmp_path, ports)
-    for node in (two.north, two.south):
-        cleanup.callback(node.close)
-        node.start()
-    for node in (two.north, two.south):
-        node.wait_ready()
+    two = Two(tmp_path, ports).started(cleanup)
     for queue in ("mail", "south-clicks"):
         eventually(lambda queue=queue: two.ask("PUT", "/jobs/enqueue", {"queue": queue})[0] == 201)
 
@@ -88,3 +83,11 @@ def test_a_user_sees_the_queues_of_each_cluster_and_whether_it_is_well(
     page.get_by_text(problem_of(two, "south")).first.wait_for()
     page.reload()
     page.locator(".health", has_text="Read-only").wait_for()
+
+
+def test_a_search_leads_to_the_same_search_in_the_other_cluster(ports, cleanup, tmp_path, open_page):
+    two = Two(tmp_path, ports).started(cleanup)
+    two.ask("PUT", "/jobs/enqueue", {"queue": "south-cars", "payload": "B-555"})
+    results = open_page(f"{two.north.url}/ui#/jobs?text=B-555").get_by_role("region", name="Results")
+    results.get_by_role("link", name="south", exact=True).click()
+    results.get_by_text("south-cars").first.wait_for()
