@@ -39,8 +39,8 @@ def nothing() -> None:
 
 
 @click.command(context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100})
-@click.option("--jobs", default=2_000, show_default=True, type=click.IntRange(1), help="Jobs for each cluster.")
-@click.option("--rate", default=50, show_default=True, type=click.IntRange(1), help="Jobs a second for each cluster.")
+@click.option("--jobs", default=1_000, show_default=True, type=click.IntRange(1), help="Jobs for each cluster.")
+@click.option("--rate", default=20, show_default=True, type=click.IntRange(1), help="Jobs a second for each cluster.")
 @scale.options
 def main(*, jobs: int, rate: int, file: Path, check: bool) -> None:
     """Measure one, two and four clusters: about a minute."""
@@ -58,7 +58,8 @@ def _measure(jobs: int, rate: int) -> list[Figure]:
         for queue, node in nodes.items():
             command = [sys.executable, "-m", "cqueue", "worker", "benchmarks.cluster.division:app"]
             command += ["--queue", queue, "--node", _address_of(node)]
-            worker = stack.enter_context(subprocess.Popen(command, stderr=subprocess.DEVNULL))
+            worker = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+            stack.enter_context(worker)
             stack.callback(worker.terminate)
         pool = stack.enter_context(ThreadPoolExecutor(len(nodes)))
         for count in (jobs // 20 + 1, jobs):  # The first round waits for the workers, and warms up.

@@ -219,13 +219,19 @@ def test_a_backup_into_a_missing_directory_is_refused(tmp_path: Path, wording) -
     assert done.stderr.decode() == wording
 
 
+def accept_download(listener: socket.socket) -> socket.socket:
+    """Drop the request for the names of other clusters, and return the connection that follows it."""
+    listener.accept()[0].close()
+    return listener.accept()[0]
+
+
 def test_an_interrupted_backup_leaves_no_file(tmp_path: Path, wording) -> None:
     """The exit code is 69, because a later attempt may succeed."""
     with socket.create_server((HOST, 0)) as listener:
         listener.settimeout(START_S)
 
         def serve() -> None:
-            connection, _ = listener.accept()
+            connection = accept_download(listener)
             with connection:
                 connection.recv(4096)
                 connection.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 1000\r\n\r\n" + b"x" * 100)
@@ -244,7 +250,7 @@ def test_a_backup_that_gets_sigterm_leaves_no_file(tmp_path: Path) -> None:
     with socket.create_server((HOST, 0)) as listener:
         listener.settimeout(START_S)
         command = [*CQUEUE, "backup", str(tmp_path / "b"), "--node", f"http://{HOST}:{listener.getsockname()[1]}"]
-        with subprocess.Popen(command, env=environment()) as backup, listener.accept()[0]:
+        with subprocess.Popen(command, env=environment()) as backup, accept_download(listener):
             assert list(tmp_path.iterdir()) != []
             backup.terminate()
             assert backup.wait(START_S) == 128 + signal.SIGTERM

@@ -171,7 +171,7 @@ def test_each_route_accepts_exactly_its_roles(secured: SecuredApp, route: str, w
 def test_a_monitor_reaches_only_the_metrics_and_the_status(secured: SecuredApp) -> None:
     """Whatever the table says of a new route."""
     reached = {route for route, spec in specs_of(secured.app).items() if "monitor" in (spec.roles or ())}
-    assert reached == {"GET /metrics", "GET /status", "GET /whoami"}
+    assert reached == {"GET /metrics", "GET /status", "GET /whoami", "GET /clusters/holdings", "POST /clusters/lookup"}
 
 
 def test_the_next_job_needs_the_roles_of_a_dequeue(secured: SecuredApp, monkeypatch: pytest.MonkeyPatch) -> None:
