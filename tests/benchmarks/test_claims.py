@@ -195,6 +195,11 @@ def _forwarding_row(case: str) -> str:
     return _row(FORWARDING[case], _near(figures[at].measured, 10), _near(figures[at + 1].measured, 10))
 
 
+def _division() -> str:
+    two, four = _all("division", ". against one")
+    return f"{two:.2f} times the CPU time for a job with two clusters, and {four:.2f} times with four"
+
+
 def _library_row(name: str) -> str:
     whats = ("(async )?adds", "by 3, adds", "by 20, adds", "worker")
     rates = (_one("task_queues", f"memory, {name}: {what}", 100) for what in whats)
@@ -332,6 +337,7 @@ CLAIMS: dict[str, Callable[[], str]] = {
     **{f"memory: {kind}": partial(_memory_row, kind) for kind in memory.KINDS},
     **{f"options: {name}": partial(_options_row, name) for name in OPTIONS},
     **{f"capacity: {clusters}": partial(_capacity_row, clusters) for clusters in (1, 2, 4)},
+    "division": _division,
     **{f"forwarding: {case}": partial(_forwarding_row, case) for case in FORWARDING},
     **{f"library: {name}": partial(_library_row, name) for name in LIBRARIES},
     **{f"content: {load}": partial(_content_row, load) for load in LOADS},
