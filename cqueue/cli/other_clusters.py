@@ -21,7 +21,7 @@ def _is_bulk_without_queue(options: Options) -> bool:
 
 
 _OF_ONE_CLUSTER: Final[dict[str, Callable[[Options], bool]]] = {
-    **dict.fromkeys(("list", "stats", "history", "failures", "consumers", "top", "export"), lambda _: True),
+    **dict.fromkeys(("list", "stats", "history", "failures", "consumers", "top", "export", "keys"), lambda _: True),
     **dict.fromkeys(("schedule list", "limit list", "quota list", "quota set", "quota delete"), lambda _: True),
     **dict.fromkeys(("update", "cancel", "redrive", "purge", "answer"), _is_bulk_without_queue),
     "apply": lambda options: options["prune"],

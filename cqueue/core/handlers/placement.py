@@ -10,6 +10,7 @@ from cqueue.core.state.state import State
 from cqueue.core.types.operations import reaches
 from cqueue.core.types.queries import GetPlacement
 from cqueue.core.types.results import Placement, QueuePlacement
+from cqueue.core.types.settings import NO_OVERRIDE
 
 KEYS_MAX: Final = 5_000
 """How many order keys, and how many unique keys, are examined. No index has the keys of a single queue."""
@@ -36,6 +37,10 @@ def placement(state: State, query: GetPlacement) -> Placement:
             limits=_limits_of(queue),
             has_keys=name in with_keys or _has_key_in_front(state, queue),
             shared_limits=list(islice(queue.demand.shares, SHARED_LIMITS_MAX)),
+            paused_keys=[key for key, each in queue.settings.key_overrides.items() if each.paused],
+            limited_keys=[
+                key for key, each in queue.settings.key_overrides.items() if each.limits != NO_OVERRIDE.limits
+            ],
         )
         for name, queue in state.queues.items()
         if reaches(query.reach, name)

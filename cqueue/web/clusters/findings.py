@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from datetime import datetime
 from typing import Annotated
+from zlib import crc32
 
 from msgspec import Struct
 
@@ -26,12 +27,14 @@ class HoldingsAnswer(Struct):
     limits: for queues of other clusters, the limits that they have in this cluster.
     quotas: the bytes of each quota, by its pattern.
     schedules: the schedules whose queues belong to this cluster.
+    keys: for queues of other clusters, a short hash for each pause or limit of a single limit key.
     """
 
     paused: Annotated[list[str], about(None, ["mail"])]
     limits: Annotated[dict[str, list[str]], about(None, {"mail": ["max_in_progress"]})]
     quotas: Annotated[dict[str, int], about(None, {"shop-*": 1_048_576})]
     schedules: Annotated[list[str], about(None, ["nightly"])]
+    keys: Annotated[dict[str, list[int]], about(None, {"mail": [4711]})]
 
 
 def holdings_of(clusters: Clusters, own: Placement, quotas: Quotas) -> HoldingsAnswer:
@@ -42,7 +45,14 @@ def holdings_of(clusters: Clusters, own: Placement, quotas: Quotas) -> HoldingsA
         {name: each.limits for name, each in foreign.items() if each.limits},
         {each.pattern: each.max_bytes for each in quotas.quotas},
         [name for name, queue in own.schedules.items() if clusters.of_queue(queue) == clusters.own],
+        {name: marks for name, each in foreign.items() if (marks := _key_marks(each))},
     )
+
+
+def _key_marks(queue: QueuePlacement) -> list[int]:
+    """Hashes of 16 bits, because a monitor may not read limit keys."""
+    texts = [f"paused {key}" for key in queue.paused_keys] + [f"limited {key}" for key in queue.limited_keys]
+    return [crc32(text.encode()) & 0xFFFF for text in texts]
 
 
 def problems_of(
@@ -67,6 +77,8 @@ def problems_of(
 def _rules_of(clusters: Clusters, queue: QueuePlacement) -> str:
     """The keys and limits of a queue that hold only within one cluster; "" if it has none."""
     rules = list(queue.limits)
+    if queue.limited_keys:
+        rules.append("the limits of single keys")
     if queue.has_keys:
         rules.append("order keys and unique keys")
     rules += [f"the shared limit {name}" for name in queue.shared_limits if clusters.of_queue(name) != clusters.own]
@@ -85,6 +97,10 @@ def _settings_left_behind(
         missing = [each for each in limits if each not in present]
         if clusters.of_queue(name) == clusters.own and missing:
             yield problem("limit_left_behind", name, now, other=other, detail=", ".join(missing))
+    for name, marks in holdings.keys.items():
+        lacking = set(marks).difference(_key_marks(own.queues[name]) if name in own.queues else ())
+        if clusters.of_queue(name) == clusters.own and lacking:
+            yield problem("key_left_behind", name, now, other=other, count=len(lacking))
 
 
 def _quotas_left_behind(

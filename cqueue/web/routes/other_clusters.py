@@ -115,5 +115,5 @@ def add_routes(app: Application, replica: ReplicaClient) -> None:
     def get_holdings(environ: Environ) -> Answer:
         """Shows the pauses, limits, quotas and schedules that other clusters compare. For internal use by nodes."""
         if replica.router is None:
-            return Answer(200, msgspec.json.encode(HoldingsAnswer([], {}, {}, [])))
+            return Answer(200, msgspec.json.encode(HoldingsAnswer([], {}, {}, [], {})))
         return Answer(200, msgspec.json.encode(holdings_of(replica.router.clusters, *read_own(replica, environ))))

@@ -116,6 +116,15 @@ def test_the_commands_of_the_status_bring_a_pause_and_a_quota_to_the_home(two):
         assert code not in problems_of(two, subject)
 
 
+def test_a_paused_limit_key_is_missed_until_the_home_has_the_same_key(two):
+    for cluster, key in (("north", "acme"), ("south", "other")):
+        two.ask("POST", f"/queues/south-hooks/keys/pause?cluster={cluster}", {"limit_key": key})
+    assert "key_left_behind" in problems_of(two, "south-hooks")
+    assert "--cluster north" in run("keys", "south-hooks", node=two.north.url).stderr
+    two.ask("POST", "/queues/south-hooks/keys/pause", {"limit_key": "acme"})
+    assert "key_left_behind" not in problems_of(two, "south-hooks")
+
+
 def test_a_file_moves_a_schedule_to_its_queue_with_its_pause(two):
     two.north.ask("PUT", "/schedules/nightly", {"cron": "0 3 * * *", "job": {"queue": "south-nights"}}, OLD_FILE)
     assert two.south.ask("POST", "/schedules/nightly/pause").status == 200
