@@ -11,10 +11,11 @@ from tests.web.clusters.two_clusters import OLD_FILE, Two
 pytestmark = [pytest.mark.javascript, pytest.mark.usefixtures("subprocesses")]
 
 PROGRAM = """
-const worker = new Worker(undefined, { log, queues: ["south-orders", "mail"], concurrency: 2, leaseSeconds: 600 });
+const queues = ["south-orders", "mail"];
+const worker = new Worker(undefined, { log, queues, concurrency: 2, leaseSeconds: 600, defaults: "1.4" });
 const isDown = async () => (await client.call("GET /clusters", {})).clusters.some(({ problem }) => problem);
 let charges = 0;
-worker.job("order", (job, context) => context.step("charge", () => (charges++, until(isDown))));
+worker.job("order", (job, context) => job.payload ?? context.step("charge", () => (charges++, until(isDown))));
 worker.job("parent", (job, context) => context.gather("all", [{ queue: "south-a", shared_limit: "south-gpu" }]));
 worker.job("mail", () => "sent");
 const orders = await client.enqueueMany([1, 2].map(() => ({ queue: "south-orders", type: "order" })));
@@ -22,7 +23,7 @@ show((await worker.check()).jobs);
 const running = worker.run();
 await until(() => charges === 2);
 show("busy");
-show(await client.result(await client.enqueue(null, { queue: "mail", type: "mail" })));
+show(await client.result(await client.enqueue("sent", { queue: "mail", type: "order" })));
 show(await worker.check().catch(({ code }) => code));
 for (const order of orders) await client.result(order);
 const parent = await client.enqueue(null, { queue: "mail", type: "parent" });

@@ -63,6 +63,7 @@ def test_new_jobs_of_the_returning_cluster_wait_for_a_slot():
         await begin_outage(line, steps)
         await asyncio.sleep(10)
         assert line.engine._executors.busy == 0
+        assert not list(line.engine._check_ins._in_slots()), "they would count as long runs"
         line.refusals.clear()
         line.add("workflow")
         await asyncio.sleep(5)
