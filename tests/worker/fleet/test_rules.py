@@ -9,7 +9,7 @@ from functools import partial
 import pytest
 
 from cqueue import Dead, Retry
-from cqueue.client.transport.retry import Lost
+from cqueue.client.transport.sends import Lost
 from cqueue.core.types.jobs import CONCLUDED, DEAD
 from cqueue.core.types.operations import Dequeue
 from cqueue.node import ipc
