@@ -78,7 +78,9 @@ export class CheckIns {
   }
 
   #inSlots(): Attempt[] {
-    return [...this.#held.attempts.values()].filter((each) => (each.hasPlace && !each.isAside) || each.phase === "waiting");
+    return [...this.#held.attempts.values()].filter(
+      (each) => (each.hasPlace && !each.isAside) || each.phase === "waiting",
+    );
   }
 
   /** The types that stand for all types in a dequeue: those that were ready or have run lately. */
