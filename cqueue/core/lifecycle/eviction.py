@@ -269,11 +269,7 @@ def _delete(
     if len(state.jobs) == state.live:
         return
     deleted = 0
-    # A quota with a small share of all queues sorts its own lists faster.
-    if state.rules.eviction_goes_by_bytes and 20 * len(queues) > len(state.queues):
-        fullest = state.accounts.retention_lists(queues, lines)
-    else:
-        fullest = sorted([place for name in queues for place in _places(state, name, lines)])
+    fullest = _sorted_places(state, queues, lines)
     while is_over() and deleted < constants.ROOM_JOBS_MAX and fullest:
         at, _, name = place = fullest.pop()
         if -at < first_line:
@@ -292,6 +288,13 @@ def _delete(
         for changed in {name, *(parent.queue for parent in parents if parent)}:
             for place in _places(state, changed, lines) if changed in queues else ():
                 insort(fullest, place)
+
+
+def _sorted_places(state: State, queues: Collection[str], lines: int) -> list[tuple[int, int, str]]:
+    # A quota with a small share of all queues sorts its own lists faster.
+    if state.rules.eviction_goes_by_bytes and 20 * len(queues) > len(state.queues):
+        return state.accounts.retention_lists(queues, lines)
+    return sorted([place for name in queues for place in _places(state, name, lines)])
 
 
 def _places(state: State, name: str, lines: int) -> list[tuple[int, int, str]]:

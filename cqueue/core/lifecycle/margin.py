@@ -47,6 +47,8 @@ NEWCOMER_RANK: Final = 1 << 60
 FOLLOWER_RANK: Final = NEWCOMER_RANK + 1
 OVERSIZED_RANK: Final = 1 << 61
 """The ranks of waiters whose family has no loan, of followers, and of those whose family exceeds a whole part."""
+WAKING_SLACK: Final = Size(0, 16_384)
+"""Waking and leasing take memory, too. A waiter that only just fits would be woken and refused over and over."""
 PARTS: Final = 3
 WAKING_QUARTERS, STARTING_QUARTERS, CONTINUING_QUARTERS, ALL_QUARTERS = 1, 2, 3, 4
 """Up to how many quarters of the shared part a newcomer is woken, a family starts to borrow, and a family continues."""
@@ -230,6 +232,7 @@ def wake_waiters(state: State) -> None:
     while margin.asleep and len(margin.waiters) - len(margin.asleep) < constants.WOKEN_WAITERS_MAX:
         job = state.jobs[margin.asleep.first[1]]
         growth = margin.waiters[job.id].growth
-        if not _may_borrow(state, family_id_of(state, job), growth.at_most(growth - _free(state)), WAKING_QUARTERS):
+        loan = growth.at_most(growth + WAKING_SLACK - _free(state))
+        if not _may_borrow(state, family_id_of(state, job), loan, WAKING_QUARTERS):
             return
         transitions.requeue(state, state.writable(job), "become_due")

@@ -5,7 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from cqueue.core.lifecycle.eviction import Share
-from cqueue.core.lifecycle.margin import ADMITTED_PERCENT, FOLLOWER_RANK, NEWCOMER_RANK, NO_ROOM, OVERSIZED_RANK
+from cqueue.core.lifecycle.margin import (
+    ADMITTED_PERCENT,
+    FOLLOWER_RANK,
+    NEWCOMER_RANK,
+    NO_ROOM,
+    OVERSIZED_RANK,
+    WAKING_SLACK,
+)
 from cqueue.core.memory.job_memory import BASE_BYTES, CHILD_BYTES, RESERVED_FOR_NEW_BYTES
 from cqueue.core.state.margin import Size
 from cqueue.core.types import constants
@@ -174,7 +181,7 @@ def wake_waiters(state: State) -> None:
     waiters = sorted([job for job in state.jobs if job["waiter"]], key=lambda job: job["waiter"]["rank"])
     for job in [job for job in waiters if job["status"] == "SCHEDULED" and not state.paused_ms]:
         growth, awake = job["waiter"]["growth"], [each for each in waiters if each["status"] != "SCHEDULED"]
-        has_room = may_borrow(state, job, growth.at_most(growth - free(state)), 1)
+        has_room = may_borrow(state, job, growth.at_most(growth + WAKING_SLACK - free(state)), 1)
         if not has_room or len(awake) >= constants.WOKEN_WAITERS_MAX:
             return
         job["due_ms"] = 0

@@ -228,3 +228,14 @@ def test_cancelled_jobs_that_fill_the_memory_leave_a_share_to_results(shop):
         shop.perform(ops.Conclude([ops.Conclusion(*take(shop, "mail"), b"1" * 4_000)]))
     shop.pass_time(1)
     assert [shop.status(each) for each in (dead, flood[3], *mails)] == ["DEAD", "CANCELLED", "CONCLUDED", "CONCLUDED"]
+
+
+def test_a_waiter_is_not_woken_for_room_that_its_waking_would_use_up(shop):
+    state = shop.machine.state
+    shop.enqueue("order")
+    shop.perform(ops.SetBounds(MANY, state.taken_bytes))
+    assert not spawn(shop, 9)
+    shop.perform(ops.SetBounds(MANY, state.taken_bytes + state.margin.waiters[1].growth.bytes))
+    assert shop.status(1) == "SCHEDULED"
+    shop.perform(ops.SetBounds(MANY, MANY))
+    assert shop.status(1) == "QUEUED"
