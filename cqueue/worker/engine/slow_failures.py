@@ -85,7 +85,7 @@ class SlowFailures:
     _seen: {healthy type: the rank of its last job, and until when that rank counts}.
     _lately: the same, until the type no longer has a claim to the reserved slot.
     shares_time: whether one of the worker's queues has `fairness_by="time"`, according to the last check-in.
-    _quick_s: {slow type: when it last had a quick success with a fairness key}.
+    _quick_s: {slow type: when it last had a success with a fairness key, quickly or amid failures}.
     _has_backlog: whether slow jobs may be ready, so that a usual dequeue must not ask for many jobs.
     _drained: the last stage up to which no job was ready, and until when that counts.
     _stage: that of the dequeue in flight; None for a usual dequeue.
@@ -141,9 +141,9 @@ class SlowFailures:
         record = self.slow.get(job.type)
         if record is None:
             return
-        record.is_failing, self._run_s = False, took_s
-        if self.shares_time and took_s < LONG_S and job.fairness_key:
+        if self.shares_time and job.fairness_key and (took_s < LONG_S or record.is_failing):
             self._quick_s[job.type] = ended_s
+        record.is_failing, self._run_s = False, took_s
         memory_s = RECOVERED_S if took_s < LONG_S else PAUSE_S
         if ended_s >= record.long_s + memory_s:
             del self.slow[job.type]

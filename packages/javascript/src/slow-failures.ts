@@ -57,7 +57,7 @@ export class SlowFailures {
   readonly #lately = new Map<string, Ranked>();
   /** Whether one of the worker's queues shares time, according to the last check-in. */
   sharesTime = false;
-  /** The slow types that have lately had a quick success with a fairness key. */
+  /** The slow types that have lately had a success with a fairness key, quickly or amid failures. */
   readonly #quick = new Map<string, { untilMs: number }>();
   /** Whether slow jobs may be ready, so that a usual dequeue must not ask for many jobs. */
   #hasBacklog = true;
@@ -102,11 +102,11 @@ export class SlowFailures {
   noteSuccess({ job, beganMs }: Attempt, endedMs: number): void {
     const record = this.slow.get(job.type);
     if (!record) return;
-    record.isFailing = false;
     this.#runMs = endedMs - (beganMs ?? endedMs);
-    if (this.sharesTime && this.#runMs < LONG_MS && job.fairness_key) {
+    if (this.sharesTime && job.fairness_key && (this.#runMs < LONG_MS || record.isFailing)) {
       this.#quick.set(job.type, { untilMs: endedMs + LATELY_MS });
     }
+    record.isFailing = false;
     const memoryMs = this.#runMs < LONG_MS ? RECOVERED_MS : PAUSE_MS;
     if (endedMs >= record.longMs + memoryMs) this.slow.delete(job.type);
   }
