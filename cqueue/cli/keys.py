@@ -14,7 +14,7 @@ from cqueue.cli.client import NodeOptions, connect, read_options, with_body
 from cqueue.cli.command import Command
 from cqueue.cli.job_selection import QUEUE
 from cqueue.client.requests import keys as calls
-from cqueue.errors import CqueueError
+from cqueue.errors import CqueueError, Refused
 
 if TYPE_CHECKING:
     from cqueue.client.models import Key, KeyOverride
@@ -60,11 +60,24 @@ def _override_text(key: Key | KeyOverride) -> str:
     return " ".join(["paused"] * key.paused + limits)
 
 
-def limits_request(queue: str, limit_key: str, given: dict[str, Any]) -> Request[KeyOverride]:
-    """The request for the settings of `configure --limit-key`."""
+def limits_request(nodes: NodeOptions, queue: str, limit_key: str, given: dict[str, Any]) -> Request[KeyOverride]:
+    """The request for the settings of `configure --limit-key`. It repeats the key's limit that is not given."""
     if unknown := given.keys() - _LIMITS:
         raise click.UsageError(f"a limit key has only the settings {' and '.join(_LIMITS)}, not {min(unknown)}")
-    return calls.set_key_limits(queue, limit_key, **given)
+    with connect(nodes) as client:
+        present = _limits_of(client, queue, limit_key)
+    return calls.set_key_limits(queue, limit_key, **present | given)
+
+
+def _limits_of(client: Client, queue: str, limit_key: str) -> dict[str, Any]:
+    try:
+        listed = client.list_keys(queue).keys
+    except Refused as error:
+        if error.code != "queue_not_found":
+            raise
+        return {}
+    rows = [row for row in listed if row.key == limit_key and "limit_key" in row.kinds]
+    return {name: getattr(row, name) for row in rows for name in _LIMITS}
 
 
 def change_key(nodes: NodeOptions, by_queue: dict[str, Request[KeyOverride]], *, as_json: bool) -> None:

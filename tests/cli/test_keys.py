@@ -28,7 +28,8 @@ def test_the_customer_who_holds_the_slots_is_named_and_limited(q, wording):
     q.conclude(held[0])
     assert q.dequeue(queue="hooks").limit_key == "bob"
     good(at(q, "configure", "hooks", "--limit-key", ADA, "max_in_progress=null"))
-    assert "rate_per_second" not in good(at(q, "keys", "hooks", "--json")).values[0]
+    first = good(at(q, "keys", "hooks", "--json")).values[0]
+    assert ("max_in_progress" in first, first["rate_per_second"]) == (False, 2.5)
 
 
 def test_a_key_stays_paused_until_the_command_that_the_status_names(q, wording):

@@ -54,6 +54,9 @@ WITH_TASKS = re.compile(r"@app\.task|cqueue worker|Worker\(")
 PLACED = re.compile(r"""(?:queues?|shared_limit)["']?[=: ]+\[?["']?([\w-]+)""")
 """Finds the names of a page's queues and shared limits."""
 FIRST_EXAMPLES = {page: HOW_TOS[page].partition("\n## ")[0] for page in sorted(HOW_TOS.keys() - RUN_ELSEWHERE)}
+FIRST_EXAMPLES |= {
+    f"{page} in Node.js": text.partition(NODE_JS)[2].partition("\n## ")[0] for page, text in HOW_TOS.items()
+}
 
 
 @pytest.mark.long
@@ -67,6 +70,8 @@ def test_an_example_with_tasks_prints_the_same_with_its_queues_in_another_cluste
     two.file.write_text("\n".join([clusters, "[queues]", *rules, '"*" = "south"']))
     two.started(cleanup)
     (folder := tmp_path / "example").mkdir()
+    if page.endswith("Node.js"):
+        folder = installed(folder)
     follow(FIRST_EXAMPLES[page], SimpleNamespace(address=f"{two.south.host}:{two.south.port}"), folder, cleanup)
     in_south = [each["name"] for each in two.south.ask("GET", "/queues").body["queues"]]
     assert not in_south or "cqueue-relay" in in_south, "the test has overlooked a queue"
