@@ -75,7 +75,7 @@ def test_console_lines_have_time_level_event_and_fields() -> None:
     assert re.fullmatch(r"\S+\.\d{3}Z INFO    job_seen job_id=7 consumer='a b' index=3", lines[0])
     assert lines[1].endswith("Z WARNING it broke")
     assert lines[2].endswith("Z ERROR   process_failed")
-    assert lines[3] == "Traceback (most recent call last):"  # no message: Python's
+    assert lines[3] == "Traceback (most recent call last):"
 
 
 @pytest.mark.usefixtures("subprocesses")

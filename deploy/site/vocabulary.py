@@ -12,7 +12,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-MIGRATION: Final = "how-to/move-from-another-queue.html"
+MIGRATION: Final = "reference/moving.html"
 """In the tables of this page, the last column is about cqueue, and the other columns are about other queues."""
 
 _LINK: Final = re.compile(r'<a href="([^":]*)">(.*?)</a>', re.DOTALL)

@@ -161,7 +161,7 @@ def test_the_checklist_advises_no_purge_of_a_job_that_a_dependent_needs(archived
     archived.do(ops.Dequeue(2), ops.Conclude([ops.Conclusion(1), ops.Conclusion(2)]))
     archived.catch_up()
     messages = restored(archived, tmp_path / "new", "--until", before)[1]
-    assert re.findall(r"\((\d)\).*`cqueue purge ID`", messages) == ["2"]  # no message: a command
+    assert re.findall(r"\((\d)\).*`cqueue purge ID`", messages) == ["2"]
 
 
 def test_a_folder_without_snapshots_is_refused(tmp_path, wording):
@@ -178,7 +178,7 @@ def test_the_checklist_erases_no_job_that_was_not_erased(archived, tmp_path):
     archived.do(ops.Erase([1], (("customer", hash_of("ann")),)))
     archived.catch_up()
     messages = restored(archived, tmp_path / "new", "--until", before)[1]
-    assert re.findall("(?m)^    (.*)", messages) == ["cqueue erase --yes 2"]  # no message: a command
+    assert re.findall("(?m)^    (.*)", messages) == ["cqueue erase --yes 2"]
 
 
 @pytest.mark.parametrize("archived", [1, 3], indirect=True)

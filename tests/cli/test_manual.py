@@ -16,7 +16,7 @@ from tools.generators.cli_manual import MANUAL, given_commands, made
 
 COMMANDS = given_commands()
 LEAVES = {words: command for words, command in COMMANDS.items() if not isinstance(command, click.Group)}
-SERVERS = {"cqueue serve", "cqueue dev", "cqueue simulate"}  # no message: commands
+SERVERS = {"cqueue serve", "cqueue dev", "cqueue simulate"}
 SERVER_PARTS = {
     "flask",
     "gevent",

@@ -57,7 +57,7 @@ def test_the_status_begins_with_what_fails(q: LocalQueue, wording) -> None:
     title, payments, message, error, _, command, *mail, _dead = run("status", node=q.address).stdout.splitlines()
     assert [title, without_numbers(payments), without_numbers(message)] == wording
     assert "release:2.41.0" in message
-    assert (error, mail[-1]) == ("    card 5 declined", "    cqueue resume mail")  # no message: a command
+    assert (error, mail[-1]) == ("    card 5 declined", "    cqueue resume mail")
     found = run(*command.split()[1:], node=q.address)
     assert [row[0] for row in found.rows] == ["1", "2", "3", "4", "5"]
     [status] = run("status", "--json", node=q.address).values

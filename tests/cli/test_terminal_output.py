@@ -122,7 +122,7 @@ def test_statistics_are_tables_on_a_terminal(q: LocalQueue, wording) -> None:
     assert re.search(r"^receipt +3 +0 +1 +1 +1 ", by_type, re.MULTILINE)
     _, failures = Terminal(q, 140, "failures", "--frequent", "--type", "receipt").wait()
     assert re.search(r"^order 4711 not found\s", failures, re.MULTILINE)
-    assert re.search("cqueue redrive --failing-with [0-9a-f]{16}", failures)  # no message: a command
+    assert re.search("cqueue redrive --failing-with [0-9a-f]{16}", failures)
     assert re.sub(r"\d\S*Z|\b\d+s\b", "<time>", " ".join(failures.split())) == wording
     _, consumers = Terminal(q, 140, "consumers").wait()
     assert re.search(r"^\S.* +1 +\d+s +0 +1 +\S+Z +mail", consumers, re.MULTILINE)

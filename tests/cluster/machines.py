@@ -82,7 +82,7 @@ class Machine(Served):
             line = re.sub(r"(^|\s+)#.*", "", written)
             if line.startswith(("export ", "umask ")):
                 settings.append(line)
-            elif line == "pip install .":  # no message: a command
+            elif line == "pip install .":
                 self.version = {}
             elif line.startswith("systemctl stop"):
                 self.stop()

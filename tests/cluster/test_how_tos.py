@@ -35,7 +35,7 @@ def test_dead_nodes_are_replaced_at_the_same_and_at_another_address(site):
     one, two, three, four = site.machines
     page = partial(commands_of, "add-or-remove-a-node")
     start(one, two, three)
-    assert "leader" in one.type(commands_of("deploy-with-systemd", "cluster status"))  # no message: a role
+    assert "leader" in one.type(commands_of("deploy-with-systemd", "cluster status"))
     with under_load(one, two, three, remaining=(one, three, four)):
         three.lose_disk()
         three.type(START)

@@ -235,7 +235,7 @@ def test_a_second_membership_change_is_refused_while_one_is_in_progress(
     first = cluster.nodes[0].send("POST", "/cluster/members", {"id": nobody, "wait": 8})
     leader = cluster.leader()
     eventually(lambda: leader.status()["change"])
-    assert leader.status()["change"] == {"verb": "add", "node": nobody, "phase": "catching up"}  # no message: a value
+    assert leader.status()["change"] == {"verb": "add", "node": nobody, "phase": "catching up"}
     second = cluster.nodes[1].ask("DELETE", f"/cluster/members/{id_of(cluster.nodes[2])}")
 
     assert (second.status, second.body["code"]) == (409, "change_in_progress")

@@ -9,9 +9,7 @@ from tools.generators.openapi import given_app
 from tools.pages import DOCS, part_of
 
 IN_HOW_TOS: Final = {
-    "how-to/answer-a-deletion-request.md": "Rules",
     "how-to/keep-settings-in-git.md": "Rules",
-    "how-to/schedule-a-task.md": "Routes",
     "how-to/use-sqs-clients.md": "Rules",
 }
 """{page: the heading above its routes}."""

@@ -102,7 +102,7 @@ def steps_of(text: str) -> list[Step]:
             continue
         assert language in {"sh", ""}, f"nobody would run this {language}"
         if language:
-            steps.append(Step(code, "another terminal" in " ".join(prose.split())))  # no message: words of a page
+            steps.append(Step(code, "another terminal" in " ".join(prose.split())))
         else:
             steps[-1].shown = code
     return steps

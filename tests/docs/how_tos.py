@@ -29,7 +29,7 @@ def follow(text, q, folder, cleanup, **variables):
             (folder / named[1]).write_text(code, encoding="utf-8")
         elif not language:
             assert re.search(pattern_of(code), printed), f"the page shows\n{code}\nand the screen\n{printed}"
-        elif language == "sh" and "another terminal" in " ".join(following.split()):  # no message: words of a page
+        elif language == "sh" and "another terminal" in " ".join(following.split()):
             cleanup.callback(end, subprocess.Popen([*command["sh"], code], start_new_session=True, **options))
         else:
             both = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}

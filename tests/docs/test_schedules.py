@@ -12,9 +12,9 @@ import pytest
 from cqueue import testing
 from cqueue.testing import LocalQueue
 from tests.docs.examples import said
-from tools.pages import part_of
+from tools.pages import DOCS
 
-PAGE = part_of("how-to/schedule-a-task.md", "Rules")
+PAGE = (DOCS / "reference/schedules.md").read_text(encoding="utf-8")
 DAY_S = 86_400
 
 
@@ -53,5 +53,5 @@ def test_the_commands_do_what_the_tutorial_describes(q: LocalQueue, tmp_path: Pa
 def test_the_python_example_of_the_tutorial_runs(q: LocalQueue) -> None:
     """With the address of a test queue."""
     (example,) = re.findall(r"^```python\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
-    exec(compile(example.replace("localhost:3000", q.address), "how-to/schedule-a-task.md", "exec"), {})  # noqa: S102 - our own page
+    exec(compile(example.replace("localhost:3000", q.address), "reference/schedules.md", "exec"), {})  # noqa: S102 - our own page
     assert q.get_schedule("weekly").last is not None

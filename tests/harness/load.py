@@ -204,7 +204,7 @@ class Load:
         return None if self._did_nothing(answer) or answer.is_unknown else answer
 
     def _did_nothing(self, answer: Answer) -> bool:
-        cut_off = "the body ended after"  # no message: the words of an earlier release, which cannot change
+        cut_off = "the body ended after"
         return answer.did_nothing or (self._is_older and answer.status == 400 and cut_off in answer.body["detail"])
 
 

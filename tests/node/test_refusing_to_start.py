@@ -315,8 +315,8 @@ def test_only_members_of_a_cluster_get_the_advice_to_rejoin(place: Place, ports:
     address = ("--raft-addr", f"{HOST}:{ports.reserve()}")
     _, member = refused(place.member("--data-dir", directory, *address, CQUEUE_CLUSTER_SECRET=SECRET))
 
-    assert ("cqueue restore" in alone, "rejoin" in alone) == (True, False)  # no message: a command
-    assert ("cqueue restore" in member, "cqueue cluster rejoin" in member) == (False, True)  # no message: commands
+    assert ("cqueue restore" in alone, "rejoin" in alone) == (True, False)
+    assert ("cqueue restore" in member, "cqueue cluster rejoin" in member) == (False, True)
 
 
 def test_a_refused_data_directory_is_not_changed(place: Place) -> None:

@@ -42,7 +42,7 @@ def test_a_new_node_catches_up_and_answers_a_probe_before_it_becomes_a_member():
     leader.connect(D)
     leader.acknowledge(D, term=1, life=LIVES[D])
     leader.hear(C, "other_history", why="another cluster")
-    assert leader.raft.changes.under_way.phase == "catching up"  # no message: a value of the API
+    assert leader.raft.changes.under_way.phase == "catching up"
     leader.acknowledge(D, life=LIVES[D])
     assert leader.raft.changes.under_way.phase == "committing"
     probe = leader.raft.last_index

@@ -22,7 +22,7 @@ _STEPS: Final = st.lists(
         st.tuples(st.just("delete to"), _COUNT),
         st.tuples(st.just("vote"), st.integers(1, 3)),
         st.tuples(st.just("whole"), st.just(0)),
-        st.tuples(st.just("start over"), _COUNT),  # no message: the name of a step
+        st.tuples(st.just("start over"), _COUNT),
         st.tuples(st.just("commit"), st.just(0)),
         st.tuples(st.just("crash"), st.just(0)),
     ),

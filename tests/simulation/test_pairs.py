@@ -89,7 +89,7 @@ class Jobs(Compared):
         self.set_queue("dead", lease_ms=40_000, max_attempts=1)
         self.enqueue("parent", queue="parents")
         self.dequeue(queues=("parents",))
-        has_parent = change in {"parent failed", "parent returned"}  # no message: `JobChange`
+        has_parent = change in {"parent failed", "parent returned"}
         more = {"depends_on": DependsOn((PARENT,))} if has_parent else {}
         self.options = [{"unique": Unique(f"k{n}")} | GIVEN[given](n) | more for n in range(3)]
         self.ids = self.request()
@@ -278,20 +278,20 @@ OLD_RULES: Final = {
     "jobs that depend on a dead letter wait": (
         "dead_letter_fails_dependents",
         "type",
-        "dead letter",  # no message: `JobChange`
+        "dead letter",
         "CANCELLED",
     ),
     "a job with a delay can expire before it is due": (
         "copied_expiry_starts_when_due",
         "delay_seconds",
-        "lost lease",  # no message: `JobChange`
+        "lost lease",
         "expires_ms",
     ),
     "redriven jobs run in the order of the request": ("older_job_overtakes_unbegun", "order_key", "redrive", "BLOCKED"),
     "the last attempt cannot be concluded late": (
         "late_conclude_undoes_failure",
         "type",
-        "lost lease",  # no message: `JobChange`
+        "lost lease",
         "lease_lost",
     ),
 }
@@ -317,7 +317,7 @@ def test_the_model_finds_unique_seconds_that_end_with_a_dead_letter(monkeypatch:
 @pytest.mark.parametrize(
     ("change", "given", "difference"),
     [
-        ("move back", "lease_seconds", "lease_ms"),  # no message: `JobChange`
+        ("move back", "lease_seconds", "lease_ms"),
         ("debounce", "expires_in_seconds", "expires_ms"),
         ("debounce", "attributes", "attributes"),
     ],

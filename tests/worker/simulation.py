@@ -38,7 +38,7 @@ from cqueue.worker.settings import Settings
 
 BLOCKED = "forbidden"
 """The word that the proxy does not pass on."""
-FAULTS = ("lossy", "outage", "cut off", "cancel", "stop")  # no message: names of faults
+FAULTS = ("lossy", "outage", "cut off", "cancel", "stop")
 PLACES = ("result", "error", "step", "next", "log")
 """The parts of a job's reports in which the blocked word may occur."""
 BEGIN_MS = 1_700_000_000_000
@@ -258,7 +258,7 @@ class World:
             self.outage = None
             self.node.apply(operations.Outage(self.node.now_ms(), int(length_s * 1000)))
             await asyncio.sleep(self.lease_s)
-        elif fault == "cut off":  # no message: the name of a fault
+        elif fault == "cut off":
             network = self.workers[0][1]
             network.is_cut = True
             await asyncio.sleep(length_s)

@@ -55,7 +55,7 @@ ROUTINE = {
 DONE = "CONCLUDED"
 NOTHING_LEFT = dict.fromkeys(("ready", "paused", "scheduled", "blocked", "in_progress"), 0)
 INVALID, LOST, FULL = (400, "invalid_field"), (409, "lease_lost"), (429, "queue_full")
-TOO_OLD = (400, "invalid_field", "/new: unknown field")  # no message: what older nodes say
+TOO_OLD = (400, "invalid_field", "/new: unknown field")
 
 
 async def work(job, _context):

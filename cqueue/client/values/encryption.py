@@ -1,4 +1,4 @@
-"""`Encryption`: the codec that encrypts values with AES-256-GCM. docs/how-to/encrypt-jobs.md#encryption has the format.
+"""`Encryption`: the codec that encrypts values with AES-256-GCM. docs/reference/codecs.md#encryption has the format.
 
 The nonce is the HMAC of the value's place and the plain value under a second key, as in the SIV construction. So only
 equal values in the same place give equal bytes. packages/javascript/src/encryption.ts has the same rules.

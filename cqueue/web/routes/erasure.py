@@ -1,7 +1,7 @@
 """`POST /jobs/erase`: deletes jobs with all that derives from them, and waits until no member has their bytes.
 
 The filter is resolved by reads, so the log has only ids, and hashes of tags. The route's contract is in
-docs/how-to/answer-a-deletion-request.md.
+docs/reference/api/erasure.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Routes that create, change, run and delete schedules. docs/how-to/schedule-a-task.md is their contract."""
+"""Routes that create, change, run and delete schedules. docs/reference/api/schedules.md is their contract."""
 
 from __future__ import annotations
 

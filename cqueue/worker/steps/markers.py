@@ -1,7 +1,7 @@
 """The markers that `Context.patched` stores as steps, so that older code cannot continue a job of newer code.
 
 The marker of the change `fraud-check` is the step `fraud-check#patched`. packages/javascript/src/markers.ts has the
-same rules, and docs/reference/deployments.md describes them.
+same rules, and docs/reference/workflow-versioning.md describes them.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-/** The options of a handler that its worker stores in each job that lacks them. See docs/reference/deployments.md. */
+/** The options of a handler that its worker stores in each job that lacks them. See docs/reference/workflow-versioning.md. */
 import type { DefaultsBody } from "./api.js";
 import type { Plan } from "./held.js";
 import type { Job } from "./jobs.js";

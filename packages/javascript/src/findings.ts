@@ -9,7 +9,7 @@ import type { Outcome } from "./outcomes.js";
 import type { Steps } from "./steps.js";
 import { listed, partName, type StoredSteps } from "./stored-steps.js";
 
-/** The kinds of findings, the worst first. docs/reference/deployments.md#the-check describes them. */
+/** The kinds of findings, the worst first. docs/reference/workflow-versioning.md#the-check describes them. */
 const KINDS = ["harmed", "changed_steps", "unclaimed", "harmless", "unchecked"] as const;
 type Kind = (typeof KINDS)[number];
 /** A stored wait is late if its rest exceeds the code's length times the factor, plus the margin. Less may be jitter. */

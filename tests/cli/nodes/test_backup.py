@@ -120,7 +120,7 @@ def test_inspect_and_restore_read_a_backup_from_stdin(tmp_path: Path) -> None:
         "flipped",
         "flipped magic",
         "flipped index",
-        "another format",  # no message: the name of a case
+        "another format",
     ],
 )
 def test_a_damaged_backup_is_refused(tmp_path: Path, command: Sequence[str], damage: str, wording) -> None:

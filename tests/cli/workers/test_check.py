@@ -214,7 +214,7 @@ def test_saved_jobs_are_checked_in_a_unit_test(checked, q: LocalQueue, tmp_path:
     assert testing.check(app_of(released), parent, children) == []
     assert len(testing.check(app_of(CHANGES["renamed"]), parent, children)) == 1
     assert len(testing.check(app_of(released), parent)) == 1
-    with pytest.raises(ValueError, match="no unfinished job"):  # no message: a part
+    with pytest.raises(ValueError, match="no unfinished job"):
         testing.check(app_of(released), children)
 
 

@@ -347,7 +347,7 @@ ACTIONS: Final[dict[str, Callable[[Any, Job, Context], Any]]] = {
     "log_if_last": lambda _value, _job, context: context.log("last" if context.is_last_attempt else "not last"),
     "log_long": lambda value, _job, context: context.log("\n".join(["x" * value[1]] * value[0])),
     "note_long": lambda value, _job, context: context.progress(1, "x" * value),
-    "throw_long": lambda value, _job, _context: fail(ValueError("x" * value + "\ud800 the end")),  # no message: input
+    "throw_long": lambda value, _job, _context: fail(ValueError("x" * value + "\ud800 the end")),
     "nested": lambda value, _job, _context: nested(value),
     "say": lambda value, _job, _context: say(value),
     "write": lambda value, _job, context: [context.write(chunk) for chunk in value] and None,

@@ -11,7 +11,7 @@ from cqueue.client.transport.retry import Attempts, Pause, RetryPolicy
 from cqueue.client.transport.sends import Lost, NotSent, Response, Send, SendOutcome
 
 ADDED = Response(201, {"x-cqueue-index": "7"}, b'{"id":1}')
-GONE = NotSent("connection refused")  # no message: the input of the tests
+GONE = NotSent("connection refused")
 BROKEN = Lost("connection reset")
 
 

@@ -97,7 +97,7 @@ def test_a_batch_keeps_its_key_after_the_call_that_sent_it_has_given_up(cqueue_q
         await asyncio.gather(*alone, give_up_and_enqueue(client), client.enqueue("waiting"))
         assert len(wire.batches) == 2
 
-    losses = [Lost("connection reset")]  # no message: the input of the test
+    losses = [Lost("connection reset")]
 
     def lose_the_response_to_the_first_batch(request: Send) -> Lost | None:
         if not losses or not request.body.startswith(b"["):

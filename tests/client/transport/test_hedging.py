@@ -103,7 +103,7 @@ def first_of(client: Client | AsyncClient, method: str, **options: Any) -> Any:
         (jobs.dequeue(key="mine"), "leave", True),
         (jobs.fail_and_next(1, lease_token=1), "leave", True),
         (jobs.result(1), "leave", False),
-        (jobs.cancel_where(queue="mail"), "check first", False),  # no message: a mode
+        (jobs.cancel_where(queue="mail"), "check first", False),
         (queues.pause_queue("mail"), "copy", True),
         (queues.configure_queue("conclude"), "copy", True),
     ],

@@ -27,8 +27,8 @@ def test_calls_that_are_not_in_the_document_are_ignored() -> None:
 @pytest.mark.parametrize(
     ("call", "status", "headers", "body", "said"),
     [
-        (("GET", "/jobs/1"), 418, JSON, b"{}", "418 is not in the document"),  # no message: of the tests' checker
-        (("GET", "/jobs/stats"), 404, PROBLEM, GONE, "404 is not in the document"),  # no message: of the tests' checker
+        (("GET", "/jobs/1"), 418, JSON, b"{}", "418 is not in the document"),
+        (("GET", "/jobs/stats"), 404, PROBLEM, GONE, "404 is not in the document"),
         (("PUT", "/jobs/enqueue"), 201, {"Content-Type": "application/json"}, b'{"id":1}', "without X-Cqueue-Index"),
         (("PUT", "/jobs/enqueue"), 201, JSON | {"Content-Type": "text/plain"}, b"1", "with 'text/plain'"),
         (("POST", "/jobs/dequeue"), 204, JSON, b"{}", "with 'application/json'"),

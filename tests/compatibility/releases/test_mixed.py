@@ -103,7 +103,7 @@ def test_a_cluster_with_two_versions_can_be_upgraded_under_load(
     install(back, older)
     back.start()
     assert back.wait() == DATA
-    assert "the stored data cannot be read" in back.log  # no message: that of the previous release
+    assert "the stored data cannot be read" in back.log
     install(back, {})
     back.start_ready()
 

@@ -85,7 +85,7 @@ def test_up_to_level_2_errors_are_not_shortened(limit: Callable[..., None]) -> N
     older.enqueue("mail", max_attempts=9)
     fail(older, "first one")
     fail(older, "second one")
-    assert errors(older) == ["first one", "second one"]  # no message: the consumer's errors
+    assert errors(older) == ["first one", "second one"]
 
 
 # -- logs ------------------------------------------------------------------------------------------

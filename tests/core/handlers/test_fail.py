@@ -92,7 +92,7 @@ def test_the_errors_of_all_attempts_are_kept(queue: Driver) -> None:
         queue.fail(1, error=error, retry_in_ms=0)
     failures = [change for change in queue.changes(1) if change.event in {"retry_now", "give_up"}]
     assert [(change.attempt, change.consumer, change.error, change.at_ms - START_MS) for change in failures] == [
-        (1, "ann", "timed out", 10),  # no message: the consumer's error
+        (1, "ann", "timed out", 10),
         (2, "bob", None, 20),
     ]
 

@@ -136,7 +136,7 @@ LIMIT_THEMES = [
     "GroupKeys.limit key_max_in_progress",
     "GroupKeys.limit key_change KeyChange.paused limits KeyLimits.max_in_progress KeyLimits.rate_milli",
     "GroupKeys.limit key_rate_milli key_rate_burst",
-    "shared weight SetLimit max_in_progress",  # no message: names of fields
+    "shared weight SetLimit max_in_progress",
     "shared SetLimit rate_milli",
     "shared GroupKeys.limit SetLimit LimitSettings.max_in_progress",
     "cost used cost_milli key_cost_milli",

@@ -41,8 +41,8 @@ def lent(bring_up: BringUp, image: str) -> Iterator[Lent]:
     [
         ("all at once", "killed"),
         ("a follower", "stopped"),
-        ("the leader", "paused"),  # no message: the name of a scenario
-        ("the leader", "cut off"),  # no message: the name of a scenario
+        ("the leader", "paused"),
+        ("the leader", "cut off"),
     ],
 )
 def test_the_history_stays_consistent_under_faults(lent: Lent, victims: str, fault: str) -> None:

@@ -12,7 +12,7 @@ from tests.deploy.platforms.kubernetes import GUIDE, Kubernetes
 
 pytestmark = [pytest.mark.platforms, pytest.mark.timeout(3600)]
 
-REFERENCE = "reference/deployment.md"
+REFERENCE = "reference/sizing-and-networks.md"
 
 
 @pytest.fixture(scope="module")

@@ -47,9 +47,9 @@ class Harness(Protocol):
         ...
 
 
-FAULTS: Final = ("killed", "stopped", "paused", "cut off")  # no message: names of faults
+FAULTS: Final = ("killed", "stopped", "paused", "cut off")
 VICTIMS: Final[dict[str, Callable[[Harness], list[Sequence[str]]]]] = {
-    "the leader": lambda cluster: [[cluster.leader()]],  # no message: the name of a scenario
+    "the leader": lambda cluster: [[cluster.leader()]],
     "a follower": lambda cluster: [[others(cluster, [cluster.leader()])[0]]],
     "each in turn": lambda cluster: [[name] for name in cluster.names],
     "all at once": lambda cluster: [cluster.names],

@@ -144,7 +144,7 @@ def test_a_token_is_added_to_a_file_that_only_its_owner_can_read(tmp_path: Path)
     api_tokens.append(path, api_tokens.new("bob", ["consumer"], ["mail"], None)[1])
 
     assert [token.principal.name for token in api_tokens.read(path).tokens] == ["ann", "bob"]
-    assert "# the end" in path.read_text()  # no message: a comment in the file
+    assert "# the end" in path.read_text()
 
 
 def test_no_token_is_added_to_an_invalid_file(tmp_path: Path, wording) -> None:

@@ -56,7 +56,7 @@ def test_a_request_without_a_token_gets_a_challenge(secured: SecuredApp) -> None
     assert reply.headers["WWW-Authenticate"] == 'Bearer realm="cqueue"'
     assert reply.headers["Content-Type"] == "application/problem+json"
     assert reply.json is not None
-    assert "Authorization: Bearer" in reply.json["detail"]  # no message: a header
+    assert "Authorization: Bearer" in reply.json["detail"]
 
 
 @pytest.mark.parametrize("header", ["", "Basic YTpi", "cqueue_x", "Digest a=b"])
@@ -150,7 +150,7 @@ def test_wrong_credentials_do_not_block_valid_ones_of_the_same_address(callers: 
 
         # 503: they are accepted, but there is no replica.
         assert secured.call(None, "GET", f"/events?ticket={ticket}").status_code == 503
-        assert secured.call("a new JWT", "GET", "/jobs/stats").status_code == 503  # no message: a name of a caller
+        assert secured.call("a new JWT", "GET", "/jobs/stats").status_code == 503
         assert secured.call("viewer", "GET", "/jobs/stats").status_code == 503
 
 

@@ -366,7 +366,7 @@ def test_the_certificate_of_a_target_is_verified(start_node: StartNode, ca: DevC
         push(doubting, target)
         enqueue(doubting)
         error = push_state(doubting, "backing_off")["last_error"]
-        assert "certificate verify failed" in error  # no message: OpenSSL's text
+        assert "certificate verify failed" in error
     assert len(receiver.deliveries) == 1
 
 

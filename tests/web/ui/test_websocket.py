@@ -44,7 +44,7 @@ def test_a_page_of_an_allowed_origin_can_open_a_stream(start_node: StartNode, op
     node = start_node(allowed_origins=site.far)
     results = open_page(site.far).evaluate(WORK, url_of(node))
     assert results == [{"id": 1, "status": "CONCLUDED"}]
-    assert node.call("GET", "/jobs/1").body["result"] == {"from": "a page"}  # no message: the job's result
+    assert node.call("GET", "/jobs/1").body["result"] == {"from": "a page"}
 
 
 @pytest.mark.parametrize("name", ["near", "far"])

@@ -60,7 +60,7 @@ def test_a_hanging_handler_is_replaced(q: LocalQueue, ready_for_limit: threading
     assert told == (["timed_out"] if kind == "thread" else [])
 
 
-@pytest.mark.parametrize("way", ["itself", "a task"])  # no message: names of cases
+@pytest.mark.parametrize("way", ["itself", "a task"])
 @pytest.mark.realtime
 def test_a_coroutine_that_blocks_the_event_loop_harms_no_other(q: LocalQueue, way: str) -> None:
     """Only its own attempt fails. The others wait, and share their connections as before."""

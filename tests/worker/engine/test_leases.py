@@ -182,7 +182,7 @@ def test_a_timeout_cancels_an_async_handler(q: LocalQueue, ready_for_limit: thre
     job = q.get(first.id)
     assert (job.status, job.errors[0].error) == ("DEAD", wording)
     assert seen == ["timed_out"]
-    assert q.get(second.id).result == "in time"  # no message: the handler's result
+    assert q.get(second.id).result == "in time"
 
 
 @pytest.mark.realtime

@@ -21,7 +21,7 @@ from cqueue.worker.processes.handover import DIED, READY, STARTING, SURVIVED, UN
 from tests.worker.timeline import DEQUEUES, DONE, STOP, played, work
 
 FAILED_AT = datetime(2030, 1, 1, tzinfo=UTC)
-TIMED_OUT = "timed out after 1 s"  # no message: workers recognize this text
+TIMED_OUT = "timed out after 1 s"
 
 
 @pytest.mark.parametrize(

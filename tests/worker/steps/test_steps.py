@@ -101,7 +101,7 @@ def test_a_retry_goes_on_after_the_last_step(q: LocalQueue) -> None:
 
     job = run(q, handler)
     (failed,) = job.errors
-    assert (failed.error or "").endswith("LookupError: try again")  # no message: the handler's error
+    assert (failed.error or "").endswith("LookupError: try again")
     assert "cqueue/worker" not in (failed.error or "")
     q.advance(3600)
     worker_of(q, handler).run(until_empty=True)

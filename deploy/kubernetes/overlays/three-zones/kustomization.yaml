@@ -11,7 +11,7 @@ components:
   - ../../components/monitoring
   - ../../components/backup
   - ../../components/keda
-# Change the number here, because the next `apply` undoes a `kubectl scale`: docs/reference/deployment.md#run-five-nodes.
+# Change the number here, because the next `apply` undoes a `kubectl scale`: docs/reference/sizing-and-networks.md#run-five-nodes.
 replicas:
   - name: cqueue
     count: 3

@@ -77,7 +77,7 @@ def test_celery_runs_the_task_of_the_page(node: Node, start_command: StartComman
     tasks, start_worker = examples("Celery", node)
     (tmp_path / "tasks.py").write_text(tasks)
     installed, _, start_worker = start_worker.partition("\n")
-    assert installed.startswith("pip install ")  # no message: a command
+    assert installed.startswith("pip install ")
     shell = environment(node, tmp_path) | {"HOME": str(tmp_path)}
     worker = start_command(["bash", "-c", start_worker], shell)
     eventually(lambda: " ready." in worker.log, within_s=START_S)

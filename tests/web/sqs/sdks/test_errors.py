@@ -54,7 +54,7 @@ CASES: Final = [
     ("ReceiptHandleIsInvalid", "DeleteMessage", {"ReceiptHandle": "garbage"}),
     ("InvalidParameterValueException", "ReceiveMessage", {"MaxNumberOfMessages": 11}),
     ("InvalidParameterValueException", "ReceiveMessage", {"WaitTimeSeconds": 21}),
-    ("InvalidParameterValueException", "CreateQueue", {"QueueName": "not a name"}),  # no message: a name
+    ("InvalidParameterValueException", "CreateQueue", {"QueueName": "not a name"}),
     ("InvalidParameterValueException", "SendMessage", {"MessageBody": "x", "MessageDeduplicationId": "1"}),
     ("InvalidParameterValueException", "SendMessage", {"MessageBody": "x", "MessageAttributes": {"Größe": _TEXT}}),
     ("MissingRequiredParameterException", "SendMessage", {"MessageBody": ""}),

@@ -540,7 +540,7 @@ class OptionTests(CqueueTestCase):
         assert finished == []
         added.refresh()
         assert added.status == FAILED
-        assert [line.text for line in self.client.log(int(added.id)).lines] == ["a line"]  # no message: the task's line
+        assert [line.text for line in self.client.log(int(added.id)).lines] == ["a line"]
 
 
 class OutageTests(CqueueTestCase):
