@@ -47,6 +47,8 @@ RUN_MS: Final = 500
 """So many jobs keep returning, and each runs this long. A pass over them takes longer than their delay."""
 RUNS_MAX: Final = 2
 """How often each returning job may run before a newer job: once in its turn, and once after its first return."""
+FREE_SLEEPS: Final = 5
+"""So many sleeps of each job allow a further run."""
 
 
 class JobClass(NamedTuple):
@@ -228,16 +230,23 @@ def _check_returns(rng: Random) -> list[str]:
     options = Options(max_attempts=100, tags=tags, group_keys=rng.choice((None, GroupKeys("ada"), GroupKeys("", "b"))))
     perform(ops.SetQueue("a", ageing_ms=rng.choice((0, 1_000))))
     perform(ops.Enqueue([ops.NewJob(kind, b"1", "a", options) for kind in ["returning"] * RETURNING + ["newer"]]))
-    for run in range(RUNS_MAX * RETURNING + 1):
+    sleeps: Counter[int] = Counter()
+    run = 0
+    while run <= RUNS_MAX * RETURNING + sleeps.total():
+        run += 1
         now_ms += RUN_MS
         [job] = perform(ops.Dequeue(1, 2 * RUN_MS, queues=("a",), tags=tags)).jobs
         if job.type == "newer":
             return []
+        sleep = ops.Release([ops.Held(job.id, job.lease_token, RUN_MS, f"sleep {run}")])
         ways: tuple[ops.Operation, ...] = (
             ops.Fail([ops.FailedAttempt(job.id, job.lease_token, retry_in_ms=RUN_MS)]),
             ops.Release([ops.Held(job.id, job.lease_token, RUN_MS)]),
-            ops.Release([ops.Held(job.id, job.lease_token, RUN_MS, f"sleep {run}")]),
+            sleep,
             ops.Extend([ops.Extension(job.id, job.lease_token, RUN_MS)]),  # and then the lease is lost
         )
-        perform(rng.choice(ways))
+        way = rng.choice(ways)
+        if way is sleep and sleeps[job.id] < FREE_SLEEPS:
+            sleeps[job.id] += 1
+        perform(way)
     return [f"a newer job still waits after {RUNS_MAX} runs for each of {RETURNING} jobs that keep returning"]
