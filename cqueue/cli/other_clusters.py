@@ -13,7 +13,8 @@ Options = Mapping[str, Any]
 def queue_of(options: Options) -> str | None:
     """The queue to whose home the nodes send the requests of a command."""
     queue: str | None = options.get("queue") or options.get("dead_letter_source")
-    return queue
+    names = options.get("names") or ()
+    return names[0] if len(names) == 1 else queue
 
 
 def _is_bulk_without_queue(options: Options) -> bool:
@@ -27,7 +28,7 @@ _OF_ONE_CLUSTER: Final[dict[str, Callable[[Options], bool]]] = {
     "apply": lambda options: options["prune"],
     "backup": lambda options: not options["data_dir"],
     "events": lambda options: not options["job"],
-    "queues": lambda options: not options["names"],
+    "queues": lambda options: len(options["names"]) <= 1,
 }
 """{command: whether it covers only one cluster with these options}."""
 

@@ -16,6 +16,7 @@ from cqueue.client.clusters import IDS_EACH, look_up_all
 from cqueue.client.transport.per_process import PerProcess
 from cqueue.client.values.values import encode
 from cqueue.errors import CqueueError
+from cqueue.tasks.calls import WaitingHandle
 from cqueue.tasks.unsent import Unsent, send
 
 log = logs.of(__name__)
@@ -130,7 +131,7 @@ class KeptCalls:
         """The number of the cluster that stores a call: that of its dependencies, or else the home of its queue."""
         parents: list[Any] = [parent for job in call.jobs for parent in job.get("depends_on", ())]
         for parent in parents:
-            earlier: Unsent | None = getattr(parent, "_unsent", None)
+            earlier = parent.unsent if isinstance(parent, WaitingHandle) else None
             for number, line in self._lines.items():
                 if earlier in line:
                     return number

@@ -2,29 +2,36 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from itertools import chain, islice
 from typing import Final
 
-from cqueue.core.state.queues import Queue
+from cqueue.core.state.queues import DEFAULTS, Queue
 from cqueue.core.state.state import State
 from cqueue.core.types.operations import reaches
 from cqueue.core.types.queries import GetPlacement
 from cqueue.core.types.results import Placement, QueuePlacement
-from cqueue.core.types.settings import NO_OVERRIDE
+from cqueue.core.types.settings import NO_OVERRIDE, SETTABLE
 
 KEYS_MAX: Final = 5_000
 """How many order keys, and how many unique keys, are examined. No index has the keys of a single queue."""
 SHARED_LIMITS_MAX: Final = 10
 """How many of the shared limits of a queue's jobs are listed."""
-_LIMITS: Final = {
-    "max_in_progress": "max_in_progress",
-    "rate_milli": "rate_per_second",
-    "cost_milli": "cost_per_second",
-    "key_max_in_progress": "key_max_in_progress",
-    "key_rate_milli": "key_rate_per_second",
-    "key_cost_milli": "key_cost_per_second",
+_NAMES: Final = {
+    each.name: each.name.replace("_ms", "_seconds").replace("_milli", "_per_second")
+    for each in SETTABLE
+    if each.name not in {"paused", "labels", "push_secret"}
 }
-"""The settings that limit the deliveries of a queue, with their names in the API."""
+"""The settings that clusters compare, with their names in the API."""
+_LIMITS: Final = (
+    "max_in_progress",
+    "rate_milli",
+    "cost_milli",
+    "key_max_in_progress",
+    "key_rate_milli",
+    "key_cost_milli",
+)
+"""The settings that limit the deliveries of a queue."""
 
 
 def placement(state: State, query: GetPlacement) -> Placement:
@@ -34,7 +41,8 @@ def placement(state: State, query: GetPlacement) -> Placement:
         name: QueuePlacement(
             unfinished=queue.depth + len(queue.leased),
             is_paused=queue.settings.paused,
-            limits=_limits_of(queue),
+            limits=_changed(queue, _LIMITS),
+            settings=_changed(queue, _NAMES),
             has_keys=name in with_keys or _has_key_in_front(state, queue),
             shared_limits=list(islice(queue.demand.shares, SHARED_LIMITS_MAX)),
             paused_keys=[key for key, each in queue.settings.key_overrides.items() if each.paused],
@@ -49,8 +57,10 @@ def placement(state: State, query: GetPlacement) -> Placement:
     return Placement(queues, {name: queue for name, queue in schedules.items() if reaches(query.reach, queue)})
 
 
-def _limits_of(queue: Queue) -> list[str]:
-    return [name for setting, name in _LIMITS.items() if getattr(queue.settings, setting)]
+def _changed(queue: Queue, fields: Iterable[str]) -> list[str]:
+    if queue.settings is DEFAULTS:
+        return []
+    return [_NAMES[each] for each in fields if getattr(queue.settings, each) != getattr(DEFAULTS, each)]
 
 
 def _has_key_in_front(state: State, queue: Queue) -> bool:

@@ -24,7 +24,7 @@ class HoldingsAnswer(Struct):
     """What a cluster has that concerns other clusters.
 
     paused: the queues of other clusters that are paused in this cluster.
-    limits: for queues of other clusters, the limits that they have in this cluster.
+    limits: for queues of other clusters, the limits and other settings that they have in this cluster.
     quotas: the bytes of each quota, by its pattern.
     schedules: the schedules whose queues belong to this cluster.
     keys: for queues of other clusters, a short hash for each pause or limit of a single limit key.
@@ -42,7 +42,7 @@ def holdings_of(clusters: Clusters, own: Placement, quotas: Quotas) -> HoldingsA
     foreign = {name: each for name, each in own.queues.items() if clusters.of_queue(name) != clusters.own}
     return HoldingsAnswer(
         [name for name, each in foreign.items() if each.is_paused],
-        {name: each.limits for name, each in foreign.items() if each.limits},
+        {name: each.settings for name, each in foreign.items() if each.settings},
         {each.pattern: each.max_bytes for each in quotas.quotas},
         [name for name, queue in own.schedules.items() if clusters.of_queue(queue) == clusters.own],
         {name: marks for name, each in foreign.items() if (marks := _key_marks(each))},
@@ -93,7 +93,7 @@ def _settings_left_behind(
         if clusters.of_queue(name) == clusters.own and not is_paused:
             yield problem("pause_left_behind", name, now, other=other)
     for name, limits in holdings.limits.items():
-        present = own.queues[name].limits if name in own.queues else []
+        present = own.queues[name].settings if name in own.queues else []
         missing = [each for each in limits if each not in present]
         if clusters.of_queue(name) == clusters.own and missing:
             yield problem("limit_left_behind", name, now, other=other, detail=", ".join(missing))

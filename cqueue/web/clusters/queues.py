@@ -111,6 +111,10 @@ class ClusterQueues:
         last = self._last.get(cluster, frozenset())
         return last is None or mark_of(name) in last
 
+    def has_reported(self, cluster: str) -> bool:
+        """Whether `cluster` has said what it has, since this process has started."""
+        return cluster in self._last
+
     def had_schedule(self, cluster: str, name: str) -> bool:
         """Whether `cluster` may have this schedule. Before version 1.4, nodes report schedules like queues."""
         return self.had(cluster, name) or schedule_mark_of(name) in (self._last.get(cluster) or ())

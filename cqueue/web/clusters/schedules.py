@@ -43,7 +43,8 @@ def set_schedule(forwarder: Forwarder, name: str, home: str, environ: Environ) -
     """Set a schedule in the cluster `home`, and move it there from the other clusters that have it."""
     found, failed = _look_up(forwarder, name, environ)
     for cluster, failure in failed.items():
-        if cluster != home and forwarder.queues.had_schedule(cluster, name):
+        may_be_there = not found and not forwarder.queues.has_reported(cluster)  # and may be paused there
+        if cluster != home and (may_be_there or forwarder.queues.had_schedule(cluster, name)):
             raise lookup_failed(cluster, name, failure)
     path = path_of("schedules", name)
     others = [cluster for cluster in found if cluster != home]

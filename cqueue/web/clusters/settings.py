@@ -75,8 +75,14 @@ def copy_settings(forwarder: Forwarder, environ: Environ, operation: Enqueue | S
     if is_outbox:
         copy_what_works(forwarder, environ, names)
         return
-    for name in names:
-        _copy(forwarder, environ, name, is_strict=True)
+    try:
+        for name in names:
+            _copy(forwarder, environ, name, is_strict=True)
+    except Unavailable as error:
+        if isinstance(operation, Spawn) and all(item.step for item in operation.jobs):
+            # With this code, workers of all versions release the parent, which would otherwise wait in its slot.
+            raise Unavailable(error.detail, code="queue_full") from error
+        raise
 
 
 def copy_what_works(forwarder: Forwarder, environ: Environ, names: list[str]) -> None:

@@ -15,7 +15,9 @@ def test_a_caller_gets_only_its_own_queues_and_schedules(queue):
     queue.dequeue(queues=("own",))
     queue.set_queue("own", paused=True, rate_milli=5)
     queue.perform(SetSchedule("nightly", ScheduleSettings(Rule(every_ms=5), NewJob("mail", b"1"))))
-    own = QueuePlacement(2, is_paused=True, limits=["rate_per_second"], has_keys=False, shared_limits=[])
+    own = QueuePlacement(
+        2, is_paused=True, limits=["rate_per_second"], has_keys=False, shared_limits=[], settings=["rate_per_second"]
+    )
     assert queue.machine.query(GetPlacement(("own",))) == Placement({"own": own}, {})
     assert queue.machine.query(GetPlacement()).schedules == {"nightly": "default"}
 

@@ -179,6 +179,11 @@ def test_while_the_home_is_down_only_a_queue_with_a_copy_gets_jobs(two: Two, par
     try:
         jobs = [{"queue": queue, "depends_on": [parent]} for queue in ("south-copied", "south-unknown")]
         assert [two.ask("PUT", "/jobs/enqueue", job)[0] for job in jobs] == [201, 503]
+        with Client(two.north.url) as client:
+            client.enqueue(queue="gathers")
+            job = client.dequeue(queue="gathers")
+        children = {"lease_token": job.lease_token, "enqueue": [{"queue": "south-unknown"}], "children": "parts"}
+        assert two.north.ask("POST", f"/jobs/{job.id}/progress", children).body["code"] == "queue_full"
         assert two.ask("POST", "/jobs/left", {"queue": "south-copied"})[0] == 503
         lines = cqueue("status", "--node", two.north.url)
         problem = KINDS["cluster_unreachable"].message.partition("{")[0]

@@ -107,6 +107,13 @@ def test_jobs_outside_their_home_are_a_problem_only_with_keys_or_limits(two, que
     assert not problems_of(two, queue)
 
 
+def test_the_status_names_any_setting_that_the_home_lacks(two):
+    two.ask("PATCH", "/queues/south-once?cluster=north", {"max_attempts": 1})
+    assert problems_of(two, "south-once").keys() == {"limit_left_behind"}
+    two.ask("PATCH", "/queues/south-once", {"max_attempts": 1})
+    assert not problems_of(two, "south-once")
+
+
 def test_the_commands_of_the_status_bring_a_pause_and_a_quota_to_the_home(two):
     two.ask("POST", "/queues/south-team-a/pause?cluster=north")
     two.ask("PUT", "/quotas/south-team-*", {"max_bytes": 2**20})
