@@ -5,7 +5,7 @@ Each cluster reports the problems whose remedy is a command to that cluster.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from datetime import datetime
 from typing import Annotated
 from zlib import crc32
@@ -64,14 +64,22 @@ def problems_of(
         if home != clusters.own and queue.unfinished and (rules := _rules_of(clusters, queue)):
             jobs = {"status": ["QUEUED", "SCHEDULED", "BLOCKED", "IN_PROGRESS"]}
             yield problem("jobs_outside_home", name, now, jobs, count=queue.unfinished, other=home, detail=rules)
-    for name, queue_name in own.schedules.items():
+    for queue_name, names in _by_queue(own, own.schedules).items():
         if (home := clusters.of_queue(queue_name)) != clusters.own:
-            yield problem("schedule_left_behind", queue_name, now, other=home, detail=name)
+            yield problem("schedule_left_behind", queue_name, now, other=home, detail=names)
     for other, holdings in others.items():
         yield from _settings_left_behind(clusters, own, other, holdings, now)
         yield from _quotas_left_behind(own, quotas, other, holdings, now)
-        for name in sorted(own.schedules.keys() & holdings.schedules):
-            yield problem("schedule_duplicated", own.schedules[name], now, other=other, detail=name)
+        for queue_name, names in _by_queue(own, own.schedules.keys() & holdings.schedules).items():
+            yield problem("schedule_duplicated", queue_name, now, other=other, detail=names)
+
+
+def _by_queue(own: Placement, schedules: Iterable[str]) -> dict[str, str]:
+    """Name these schedules for each queue, because the status shows only one problem of a kind for a queue."""
+    found: dict[str, list[str]] = {}
+    for name in sorted(schedules):
+        found.setdefault(own.schedules[name], []).append(name)
+    return {queue: f"{first} (and {len(rest)} more)" if rest else first for queue, (first, *rest) in found.items()}
 
 
 def _rules_of(clusters: Clusters, queue: QueuePlacement) -> str:

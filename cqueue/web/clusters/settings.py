@@ -79,8 +79,8 @@ def copy_settings(forwarder: Forwarder, environ: Environ, operation: Enqueue | S
         for name in names:
             _copy(forwarder, environ, name, is_strict=True)
     except Unavailable as error:
-        if isinstance(operation, Spawn) and all(item.step for item in operation.jobs):
-            # With this code, workers of all versions release the parent, which would otherwise wait in its slot.
+        if isinstance(operation, Spawn):
+            # With this code, workers of all versions store their report and release the job instead of holding it.
             raise Unavailable(error.detail, code="queue_full") from error
         raise
 

@@ -182,8 +182,9 @@ def test_while_the_home_is_down_only_a_queue_with_a_copy_gets_jobs(two: Two, par
         with Client(two.north.url) as client:
             client.enqueue(queue="gathers")
             job = client.dequeue(queue="gathers")
-        children = {"lease_token": job.lease_token, "enqueue": [{"queue": "south-unknown"}], "children": "parts"}
-        assert two.north.ask("POST", f"/jobs/{job.id}/progress", children).body["code"] == "queue_full"
+        report = {"lease_token": job.lease_token, "enqueue": [{"queue": "south-unknown"}]}
+        for verb, fields in (("progress", {"children": "parts"}), ("conclude", {})):
+            assert two.north.ask("POST", f"/jobs/{job.id}/{verb}", report | fields).body["code"] == "queue_full"
         assert two.ask("POST", "/jobs/left", {"queue": "south-copied"})[0] == 503
         lines = cqueue("status", "--node", two.north.url)
         problem = KINDS["cluster_unreachable"].message.partition("{")[0]
