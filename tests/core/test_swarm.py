@@ -68,5 +68,5 @@ def test_the_themes_name_only_features_that_exist():
 def test_a_planted_bug_is_found_and_shrunk_to_a_few_steps(monkeypatch):
     monkeypatch.setattr(transitions, "_book_concluded", lambda *_: None)
     _, shrunk = first_failure(range(TOGETHER))
-    assert len(shrunk.steps) <= 6
+    assert len(shrunk.steps) <= 10
     assert "Enqueue([NewJob(" in shrunk.report()

@@ -25,7 +25,17 @@ def record(state: State, limit: LimitId, waiter: Waiter, full_queue: str = "") -
     missed.pop(selector, None)
     missed[selector] = MissedTurn(limit, weight, full_queue, state.now_ms)
     if len(missed) > constants.MISSED_TURNS_MAX:
-        del missed[next(iter(missed))]
+        _forget_oldest(state)
+
+
+def _forget_oldest(state: State) -> None:
+    """Drop the oldest record. Its consumer no longer stands by, as on a node that loads the records of a snapshot."""
+    selector = next(iter(state.lines.missed))
+    oldest = state.lines.missed.pop(selector)
+    line = state.lines.by_limit.get(oldest.limit)
+    if line is not None and line.standing_by.pop((selector, oldest.weight), 0):
+        state.lines.touch(oldest.limit)
+        state.ready_now.update([(name, None) for name in selector.queues])
 
 
 def turn_ms(state: State, limit: LimitId, waiter: Waiter) -> int:

@@ -77,8 +77,9 @@ def limit_of(job: Job) -> tuple[LimitId, int]:
 
 def advance_lines(state: State) -> None:
     """Advance the lines whose limits have changed, or whose timers are due."""
-    for limit in sorted(state.lines.changed):
-        _advance(state, limit)
+    while state.lines.changed:  # A missed turn in one line can remove a timer of another line.
+        for limit in sorted(state.lines.changed):
+            _advance(state, limit)
 
 
 def load_timers(state: State) -> None:

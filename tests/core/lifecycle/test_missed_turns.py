@@ -99,3 +99,19 @@ def test_only_the_newest_missed_turns_are_recorded(monkeypatch):
     for _ in "bc":
         queue.pass_time(constants.TURN_MS)
     assert [selector.queues for selector in queue.machine.state.lines.missed] == [("c",)]
+
+
+def test_a_consumer_whose_missed_turn_is_forgotten_leaves_no_timer_that_a_restored_node_lacks(limit):
+    limit(MISSED_TURNS_MAX=2)
+    queue, tags, shared = Driver(), {"k": "1"}, GroupKeys(shared="api")
+    own, both = {"queues": ("a",)}, {"queues": ("default", "a")}
+    queue.set_queue("a", max_in_progress=4)
+    for job_tags, keys in ((tags, None), (tags, None), (None, shared), (tags, None), (tags, shared)):
+        queue.enqueue("mail", queue="a", tags=job_tags, group_keys=keys)
+    script = [(0, [own]), (0, [both]), (1_404_500, []), (0, [both | {"tags": tags}, own | {"tags": tags}]), (0, [own])]
+    script += [(250, []), (750, [both]), (0, [both | {"tags": tags}]), (0, [own]), (250, [])]
+    for later_ms, wishes in script:
+        queue.now_ms += later_ms
+        queue.perform(*[ops.Dequeue(3, **wish) for wish in wishes])
+
+    assert queue.machine.restore(queue.machine.snapshot()).next_due_ms() == queue.machine.next_due_ms()
