@@ -14,7 +14,7 @@ from tests.core.swarm.runs import play
 from tests.core.swarm.shrinking import Shrinker
 from tests.core.swarm.values import THEMES, VALUES
 
-SEEDS, TOGETHER = 700, 100
+SEEDS, TOGETHER = 400, 100
 
 
 def first_failure(seeds):

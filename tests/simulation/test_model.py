@@ -16,11 +16,18 @@ from cqueue.core.types import constants
 from cqueue.core.types.feature_level import LEVEL, LEVEL_FIRST
 from tests.simulation.against_model import QueueAgainstModel
 
+IN_GATE = {(LEVEL_FIRST, 1), (LEVEL - 1, 1), (LEVEL, 1)}
+"""The release check has the other cases. In the gate, the recorded logs cover the older levels."""
+CASES = [
+    pytest.param(level, slice_jobs, marks=[pytest.mark.gate("in-process")] if (level, slice_jobs) in IN_GATE else [])
+    for level in range(LEVEL_FIRST, LEVEL + 1)
+    for slice_jobs in (1, 1_000)
+]
+
 
 @pytest.mark.long
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("slice_jobs", [pytest.param(1, marks=pytest.mark.gate("in-process")), 1_000])
-@pytest.mark.parametrize("level", range(LEVEL_FIRST, LEVEL + 1))
+@pytest.mark.parametrize(("level", "slice_jobs"), CASES)
 def test_the_state_machine_agrees_with_the_model(monkeypatch: pytest.MonkeyPatch, level: int, slice_jobs: int) -> None:
     """For random sequences of entries, in a cluster that starts at `level`."""
     monkeypatch.setattr(sharded, "_PART_KEYS", 2)
