@@ -13,7 +13,7 @@ Options = Mapping[str, Any]
 def queue_of(options: Options) -> str | None:
     """The queue to whose home the nodes send the requests of a command."""
     queue: str | None = options.get("queue") or options.get("dead_letter_source")
-    names = options.get("names") or ()
+    names: tuple[str, ...] = options.get("names", ())
     return names[0] if len(names) == 1 else queue
 
 
