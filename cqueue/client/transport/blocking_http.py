@@ -94,8 +94,21 @@ class Connection:
         """Send the rest of the request, and wait for a part of the response. Returns False after a silent turn."""
         while waits_to := self._transfer():
             if not wait_for_socket(self.socket.fileno(), self._turn_s, waits_to):
-                return self._has_timed_out()
+                return self._read_early_response() or self._has_timed_out()
         return True
+
+    def _read_early_response(self) -> bool:
+        """Read what a server has sent instead of taking the rest of the request. Returns whether there was anything.
+
+        A proxy refuses a large body in this way. The upload would otherwise count as stuck, and get a copy.
+        """
+        if not self._unsent or not is_readable(self.socket.fileno()):
+            return False
+        unsent, self._unsent = self._unsent, b""
+        has_read = self._transfer() is None
+        self._unsent = unsent
+        self.responses.is_reusable = False
+        return has_read
 
     def _transfer(self) -> Direction | None:
         """Send and read without waiting. Returns what to wait for, or None after a part of the response or an error."""
@@ -128,8 +141,9 @@ class Connection:
 
     def _fail(self, why: str, *, is_timeout: bool) -> None:
         if self._unsent:
-            # A server that refuses a large body hangs up or stops reading. Its response may have arrived.
-            self.begin(b"", _ARRIVED_S)
+            # A server that refuses a large body may hang up. Its response may have arrived.
+            self._unsent, self._seen_bytes = b"", 0
+            self._answer_s, self._until_s = _ARRIVED_S, 0.0
             self.set_turn(_ARRIVED_S)
             self.read_all()
         self.responses.end(why, is_timeout=is_timeout)

@@ -58,7 +58,7 @@
 
 - name: A refusal is read although the proxy does not read the request
   nodes: [lossy]
-  settings: {answer_s: 1}
+  settings: {answer_s: 3600}  # A client that reads only after its time limit never gets on.
   steps:
     - {proxy: {bytes_max: 1000, hasty: true}}
     - {enqueue: [$text(8000000), {queue: $queue}], raises: {error: Refused, code: http_413}}
