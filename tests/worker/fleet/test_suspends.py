@@ -17,6 +17,8 @@ from tests.worker.fleet.scenarios import simulate
 DAYS_S = 3 * 86_400
 WAKE_S_MAX = 3
 """A node that wakes late reads a late message, whose time it keeps if it is elected. A wrong clock keeps that lag."""
+ADJUSTING_S = 30
+"""The least time between that election and the job's `run_at`, in which a right clock reduces the lag by `SLEW`."""
 
 
 async def suspend_all(fleet, seconds):
@@ -62,11 +64,13 @@ def test_after_a_suspend_run_at_is_on_time_and_no_lease_has_expired(seed):
         await fleet.add(0, run_at=datetime.fromtimestamp(due_s, UTC).isoformat())
 
         await suspend(fleet, seconds)
+        woken_late_s = max(node.paused_until_s for node in nodes) - fleet.cluster.world.now_s
+        lag_s = max(woken_late_s - ADJUSTING_S / SLEW, 0)
         wrong_ms = fleet.random.choice((0, 0, 3_600_000, -3_600_000))
         fleet.random.choice(nodes).clock.far_ms = wrong_ms
         await fleet.until(lambda: len(fleet.runs) > 5, 50)
         assert sorted(run.job_id for run in fleet.runs) == [1, 2, 3, 4, 5, 6], "a job has run twice"
-        assert abs(wall_s() - due_s) < (WAKE_S_MAX + 50 / SLEW if wrong_ms else 0.5), "run_at is not on time"
+        assert abs(wall_s() - due_s) < (WAKE_S_MAX + 50 / SLEW if wrong_ms else 0.5 + lag_s), "run_at is not on time"
         jobs = fleet.nodes[-1].replica.machine.state.jobs.some([1, 2, 3, 4, 5])
         assert {(job.status, job.attempt) for job in jobs} == {("IN_PROGRESS", 1)}, "a lease has expired"
 
