@@ -221,6 +221,7 @@ class Explanation(Struct, frozen=True):
     refusal: why the jobs that this job adds were refused, with the name of the quota or limit.
     parked: why the job is parked.
     busy_with: with the reason `workers_busy`, the type of jobs that holds at least half of the workers' slots.
+        With `key_in_progress_limit`, another type that fills most of that limit.
     failing_child: of the children and later descendants for which the job waits, the one in the worst trouble.
     reason: `answer` or `step_retry` if a job that is `asleep` certainly waits for that, as in `Job.reason`.
     busy_limit_key, busy_fairness_key: the keys of other jobs of the queue that hold most of the slots that it needs.

@@ -56,6 +56,15 @@ def with_busy_keys(found: Explanation, job: Job, running: list[Job]) -> Explanat
     return replace(found, busy_limit_key=limit_key, busy_fairness_key=fairness_key)
 
 
+def with_type_at_key_limit(found: Explanation, job: Job, running: list[Job]) -> Explanation:
+    """Name another type that has most of the running jobs with the job's limit key."""
+    types = Counter([each.type for each in running if each.limit_key == job.limit_key])
+    for kind, held in types.items():
+        if kind != job.type and 2 * held > types.total():
+            return replace(found, busy_with=kind)
+    return found
+
+
 def holder_of(state: State, workers: Collection[Worker]) -> Holder | None:
     """The type that holds the slots of these workers; None if no type does, or if half of their slots are free."""
     jobs = running_at(state, workers)

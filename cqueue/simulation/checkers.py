@@ -212,6 +212,8 @@ def _with_any_roster(result: Result, body: bytes) -> list[Result]:
     """The responses that a node may give for a result. Whether a job lacks a consumer is not in the log."""
     if isinstance(result, Explanation) and isinstance(shown := decode(body), Explanation):
         result = replace(result, busy_limit_key=shown.busy_limit_key, busy_fairness_key=shown.busy_fairness_key)
+        if "key_in_progress_limit" in result.reasons:
+            result = replace(result, busy_with=shown.busy_with)
     if isinstance(result, Explanation) and result.reasons in (["next"], ["behind"]):
         attended = replace(result, attended_ms=getattr(decode(body), "attended_ms", 0))
         busy = replace(attended, reasons=[*result.reasons, "workers_busy"])

@@ -64,3 +64,13 @@ def test_a_mistake_is_named_and_changes_nothing(q, words, wording):
     assert said.exit_code != 0
     assert said.stderr == wording
     assert not list(q.iter_queues())
+
+
+def test_another_task_that_fills_the_limit_of_a_customer_is_named_with_the_remedy(q, wording):
+    good(at(q, "configure", "hooks", "key_max_in_progress=2"))
+    add(q, "ada", 3, type="hook")
+    add(q, "bob", 2, type="mail")
+    q.dequeue_many(4, queue="hooks")
+    add(q, "ada", 1, type="mail")
+    assert [q.explain(job_id).busy_with for job_id in (3, 6)] == [None, "hook"]
+    assert good(at(q, "explain", 6)).rows[0][2] == wording

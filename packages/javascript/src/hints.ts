@@ -45,7 +45,8 @@ export function whyWaiting(found: ExplanationAnswer, job: Job): string {
   const textOf = (name: string) =>
     name === "parked" ? "the job is parked, because {parked}" : (REASONS[name] ?? name);
   const texts = (specific.length > 0 ? specific : found.reasons).map(textOf);
-  if (found.busy_with && !specific.includes("failing_type"))
+  if (found.busy_with && specific.includes("key_in_progress_limit")) texts.push(textOf("busy_type_of_key"));
+  else if (found.busy_with && !specific.includes("failing_type"))
     texts.push("jobs of the type {busy_with} hold their slots");
   if (found.busy_limit_key) texts.push(textOf("busy_limit_key"));
   else if (found.busy_fairness_key) texts.push(textOf("busy_fairness_key"));

@@ -138,7 +138,8 @@ def play(load, queue=None, **settings):
     tallies = {name: Tally() for name in load.streams}
 
     async def scenario(fleet):
-        await fleet.operate(SetQueue("default", **load.queue, **(queue or {})))
+        for name in load.worker.get("queues", ["default"]):
+            await fleet.operate(SetQueue(name, **load.queue, **(queue or {})))
         for _ in range(load.workers):
             fleet.workers.append(Player(fleet, load, tallies, **load.worker, **settings))
         producers = []

@@ -20,6 +20,7 @@ HANGING = Stream("hook", backlog=300, bad=1)
 SLOW = Stream("hook", 5, 300)
 LONG = Stream("report", 2, 300)
 BURST = Stream("hook", 0.1, 300, keys=FAIR)
+ADA = dict.fromkeys(BOTH, "hanging-0")
 
 LOADS = {
     "tasks: a service hangs": Load(hooks=HANGING, mails=MAILS),
@@ -61,6 +62,15 @@ LOADS = {
         others=Stream("hook", per_s=1, keys=BOTH),
         reports=Stream("report", 0.5, 700, keys=BOTH, customers=2),
         queue={"key_max_in_progress": 4},
+    ),
+    "keys: mails of the hanging customer, one queue": Load(
+        hanging=HANGING._replace(keys=BOTH), mails=MAILS._replace(options=ADA), queue={"key_max_in_progress": 4}
+    ),
+    "keys: mails of the hanging customer, two queues": Load(
+        hanging=HANGING._replace(keys=BOTH),
+        mails=MAILS._replace(options={**ADA, "queue": "mail"}),
+        queue={"key_max_in_progress": 4},
+        worker={"queues": {"default": 1, "mail": 1}},
     ),
     "keys: one hangs beside a burst": Load(hanging=HANGING._replace(keys=FAIR), burst=BURST),
     "keys: one hangs, prefetch 50": Load(hanging=HANGING._replace(keys=FAIR), burst=BURST, worker={"prefetch": 50}),
