@@ -23,7 +23,7 @@ from tests.harness.processes import START_S, Cluster, environment
 from tests.support import eventually
 from tests.web.stream.client import StreamClient
 
-LANGUAGES: Final = {"sh", "json", "mermaid", ""}
+LANGUAGES: Final = {"sh", "json", ""}
 OF_THE_MOMENT: Final = {
     "index",
     "term",
@@ -38,11 +38,6 @@ OF_THE_MOMENT: Final = {
 """Fields whose value differs from run to run."""
 TIME: Final = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z")
 PAGES_OF_ONE_NODE: Final = ["reference/protocol.md", *(page for page in NOUNS if page != "reference/api/cluster.md")]
-
-
-def http_part_of(page: str) -> str:
-    """The text of a page, without the `cqueue` commands that test_limits_and_fairness.py runs."""
-    return PAGES[page].partition("\n## Examples\n")[0] if page == "reference/api/limits.md" else PAGES[page]
 
 
 def blocks_of(text: str) -> list[tuple[str, str]]:
@@ -105,7 +100,7 @@ def run_examples(text: str, directory: Path, places: Mapping[str, str]) -> None:
 @pytest.mark.parametrize("page", PAGES)
 def test_every_example_is_a_command_or_json(page: str) -> None:
     """JSON has to be valid. Plain text may only follow a command, as its output."""
-    blocks = blocks_of(http_part_of(page))
+    blocks = blocks_of(PAGES[page])
     for above, (language, content) in zip([("", ""), *blocks], blocks, strict=False):
         assert language in LANGUAGES
         if language == "json":
@@ -114,11 +109,11 @@ def test_every_example_is_a_command_or_json(page: str) -> None:
 
 
 @pytest.mark.usefixtures("subprocesses")
-@pytest.mark.parametrize("page", PAGES_OF_ONE_NODE)
+@pytest.mark.parametrize("page", [page for page in PAGES_OF_ONE_NODE if blocks_of(PAGES[page])])
 def test_the_examples_print_what_the_page_shows(page: str, tmp_path: Path) -> None:
     """On a single node with an empty queue."""
     with testing.queue() as q:
-        run_examples(http_part_of(page), tmp_path, {"localhost:3000": q.address})
+        run_examples(PAGES[page], tmp_path, {"localhost:3000": q.address})
 
 
 def test_the_example_of_a_stream_is_answered_as_shown() -> None:

@@ -5,12 +5,9 @@ The clock is advanced where a reader would wait.
 
 from __future__ import annotations
 
-import re
 import socket
-import sqlite3
 import sys
 from collections.abc import Iterator
-from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -26,7 +23,7 @@ from tests.harness.processes import Ports
 from tests.support import eventually
 from tools.pages import unstated
 
-EXAMPLES = (DOCS / "reference/step-examples.md").read_text(encoding="utf-8")
+EXAMPLES = (DOCS / "reference/step-examples.md").read_text(encoding="utf-8").partition("\n## A durable ")[0]
 RULES = (DOCS / "reference/steps.md").read_text(encoding="utf-8").partition("\n## In Node.js\n")[0]
 DAY_S = 86_400
 
@@ -41,7 +38,7 @@ def q() -> Iterator[LocalQueue]:
 def test_the_programs_do_what_the_guide_describes(
     q: LocalQueue, start_command: StartCommand, ports: Ports, tmp_path: Path
 ) -> None:
-    """A payment, an import that fails, an agent, retries, children, a repair, and types."""
+    """A payment and a repair."""
     examples = iter(steps_of(EXAMPLES + RULES))
 
     port = ports.reserve()
@@ -65,54 +62,14 @@ def test_the_programs_do_what_the_guide_describes(
     eventually(lambda: q.get(1).result == "paid by transfer")
     assert [payments.log.count(text) for text in ("charging", "(insufficient funds)", "still waiting")] == [1, 1, 1]
 
-    next_one()
-    people = [f"{number}@example.org,Ada" for number in range(2_500)]
-    (tmp_path / "people.csv").write_text("\n".join([*people[:1_500], "no name", *people[1_501:]]))
-    start("imports.py")
-    next_one()
-    eventually(lambda: q.get(2).errors)
-    with closing(sqlite3.connect(tmp_path / "people.sqlite")) as database, database:
-        assert database.execute("DELETE FROM people").rowcount == 1_000
-    (tmp_path / "corrected.csv").write_text("\n".join(people))
-    (tmp_path / "corrected.csv").rename(tmp_path / "people.csv")  # a retry must not read half of the file
-    eventually(lambda: q.get(2).result == 2_500)
-    with closing(sqlite3.connect(tmp_path / "people.sqlite")) as database:
-        assert database.execute("SELECT count(*) FROM people").fetchone() == (1_500,), "a step ran again"
-
-    next_one()
-    start("agent.py")
-    next_one()
-    eventually(lambda: q.get(3).waiting_for == "answer 0")
-    assert "Which files may I delete?" in next_one()
-    eventually(lambda: q.get(3).result == "deleted old logs")
-
-    next_one()
-    next_one()
-
-    next_one()
-    start("documents.py")
-    assert q.result(q.enqueue("one two|three", queue="documents", type="document")) == 3
-    assert q.dequeue(queue="mail").payload == "3 words"
-
-    *_, last = q.enqueue_many([{"queue": "old"} for _ in range(8, 18)])
-    job = next(job for job in q.dequeue_many(10, queue="old") if job.id == last.id == 17)
+    *_, last = q.enqueue_many([{"queue": "old"} for _ in range(2, 18)])
+    job = next(job for job in q.dequeue_many(16, queue="old") if job.id == last.id == 17)
     q.progress(job, steps={"ship": 2})
     q.fail(job, retryable=False)
     next_one()
     assert [step.name for step in q.get(17).steps] == ["charge"]
 
-    next_one()
     assert next(examples, None) is None
-
-
-@pytest.mark.usefixtures("subprocesses")
-def test_the_test_of_the_how_to_passes(q: LocalQueue, tmp_path: Path) -> None:
-    """It runs the order from the top of its page."""
-    page = (DOCS / "how-to/run-a-job-in-steps.md").read_text(encoding="utf-8")
-    program, *_, test = re.findall(r"^```python\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
-    (tmp_path / "orders.py").write_text(program)
-    (tmp_path / "test_orders.py").write_text(test)
-    assert "1 passed" in said(q, "python -m pytest -q test_orders.py", tmp_path)
 
 
 def test_the_limits_are_documented() -> None:

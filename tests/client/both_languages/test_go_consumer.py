@@ -18,7 +18,7 @@ import pytest
 import yaml
 
 from tests.client.both_languages.scenarios import FOLDER, SCENARIOS, Driver, Scenario
-from tests.docs.examples import program_of
+from tests.docs.examples import DOCS
 from tests.harness.fixtures import StartCluster
 from tests.harness.processes import environment
 from tests.support import do_without
@@ -34,7 +34,7 @@ class GoDriver(Driver):
     def __init__(self, folder: Path, token: str, cleanup: ExitStack) -> None:
         if shutil.which("go") is None:
             do_without("no Go (`make tools` installs it)")
-        (folder / "consumer.go").write_text(program_of("work-in-go", "go"))
+        shutil.copy(DOCS / "how-to/consumer.go", folder)
         shutil.copy(FOLDER / "go" / "handlers.go", folder)
         subprocess.run(["go", "build", "-o", "consumer", "consumer.go", "handlers.go"], cwd=folder, check=True)
         self._program, self._token = folder / "consumer", token
