@@ -320,3 +320,16 @@ def test_other_types_return_after_their_closed_key_has_held_them_back_early(queu
 
     assert queue.dequeue_ids(4) == [6]
     assert check(queue.machine) == []
+
+
+def test_a_closed_key_that_is_held_back_early_leaves_the_other_keys_of_its_customer(queue, monkeypatch):
+    monkeypatch.setattr("cqueue.core.structures.fair_queue._CLOSED_ROWS_MAX", 1)
+    queue.set_queue(key_max_in_progress=1)
+    for kind, host in [("fetch", "a"), ("scan", "b"), ("scan", "a"), ("scan", "c")]:
+        queue.enqueue(kind, group_keys=GroupKeys("ada", host))
+    assert [queue.dequeue_ids(1), queue.dequeue_ids(4)] == [[1], [2, 4]]
+
+    queue.conclude(1)
+
+    assert queue.dequeue_ids(4) == [3]
+    assert check(queue.machine) == []
