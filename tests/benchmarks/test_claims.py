@@ -369,4 +369,4 @@ def test_the_docs_say_what_was_measured(name: str) -> None:
     """The newest results of the benchmarks count."""
     claim = CLAIMS[name]()
     whole = re.compile(rf"(?<![\d,.]){re.escape(claim)}")
-    assert any(whole.search(prose(page)) for page in PAGES), f"no page says: {claim}"
+    assert any(claim in text and whole.search(text) for text in map(prose, PAGES)), f"no page says: {claim}"

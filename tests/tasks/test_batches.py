@@ -13,7 +13,8 @@ from cqueue import App, Cancelled, Dead, JobFailed, Retry, context
 from cqueue.testing import LocalQueue
 from tests.worker.running import END_S, eventually, running
 
-pytestmark = pytest.mark.usefixtures("still_clock")
+# Each worker starts a process that keeps its leases, which adds up to too much time for `make test`.
+pytestmark = pytest.mark.usefixtures("still_clock", "subprocesses")
 
 NEVER_S = 3_600
 

@@ -16,7 +16,8 @@ from cqueue.testing import LocalQueue
 from cqueue.worker import outcomes
 from tests.cli.running import at
 
-pytestmark = pytest.mark.usefixtures("still_clock")
+# Each worker starts a process that keeps its leases, which adds up to too much time for `make test`.
+pytestmark = pytest.mark.usefixtures("still_clock", "subprocesses")
 
 HOUR_S = 3_600
 

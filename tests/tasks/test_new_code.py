@@ -20,7 +20,8 @@ from cqueue.worker.bugs import PARKED_S_MAX
 from cqueue.worker.context import made_up_job
 from cqueue.worker.outcomes import Parked
 
-pytestmark = pytest.mark.usefixtures("still_clock")
+# Each worker starts a process that keeps its leases, which adds up to too much time for `make test`.
+pytestmark = pytest.mark.usefixtures("still_clock", "subprocesses")
 
 
 def deploy(q: LocalQueue, function, final=(), **settings) -> None:

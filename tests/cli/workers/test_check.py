@@ -18,7 +18,8 @@ from cqueue.worker.checking import check
 from tests.cli.running import Said, at
 from tests.cli.workers.checked_code import app_of, done, give_up, step
 
-pytestmark = pytest.mark.usefixtures("still_clock")
+# Each worker starts a process that keeps its leases, which adds up to too much time for `make test`.
+pytestmark = pytest.mark.usefixtures("still_clock", "subprocesses")
 
 
 def released(cents: int) -> None:

@@ -151,6 +151,7 @@ def test_every_route_is_in_the_table(secured: SecuredApp) -> None:
     assert set(rows()) == set(specs_of(secured.app))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("who", ["nobody", *ROLES])
 @pytest.mark.parametrize("route", rows())
 def test_each_route_accepts_exactly_its_roles(secured: SecuredApp, route: str, who: str) -> None:
