@@ -23,7 +23,7 @@ from cqueue.core.state.deduplication import Sessions
 from cqueue.core.state.outages import Grace
 from cqueue.core.state.relations import UniqueKeys
 from cqueue.core.structures.ready_queue import ReadyJobs
-from cqueue.core.types.jobs import DEAD, Job
+from cqueue.core.types.jobs import DEAD, Details, Job
 from cqueue.core.types.rules import Rules
 from cqueue.raft import compaction, log_replication, member_changes, node, snapshots, sqlite_journal
 from cqueue.raft.clock import LeaderClock
@@ -370,7 +370,7 @@ _REPLACEMENTS: Final[dict[str, tuple[Any, str, Any]]] = {
 """For each fix, the patch that switches it off: (class or module, attribute name, faulty replacement)."""
 FIXES: Final = tuple(_REPLACEMENTS)
 _OLD_RULES: Final[dict[str, tuple[Any, str, Any]]] = {
-    "age-since-ready": (Job, "ready_ms", property(lambda job: job.created_ms)),
+    "age-since-ready": (Details, "ready_ms", _constant(0)),
     "ageing-since-ready": (transitions, "_set_late", _always(None)),
     "backoff-despite-debounce": (update, "is_backing_off", lambda job: job.attempt),
     "duplicates-are-not-owned": (Rules, "schedule_skips_duplicates", False),
