@@ -90,7 +90,8 @@ class Logged(Frame):
     is_fatal: bool = False
 
 
-_encode: Final = msgspec.json.Encoder().encode
+# The token is a `Secret`, and msgspec encodes no subclass of `str` by itself. Other unknown types still raise.
+_encode: Final = msgspec.json.Encoder(enc_hook=str.__str__).encode
 from_worker: Final = msgspec.json.Decoder(Start | Want | Begun | Ended | Retried).decode
 from_holder: Final = msgspec.json.Decoder(Leased | Logged).decode
 

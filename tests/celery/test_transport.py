@@ -337,6 +337,7 @@ def test_a_running_task_outlasts_an_outage(node: Node, client: Client, open_shop
     assert "Connection to broker lost" not in worker.log
 
 
+@pytest.mark.gate("nodes")
 def test_a_token_for_some_queues_is_enough_and_never_shown(
     start_node: StartNode, open_shop: OpenShop, tmp_path: Path
 ) -> None:
