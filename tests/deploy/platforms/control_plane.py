@@ -61,7 +61,9 @@ class ControlPlane(ExitStack):
         self._start_api_server()
         shared = "--kubeconfig kubeconfig --secure-port 0 --leader-elect=false"
         self._spawn("kube-scheduler", shared)
-        self._spawn("kube-controller-manager", f"{shared} --node-monitor-grace-period 1h --flex-volume-plugin-dir flex")
+        # The control plane has real time. It must not evict the pods of a guest that boots slowly on a busy machine.
+        patient = "--node-monitor-grace-period 1h --controllers *,-taint-eviction-controller"
+        self._spawn("kube-controller-manager", f"{shared} {patient} --flex-volume-plugin-dir flex")
 
         self._guest.write("/root/kubeconfig", self._kubeconfig(TEST_ADDRESS))
         self._guest.run(f"KUBELET_PORT={self._kubelet_port}\n" + Path(__file__).with_name("kubelet.sh").read_text())
