@@ -30,12 +30,14 @@ QUICK_PYTEST = $(PYTEST) -q --tier quick --disable-plugin-autoload \
 # These files have only tests of other tiers, and their libraries take seconds to import.
 OTHER_TIERS = $(addprefix --ignore=,$(shell grep -rlE --include='test_*.py' \
 	'^pytestmark = .*mark\.(browser|celery|docker|frameworks|javascript|long|lowest|package|probe|relay|root|sqs)\b' tests))
-QUICK_PARTS := $(addprefix quick-,tasks workers core raft others)
+NAMED_PARTS := tasks workers core raft web
+QUICK_PARTS := $(addprefix quick-,$(NAMED_PARTS) others)
 TESTS_OF_tasks := $(addprefix tests/,cli tasks)
 TESTS_OF_workers := tests/worker
 TESTS_OF_core := tests/core
 TESTS_OF_raft := $(addprefix tests/,raft replica simulation)
-TESTS_OF_others := $(addprefix --ignore=,$(TESTS_OF_tasks) $(TESTS_OF_workers) $(TESTS_OF_core) $(TESTS_OF_raft)) tests
+TESTS_OF_web := tests/web
+TESTS_OF_others := $(addprefix --ignore=,$(foreach part,$(NAMED_PARTS),$(TESTS_OF_$(part)))) tests
 # $(call files_with,WORDS): each process of pytest would take seconds to collect the tests of all other files.
 files_with = $(shell grep -rlwE --include='test_*.py' '(mark\.|from )($(1))' tests | sort)
 # $(call types_on,SYSTEM) finds the names of the standard library that a system lacks. It reads only the modules that
