@@ -11,7 +11,7 @@ from typing import Annotated, Final, get_args
 from msgspec import Struct
 from msgspec.structs import fields
 
-from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V1_0, V1_1, V1_3, V1_4
+from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V1_0, V1_1, V1_3, V1_4, V1_5
 
 
 class Rules(Struct, frozen=True):
@@ -297,6 +297,13 @@ class Rules(Struct, frozen=True):
     """Before, most errors of a burst joined the newest group, some HTTP statuses shared a group, and URLs split one."""
     first_sleeps_keep_place: Annotated[bool, V1_4]
     """Before, a job joined the end of the line after its second sleep."""
+
+    sleepers_hold_back_no_type: Annotated[bool, V1_5]
+    """Before, a job that waited for the margin held back its type, even while all families in the margin slept."""
+    results_spare_few_failures: Annotated[bool, V1_5]
+    """Before, results displaced expired and cancelled jobs unreported, however little memory those jobs took."""
+    first_lost_lease_is_free: Annotated[bool, V1_5]
+    """Before, `fairness_by=time` charged a key for the whole duration of each lost lease."""
 
 
 SINCE: Final[dict[str, int]] = {rule.name: get_args(rule.type)[1] for rule in fields(Rules) if rule.name != "level"}

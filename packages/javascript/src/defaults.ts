@@ -24,6 +24,7 @@ export const DEFAULT_VALUES = {
   "1.1": V1_0,
   "1.3": V1_0,
   "1.4": { ...V1_0, sharesSlots: true, passesLimitKey: true },
+  "1.5": { ...V1_0, sharesSlots: true, passesLimitKey: true },
 };
 
 /** The attempts of a job in a queue that sets none. Source: docs/reference/api/queues.md#settings. */
