@@ -270,6 +270,8 @@ def store_answer(state: State, job: Job, answer: AnswerStep) -> bool | Refusal:
     else:
         names = ended[0].names if ended and state.rules.answers_stay_with_waits else ()
         step = Step(answer.value, state.now_ms, kind="answer" if state.rules.timeout_is_no_answer else "", wait=names)
+        replaces_error = name in steps  # An operator has entered the result of a failed step by hand.
+        step = replace(step, is_new=state.rules.answers_follow_stored_steps and not replaces_error)
         change_steps(state, job, with_step(steps, name, step), waits)
     return bool(ended) or name in steps
 

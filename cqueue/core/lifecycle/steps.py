@@ -73,6 +73,17 @@ def with_step(steps: StoredSteps, name: str, step: Step) -> dict[str, Step]:
     return others | {name: step}
 
 
+def deliver_new_outcomes(details: Details, steps: StoredSteps) -> None:
+    """As a lease begins, move the new answers and timeouts behind the job's other `steps`, and keep their order.
+
+    The last consumer has stored its steps without knowing of these outcomes. A replay follows the stored order, so it
+    would otherwise see a cancellation before the step that has shipped the order.
+    """
+    new = {name: replace(step, is_new=False) for name, step in steps.items() if step.is_new}
+    if new:
+        details.steps = {name: step for name, step in steps.items() if not step.is_new} | new
+
+
 def set_steps(details: Details, steps: StoredSteps, waits: tuple[Wait, ...]) -> None:
     """Replace the steps and waits of a job. The caller counts the memory."""
     details.steps, details.waits = dict(steps) or None, waits
@@ -95,6 +106,7 @@ def end_waits(state: State, job: Job) -> None:
     """
     steps, left = steps_of(job), []
     timeout = Step(NULL, state.now_ms, kind="timeout" if state.rules.timeout_is_no_answer else "")
+    timeout = replace(timeout, is_new=state.rules.answers_follow_stored_steps)
     for wait in waits_of(job):
         if wait.ends_ms > state.now_ms or state.paused_ms:
             left.append(wait)

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from cqueue.core.lifecycle import expiry, finished_lists, job_output, queue_limits, retention, returns, shared_time
 from cqueue.core.lifecycle.cleanups import new_cleanup
 from cqueue.core.lifecycle.job_changes import JobChange, own_of, renew
-from cqueue.core.lifecycle.steps import end_waits
+from cqueue.core.lifecycle.steps import deliver_new_outcomes, end_waits
 from cqueue.core.memory.job_memory import (
     BEYOND_SIZE_BYTES,
     RESERVED_FOR_NEW_BYTES,
@@ -303,6 +303,8 @@ def _remove_ready_times(queue: Queue, jobs: list[Job]) -> None:
 
 
 def _begin_lease(state: State, queue: Queue, job: Job, details: Details) -> None:
+    if details.steps:
+        deliver_new_outcomes(details, details.steps)
     if queue.gates.begun:
         state.count_begun(queue, job, -1)
     if details.has_step_errors or details.parking is not None or details.lost_leases:

@@ -268,6 +268,7 @@ class Step(Struct, array_like=True, frozen=True, gc=False):
 
     former: the first value of an answer that an operator has replaced. Its sender may still repeat that value.
     retries: how many failed tries of the step have led to a retry.
+    is_new: whether the step is an answer or a timeout that has arrived since the job's last lease began.
     """
 
     value: bytes
@@ -280,6 +281,7 @@ class Step(Struct, array_like=True, frozen=True, gc=False):
     is_read: bool = False
     former: bytes = b""
     retries: int = 0
+    is_new: bool = False
 
     @property
     def wait_chars(self) -> int:

@@ -304,6 +304,8 @@ class Rules(Struct, frozen=True):
     """Before, results displaced expired and cancelled jobs unreported, however little memory those jobs took."""
     first_lost_lease_is_free: Annotated[bool, V1_5]
     """Before, `fairness_by=time` charged a key for the whole duration of each lost lease."""
+    answers_follow_stored_steps: Annotated[bool, V1_5]
+    """Before, an answer stayed ahead of the steps that a consumer had stored without knowing of that answer."""
 
 
 SINCE: Final[dict[str, int]] = {rule.name: get_args(rule.type)[1] for rule in fields(Rules) if rule.name != "level"}

@@ -10,7 +10,7 @@ from cqueue.core.structures.waiting_lines import LimitId, Selector
 from cqueue.core.types import constants
 from cqueue.core.types.feature_level import V0_6, V0_8, V1_4
 from cqueue.core.types.operations import Dequeue, Reach
-from cqueue.simulation.model import given_up, margin, output, own_values, rate_limits, retries, turns
+from cqueue.simulation.model import given_up, margin, output, own_values, rate_limits, retries, steps, turns
 from cqueue.simulation.model import state as fairness
 from cqueue.simulation.model.jobs import (
     Record,
@@ -255,6 +255,7 @@ def lease(state: State, job: Record, operation: Dequeue) -> None:
     fairness.serve(queue, fairness_key(job), has_more=fairness_key(job) in ready_keys)
     state.change_status(job, "hand_out", "IN_PROGRESS")
     output.begin_lease(job)
+    steps.begin_lease(job)
     rate_limits.pay(state, job, 1, job["cost"])
     state.release_key(job)
 

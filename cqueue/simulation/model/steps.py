@@ -9,7 +9,7 @@ from collections.abc import Container
 from msgspec.structs import replace
 
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_6, V0_7, V0_8, V0_9, V1_4
+from cqueue.core.types.feature_level import V0_6, V0_7, V0_8, V0_9, V1_4, V1_5
 from cqueue.core.types.jobs import Step, Wait
 from cqueue.core.types.operations import Update
 from cqueue.simulation.model.jobs import Record
@@ -77,8 +77,16 @@ def time_out(job: Record, now_ms: int, rules: int) -> None:
         known = step_of(job, name)
         if known is None or known.kind not in {"retry", "children"}:
             owner = () if rules < V0_9 else names if name == names[0] else (names[0],)
-            put(job, outcomes(job, name)[1], Step(b"null", now_ms, 0, "timeout" if rules >= V0_6 else "", owner))
+            timeout = Step(b"null", now_ms, 0, "timeout" if rules >= V0_6 else "", owner, is_new=rules >= V1_5)
+            put(job, outcomes(job, name)[1], timeout)
     job.update(waits=tuple(wait for wait in waits if wait.ends_ms > now_ms), waits_for="")
+
+
+def begin_lease(job: Record) -> None:
+    """Make the answers and timeouts that no consumer has had yet the newest steps."""
+    for name, step in job["steps"]:
+        if step.is_new:
+            put(job, name, replace(step, is_new=False))
 
 
 def move_wait(job: Record, name: str | None, ends_ms: int) -> int:
