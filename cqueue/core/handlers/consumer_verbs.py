@@ -145,7 +145,7 @@ def run_out(state: State, job: Job) -> None:
 def _expire_lease(state: State, job: Job) -> None:
     """Handle an expired lease: cancel the job if requested, else requeue it, or let it die if no attempts are left."""
     if state.queues[job.queue].settings.fairness_by == "time":
-        shared_time.charge(state, job, None)
+        shared_time.charge_lost_lease(state, job)
     tries.fail_attempt(state, job, None)
     if job.cancel_requested:
         transitions.finish(state, job, "cancel")

@@ -23,10 +23,11 @@ from cqueue.core.memory.job_memory import (
     options_needed,
     reserved_for,
 )
+from cqueue.core.state import early_deletions
 from cqueue.core.state.state import State
 from cqueue.core.structures.grouping import grouped
 from cqueue.core.types import constants
-from cqueue.core.types.jobs import QUEUED, Job
+from cqueue.core.types.jobs import EXPIRED, QUEUED, Job
 from cqueue.core.types.operations import NewJob
 from cqueue.core.types.results import Refusal
 
@@ -248,12 +249,17 @@ def trim_results(state: State) -> None:
 
 
 def _free_share_of_successes(state: State) -> None:
-    """Delete cancelled and expired jobs until results have their share, or each result would push out the last one."""
+    """Delete cancelled and expired jobs until results have their share, or each result would push out the last one.
+
+    Those jobs keep an equal share. If they take less, it is a backlog that leaves the results no room.
+    """
     finished_bytes = state.usage.finished_bytes
-    others_max = state.max_bytes - state.max_bytes // constants.SUCCESSES_SHARE
+    share_bytes = state.max_bytes // constants.SUCCESSES_SHARE
 
     def is_over() -> bool:
-        return state.taken_bytes - finished_bytes[SUCCESSES] > others_max
+        if state.rules.results_spare_few_failures and finished_bytes[STOPPED] <= share_bytes:
+            return False
+        return state.taken_bytes - finished_bytes[SUCCESSES] > state.max_bytes - share_bytes
 
     if finished_bytes[SUCCESSES] and finished_bytes[STOPPED] and state.rules.successes_keep_share and is_over():
         _delete(state, state.queues, STOPPED + 1, is_over, first_line=STOPPED)
@@ -281,13 +287,21 @@ def _delete(
         for job in jobs:
             if not is_over():
                 break
-            state.note_early_deletion([job], "memory")
+            _note_deletion(state, job, is_for_results=first_line == STOPPED)
             delete_job(state, job)
             deleted += 1
         # Parents that are no longer spared have joined the lists of their queues.
         for changed in {name, *(parent.queue for parent in parents if parent)}:
             for place in _places(state, changed, lines) if changed in queues else ():
                 insort(fullest, place)
+
+
+def _note_deletion(state: State, job: Job, *, is_for_results: bool) -> None:
+    """Record an eviction for the status. That a new job evicts a cancelled job is no problem."""
+    if state.rules.results_spare_few_failures and (is_for_results or job.status == EXPIRED):
+        early_deletions.note(state.early_deletions, job.queue, "memory", state.now_ms, is_dead=False)
+    else:
+        state.note_early_deletion([job], "memory")
 
 
 def _sorted_places(state: State, queues: Collection[str], lines: int) -> list[tuple[int, int, str]]:

@@ -10,7 +10,8 @@ for ever. As at a quota (`lifecycle.families`), the oldest family therefore has 
   because a failed job cannot be deleted before its clean-up has ended.
 
 A job that gets no loan waits, and holds back the jobs of its type that have not begun (`structures.gates`). That is
-rare, because in a crowded cluster, new jobs take the place of their parent in the line.
+rare, because in a crowded cluster, new jobs take the place of their parent in the line. While all families in
+the margin sleep, only the jobs that have not begun can free any room, so a type is held back only by very many waiters.
 
 A slow customer soon has the oldest family. So further parents with that family's fairness key are *followers*: they
 start to borrow only within the first quarter, and hold their type back only if very many of them wait.
@@ -18,7 +19,8 @@ start to borrow only within the first quarter, and hold their type back only if 
 
 from __future__ import annotations
 
-from itertools import chain, islice, takewhile
+from collections.abc import Iterable, Iterator
+from itertools import islice, takewhile
 from typing import Final, NamedTuple
 
 from cqueue.core.lifecycle import transitions
@@ -139,9 +141,15 @@ def _may_overtake(state: State, family_id: int, added: Size) -> bool:
         return False
     families = state.margin.families
     holder_ids = (each for older in takewhile(family_id.__ne__, families) for each in families[older].holder_ids)
-    ids = chain.from_iterable(chain([each], state.children.unfinished_descendants(each)) for each in holder_ids)
+    ids = _with_descendants(state, holder_ids)
     are_resting = all(_rests(state, state.jobs[job_id]) for job_id in islice(ids, constants.OLDER_FAMILIES_MAX))
     return are_resting and next(ids, None) is None
+
+
+def _with_descendants(state: State, job_ids: Iterable[int]) -> Iterator[int]:
+    for job_id in job_ids:
+        yield job_id
+        yield from state.children.unfinished_descendants(job_id)
 
 
 def _rests(state: State, job: Job) -> bool:
@@ -196,11 +204,30 @@ def refuse(state: State, job: Job, item: Spawning, growth: Size) -> Refusal | No
         rank = state.margin.families[family_id].rank
     elif _is_follower(state, job, item):
         rank, weight = FOLLOWER_RANK, 1
+    if weight > 1 and state.rules.sleepers_hold_back_no_type and _all_families_sleep(state, job):
+        weight = 1
     job.with_details()  # so that its end takes no path for plain jobs
     state.add_waiter(job, Waiter(job.type, job.lease_token, growth, rank, weight))
     _return_to_own_place(state, job)
     limit = f"--max-jobs of {state.max_jobs}" if growth.jobs > free.jobs else f"--max-bytes of {state.max_bytes}"
     return Refusal("queue_full", f"the cluster has reached its {limit}, and the margin for work that has begun {why}")
+
+
+def _all_families_sleep(state: State, refused: Job) -> bool:
+    """Whether no job in the margin is ready or runs, except to ask for room.
+
+    Only the oldest loans are examined, each as a whole, because its jobs have no order. Too large a one is awake.
+    """
+    most, examined = constants.OLDER_FAMILIES_MAX, 0
+    for holder_id in (each for family in state.margin.families.values() for each in sorted(family.holder_ids)):
+        ids = list(islice(_with_descendants(state, [holder_id]), most + 1))
+        others = (state.jobs[each] for each in ids if each != refused.id and each not in state.margin.waiters)
+        if len(ids) > most or not all(_rests(state, job) for job in others):
+            return False
+        examined += len(ids)
+        if examined >= most:
+            break
+    return True
 
 
 def was_refused(state: State, job: Job) -> bool:

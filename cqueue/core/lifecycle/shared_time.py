@@ -27,6 +27,16 @@ def charge(state: State, job: Job, reported_ms: int | None) -> None:
         keys.charge(job.fairness_key, run_ms_of(job, state.now_ms, reported_ms))
 
 
+def charge_lost_lease(state: State, job: Job) -> None:
+    """Charge a lease that expires, unless it is the job's first in a row.
+
+    The lease of a killed worker takes no slot. Only a job that loses its lease again is probably the cause.
+    """
+    is_first = job.details is None or not job.details.lost_leases
+    if not (is_first and state.rules.first_lost_lease_is_free):
+        charge(state, job, None)
+
+
 def _is_bound_by_rate(state: State, queue: Queue, job: Job) -> bool:
     """Whether a consumer waits in vain while a rate holds back such jobs. The workers then have time to spare."""
     if not queue.turned_away:

@@ -16,7 +16,7 @@ from cqueue.core.lifecycle.margin import (
 from cqueue.core.memory.job_memory import BASE_BYTES, CHILD_BYTES, RESERVED_FOR_NEW_BYTES
 from cqueue.core.state.margin import Size
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V1_4
+from cqueue.core.types.feature_level import V1_4, V1_5
 from cqueue.core.types.operations import Spawning
 from cqueue.simulation.model.jobs import UNFINISHED, Record, cleanup_of, fairness_key, needed_bytes
 from cqueue.simulation.model.state import State, place
@@ -72,7 +72,20 @@ def become_waiter(state: State, job: Record, item: Spawning, growth: Size) -> No
     without_loan = FOLLOWER_RANK if is_follower(state, job, item) else NEWCOMER_RANK
     rank = OVERSIZED_RANK if is_oversized else rank_of(own, without_loan)
     job["waiter"] = {"type": job["type"], "token": job["lease_token"], "growth": growth, "rank": rank}
+    job["waiter"]["guards"] = rank < FOLLOWER_RANK and (state.rules < V1_5 or has_working_family(state))
     come_forward(job)
+
+
+def has_working_family(state: State) -> bool:
+    """Whether a job in the margin is ready or runs, and does not wait for room. Only the oldest loans count."""
+    members: list[Record] = []
+    for holder in sorted(holders(state), key=lambda job: (job["loan"]["rank"], job["id"])):
+        if len(members) >= constants.OLDER_FAMILIES_MAX:
+            break
+        if len(descendants(state, holder)) >= constants.OLDER_FAMILIES_MAX:
+            return True
+        members += [holder, *descendants(state, holder)]
+    return any(each["status"] in {"QUEUED", "IN_PROGRESS"} and not each["waiter"] for each in members)
 
 
 def lend(state: State, job: Record, item: Spawning, loan: Size | None, ids: list[int]) -> None:
@@ -189,11 +202,11 @@ def wake_waiters(state: State) -> None:
 
 
 def guarded_types(state: State, queue: str) -> set[str]:
-    """The types of a queue with a job that waits for room, or with many followers or oversized families."""
+    """The types of a queue with a waiter that guards its type alone, or with many other waiters."""
     waiters = [job["waiter"] for job in state.jobs if job["waiter"] and job["queue"] == queue]
     kinds = [each["type"] for each in waiters]
     many = {kind for kind in kinds if kinds.count(kind) >= constants.OVERSIZED_WAITERS_MAX}
-    return many | {each["type"] for each in waiters if each["rank"] < FOLLOWER_RANK}
+    return many | {each["type"] for each in waiters if each["guards"]}
 
 
 def guards(state: State, queue: str, types: tuple[str, ...] | None) -> bool:

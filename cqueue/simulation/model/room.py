@@ -11,7 +11,7 @@ from cqueue.core.lifecycle.finished_lists import STOPPED
 from cqueue.core.memory.accounts import LINES
 from cqueue.core.memory.job_memory import CHILD_BYTES, RESERVED_FOR_NEW_BYTES
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_3, V0_7, V0_8, V1_4
+from cqueue.core.types.feature_level import V0_3, V0_7, V0_8, V1_4, V1_5
 from cqueue.core.types.operations import DropQuota, NewJob, Reach, SetQuota
 from cqueue.simulation.model.jobs import UNFINISHED, Record, is_within, needed_bytes, own_bytes, reserved_for_new
 from cqueue.simulation.model.state import State
@@ -158,8 +158,14 @@ def free_share_of_successes(state: State) -> None:
     """From level 13 on, in a cluster that is 99 % full and has results, stopped jobs leave a tenth to these results."""
     results = partial(state.deletable_bytes, only_concluded=True)
     most = state.bytes_max - state.bytes_max // constants.SUCCESSES_SHARE
+
+    def is_over() -> bool:
+        stopped = [job for (rank, _), jobs in state.lists_for_room().items() if rank == STOPPED for job in jobs]
+        are_spared = state.rules >= V1_5 and sum(map(own_bytes, stopped)) <= state.bytes_max - most
+        return not are_spared and state.taken_bytes() - results() > most
+
     if state.rules >= V1_4 and 100 * state.taken_bytes() > 99 * state.bytes_max and results():
-        delete_ranks(state, "*", lambda: state.taken_bytes() - results() > most, [STOPPED])
+        delete_ranks(state, "*", is_over, [STOPPED])
 
 
 def delete(state: State, pattern: str, is_over: Callable[[], bool], *, only_concluded: bool) -> None:

@@ -13,7 +13,7 @@ from cqueue.core.memory.accounts import CHANGE_BYTES
 from cqueue.core.memory.job_memory import ORDER_KEY_BYTES, TIME_BYTES, UNIQUE_KEY_BYTES
 from cqueue.core.structures.waiting_lines import LimitId, Selector
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V1_1, V1_3, V1_4
+from cqueue.core.types.feature_level import LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V1_1, V1_3, V1_4, V1_5
 from cqueue.core.types.settings import QueueSettings
 from cqueue.core.types.tag_hashes import TagHashes
 from cqueue.simulation.model import children, cleanups, jobs, output, own_values, steps
@@ -415,7 +415,8 @@ class State:
 
         A lease of n ms has ended exactly n ms after its start, not one millisecond later.
         """
-        self.charge_run(job, None)
+        if job["lost_leases"] or self.rules < V1_5:
+            self.charge_run(job, None)
         if job["cancel_requested_ms"]:
             self.finish(job, "cancel", "CANCELLED")
         elif jobs.counted_attempts(job) >= own_values.value(self, job, "max_attempts"):

@@ -4,13 +4,14 @@ import pytest
 
 from cqueue.core.lifecycle.margin import NO_ROOM
 from cqueue.core.types import operations as ops
-from cqueue.core.types.feature_level import V1_3
+from cqueue.core.types.feature_level import V1_3, V1_4, V1_5
 from cqueue.core.types.jobs import GroupKeys, Options, Unique
-from cqueue.core.types.queries import CountLeft
+from cqueue.core.types.queries import CountLeft, Diagnose
 from tests.core.driver import given_a_dead_job, is_sound
 from tests.core.families import DAY_MS, kill, take
 
 MANY = 10**9
+TOMORROW = Options(delay_ms=DAY_MS)
 
 
 @pytest.fixture
@@ -101,6 +102,45 @@ def test_a_waiter_holds_back_its_type_until_it_gets_its_room(full, wish):
     full.conclude(1)
     assert spawn(full, 8, queue="others")
     assert full.dequeue_ids(2, **wish) == [3, 4]
+
+
+@pytest.mark.parametrize(("level", "delivered"), [(V1_5, [4]), (V1_4, [])])
+def test_a_waiter_holds_nothing_back_while_all_families_in_the_margin_sleep(queue, level, delivered):
+    queue.level = level
+    queue.perform(ops.SetBounds(64, MANY))
+    queue.enqueue(*["order"] * 64)
+    assert [spawn(queue, 8, options=TOMORROW) for _ in range(3)] == [True, True, False]
+    queue.restart()
+    assert queue.dequeue_ids() == delivered
+
+
+def test_many_waiters_hold_back_their_type_although_all_families_sleep(full, limit):
+    limit(OVERSIZED_WAITERS_MAX=3)
+    assert [spawn(full, 8, options=TOMORROW) for _ in range(5)] == [True, True, False, False, False]
+    assert full.dequeue_ids() == []
+
+
+@pytest.mark.parametrize(("examined", "delivered"), [(9, [4]), (8, [])])
+def test_any_number_of_families_can_sleep_but_a_huge_family_counts_as_awake(full, limit, examined, delivered):
+    assert [spawn(full, 8, options=TOMORROW) for _ in range(2)] == [True, True]
+    limit(OLDER_FAMILIES_MAX=examined)
+    assert not spawn(full, 8)
+    assert full.dequeue_ids() == delivered
+
+
+def test_a_family_that_waits_for_the_room_of_sleeping_families_holds_nothing_back(full):
+    assert [spawn(full, count, options=TOMORROW) for count in (8, 6)] == [True, True]
+    assert spawn(full, 1, kind="order")
+    assert [spawn(full, 4), spawn(full, 4)] == [False, False]
+    assert full.dequeue_ids() == [5]
+
+
+def test_a_waiter_opens_its_gate_at_its_next_try_after_the_families_have_gone_to_sleep(full):
+    assert [spawn(full, 1), spawn(full, 4, options=TOMORROW), spawn(full, 8)] == [True, True, False]
+    full.release(*take(full, "page"), DAY_MS)
+    full.pass_time(5_000)
+    assert not spawn(full, 8)
+    assert full.dequeue_ids() == [4]
 
 
 @pytest.mark.parametrize("change", [ops.Cancel([2]), ops.Purge([2]), ops.Update([2], ops.Changes(delay_ms=9))])
@@ -228,6 +268,37 @@ def test_cancelled_jobs_that_fill_the_memory_leave_a_share_to_results(shop):
         shop.perform(ops.Conclude([ops.Conclusion(*take(shop, "mail"), b"1" * 4_000)]))
     shop.pass_time(1)
     assert [shop.status(each) for each in (dead, flood[3], *mails)] == ["DEAD", "CANCELLED", "CONCLUDED", "CONCLUDED"]
+    assert list(reported_deletions(shop)) == ["default"]
+
+
+def reported_deletions(queue):
+    findings = queue.machine.query(Diagnose(None)).findings
+    return {each.subject: each.detail for each in findings if each.code == "dead_deleted"}
+
+
+def given_expired_payouts_beside_a_backlog(queue):
+    queue.enqueue("payout", "payout", queue="payouts", payload=b"1" * 2_000, expires_in_ms=1)
+    queue.enqueue("mail")
+    conclude_all(queue, "mail")
+    queue.enqueue(*["import"] * 20, payload=b"1" * 5_000)
+    queue.pass_time(1)
+    queue.perform(ops.SetBounds(MANY, queue.machine.state.taken_bytes))
+    queue.pass_time(1)
+
+
+@pytest.mark.parametrize(("level", "kept"), [(V1_5, 2), (V1_4, 0)])
+def test_results_do_not_displace_a_few_expired_jobs_because_of_a_backlog(queue, level, kept):
+    queue.level = level
+    given_expired_payouts_beside_a_backlog(queue)
+    assert [job.status for job in queue.machine.state.jobs].count("EXPIRED") == kept
+    assert reported_deletions(queue) == {}
+
+
+def test_the_status_reports_the_expired_jobs_that_a_producer_has_evicted(shop, wording):
+    given_expired_payouts_beside_a_backlog(shop)
+    shop.enqueue("import", payload=b"1" * 4_000)
+    shop.restart()
+    assert reported_deletions(shop) == wording
 
 
 def test_a_waiter_is_not_woken_for_room_that_its_waking_would_use_up(shop):

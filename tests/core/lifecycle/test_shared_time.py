@@ -7,6 +7,7 @@ from collections import Counter
 import pytest
 
 from cqueue.core.types import operations as ops
+from cqueue.core.types.feature_level import V1_4, V1_5
 from cqueue.core.types.jobs import GroupKeys
 from cqueue.core.types.settings import LimitSettings
 
@@ -86,16 +87,28 @@ def given_a_long_lease(shop):
         (ops.Conclude([ops.Conclusion(1, used=1)]), "bbbb"),
         (ops.Fail([ops.FailedAttempt(1)]), "bbbb"),
         (ops.Release([ops.Held(1)]), "bbbb"),
-        (ops.EndLease([ops.EarlyEnd(1)]), "bbbb"),
         (ops.Conclude([ops.Conclusion(1, run_ms=3)]), "baba"),
         (ops.Release([ops.Held(1, is_unbegun=True)]), "baba"),
     ],
 )
-def test_a_run_counts_however_it_ends_but_the_wait_of_a_prefetched_job_does_not(shop, report, expected):
+def test_a_run_counts_however_it_is_reported_but_the_wait_of_a_prefetched_job_does_not(shop, report, expected):
     given_a_long_lease(shop)
     shop.perform(report)
     shop.restart()
     assert next_keys(shop, 4) == expected
+
+
+@pytest.mark.parametrize(("level", "losses", "turns"), [(V1_5, 1, 2), (V1_5, 2, 0), (V1_4, 1, 0)])
+def test_a_lost_lease_counts_only_if_the_job_has_lost_its_previous_lease_too(queue, level, losses, turns):
+    queue.level = level
+    queue.set_queue(fairness_by="time")
+    queue.enqueue("export", group_keys=GroupKeys("a"))
+    add(queue, "a", 5)
+    add(queue, "b", 5)
+    for _ in range(losses):
+        assert queue.dequeue_ids(types=("export",), lease_ms=1_000) == [1]
+        queue.pass_time(1_000)
+    assert next_keys(queue, 4).count("a") == turns
 
 
 def test_a_debt_is_bounded(shop, limit):
