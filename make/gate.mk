@@ -8,14 +8,14 @@ gate-in-process: $(DEV) ## the first phase of .ci/run, after `make test`: types,
 simulations: $(DEV) ## a step of `make gate-in-process`: the slow and long tests of that phase
 	exec $(PYTEST) -q -n 2 --dist worksteal --phase in-process --tier slow --tier long $(call files_with,slow|hypothesis|long)
 
-gate-programs: $(DEV) postgresql pgbouncer ## install the programs that the gate needs
+gate-programs: $(DEV) postgresql pgbouncer redis ## install the programs that the gate needs
 	tests/web/ui/chromium.sh
 	$(WITH_ENGINE) true
 
 gate-environments: $(SDKS)/celery-$(lastword $(CELERY_VERSIONS))/.client
-gate-environments: $(DEV) javascript-build $(patsubst %,$(SDKS)/%/.ready,django sqs sqs-query node_modules) ## install the libraries that the gate needs
+gate-environments: $(DEV) javascript-build $(patsubst %,$(SDKS)/%/.ready,django examples libraries sqs sqs-query node_modules) ## install the libraries that the gate needs
 
-gate-nodes: gate-environments postgresql pgbouncer ## the second phase of .ci/run: tests with single nodes
+gate-nodes: gate-environments postgresql pgbouncer redis ## the second phase of .ci/run: tests with single nodes
 	$(PYTEST) -q -n 4 --dist worksteal --phase nodes tests
 
 gate-clusters: $(DEV) ## the third phase of .ci/run: tests with clusters

@@ -18,9 +18,11 @@ from tests.harness.journals import stored_by
 from tests.harness.processes import START_S, Node
 from tests.support import eventually
 
-pytestmark = pytest.mark.celery
+pytestmark = [pytest.mark.celery, pytest.mark.gate("nodes")]
 
 RESULTS: Final = "celery-results.transient"
+OLDEST_AND_NEWEST: Final = (pytest.param(VERSIONS[0], marks=pytest.mark.release), VERSIONS[-1])
+"""The gate installs only the newest version of Celery."""
 
 
 @pytest.fixture
@@ -29,7 +31,6 @@ def shop(node: Node, open_shop: OpenShop) -> Shop:
     return open_shop(url_of(node), repr({"result_backend": f"{url_of(node)},{node.host}:{node.port}"}))
 
 
-@pytest.mark.gate("nodes")
 def test_results_are_kept_until_they_are_forgotten_or_expire(shop: Shop, node: Node, client: Client) -> None:
     """Also progress and groups. A success is never replaced, and results are no backlog."""
     shop.worker()
@@ -55,7 +56,7 @@ def test_an_erasure_takes_the_result_with_the_task(shop: Shop, client: Client) -
     assert (erased.matched, erased.jobs, erased.complete, client.count_jobs(queue=RESULTS)) == (1, 2, True, 1)
 
 
-@pytest.mark.parametrize("version", [VERSIONS[0], VERSIONS[-1]])
+@pytest.mark.parametrize("version", OLDEST_AND_NEWEST)
 def test_a_whole_workflow_inherits_its_tags(version: str, node: Node, client: Client, open_shop: OpenShop) -> None:
     """So an erasure finds all its tasks and results."""
     shop = open_shop(url_of(node), repr({"result_backend": url_of(node)}), version)
@@ -67,7 +68,7 @@ def test_a_whole_workflow_inherits_its_tags(version: str, node: Node, client: Cl
     assert (client.count_jobs(queue="celery"), client.count_jobs(queue=RESULTS, type="result")) == (0, 0)
 
 
-@pytest.mark.parametrize("version", [VERSIONS[0], VERSIONS[-1]])
+@pytest.mark.parametrize("version", OLDEST_AND_NEWEST)
 def test_a_chord_fails_if_it_loses_a_task(version: str, node: Node, client: Client, open_shop: OpenShop) -> None:
     """The erased task waits, has ended, begins a chain, or is in an inner chord. Another chord goes on."""
     shop = open_shop(url_of(node), repr({"result_backend": url_of(node)}), version)
@@ -133,7 +134,6 @@ def test_the_errback_of_a_dead_process_inherits_tags(shop: Shop, client: Client)
     assert {job.tags.get("customer") for job in errbacks} == {"1"}
 
 
-@pytest.mark.gate("nodes")
 def test_chords_have_any_shape_and_large_results(shop: Shop, client: Client) -> None:
     """What is too large even when compressed fails, and names the setting. No chord leaves its parts behind."""
     shop.worker()
@@ -146,7 +146,7 @@ def test_chords_have_any_shape_and_large_results(shop: Shop, client: Client) -> 
     eventually(lambda: not client.count_jobs(queue=RESULTS, status="QUEUED"))
 
 
-@pytest.mark.parametrize("version", [VERSIONS[0], VERSIONS[-1]])
+@pytest.mark.parametrize("version", OLDEST_AND_NEWEST)
 def test_a_failed_chord_fails_the_chords_around_it(version: str, node: Node, open_shop: OpenShop) -> None:
     """Whatever the inner chord's body is, and wherever that chord is in the outer header. The errback runs once."""
     shop = open_shop(url_of(node), repr({"result_backend": url_of(node)}), version)

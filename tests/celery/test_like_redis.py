@@ -9,7 +9,7 @@ import pytest
 from tests.celery.conftest import VERSIONS, Shop, url_of
 from tests.support import eventually
 
-pytestmark = pytest.mark.celery
+pytestmark = [pytest.mark.celery, pytest.mark.gate("nodes")]
 
 
 @pytest.fixture

@@ -19,15 +19,17 @@ from tests.harness.processes import CQUEUE, START_S, Node, Ports
 from tests.support import eventually
 from tests.web.clusters.two_clusters import Two
 
-pytestmark = pytest.mark.celery
+pytestmark = [pytest.mark.celery, pytest.mark.gate("nodes")]
 
 
 @pytest.mark.parametrize(
     ("version", "pool"),
     [
-        *((version, "prefork") for version in VERSIONS[:-1]),
-        *zip(VERSIONS[3:-1], ("threads", "solo"), strict=True),
-        *(pytest.param(VERSIONS[-1], pool, marks=pytest.mark.gate("nodes")) for pool in ("prefork", "gevent")),
+        *(pytest.param(version, "prefork", marks=pytest.mark.release) for version in VERSIONS[:-1]),
+        pytest.param(VERSIONS[-3], "threads", marks=pytest.mark.release),
+        pytest.param(VERSIONS[-2], "solo", marks=pytest.mark.release),
+        (VERSIONS[-1], "prefork"),
+        (VERSIONS[-1], "gevent"),
     ],
 )
 def test_jobs_end_as_their_tasks_do(version: str, pool: str, node: Node, client: Client, open_shop: OpenShop) -> None:
@@ -95,7 +97,6 @@ def test_the_node_keeps_countdowns_priorities_and_revokes(node: Node, client: Cl
     assert client.get_queue("celery-broadcasts.transient").settings.retention_seconds == 60
 
 
-@pytest.mark.gate("nodes")
 @pytest.mark.parametrize("with_holder", [False, True], ids=["process", "machine"])
 def test_a_killed_worker_loses_no_task(*, with_holder: bool, node: Node, client: Client, open_shop: OpenShop) -> None:
     """A begun task runs again only with `acks_late`. Otherwise it fails in the backend too, and can be redriven."""
@@ -151,6 +152,7 @@ def test_tasks_that_wait_inside_the_pool_have_not_begun(node: Node, client: Clie
     assert shop.ran == ["0", "0", "0", "first", "second", "2"]
 
 
+@pytest.mark.release
 def test_the_calls_of_celery_batches_end(node: Node, client: Client, open_shop: OpenShop) -> None:
     """Also those of a batch with `acks_late` that runs while its worker stops."""
     shop = open_shop(url_of(node), version="5.6")
@@ -233,7 +235,6 @@ def test_a_stopping_worker_finishes_its_task_and_gives_back_the_others(
     assert (job_of(client, running).result, shop.ran) == ({"state": "SUCCESS"}, ["first"])
 
 
-@pytest.mark.gate("nodes")
 def test_a_retry_is_a_failed_attempt(node: Node, client: Client, open_shop: OpenShop) -> None:
     """Also if it has other arguments, or follows very many. A retry that is not raised still runs, once."""
     shop = open_shop(url_of(node))
@@ -337,7 +338,6 @@ def test_a_running_task_outlasts_an_outage(node: Node, client: Client, open_shop
     assert "Connection to broker lost" not in worker.log
 
 
-@pytest.mark.gate("nodes")
 def test_a_token_for_some_queues_is_enough_and_never_shown(
     start_node: StartNode, open_shop: OpenShop, tmp_path: Path
 ) -> None:

@@ -25,7 +25,8 @@ def follow(text, q, folder, cleanup, **variables):
     printed = None
     for prose, language, code, following in zip(parts[0::3], parts[1::3], parts[2::3], parts[3::3], strict=False):
         command = {"sh": ["sh", "-ec"], "python": ["python", "-c"], "js": ["node", "--input-type=module", "-e"]}
-        if named := re.search(r"`([\w.-]+\.(?:py|mjs|toml))`:\s*$", prose):
+        named = re.search(r"`([\w./-]+\.(?:py|mjs|toml))`:\s*$", prose)
+        if named and language != "sh":
             (folder / named[1]).write_text(code, encoding="utf-8")
         elif not language:
             assert re.search(pattern_of(code), printed), f"the page shows\n{code}\nand the screen\n{printed}"

@@ -12,7 +12,7 @@ from tests.compatibility.libraries.environments import ROOT, python_of
 from tests.harness.fixtures import StartNode
 from tests.harness.processes import environment
 
-pytestmark = pytest.mark.frameworks
+pytestmark = [pytest.mark.frameworks, pytest.mark.gate("nodes")]
 
 
 @pytest.mark.parametrize("library", ["django", "sync", "async"])

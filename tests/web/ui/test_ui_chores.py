@@ -3,10 +3,13 @@
 import pytest
 from playwright.sync_api import expect
 
+from cqueue import Client
+from tests.support import eventually
+from tests.web.callers import Callers
 from tests.web.ui.conftest import PATIENCE_MS
 from tests.web.ui.pages import HOSTILE, PLACE, findings
 
-pytestmark = pytest.mark.browser
+pytestmark = [pytest.mark.browser, pytest.mark.gate("nodes")]
 
 expect.set_options(timeout=PATIENCE_MS)
 
@@ -40,6 +43,28 @@ def test_a_job_is_found_corrected_and_retried_in_three_actions(q, open_page, ret
     expect(page.locator("details.error")).to_contain_text(HOSTILE)
     expect(page.locator(".error-line")).to_have_count(0)
     expect(page.get_by_role("region", name="History").locator("li", has_text="Changed")).not_to_contain_text("mailer")
+
+
+def test_an_operator_of_one_queue_corrects_a_job_and_resumes_the_queue(start_node, open_page, tmp_path):
+    callers = Callers(tmp_path)
+    token = callers.add("shop", "operator", queues=("default",))
+    node = start_node(tokens=str(callers.path))
+    with Client(node.url, token=token) as client:
+        given_a_failed_receipt(client)
+        client.pause_queue("default")
+        page = open_page(f"{node.url}/ui")
+        page.get_by_label("Token").fill(token)
+        page.get_by_role("button", name="Sign in").click()
+        expect(page.get_by_role("button", name="Sign out")).to_be_visible()
+
+        find(page, "48900")
+        page.get_by_role("button", name="Correct…").click()
+        page.get_by_role("dialog").get_by_label("Payload").fill('{"order": 48900, "to": "ada"}')
+        page.get_by_role("dialog").locator("[type=submit]").click()
+        expect(page.locator("td .badge")).to_have_text("Queued")
+        page.evaluate(PLACE, "#/queues/default")
+        page.get_by_role("button", name="Resume").first.click()
+        assert eventually(client.dequeue).payload == {"order": 48_900, "to": "ada"}
 
 
 def test_a_search_that_finds_nothing_offers_its_words_and_no_action(q, open_page):

@@ -6,7 +6,7 @@ from playwright.sync_api import expect
 from tests.web.ui.conftest import PATIENCE_MS
 from tests.web.ui.pages import PLACE, findings
 
-pytestmark = pytest.mark.browser
+pytestmark = [pytest.mark.browser, pytest.mark.gate("nodes")]
 
 expect.set_options(timeout=PATIENCE_MS)
 KEY = "<b>ada</b>"

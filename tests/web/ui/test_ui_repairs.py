@@ -9,7 +9,7 @@ from cqueue import testing
 from tests.cli.orders import given_an_approved_quote, given_orders, statuses
 from tests.web.ui.conftest import PATIENCE_MS, OpenPage
 
-pytestmark = pytest.mark.browser
+pytestmark = [pytest.mark.browser, pytest.mark.gate("nodes")]
 
 expect.set_options(timeout=PATIENCE_MS)
 

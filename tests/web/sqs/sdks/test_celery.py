@@ -11,7 +11,7 @@ from tests.harness.fixtures import StartCommand, StartNode
 from tests.harness.processes import START_S
 from tests.web.sqs.sdks.sdk import FOLDER, PYTHON, Sdk, given_token, variables
 
-pytestmark = pytest.mark.sqs
+pytestmark = [pytest.mark.sqs, pytest.mark.gate("nodes")]
 
 
 def test_celery_needs_the_roles_of_producers_and_consumers(

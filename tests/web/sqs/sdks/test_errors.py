@@ -101,6 +101,7 @@ def test_errors_have_the_class_and_the_code_of_sqs(
 
 
 @pytest.mark.parametrize("program", PROGRAMS)
+@pytest.mark.gate("nodes")
 def test_the_access_key_is_a_token(program: str, start_node: StartNode, cleanup: ExitStack, tmp_path: Path) -> None:
     """Its roles and queues decide what the client may do."""
     file = tmp_path / "tokens.toml"
