@@ -1,12 +1,12 @@
 # The phases of .ci/run, the check before a release, and the search for what the gate misses.
 # The marks of a test say where it runs; see tests/README.md.
 
-# This phase follows `make test`. Its tests use the processors while the downloads for the later phases wait.
-gate-in-process: $(DEV) ## the first phase of .ci/run, after `make test`: types, docs and simulations
-	@$(MAKE) --no-print-directory --output-sync -j 3 gate-programs simulations types lint-javascript docs gate-environments
+# This phase follows `make test`. Its checks use the processors while the downloads for the later phases wait.
+gate-in-process: $(DEV) ## the first phase of .ci/run, after `make test`: types and docs
+	@$(MAKE) --no-print-directory --output-sync -j 3 gate-programs types lint-javascript docs gate-environments
 
-simulations: $(DEV) ## a step of `make gate-in-process`: the slow and long tests of that phase
-	exec $(PYTEST) -q -n 2 --dist worksteal --phase in-process --tier slow --tier long $(call files_with,slow|hypothesis|long)
+simulations: $(DEV) ## a step of `make gate-clusters`: the slow and long tests that need no other process
+	exec nice $(PYTEST) -q -n 2 --dist worksteal --phase in-process --tier slow --tier long $(call files_with,slow|hypothesis|long)
 
 gate-programs: $(DEV) postgresql pgbouncer redis ## install the programs that the gate needs
 	tests/web/ui/chromium.sh
@@ -18,7 +18,11 @@ gate-environments: $(DEV) javascript-build $(patsubst %,$(SDKS)/%/.ready,django 
 gate-nodes: gate-environments postgresql pgbouncer redis ## the second phase of .ci/run: tests with single nodes
 	$(PYTEST) -q -n 4 --dist worksteal --phase nodes tests
 
-gate-clusters: $(DEV) ## the third phase of .ci/run: tests with clusters
+# Tests with clusters mostly wait. The simulations use the idle processors, at a lower priority so that no node is late.
+gate-clusters: $(DEV) ## the third phase of .ci/run: tests with clusters, beside the simulations
+	@$(MAKE) --no-print-directory --output-sync -j 2 cluster-tests simulations
+
+cluster-tests: $(DEV) ## a step of `make gate-clusters`: the tests with clusters
 	@$(if $(IS_ROOT),,echo 'the tests that need root are left out; `sudo make root` runs them')
 	exec $(WITH_ENGINE) $(PYTEST) -q -n 3 --dist worksteal --phase clusters $(if $(IS_ROOT),,-m 'not root') tests
 
