@@ -30,6 +30,7 @@ from cqueue.archive.losses import (
 )
 from cqueue.archive.moments import Moment, Until, first_state, stored_state
 from cqueue.core.handlers.erasure import derived_ids
+from cqueue.core.lifecycle.mailbox import sent_name
 from cqueue.core.lifecycle.steps import steps_of
 from cqueue.core.snapshots import UnreadableSnapshot
 from cqueue.core.state.change_feed import Feed, FeedEvent
@@ -87,6 +88,8 @@ class Aftermath(Feed):
         self.purged: set[int] = set()
         self.succeeded: dict[int, Job] = {}
         self.dropped: dict[Identity, bool] = {}
+        self.message_ids: dict[tuple[int, str], str] = {}
+        """The ids of those answers that are messages, by job and step."""
         self.answered: dict[Identity, dict[str, bytes]] = {}
         self.outbox_rows: dict[Identity, list[int]] = {}
         self.creators: dict[Identity, int] = {}
@@ -166,6 +169,8 @@ class Aftermath(Feed):
         """Note a change of some jobs."""
         for job in jobs:
             self._note(job, is_purged=event == "purge")
+            if event == "answer":  # A message by unique key does not name its job.
+                self._note_answers(job)
             restored = self._restored(job) if event in {"release", "release_later"} else None
             if restored is not None and restored.lease_token == job.lease_token:
                 self.released.add(job.id)
@@ -223,6 +228,7 @@ class Aftermath(Feed):
     def _note_answers(self, job: Job) -> None:
         restored = self._restored(job)
         answers = {name: step.value for name, step in steps_of(job).items() if step.is_answer}
+        self.message_ids |= {(job.id, name): step.message_id for name, step in steps_of(job).items() if step.message_id}
         if restored is None:
             if answers and self._has_same_ids:
                 self.answered[identity(job)] = answers
@@ -294,7 +300,8 @@ def _answers(found: Aftermath) -> Iterator[str]:
             undecided.append(f"  job {job_id} got {_printable_json(value)} for {name!r}, and {done}")
         else:
             options = ["--replace"] if name in steps_of(job) and steps_of(job)[name].is_answer else []
-            commands.append(f"    {_answer_command(str(job_id), name, value, options)}")
+            sent_as, options = (name, options) if options else _as_sent(found, job_id, name)
+            commands.append(f"    {_answer_command(str(job_id), sent_as, value, options)}")
     children = {job: ancestor for job in found.answered if (ancestor := _restored_ancestor(found, job[0]))}
     for child, ancestor in sorted(children.items()):
         for name, value in found.answered[child].items() if child[0] not in found.erased else ():
@@ -314,7 +321,14 @@ def _answers_of_dropped(found: Aftermath, jobs: list[Identity]) -> Iterator[str]
         yield "- Answers: these dropped jobs had got answers. If you add a job again, answer it under its new id:"
     for job_id, created_ms in unfinished:
         for name, value in found.answered[job_id, created_ms].items():
-            yield f"  for job {job_id}: {_answer_command('NEW_ID', name, value, [])}"
+            sent_as, options = _as_sent(found, job_id, name)
+            yield f"  for job {job_id}: {_answer_command('NEW_ID', sent_as, value, options)}"
+
+
+def _as_sent(found: Aftermath, job_id: int, name: str) -> tuple[str, list[str]]:
+    """The name and the options with which `cqueue answer` sends a stored answer or message again."""
+    message_id = found.message_ids.get((job_id, name))
+    return (sent_name(name), [f"--message-id={message_id}"]) if message_id else (name, [])
 
 
 def _restored_ancestor(found: Aftermath, job_id: int) -> int:

@@ -34,6 +34,17 @@ class Enqueued(Struct, frozen=True):
     other_type: str | None = None
 
 
+class Sent(Struct, frozen=True):
+    """The result of sending a message.
+
+    id: the job that has accepted the message.
+    repeated_answers: 1 if a message with this `message_id` was accepted before, so that nothing was added.
+    """
+
+    id: int
+    repeated_answers: int = 0
+
+
 _S = TypeVar("_S", bound=Struct)
 
 

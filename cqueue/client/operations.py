@@ -17,7 +17,7 @@ from cqueue.client.codecs import CodecOption, Codecs
 from cqueue.client.job_fields import JobOptions
 from cqueue.client.models import Enqueued
 from cqueue.client.requests import cluster as members
-from cqueue.client.requests import erasure, jobs, keys, queries, queues
+from cqueue.client.requests import erasure, jobs, keys, messages, queries, queues
 from cqueue.client.requests.request import Request, Seconds
 from cqueue.client.transport.credentials import Tls, hidden
 from cqueue.client.transport.retry import ANSWER_S_DEFAULT, TIMEOUT_S_DEFAULT, RetryPolicy
@@ -136,6 +136,7 @@ class Operations(StreamOperations):
     update = operation(jobs.update)
     update_where = operation(jobs.update_where)
     answer = operation(jobs.answer)
+    send = operation(messages.send)
     cancel = operation(jobs.cancel)
     cancel_where = operation(jobs.cancel_where)
     redrive = operation(jobs.redrive)

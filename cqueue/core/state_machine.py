@@ -16,7 +16,7 @@ from typing import Any, Final, get_args
 from msgspec import Struct
 
 from cqueue.core import snapshots
-from cqueue.core.handlers import erasure, queries, recovery
+from cqueue.core.handlers import erasure, messages, queries, recovery
 from cqueue.core.handlers.blocking import notify_dependents, start_next
 from cqueue.core.handlers.children import sweep_children, wake_parents
 from cqueue.core.handlers.consumer_verbs import run_out
@@ -309,7 +309,14 @@ class StateMachine:
     def _perform(self, operation: ops.Operation) -> Result:
         if isinstance(operation, ops.Idempotent):
             return self.keys.perform_once(self.state, operation, self._perform)
-        result = _HANDLERS[type(operation)](self.state, operation)
+        result: Result
+        inner = operation.operation if type(operation) is ops.Scoped else operation
+        if type(inner) is ops.SendMessage:
+            result = messages.send_by_key(self.state, self.keys, inner)
+        elif type(inner) is ops.AnswerStep and inner.message_id:
+            result = messages.send_by_ids(self.state, self.keys, inner, getattr(operation, "reach", None))
+        else:
+            result = _HANDLERS[type(operation)](self.state, operation)
         if self.state.dependencies.ended or self.state.order_keys.ended:
             _follow_up(self.state)
         return result

@@ -33,7 +33,7 @@ FEATURES: Final = (
     "Dequeue.weights Dequeue.by_priority",
     "SetQueue.dead_letter_queue",
     "SetQueue.retention_jobs",
-    "Progress AnswerStep",
+    "Progress AnswerStep SendMessage",
     "Release",
     "Spawn",
     "Update",

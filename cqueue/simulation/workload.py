@@ -23,6 +23,7 @@ from cqueue.core.types.jobs import (
     Backoff,
     DependsOn,
     GroupKeys,
+    Job,
     OnParentFailure,
     Options,
     Status,
@@ -255,6 +256,7 @@ class OperationGenerator:
     _held: (id, token) of jobs that were handed out. _added: ids of enqueued jobs. _parents: ids of jobs that may have
     children. _stopped, _waiting: ids of jobs that a query found, for an operation on all jobs that match a filter.
     _writers: ids of jobs that may have output. _paused: the queue to resume next, if any.
+    _keyed: the last leased jobs with a unique key.
     leases_ms: the lease lengths for dequeues.
     only_original: generate only enqueue, dequeue and conclude, and only queries for one job and for the job counts.
     with_children: also let consumers add new jobs, costs and output, and erase jobs.
@@ -280,6 +282,7 @@ class OperationGenerator:
         self._only_original = only_original
         self._held: list[tuple[int, int]] = []
         self._added: list[int] = [1]
+        self._keyed: list[Job] = []
         self._parents: list[int] = [1]
         self._writers: list[int] = [1]
         self._stopped: list[int] = []
@@ -290,6 +293,7 @@ class OperationGenerator:
         """Remember the jobs in a response."""
         if isinstance(result, Dequeued):
             self._held += [(job.id, job.lease_token) for job in result.jobs]
+            self._keyed = [*self._keyed, *(job for job in result.jobs if job.details and job.details.unique)][-3:]
         elif isinstance(result, Enqueued):
             self._added = [*self._added, *result.ids][-REMEMBERED:]
         elif isinstance(result, Settled):
@@ -516,6 +520,22 @@ class OperationGenerator:
             return replace(operation, **skips, changes=replace(operation.changes, drop_answers=self._chance(0.3)))
         return replace(operation, replace=self._chance(0.4)) if isinstance(operation, ops.AnswerStep) else operation
 
+    def _message(self) -> Operation:
+        """Generate a message, by unique key or for leased and waiting jobs. Some ids repeat."""
+        rng = self._rng
+        name, value, message_id = rng.choice(("s", "t")), rng.choice(VALUES), f"m{rng.randint(1, 12)}"
+        if self._chance(0.5):
+            return ops.SendMessage(self._queue(), rng.choice(UNIQUES).key, name, value, message_id, self._chance(0.1))
+        ids = [job_id for job_id, _ in self._held[-4:]] + self._waiting[:2]
+        return ops.AnswerStep(ids, name, value, message_id=message_id)
+
+    def _renew(self) -> Operation:
+        """Conclude a leased job with a next job that takes over its unique key, perhaps only for unread messages."""
+        job = self._keyed.pop()
+        successor = NewJob(job.type, b"0", job.queue, Options(unique=job.with_details().unique))
+        item = ops.Spawning(job.id, job.lease_token, [successor], conclusion=ops.Conclusion(job.id, job.lease_token))
+        return ops.Spawn([replace(item, if_unread=self._rng.choice(((), ("s",), ("s", "t"))))])
+
     def _used(self) -> int | None:
         """The cost that a consumer reports."""
         return self._rng.choice((None, None, 0, 9, 80)) if self._with_children else None
@@ -560,6 +580,7 @@ class OperationGenerator:
         report = ops.Report(job_id, token, percent, None, log, steps, errors or rng.choice(((), None)), used=used)
         if self._with_children and percent % 2:
             report = replace(report, answers_read=tuple([(name, STEPS[percent % len(STEPS)]) for name in STEPS[1:]]))
+            report = replace(report, step_times=(("s", percent),), running_steps=(("t", percent),))
         if self._with_children and percent % 9 == 0:
             report = replace(report, steps=(*steps, ("t#handled", b"null")))
         if self._with_children and percent % 5 == 0:
@@ -571,6 +592,8 @@ class OperationGenerator:
     def _change_jobs(self) -> Operation:
         """Generate an operator's change, such as cancel or redrive, of jobs that a query found or of random jobs."""
         rng = self._rng
+        if self._with_children and self._chance(0.3):
+            return self._renew() if self._keyed and self._chance(0.4) else self._message()
         ids = rng.sample(self._added, min(10, len(self._added)))
         waiting = rng.choice((ids, self._waiting))
         forced: list[Operation] = [ops.Redrive(self._stopped, force=True)] * (2 * self._with_children)
@@ -764,6 +787,7 @@ _NUMBERS: Final[dict[type, Number]] = {
     ops.EndLease: _in_last_id("jobs", ops.EarlyEnd),
     **dict.fromkeys((ops.AnswerStep, ops.Cancel, ops.Redrive, ops.Purge, ops.Update), _in_last_id("ids", int)),
     ops.Erase: _in_last_id("ids", int),
+    ops.SendMessage: (lambda operation, number: replace(operation, value=b"%d" % number), lambda sent: sent.value),
     SetQueue: (
         lambda operation, number: replace(operation, priorities={str(number): 0, "TIME_CRITICAL": 0}),
         lambda operation: next(iter(operation.priorities or ()), None),

@@ -29,6 +29,7 @@ from cqueue.client.requests.request import without_none
 from cqueue.client.values.values import encode, well_formed
 from cqueue.errors import Refused
 from cqueue.worker.bugs import PARKED_AT_FAILURE, parked_for_bug
+from cqueue.worker.if_unread import condition_of
 from cqueue.worker.outcomes import Cancelled, Dead, Parked, text_of
 from cqueue.worker.steps.accepted import Accepted
 from cqueue.worker.steps.callers import complete, sleep_blocking, sleep_to_the_end
@@ -153,7 +154,7 @@ class Context(StepAndWaitMethods):
         *("_cancelled", "_is_log_due", "_job", "_link", "_log", "_progress", "_sent", "_slot", "_steps"),
         *("_is_in_doubt", "on_stop", "firm_reason", "has_seen_doubt", "next_jobs", "result", "used_cost"),
         *("codecs", "has_returned", "is_cut_short", "max_attempts", "parks", "unsent_output"),
-        *("failed_step_s", "interruption", "line_watch", "passes_limit_key", "trace_tags"),
+        *("failed_step_s", "interruption", "line_watch", "next_condition", "passes_limit_key", "trace_tags"),
     )
 
     def __init__(
@@ -177,6 +178,8 @@ class Context(StepAndWaitMethods):
         """For the worker: whether an `async def` handler has returned, so that a stop can no longer cut it short."""
         self.next_jobs: Sequence[bytes] = ()
         """The JSON of the jobs that the handler has passed to `enqueue_next`."""
+        self.next_condition: dict[str, Any] | None = None
+        """For the worker: the fields of the conclusion that make some of `next_jobs` depend on unread messages."""
         self.trace_tags: dict[str, str] | None = None
         """For the worker: the tags with which children and next jobs continue the trace of this job."""
         self.used_cost: int | None = None
@@ -327,14 +330,21 @@ class Context(StepAndWaitMethods):
         with _creating:
             self.used_cost = min((self.used_cost or 0) + math.ceil(cost), COST_MAX)
 
-    def enqueue_next(self, jobs: Iterable[NewJob]) -> None:
+    def enqueue_next(self, jobs: Iterable[NewJob], *, if_unread: str | Iterable[str] | None = None) -> None:
         """Enqueue these jobs together with the handler's result: exactly once, and only if this attempt succeeds.
+
+        A job that takes over this job's unique key also gets the unread messages.
+
+        if_unread: enqueue the jobs only if this job ends with an unread message that has one of these names. No other
+        call of `enqueue_next` may follow.
 
         Raises:
             Dead: the attempt has more than 1,000 such jobs, or one is invalid; or this is called within a step.
         """
         if self._steps is not None:
             self._steps.flow.check_outside("enqueue_next")
+        if self.next_condition:
+            raise Dead("enqueue_next was called after a call with if_unread: make the call with if_unread the last one")
         news = encoded(self._with_limit_key(jobs), REPORT_JOBS_MAX - len(self.next_jobs))
         try:
             check_jobs(news, len(self.next_jobs))
@@ -346,6 +356,8 @@ class Context(StepAndWaitMethods):
             except MissingKey as error:
                 raise Dead(f"a new job cannot be encoded: {error}") from error
         with _creating:
+            if if_unread is not None:
+                self.next_condition = condition_of(self.job, if_unread, self.next_jobs, news)
             self.next_jobs = [*self.next_jobs, *news]
 
     def _with_limit_key(self, jobs: Iterable[NewJob]) -> list[NewJob]:

@@ -54,6 +54,7 @@ SETTINGS: Final[dict[str, Any]] = {
 OPERATIONS: Final[list[ops.Operation]] = [
     ops.AnswerStep([WAITING], "step", b"1"),
     ops.Cancel([WAITING]),
+    ops.SendMessage("default", "key", "step", b"1", "m1"),
     ops.ChangeSchedule("hourly", "run"),
     ops.Conclude([ops.Conclusion(HELD)]),
     ops.Dequeue(3),

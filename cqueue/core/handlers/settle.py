@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from cqueue.core.handlers import consumer_verbs, operator_verbs
 from cqueue.core.handlers.queries import out_of_reach
-from cqueue.core.handlers.spawn import note_refused, with_fairness_key
+from cqueue.core.handlers.spawn import jobs_to_add, note_refused
 from cqueue.core.lifecycle import cleanups, eviction, transitions
 from cqueue.core.lifecycle.expiry import as_answer
 from cqueue.core.state.state import State
@@ -63,8 +63,13 @@ def settle(state: State, operation: ops.PerJob, reach: Reach | None = None) -> S
         elif isinstance(operation, ops.Purge) and state.rules.purge_removes_errors:
             purged = zip(operation.ids, outcomes, strict=True)
             state.forget_errors({job_id for job_id, outcome in purged if type(outcome) is Done})
+    return Settled(outcomes) if getattr(operation, "omits_job", False) else settled(state, items, outcomes)
+
+
+def settled(state: State, items: list[Any], outcomes: list[Outcome]) -> Settled:
+    """The result of an operation on these jobs. It includes the job if there is only one, and that has succeeded."""
     job = None
-    if len(outcomes) == 1 and isinstance(outcomes[0], Done) and not getattr(operation, "omits_job", False):
+    if len(outcomes) == 1 and isinstance(outcomes[0], Done):
         job_id = _id(items[0])
         job = state.jobs.get(job_id)
         state.shown.add(job_id)
@@ -129,7 +134,7 @@ def settle_one(state: State, operation: ops.PerJob, item: Any, reach: Reach | No
         job = state.jobs.get(job_id)  # The check may have copied the job or, below feature level 13, deleted it.
     if job is None:
         return _settle_missing(state, operation, job_id, reach)
-    job = _current(state, job)
+    job = current(state, job)
     if type(item) is int:
         return operator_verbs.apply(state, job, operation)  # type: ignore[arg-type] # only `ops.ById` has bare ids
     refusal = consumer_verbs.check_lease(state, job, item)
@@ -137,8 +142,8 @@ def settle_one(state: State, operation: ops.PerJob, item: Any, reach: Reach | No
         return consumer_verbs.refuse_and_fail(
             state, job, f"the job must not continue: the clean-up job {job.cleanup.job_id} undoes its work"
         )
-    if type(item) is ops.Spawning and job.fairness_key and state.rules.new_jobs_inherit_fairness_key:
-        item = replace(item, jobs=[with_fairness_key(new, job.fairness_key) for new in item.jobs])
+    if type(item) is ops.Spawning:
+        item = replace(item, jobs=jobs_to_add(state, job, item))
     needs = consumer_verbs.needs_of(state, job, item) if state.accounts.quotas and refusal is None else None
     if needs and (refusal := eviction.check_quotas(state, needs, eviction.MARGIN)):
         return _refuse_beyond_margin(state, job, needs, refusal)
@@ -175,7 +180,7 @@ def _settle_missing(state: State, operation: ops.PerJob, job_id: int, reach: Rea
 
 def _is_accessible(state: State, operation: ops.PerJob, job: Job, item: Any, reach: Reach) -> bool:
     # A lease that has run out can move the job to a dead-letter queue that the caller may not access.
-    if reaches(reach, job.queue) and reaches(reach, (job := _current(state, job)).queue):
+    if reaches(reach, job.queue) and reaches(reach, (job := current(state, job)).queue):
         returns = isinstance(operation, ops.Redrive) and operator_verbs.returns_to_source(state, job)
         return not returns or reaches(reach, job.with_details().dead_letter_source)
     concludes_last_lease = isinstance(item, ops.Conclusion) and item.lease_token == job.lease_token
@@ -187,7 +192,7 @@ def _is_accessible(state: State, operation: ops.PerJob, job: Job, item: Any, rea
     return lost_in is not None and reaches(reach, lost_in)
 
 
-def _current(state: State, job: Job) -> Job:
+def current(state: State, job: Job) -> Job:
     """The job to modify, after handling a lease that has already run out."""
     if job.lease_token >= state.entry_token or state.shown:
         job = state.writable(job)

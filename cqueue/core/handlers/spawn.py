@@ -11,8 +11,8 @@ import msgspec
 from msgspec.structs import replace
 
 from cqueue.core.handlers.enqueue import enqueue
-from cqueue.core.handlers.steps import check_room, step_exists, wanted_waits
-from cqueue.core.lifecycle import eviction, families, margin
+from cqueue.core.handlers.steps import check_room, pass_messages_on, step_exists, wanted_waits
+from cqueue.core.lifecycle import eviction, families, mailbox, margin
 from cqueue.core.lifecycle.steps import NULL, replace_steps, steps_of
 from cqueue.core.state.children import Ranges, count_in, ids_in, ranges_of
 from cqueue.core.state.state import State
@@ -32,12 +32,24 @@ def with_fairness_key(new: NewJob, key: str) -> NewJob:
     return new if keys.fairness else replace(new, options=replace(options, group_keys=replace(keys, fairness=key)))
 
 
+def jobs_to_add(state: State, job: Job, item: Spawning) -> list[NewJob]:
+    """The new jobs of a report whose condition holds, with what they inherit from the leased job."""
+    news = item.jobs
+    if item.if_unread and not mailbox.has_unread(steps_of(job), item.if_unread):
+        news = news[: item.if_unread_from]
+    if job.fairness_key and state.rules.new_jobs_inherit_fairness_key:
+        return [with_fairness_key(new, job.fairness_key) for new in news]
+    return news
+
+
 def bring(state: State, job: Job, item: Spawning, reach: Reach | None) -> list[int] | Refusal:
     """Enqueue the new jobs of a report, and return their ids. Unless this refuses, the rest of the report succeeds.
 
     The stored job may be a copy of `job` afterwards.
     """
     state.drop_waiter(job)
+    if not item.jobs:  # their condition does not hold
+        return []
     ids = (_add_children if item.step else _add_next_jobs)(state, job, item, reach)
     state.refused_spawns.pop(job.id, None)
     if isinstance(ids, Refusal) and ids.code == "queue_full" and state.rules.oldest_family_finishes:
@@ -60,8 +72,15 @@ def _add_next_jobs(state: State, job: Job, item: Spawning, reach: Reach | None) 
     refusal = (None if is_child else _check_depth(state, item.jobs)) or _check_steps(state, job, item, [])
     creator_id = job.id if state.rules.next_jobs_store_creator else 0
     add = partial(enqueue, state, Enqueue(item.jobs), reach, replaced, creator_id=creator_id, ignores_depth=is_child)
+    first_id = state.next_id
     enqueued = refusal or _add_with_margin(state, job, item, add, eviction.MARGIN)
-    return enqueued if isinstance(enqueued, Refusal) else enqueued.ids
+    if isinstance(enqueued, Refusal):
+        return enqueued
+    if unique and item.conclusion is not None:
+        holder_id = state.uniques.holder(job.queue, unique.key, state.now_ms) or 0
+        if holder_id >= first_id:
+            pass_messages_on(state, state.jobs[job.id], state.jobs[holder_id])
+    return enqueued.ids
 
 
 def _add_children(state: State, job: Job, item: Spawning, reach: Reach | None) -> list[int] | Refusal:

@@ -3,6 +3,7 @@
     result     stored by a consumer with its progress; the first value of a name stays
     error      of a step whose consumer went on without a result; it keeps the place of the step's first error
     answer     stored by another client; it ends the waits for its name
+    message    an answer with an id, which queues behind the earlier ones; see `cqueue.core.lifecycle.mailbox`
     timeout    stored when the time of a wait is over; the name can be waited for again
     children   the ids of jobs that a consumer has brought; a wait for the name ends when all of these have ended
 
@@ -19,7 +20,7 @@ from collections.abc import Collection
 import msgspec
 from msgspec.structs import replace
 
-from cqueue.core.lifecycle import eviction, rewinds, tries
+from cqueue.core.lifecycle import eviction, mailbox, rewinds, tries
 from cqueue.core.lifecycle.cleanups import drop_action
 from cqueue.core.lifecycle.finished_lists import resized
 from cqueue.core.lifecycle.steps import (
@@ -135,6 +136,9 @@ def _new_steps(state: State, job: Job, report: Report) -> dict[str, Step] | Refu
             new[name] = Step(value, state.now_ms, job.attempt, "" if report.step_errors is None else "result")
         elif not _is_same(state, first.value, value):
             return step_exists(job, name)
+    for name, run_ms in report.step_times if state.rules.steps_have_times else ():
+        if name in new:
+            new[name] = replace(new[name], run_ms=run_ms)
     return new
 
 
@@ -197,6 +201,8 @@ def _check_answerable(job: Job, name: str) -> Refusal | None:
 def is_repeated(state: State, job: Job, answer: AnswerStep) -> bool:
     """Whether the job has this answer already. A web hook that is delivered twice must not count twice."""
     steps = {} if answer.replace else steps_of(job)
+    if answer.message_id:
+        return answer.message_id in [step.message_id for step in steps.values()]
     if not state.rules.timeout_is_no_answer:
         return answer.name in steps and steps[answer.name].value == answer.value
     earlier = [steps[name] for name in outcomes_of(steps, answer.name)]
@@ -219,6 +225,35 @@ def check_answer(state: State, job: Job, answer: AnswerStep) -> Refusal | None:
     """Refuse an outside client's answer, unless the job can store it or has it already."""
     if state.rules.gathers_refuse_answers and (refusal := _check_answerable(job, answer.name)):
         return refusal
+    return (_check_message if answer.message_id else _check_plain_answer)(state, job, answer)
+
+
+def _check_message(state: State, job: Job, message: AnswerStep) -> Refusal | None:
+    if is_repeated(state, job, message):
+        return None
+    if job.status in FINISHED:
+        return Refusal("already_finished", f"job {job.id} is {job.status}")
+    steps, (name, ended) = steps_of(job), _place_of(state, job, message)
+    if name in steps or (message.name in steps and steps[message.name].attempt):
+        return Refusal("step_exists", f"job {job.id} has a step {message.name}, so a message needs another name")
+    return _check_room_for_message(state, job, message, is_awaited=bool(ended))
+
+
+def _check_room_for_message(state: State, job: Job, message: AnswerStep, *, is_awaited: bool) -> Refusal | None:
+    """An awaited message passes the limits on unread messages, because the job may read no others until it has this."""
+    steps = steps_of(job)
+    needs = {job.queue: STEP_BYTES + len(message.value)}
+    no_room = check_room(state, job, steps, [message.value])
+    if is_awaited:
+        return no_room or eviction.check_quotas(state, needs, eviction.MARGIN)
+    if limit := mailbox.why_full(steps, message.name, message.value, state.queues[job.queue].settings.max_steps_bytes):
+        return Refusal("mailbox_full", f"job {job.id} may have {limit}: send the message again later")
+    if no_room:  # The job may be about to hand its unique key to a next job.
+        return Refusal("mailbox_full", no_room.detail)
+    return eviction.check_quotas(state, needs, eviction.FULL)
+
+
+def _check_plain_answer(state: State, job: Job, answer: AnswerStep) -> Refusal | None:
     if is_repeated(state, job, answer):
         return _check_repetition(state, job, answer.name)
     if job.status == CONCLUDED or (job.status in FINISHED and not state.rules.failed_jobs_take_answers):
@@ -271,9 +306,18 @@ def store_answer(state: State, job: Job, answer: AnswerStep) -> bool | Refusal:
         names = ended[0].names if ended and state.rules.answers_stay_with_waits else ()
         step = Step(answer.value, state.now_ms, kind="answer" if state.rules.timeout_is_no_answer else "", wait=names)
         replaces_error = name in steps  # An operator has entered the result of a failed step by hand.
-        step = replace(step, is_new=state.rules.answers_follow_stored_steps and not replaces_error)
+        step = replace(
+            step, is_new=state.rules.answers_follow_stored_steps and not replaces_error, message_id=answer.message_id
+        )
         change_steps(state, job, with_step(steps, name, step), waits)
     return bool(ended) or name in steps
+
+
+def pass_messages_on(state: State, job: Job, successor: Job) -> None:
+    """Move the unread messages of a concluding job to the new job that has taken over its unique key."""
+    if unread := mailbox.unread_messages(steps_of(job)):
+        replace_steps(state, job, mailbox.without_unread(steps_of(job)), job.with_details().waits)
+        change_steps(state, successor, mailbox.with_messages({}, unread), ())
 
 
 def check_step(state: State, job: Job, name: str) -> Refusal | None:
@@ -288,9 +332,11 @@ def check_step(state: State, job: Job, name: str) -> Refusal | None:
 def forget_steps(state: State, job: Job, first: str, *, drop_answers: bool) -> None:
     """Rewind an unleased job: delete the step `first`, all later steps except outside answers, and all waits.
 
-    Without `drop_answers`, the later answers stay, because their senders would not repeat them.
+    Without `drop_answers`, the later answers stay, because their senders would not repeat them. Messages that stay
+    close the gaps in their numbers, so that no new message overtakes them.
     """
     kept = rewinds.rewound(steps_of(job), first, state.rules, drop_answers=drop_answers)
+    kept = mailbox.with_messages(mailbox.without_unread(kept), mailbox.unread_messages(kept))
     state.children.plan(drop_action(state, job), groups_from(job, first))
     change_steps(state, job, kept, ())
     job.with_details().waits_for = ""

@@ -36,7 +36,9 @@ def with_answers_read(steps: StoredSteps, read: Iterable[tuple[str, str]]) -> di
     new = dict(steps)
     for name, earlier in read:
         if name in new and new[name].is_answer and not (new[name].was_awaited or new[name].turn):
-            follows = (new[earlier].follows or earlier) if earlier in new and earlier != name else ""
+            has_place = bool(new[name].message_id and new[name].wait)
+            moves = earlier in new and earlier != name and not has_place
+            follows = (new[earlier].follows or earlier) if moves else ""
             new[name] = replace(new[name], follows=follows, is_read=True)
     return new
 

@@ -10,12 +10,13 @@ from collections.abc import Collection, Iterable
 
 from msgspec.structs import replace
 
-from cqueue.core.lifecycle.steps import steps_of
+from cqueue.core.lifecycle.steps import outcomes_of, steps_of
 from cqueue.core.state.failing import failed_step, recovered, tries_of
 from cqueue.core.state.state import State
 from cqueue.core.state.statistics import run_ms_of
-from cqueue.core.types.jobs import Details, Job, Tries
-from cqueue.core.types.operations import NewWait
+from cqueue.core.types import constants
+from cqueue.core.types.jobs import Details, Job, OpenStep, Tries
+from cqueue.core.types.operations import NewWait, Report
 
 
 def end_run(state: State, job: Job, before: Tries, reported_ms: int | None) -> None:
@@ -57,6 +58,35 @@ def note_steps(state: State, job: Job, before: Tries, *, has_progress: bool, fai
             state.statistics.step_failed(job, failed_step(job, name).group(job.type), state.now_ms, state.rules)
     if tries is not before:
         job.with_details().tries = tries
+
+
+def note_open_steps(state: State, job: Job, report: Report) -> None:
+    """Record which steps are running or have failed the attempt, after the steps of a report are stored."""
+    record = job.with_details().tries
+    before = () if record is None else record.open_steps
+    if not (before or report.running_steps or report.step_errors) or not state.rules.steps_have_times:
+        return
+    new = _opened_by(state, job, report)
+    replaced = {*new, *dict(report.steps), *(error.name for error in report.step_errors or ())}
+    kept = [step for step in before if step.name not in replaced]
+    if new or report.steps:  # Until then, the step in which an earlier attempt has failed is the latest news.
+        kept = [step for step in kept if step.lease_token == job.lease_token]
+    failed_first = sorted([*kept, *new.values()], key=lambda step: step.run_ms is None)
+    after = tuple(failed_first[: constants.OPEN_STEPS_MAX])
+    if after != before:
+        job.with_details().tries = replace(tries_of(job), open_steps=after)
+
+
+def _opened_by(state: State, job: Job, report: Report) -> dict[str, OpenStep]:
+    """The running and the failed steps in a report. The report that a step runs may arrive after the step's result."""
+    times = dict(report.step_times)
+    removed = [error.name for error in report.step_errors or () if error.value is None]
+    failed = {name: times[name] for name in removed if name in times}
+    return {
+        name: OpenStep(name, job.lease_token, max(state.now_ms - run_ms, job.started_ms), failed.get(name))
+        for name, run_ms in (*report.running_steps, *failed.items())
+        if not outcomes_of(steps_of(job), name)
+    }
 
 
 def with_waits(job: Job, wanted: Collection[NewWait]) -> Tries:

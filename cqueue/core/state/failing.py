@@ -13,7 +13,19 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from cqueue.core.memory.job_memory import errors_of, is_error
-from cqueue.core.types.jobs import CONCLUDED, DEAD, FINISHED, IN_PROGRESS, WAITING, Change, Details, Job, Step, Tries
+from cqueue.core.types.jobs import (
+    CONCLUDED,
+    DEAD,
+    FINISHED,
+    IN_PROGRESS,
+    WAITING,
+    Change,
+    Details,
+    Job,
+    OpenStep,
+    Step,
+    Tries,
+)
 from cqueue.core.types.step_errors import read_step_error
 from cqueue.text.error_lines import id_of_line, last_line
 
@@ -84,6 +96,23 @@ def last_failed_attempt(job: Job) -> FailedTry | None:
         return None
     by_status = details.tries is not None and details.tries.by_status
     return FailedTry(last.error or "", last.at_ms, "", job.is_polling, by_status)
+
+
+def running_steps(job: Job) -> list[OpenStep]:
+    """The steps that the consumer of a leased job has reported as running."""
+    if job.status != IN_PROGRESS:
+        return []
+    return [step for step in tries_of(job).open_steps if step.lease_token == job.lease_token and step.run_ms is None]
+
+
+def failed_steps(job: Job) -> list[OpenStep]:
+    """The steps whose errors have ended the last attempt of a failing or dead job, or else those that it was in."""
+    steps = tries_of(job).open_steps
+    if not steps or not (has_died(job) or is_failing(job)):
+        return []
+    last = _last_error(job.with_details())
+    of_attempt = [step for step in steps if last is not None and step.lease_token == last.lease_token]
+    return [step for step in of_attempt if step.run_ms is not None] or of_attempt
 
 
 def total_run_ms(job: Job) -> int:

@@ -23,6 +23,8 @@ def unread_answers(job: Job) -> list[str]:
 
 
 def _is_unread(job: Job, answer: Step) -> bool:
+    if answer.message_id:
+        return not answer.is_read
     if answer.is_read or answer.at_ms > job.finished_ms:  # The sender of a late answer was told that it is late.
         return False
     # An answer that has ended a wait reaches the handler with the job's next delivery.

@@ -269,6 +269,8 @@ class Step(Struct, array_like=True, frozen=True, gc=False):
     former: the first value of an answer that an operator has replaced. Its sender may still repeat that value.
     retries: how many failed tries of the step have led to a retry.
     is_new: whether the step is an answer or a timeout that has arrived since the job's last lease began.
+    message_id: unless empty, the answer is a message; see `cqueue.core.lifecycle.mailbox`.
+    run_ms: how long the step's function ran, if its consumer has reported that.
     """
 
     value: bytes
@@ -282,15 +284,19 @@ class Step(Struct, array_like=True, frozen=True, gc=False):
     former: bytes = b""
     retries: int = 0
     is_new: bool = False
+    message_id: str = ""
+    run_ms: int | None = None
 
     @property
     def wait_chars(self) -> int:
-        """The length of the names in `wait` and `follows`, and of the `former` value."""
-        return sum(map(len, self.wait)) + len(self.follows) + len(self.former)
+        """The length of the names in `wait` and `follows`, of the `former` value, and of the `message_id`."""
+        return sum(map(len, self.wait)) + len(self.follows) + len(self.former) + len(self.message_id)
 
     @property
     def was_awaited(self) -> bool:
         """Whether the step is an answer whose wait the program has reached. After a rewind, it has yet to reach it."""
+        if self.message_id:  # Consumers report each answer that they read without this mark.
+            return self.is_read
         return self.is_read or (self.is_answer and bool(self.wait) and not self.follows)
 
     @property
@@ -329,6 +335,18 @@ class Parking(Struct, array_like=True, frozen=True, gc=False):
     since_ms: int
 
 
+class OpenStep(Struct, array_like=True, frozen=True, gc=False):
+    """A step that was started under the lease `lease_token`, and has no stored outcome.
+
+    run_ms: set if the step's error has ended the attempt. Otherwise the step runs, or ran until its lease ended.
+    """
+
+    name: str
+    lease_token: int
+    started_ms: int
+    run_ms: int | None = None
+
+
 class Tries(Struct, array_like=True, frozen=True, gc=False):
     """What a job remembers of its tries, for which its history is too short; see `cqueue.core.state.failing`.
 
@@ -338,6 +356,7 @@ class Tries(Struct, array_like=True, frozen=True, gc=False):
     failures, since_ms: how many tries have failed in a row, and when the first did. A move starts this count again.
     step: the step whose try has failed last; "" if an attempt has.
     by_status: how the error of its last attempt was grouped; see `error_lines.id_of_line`.
+    open_steps: the steps that have run for some seconds, or have failed an attempt.
     """
 
     run_ms: int = 0
@@ -349,6 +368,7 @@ class Tries(Struct, array_like=True, frozen=True, gc=False):
     since_ms: int = 0
     step: str = ""
     by_status: bool = False
+    open_steps: tuple[OpenStep, ...] = ()
 
 
 class Origin(Struct, array_like=True, frozen=True, gc=False):

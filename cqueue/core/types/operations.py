@@ -430,6 +430,9 @@ class Report(Struct, array_like=True, frozen=True, gc=False):
     used: the cost that the job has had under this lease so far.
     defaults: the options that the consumer's code declares for this type of job; see `handlers.defaults`.
     answers_read: the names of early answers that the program has read, each with the step that it had got before.
+    step_times: how many ms the functions of `steps` and `step_errors` ran, by name. A step with a time whose error is
+    removed has failed the attempt.
+    running_steps: the steps that are running, each with its ms so far.
     """
 
     id: int
@@ -444,6 +447,8 @@ class Report(Struct, array_like=True, frozen=True, gc=False):
     used: Cost | None = None
     defaults: Options | None = None
     answers_read: tuple[tuple[str, str], ...] = ()
+    step_times: tuple[tuple[str, Amount], ...] = ()
+    running_steps: tuple[tuple[str, Amount], ...] = ()
 
     @property
     def is_only_output(self) -> bool:
@@ -464,6 +469,8 @@ class Spawning(Struct, array_like=True, frozen=True, gc=False):
 
     step: the new jobs become children of the leased job under this step; if empty, they are independent.
     offset: how many children of the step come before these. Children that the step already has are not added again.
+    if_unread: unless empty, the jobs from the position `if_unread_from` on are added only if the leased job has an
+    unread message with one of these names.
     """
 
     id: int
@@ -473,6 +480,8 @@ class Spawning(Struct, array_like=True, frozen=True, gc=False):
     offset: Amount = 0
     conclusion: Conclusion | None = None
     held: Held | None = None
+    if_unread: tuple[str, ...] = ()
+    if_unread_from: Amount = 0
 
 
 class Spawn(Struct, array_like=True, frozen=True, tag=26):
@@ -604,12 +613,28 @@ class AnswerStep(Struct, array_like=True, frozen=True, tag=25):
     `value` is JSON text. Repeating the operation is allowed. Refusals: `step_exists`, `already_finished`, `steps_full`.
 
     replace: correct the value of the stored answer `name` instead. Further refusals: `step_not_found`, `in_progress`.
+    message_id: makes the answer a message; see `handlers.messages`. Further refusals: `mailbox_full`, `keys_full`.
     """
 
     ids: list[int]
     name: Annotated[str, Meta(min_length=1)]
     value: bytes
     replace: bool = False
+    message_id: str = ""
+
+
+class SendMessage(Struct, array_like=True, frozen=True, tag=34):
+    """Deliver a message to the unfinished job that holds a unique key. With `is_dry_run`, only find that job.
+
+    Answer: `Settled` without the job, or `Refusal`: no_receiver, and those of `AnswerStep`.
+    """
+
+    queue: QueueName
+    unique_key: str
+    name: Annotated[str, Meta(min_length=1)]
+    value: bytes
+    message_id: Annotated[str, Meta(min_length=1)]
+    is_dry_run: bool = False
 
 
 OnHeldJob = Conclude | Fail | Release | Extend | Progress | EndLease | Spawn
@@ -719,7 +744,7 @@ class Scoped(Struct, array_like=True, frozen=True, tag=15):
 
 LimitOperation = SetLimit | DropLimit | ResumeLimit
 SettingsOperation = SetQueue | DropQueue | LimitOperation | SetQuota | DropQuota | SetSchedule | ChangeSchedule
-ClientOperation = Enqueue | Dequeue | PerJob | Scoped | SettingsOperation
+ClientOperation = Enqueue | Dequeue | PerJob | SendMessage | Scoped | SettingsOperation
 
 
 class Idempotent(Struct, array_like=True, frozen=True, tag=4):

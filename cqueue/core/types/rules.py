@@ -306,6 +306,10 @@ class Rules(Struct, frozen=True):
     """Before, `fairness_by=time` charged a key for the whole duration of each lost lease."""
     answers_follow_stored_steps: Annotated[bool, V1_5]
     """Before, an answer stayed ahead of the steps that a consumer had stored without knowing of that answer."""
+    jobs_take_messages: Annotated[bool, V1_5]
+    """Before, a job took only answers without a `message_id`."""
+    steps_have_times: Annotated[bool, V1_5]
+    """Before, a job stored neither the durations of its steps, nor which step was running or had failed an attempt."""
 
 
 SINCE: Final[dict[str, int]] = {rule.name: get_args(rule.type)[1] for rule in fields(Rules) if rule.name != "level"}

@@ -289,7 +289,7 @@ def steps_bytes(job: Record) -> int:
 
 def owners_bytes(job: Record) -> int:
     """The total length of the names with which answers and timeouts record their waits, and their places."""
-    return sum(len("".join(step.wait) + step.follows) + len(step.former) for _, step in job["steps"])
+    return sum(len("".join(step.wait) + step.follows + step.message_id) + len(step.former) for _, step in job["steps"])
 
 
 def log_bytes(texts: Iterable[str]) -> int:

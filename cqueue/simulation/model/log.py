@@ -12,7 +12,7 @@ from cqueue.core.handlers import receipts
 from cqueue.core.handlers.idempotency import KEY_BYTES, SESSION_BYTES, SESSION_KEY
 from cqueue.core.types import constants, log_entry
 from cqueue.core.types import operations as ops
-from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V1_4, without_ignorable
+from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V1_4, V1_5, without_ignorable
 from cqueue.core.types.jobs import NEVER, Cleanup, GroupKeys, Options, Parents
 from cqueue.core.types.operations import (
     Dequeue,
@@ -39,6 +39,7 @@ from cqueue.simulation.model.dependencies import follow_up, go_on
 from cqueue.simulation.model.dequeue import dequeue
 from cqueue.simulation.model.enqueue import add, enqueue
 from cqueue.simulation.model.jobs import CHANGEABLE, Record, cleanup_of, is_within
+from cqueue.simulation.model.messages import Sender
 from cqueue.simulation.model.own_values import convert, show_now
 from cqueue.simulation.model.rate_limits import show_limit
 from cqueue.simulation.model.responses import show_queue
@@ -187,7 +188,7 @@ class Model(State):
     def perform(self, operation: Operation) -> Record:
         """Apply an operation, or repeat the response to an earlier one with the same key."""
         if not isinstance(operation, Idempotent):
-            return perform(self, operation)
+            return self.perform_unkeyed(operation)
         self.clients = [client for client in self.clients if client["used_ms"] + constants.KEY_MS > self.now_ms]
         client, number = self.client_of(operation)
         self.keys = [known for known in self.keys if self.is_kept(known)]
@@ -212,9 +213,8 @@ class Model(State):
         if not self.may_take_key_weight(weight, operation.caller) or len(of_session) >= constants.SESSION_KEYS_MAX:
             is_report = counts_bytes and isinstance(log_entry.inner_of(operation), OnHeldJob)
             return perform(self, operation.operation) if is_report else {"code": "keys_full"}
-        response = perform(self, operation.operation)
-        keeps_refusal = client is not None and self.rules >= V0_9 and response.get("code") != "queue_full"
-        if ("code" not in response or keeps_refusal) and response != {"jobs": []}:
+        response = self.perform_unkeyed(operation.operation)
+        if is_remembered(response, keeps_refusal=client is not None and self.rules >= V0_9):
             if client is not None and client not in self.clients:
                 self.clients.append(client)
             self.keys.append(
@@ -229,6 +229,23 @@ class Model(State):
                     "response": deepcopy(response),
                 }
             )
+        return response
+
+    def perform_unkeyed(self, operation: Operation) -> Record:
+        """Apply an operation that has no idempotency key. Messages use the store of those keys all the same."""
+        message = log_entry.inner_of(operation)
+        if not isinstance(message, ops.AnswerStep | ops.SendMessage) or not message.message_id:
+            return perform(self, operation)
+        if self.rules < V1_5:
+            return {"code": "not_upgraded"}
+        self.clients = [client for client in self.clients if client["used_ms"] + constants.KEY_MS > self.now_ms]
+        self.keys = [known for known in self.keys if self.is_kept(known)]
+        sender = Sender(self, self.keys, self.may_take_key_weight)
+        if isinstance(message, ops.AnswerStep):
+            response = sender.send_by_ids(message, getattr(operation, "reach", None))
+        else:
+            response = sender.send_by_key(message)
+        follow_up(self)
         return response
 
     def client_of(self, operation: Idempotent) -> tuple[Record | None, int]:
@@ -295,6 +312,15 @@ class Model(State):
             return show_limit(self, response["limit"])
         settings = operation.settings if isinstance(operation, ops.SetLimit) else LimitSettings()
         return {"limit": response["limit"], **asdict(settings), "in_use": 0, "until_ms": 0, "is_set": False}
+
+
+def is_remembered(response: Record, *, keeps_refusal: bool) -> bool:
+    """Whether a repeated request gets this response again. A request that found no room or no job is done anew."""
+    if any(each.get("code") in {"mailbox_full", "keys_full"} for each in (response, *response.get("results", ()))):
+        return False
+    if "code" in response:
+        return keeps_refusal and response["code"] != "queue_full"
+    return response != {"jobs": []}
 
 
 def listed_bytes(response: Record) -> int:

@@ -174,8 +174,8 @@ def carry_out(state: State, operation: PerJob, job: Record, item: Any, reach: Re
     if continues and (cleanup_id := jobs.cleanup_of(job).job_id) and state.rules >= V0_8:
         why = f"the job must not continue: the clean-up job {cleanup_id} undoes its work"
         return refuse_and_fail(state, job, why)
-    if isinstance(item, Spawning) and jobs.fairness_key(job) and state.rules >= V0_8:
-        item = replace(item, jobs=[inheriting(new, jobs.fairness_key(job)) for new in item.jobs])
+    if isinstance(item, Spawning):
+        item = replace(item, jobs=wanted_jobs(state, job, item))
     needs, code = [] if is_done else needs_of(state, job, item), None
     if full := state.full_quota(needs, MARGIN):
         return refuse_beyond_margin(state, job, needs, full)
@@ -202,6 +202,14 @@ def refuse_and_fail(state: State, job: Record, why: str) -> Record:
     if job["status"] == "IN_PROGRESS":
         fail(state, job, FailedAttempt(job["id"], error=why, retryable=False))
     return {"code": "lease_lost"}
+
+
+def wanted_jobs(state: State, job: Record, item: Spawning) -> list[NewJob]:
+    """The new jobs of a report, without those that are meant only for unread messages which the job does not have."""
+    is_met = not item.if_unread or any(name in item.if_unread for name, _ in steps.unread(job))
+    news = [new for at, new in enumerate(item.jobs) if is_met or at < item.if_unread_from]
+    key = jobs.fairness_key(job)
+    return [inheriting(new, key) for new in news] if key and state.rules >= V0_8 else news
 
 
 def inheriting(new: NewJob, fairness_key: str) -> NewJob:
@@ -246,6 +254,7 @@ def done(status: str, *, is_cancelling: bool = False) -> Record:
         "given_up_by": 0,
         "kept_answers": (),
         "is_unread": False,
+        "receiver_id": 0,
     }
 
 
@@ -455,7 +464,8 @@ def spawn(state: State, job: Record, item: Spawning, reach: Reach | None) -> Rec
     if state.rules < V0_6:
         return {"code": "not_upgraded"}
     added: Record = {"ids": []}
-    if job["status"] == "IN_PROGRESS" and not (job["cancel_requested_ms"] and (item.conclusion or item.held)):
+    is_cancelled = job["cancel_requested_ms"] and (item.conclusion or item.held)
+    if job["status"] == "IN_PROGRESS" and not is_cancelled:
         job["waiter"] = None
         added = add_children(state, job, item, reach) if item.step else add_next(state, job, item, reach)
         if "code" in added:
@@ -470,6 +480,8 @@ def spawn(state: State, job: Record, item: Spawning, reach: Reach | None) -> Rec
 
 def add_next(state: State, job: Record, item: Spawning, reach: Reach | None) -> Record:
     """Add a consumer's new independent jobs. If `job` is being concluded, they may take its non-window unique key."""
+    if not item.jobs:
+        return {"ids": []}
     names = [] if job["origin"] else [new.queue for new in item.jobs]
     if any(0 < state.settings(name)["max_depth"] < names.count(name) for name in names):
         return {"code": "invalid_field"}
@@ -485,7 +497,13 @@ def add_next(state: State, job: Record, item: Spawning, reach: Reach | None) -> 
         creator_id=job["id"] if state.rules >= V0_9 else 0,
         ignores_depth=bool(job["origin"]),
     )
-    return margin.add_jobs(state, job, item, MARGIN, add)
+    last_id = state.last_job_id
+    added = margin.add_jobs(state, job, item, MARGIN, add)
+    if item.conclusion and job["unique"]:
+        successor = state.find(state.key_holder(job["queue"], job["unique"].key) or 0)
+        if successor and successor["id"] > last_id:
+            steps.move_unread(job, successor)
+    return added
 
 
 def add_children(state: State, job: Record, item: Spawning, reach: Reach | None) -> Record:
@@ -674,6 +692,7 @@ def store_steps(state: State, job: Record, report: Report) -> str | None:
     if added:
         room.make_room(state, sum(len(step.value) for step in added), only_concluded=state.rules >= V0_9)
     job["steps"] = steps.with_retries(job, trial["steps"], new, state.rules)
+    steps.note_times(job, dict(report.step_times), new, state.rules)
     if state.rules >= V0_6 and any(not step.is_error for step in added):
         job.update(uncounted_attempts=job["attempt"] - 1, throttles=0)
     return None
@@ -707,8 +726,37 @@ def answer(state: State, job: Record, operation: AnswerStep) -> str | None:
     """Store an external answer, unless its name belongs to a step with children."""
     of_children = [name + end for name in children.groups_of(job) for end in ("", "#2", "#gathered", "#timeout")]
     is_refused = operation.name in of_children and state.rules >= V0_7
-    return (
-        "step_exists" if is_refused else (replace_answer if operation.replace else store_answer)(state, job, operation)
+    if is_refused:
+        return "step_exists"
+    if operation.message_id:
+        return store_message(state, job, operation)
+    return (replace_answer if operation.replace else store_answer)(state, job, operation)
+
+
+def store_message(state: State, job: Record, operation: AnswerStep) -> str | None:
+    """Store a message behind the earlier outcomes of its name, unless the job has its id."""
+    if any(step.message_id == operation.message_id for _, step in job["steps"]):
+        return None
+    if job["status"] in FINISHED:
+        return "already_finished"
+    name = steps.outcomes(job, operation.name)[1]
+    if any(step.attempt for known, step in job["steps"] if known in {name, operation.name}):
+        return "step_exists"
+    awaited = {each for each in steps.awaited(job) if steps.outcomes(job, each)[1] == name}
+    if not awaited and is_mailbox_full(state, job, operation):
+        return "mailbox_full"
+    code = add_answer(state, job, operation, name, awaited)
+    return "mailbox_full" if code == "steps_full" and not awaited else code
+
+
+def is_mailbox_full(state: State, job: Record, operation: AnswerStep) -> bool:
+    """Whether the unread messages of a job would exceed a limit with this message."""
+    names = [operation.name, *(name for name, _ in steps.unread(job))]
+    size = len(operation.value) + sum(len(step.value) for _, step in steps.unread(job))
+    return bool(
+        names.count(operation.name) > constants.MESSAGES_MAX
+        or len(names) * constants.MESSAGES_SHARE > constants.STEPS_MAX
+        or size * constants.MESSAGES_SHARE > state.settings(job["queue"])["max_steps_bytes"]
     )
 
 
@@ -751,6 +799,11 @@ def store_answer(state: State, job: Record, operation: AnswerStep) -> str | None
     awaited = {each for each in steps.awaited(job) if steps.outcomes(job, each)[1] == name}
     if (earlier and not is_open[-1] and not awaited) or operation.name in children.groups_of(job):
         return "step_exists"
+    return add_answer(state, job, operation, name, awaited)
+
+
+def add_answer(state: State, job: Record, operation: AnswerStep, name: str, awaited: set[str]) -> str | None:
+    """Store a new answer or message as the step `name` if there is room, and end the waits for the `awaited` names."""
     if steps.are_too_many(
         [*(step.value for known, step in job["steps"] if known != name), operation.value], state.steps_bytes(job)
     ):
@@ -760,11 +813,18 @@ def store_answer(state: State, job: Record, operation: AnswerStep) -> str | None
         room.make_room(state, len(operation.value), only_concluded=job["status"] in FINISHED) or awaited
     ):
         return "queue_full"
+    put_answer(state, job, operation, name, awaited)
+    return None
+
+
+def put_answer(state: State, job: Record, operation: AnswerStep, name: str, awaited: set[str]) -> None:
+    """Store an answer for which there is room. A job that sleeps for this answer becomes ready."""
     may_go_on = bool(awaited) or steps.step_of(job, name) is not None
     enter_again(state, job)
     owners = [wait.names for wait in job["waits"] if awaited & {*wait.names}] + [(each,) for each in awaited]
     owner = owners[0] if owners and state.rules >= V0_9 else ()
     answer = Step(operation.value, state.now_ms, 0, "answer" if state.rules >= V0_6 else "", owner)
+    answer = replace(answer, message_id=operation.message_id)
     steps.put(job, name, replace(answer, is_new=state.rules >= V1_5 and steps.step_of(job, name) is None))
     job["waits"] = tuple(wait for wait in job["waits"] if awaited.isdisjoint(wait.names))
     if (may_go_on and job["waits_for"]) or jobs.is_parked(job):
@@ -773,7 +833,6 @@ def store_answer(state: State, job: Record, operation: AnswerStep) -> str | None
             change(state, job, Changes(delay_ms=0), None, "answer" if state.rules >= V0_6 else "update")
     if job["status"] not in FINISHED:
         room.trim_quotas(state, [job["queue"]], MARGIN)
-    return None
 
 
 def cancel(state: State, job: Record, _item: Cancel) -> str | None:

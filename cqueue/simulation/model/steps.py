@@ -145,9 +145,33 @@ def split_at(job: Record, first: str) -> tuple[list[tuple[str, Step]], list[tupl
 def note_read(job: Record, name: str, earlier: str) -> None:
     """Put an answer that no wait has taken after the step `earlier`, or after the step which that one follows."""
     step, before = step_of(job, name), step_of(job, earlier)
-    if step is not None and step.is_answer and not step.is_read and not step.turn and (step.follows or not step.wait):
+    if step is not None and step.message_id and step.wait:
+        put_in_place(job, name, name, replace(step, is_read=True))
+    elif step is not None and step.is_answer and not step.is_read and not step.turn and (step.follows or not step.wait):
         follows = "" if before is None or earlier == name else before.follows or earlier
         put_in_place(job, name, name, replace(step, follows=follows, is_read=True))
+
+
+def unread(job: Record) -> list[tuple[str, Step]]:
+    """The messages that no consumer has reported as read, each with the name under which it was sent."""
+    return [(name.split("#")[0], step) for name, step in job["steps"] if step.message_id and not step.is_read]
+
+
+def move_unread(job: Record, receiver: Record) -> None:
+    """Take the unread messages out of a job, and let them arrive anew at `receiver`."""
+    messages = unread(job)
+    job["steps"] = [(name, step) for name, step in job["steps"] if step.is_read or not step.message_id]
+    for name, step in messages:
+        names = [name, *(f"{name}#{number}" for number in range(2, len(receiver["steps"]) + 2))]
+        free = next(each for each in names if step_of(receiver, each) is None)
+        put(receiver, free, Step(step.value, step.at_ms, 0, "answer", is_new=True, message_id=step.message_id))
+
+
+def note_times(job: Record, times: dict[str, int], new: Container[str], rules: int) -> None:
+    """Give the `new` steps their reported durations."""
+    for name, step in job["steps"]:
+        if name in new and rules >= V1_5:
+            put_in_place(job, name, name, replace(step, run_ms=times.get(name)))
 
 
 def later_answers(job: Record, first: str) -> tuple[str, ...]:
@@ -201,6 +225,7 @@ def forget_steps(job: Record, first: str, rules: int, *, drop_answers: bool) -> 
     answers = later_answers(job, first) if rules >= V0_6 and not drop_answers else ()
     if rules >= V0_9:
         keep_answers(job, first, answers)
+        move_unread(job, job)
         return
     before = {"steps": job["steps"]}
     names = [name for name, _ in job["steps"]]

@@ -64,7 +64,9 @@ _WITH_REACH: Final = (
 )
 """Queries that have the caller's queues in a field of their own."""
 
-CallerOperation = operations.Enqueue | operations.Dequeue | PerJob | operations.SettingsOperation
+CallerOperation = (
+    operations.Enqueue | operations.Dequeue | PerJob | operations.SendMessage | operations.SettingsOperation
+)
 """The operations that callers request."""
 Op = TypeVar("Op", bound=CallerOperation)
 
@@ -232,6 +234,7 @@ _QUEUES_OF: Final[dict[type, Callable[[Any], set[str]]]] = {
     operations.Enqueue: lambda operation: {new.queue for new in operation.jobs},
     operations.Dequeue: lambda operation: set(operation.queues),
     operations.SetQueue: lambda operation: {operation.queue, operation.dead_letter_queue or operation.queue},
+    operations.SendMessage: lambda operation: {operation.queue},
     operations.DropQueue: lambda operation: {operation.queue},
     operations.SetSchedule: lambda operation: {operation.settings.job.queue},
     operations.ChangeSchedule: lambda _: set(),  # the state machine checks it: only it knows the schedule's queue

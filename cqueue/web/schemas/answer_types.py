@@ -166,6 +166,8 @@ _TYPES: Final[dict[str, Any]] = {
     "StatusProblemAnswer.subject": _like(str, None, "mail"),
     "StatusProblemAnswer.type": fields.TypeName,
     "StepAnswer.name": _like(str, "a step's name; later outcomes of the same step end in `#2`, `#3`, etc.", "approval"),
+    "StepAnswer.message_id": fields.MessageId,
+    "OpenStepAnswer.name": fields.StepName,
     "StepErrorAnswer.error": fields.StepValue,
     "StepErrorAnswer.name": fields.StepName,
     "TriesAnswer.step": fields.StepName,

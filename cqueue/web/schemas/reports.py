@@ -149,6 +149,13 @@ class ReadBody(NullableBody):
     after: fields.StepName | UnsetType = UNSET
 
 
+class StepTimeBody(NullableBody):
+    """For how long the function of a step has run."""
+
+    name: fields.StepName
+    seconds: fields.RunSeconds
+
+
 class DefaultsBody(NullableBody):
     """The options that the consumer's code declares for this type of job.
 
@@ -169,6 +176,8 @@ class ProgressBody(HeldBody):
 
     output_number: counts the reports with `output` under this lease from 1, so that a repeated report adds nothing.
     used: the cost incurred under this lease so far. Any amount above the job's estimate is charged at once.
+    step_times: for `steps` and `step_errors`. A step with a time whose error is removed has failed the attempt.
+    running_steps: steps that are still running. A job shows up to ten, until each has a result or an error.
     """
 
     percent: Annotated[float, fields.about("0 to 100; rounded down", 40, ge=0, lt=101)] | UnsetType = UNSET
@@ -183,6 +192,8 @@ class ProgressBody(HeldBody):
     used: fields.Cost | UnsetType = UNSET
     defaults: DefaultsBody | UnsetType = UNSET
     answers_read: Annotated[list[ReadBody], Meta(max_length=constants.STEPS_MAX)] | UnsetType = UNSET
+    step_times: Annotated[list[StepTimeBody], Meta(max_length=constants.STEPS_MAX)] | UnsetType = UNSET
+    running_steps: Annotated[list[StepTimeBody], Meta(max_length=constants.STEPS_MAX)] | UnsetType = UNSET
 
 
 def _token(body: HeldBody) -> int | None:
@@ -295,7 +306,14 @@ def report(job_id: int, body: ProgressBody, array: str | None, position: int) ->
     output = tuple([_written(part, f"{pointer}/output/{at}") for at, part in enumerate(body.output or ())])
     number, defaults = body.output_number or 0, _defaults(body.defaults, pointer) if body.defaults else None
     read = tuple([(each.name, each.after or "") for each in body.answers_read or ()])
-    return Report(job_id, _token(body), percent, note, log, *steps, output, number, _used(body), defaults, read)
+    for at, step in enumerate(body.running_steps or ()):
+        fields.check_printable(step.name, f"{pointer}/running_steps/{at}/name")
+    times = _times(body.step_times), _times(body.running_steps)
+    return Report(job_id, _token(body), percent, note, log, *steps, output, number, _used(body), defaults, read, *times)
+
+
+def _times(steps: list[StepTimeBody] | UnsetType) -> tuple[tuple[str, int], ...]:
+    return tuple([(step.name, round(step.seconds * 1000)) for step in steps]) if steps else ()
 
 
 def _defaults(body: DefaultsBody, pointer: str) -> Options:

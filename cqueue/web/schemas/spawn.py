@@ -26,15 +26,31 @@ _STEP: Final = Annotated[
 _OFFSET: Final = Annotated[
     int, about("how many children were already enqueued for this step", 0, ge=0, le=constants.CHILDREN_MAX - 1)
 ]
+_IF_UNREAD: Final = Annotated[
+    list[fields.StepName],
+    Meta(
+        min_length=1,
+        max_length=constants.STEPS_MAX,
+        description="enqueue the jobs only if a message with one of these names is unread",
+    ),
+]
+_IF_UNREAD_FROM: Final = Annotated[
+    int, about("the first position in `enqueue` to which `if_unread` applies", 0, ge=0, le=constants.SPAWN_JOBS_MAX)
+]
 
 Field = tuple[str, Any, Any]
-ENQUEUE: Final[tuple[Field, ...]] = (("enqueue", _JOBS | UnsetType, UNSET),)
+_ENQUEUE: Final[Field] = ("enqueue", _JOBS | UnsetType, UNSET)
+NEXT_JOBS: Final[tuple[Field, ...]] = (
+    _ENQUEUE,
+    ("if_unread", _IF_UNREAD | UnsetType, UNSET),
+    ("if_unread_from", _IF_UNREAD_FROM | UnsetType, UNSET),
+)
 CHILDREN: Final[tuple[Field, ...]] = (
-    *ENQUEUE,
+    _ENQUEUE,
     ("children", _STEP | UnsetType, UNSET),
     ("offset", _OFFSET | UnsetType, UNSET),
 )
-"""The extra fields of a request that may enqueue jobs (`ENQUEUE`), or also child jobs (`CHILDREN`)."""
+"""The extra fields of a request that may enqueue next jobs (`NEXT_JOBS`) or child jobs (`CHILDREN`)."""
 CODES: Final = ("parent_not_found", "unique_key_taken", "too_many_queues", "queue_full", "disk_full")
 """The error codes with which the new jobs may be refused."""
 
@@ -47,6 +63,9 @@ def operation_of(body: Any, item: Conclusion | Held | Report) -> Spawn | None:
     step, offset = getattr(body, "children", UNSET), getattr(body, "offset", UNSET)
     if offset is not UNSET and step is UNSET:
         raise invalid_field("/offset", "this field requires `children`")
+    if_unread = getattr(body, "if_unread", UNSET)
+    if not if_unread and getattr(body, "if_unread_from", 0):
+        raise invalid_field("/if_unread_from", "this field requires `if_unread`")
     if not body.enqueue:
         if step is not UNSET:
             raise invalid_field(
@@ -58,6 +77,8 @@ def operation_of(body: Any, item: Conclusion | Held | Report) -> Spawn | None:
         raise invalid_field("/enqueue", "this field requires `lease_token`; send the token that came with the job")
     step = "" if step is UNSET else fields.check_printable(step, "/children")
     alone = Spawning(item.id, item.lease_token, enqueue.jobs_of(body.enqueue, "/enqueue"), step, offset or 0)
+    if if_unread:
+        alone = replace(alone, if_unread=tuple(if_unread), if_unread_from=body.if_unread_from or 0)
     return Spawn([_with_report(alone, item)])
 
 

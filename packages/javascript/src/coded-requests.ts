@@ -42,6 +42,7 @@ export class CodedRequests {
     const isNew = /^((PUT|POST) \/jobs\/enqueue|PUT \/schedules\/)/.test(`${call.method} ${call.target}`);
     if (!verb && !isNew) return this.#send(call);
     const body = decode(call.body) as Fields;
+    if (verb === "answer" && body["message_id"] && body["unique_key"]) return this.#messageByKey(call, body);
     if (verb === "answer" || verb === "update" || verb === "redrive") return this.#change(call, body, Number(id), verb);
     const jobs = call.target.startsWith("/jobs/enqueue") ? [body].flat() : [body["job"] ?? {}];
     const encodeValues = () => (verb ? this.#encodeReports(call, body, Number(id)) : this.#encodeJobs(jobs, {}));
@@ -139,7 +140,8 @@ export class CodedRequests {
       try {
         const job = listed.get(each) ?? (await this.#stored(call, each));
         const owner = await this.#ownerOf(call, job);
-        const encoded = verb === "answer" ? this.#answer(plain, body["name"], job, owner) : this.#codecs.encode(plain, owner);
+        const isCompared = verb === "answer" && !body["message_id"];
+        const encoded = isCompared ? this.#answer(plain, body["name"], job, owner) : this.#codecs.encode(plain, owner);
         const json = encode(await encoded);
         (groups.get(json) ?? groups.set(json, []).get(json)!).push(each);
       } catch (error) {
@@ -163,6 +165,20 @@ export class CodedRequests {
     }
     const value = filter ? summed([...results.values()]) : { results: ids.map((each) => results.get(each)) };
     return { value, text: encode(value) };
+  }
+
+  /** Find the receiver of a message with a dry run that has no value, and send the value with that job's key. */
+  async #messageByKey(call: Call, body: Fields): Promise<Answer> {
+    for (;;) {
+      const found = await this.#send({ ...call, key: undefined, body: encode({ ...body, value: null, dry_run: true }) });
+      const { id, repeated_answers } = found.value as api.FilteredAnswer;
+      if (repeated_answers) return found;
+      // A job that has just ended may have a successor.
+      const job = await this.#stored(call, id!).catch((error: Refused) => (error.code === "gone" ? undefined : Promise.reject(error)));
+      if (!job) continue;
+      const value = await this.#codecs.encode(body["value"] ?? null, await this.#ownerOf(call, job));
+      return this.#send({ ...call, body: encode({ ...body, value }) });
+    }
   }
 
   /** The jobs that an answer or an update with this filter would reach. */

@@ -23,6 +23,7 @@ import { withInheritedTags } from "./inherited-tags.js";
 import { checkJobs } from "./job-checks.js";
 import type { AsJson, NewJob, Undeclared } from "./job-types.js";
 import { decode, encode, encodeWellFormed, type Job } from "./jobs.js";
+import { type Condition, conditionOf } from "./messages.js";
 import { isAwaitedByHandler, type Outcome } from "./outcomes.js";
 import { checkFields } from "./routes.js";
 import { type Answered, type Retries, type StepHost, Steps } from "./steps.js";
@@ -88,6 +89,8 @@ export class Context<Jobs = Undeclared> {
   isWaiting = false;
   /** @internal For the worker: the JSON of the jobs that `enqueueNext` has got. */
   nextJobs: string[] | undefined;
+  /** @internal For the worker: set if `enqueueNext` has got `ifUnread`. */
+  nextCondition: Condition | undefined;
   /** @internal For the worker: the sum of what `used` has got. */
   usedCost: number | undefined;
   /** @internal For the worker: the duration of the longest try of a step that has failed in this run. */
@@ -291,8 +294,18 @@ export class Context<Jobs = Undeclared> {
     });
   }
 
-  /** Add these jobs if this attempt concludes the job, in the same report. So they are added exactly once. */
-  enqueueNext(jobs: readonly NewJob<Jobs>[]): void {
+  /**
+   * Add these jobs if this attempt concludes the job, in the same report. So they are added exactly once. A job that
+   * takes over this job's unique key also gets the unread messages.
+   *
+   * ifUnread: add the jobs only if this job ends with an unread message of such a name. No other call may follow.
+   */
+  enqueueNext(jobs: readonly NewJob<Jobs>[], options: { ifUnread?: string | readonly string[] | undefined } = {}): void {
+    // `batches.forEach(context.enqueueNext)` passes an index as the options.
+    const { ifUnread, ...others } = { ...options };
+    const [unknown] = Object.keys(others);
+    if (unknown) throw new Dead(`enqueueNext has no option ${unknown}: its only option is ifUnread`);
+    if (this.nextCondition) throw new Dead("enqueueNext was called after a call with ifUnread: make the call with ifUnread the last one");
     this.#steps?.checkOutside("enqueueNext");
     const before = this.nextJobs ?? [];
     const news = encoded(this.#withInherited(jobs), REPORT_JOBS_MAX - before.length);
@@ -302,6 +315,7 @@ export class Context<Jobs = Undeclared> {
     } catch (error) {
       throw new Dead(`a new job is invalid: ${messageOf(error)}`);
     }
+    if (ifUnread !== undefined) this.nextCondition = conditionOf(this.#job, ifUnread, before, news);
     this.nextJobs = [...before, ...news];
   }
 

@@ -276,6 +276,7 @@ export class Run {
     const unsent = unsentReportOf(job);
     if (unsent) {
       context.nextJobs = unsent.jobs;
+      context.nextCondition = unsent.condition;
       return this.#settler.end(attempt, "conclude", { result: unsent.result });
     }
     const { middleware } = this.#plan;

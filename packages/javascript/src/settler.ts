@@ -174,7 +174,7 @@ export class Settler {
   async #concludeWithJobs(attempt: Attempt, fields: { result?: unknown }, jobs: readonly string[]): Promise<unknown> {
     const send = () =>
       this.#reports.insist(attempt, "conclude", (how, run_seconds) =>
-        this.#plan.client.bring(attempt.lease, "conclude", { ...fields, run_seconds }, jobs, how),
+        this.#plan.client.bring(attempt.lease, "conclude", { ...fields, ...attempt.context.nextCondition, run_seconds }, jobs, how),
       );
     try {
       return await send();
@@ -191,7 +191,7 @@ export class Settler {
   /** Store the result and the next jobs as a step, so that the handler runs only once. Returns whether that worked. */
   async #keepReport(attempt: Attempt, result: unknown, jobs: readonly string[]): Promise<boolean> {
     if (unsentReportOf(attempt.job)) return true;
-    const fields = { ...keeping(result, jobs), used: attempt.context.usedCost };
+    const fields = { ...keeping(result, jobs, attempt.context.nextCondition), used: attempt.context.usedCost };
     const answer = await this.#reports.send(attempt, "progress", fields, "drop").catch(() => undefined);
     return answer !== undefined && !answer.code && !attempt.job.dead_letter_source;
   }

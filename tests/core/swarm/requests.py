@@ -129,6 +129,8 @@ class Requests:
             "plans": list,
             "steps": lambda: tuple(some(lambda: (step(), choice(JSON)))),
             "answers_read": lambda: ((step(), choice(("", step()))),),
+            "step_times": lambda: ((step(), choice(TIMES_MS)),),
+            "running_steps": lambda: ((step(), choice(TIMES_MS)),),
             "DequeueKey.number": lambda: self.number // 3 + choice((0, 1)),
         }
 

@@ -77,6 +77,8 @@ def _report(report: ops.Report):
 def _spawning(item: ops.Spawning):
     lease = {"id": item.id, "lease_token": item.lease_token or CURRENT}
     item = replace(item, jobs=_with_known_parents(item.jobs), **lease)
+    if item.step or not (item.conclusion and item.if_unread):
+        item = replace(item, if_unread=(), if_unread_from=0)
     if item.step:
         gathers = ops.Held(**lease, delay_ms=constants.DELAY_MS_MAX, wait_for=item.step)
         return replace(item, conclusion=None, held=item.held and gathers)
@@ -130,6 +132,8 @@ def _redrive(redrive: ops.Redrive):
 
 @valid.register
 def _answer(answer: ops.AnswerStep):
+    if answer.message_id:
+        return replace(answer, name=answer.name.partition("#")[0], replace=False)
     return replace(answer, ids=answer.ids[:1]) if answer.replace else answer
 
 

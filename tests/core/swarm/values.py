@@ -49,7 +49,9 @@ _VALUES = {
     "shared limit": OneOf("limits"),
     "tags": OneOf("tags"),
     "step from_step wait_for which_wait waiting_for gather StepError.name AnswerStep.name": OneOf("steps"),
-    "names": SomeOf("steps"),
+    "SendMessage.name": ["s", "s", "t"],
+    "message_id": [f"m{number}" for number in range(12)],
+    "names if_unread": SomeOf("steps"),
     "SetSchedule.name ChangeSchedule.name GetSchedule.name": OneOf("schedules"),
     "payload result value": JSON,
     "StepError.value": [None, b"1", b"2", b'{"class":"E","message":"m","tries":2}', b'"e"'],
@@ -85,7 +87,7 @@ _VALUES = {
     "attributes": [{"a": Attribute("String", "1")}, {"celery_chord": Attribute("String", "1")}],
     "percent": [0, 50],
     "log": [("a",), ("b", "€")],
-    "offset answers_seen number output_number missed_max drop": [0, 1, 2, 3],
+    "offset if_unread_from answers_seen number output_number missed_max drop": [0, 1, 2, 3],
     "reach": REACHES,
     "pattern": ["*", "a*", "default"],
     "max_bytes": [8_000, 20_000, 60_000, 200_000],
@@ -163,6 +165,9 @@ LIFE_THEMES = [
     "Progress output output_retention_ms",
     "Release waits wait_for NewWait.delay_ms Held.delay_ms AnswerStep",
     "Redrive Update from_step Progress steps",
+    "unique SendMessage Spawn conclusion if_unread Progress answers_read",
+    "unique SendMessage AnswerStep message_id Release waits NewWait.delay_ms Progress answers_read Update from_step",
+    "Progress steps step_errors step_times running_steps knows_step_errors Fail Release",
     "expires_in_ms",
     "SetSchedule Plan ChangeSchedule overlap",
     "Update Changes.queue",
@@ -193,6 +198,7 @@ THRESHOLDS = {
         OLDER_FAMILIES_MAX EARLY_CHILDREN_MAX EARLY_GAP_MS FAMILY_STUCK_MS=3000 QUEUES_MAX=3 SCHEDULES_MAX=2
         QUOTAS_MAX=2 UNIQUE_KEYS_MAX=3 CHILDREN_MAX=12 RUNNABLE_LIMITS_MAX GRAPH_IDS_MAX=5
         OVERSIZED_WAITERS_MAX WOKEN_WAITERS_MAX SORTED_JOBS_MAX TIME_DEBT_MS_MAX=3000 KEY_OVERRIDES_MAX
+        MESSAGES_MAX OPEN_STEPS_MAX
     """,
     "structures.id_sets": "FEW_MAX OWN_MAX",
     "structures.sharded": "_PART_KEYS",

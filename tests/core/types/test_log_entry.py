@@ -270,6 +270,7 @@ def test_the_tags_of_operations_and_queries_do_not_change() -> None:
         "EndLease": 20,
         "AnswerStep": 25,
         "Spawn": 26,
+        "SendMessage": 34,
         "SetLimit": 21,
         "DropLimit": 22,
         "ResumeAll": 32,
