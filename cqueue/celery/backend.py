@@ -23,7 +23,6 @@ from celery.result import GroupResult, allow_join_result
 from kombu import Connection
 from kombu.exceptions import EncodeError, OperationalError
 from kombu.utils.functional import maybe_list
-from kombu.utils.url import maybe_sanitize_url
 
 from cqueue import logs
 from cqueue.celery.broker import TOO_LARGE, code_of, inherited_tags, passing_on, sending_once
@@ -35,7 +34,6 @@ from cqueue.celery.store import CHORD_RECORD, Store, Tags, Value
 from cqueue.celery.transport import Transport
 from cqueue.client.models import Job
 from cqueue.errors import Refused
-from cqueue.patches.celery import set_url_sanitizer
 
 log = logs.of(__package__)
 
@@ -67,7 +65,7 @@ class Backend(PollingBackend):
 
     def as_uri(self, include_password: bool = False) -> str:  # noqa: FBT001, FBT002 - Celery's signature
         """The URL, by default without its token."""
-        return str(self.url if include_password else _without_secret(self.url))
+        return str(self.url if include_password else Connection(self.url).as_uri())
 
     def mget(self, keys: Iterable[str]) -> list[Value | None]:
         """The values of several keys; None for a key without a value."""
@@ -304,13 +302,3 @@ def _start_upkeep(sender: Any, **_: Any) -> None:
             threading.Thread(target=backend._cancellations.keep_recording, name="cqueue-cancels", daemon=True).start()
         threading.Thread(target=backend.keep_failing_broken_chords, name="cqueue-chords", daemon=True).start()
         backend._transport.transient.shorten_retention(backend._store.queue)  # noqa: SLF001 - cqueue's own
-
-
-def _without_secret(url: Any, *arguments: Any, **options: Any) -> Any:
-    if isinstance(url, str) and url.startswith(("cqueue://", "cqueues://")):
-        return Connection(url).as_uri()
-    return maybe_sanitize_url(url, *arguments, **options)
-
-
-# The function of kombu shows a token, and raises for a URL with several nodes.
-set_url_sanitizer(_without_secret)

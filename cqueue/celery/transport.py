@@ -12,6 +12,7 @@ from typing import Any, Final
 
 import celery
 import kombu
+from celery.app import utils
 from kombu.exceptions import OperationalError
 from kombu.transport import TRANSPORT_ALIASES, virtual
 
@@ -25,9 +26,11 @@ from cqueue.client.extras import LOWEST_VERSIONS, release_of
 from cqueue.client.requests.request import Request, nothing
 from cqueue.client.transport.per_process import PerProcess
 from cqueue.errors import CqueueError, Refused
+from cqueue.patches.celery_reports import hide_tokens
 
 # For `broker_transport` without the `.pth` file: Celery also makes connections from the URL alone.
 TRANSPORT_ALIASES.update(dict.fromkeys(("cqueue", "cqueues"), "cqueue.celery:Transport"))
+hide_tokens(utils)
 
 REPLY_WAIT_S: Final = 1.0
 """The longest wait for a reply in one request."""

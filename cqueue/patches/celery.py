@@ -6,16 +6,10 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from celery import _state
-from celery.app import utils
 from celery.result import GroupResult
 
 current_worker_task: Final[Callable[[], Any]] = _state.get_current_worker_task
 """The public way, through `celery.current_app`, would create an application in a thread that has none."""
-
-
-def set_url_sanitizer(sanitize: Callable[..., Any]) -> None:
-    """Choose how `celery report` and `inspect conf` show URLs."""
-    utils.maybe_sanitize_url = sanitize
 
 
 def wrap_group_reads(app: Any, wrap: Callable[[Callable[..., Any]], Callable[..., Any]]) -> None:

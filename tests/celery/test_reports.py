@@ -1,0 +1,36 @@
+"""What Celery shows of its settings has no token."""
+
+import pytest
+
+from tests.celery.conftest import VERSIONS, url_of
+from tests.harness.processes import START_S
+from tests.web.callers import Callers
+
+pytestmark = [pytest.mark.celery, pytest.mark.gate("nodes")]
+
+EACH_VERSION = [*(pytest.param(each, marks=pytest.mark.release) for each in VERSIONS[:-1]), VERSIONS[-1]]
+
+
+@pytest.mark.parametrize("version", EACH_VERSION)
+def test_a_report_hides_tokens_even_if_nothing_has_loaded_the_transport(open_shop, version):
+    settings = {
+        "result_backend": "cqueue://hush@127.0.0.1:1,127.0.0.1:2/shop",
+        "broker_write_url": "cqueues://127.0.0.1:3?token=hush&lease_seconds=9",
+        "other_backend": "redis://:hush@127.0.0.1:4/0",
+    }
+    report = open_shop("memory://", repr(settings), version)("app.bugreport()")
+    assert "hush" not in report
+    assert all(part in report for part in ("127.0.0.1:2/shop", "lease_seconds=9", "127.0.0.1:4/0"))
+
+
+@pytest.mark.parametrize("version", EACH_VERSION)
+def test_a_worker_sends_no_token_in_its_replies(start_node, open_shop, tmp_path, version):
+    callers = Callers(tmp_path)
+    token = callers.add("shop", "operator")
+    url = url_of(start_node(tokens=str(callers.path))).replace("://", f"://{token}@")
+    shop = open_shop(url, repr({"result_backend": url, "broker_read_url": url}), version)
+    worker = shop.worker()
+    ask = f"app.control.inspect(timeout={START_S}, limit=1)"
+    replies = str(shop(f"{ask}.conf(), {ask}.report(), {ask}.stats()"))
+    assert "result_backend" in replies
+    assert token not in replies + worker.log
