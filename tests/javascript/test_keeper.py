@@ -105,14 +105,18 @@ def test_a_runtime_without_threads_runs_jobs_and_warns(q, project, cleanup):
 
 
 @pytest.mark.realtime
-def test_the_thread_has_the_workers_credentials_and_finds_a_live_node(start_command, ports, project, cleanup, tmp_path):
+@pytest.mark.parametrize("trusted_by", ["given.caFile", "process.env.CQUEUE_CA"])
+def test_the_thread_has_the_workers_credentials_and_finds_a_live_node(
+    start_command, ports, project, cleanup, tmp_path, *, trusted_by
+):
     files, callers, port = Authority(tmp_path).given_files("127.0.0.1"), Callers(tmp_path), ports.reserve()
-    given = json.dumps({"caFile": files.ca, "token": callers.add("shop", "operator")})
+    given = json.dumps({"token": callers.add("shop", "operator")})
     options = ["--tls-cert", files.cert, "--tls-key", files.key, "--tokens", str(callers.path)]
     start_command([*CQUEUE, "serve", "--port", str(port), *options])
     program = f"""
         import {{ Client, Worker }} from "cqueue-client";
         const given = {given};
+        {trusted_by} = {json.dumps(files.ca)};
         const client = new Client(undefined, given);
         const job = await client.enqueue(null, {{ max_attempts: 1 }});
         const worker = new Worker(undefined, {{ ...given, token: async () => given.token, leaseSeconds: 4 }});

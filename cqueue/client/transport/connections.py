@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
 
 from cqueue import logs
 from cqueue.client.transport.credentials import Tls
+from cqueue.client.transport.environment_ca import EnvironmentCa
 from cqueue.client.transport.sends import CONNECT_S_MAX
 from cqueue.client.transport.wire import Address
 from cqueue.system import sockets
@@ -64,6 +65,7 @@ class Connector:
 
     def __init__(self, tls: Tls) -> None:
         self._tls = tls
+        self._environment_ca = EnvironmentCa(tls)
         self._context: SSLContext | None = None
         self._failed: list[Peer] = []
         self._why_distrusted: str | None = None
@@ -96,8 +98,9 @@ class Connector:
         except OSError:
             if self._context is None:
                 raise
+        context = self._environment_ca.context_for(address) or self._context
         # Certificates have names without the dot that ends an absolute name. Source: RFC 6066, 3.
-        return {"ssl": self._context, "server_hostname": address.host.removesuffix(".")}
+        return {"ssl": context, "server_hostname": address.host.removesuffix(".")}
 
     def note_failure(self, peer: Peer) -> None:
         """Try this address after all others from now on."""

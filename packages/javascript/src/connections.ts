@@ -4,15 +4,16 @@ import { readFileSync } from "node:fs";
 import http from "node:http";
 import https from "node:https";
 import type { LookupFunction } from "node:net";
-import { createSecureContext } from "node:tls";
+import { createSecureContext, type SecureContext } from "node:tls";
 import { unzipSync } from "node:zlib";
 import { clearTimeout, now, setImmediate, setTimeout } from "./clock.js";
 import { OutcomeUnknown, Unavailable } from "./errors.js";
+import type { EnvironmentCa } from "./trust.js";
 import { isUpload, LOOK_MS, Upload } from "./uploads.js";
 
 /** Paths of PEM files. */
 export interface Tls {
-  /** CA certificates to trust; default: those of Node.js. */
+  /** CA certificates to trust; default: those of Node.js, and for the nodes in `CQUEUE_NODE` also `CQUEUE_CA`. */
   caFile?: string | undefined;
   /** The client's certificate. */
   certFile?: string | undefined;
@@ -93,16 +94,19 @@ export class Connections {
   };
   readonly #files: Tls;
   #pems: ReturnType<typeof read>;
-  #readMs = now();
+  readonly environmentCa: EnvironmentCa;
+  #secureContext: SecureContext | undefined;
+  #readMs = -Infinity;
   /** The IP addresses that have accepted a connection and then failed to answer, the latest last. */
   #suspects: string[] = [];
 
   /** Is called for the first plain request that is refused after an error of a certificate. */
   #warn: ((why: string) => void) | undefined;
 
-  constructor(files: Tls, warn: (why: string) => void) {
+  constructor(files: Tls, environmentCa: EnvironmentCa, warn: (why: string) => void) {
     this.#warn = warn;
     this.#files = files;
+    this.environmentCa = environmentCa;
     this.#pems = read(files);
   }
 
@@ -128,13 +132,15 @@ export class Connections {
         const pems = read(this.#files);
         if (JSON.stringify(pems) !== JSON.stringify(this.#pems)) createSecureContext(pems);
         this.#pems = pems;
+        this.#secureContext = this.environmentCa.contextWith(pems);
       } catch {
         // A renewal is under way, so a file is missing or the key does not fit yet. The last files stay in use.
       }
     }
     // The name of a server has no trailing dot in TLS (RFC 6066, 3), and some proxies refuse one.
     const { hostname } = new URL(url);
-    return { ...this.#pems, ...(hostname.endsWith(".") && { servername: hostname.slice(0, -1) }) };
+    const trust = this.#secureContext && { secureContext: this.#secureContext };
+    return { ...this.#pems, ...trust, ...(hostname.endsWith(".") && { servername: hostname.slice(0, -1) }) };
   }
 
   /** Send a request. Throws `Unavailable` or `OutcomeUnknown`. */

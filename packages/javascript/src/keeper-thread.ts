@@ -112,7 +112,7 @@ async function report(verb: string, all: Seen[], fields: object, heed: (row: Row
 
 /** The JSON of the response; undefined: the request has failed, and the next one goes to the next node. */
 async function post(verb: string, body: object, more: object = {}) {
-  const { nodes, token, caFile, certFile, keyFile = certFile } = shared.access;
+  const { nodes, token, caFile, certFile, keyFile = certFile, addedCas } = shared.access;
   const at = preferred;
   const { origin = "", login } = nodes[at] ?? {};
   const Authorization = token ? `Bearer ${token}` : login;
@@ -126,8 +126,10 @@ async function post(verb: string, body: object, more: object = {}) {
     // Most threads never send a request, and start faster without these modules.
     const { request } = protocol === "https:" ? await import("node:https") : await import("node:http");
     const { text } = await import("node:stream/consumers");
+    const secureContext = addedCas.length > 0 ? (await import("node:tls")).createSecureContext(tls) : undefined;
+    for (const pem of addedCas) secureContext?.context.addCACert(pem);
     const response = await new Promise<IncomingMessage>((resolve, reject) => {
-      const options = { method: "POST", headers, signal, agent: false, ...tls };
+      const options = { method: "POST", headers, signal, agent: false, secureContext, ...tls };
       const sent = request(`${origin}/jobs/${verb}`, options, resolve).on("error", (error) => {
         hasBadCertificate ||= Boolean(Object(sent.socket).authorizationError);
         reject(error);

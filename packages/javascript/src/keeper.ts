@@ -49,7 +49,7 @@ export class Keeper {
   #used = 0;
   #thread: Thread | undefined;
   #mayStart = true;
-  #token: string | undefined;
+  #access: Access | undefined;
 
   constructor(plan: Plan) {
     this.#plan = plan;
@@ -59,8 +59,9 @@ export class Keeper {
   beat(): void {
     this.#beat[0] = now();
     const { access } = this.#plan.client;
-    if (access.token !== this.#token) this.#thread?.postMessage(access);
-    this.#token = access.token;
+    const hasChanged = access.token !== this.#access?.token || access.addedCas !== this.#access?.addedCas;
+    if (hasChanged) this.#thread?.postMessage(access);
+    this.#access = access;
   }
 
   /** Note that a request for jobs is being sent. nextKey: the `Dequeue-Key` that would release those jobs. */

@@ -35,6 +35,7 @@ import {
 import { encode } from "./jobs.js";
 import { Session } from "./sessions.js";
 import { type Log, logOf, type Settings, TOKEN } from "./settings.js";
+import { EnvironmentCa } from "./trust.js";
 import type { Turns } from "./turns.js";
 import { isUpload } from "./uploads.js";
 
@@ -92,6 +93,8 @@ export interface Answer {
 
 /** What another thread needs to reach the nodes. */
 export interface Access extends Tls {
+  /** The certificates to trust in addition to those of Node.js; see trust.ts. */
+  addedCas: string[];
   nodes: readonly Address[];
   token: string | undefined;
 }
@@ -169,7 +172,8 @@ export class RetryPolicy {
     this.timeoutSeconds = settings.timeoutSeconds ?? 60;
     this.#log = logOf(settings);
     const remedy = "correct the certificate; to go back to plain HTTP, restart this program after the nodes";
-    this.#connections = new Connections(settings, (why) => this.#log("plain_http_refused", { why, remedy }));
+    const warn = (why: string) => this.#log("plain_http_refused", { why, remedy });
+    this.#connections = new Connections(settings, new EnvironmentCa(nodes, this.#log), warn);
     this.#hedging = new Hedging(this.#nodes, this.#connections, errorOf);
   }
 
@@ -180,7 +184,8 @@ export class RetryPolicy {
 
   get access(): Access {
     const { caFile, certFile, keyFile } = this.#settings;
-    return { nodes: this.#nodes, token: this.#acceptedToken, caFile, certFile, keyFile };
+    const addedCas = this.#connections.environmentCa.pems;
+    return { nodes: this.#nodes, token: this.#acceptedToken, caFile, certFile, keyFile, addedCas };
   }
 
   close(): void {
