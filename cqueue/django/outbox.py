@@ -26,6 +26,7 @@ from cqueue.errors import CqueueError
 from cqueue.forking import fork
 from cqueue.relay import Mover, PostgreSQL
 from cqueue.relay.database import CREATED_AS_TEXT, Blocked
+from cqueue.relay.mover import QUEUE_DEFAULT
 from cqueue.relay.postgresql import NOTIFY, check_row_security, listen, remedy_for, turn_limit, wait_for_rows
 from cqueue.worker import preloading
 from cqueue.worker.processes import importing
@@ -118,21 +119,35 @@ def find(result_id: str, alias: str) -> tuple[Job, str | None] | None:
     return msgspec.convert(msgspec.json.decode(row.job) | fields, Job, strict=False), row.error
 
 
-def move_all(client: Client, alias: str) -> bool:
+def move_all(client: Client, alias: str, queue: str = QUEUE_DEFAULT) -> bool:
     """Move all rows of the outbox to the queue, except those whose queues are full. Returns whether any was moved."""
-    mover = Mover(DjangoDatabase(alias), client)
+    mover = Mover(DjangoDatabase(alias), client, queue)
     before = cursor_after_last(alias)
-    while mover.move():
-        pass
+    try:
+        while mover.move():
+            pass
+    except CqueueError as error:
+        error.detail = _with_remedy(error, queue)
+        raise
     return cursor_after_last(alias) != before
 
 
-def start_relay(client: Client, alias: str) -> None:
+def _with_remedy(error: CqueueError, queue: str) -> str:
+    """The detail of a relay's error. If a token lacks the queue of a row, the row only waits, and no error arrives."""
+    if error.code != "insufficient_scope":
+        return error.detail
+    return (
+        f"{error.detail}. The relay records its progress in the queue {queue}, where its token needs the roles "
+        "producer, viewer and operator; the option outbox_queue names another queue"
+    )
+
+
+def start_relay(client: Client, alias: str, queue: str = QUEUE_DEFAULT) -> None:
     """Start the relay in a child that dies with this process. The relay may safely be killed at any moment.
 
     The relay is a thread on Windows, which cannot fork, and in a worker without preloading, which forks no application.
     """
-    run = partial(relay, client, alias)
+    run = partial(relay, client, alias, queue)
 
     def keep_up() -> NoReturn:
         drop_inherited_connections()
@@ -156,12 +171,12 @@ def start_relay(client: Client, alias: str) -> None:
         threading.Thread(target=keep_up_in_thread, name="cqueue-relay", daemon=True).start()
 
 
-def relay(client: Client, alias: str) -> int:
+def relay(client: Client, alias: str, queue: str = QUEUE_DEFAULT) -> int:
     """Move rows from the outbox table to the queue for ever, and retry after errors of the database or the nodes."""
     while True:
         try:
             database = DjangoDatabase(alias)
-            mover = Mover(database, client)
+            mover = Mover(database, client, queue)
             while True:
                 if not mover.move():
                     database.wait()
@@ -169,5 +184,5 @@ def relay(client: Client, alias: str) -> int:
             log.warning("database_failed", error=remedy_for(error.__cause__ or error) or str(error))
             connections[alias].close()
         except CqueueError as error:  # also a refused token, as the worker has no other relay
-            log.warning("sending_failed", code=error.code, error=error.detail)
+            log.warning("sending_failed", code=error.code, error=_with_remedy(error, queue))
         time.sleep(PAUSE_S)

@@ -7,6 +7,7 @@ from secrets import token_urlsafe
 from typing import Final
 
 from cqueue.client.clusters import ClusterReader, clusters_of
+from cqueue.client.job_checks import check_declared
 from cqueue.client.job_fields import Job, NewJob
 from cqueue.client.models import Enqueued
 from cqueue.client.requests.request import cursor_after, seconds_of
@@ -20,6 +21,19 @@ RELAY_QUEUE: Final = "cqueue-relay"
 """The queue in which a relay records its progress by default. Its cluster gets all jobs of the outbox."""
 CLOCK_SKEW_MAX: Final = timedelta(minutes=5)
 """The search skips jobs that are this much older than the call."""
+
+
+def checked_relay_queue(name: str | None, *, has_django: bool = True) -> str:
+    """The value of the option `outbox_queue`, or its default. Raises `ValueError` if the option is invalid."""
+    if name is None:
+        return RELAY_QUEUE
+    if not has_django:
+        raise ValueError("outbox_queue: only workers with django relay an outbox; use `cqueue relay --queue` instead")
+    try:
+        check_declared({"queue": name})
+    except (TypeError, ValueError) as error:
+        raise ValueError(f"outbox_queue: {name!r} cannot be the name of a queue ({error})") from None
+    return name
 
 
 class OutboxJob:

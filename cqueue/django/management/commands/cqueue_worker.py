@@ -104,7 +104,9 @@ class Command(BaseCommand):  # type: ignore[misc] # Django has no types of its o
             worker.run(until_empty=until_empty)
 
         try:
-            django_commits.run_worker(run, backend.client, backend.outbox_database, until_empty=until_empty)
+            django_commits.run_worker(
+                run, backend.client, backend.outbox_database, backend.outbox_queue, until_empty=until_empty
+            )
         except CqueueError as error:
             raise CommandError(error.detail) from error
 
