@@ -1,5 +1,6 @@
 """An exception is planted in each kind of handler, in timers, in reads and in snapshots of a simulated node."""
 
+import gc
 import re
 import shlex
 import time
@@ -11,6 +12,7 @@ from cqueue.cli.nodes.backup import read_backup
 from cqueue.core import state_machine
 from cqueue.core.state.change_feed import ChangeFilter, Feed
 from cqueue.core.state.queues import Queue
+from cqueue.core.state.state import State
 from cqueue.core.state_machine import StateMachine
 from cqueue.core.types import log_entry
 from cqueue.core.types import operations as ops
@@ -182,6 +184,24 @@ def test_a_restore_whose_state_would_not_load_names_the_last_entry_that_does(arc
     assert PAYLOAD not in refused.value.detail
     assert not written.exists()
     assert command("restore", source, target, written, "--until", loading).exit_code == 0
+
+
+@pytest.mark.parametrize("target", [("--output", "-"), ("--output", "file"), ("--data-dir", "new/data")])
+def test_a_restore_frees_its_state_before_it_loads_the_result(archived, monkeypatch, tmp_path, target):
+    monkeypatch.chdir(tmp_path)
+    archived.do(ENQUEUE)
+    archived.catch_up()
+    load, states_before = state_machine.snapshots.load, []
+
+    def counting(data):
+        states_before.append(sum(type(each) is State and len(each.jobs) > 0 for each in gc.get_objects()))
+        return load(data)
+
+    monkeypatch.setattr(state_machine.snapshots, "load", counting)
+    gc.collect()
+    assert command("restore", archived.path, "--pause-all", *target).exit_code == 0
+    of_source, of_result = states_before
+    assert of_result == of_source
 
 
 @pytest.mark.parametrize(("failing", "left"), [("operation", [1, 2]), ("timer", [2])])

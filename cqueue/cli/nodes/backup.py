@@ -263,15 +263,15 @@ def restore(
     if isinstance(source, Folder) and data_dir and Path(data_dir).resolve().is_relative_to(source.path.resolve()):
         raise click.UsageError("--data-dir must be outside of the backup folder")
     moment, encoded = _state_at(file, source, wanted, spool=data_dir)
-    state = moment.machine.state
-    next_id = state.next_id
+    next_id = moment.machine.state.next_id
     if isinstance(source, Folder):
         moments.check_history(source, wanted, archive.warn, is_chosen=until is not None)
-        moments.skip_known_numbers(source, state)
-        state.has_archiver = True
+        moments.skip_known_numbers(source, moment.machine.state)
+        moment.machine.state.has_archiver = True
     _change(moment.machine, **changes)
     if encoded is None or any(changes.values()):
-        encoded = memoryview(load_check.encode_checked(moment, source, wanted))
+        target = None if output_file == _STDIO else Path(data_dir or str(output_file))
+        encoded = load_check.encode_checked(moment, source, wanted, target)
     if data_dir is not None:
         _install(moment, encoded, Path(data_dir), force=force)
     else:
@@ -279,6 +279,7 @@ def restore(
     del encoded  # The checklist needs the memory.
     if source is not None or changes["pause_all"] or changes["paused"]:
         archive.print_checklist(source, wanted, moment, next_id)
+    state = moment.machine.state
     remarks = "" if source is None else f" ({time_text(state.now_ms)})"
     remarks += ", paused until `cqueue cluster resume`" if state.paused_ms else ""
     output.words(
