@@ -351,6 +351,7 @@ _REPLACEMENTS: Final[dict[str, tuple[Any, str, Any]]] = {
     "tail-behind-snapshot": (Journal, "start_over", _start_over_empty),
     "terms-of-its-own": (member_changes, "forced_term", lambda term, _node_id, _wall_ms: term),
     "one-turn-each": (GivingWay, "on_message", _always(False)),
+    "leader-keeps-up": (GivingWay, "_time_commits", _always(None)),
     "slow-leader-gives-way": (SignsOfLife, "is_behind_links", _always(False)),
     "third-clock-awaited": (LeaderClock, "awaits_clocks", _always(False)),
     "third-clock-counts": (LeaderClock, "catch_up", _always(False)),

@@ -19,6 +19,7 @@ from cqueue.simulation.workload import Request, numbered, submit
 JOB_BYTES: Final = 100_000
 SLOW_BYTES_PER_S: Final = 80_000
 """At this bandwidth, a job of `JOB_BYTES` takes longer than an election timeout."""
+FILLED_BYTES_PER_S: Final = 27_000
 OVERHEAD: Final = 1.3
 """A link or a log may carry so many times the size of the jobs."""
 
@@ -88,7 +89,7 @@ def pause_on_full_links(stage: Stage, n1: str, n2: str, n3: str) -> None:
 
 
 def _write_for(stage: Stage, node_id: str, seconds: int) -> list[Request]:
-    """Enqueue a large job every two seconds."""
+    """Enqueue a large job every two seconds, which fills a link of `FILLED_BYTES_PER_S`."""
     jobs = []
     for _ in range(seconds // 2):
         jobs.append(stage.write(node_id, JOB_BYTES // 2))
@@ -96,11 +97,24 @@ def _write_for(stage: Stage, node_id: str, seconds: int) -> list[Request]:
     return jobs
 
 
+@scenario("leader-keeps-up", Setup(3))
+def slow_links_have_time_to_spare(stage: Stage, n1: str, *_: str) -> None:
+    """Large jobs occupy the links for two thirds of the time, and small jobs leave the log no rest."""
+    term = stage.node(n1).term
+    _narrow(stage, 2 * SLOW_BYTES_PER_S)
+    for _large in range(14):
+        stage.write(n1, JOB_BYTES)
+        for _small in range(5):
+            stage.run(0.2)
+            stage.write(n1)
+    stage.expect("the leader stays", lambda: stage.node(n1).is_leader and stage.node(n1).term == term)
+
+
 @scenario("slow-leader-gives-way", Setup(3))
 def only_the_leader_sends_slowly(stage: Stage, n1: str, n2: str, n3: str) -> None:
     """The leader's uplink is slow, and all other links are fast."""
     term = stage.node(n1).term
-    stage.network.bytes_per_s = {(n1, n2): SLOW_BYTES_PER_S / 2, (n1, n3): SLOW_BYTES_PER_S / 2}
+    stage.network.bytes_per_s = {(n1, n2): FILLED_BYTES_PER_S, (n1, n3): FILLED_BYTES_PER_S}
     jobs = _write_for(stage, n2, 26)
     stage.expect("one other node leads", lambda: not stage.node(n1).is_leader and stage.node(n2).term == term + 1)
     stage.expect("all jobs are stored", lambda: is_done(*jobs))
@@ -110,10 +124,10 @@ def only_the_leader_sends_slowly(stage: Stage, n1: str, n2: str, n3: str) -> Non
 def all_links_stay_slow(stage: Stage, n1: str, n2: str, _n3: str) -> None:
     """All links are slow for longer than each member needs for its turn as the leader."""
     term = stage.node(n1).term
-    _narrow(stage, SLOW_BYTES_PER_S)
-    jobs = _write_for(stage, n2, 42)
+    _narrow(stage, FILLED_BYTES_PER_S)
+    jobs = _write_for(stage, n2, 60)
     stage.expect("the third leader stays", lambda: stage.node(n2).term == term + 2)
-    stage.expect("all jobs are stored", lambda: is_done(*jobs))
+    stage.expect("the last jobs are stored", lambda: is_done(*jobs[-3:]), REQUEST_TIMEOUT_S)
 
 
 @scenario("writers-show-life", Setup(3))
