@@ -29,6 +29,8 @@ tests:
       - {series: 'cqueue_build_info{job="queue", instance="a"}', values: "1x20"}
       - {series: 'cqueue_problems{job="queue", instance="a", code="member_down", severity="critical"}', values: "1x20"}
       - {series: 'cqueue_problems{job="queue", instance="a", code="queue_paused", severity="warning"}', values: "1x20"}
+      - {series: 'cqueue_problems{job="queue", instance="a", code="key_paused", severity="warning"}', values: "1x20"}
+      - {series: 'cqueue_queue_problems{job="queue", instance="a", queue="held", code="key_paused"}', values: "1x20"}
       - {series: 'up{job="queue", instance="b"}', values: "0x20"}
       - {series: 'up{job="shop", instance="c"}', values: "0x20"}
     alert_rule_test:

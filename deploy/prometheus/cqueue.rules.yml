@@ -8,9 +8,9 @@ groups:
         # Each queue gets an alert of its own, so that a lasting problem of one queue hides no new problem of another.
         expr: >-
           max by (job, queue, code, severity) (
-            cqueue_queue_problems{code!~"queue_paused|jobs_dead|queue_late|.*_near.*"}
+            cqueue_queue_problems{code!~"queue_paused|key_paused|jobs_dead|queue_late|.*_near.*"}
             or on (job, code) cqueue_problems{
-              code!~"queue_paused|no_leader|member_diverged|jobs_dead|queue_late|disk_low|clock_off|reload_failed|.*_near.*"
+              code!~"queue_paused|key_paused|no_leader|member_diverged|jobs_dead|queue_late|disk_low|clock_off|reload_failed|.*_near.*"
             }
           ) > 0
         for: 5m

@@ -92,7 +92,7 @@ def _error_bytes(state: State) -> Counter[str]:
 
 def _health(state: State, queue: Queue, now_ms: int, visits: int, *, takes_dead_letters: bool) -> QueueHealth:
     settings, counts, depth = queue.settings, queue.counts, queue.depth
-    ready_ms, limited_by = _longest_wait(state, queue)
+    ready_ms, limited_by = _longest_wait(state, queue, now_ms)
     is_transient = queue.name.endswith(TRANSIENT)
     # Dead letters wait until a person looks at them.
     needs_consumer = counts[QUEUED] and not (state.is_paused(queue) or takes_dead_letters or is_transient)
@@ -106,8 +106,7 @@ def _health(state: State, queue: Queue, now_ms: int, visits: int, *, takes_dead_
     if settings.paused:
         reasons.append("paused")
     if waited_ms >= LATE_MS:
-        # A saturated limit is open for a moment before each delivery, but it keeps turning consumers away.
-        reasons += ["late", "limited"] if limited_by or queue.turned_away else ["late"]
+        reasons += ["late", "limited"] if limited_by or _turns_consumers_away(queue) else ["late"]
     elif limited_by and max(limited_by.values()) >= now_ms + LIMITED_MS:
         reasons.append("limited")
     if waited_ms >= constants.UNATTENDED_MS and not (limited_by or _may_be_attended(state, queue, now_ms)):
@@ -132,18 +131,31 @@ def _health(state: State, queue: Queue, now_ms: int, visits: int, *, takes_dead_
     )
 
 
-def _longest_wait(state: State, queue: Queue) -> tuple[int, dict[str, int]]:
+def _longest_wait(state: State, queue: Queue, now_ms: int) -> tuple[int, dict[str, int]]:
     """Since when the oldest ready job waits, and the limits that hold it back.
 
-    If that job's key is paused, the next job of the other keys counts. Otherwise the pause would hide missing workers.
+    If that job's key is paused, or a job that no limit holds back waits too long, the next job of the other keys
+    counts. Otherwise one key would hide missing workers.
     """
     ready = queue.ready
     has_limits = queue.counts[QUEUED] and (queue.is_limited or type(ready) is FairQueue)
     limited_by = dict(limits_reached(state, queue, state.jobs[ready.oldest()])) if has_limits else {}
-    if "key_paused" in limited_by and "age_order" not in queue.unreached and (rank := queue.as_fair().first(None)):
+    may_hide_others = limited_by and type(ready) is FairQueue and "age_order" not in queue.unreached
+    if may_hide_others and (rank := queue.as_fair().first(None)):
         job = state.jobs[int(rank[-1])]
-        return job.ready_ms, dict(limits_reached(state, queue, job))
+        own_limits = dict(limits_reached(state, queue, job))
+        is_neglected = not own_limits and now_ms >= job.ready_ms + constants.UNATTENDED_MS
+        if is_neglected or "key_paused" in limited_by:
+            return job.ready_ms, own_limits
     return queue.ready_times.first, limited_by
+
+
+def _turns_consumers_away(queue: Queue) -> bool:
+    """Whether a limit is saturated, although it is open for a moment before each delivery.
+
+    If no job has moved lately, the consumers that were turned away have become busy, or have gone.
+    """
+    return bool(queue.turned_away) and queue.count_recent(BY_CONSUMERS) > 0
 
 
 def _behind_retries(state: State, queue: Queue, visits: int) -> int:
