@@ -31,12 +31,16 @@ class CheckInBody(Struct, forbid_unknown_fields=True):
     queues: the queues of the worker's dequeues.
     health: how each type of job fares that the worker has run lately.
     waiting: the jobs that the worker would give back for an idle worker.
+    left_out: the types that the worker does not ask for now, with the reason. Nodes before version 1.5 refuse this.
     """
 
     queues: dequeue.QueueNames | msgspec.UnsetType = msgspec.UNSET
     tags: fields.Tags | msgspec.UnsetType = msgspec.UNSET
     health: Annotated[dict[str, ipc.Health], Meta(max_length=ipc.HEALTH_TYPES_MAX, examples=[{"mail": "ok"}])] = {}
     waiting: Annotated[list[WaitingBody], Meta(max_length=ipc.HEALTH_TYPES_MAX)] = []
+    left_out: Annotated[
+        dict[str, ipc.LeftOut], Meta(max_length=ipc.HEALTH_TYPES_MAX, examples=[{"export": "long_runs"}])
+    ] = {}
 
 
 class AdviceAnswer(Struct):
@@ -75,9 +79,14 @@ def load_of(environ: dict[str, Any], key: str | None = None, ended: int = 0) -> 
 def read(environ: dict[str, Any], body: CheckInBody) -> ipc.CheckIn:
     """Convert a check-in for the replica. Names that are too long for a type are left out."""
     wanted = dequeue.wish(dequeue.WishBody(queues=body.queues, tags=body.tags), 0, parameters.consumer(environ))
-    health = {kind: each for kind, each in body.health.items() if len(kind) <= TYPE_CHARS_MAX and kind.isprintable()}
+    health = {kind: each for kind, each in body.health.items() if _may_be_type(kind)}
+    left_out = {kind: each for kind, each in body.left_out.items() if _may_be_type(kind)}
     waiting = [(each.queue, each.type) for each in body.waiting]
-    return ipc.CheckIn(load_of(environ), wanted, health, waiting, principal_of(environ).queues)
+    return ipc.CheckIn(load_of(environ), wanted, health, waiting, principal_of(environ).queues, left_out)
+
+
+def _may_be_type(name: str) -> bool:
+    return len(name) <= TYPE_CHARS_MAX and name.isprintable()
 
 
 def advice_json(environ: dict[str, Any], data: bytes) -> bytes:

@@ -9,6 +9,9 @@ A process with a single slot divides its time instead: after a slow run, other t
 If a queue shares time, and a slow type is quick for some customers, each customer counts only once towards that half.
 Otherwise one hanging customer would fill the half, and the type's jobs of all other customers would have to yield.
 
+Long runs that succeed do not yield to a *flood*: healthy jobs that have waited far longer than the slow jobs. The
+backlog is then that of the healthy types, and the nodes' order of weights, keys and priorities shares the slots better.
+
 A slow job never yields to a job of a worse `Rank`. A dequeue cannot filter by priority, so the worker gives such a
 job back, and leaves its type out for a moment. packages/javascript has the same rules. Times are monotonic seconds.
 """
@@ -36,6 +39,10 @@ PAUSE_S: Final = 30.0
 """A type no longer counts as slow after this time without a slow run, plus the duration of its last one."""
 RECOVERED_S: Final = 2 * LONG_S
 """A quick success shows that a type has recovered only if the type has not had many long runs for this long."""
+QUICK_STREAK: Final = 32
+"""A type is not slow while it keeps having so many quick successes in a row, whatever else of it still runs."""
+FLOOD_FACTOR: Final = 2
+"""Healthy jobs are a flood if they have waited so many times as long as the slow jobs, plus `LONG_S`."""
 DRAINED_S: Final = 0.1
 """For how long the worker relies on a response that had too few healthy jobs."""
 WORSE_S: Final = 1.0
@@ -70,6 +77,13 @@ class _Slow(Struct, array_like=True):
     long_s: float = -math.inf
 
 
+class _Streak(Struct):
+    """How many jobs of a type have succeeded quickly in a row, and when that count was last set."""
+
+    jobs: int
+    at_s: float
+
+
 class Request(Struct, frozen=True):
     """What the next dequeue may ask for. types: None for the usual types. wait_s: holds only with `types`."""
 
@@ -81,7 +95,8 @@ class Request(Struct, frozen=True):
 class SlowFailures:
     """The slow types of a worker process, and the dequeue in flight. in_slots: returns the attempts that run or wait.
 
-    slow: is empty most of the time, and then `choose` and `note_success` need not be called.
+    slow: is empty most of the time, and then `choose` need not be called.
+    streaks: those of the types with long runs. If this is empty, too, `note_success` need not be called.
     _seen: {healthy type: the rank of its last job, and until when that rank counts}.
     _lately: the same, until the type no longer has a claim to the reserved slot.
     shares_time: whether one of the worker's queues has `fairness_by="time"`, according to the last check-in.
@@ -91,6 +106,9 @@ class SlowFailures:
     _stage: that of the dequeue in flight; None for a usual dequeue.
     _room: for a usual dequeue, how many slots its slow jobs may fill if it gets all jobs that it has asked for.
     _taken_s, _run_s: when the last job of a slow type has arrived, and how long the last one has run.
+    _slow_waited_s, _healthy_waited_s: for how long the last job of either kind had waited in its queue.
+    _healthy_taken_s: when that healthy job has arrived.
+    _omitted: the types that the last dequeue has left out.
     """
 
     def __init__(self, plan: Plan, in_slots: Callable[[], Iterable[Attempt]]) -> None:
@@ -112,6 +130,10 @@ class SlowFailures:
         self._stage: Stage | None = None
         self._room: Slots | None = None
         self._taken_s = self._run_s = 0.0
+        self.streaks: dict[str, _Streak] = {}
+        self._lease_s = settings.lease_seconds
+        self._slow_waited_s = self._healthy_waited_s = self._healthy_taken_s = 0.0
+        self._omitted: set[str] = set()
 
     # -- which types are slow ----------------------------------------------------------------------
 
@@ -120,6 +142,7 @@ class SlowFailures:
         is_new = job.type not in self.slow
         if took_s < SLOW_S or not self.is_on or (is_new and len(self.slow) >= TYPES_MAX):
             return False
+        self.streaks[job.type] = _Streak(0, ended_s)
         long_s = -math.inf if is_new else self.slow[job.type].long_s
         self.slow[job.type] = _Slow(self._rank_of(job), ended_s, took_s, long_s=long_s)
         self._has_backlog, self._run_s = True, took_s
@@ -127,7 +150,10 @@ class SlowFailures:
         return is_new
 
     def note_long_run(self, run: Run) -> None:
-        """Count a run of a type that has many long runs."""
+        """Count a run of a type that has many long runs, unless the type also keeps having quick runs."""
+        streak = self.streaks.setdefault(run.job.type, _Streak(0, run.seen_s))
+        if streak.jobs >= QUICK_STREAK and run.seen_s < streak.at_s + LONG_S:
+            return
         if run.job.type not in self.slow:
             self.slow[run.job.type] = _Slow(self._rank_of(run.job), run.seen_s, run.took_s, is_failing=False)
             self._has_backlog = True
@@ -138,6 +164,10 @@ class SlowFailures:
 
     def note_success(self, job: Job, ended_s: float, took_s: float) -> None:
         """Let the type of a concluded job use all slots again, unless its runs are still long."""
+        streak = self.streaks.get(job.type)
+        if streak is not None:
+            streak.jobs = streak.jobs + 1 if took_s < LONG_S else 0
+            streak.at_s = ended_s
         record = self.slow.get(job.type)
         if record is None:
             return
@@ -145,7 +175,8 @@ class SlowFailures:
             self._quick_s[job.type] = ended_s
         record.is_failing, self._run_s = False, took_s
         memory_s = RECOVERED_S if took_s < LONG_S else PAUSE_S
-        if ended_s >= record.long_s + memory_s:
+        is_mostly_quick = streak is not None and streak.jobs >= QUICK_STREAK
+        if is_mostly_quick or ended_s >= record.long_s + memory_s:
             del self.slow[job.type]
             self._pass_on()
 
@@ -158,6 +189,7 @@ class SlowFailures:
         """Forget the types whose slow runs have paused, and the outdated ranks of healthy types."""
         self.slow = {kind: it for kind, it in self.slow.items() if now_s < it.ended_s + it.took_s + PAUSE_S}
         self._quick_s = {kind: quick_s for kind, quick_s in self._quick_s.items() if now_s < quick_s + LATELY_S}
+        self.streaks = {kind: it for kind, it in self.streaks.items() if now_s < it.at_s + PAUSE_S}
         self._seen = {kind: seen for kind, seen in self._seen.items() if now_s < seen[1]}
         self._lately = {kind: seen for kind, seen in self._lately.items() if now_s < seen[1]}
 
@@ -166,6 +198,14 @@ class SlowFailures:
         """The types that a dequeue may leave out, although the worker takes them, with their health for a check-in."""
         health = "flaky" if self._has_failing_type else "ok"
         return dict.fromkeys([*self.slow, *self._seen], health)
+
+    def why_left_out(self) -> dict[str, str]:
+        """The types that the last dequeue has left out, with the reason for a check-in."""
+        if not self.slow:
+            return {}
+        reasons = dict.fromkeys(self._seen, "low_priority")
+        reasons |= {kind: "slow_failures" if each.is_failing else "long_runs" for kind, each in self.slow.items()}
+        return {kind: reason for kind, reason in reasons.items() if kind in self._omitted}
 
     @property
     def _has_failing_type(self) -> bool:
@@ -180,6 +220,11 @@ class SlowFailures:
         """
         self.forget_old(now_s)
         self._stage = self._room = None
+        request = self._next_request(count, types, free, now_s)
+        self._omitted = set() if request.types is None else {*self.slow, *self._seen}.difference(request.types)
+        return request
+
+    def _next_request(self, count: int, types: Collection[str], free: int, now_s: float) -> Request:
         if not self.slow:
             return Request(count)
         held = self._held_slots()
@@ -188,7 +233,7 @@ class SlowFailures:
             return self._for_reserved_slot(count, types, now_s)
         room = self._share(now_s) - sum(held.values())
         if room <= 0:
-            has_to_yield = room + self._further_jobs_of_customers() <= 0
+            has_to_yield = room + self._further_jobs_of_customers() <= 0 and not self._is_flooded(now_s)
             room = max(free, 0) if unreserved is None else min(max(free, 0), unreserved)
             if has_to_yield and (request := self._for_other_types(count, types, held, room, now_s)):
                 return request
@@ -196,6 +241,12 @@ class SlowFailures:
             return Request(count)  # A task that is alone needs its prefetch if it also has quick jobs.
         self._room = room
         return Request(min(count, self._jobs_for(room)) if self._has_backlog else count)
+
+    def _is_flooded(self, now_s: float) -> bool:
+        """Whether the backlog is that of the healthy types. Failing types yield even then."""
+        if self._has_failing_type or now_s >= self._healthy_taken_s + LATELY_S:
+            return False
+        return self._healthy_waited_s > FLOOD_FACTOR * self._slow_waited_s + LONG_S
 
     def _held_slots(self) -> dict[str, Slots]:
         """How many slots each slow type fills, or will fill with its waiting jobs. A batch fills one slot."""
@@ -283,7 +334,7 @@ class SlowFailures:
                 self._lately[job.type] = self._rank_of(job), now_s + LATELY_S
         if not self.slow:
             return set()
-        self._note_ranks(jobs, now_s)
+        self._note_arrivals(jobs, now_s)
         if stage is None:
             slow = [job for job in jobs if job.type in self.slow]
             self._has_backlog = bool(slow) or (self._has_backlog and not is_full)
@@ -295,12 +346,21 @@ class SlowFailures:
             self._drained = stage, now_s + DRAINED_S
         return worse
 
-    def _note_ranks(self, jobs: Sequence[Job], now_s: float) -> None:
+    def _note_arrivals(self, jobs: Sequence[Job], now_s: float) -> None:
         for job in jobs:
             if job.type in self.slow:
                 self.slow[job.type].rank, self._taken_s = self._rank_of(job), now_s
+                self._slow_waited_s = self._waited_s(job)
             else:
                 self._seen[job.type] = self._rank_of(job), now_s + WORSE_S
+                self._healthy_waited_s = self._waited_s(job)
+                self._healthy_taken_s = now_s
+
+    def _waited_s(self, job: Job) -> float:
+        """The age of a job at its delivery. Both times are the cluster's, because the worker's clock may differ."""
+        if job.lease_expires_at is None:
+            return 0.0
+        return (job.lease_expires_at - job.created_at).total_seconds() - self._lease_s
 
     def _beyond(self, room: Slots, jobs: Sequence[Job]) -> set[int]:
         """The ids of the jobs that come after those which fill this many slots."""

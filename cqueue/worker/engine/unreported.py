@@ -83,13 +83,17 @@ class UnreportedBytes:
         """Whether a job of this type must not begin, although the worker has taken it."""
         return kind in self._held_back(bounds=2)
 
+    def held_back_types(self) -> set[str]:
+        """The types of which the worker takes no further jobs now."""
+        return self._held_back(bounds=1)
+
     def narrow(self, options: DequeueOptions | None, now_s: float) -> DequeueOptions | None:
         """The options of a dequeue without the types that are held back. None means to take no job.
 
         A dequeue for all types cannot leave a type out, so it has to wait.
         """
         self._forget_old_reports()
-        held_back = self._held_back(bounds=1)
+        held_back = self.held_back_types()
         if options is None or not held_back:
             self._narrowed_s = None
             return options

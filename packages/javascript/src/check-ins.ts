@@ -19,6 +19,8 @@ const HOLD_AGAIN_MS = 1_000;
 const REFUSED_MS = 60_000;
 const TRY_SECONDS = 1;
 const LEVEL_MIN = 12;
+const LEFT_OUT_LEVEL = 14;
+const LEFT_OUT_MS = 1_000;
 const TYPE_DEFAULT = "NOT_TIME_CRITICAL";
 const NO_TYPE = "these jobs were enqueued without a type: call enqueue(payload, { type })";
 const NO_HANDLER = "this worker has no such handler: register one with `job`, and restart the worker";
@@ -48,6 +50,8 @@ export class CheckIns {
   #advice = ALONE;
   /** The states other than `ok` in the last check-in, as JSON. */
   #troubles = "[]";
+  /** The result of `#whyLeftOut` in the last check-in, as JSON. */
+  #sentLeftOut = "{}";
   #sentMs = now();
   /** When the next check-in may be sent; Infinity while one is under way. */
   #maySendMs = 0;
@@ -185,7 +189,8 @@ export class CheckIns {
     const waiting = this.#waiting(nowMs);
     const troubles = JSON.stringify([...states].filter(([, state]) => state !== "ok"));
     const hasNews = waiting.length > 0 || this.#hasQuestion || troubles !== this.#troubles;
-    if (!hasNews && nowMs < this.#sentMs + this.#pauseMs()) return;
+    const leftOut = this.#whyLeftOut();
+    if (!hasNews && nowMs < this.#sentMs + this.#pauseMs(leftOut)) return;
     const wasHolding = this.#isHolding;
     this.#hasQuestion = false;
     this.#sentMs = nowMs;
@@ -196,9 +201,14 @@ export class CheckIns {
     const health = this.slowFailures.hasFailingType ? "flaky" : "ok";
     for (const type of this.slowFailures.leftOut) if (!states.has(type)) states.set(type, health);
     try {
-      const advice = await this.#send({ health: Object.fromEntries([...states].slice(0, TYPES_MAX)), waiting });
+      const advice = await this.#send({
+        health: Object.fromEntries([...states].slice(0, TYPES_MAX)),
+        waiting,
+        ...leftOut,
+      });
       const stepsBack = this.#follow(advice);
       this.#troubles = troubles;
+      this.#sentLeftOut = JSON.stringify(leftOut);
       this.#maySendMs = 0;
       if (wasHolding) this.#endHold(stepsBack ? 0 : HOLD_AGAIN_MS);
     } catch (error) {
@@ -208,8 +218,21 @@ export class CheckIns {
     }
   }
 
-  #pauseMs(): number {
+  /** The field with the types that the worker does not ask for now, and with the reason that `explain` gives. */
+  #whyLeftOut(): CheckInBody {
+    if ((this.#level ?? 0) < LEFT_OUT_LEVEL) return {};
+    const unsent = this.#held.unreported.heldBack(this.#plan.concurrency);
+    const takesNothing = unsent.length > 0 && this.#plan.handlers.has(undefined);
+    const reasons = this.slowFailures.whyLeftOut();
+    for (const type of takesNothing ? this.knownTypes : unsent) reasons.set(type, "unsent_results");
+    for (const type of this.outlived.full) reasons.set(type, "hung_handlers");
+    for (const type of this.#health.probesMs.keys()) reasons.set(type, "stepped_back");
+    return reasons.size > 0 ? { left_out: Object.fromEntries([...reasons].slice(0, TYPES_MAX)) } : {};
+  }
+
+  #pauseMs(leftOut: CheckInBody): number {
     if (this.hasSteppedBack || (this.#needsTypes && this.#held.attempts.size > 0)) return STEPPED_BACK_MS;
+    if (JSON.stringify(leftOut) !== this.#sentLeftOut) return LEFT_OUT_MS;
     return this.#held.attempts.size > 0 || this.#advice.watch ? ALIVE_MS : IDLE_MS;
   }
 

@@ -2,6 +2,7 @@
  * `SlowFailures`: keeps types of jobs that fail slowly, or run long, from filling all slots of a worker.
  * cqueue/worker/engine/slow_failures.py explains the rules and numbers.
  */
+import type { CheckInBody } from "./api.js";
 import type { Attempt } from "./attempts.js";
 import { TYPES_MAX } from "./health.js";
 import type { Plan } from "./held.js";
@@ -11,6 +12,8 @@ import { LONG_MS, type LongRun } from "./long-runs.js";
 export const SLOW_MS = 250;
 const PAUSE_MS = 30_000;
 const RECOVERED_MS = 2 * LONG_MS;
+const QUICK_STREAK = 32;
+const FLOOD_FACTOR = 2;
 const DRAINED_MS = 100;
 const WORSE_MS = 1_000;
 const RESERVE_SLOTS_MIN = 4;
@@ -43,6 +46,9 @@ export interface Choice {
   waitSeconds?: number;
 }
 
+/** Why a worker does not ask for a type of jobs now. */
+export type LeftOut = NonNullable<CheckInBody["left_out"]>[string];
+
 export class SlowFailures {
   readonly isOn: boolean;
   readonly countsLongRuns: boolean;
@@ -70,12 +76,22 @@ export class SlowFailures {
   /** When the last job of a slow type has arrived, and how long the last one has run. */
   #takenMs = 0;
   #runMs = 0;
+  /** For the types with long runs, how many jobs have succeeded quickly in a row, and when that count was last set. */
+  readonly #streaks = new Map<string, { jobs: number; atMs: number }>();
+  readonly #leaseMs: number;
+  /** For how long the last job of either kind had waited in its queue, and when that healthy job has arrived. */
+  #slowWaitedMs = 0;
+  #healthyWaitedMs = 0;
+  #healthyTakenMs = 0;
+  /** The types that the last dequeue has left out. */
+  #omitted: string[] = [];
 
   /** inSlots: returns the attempts that run or wait. */
-  constructor({ neverStepBack, sharesSlots, concurrency, which }: Plan, inSlots: () => Attempt[]) {
+  constructor({ neverStepBack, sharesSlots, concurrency, leaseSeconds, which }: Plan, inSlots: () => Attempt[]) {
     this.isOn = !neverStepBack && concurrency > 1;
     this.countsLongRuns = this.isOn && sharesSlots;
     this.#slots = concurrency;
+    this.#leaseMs = leaseSeconds * 1000;
     this.#inSlots = inSlots;
     this.#listed = Array.isArray(which.queues) ? which.queues : [];
   }
@@ -84,6 +100,7 @@ export class SlowFailures {
   noteFailure(job: Job, endedMs: number, tookMs: number): boolean {
     const isNew = !this.slow.has(job.type);
     if (tookMs < SLOW_MS || !this.isOn || (isNew && this.slow.size >= TYPES_MAX)) return false;
+    this.#streaks.set(job.type, { jobs: 0, atMs: endedMs });
     const longMs = this.slow.get(job.type)?.longMs ?? -Infinity;
     this.slow.set(job.type, { rank: this.#rankOf(job), untilMs: endedMs + tookMs + PAUSE_MS, isFailing: true, longMs });
     this.#hasBacklog = true;
@@ -91,8 +108,11 @@ export class SlowFailures {
     return isNew;
   }
 
-  /** Count a run of a type that has many long runs. */
+  /** Count a run of a type that has many long runs, unless the type also keeps having quick runs. */
   noteLongRun({ job, seenMs, tookMs }: LongRun): void {
+    const streak = this.#streaks.get(job.type) ?? { jobs: 0, atMs: seenMs };
+    this.#streaks.set(job.type, streak);
+    if (streak.jobs >= QUICK_STREAK && seenMs < streak.atMs + LONG_MS) return;
     if (!this.slow.has(job.type)) this.#hasBacklog = true;
     const before = this.slow.get(job.type) ?? { rank: this.#rankOf(job), isFailing: false };
     this.slow.set(job.type, { ...before, untilMs: seenMs + tookMs + PAUSE_MS, longMs: seenMs });
@@ -100,15 +120,22 @@ export class SlowFailures {
 
   /** Let the type of a concluded job use all slots again, unless its runs are still long. */
   noteSuccess({ job, beganMs }: Attempt, endedMs: number): void {
+    const tookMs = endedMs - (beganMs ?? endedMs);
+    const streak = this.#streaks.get(job.type);
+    if (streak) {
+      streak.jobs = tookMs < LONG_MS ? streak.jobs + 1 : 0;
+      streak.atMs = endedMs;
+    }
     const record = this.slow.get(job.type);
     if (!record) return;
-    this.#runMs = endedMs - (beganMs ?? endedMs);
+    this.#runMs = tookMs;
     if (this.sharesTime && job.fairness_key && (this.#runMs < LONG_MS || record.isFailing)) {
       this.#quick.set(job.type, { untilMs: endedMs + LATELY_MS });
     }
     record.isFailing = false;
     const memoryMs = this.#runMs < LONG_MS ? RECOVERED_MS : PAUSE_MS;
-    if (endedMs >= record.longMs + memoryMs) this.slow.delete(job.type);
+    const isMostlyQuick = (streak?.jobs ?? 0) >= QUICK_STREAK;
+    if (isMostlyQuick || endedMs >= record.longMs + memoryMs) this.slow.delete(job.type);
   }
 
   /** Forget the types whose slow runs have paused, and the outdated ranks of healthy types. */
@@ -116,11 +143,24 @@ export class SlowFailures {
     for (const records of [this.slow, this.#seen, this.#lately, this.#quick]) {
       for (const [type, { untilMs }] of records) if (nowMs >= untilMs) records.delete(type);
     }
+    for (const [type, { atMs }] of this.#streaks) if (nowMs >= atMs + PAUSE_MS) this.#streaks.delete(type);
   }
 
   /** The types that a dequeue may leave out, although the worker takes them. */
   get leftOut(): string[] {
     return [...this.slow.keys(), ...this.#seen.keys()];
+  }
+
+  /** The types that the last dequeue has left out, with the reason for a check-in. */
+  whyLeftOut(): Map<string, LeftOut> {
+    const reasons = new Map<string, LeftOut>();
+    if (this.slow.size === 0) return reasons;
+    for (const type of this.#omitted) {
+      const record = this.slow.get(type);
+      if (record) reasons.set(type, record.isFailing ? "slow_failures" : "long_runs");
+      else if (this.#seen.has(type)) reasons.set(type, "low_priority");
+    }
+    return reasons;
   }
 
   get hasFailingType(): boolean {
@@ -132,12 +172,19 @@ export class SlowFailures {
     this.forgetOld(nowMs);
     this.#bound = undefined;
     this.#room = Infinity;
+    const choice = this.#nextChoice(count, types, freeSlots, nowMs);
+    const { healthy } = choice;
+    this.#omitted = healthy ? this.leftOut.filter((type) => !healthy.includes(type)) : [];
+    return choice;
+  }
+
+  #nextChoice(count: number, types: string[], freeSlots: number, nowMs: number): Choice {
     if (this.slow.size === 0) return { count };
     const unreserved = this.#unreserved();
     if (unreserved <= 0) return this.#forReservedSlot(count, types, nowMs);
     let room = Math.floor(this.#slots / 2) - this.#heldTypes().length;
     if (room <= 0) {
-      const hasToYield = room + this.#furtherJobsOfCustomers() <= 0;
+      const hasToYield = room + this.#furtherJobsOfCustomers() <= 0 && !this.#isFlooded(nowMs);
       room = Math.min(Math.max(freeSlots, 0), unreserved);
       const choice = hasToYield && this.#forOtherTypes(count, types, room, nowMs);
       if (choice) return choice;
@@ -146,6 +193,12 @@ export class SlowFailures {
     if (isAlone && !this.hasFailingType) return { count }; // It needs its prefetch if it also has quick jobs.
     this.#room = room;
     return { count: this.#hasBacklog ? Math.min(count, room) : count };
+  }
+
+  /** Whether the backlog is that of the healthy types. Failing types yield even then. */
+  #isFlooded(nowMs: number): boolean {
+    if (this.hasFailingType || nowMs >= this.#healthyTakenMs + LATELY_MS) return false;
+    return this.#healthyWaitedMs > FLOOD_FACTOR * this.#slowWaitedMs + LONG_MS;
   }
 
   /** The type of each slow job that runs or waits. */
@@ -226,7 +279,7 @@ export class SlowFailures {
       for (const job of sample) this.#lately.set(job.type, { rank: this.#rankOf(job), untilMs: nowMs + LATELY_MS });
     }
     if (this.slow.size === 0) return [];
-    this.#noteRanks(jobs, nowMs);
+    this.#noteArrivals(jobs, nowMs);
     if (bound === undefined) {
       const slow = jobs.filter(({ type }) => this.slow.has(type));
       this.#hasBacklog = slow.length > 0 || (this.#hasBacklog && !isFull);
@@ -237,14 +290,25 @@ export class SlowFailures {
     return worse;
   }
 
-  #noteRanks(jobs: readonly Job[], nowMs: number): void {
+  #noteArrivals(jobs: readonly Job[], nowMs: number): void {
     for (const job of jobs) {
       const record = this.slow.get(job.type);
       if (record) {
         record.rank = this.#rankOf(job);
         this.#takenMs = nowMs;
-      } else this.#seen.set(job.type, { rank: this.#rankOf(job), untilMs: nowMs + WORSE_MS });
+        this.#slowWaitedMs = this.#waitedMs(job);
+      } else {
+        this.#seen.set(job.type, { rank: this.#rankOf(job), untilMs: nowMs + WORSE_MS });
+        this.#healthyWaitedMs = this.#waitedMs(job);
+        this.#healthyTakenMs = nowMs;
+      }
     }
+  }
+
+  /** The age of a job at its delivery. Both times are the cluster's, because the worker's clock may differ. */
+  #waitedMs(job: Job): number {
+    if (!job.lease_expires_at) return 0;
+    return Date.parse(job.lease_expires_at) - Date.parse(job.created_at) - this.#leaseMs;
   }
 
   #rankOf({ queue, priority }: Job): number {

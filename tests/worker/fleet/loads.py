@@ -21,7 +21,7 @@ BATCH = 20
 
 
 class Stream(NamedTuple):
-    """Similar jobs: a `backlog` at the start, and then `per_s` at random times.
+    """Similar jobs: a `backlog` after `start_s`, and then `per_s` at random times.
 
     seconds: the length of a run, give or take a quarter.
     bad: the share of jobs that instead fail after exactly `timeout_s`; with `in_step`, in a step that is retried.
@@ -39,6 +39,7 @@ class Stream(NamedTuple):
     sleeps: int = 0
     keys: tuple[str, ...] = ()
     customers: int = 1
+    start_s: float = 0
     options: dict = {}  # noqa: RUF012 - never changed
 
 
@@ -126,6 +127,8 @@ async def _produce(fleet, name, stream, tally):
         keys = dict.fromkeys(stream.keys, f"{name}-{number % stream.customers}")
         return {"type": stream.type, "payload": payload, "max_attempts": 25, **keys, **stream.options}
 
+    if stream.start_s:
+        await asyncio.sleep(stream.start_s)
     for left in range(stream.backlog, 0, -1_000):
         await fleet.enqueue([new_job() for _ in range(min(left, 1_000))])
     while stream.per_s:
@@ -133,7 +136,7 @@ async def _produce(fleet, name, stream, tally):
         await fleet.enqueue([new_job()])
 
 
-def play(load, queue=None, **settings):
+def play(load, queue=None, seed=1, **settings):
     """Return the `Tally` of each stream, with these further settings of the queue and the workers."""
     tallies = {name: Tally() for name in load.streams}
 
@@ -158,4 +161,4 @@ def play(load, queue=None, **settings):
         return measured
 
     with patch("cqueue.simulation.cluster.STATES_EVERY", 1 << 60):  # One node has no state to compare.
-        return simulate(1, scenario, nodes=1)
+        return simulate(seed, scenario, nodes=1)

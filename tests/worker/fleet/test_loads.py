@@ -1,10 +1,13 @@
 """The table of ordinary loads. A scheduling rule that helps one load often harms another, and the timeline shows that.
 
 The rows `1.4` have `defaults="1.4"`, and with keys also `fairness_by="time"`. The rows `plain` have neither.
+A row `1.4` has the means of five seeds, which vary the delays of requests, and the range of the jobs that were done.
 After a change of such a rule, run this file with `--timeline-update`, and explain each row that gets over 5 % worse.
 """
 
 from __future__ import annotations
+
+from statistics import mean
 
 import pytest
 
@@ -21,6 +24,13 @@ SLOW = Stream("hook", 5, 300)
 LONG = Stream("report", 2, 300)
 BURST = Stream("hook", 0.1, 300, keys=FAIR)
 ADA = dict.fromkeys(BOTH, "hanging-0")
+RARE = Stream("mail", 0.05, 1, per_s=0.2)
+EXPORTS = Stream("report", 60, 5)
+URGENT = Stream("report", 1, per_s=0.3, start_s=3, options={"priority": 0})
+PAID = Stream("report", 2, per_s=3, customers=19)
+TURNS_SLOW = Stream("hook", 10, per_s=2, start_s=3, options={"queue": "hooks"})
+LIMIT_4 = {"key_max_in_progress": 4}
+SEEDS = range(1, 6)
 
 LOADS = {
     "tasks: a service hangs": Load(hooks=HANGING, mails=MAILS),
@@ -61,15 +71,15 @@ LOADS = {
         hanging=HANGING._replace(keys=BOTH),
         others=Stream("hook", per_s=1, keys=BOTH),
         reports=Stream("report", 0.5, 700, keys=BOTH, customers=2),
-        queue={"key_max_in_progress": 4},
+        queue=LIMIT_4,
     ),
     "keys: mails of the hanging customer, one queue": Load(
-        hanging=HANGING._replace(keys=BOTH), mails=MAILS._replace(options=ADA), queue={"key_max_in_progress": 4}
+        hanging=HANGING._replace(keys=BOTH), mails=MAILS._replace(options=ADA), queue=LIMIT_4
     ),
     "keys: mails of the hanging customer, two queues": Load(
         hanging=HANGING._replace(keys=BOTH),
         mails=MAILS._replace(options={**ADA, "queue": "mail"}),
-        queue={"key_max_in_progress": 4},
+        queue=LIMIT_4,
         worker={"queues": {"default": 1, "mail": 1}},
     ),
     "keys: one hangs beside a burst": Load(hanging=HANGING._replace(keys=FAIR), burst=BURST),
@@ -87,17 +97,109 @@ LOADS = {
     "keys: a rate is the bottleneck": Load(
         long=SLOW._replace(keys=FAIR), burst=BURST, queue={"rate_milli": 4_000}, worker={"slots": 64}
     ),
+    "keys: two hang, limit 4": Load(
+        hanging=HANGING._replace(backlog=100, keys=BOTH, customers=2),
+        others=Stream("hook", per_s=3, keys=BOTH, customers=19),
+        queue=LIMIT_4,
+    ),
+    "keys: three hang beside a burst and newcomers, limit 4": Load(
+        hanging=HANGING._replace(backlog=90, keys=BOTH, customers=3),
+        burst=BURST._replace(keys=BOTH),
+        others=Stream("hook", per_s=0.5, keys=BOTH, customers=19),
+        queue=LIMIT_4,
+    ),
+    "mixed: long and quick jobs of one task, and rare mails": Load(
+        mails=RARE, long=Stream("hook", 60, 5), quick=Stream("hook", 0.01, 1_500, start_s=3), span_s=8
+    ),
+    "mixed: one customer hangs amid many quick jobs, and rare mails": Load(
+        mails=RARE._replace(options={"queue": "mail"}),
+        hanging=HANGING._replace(backlog=100, timeout_s=3, keys=BOTH),
+        quick=Stream("hook", 0.02, per_s=150, keys=BOTH, customers=19, start_s=3),
+        queue=LIMIT_4,
+        worker={"queues": {"default": 1, "mail": 1}},
+        span_s=12,
+    ),
+    "flood: urgent jobs of the long task": Load(
+        long=EXPORTS, mails=BULK._replace(backlog=300), urgent=URGENT, span_s=30
+    ),
+    "flood: jobs of the long task in an earlier queue": Load(
+        long=EXPORTS,
+        mails=BULK._replace(backlog=300),
+        urgent=URGENT._replace(options={"queue": "first"}),
+        worker={"queues": ("first", "default")},
+        span_s=30,
+    ),
+    "flood: in a queue of low weight": Load(
+        paid=PAID,
+        bulk=BULK._replace(options={"queue": "bulk"}),
+        worker={"queues": {"default": 10, "bulk": 1}},
+        span_s=50,
+    ),
+    "flood: in a queue of equal weight": Load(
+        paid=PAID._replace(per_s=2.7),
+        bulk=Stream("mail", 0.2, 1_200, options={"queue": "bulk"}),
+        worker={"queues": {"default": 1, "bulk": 1}},
+        span_s=50,
+    ),
+    "flood: of one customer": Load(paid=PAID._replace(keys=FAIR), bulk=BULK._replace(keys=FAIR), span_s=50),
+    "flood: of one customer, two queues, limit 4": Load(
+        paid=PAID._replace(keys=BOTH),
+        bulk=BULK._replace(keys=BOTH, options={"queue": "mail"}),
+        queue=LIMIT_4,
+        worker={"queues": {"default": 1, "mail": 1}},
+        span_s=50,
+    ),
+    "flood: a service gets slow soon": Load(
+        mails=BULK, hooks=TURNS_SLOW, worker={"queues": {"default": 1, "hooks": 1}}, span_s=40
+    ),
+    "flood: a service gets slow much later": Load(
+        mails=BULK._replace(backlog=900),
+        hooks=TURNS_SLOW._replace(start_s=20),
+        worker={"queues": {"default": 1, "hooks": 1}},
+    ),
+    "order: a slow queue of low weight": Load(
+        slow=Stream("hook", 8, 100, options={"queue": "low"}),
+        mails=MAILS._replace(per_s=4),
+        worker={"queues": {"default": 3, "low": 2}, "slots": 4},
+        span_s=40,
+    ),
+    "order: worse mails under a rate": Load(
+        long=LONG._replace(backlog=200),
+        mails=Stream("mail", 0.1, 200, options={"priority": 900}),
+        queue={"rate_milli": 3_500},
+        span_s=30,
+    ),
+    "free slot: urgent jobs of the long task": Load(
+        mails=RARE, long=EXPORTS._replace(backlog=7), urgent=URGENT, span_s=30
+    ),
+    "free slot: four slots, 80 % busy": Load(
+        mails=RARE, long=Stream("report", 4, per_s=0.8), worker={"slots": 4}, span_s=200
+    ),
+    "free slot: four workers of four slots": Load(
+        mails=RARE._replace(per_s=0.5), long=Stream("report", 4, 400), worker={"slots": 4}, workers=4, span_s=40
+    ),
+    "free slot: 100 slots": Load(mails=RARE, long=LONG._replace(backlog=1_200), worker={"slots": 100}, span_s=15),
 }
 
 
-def rows(label, tallies):
-    return [f"{label:8}{name:8}{tally}" for name, tally in tallies.items()]
+def summary(tallies):
+    done = [len(each.done_s) for each in tallies]
+    jobs = mean(len(each.added_s) for each in tallies)
+    runs = mean(each.runs for each in tallies)
+    median_s, p90_s = (mean(each.wait_s(percentile) for each in tallies) for percentile in (50, 90))
+    counts = f"jobs {jobs:4.0f}  runs {runs:4.0f}  done {mean(done):4.0f} ({min(done):4} to {max(done):4})"
+    return f"{counts}  wait: median {median_s:5.1f} s, p90 {p90_s:5.1f} s"
+
+
+def rows(label, load, seeds, queue=None, **settings):
+    plays = [play(load, queue, seed, **settings) for seed in seeds]
+    return [f"{label:8}{name:8}{summary([each[name] for each in plays])}" for name in load.streams]
 
 
 @pytest.mark.parametrize("name", LOADS)
 def test_waits_and_throughput(name, timeline):
     load = LOADS[name]
     has_keys = any(stream.keys for stream in load.streams.values())
-    table = rows("plain", play(load))
-    table += rows("1.4", play(load, BY_TIME if has_keys else {}, shares_slots=True))
+    table = rows("plain", load, SEEDS[:1])
+    table += rows("1.4", load, SEEDS, BY_TIME if has_keys else {}, shares_slots=True)
     assert "\n".join(table) == timeline
