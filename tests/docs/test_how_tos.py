@@ -28,6 +28,11 @@ RUN_ELSEWHERE = {
     "recover-to-any-moment",  # tests/cluster/test_recovery.py
     "deploy-with-docker",  # tests/deploy/containers
 }
+END_HEALTHY = {
+    *("serve-many-customers", "fan-out", "run-a-job-in-steps", "run-jobs-after-others"),
+    *("wait-for-a-person", "undo-a-failed-job"),
+}
+"""The guides on customers and workflows, after which the status must have no problem."""
 WORDS_MAX = 1_000
 NODE_JS = "\n## In Node.js\n"
 
@@ -38,16 +43,23 @@ def q():
         yield local
 
 
+def check_status(page, q):
+    if page in END_HEALTHY:
+        assert q.status().problems == ()
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("page", sorted(HOW_TOS.keys() - RUN_ELSEWHERE))
 def test_the_first_example_prints_what_the_page_shows(page, q, tmp_path, cleanup):
     follow(HOW_TOS[page], q, tmp_path, cleanup)
+    check_status(page, q)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("page", [page for page, text in HOW_TOS.items() if NODE_JS in text])
 def test_the_example_for_node_js_prints_what_the_page_shows(page, q, tmp_path, cleanup):
     follow(HOW_TOS[page].partition(NODE_JS)[2], q, installed(tmp_path), cleanup)
+    check_status(page, q)
 
 
 WITH_TASKS = re.compile(r"@app\.task|cqueue worker|Worker\(")

@@ -23,6 +23,7 @@ pytestmark = [pytest.mark.package, pytest.mark.timeout(900)]
 INTERPRETERS: Final = interpreters()
 NEWEST: Final = next(iter(INTERPRETERS))
 START: Final = "```sh\ncqueue serve\n```\nIn another terminal:\n"
+IS_HEALTHY: Final = "\n```sh\ncqueue status --check\n```\n"
 MODULE: Final = re.compile(r"`([\w/]+\.py)`:\n\n```py\n(.*?)^```", re.MULTILINE | re.DOTALL)
 
 
@@ -40,7 +41,7 @@ def saving(text: str) -> str:
 GUIDES: Final = {
     "django": START + saving(section("how-to/send-tasks-from-django.md", "# Send tasks from Django", 7)),
     "django-tasks": section("how-to/use-djangos-tasks.md", "# Use Django's own tasks", 4),
-    "celery": START + section("how-to/switch-celery.md", "# Switch a Celery application to cqueue", 4),
+    "celery": START + section("how-to/switch-celery.md", "# Switch a Celery application to cqueue", 4) + IS_HEALTHY,
     "worker": START + section("reference/worker.md", "## Handlers", 3),
     "fastapi": START + (DOCS / "how-to/send-tasks-from-fastapi.md").read_text(encoding="utf-8"),
 }
