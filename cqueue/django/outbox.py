@@ -128,6 +128,7 @@ def move_all(client: Client, alias: str, queue: str = QUEUE_DEFAULT) -> bool:
             pass
     except CqueueError as error:
         error.detail = _with_remedy(error, queue)
+        error.args = (error.detail,)
         raise
     return cursor_after_last(alias) != before
 
