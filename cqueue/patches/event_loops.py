@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from concurrent.futures import Executor
 from contextvars import Context
 from typing import Any, Final
@@ -12,6 +12,15 @@ from cqueue.patches import stacks
 
 running_loop: Final[Callable[[], asyncio.AbstractEventLoop | None]] = asyncio._get_running_loop
 """Returns None outside of a loop, where the public function raises a slow exception."""
+_JOINS: Final = frozenset(
+    (
+        ("asyncio.tasks", "wait"),
+        ("asyncio.tasks", "_wait_for_one"),  # of `as_completed`
+        ("asyncio.taskgroups", "__aexit__"),
+        ("asyncio.threads", "to_thread"),
+    )
+)
+"""The coroutines in which asyncio awaits other tasks or a thread through a future of its own."""
 
 
 def set_clock(loop: asyncio.AbstractEventLoop, monotonic: Callable[[], float]) -> None:
@@ -34,12 +43,48 @@ def wrap_executors(loop: Any, default: Executor, wrap: Callable[[Executor], Exec
     vars(loop)["run_in_executor"] = run_in_executor
 
 
+def report_tasks(loop: Any, report: Callable[[asyncio.Task[Any]], None]) -> None:
+    """Call `report` with each new task of a loop. A task factory would not do, because a program may set its own."""
+    create = type(loop).create_task
+
+    def create_task(coro: Any, **options: Any) -> Any:
+        task = create(loop, coro, **options)
+        report(task)
+        return task
+
+    vars(loop)["create_task"] = create_task
+
+
+def reports_tasks(loop: object) -> bool:
+    """Whether `report_tasks` was called for this loop."""
+    return "create_task" in getattr(loop, "__dict__", ())
+
+
+def awaits_only(task: asyncio.Task[Any], others: Container[object]) -> bool:
+    """Whether a task surely cannot continue before one of the `others`, or a call of `asyncio.to_thread`, has ended."""
+    awaited = getattr(task, "_fut_waiter", None)
+    if awaited is None or awaited.done():
+        return False
+    gathered = getattr(awaited, "_children", [awaited])
+    if all(each in others or each.done() for each in gathered):
+        return True
+    coroutine: object = task.get_coro()
+    while frame := getattr(coroutine, "cr_frame", None):
+        if (frame.f_globals.get("__name__"), frame.f_code.co_name) in _JOINS:
+            return True
+        coroutine = getattr(coroutine, "cr_await", None)
+    return False
+
+
 def context_of_callback(thread: int) -> Context:
     """The context variables of the callback that the loop of a thread is running; empty between two callbacks."""
     frame = stacks.current_frames().get(thread)
     while frame is not None:
         if frame.f_code is asyncio.Handle._run.__code__:
-            context: Context = frame.f_locals["self"]._context  # `get_context` needs Python 3.12
+            handle = frame.f_locals.get("self")
+            if handle is None:  # The callback has ended while this thread was reading the stack.
+                break
+            context: Context = handle._context  # `get_context` needs Python 3.12
             return context
         frame = frame.f_back
     return Context()

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
 from concurrent import futures
 from contextlib import suppress
 from functools import cache, wraps
 from multiprocessing.pool import RUN, ApplyResult, IMapIterator, Pool
+from types import FrameType
 from typing import Any
 
 
@@ -23,6 +25,10 @@ class PoolCalls:
 
     def __bool__(self) -> bool:
         return bool(self._futures) or any(map(self._is_at_work, list(self._pools)))
+
+    def unfinished(self) -> set[futures.Future[Any]]:
+        """The unfinished calls in executors."""
+        return self._futures.copy()
 
     def add_future(self, future: futures.Future[Any]) -> None:
         """Add a call in an executor."""
@@ -54,6 +60,16 @@ class PoolCalls:
         if manager._state != RUN:  # A terminated pool delivers no results, but its threads finish their calls.
             return any(worker.is_alive() for worker in workers)
         return any(getattr(result, "cqueue_calls", None) is self for result in list(results.values()))
+
+
+def running_call() -> futures.Future[Any] | None:
+    """The future of the call that the current thread runs for a `ThreadPoolExecutor`; None in any other thread."""
+    frame: FrameType | None = sys._getframe(1)
+    while frame is not None:
+        if frame.f_code.co_qualname == "_WorkItem.run":
+            return getattr(frame.f_locals.get("self"), "future", None)
+        frame = frame.f_back
+    return None
 
 
 @cache

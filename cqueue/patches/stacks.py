@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import gc
 import sys
+import threading
 from collections.abc import Callable
 from operator import call
 from types import FrameType
@@ -22,3 +23,15 @@ def current_frames() -> dict[int, FrameType]:
     calls: list[Callable[[], Any]] = [gc.disable, sys._current_frames, gc.enable]
     results: list[dict[int, Any]] = list(map(call, calls))
     return results.pop(1)  # The result has this frame, so a variable would keep all frames alive in a cycle.
+
+
+def waits_for_a_thread(thread: int) -> bool:
+    """Whether a thread is blocked until another thread wakes it, as in `Future.result`, `as_completed` or `join`."""
+    frame = current_frames().get(thread)
+    is_waiting = False
+    while frame is not None and frame.f_globals is vars(threading):
+        if frame.f_code.co_name == "start":  # `Thread.start` waits only for a moment.
+            return False
+        is_waiting = is_waiting or frame.f_code.co_name in {"wait", "join"}
+        frame = frame.f_back
+    return is_waiting

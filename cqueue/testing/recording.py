@@ -16,7 +16,8 @@ from cqueue.client.values.values import encode
 from cqueue.tasks.contexts import TaskContext
 from cqueue.tasks.current_task import current
 from cqueue.worker.context import NoWorker, done, made_up_job
-from cqueue.worker.steps.children import Child, Gathering
+from cqueue.worker.steps.child_pages import Child
+from cqueue.worker.steps.children import Gathering
 from cqueue.worker.steps.stored_steps import NewStep
 
 

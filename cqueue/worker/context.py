@@ -33,8 +33,10 @@ from cqueue.worker.if_unread import condition_of
 from cqueue.worker.outcomes import Cancelled, Dead, Parked, text_of
 from cqueue.worker.steps.accepted import Accepted
 from cqueue.worker.steps.callers import complete, sleep_blocking, sleep_to_the_end
-from cqueue.worker.steps.children import REPORT_JOBS_MAX, Child, Gathering, NewChildren, encoded, with_limit_key_of
-from cqueue.worker.steps.flow import PARKS_NOTHING
+from cqueue.worker.steps.child_pages import REPORT_JOBS_MAX, Child
+from cqueue.worker.steps.children import Gathering, NewChildren, encoded, with_limit_key_of
+from cqueue.worker.steps.flow import NO_SAFEGUARDS
+from cqueue.worker.steps.live_branches import LiveBranches
 from cqueue.worker.steps.methods import StepAndWaitMethods
 from cqueue.worker.steps.steps import Steps
 from cqueue.worker.steps.stored_steps import NewStep
@@ -151,7 +153,7 @@ class Context(StepAndWaitMethods):
     """
 
     __slots__ = (
-        *("_cancelled", "_is_log_due", "_job", "_link", "_log", "_progress", "_sent", "_slot", "_steps"),
+        *("_cancelled", "_is_log_due", "_job", "_link", "_live", "_log", "_progress", "_sent", "_slot", "_steps"),
         *("_is_in_doubt", "on_stop", "firm_reason", "has_seen_doubt", "next_jobs", "result", "used_cost"),
         *("codecs", "has_returned", "is_cut_short", "max_attempts", "parks", "unsent_output"),
         *("failed_step_s", "interruption", "line_watch", "next_condition", "passes_limit_key", "trace_tags"),
@@ -190,7 +192,7 @@ class Context(StepAndWaitMethods):
         """For the worker: its codecs, if it has any and they do not block, so that the handler may call them."""
         self.max_attempts = 0
         """For the worker: the job's `max_attempts` after it has taken defaults; 0 if it has not."""
-        self.parks = PARKS_NOTHING
+        self.parks = NO_SAFEGUARDS
         """For the worker: what else parks the job, apart from stored data that does not fit."""
         self.passes_limit_key = False
         """For the worker: whether children and next jobs may inherit the job's limit key."""
@@ -209,6 +211,7 @@ class Context(StepAndWaitMethods):
         self._log: deque[str] | None = None
         self._is_log_due = False
         self._steps: Steps | None = None
+        self._live: LiveBranches | None = None
         self._link: Link = link  # type: ignore[assignment] # a `cast` would cost a call for each job
         self._slot, self._job = slot, job
 
@@ -456,10 +459,17 @@ class Context(StepAndWaitMethods):
 
     def _own_steps(self) -> Steps:
         if self._steps is None:
+            live = self._live_branches()
             with _creating:
                 store = partial(self._link.store_step, self._slot, self._job)
-                self._steps = self._steps or Steps(self._job, self, store)
+                self._steps = self._steps or Steps(self._job, self, store, live)
         return self._steps
+
+    def _live_branches(self) -> LiveBranches:
+        with _creating:
+            if self._live is None:
+                self._live = LiveBranches()
+        return self._live
 
     def _children_of(self, name: str, jobs: Iterable[Any]) -> NewChildren:
         news = self._with_limit_key(jobs)

@@ -14,7 +14,7 @@ from cqueue.client.job_fields import Step
 from cqueue.worker import unsent_output
 from cqueue.worker.context import is_async, made_up_job
 from cqueue.worker.plan import Entry
-from cqueue.worker.steps.flow import Parks
+from cqueue.worker.steps.flow import Safeguards
 from cqueue.worker.unsent_output import UnsentOutput
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
@@ -150,7 +150,7 @@ def test_a_job_takes_only_the_options_that_it_lacks_unless_it_is_a_dead_letter(d
 @pytest.mark.parametrize(("reason", "is_parked"), [(None, True), ("stopping", True), ("timed_out", False)])
 def test_a_bug_parks_a_job_unless_the_attempt_has_ended_for_another_reason(reason, is_parked, caplog):
     context = Context(job=made_up_job(max_attempts=1, steps=(Step("charge", 1, NOW, attempt=1),)))
-    context.parks, context.reason = Parks(bugs=True), reason
+    context.parks, context.reason = Safeguards(bugs=True), reason
     assert isinstance(context.parked_for_bug(KeyError("typo")), Parked) == is_parked
     assert [each.exc_info[0] for each in caplog.records if each.levelname == "ERROR"] == [KeyError] * is_parked
 

@@ -31,7 +31,8 @@ from cqueue.worker.engine.lifespans import HeldLifespan
 from cqueue.worker.outcomes import Parked, Suspended, require_decoded, summary_of
 from cqueue.worker.plan import Entry, Plan
 from cqueue.worker.processes import held_jobs
-from cqueue.worker.steps.children import Child, Gathering
+from cqueue.worker.steps.child_pages import Child
+from cqueue.worker.steps.children import Gathering
 from cqueue.worker.steps.stored_steps import StoredSteps, is_undone
 
 REPLAY_S_MAX: Final = 10.0

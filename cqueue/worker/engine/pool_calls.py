@@ -1,7 +1,11 @@
-"""Records the calls that handlers pass to pools, because these calls continue when their handler is stopped."""
+"""Records the calls that handlers pass to pools, because these calls continue when their handler is stopped.
+
+These calls and the asyncio tasks of a handler are also its branches, unless a step has started them.
+"""
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from concurrent.futures import Executor, Future
 from contextvars import ContextVar
@@ -10,6 +14,8 @@ from typing import Any, Final
 from cqueue.patches.pools import PoolCalls
 from cqueue.worker.engine.attempts import Attempt
 from cqueue.worker.processes import this_process
+from cqueue.worker.steps.callers import HANDLER_THREADS
+from cqueue.worker.steps.flow import inside
 
 caller: Final[ContextVar[Attempt]] = ContextVar("cqueue_pool_caller")
 """The attempt to which a call from the current thread or asyncio task belongs."""
@@ -22,7 +28,21 @@ def of_caller() -> PoolCalls | None:
         return None
     if attempt.pool_calls is None:
         attempt.pool_calls = PoolCalls()
+    if inside.get() is None:
+        attempt.context._live_branches().add_call(attempt.pool_calls)  # noqa: SLF001 - cqueue's own
     return attempt.pool_calls
+
+
+def record_task(task: asyncio.Task[Any]) -> None:
+    """Record a new asyncio task as a branch, if a task of a handler has created it outside of steps."""
+    attempt = caller.get(None)
+    if attempt is None or inside.get() is not None:
+        return
+    creator = asyncio.current_task(task.get_loop())
+    if creator is not None and task.get_name() != HANDLER_THREADS:
+        branches = attempt.context._live_branches()  # noqa: SLF001 - cqueue's own
+        branches.add_task(creator)
+        branches.add_task(task)
 
 
 def share(batch: list[Attempt]) -> None:

@@ -10,15 +10,13 @@ import asyncio
 import threading
 import time
 from asyncio.tasks import sleep  # The tests of a program may mock `asyncio.sleep`.
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from concurrent.futures import CancelledError, Future
 from contextlib import contextmanager, suppress
-from heapq import heappop, heappush
 from inspect import isawaitable
 from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 from cqueue.patches.event_loops import running_loop
-from cqueue.system import clock
 from cqueue.worker.outcomes import RUNS_AGAIN, Cancelled, Suspended
 
 POLL_S: Final = 0.02
@@ -26,9 +24,9 @@ HANDLER_THREADS: Final = "cqueue-handler"
 """The names of the threads that call handlers begin with this."""
 
 TURN_ITERATIONS: Final = 8
-"""Iterations of the event loop in which a handler can react to one stored outcome before it gets the next one."""
+"""Iterations of the event loop in which a handler can react to one outcome before it gets the next one."""
 TURN_S: Final = 0.0002
-"""The seconds that a thread of a handler gets to react to one stored outcome before another thread gets the next."""
+"""The seconds that a thread of a handler gets to react to one outcome before another thread gets the next."""
 SPREAD_ITERATIONS: Final = 32
 """How many loop iterations nested task groups get to cancel their tasks after a failure. Each group needs up to 3."""
 
@@ -63,8 +61,17 @@ class Caller(Protocol):
     async def let_others_begin(self) -> None:
         """Pause briefly, so that the handler's other threads or tasks can reach their next steps."""
 
-    async def take_turn(self, position: Position) -> None:
-        """Pause until the outcomes stored before `position` are replayed, so that a race keeps its first winner."""
+    async def let_react(self) -> None:
+        """Pause while another branch reacts to the outcome that it has just got."""
+
+    async def let_tasks_start(self) -> None:
+        """Let the asyncio tasks that the handler has just created run to their first pause."""
+
+    async def until(self, woken: Future[None], seconds: float) -> None:
+        """Pause until the future is done, but for at most this time."""
+
+    def blocks_tasks(self) -> bool:
+        """Whether a pause also stops the handler's asyncio tasks, so that the caller must not wait for them."""
 
     async def call(self, function: Callable[[], object]) -> Returned:
         """Call the function of a step, and return its result or its exception."""
@@ -77,10 +84,7 @@ class Caller(Protocol):
 
 
 class BlockingCaller:
-    """Runs steps by blocking the calling thread. `positions` give the order of the job's stored outcomes."""
-
-    def __init__(self, positions: Iterable[Position]) -> None:
-        self._untaken = sorted(positions, reverse=True)
+    """Runs steps by blocking the calling thread."""
 
     async def sleep(self, seconds: float) -> None:
         """Block the current thread for this time."""
@@ -90,16 +94,21 @@ class BlockingCaller:
         """Pause so that other threads reach their next steps, but only in a thread that the handler has started."""
         await self.sleep(POLL_S if is_branch() else 0)
 
-    async def take_turn(self, position: Position) -> None:
-        """Let other threads replay outcomes stored before `position`. The pause is limited, as none may ever ask."""
-        if is_branch():
-            until_s = clock.monotonic() + POLL_S
-            while self._untaken[-1:] < [position] and self._untaken and clock.monotonic() < until_s:
-                await self.sleep(TURN_S)
-            await self.sleep(TURN_S)
-        with suppress(IndexError):
-            while self._untaken[-1] <= position:
-                self._untaken.pop()
+    async def let_react(self) -> None:
+        """Let the other threads run for a moment."""
+        await self.sleep(TURN_S)
+
+    async def let_tasks_start(self) -> None:
+        """Do nothing: threads start by themselves."""
+
+    async def until(self, woken: Future[None], seconds: float) -> None:
+        """Block until the future is done, but for at most this time."""
+        with suppress(TimeoutError):
+            woken.result(seconds)
+
+    def blocks_tasks(self) -> bool:
+        """Whether this thread runs an event loop."""
+        return running_loop() is not None
 
     async def call(self, function: Callable[[], object]) -> Returned:
         """Call the function of a step in this thread, and return its result or its exception."""
@@ -172,28 +181,6 @@ class Branches:
         self.reason = reason
         self.spreading_failures = 0
         """How many tasks have just ended because a step has failed. A `TaskGroup` then cancels its other tasks."""
-        self._turns: dict[asyncio.AbstractEventLoop, list[tuple[Position, int, asyncio.Future[None]]]] = {}
-        """For each event loop, a heap of the steps that wait to replay their outcomes in the stored order."""
-
-    def turn(self, position: Position) -> asyncio.Future[None]:
-        """Return a future that is done when no other task waits to replay an outcome stored before `position`."""
-        loop = asyncio.get_running_loop()
-        if loop not in self._turns:
-            self._turns[loop] = []
-            loop.call_soon(self._give_turn, loop, 0)
-        turn = loop.create_future()
-        heappush(self._turns[loop], (position, id(turn), turn))
-        return turn
-
-    def _give_turn(self, loop: asyncio.AbstractEventLoop, iterations: int) -> None:
-        """After `iterations` iterations of the loop, wake the waiting step whose outcome was stored first."""
-        turns = self._turns[loop]
-        if not iterations and not (turn := heappop(turns)[-1]).cancelled():
-            turn.set_result(None)
-        if turns:
-            loop.call_soon(self._give_turn, loop, (iterations or TURN_ITERATIONS) - 1)
-        else:
-            del self._turns[loop]
 
     def note_error(self) -> None:
         """Watch the current task, which gets a step's error: if the task fails, its `TaskGroup` cancels others."""
@@ -245,9 +232,22 @@ class TaskCaller:
         for _ in range(2 * TURN_ITERATIONS):
             await sleep(0)
 
-    async def take_turn(self, position: Position) -> None:
-        """Wait until the handler's other tasks have replayed the outcomes that were stored before `position`."""
-        await self._branches.turn(position)
+    async def let_react(self) -> None:
+        """Yield to the event loop a few times."""
+        for _ in range(TURN_ITERATIONS):
+            await sleep(0)
+
+    async def let_tasks_start(self) -> None:
+        """Yield to the event loop once."""
+        await sleep(0)
+
+    async def until(self, woken: Future[None], seconds: float) -> None:
+        """Pause the current task until the future is done, but for at most this time."""
+        await asyncio.wait([asyncio.wrap_future(woken)], timeout=seconds)
+
+    def blocks_tasks(self) -> bool:
+        """False, because other tasks run while this task pauses."""
+        return False
 
     async def call(self, function: Callable[[], object]) -> Returned:
         """Call the function of a step, which may be `async def`, and return its result or its exception."""

@@ -13,8 +13,9 @@ docs/reference/steps.md is the guide, and packages/javascript/src/children.ts ha
 from __future__ import annotations
 
 import shlex
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
+from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import datetime
 from functools import cached_property, partial
@@ -24,7 +25,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from cqueue.client.job_fields import TYPE_DEFAULT, NewJob, Step
-from cqueue.client.models import Job, Page, Tally
+from cqueue.client.models import Job, Tally
 from cqueue.client.requests.inherited_tags import with_inherited_tags
 from cqueue.client.requests.request import Seconds, encode_fields
 from cqueue.client.values.values import encode
@@ -36,34 +37,14 @@ from cqueue.worker.children import (
     reason_of,
 )
 from cqueue.worker.outcomes import Dead, Parked, Wait, require_decoded, summary_of
-from cqueue.worker.steps.callers import Caller, Returned
+from cqueue.worker.steps.callers import Caller, Position, Returned
+from cqueue.worker.steps.child_pages import REPORT_JOBS_MAX, Child, ChildPages
+from cqueue.worker.steps.order import OutcomeOrder
 from cqueue.worker.steps.steps import Steps
-from cqueue.worker.steps.stored_steps import part_name
+from cqueue.worker.steps.stored_steps import StoredSteps, part_name
 from cqueue.worker.steps.waits import wait_seconds
 
 CHILDREN_MAX: Final = 10_000
-REPORT_JOBS_MAX: Final = 1_000
-"""The maximum number of new jobs in one report on a job. Source: docs/reference/api/jobs.md#new-jobs-with-a-report."""
-
-
-class Child(NamedTuple):
-    """A child job as it was read from the queue. `job` is None if the queue no longer keeps the job."""
-
-    id: int
-    job: Job | None
-    is_erased: bool = False
-
-    @property
-    def has_result(self) -> bool:
-        """Whether the child has succeeded. A child in a dead-letter queue has not, whatever its status."""
-        return self.job is not None and self.job.status == "CONCLUDED" and self.job.dead_letter_source is None
-
-
-def children_in(page: Page) -> list[Child]:
-    """The children on a page of a list of children, in their order, with those that are no longer kept."""
-    erased = set(page.erased)
-    found = [*(Child(job.id, job) for job in page.jobs), *(Child(each, None, each in erased) for each in page.gone)]
-    return sorted(found, key=lambda child: child.id)
 
 
 class NewChildren(NamedTuple):
@@ -86,12 +67,14 @@ class Gathering:
     jobs: the JSON of each child.
     stored: how many of the children were added already.
     must_read: whether to read them even if some are unfinished, as after a timeout or after a redrive of a child.
+    pages: if given, only the next page of the children of all gathers is read, and the cursor is moved.
     """
 
     name: str
     jobs: Sequence[bytes]
     stored: int
     must_read: bool
+    pages: ChildPages | None = None
 
     @cached_property
     def is_linked(self) -> bool:
@@ -332,11 +315,13 @@ async def _children(
     stored, flow, name, jobs = steps.stored, steps.flow, wait["names"][0], news.jobs
     step, gathered = stored.results.get(name), part_name(name, "gathered")
     steps.ask_for(name, is_gather=True)
+    if step is not None:  # Later outcomes have waited for the handler to come here.
+        flow.order.leave(flow.order.enter(stored.positions[name]))
     added = 0 if step is None else sum(last - first + 1 for first, last in step.value)
     position = (
         stored.position_of(stored.errors[gathered]) if gathered in stored.errors else stored.positions.get(gathered)
     )
-    lengths = {each.name for each in stored.results.values() if _is_length(name, each)}
+    lengths = {each.name for each in stored.lengths if _is_length(name, each)}
     stored.reach(*lengths, part_name(name, "timeout"))
     # Version 0.6 stored no length, and added children in full requests.
     is_begun = length_name(name, len(jobs)) in lengths if lengths else added % REPORT_JOBS_MAX == 0
@@ -350,21 +335,54 @@ async def _children(
     if step is None:
         await flow.check_new(wait["names"], caller)
     must_read = position is not None or part_name(name, "timeout") in stored.results
-    flow.reading.update([position] if position else [])
-    try:
-        with flow.adding(name):
-            await stored.store_errors(caller)
-            if 0 < added < len(jobs):
-                earlier = await caller.wait(request(Gathering(name, jobs[:added], added, must_read=True)))
-                check_same(name, news, earlier or [])
+    with flow.adding(name), _holding(flow.order, position):
+        await stored.store_errors(caller)
+        if 0 < added < len(jobs):
+            earlier = await caller.wait(request(Gathering(name, jobs[:added], added, must_read=True)))
+            check_same(name, news, earlier or [])
+        children = await _read_ahead(steps, request, name, caller)
+        if children is None:
             children = await caller.wait(request(Gathering(name, jobs, added, must_read)))
-    finally:
-        flow.reading.discard(position or (-1, -1))
-    caller.check()
+        caller.check()
     stored.has_advanced |= added < len(jobs)
     if children is None:
         await steps.waits.leave(wait, caller)
     return children or []
+
+
+@contextmanager
+def _holding(order: OutcomeOrder, position: Position | None) -> Iterator[None]:
+    """While a replay reads children, hold back the outcomes that the handler first got after these children."""
+    if position is None:
+        yield
+        return
+    place = order.enter(position)
+    has_read = False
+    try:
+        yield
+        has_read = True
+    finally:
+        order.leave(place, comes_back=has_read)
+
+
+async def _read_ahead(steps: Steps, request: RequestChildren, name: str, caller: Caller) -> list[Child] | None:
+    """The children of a replayed gather, from pages that serve later gathers, too. None: the pages lack them."""
+    stored = steps.stored
+    if steps.flow.has_branches or steps.flow.is_check or not _was_gathered(stored, name):
+        return None
+    if steps.child_pages is None:
+        steps.child_pages = ChildPages([step for step in stored.results.values() if _was_gathered(stored, step.name)])
+    while steps.child_pages.lacks(stored.results[name]):
+        await caller.wait(request(Gathering(name, (), 0, must_read=True, pages=steps.child_pages)))
+    return steps.child_pages.take(stored.results[name])
+
+
+def _was_gathered(stored: StoredSteps, name: str) -> bool:
+    """Whether the step has children, and the handler has got their outcomes before."""
+    if name not in stored.results or not stored.results[name].has_children:
+        return False
+    gathered = part_name(name, "gathered")
+    return gathered in stored.results or gathered in stored.errors
 
 
 def length_name(name: str, length: int) -> str:

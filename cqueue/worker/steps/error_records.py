@@ -1,6 +1,4 @@
-"""Turns the error of a step into JSON, and rebuilds it from that for later calls of the handler.
-
-Stored data never causes an import, and no `__init__` of an exception runs: only classes that are loaded are used.
+"""Turns the error of a step into JSON, from which `rebuilt_errors` makes the error again.
 
 A value that JSON has no type for is stored as an object with the key `$`:
 
@@ -15,25 +13,31 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import suppress
+from itertools import pairwise
+from operator import attrgetter
 from types import MemberDescriptorType
-from typing import Any, Final, NoReturn
+from typing import Any, Final
 
 import msgspec
 from msgspec import Struct, field
+from msgspec.structs import replace
 
 from cqueue.client.values.decoders import convert
 from cqueue.client.values.model_classes import class_in_module, name_of
 from cqueue.client.values.values import decode_as, encode
-from cqueue.worker.outcomes import summary_of, text_of
-from cqueue.worker.step_errors import StoredError
+from cqueue.worker.outcomes import text_of
 
 MESSAGE_CHARS_MAX: Final = 2_000
 VALUES_BYTES_MAX: Final = 8_192
 """The size limit of all arguments and attributes of one error. Errors count toward a job's limit for step results."""
 DEPTH_MAX: Final = 3
 """How many levels of nested errors, such as causes, are stored."""
+ERRORS_MAX: Final = 10
+"""How many errors of one step are stored, if the handler calls the step again and again."""
+_ToJson = Callable[[Any, int], Any]
+"""Converts a value to JSON, and gives each error or object within the value so many bytes for its own values."""
 _NOT_STORED: Final = frozenset(("__notes__", "__suppress_context__"))
 _SECRET: Final = re.compile(
     r"(authorization|cookies?|api.?key|password|secret|(access|auth|refresh|security|session).?token)$", re.IGNORECASE
@@ -42,8 +46,12 @@ _SECRET: Final = re.compile(
 _PUBLIC_HEADER: Final = re.compile(r"retry|rate-?limit|request-?id|^date$|^content-(type|length)$", re.IGNORECASE)
 _RATE_LIMIT: Final = re.compile(r"\b429\b|rate.?limit|throttl|too.?many.?requests", re.IGNORECASE)
 
-OnMissing = Callable[[str], NoReturn]
-"""A callback that raises when the handler reads an attribute that a stored error has lost. It gets the name."""
+
+class Streak(Struct):
+    """How many attempts in a row a step has ended after a bypass of stored work, and the number of the last one."""
+
+    length: int
+    attempt: int
 
 
 class ErrorRecord(Struct, omit_defaults=True):
@@ -51,11 +59,12 @@ class ErrorRecord(Struct, omit_defaults=True):
 
     missing: the names of the attributes that could not be stored.
     calls: how many calls of the step had raised an error in the handler, including this call.
-    before: the record of the earlier calls, if their error had another class.
+    before: the record of the earlier calls. Consecutive equal errors may share a record.
     tries: how often the function has failed within the current call, if the step has retries left.
     seconds: if the handler cancelled the step, how long the handler had run by then.
-    after, number: the name of the newest stored step, and the number of the job's errors, when this error occurred.
+    after, number: the name of the newest stored step when this error occurred, and a rising number.
     They order the error among the outcomes of parallel steps.
+    bases: for a class that was made at run time, which another process may never do, the base classes, nearest first.
     """
 
     kind: str = field(name="class")
@@ -69,6 +78,8 @@ class ErrorRecord(Struct, omit_defaults=True):
     seconds: float | None = None
     after: str = ""
     number: int = 0
+    bases: list[str] = []
+    streak: Streak | None = None
 
     @property
     def is_rate_limit(self) -> bool:
@@ -80,18 +91,47 @@ class ErrorRecord(Struct, omit_defaults=True):
         """The record of the error that the n-th call of the step has raised, counted from 1."""
         return self.before.of_call(call) if self.before is not None and call <= self.before.calls else self
 
-    def follow(self, earlier: ErrorRecord | None) -> None:
-        """Link this record to the step's earlier errors, and keep up to `DEPTH_MAX` of them.
+    def history(self) -> list[ErrorRecord]:
+        """This record and the records of the step's earlier calls, newest first."""
+        return [self, *self.before.history()] if self.before else [self]
 
-        Of consecutive errors of the same class, only the last is kept.
+    @property
+    def is_merged(self) -> bool:
+        """Whether the record stands for several calls, of which only the last has kept its position."""
+        return self.calls > 1 + (self.before.calls if self.before else 0)
+
+    def follow(self, earlier: ErrorRecord | None, *, keeps_positions: bool = False) -> None:
+        """Link this record to the step's earlier errors. Beyond `ERRORS_MAX` differing errors, the oldest are dropped.
+
+        keeps_positions: merge consecutive equal errors only beyond that number, because branches depend on their order.
         """
-        if earlier is not None and (earlier.tries or (earlier.kind == self.kind and not self.tries)):
-            earlier = earlier.before
-        self.before = oldest = earlier
-        for _ in range(DEPTH_MAX - 1):
-            oldest = oldest and oldest.before
-        if oldest is not None:
-            oldest.before = None
+        kept = [each for each in earlier.history() if not each.tries] if earlier else []
+        room = ERRORS_MAX if self.tries else ERRORS_MAX - 1
+        if len(kept) > room or not keeps_positions:
+            kept = [older for newer, older in pairwise([self, *kept]) if newer.tries or not _are_equal(newer, older)]
+        self.before = _linked(kept[:room])
+
+    def without_oldest(self) -> ErrorRecord:
+        """A copy without the oldest of the earlier errors."""
+        return replace(self, before=_linked(self.history()[1:-1]))
+
+    def only_streak(self, streak: Streak) -> ErrorRecord:
+        """A record that stands for no call, so that workers of all versions run the step again."""
+        return ErrorRecord(self.kind, self.message, calls=0, streak=streak)
+
+    @property
+    def is_only_streak(self) -> bool:
+        """Whether `only_streak` has made this record."""
+        return not self.calls and not self.tries
+
+
+def _are_equal(one: ErrorRecord, other: ErrorRecord) -> bool:
+    visible = attrgetter("kind", "message", "args", "attributes")
+    return bool(visible(one) == visible(other))
+
+
+def _linked(records: list[ErrorRecord]) -> ErrorRecord | None:
+    return replace(records[0], before=_linked(records[1:])) if records else None
 
 
 def read_record(value: Any) -> ErrorRecord:
@@ -123,37 +163,76 @@ def causes_of(error: BaseException) -> Iterator[BaseException]:
 # -- to JSON ---------------------------------------------------------------------------------------
 
 
-def record_of(error: BaseException, depth: int = 0) -> ErrorRecord:
-    """The record of an error. Arguments that cannot be stored become text."""
-    args = error.args
-    if hasattr(error, "from_exception_data"):  # pydantic's ValidationError, which has no arguments
-        with suppress(Exception):
-            args = (error.title, msgspec.json.decode(error.json(include_url=False)))  # type: ignore[attr-defined]
-    named = [*((str(at), value) for at, value in enumerate(args)), *_attributes_of(error)]
-    record = _record_of(error, named, lambda value: _attribute(value, error, depth))
-    record.message = _message_of(error)
-    texts = [type(value).__name__ if hasattr(value, "headers") else _message_of(value) for value in args]
+def record_of(error: BaseException, depth: int = 0, room_bytes: int = VALUES_BYTES_MAX) -> ErrorRecord:
+    """The record of an error, whose values take up to `room_bytes`. Arguments that cannot be stored become text."""
+    room_bytes = getattr(type(error), "STORED_BYTES_MAX", room_bytes)
+    args = _arguments_of(error, room_bytes)
+    named = {str(at): value for at, value in enumerate(args)} | dict(_attributes_of(error))
+    if depth >= DEPTH_MAX:
+        named.pop("__cause__", None)
+    record = _record_of(error, named, lambda value, room: _attribute(value, error, depth, room), room_bytes)
+    chars_max = min(MESSAGE_CHARS_MAX, room_bytes // 4)
+    record.message = message_of(error)[:chars_max]
+    texts = [type(value).__name__ if hasattr(value, "headers") else message_of(value)[:chars_max] for value in args]
     record.args = [record.attributes.pop(str(at), text) for at, text in enumerate(texts)]
     record.missing = [name for name in record.missing if not name.isdecimal() and name != "__cause__"]
+    if class_in_module(record.kind) is not type(error):
+        bases = [base for base in type(error).__mro__[1:] if issubclass(base, Exception) and base is not Exception]
+        record.bases = list(map(name_of, bases))
     return record
 
 
-def _record_of(owner: object, named: Iterable[tuple[str, Any]], to_json: Callable[[Any], Any]) -> ErrorRecord:
-    """Make a record of the class of `owner`, with as many `named` values as fit the size limit, smallest first."""
+def _arguments_of(error: Any, room_bytes: int) -> tuple[Any, ...]:
+    """The values from which an error is made."""
+    if isinstance(error, BaseExceptionGroup):
+        return error.message, list(error.exceptions)
+    if hasattr(error, "from_exception_data"):  # pydantic's ValidationError, which has no arguments
+        with suppress(Exception):
+            lines = msgspec.json.decode(error.json(include_url=False))
+            if len(encode([error.title, lines])) > room_bytes:  # Each line may repeat the whole input.
+                lines = [line | {"input": "…"} for line in lines]
+            return error.title, lines
+    return tuple(error.args)
+
+
+def _record_of(owner: object, values: dict[str, Any], to_json: _ToJson, room_bytes: int) -> ErrorRecord:
+    """Make a record of the class of `owner`, with as many of the values as fit into `room_bytes`, smallest first.
+
+    A cause or a response that is too large is stored with fewer of its own values.
+    """
     record = ErrorRecord(name_of(type(owner)))
     encoded: dict[str, bytes] = {}
-    values = dict(named)
     for name, value in values.items():
         with suppress(Exception):  # Encoding and comparing run code of the value.
             if not _SECRET.search(name):
-                encoded[name] = encode(_headers(name, value) or to_json(value))
-    room_bytes = getattr(type(owner), "STORED_BYTES_MAX", VALUES_BYTES_MAX)
+                encoded[name] = encode(_headers(name, value) or to_json(value, room_bytes))
+    too_large = []
     for name, data in sorted(encoded.items(), key=lambda item: len(item[1])):
+        if len(name) + len(data) > room_bytes:
+            too_large.append(name)
+            continue
         room_bytes -= len(name) + len(data)
-        if room_bytes >= 0:
-            record.attributes[name] = msgspec.json.decode(data)
+        record.attributes[name] = msgspec.json.decode(data)
+    for name in too_large:
+        if not _headers(name, values[name]) and (smaller := _shrunk(values[name], to_json, room_bytes - len(name))):
+            room_bytes -= len(name) + len(smaller)
+            record.attributes[name] = msgspec.json.decode(smaller)
     record.missing = [name for name in values if name not in record.attributes]
     return record
+
+
+def _shrunk(value: Any, to_json: _ToJson, room_bytes: int) -> bytes | None:
+    """The JSON of a value whose errors and objects keep less. Of very many errors, the first of each class is kept."""
+    choices = [(value, room_bytes // 2), (value, room_bytes // 16), (value, 0)]
+    if type(value) is list and all(isinstance(each, Exception) for each in value):
+        samples = list({type(each): each for each in reversed(value)}.values())
+        choices += [(samples, room_bytes // 16), (samples, 0)]
+    with suppress(Exception):  # as in `_record_of`
+        for choice, inner_bytes in choices:
+            data = encode(to_json(choice, max(inner_bytes, 0)))
+            if len(data) <= room_bytes:
+                return data
+    return None
 
 
 def _headers(name: str, value: Any) -> dict[str, Any] | None:
@@ -164,17 +243,17 @@ def _headers(name: str, value: Any) -> dict[str, Any] | None:
     return {"$": "headers", "value": kept}
 
 
-def _attribute(value: Any, error: BaseException, depth: int) -> Any:
+def _attribute(value: Any, error: BaseException, depth: int, room_bytes: int) -> Any:
     """The JSON of an error's attribute. Of an object such as an HTTP response, only the public attributes are kept."""
     try:
-        return _to_json(value, error, depth)
+        return _to_json(value, error, depth, room_bytes)
     except (TypeError, ValueError, msgspec.DecodeError):
-        public = [(name, each) for name, each in vars(value).items() if not name.startswith("_")]
-        record = _record_of(value, public, lambda each: _to_json(each, error, DEPTH_MAX))
+        public = {name: each for name, each in vars(value).items() if not name.startswith("_")}
+        record = _record_of(value, public, lambda each, room: _to_json(each, error, DEPTH_MAX, room), room_bytes)
         return {"$": "object", "value": record, "is_true": bool(value)}
 
 
-def _to_json(value: Any, error: BaseException, depth: int) -> Any:
+def _to_json(value: Any, error: BaseException, depth: int, room_bytes: int) -> Any:
     """Convert a value within `error` to JSON from which an equal value can be rebuilt. Raises if that is impossible."""
     kind = type(value)
     if value is None or kind in {str, int, bool} or (kind is float and math.isfinite(value)):
@@ -182,13 +261,13 @@ def _to_json(value: Any, error: BaseException, depth: int) -> Any:
     if kind.__module__ == "django.utils.functional":  # a text that is translated when it is used
         return str(value)
     if kind in {list, tuple}:
-        items = [_to_json(each, error, depth) for each in value]
+        items = [_to_json(each, error, depth, room_bytes) for each in value]
         return items if kind is list else {"$": "tuple", "value": items}
     if kind is dict and all(type(key) is str and key != "$" for key in value):
         public = {key: each for key, each in value.items() if not (isinstance(each, str) and _SECRET.search(key))}
-        return {key: _headers(key, each) or _to_json(each, error, depth) for key, each in public.items()}
-    if isinstance(value, Exception) and depth < DEPTH_MAX:
-        return {"$": "error"} if value is error else {"$": "error", "value": record_of(value, depth + 1)}
+        return {key: _headers(key, each) or _to_json(each, error, depth, room_bytes) for key, each in public.items()}
+    if isinstance(value, BaseException) and depth < DEPTH_MAX:
+        return {"$": "error"} if value is error else {"$": "error", "value": record_of(value, depth + 1, room_bytes)}
     plain = msgspec.json.decode(encode(value))
     if hasattr(value, "headers") or class_in_module(name_of(kind)) is not kind or decode_as(plain, kind) != value:
         raise ValueError("the value would change if it were stored as JSON")
@@ -205,113 +284,9 @@ def _attributes_of(error: BaseException) -> Iterator[tuple[str, Any]]:
             yield name, value
 
 
-# -- from JSON -------------------------------------------------------------------------------------
-
-
-def rebuild(record: ErrorRecord, on_missing: OnMissing) -> tuple[Exception, str | None]:
-    """Rebuild the exception from a record. Also returns why it may not have the stored class, or None if it has."""
-    kinds = [kind for kind in _loaded_classes(record.kind) if issubclass(kind, Exception)]
-    why = "the error's class is not loaded; define or import the class at the top of a module"
-    if kinds:
-        try:
-            error = _instance_of(kinds[-1], record, on_missing)
-        except Exception as failure:  # noqa: BLE001 - the class may raise anything
-            why = summary_of(failure)
-        else:
-            ambiguous = "several classes have this error's name; define the error's class at module level"
-            return error, None if len(kinds) == 1 else ambiguous
-    return StoredError(f"{record.kind}: {record.message}"), why
-
-
-def _instance_of(kind: type[Exception], record: ErrorRecord, on_missing: OnMissing) -> Exception:
-    def made_by(made: type[Exception]) -> Exception:
-        args = [_from_json(value, None, on_missing) for value in record.args]
-        if hasattr(made, "from_exception_data"):
-            lines = [line | {"loc": tuple(line["loc"])} for line in args[1]]
-            return made.from_exception_data(args[0], lines)  # type: ignore[no-any-return]
-        error = made.__new__(made, *args) if issubclass(made, BaseExceptionGroup) else made.__new__(made)
-        object.__setattr__(error, "args", tuple(args))
-        for name, value in record.attributes.items():
-            object.__setattr__(error, name, _from_json(value, error, on_missing))
-        return error
-
-    if not record.missing and _message_of(error := made_by(kind)) == record.message:
-        return error
-    # A subclass has the stored text, which may depend on what is missing.
-    members = {name: property(lambda _, name=name: on_missing(name)) for name in record.missing}  # type: ignore[misc]
-    names = {"__module__": kind.__module__, "__qualname__": kind.__qualname__, "_is_rebuilt": True}
-    return made_by(type(kind.__name__, (kind,), members | names | {"__str__": lambda _: record.message}))
-
-
-def _from_json(value: Any, error: Exception | None, on_missing: OnMissing) -> Any:  # noqa: PLR0911 - one for each kind
-    """Rebuild an argument or attribute of an exception from its JSON. `error` is the exception that it belongs to."""
-    match value:
-        case {"$": "value", "class": name, "value": plain}:
-            kind = class_in_module(name)
-            if kind is None:
-                raise TypeError(f"the error contains a value of the class {name}, which is not loaded")
-            return decode_as(plain, kind)
-        case {"$": "headers", "value": headers}:
-            return _StoredHeaders(headers, on_missing)
-        case {"$": "error"}:
-            return rebuild(read_record(value["value"]), on_missing)[0] if "value" in value else error
-        case {"$": "object", "value": record, "is_true": is_true}:
-            attributes = _from_json(read_record(record).attributes, error, on_missing)
-            return _StoredObject(attributes, on_missing, is_true=is_true)
-        case {"$": "tuple", "value": items} | [*items]:
-            return (list if isinstance(value, list) else tuple)(_from_json(each, error, on_missing) for each in items)
-        case dict():
-            return {key: _from_json(each, error, on_missing) for key, each in value.items()}
-    return value
-
-
-class _StoredHeaders(Mapping[str, str]):
-    """Replaces the HTTP headers in a rebuilt error. Their names are case-insensitive."""
-
-    def __init__(self, headers: dict[str, str | None], on_missing: OnMissing) -> None:
-        self._headers, self._on_missing = headers, on_missing
-
-    def __getitem__(self, name: str) -> str:
-        text = self._headers[name.lower()]
-        return self._on_missing(f"headers[{name!r}]") if text is None else text
-
-    def __iter__(self) -> Iterator[str]:
-        return (name for name, text in self._headers.items() if text is not None)
-
-    def __len__(self) -> int:
-        return sum(1 for _ in self)
-
-
-class _StoredObject:
-    """Replaces an object in a rebuilt error, such as an HTTP response, and has only the attributes that were stored."""
-
-    def __init__(self, attributes: dict[str, Any], on_missing: OnMissing, *, is_true: bool) -> None:
-        vars(self).update(attributes, _on_missing=on_missing, _is_true=is_true)
-
-    def __bool__(self) -> bool:
-        return bool(self._is_true)
-
-    def __getattr__(self, name: str) -> Any:
-        if name.startswith("_"):  # Python and libraries probe for such names
-            raise AttributeError(name)
-        return self._on_missing(name)
-
-
-# -- classes ---------------------------------------------------------------------------------------
-
-
-def _message_of(value: object) -> str:
+def message_of(value: object) -> str:
+    """The text of an error or of another value, cut to `MESSAGE_CHARS_MAX`."""
     try:
         return text_of(str(value)[:MESSAGE_CHARS_MAX])
     except Exception:  # noqa: BLE001 - `__str__` may raise anything
         return type(value).__qualname__
-
-
-def _loaded_classes(name: str) -> list[type]:
-    """The loaded exception classes with this name, oldest first. A class within a function exists once per call."""
-    if (found := class_in_module(name)) is not None:
-        return [found]
-    kinds: list[type] = [Exception]
-    for kind in kinds:
-        kinds.extend(type.__subclasses__(kind))
-    return [kind for kind in dict.fromkeys(kinds) if name_of(kind) == name and "_is_rebuilt" not in vars(kind)]

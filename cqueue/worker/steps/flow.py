@@ -28,7 +28,10 @@ from cqueue.worker.steps.callers import (
     may_have_siblings,
     suspended_class,
 )
+from cqueue.worker.steps.live_branches import LiveBranches
 from cqueue.worker.steps.markers import missed_markers, parked_at
+from cqueue.worker.steps.order import NEW, OutcomeOrder
+from cqueue.worker.steps.other_paths import StandIns
 from cqueue.worker.steps.stored_steps import NAME_CHARS_MAX, StoredSteps, listed
 
 ASKED_S: Final = 1.0
@@ -40,14 +43,21 @@ running_step: Final[ContextVar[str]] = ContextVar("cqueue_step", default="")
 """The name of that step."""
 
 
-class Parks(NamedTuple):
-    """The worker's settings `park_bugs` and `park_changed_steps`."""
+class Safeguards(NamedTuple):
+    """What a worker does against handlers that go wrong on a replay.
+
+    bugs, changed_steps: the worker's settings `park_bugs` and `park_changed_steps`.
+    other_paths: whether the two rules of `defaults="1.5"` hold; see the module `other_paths`.
+    restarts: whether the handler starts over after each step, as the `replay` of a test queue asks.
+    """
 
     bugs: bool = False
     changed_steps: bool = False
+    other_paths: bool = False
+    restarts: bool = False
 
 
-PARKS_NOTHING: Final = Parks()
+NO_SAFEGUARDS: Final = Safeguards()
 
 
 class Host(Protocol):
@@ -57,7 +67,8 @@ class Host(Protocol):
     firm_reason: Any
     has_seen_doubt: bool
     is_cut_short: bool
-    parks: Parks
+    max_attempts: int
+    parks: Safeguards
 
     @property
     def reason(self) -> str | None:
@@ -70,8 +81,9 @@ class Host(Protocol):
 class Flow:
     """Tracks which steps run or are replayed, and which exception ends the attempt."""
 
-    def __init__(self, host: Host, stored: StoredSteps) -> None:
+    def __init__(self, host: Host, stored: StoredSteps, live: LiveBranches) -> None:
         self.host, self._stored = host, stored
+        self.live = live
         self.is_check = False
         """Whether the handler is only replayed, by `cqueue check`. Its first new step then ends it, as a wait does."""
         self.new_names: list[str] = []
@@ -99,10 +111,8 @@ class Flow:
         """The threads that have called a step or wait."""
         self.replayed: list[str] = []
         """The stored steps whose results the handler has got, in this order."""
-        self.replaying: set[Position] = set()
-        """The positions of stored outcomes that wait until the handler has got the outcomes stored before them."""
-        self.reading: set[Position] = set()
-        """The positions of `gather` calls whose children are being read. Outcomes stored later wait for them."""
+        self.order = OutcomeOrder()
+        self.stand_ins = StandIns()
         self.outcomes = 0
         """Counts the outcomes of steps and waits. After each, a thread or task of the handler may begin a step."""
         self.dealt_with: dict[int, BaseException | None] = {}
@@ -142,17 +152,34 @@ class Flow:
             old = [name for name in stored.unreached() if name in stored.of_old_workers]
             if not (markers or old):
                 await self._check_unchanged(names[0], caller)
+                if parked := self.parked_after_stand_in(names[0]):
+                    raise parked
                 return
             if not polls_left or not (old or self.has_branches or any(each.in_branch for each in markers.values())):
                 break
             with self.adding(names[0]):
                 await caller.sleep(POLL_S)
+                await self._let_line_pass(caller)  # The branch with the marker may be waiting for its turn.
         if markers:
             raise parked_at(next(iter(markers)), f"would begin the step {names[0]}")
         raise Parked(
             f"the code no longer matches this job's stored steps: the handler called the new step {names[0]} without "
             f"first calling {listed(old)}, which an earlier attempt has stored"
         )
+
+    async def _let_line_pass(self, caller: Caller) -> None:
+        """Wait until the other branches have got the stored outcomes that they have asked for."""
+        if self.order.line:
+            place = self.order.enter(NEW)
+            try:
+                await self.order.wait_for_turn(place, self, caller)
+            finally:
+                self.order.leave(place)
+
+    def parked_after_stand_in(self, new_step: str | None) -> Parked | None:
+        """The exception for a handler that comes to a new step or to its end on another path than before, if any."""
+        is_strict = self.host.parks.other_paths and not self.has_branches
+        return self.stand_ins.parked(self._stored, new_step, is_strict=is_strict)
 
     async def _check_unchanged(self, name: str, caller: Caller) -> None:
         """With `park_changed_steps`, raise `Parked` if the new step `name` comes before stored work.
@@ -283,17 +310,29 @@ class Flow:
         if self.is_over:
             raise Cancelled("the handler has ended")
 
+    @property
+    def may_have_branches(self) -> bool:
+        """Whether the handler has branches, counting the tasks and pool calls that have not called a step yet."""
+        return self.has_branches or bool(self.live)
+
+    def expected_positions(self) -> list[Position]:
+        """The positions of the stored outcomes that unchanged code asks for again."""
+        return self._stored.expected_positions(self.is_removed)
+
     async def take_turn(self, position: Position, caller: Caller) -> None:
-        """Wait until the handler has got the outcomes that were stored before the one at `position`."""
-        self.replaying.add(position)
-        try:
-            await caller.take_turn(position)
-            while any(other < position for other in list(self.reading)):
-                await caller.sleep(POLL_S)
-                await caller.take_turn(position)
-        finally:
-            self.replaying.discard(position)
+        """Wait until the handler has got the outcomes before the one at `position`."""
+        if not self.may_have_branches:
+            await caller.let_tasks_start()
+        if not self.may_have_branches:
+            self.order.pass_alone(position)
             self.outcomes += 1
+            return
+        place = self.order.enter(position)
+        try:
+            await self.order.wait_for_turn(place, self, caller)
+        finally:
+            self.outcomes += 1
+            self.order.leave(place)
 
     async def until(self, is_done: Callable[[], bool], sleep: Callable[[float], Awaitable[None]]) -> None:
         """Poll until `is_done`, or until the job is lost, cancelled or timed out. A stopping worker keeps waiting."""

@@ -51,8 +51,15 @@ class StoredSteps:
         self.results = {step.name: step for step in steps}
         """The results, answers and children that the job had when this call began, in the order of their storing."""
         self.positions = {name: (index, 0) for index, name in enumerate(self.results)}
-        self.errors = {each.name: read_record(each.error) for each in errors}
+        self.lengths = [step for step in steps if "#of-" in step.name]
+        """The steps that may store the length of a list of children."""
+        records = {each.name: read_record(each.error) for each in errors}
+        self.streaks = {name: record.streak for name, record in records.items() if record.streak}
+        """The steps that have ended the last attempts after the handler had bypassed stored work."""
+        self.errors = {name: record for name, record in records.items() if not record.is_only_streak}
         """The last error of each step, by the step's name, or by `NAME#errors` if the step has a result by now."""
+        self._first_errors = dict(self.errors)
+        self._error_numbers = count(1 + max([record.number for record in records.values()], default=-1))
         self._newest = next(reversed(self.results), "")
         self._is_own = job is not None and job.dead_letter_source is None
         """Whether the steps are those of this handler. A dead letter may have another one, which ignores the steps."""
@@ -162,6 +169,26 @@ class StoredSteps:
         """The position of an error in the order of stored outcomes."""
         return self.positions.get(record.after, (-1, 0))[0], record.number + 1
 
+    def expected_positions(self, is_removed: Callable[[str], bool]) -> list[Position]:
+        """The positions of the results, errors and children that a replay of unchanged code comes to, in any order.
+
+        Answers are left out, because an answer may have come before its wait. So is all work before an error that has
+        lost its position, by a retry of its step or by a merge with a later error: that error may have led to the work.
+        """
+        names = [name for name in self._work if self._is_own and not is_removed(name)]
+        steps = [self.results[name] for name in names if name in self.results]
+        expected = [self.positions[step.name] for step in steps if step.attempt and step not in self.lengths]
+        lost = [position for name, position in self.positions.items() if name.endswith("#handled")]
+        for name in self._first_errors.keys() & names:
+            for record in self._first_errors[name].history():
+                was_raised = not record.tries and record.seconds is None
+                if was_raised and record.is_merged:
+                    lost.append(self.position_of(record))
+                elif was_raised:
+                    expected.append(self.position_of(record))
+        last_lost = max(lost, default=(-1, 0))
+        return [position for position in expected if position > last_lost]
+
     def count_new(self, names: Sequence[str]) -> None:
         """Count new steps or waits. Raises `Dead` if they are too many, or if the job's work is undone."""
         if self._job is not None and is_undone(self._job):
@@ -170,21 +197,29 @@ class StoredSteps:
         if len(self._names) > STEPS_MAX:
             raise Dead(f"the step {names[0]} exceeds a job's step limit of {STEPS_MAX:,}")
 
-    async def add_result(self, name: str, data: bytes, caller: Caller) -> None:
+    async def add_result(self, name: str, data: bytes, caller: Caller, on_response: Callable[[object], None]) -> None:
         """Store the JSON of a step's result, and wait until the queue has it."""
         # Later calls of the handler have to get the errors before the result, too: a loop may count them, or wait. The
         # queue keeps an error by itself, but not the record of a retry.
         last = self.errors.get(name)
         earlier = last.before if last is not None and last.tries else None
         self._names.update([errors_name(name)] if last is not None and last.calls else ())
-        self.has_advanced |= await caller.wait(self.store(NewStep(name, data, encode(earlier) if earlier else None)))
-        self._newest = self._last = name
+        if self.streaks.pop(name, None) and last is None:
+            await caller.wait(self.store(NewStep(name, error=b"null")))
+        storing = self.store(NewStep(name, data, encode(earlier) if earlier else None))
+        storing.add_done_callback(on_response)
+        self.has_advanced |= await caller.wait(storing)
         self.errors.pop(name, None)
 
-    def add_error(self, name: str, record: ErrorRecord, calls: int) -> None:
+    def note_newest(self, name: str) -> None:
+        """Record that the handler gets a new result, so that the handler's next errors are ordered after the result."""
+        self._newest = self._last = name
+
+    def add_error(self, name: str, record: ErrorRecord, calls: int, *, has_branches: bool = False) -> None:
         """Keep the error of a step for `send_errors`. `calls` of the step have raised an error in the handler."""
-        record.calls, record.after, record.number = calls, self._newest, len(self.errors)
-        record.follow(self.error_of(name))
+        record.calls, record.after, record.number = calls, self._newest, next(self._error_numbers)
+        record.streak = self.streaks.get(name)
+        record.follow(self.error_of(name), keeps_positions=has_branches)
         self.errors[name] = record
         with self._lock:
             self._unsent[name] = NewStep(name, error=encode(record), will_retry=record.tries > 0)

@@ -22,6 +22,7 @@ from cqueue.system import clock
 from cqueue.worker.outcomes import RETRY_S_MAX, Dead, Parked, Wait
 from cqueue.worker.steps.callers import POLL_S, BlockingCaller, Caller, suspended_class
 from cqueue.worker.steps.flow import Flow
+from cqueue.worker.steps.live_branches import Waiter
 from cqueue.worker.steps.stored_steps import STEPS_MAX, StoredSteps, numbered
 
 LOST_RACE_S: Final = 1.0
@@ -29,6 +30,9 @@ LOST_RACE_S: Final = 1.0
 
 The wait may have lost a race against a step, and then must not suspend the handler.
 """
+LONG_WAIT_S: Final = 60.0
+BUSY_BRANCH_S: Final = 1.0
+"""Before a long wait, how much time a busy branch gets to reach its next step. The wait would stop that branch, too."""
 CHECK_QUIET_S: Final = 0.25
 """In `cqueue check`, how long other branches get to come to stored work that the handler has not reached yet.
 
@@ -100,6 +104,8 @@ class Waits:
         self._has_job, self._stored, self._flow = job is not None, stored, flow
         self.numbers = WaitNumbers()
         self._open: list[Wait] = []
+        self._waiters: list[Waiter] = []
+        self._is_busy_until_s = 0.0
         self.lengths_s: dict[tuple[str, ...], float] = {}
         """The length that the code gives for each sleep or wait that has not ended, by its names."""
         self.why_no_wait: Callable[[], str | None] = lambda: None
@@ -175,6 +181,12 @@ class Waits:
         has_begun = tuple(wait["names"]) in self._stored.begun_waits and "number" not in wait
         await self._suspend(wait, LOST_RACE_S if has_begun and not self._flow.is_check else 0.0, caller)
 
+    async def restart(self, name: str, caller: Caller) -> None:
+        """Let the handler start over after the step `name`, unless another step runs or the job must not wait."""
+        if self._has_job and not self._is_at_work() and not self.why_no_wait():
+            await self._stored.store_errors(caller)
+            raise suspended_class()(name, 0, [])
+
     async def stop_if_check(self, name: str, caller: Caller) -> None:
         """In `cqueue check`, end the handler before it runs the new step `name`."""
         if self._flow.is_check:
@@ -187,31 +199,65 @@ class Waits:
             return False
         return not all(map(self._flow.is_removed, self._stored.unreached()))
 
+    def _is_at_work(self) -> bool:
+        """Whether a step runs, or a branch is about to get an outcome."""
+        return bool(self._flow.running or self._flow.order.line)
+
+    def _is_long(self, wait: Wait) -> bool:
+        """Whether a wait would stop the other branches for long. The sleeps of a branch that polls add up."""
+        seconds = wait["seconds"]
+        if self._flow.has_branches and seconds <= LONG_WAIT_S:
+            wakings = [step.at for step in self._stored.results.values() if step.timed_out]
+            seconds += (wakings[-1] - wakings[0]).total_seconds() if wakings else 0
+        return seconds > LONG_WAIT_S
+
+    def _has_busy_branch(self) -> bool:
+        """Whether a branch neither waits nor has ended. A yes holds for one poll, as hundreds of branches may ask."""
+        if self._flow.is_check or not self._flow.may_have_branches:
+            return False
+        if clock.monotonic() < self._is_busy_until_s:
+            return True
+        is_busy = self._flow.live.has_busy(self._waiters.copy())
+        if is_busy:
+            self._is_busy_until_s = clock.monotonic() + POLL_S
+        return is_busy
+
     async def _suspend(self, wait: Wait, quiet_s: float, caller: Caller) -> None:
         """Raise `Suspended` once no branch has run a step, or has got an outcome, for `quiet_s`."""
+        waiter = Waiter.current()
         self._open.append(wait)
-        outcomes, until_s, polled_s = -1, 0.0, 0.0
+        self._waiters.append(waiter)
+        busy_s = BUSY_BRANCH_S if self._is_long(wait) and not caller.blocks_tasks() else 0.0
         try:
-            while self._flow.left is None:
-                if self._flow.running or self._flow.replaying or outcomes != self._flow.outcomes:
-                    outcomes, until_s, polled_s = self._flow.outcomes, clock.monotonic() + quiet_s, 0.0
-                if not self._flow.is_check or self._flow.has_branches or self._stored.unreached():
-                    await caller.let_others_begin()
-                self._flow.check_not_over()
-                if self._flow.running or clock.monotonic() < until_s or self._may_reach_more(polled_s):
-                    await caller.sleep(POLL_S)
-                    polled_s += POLL_S
-                    continue
-                await self._stored.store_errors(caller)
-                if not self._flow.running and not self._flow.replaying and outcomes == self._flow.outcomes:
-                    self._flow.left = self._flow.left or suspended_class()(
-                        wait["names"][0], wait["seconds"], self._open
-                    )
+            await self._until_quiet(quiet_s, busy_s, caller)
         except asyncio.CancelledError:
             if self._flow.left is None:  # the handler no longer wants this wait
                 self._open.remove(wait)
             raise
+        finally:
+            self._waiters.remove(waiter)
+        self._flow.left = self._flow.left or suspended_class()(wait["names"][0], wait["seconds"], self._open)
         raise self._flow.left
+
+    async def _until_quiet(self, quiet_s: float, busy_s: float, caller: Caller) -> None:
+        """Wait until nothing has happened for `quiet_s`, or for `busy_s` while a branch is busy outside of steps."""
+        flow = self._flow
+        outcomes, since_s, polled_s = -1, 0.0, 0.0
+        while flow.left is None:
+            if self._is_at_work() or outcomes != flow.outcomes:
+                outcomes, since_s, polled_s = flow.outcomes, clock.monotonic(), 0.0
+            if not flow.is_check or flow.has_branches or self._stored.unreached():
+                await caller.let_others_begin()
+            flow.check_not_over()
+            idle_s = clock.monotonic() - since_s
+            is_early = self._is_at_work() or idle_s < quiet_s or self._may_reach_more(polled_s)
+            if is_early or (idle_s < busy_s and self._has_busy_branch()):
+                await caller.sleep(POLL_S)
+                polled_s += POLL_S
+                continue
+            await self._stored.store_errors(caller)
+            if not self._is_at_work() and outcomes == flow.outcomes:
+                return
 
 
 def wait_seconds(duration: Seconds | None) -> float:

@@ -4,6 +4,7 @@
  */
 import type { EnqueueBody, Json } from "./api.js";
 import { isObject } from "./checks.js";
+import type { ChildPages } from "./child-pages.js";
 import type { Client } from "./client.js";
 import { requireDecoded } from "./codecs.js";
 import { mainLineOf } from "./error-text.js";
@@ -38,6 +39,8 @@ export interface Gathering {
   mustRead: boolean;
   /** Stores the length of a list before its first part is added, so that a later call may continue it. */
   storeLength?: () => Promise<unknown>;
+  /** If given, only the next page of the children of all gathers is read, and is added there. */
+  pages?: ChildPages;
 }
 
 /** `Reports.insist`, for the attempt of the job. what: names the request in the error of the job. */
@@ -66,21 +69,23 @@ export async function gather(
   return undefined;
 }
 
-async function read(client: Client, job: Job, { name, jobs, mustRead }: Gathering, insist: Insist) {
+async function read(client: Client, job: Job, { name, jobs, mustRead, pages }: Gathering, insist: Insist) {
   const children: Child[] = [];
   let cursor: string | undefined;
   do {
     // Most reads before the end only find out that the job has to wait again.
     const limit = cursor || mustRead || jobs.length <= REPORT_JOBS_MAX ? REPORT_JOBS_MAX : 1;
     const what = `the request for the children of the step ${name} was`;
-    const page = (await insist(what, (how) => client.childrenPage(job, { name, cursor, limit }, how, mustRead)))!;
+    const which = pages ? { cursor: pages.cursor, limit: pages.limit } : { name, cursor, limit };
+    const page = (await insist(what, (how) => client.childrenPage(job, which, how, mustRead)))!;
     if (page.unfinished && !mustRead) return undefined;
     const erased = new Set(page.erased);
     const gone = (page.gone ?? []).map((id) => ({ id, isErased: erased.has(id) }));
     const found = [...page.jobs.map((job) => ({ id: job.id, job })), ...gone];
     children.push(...found.sort((one, other) => one.id - other.id));
     cursor = page.next ?? undefined;
-  } while (cursor !== undefined);
+  } while (cursor !== undefined && !pages);
+  pages?.add(children, cursor);
   return children;
 }
 

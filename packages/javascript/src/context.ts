@@ -416,6 +416,7 @@ export class Context<Jobs = Undeclared> {
   watched<Value>(act: () => Promise<Value>): Promise<Value> {
     this.#floating ??= new Floating();
     if (this.#isClosed) this.#floating.close();
+    this.#floating.onUse ??= () => this.#steps?.noteUseOfPromise();
     return this.#floating.watch(act());
   }
 

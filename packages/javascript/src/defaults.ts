@@ -16,7 +16,7 @@ export function defaultsFor(job: Job, defaults: DefaultsBody, handlers: Plan["ha
   return { ...defaults, ...cleanup } as DefaultsBody;
 }
 
-const V1_0 = { maxAttempts: 25, parkBugs: true, sharesSlots: false, passesLimitKey: false };
+const V1_0 = { maxAttempts: 25, parkBugs: true, sharesSlots: false, passesLimitKey: false, stopsOtherPaths: false };
 
 /** The setting `defaults`: a version's values for the settings that a program leaves out. */
 export const DEFAULT_VALUES = {
@@ -24,7 +24,7 @@ export const DEFAULT_VALUES = {
   "1.1": V1_0,
   "1.3": V1_0,
   "1.4": { ...V1_0, sharesSlots: true, passesLimitKey: true },
-  "1.5": { ...V1_0, sharesSlots: true, passesLimitKey: true },
+  "1.5": { ...V1_0, sharesSlots: true, passesLimitKey: true, stopsOtherPaths: true },
 };
 
 /** The attempts of a job in a queue that sets none. Source: docs/reference/api/queues.md#settings. */

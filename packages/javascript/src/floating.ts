@@ -28,6 +28,14 @@ class Watched<Value> extends Promise<Value> {
   }
 }
 
+// `Promise.race` reads this property of its arguments. No later stack trace shows that a promise is part of a race.
+Object.defineProperty(Watched.prototype, "constructor", {
+  get(this: Partial<Watched<unknown>>) {
+    this.floating?.onUse?.();
+    return Watched;
+  },
+});
+
 /** The promises that one call of a handler has got. */
 export class Floating {
   /** Those that have rejected a promise, and whose attempt has not ended. */
@@ -38,6 +46,8 @@ export class Floating {
   /** The program's own promises that Node.js has reported, with their errors. */
   readonly #unhandled = new Map<Promise<unknown>, unknown>();
   #isClosed = false;
+  /** Is called within each `await`, `Promise.race` or the like that gets one of the promises. */
+  onUse: (() => void) | undefined;
 
   /** A promise with the same outcome, for the handler. */
   watch<Value>(promise: Promise<Value>): Promise<Value> {

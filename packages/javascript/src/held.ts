@@ -32,6 +32,8 @@ export interface Plan {
   passesLimitKey: boolean;
   parkBugs: boolean;
   parkChangedSteps: boolean;
+  /** Whether the rules of other-paths.ts hold. */
+  stopsOtherPaths: boolean;
   /** For which jobs to log a line: for all, or for some with sums of the others; undefined: for none. */
   jobLines: "all" | "some" | undefined;
   leaseSeconds: number;

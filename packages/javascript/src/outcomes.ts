@@ -39,6 +39,11 @@ export function isInBranch(): boolean {
   return framesUpToHandler()?.includes("async Promise.") ?? true;
 }
 
+/** Whether `Promise.race` has called this code. */
+export function isCalledByRace(): boolean {
+  return framesUpToHandler()?.includes(".race (<anonymous>)") ?? false;
+}
+
 /** The stack trace between the calling code and its handler or step; undefined: the trace leads to none. */
 function framesUpToHandler(): string | undefined {
   const limit = Error.stackTraceLimit;

@@ -80,6 +80,7 @@ export class Run {
       errors: plan.errors,
       passesLimitKey: plan.passesLimitKey,
       parkChangedSteps: plan.parkChangedSteps,
+      stopsOtherPaths: plan.stopsOtherPaths,
       warnOnce: withoutRepeats(plan.log),
       store: (job, name, report) => awaited(job, this.#settler.store(attempts.get(job), name, report)),
       gather: (job, wanted) => awaited(job, this.#settler.gather(attempts.get(job), wanted)),

@@ -7,6 +7,7 @@ import { parkedFor, READABLE_REASON } from "./codecs.js";
 import { codeOf, type IfNever, NOT_UPGRADED } from "./decisions.js";
 import { messageOf, reasonOf, shortened, traceOf } from "./error-text.js";
 import { Cancelled, CodecError, Dead, MissingKey, Parked, Retry, Throttled } from "./errors.js";
+import { stepsFull } from "./error-histories.js";
 import type { Held, Plan } from "./held.js";
 import { JobLines } from "./job-lines.js";
 import { encode } from "./jobs.js";
@@ -223,7 +224,7 @@ export class Settler {
     } catch (error) {
       throw error instanceof Undeliverable ? error.failureOf(`the step ${name} was`) : cancelled(attempt);
     }
-    if (answer.code === "steps_full") throw new Dead(`the job cannot store the step ${name}: ${STEP_LIMITS}`);
+    if (answer.code === "steps_full") throw stepsFull(`the job cannot store the step ${name}: ${STEP_LIMITS}`);
     const isAnswered = answer.code === "step_exists";
     this.#leases.heed(attempt, isAnswered ? { ...answer, code: undefined } : answer);
     if (answer.code && !isAnswered) throw cancelled(attempt);

@@ -22,14 +22,18 @@ export interface ErrorRecord {
   thrown?: Json;
   /** How many calls of the step had ended with an error for the handler, including this one; default 1. */
   calls?: number;
-  /** The record of the earlier calls, if their error had another class. */
+  /** The record of the earlier calls. Consecutive equal errors may share a record. */
   before?: ErrorRecord | undefined;
   /** How often the function has failed since the last call, if the step has retries left. */
   tries?: number;
-  /** These place the error among the outcomes of parallel steps: the newest step, and how many errors the job had. */
+  /** These place the error among the outcomes of parallel steps: the newest step, and a rising number. */
   after?: string;
   number?: number;
+  streak?: Streak | undefined;
 }
+
+/** How many attempts in a row a step has ended after a bypass of stored work, and the number of the last one. */
+export type Streak = { length: number; attempt: number };
 
 const MESSAGE_CHARS_MAX = 2_000;
 /** For all properties of an error. The errors share the room of a job with the results of its steps. */
@@ -37,6 +41,8 @@ const VALUES_CHARS_MAX = 8_192;
 /** Of errors within errors, such as causes. */
 const DEPTH_MAX = 3;
 const AGGREGATED_MAX = 10;
+/** How many errors of one step are stored, if the handler calls the step again and again. */
+const ERRORS_MAX = 10;
 /** The names of properties that are never stored. `_header` is the text of a request of `node:http`. */
 const SECRET =
   /(authorization|cookies?|api.?key|password|secret|(access|auth|refresh|security|session).?token|^auth|^_header|^rawHeaders)$/i;
@@ -124,12 +130,41 @@ export function ofCall(record: ErrorRecord, call: number): ErrorRecord {
   return record.before && call <= (record.before.calls ?? 1) ? ofCall(record.before, call) : record;
 }
 
-/** What a new record keeps of earlier calls: the last error of each run of one class, for up to `DEPTH_MAX` runs. */
-export function beforeOf(record: ErrorRecord, earlier: ErrorRecord | undefined): ErrorRecord | undefined {
-  const isReplaced = earlier && (earlier.tries || (earlier.class === record.class && !record.tries));
-  const newest = (each: ErrorRecord | undefined, runs: number): ErrorRecord | undefined =>
-    each && runs > 0 ? { ...each, before: newest(each.before, runs - 1) } : undefined;
-  return newest(isReplaced ? earlier.before : earlier, DEPTH_MAX);
+/** A record and the records of the step's earlier calls, newest first. */
+export function historyOf(record: ErrorRecord | undefined): ErrorRecord[] {
+  return record ? [record, ...historyOf(record.before)] : [];
+}
+
+/** Whether a record stands for several calls, of which only the last has kept its position. */
+export function isMerged({ calls = 1, before }: ErrorRecord): boolean {
+  return calls > 1 + (before ? (before.calls ?? 1) : 0);
+}
+
+/**
+ * What a new record keeps of earlier calls. Beyond `ERRORS_MAX` differing errors, the oldest are dropped.
+ *
+ * keepsPositions: merge consecutive equal errors only beyond that number, because branches depend on their order.
+ */
+export function beforeOf(record: ErrorRecord, earlier: ErrorRecord | undefined, keepsPositions: boolean): ErrorRecord | undefined {
+  const all = historyOf(earlier).filter((each) => !each.tries);
+  const room = record.tries ? ERRORS_MAX : ERRORS_MAX - 1;
+  if (keepsPositions && all.length <= room) return linked(all);
+  const differing = all.filter((older, at) => !standsFor(all[at - 1] ?? record, older));
+  return linked(differing.slice(0, room));
+}
+
+function standsFor(newer: ErrorRecord, older: ErrorRecord): boolean {
+  const visible = ["class", "name", "message", "attributes", "cause", "errors", "thrown"] as const;
+  return !newer.tries && visible.every((field) => isDeepStrictEqual(newer[field], older[field]));
+}
+
+/** A copy of a record without the oldest of its earlier errors. */
+export function withoutOldest(record: ErrorRecord): ErrorRecord {
+  return { ...record, before: linked(historyOf(record).slice(1, -1)) };
+}
+
+function linked([first, ...others]: ErrorRecord[]): ErrorRecord | undefined {
+  return first && { ...first, before: linked(others) };
 }
 
 /** The record in a stored value. Another consumer may have stored any JSON. */

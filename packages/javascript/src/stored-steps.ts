@@ -5,7 +5,7 @@
 import type { ReadBody, StepAnswer } from "./api.js";
 import { isObject } from "./checks.js";
 import type { Job } from "./jobs.js";
-import { type ErrorRecord, readRecord } from "./step-errors.js";
+import { type ErrorRecord, historyOf, isMerged, readRecord, type Streak } from "./step-errors.js";
 
 export const STEPS_MAX = 1_000;
 const NAME_CHARS_MAX = 128;
@@ -18,6 +18,13 @@ export class StoredSteps {
   readonly results: Map<string, StepAnswer & { position: number }>;
   /** The last error of each step; under `NAME#errors` if the step has a result by now. */
   readonly errors: Map<string, ErrorRecord>;
+  /** The steps that have ended the last attempts after the handler had bypassed stored work. */
+  readonly streaks = new Map<string, Streak>();
+  /** The steps that may store the length of a list of children. */
+  readonly lengths: StepAnswer[];
+  readonly #firstErrors: Map<string, ErrorRecord>;
+  /** The `number` for the next error. */
+  errorNumber = 0;
   /** The names of all that shows how far the handler has come. An answer that came before its wait shows nothing. */
   readonly #work: Set<string>;
   /** The names of the work and of the early answers that this call of the handler has not come to. */
@@ -34,9 +41,16 @@ export class StoredSteps {
     const { steps = [], step_errors: errors = [] } = job.steps ? job.exact : job;
     this.results = new Map(steps.map((step, position) => [step.name, { ...step, position }]));
     this.errors = new Map(errors.map(({ name, error }) => [name, readRecord(error)]));
+    for (const [name, { streak, calls, tries, number = 0 }] of this.errors) {
+      if (streak) this.streaks.set(name, streak);
+      if (calls === 0 && !tries) this.errors.delete(name); // The record only carries a streak.
+      this.errorNumber = Math.max(this.errorNumber, number + 1);
+    }
+    this.#firstErrors = new Map(this.errors);
+    this.lengths = steps.filter(({ name }) => name.includes("#of-"));
     const needed = steps.filter((step) => !mayBeSkipped(step));
     const done = needed.filter((step) => step.attempt || step.timed_out || step.was_awaited);
-    this.#work = new Set([...done, ...errors].map(({ name }) => name));
+    this.#work = new Set([...done.map(({ name }) => name), ...this.errors.keys()]);
     for (const name of job.waits?.flatMap(({ names }) => names) ?? []) {
       if (this.errors.has(name) || this.results.get(name)?.has_children) continue;
       let number = 1;
@@ -84,7 +98,7 @@ export class StoredSteps {
 
   /** The stored work that a new step would overtake here. The work after an error whose step runs again is none. */
   bypassed(): string[] {
-    const handled = [...this.results.values()].findLast(({ name }) => name.endsWith("#handled"))?.position ?? -1;
+    const handled = this.#lastHandled();
     return this.#isOwn ? this.workAhead(false).filter((name) => this.#position(name) > handled) : [];
   }
 
@@ -126,7 +140,36 @@ export class StoredSteps {
 
   /** The position of an error in the order of the results. */
   positionOf(record: ErrorRecord): number {
-    return (this.results.get(record.after ?? "")?.position ?? -1) + ((record.number ?? 0) + 1) / (STEPS_MAX + 2);
+    const { after = "", number = 0 } = record;
+    return (this.results.get(after)?.position ?? -1) + (number + 1) / (number + 2);
+  }
+
+  /** The positions of the results, errors and children that a replay of unchanged code comes to, in any order. */
+  expectedPositions(isRemoved: (name: string) => boolean): number[] {
+    const expected: number[] = [];
+    let lastLost = this.#lastHandled();
+    for (const name of this.#isOwn ? this.#work : []) {
+      if (isRemoved(name)) continue;
+      const step = this.results.get(name);
+      if (step?.attempt && !name.includes("#of-")) expected.push(step.position);
+      for (const record of historyOf(this.#firstErrors.get(name))) {
+        if (record.tries) continue;
+        if (isMerged(record)) lastLost = Math.max(lastLost, this.positionOf(record));
+        else expected.push(this.positionOf(record));
+      }
+    }
+    return expected.filter((position) => position > lastLost);
+  }
+
+  #lastHandled(): number {
+    return [...this.results.values()].findLast(({ name }) => name.endsWith("#handled"))?.position ?? -1;
+  }
+
+  /** Whether the step has children, and the handler has got their outcomes before. */
+  wasGathered(name: string): boolean {
+    if (!this.results.get(name)?.has_children) return false;
+    const gathered = partName(name, "gathered");
+    return this.results.has(gathered) || this.errors.has(gathered);
   }
 }
 

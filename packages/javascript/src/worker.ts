@@ -105,6 +105,7 @@ export class Worker<Jobs extends JobTypes<Jobs> = Undeclared> {
       passesLimitKey: defaults ? DEFAULT_VALUES[defaults].passesLimitKey : false,
       parkBugs,
       parkChangedSteps,
+      stopsOtherPaths: defaults ? DEFAULT_VALUES[defaults].stopsOtherPaths : false,
       jobLines: logJobs ? "all" : isForPerson ? "some" : undefined,
       leaseSeconds,
       graceSeconds,

@@ -8,7 +8,8 @@ from typing import Any
 import msgspec
 
 from cqueue.worker.outcomes import encode
-from cqueue.worker.steps.error_records import read_record, rebuild, record_of
+from cqueue.worker.steps.error_records import read_record, record_of
+from cqueue.worker.steps.rebuilt_errors import rebuild
 from tests.worker.steps.running import Effects
 
 

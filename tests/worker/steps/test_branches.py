@@ -15,7 +15,7 @@ from cqueue import Cancelled, Context, Suspended
 from cqueue.client.job_fields import Step
 from cqueue.worker.context import NoWorker, made_up_job
 from cqueue.worker.steps import callers
-from cqueue.worker.steps.children import Child
+from cqueue.worker.steps.child_pages import Child
 from tests.worker.running import END_S
 
 

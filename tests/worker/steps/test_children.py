@@ -13,7 +13,8 @@ from cqueue import ChildFailed, ChildrenFailed, Parked
 from cqueue.worker.children import TIMED_OUT, UNKNOWN, FailedPositions, reason_of
 from cqueue.worker.context import made_up_job
 from cqueue.worker.steps import children
-from cqueue.worker.steps.children import Child, Gathering, NewChildren
+from cqueue.worker.steps.child_pages import Child
+from cqueue.worker.steps.children import Gathering, NewChildren
 from tests.worker.steps.running import worker_of
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)

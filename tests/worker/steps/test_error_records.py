@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
 import copy
 import math
 from dataclasses import dataclass
 from decimal import Decimal
 
+import msgspec
 import pydantic
 import pytest
+from pydantic_core import PydanticCustomError
 
 from cqueue import StoredError
-from cqueue.worker.steps.error_records import DEPTH_MAX, VALUES_BYTES_MAX, ErrorRecord, causes_of, rebuild, record_of
+from cqueue.worker.steps.error_records import DEPTH_MAX, ERRORS_MAX, VALUES_BYTES_MAX, ErrorRecord, causes_of, record_of
+from cqueue.worker.steps.rebuilt_errors import rebuild
 from tests.worker.steps.failing import Declined, again, missing
 
 
@@ -83,10 +87,11 @@ def test_the_largest_attributes_are_missing_beyond_the_size_limit():
     assert (sorted(record.attributes), record.missing) == (["medium", "small"], ["largest"])
 
 
-def test_a_cause_that_is_too_large_is_left_out_without_parking_the_job_that_reads_it():
+def test_a_cause_that_is_too_large_keeps_its_class_and_small_attributes():
     error = Failure()
-    error.__cause__ = Failure(text="x" * (VALUES_BYTES_MAX - 40))
-    assert again(error).__cause__ is None
+    error.__cause__ = Failure(text="x" * (VALUES_BYTES_MAX - 40), status=503)
+    cause = again(error).__cause__
+    assert (isinstance(cause, Failure), cause.status) == (True, 503)
 
 
 def test_unset_slots_stay_unset():
@@ -136,10 +141,12 @@ def test_a_rebuilt_error_keeps_its_stored_text(monkeypatch):
     assert (isinstance(error, Counting), str(error), flaw) == (True, "call 0", None)
 
 
-def test_an_error_with_a_value_of_a_class_that_is_gone_is_not_rebuilt(wording):
+def test_an_error_with_a_value_of_a_class_that_is_gone_lacks_only_that_value():
     amount = {"$": "value", "class": "gone:Money", "value": 5}
     error, flaw = rebuild(ErrorRecord("builtins:KeyError", attributes={"amount": amount}), missing)
-    assert (type(error), flaw) == (StoredError, wording)
+    assert (isinstance(error, KeyError), flaw) == (True, None)
+    with pytest.raises(LookupError, match="amount"):
+        _ = error.amount
 
 
 def test_a_class_within_a_function_is_found_again_after_each_rebuild():
@@ -169,10 +176,89 @@ def test_a_rate_limit_is_known_by_its_status_class_or_text(record, is_rate_limit
     assert record.is_rate_limit == is_rate_limit
 
 
-def test_of_consecutive_errors_of_one_class_only_the_last_is_kept():
+def history_of(messages, **options):
     record = None
-    for call, (kind, message) in enumerate([("A", "1"), ("B", "2"), ("B", "3"), ("A", "4")], 1):
-        earlier, record = record, ErrorRecord(kind, message, calls=call)
-        record.follow(earlier)
-    assert [record.of_call(call).message for call in (1, 2, 3, 4)] == ["1", "3", "3", "4"]
-    assert record.before.before.before is None
+    for call, message in enumerate(messages, 1):
+        earlier, record = record, ErrorRecord("shop:HttpError", message, calls=call)
+        record.follow(earlier, **options)
+    return record
+
+
+def replayed(record):
+    return "".join(record.of_call(call + 1).message for call in range(record.calls))
+
+
+def test_consecutive_equal_errors_share_a_record_unless_branches_need_their_positions():
+    merged, apart = history_of("abba"), history_of("abba", keeps_positions=True)
+    assert (replayed(merged), len(merged.history())) == ("abba", 3)
+    assert (replayed(apart), len(apart.history())) == ("abba", 4)
+
+
+@pytest.mark.parametrize("keeps_positions", [False, True])
+def test_ten_differing_errors_are_kept(keeps_positions):
+    ten = "a" + "b" * 30 + "cdefghij"
+    assert replayed(history_of(ten, keeps_positions=keeps_positions)) == ten
+    more = history_of("abcdefghijkl", keeps_positions=keeps_positions)
+    assert (replayed(more), len(more.history())) == ("cccdefghijkl", ERRORS_MAX)
+
+
+def test_a_timeout_of_asyncio_keeps_its_class_and_cause():
+    timeout = TimeoutError()
+    timeout.__cause__ = asyncio.CancelledError()
+    rebuilt = again(timeout)
+    assert (type(rebuilt), type(rebuilt.__cause__)) == (TimeoutError, asyncio.CancelledError)
+
+
+def test_a_timeout_that_version_1_4_has_stored_is_rebuilt():
+    cause = {"$": "object", "value": {"class": "asyncio.exceptions:CancelledError"}, "is_true": True}
+    error, flaw = rebuild(ErrorRecord("builtins:TimeoutError", attributes={"__cause__": cause}), missing)
+    assert (type(error), type(error.__cause__), flaw) == (TimeoutError, asyncio.CancelledError, None)
+
+
+def validation_error(values):
+    with pytest.raises(pydantic.ValidationError) as raised:
+        pydantic.TypeAdapter(list[int]).validate_python(values)
+    return raised.value
+
+
+def test_a_validation_error_with_a_large_input_keeps_its_lines():
+    [line] = again(validation_error([["x" * VALUES_BYTES_MAX]])).errors()
+    assert (line["type"], line["loc"], line["input"]) == ("int_type", (0,), "…")
+
+
+def test_a_validation_error_with_too_many_lines_keeps_its_class():
+    rebuilt = again(validation_error(["x"] * 500))
+    assert isinstance(rebuilt, pydantic.ValidationError)
+    with pytest.raises(LookupError, match="errors"):
+        rebuilt.errors()
+
+
+def test_a_validation_error_keeps_a_custom_type():
+    line = {"type": PydanticCustomError("iban", "no IBAN"), "loc": ("account",), "input": "x"}
+    error = pydantic.ValidationError.from_exception_data("Payout", [line])
+    assert again(error).errors() == error.errors()
+
+
+@pytest.mark.parametrize(("count", "kept"), [(5, 6), (2_000, 2)])
+def test_a_large_group_keeps_an_error_of_each_class(count, kept):
+    group = ExceptionGroup("all", [*(OSError("x" * 3_000) for _ in range(count)), KeyError()])
+    rebuilt = again(group)
+    assert len(rebuilt.exceptions) == kept
+    assert all(rebuilt.subgroup(kind) for kind in (OSError, KeyError))
+    assert len(msgspec.json.encode(record_of(group).args)) <= VALUES_BYTES_MAX
+
+
+class WithOwnNew(OSError):
+    def __new__(cls, status, /):
+        return super().__new__(cls, status)
+
+
+def test_a_class_whose_new_needs_arguments_is_rebuilt():
+    assert isinstance(again(WithOwnNew(503)), WithOwnNew)
+
+
+def test_a_class_that_this_process_has_not_made_is_replaced_by_its_bases():
+    record = record_of(type("NoSuchKey", (Failure,), {})(status=404))
+    record.kind = "factory:NeverMade"
+    error, _ = rebuild(record, missing)
+    assert (isinstance(error, Failure), isinstance(error, StoredError), error.status) == (True, True, 404)

@@ -333,7 +333,7 @@ def test_no_step_begins_after_an_error_that_could_not_be_stored():
     stored.add_error("charge", ErrorRecord("builtins:KeyError"), 1)
     for _ in range(2):
         with pytest.raises(Dead):
-            complete(stored.store_errors(BlockingCaller([])))
+            complete(stored.store_errors(BlockingCaller()))
 
 
 def test_a_thread_replays_its_step_although_no_other_thread_asks_for_an_earlier_one():

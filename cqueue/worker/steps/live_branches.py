@@ -1,0 +1,101 @@
+"""`LiveBranches`: the asyncio tasks and pool calls that a handler has started outside of steps, until they end.
+
+A branch that reads from a database has not called a step yet, so only this record shows that the branch exists. Before
+a job sleeps, the worker gives such a branch time. In doubt a branch counts as busy, which costs a second, but no work.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Collection
+from concurrent.futures import Future
+from typing import Any, NamedTuple
+
+from cqueue.patches import event_loops, pools, stacks
+from cqueue.worker.steps.callers import is_branch
+
+
+class Waiter(NamedTuple):
+    """A branch that stands in a sleep, wait or gather.
+
+    is_in_own_thread: whether the handler, and not the worker, has started the thread.
+    pool_call: the call that the thread runs, if the thread belongs to a `ThreadPoolExecutor`.
+    """
+
+    thread: int
+    task: asyncio.Task[Any] | None
+    is_in_own_thread: bool
+    pool_call: Future[Any] | None
+
+    @classmethod
+    def current(cls) -> Waiter:
+        """Describe the calling thread or task."""
+        loop = event_loops.running_loop()
+        task = asyncio.current_task(loop) if loop else None
+        is_in_own_thread = is_branch() and not event_loops.reports_tasks(loop)
+        pool_call = pools.running_call() if is_in_own_thread else None
+        return cls(threading.get_ident(), task, is_in_own_thread, pool_call)
+
+
+class LiveBranches:
+    """The unfinished branches of one call of a handler, together with the task or thread that has started them."""
+
+    def __init__(self) -> None:
+        self._tasks: set[asyncio.Task[Any]] = set()
+        self._calls = pools.PoolCalls()
+        self._submitting_thread: int | None = None
+        self.has_new_calls = False
+        """Set whenever the handler's thread passes a call to a pool. `OutcomeOrder` clears the flag."""
+        self.changes = 0
+        """Counts the tasks that have started or ended."""
+
+    def __bool__(self) -> bool:
+        return len(self._tasks) > 1 or bool(self._calls)
+
+    def add_task(self, task: asyncio.Task[Any]) -> None:
+        """Record a task of the handler."""
+        if task not in self._tasks:
+            self.changes += 1
+            self._tasks.add(task)
+            task.add_done_callback(self._remove_task)
+
+    def _remove_task(self, task: asyncio.Task[Any]) -> None:
+        self.changes += 1
+        self._tasks.discard(task)
+
+    def add_call(self, calls: pools.PoolCalls) -> None:
+        """Record that the current thread or task adds a call to `calls`."""
+        self._calls = calls
+        if event_loops.running_loop() is None:
+            self._submitting_thread = threading.get_ident()
+            self.has_new_calls = True
+        elif task := asyncio.current_task():
+            self.add_task(task)
+
+    def is_submitter_busy(self, waiting_threads: Collection[int]) -> bool:
+        """Whether the thread that has passed calls to a pool does something else than wait."""
+        thread = self._submitting_thread
+        if thread is None or thread in waiting_threads:
+            return False
+        return not stacks.waits_for_a_thread(thread)
+
+    def has_busy(self, waiters: Collection[Waiter]) -> bool:
+        """Whether a branch may come to another step: the branch is no waiter, and does not await other branches."""
+        return self._has_busy_task(waiters) or self._has_busy_thread(waiters)
+
+    def _has_busy_task(self, waiters: Collection[Waiter]) -> bool:
+        waiting = {waiter.task for waiter in waiters if waiter.task}
+        tasks = self._tasks.copy()
+        for loop in {task.get_loop() for task in waiting}:
+            if not event_loops.reports_tasks(loop):  # The handler has made this loop, as with `asyncio.run`.
+                tasks |= asyncio.all_tasks(loop)
+        return not all(event_loops.awaits_only(task, tasks) for task in tasks - waiting)
+
+    def _has_busy_thread(self, waiters: Collection[Waiter]) -> bool:
+        calls = self._calls.unfinished()
+        waiting = {waiter.thread: waiter.pool_call for waiter in waiters if waiter.is_in_own_thread}
+        has_nested_pool = any(call is not None and call not in calls for call in waiting.values())
+        if has_nested_pool or len(waiting) != len(calls):
+            return True
+        return self.is_submitter_busy([waiter.thread for waiter in waiters])

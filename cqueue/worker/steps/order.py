@@ -1,0 +1,157 @@
+"""`OutcomeOrder`: gives a handler the outcomes of its steps and waits one at a time, in the same order in every run.
+
+1. Stored outcomes come first, in their stored order. New results follow in the order in which the queue has stored
+   them. A new error takes its place when it occurs.
+2. After each outcome, the handler gets a moment to react, for example by cancelling the loser of a race.
+3. An outcome also waits for earlier stored work that no branch has asked for yet, because a branch may be reading data.
+   Changed code may never ask, so after one idle second this rule ends for the rest of the run.
+
+A handler without branches waits for nothing. packages/javascript/src/order.ts has the same rules.
+"""
+
+from __future__ import annotations
+
+import threading
+from bisect import insort
+from collections.abc import Callable, Iterable
+from concurrent.futures import Future
+from dataclasses import dataclass, field
+from itertools import count
+from typing import Final, Protocol
+
+from cqueue.patches.event_loops import running_loop
+from cqueue.system import clock
+from cqueue.worker.steps.callers import POLL_S, Caller, Position
+from cqueue.worker.steps.live_branches import LiveBranches
+
+NEW: Final = (1 << 30, 0)
+"""The position of the outcomes of this run, behind all stored outcomes."""
+BEING_STORED: Final = (1 << 30, 1)
+"""The position of a new result until the queue has confirmed it."""
+IDLE_S_MAX: Final = 1.0
+REACTIONS_MAX: Final = 16
+"""How often the moment to react is prolonged because tasks have started or ended, as nested task groups do in turn."""
+
+
+class Run(Protocol):
+    """The part of a `Flow` that the order depends on."""
+
+    live: LiveBranches
+
+    @property
+    def may_have_branches(self) -> bool:
+        """Whether another thread or task of the handler may ask for an outcome."""
+
+    def expected_positions(self) -> Iterable[Position]:
+        """The positions of the stored outcomes that unchanged code asks for again."""
+
+
+@dataclass(order=True, slots=True)
+class Place:
+    """An outcome that a branch has asked for, and has not got yet. `loop` is that of a branch which is a task."""
+
+    position: Position
+    number: int
+    loop: object = field(compare=False)
+    woken: Future[None] | None = field(default=None, compare=False)
+
+
+class OutcomeOrder:
+    """The line of the outcomes that the branches of one call of a handler wait for. Threads may share it."""
+
+    def __init__(self) -> None:
+        self.line: list[Place] = []
+        self._expected: list[Position] | None = None
+        """The positions for rule 3, newest first. They are computed only for a handler with branches."""
+        self._asked: set[Position] = set()
+        self._passed: Position = (-1, 0)
+        """The last position that the handler has got before it had branches. Earlier work is not waited for."""
+        self._next_number: Callable[[], int] = count().__next__
+        self._departures = 0
+        self._lock = threading.Lock()
+
+    def enter(self, position: Position) -> Place:
+        """Hold back all later outcomes until the call of `leave`."""
+        with self._lock:
+            place = Place(position, self._next_number(), running_loop())
+            insort(self.line, place)
+        return place
+
+    def leave(self, place: Place, *, comes_back: bool = False) -> None:
+        """Let the next outcome follow. comes_back: the branch is about to enter at the same position again."""
+        with self._lock:
+            self.line.remove(place)
+            self._departures += 1
+            if not comes_back:
+                self._asked.add(place.position)
+            self._wake_first()
+
+    def confirm(self, place: Place, _response: object) -> None:
+        """Order a new result by the queue's response. A slow codec may have changed the order of the requests."""
+        with self._lock:
+            place.position = NEW
+            place.number = self._next_number()
+            self.line.sort()
+            self._wake_first()
+
+    def pass_alone(self, position: Position) -> None:
+        """Record that a handler without branches has got the stored outcome at this position."""
+        self._passed = position
+
+    def expect_no_more(self) -> None:
+        """End rule 3 for this run."""
+        with self._lock:
+            self._expected = []
+            self._wake_first()
+
+    def _wake_first(self) -> None:
+        woken = self.line[0].woken if self.line else None
+        if woken is not None and not woken.done():
+            woken.set_result(None)
+
+    async def wait_for_turn(self, place: Place, run: Run, caller: Caller) -> None:
+        """Return when the handler has got all earlier outcomes, and has had a moment to react to the last of them."""
+        if not run.may_have_branches or caller.blocks_tasks():
+            return
+        reacted_to = None
+        while True:
+            with self._lock:
+                departures = self._departures
+                is_next = self.line[0] is place and not self._has_gap_before(place, run)
+                place.woken = None if is_next else Future()
+            if is_next and reacted_to == departures:
+                return
+            if place.woken is None:
+                await _let_react(run.live, caller)
+                reacted_to = departures
+                continue
+            await caller.until(place.woken, IDLE_S_MAX)
+            if departures != self._departures or place.woken.done():
+                continue
+            first = self.line[0]
+            if first is place:
+                self.expect_no_more()
+            elif first.loop not in (None, place.loop):  # That loop may be blocked until this thread has ended.
+                return
+
+    def _has_gap_before(self, place: Place, run: Run) -> bool:
+        """Whether an earlier stored outcome has not been asked for yet."""
+        if self._expected is None:
+            self._expected = sorted([each for each in run.expected_positions() if each > self._passed], reverse=True)
+        while self._expected and self._expected[-1] in self._asked:
+            self._expected.pop()
+        return bool(self._expected) and self._expected[-1] < place.position
+
+
+async def _let_react(live: LiveBranches, caller: Caller) -> None:
+    """Pause until the handler has reacted to its last outcome, and has started all branches that it is starting."""
+    for _ in range(REACTIONS_MAX):
+        changes = live.changes
+        await caller.let_react()
+        if changes == live.changes:
+            break
+    # `as_completed` returns the calls that have ended before it began in an arbitrary order.
+    until_s = clock.monotonic() + POLL_S
+    while live.has_new_calls and live.is_submitter_busy([threading.get_ident()]) and clock.monotonic() < until_s:
+        await caller.let_react()
+    live.has_new_calls = False
