@@ -341,6 +341,7 @@ def _progress(state: State, job: Job, item: ops.Report) -> Refusal | None:
     if item.defaults is not None:
         take_defaults(state, job, item.defaults)
     store_answers_read(state, job, item)
+    tries.note_open_steps(state, job, item)
     if item.used is not None and state.rules.progress_charges_costs:
         queue_limits.charge_overrun(state, job, item.used)
     if item.percent is not None:

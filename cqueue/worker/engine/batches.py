@@ -75,7 +75,7 @@ class BatchContext(Context):
         for member, estimate in zip(self.members, estimates, strict=True):
             member.used(cost * estimate / total)
 
-    def enqueue_next(self, jobs: Any) -> None:  # noqa: ARG002 - as in `Context`
+    def enqueue_next(self, jobs: Any, *, if_unread: Any = None) -> None:  # noqa: ARG002 - as in `Context`
         """Raise `Dead`: next jobs are added with the result of a single job, so a batch cannot have any."""
         raise Dead("a batch function cannot call `enqueue_next`: use a handler that takes one job at a time")
 
