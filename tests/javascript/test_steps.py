@@ -266,13 +266,13 @@ def test_a_mistake_with_steps_is_not_retried(run: Run, handler: str, error: str)
 
 @pytest.mark.release
 @pytest.mark.timeout(600 + 5 * trial.PROGRAMS)
-@pytest.mark.parametrize("is_interrupted", [False, True])
+@pytest.mark.parametrize("interrupted", ["never", "random", "each"])
 def test_a_generated_program_returns_what_it_would_without_a_queue(
-    project: Path, tmp_path: Path, *, is_interrupted: bool
+    project: Path, tmp_path: Path, interrupted: str
 ) -> None:
-    """The programs of tests/worker/generated_handlers, even if workers are stopped and killed at random points."""
+    """The programs of tests/worker/generated_handlers, even if workers are stopped and killed."""
     worker = shutil.copy(Path(trial.__file__).with_name("worker.mjs"), project)
-    assert trial.faults_of(["node", worker], tmp_path, range(trial.PROGRAMS), is_interrupted=is_interrupted) == []
+    assert trial.faults_of(trial.Workers(["node", worker], interrupted), tmp_path, trial.SEEDS) == []
 
 
 @pytest.mark.release

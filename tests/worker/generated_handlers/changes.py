@@ -19,8 +19,9 @@ from typing import Any, Final, NamedTuple
 from cqueue import Job, testing
 from cqueue.testing import LocalQueue
 from tests.harness.processes import environment
-from tests.worker.generated_handlers.programs import TOGETHER, TYPES, Expected, Program, generate
-from tests.worker.generated_handlers.trial import WAIT_S, WORKER_S, answer_waits
+from tests.worker.generated_handlers.expected import Expected
+from tests.worker.generated_handlers.programs import BASIC, TOGETHER, TYPES, WAIT_S, Program, blocks_of, generate
+from tests.worker.generated_handlers.trial import WORKER_S, answer_waits
 
 CHANGES: Final = int(os.environ.get("STEPS_CHANGES", "48"))
 BEFORE: Final = 3
@@ -58,22 +59,12 @@ def changed_program(seed: int) -> Program:
         change = Change.of(seed)
         sleeps = BEFORE - 1 if change.what == "wait" and change.verb != "add" else BEFORE
         return [change.statement(), ["loop", sleeps, [["sleep", "last"]]]]
-    program = [*generate(seed), ["loop", 2, [["sleep", "last"]]]]
+    program = [*generate(seed, BASIC), ["sleep", "last"]]
     blocks = list(blocks_of(program))
-    for block in blocks:  # A step that an earlier deployment has removed would be a second change.
-        block[:] = [["step", each[1], "plain"] if each[0] == "removed" else each for each in block]
     chance = random.Random(seed)  # noqa: S311 - not for cryptography
-    block = chance.choice(blocks[:-1])
+    block = chance.choice(blocks)
     block.insert(chance.randint(0, max(len(block) - 1, 0)), Change.of(seed).statement())
     return program
-
-
-def blocks_of(block: Program) -> Iterator[Program]:
-    """Yield a block, and all blocks within it."""
-    yield block
-    for statement in block:
-        inner = {"try": statement[1:3], "loop": statement[2:], "all": statement[1], "wait": statement[2:]}
-        yield from chain.from_iterable(map(blocks_of, inner.get(statement[0], ())))
 
 
 def faults_of(command: Sequence[str], folder: Path, seeds: range) -> tuple[list[str], Counter[str]]:

@@ -1,4 +1,4 @@
-"""Generates programs of steps as JSON, and computes what each has to return, without a queue.
+"""Generates programs of steps as JSON, each with a few idioms. source.py writes them as Python.
 
 A program is a list of statements. It returns its trace: what each statement has seen, and which branch it took.
 
@@ -6,7 +6,13 @@ A program is a list of statements. It returns its trace: what each statement has
     ["removed", name]                 a step that the program has only until the first wait of the job has ended
     ["try", body, handler, catches]   catches: "declined", or "all"
     ["loop", count, body]             steps get the number of the round in their names; waits keep their names
-    ["all", branches]                 side by side
+    ["finally", name, body]           a step in `finally`
+    ["except", name, kind]            a step that raises an error of a library, and an `except` clause for its class
+    ["again", name, statuses]         a loop that calls one step until it no longer raises these statuses of HTTP
+    ["read"]                          spends time outside of steps
+    ["all", branches, how, name]      side by side; see `SIDE_BY_SIDE`
+    ["race", name, how]               see `RACES`; a step stores the decision, which each replay has to repeat
+    ["messages", name, values]        a step sends these messages to its own job, which waits once more than needed
     ["sleep", name]
     ["wait", name, answered, over]    the statements after an answer, and those after a timeout
     ["first", names]                  waits for the first of several names
@@ -18,10 +24,13 @@ A program is a list of statements. It returns its trace: what each statement has
 from __future__ import annotations
 
 import random
-from collections import Counter
+from collections.abc import Iterator, Sequence
+from copy import deepcopy
 from itertools import count
 from typing import Any, Final
 from zlib import crc32
+
+from pydantic import TypeAdapter
 
 Program = list[list[Any]]
 
@@ -33,6 +42,13 @@ KINDS: Final = {
     "flaky": "raises another error the first time, which ends the attempt",
     "retried": "the same, but the step has a retry of its own",
 }
+SIDE_BY_SIDE: Final = ("gather", "group", "limited", "settled", "completed")
+RACES: Final = ("signal", "failing", "timer", "listener", "reading listener", "reader")
+NESTING: Final = ("try", "finally", "loop", "wait", *SIDE_BY_SIDE)
+BASIC: Final = ("sleep", "first", "children", "try", "loop", "wait", "gather", "group", "flaky", "retried")
+"""The idioms of the programs that deployments change."""
+IDIOMS: Final = tuple(dict.fromkeys((*BASIC, *NESTING, "removed", "except", "again", "read", "race", "messages")))
+WAIT_S: Final = 3_600
 DEPTH_MAX: Final = 3
 TOGETHER: Final = 500
 """Programs that share a queue and its workers."""
@@ -46,7 +62,7 @@ _NEEDS_RULE: Final[dict[int, Program]] = {
     1: [["try", [["step", "s0", "declined"]], [["step", "s1", "plain"]], "declined"]],
     2: [["loop", 6, [["step", "s0", "flaky"]]]],
     3: [["removed", "s0"], ["sleep", "sleep"], ["step", "s1", "plain"]],
-    4: [["all", [[["step", "s0", "late"]], [["step", "s1", "flaky"]]]]],
+    4: [["all", [[["step", "s0", "late"]], [["step", "s1", "flaky"]]], "gather", "s2"]],
     5: [["loop", 20, [["try", [["step", "s0", "plain"]], [], "all"]]]],
     6: [["loop", 3, [["wait", "wait", [], []]]]],
 }
@@ -58,52 +74,69 @@ def seeds_for(rule: int) -> range:
     Their answers differ.
     """
     if rule == 4:
-        return range(
-            -401, -400
-        )  # Only `asyncio.gather` leaves a branch behind, and the first job of this seed uses it.
+        return range(-401, -400)  # Only `asyncio.gather` leaves a branch behind, and this seed runs in tasks.
     return range(-100 * rule - 39, -100 * rule + 1)
 
 
-def generate(seed: int) -> Program:
-    """The program of a seed. The negative seeds of `seeds_for` have fixed programs."""
+def generate(seed: int, idioms: Sequence[str] = ()) -> Program:
+    """The program of a seed, by default with a few of all idioms. The seeds of `seeds_for` have fixed programs."""
     if seed < 0:
         return _NEEDS_RULE[-seed // 100]
-    return _Generator(seed).block(0, "", {"plain", "slow", "flaky", "retried"})
+    chance = random.Random(seed)  # noqa: S311 - not for cryptography
+    idioms = idioms or chance.sample(IDIOMS, chance.randint(3, 6))
+    kinds = {"plain", "slow"} | {"flaky", "retried"}.intersection(idioms)
+    generator = _Generator(chance, [idiom for idiom in idioms if idiom not in kinds])
+    return [*generator.block(0, "", kinds), ["sleep", "sleep"]]  # The sleep makes the worker replay all of it.
 
 
 class _Generator:
-    def __init__(self, seed: int) -> None:
-        self._chance, self._numbers = random.Random(seed), count()  # noqa: S311 - not for cryptography
+    def __init__(self, chance: random.Random, idioms: Sequence[str]) -> None:
+        self._chance, self._idioms, self._numbers = chance, idioms, count()
         self._flaky_branches = 0
 
     def block(self, depth: int, branch: str, kinds: set[str]) -> Program:
         """Some statements. branch: makes the names of its waits differ from those beside it. kinds: of its steps."""
         return [self._statement(depth, branch, kinds) for _ in range(self._chance.randint(1, 2 if depth else 4))]
 
-    def _statement(self, depth: int, branch: str, kinds: set[str]) -> list[Any]:  # noqa: PLR0911 - one for each statement
+    def _statement(self, depth: int, branch: str, kinds: set[str]) -> list[Any]:
         chance, name = self._chance, f"s{next(self._numbers)}"
-        simple = ["step"] * 6 + ["removed", "sleep", "first", "gather"]
-        match chance.choice(simple + ["try", "try", "loop", "all", "all", "wait", "wait"] * (depth < DEPTH_MAX)):
+        may_nest = chance.randrange(DEPTH_MAX) >= depth
+        idiom = chance.choice(["step"] * 3 + [each for each in self._idioms if may_nest or each not in NESTING])
+        if idiom in NESTING:
+            return self._nested(idiom, name, depth + 1, branch, kinds)
+        if idiom == "step":
+            return ["step", name, self._kind(kinds, is_beside=bool(branch))]
+        fail = [chance.random() < 0.3 for _ in range(chance.randint(0, 3))]
+        return {
+            "children": ["gather", name, fail, chance.random() < 0.5],
+            "removed": ["removed", name],
+            "sleep": ["sleep", f"sleep{branch}"],
+            "first": ["first", [f"a{name}", f"b{name}"]],
+            "except": ["except", name, chance.choice(("timeout", "invalid", "group"))],
+            "again": ["again", name, chance.choices((401, 500, 503), k=chance.randint(1, 3))],
+            "read": ["read"],
+            "race": ["race", name, chance.choice(RACES)],
+            "messages": ["messages", name, chance.choices(("yes", "no"), k=chance.randint(1, 3))],
+        }[idiom]
+
+    def _nested(self, idiom: str, name: str, depth: int, branch: str, kinds: set[str]) -> list[Any]:
+        chance = self._chance
+        match idiom:
             case "try":
                 catches = chance.choice(("declined", "all"))
-                body = self.block(depth + 1, branch, kinds - ({"flaky"} if catches == "all" else set()) | {"declined"})
-                return ["try", body, self.block(depth + 1, branch, kinds) if chance.random() < 0.6 else [], catches]
+                body = self.block(depth, branch, kinds - ({"flaky"} if catches == "all" else set()) | {"declined"})
+                return ["try", body, self.block(depth, branch, kinds) if chance.random() < 0.6 else [], catches]
+            case "finally":
+                return ["finally", name, self.block(depth, branch, kinds)]
             case "loop":
-                return ["loop", chance.randint(2, 3 if depth else 6), self.block(depth + 1, branch, kinds)]
-            case "all":
-                # Which of two errors leaves the branches first is chance, so each branch catches its own.
-                branches = range(chance.randint(2, 3))
-                return ["all", [self.block(depth + 1, f"{branch}.{at}", kinds - {"declined"}) for at in branches]]
+                return ["loop", chance.randint(2, 3), self.block(depth, branch, kinds)]
             case "wait":
-                return ["wait", f"wait{branch}", *(self.block(depth + 1, branch, kinds) for _ in range(2))]
-            case "step":
-                return ["step", name, self._kind(kinds, is_beside=bool(branch))]
-            case "gather":
-                fail = [chance.random() < 0.3 for _ in range(chance.randint(0, 3))]
-                return ["gather", name, fail, chance.random() < 0.5]
-            case other:
-                names = {"removed": name, "sleep": f"sleep{branch}", "first": [f"a{name}", f"b{name}"]}
-                return [other, names[other]]
+                return ["wait", f"wait{branch}", *(self.block(depth, branch, kinds) for _ in range(2))]
+        # Which of two errors leaves the branches first is chance, so each branch catches its own.
+        branches = [self.block(depth, f"{branch}.{at}", kinds - {"declined"}) for at in range(chance.randint(2, 3))]
+        if idiom == "completed":  # Only outcomes have an order, so each branch ends with a step.
+            branches = [[*each, ["step", f"s{next(self._numbers)}", "plain"]] for each in branches]
+        return ["all", branches, idiom, name]
 
     def _kind(self, kinds: set[str], *, is_beside: bool) -> str:
         kind = self._chance.choice(sorted(kinds) + ["declined"] * 2 * ("declined" in kinds))
@@ -119,52 +152,60 @@ def answer_to(seed: int, names: list[str], number: int) -> tuple[str, str] | Non
     return names[draw % len(names)], f"answer {number}"
 
 
-class _Declined(Exception):
-    pass
+def inner_blocks(statement: list[Any]) -> list[Program]:
+    """The blocks directly within a statement."""
+    if statement[0] == "all":
+        return statement[1]
+    return statement[1:3] if statement[0] == "try" else statement[2:] * (statement[0] in {"finally", "loop", "wait"})
 
 
-class Expected:
-    """What a program does, with the answers of a seed.
+def blocks_of(block: Program) -> Iterator[Program]:
+    """Yield a block, and all blocks within it."""
+    yield block
+    for statement in block:
+        for inner in inner_blocks(statement):
+            yield from blocks_of(inner)
 
-    trace: its result. kinds: those of the steps that it runs, by name. children: the names of all of its children.
-    """
 
-    def __init__(self, seed: int, program: Program) -> None:
-        self._seed = seed
-        self._waited: Counter[str] = Counter()
-        self.kinds: dict[str, str] = {}
-        self.children: list[str] = []
-        self.trace = self._block(program, "")
+def smaller(program: Program) -> Iterator[Program]:
+    """Yield the programs in which one statement is left out, or is replaced by one of its blocks."""
+    for block in blocks_of(program):
+        whole = block.copy()
+        for at, statement in enumerate(whole):
+            for replacement in ([], *inner_blocks(statement)):
+                block[at : at + 1] = replacement
+                variant = deepcopy(program)
+                block[:] = whole
+                yield variant
 
-    def _block(self, block: Program, rounds: str) -> list[Any]:
-        return [self._statement(statement, rounds) for statement in block]
 
-    def _statement(self, statement: list[Any], rounds: str) -> Any:  # noqa: PLR0911 - one for each statement
-        match statement:
-            case ["step", name, kind]:
-                self.kinds[name + rounds] = kind
-                if kind == "declined":
-                    raise _Declined(name + rounds)
-                return name + rounds
-            case ["try", body, handler, _]:
-                try:
-                    return self._block(body, rounds)
-                except _Declined as error:
-                    return ["caught", str(error), self._block(handler, rounds)]
-            case ["loop", times, body]:
-                return [self._block(body, f"{rounds}/{at}") for at in range(times)]
-            case ["all", branches]:
-                return [self._block(branch, rounds) for branch in branches]
-            case ["wait", name, answered, over]:
-                self._waited[name] += 1
-                answer = answer_to(self._seed, [name], self._waited[name])
-                return [answer and answer[1], self._block(answered if answer else over, rounds)]
-            case ["first", names]:
-                answer = answer_to(self._seed, [name + rounds for name in names], 1)
-                return answer and list(answer)
-            case ["gather", name, fail, _]:
-                names = [f"{name}{rounds}:{at}" for at in range(len(fail))]
-                self.children += names
-                return ["failed" if fails else each for each, fails in zip(names, fail, strict=True)]
-            case _:
-                return None
+class Declined(Exception):
+    """step: the name of the step."""
+
+    def __init__(self, *, step: str) -> None:
+        super().__init__("no funds")
+        self.step = step
+
+
+class HttpError(Exception):
+    """All statuses have the same class and text."""
+
+    def __init__(self, status: int) -> None:
+        super().__init__("refused")
+        self.status = status
+
+
+def result_of(name: str, kind: str | int) -> Any:
+    """What the function of a step returns or raises in the end."""
+    match kind:
+        case "declined":
+            raise Declined(step=name)
+        case "timeout":
+            raise TimeoutError
+        case "invalid":
+            TypeAdapter(list[int]).validate_python(["x"] * 100)
+        case "group":
+            raise ExceptionGroup("uploads", [OSError("x" * 3_000) for _ in range(3)])
+        case int(status):
+            raise HttpError(status)
+    return len(name) if kind == "int" else name

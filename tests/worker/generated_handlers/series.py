@@ -18,9 +18,8 @@ from typing import Any, Final
 from cqueue import testing
 from cqueue.testing import LocalQueue
 from tests.harness.processes import environment
-from tests.worker.generated_handlers.changes import blocks_of
-from tests.worker.generated_handlers.programs import TYPES, Program, generate
-from tests.worker.generated_handlers.trial import WAIT_S, WORKER_S, answer_waits
+from tests.worker.generated_handlers.programs import BASIC, TYPES, WAIT_S, Program, blocks_of, generate
+from tests.worker.generated_handlers.trial import WORKER_S, answer_waits
 
 SERIES: Final = int(os.environ.get("STEPS_SERIES", "10"))
 TOGETHER: Final = 50
@@ -35,10 +34,8 @@ class Series:
     def __init__(self, seed: int) -> None:
         self.seed, self.type = seed, TYPES[seed % TOGETHER]
         self._chance = chance = random.Random(seed)  # noqa: S311 - not for cryptography
-        self.program: Program = generate(seed)
+        self.program: Program = generate(seed, BASIC)[:-1]
         self.places: list[list[Any]] = []
-        for block in blocks_of(self.program):
-            block[:] = [["step", each[1], "plain"] if each[0] == "removed" else each for each in block]
         for number in range(3):
             self._insert(chance.choice(WORK), [f"first{number}."] * VERSIONS)
         for version in range(1, DEPLOYMENTS + 1):

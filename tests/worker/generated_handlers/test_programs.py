@@ -1,7 +1,7 @@
-"""Generated programs take the same branches with and without interruptions, and no stored step runs again.
+"""Generated programs do what plain Python does, with and without interruptions, and no stored step runs again.
 
-`STEPS_PROGRAMS=2000` runs more of them, `STEPS_CHANGES=2000` more changes, and `STEPS_SERIES=500` more series.
-tests/javascript/test_steps.py runs the same programs on the other worker.
+`STEPS_PROGRAMS=2000` runs more of them, from the seed `STEPS_FIRST` on. `STEPS_CHANGES=2000` runs more changes, and
+`STEPS_SERIES=500` more series. tests/javascript/test_steps.py runs the same programs on the other worker.
 """
 
 from __future__ import annotations
@@ -11,20 +11,29 @@ from pathlib import Path
 
 import pytest
 
+from cqueue.core.lifecycle import transitions
 from cqueue.core.types.jobs import Job
+from cqueue.worker.steps import error_records, rebuilt_errors, waits
+from cqueue.worker.steps.order import OutcomeOrder
+from cqueue.worker.steps.steps import Steps
 from tests.worker.generated_handlers import changes, series
 from tests.worker.generated_handlers.programs import seeds_for
-from tests.worker.generated_handlers.trial import MARKERS, PROGRAMS, faults_of, leaks_of
+from tests.worker.generated_handlers.trial import MARKERS, PROGRAMS, SEEDS, Workers, faults_of, leaks_of
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600 + 5 * PROGRAMS)]
 
 WORKER = [sys.executable, "-m", "tests.worker.generated_handlers.worker"]
 
 
-@pytest.mark.parametrize("is_interrupted", [False, pytest.param(True, marks=pytest.mark.gate("nodes"))])
-def test_a_program_returns_what_it_would_without_a_queue(tmp_path: Path, *, is_interrupted: bool) -> None:
-    """Also if its workers are stopped and killed at random points."""
-    assert faults_of(WORKER, tmp_path, range(PROGRAMS), is_interrupted=is_interrupted) == []
+@pytest.mark.gate("nodes")
+@pytest.mark.parametrize("interrupted", ["never", "each"])
+def test_a_program_does_on_the_test_queue_what_plain_python_does(tmp_path, interrupted):
+    assert faults_of(Workers(interrupted=interrupted), tmp_path, SEEDS) == []
+
+
+@pytest.mark.parametrize("interrupted", ["never", pytest.param("random", marks=pytest.mark.gate("nodes")), "each"])
+def test_a_program_does_on_stopped_and_killed_workers_what_plain_python_does(tmp_path, interrupted):
+    assert faults_of(Workers(WORKER, interrupted), tmp_path, SEEDS) == []
 
 
 @pytest.mark.parametrize("is_encrypted", [False, True])
@@ -70,4 +79,43 @@ def test_a_rule_that_is_switched_off_is_missed(
     """Errors are stored; results give attempts back; names; running steps; stops; numbered waits."""
     if rule == 2:
         monkeypatch.setattr(Job, "counted_attempts", property(lambda job: job.attempt))
-    assert fault in "\n".join(faults_of(WORKER, tmp_path, seeds_for(rule), is_interrupted=rule == 5, rule=rule))
+    workers = Workers(WORKER, "random" if rule == 5 else "never", rule)
+    assert fault in "\n".join(faults_of(workers, tmp_path, seeds_for(rule), shrinks=False))
+
+
+async def at_once(*_arguments):
+    pass
+
+
+def failing_for(is_affected, restored=rebuilt_errors._restored):
+    def failing(kind, record, on_missing):
+        assert not is_affected(record)
+        return restored(kind, record, on_missing)
+
+    return rebuilt_errors, "_restored", failing
+
+
+UNDONE = {
+    "causes": (failing_for(lambda record: "__cause__" in record.attributes), "except", "'another'"),
+    "validation": (failing_for(lambda record: "ValidationError" in record.kind), "except", "'another'"),
+    "large groups": ((error_records, "_shrunk", lambda *_: None), "except", "'another'"),
+    "differing errors": ((error_records, "_are_equal", lambda *_: True), "again", "CONCLUDED with"),
+    "answers last": ((transitions, "deliver_new_outcomes", lambda *_: None), "race", "the decision"),
+    "one order": ((OutcomeOrder, "wait_for_turn", at_once), "completed sleep", "the decision"),
+    "earlier work": ((OutcomeOrder, "_has_gap_before", lambda *_: False), "race", "the decision"),
+    "no error": ((Steps, "_comes_from_step", lambda *_: True), "settled sleep", "DEAD"),
+    "busy branches": ((waits, "BUSY_BRANCH_S", 0.0), "gather read sleep", "ran in hour"),
+}
+
+
+@pytest.mark.parametrize("name", UNDONE)
+def test_a_fix_of_replays_that_is_undone_is_missed(tmp_path, monkeypatch, name):
+    change, idioms, fault = UNDONE[name]
+    monkeypatch.setattr(*change)
+    assert fault in "\n".join(faults_of(Workers(), tmp_path, range(40), idioms.split() * 3, shrinks=False))
+
+
+def test_a_program_that_goes_wrong_is_printed_without_its_needless_statements(tmp_path, monkeypatch, capsys):
+    monkeypatch.setattr(*UNDONE["differing errors"][0])
+    assert faults_of(Workers(), tmp_path, range(10), ["again", "loop"])
+    assert capsys.readouterr().out.count("context.step") == 1

@@ -1,4 +1,4 @@
-"""Runs generated programs with worker processes, plays the senders of their answers, and finds what went wrong."""
+"""Runs generated programs on workers, plays the senders of their answers, and finds what went wrong."""
 
 from __future__ import annotations
 
@@ -9,25 +9,42 @@ import re
 import signal
 import subprocess
 from base64 import b64encode
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from tempfile import mkdtemp
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
-from cqueue import Encryption, Job, testing
+from cqueue import Job, testing
 from cqueue.testing import LocalQueue
 from tests.harness.log_entries import recorded_entries
 from tests.harness.processes import START_S, environment
-from tests.worker.generated_handlers.programs import TOGETHER, TYPES, Expected, answer_to, generate
+from tests.worker.generated_handlers.expected import Expected
+from tests.worker.generated_handlers.programs import (
+    BASIC,
+    TOGETHER,
+    TYPES,
+    WAIT_S,
+    Program,
+    answer_to,
+    generate,
+    smaller,
+)
+from tests.worker.generated_handlers.source import source_of
+from tests.worker.generated_handlers.world import World, codec_of_run, worker_for
 
 if TYPE_CHECKING:
     import pytest
 
 PROGRAMS: Final = int(os.environ.get("STEPS_PROGRAMS", "50"))
+FIRST: Final = int(os.environ.get("STEPS_FIRST", "0"))
+SEEDS: Final = range(FIRST, FIRST + PROGRAMS)
 CHANCES_MAX: Final = 400
 """A worker interrupts itself after up to so many chances. Each run of a step is two."""
 ROUNDS_MAX: Final = 1_000
-WAIT_S: Final = 3_600
+VARIANTS_MAX: Final = 40
+"""How many smaller programs are tried together, to shrink a program that has gone wrong."""
 WORKER_S: Final = 2 * START_S
 MARKERS: Final = {
     "a payload": rb'\["step",',
@@ -41,32 +58,56 @@ MARKERS: Final = {
 """What shows a value of the programs in the log of a node."""
 
 
-def codec_of_run() -> Encryption | None:
-    """The codec of the programs and their workers, which get its key in `STEPS_KEY`."""
-    return Encryption({"steps": key}, default="steps") if (key := os.environ.get("STEPS_KEY")) else None
-
-
 def leaks_of(command: Sequence[str], folder: Path, monkeypatch: pytest.MonkeyPatch, *, is_encrypted: bool) -> set[str]:
     """Run some programs, with interruptions if encrypted. Returns the kinds of values that have reached the log."""
     monkeypatch.setenv("STEPS_KEY", b64encode(bytes(32)).decode() if is_encrypted else "")
     entries = recorded_entries(monkeypatch)
-    assert faults_of(command, folder, range(PROGRAMS // 3), is_interrupted=is_encrypted) == []
+    assert faults_of(Workers(command, "random" if is_encrypted else "never"), folder, range(PROGRAMS // 3), BASIC) == []
     log = b"\n".join(entries)
     return {kind for kind, marker in MARKERS.items() if re.search(marker, log)}
 
 
-def faults_of(command: Sequence[str], folder: Path, seeds: range, *, is_interrupted: bool, rule: int = 0) -> list[str]:
-    """What went wrong as these programs ran. command: of a worker. rule: that the worker switches off."""
-    faults: list[str] = []
+class Workers(NamedTuple):
+    """What runs the programs.
+
+    command: that of a worker process. Without a command, the test queue runs the programs in this process.
+    interrupted: where a process is stopped or killed. The test queue only knows "each", for which it uses `replay`.
+    rule: the rule that a process switches off.
+    """
+
+    command: Sequence[str] = ()
+    interrupted: Literal["never", "random", "each"] = "never"
+    rule: int = 0
+
+
+def faults_of(
+    workers: Workers, folder: Path, seeds: range, idioms: Sequence[str] = (), *, shrinks: bool = True
+) -> list[str]:
+    """What went wrong as these programs ran. The first program that went wrong is shrunk and printed."""
+    found = []
     for start in range(0, len(seeds), TOGETHER):
-        own = folder / f"{'interrupted' if is_interrupted else 'undisturbed'}-{start}"
-        own.mkdir()
-        (own / "ledger").touch()
-        with testing.queue(codec=codec_of_run()) as q:
-            trial = _Trial(q, own, seeds[start : start + TOGETHER], is_interrupted=is_interrupted)
-            trial.run(command, rule)
-            faults += trial.faults()
-    return faults
+        found += _run(workers, folder, [(seed, generate(seed, idioms)) for seed in seeds[start : start + TOGETHER]])
+    if found and shrinks:
+        seed, program, fault = _shrunk(workers, folder, *found[0])
+        print(f"seed {seed}: {fault}\n{source_of(program, is_async=seed % 3 > 0)}")  # noqa: T201 - pytest shows it
+    return [f"seed {seed}: {fault}" for seed, _, fault in found]
+
+
+def _run(workers: Workers, folder: Path, programs: list[tuple[int, Program]]) -> list[tuple[int, Program, str]]:
+    with testing.queue(codec=codec_of_run()) as q:
+        trial = _Trial(q, Path(mkdtemp(dir=folder)), workers, programs)
+        trial.run()
+        return trial.faults()
+
+
+def _shrunk(workers: Workers, folder: Path, seed: int, program: Program, fault: str) -> tuple[int, Program, str]:
+    variants = []
+    for variant in sorted(smaller(program), key=lambda each: len(str(each))):
+        with suppress(Exception):  # The variant may have lost the `try` around an error.
+            Expected(seed, variant)
+            variants.append((seed, variant))
+    found = _run(workers, folder, variants[:VARIANTS_MAX]) if variants else []
+    return _shrunk(workers, folder, *found[0]) if found else (seed, program, fault)
 
 
 def answer_waits(q: LocalQueue, job: Job, seed: int) -> int:
@@ -77,49 +118,87 @@ def answer_waits(q: LocalQueue, job: Job, seed: int) -> int:
 
 
 class _Trial:
-    def __init__(self, q: LocalQueue, folder: Path, seeds: range, *, is_interrupted: bool) -> None:
-        self._q, self._folder, self._is_interrupted = q, folder, is_interrupted
-        self._chance = random.Random(seeds.start)  # noqa: S311 - not for cryptography
+    def __init__(self, q: LocalQueue, folder: Path, workers: Workers, programs: list[tuple[int, Program]]) -> None:
+        self._q, self._folder, self._workers = q, folder, workers
+        self._chance = random.Random(programs[0][0])  # noqa: S311 - not for cryptography
         q.configure_queue("default", backoff={"seconds": 0}, retention_seconds=366 * 86_400)
-        jobs = [{"payload": generate(seed), "type": TYPES[seed % 3]} for seed in seeds]
-        self._seeds = {added.id: seed for added, seed in zip(q.enqueue_many(jobs), seeds, strict=True)}
+        jobs = [{"payload": program, "type": TYPES[seed % 3]} for seed, program in programs]
+        self._seeds = {added.id: seed for added, (seed, _) in zip(q.enqueue_many(jobs), programs, strict=True)}
 
-    def run(self, command: Sequence[str], rule: int) -> None:
+    def run(self) -> None:
         """Start workers in turn, until each job has ended or is parked. Answers come before time passes."""
         q = self._q
         for number in range(ROUNDS_MAX):
-            chances = self._chance.randint(1, CHANCES_MAX) if self._is_interrupted else 0
-            how = "kill" if number % 2 else "stop"
-            arguments = [q.address, str(self._folder), str(chances), how, str(rule), "old"]
-            done = subprocess.run([*command, *arguments], env=environment(), check=False, timeout=WORKER_S)
-            assert done.returncode in {0, -signal.SIGKILL}
-            if held := list(q.iter_jobs(status="IN_PROGRESS")):
-                q.release_many(held)  # Their leases would end, too, but that costs attempts.
+            self._work("kill" if number % 2 else "stop")
             jobs = list(q.iter_jobs(status=["SCHEDULED", "QUEUED"]))
             if all(job.parked for job in jobs):
                 return
-            if not sum(answer_waits(q, job, self._seeds[job.id]) for job in jobs) and any(job.waits for job in jobs):
+            waiting = [job for job in jobs if job.waits]
+            if waiting and not sum(answer_waits(q, job, self._seeds[job.id]) for job in waiting):
                 q.advance(WAIT_S)
 
-    def faults(self) -> Iterator[str]:
-        """Compare the results and the ledger with what the programs have to do."""
-        runs: Counter[tuple[int, str]] = Counter()
-        for job_id, name, was_stored, unstored in map(json.loads, (self._folder / "ledger").read_text().splitlines()):
-            runs[job_id, name] += 1
-            if was_stored:
-                yield f"seed {self._seeds[job_id]}: the stored step {name} ran again"
-            if unstored:
-                yield f"seed {self._seeds[job_id]}: {name} began before the errors of {unstored} were stored"
+    def _work(self, how: str) -> None:
+        q, (command, interrupted, rule) = self._q, self._workers
+        if not command:
+            q.replay = interrupted == "each"
+            q.run_due(worker_for(q.address, lambda context: World(context, q, self._folder)))
+            return
+        chances = {"never": 0, "random": self._chance.randint(1, CHANCES_MAX), "each": "each"}[interrupted]
+        arguments = [q.address, str(self._folder), str(chances), how, str(rule), "old"]
+        done = subprocess.run([*command, *arguments], env=environment(), check=False, timeout=WORKER_S)
+        assert done.returncode in {0, -signal.SIGKILL}
+        if held := list(q.iter_jobs(status="IN_PROGRESS")):
+            q.release_many(held)  # Their leases would end, too, but that costs attempts.
+
+    def faults(self) -> list[tuple[int, Program, str]]:
+        """Compare the results and the effects with those of plain Python."""
+        ledger, decisions = self._lines("ledger"), self._lines("decisions")
         children = list(self._q.iter_jobs(type="child"))
+        found = []
         for job in self._q.iter_jobs(type=TYPES[:3]):
-            seed, expected = self._seeds[job.id], Expected(self._seeds[job.id], job.payload)
-            if job.status != "CONCLUDED" or job.result != expected.trace:
-                got = job.result or job.parked or job.errors[-1:]
-                yield f"seed {seed}: {job.status} with {got}, instead of {expected.trace}"
-            if (own := sorted(each.payload[0] for each in children if each.parent_id == job.id)) != sorted(
-                expected.children
-            ):
-                yield f"seed {seed}: it has the children {own}, instead of {expected.children}"
-            for name, kind in expected.kinds.items():
-                if not self._is_interrupted and kind in {"plain", "slow", "late"} and runs[job.id, name] != 1:
-                    yield f"seed {seed}: {name} ran {runs[job.id, name]} times, without an interruption"
+            expected = Expected(self._seeds[job.id], job.payload)
+            faults = [*_faults_of_job(job, expected, children), *_faults_of_ledger(ledger[job.id], expected)]
+            faults += [f"a replay has changed the decision {first} to {now}" for first, now in decisions[job.id][:1]]
+            if self._workers.interrupted == "never":
+                faults += _faults_without_interruption(job, expected, ledger[job.id])
+            found += [(self._seeds[job.id], job.payload, fault) for fault in faults]
+        return found
+
+    def _lines(self, name: str) -> dict[int, list[list[Any]]]:
+        (self._folder / name).touch()
+        lines = defaultdict(list)
+        for job_id, *values in map(json.loads, (self._folder / name).read_text().splitlines()):
+            lines[job_id].append(values)
+        return lines
+
+
+def _faults_of_job(job: Job, expected: Expected, children: list[Job]) -> Iterator[str]:
+    if job.status != "CONCLUDED" or job.result != expected.trace:
+        yield f"{job.status} with {job.result or job.parked or job.errors[-1:]}, instead of {expected.trace}"
+    own = sorted(each.payload[0] for each in children if each.parent_id == job.id)
+    if own != sorted(expected.children):
+        yield f"it has the children {own}, instead of {expected.children}"
+
+
+def _faults_of_ledger(ledger: list[list[Any]], expected: Expected) -> Iterator[str]:
+    for name, was_stored, unstored in ledger:
+        if was_stored:
+            yield f"the stored step {name} ran again"
+        if unstored:
+            yield f"{name} began before the errors of {unstored} were stored"
+        if name not in expected.kinds:
+            yield f"{name} has run, but not in plain Python"
+
+
+def _faults_without_interruption(job: Job, expected: Expected, ledger: list[list[Any]]) -> Iterator[str]:
+    runs = Counter(name for name, *_ in ledger)
+    for name, kind in expected.kinds.items():
+        if kind in {"plain", "slow", "late"} and runs[name] != 1:
+            yield f"{name} ran {runs[name]} times, without an interruption"
+    # An error that ends an attempt may wait for the other branches, and chance decides which branch gets a semaphore.
+    if "flaky" in expected.kinds.values() or "limited" in str(job.payload):
+        return
+    for step in job.steps:
+        hour = (step.at - job.created_at).total_seconds() // WAIT_S
+        if hour > expected.hours.get(step.name, hour):
+            yield f"{step.name} ran in hour {hour}, instead of {expected.hours[step.name]}"

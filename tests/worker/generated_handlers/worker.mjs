@@ -13,9 +13,8 @@ class Declined extends Error {
 
 const WAIT = { timeoutSeconds: 3_600 };
 const [address, folder, chancesMax, how, , code] = process.argv.slice(2);
-const client = new Client(address);
 const settings = {
-  concurrency: 30,
+  concurrency: 50,
   graceSeconds: 0,
   cleanupSeconds: 30,
   leaseSeconds: 86_400,
@@ -23,6 +22,7 @@ const settings = {
   codec: process.env.STEPS_KEY ? new Encryption({ steps: process.env.STEPS_KEY }, { default: "steps" }) : undefined,
   log() {},
 };
+const client = new Client(address, { codec: settings.codec });
 const worker = new Worker(address, settings);
 let chances = 0;
 
@@ -36,33 +36,41 @@ worker.job(["part of str", "part of int"], () => {});
 worker.job(async (job, context) => {
   const seen = [];
 
-  async function interrupt() {
-    if (chancesMax === "0" || ++chances < Number(chancesMax)) return;
+  function isFirst(event) {
+    const mark = `${folder}/${job.id} ${event.replaceAll("/", " ")}`;
+    const wasThere = existsSync(mark);
+    writeFileSync(mark, "");
+    return !wasThere;
+  }
+
+  async function interrupt(point) {
+    if (chancesMax === "each" && isFirst(point)) await pause(300);
+    else if (["0", "each"].includes(chancesMax) || ++chances < Number(chancesMax)) return;
     if (how === "kill") process.kill(process.pid, "SIGKILL");
     worker.stop();
     while (!context.reason) await pause(2, undefined, { ref: false });
   }
 
   async function work(name, kind, caught) {
-    await interrupt();
+    await interrupt(`before ${name}`);
     const { steps = [], step_errors: errors = [] } = await client.get(job);
     const failed = errors.map((each) => each.name);
     const isStored = steps.some((each) => each.name === name) || (kind === "declined" && failed.includes(name));
     const unstored = caught.filter((each) => !failed.includes(each));
     appendFileSync(`${folder}/ledger`, `${JSON.stringify([job.id, name, isStored, unstored])}\n`);
     if (kind === "slow") await pause(10);
-    await interrupt();
+    await interrupt(`after ${name}`);
     if (kind === "declined") throw new Declined({ step: name });
-    const tried = `${folder}/${job.id} ${name.replaceAll("/", " ")}`;
-    if (["flaky", "retried"].includes(kind) && !existsSync(tried)) {
-      writeFileSync(tried, "");
-      throw new Error("connection refused");
-    }
+    if (kind === "timeout") throw new DOMException("too late", "TimeoutError");
+    if (kind === "invalid") throw new SyntaxError("x".repeat(9_000));
+    if (kind === "group") throw new AggregateError([new Error("x".repeat(9_000))]);
+    if (typeof kind === "number") throw Object.assign(new Error("refused"), { status: kind });
+    if (["flaky", "retried"].includes(kind) && isFirst(name)) throw new Error("connection refused");
     return name;
   }
 
   function step(name, kind, caught) {
-    const retries = kind === "retried" ? { maxAttempts: 2, backoff: { seconds: 60 } } : {};
+    const retries = kind === "retried" ? { maxAttempts: 2, backoff: { seconds: 3_600, jitter: 0 } } : {};
     return context.step(name, () => work(name, kind, caught), retries);
   }
 
@@ -89,7 +97,47 @@ worker.job(async (job, context) => {
       for (let at = 0; at < first; at++) trace.push(await block(second, `${rounds}/${at}`, caught));
       return trace;
     }
-    if (verb === "all") return Promise.all(first.map((branch) => block(branch, rounds, caught)));
+    if (verb === "finally") {
+      try {
+        return await block(second, rounds, caught);
+      } finally {
+        await step(first + rounds, "plain", caught);
+      }
+    }
+    if (verb === "except") {
+      const kind = { timeout: DOMException, invalid: SyntaxError, group: AggregateError }[second];
+      return step(first + rounds, second, caught).catch((error) => (error instanceof kind ? second : "another"));
+    }
+    if (verb === "again") {
+      const statuses = [];
+      for (const kind of [...second, "again"]) await step(first + rounds, kind, caught).catch(({ status }) => statuses.push(status));
+      return statuses;
+    }
+    if (verb === "read") await pause(50);
+    if (verb === "all") {
+      const order = [];
+      const branches = first.map(async (branch, at) => {
+        const trace = await block(branch, rounds, caught);
+        order.push(at);
+        return trace;
+      });
+      if (second === "settled") await Promise.allSettled(branches);
+      const traces = await Promise.all(branches);
+      if (second === "completed") await compare(third + rounds, order);
+      return traces;
+    }
+    if (verb === "race") await compare(first + rounds, await race(first + rounds, second));
+    if (verb === "messages") {
+      const name = first + rounds;
+      await context.step(`${name} sent`, async () => {
+        for (const [at, value] of [...second.entries(), ...second.entries()]) {
+          await client.send(name, value, { job: job.id, message_id: `${name} ${at}` });
+        }
+      });
+      const values = [];
+      while (values.length <= second.length) values.push(await context.waitFor(name, WAIT));
+      return values;
+    }
     if (verb === "sleep") await context.sleep(first, { hours: 1 });
     if (verb === "wait") {
       const answer = await context.waitFor(first, WAIT);
@@ -116,6 +164,40 @@ worker.job(async (job, context) => {
       const chosen = code !== "old" && (!third || (await context.patched("change"))) ? second : first;
       if (chosen) seen.push(await changedWork(chosen[0], chosen[1] + rounds, chosen[2]));
     }
+  }
+
+  async function compare(name, decision) {
+    const stored = await context.step(`${name} decided`, () => decision);
+    if (String(stored) !== String(decision)) appendFileSync(`${folder}/decisions`, `${JSON.stringify([job.id, stored, decision])}\n`);
+  }
+
+  async function race(name, how) {
+    const stop = `${name} stop`;
+    const answer = async () => {
+      await client.answer(job.id, stop, 1).catch(() => {});
+      if (how === "failing") throw new Declined({ step: name });
+      return "step";
+    };
+    if (how === "timer") return Promise.race([context.sleep(stop, { hours: 1 }), context.step(name, () => pause(20, "step"))]);
+    if (how === "reader") {
+      const order = [];
+      const one = async (part, readMs, stepMs) => {
+        await pause(readMs);
+        order.push(await context.step(name + part, () => pause(stepMs, part)));
+      };
+      await Promise.all([one(" a", 50, 0), one(" b", 0, 200)]);
+      return order;
+    }
+    const signal = context.waitFor(stop, WAIT);
+    if (!how.endsWith("listener")) return Promise.race([signal, context.step(name, answer).catch(() => "error")]);
+    let isStopped = false;
+    signal.then(() => (isStopped = true));
+    for (let at = 0; at < 3; at++) {
+      if (how !== "listener") await pause(20);
+      if (isStopped) return at;
+      await context.step(`${name} ${at}`, answer);
+    }
+    return "deaf";
   }
 
   async function changedWork(what, name, kind) {
