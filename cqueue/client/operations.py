@@ -233,7 +233,8 @@ class Base(Operations):
             token: API token or JWT, sent as `Authorization: Bearer`.
             token_file: file with the token, which is read for each request, so that it can be renewed. If `token` is
                 given too, it is used until the file can be read.
-            ca_file: PEM file with the CA certificates to trust for `https`; default: the system's.
+            ca_file: PEM file with the CA certificates to trust for `https`; default: the system's, and for the nodes
+                in `CQUEUE_NODE` also those in `CQUEUE_CA`.
             cert_file: PEM file with the client certificate, for nodes that require one.
             key_file: PEM file with its private key; default: the key is in `cert_file`.
             consumer: consumer name under which jobs are leased.

@@ -1,8 +1,8 @@
-"""What Celery shows of its settings has no token."""
+"""What Celery shows of its settings has no token, and the status reports no ordinary revoke."""
 
 import pytest
 
-from tests.celery.conftest import VERSIONS, url_of
+from tests.celery.conftest import VERSIONS, job_of, url_of
 from tests.harness.processes import START_S
 from tests.web.callers import Callers
 
@@ -34,3 +34,14 @@ def test_a_worker_sends_no_token_in_its_replies(start_node, open_shop, tmp_path,
     replies = str(shop(f"{ask}.conf(), {ask}.report(), {ask}.stats()"))
     assert "result_backend" in replies
     assert token not in replies + worker.log
+
+
+def test_a_revoke_of_a_waiting_or_a_running_task_is_no_problem(node, client, open_shop):
+    shop = open_shop(url_of(node))
+    shop("add.apply_async((1, 1), task_id='waiting').revoke(), waits.apply_async(('a',), task_id='running').id")
+    shop.worker()
+    job_of(client, "running", ["IN_PROGRESS"])
+    shop("app.control.revoke('running')")
+    shop.let_go()
+    assert [job_of(client, each).status for each in ("waiting", "running")] == ["CONCLUDED"] * 2
+    assert client.status().problems == ()

@@ -13,13 +13,16 @@ from cqueue.core.types.jobs import FINISHED, Job, Step
 
 JOBS_MAX: Final = 100
 """How many jobs of a queue are remembered. A further job replaces the one that was noted first."""
+CELERY_TAG, CELERY_REVOKE = "task_id", "revoked"
+"""`cqueue.celery` gives this tag to each task, and stores a revoke as this answer, for which no handler waits."""
 
 
 def unread_answers(job: Job) -> list[str]:
     """The names of the answers that a finished job has got in time, but never read."""
     if job.status not in FINISHED or job.details is None or not job.details.steps:
         return []
-    return [name for name, step in job.details.steps.items() if step.kind == "answer" and _is_unread(job, step)]
+    names = [name for name, step in job.details.steps.items() if step.kind == "answer" and _is_unread(job, step)]
+    return [name for name in names if name != CELERY_REVOKE or CELERY_TAG not in job.tags]
 
 
 def _is_unread(job: Job, answer: Step) -> bool:
