@@ -26,3 +26,9 @@ CRASHED: Final = "the worker's process ended while this job ran, with "
 
 BLOCKED: Final = ", and blocked its process"
 """Follows the error of a time limit. The worker that gets the job next runs it alone, too."""
+
+TIMED_OUT: Final = "timed out after "
+"""Begins the error of a time limit. The last retry of a job of a batch then runs alone."""
+
+WHOLE_BATCH: Final = "Raised for the whole batch\n"
+"""Begins the error of a job whose batch function has raised. The job's last retry then runs alone, too."""

@@ -5,6 +5,9 @@ task of the handlers' event loop, which waits until the function of its batch ha
 
 A full batch counts as one job against `concurrency`: only the job that fills the batch is counted. So the worker goes
 on taking jobs while a batch is collected, and stops when it holds `concurrency` full batches.
+
+A job has no time limit while it waits for its batch: the limit counts from the call of the function. So if a function
+hangs, the engine has to give back the jobs that wait behind that function.
 """
 
 from __future__ import annotations
@@ -14,15 +17,25 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from contextvars import copy_context
 from copy import copy
+from functools import partial
 from inspect import isawaitable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from cqueue.worker.context import Context
 from cqueue.worker.engine import pool_calls
-from cqueue.worker.engine.attempts import Attempt, Attempts
+from cqueue.worker.engine.attempts import Attempt
+from cqueue.worker.engine.failed_batches import runs_alone
+from cqueue.worker.engine.thread_loans import ThreadLoan
 from cqueue.worker.outcomes import Cancelled, Dead
-from cqueue.worker.plan import Batching
+from cqueue.worker.plan import Batching, Plan
 from cqueue.worker.processes import this_process
+
+if TYPE_CHECKING:
+    from cqueue.worker.engine.executors import Executors
+
+
+class NotBegun(asyncio.CancelledError):
+    """Passes through the middleware of a job that goes back to the queue before its batch has begun."""
 
 
 class BatchContext(Context):
@@ -36,6 +49,8 @@ class BatchContext(Context):
         self.members = members
         self.has_results = False
         """For the worker: whether the function has returned, and at least one of the jobs has succeeded."""
+        self.marks_failures = False
+        """For the worker: whether the function has raised, and the jobs' errors say so; see `failed_batches`."""
         self._cuts = 0
 
     def note_cut(self) -> None:
@@ -84,35 +99,48 @@ class BatchContext(Context):
 
 
 class _Batch:
-    """Jobs that are collected, and then run together."""
+    """Up to `size` jobs that are collected, and then run together."""
 
-    def __init__(self) -> None:
+    def __init__(self, size: int) -> None:
+        self.size = size
         self.items: dict[Attempt, Any] = {}
         self.is_due = False
+        self.timer: asyncio.TimerHandle | None = None
+        """Makes the batch due after `wait_s`."""
         self.variables = copy_context()
         """The context variables of the job that has opened the batch, such as its trace."""
         self.context: BatchContext | None = None
         """The context that the batch function gets; None until the function begins."""
+        self.loan: ThreadLoan | None = None
         self.running: asyncio.Task[None] | None = None
         self.ended = asyncio.Event()
         self.outcomes: dict[Attempt, Any] = {}
         """The result or the exception of each job."""
 
+    @property
+    def is_full(self) -> bool:
+        return len(self.items) >= self.size
+
 
 class Collector:
     """Collects the jobs of one handler into batches, and runs them. Call its methods in the handlers' event loop.
 
-    running_max: how many batches run at a time.
     give_up_room: stops counting a job against `concurrency`, so that the executor starts another job.
     """
 
     def __init__(
-        self, batching: Batching, running_max: int, held: Attempts, give_up_room: Callable[[Attempt], None]
+        self, batching: Batching, plan: Plan, executors: Executors, give_up_room: Callable[[Attempt], None]
     ) -> None:
-        self._batching, self._running_max, self._held, self._give_up_room = batching, running_max, held, give_up_room
+        self._batching, self._plan, self._executors, self._give_up_room = batching, plan, executors, give_up_room
+        self._held = executors.held
+        self._needs_loan = plan.has_one_thread and not batching.is_async
         self._waiting: list[_Batch] = []
-        """The batches that have not begun, oldest first. All but the last one are full."""
-        self._running = 0
+        """The batches that have not begun, oldest first."""
+        self._filling: _Batch | None = None
+        """The waiting batch that new jobs join, unless it is full."""
+        self._running: list[_Batch] = []
+        self._loan: ThreadLoan | None = None
+        """The request for the thread in which the next batch will run."""
         self._is_hurried = False
 
     def hurry(self, *, is_hurried: bool) -> None:
@@ -122,15 +150,12 @@ class Collector:
 
     async def join(self, attempt: Attempt, item: Any) -> Any:
         """Add a job to the next batch, and return the job's result or raise its exception."""
-        if not self._waiting or self._is_full(self._waiting[-1]):
-            self._waiting.append(_Batch())
-            asyncio.get_running_loop().call_later(self._batching.wait_s, self._make_due, self._waiting[-1])
-        batch = self._waiting[-1]
+        batch = self._batch_for(attempt)
         batch.items[attempt] = item
-        self._held.move(attempt, "collected")
-        if not self._is_full(batch):
+        self._held.collect(attempt)
+        if not batch.is_full:
             self._give_up_room(attempt)
-        if self._is_full(batch) or self._is_hurried:
+        if batch.is_full or self._is_hurried:
             self._begin_soon()
         while not batch.ended.is_set():
             try:
@@ -138,10 +163,46 @@ class Collector:
             except asyncio.CancelledError:
                 if not self._withdraw(batch, attempt):
                     raise
-        outcome = batch.outcomes[attempt]
+        outcome = batch.outcomes.pop(attempt)
         if isinstance(outcome, BaseException):
             raise _copy_of(outcome)
         return outcome
+
+    def give_back(self) -> None:
+        """Return the jobs of the batches that only wait for another function to the queue, at no cost of an attempt."""
+        for batch in list(filter(self._is_ready, self._waiting)):
+            self._stop_waiting(batch)
+            batch.outcomes = dict.fromkeys(batch.items, NotBegun())
+            batch.ended.set()
+        self._begin()
+
+    def write_off(self, attempt: Attempt) -> None:
+        """Let later batches run beside the hung batch of this job. The waiting jobs may find a healthier worker."""
+        batch = next((each for each in self._running if attempt in each.items), None)
+        if batch is None:
+            return
+        self.give_back()
+        self._running.remove(batch)
+        if batch.loan is not None:
+            self._executors.replace_thread(batch.loan)
+
+    def _batch_for(self, attempt: Attempt) -> _Batch:
+        if self._plan.isolates_batches and runs_alone(attempt):
+            self._waiting.append(_Batch(1))
+            return self._waiting[-1]
+        batch = self._filling
+        if batch is None or batch.is_full:
+            batch = self._filling = _Batch(self._batching.size)
+            batch.timer = asyncio.get_running_loop().call_later(self._batching.wait_s, self._make_due, batch)
+            self._waiting.append(batch)
+        return batch
+
+    def _stop_waiting(self, batch: _Batch) -> None:
+        self._waiting.remove(batch)
+        if batch is self._filling:
+            self._filling = None
+        if batch.timer is not None:
+            batch.timer.cancel()  # The timer would keep the items in memory.
 
     def _withdraw(self, batch: _Batch, attempt: Attempt) -> bool:
         """Handle a job that has to stop. Returns whether the job has to wait for the end of the function anyway.
@@ -151,8 +212,10 @@ class Collector:
         reason = attempt.context.reason
         if batch.context is None:
             del batch.items[attempt]
-            if not batch.items:
-                self._waiting.remove(batch)
+            if not batch.items and batch in self._waiting:
+                self._stop_waiting(batch)
+            if not self._waiting:
+                self._withdraw_loan()
             return False
         if reason is not None and all(each.context.reason for each in batch.items):
             batch.context.stop(reason)
@@ -161,8 +224,9 @@ class Collector:
                 batch.context.is_cut_short |= is_cancelled and reason == "stopping"
         return reason is not None  # without a reason, the event loop is being closed
 
-    def _is_full(self, batch: _Batch) -> bool:
-        return len(batch.items) >= self._batching.size
+    def _is_ready(self, batch: _Batch) -> bool:
+        """Whether a batch waits for no further jobs."""
+        return batch.is_due or batch.is_full or self._is_hurried or batch is not self._filling
 
     def _make_due(self, batch: _Batch) -> None:
         batch.is_due = True
@@ -174,32 +238,45 @@ class Collector:
         loop.call_soon(loop.call_soon, self._begin)
 
     def _begin(self) -> None:
-        while self._waiting and self._running < self._running_max:
-            batch = self._waiting[0]
-            if not (batch.is_due or self._is_hurried or self._is_full(batch) or len(self._waiting) > 1):
+        while len(self._running) < self._plan.settings.concurrency:
+            batch = next(filter(self._is_ready, self._waiting), None)
+            if batch is None:
+                self._withdraw_loan()
                 return
-            del self._waiting[0]
-            self._running += 1
-            batch.context = self._batching.context_class([attempt.context for attempt in batch.items])
-            for attempt in batch.items:
-                self._held.move(attempt, "running")
-                attempt.batch = batch.context
-                attempt.begun_s = asyncio.get_running_loop().time()
-                if not self._batching.is_async and attempt.context.reason is None:
-                    attempt.watched = batch.context
-            batch.running = asyncio.create_task(self._run(batch, batch.context), context=batch.variables)
-            batch.running.add_done_callback(lambda _, batch=batch: self._end(batch))  # type: ignore[misc]
+            if self._needs_loan and not self._ask_for_thread():
+                return
+            self._start(batch)
+
+    def _ask_for_thread(self) -> bool:
+        """Returns whether the thread of the plain handlers is free. Otherwise `_begin` is called once it is."""
+        if self._loan is None:
+            self._loan = ThreadLoan(self._begin)
+            self._executors.lend_thread(self._loan)
+        return self._loan.is_granted
+
+    def _withdraw_loan(self) -> None:
+        if self._loan is not None:
+            self._loan.end()
+            self._loan = None
+
+    def _start(self, batch: _Batch) -> None:
+        self._stop_waiting(batch)
+        self._running.append(batch)
+        batch.loan, self._loan = self._loan, None
+        batch.context = self._batching.context_class([attempt.context for attempt in batch.items])
+        now_s = self._executors.now_s()
+        for attempt in batch.items:
+            self._held.begin_in_batch(attempt, batch.context, now_s)
+            if not self._batching.is_async and attempt.context.reason is None:
+                attempt.watched = batch.context
+        batch.running = asyncio.create_task(self._run(batch, batch.context), context=batch.variables)
+        batch.running.add_done_callback(lambda _: self._end(batch))
 
     async def _run(self, batch: _Batch, context: BatchContext) -> None:
         pool_calls.share(list(batch.items))
-        items, function = list(batch.items.values()), self._batching.function
+        call = partial(self._batching.function, list(batch.items.values()), context)
         try:
-            if self._batching.is_async:
-                returned = function(items, context)
-            else:
-                returned = await asyncio.wrap_future(
-                    this_process.start(lambda: function(items, context), "cqueue-batch")
-                )
+            returned = call() if self._batching.is_async else await self._in_thread(call, batch.loan)
             if isawaitable(returned):
                 returned = await returned
             batch.outcomes = dict(zip(batch.items, _outcomes_of(returned, len(batch.items)), strict=True))
@@ -207,13 +284,32 @@ class Collector:
             if context.is_cut_short:
                 context.note_returned(batch.outcomes.values())
         except BaseException as error:  # noqa: BLE001 - any exception ends only these attempts
+            context.marks_failures = self._plan.isolates_batches
             batch.outcomes = dict.fromkeys(batch.items, error)
+
+    def _in_thread(self, call: Callable[[], Any], loan: ThreadLoan | None) -> asyncio.Future[Any]:
+        busy_threads = self._held.slots.busy_threads
+
+        def counted() -> Any:
+            busy_threads[0] += 1
+            try:
+                return call()
+            except StopIteration as error:  # A future of asyncio refuses this class, and would never be done.
+                raise RuntimeError("the batch function raised StopIteration") from error
+            finally:
+                busy_threads[0] -= 1
+
+        return asyncio.wrap_future(this_process.start(counted, "cqueue-batch") if loan is None else loan.start(counted))
 
     def _end(self, batch: _Batch) -> None:
         # A task that is cancelled before its first step has set no outcomes.
         batch.outcomes = batch.outcomes or dict.fromkeys(batch.items, asyncio.CancelledError())
         batch.ended.set()
-        self._running -= 1
+        if batch not in self._running:  # It was written off.
+            return
+        self._running.remove(batch)
+        if batch.loan is not None:
+            self._executors.return_thread(batch.loan, batch.items)
         self._begin()
 
 
@@ -225,7 +321,8 @@ def _outcomes_of(returned: Any, count: int) -> Sequence[Any]:
         return returned
     got = f"{len(returned)} results" if isinstance(returned, list | tuple) else f"a {type(returned).__name__}"
     raise Dead(
-        f"the batch function returned {got} for {count} jobs: expected None, or a list with one result for each job"
+        f"the batch function returned {got} for {count} jobs: expected None, or a list or an array with one result for"
+        " each job"
     )
 
 

@@ -86,17 +86,17 @@ def with_django(plan: Plan, shared: Sequence[Any]) -> Plan:
         async with _Connections(shared):
             return await coroutine
 
-    def call(function: Callable[[Any, Any], Any], work: Any, context: Context, *, is_new_thread: bool) -> Any:
-        with _Connections(shared, is_last_use=True) if is_new_thread else nullcontext():
+    def call(function: Callable[[Any, Any], Any], work: Any, context: Context, *, is_plain_batch: bool) -> Any:
+        with _Connections(shared, is_last_use=not plan.has_one_thread) if is_plain_batch else nullcontext():
             returned = function(work, context)
         return awaited(returned) if type(returned) is CoroutineType else returned
 
     def changed(entry: Entry) -> Entry:
         """Cover the code that runs in another thread than the middleware: a batch, or a returned coroutine."""
         if (batching := entry.batching) is not None:
-            function = partial(call, batching.function, is_new_thread=not batching.is_async)
+            function = partial(call, batching.function, is_plain_batch=not batching.is_async)
             return replace(entry, batching=batching._replace(function=function))
-        return entry if entry.is_async else replace(entry, handler=partial(call, entry.handler, is_new_thread=False))
+        return entry if entry.is_async else replace(entry, handler=partial(call, entry.handler, is_plain_batch=False))
 
     outermost: list[Around] = [around_job]
     if any(isasyncgenfunction(unwrap(around)) for around in plan.middleware):

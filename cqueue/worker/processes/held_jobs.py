@@ -64,6 +64,7 @@ class HeldJobs:
     flags: [0] is `STOPPING` once the worker stops, and then perhaps `ENDING`; [1] is incremented, modulo 256, for every
     new notice; [2] is 1 once the keeper can extend leases; [3] is 1 if a handler over its time limit has blocked the
     other handlers of a forked process.
+    busy_threads: [0] is the number of threads that are running a plain handler or batch function.
     taken_s: when the job was received, or its lease last extended.
     due_s: when the keeper ends the attempt if the worker is silent; 0 if nothing can force the handler to stop.
     limit_s: the length of the handler's time limit.
@@ -82,7 +83,8 @@ class HeldJobs:
         self.alive_s = memory[8:16].cast("d")
         self.exit_code = memory[16:24].cast("q")
         self.handed_over = memory[24:32].cast("Q")
-        self.flags = memory[32:_HEADER_BYTES]
+        self.flags = memory[32:56]
+        self.busy_threads = memory[56:_HEADER_BYTES].cast("q")
         self.slots = (len(memory) - _HEADER_BYTES) // _SLOT_BYTES
         size = 8 * self.slots
         arrays = [memory[start : start + size] for start in range(_HEADER_BYTES, len(memory), size)]

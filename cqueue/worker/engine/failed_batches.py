@@ -1,0 +1,33 @@
+"""Decides which jobs run alone, so that one bad item does not use up the attempts of all other jobs of its batch.
+
+Any worker may get the retry of a job. So the job's stored error has to say that its whole batch has failed.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from cqueue.worker import outcomes
+from cqueue.worker.engine.attempts import Attempt
+from cqueue.worker.engine.lease_keeper import TIMED_OUT
+from cqueue.worker.outcomes import ERROR_CHARS_MAX, AttemptOutcome
+
+WHOLE_BATCH: Final = "Raised for the whole batch\n"
+"""Begins the error of a job whose batch function has raised. Workers recognize it, so it must never be reworded."""
+
+
+def of_whole_batch(failure: AttemptOutcome) -> AttemptOutcome:
+    """Mark a job's failure as one that the job shares with its batch."""
+    fields = dict(failure.fields)
+    error = outcomes.shortened(fields.pop("error", ""), ERROR_CHARS_MAX - len(WHOLE_BATCH))
+    return outcomes.failed(WHOLE_BATCH + error, **fields)
+
+
+def runs_alone(attempt: Attempt) -> bool:
+    """Whether this is the last retry of a job whose batch has raised or timed out."""
+    job = attempt.job
+    failed_attempts = job.attempt - job.uncounted_attempts - 1
+    if failed_attempts < 1 or attempt.context.has_attempts_left:
+        return False
+    since_redrive = job.errors[-failed_attempts:]
+    return any((each.error or "").startswith((WHOLE_BATCH, TIMED_OUT)) for each in since_redrive)
