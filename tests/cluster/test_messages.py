@@ -1,0 +1,68 @@
+"""The chat of docs/how-to/send-messages.md on three nodes, while workers and the leader are killed."""
+
+import random
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+
+import pytest
+
+from cqueue import Client
+from tests.docs.examples import FENCE
+from tests.docs.how_tos import HOW_TOS
+from tests.support import SEED, eventually
+
+SENDERS = "abcd"
+ROUNDS = [150, 1, 2, 120, 1, 3, 100, 1, 2, 120]
+"""How many messages each sender sends between two idle gaps: 2,000 in all."""
+CHAT = {"type": "chat", "unique_key": "chat-ann", "payload": {"user": "ann", "history": []}}
+
+
+def send_all(client, numbers, sender):
+    """Send new messages, and now and then repeat one, which an earlier job may have got."""
+    chance = random.Random(f"{SEED} {sender} {numbers}")  # noqa: S311 - it has to be repeatable
+    for number in numbers:
+        client.send("say", f"{sender}{number}", start=CHAT, message_id=f"{sender}{number}")
+        if chance.random() < 0.2:
+            text = f"{sender}{chance.randint(max(number - 100, 0), number)}"
+            assert client.send("say", text, start=CHAT, message_id=text).repeated_answers == 1
+
+
+def is_idle(client):
+    """Whether the wait of the newest job has timed out. That job may not have concluded yet."""
+    [newest] = client.list_jobs(order="newest", limit=1).jobs
+    return bool(newest.steps) and newest.steps[-1].timed_out
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+def test_each_message_has_one_stored_reply_in_the_order_of_its_sender(start_cluster, start_command, tmp_path):
+    cluster = start_cluster(durable=True, patient=False, request_timeout_s=2)
+    nodes = ",".join(f"{node.host}:{node.port}" for node in cluster.nodes)
+    (tmp_path / "chats.py").write_text(FENCE.search(HOW_TOS["send-messages"])[2])
+    command = ["env", "-C", str(tmp_path), sys.executable, "-m", "cqueue", "worker", "chats:app", "--lease-seconds=3"]
+    start_worker = partial(start_command, command, {"CQUEUE_NODE": nodes})
+    workers = [start_worker(), start_worker()]
+
+    with Client(nodes, timeout_s=120) as client, ThreadPoolExecutor(len(SENDERS)) as pool:
+        for at, count in enumerate(ROUNDS):
+            numbers = range(sum(ROUNDS[:at]), sum(ROUNDS[: at + 1]))
+            concluded = client.stats().jobs["CONCLUDED"]
+            sending = pool.map(partial(send_all, client, numbers), SENDERS)
+            if count >= 100:
+                eventually(lambda before=concluded: client.stats().jobs["CONCLUDED"] > before + 1, within_s=120)
+                if at == 3:
+                    cluster.leader().kill()
+                else:
+                    for worker in workers:
+                        worker.kill()
+                    workers = [start_worker(), start_worker()]
+            list(sending)
+            eventually(partial(is_idle, client), within_s=120)
+        eventually(lambda: {job.status for job in client.iter_jobs()} == {"CONCLUDED"}, within_s=120)
+        steps = [step for job in client.iter_jobs() for step in job.steps]
+
+    replies = [step.value.removeprefix("you said ") for step in steps if step.name.startswith("reply ")]
+    for sender in SENDERS:
+        assert [text for text in replies if text[0] == sender] == [f"{sender}{number}" for number in range(500)]
+    assert all(step.was_awaited for step in steps if step.message_id)
