@@ -153,7 +153,19 @@ class Context(StepAndWaitMethods):
     """
 
     __slots__ = (
-        *("_cancelled", "_is_log_due", "_job", "_link", "_live", "_log", "_progress", "_sent", "_slot", "_steps"),
+        *(
+            "_cancelled",
+            "_is_log_due",
+            "_job",
+            "_link",
+            "_live",
+            "_log",
+            "_progress",
+            "_sent",
+            "_slot",
+            "_slow",
+            "_steps",
+        ),
         *("_is_in_doubt", "on_stop", "firm_reason", "has_seen_doubt", "next_jobs", "result", "used_cost"),
         *("codecs", "has_returned", "is_cut_short", "max_attempts", "parks", "unsent_output"),
         *("failed_step_s", "interruption", "line_watch", "next_condition", "passes_limit_key", "trace_tags"),
@@ -209,6 +221,7 @@ class Context(StepAndWaitMethods):
         self._progress: Mapping[str, Any] | None = None
         self._sent: Mapping[str, Any] | None = None
         self._log: deque[str] | None = None
+        self._slow: Mapping[str, Any] | None = None
         self._is_log_due = False
         self._steps: Steps | None = None
         self._live: LiveBranches | None = None
@@ -366,9 +379,16 @@ class Context(StepAndWaitMethods):
     def _with_limit_key(self, jobs: Iterable[NewJob]) -> list[NewJob]:
         return [with_limit_key_of(self.job, new) for new in jobs] if self.passes_limit_key else list(jobs)
 
+    def report_slow_steps(self) -> None:
+        """For the engine's thread: have the steps reported that have been running for some seconds, each once."""
+        if self._steps is not None and self._slow is None:
+            self._slow = self._steps.stored.report_of_slow_steps()
+            if self._slow is not None:
+                self._link.send_within(0, self._slot, self._job)
+
     @property
     def has_reports(self) -> bool:
-        """For the engine's thread: whether `take_reports` would return any."""
+        """For the engine's thread: whether `take_reports` would return progress or log lines."""
         return self._progress is not self._sent or bool(self._log)
 
     def take_reports(self) -> list[Mapping[str, Any]]:
@@ -377,6 +397,9 @@ class Context(StepAndWaitMethods):
         if self._progress is not self._sent:
             self._sent = self._progress
             reports.append(self._sent or {})
+        if self._slow is not None:
+            reports.append(self._slow)
+            self._slow = None
         if self._log is not None:
             # First clear the flag, then read the lines. `log` does the reverse, so no line is left without a request.
             self._is_log_due = False

@@ -8,7 +8,7 @@ from cqueue.archive import checklist, losses, moments
 from cqueue.archive.folder import Folder
 from cqueue.core.snapshots import RESTORE_SKIPS, UnreadableSnapshot
 from cqueue.core.types import operations as ops
-from cqueue.core.types.jobs import DependsOn, Options
+from cqueue.core.types.jobs import DependsOn, Options, Unique
 from cqueue.core.types.tag_hashes import hash_of
 from cqueue.web.schemas.fields import time_text
 from tests.archive.histories import DAY_MS, job, lease_of, leave_a_gap, replace_cluster, restored
@@ -120,6 +120,14 @@ def test_a_changed_answer_is_repeated_as_a_replacement(archived, items_after):
     before = archived.do(job(1), ops.AnswerStep([1], "ok", b"1"))
     archived.do(ops.AnswerStep([1], "ok", b"2", replace=True))
     assert [line.split() for line in items_after(before)[1:]] == [["cqueue", "answer", "--replace", "1", "ok", "2"]]
+
+
+def test_messages_by_key_are_repeated_with_their_names_and_ids(archived, items_after):
+    before = archived.do(job(1, unique=Unique("ann")))
+    archived.do(*[ops.SendMessage("default", "ann", "say", b"7", each) for each in "ab"])
+    assert [line.strip() for line in items_after(before)[1:]] == [
+        f"cqueue answer --message-id={it} 1 say 7" for it in "ab"
+    ]
 
 
 def test_the_state_after_a_gap_shows_what_happened_in_it(archived, items_after, wording):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing
 from datetime import UTC
@@ -55,6 +56,8 @@ STEP_BYTES_MAX: Final = 200
 """How many bytes of a value are shown for each step (stored intermediate result) of a job."""
 _IN_LINES: Final = frozenset(("errors", "own_values", "parked", "progress", "step_errors", "steps", "tries", "waits"))
 """Fields of a job that `record_of` shows in lines of their own."""
+_RECORD: Final = re.compile(r"#(gathered|handled|of-[0-9]+)$")
+"""The steps that workers store for their own bookkeeping."""
 
 
 def _shortened(value: bytes) -> msgspec.Raw | str:
@@ -88,17 +91,7 @@ def record_of(job: Job, why: Explanation | None = None) -> Pairs:
     if job.progress is not None and (job.progress.percent, job.progress.note) != (None, None):
         percent = "" if job.progress.percent is None else f"{job.progress.percent} % "
         pairs.append(("progress", f"{percent}{job.progress.note or ''}".strip()))
-    for step in job.steps:
-        if step.has_children:
-            ids = ", ".join([f"{first} to {last}" if first < last else str(first) for first, last in step.value])
-            pairs.append((f"children {step.name}", f"{gathers.get(step.name, '')} (jobs {ids})".strip()))
-        else:
-            pairs.append((f"step {step.name}", "timed out" if step.timed_out else _shortened(step.value_json)))
-    for each in job.step_errors:
-        if isinstance(each.error, dict) and str(each.error.get("class")).endswith("FailedPositions"):
-            pairs.append((f"step {each.name}", each.error.get("message")))
-        else:
-            pairs.append((f"failed {each.name}", _shortened(msgspec.json.encode(each.error))))
+    pairs += _steps_of(job, gathers) + _errors_of_steps(job) + _open_steps_of(job)
     if [wait.names for wait in waits] != [(job.waiting_for,)]:  # otherwise `waiting_for` and `run_at` say it all
         pairs += [(f"wait {' or '.join(wait.names)}", wait.until) for wait in waits]
     if why and why.failing_child:
@@ -106,9 +99,45 @@ def record_of(job: Job, why: Explanation | None = None) -> Pairs:
     return pairs + _attempts_of(job)
 
 
+def _steps_of(job: Job, gathers: Mapping[str, object]) -> Pairs:
+    pairs: Pairs = []
+    for step in job.steps:
+        if step.has_children:
+            ids = ", ".join([f"{first} to {last}" if first < last else str(first) for first, last in step.value])
+            pairs.append((f"children {step.name}", f"{gathers.get(step.name, '')} (jobs {ids})".strip()))
+        elif step.message_id:
+            pairs.append((f"{'message' if step.was_awaited else 'unread'} {step.name}", _shortened(step.value_json)))
+        elif not output.for_person():
+            pairs.append((f"step {step.name}", "timed out" if step.timed_out else _shortened(step.value_json)))
+        elif step.timed_out:  # The queue stores a sleep like a wait without an answer, so these words fit both.
+            pairs.append((f"wait {step.name.removesuffix('#timeout')}", "waited the full time"))
+        elif not _RECORD.search(step.name):
+            took = "" if step.run_seconds is None else f" ({step.run_seconds:,.1f} s)"
+            pairs.append((f"step {step.name}{took}", _shortened(step.value_json)))
+    return pairs
+
+
+def _errors_of_steps(job: Job) -> Pairs:
+    pairs: Pairs = []
+    for each in job.step_errors:
+        if isinstance(each.error, dict) and str(each.error.get("class")).endswith("FailedPositions"):
+            name = _RECORD.sub("", each.name) if output.for_person() else each.name
+            pairs.append((f"step {name}", each.error.get("message")))
+        else:
+            pairs.append((f"failed {each.name}", _shortened(msgspec.json.encode(each.error))))
+    return pairs
+
+
+def _open_steps_of(job: Job) -> Pairs:
+    if job.tries is None:
+        return []
+    failed: Pairs = [("failed in step", step.name) for step in job.tries.failed_steps]
+    return [*failed, *((f"running {step.name} since", step.started_at) for step in job.tries.running_steps)]
+
+
 def _tries_of(job: Job) -> Pairs:
     tries = job.tries
-    if tries is None:
+    if tries is None or (tries.running_steps and not tries.run_seconds):  # No run has ended yet.
         return []
     pairs: Pairs = [("run_seconds", f"at least {tries.run_seconds}" if tries.is_partial else tries.run_seconds)]
     return [*pairs, ("failing_since", tries.failing_since)] if tries.failing_since else pairs
@@ -300,9 +329,14 @@ def _preview_of(job: Job) -> Any:
 
 
 def _why_of(found: Explanation, job: Job | None) -> str:
-    """Why a job is not running, beginning with its failing step, if it has one."""
+    """Why a job is not running, beginning with its running and failing steps."""
     why = why_waiting(found, job)
-    if job is None or job.tries is None or not job.tries.step:
+    if job is None or job.tries is None:
+        return why
+    running = [f"the step {step.name} is running" for step in job.tries.running_steps]
+    failed = [f"its last attempt failed in the step {step.name}" for step in job.tries.failed_steps]
+    why = "; ".join([*running, *failed, why])
+    if not job.tries.step:
         return why
     retry = f"the step {job.tries.step} has failed, and will be retried"
     waits_only_for_retry = found.reason == "step_retry" and len(found.reasons) == 1 and found.children is None
@@ -320,10 +354,10 @@ def explain(nodes: NodeOptions, ids: list[int], freshness: Any, *, as_json: bool
     """
     with connect(nodes) as client:
         found = [client.run(with_body(queries.explain(job_id, **freshness))) for job_id in ids]
-        # Fetch the jobs whose explanation names their type, queue, key, limit or failing step.
-        needs_job = {*READY, "order", "key_paused", "asleep", "children"}
-        named = [] if as_json else [each.id for _, each in found if needs_job & set(each.reasons)]
-        jobs = {job_id: client.run(queries.get(job_id, **freshness)) for job_id in named}
+        # Fetch the jobs whose explanation names their type, queue, key, limit or step.
+        needs_job = {*READY, "order", "key_paused", "asleep", "children", "held", "backing_off"}
+        named = [each.id for _, each in found if needs_job & set(each.reasons) or each.status == "DEAD"]
+        jobs = {} if as_json else {job_id: client.run(queries.get(job_id, **freshness)) for job_id in named}
     rows = ((each.id, _state_of(each), _why_of(each, jobs.get(each.id)), each.until) for _, each in found)
     output.table(
         ("id", "status", "why", "until"), rows, wide="why", json=[body for body, _ in found] if as_json else None

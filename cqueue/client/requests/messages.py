@@ -37,6 +37,8 @@ def send(
         raise TypeError("expected exactly one of the arguments job, unique_key and start")
     if queue is not None and unique_key is None:
         raise TypeError("queue: this argument requires unique_key")
+    if value is None:  # With a codec, the node could not see that.
+        raise ValueError("a message cannot be None, which wait_for returns after its timeout: send True instead")
     fields = {"name": name, "value": value, "message_id": os.urandom(16).hex() if message_id is None else message_id}
     if job is not None:
         target = path("jobs", id_of(job), "answer")

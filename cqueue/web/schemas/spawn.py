@@ -64,7 +64,7 @@ def operation_of(body: Any, item: Conclusion | Held | Report) -> Spawn | None:
     if offset is not UNSET and step is UNSET:
         raise invalid_field("/offset", "this field requires `children`")
     if_unread = getattr(body, "if_unread", UNSET)
-    if not if_unread and getattr(body, "if_unread_from", 0):
+    if not if_unread and getattr(body, "if_unread_from", None):
         raise invalid_field("/if_unread_from", "this field requires `if_unread`")
     if not body.enqueue:
         if step is not UNSET:

@@ -14,6 +14,7 @@ from cqueue.client.values.values import encode
 from cqueue.worker.outcomes import Dead
 from cqueue.worker.steps.callers import Caller, Position
 from cqueue.worker.steps.error_records import ErrorRecord, read_record
+from cqueue.worker.steps.step_times import StepTimes
 
 STEPS_MAX: Final = 1_000
 STEP_LIMITS: Final = "a job can store at most 1,000 steps, of at most max_steps_bytes in total (16 MiB by default)"
@@ -29,7 +30,8 @@ class NewStep(NamedTuple):
     """The result or the error of a step, as JSON to be stored in the job.
 
     An `error` of `null` removes the stored error. Beside a `result`, `error` is that of earlier calls of the step.
-    answers_read: the field of that name in a progress report, which is sent instead of a result or an error.
+    answers_read: the field of that name in a progress report, which needs no result or error beside it.
+    seconds: how long the step's function ran.
     """
 
     name: str
@@ -37,6 +39,7 @@ class NewStep(NamedTuple):
     error: bytes | None = None
     will_retry: bool = False
     answers_read: Sequence[dict[str, str]] = ()
+    seconds: float | None = None
 
 
 class StoredSteps:
@@ -73,6 +76,9 @@ class StoredSteps:
         """The last stored step that the handler has come to, and the position of the newest such wait."""
         self._answers_read: list[dict[str, str]] = []
         """The early answers that the handler has read. The queue has yet to learn their places among the steps."""
+        self._messages_read: dict[str, dict[str, str]] = {}
+        """The messages that the handler has got, until the queue has confirmed that. They travel with results."""
+        self.times = StepTimes()
         self.of_old_workers = {step.name for step in steps if step.attempt and not step.with_errors}
         """The results that version 0.5 has stored."""
         self._names = {*self.results, *self.errors}
@@ -101,16 +107,38 @@ class StoredSteps:
         for name in names:
             self._is_own = self._is_own or name in self._work
             if (step := self.results.get(name)) is not None:
-                if name in self._unasked and name not in self._work:
+                if name in self._unasked and name not in self._work and not step.message_id:
                     self.note_read(name)
                 elif name in self._work and (step.has_children or not step.attempt):
                     self._last_wait = max(self._last_wait, self.positions[name])
-                self._last = name
+                if not step.message_id:
+                    self._last = name
             self._unasked.pop(name, None)
 
     def note_read(self, name: str) -> None:
         """Record that the handler has read an answer that has ended no wait, for `send_answers_read`."""
-        self._answers_read.append({"name": name, "after": self._last} if self._last else {"name": name})
+        self._answers_read.append(self._as_read(name))
+
+    def note_message(self, message: Step) -> None:
+        """Record that the handler gets a message. A wait that is cancelled before its turn leaves it unread."""
+        if not message.was_awaited:
+            self._messages_read[message.name] = self._as_read(message.name)
+        self._last = message.name
+
+    def _as_read(self, name: str) -> dict[str, str]:
+        return {"name": name, "after": self._last} if self._last else {"name": name}
+
+    def send_messages_read(self) -> list[Future[bool]]:
+        """As the run ends, report the messages that the handler has got since its last result."""
+        read = list(self._messages_read.values())
+        return [self.store(NewStep(read[0]["name"], answers_read=read))] if read else []
+
+    def report_of_slow_steps(self) -> dict[str, object] | None:
+        """For the engine's thread: the fields of a report on the steps that have become slow, if there are any."""
+        if not (slow := self.times.take_slow()):
+            return None
+        read = list(self._messages_read.values())
+        return {"running_steps": slow, "answers_read": read} if read else {"running_steps": slow}
 
     @property
     def has_work(self) -> bool:
@@ -161,8 +189,12 @@ class StoredSteps:
         return name in self._work or name.removesuffix("#gathered") in self._work
 
     def unused(self) -> list[str]:
-        """The names of the stored results, errors and answers that this call of the handler has not asked for."""
-        stored = {*self.errors, *(name for name, step in self.results.items() if not step.timed_out)}
+        """The names of the stored results, errors and answers that this call of the handler has not asked for.
+
+        Messages are left out, because they may be meant for later turns, or for the job's successor.
+        """
+        values = [name for name, step in self.results.items() if not (step.timed_out or step.message_id)]
+        stored = {*self.errors, *values}
         return [name for name in list(self._unasked) if name in stored] if self._is_own else []
 
     def position_of(self, record: ErrorRecord) -> Position:
@@ -206,9 +238,12 @@ class StoredSteps:
         self._names.update([errors_name(name)] if last is not None and last.calls else ())
         if self.streaks.pop(name, None) and last is None:
             await caller.wait(self.store(NewStep(name, error=b"null")))
-        storing = self.store(NewStep(name, data, encode(earlier) if earlier else None))
+        error, read = encode(earlier) if earlier else None, list(self._messages_read.values())
+        storing = self.store(NewStep(name, data, error, answers_read=read, seconds=self.times.seconds.get(name)))
         storing.add_done_callback(on_response)
         self.has_advanced |= await caller.wait(storing)
+        for message in read:
+            self._messages_read.pop(message["name"], None)
         self.errors.pop(name, None)
 
     def note_newest(self, name: str) -> None:
@@ -221,8 +256,9 @@ class StoredSteps:
         record.streak = self.streaks.get(name)
         record.follow(self.error_of(name), keeps_positions=has_branches)
         self.errors[name] = record
+        seconds = self.times.seconds.get(name)
         with self._lock:
-            self._unsent[name] = NewStep(name, error=encode(record), will_retry=record.tries > 0)
+            self._unsent[name] = NewStep(name, error=encode(record), will_retry=record.tries > 0, seconds=seconds)
 
     def send_errors(self) -> list[Future[bool]]:
         """Send the errors of steps that are not sent yet, and return the futures of all that are not stored yet."""

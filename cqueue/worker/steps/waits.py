@@ -150,6 +150,8 @@ class Waits:
                 self._stored.reach(*used)
                 await self._flow.take_turn(self._stored.positions[first.name], caller)
                 self.numbers.end(call, [outcomes[each] for each in used])
+                if first.message_id and not self._flow.is_over:
+                    self._stored.note_message(first)
             return None if first.timed_out else (outcomes[first.name], first.value)
 
     def _check_is_no_step(self, name: str) -> None:

@@ -476,6 +476,11 @@ export class Context<Jobs = Undeclared> {
     this.#progress = undefined;
     return reports;
   }
+
+  /** @internal For the worker: the report on the steps that have been running for some seconds, each once. */
+  reportOfSlowSteps(): object | undefined {
+    return this.#steps?.reportOfSlowSteps();
+  }
 }
 
 // A handler may take the methods out of its context, as in `(job, { step }) => …`. They are bound when they are read,

@@ -51,6 +51,8 @@ export class Leases {
       if (isDue && nowMs >= attempt.extendableMs) void this.#extend(attempt, nowMs);
       if (attempt.phase === "reporting") continue;
       if (!attempt.sending) void this.sendProgress(attempt);
+      const slow = areRunningDue && attempt.context.reportOfSlowSteps();
+      if (slow) void this.#send(attempt, "progress", slow);
       if (isOutputDue) void this.sendOutput(attempt);
       if (this.isInDoubt(attempt, nowMs) && !this.#doubted.has(attempt)) {
         this.#doubted.add(attempt);

@@ -30,6 +30,9 @@ export function messageBody(name: string, value: Json, receiver: Receiver, messa
     throw new TypeError("expected exactly one of the options job, unique_key and start");
   }
   if (queue !== undefined && unique_key === undefined) throw new TypeError("queue: this option requires unique_key");
+  if (value === null || value === undefined) {
+    throw new TypeError("a message cannot be null, which waitFor returns after its timeout: send true instead");
+  }
   if (!start) return { name, value, message_id, queue, unique_key };
   if (!start.unique_key) {
     throw new TypeError("a job that starts with a message needs a unique_key, by which later messages find the job");

@@ -30,14 +30,14 @@ const REMEDY_AGAIN_MS = 10_000;
 const TOO_LARGE = new Set(["body_too_large", "http_413"]);
 /** Ids of a cluster. A request about the jobs of several clusters fails while one of them is down. */
 export const IDS_EACH = 1e14;
-/** How long `run_seconds` is left out after a node has refused it. */
+/** How long `run_seconds`, or the times of steps, are left out after a node has refused them. */
 const UNTIMED_MS = 60_000;
 /** When to try a wait again that older nodes do not know. */
 const UPGRADE_SECONDS = 300;
 /** How long a job is delayed instead of being parked, if the nodes are too old to park it. */
 const PARKED_BEFORE_SECONDS = 30;
 /** The newest version that has added a field to reports; see `Report.needs`. */
-const NEWEST = 9;
+const NEWEST = 15;
 
 /** A request about one job. runSeconds: undefined while the handler runs, and for older nodes. */
 export type Request<Answer> = (how: Partial<Call>, runSeconds: number | undefined) => Promise<Answer>;
@@ -58,8 +58,8 @@ interface Tried {
 interface Report extends Tried, Item<ResultAnswer> {
   fields: object;
   ifNever: IfNever;
-  /** The version of cqueue that knows all fields of `json`: 6 stands for 0.6, and 5 also for older versions. */
-  needs: 5 | 6 | 7 | typeof NEWEST;
+  /** The version of cqueue that knows all fields of `json`: 6 stands for 0.6, 15 for 1.5, and 5 also for older versions. */
+  needs: 5 | 6 | 7 | 9 | typeof NEWEST;
   /** Whether `json` has values that the codecs have not encoded yet. */
   needsCodec: boolean;
 }
@@ -105,6 +105,7 @@ export class Reports {
   /** Whether a conclusion takes the next jobs, which an older node refuses. */
   #takesNext = true;
   #untimedUntilMs = 0;
+  #stepsUntimedUntilMs = 0;
 
   /** closing: ends the reports that no node has taken. */
   constructor(plan: Plan, taker: Taker, closing: AbortSignal) {
@@ -171,12 +172,15 @@ export class Reports {
   /** Write the JSON of a report for nodes of this version. Returns false if the report has none, and is rejected. */
   #encode(report: Report, version: number): boolean {
     const { attempt, verb } = report;
-    const given = version < 9 ? beforeVersion9(report.fields) : report.fields;
+    const isTimed = hasStepTimes(report.fields) && version === NEWEST && now() >= this.#stepsUntimedUntilMs;
+    const newer = isTimed ? report.fields : withoutStepTimes(report.fields);
+    const given = version < 9 ? beforeVersion9(newer) : newer;
     const known = version < 7 ? withoutCost(given) : given;
     const fields = version < 6 ? olderFields(known) : known;
     const run_seconds = version < 7 || isKept(verb) ? undefined : this.#runSecondsOf(attempt);
     const hasCost = run_seconds !== undefined || withoutCost(fields) !== fields;
     report.needs = beforeVersion9(fields) !== fields ? 9 : hasCost ? 7 : olderFields(fields) !== fields ? 6 : 5;
+    if (isTimed) report.needs = NEWEST;
     try {
       const toJson = "result" in fields && fields.result !== undefined ? encodeWellFormed : encode;
       report.json = toJson({ id: attempt.lease.id, lease_token: attempt.lease.lease_token, ...fields, run_seconds });
@@ -269,6 +273,7 @@ export class Reports {
       for (const half of halves(reports)) void this.#sendBatch(half);
     } else if (decision === "leave_out") {
       if (needs === 7 && !isKept(verb)) this.#untimedUntilMs = now() + UNTIMED_MS;
+      if (needs === NEWEST) this.#stepsUntimedUntilMs = now() + UNTIMED_MS;
       const older = reports.filter((report) => this.#encode(report, needs - 1));
       if (older.length > 0) void this.#sendBatch(older);
     } else if (decision === "repeat" && verb !== "extend") {
@@ -336,6 +341,15 @@ function olderFields(fields: object): object {
   if (!("waits" in fields)) return fields;
   const simple = (fields.waits as WaitBody[]).find(isSimple);
   return simple ? waiting([simple]) : { delay_seconds: UPGRADE_SECONDS };
+}
+
+function hasStepTimes(fields: object): boolean {
+  return "step_times" in fields || "running_steps" in fields;
+}
+
+/** The fields for nodes before version 1.5. */
+function withoutStepTimes(fields: object): object {
+  return hasStepTimes(fields) ? { ...fields, step_times: undefined, running_steps: undefined } : fields;
 }
 
 /** The fields for nodes before version 0.9; the same object if it has none of that version. */

@@ -2,7 +2,7 @@
  * `StoredSteps`: what a job had stored when its handler was called, and how much of that the handler has come to.
  * cqueue/worker/steps/stored_steps.py has the same rules.
  */
-import type { ReadBody, StepAnswer } from "./api.js";
+import type { ProgressBody, ReadBody, StepAnswer } from "./api.js";
 import { isObject } from "./checks.js";
 import type { Job } from "./jobs.js";
 import { type ErrorRecord, historyOf, isMerged, readRecord, type Streak } from "./step-errors.js";
@@ -36,6 +36,8 @@ export class StoredSteps {
   #lastWait = -1;
   /** The early answers that the handler has read. The queue has yet to learn their places among the steps. */
   readonly answersRead: ReadBody[] = [];
+  /** The messages that the handler has got, until the queue has confirmed that. They travel with results. */
+  readonly messagesRead = new Map<string, ReadBody>();
 
   constructor(job: Job) {
     const { steps = [], step_errors: errors = [] } = job.steps ? job.exact : job;
@@ -66,14 +68,25 @@ export class StoredSteps {
     for (const name of names) {
       this.#isOwn ||= this.#work.has(name);
       const step = this.results.get(name);
-      if (step && this.#unasked.has(name) && !this.#work.has(name)) {
+      if (step && this.#unasked.has(name) && !this.#work.has(name) && !step.message_id) {
         this.noteRead(name);
       } else if (step && this.#work.has(name) && (step.has_children || !step.attempt)) {
         this.#lastWait = Math.max(this.#lastWait, step.position);
       }
-      if (step) this.last = name;
+      if (step && !step.message_id) this.last = name;
       this.#unasked.delete(name);
     }
+  }
+
+  /** Record that the handler gets a message. A wait whose turn comes after the handler's end leaves it unread. */
+  noteMessage({ name, was_awaited }: StepAnswer): void {
+    if (!was_awaited) this.messagesRead.set(name, this.last ? { name, after: this.last } : { name });
+    this.last = name;
+  }
+
+  /** A report, with the messages that the handler has got since its last result. */
+  withMessagesRead(report: ProgressBody): ProgressBody {
+    return this.messagesRead.size > 0 ? { ...report, answers_read: [...this.messagesRead.values()] } : report;
   }
 
   /** Record that the handler has read an answer that has ended no wait. */
@@ -118,8 +131,9 @@ export class StoredSteps {
 
   /** The names of the stored results, errors and answers that this call of the handler has not asked for. */
   unused(): string[] {
-    const isStored = (name: string) =>
-      this.errors.has(name) || (this.results.has(name) && !this.results.get(name)!.timed_out);
+    // Messages may be meant for later turns, or for the job's successor.
+    const isValue = (step: StepAnswer | undefined) => step !== undefined && !step.timed_out && !step.message_id;
+    const isStored = (name: string) => this.errors.has(name) || isValue(this.results.get(name));
     return this.#isOwn ? [...this.#unasked].filter(isStored) : [];
   }
 

@@ -261,6 +261,11 @@ def test_requests_are_forwarded_over_tls_with_the_token_of_their_caller(
     which = {"queue": "south-b", "unique_key": "order-1"}
     eventually(lambda: two.ask("PUT", "/jobs/enqueue", which | {"depends_on": [parent]}, **hook)[0] == 201)
     assert two.ask("POST", "/jobs/answer", which | {"name": "paid", "value": 1}, **hook)[1]["matched"] == 1
+    message = which | {"name": "say", "value": 1, "message_id": "a"}
+    assert two.ask("POST", "/jobs/answer", message, **hook)[1]["id"] == parent + 1
+    assert two.ask("POST", "/jobs/answer", message, **bob)[1]["code"] == "insufficient_scope"
+    at_home = two.ask("PUT", "/jobs/enqueue", which | {"unique_key": "order-2"}, **hook)[1]["id"]
+    assert two.ask("POST", "/jobs/answer", message | {"unique_key": "order-2"}, **hook)[1]["id"] == at_home
 
     with ThreadPoolExecutor() as pool:
         waiting = pool.submit(two.ask, "POST", "/jobs/dequeue", {"queue": "south-a", "wait": 60}, **ada)

@@ -122,3 +122,23 @@ def test_deleted_jobs_and_skipped_runs_are_not_green(q, open_page):
     page.locator(".tile", has_text="Died").click()
     expect(page).to_have_url(re.compile("died_from="))
     expect(page.locator(".foot-note")).to_contain_text("retention")
+
+
+def test_the_tree_has_messages_true_durations_and_the_step_in_trouble(q, browser):
+    for _ in range(2):
+        q.send("say", HOSTILE, start={"unique_key": "ann"})
+    job = q.dequeue()
+    for name, pause_s, seconds in (("tax", 4, 4), ("fraud", 1, 5)):
+        q.advance(pause_s)
+        post(q, "/jobs/1/progress", steps=[{"name": name, "value": 1}], step_times=[{"name": name, "seconds": seconds}])
+    post(q, "/jobs/1/progress", running_steps=[{"name": "bill", "seconds": 2}], answers_read=[{"name": "say"}])
+    with browser.new_context() as context:
+        page = context.new_page()
+        page.goto(f"http://{q.address}/ui#/jobs/1")
+        rows = page.get_by_role("treeitem")
+        expect(rows).to_contain_text(["#1", "Message", "Unread message", "4 s", "5 s", "Running for"])
+        q.fail(job, error="no route", retry_in_seconds=600)
+        expect(rows.last).to_contain_text(re.compile("bill.*Failed 1 time"))
+        rows.last.click()
+        expect(page.get_by_role("region", name="Selected row").locator("pre")).to_have_text("no route")
+        assert findings(page) == []

@@ -1,7 +1,7 @@
 /**
  * Finds out from a job and its history when the job and each of its steps ran or waited.
  *
- * No time is invented: where the nodes no longer keep the history, a step is only a mark at its end.
+ * No time is invented: without its duration and the job's history, a step is only a mark at its end.
  */
 
 import { now, words } from "./format.js";
@@ -30,7 +30,7 @@ export function courseOf(job, history) {
       return { ...step, afterMs: period.from, ...(step.attempt ? workOf : waitOf)(step, period, bars) };
     });
   const lost = history.forgotten ? [unknownBar(job, knownMs)] : [];
-  return { bars: [...lost, ...bars], steps: [...steps, ...openWaits(job, stored, bars)] };
+  return { bars: [...lost, ...bars], steps: [...steps, ...openSteps(job), ...openWaits(job, stored, bars)] };
 }
 
 /** A bar from a job's enqueue, for a time of which nothing is known. */
@@ -79,11 +79,12 @@ function presentWait(job) {
 const markOf = (ms, status, name) => ({ from: ms, to: ms, status, name, isUnknown: true });
 
 /** A step that a worker has run. Its failed tries and backoffs also get their colours among the job's `bars`. */
-function workOf({ name, error, retries = 0, will_retry: willRetry }, { from, to }, bars) {
+function workOf({ name, error, retries = 0, will_retry: willRetry, run_seconds: seconds }, { from, to }, bars) {
   const outcome = error === undefined ? "CONCLUDED" : "DEAD";
   const work = { kind: "work", status: willRetry ? "RETRYING" : outcome };
   const last = bars.findLastIndex((bar) => bar.isWork && bar.from <= to);
-  if (last < 0) return { ...work, bars: [markOf(to, outcome, name)] };
+  const timed = seconds !== undefined && { from: to - seconds * 1000, to, status: outcome, name, isWork: true };
+  if (last < 0) return { ...work, bars: [timed || markOf(to, outcome, name)] };
   const released = bars.slice(0, willRetry ? last + 1 : last).filter((bar) => bar.isReleased && bar.to >= from);
   const failed = retries ? released.slice(-retries) : [];
   const tries = failed.flatMap((run) => {
@@ -92,7 +93,28 @@ function workOf({ name, error, retries = 0, will_retry: willRetry }, { from, to 
     return pause && pause.status !== "QUEUED" ? [run, Object.assign(pause, BACKOFF)] : [run];
   });
   if (!failed.includes(bars[last])) tries.push({ from: bars[last].from, to, status: outcome, name, isWork: true });
-  return { ...work, bars: tries.map((bar) => ({ ...bar, from: Math.max(from, bar.from) })) };
+  const estimated = tries.map((bar) => ({ ...bar, from: Math.max(from, bar.from) }));
+  const lastTry = estimated.findLastIndex((bar) => bar.isWork);
+  return { ...work, bars: timed ? estimated.with(lastTry, timed) : estimated };
+}
+
+/** The steps without a stored outcome: those in which the last attempt has failed, and those that are running. */
+function openSteps({ tries = {}, errors = [] }) {
+  const { failed_steps: failed = [], running_steps: running = [] } = tries;
+  const last = errors.at(-1);
+  const ofFailed = failed.map(({ name, started_at: startedAt, run_seconds: seconds }) => {
+    const from = Date.parse(startedAt);
+    const to = seconds === undefined ? Date.parse(last?.at ?? startedAt) : from + seconds * 1000;
+    const bars = [{ from, to, status: "DEAD", name, isWork: true }];
+    const status = tries.failing_since ? "RETRYING" : "DEAD";
+    return { name, kind: "open", status, retries: tries.failures, error: last?.error, bars };
+  });
+  const ofRunning = running.map(({ name, started_at: startedAt }) => {
+    const from = Date.parse(startedAt);
+    const bars = [{ from, to: Math.max(from, now()), status: "IN_PROGRESS", name, isWork: true, isOpen: true }];
+    return { name, kind: "open", status: "IN_PROGRESS", bars };
+  });
+  return [...ofFailed, ...ofRunning];
 }
 
 /** A sleep or a wait for an answer that has ended. An answer that came before its wait is a mark. */

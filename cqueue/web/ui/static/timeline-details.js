@@ -51,19 +51,45 @@ export function ofStep(step, job) {
       ["State", "Sleeps, or waits for an answer"],
       ["At most until", clock(step.until)],
     ]);
+  if (step.kind === "open") return ofOpenStep(step);
+  if (step.message_id) return ofMessage(step);
   const ended = ["Ended", clock(step.at)];
   // The queue stores a sleep like a wait that has got no answer, so these words have to fit both.
   if (step.timed_out) return facts([ended, ["Outcome", "Waited the full time"]]);
   if (step.kind === "wait") return [facts([ended]), part("Answer", json(step.value))];
   const tries = step.will_retry ? step.retries || 1 : (step.retries ?? 0) + 1;
   const next = step.will_retry && !job.finished_at && job.waits?.find(({ names }) => names[0] === step.name);
+  const started = "run_seconds" in step && ["Started", clock(Date.parse(step.at) - step.run_seconds * 1000)];
   const inLog = h("span", { class: "hint block" }, "earlier errors are in the job's log");
   const caught = job.step_errors?.find(({ name }) => name === `${step.name}#errors`);
   return [
-    facts([ended, ["Tries", count(tries), tries > 1 && inLog], next && ["Next try", clock(next.until)]]),
+    facts([started, ended, ["Tries", count(tries), tries > 1 && inLog], next && ["Next try", clock(next.until)]]),
     "error" in step ? part("Error", errorOf(step.error)) : part("Result", json(step.value)),
     caught && part("Earlier error", errorOf(caught.error)),
     triesOf(step, job, tries),
+  ];
+}
+
+function ofOpenStep({ status, bars, error }) {
+  const state = status === "IN_PROGRESS" ? "Running" : "The last attempt failed in this step";
+  return [
+    facts([
+      ["State", state],
+      ["Started", clock(bars[0].from)],
+      ["Ran", spanOf(bars)],
+    ]),
+    Boolean(error) && part("Error", described(error)),
+  ];
+}
+
+function ofMessage({ at, value, message_id: id, was_awaited: isRead }) {
+  return [
+    facts([
+      ["Arrived", clock(at)],
+      ["State", isRead ? "Read" : "Unread"],
+      ["Id", id],
+    ]),
+    part("Message", json(value)),
   ];
 }
 

@@ -46,7 +46,7 @@ function stepRows(found, steps, tree) {
   const newest = steps.filter(({ kind }) => kind === "children").slice(-OPEN_GATHERS_MAX);
   return steps.map((step) => {
     const row = {
-      key: `${step.until ? "wait" : "step"} ${found.job.id} ${step.name}`,
+      key: `${prefixOf(step)} ${found.job.id} ${step.name}`,
       label: step.name.replace(/#(\d+)$/, " ($1)").replace(/#patched$/, " (change of code)"),
       status: step.status,
       bars: step.bars,
@@ -56,7 +56,15 @@ function stepRows(found, steps, tree) {
   });
 }
 
-function noteOf({ bars, kind, status, retries, until }) {
+/** A step that runs again has two rows: that of its stored error, and that of the present try. */
+function prefixOf({ kind, until }) {
+  if (kind === "open") return "open";
+  return until ? "wait" : "step";
+}
+
+function noteOf({ bars, kind, status, retries, until, message_id: messageId, was_awaited: isRead }) {
+  if (messageId) return isRead ? "Message" : "Unread message";
+  if (status === "IN_PROGRESS") return `Running for ${spanOf(bars)}`;
   if (status === "RETRYING") return `Failed ${many(retries || 1, "time")}`;
   if (status === "DEAD") return "Failed";
   if (until) return `${spanOf(bars)} so far`;

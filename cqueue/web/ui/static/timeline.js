@@ -177,6 +177,9 @@ export function timeline(signal) {
   };
 }
 
+const lacksDuration = (step) =>
+  step.attempt && !step.has_children && !step.name.includes("#") && !("run_seconds" in step);
+
 function legend(bars, { cuts }, { job, history }) {
   const used = Object.entries(COLOURS).filter(([status]) => bars.some((bar) => bar.status === status));
   const keys = used.map(([status, text]) =>
@@ -184,7 +187,7 @@ function legend(bars, { cuts }, { job, history }) {
   );
   const notes = [
     cuts.length > 0 && "Shaded times are drawn shorter.",
-    job.steps && "Only the end of a step is stored, so its bar begins at the event before it.",
+    job.steps?.some(lacksDuration) && "The bar of a step without a reported duration begins at the event before it.",
     history.forgotten > 0 && `The oldest ${many(history.forgotten, "change")} are not kept.`,
   ];
   return h(
