@@ -43,7 +43,7 @@ KINDS: Final = {
     "retried": "the same, but the step has a retry of its own",
 }
 SIDE_BY_SIDE: Final = ("gather", "group", "limited", "settled", "completed")
-RACES: Final = ("signal", "failing", "timer", "listener", "reading listener", "reader")
+RACES: Final = ("signal", "failing", "timer", "listener", "reader")
 NESTING: Final = ("try", "finally", "loop", "wait", *SIDE_BY_SIDE)
 BASIC: Final = ("sleep", "first", "children", "try", "loop", "wait", "gather", "group", "flaky", "retried")
 """The idioms of the programs that deployments change."""

@@ -57,7 +57,6 @@ _SIGNAL: Final = f"context.wait_for_async(name + ' stop', {WAIT_S})"
 _LISTENER: Final = f"""
     stop = asyncio.create_task({_SIGNAL})
     for decision in range(3):
-        {{0}}
         if stop.done():
             break
         await context.step_async(name + ' ' + str(decision), world.answer_async, name + ' stop')
@@ -74,8 +73,7 @@ _RACES: Final = {
     "timer": _FIRST.format(
         f"context.sleep_async(name + ' stop', {WAIT_S})", "context.step_async(name, asyncio.sleep, 0.02)"
     ),
-    "listener": _LISTENER.format(""),
-    "reading listener": _LISTENER.format("await asyncio.sleep(0.02)"),
+    "listener": _LISTENER,
     "reader": """
     decision = []
     async def one(part, read_s, step_s):

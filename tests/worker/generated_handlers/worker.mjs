@@ -189,11 +189,10 @@ worker.job(async (job, context) => {
       return order;
     }
     const signal = context.waitFor(stop, WAIT);
-    if (!how.endsWith("listener")) return Promise.race([signal, context.step(name, answer).catch(() => "error")]);
+    if (how !== "listener") return Promise.race([signal, context.step(name, answer).catch(() => "error")]);
     let isStopped = false;
     signal.then(() => (isStopped = true));
     for (let at = 0; at < 3; at++) {
-      if (how !== "listener") await pause(20);
       if (isStopped) return at;
       await context.step(`${name} ${at}`, answer);
     }

@@ -1,0 +1,107 @@
+"""A replay in Node.js takes the same path, or its job is stopped. test_steps.py runs the generated programs."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.harness.processes import START_S
+from tests.javascript.package import start
+
+pytestmark = [pytest.mark.javascript, pytest.mark.gate("nodes")]
+
+PROGRAM = """
+import { Client, Worker } from "cqueue-client";
+
+class Down extends Error {}
+const worker = new Worker(undefined, { defaults: "1.5" });
+const fail = (error) => Promise.reject(error);
+const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
+let count = 0, pages = 0;
+const { childrenPage } = Client.prototype;
+Client.prototype.childrenPage = function (...all) { pages++; return childrenPage.apply(this, all); };
+worker.job(async (job, context) => { HANDLER });
+await worker.run({ untilEmpty: true });
+"""
+
+
+@pytest.fixture
+def run(q, project, cleanup, still_clock):
+    def run(handler):
+        q.enqueue(max_attempts=4, backoff={"seconds": 0})
+        start(PROGRAM.replace("HANDLER", handler), q.address, project, cleanup).communicate(timeout=START_S)
+        return q.get(1)
+
+    return run
+
+
+def test_a_changing_name_does_not_defeat_max_attempts(run):
+    job = run('await context.step(`charge ${count++}`, () => 1); await context.step("ship", () => fail(new Error()));')
+    assert (job.status, len(job.steps), job.step_errors) == ("DEAD", 5, ())
+
+
+def test_a_loop_over_the_unsent_rows_survives_an_error_in_each_row(run):
+    job = run("""
+        for (let row = count >> 1; row < 8; row++) await context.step(`${row}`, () => count++ % 2 || fail(new Error()));
+    """)
+    assert (job.status, job.step_errors) == ("CONCLUDED", ())
+
+
+@pytest.mark.parametrize(
+    ("reaction", "is_parked"), [('await context.step("refund", () => 1)', True), ("return", True), ("", False)]
+)
+def test_an_unlisted_error_parks_only_a_job_that_takes_another_path(run, reaction, is_parked):
+    job = run(f"""
+        const error = await context.step("courier", () => fail(new Down())).catch((error) => error);
+        if (!(error instanceof Down)) {{ {reaction}; }}
+        await context.step("post", () => 1);
+        await context.sleep("travel", {{ seconds: 0 }});
+    """)
+    assert (bool(job.parked), [step.name for step in job.steps]) == (is_parked, ["post", "travel"])
+
+
+def test_a_retry_after_a_step_in_finally_is_named_in_the_log(q, run, wording):
+    run("""
+        try { await context.step("migrate", () => count++ || fail(new Error())); }
+        finally { await context.step("unlock", () => 1); }
+    """)
+    assert [line.text for line in q.log(1).lines] == wording
+
+
+def test_the_oldest_errors_make_room(q, run):
+    q.configure_queue("default", max_steps_bytes=5_000)
+    job = run("""
+        let seen = "";
+        for (const letter of [..."abcdefgh", ""]) {
+          const upload = () => letter && fail(new Error(letter.repeat(1000)));
+          await context.step("upload", upload).catch((error) => (seen += error.message[0]));
+        }
+        await context.step("report", () => "x".repeat(2500));
+        await context.sleep("again", { seconds: 0 });
+        return seen;
+    """)
+    assert job.result == "gggggggh"
+
+
+def test_a_replay_reads_the_children_of_its_gathers_together(run):
+    job = run("""
+        if (job.parent_id) return job.payload;
+        pages = 0;
+        const results = [];
+        for (const payload of "abcd") results.push(...(await context.gather(payload, [{ payload }])));
+        await context.sleep("again", { seconds: 0 });
+        return [results.join(""), pages];
+    """)
+    assert job.result == ["abcd", 1]
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        'await Promise.all([context.waitFor("stop"), ask()]);',
+        'await Promise.race([context.waitFor("stop").then(() => 1), ask()]);',
+        'context.waitFor("stop").then(() => 1); await ask();',
+    ],
+)
+def test_a_wait_strands_no_branch_that_reads(run, code):
+    job = run('const ask = async () => { await pause(100); await context.waitFor("approval"); };' + code)
+    assert len(job.waits) == 2

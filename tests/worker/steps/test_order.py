@@ -1,0 +1,160 @@
+"""Branches get their outcomes in one order, and a wait strands none. generated_handlers has the random races."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor, as_completed
+
+import pytest
+
+from cqueue.worker.steps import order, waits
+from tests.worker.steps.running import DAY_S, Effects, resume, run
+
+FOR_EVER_S = 3_600.0
+
+
+@pytest.fixture
+def patient(monkeypatch):
+    """A worker that waits needlessly now hangs, and a slow machine cannot use up the time of a branch."""
+    monkeypatch.setattr(order, "IDLE_S_MAX", FOR_EVER_S)
+    monkeypatch.setattr(waits, "BUSY_BRANCH_S", FOR_EVER_S)
+
+
+@pytest.mark.usefixtures("patient")
+def test_a_listener_hears_of_an_answer_no_earlier_than_in_the_first_run(q):
+    heard = []
+
+    async def handler(job, context):
+        stop = asyncio.create_task(context.wait_for_async("stop"))
+        for name in "abc":
+            await asyncio.sleep(0.02)
+            heard.append(stop.done())
+            await context.step_async(name, lambda: q.answer(job.id, "stop", 1).id)
+        await stop
+
+    assert (run(q, handler).status, heard) == ("CONCLUDED", [False] * 6)
+
+
+@pytest.mark.usefixtures("patient")
+def test_a_thread_that_asks_late_still_gets_its_outcome_first(q):
+    has_asked, is_stored, seen = threading.Event(), threading.Event(), []
+
+    def handler(_job, context):
+        def first():
+            time.sleep(0.1)
+            has_asked.set()
+            context.step("first", int)
+            is_stored.set()
+
+        has_asked.clear()
+        with ThreadPoolExecutor() as pool:
+            pool.submit(first)
+            context.step("second", is_stored.wait)
+            seen.append(has_asked.is_set())
+        context.sleep("again", 0)
+
+    assert (run(q, handler).status, seen) == ("CONCLUDED", [True, True])
+
+
+def test_removed_steps_cost_a_run_only_one_idle_time(q, monkeypatch):
+    monkeypatch.setattr(order, "IDLE_S_MAX", 0.05)
+    given_up, expect_no_more = [], order.OutcomeOrder.expect_no_more
+    monkeypatch.setattr(order.OutcomeOrder, "expect_no_more", lambda own: given_up.append(expect_no_more(own)))
+
+    async def handler(job, context):
+        async def branch(name):
+            for part in ("b", "d") if job.steps else "abcd":
+                await context.step_async(name + part, int)
+
+        given_up.clear()
+        await asyncio.gather(branch("x"), branch("y"))
+        await context.sleep_async("again", 0)
+        return len(given_up)
+
+    assert run(q, handler).result == 1
+
+
+async def in_group(branches):
+    async with asyncio.TaskGroup() as group:
+        for branch in branches:
+            group.create_task(branch)
+
+
+async def in_turn(branches):
+    for task in [*map(asyncio.create_task, branches)]:
+        await task
+
+
+async def as_they_end(branches):
+    for task in asyncio.as_completed(branches):
+        await task
+
+
+async def in_the_handler(branches):
+    *others, last = branches
+    tasks = [*map(asyncio.create_task, others)]
+    await last
+    await asyncio.wait(tasks)
+
+
+async def gathered(branches):
+    await asyncio.gather(*branches)
+
+
+@pytest.mark.usefixtures("patient")
+@pytest.mark.parametrize("has_own_loop", [False, True])
+@pytest.mark.parametrize("side_by_side", [gathered, in_group, in_turn, as_they_end, in_the_handler])
+def test_a_job_sleeps_as_soon_as_all_its_tasks_wait(q, side_by_side, has_own_loop):
+    async def handler(_job, context):
+        async def approve(who, read_s):
+            await asyncio.sleep(read_s)
+            await context.wait_for_async(who, DAY_S)
+
+        await side_by_side([approve("sales", 0), approve("legal", 0.05), approve("finance", 0.1)])
+
+    assert len(run(q, (lambda *both: asyncio.run(handler(*both))) if has_own_loop else handler).waits) == 3
+
+
+@pytest.mark.usefixtures("patient")
+def test_a_job_sleeps_as_soon_as_all_its_threads_wait(q):
+    def handler(_job, context):
+        with ThreadPoolExecutor() as pool:
+            futures = [pool.submit(context.wait_for, "sales")]
+            time.sleep(0.1)
+            futures.append(pool.submit(lambda: time.sleep(0.1) or context.wait_for("legal")))
+            return [each.result() for each in as_completed(futures)]
+
+    assert len(run(q, handler).waits) == 2
+
+
+@pytest.mark.usefixtures("patient")
+def test_a_branch_that_polls_strands_another_branch_for_only_a_minute(q):
+    effects = Effects()
+
+    async def handler(job, context):
+        async def upload():
+            await asyncio.sleep(0.1 if len(job.steps) > 1 else FOR_EVER_S)
+            await context.step_async("upload", effects.add, "upload")
+
+        async def poll():
+            while True:
+                await context.sleep_async("poll", 40)
+
+        await asyncio.gather(upload(), poll())
+
+    run(q, handler)
+    for _ in range(2):
+        q.advance(40)
+        resume(q, handler)
+    assert effects == ["upload"]
+
+
+def test_an_error_that_follows_from_a_wait_is_only_logged(q, wording):
+    async def handler(_job, context):
+        return sum(await asyncio.gather(context.wait_for_async("cents"), return_exceptions=True))
+
+    job = run(q, handler)
+    assert (job.waiting_for, job.errors) == ("cents", ())
+    assert [line.text for line in q.log(1).lines] == wording

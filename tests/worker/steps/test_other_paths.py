@@ -1,0 +1,138 @@
+"""What helps the author of a handler whose replay takes another path."""
+
+from __future__ import annotations
+
+import sys
+from contextlib import suppress
+from itertools import count
+
+import pytest
+
+from cqueue import Dead, Throttled, testing
+from tests.worker.steps.failing import failing
+from tests.worker.steps.running import DAY_S, Effects, worker_of
+
+
+def work(q, handler, defaults="1.5"):
+    q.run_due(worker_of(q, handler, defaults=defaults))
+    return q.get(1)
+
+
+def with_changing_name(effects, errors, tries=1):
+    numbers = count()
+
+    def handler(_job, context):
+        context.step(f"charge {next(numbers)}", effects.add, "charge")
+        context.retrying(tries, backoff=0).step("ship", failing, effects, "ship", *errors)
+
+    return handler
+
+
+@pytest.mark.parametrize(("max_attempts", "charges"), [(2, 4), (4, 5)])
+def test_a_changing_name_does_not_defeat_max_attempts_and_a_redrive_counts_anew(q, max_attempts, charges):
+    effects = Effects()
+    handler = with_changing_name(effects, [OSError()] * 99)
+    q.enqueue(max_attempts=max_attempts, backoff={"seconds": 0})
+    assert (work(q, handler).status, effects.count("charge")) == ("DEAD", charges)
+    q.redrive(1)
+    assert (work(q, handler).status, effects.count("charge")) == ("DEAD", 2 * charges - 1)
+
+
+def test_the_tries_of_a_step_neither_count_nor_end_a_streak(q, wording):
+    effects = Effects()
+    q.enqueue(max_attempts=3, backoff={"seconds": 0})
+    job = work(q, with_changing_name(effects, [OSError()] * 99, tries=2))
+    assert (job.status, effects.count("ship")) == ("DEAD", 6)
+    assert job.errors[-1].error == wording
+
+
+def test_throttling_neither_counts_nor_ends_a_streak(q):
+    effects = Effects()
+    handler = with_changing_name(effects, [OSError(), OSError(), Throttled(0.01), Throttled(0.01), *[OSError()] * 9])
+    q.enqueue(max_attempts=3, backoff={"seconds": 0})
+    for _ in range(3):
+        job = work(q, handler)
+        q.advance(3_600)
+    assert (job.status, effects.count("ship")) == ("DEAD", 6)
+
+
+def test_older_defaults_count_no_streak(q):
+    q.enqueue(max_attempts=3, backoff={"seconds": 0})
+    assert work(q, with_changing_name(Effects(), [OSError()] * 9), "1.4").status == "CONCLUDED"
+
+
+def test_a_loop_over_the_unsent_rows_survives_two_errors_in_each_row_and_keeps_no_record(q):
+    effects = Effects()
+
+    def handler(_job, context):
+        for row in [row for row in "abcdef" if effects.count(row) < 3]:
+            context.step(row, failing, effects, row, OSError(), OSError())
+
+    q.enqueue(max_attempts=3, backoff={"seconds": 0})
+    job = work(q, handler)
+    assert (job.status, job.step_errors) == ("CONCLUDED", ())
+
+
+@pytest.mark.parametrize(
+    ("reaction", "defaults", "is_parked"),
+    [
+        ("refund", "1.5", True),
+        ("end", "1.5", True),
+        ("die", "1.5", True),
+        ("post", "1.5", False),
+        ("end", "1.4", False),
+    ],
+)
+@pytest.mark.usefixtures("still_clock")
+def test_an_error_that_cannot_be_rebuilt_parks_only_a_job_that_takes_another_path(
+    q, monkeypatch, reaction, defaults, is_parked
+):
+    effects, down = Effects(), type("Down", (ConnectionError,), {"__module__": __name__})
+
+    def handler(_job, context):
+        way = reaction
+        with suppress(Exception):
+            try:
+                context.step("courier", failing, effects, "courier", down())
+            except ConnectionError:
+                way = "post"
+        if way == "die":
+            raise Dead("no courier")
+        if way != "end":
+            context.step(way, effects.add, way)
+            context.sleep("travel", DAY_S)
+
+    q.enqueue()
+    with monkeypatch.context() as patch:
+        patch.setattr(sys.modules[__name__], "Down", down, raising=False)
+        work(q, handler, defaults)
+    down.__qualname__ = "Renamed"
+    q.advance(DAY_S)
+    assert (bool(work(q, handler, defaults).parked), effects) == (is_parked, ["courier", "post"])
+
+
+def test_a_retry_after_a_step_in_finally_is_named_in_the_log(q, wording):
+    effects = Effects()
+
+    def handler(_job, context):
+        try:
+            context.step("migrate", failing, effects, "migrate", OSError())
+        finally:
+            context.step("unlock", int)
+
+    q.enqueue(backoff={"seconds": 0})
+    assert work(q, handler).status == "CONCLUDED"
+    assert [line.text for line in q.log(1).lines] == wording
+
+
+@pytest.mark.parametrize(("replay", "sent"), [(False, "abcd"), (True, "ac")])
+def test_replay_exposes_numbered_steps_over_a_shrinking_list(replay, sent):
+    effects = Effects()
+
+    def handler(_job, context):
+        for number, row in enumerate([row for row in "abcd" if row not in effects]):
+            context.step(f"send {number}", effects.add, row)
+
+    with testing.queue(replay=replay) as q:
+        q.enqueue()
+        assert (work(q, handler).attempt, "".join(effects)) == (1, sent)
