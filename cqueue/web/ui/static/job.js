@@ -121,11 +121,12 @@ function view({ json: job, text }, { history, why, log, drawTimeline, written },
   const lastRun = history.changes.findLast((one) => one.event === "hand_out");
   const listed = { reason: why.reason ?? why.reasons[0], started_at: lastRun?.at };
   const waiting = { ...job, ...listed };
-  const isWorkflow = stepsOf(job).length > 0 || job.waits;
+  const isWorkflow = stepsOf(job).length > 0 || job.waits || job.tries?.running_steps || job.tries?.failed_steps;
   return [
     head(job.type === UNTYPED ? `Job ${job.id}` : [taskLink(job.type, { class: "plain-link" }), ` #${job.id}`], { above: crumb(), beside: [stateBadge(waiting)], actions: actions(job, why, text, path, refresh) }),
     why.failing_child && heldUp(why.failing_child),
     job.tries?.step && failingStep(job.tries),
+    job.tries?.failed_steps && failedIn(job.tries.failed_steps),
     explained(why, job, refresh),
     dependencies,
     drawTimeline({ job: { ...parsed(text), ...listed, tries: job.tries }, history, why }),
@@ -149,6 +150,9 @@ function view({ json: job, text }, { history, why, log, drawTimeline, written },
 
 const heldUp = ({ id, type, attempt, error }) =>
   h("p", { class: "callout bad", "data-key": "child" }, "This job is held up by ", jobLink(id), " (", taskLink(type), attempt ? `), attempt ${attempt}: ` : "): ", h("b", { class: "code" }, described(error) || "its worker was lost, or sent no error"));
+
+const failedIn = (steps) =>
+  h("p", { class: "callout bad", "data-key": "failed" }, `The last attempt failed in the ${steps.length > 1 ? "steps" : "step"} `, h("b", {}, steps.map(({ name }) => name).join(", ")), ".");
 
 const failingStep = ({ step, error, failing_since: since }) =>
   h("p", { class: "callout bad", "data-key": "step" }, `This job is failing since ${clock(since)}, in the step `, h("b", {}, step), ": ", h("b", { class: "code" }, error));
