@@ -1,4 +1,4 @@
-"""A hook of MkDocs: draws the diagrams of states that GitHub draws from the same text.
+"""Draws the diagrams of states that GitHub draws from the same text.
 
 It takes Graphviz, which `make tools` installs; without it the text stays.
 """
@@ -18,7 +18,7 @@ edge [fontname="sans-serif", fontsize=9, arrowsize=0.6];"""
 NEXT_LINE: Final = r"\n"
 
 
-def on_page_markdown(markdown: str, **_: object) -> str:
+def with_diagrams(markdown: str) -> str:
     """The page with pictures, if there are any, in the colour of its text."""
     return DIAGRAM.sub(_drawn, markdown) if shutil.which("dot") else markdown
 

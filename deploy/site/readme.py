@@ -1,4 +1,4 @@
-"""A hook of MkDocs: fills the site's first page with sections of the README, so that they are written only once.
+"""Fills the site's first page with sections of the README, so that they are written only once.
 
 A line that consists of a link such as `[Run it](../README.md#run-it)` becomes the text below that heading. In the
 repository, the line stays a link.
@@ -8,16 +8,16 @@ from __future__ import annotations
 
 import re
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 INCLUSION: Final = re.compile(r"^\[(?P<heading>[^]]+)\]\(\.\./README\.md#[\w-]+\)$", re.MULTILINE)
 HEADING_OR_CODE: Final = re.compile(r"^```.*?^```$|^#+ (?P<heading>[^\n]+)$", re.MULTILINE | re.DOTALL)
 RELATIVE_LINK: Final = re.compile(r"\]\((?![a-z]+:|#)")
 
 
-def on_page_markdown(markdown: str, *, config: Any, **_: object) -> str:
+def with_readme(markdown: str) -> str:
     """The page with the sections that it names. A heading that the README lacks fails the build."""
-    readme = Path(config.docs_dir).with_name("README.md")
+    readme = Path(__file__).parents[2] / "README.md"
     return INCLUSION.sub(lambda link: _section(readme.read_text(encoding="utf-8"), link["heading"]), markdown)
 
 

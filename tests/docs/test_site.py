@@ -1,27 +1,23 @@
-"""Compares the navigation of the documentation site with its pages, and tries its hooks. `make docs` builds it."""
+"""Compares the navigation of the documentation site with its pages, and tries deploy/site. `make docs` builds it."""
 
 from __future__ import annotations
 
-import json
 import re
-import shutil
 import subprocess
 from fnmatch import fnmatch
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any, Final
 
 import pytest
 import yaml
 
-from deploy.site import llms, readme, search, vocabulary
-from tools.pages import anchors_of, guide_of, rows_of
+from deploy.site import links, llms, readme
+from tools.pages import anchors_of, guide_of
 from tools.releases import previous
 
 ROOT: Final = Path(__file__).parents[2]
 DOCS: Final = ROOT / "docs"
 GUIDE_WORDS_MAX: Final = 11_000
-SEARCH_WORKER: Final = "assets/javascripts/workers/search.1234.min.js"
 SITE: Final[dict[str, Any]] = yaml.safe_load((ROOT / "mkdocs.yml").read_text(encoding="utf-8"))
 
 
@@ -84,15 +80,8 @@ def test_the_readme_of_the_decisions_links_to_all_of_them():
     assert set(linked) >= {path.name for path in (DOCS / "adr").glob("*.md")} - {"README.md"}
 
 
-def given_config(tmp_path):
-    plugins = {"redirects": SimpleNamespace(config={"redirect_maps": {"reference/curl.md": "start/http.md"}})}
-    return SimpleNamespace(
-        docs_dir=DOCS, site_dir=tmp_path, site_name="cqueue", site_description="Jobs", plugins=plugins
-    )
-
-
-def test_the_first_page_has_the_sections_of_the_readme_with_working_links(tmp_path):
-    page = readme.on_page_markdown((DOCS / "index.md").read_text(encoding="utf-8"), config=given_config(tmp_path))
+def test_the_first_page_has_the_sections_of_the_readme_with_working_links():
+    page = readme.with_readme((DOCS / "index.md").read_text(encoding="utf-8"))
     assert "@app.task" in page
     assert "../README.md" not in page
     paths = re.findall(r"\]\(([^)#]+)", page)
@@ -101,93 +90,14 @@ def test_the_first_page_has_the_sections_of_the_readme_with_working_links(tmp_pa
 
 
 def test_llms_txt_links_to_each_page_as_markdown(tmp_path):
-    config, file = given_config(tmp_path), SimpleNamespace(src_uri="start/http.md")
-    toc = [SimpleNamespace(children=[SimpleNamespace(title="Add &amp; take")])]
-    page = SimpleNamespace(is_page=True, is_section=False, title="Use curl", file=file, toc=toc)
-    llms.on_nav([SimpleNamespace(is_page=False, is_section=True, title="Start", children=[page])])
-    llms.on_page_markdown("# Use curl", page=page, config=config)
-    llms.on_post_build(config)
-    lines = (tmp_path / "llms.txt").read_text(encoding="utf-8").split("\n\n")
-    assert lines == ["# cqueue", "> Jobs", "## Start", "- [Use curl](start/http.md): Add & take\n"]
-    assert (tmp_path / "start" / "http.md").read_text(encoding="utf-8") == "# Use curl"
-    assert "](../start/http.md)" in (tmp_path / "reference" / "curl.md").read_text(encoding="utf-8")
+    llms.write_markdown(tmp_path)
+    text = (tmp_path / "llms.txt").read_text(encoding="utf-8")
+    assert re.findall(r"\]\((\S+\.md)\)", text) == pages_in(SITE["nav"])
+    assert "## Guide: Start\n\n- [Installation](start/installation.md): " in text
+    assert all((tmp_path / page).exists() for page in pages_in(SITE["nav"]))
+    assert "](../how-to/push-jobs.md)" in (tmp_path / "reference" / "push.md").read_text(encoding="utf-8")
 
 
-@pytest.mark.parametrize(
-    "words",
-    [
-        "a job for the jobs",
-        "retry retries retried retrying",
-        "run runs running",
-        "delay delayed",
-        "cancel cancellation",
-    ],
-)
-def test_the_search_makes_one_term_of_the_forms_of_a_word(words):
-    assert len(search.terms_of(words)) == 1
-
-
-@pytest.mark.parametrize("question", ["Is there a way to pause my queue?", "Why can't I pause the queue?"])
-def test_the_search_drops_the_words_that_any_question_has(question):
-    assert search.terms_of(question) == search.terms_of("pause queue")
-
-
-def indexed(tmp_path, sections, pages):
-    """The sections with the fields of the hook, in a site that has these pages."""
-    for name, html in ({vocabulary.MIGRATION: "", SEARCH_WORKER: "// Material"} | pages).items():
-        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
-        (tmp_path / name).write_text(html, encoding="utf-8")
-    path = tmp_path / "search" / "search_index.json"
-    path.parent.mkdir()
-    migration = {"location": vocabulary.MIGRATION, "title": "Migrate", "text": ""}
-    path.write_text(json.dumps({"config": {}, "docs": [*sections, migration]}), encoding="utf-8")
-    search.on_post_build(given_config(tmp_path))
-    index = json.loads(path.read_text(encoding="utf-8"))
-    assert all(set(index["config"]["fields"]) <= set(section) for section in index["docs"])
-    return index["docs"][:-1]
-
-
-def test_the_search_index_has_synonyms_and_prefers_short_sections(tmp_path):
-    text = "Delete <code>max_depth</code>, <code>JobFailed</code><pre>example</pre>"
-    sections = [
-        {"location": "a.html", "title": "Queues", "text": ""},
-        {"location": "a.html#empty", "title": "Rules", "text": ""},
-        {"location": "a.html#short", "title": "Deleting jobs", "text": text},
-        {"location": "a.html#long", "title": "Details", "text": "word " * 300},
-    ]
-    top, short, long = indexed(tmp_path, sections, {"a.html": ""})
-    assert "remove" in short["synonyms"].split()
-    assert short["words"].split() == ["depth", "failed", "max"]
-    assert top["boost"] < long["boost"] < short["boost"]
-
-
-def test_a_row_about_another_queue_gives_its_names_to_the_section_that_it_links_to(tmp_path):
-    theirs = "<td><code>result_ttl=500</code>, by default</td><td><code>removeOnFail</code></td>"
-    pages = {
-        vocabulary.MIGRATION: f'<tr>{theirs}<td><a href="../a.html#old">lifetime</a></td></tr>',
-        "a.html": '<h2 id="expiry"></h2><p><a id="old"></a></p><h2 id="kept"></h2>',
-    }
-    sections = [{"location": f"a.html{anchor}", "title": "A", "text": "a"} for anchor in ("", "#expiry", "#kept")]
-    _, expiry, kept = indexed(tmp_path, sections, pages)
-    assert kept["others"].split() == ["fail", "remove", "removeonfail", "result", "result_ttl", "ttl"]
-    assert (kept["links"], expiry["others"]) == ("lifetime", "")
-
-
-@pytest.mark.skipif(not shutil.which("node"), reason="needs Node.js")
-@pytest.mark.usefixtures("subprocesses")
-def test_the_search_worker_prefers_whole_terms_and_accepts_flags(tmp_path):
-    indexed(tmp_path, [], {})
-    lunr = """const lunr = {
-      Index: class { search(query) { return query; } },
-      QueryLexer: class { str = "--grace -sqs"; run() { return this.str; } },
-    };"""
-    calls = "console.log(new lunr.Index().search('list* +dead')); console.log(new lunr.QueryLexer().run());"
-    program = "\n".join([lunr, (tmp_path / SEARCH_WORKER).read_text(encoding="utf-8"), calls])
-    printed = subprocess.run(["node", "-e", program], capture_output=True, text=True, check=True).stdout
-    assert printed.splitlines() == ["list^9 list* +dead", "  grace -sqs"]
-
-
-def test_the_tables_about_other_queues_lead_from_the_lifetime_of_results_to_retention():
-    text = (DOCS / vocabulary.MIGRATION).with_suffix(".md").read_text(encoding="utf-8")
-    (ours,) = [row[-1] for row in rows_of(text) if "`result_ttl`" in row[0]]
-    assert "job-changes.md#what-is-kept" in ours
+def test_a_dead_link_out_of_the_docs_fails_the_build():
+    with pytest.raises(FileNotFoundError, match="gone"):
+        links.with_repository_links("[file](../../gone.py)", "start/http.md")
