@@ -4,7 +4,8 @@
    them. A new error takes its place when it occurs.
 2. After each outcome, the handler gets a moment to react, for example by cancelling the loser of a race.
 3. An outcome also waits for earlier stored work that no branch has asked for yet, because a branch may be reading data.
-   Changed code may never ask, so after one idle second this rule ends for the rest of the run.
+   Changed code may never ask, so after one idle second this rule ends for the rest of the run. Nor does an
+   outcome wait for work that may have followed from an error which the replay no longer raises in its place.
 
 A handler without branches waits for nothing. packages/javascript/src/order.ts has the same rules.
 """
@@ -66,6 +67,7 @@ class OutcomeOrder:
         self._asked: set[Position] = set()
         self._passed: Position = (-1, 0)
         """The last position that the handler has got before it had branches. Earlier work is not waited for."""
+        self._skipped: Position = (-1, 0)
         self._next_number: Callable[[], int] = count().__next__
         self._departures = 0
         self._lock = threading.Lock()
@@ -98,11 +100,15 @@ class OutcomeOrder:
         """Record that a handler without branches has got the stored outcome at this position."""
         self._passed = position
 
+    def expect_nothing_before(self, position: Position) -> None:
+        """End rule 3 for the work up to this position."""
+        with self._lock:
+            self._skipped = max(self._skipped, position)
+            self._wake_first()
+
     def expect_no_more(self) -> None:
         """End rule 3 for this run."""
-        with self._lock:
-            self._expected = []
-            self._wake_first()
+        self.expect_nothing_before(NEW)
 
     def _wake_first(self) -> None:
         woken = self.line[0].woken if self.line else None
@@ -138,7 +144,7 @@ class OutcomeOrder:
         """Whether an earlier stored outcome has not been asked for yet."""
         if self._expected is None:
             self._expected = sorted([each for each in run.expected_positions() if each > self._passed], reverse=True)
-        while self._expected and self._expected[-1] in self._asked:
+        while self._expected and (self._expected[-1] in self._asked or self._expected[-1] <= self._skipped):
             self._expected.pop()
         return bool(self._expected) and self._expected[-1] < place.position
 

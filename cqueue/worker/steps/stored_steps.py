@@ -204,22 +204,27 @@ class StoredSteps:
     def expected_positions(self, is_removed: Callable[[str], bool]) -> list[Position]:
         """The positions of the results, errors and children that a replay of unchanged code comes to, in any order.
 
-        Answers are left out, because an answer may have come before its wait. So is all work before an error that has
-        lost its position, by a retry of its step or by a merge with a later error: that error may have led to the work.
+        Answers are left out, because an answer may have come before its wait.
         """
         names = [name for name in self._work if self._is_own and not is_removed(name)]
         steps = [self.results[name] for name in names if name in self.results]
         expected = [self.positions[step.name] for step in steps if step.attempt and step not in self.lengths]
-        lost = [position for name, position in self.positions.items() if name.endswith("#handled")]
         for name in self._first_errors.keys() & names:
-            for record in self._first_errors[name].history():
-                was_raised = not record.tries and record.seconds is None
-                if was_raised and record.is_merged:
-                    lost.append(self.position_of(record))
-                elif was_raised:
-                    expected.append(self.position_of(record))
-        last_lost = max(lost, default=(-1, 0))
-        return [position for position in expected if position > last_lost]
+            raised = [each for each in self._first_errors[name].history() if not each.tries and each.seconds is None]
+            expected += map(self.position_of, raised)
+        return expected
+
+    def lost_position(self, name: str) -> Position | None:
+        """The position up to which stored work may have followed from an error of this step that has no position.
+
+        An error loses its position when its step is retried (`NAME#handled`), or when a later error stands for it.
+        """
+        lost = self.positions.get(handled_name(name))
+        if not self._first_errors:
+            return lost
+        record = self._first_errors.get(name) or self._first_errors.get(errors_name(name))
+        merged = [self.position_of(each) for each in record.history() if each.is_merged] if record else []
+        return max(filter(None, [lost, *merged]), default=None)
 
     def count_new(self, names: Sequence[str]) -> None:
         """Count new steps or waits. Raises `Dead` if they are too many, or if the job's work is undone."""

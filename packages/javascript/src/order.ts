@@ -53,9 +53,9 @@ export class OutcomeOrder {
     return (this.#expected.at(-1) ?? NEW) < position;
   }
 
-  /** For the rest of this run, wait for no outcome that has not been asked for. */
-  expectNoMore(): void {
-    this.#expected = [];
+  /** For the rest of this run, wait for no outcome before this position that has not been asked for. */
+  expectNothingBefore(position: number): void {
+    while (this.hasGapBefore(position)) this.#expected?.pop();
     if (this.size > 0) void this.#giveNext();
   }
 
@@ -72,15 +72,14 @@ export class OutcomeOrder {
     this.#isDue = false;
     const first = this.#line[0];
     if (first?.give && this.#mayHaveBranches() && this.hasGapBefore(first.position)) {
-      this.#idle ??= setTimeout(() => this.expectNoMore(), IDLE_MS_MAX);
+      this.#idle ??= setTimeout(() => this.expectNothingBefore(NEW), IDLE_MS_MAX);
       return;
     }
     clearTimeout(this.#idle);
     this.#idle = undefined;
     if (!first?.give) return;
-    while (this.hasGapBefore(first.position)) this.#expected?.pop(); // A handler without branches has skipped these.
     this.#line.shift();
     first.give();
-    if (this.size > 0) void this.#giveNext();
+    this.expectNothingBefore(first.position); // A handler without branches may have skipped stored steps.
   }
 }

@@ -111,7 +111,7 @@ export class StoredSteps {
 
   /** The stored work that a new step would overtake here. The work after an error whose step runs again is none. */
   bypassed(): string[] {
-    const handled = this.#lastHandled();
+    const handled = [...this.results.values()].findLast(({ name }) => name.endsWith("#handled"))?.position ?? -1;
     return this.#isOwn ? this.workAhead(false).filter((name) => this.#position(name) > handled) : [];
   }
 
@@ -161,22 +161,22 @@ export class StoredSteps {
   /** The positions of the results, errors and children that a replay of unchanged code comes to, in any order. */
   expectedPositions(isRemoved: (name: string) => boolean): number[] {
     const expected: number[] = [];
-    let lastLost = this.#lastHandled();
     for (const name of this.#isOwn ? this.#work : []) {
       if (isRemoved(name)) continue;
       const step = this.results.get(name);
       if (step?.attempt && !name.includes("#of-")) expected.push(step.position);
       for (const record of historyOf(this.#firstErrors.get(name))) {
-        if (record.tries) continue;
-        if (isMerged(record)) lastLost = Math.max(lastLost, this.positionOf(record));
-        else expected.push(this.positionOf(record));
+        if (!record.tries) expected.push(this.positionOf(record));
       }
     }
-    return expected.filter((position) => position > lastLost);
+    return expected;
   }
 
-  #lastHandled(): number {
-    return [...this.results.values()].findLast(({ name }) => name.endsWith("#handled"))?.position ?? -1;
+  /** The position up to which stored work may have followed from an error of this step that has no position; else -1. */
+  lostPosition(name: string): number {
+    const record = this.#firstErrors.get(name) ?? this.#firstErrors.get(partName(name, "errors"));
+    const merged = historyOf(record).find(isMerged);
+    return Math.max(this.results.get(partName(name, "handled"))?.position ?? -1, merged ? this.positionOf(merged) : -1);
   }
 
   /** Whether the step has children, and the handler has got their outcomes before. */
@@ -199,7 +199,8 @@ export function numbered(name: string, number: number): string {
 
 /** The name of a step that belongs to the step `name`, such as `NAME#gathered` or `NAME#errors`. */
 export function partName(name: string, part: string): string {
-  return [...`${name}#${part}`].slice(-NAME_CHARS_MAX).join("");
+  const whole = `${name}#${part}`;
+  return whole.length <= NAME_CHARS_MAX ? whole : [...whole].slice(-NAME_CHARS_MAX).join("");
 }
 
 /** The first of these names, for a message. */

@@ -158,7 +158,10 @@ class _Trial:
         for job in self._q.iter_jobs(type=TYPES[:3]):
             expected = Expected(self._seeds[job.id], job.payload)
             faults = [*_faults_of_job(job, expected, children), *_faults_of_ledger(ledger[job.id], expected)]
-            faults += [f"a replay has changed the decision {first} to {now}" for first, now in decisions[job.id][:1]]
+            if "removed" not in expected.kinds.values():  # After a removed step, no outcome waits for a reading branch.
+                faults += [
+                    f"a replay has changed the decision {first} to {now}" for first, now in decisions[job.id][:1]
+                ]
             if self._workers.interrupted == "never":
                 faults += _faults_without_interruption(job, expected, ledger[job.id])
             found += [(self._seeds[job.id], job.payload, fault) for fault in faults]

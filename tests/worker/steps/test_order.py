@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor, as_completed
 import pytest
 
 from cqueue.worker.steps import order, waits
+from tests.worker.steps.failing import failing
 from tests.worker.steps.running import DAY_S, Effects, resume, run
 
 FOR_EVER_S = 3_600.0
@@ -56,6 +57,34 @@ def test_a_thread_that_asks_late_still_gets_its_outcome_first(q):
         context.sleep("again", 0)
 
     assert (run(q, handler).status, seen) == ("CONCLUDED", [True, True])
+
+
+@pytest.mark.usefixtures("patient")
+def test_a_retried_step_skips_the_reaction_to_its_error_and_keeps_the_order_of_an_earlier_race(q):
+    effects, orders = Effects(), set()
+
+    async def handler(_job, context):
+        seen, has_ended = [], asyncio.Event()
+
+        async def reader():
+            await asyncio.sleep(0.05)
+            seen.append(await context.step_async("a", str, "a"))
+            has_ended.set()
+
+        async def other():
+            seen.append(await context.step_async("b", has_ended.wait))
+
+        await asyncio.gather(reader(), other())
+        orders.add(tuple(seen))
+        try:
+            await context.step_async("ship", failing, effects, "ship", OSError())
+        except OSError:
+            await context.step_async("alert", int)
+            raise
+
+    run(q, handler)
+    q.advance(DAY_S)
+    assert (resume(q, handler).status, orders) == ("CONCLUDED", {("a", True)})
 
 
 def test_removed_steps_cost_a_run_only_one_idle_time(q, monkeypatch):
