@@ -24,7 +24,7 @@ TRACING = (DOCS / "how-to/trace-jobs.md").read_text(encoding="utf-8")
 
 def test_the_examples_run(start_node: StartNode) -> None:
     """One after the other, on one node."""
-    run_examples(start_node(), "reference/client.md")
+    run_examples(start_node(), "reference/client.md", "how-to/trace-jobs.md")
 
 
 def test_every_operation_with_a_span_is_in_the_table_of_spans() -> None:

@@ -16,6 +16,8 @@ from tests.docs.examples import COLOUR, DOCS, pattern_of, said, steps_of
     ("page", "heading", "earlier_jobs"),
     [
         ("how-to/run-jobs-after-others.md", "Rules", 0),
+        ("how-to/keep-jobs-in-order.md", "With HTTP", 0),
+        ("how-to/debounce-a-task.md", "With HTTP", 0),
         ("how-to/repair-jobs.md", "Change a waiting job", 1),
     ],
 )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Iterator
 from pathlib import Path
@@ -26,20 +27,31 @@ def q() -> Iterator[LocalQueue]:
 
 @pytest.mark.usefixtures("subprocesses")
 def test_the_commands_do_what_the_tutorial_describes(q: LocalQueue, tmp_path: Path) -> None:
-    """They run a nightly job, and an hourly job with missed slots."""
+    """They run a nightly job, a poll that skips a slot, and an hourly job with missed slots."""
     blocks = iter(re.findall(r"^```sh\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL))
 
     def next_one() -> str:
         return said(q, next(blocks), tmp_path)
 
     assert next_one().count("\nnext\t") == 10
+    assert "when\t0 4 * * * Europe/Berlin" in next_one()
+    assert json.loads(next_one())["every_seconds"] == 30
     q.advance(DAY_S)
-    taken = q.dequeue(queue="reports")
-    assert (taken.payload, taken.tags) == ({"of": "yesterday"}, {"schedule": "nightly"})
-    assert next_one().startswith(f"{taken.id}\t")
+    taken = json.loads(next_one())
+    assert (taken["payload"], taken["tags"]) == ({"of": "yesterday"}, {"schedule": "nightly"})
+    assert taken["slot_at"][13:] == ":00:00.000Z"
+    assert next_one().startswith(f"{taken['id']}\t")
+    assert "skipped (overlap)\t" in next_one()
     assert "missed\tall, up to 24\n" in next_one()
     by_hand, *listed = next_one().partition("hourly\t0 * * * * UTC")
     assert "paused\tyes" in by_hand
     assert all(listed)
-    assert {schedule.name for schedule in q.iter_schedules()} == {"nightly"}
+    assert {schedule.name for schedule in q.iter_schedules()} == {"nightly", "poll"}
     assert next(blocks, None) is None
+
+
+def test_the_python_example_of_the_tutorial_runs(q: LocalQueue) -> None:
+    """With the address of a test queue."""
+    (example,) = re.findall(r"^```python\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
+    exec(compile(example.replace("localhost:3000", q.address), "reference/schedules.md", "exec"), {})  # noqa: S102 - our own page
+    assert q.get_schedule("weekly").last is not None

@@ -140,30 +140,9 @@ def test_the_services_for_compose_have_queues_and_a_clock(
     assert node.stop() == 0
 
 
-WITH_TEST_QUEUE = """
-import boto3
-
-from cqueue import testing
-
-with testing.queue() as q:
-    sqs = boto3.client(
-        "sqs",
-        endpoint_url=f"http://{q.address}",
-        region_name="us-east-1",
-        aws_access_key_id="anyone",
-        aws_secret_access_key="any",
-    )
-    url = sqs.create_queue(QueueName="mail")["QueueUrl"]
-    sqs.send_message(QueueUrl=url, MessageBody="later", DelaySeconds=900)
-    assert "Messages" not in sqs.receive_message(QueueUrl=url)
-    q.advance(900)
-    [message] = sqs.receive_message(QueueUrl=url).get("Messages", [])
-    assert message.get("Body") == "later"
-"""
-
-
 def test_a_python_test_has_a_node_of_its_own() -> None:
     """In its process, with boto3 beside cqueue."""
+    [program] = blocks("how-to/use-sqs-clients.md", "Test a program")
     [packages] = (SDKS / "sqs").glob("lib/python*/site-packages")
-    program = f"import sys\nsys.path.append({str(packages)!r})\n{WITH_TEST_QUEUE}"
+    program = f"import sys\nsys.path.append({str(packages)!r})\n{program}"
     subprocess.run([sys.executable, "-c", program], check=True, timeout=START_S)
