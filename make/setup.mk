@@ -7,7 +7,7 @@ tools: ## install what some tests and the site ask for beside Python: Go, Graphv
 
 # What the tiers of `make release-check` would install by themselves.
 ENVIRONMENTS := sqs sqs-query node_modules javascript-projects provider django django-backport examples libraries pyright \
-	libraries-newest lowest-client lowest-below generators typescript-generator
+	libraries-newest lowest-client lowest-below model generators typescript-generator
 environments: $(DEV) postgresql pgbouncer redis javascript-build $(ENVIRONMENTS:%=$(SDKS)/%/.ready) ## install all that `make release-check` needs
 environments: $(CELERY_VERSIONS:%=$(SDKS)/celery-%/.client) $(SDKS)/lowest/.whole $(SDKS)/newest/.whole $(SDKS)/newest-python/.whole
 
@@ -43,6 +43,7 @@ lock: $(DEV) ## pin requirements/*.txt anew
 	$(LOCK) requirements/generators.in -o requirements/generators.txt
 	$(LOCK) requirements/examples.in -c requirements/dev.txt -o requirements/examples.txt
 	$(LOCK) requirements/libraries.in -c requirements/dev.txt -o requirements/libraries.txt
+	$(LOCK) requirements/model.in -c requirements/dev.txt -o requirements/model.txt
 
 $(READY): requirements/run.txt requirements/build.txt pyproject.toml
 	@$(BIN)/python $(IS_NEW_ENOUGH) || $(PYTHON) $(IS_NEW_ENOUGH) || { echo "cqueue needs Python 3.11 or newer:" \

@@ -21,6 +21,7 @@ RUN_ELSEWHERE = {
     ),  # test_shell_examples.py, test_whole_programs.py
     "add-a-second-cluster",  # test_shell_examples.py
     *("use-sqs-clients", "keep-large-values-in-s3"),  # tests/web/sqs/sdks
+    "run-a-model",  # test_model_guide.py
     "use-node",  # tests/javascript
     "deploy-on-kubernetes",  # tests/deploy
     *("add-or-remove-a-node", "recover-a-cluster", "upgrade-a-cluster"),  # tests/cluster
