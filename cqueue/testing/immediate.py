@@ -17,6 +17,7 @@ from cqueue.tasks.clients import HurriedClients
 from cqueue.tasks.current_task import is_in_job
 from cqueue.worker import outcomes
 from cqueue.worker.context import Context
+from cqueue.worker.ended_frames import keeps_variables
 from cqueue.worker.worker import Worker
 
 Loop = asyncio.AbstractEventLoop | None
@@ -93,6 +94,7 @@ class ImmediateRuns:
             ):
                 self.failed.add(job.id)
                 self._errors.append(error)
+                keeps_variables.set(True)
             raise
         finally:
             self._handlers -= 1

@@ -29,6 +29,7 @@ from cqueue.client.requests.request import without_none
 from cqueue.client.values.values import encode, well_formed
 from cqueue.errors import Refused
 from cqueue.worker.bugs import PARKED_AT_FAILURE, parked_for_bug
+from cqueue.worker.ended_frames import clear_frames
 from cqueue.worker.if_unread import condition_of
 from cqueue.worker.outcomes import Cancelled, Dead, Parked, text_of
 from cqueue.worker.steps.accepted import Accepted
@@ -169,6 +170,7 @@ class Context(StepAndWaitMethods):
         *("_is_in_doubt", "on_stop", "firm_reason", "has_seen_doubt", "next_jobs", "result", "used_cost"),
         *("codecs", "has_returned", "is_cut_short", "max_attempts", "parks", "unsent_output"),
         *("failed_step_s", "interruption", "line_watch", "next_condition", "passes_limit_key", "trace_tags"),
+        "__weakref__",
     )
 
     def __init__(
@@ -479,6 +481,13 @@ class Context(StepAndWaitMethods):
         """Wait until the steps that still run are stored. The worker calls this after an `async def` handler."""
         if self._steps is not None or (self._job is not None and self._job.steps):
             await self._own_steps().end(sys.exception(), sleep_to_the_end)
+
+    def free_variables(self, error: BaseException | None = None) -> None:
+        """For the worker: free the variables of the ended handler, once its `error` has been logged."""
+        if self._steps is not None:
+            clear_frames([error, *self._steps.detach()])
+        elif error is not None:
+            clear_frames([error])
 
     def _own_steps(self) -> Steps:
         if self._steps is None:

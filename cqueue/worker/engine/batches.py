@@ -22,6 +22,7 @@ from inspect import isawaitable
 from typing import TYPE_CHECKING, Any
 
 from cqueue.worker.context import Context
+from cqueue.worker.ended_frames import clear_frames
 from cqueue.worker.engine import pool_calls
 from cqueue.worker.engine.attempts import Attempt
 from cqueue.worker.engine.failed_batches import runs_alone
@@ -51,7 +52,17 @@ class BatchContext(Context):
         """For the worker: whether the function has returned, and at least one of the jobs has succeeded."""
         self.marks_failures = False
         """For the worker: whether the function has raised, and the jobs' errors say so; see `failed_batches`."""
+        self.errors: list[BaseException] = []
+        """For the worker: the exceptions with which jobs have ended. They share the frames of the function."""
+        self._jobs_left = len(members)
         self._cuts = 0
+
+    def note_job_ended(self) -> None:
+        """For the worker: free the function's variables once the failures of all jobs have been logged."""
+        self._jobs_left -= 1
+        if not self._jobs_left:
+            clear_frames(self.errors)
+            self.errors.clear()
 
     def note_cut(self) -> None:
         """See `Context.note_cut`."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import sys
 import threading
+import weakref
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -121,10 +122,30 @@ class Flow:
         """Whether the handler has ended, so that no step may begin."""
         self.left: BaseException | None = None
         """The exception that ends the attempt, even if the handler catches it."""
+        self._endings: list[BaseException] = []
+        """The exceptions that have ended or cancelled branches, for `detach`."""
+        self._is_detached = False
         self._late_calls: set[tuple[str, ...]] = set()
         """The steps and waits that the handler has called since then."""
         self.first_names: tuple[str, ...] = ()
         """Those of the handler's first step or wait."""
+
+    def detach(self) -> list[BaseException | None]:
+        """See `Steps.detach`. A branch that outlives the handler still gets an exception at its next step."""
+        errors = [self.left, *self.dealt_with.values(), *self._endings]
+        self._is_detached = True
+        self.dealt_with = {}
+        self._endings = []
+        if self.left is not None:
+            self.left = self._late_ending()
+        self.host = weakref.proxy(self.host)
+        return errors
+
+    def _late_ending(self) -> BaseException:
+        """A new exception for a branch that outlives the handler. A stored one would keep the branch's variables."""
+        if isinstance(self.left, Suspended):
+            return type(self.left)(self.left.name, self.left.seconds, self.left.waits)
+        return Cancelled(self.host.firm_reason or "the handler has ended")
 
     def dead(self, error: str) -> BaseException:
         """Make the job DEAD, unless the attempt is ending already, and return the exception to raise."""
@@ -266,10 +287,7 @@ class Flow:
         """
         if not names or not all(map(_is_name, names)):
             raise ValueError(f"name: expected 1 to {NAME_CHARS_MAX} printable characters")
-        if isinstance(self.left, Exception):
-            if names in self._late_calls:
-                raise StoppedAgain from self.left
-            self._late_calls.add(names)
+        self._check_late_call(names)
         self.first_names = self.first_names or names
         self.dealt_with[id(sys.exception())] = sys.exception()
         self.has_branches = self.has_branches or bool(self._under_way) or may_have_siblings()
@@ -283,16 +301,27 @@ class Flow:
             if inside.get() is self:
                 raise Dead(f"the step {names[0]} is nested in another step: call the steps one after the other")  # noqa: TRY301
             yield
-        except (Cancelled, asyncio.CancelledError):
+        except (Cancelled, asyncio.CancelledError) as error:
+            self._endings.append(error)
             if self.host.reason is not None:
                 self.host.is_cut_short = True
                 self.left = self.left or Cancelled(self.host.reason)
             raise
         except (Dead, Suspended, GivenBack, Unreported) as error:
             self.left = self.left or error
+            self._endings.append(error)
             raise
         finally:
             self._under_way.pop()
+
+    def _check_late_call(self, names: tuple[str, ...]) -> None:
+        """Raise if the run has ended, or if the handler repeats a call although its attempt is ending."""
+        if isinstance(self.left, Exception):
+            if names in self._late_calls:
+                raise StoppedAgain from self.left
+            self._late_calls.add(names)
+        if self._is_detached:
+            raise self._late_ending()
 
     @contextmanager
     def adding(self, name: str) -> Iterator[None]:
