@@ -19,20 +19,33 @@ from contextvars import copy_context
 from copy import copy
 from functools import partial
 from inspect import isawaitable
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from cqueue.worker.context import Context
 from cqueue.worker.ended_frames import clear_frames
 from cqueue.worker.engine import pool_calls
-from cqueue.worker.engine.attempts import Attempt
+from cqueue.worker.engine.attempts import Attempt, Attempts
 from cqueue.worker.engine.failed_batches import runs_alone
 from cqueue.worker.engine.thread_loans import ThreadLoan
 from cqueue.worker.outcomes import Cancelled, Dead
 from cqueue.worker.plan import Batching, Plan
 from cqueue.worker.processes import this_process
 
-if TYPE_CHECKING:
-    from cqueue.worker.engine.executors import Executors
+
+class Host(Protocol):
+    """The part of `Executors` that batches use."""
+
+    held: Attempts
+    now_s: Callable[[], float]
+
+    def lend_thread(self, loan: ThreadLoan) -> None:
+        """Grant a loan in its turn."""
+
+    def return_thread(self, loan: ThreadLoan, batch: Iterable[Attempt]) -> None:
+        """End the loan of a batch whose function has ended."""
+
+    def replace_thread(self, loan: ThreadLoan) -> None:
+        """End the loan of a batch whose function hangs."""
 
 
 class NotBegun(asyncio.CancelledError):
@@ -140,7 +153,7 @@ class Collector:
     """
 
     def __init__(
-        self, batching: Batching, plan: Plan, executors: Executors, give_up_room: Callable[[Attempt], None]
+        self, batching: Batching, plan: Plan, executors: Host, give_up_room: Callable[[Attempt], None]
     ) -> None:
         self._batching, self._plan, self._executors, self._give_up_room = batching, plan, executors, give_up_room
         self._held = executors.held
