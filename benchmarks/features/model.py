@@ -24,6 +24,7 @@ import click
 
 from benchmarks.harness import servers
 from cqueue import Client
+from cqueue.client.job_fields import NewJob
 from tools.pages import DOCS
 
 BATCH: Final = 32
@@ -82,7 +83,8 @@ def _start_queue(folder: Path, stack: ExitStack) -> Client:
 
 
 def _run_jobs(client: Client, task: str, texts: list[str]) -> None:
-    jobs = client.enqueue_many([{"queue": "embeddings", "type": task, "payload": {"texts": text}} for text in texts])
+    options: NewJob = {"queue": "embeddings", "type": task, "max_attempts": 3}
+    jobs = client.enqueue_many([options | {"payload": {"texts": text}} for text in texts])
     client.result(jobs[-1])
     while unfinished := client.list_jobs(status=["QUEUED", "IN_PROGRESS"], limit=1).jobs:
         client.result(unfinished[0])

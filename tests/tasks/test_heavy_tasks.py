@@ -8,6 +8,7 @@ import pytest
 from numpy.typing import NDArray
 
 from cqueue import App, context
+from cqueue.worker.engine import batches
 from tests.compatibility.matched_texts import TIMED_OUT, WHOLE_BATCH
 from tests.harness.processes import CQUEUE
 from tests.worker.running import END_S, eventually, running
@@ -133,6 +134,25 @@ def test_batches_behind_a_hung_function_go_back_and_lose_no_attempt(q, start_wor
     assert [job.status for job in ended(q, jobs[1:])] == ["DEAD", "CONCLUDED", "CONCLUDED"]
     assert worker.stop() == 0
     assert [len(q.get(job).errors) for job in jobs] == [0, 1, 0, 0]
+
+
+def test_after_a_quick_batch_the_next_one_is_collected_while_the_thread_is_busy(q, monkeypatch):
+    monkeypatch.setattr(batches, "QUICK_S", END_S)
+    app, collected = App(defaults="1.5"), []
+
+    @app.middleware
+    def note(job, _context):
+        collected.append(job.id)
+        yield
+
+    @app.task(batch=2, wait_s=3_600, max_attempts=1)
+    def embed(numbers: list[int]) -> list[int]:
+        eventually(lambda: numbers != [2, 3] or len(collected) >= 6)
+        return [len(collected)] * 2
+
+    handles = app.enqueue_many(embed.call(number) for number in range(10))
+    with running(app.worker(concurrency=1)):
+        assert (handles[0].result(), handles[2].result()) == (2, 6)
 
 
 def test_the_main_thread_continues_after_a_batch_was_interrupted(q, start_worker):

@@ -19,7 +19,7 @@ from contextvars import copy_context
 from copy import copy
 from functools import partial
 from inspect import isawaitable
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 
 from cqueue.worker.context import Context
 from cqueue.worker.ended_frames import clear_frames
@@ -30,6 +30,9 @@ from cqueue.worker.engine.thread_loans import ThreadLoan
 from cqueue.worker.outcomes import Cancelled, Dead
 from cqueue.worker.plan import Batching, Plan
 from cqueue.worker.processes import this_process
+
+QUICK_S: Final = 1.0
+"""If a batch has had the only thread for less than this, a further batch is collected while the next one runs."""
 
 
 class Host(Protocol):
@@ -128,6 +131,9 @@ class _Batch:
     def __init__(self, size: int) -> None:
         self.size = size
         self.items: dict[Attempt, Any] = {}
+        self.counted: Attempt | None = None
+        """The job that has filled the batch, and counts against `concurrency`."""
+        self.begun_s = 0.0
         self.is_due = False
         self.timer: asyncio.TimerHandle | None = None
         """Makes the batch due after `wait_s`."""
@@ -166,6 +172,7 @@ class Collector:
         self._loan: ThreadLoan | None = None
         """The request for the thread in which the next batch will run."""
         self._is_hurried = False
+        self._prefetches = False
 
     def hurry(self, *, is_hurried: bool) -> None:
         """With True, begin batches without waiting for more jobs, because none will come. With False, wait again."""
@@ -177,7 +184,9 @@ class Collector:
         batch = self._batch_for(attempt)
         batch.items[attempt] = item
         self._held.collect(attempt)
-        if not batch.is_full:
+        if batch.is_full:
+            batch.counted = attempt
+        else:
             self._give_up_room(attempt)
         if batch.is_full or self._is_hurried:
             self._begin_soon()
@@ -288,13 +297,15 @@ class Collector:
         self._running.append(batch)
         batch.loan, self._loan = self._loan, None
         batch.context = self._batching.context_class([attempt.context for attempt in batch.items])
-        now_s = self._executors.now_s()
+        batch.begun_s = self._executors.now_s()
         for attempt in batch.items:
-            self._held.begin_in_batch(attempt, batch.context, now_s)
+            self._held.begin_in_batch(attempt, batch.context, batch.begun_s)
             if not self._batching.is_async and attempt.context.reason is None:
                 attempt.watched = batch.context
         batch.running = asyncio.create_task(self._run(batch, batch.context), context=batch.variables)
         batch.running.add_done_callback(lambda _: self._end(batch))
+        if self._prefetches and batch.counted is not None:  # Otherwise the thread would idle between two batches.
+            self._give_up_room(batch.counted)
 
     async def _run(self, batch: _Batch, context: BatchContext) -> None:
         pool_calls.share(list(batch.items))
@@ -334,6 +345,8 @@ class Collector:
         self._running.remove(batch)
         if batch.loan is not None:
             self._executors.return_thread(batch.loan, batch.items)
+            is_quick = self._executors.now_s() - batch.begun_s < QUICK_S
+            self._prefetches = is_quick and self._plan.settings.prefetch != 0
         self._begin()
 
 
