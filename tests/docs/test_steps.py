@@ -6,8 +6,10 @@ The clock is advanced where a reader would wait.
 from __future__ import annotations
 
 import socket
+import sqlite3
 import sys
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -38,7 +40,7 @@ def q() -> Iterator[LocalQueue]:
 def test_the_programs_do_what_the_guide_describes(
     q: LocalQueue, start_command: StartCommand, ports: Ports, tmp_path: Path
 ) -> None:
-    """A payment and a repair."""
+    """A payment, an import that fails, an agent, retries, children, a repair, and types."""
     examples = iter(steps_of(EXAMPLES + RULES))
 
     port = ports.reserve()
@@ -62,13 +64,43 @@ def test_the_programs_do_what_the_guide_describes(
     eventually(lambda: q.get(1).result == "paid by transfer")
     assert [payments.log.count(text) for text in ("charging", "(insufficient funds)", "still waiting")] == [1, 1, 1]
 
-    *_, last = q.enqueue_many([{"queue": "old"} for _ in range(2, 18)])
-    job = next(job for job in q.dequeue_many(16, queue="old") if job.id == last.id == 17)
+    next_one()
+    people = [f"{number}@example.org,Ada" for number in range(2_500)]
+    (tmp_path / "people.csv").write_text("\n".join([*people[:1_500], "no name", *people[1_501:]]))
+    start("imports.py")
+    next_one()
+    eventually(lambda: q.get(2).errors)
+    with closing(sqlite3.connect(tmp_path / "people.sqlite")) as database, database:
+        assert database.execute("DELETE FROM people").rowcount == 1_000
+    (tmp_path / "corrected.csv").write_text("\n".join(people))
+    (tmp_path / "corrected.csv").rename(tmp_path / "people.csv")  # a retry must not read half of the file
+    eventually(lambda: q.get(2).result == 2_500)
+    with closing(sqlite3.connect(tmp_path / "people.sqlite")) as database:
+        assert database.execute("SELECT count(*) FROM people").fetchone() == (1_500,), "a step ran again"
+
+    next_one()
+    start("agent.py")
+    next_one()
+    eventually(lambda: q.get(3).waiting_for == "answer 0")
+    assert "Which files may I delete?" in next_one()
+    eventually(lambda: q.get(3).result == "deleted old logs")
+
+    next_one()
+    next_one()
+
+    next_one()
+    start("documents.py")
+    assert q.result(q.enqueue("one two|three", queue="documents", type="document")) == 3
+    assert q.dequeue(queue="mail").payload == "3 words"
+
+    *_, last = q.enqueue_many([{"queue": "old"} for _ in range(8, 18)])
+    job = next(job for job in q.dequeue_many(10, queue="old") if job.id == last.id == 17)
     q.progress(job, steps={"ship": 2})
     q.fail(job, retryable=False)
     next_one()
     assert [step.name for step in q.get(17).steps] == ["charge"]
 
+    next_one()
     assert next(examples, None) is None
 
 
