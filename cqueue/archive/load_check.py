@@ -95,8 +95,10 @@ def _start(source: Folder | StoredLog, until: Until) -> Start:
 
 def _last_loading_index(start: Callable[[], Start], last_index: int, target: Path | None) -> int:
     """Go back in doubling steps until a state loads, and then halve the last step. Each try replays the log."""
-    first_index, is_damaged = start()[0], partial(_is_damaged, start, target)
-    loading, damaged = last_index, last_index + 1
+    first_index = start()[0]
+    is_damaged = partial(_is_damaged, start, target)
+    loading = last_index
+    damaged = last_index + 1
     while loading > first_index and is_damaged(loading):
         step = 2 * (damaged - loading)
         damaged = loading

@@ -41,7 +41,7 @@ _BY_NAME: Final[dict[str, dict[str, Any]]] = {
 }
 
 
-_CLASS_OR_FIELD: Final = re.compile(r'^class (\w+)(?:\((\w+).*)?:$|^    (\w+): .+\n    """(.+)"""$', re.MULTILINE)
+_CLASS_OR_FIELD: Final = re.compile(r'^class (\w+)(?:\((\w+).*)?:$|^    (\w+): .+\n    """(.+?)(?:""")?$', re.MULTILINE)
 
 
 def field_options(fields: type, *names: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
@@ -75,7 +75,7 @@ def _flag(name: str) -> str:
 
 @cache
 def docstrings(module: str) -> dict[str, dict[str, str]]:
-    """Read the docstrings of fields, which Python keeps only in the source: {class: {field: text}}."""
+    """Read the first line of each field's docstring, which Python keeps only in the source: {class: {field: text}}."""
     found: dict[str, dict[str, str]] = {}
     source = ""
     with suppress(OSError):  # if only compiled modules are installed, the options have no help

@@ -50,7 +50,9 @@ class ClusterReader(Client):
     """
 
     def __init__(self, client: Client, name: str = "", problem: str | None = None) -> None:
-        self._client, self.name, self.problem = client, name, problem
+        self._client = client
+        self.name = name
+        self.problem = problem
 
     def run(self, call: Request[T]) -> T:
         """See `Client.run`. Raises `Unavailable` at once if the cluster has a problem."""

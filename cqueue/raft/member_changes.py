@@ -20,10 +20,10 @@ from cqueue import logs
 from cqueue.node.ipc import ADD, TRANSFER, Change, Failure, Order
 from cqueue.raft.clock import Clock
 from cqueue.raft.configuration import CatchUp, forced_term
-from cqueue.raft.giving_way import GivingWay
 from cqueue.raft.membership import Membership
 from cqueue.raft.origins import Origins
 from cqueue.raft.pysyncobj_base import Peer, Timing
+from cqueue.raft.slow_leader import SlowLeaderTransfer
 from cqueue.raft.writer import Writer
 
 log = logs.of(__name__)
@@ -69,7 +69,7 @@ class MemberChanges:
     _change: the change under way, or None. _removed: {removed node: until when it receives the log}.
     _outcomes: {order's key: its outcome}, for the latest orders of this leader.
     _leaving: whether this node is shutting down. _gives_up: whether it leads, but is behind its disk.
-    giving_way: names a successor while this leader's links are slow.
+    slow_leader: names a successor while this leader's links are slow.
     """
 
     def __init__(self, raft: Membership, origins: Origins, writer: Writer, clock: Clock, timing: Timing) -> None:
@@ -78,7 +78,7 @@ class MemberChanges:
         self._writer = writer
         self._clock = clock
         self._timing = timing
-        self.giving_way = GivingWay(raft, clock, timing)
+        self.slow_leader = SlowLeaderTransfer(raft, clock, timing)
         self._change: _Change | None = None
         self._removed: dict[Peer, float] = {}
         self._outcomes: dict[tuple[str, int, int], Failure | None] = {}
@@ -94,7 +94,7 @@ class MemberChanges:
         """Forget the orders of an earlier term, before this node begins to lead."""
         self._abandon_change()
         self._outcomes.clear()
-        self.giving_way.on_elected()
+        self.slow_leader.on_elected()
 
     # -- changes, on the leader ----------------------------------------------------------------
 
@@ -126,7 +126,7 @@ class MemberChanges:
             under_way = f"another change is in progress: {change.verb} {change.node or 'leadership'}"
             done(Failure("change_in_progress", under_way, 1))
         elif not self._raft.has_uncommitted():  # else an entry must be committed first; the order will be sent again
-            self.giving_way.successor = None
+            self.slow_leader.successor = None
             self._begin(_Change(order, key, done, self._clock.monotonic_s() + order.wait_ms / 1000))
 
     @property
@@ -306,15 +306,15 @@ class MemberChanges:
     @property
     def is_handing_over(self) -> bool:
         """Whether proposals are refused, so that another member can catch up and take over (Raft 3.10)."""
-        if self._leaving or self._gives_up or self.giving_way.successor is not None:
+        if self._leaving or self._gives_up or self.slow_leader.successor is not None:
             return True
         return self._change is not None and self._change.hands_over
 
     def _check_links(self) -> None:
         """Hand leadership over while this node's links are slow, and another member may have faster links."""
-        self.giving_way.advance(may_begin=not self.is_busy)
-        if self.giving_way.successor is not None:
-            self._hand_over(self.giving_way.successor)
+        self.slow_leader.advance(may_begin=not self.is_busy)
+        if self.slow_leader.successor is not None:
+            self._hand_over(self.slow_leader.successor)
 
     def _check_disk(self) -> None:
         """Hand leadership over while this node is behind its disk."""

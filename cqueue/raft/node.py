@@ -168,7 +168,7 @@ class Consensus(Membership):
         # The parts have to exist before PySyncObj's constructor runs, because it reads every property.
         self.origins = Origins(self, journal, self._first, repair)
         self.changes = MemberChanges(self, self.origins, journal.writer, clock, timing)
-        self._checks["giving_way"] = self.changes.giving_way.on_message
+        self._checks["giving_way"] = self.changes.slow_leader.on_message
         # PySyncObj's own clock, the kernel's raw one, drifts from the monotonic clock.
         pysyncobj_module.monotonicTime = clock.monotonic_s
         with _replaced_parts(journal):

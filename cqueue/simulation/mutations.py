@@ -32,7 +32,6 @@ from cqueue.raft.configuration import Configuration, decode_members, majority
 from cqueue.raft.elections import Elections, Place, Recovery
 from cqueue.raft.file_log_store import FileStore
 from cqueue.raft.forced_bootstrap import Histories
-from cqueue.raft.giving_way import GivingWay
 from cqueue.raft.held_proposals import HeldProposals
 from cqueue.raft.log_replication import LogReplication
 from cqueue.raft.member_changes import MemberChanges
@@ -43,6 +42,7 @@ from cqueue.raft.pysyncobj_base import REGULAR, Raft, Timing
 from cqueue.raft.raft_log import Journal, NotWritten
 from cqueue.raft.segment import Segment
 from cqueue.raft.signs_of_life import SignsOfLife
+from cqueue.raft.slow_leader import SlowLeaderTransfer
 from cqueue.replica import event_loop
 from cqueue.replica.window import Window
 from cqueue.simulation import forks
@@ -350,8 +350,8 @@ _REPLACEMENTS: Final[dict[str, tuple[Any, str, Any]]] = {
     "synced-is-told": (LogReplication, "_on_synced", _always(False)),
     "tail-behind-snapshot": (Journal, "start_over", _start_over_empty),
     "terms-of-its-own": (member_changes, "forced_term", lambda term, _node_id, _wall_ms: term),
-    "one-turn-each": (GivingWay, "on_message", _always(False)),
-    "leader-keeps-up": (GivingWay, "_time_commits", _always(None)),
+    "one-turn-each": (SlowLeaderTransfer, "on_message", _always(False)),
+    "leader-keeps-up": (SlowLeaderTransfer, "_time_commits", _always(None)),
     "slow-leader-gives-way": (SignsOfLife, "is_behind_links", _always(False)),
     "third-clock-awaited": (LeaderClock, "awaits_clocks", _always(False)),
     "third-clock-counts": (LeaderClock, "catch_up", _always(False)),

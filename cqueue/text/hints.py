@@ -37,7 +37,7 @@ OURS: Final = _by_letters(
         "type": "name types kind",
         "name task job_type task_name": "type",
         "data args kwargs arguments body params": "payload arguments",
-        "timeout time_limit soft_time_limit job_timeout": "timeout_s timeout_seconds timeout wait",
+        "timeout timeout_seconds time_limit soft_time_limit job_timeout": "timeout_s timeout_seconds timeout wait",
         "retry retries max_retries retry_limit attempts tries max_tries": "max_attempts",
         "autoretry_for dont_autoretry_for throws": "final",
         "default_retry_delay retry_delay retry_backoff retry_backoff_max retry_jitter min_backoff": "backoff",

@@ -136,7 +136,7 @@ def test_editors_complete_fields_and_show_their_meaning(examples: Path) -> None:
     file = examples / "typed.py"
     file.write_text(TYPED)
     meanings = {
-        '"hello", unique_key': "Add nothing while another job",
+        '"hello", unique_key': "Deduplicates: while another job",
         "job.lease_token": "fencing token",
         "context.reason": "Why the handler must stop",
     }

@@ -40,6 +40,13 @@ def test_python_gives_hints(wording):
     assert [*messages, hints.for_unreachable("http://shop")] == wording
 
 
+def test_the_error_for_timeout_seconds_suggests_timeout_s():
+    with pytest.raises(TypeError, match=r"timeout_seconds; did you mean timeout_s\?"):
+        App().task(timeout_seconds=5)
+    with pytest.raises(TypeError, match=r"timeout_seconds; did you mean timeout_s\?"):
+        Worker(timeout_seconds=5)
+
+
 def test_python_names_the_remedy_for_the_habits_of_other_libraries(wording):
     app = App()
 

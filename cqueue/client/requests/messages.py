@@ -44,7 +44,8 @@ def send(
         target = path("jobs", id_of(job), "answer")
         return Request("POST", target, reader(Sent), encode_fields(fields), RetryMode.WITH_KEY)
     if start is not None:
-        unique_key, queue = _key_of(start), start.get("queue")
+        unique_key = _key_of(start)
+        queue = start.get("queue")
     body = encode_fields(fields | without_none({"queue": queue, "unique_key": unique_key}))
     starting = None if start is None else enqueue(**start)
     return Request("POST", "/jobs/answer", reader(Sent), body, RetryMode.WITH_KEY, start=starting)

@@ -55,7 +55,7 @@ class StreamOptions(_ConsumerOptions, total=False):
     """Which jobs a node pushes on a stream, and how long they are leased."""
 
     grace_seconds: WholeSeconds
-    """How long the jobs stay leased after a lost connection."""
+    """How long the jobs stay leased after a lost connection, before other consumers can get them; default: 10."""
     consumer: str
     """The consumer name under which the jobs are leased."""
 

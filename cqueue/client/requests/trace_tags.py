@@ -26,7 +26,9 @@ def traced_job(job: bytes, trace_tags: Mapping[str, str]) -> bytes:
     fields = _fields(job)
     tags = msgspec.json.decode(fields.get("tags", b"{}"))
     # Tags that are not an object are left for the node to refuse.
-    if not isinstance(tags, dict) or "traceparent" in tags or len(tags) + len(trace_tags) > TAGS_MAX:
+    if not isinstance(tags, dict):
+        return job
+    if "traceparent" in tags or len(tags) + len(trace_tags) > TAGS_MAX:
         return job
     return encode({**fields, "tags": {**tags, **trace_tags}})
 

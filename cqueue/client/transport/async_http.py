@@ -211,7 +211,7 @@ class Http:
         try:
             connection = pool.reuse(request)
             if connection and not request.is_upload:  # only a race watches an upload
-                waited_s = min(request.patience_s(), request.answer_s)
+                waited_s = min(request.first_wait_s(), request.answer_s)
                 await connection.read_all(waited_s)
             if connection is None or not connection.responses.is_over:
                 begun, connection = connection, None
@@ -269,7 +269,7 @@ class Http:
             race.suspect_address = partial(self.connector.note_failure, connection.peer)
         try:
             if not waited_s:
-                waited_s = min(request.patience_s() / 2, request.answer_s)
+                waited_s = min(request.first_wait_s() / 2, request.answer_s)
                 await connection.read_all(waited_s)
             if not responses.is_over and request.watch and request.watch.mode == "copy":
                 self.connector.note_failure(connection.peer)  # a copy goes to another address of the name

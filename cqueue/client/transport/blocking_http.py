@@ -171,10 +171,10 @@ class Http:
         idle, connection = self._idle.get(), None
         try:
             if connection := _reuse(idle.get(request.node), request):
-                connection.set_turn(request.patience_s())
+                connection.set_turn(request.first_wait_s())
                 connection.read_all()
             if connection is None or not connection.responses.is_over:
-                waited_s = request.patience_s() if connection else 0.0
+                waited_s = request.first_wait_s() if connection else 0.0
                 return complete(self._race(request, connection, waited_s=waited_s))
         except BaseException as error:
             # The call was interrupted, for example by a time limit of this thread.

@@ -8,10 +8,7 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
-from cqueue.client.transport.sends import (
-    Response,
-    SendOutcome,
-)
+from cqueue.client.transport.sends import Response, SendOutcome
 from cqueue.client.transport.sessions import AWAITED
 from cqueue.errors import CqueueError, OutcomeUnknown, Refused, Unavailable
 
@@ -44,7 +41,7 @@ SILENCE: Final = frozenset((UNREACHABLE, NO_ANSWER))
 _SERVER_FAULT: Final = 500
 _UNAVAILABLE: Final = 503
 _TOO_MANY: Final = 429
-_NOT_PASSED_ON: Final = frozenset((408, 425))
+_NOT_FORWARDED: Final = frozenset((408, 425))
 """Statuses with which a proxy says that it did not forward a request. Source: RFC 9110, 15.5.9; RFC 8470, 5.2."""
 
 
@@ -71,7 +68,9 @@ def failure_of(reply: Response) -> CqueueError:
 
     A proxy's 5xx says nothing about the node behind it, even with `Retry-After` (RFC 9110, 10.2.3).
     """
-    status, headers, body = reply.status, reply.headers, reply.body
+    status = reply.status
+    headers = reply.headers
+    body = reply.body
     try:
         problem = _read(body)
     except msgspec.DecodeError:
@@ -83,14 +82,20 @@ def failure_of(reply: Response) -> CqueueError:
             f"{FOREIGN}{status}",
             request_id,
         )
-    detail, code, request_id = problem.detail, problem.code, problem.request_id
+    detail = problem.detail
+    code = problem.code
+    request_id = problem.request_id
     retry_after = headers.get("retry-after")
     is_foreign = code.startswith(FOREIGN)
-    if status >= _SERVER_FAULT and (is_foreign or status != _UNAVAILABLE):
+    is_node_unavailable = status == _UNAVAILABLE and not is_foreign
+    if status >= _SERVER_FAULT and not is_node_unavailable:
         return OutcomeUnknown(detail, code=code, request_id=request_id)
-    if retry_after is not None or status in {_UNAVAILABLE, _TOO_MANY} or (is_foreign and status in _NOT_PASSED_ON):
-        # A proxy may send a date instead of seconds.
-        seconds = int(retry_after) if retry_after is not None and retry_after.isdecimal() else 1
+    invites_retry = retry_after is not None or status in {_UNAVAILABLE, _TOO_MANY}
+    was_not_forwarded = is_foreign and status in _NOT_FORWARDED
+    if invites_retry or was_not_forwarded:
+        seconds = 1
+        if retry_after is not None and retry_after.isdecimal():  # A proxy may send a date instead of seconds.
+            seconds = int(retry_after)
         return Unavailable(detail, code=code, request_id=request_id, retry_after_s=seconds)
     return Refused(detail, code=code, pointer=problem.pointer, request_id=request_id)
 
@@ -108,7 +113,7 @@ def is_timeout(error: BaseException) -> bool:
     return isinstance(error, OutcomeUnknown) and isinstance(error.__cause__, TimeoutError)
 
 
-def is_put_off(error: CqueueError) -> bool:
+def is_deferred(error: CqueueError) -> bool:
     """Whether a node has responded that it cannot serve a request now, and has found no fault with its token."""
     is_from_node = error.code not in SILENCE and not error.code.startswith(FOREIGN)
     return is_from_node and not isinstance(error, Refused) and error.code != "too_many_failures"

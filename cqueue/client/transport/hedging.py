@@ -22,7 +22,7 @@ from math import inf
 from typing import Final
 
 from cqueue.client.transport.failures import FOREIGN, NODE_CODES, failure_of, is_stored
-from cqueue.client.transport.sends import LOOK_S, Lost, NotSent, Response, Send, SendOutcome, Watch
+from cqueue.client.transport.sends import UPLOAD_POLL_S, Lost, NotSent, Response, Send, SendOutcome, Watch
 from cqueue.client.transport.sessions import KEY
 from cqueue.errors import OutcomeUnknown, Refused
 
@@ -107,7 +107,7 @@ class Race:
     def wait_s(self) -> float:
         """In how many seconds to call `next_request`."""
         wait_s = max(self._due_s - time.monotonic(), 0.0)
-        return min(wait_s, LOOK_S) if self._request.is_upload else wait_s
+        return min(wait_s, UPLOAD_POLL_S) if self._request.is_upload else wait_s
 
     def _is_uploading(self, now_s: float) -> bool:
         """Whether the request is an upload that has made progress within the delay."""

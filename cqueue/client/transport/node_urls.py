@@ -30,6 +30,8 @@ def urls_of(nodes: Iterable[str]) -> Iterator[str]:
 def _url_of(node: str, scheme: str) -> str:
     """Validate a node's address and return its URL. `scheme` is used if the address has no scheme."""
     parts = urlsplit(node if "://" in node else f"{scheme}://{node}")
-    if parts.scheme not in {"http", "https"} or not parts.netloc or parts.path not in {"", "/"} or parts.query:
+    has_origin = parts.scheme in {"http", "https"} and bool(parts.netloc)
+    is_root = parts.path in {"", "/"} and not parts.query
+    if not (has_origin and is_root):
         raise ValueError(f"{node!r} is not the address of a node, such as {NODE_DEFAULT}")
     return f"{parts.scheme}://{parts.netloc}"

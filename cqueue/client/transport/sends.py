@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final, Literal, NamedTuple
+from typing import Final, Literal, NamedTuple, Protocol
 
 from cqueue.client.requests.request import Record
-
-if TYPE_CHECKING:
-    from cqueue.client.transport.retry import RetryPolicy
 
 CONNECT_S_MAX: Final = 3.0
 HEDGE_S: Final = 0.25
@@ -20,9 +17,19 @@ HEDGE_ALONE_S: Final = 2.0
 UPLOAD_BYTES_MIN: Final = 32 * 1024
 """A request with a body of this size is an upload. An early copy would load slow links and disks further."""
 HEDGE_UPLOAD_S: Final = 0.5
-"""How long an upload may stand still before the client checks its node."""
-LOOK_S: Final = 0.1
-"""How often a client looks whether an upload makes progress."""
+"""How long an upload may stall before the client checks its node."""
+UPLOAD_POLL_S: Final = 0.1
+"""How often a client checks whether an upload makes progress."""
+
+
+class Failover(Protocol):
+    """The part of the retry policy that hedging needs to choose nodes."""
+
+    def others(self, node: str) -> list[str]:
+        """The other nodes, beginning with the one after `node`."""
+
+    def pass_over(self, silent: str, responding: str) -> None:
+        """Prefer a node that has responded sooner than the node that was asked first."""
 
 
 class Watch(NamedTuple):
@@ -30,7 +37,7 @@ class Watch(NamedTuple):
 
     mode: Literal["copy", "copy late", "leave", "check first", "check"]
     delay_s: float
-    policy: RetryPolicy
+    policy: Failover
 
 
 class Send(Record, frozen=True):
@@ -49,11 +56,11 @@ class Send(Record, frozen=True):
         """Whether the request is so large that sending it may take a while."""
         return len(self.body or b"") >= UPLOAD_BYTES_MIN
 
-    def patience_s(self) -> float:
-        """How long to wait for the node before anything else is done."""
+    def first_wait_s(self) -> float:
+        """How long to wait for the node before the client hedges, checks an upload's progress, or gives up."""
         if self.watch is None:
             return self.answer_s
-        return LOOK_S if self.is_upload else self.watch.delay_s
+        return UPLOAD_POLL_S if self.is_upload else self.watch.delay_s
 
 
 class Response(Record, frozen=True):

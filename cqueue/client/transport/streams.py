@@ -26,7 +26,7 @@ from cqueue.client.requests.options import StreamOptions
 from cqueue.client.requests.request import Request, WholeSeconds, encode_fields, query, seconds_of, without_none
 from cqueue.client.transport.connections import why_failed
 from cqueue.client.transport.dequeue_keys import HEADER, RELEASE_S_MAX, DequeueKeys
-from cqueue.client.transport.failures import NO_ANSWER, NODE_CODES, failure_of, is_put_off
+from cqueue.client.transport.failures import NO_ANSWER, NODE_CODES, failure_of, is_deferred
 from cqueue.client.transport.retry import PAUSE_S_MAX, PAUSE_S_MIN, RetryPolicy
 from cqueue.client.transport.sends import CONNECT_S_MAX, Lost, NotSent, Response, Send, SendOutcome
 from cqueue.client.transport.sessions import AWAITED, KEY, unquoted
@@ -151,7 +151,7 @@ class _Tour:
         if isinstance(error, Refused) and error.code not in NODE_CODES:
             return error
         self.errors[self.node] = error
-        if self.errors.keys() < set(self._policy.nodes) or any(map(is_put_off, self.errors.values())):
+        if self.errors.keys() < set(self._policy.nodes) or any(map(is_deferred, self.errors.values())):
             return None
         return next((each for each in self.errors.values() if isinstance(each, Refused)), None)
 

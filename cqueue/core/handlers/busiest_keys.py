@@ -23,11 +23,11 @@ JOBS_MAX: Final = 500
 """How many jobs are examined of each sort: running jobs, the oldest ready jobs, retries, and a sample of all jobs."""
 BLOCKS_MAX: Final = 4
 """How many blocks of ids are searched for retries: those in which failed jobs have changed last."""
-LEADERS_MAX: Final = 10
-"""How many keys of each kind are listed for each of `_FIGURES`."""
-_FIGURES: Final = ("in_progress", "queued", "failing")
+TOP_KEYS_MAX: Final = 10
+"""How many keys of each kind are listed for each of `_COUNTS`."""
+_COUNTS: Final = ("in_progress", "queued", "failing")
 _STATUSES: Final = frozenset((IN_PROGRESS, QUEUED, SCHEDULED))
-_figures_of: Final = attrgetter(*_FIGURES)
+_counts_of: Final = attrgetter(*_COUNTS)
 
 
 def list_keys(state: State, query: ListKeys) -> KeysFound | Refusal:
@@ -36,7 +36,8 @@ def list_keys(state: State, query: ListKeys) -> KeysFound | Refusal:
     if queue is None:
         return Refusal("queue_not_found", f"there is no queue {query.queue}")
     jobs, is_partial = _examined(state, queue)
-    limits, fair = _Tally(queue, is_limit=True), _Tally(queue, is_limit=False)
+    limits = _Tally(queue, is_limit=True)
+    fair = _Tally(queue, is_limit=False)
     for job in jobs:
         if job.group_keys is not None:
             fails = is_failing(job)
@@ -45,9 +46,9 @@ def list_keys(state: State, query: ListKeys) -> KeysFound | Refusal:
     for key, override in queue.settings.key_overrides.items():
         limits.row(key).override = override
     rows: list[KeyState] = []
-    for key in sorted({*limits.leaders(), *fair.leaders(), *queue.settings.key_overrides}):
+    for key in sorted({*limits.top_keys(), *fair.top_keys(), *queue.settings.key_overrides}):
         rows += _joined(limits.finish(key), fair.finish(key))
-    return KeysFound(sorted(rows, key=_figures_of, reverse=True), is_partial, state.now_ms)
+    return KeysFound(sorted(rows, key=_counts_of, reverse=True), is_partial, state.now_ms)
 
 
 def _joined(limit: KeyState | None, fair: KeyState | None) -> list[KeyState]:
@@ -92,7 +93,7 @@ def _sample(state: State, queue: Queue) -> list[Job]:
 
 
 class _Tally:
-    """The figures of either the limit keys or the fairness keys. _examples: one examined job of each key."""
+    """The counts of either the limit keys or the fairness keys. _examples: one examined job of each key."""
 
     def __init__(self, queue: Queue, *, is_limit: bool) -> None:
         self._ready = queue.ready if isinstance(queue.ready, FairQueue) else None
@@ -101,7 +102,7 @@ class _Tally:
         self._examples: dict[str, Job] = {}
 
     def row(self, key: str) -> KeyState:
-        """The row of a key. A new row has the figures that the queue counts."""
+        """The row of a key. A new row has the counts that the queue keeps."""
         if key in self._rows:
             return self._rows[key]
         row = self._rows[key] = KeyState(key, self._is_limit, not self._is_limit)
@@ -111,7 +112,8 @@ class _Tally:
             flow = self._ready.keys.flows.get(key)
             row.queued = 0 if flow is None else flow.ready
         elif limiter := self._ready.keys.limiters.get(key):
-            row.in_progress, row.queued = limiter.held, limiter.waiting
+            row.in_progress = limiter.held
+            row.queued = limiter.waiting
         return row
 
     def add(self, key: str, job: Job, *, fails: bool) -> None:
@@ -126,16 +128,19 @@ class _Tally:
         elif job.status == IN_PROGRESS and not self._is_limit:
             row.in_progress += 1
 
-    def leaders(self) -> list[str]:
-        """The keys that lead in one of the figures."""
+    def top_keys(self) -> list[str]:
+        """The keys with the highest values of each count."""
         keys = []
-        for figure in map(attrgetter, _FIGURES):
-            keys += [row.key for row in nlargest(LEADERS_MAX, filter(figure, self._rows.values()), key=figure)]
+        for count_of in map(attrgetter, _COUNTS):
+            keys += [row.key for row in nlargest(TOP_KEYS_MAX, filter(count_of, self._rows.values()), key=count_of)]
         return keys
 
     def finish(self, key: str) -> KeyState | None:
         """The row of a key, if there is one, with the wait of its next job, which may not have been examined."""
-        if self._ready is not None and key in self._examples and (job := self._ready.next_like(self._examples[key])):
+        job = None
+        if self._ready is not None and key in self._examples:
+            job = self._ready.next_like(self._examples[key])
+        if job is not None:
             _note_wait(self._rows[key], job)
         return self._rows.get(key)
 

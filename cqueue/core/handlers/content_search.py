@@ -42,12 +42,15 @@ class ContentSearch:
     def __init__(self, text: str, failure: str, failing_with: str) -> None:
         self._failing_with = failing_with
         self.left = constants.SEARCH_BYTES_MAX
-        self._failure, self._is_for_key = failure, text.startswith("$cqueue:")
+        self._failure = failure
+        self._is_for_key = text.startswith("$cqueue:")
         self._forms = tuple(dict.fromkeys(_forms_of(text))) if text else ()
         self._spaced = [_spaced(form) for form in self._forms] if _TOKEN.search(text.encode()) else []
         self._has_case = any(form != form.upper() for form in self._forms)
         if self._is_for_key:  # The keys `acme` and `Acme` belong to different customers.
-            self._forms, self._spaced, self._has_case = (text.encode(), text.replace("/", "\\/").encode()), [], False
+            self._forms = (text.encode(), text.replace("/", "\\/").encode())
+            self._spaced = []
+            self._has_case = False
 
     @classmethod
     def of(cls, query: ListJobs) -> ContentSearch | None:
@@ -101,7 +104,8 @@ def _forms_of(text: str) -> Iterator[bytes]:
     """Yield the spellings that `text` may have inside JSON, with ASCII letters in lower case."""
     # Lowering bytes changes only ASCII letters, so there are several forms of the others.
     for cased in (text.lower(), text.upper(), text.title()):
-        quoted, ascii_only = dumps(cased, ensure_ascii=False)[1:-1], dumps(cased)[1:-1]
+        quoted = dumps(cased, ensure_ascii=False)[1:-1]
+        ascii_only = dumps(cased)[1:-1]
         for form in (
             cased,
             quoted,

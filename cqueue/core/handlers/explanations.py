@@ -63,7 +63,7 @@ def explain(state: State, job: Job, reach: Reach | None = None) -> Explanation:
     else:
         ahead = queue.ready.ahead_of(job)
         reasons.append("behind" if ahead else "next")
-        attended_ms = _attended_ms(state, queue)
+        attended_ms = _last_consumed_ms(state, queue)
         reasons += ["step_errors"] if job.ready_type != job.type else []
         reasons += ["cluster_full"] * (job.type in queue.gates.closed_types())
         for reason, passes_ms in list(limits_reached(state, queue, job)) or _turns_of_others(state, job):
@@ -101,7 +101,8 @@ def _turns_of_others(state: State, job: Job) -> list[tuple[str, int]]:
 
 def _holders(state: State, job: Job, reasons: list[str], reach: Reach | None) -> tuple[int, ...]:
     """The ids of the oldest running jobs that use up the narrowest concurrency limit among a job's `reasons`."""
-    names, limit = [job.queue], limit_of(job)[0]
+    names = [job.queue]
+    limit = limit_of(job)[0]
     if "shared_in_progress_limit" in reasons:
         names = sorted({name for _, name, _ in state.shared_limits[job.shared_limit].places if reaches(reach, name)})
     elif "key_in_progress_limit" not in reasons:
@@ -119,11 +120,12 @@ def _with_children(state: State, job: Job, explanation: Explanation, reach: Reac
     children = state.jobs.find(list(islice(awaited_children(job), constants.LOOK_JOBS_MAX)))
     queues = {child.queue for child in children if child and child.status in WAITING and not child.is_dead_letter}
     paused = tuple(sorted([name for name in queues if state.is_paused(state.queues[name])]))
-    tally, failing = state.children.tally(groups.values()), failing_child(state, job, reach)
+    tally = state.children.tally(groups.values())
+    failing = failing_child(state, job, reach)
     return replace(explanation, children=tally, gathers=gathers, paused_queues=paused, failing_child=failing)
 
 
-def _attended_ms(state: State, queue: Queue) -> int:
+def _last_consumed_ms(state: State, queue: Queue) -> int:
     """The latest time at which a consumer may have held jobs of the queue.
 
     It is `NEVER_MS` if a consumer holds a job now, or if the queue pushes its jobs.
@@ -140,7 +142,8 @@ def _why_blocked(state: State, job: Job) -> tuple[list[str], int, tuple[int, ...
     waits_for = job.parents.waits_for if job.parents else ()
     reasons = ["blocked"] if waits_for else []
     if job.cleanup.failed_id:
-        reasons, waits_for = ["cleanup_waits"], (job.cleanup.failed_id,)
+        reasons = ["cleanup_waits"]
+        waits_for = (job.cleanup.failed_id,)
     if state.order_keys.is_held_back(job):
         reasons.append("order")
         first = state.order_keys.first(job)
@@ -181,5 +184,6 @@ def kind_of_wait(job: Job) -> str:
 
 def has_failed_parent(state: State, job: Job) -> bool:
     """Whether a job is BLOCKED by a dependency that has ended without success."""
-    waits_for = job.parents.waits_for if job.parents and job.status == BLOCKED else ()
-    return any(has_failed(state.jobs.get(parent_id)) for parent_id in waits_for)
+    if not job.parents or job.status != BLOCKED:
+        return False
+    return any(has_failed(state.jobs.get(parent_id)) for parent_id in job.parents.waits_for)

@@ -63,11 +63,12 @@ def _find_page(state: State, query: ListJobs, reach: Reach | None) -> Page:
     search = ContentSearch.of(query)
     jobs: list[Job] = []
     matched = read = 0
-    room, ids = Room(), _ids(state, query, until)
+    room = Room()
+    ids = _ids(state, query, until)
     while run := list(islice(ids, min(_RUN_IDS, constants.LOOK_JOBS_MAX - read))):
         read += len(run)
         found = _matching(state.jobs.find(run), query, reach)
-        for job in [job for job in found if has_failed_parent(state, job)] if query.has_failed_parent else found:
+        for job in _with_failed_parent(state, found, query):
             if search is None or search.finds(job):
                 if query.show == "count":
                     matched += 1
@@ -82,6 +83,13 @@ def _find_page(state: State, query: ListJobs, reach: Reach | None) -> Page:
         if read == constants.LOOK_JOBS_MAX:
             return Page(jobs, run[-1] if run[-1] != last else None, newest, matched)
     return Page(jobs, None, newest, matched)
+
+
+def _with_failed_parent(state: State, found: list[Job], query: ListJobs) -> list[Job]:
+    """The jobs that a failed dependency blocks, if the query asks for only those."""
+    if not query.has_failed_parent:
+        return found
+    return [job for job in found if has_failed_parent(state, job)]
 
 
 def _within_period(state: State, query: ListJobs, until: int) -> int:
@@ -106,12 +114,16 @@ def _counted(state: State, query: ListJobs, reach: Reach | None) -> int:
 
 def _ids(state: State, query: ListJobs, until: int) -> Iterator[int]:
     """The ids to read for a list, in its order."""
+    queue = query.queue or ""
     if query.held_keys:
-        holders = {state.uniques.holder(query.queue or "", key, state.now_ms) or 0 for key in query.held_keys}
+        holders = {state.uniques.holder(queue, key, state.now_ms) or 0 for key in query.held_keys}
         return iter(sorted([job_id for job_id in holders if query.after < job_id <= until]))
-    holder = state.uniques.holder(query.queue or "", query.unique_key, state.now_ms) if query.is_for_answer else None
-    if query.unique_key and query.statuses == (SCHEDULED,) and query.queue and query.queue.endswith(TRANSIENT):
-        holder = state.uniques.holder(query.queue, query.unique_key, state.now_ms) or 0  # a result of Celery
+    holder = None
+    if query.is_for_answer:
+        holder = state.uniques.holder(queue, query.unique_key, state.now_ms)
+    is_celery_result = query.statuses == (SCHEDULED,) and queue.endswith(TRANSIENT)
+    if query.unique_key and is_celery_result:
+        holder = state.uniques.holder(queue, query.unique_key, state.now_ms) or 0
     if holder is not None:
         return iter([holder] if query.after < holder <= until else [])
     if query.parent_id:
@@ -139,7 +151,8 @@ def _bounds(query: ListJobs, until: int) -> tuple[int, int]:
 def _child_ids(state: State, query: ListJobs, until: int) -> Iterator[int]:
     """The same for a list of the children of a job."""
     parent = state.jobs.get(query.parent_id)
-    groups = [ranges for name, ranges in (groups_of(parent) if parent else {}).items() if query.gather in {"", name}]
+    by_name = groups_of(parent) if parent else {}
+    groups = [ranges for name, ranges in by_name.items() if query.gather in {"", name}]
     lowest, highest = _bounds(query, until)
     if query.newest_first:
         return chain(*[range(min(last, highest), first - 1, -1) for first, last in sorted(chain(*groups))[::-1]])
@@ -252,12 +265,15 @@ def _has_died(job: Job, query: ListJobs) -> bool:
     """Whether a DEAD job or a waiting dead letter died in the queue of the query, and late enough."""
     errors = errors_of(job.with_details())
     is_in_queue = query.queue in {None, _source_of(job) or job.queue}
-    return is_in_queue and (errors[-1].at_ms if errors else 0) >= (query.died_from_ms or 0)
+    died_ms = errors[-1].at_ms if errors else 0
+    return is_in_queue and died_ms >= (query.died_from_ms or 0)
 
 
 def _source_of(job: Job) -> str | None:
     """The queue from which a waiting dead letter came; None if the job is not a waiting dead letter."""
-    return job.details.dead_letter_source or None if job.details is not None and job.status in WAITING else None
+    if job.details is None or job.status not in WAITING:
+        return None
+    return job.details.dead_letter_source or None
 
 
 def _shown(job: Job, query: ListJobs) -> Job:
@@ -273,7 +289,8 @@ def _shown(job: Job, query: ListJobs) -> Job:
 
 def _summary_of(job: Job, details: Details) -> Details:
     """A job's details with only the errors that `cqueue.core.state.failing` reads."""
-    tries = tries_of(job) if details.tries or details.changes else None
+    has_history = details.tries or details.changes
+    tries = tries_of(job) if has_history else None
     stored = details.steps or {}
     steps = {tries.step: stored[tries.step]} if tries and tries.step in stored else None
     return replace(details, changes=tuple(errors_of(details)[-1:]), attributes=None, log=None, steps=steps, tries=tries)

@@ -17,7 +17,7 @@ from cqueue.core.handlers.spawn import jobs_to_add, note_refused
 from cqueue.core.lifecycle import cleanups, eviction, transitions
 from cqueue.core.lifecycle.expiry import as_answer
 from cqueue.core.state.state import State
-from cqueue.core.structures.job_table import follow_each_other
+from cqueue.core.structures.job_table import are_consecutive
 from cqueue.core.types import constants
 from cqueue.core.types import operations as ops
 from cqueue.core.types.jobs import (
@@ -248,7 +248,7 @@ def _need_own_operations(state: State, jobs: list[Job], items: list[ops.Conclusi
 def _find_plain(state: State, items: list[ops.Conclusion]) -> tuple[list[Job], list[bool]]:
     """The jobs (None if not stored), and for each whether it can be concluded in a batch."""
     ids = [item.id for item in items]
-    are_distinct = follow_each_other(ids)
+    are_distinct = are_consecutive(ids)
     jobs = state.jobs.find_run(ids) if are_distinct else state.jobs.find(ids)
     if state.shown or not (are_distinct or len(set(ids)) == len(ids)):
         return jobs, [False] * len(ids)  # type: ignore[return-value]

@@ -32,13 +32,16 @@ def is_listed(state: State, job: Job) -> bool:
     details = job.details
     if details is None or job.status not in FINISHED:
         return job.status in FINISHED
-    is_kept = (details.origin is not None and details.origin.is_kept) or job.id in state.children.retiring
-    return not is_kept and not (details.is_parent and state.dependencies.is_needed(job.id))
+    is_kept_by_parent = details.origin is not None and details.origin.is_kept
+    if is_kept_by_parent or job.id in state.children.retiring:
+        return False
+    return not (details.is_parent and state.dependencies.is_needed(job.id))
 
 
 def _rank_of(state: State, job: Job) -> int:
     """The position in `Queue.lines` of a finished job's retention list, unless an unfinished job depends on the job."""
-    rules, details = state.rules, job.details
+    rules = state.rules
+    details = job.details
     if details is not None:
         if details.is_parent and rules.redrivable_jobs_keep_parents and state.dependencies.redrivable(job.id):
             return SPARED_SUCCESSES if job.status == CONCLUDED else SPARED_FAILURES
@@ -54,14 +57,16 @@ def has_empty_list(state: State, job: Job) -> bool:
 
 def make_deletable(state: State, job: Job) -> None:
     """Append a finished job to its retention list, so that it can be deleted. Change its size only inside `resized`."""
-    queue, rank = state.queues[job.queue], _rank_of(state, job)
+    queue = state.queues[job.queue]
+    rank = _rank_of(state, job)
     queue.lines[rank].add([job.id])
     queue.account.grow_finished(rank, memory_of([job]))
 
 
 def exempt(state: State, job: Job) -> None:
     """Remove a finished job from its retention list, so that retention does not delete it."""
-    queue, rank = state.queues[job.queue], _rank_of(state, job)
+    queue = state.queues[job.queue]
+    rank = _rank_of(state, job)
     if not queue.lines[rank]:
         rebuild(state, queue)
     queue.lines[rank].discard(job.id)
@@ -119,7 +124,8 @@ def rebuild_if_damaged(state: State, queue: Queue) -> None:
     """Rebuild the lists of a queue if they miscount, or have a job twice or one that must not be deleted."""
     ids = queue.finished_ids()
     are_counted = len(ids) == len(set(ids)) == sum(map(len, queue.lines))
-    if not are_counted or not all(job is not None and is_listed(state, job) for job in state.jobs.find(ids)):
+    is_intact = are_counted and all(job is not None and is_listed(state, job) for job in state.jobs.find(ids))
+    if not is_intact:
         rebuild(state, queue)
 
 

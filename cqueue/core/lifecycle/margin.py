@@ -5,7 +5,7 @@ for ever. As at a quota (`lifecycle.families`), the oldest family therefore has 
 
 - The oldest family may borrow one *part*, which is 1/`constants.MARGIN_SHARE` of each limit.
 - All other families share a second part. A family may start to borrow while half of that part is free, and continue
-  while a quarter is free. The last quarter is for a family whose older families all rest, which may take days.
+  while a quarter is free. The last quarter is for a family whose older families are all idle, which may take days.
 - The children of failed parents may keep a third part. Beyond that, only clean-ups borrow, within all three parts,
   because a failed job cannot be deleted before its clean-up has ended.
 
@@ -13,8 +13,8 @@ A job that gets no loan waits, and holds back the jobs of its type that have not
 rare, because in a crowded cluster, new jobs take the place of their parent in the line. While all families in
 the margin sleep, only the jobs that have not begun can free any room, so a type is held back only by very many waiters.
 
-A slow customer soon has the oldest family. So further parents with that family's fairness key are *followers*: they
-start to borrow only within the first quarter, and hold their type back only if very many of them wait.
+A slow customer soon has the oldest family. So further parents with that family's fairness key start to borrow
+only within the first quarter, and hold their type back only if very many of them wait.
 """
 
 from __future__ import annotations
@@ -46,13 +46,16 @@ NO_ROOM: Final = "the cluster had no room for the jobs that this job tried to en
 ADMITTED_PERCENT: Final = 1 << 40
 """As `Share.cluster_percent`, this lifts the cluster's limits, unless a lack of disk space has set them to 0."""
 NEWCOMER_RANK: Final = 1 << 60
-FOLLOWER_RANK: Final = NEWCOMER_RANK + 1
+SAME_KEY_RANK: Final = NEWCOMER_RANK + 1
 OVERSIZED_RANK: Final = 1 << 61
-"""The ranks of waiters whose family has no loan, of followers, and of those whose family exceeds a whole part."""
+"""The ranks of waiters whose family has no loan, shares the oldest family's fairness key, or exceeds a whole part."""
 WAKING_SLACK: Final = Size(0, 16_384)
 """Waking and leasing take memory, too. A waiter that only just fits would be woken and refused over and over."""
 PARTS: Final = 3
-WAKING_QUARTERS, STARTING_QUARTERS, CONTINUING_QUARTERS, ALL_QUARTERS = 1, 2, 3, 4
+WAKING_QUARTERS: Final = 1
+STARTING_QUARTERS: Final = 2
+CONTINUING_QUARTERS: Final = 3
+ALL_QUARTERS: Final = 4
 """Up to how many quarters of the shared part a newcomer is woken, a family starts to borrow, and a family continues."""
 
 
@@ -69,25 +72,32 @@ def plan(state: State, job: Job, item: Spawning) -> Plan:
     growth = Size(len(item.jobs), needed_by(item.jobs) + len(item.jobs) * CHILD_BYTES)
     if growth.fits(_free(state)):
         return Plan(growth, None, is_admitted=True)
-    passed_on = Size()
+    inherited = Size()
     if item.step and not item.offset:
         growth += Size(0, RESERVED_FOR_NEW_BYTES)  # for the steps and the history of the parent
     elif not item.step and item.conclusion is not None:
         is_kept = job.origin is not None or state.dependencies.is_needed(job.id)
         growth -= Size(1, 0 if is_kept else BASE_BYTES + len(job.payload))
-        passed_on = state.margin.size_of(job.id)
-    loan = (growth + passed_on).at_most(growth - _free(state))
-    family_id, added = family_id_of(state, job), loan - passed_on
-    quarters = WAKING_QUARTERS if _is_follower(state, job, item) else STARTING_QUARTERS
-    is_admitted = _may_borrow(state, family_id, added, quarters)
-    families = state.margin.families
-    # Otherwise the resting families of a slow customer would fill the shared part, one after another.
-    if quarters == STARTING_QUARTERS or family_id in families or len(families) == 1:
-        is_admitted = is_admitted or _may_overtake(state, family_id, added)
+        inherited = state.margin.size_of(job.id)
+    loan = (growth + inherited).at_most(growth - _free(state))
+    shares_oldest_key = _shares_oldest_key(state, job, item)
+    is_admitted = _is_admitted(state, family_id_of(state, job), loan - inherited, shares_oldest_key=shares_oldest_key)
     return Plan(growth, loan if is_admitted else None, is_admitted)
 
 
-def _is_follower(state: State, job: Job, item: Spawning) -> bool:
+def _is_admitted(state: State, family_id: int, added: Size, *, shares_oldest_key: bool) -> bool:
+    """Whether a family may take `added` from the margin."""
+    quarters = WAKING_QUARTERS if shares_oldest_key else STARTING_QUARTERS
+    if _may_borrow(state, family_id, added, quarters):
+        return True
+    families = state.margin.families
+    is_new_borrower = family_id not in families
+    # Otherwise the idle families of a slow customer would fill the shared part, one after another.
+    stays_behind = shares_oldest_key and is_new_borrower and len(families) != 1
+    return not stays_behind and _may_overtake(state, family_id, added)
+
+
+def _shares_oldest_key(state: State, job: Job, item: Spawning) -> bool:
     """Whether a parent has the fairness key of the oldest family. Refusing next jobs would repeat their handler."""
     if not item.step or not job.fairness_key:
         return False
@@ -125,7 +135,9 @@ def _may_borrow(state: State, family_id: int, added: Size, quarters: int) -> boo
         return False
     if family_id == next(iter(families), family_id):
         return (_borrowed_by(state, family_id) + added).fits(_part(state))
-    return _fits_shared_part(state, added, max(quarters, CONTINUING_QUARTERS) if family_id in families else quarters)
+    if family_id in families:
+        quarters = max(quarters, CONTINUING_QUARTERS)
+    return _fits_shared_part(state, added, quarters)
 
 
 def _is_cleanup_with_room(state: State, family_id: int, added: Size) -> bool:
@@ -136,14 +148,14 @@ def _is_cleanup_with_room(state: State, family_id: int, added: Size) -> bool:
 
 
 def _may_overtake(state: State, family_id: int, added: Size) -> bool:
-    """Whether a family may fill the shared part, because all older families rest. Too many jobs count as awake."""
+    """Whether a family may fill the shared part, because all older families are idle. Too many jobs count as busy."""
     if not _may_borrow(state, family_id, added, ALL_QUARTERS):
         return False
     families = state.margin.families
     holder_ids = (each for older in takewhile(family_id.__ne__, families) for each in families[older].holder_ids)
     ids = _with_descendants(state, holder_ids)
-    are_resting = all(_rests(state, state.jobs[job_id]) for job_id in islice(ids, constants.OLDER_FAMILIES_MAX))
-    return are_resting and next(ids, None) is None
+    are_idle = all(_is_idle(state, state.jobs[job_id]) for job_id in islice(ids, constants.OLDER_FAMILIES_MAX))
+    return are_idle and next(ids, None) is None
 
 
 def _with_descendants(state: State, job_ids: Iterable[int]) -> Iterator[int]:
@@ -152,7 +164,7 @@ def _with_descendants(state: State, job_ids: Iterable[int]) -> Iterator[int]:
         yield from state.children.unfinished_descendants(job_id)
 
 
-def _rests(state: State, job: Job) -> bool:
+def _is_idle(state: State, job: Job) -> bool:
     """Whether a job will not free any room soon, and does not wait for room that it could get."""
     if job.id in state.margin.waiters:
         return state.margin.waiters[job.id].rank == OVERSIZED_RANK
@@ -160,14 +172,15 @@ def _rests(state: State, job: Job) -> bool:
 
 
 def record(state: State, job: Job, item: Spawning, loan: Size | None, new_ids: list[int]) -> None:
-    """Book the loan for the jobs that a report has added. In a crowded cluster, let these jobs go first."""
+    """Record the loan for the jobs that a report has added. In a crowded cluster, let these jobs go first."""
     is_crowded = not Size(state.max_jobs // 2, state.max_bytes // 2).fits(_free(state, SPARED_FAILURES))
     if loan is None and not is_crowded:
         return
     added = [each for each in state.jobs.find(new_ids) if each is not None and each.status not in FINISHED]
     if not added:
         return
-    family_id, rank = family_id_of(state, job), new_ids[0]
+    family_id = family_id_of(state, job)
+    rank = new_ids[0]
     if loan is not None and item.step:
         state.margin.lend(job.id, family_id, rank, loan)
         _return_to_own_place(state, job)
@@ -195,16 +208,23 @@ def refuse(state: State, job: Job, item: Spawning, growth: Size) -> Refusal | No
     if growth.fits(free):
         return None
     family_id = family_id_of(state, job)
-    rank, weight, why = NEWCOMER_RANK, constants.OVERSIZED_WAITERS_MAX, "is in use"
+    rank = NEWCOMER_RANK
+    weight = constants.OVERSIZED_WAITERS_MAX
+    why = "is in use"
     if state.margin.failed_bytes > _part(state).bytes:
         why = "is taken by the children of failed parents: redrive or purge these parents"
-    if not (_borrowed_by(state, family_id) + growth.at_most(growth - _free(state))).fits(_part(state)):
-        rank, weight, why = OVERSIZED_RANK, 1, "is too small for this job's family"
+    loan = growth.at_most(growth - _free(state))
+    is_oversized = not (_borrowed_by(state, family_id) + loan).fits(_part(state))
+    if is_oversized:
+        rank = OVERSIZED_RANK
+        weight = 1
+        why = "is too small for this job's family"
     elif family_id in state.margin.families:
         rank = state.margin.families[family_id].rank
-    elif _is_follower(state, job, item):
-        rank, weight = FOLLOWER_RANK, 1
-    if weight > 1 and state.rules.sleepers_hold_back_no_type and _all_families_sleep(state, job):
+    elif _shares_oldest_key(state, job, item):
+        rank = SAME_KEY_RANK
+        weight = 1
+    if weight > 1 and state.rules.sleepers_hold_back_no_type and _are_all_families_idle(state, job):
         weight = 1
     job.with_details()  # so that its end takes no path for plain jobs
     state.add_waiter(job, Waiter(job.type, job.lease_token, growth, rank, weight))
@@ -213,16 +233,17 @@ def refuse(state: State, job: Job, item: Spawning, growth: Size) -> Refusal | No
     return Refusal("queue_full", f"the cluster has reached its {limit}, and the margin for work that has begun {why}")
 
 
-def _all_families_sleep(state: State, refused: Job) -> bool:
+def _are_all_families_idle(state: State, refused: Job) -> bool:
     """Whether no job in the margin is ready or runs, except to ask for room.
 
-    Only the oldest loans are examined, each as a whole, because its jobs have no order. Too large a one is awake.
+    Only the oldest loans are examined, each as a whole, because its jobs have no order. A very large loan is busy.
     """
-    most, examined = constants.OLDER_FAMILIES_MAX, 0
+    most = constants.OLDER_FAMILIES_MAX
+    examined = 0
     for holder_id in (each for family in state.margin.families.values() for each in sorted(family.holder_ids)):
         ids = list(islice(_with_descendants(state, [holder_id]), most + 1))
         others = (state.jobs[each] for each in ids if each != refused.id and each not in state.margin.waiters)
-        if len(ids) > most or not all(_rests(state, job) for job in others):
+        if len(ids) > most or not all(_is_idle(state, job) for job in others):
             return False
         examined += len(ids)
         if examined >= most:
@@ -241,7 +262,8 @@ def wait_for_room(state: State, job: Job, delay_ms: int) -> None:
 
     The more jobs wait, the longer is the delay. Otherwise their tries could keep the workers from freeing any room.
     """
-    waiter, changes = state.margin.waiters[job.id], job.with_details().changes[-3:]
+    waiter = state.margin.waiters[job.id]
+    changes = job.with_details().changes[-3:]
     if [change.error for change in changes] == [None, NO_ROOM, None]:  # a lease, its release, and the end of the delay
         forget_last_changes(job, len(changes), state.account_of(job))
     spread_ms = min(len(state.margin.waiters) * constants.WAITER_GAP_MS, constants.PARKED_MS_MAX)

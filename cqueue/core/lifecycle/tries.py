@@ -45,7 +45,8 @@ def fail_attempt(state: State, job: Job, reported_ms: int | None) -> None:
 
 def note_steps(state: State, job: Job, before: Tries, *, has_progress: bool, failed: Iterable[str] = ()) -> None:
     """Record the steps that a consumer has just stored. failed: the names of those with a new failed try."""
-    tries = recovered(before) if has_progress and before.is_failing else before
+    has_recovered = has_progress and before.is_failing
+    tries = recovered(before) if has_recovered else before
     if before.is_failing or failed:
         state.jobs.mark(job.id, state.index)
     if not state.rules.jobs_record_tries:
@@ -64,7 +65,8 @@ def note_open_steps(state: State, job: Job, report: Report) -> None:
     """Record which steps are running or have failed the attempt, after the steps of a report are stored."""
     record = job.with_details().tries
     before = () if record is None else record.open_steps
-    if not (before or report.running_steps or report.step_errors) or not state.rules.steps_have_times:
+    may_change = before or report.running_steps or report.step_errors
+    if not may_change or not state.rules.steps_have_times:
         return
     new = _opened_by(state, job, report)
     replaced = {*new, *dict(report.steps), *(error.name for error in report.step_errors or ())}

@@ -168,15 +168,17 @@ def _with_failures(tries: Tries, job: Job, details: Details) -> Tries:
     retried_ms, name = max(
         [(step.at_ms, name) for name, step in steps.items() if step.kind == "retry"], default=(0, "")
     )
-    if name and retried_ms >= max(progress_ms, errors[-1].at_ms if errors else 0):
+    failed_ms = errors[-1].at_ms if errors else 0
+    if name and retried_ms >= max(progress_ms, failed_ms):
         failures = max(read_step_error(steps[name].value).tries, 1)
         return replace(tries, has_failed=True, is_failing=True, failures=failures, since_ms=retried_ms, step=name)
     if not errors:
         return tries
     last = errors[-1]
     failures = max(last.attempt - details.uncounted_attempts, 0)
-    has_gone_on = not failures or details.waits_for or progress_ms > last.at_ms or last.status in FINISHED
-    if has_gone_on and not has_died(job):
+    has_progress = details.waits_for or progress_ms > last.at_ms
+    has_recovered = not failures or has_progress or last.status in FINISHED
+    if has_recovered and not has_died(job):
         return replace(tries, has_failed=True)
     if job.attempt < last.attempt and not has_died(job):  # a move or a debounce has renewed the attempts
         failures = 0
@@ -186,4 +188,5 @@ def _with_failures(tries: Tries, job: Job, details: Details) -> Tries:
 
 def _is_progress(step: Step) -> bool:
     """An answer that came before its wait is no progress."""
-    return not step.is_error and (not step.is_answer or step.was_awaited)
+    is_early_answer = step.is_answer and not step.was_awaited
+    return not step.is_error and not is_early_answer

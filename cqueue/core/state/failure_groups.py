@@ -101,15 +101,15 @@ class Failures:
             failure = self._take_sampled(job, error, now_ms, rules)
         failure.attempts += 1
         failure.dead += job.status == DEAD
-        self._renew(failure, job, now_ms, rules)
+        self._mark_recent(failure, job, now_ms, rules)
 
     def add_step(self, job: Job, group: tuple[str, str], now_ms: int, rules: Rules) -> None:
         """Count a failed try of a step. group: the id of its group, and the line that names its error."""
         failure = self._take(job, *group, now_ms, rules)
         failure.step_tries += 1
-        self._renew(failure, job, now_ms, rules)
+        self._mark_recent(failure, job, now_ms, rules)
 
-    def _renew(self, failure: Failure, job: Job, now_ms: int, rules: Rules) -> None:
+    def _mark_recent(self, failure: Failure, job: Job, now_ms: int, rules: Rules) -> None:
         """Put a group back as the most recent one, and drop another group if there are too many."""
         failure.last_ms = now_ms
         others = [job_id for job_id in failure.jobs if job_id != job.id] if job.id in failure.jobs else failure.jobs
@@ -117,23 +117,24 @@ class Failures:
         self._put(failure)
         if len(self._by_id) > constants.FAILURES_MAX:
             has_share = rules.failure_groups_have_shares
-            oldest = self._by_id.pop(self._first_of_many() if has_share else next(iter(self._by_id)))
+            key = self._key_to_evict() if has_share else next(iter(self._by_id))
+            oldest = self._by_id.pop(key)
             self._sizes[oldest.queue] -= 1
             if not self._sizes[oldest.queue]:
                 del self._sizes[oldest.queue]
             if self._newest[oldest.queue, oldest.type] is oldest:
                 del self._newest[oldest.queue, oldest.type]
 
-    def forget_errors(self, is_meant: Callable[[int], bool]) -> None:
-        """Remove the error of each group that has it from a job for whose id `is_meant` is true. The counts stay.
+    def forget_errors(self, matches: Callable[[int], bool]) -> None:
+        """Remove the error of each group that has it from a job for whose id `matches` is true. The counts stay.
 
         An error of an unknown job counts as that of the id 0, and as that of the newest job.
         """
         for failure in self:
-            if failure.error and (is_meant(failure.source_id) or is_meant(failure.source_id or failure.jobs[0])):
+            if failure.error and (matches(failure.source_id) or matches(failure.source_id or failure.jobs[0])):
                 failure.error = REMOVED
 
-    def _first_of_many(self) -> tuple[str, str]:
+    def _key_to_evict(self) -> tuple[str, str]:
         """The key of the group to drop: the oldest of a queue with more than its share, or else the oldest of all."""
         most = constants.FAILURES_MAX // constants.SHARE
         return next((key for key in self._by_id if self._sizes[key[1]] > most), next(iter(self._by_id)))
@@ -141,7 +142,7 @@ class Failures:
     def _take_sampled(self, job: Job, error: str | None, now_ms: int, rules: Rules) -> Failure:
         """Up to feature level 12, take the group of a failed attempt, or in a burst the newest group of its type."""
         newest = self._newest.get((job.queue, job.type))
-        if error and not self._is_read(now_ms) and newest is not None:
+        if error and not self._is_sampled(now_ms) and newest is not None:
             return self._by_id.pop((newest.id, newest.queue))
         return self._take(job, *_read_error(job.type, error or "", by_status=False), now_ms, rules)
 
@@ -151,12 +152,14 @@ class Failures:
         if failure is None:
             failure = Failure(group_id, job.queue, job.type, first_ms=now_ms)
             self._sizes[job.queue] += 1
-        failure.error, failure.source_id = line, job.id if rules.purge_removes_errors else 0
+        failure.error = line
+        failure.source_id = job.id if rules.purge_removes_errors else 0
         return failure
 
-    def _is_read(self, now_ms: int) -> bool:
+    def _is_sampled(self, now_ms: int) -> bool:
         if now_ms // 1000 != self._second:
-            self._second, self._count = now_ms // 1000, 0
+            self._second = now_ms // 1000
+            self._count = 0
         self._count += 1
         return self._count <= _READ_MAX or self._count % _READ_EVERY == 0
 
@@ -175,5 +178,6 @@ class Failures:
         for failure in record.failures:
             failures._put(failure)
             failures._sizes[failure.queue] += 1
-        failures._second, failures._count = record.second, record.count
+        failures._second = record.second
+        failures._count = record.count
         return failures

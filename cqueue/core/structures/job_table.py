@@ -53,12 +53,13 @@ class Jobs:
 
     def get(self, job_id: int) -> Job | None:
         """The job, or None."""
-        block, at = self._blocks.get(job_id >> _BLOCK_BITS, ()), job_id & _IN_BLOCK
+        block = self._blocks.get(job_id >> _BLOCK_BITS, ())
+        at = job_id & _IN_BLOCK
         return block[at] if at < len(block) else None
 
     def find(self, ids: list[int]) -> list[Job | None]:
         """The job for each id, or None where there is no such job. Consecutive ids take a tenth of the time."""
-        if follow_each_other(ids):
+        if are_consecutive(ids):
             return self.find_run(ids)
         blocks = self._blocks
         try:
@@ -99,7 +100,7 @@ class Jobs:
         """Remove and return jobs, which must be present."""
         taken = self.some(ids)
         self._size -= len(ids)
-        if follow_each_other(ids):
+        if are_consecutive(ids):
             for number, start, end in _parts(ids[0], len(ids)):
                 self._blocks[number][start:end] = [None] * (end - start)
                 self._leave(number, end - start)
@@ -149,7 +150,7 @@ class Jobs:
             yield from range(min(start, first + (1 << _BLOCK_BITS) - 1), max(first, 1) - 1, -1)
 
 
-def follow_each_other(ids: list[int]) -> bool:
+def are_consecutive(ids: list[int]) -> bool:
     """Whether the ids are consecutive, and numerous enough that a lookup by slices is faster."""
     return len(ids) >= _RUN_MIN and ids[-1] - ids[0] == len(ids) - 1 and ids == list(range(ids[0], ids[-1] + 1))
 

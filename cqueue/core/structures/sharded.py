@@ -52,7 +52,8 @@ class Sharded(Generic[K, V]):
 
     def get(self, key: K) -> V | None:
         """The value of `key`, or None."""
-        parts, mask = self._parts, self._mask
+        parts = self._parts
+        mask = self._mask
         if not mask:
             return parts[0].get(key)
         number = hash(key) & mask  # `_part` inlined: this is the most frequent call
@@ -106,7 +107,8 @@ class Sharded(Generic[K, V]):
             return
         if number > self._mask:
             self._mask = 2 * self._mask + 1
-        mask, part = self._mask, self._parts[number & (self._mask >> 1)]
+        mask = self._mask
+        part = self._parts[number & (self._mask >> 1)]
         leaving = [key for key in part if hash(key) & mask == number]
         self._parts.append({key: part.pop(key) for key in leaving})
 

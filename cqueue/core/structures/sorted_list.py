@@ -127,7 +127,8 @@ class SortedList(Generic[T]):
 
     def remove_all(self, items: list[T]) -> None:
         """Remove ascending items, which must be present, with one pass over each part that has any."""
-        parts, done = self._parts, 0
+        parts = self._parts
+        done = 0
         while done < len(items):
             at = bisect_right(parts, items[done], key=_FIRST) - 1
             part = parts[at]

@@ -27,7 +27,10 @@ class TagIndex:
     __slots__ = ("_account", "_by_tag", "_jobs", "_keys", "_order", "searches")
 
     def __init__(self, jobs: Jobs, keys: QueueKeys, order: Ageing, account: Account) -> None:
-        self._jobs, self._keys, self._order, self._account = jobs, keys, order, account
+        self._jobs = jobs
+        self._keys = keys
+        self._order = order
+        self._account = account
         self._by_tag: Sharded[Tag, Few | TypeQueue] = Sharded()
         self.searches = _KeyedSearches(jobs, self._by_tag, keys, order)
 
@@ -106,7 +109,9 @@ class _KeyedSearches(Searches[TypeQueue]):
 
     def __init__(self, jobs: Jobs, by_tag: Sharded[Tag, Few | TypeQueue], keys: QueueKeys, order: Ageing) -> None:
         super().__init__(jobs)
-        self._by_tag, self._keys, self._order = by_tag, keys, order
+        self._by_tag = by_tag
+        self._keys = keys
+        self._order = order
 
     def _count(self, tag: Tag) -> int:
         held = self._by_tag.get(tag)

@@ -182,7 +182,8 @@ class TimerWheel(Generic[Timed]):
 
     def _find_next_slot(self) -> dict[Timed, int] | _SortedSlot[Timed] | None:
         """The earliest slot with keys, or None."""
-        order, spans = self._order, self.spans
+        order = self._order
+        spans = self.spans
         if self._next_slot >= 0:
             slot = spans[order[0]].get(self._next_slot)
             if slot is not None:

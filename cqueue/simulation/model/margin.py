@@ -7,10 +7,10 @@ from collections.abc import Callable
 from cqueue.core.lifecycle.eviction import Share
 from cqueue.core.lifecycle.margin import (
     ADMITTED_PERCENT,
-    FOLLOWER_RANK,
     NEWCOMER_RANK,
     NO_ROOM,
     OVERSIZED_RANK,
+    SAME_KEY_RANK,
     WAKING_SLACK,
 )
 from cqueue.core.memory.job_memory import BASE_BYTES, CHILD_BYTES, RESERVED_FOR_NEW_BYTES
@@ -27,14 +27,17 @@ def add_jobs(state: State, job: Record, item: Spawning, share: Share, enqueue: C
     if state.rules < V1_4:
         return enqueue(share=share)
     growth = Size(len(item.jobs), sum(needed_bytes(new) + CHILD_BYTES for new in item.jobs))
-    fits, loan, passed_on, last_id = growth.fits(free(state)), None, Size(), state.last_job_id
+    fits = growth.fits(free(state))
+    loan = None
+    inherited = Size()
+    last_id = state.last_job_id
     if item.step and not item.offset:
         growth += Size(0, RESERVED_FOR_NEW_BYTES)
     if not item.step and item.conclusion:
         growth -= freed_by(state, job)
-        passed_on = total([job])
-    wanted = (growth + passed_on).at_most(growth - free(state))
-    if not fits and may_borrow(state, job, wanted - passed_on, quarters_for(state, job, item)):
+        inherited = total([job])
+    wanted = (growth + inherited).at_most(growth - free(state))
+    if not fits and may_borrow(state, job, wanted - inherited, quarters_for(state, job, item)):
         loan = wanted
     added = enqueue(share=share._replace(cluster_percent=ADMITTED_PERCENT) if fits or loan else share)
     if "ids" in added:
@@ -46,10 +49,11 @@ def add_jobs(state: State, job: Record, item: Spawning, share: Share, enqueue: C
 
 def freed_by(state: State, job: Record) -> Size:
     """The room that the conclusion of a job frees."""
-    return Size(1, 0 if job["origin"] or job["id"] in state.needed_ids() else BASE_BYTES + len(job["payload"]))
+    is_kept = job["origin"] or job["id"] in state.needed_ids()
+    return Size(1, 0 if is_kept else BASE_BYTES + len(job["payload"]))
 
 
-def is_follower(state: State, job: Record, item: Spawning) -> bool:
+def shares_oldest_key(state: State, job: Record, item: Spawning) -> bool:
     """Whether a parent has the fairness key of the first job of the oldest family."""
     loans = sorted([each["loan"] for each in holders(state)], key=lambda loan: loan["rank"])
     keys = [fairness_key(each) for each in state.jobs if loans and each["id"] == loans[0]["family_id"]]
@@ -59,21 +63,22 @@ def is_follower(state: State, job: Record, item: Spawning) -> bool:
 def quarters_for(state: State, job: Record, item: Spawning) -> int:
     """How many quarters of the shared part a job may fill as a newcomer."""
     families = {each["loan"]["family_id"] for each in holders(state)}
-    stays_behind = is_follower(state, job, item) and len(families) > 1 and state.borrower_of(job) not in families
-    if older_ones_rest(state, job) and not stays_behind:
+    is_new_borrower = state.borrower_of(job) not in families
+    stays_behind = shares_oldest_key(state, job, item) and is_new_borrower and len(families) > 1
+    if are_older_families_idle(state, job) and not stays_behind:
         return 4
-    return 1 if is_follower(state, job, item) else 2
+    return 1 if shares_oldest_key(state, job, item) else 2
 
 
 def become_waiter(state: State, job: Record, item: Spawning, growth: Size) -> None:
     """Note that a job waits for so much room."""
     own = holders(state, state.borrower_of(job))
     is_oversized = not (total(own) + growth.at_most(growth - free(state))).fits(part(state, 4))
-    without_loan = FOLLOWER_RANK if is_follower(state, job, item) else NEWCOMER_RANK
+    without_loan = SAME_KEY_RANK if shares_oldest_key(state, job, item) else NEWCOMER_RANK
     rank = OVERSIZED_RANK if is_oversized else rank_of(own, without_loan)
     job["waiter"] = {"type": job["type"], "token": job["lease_token"], "growth": growth, "rank": rank}
-    job["waiter"]["guards"] = rank < FOLLOWER_RANK and (state.rules < V1_5 or has_working_family(state))
-    come_forward(job)
+    job["waiter"]["guards"] = rank < SAME_KEY_RANK and (state.rules < V1_5 or has_working_family(state))
+    return_to_own_place(job)
 
 
 def has_working_family(state: State) -> bool:
@@ -90,24 +95,25 @@ def has_working_family(state: State) -> bool:
 
 def lend(state: State, job: Record, item: Spawning, loan: Size | None, ids: list[int]) -> None:
     """Give the loan to the parent or to the next jobs. In a cluster that is half full, the new jobs go first."""
-    news = [new for new in state.jobs_of(None, *UNFINISHED) if new["id"] in ids]
+    new_jobs = [new for new in state.jobs_of(None, *UNFINISHED) if new["id"] in ids]
     if loan or not Size(state.jobs_max // 2, state.bytes_max // 2).fits(free(state, only_concluded=False)):
         ahead = state.root_of(job) if item.step else job
-        for new in news:
+        for new in new_jobs:
             new.update(returns=1, rejoined=(ahead["id"], ahead["created_ms"]))
-    if not (loan and news):
+    if not (loan and new_jobs):
         return
     family_id = state.borrower_of(job)
-    if not item.step and len(news) == 1 and (shared(state) + loan).fits(part(state, 4)):
-        family_id = news[0]["id"]
-    owners, rank = [job] if item.step else news, rank_of(holders(state, family_id), ids[0])
+    if not item.step and len(new_jobs) == 1 and (shared(state) + loan).fits(part(state, 4)):
+        family_id = new_jobs[0]["id"]
+    owners = [job] if item.step else new_jobs
+    rank = rank_of(holders(state, family_id), ids[0])
     for number, owner in enumerate(owners):
         size = total([owner]) + Size((loan.jobs + number) // len(owners), (loan.bytes + number) // len(owners))
         owner["loan"] = {"family_id": family_id, "rank": rank, "size": size}
-        come_forward(owner)
+        return_to_own_place(owner)
 
 
-def come_forward(job: Record) -> None:
+def return_to_own_place(job: Record) -> None:
     """Undo that a job has joined the end of the line."""
     if place(job) > (job["id"],):
         job["rejoined"] = None
@@ -156,13 +162,14 @@ def may_borrow(state: State, job: Record, added: Size, quarters: int) -> bool:
 
 def is_open(state: State, job: Record, added: Size) -> bool:
     """Whether failed parents keep at most a part. For the family of a clean-up, all three parts count together."""
-    failed_bytes, most = sum(each["failed_bytes"] for each in state.jobs), part(state, 4).bytes
+    failed_bytes = sum(each["failed_bytes"] for each in state.jobs)
+    most = part(state, 4).bytes
     first = state.find(state.borrower_of(job))
     is_cleanup = first is not None and cleanup_of(first).failed_id > 0
     return failed_bytes <= most or (is_cleanup and failed_bytes + (total(state.jobs) + added).bytes <= 3 * most)
 
 
-def older_ones_rest(state: State, job: Record) -> bool:
+def are_older_families_idle(state: State, job: Record) -> bool:
     """Whether no job of an older family is ready, runs, or waits for room that it could get."""
     rank = rank_of(holders(state, state.borrower_of(job)), NEWCOMER_RANK)
     older = [each for each in holders(state) if each["loan"]["rank"] < rank]
@@ -184,7 +191,8 @@ def wait_for_room(state: State, job: Record, delay_ms: int) -> None:
     """Release a waiter, and drop its previous try from its history."""
     if [change["error"] for change in job["kept"][-3:]] == [None, NO_ROOM, None]:
         job.update(kept=job["kept"][:-3], forgotten=job["forgotten"] + 3)
-    waiter, spread_ms = job["waiter"], constants.WAITER_GAP_MS * len([each for each in state.jobs if each["waiter"]])
+    waiter = job["waiter"]
+    spread_ms = constants.WAITER_GAP_MS * len([each for each in state.jobs if each["waiter"]])
     state.wait_again(job, "release_later", "SCHEDULED", NO_ROOM, wait_ms=max(delay_ms, spread_ms))
     job["waiter"] = waiter if job["status"] == "SCHEDULED" else None
 
@@ -193,7 +201,8 @@ def wake_waiters(state: State) -> None:
     """Make the first waiters ready while they would get their room, and only a few waiters are awake."""
     waiters = sorted([job for job in state.jobs if job["waiter"]], key=lambda job: job["waiter"]["rank"])
     for job in [job for job in waiters if job["status"] == "SCHEDULED" and not state.paused_ms]:
-        growth, awake = job["waiter"]["growth"], [each for each in waiters if each["status"] != "SCHEDULED"]
+        growth = job["waiter"]["growth"]
+        awake = [each for each in waiters if each["status"] != "SCHEDULED"]
         has_room = may_borrow(state, job, growth.at_most(growth + WAKING_SLACK - free(state)), 1)
         if not has_room or len(awake) >= constants.WOKEN_WAITERS_MAX:
             return

@@ -39,7 +39,8 @@ class Sender:
     def send_by_ids(self, message: AnswerStep, reach: Reach | None) -> Record:
         """Send a message to each of its jobs. The response includes the job if there is only one."""
         results = [self.send_to(job_id, message, reach) for job_id in message.ids]
-        job = self.state.find(message.ids[0]) if len(results) == 1 and "code" not in results[0] else None
+        is_single_success = len(results) == 1 and "code" not in results[0]
+        job = self.state.find(message.ids[0]) if is_single_success else None
         return {"results": results, "job": job and show_now(self.state, job)}
 
     def send_to(self, job_id: int, message: AnswerStep, reach: Reach | None) -> Record:
@@ -67,4 +68,6 @@ class Sender:
     def holder_of(self, message: SendMessage) -> Record | None:
         """The unfinished job that holds the unique key in the message's queue."""
         job = self.state.find(self.state.key_holder(message.queue, message.unique_key) or 0)
-        return job if job and job["status"] not in FINISHED and job["queue"] == message.queue else None
+        if not job or job["status"] in FINISHED:
+            return None
+        return job if job["queue"] == message.queue else None

@@ -10,7 +10,8 @@ from cqueue.simulation.model.state import TICKS_PER_MS, State
 
 def charge(state: State, job: Record, reported_ms: int | None) -> None:
     """Charge the run of a leased job to its key. While consumers wait for a rate, all debts end instead."""
-    queue, key = state.queue(job["queue"]), fairness_key(job)
+    queue = state.queue(job["queue"])
+    key = fairness_key(job)
     if queue["fairness_by"] != "time" or job["status"] != "IN_PROGRESS":
         return
     if queue["turned_away"] and is_at_a_rate(state, job):

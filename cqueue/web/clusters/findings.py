@@ -45,11 +45,11 @@ def holdings_of(clusters: Clusters, own: Placement, quotas: Quotas) -> HoldingsA
         {name: each.settings for name, each in foreign.items() if each.settings},
         {each.pattern: each.max_bytes for each in quotas.quotas},
         [name for name, queue in own.schedules.items() if clusters.of_queue(queue) == clusters.own],
-        {name: marks for name, each in foreign.items() if (marks := _key_marks(each))},
+        {name: hashes for name, each in foreign.items() if (hashes := _key_hashes(each))},
     )
 
 
-def _key_marks(queue: QueuePlacement) -> list[int]:
+def _key_hashes(queue: QueuePlacement) -> list[int]:
     """Hashes of 16 bits, because a monitor may not read limit keys."""
     texts = [f"paused {key}" for key in queue.paused_keys] + [f"limited {key}" for key in queue.limited_keys]
     return [crc32(text.encode()) & 0xFFFF for text in texts]
@@ -61,11 +61,14 @@ def problems_of(
     """The problems of this cluster. `others` has the other clusters that have responded."""
     for name, queue in own.queues.items():
         home = clusters.of_queue(name)
-        if home != clusters.own and queue.unfinished and (rules := _rules_of(clusters, queue)):
+        if home == clusters.own or not queue.unfinished:
+            continue
+        if rules := _rules_of(clusters, queue):
             jobs = {"status": ["QUEUED", "SCHEDULED", "BLOCKED", "IN_PROGRESS"]}
             yield problem("jobs_outside_home", name, now, jobs, count=queue.unfinished, other=home, detail=rules)
     for queue_name, names in _by_queue(own, own.schedules).items():
-        if (home := clusters.of_queue(queue_name)) != clusters.own:
+        home = clusters.of_queue(queue_name)
+        if home != clusters.own:
             yield problem("schedule_left_behind", queue_name, now, other=home, detail=names)
     for other, holdings in others.items():
         yield from _settings_left_behind(clusters, own, other, holdings, now)
@@ -105,8 +108,9 @@ def _settings_left_behind(
         missing = [each for each in limits if each not in present]
         if clusters.of_queue(name) == clusters.own and missing:
             yield problem("limit_left_behind", name, now, other=other, detail=", ".join(missing))
-    for name, marks in holdings.keys.items():
-        lacking = set(marks).difference(_key_marks(own.queues[name]) if name in own.queues else ())
+    for name, hashes in holdings.keys.items():
+        own_hashes = _key_hashes(own.queues[name]) if name in own.queues else []
+        lacking = set(hashes).difference(own_hashes)
         if clusters.of_queue(name) == clusters.own and lacking:
             yield problem("key_left_behind", name, now, other=other, count=len(lacking))
 

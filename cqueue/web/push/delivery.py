@@ -28,7 +28,7 @@ from cqueue.core.types.settings import PushState
 from cqueue.errors import CqueueError
 from cqueue.node.ipc import OPERATE, REFUSED, RESULT, Target, encode
 from cqueue.web.auth.push_hosts import Forbidden, PushHosts
-from cqueue.web.push.sender import PAUSE_S_MIN, Failed, NotNow, Sender, Taken, Unreached
+from cqueue.web.push.sender import PAUSE_S_MIN, ConnectFailed, Failed, RetryLater, Sender, Succeeded
 from cqueue.web.replica.link import ReplicaLink, ReplicaReply
 from cqueue.web.schemas import dequeue
 from cqueue.web.schemas.fields import now_ms
@@ -154,20 +154,20 @@ class Delivery:
         except GreenletExit:
             self._settle(job, operations.Release([held]))
         else:
-            if not isinstance(answer, Unreached):
+            if not isinstance(answer, ConnectFailed):
                 self._unreached_s = 0.0
             match answer:
-                case Taken(result):
+                case Succeeded(result):
                     self._note("taking")
                     self._settle(job, operations.Conclude([operations.Conclusion(job.id, job.lease_token, result)]))
                 case Failed(why, text):
                     self._note("failing", why)
                     failed = operations.FailedAttempt(job.id, job.lease_token, f"{why}: {text}" if text else why)
                     self._settle(job, operations.Fail([failed]))
-                case NotNow(why, pause_s):
+                case RetryLater(why, pause_s):
                     self._pause("backing_off", why, pause_s)
                     self._put_off(job)
-                case Unreached(why):
+                case ConnectFailed(why):
                     if time.monotonic() >= self._resumes_s:  # not for each job that was sent at the same time
                         self._unreached_s = min(max(2 * self._unreached_s, PAUSE_S_MIN), UNREACHED_S_MAX)
                         self._pause("backing_off", why, self._unreached_s)

@@ -58,7 +58,7 @@ _SECONDS: Final = re.compile(r"[0-9]+(\.[0-9]*)?")
 _decode_any = msgspec.json.Decoder(msgspec.Raw).decode
 
 
-class Taken(NamedTuple):
+class Succeeded(NamedTuple):
     """The target completed the job. result: the response as JSON, if it was JSON."""
 
     result: bytes | None
@@ -71,20 +71,20 @@ class Failed(NamedTuple):
     text: str = ""
 
 
-class NotNow(NamedTuple):
+class RetryLater(NamedTuple):
     """The target asks for a pause."""
 
     error: str
     pause_s: float
 
 
-class Unreached(NamedTuple):
+class ConnectFailed(NamedTuple):
     """Connecting to the target failed, so the job was not sent."""
 
     error: str
 
 
-TargetAnswer = Taken | Failed | NotNow | Unreached
+TargetAnswer = Succeeded | Failed | RetryLater | ConnectFailed
 
 
 class _NotConnected(Exception):
@@ -158,7 +158,7 @@ class Sender:
         except (HTTPError, HTTPException, OSError) as error:
             why = f"no response: {_cause_of(error)}{_place_of(used)}"
         self._resolve_at_s = 0.0  # the addresses of the name may have changed
-        return Unreached(why) if used is None else Failed(why)
+        return ConnectFailed(why) if used is None else Failed(why)
 
     def _post(self, connection: HTTPConnection, job: Job, sent: bytes) -> TargetAnswer:
         """Send a job. Keep the connection only after a whole response, or the next job would read the rest of it."""
@@ -268,11 +268,11 @@ def answer_of(status: int, headers: HTTPHeaderDict, got: bytes) -> TargetAnswer:
     """Interpret a response. got: its body, truncated to one byte more than the limit."""
     kind = headers.get("Content-Type", "").lower()
     if HTTPStatus.OK <= status < HTTPStatus.MULTIPLE_CHOICES:
-        return Taken(_result_of(got) if "json" in kind else None)
+        return Succeeded(_result_of(got) if "json" in kind else None)
     error = f"the target responded with {status} {responses.get(status, '')}".rstrip()
     pause_s = _pause_of(headers.get("Retry-After", "")) if status in _NOT_NOW else None
     if pause_s is not None:
-        return NotNow(error, pause_s)
+        return RetryLater(error, pause_s)
     return Failed(error, got[:TEXT_CHARS_MAX].decode(errors="replace").strip() if kind.startswith(_TEXT) else "")
 
 

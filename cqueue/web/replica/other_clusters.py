@@ -31,10 +31,10 @@ def problems_between_clusters(replica: ReplicaClient, environ: Environ, now: dat
     router = replica.router
     if router is None:
         return []
-    answers = router.ask_all(router.links, for_caller(environ, "GET", "/clusters/holdings"))
+    responses = router.ask_all(router.links, for_caller(environ, "GET", "/clusters/holdings"))
     others = {
-        name: msgspec.json.decode(answer.body, type=HoldingsAnswer)
-        for name, answer in answers.items()
-        if answer.status.startswith("200")
+        name: msgspec.json.decode(response.body, type=HoldingsAnswer)
+        for name, response in responses.items()
+        if response.status.startswith("200")
     }
     return list(problems_of(router.clusters, *read_own(replica, environ), others, now))

@@ -211,7 +211,8 @@ def _used(body: EndBody | ProgressBody) -> int | None:
 
 def conclusion(job_id: int, body: ConcludeBody, array: str | None, position: int) -> Conclusion:
     """Convert the request for one job to its entry in a `Conclude` operation."""
-    token, raw = body.lease_token, body.result
+    token = body.lease_token
+    raw = body.result
     result = None if raw is UNSET else bytes(raw)
     if result is not None and len(result) > SHALLOW_BYTES:
         request_body.check_nesting(result, place(position, array), "result")
@@ -238,14 +239,17 @@ def held(job_id: int, body: ReleaseBody, array: str | None, position: int) -> He
 
 
 def _parked(job_id: int, body: ReleaseBody, array: str | None, position: int) -> Held:
-    if (body.wait_for, body.waits, body.pause_seconds) != (UNSET, UNSET, UNSET) or body.pause_queue or not body.begun:
+    has_wait = (body.wait_for, body.waits) != (UNSET, UNSET)
+    has_pause = body.pause_seconds is not UNSET or body.pause_queue
+    if has_wait or has_pause or not body.begun:
         why = "cannot be combined with a wait (`wait_for`, `waits`), a pause or `begun`; omit those fields"
         raise request_body.invalid_field(f"{place(position, array)}/parked", why)
     return Held(job_id, _token(body), fields.delay_ms(body.delay_seconds), used=_used(body), parked=body.parked or "")
 
 
 def _released(job_id: int, body: ReleaseBody, array: str | None, position: int) -> Held:
-    has_wait, used = (body.delay_seconds, body.wait_for, body.waits) != (UNSET, UNSET, UNSET), _used(body)
+    has_wait = (body.delay_seconds, body.wait_for, body.waits) != (UNSET, UNSET, UNSET)
+    used = _used(body)
     if body.pause_seconds is not UNSET or body.pause_queue:
         if body.pause_seconds is UNSET:
             raise request_body.invalid_field(
@@ -302,9 +306,11 @@ def report(job_id: int, body: ProgressBody, array: str | None, position: int) ->
     note = None if body.note is UNSET else body.note
     log = () if body.log is UNSET else tuple([line[: constants.LOG_LINE_CHARS_MAX] for line in body.log])
     pointer = place(position, array)
-    steps = ((), None) if body.steps is UNSET and body.step_errors is UNSET else _steps(body, pointer)
+    has_steps = body.steps is not UNSET or body.step_errors is not UNSET
+    steps = _steps(body, pointer) if has_steps else ((), None)
     output = tuple([_written(part, f"{pointer}/output/{at}") for at, part in enumerate(body.output or ())])
-    number, defaults = body.output_number or 0, _defaults(body.defaults, pointer) if body.defaults else None
+    number = body.output_number or 0
+    defaults = _defaults(body.defaults, pointer) if body.defaults else None
     read = tuple([(each.name, each.after or "") for each in body.answers_read or ()])
     for at, step in enumerate(body.running_steps or ()):
         fields.check_printable(step.name, f"{pointer}/running_steps/{at}/name")
@@ -352,7 +358,8 @@ def _steps(body: ProgressBody, pointer: str) -> tuple[tuple[tuple[str, bytes], .
         names.add(name)
         return step_of(name, value, at, field)
 
-    steps, errors = [], []
+    steps = []
+    errors = []
     for position, step in enumerate(body.steps or ()):
         steps.append(checked(step.name, step.value, f"{pointer}/steps/{position}", "value"))
     for position, failure in enumerate(body.step_errors or ()):

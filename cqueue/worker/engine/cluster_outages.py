@@ -33,16 +33,19 @@ class ClusterOutages:
     def __init__(
         self, plan: Plan, held: Attempts, executors: Executors, release: Callable[[Sequence[Attempt]], None]
     ) -> None:
-        self._held, self._executors, self._release = held, executors, release
+        self._held = held
+        self._executors = executors
+        self._release = release
         concurrency = plan.settings.concurrency
         self._aside_max = concurrency if concurrency > 1 else 0
         self._renewal_s = min(plan.settings.lease_seconds, OUTAGE_GRACE_S) / 3
 
     def check(self, now_s: float) -> None:
         """Set handlers aside, or count them again. While a cluster is silent, also call this before new jobs start."""
-        held, executors = self._held, self._executors
-        of_several = [each for each in held if (each.job.lease_token or 0) >= TIMED_TOKENS]
-        clusters = by_cluster(of_several, lambda attempt: attempt.job.id)
+        held = self._held
+        executors = self._executors
+        multi_cluster = [each for each in held if (each.job.lease_token or 0) >= TIMED_TOKENS]
+        clusters = by_cluster(multi_cluster, lambda attempt: attempt.job.id)
         silent = {number: attempts for number, attempts in clusters.items() if self._is_silent(attempts, now_s)}
         if not silent and not held.of_silent_clusters:
             return

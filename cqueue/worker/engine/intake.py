@@ -27,11 +27,11 @@ from cqueue.client.requests import jobs as requests
 from cqueue.client.requests.options import DequeueOptions
 from cqueue.errors import Refused
 from cqueue.worker.engine.attempts import Attempts
+from cqueue.worker.engine.backpressure import AHEAD_BYTES_MAX
 from cqueue.worker.engine.check_ins import CheckIns
 from cqueue.worker.engine.decisions import BAD_TOKEN, FAILURES, code_of, is_decided, is_unclear
 from cqueue.worker.engine.executors import Executors
 from cqueue.worker.engine.lease_keeper import JOBS_MAX, PAUSE_S
-from cqueue.worker.engine.unreported import AHEAD_BYTES_MAX
 from cqueue.worker.engine.watched_client import WatchedClient
 from cqueue.worker.plan import Plan
 
@@ -197,7 +197,7 @@ class Intake:
         plan, now_s = self._plan, self._loop.time()
         if plan.settings.prefetch is not None or plan.until_empty or plan.settings.max_jobs is not None:
             return 0
-        if self._has_backlog or self._is_full() or now_s < self._no_spare_until_s or self._held.unreported.outcomes:
+        if self._has_backlog or self._is_full() or now_s < self._no_spare_until_s or self._held.backpressure.outcomes:
             return 0
         if now_s > self._ended_s + AHEAD_S:  # The new jobs may be long ones, whose even spread matters more.
             return 0
@@ -221,7 +221,7 @@ class Intake:
         elif self._wants_healthy:
             wait_s = self._healthy_wait_s
         elif self.wanted is not self.options:
-            wait_s = self._held.unreported.wait_s(min(wait_s, STEPPED_BACK_WAIT_S), self._loop.time())
+            wait_s = self._held.backpressure.wait_s(min(wait_s, STEPPED_BACK_WAIT_S), self._loop.time())
         try:
             jobs = await (send(1, 0, PAUSE_S) if self._singles else send(count, wait_s, TAKE_S))
         except FAILURES as error:
@@ -255,7 +255,7 @@ class Intake:
         if not count:
             return 0
         wanted = self.options if self.check_ins is None else self.check_ins.narrow(self.options)
-        wanted = self._held.unreported.narrow(wanted, self._loop.time())
+        wanted = self._held.backpressure.exclude_blocked_types(wanted, self._loop.time())
         if wanted is None:
             return 0
         self.wanted, self._wants_healthy = wanted, False
@@ -303,7 +303,7 @@ class Intake:
 
     def note_ended(self, jobs: int) -> None:
         """Count jobs that have given up their room, and take further jobs."""
-        self._prefetch.ended(jobs, self._held.unreported.take_added_bytes())
+        self._prefetch.ended(jobs, self._held.backpressure.take_added_bytes())
         self._ended_s = self._loop.time()
         self._stalled_until_s = 0.0
         self._held.changed.set()

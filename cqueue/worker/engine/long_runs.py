@@ -18,8 +18,8 @@ LONG_S: Final = 1.0
 """A run is long from this age on. It counts for equally long after its end, until its successor can be long, too."""
 SAMPLE_S: Final = 0.2
 """The least time between two samples, each of which may cover thousands of jobs."""
-CLOGGED_S: Final = 5.0
-"""A process stays clogged until long runs have had at most a quarter of its slots for this long."""
+SATURATED_S: Final = 5.0
+"""A process stays saturated until long runs have had at most a quarter of its slots for this long."""
 
 
 class Run(NamedTuple):
@@ -36,7 +36,7 @@ class LongRuns:
     def __init__(self, slots: int) -> None:
         self._slots = slots
         self._runs: dict[object, Run] = {}
-        self._sampled_s = self._clogged_until_s = -math.inf
+        self._sampled_s = self._saturated_until_s = -math.inf
 
     def sample(self, attempts: Iterable[Attempt], now_s: float) -> None:
         """Note the long runs among these attempts, which are in the order of their arrival."""
@@ -46,23 +46,24 @@ class LongRuns:
         self._runs = {key: run for key, run in self._runs.items() if now_s < run.seen_s + LONG_S}
         long_s = now_s - LONG_S
         old = takewhile(lambda attempt: attempt.taken_s <= long_s, attempts)
-        runs = {each.batch or each: each for each in old if each.phase == "running" and 0 < each.begun_s <= long_s}
+        running = (each for each in old if each.phase == "running")
+        runs = {each.batch or each: each for each in running if 0 < each.begun_s <= long_s}
         for key, attempt in runs.items():
             self._runs[key] = Run(attempt.job, now_s, now_s - attempt.begun_s)
-        stays_clogged = self.is_clogged(now_s) and 4 * len(self._runs) > self._slots
-        if stays_clogged or len(self._runs) >= self._slots:
-            self._clogged_until_s = now_s + CLOGGED_S
+        stays_saturated = self.is_saturated(now_s) and 4 * len(self._runs) > self._slots
+        if stays_saturated or len(self._runs) >= self._slots:
+            self._saturated_until_s = now_s + SATURATED_S
 
-    def is_clogged(self, now_s: float) -> bool:
+    def is_saturated(self, now_s: float) -> bool:
         """Whether long runs have filled all slots, and have kept many of them since."""
-        return now_s < self._clogged_until_s
+        return now_s < self._saturated_until_s
 
     @property
     def fill_most_slots(self) -> bool:
         """Whether more than half of the slots have long runs."""
         return 2 * len(self._runs) > self._slots
 
-    def of_main_types(self) -> list[Run]:
+    def of_dominant_types(self) -> list[Run]:
         """The newest run of each type whose long runs have more than a quarter of the slots."""
         by_type: dict[str, list[Run]] = {}
         for run in self._runs.values():

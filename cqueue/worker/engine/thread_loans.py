@@ -21,14 +21,15 @@ class ThreadLoan:
     """
 
     def __init__(self, on_granted: Callable[[], None]) -> None:
-        self._loop, self._on_granted = asyncio.get_running_loop(), on_granted
+        self._loop = asyncio.get_running_loop()
+        self._on_granted = on_granted
         self._calls: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
         self._has_ended = False
         self._thread_continues = True
         self.is_granted = False
 
     def serve(self) -> bool:
-        """Run the borrower's calls until the loan ends. Returns whether this thread goes on to the next handler."""
+        """Run the borrower's calls until the loan ends. Returns whether this thread continues with the next handler."""
         self.is_granted = True
         with suppress(RuntimeError):  # The loan has ended while it waited, and the event loop is closed.
             self._loop.call_soon_threadsafe(self._on_granted)

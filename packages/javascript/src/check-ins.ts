@@ -157,7 +157,7 @@ export class CheckIns {
     this.#longRuns.sample(nowMs);
     const couldPrefetch = this.mayPrefetch;
     this.slowFailures.sharesTime = this.#advice.shares_time;
-    this.mayPrefetch = !(this.#advice.shares_time && this.#longRuns.isClogged(nowMs));
+    this.mayPrefetch = !(this.#advice.shares_time && this.#longRuns.isSaturated(nowMs));
     if (couldPrefetch && !this.mayPrefetch) this.#releaseWaiting();
     if (!this.slowFailures.countsLongRuns || (this.#level ?? LEVEL_MIN) < LEVEL_MIN) return;
     const isCrowded = this.#longRuns.fillMostSlots;
@@ -165,7 +165,7 @@ export class CheckIns {
       this.#hasQuestion ||= isCrowded && nowMs >= this.#sentMs + HOLD_AGAIN_MS;
       return;
     }
-    for (const run of this.#longRuns.ofMainTypes()) {
+    for (const run of this.#longRuns.ofDominantTypes()) {
       if (isCrowded || this.slowFailures.slow.has(run.job.type)) this.slowFailures.noteLongRun(run);
     }
   }
@@ -221,7 +221,7 @@ export class CheckIns {
   /** The field with the types that the worker does not ask for now, and with the reason that `explain` gives. */
   #whyLeftOut(): CheckInBody {
     if ((this.#level ?? 0) < LEFT_OUT_LEVEL) return {};
-    const unsent = this.#held.unreported.heldBack(this.#plan.concurrency);
+    const unsent = this.#held.backpressure.blockedTypes(this.#plan.concurrency);
     const takesNothing = unsent.length > 0 && this.#plan.handlers.has(undefined);
     const reasons = this.slowFailures.whyLeftOut();
     for (const type of takesNothing ? this.knownTypes : unsent) reasons.set(type, "unsent_results");

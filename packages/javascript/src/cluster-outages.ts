@@ -43,16 +43,18 @@ export class ClusterOutages {
 
   #mark(attempts: readonly Attempt[], isSilent: boolean): void {
     const { concurrency } = this.#plan;
-    let room = isSilent && concurrency > 1 ? concurrency : 0;
+    const maySetAside = isSilent && concurrency > 1;
+    let capacity = maySetAside ? concurrency : 0;
     for (const attempt of attempts) {
-      const isAside = room > 0 && attempt.phase === "running" && attempt.waitsForNode;
-      if (isAside) room--;
+      const isStalled = attempt.phase === "running" && attempt.waitsForNode;
+      const isAside = capacity > 0 && isStalled;
+      if (isAside) capacity--;
       attempt.isClusterSilent = isSilent;
       this.#held.setAside(attempt, isAside);
     }
     if (!isSilent) return;
     this.#held.ofSilentClusters += attempts.length;
-    // Prefetched jobs would take the free places, and wait, too.
+    // Prefetched jobs would take the free slots, and wait, too.
     if (attempts.some(({ phase }) => phase === "waiting")) this.#releaseWaiting();
   }
 

@@ -10,7 +10,7 @@ import { MissingKey, Refused } from "./errors.js";
 import { decode, encode, encodeWellFormed, Job } from "./jobs.js";
 import type { Answer, Call } from "./retry.js";
 import { callOf } from "./routes.js";
-import { sizeAtATime } from "./turns.js";
+import { sizeAtATime } from "./upload-window.js";
 
 type Fields = Record<string, any>;
 
@@ -47,7 +47,7 @@ export class CodedRequests {
     const jobs = call.target.startsWith("/jobs/enqueue") ? [body].flat() : [body["job"] ?? {}];
     const encodeValues = () => (verb ? this.#encodeReports(call, body, Number(id)) : this.#encodeJobs(jobs, {}));
     const size = sizeAtATime(call.body.length, (body["enqueue"]?.length ?? 0) + 1);
-    const encoding = call.turns?.toCodecs.run(size, encodeValues) ?? encodeValues();
+    const encoding = call.windows?.toCodecs.run(size, encodeValues) ?? encodeValues();
     return encoding.then(() => this.#send({ ...call, body: encode(body) }));
   }
 

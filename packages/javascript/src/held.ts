@@ -7,7 +7,7 @@ import type { Context } from "./context.js";
 import type { Job } from "./jobs.js";
 import type { Middleware } from "./middleware.js";
 import type { Log } from "./settings.js";
-import { Unreported } from "./unreported.js";
+import { ResultBackpressure } from "./backpressure.js";
 import type { ErrorClass } from "./step-errors.js";
 
 /** What a worker gives each of its runs. */
@@ -47,7 +47,7 @@ export class Held {
   readonly attempts = new Map<Job, Attempt>();
   /** The line of attempts whose handlers have not begun. An attempt that loses its lease stays until its turn. */
   readonly waiting: Attempt[] = [];
-  readonly unreported = new Unreported();
+  readonly backpressure = new ResultBackpressure();
   /** How many places handlers take up. */
   running = 0;
   /** How many attempts belong to clusters that are down. */
@@ -72,7 +72,7 @@ export class Held {
     if (attempt.hasPlace) this.running++;
     if (!attempt.isHeld) {
       this.attempts.delete(attempt.job);
-      this.unreported.delete(attempt.job);
+      this.backpressure.delete(attempt.job);
     }
     this.#onMove(attempt);
     // The report of an outcome takes the next jobs itself, and a dequeue must not get ahead of that report.

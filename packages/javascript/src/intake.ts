@@ -11,7 +11,7 @@ import type { Job } from "./jobs.js";
 import { PAUSE_MS } from "./reports.js";
 import { isFinal } from "./retry.js";
 import type { Choice } from "./slow-failures.js";
-import { SIZE_MAX } from "./unreported.js";
+import { SIZE_MAX } from "./backpressure.js";
 
 const TAKEN_JOBS_MAX = 1_000;
 /** How long a node may hold a dequeue that finds no job. */
@@ -178,7 +178,7 @@ export class Intake {
 
   /** A dequeue for all types cannot leave a type out, so it has to wait. */
   #withoutHeldBack(types: string[] | undefined): string[] | undefined {
-    const heldBack = this.#held.unreported.heldBack(this.#plan.concurrency);
+    const heldBack = this.#held.backpressure.blockedTypes(this.#plan.concurrency);
     if (heldBack.length === 0) {
       this.#heldBackMs = undefined;
       return types;
@@ -204,7 +204,7 @@ export class Intake {
 
   /** How many jobs have had outcomes of `SIZE_MAX` together, lately. */
   #fitting(): number {
-    const { addedSize } = this.#held.unreported;
+    const { addedSize } = this.#held.backpressure;
     return addedSize > 0 ? (SIZE_MAX * this.#ended) / addedSize : Infinity;
   }
 
@@ -226,7 +226,7 @@ export class Intake {
     const nowMs = now();
     const endedAhead = (this.#ended / Math.max(1, nowMs - this.#measuredMs)) * AHEAD_MS;
     this.#ahead = nowMs < this.#stalledUntilMs ? 0 : Math.min((this.#ahead + endedAhead) / 2, TAKEN_JOBS_MAX, this.#fitting());
-    this.#held.unreported.addedSize = 0;
+    this.#held.backpressure.addedSize = 0;
     this.#ended = this.#endedAtOnce = 0;
     this.#measuredMs = nowMs;
     const [oldest] = this.#held.waiting;

@@ -4,7 +4,7 @@ import type { Job } from "./jobs.js";
 
 export const LONG_MS = 1_000;
 const SAMPLE_MS = 200;
-const CLOGGED_MS = 5_000;
+const SATURATED_MS = 5_000;
 
 /** A long run, when it was last seen, and its age at that time. */
 export interface LongRun {
@@ -18,7 +18,7 @@ export class LongRuns {
   readonly #inSlots: () => Attempt[];
   readonly #runs = new Map<Job, LongRun>();
   #sampledMs = -Infinity;
-  #cloggedUntilMs = -Infinity;
+  #saturatedUntilMs = -Infinity;
 
   constructor(slots: number, inSlots: () => Attempt[]) {
     this.#slots = slots;
@@ -33,13 +33,13 @@ export class LongRuns {
       const tookMs = nowMs - beganMs;
       if (tookMs >= LONG_MS) this.#runs.set(job, { job, seenMs: nowMs, tookMs });
     }
-    const staysClogged = this.isClogged(nowMs) && 4 * this.#runs.size > this.#slots;
-    if (staysClogged || this.#runs.size >= this.#slots) this.#cloggedUntilMs = nowMs + CLOGGED_MS;
+    const staysSaturated = this.isSaturated(nowMs) && 4 * this.#runs.size > this.#slots;
+    if (staysSaturated || this.#runs.size >= this.#slots) this.#saturatedUntilMs = nowMs + SATURATED_MS;
   }
 
   /** Whether long runs have filled all slots, and have kept many of them since. */
-  isClogged(nowMs: number): boolean {
-    return nowMs < this.#cloggedUntilMs;
+  isSaturated(nowMs: number): boolean {
+    return nowMs < this.#saturatedUntilMs;
   }
 
   get fillMostSlots(): boolean {
@@ -47,7 +47,7 @@ export class LongRuns {
   }
 
   /** The newest run of each type whose long runs have more than a quarter of the slots. */
-  ofMainTypes(): LongRun[] {
+  ofDominantTypes(): LongRun[] {
     const byType = new Map<string, { count: number; run: LongRun }>();
     for (const run of this.#runs.values()) {
       const count = 1 + (byType.get(run.job.type)?.count ?? 0);

@@ -16,7 +16,7 @@ import { Cancelled, CqueueError, Dead, Retry } from "./errors.js";
 import type { Plan } from "./held.js";
 import { encode, encodeWellFormed, type Job } from "./jobs.js";
 import { isTimeout, type Call } from "./retry.js";
-import { type Pace, TO_CODECS, TO_NODES, Turns } from "./turns.js";
+import { TO_CODECS, TO_NODES, UploadWindow, type WindowLimits } from "./upload-window.js";
 import { uploads } from "./uploads.js";
 
 /** Between two tries of a request. It is also how long the client retries, and how long newer reports wait. */
@@ -99,7 +99,7 @@ export class Reports {
   /** The reports for the next request of each verb and cluster. */
   readonly #waiting = new Map<string, Report[]>();
   /** Those for the codecs by type of job, and those for the nodes by the number of the cluster. */
-  readonly #turns = new Map<string | number, Turns>();
+  readonly #windows = new Map<string | number, UploadWindow>();
   /** When a failure of each verb was last logged. */
   readonly #loggedMs = new Map<string, number>();
   /** Whether a conclusion takes the next jobs, which an older node refuses. */
@@ -131,13 +131,13 @@ export class Reports {
    */
   async insist<Answer>(attempt: Attempt, verb: string, request: Request<Answer>, parts = 1) {
     const tried: Tried = { attempt, verb };
-    const toCodecs = this.#turnsOf(attempt.job.type, TO_CODECS);
-    const toNodes = this.#turnsOf(Math.floor(attempt.lease.id / IDS_EACH), TO_NODES);
+    const toCodecs = this.#windowOf(attempt.job.type, TO_CODECS);
+    const toNodes = this.#windowOf(Math.floor(attempt.lease.id / IDS_EACH), TO_NODES);
     const { hasEnded } = attempt; // a request of a handler ends with its attempt
     while (attempt.hasEnded === hasEnded && !this.#closing.aborted) {
       const runSeconds = this.#runSecondsOf(attempt);
       try {
-        return await request({ ...this.#how, turns: { toCodecs, toNodes } }, runSeconds);
+        return await request({ ...this.#how, windows: { toCodecs, toNodes } }, runSeconds);
       } catch (error) {
         const hasNewFields = runSeconds !== undefined;
         const code = codeOf(error);
@@ -160,9 +160,9 @@ export class Reports {
     throw new Cancelled("the attempt has ended");
   }
 
-  #turnsOf(key: string | number, pace: Pace): Turns {
-    if (!this.#turns.has(key)) this.#turns.set(key, new Turns(pace, this.#closing));
-    return this.#turns.get(key)!;
+  #windowOf(key: string | number, limits: WindowLimits): UploadWindow {
+    if (!this.#windows.has(key)) this.#windows.set(key, new UploadWindow(limits, this.#closing));
+    return this.#windows.get(key)!;
   }
 
   #runSecondsOf({ runSeconds }: Attempt): number | undefined {
@@ -199,8 +199,9 @@ export class Reports {
   /** A report joins other reports only when it is encoded, so that none of them waits for its codec. */
   async #addWhenEncoded(report: Report): Promise<void> {
     try {
-      const turns = this.#turnsOf(report.attempt.job.type, TO_CODECS);
-      report.json = await turns.run(report.json.length, () => this.#plan.client.encodeReport(report.json, this.#how));
+      const window = this.#windowOf(report.attempt.job.type, TO_CODECS);
+      const encodeReport = () => this.#plan.client.encodeReport(report.json, this.#how);
+      report.json = await window.run(report.json.length, encodeReport);
     } catch (error) {
       return this.#closing.aborted ? report.reject(new Cancelled("stopping")) : this.#recover([report], error);
     }

@@ -36,7 +36,7 @@ import { encode } from "./jobs.js";
 import { Session } from "./sessions.js";
 import { type Log, logOf, type Settings, TOKEN } from "./settings.js";
 import { EnvironmentCa } from "./trust.js";
-import type { Turns } from "./turns.js";
+import type { UploadWindow } from "./upload-window.js";
 import { isUpload } from "./uploads.js";
 
 /** What calls have in common. */
@@ -80,7 +80,7 @@ export interface Call extends CallOptions {
   /** Whether the values in its body have passed the codecs already. */
   isEncoded?: boolean;
   /** Where a large call waits for the codecs, and then for the link. */
-  turns?: { toCodecs: Turns; toNodes: Turns };
+  windows?: { toCodecs: UploadWindow; toNodes: UploadWindow };
   /** Is asked after each failure, with the error so far and the time of the next try. */
   givesUp?: (error: CqueueError, nextMs: number) => boolean;
 }
@@ -194,7 +194,7 @@ export class RetryPolicy {
 
   /** Run a call, and throw an error of `errors.ts` if no node does it in time. */
   async run(call: Call): Promise<Answer> {
-    if (call.turns) return call.turns.toNodes.run(call.body?.length ?? 0, () => this.#triesInSession(call));
+    if (call.windows) return call.windows.toNodes.run(call.body?.length ?? 0, () => this.#triesInSession(call));
     if (!call.takes || call.key !== undefined) return this.#triesInSession(call);
     // The keys that have waited longest may have jobs to release.
     const keys = this.#dequeueKeys.shift() ?? new DequeueKeys();

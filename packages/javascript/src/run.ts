@@ -238,7 +238,8 @@ export class Run {
       const attempt = this.#held.waiting.shift()!;
       const isUnfit = hasExpired(attempt, this.#plan.leaseSeconds) || this.#leases.isInDoubt(attempt, nowMs);
       const { type } = attempt.job;
-      const isAtBound = this.#checkIns.outlived.full.has(type) || this.#held.unreported.refuses(type, this.#plan.concurrency);
+      const isAtBound =
+        this.#checkIns.outlived.full.has(type) || this.#held.backpressure.refuses(type, this.#plan.concurrency);
       if (isUnfit || isAtBound || attempt.context.firmReason || !this.#keeper.claim(attempt)) this.#settler.end(attempt, "release", UNBEGUN);
       else void this.#run(attempt, nowMs);
     }

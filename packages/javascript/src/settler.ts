@@ -117,7 +117,7 @@ export class Settler {
 
   async #report(attempt: Attempt, verb: Verb, fields: object, ifNever: IfNever): Promise<void> {
     const { job, context } = attempt;
-    const count = (size: number) => this.#held.unreported.add(job, size);
+    const count = (size: number) => this.#held.backpressure.add(job, size);
     const progress = attempt.sending ?? this.#leases.sendProgress(attempt);
     // Other outcomes are counted when they are sent, which is at once, and saves making their JSON twice.
     if (progress || context.unsentOutput || context.nextJobs?.length) count(sizeOf(fields, context.nextJobs));

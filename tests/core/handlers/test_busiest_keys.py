@@ -54,7 +54,7 @@ def test_a_paused_key_is_listed_without_jobs(queue):
 
 def test_a_partial_answer_finds_a_new_backlog_with_its_size_and_its_wait(queue, monkeypatch):
     monkeypatch.setattr(busiest_keys, "JOBS_MAX", 10)
-    monkeypatch.setattr(busiest_keys, "LEADERS_MAX", 1)
+    monkeypatch.setattr(busiest_keys, "TOP_KEYS_MAX", 1)
     for number in range(50):
         add(queue, f"small-{number}", 1)
     add(queue, "large", 1)

@@ -10,7 +10,7 @@ from urllib3 import HTTPHeaderDict
 
 from cqueue.node.ipc import Target
 from cqueue.web.auth.push_hosts import PushHosts
-from cqueue.web.push.sender import Failed, NotNow, Sender, Taken, Unreached, answer_of
+from cqueue.web.push.sender import ConnectFailed, Failed, RetryLater, Sender, Succeeded, answer_of
 from tests.web.push.receiver import HOST, SECRET, Receiver, Says
 
 JSON = {"Content-Type": "application/json"}
@@ -62,7 +62,7 @@ def test_interim_responses_are_skipped_and_the_connection_is_reused(send):
     answers = iter((Says(200, b"1", JSON, interim=(102, 100, 103, 102)), Says(200, b"2", JSON)))
     with Receiver(lambda _: next(answers)) as receiver:
         post = send(port_of(receiver))
-        assert [post(), post()] == [Taken(b"1"), Taken(b"2")]
+        assert [post(), post()] == [Succeeded(b"1"), Succeeded(b"2")]
     assert len({delivery.port for delivery in receiver.deliveries}) == 1
 
 
@@ -76,7 +76,7 @@ def test_a_connection_is_not_reused_after_an_incomplete_response(send, broken):
     with Receiver(lambda _: next(answers)) as receiver:
         post = send(port_of(receiver))
         assert isinstance(post(), Failed)
-        assert post() == Taken(b"2")
+        assert post() == Succeeded(b"2")
     assert len({delivery.port for delivery in receiver.deliveries}) == 2
 
 
@@ -103,14 +103,14 @@ def test_a_job_is_not_repeated_at_once_after_an_interim_response(send, bind, wor
     server.start()
     first, second = post(), post()
     server.join()
-    assert (first, type(second)) == (Taken(None), Failed)
+    assert (first, type(second)) == (Succeeded(None), Failed)
     assert second.error == wording
 
 
 @pytest.mark.parametrize(("header", "pause_s"), [("2", 2), ("2.0", 2), ("2.5 ", 2.5), ("0.1", 1), ("9" * 400, 3_600)])
 def test_retry_after_may_have_a_fraction(header, pause_s):
     answer = answer_of(429, HTTPHeaderDict({"Retry-After": header}), b"")
-    assert (type(answer), answer.pause_s) == (NotNow, pause_s)
+    assert (type(answer), answer.pause_s) == (RetryLater, pause_s)
 
 
 @pytest.mark.parametrize("header", ["", "nan", "inf", "-1", "1e3", "soon"])
@@ -121,7 +121,7 @@ def test_an_invalid_retry_after_fails_the_attempt(header):
 def test_the_next_address_is_tried_if_one_refuses(send, bind):
     with Receiver() as receiver:
         bind(OTHER, port_of(receiver))
-        assert send(port_of(receiver), (OTHER, HOST))() == Taken(None)
+        assert send(port_of(receiver), (OTHER, HOST))() == Succeeded(None)
 
 
 @pytest.mark.slow
@@ -132,9 +132,9 @@ def test_a_silent_address_leaves_time_for_the_next_and_is_then_avoided(send, bin
         silent.listen(0)
         bind(HOST).connect(silent.getsockname())
         post = send(port_of(receiver), (OTHER, HOST), timeout_ms=3_000)
-        assert post() == Taken(None)
+        assert post() == Succeeded(None)
         silent.accept()[0].close()
-        assert post() == Taken(None)
+        assert post() == Succeeded(None)
         assert not has_connection(silent)
 
 
@@ -142,7 +142,7 @@ def test_a_failure_to_connect_names_each_address(send, bind, wording):
     port = bind(HOST).getsockname()[1]
     bind(OTHER, port)
     answer = send(port, (OTHER, HOST))()
-    assert isinstance(answer, Unreached)
+    assert isinstance(answer, ConnectFailed)
     assert answer.error == wording
 
 
@@ -158,7 +158,7 @@ def test_an_address_that_is_not_allowed_is_never_tried(send, bind):
     port = bind(HOST).getsockname()[1]
     forbidden = bind(OTHER, port)
     forbidden.listen()
-    assert isinstance(send(port, (HOST, OTHER), allowed=HOST)(), Unreached)
+    assert isinstance(send(port, (HOST, OTHER), allowed=HOST)(), ConnectFailed)
     assert not has_connection(forbidden)
 
 

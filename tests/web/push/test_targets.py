@@ -14,7 +14,7 @@ import pytest
 from urllib3 import HTTPHeaderDict
 
 from cqueue.web.auth.push_hosts import Forbidden, PushHosts
-from cqueue.web.push.sender import Failed, NotNow, Sender, Taken, answer_of
+from cqueue.web.push.sender import Failed, RetryLater, Sender, Succeeded, answer_of
 from tests.raft.authority import Authority
 from tests.web.push.receiver import Receiver
 from tests.web.web import Web
@@ -115,14 +115,14 @@ def test_retry_after_of_a_target_sets_a_pause_within_limits(said: str, pause_s: 
     """Without a valid value the response is an ordinary failure."""
     answer = answer_of(503, HTTPHeaderDict({"Retry-After": said}), b"")
     assert answer.error == wording
-    assert answer == (Failed(answer.error) if pause_s is None else NotNow(answer.error, pause_s))
+    assert answer == (Failed(answer.error) if pause_s is None else RetryLater(answer.error, pause_s))
 
 
 def test_retry_after_of_a_target_may_be_a_date() -> None:
     """RFC 9110, 10.2.3."""
     at = format_datetime(datetime.now(UTC) + timedelta(seconds=100), usegmt=True)
     answer = answer_of(429, HTTPHeaderDict({"Retry-After": at}), b"")
-    assert isinstance(answer, NotNow)
+    assert isinstance(answer, RetryLater)
     assert 90 < answer.pause_s <= 100
 
 
@@ -130,7 +130,7 @@ def test_an_unknown_status_is_reported_by_its_number(wording) -> None:
     """Retry-After sets a pause only with 429 and 503."""
     answer = answer_of(599, HTTPHeaderDict({"Retry-After": "1"}), b"")
     assert (type(answer), answer.error) == (Failed, wording)
-    assert answer_of(299, HTTPHeaderDict(), b"") == Taken(None)
+    assert answer_of(299, HTTPHeaderDict(), b"") == Succeeded(None)
 
 
 def test_a_certificate_needs_the_name_of_the_target_and_not_its_address(monkeypatch, tmp_path) -> None:

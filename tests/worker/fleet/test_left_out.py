@@ -74,7 +74,7 @@ def test_a_type_that_the_worker_has_never_run_is_not_taken_for_unserved(rule):
             check_ins.crashing = lambda: ["a"]
         else:
             for attempt in range(8):
-                check_ins._held.unreported.add(attempt, "a", 1 << 20)
+                check_ins._held.backpressure.add(attempt, "a", 1 << 20)
         await fleet.add(0)
         await asyncio.sleep(12)
         assert await reasons(fleet, 1) == [f"left_out_{rule}"]

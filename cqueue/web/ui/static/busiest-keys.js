@@ -33,7 +33,8 @@ export function busiestKeys(queue, path, signal) {
   async function refresh() {
     try {
       const { keys, is_partial: isPartial } = await look(`${path}/keys`);
-      const shown = keys.filter((one, at) => showsAll || at < ROWS_SHOWN || one.paused || one.failing || limits(one));
+      const needsAttention = (key) => key.paused || key.failing || limits(key);
+      const shown = keys.filter((key, at) => showsAll || at < ROWS_SHOWN || needsAttention(key));
       const rows = shown.map((one) => row(one, queue, path, refresh));
       const more = shown.length < keys.length && button(`Show all ${keys.length}`, showAll, { kind: "small" });
       element.hidden = !keys.length;

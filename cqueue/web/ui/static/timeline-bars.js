@@ -131,7 +131,8 @@ function gatherOf({ name, at }, job, stored, bars, knownMs) {
   const readMs = part("gathered") && Date.parse(part("gathered").at);
   const sleeps = bars.filter((bar) => bar.status === "SCHEDULED" && bar.from >= from);
   const sleep = readMs ? sleeps.findLast((bar) => bar.to <= readMs) : from >= knownMs && sleeps[0];
-  const to = isOpen ? Math.max(from, now()) : sleep?.to || readMs || from;
+  const endedMs = sleep?.to || readMs || from;
+  const to = isOpen ? Math.max(from, now()) : endedMs;
   const bar = { from, to, status: "SCHEDULED", name: "Waited for the children", isOpen };
   return { kind: "children", timed_out: Boolean(part("timeout")), error: part("gathered")?.error, bars: [bar] };
 }

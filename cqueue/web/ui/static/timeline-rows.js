@@ -129,7 +129,8 @@ function childRow(listed, tree) {
   const history = tree.read(`${path}/history`, listed, () => look(`${path}/history`));
   const whole = () => tree.read(path, listed, async () => parsed((await looked(path)).text));
   // A list has no steps. A job that has stored one has reported progress, or has run before.
-  const job = { ...listed, ...((listed.progress || listed.tries) && whole()), tries: listed.tries };
+  const mayHaveSteps = listed.progress || listed.tries;
+  const job = { ...listed, ...(mayHaveSteps && whole()), tries: listed.tries };
   const hasChildren = job.steps?.some((step) => step.has_children);
   const version = [listed, !listed.finished_at && tree.round];
   const why = () => hasChildren && tree.read(`${path}/explain`, version, () => look(`${path}/explain`));

@@ -1,4 +1,4 @@
-"""Large uploads take turns, as many at once as have arrived lately."""
+"""The bytes of large uploads in flight are limited to the bytes that were recently acknowledged."""
 
 import subprocess
 
@@ -8,12 +8,13 @@ pytestmark = pytest.mark.javascript
 
 PROGRAM = """
 import { setImmediate } from "node:timers/promises";
-import { TO_CODECS, Turns } from "./node_modules/cqueue-client/dist/turns.js";
+import { TO_CODECS, UploadWindow } from "./node_modules/cqueue-client/dist/upload-window.js";
 
-const turns = new Turns({ ...TO_CODECS, latelyMs: 1e6, patienceMs: 1e6 }, new AbortController().signal);
+const limits = { ...TO_CODECS, windowMs: 1e6, stallTimeoutMs: 1e6 };
+const window = new UploadWindow(limits, new AbortController().signal);
 const ends = [];
-for (let count = 0; count < 8; count++) turns.run(5e6, () => new Promise((end) => ends.push(end)));
-await turns.run(100, setImmediate);
+for (let count = 0; count < 8; count++) window.run(5e6, () => new Promise((end) => ends.push(end)));
+await window.run(100, setImmediate);
 while (ends.length > 0) {
   console.log(String(ends.length));
   for (const end of ends.splice(0)) end();

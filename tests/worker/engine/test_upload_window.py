@@ -1,10 +1,10 @@
-"""Large uploads take turns, as many at once as have arrived lately."""
+"""The bytes of large uploads in flight are limited to the bytes that were recently acknowledged."""
 
 import asyncio
 
 import pytest
 
-from cqueue.worker.engine.turns import TO_CODECS, Turns
+from cqueue.worker.engine.upload_window import TO_CODECS, UploadWindow
 from tests.worker.timeline import play
 
 
@@ -16,12 +16,12 @@ from tests.worker.timeline import play
 def test_when_four_large_uploads_and_a_small_one_begin(upload_s, expected_s):
     async def script(line):
         line.has_exited = True  # Only the virtual clock is needed, and no engine.
-        turns, now = Turns(TO_CODECS), asyncio.get_running_loop().time
+        window, now = UploadWindow(TO_CODECS), asyncio.get_running_loop().time
         start_s = now()
 
         def upload():
             return asyncio.sleep(upload_s, round(now() - start_s))
 
-        assert await asyncio.gather(*[turns.run(size, upload) for size in [5_000_000] * 4 + [100]]) == expected_s
+        assert await asyncio.gather(*[window.run(size, upload) for size in [5_000_000] * 4 + [100]]) == expected_s
 
     play(script)

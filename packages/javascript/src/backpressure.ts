@@ -1,14 +1,14 @@
-/** Bounds the outcomes that wait for their report. cqueue/worker/engine/unreported.py explains the rules. */
+/** Bounds the outcomes that wait for their report. cqueue/worker/engine/backpressure.py explains the rules. */
 import { setTimeout } from "./clock.js";
 
 /** Sizes count the characters of JSON. */
 export const SIZE_MAX = 4 * 1024 * 1024;
 const SIZE_MIN = 1024 * 1024;
-const LATELY_MS = 5_000;
+const WINDOW_MS = 5_000;
 const OUTCOME_SIZE_MIN = 4_096;
 const TYPE_SIZE_MIN = 256 * 1024;
 
-export class Unreported {
+export class ResultBackpressure {
   /** The size of the outcomes that were added since the prefetch was last adapted. */
   addedSize = 0;
   readonly #sizes = new Map<object, number>();
@@ -25,14 +25,15 @@ export class Unreported {
   }
 
   delete(job: { type: string }): void {
-    const size = this.#totalSize > 0 && this.#sizes.get(job);
+    if (this.#totalSize === 0) return;
+    const size = this.#sizes.get(job);
     if (!size) return;
     this.#sizes.delete(job);
     this.#change(job.type, -size);
     this.#reportedSize += size;
     setTimeout(() => {
       this.#reportedSize -= size;
-    }, LATELY_MS).unref();
+    }, WINDOW_MS).unref();
   }
 
   #change(type: string, size: number): void {
@@ -43,14 +44,14 @@ export class Unreported {
   }
 
   /** The types of which the worker takes no jobs now. */
-  heldBack(concurrency: number, bounds = 1): string[] {
-    const sizeMax = bounds * Math.min(Math.max(this.#reportedSize, SIZE_MIN), SIZE_MAX);
+  blockedTypes(concurrency: number, factor = 1): string[] {
+    const sizeMax = factor * Math.min(Math.max(this.#reportedSize, SIZE_MIN), SIZE_MAX);
     if (this.#totalSize <= sizeMax || 2 * this.#sizes.size < concurrency) return [];
     return [...this.#sizesOfTypes].filter(([, size]) => size >= TYPE_SIZE_MIN).map(([type]) => type);
   }
 
   /** Whether a job of this type must not begin, although the worker has taken it. */
   refuses(type: string, concurrency: number): boolean {
-    return this.#totalSize > 0 && this.heldBack(concurrency, 2).includes(type);
+    return this.#totalSize > 0 && this.blockedTypes(concurrency, 2).includes(type);
   }
 }

@@ -4,8 +4,8 @@ import subprocess
 
 import pytest
 
+from cqueue.worker.engine.backpressure import AHEAD_BYTES_MAX, BYTES_MAX, BYTES_MIN, WAIT_S_MIN, ResultBackpressure
 from cqueue.worker.engine.intake import Prefetch
-from cqueue.worker.engine.unreported import AHEAD_BYTES_MAX, BYTES_MAX, BYTES_MIN, WAIT_S_MIN, UnreportedBytes
 from tests.harness.processes import environment
 from tests.worker.languages import command_of, in_both_languages
 
@@ -30,25 +30,25 @@ def test_mails_pass_hanging_uploads_whose_bytes_are_bounded(q, language, tmp_pat
 
 
 def test_a_type_is_held_back_once_half_of_the_slots_have_a_waiting_outcome():
-    unreported = UnreportedBytes(4)
-    unreported.add(1, "report", 10 * BYTES_MAX)
-    assert unreported.narrow(BOTH, 0) is BOTH
-    unreported.add(2, "mail", 10_000)
-    assert unreported.narrow(BOTH, 0) == {"types": ["mail"]}
-    assert unreported.narrow({}, 0) is None
-    assert (unreported.wait_s(0.5, 0), unreported.wait_s(0.5, 60)) == (WAIT_S_MIN, 0.5)
+    backpressure = ResultBackpressure(4)
+    backpressure.add(1, "report", 10 * BYTES_MAX)
+    assert backpressure.exclude_blocked_types(BOTH, 0) is BOTH
+    backpressure.add(2, "mail", 10_000)
+    assert backpressure.exclude_blocked_types(BOTH, 0) == {"types": ["mail"]}
+    assert backpressure.exclude_blocked_types({}, 0) is None
+    assert (backpressure.wait_s(0.5, 0), backpressure.wait_s(0.5, 60)) == (WAIT_S_MIN, 0.5)
 
 
 def test_the_bound_follows_what_was_reported_lately(monkeypatch):
-    unreported = UnreportedBytes(2)
-    unreported.add(1, "report", 2 * BYTES_MIN)
-    assert unreported.narrow(BOTH, 0) == {"types": ["mail"]}
-    monkeypatch.setattr("cqueue.worker.engine.unreported.LATELY_S", 3_600)
-    unreported.remove(1)
-    unreported.add(2, "report", 2 * BYTES_MIN)
-    assert unreported.narrow(BOTH, 0) is BOTH
-    monkeypatch.setattr("cqueue.worker.engine.unreported.LATELY_S", -1)
-    assert unreported.narrow(BOTH, 0) == {"types": ["mail"]}
+    backpressure = ResultBackpressure(2)
+    backpressure.add(1, "report", 2 * BYTES_MIN)
+    assert backpressure.exclude_blocked_types(BOTH, 0) == {"types": ["mail"]}
+    monkeypatch.setattr("cqueue.worker.engine.backpressure.WINDOW_S", 3_600)
+    backpressure.remove(1)
+    backpressure.add(2, "report", 2 * BYTES_MIN)
+    assert backpressure.exclude_blocked_types(BOTH, 0) is BOTH
+    monkeypatch.setattr("cqueue.worker.engine.backpressure.WINDOW_S", -1)
+    assert backpressure.exclude_blocked_types(BOTH, 0) == {"types": ["mail"]}
 
 
 def test_large_outcomes_shrink_the_prefetch():
