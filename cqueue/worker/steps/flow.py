@@ -168,6 +168,8 @@ class Flow:
         stored = self._stored
         stored.count_new(names)
         self.new_names += names
+        if not stored.unreached():
+            return
         for polls_left in range(round(ASKED_S / POLL_S), -1, -1):
             markers = missed_markers(stored)
             old = [name for name in stored.unreached() if name in stored.of_old_workers]

@@ -103,8 +103,9 @@ class OutcomeOrder:
     def expect_nothing_before(self, position: Position) -> None:
         """End rule 3 for the work up to this position."""
         with self._lock:
-            self._skipped = max(self._skipped, position)
-            self._wake_first()
+            if position > self._skipped:
+                self._skipped = position
+                self._wake_first()
 
     def expect_no_more(self) -> None:
         """End rule 3 for this run."""

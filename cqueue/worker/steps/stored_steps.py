@@ -8,7 +8,7 @@ from concurrent.futures import Future
 from itertools import chain, count
 from typing import Final, NamedTuple, NoReturn
 
-from cqueue.client.job_fields import Step
+from cqueue.client.job_fields import Step, StepError
 from cqueue.client.models import Job
 from cqueue.client.values.values import encode
 from cqueue.worker.outcomes import Dead
@@ -56,13 +56,7 @@ class StoredSteps:
         self.positions = {name: (index, 0) for index, name in enumerate(self.results)}
         self.lengths = [step for step in steps if "#of-" in step.name]
         """The steps that may store the length of a list of children."""
-        records = {each.name: read_record(each.error) for each in errors}
-        self.streaks = {name: record.streak for name, record in records.items() if record.streak}
-        """The steps that have ended the last attempts after the handler had bypassed stored work."""
-        self.errors = {name: record for name, record in records.items() if not record.is_only_streak}
-        """The last error of each step, by the step's name, or by `NAME#errors` if the step has a result by now."""
-        self._first_errors = dict(self.errors)
-        self._error_numbers = count(1 + max([record.number for record in records.values()], default=-1))
+        self._read_errors(errors)
         self._newest = next(reversed(self.results), "")
         self._is_own = job is not None and job.dead_letter_source is None
         """Whether the steps are those of this handler. A dead letter may have another one, which ignores the steps."""
@@ -90,8 +84,21 @@ class StoredSteps:
         self.has_advanced = False
         """Whether a result was stored, so that the queue no longer counts the earlier attempts."""
 
+    def _read_errors(self, errors: Sequence[StepError]) -> None:
+        records = {each.name: read_record(each.error) for each in errors}
+        self.streaks = {name: record.streak for name, record in records.items() if record.streak}
+        """The steps that have ended the last attempts after the handler had bypassed stored work."""
+        self.errors = {name: record for name, record in records.items() if not record.is_only_streak}
+        """The last error of each step, by the step's name, or by `NAME#errors` if the step has a result by now."""
+        self._first_errors = dict(self.errors)
+        self._error_numbers = count(1 + max([record.number for record in records.values()], default=-1))
+        self.has_had_errors = bool(records) or any(name.endswith("#handled") for name in self.results)
+        """Whether the job shows that a step has failed in an earlier call of the handler."""
+
     def error_of(self, name: str) -> ErrorRecord | None:
         """The last error of a step, even if the step has a result by now."""
+        if not self.errors:
+            return None
         return self.errors.get(name) or self.errors.get(errors_name(name))
 
     def _names_of_work(self, steps: list[Step]) -> Iterator[str]:
@@ -214,17 +221,15 @@ class StoredSteps:
             expected += map(self.position_of, raised)
         return expected
 
-    def lost_position(self, name: str) -> Position | None:
+    def lost_position(self, name: str) -> Position:
         """The position up to which stored work may have followed from an error of this step that has no position.
 
         An error loses its position when its step is retried (`NAME#handled`), or when a later error stands for it.
         """
-        lost = self.positions.get(handled_name(name))
-        if not self._first_errors:
-            return lost
+        lost = self.positions.get(handled_name(name), (-1, 0))
         record = self._first_errors.get(name) or self._first_errors.get(errors_name(name))
         merged = [self.position_of(each) for each in record.history() if each.is_merged] if record else []
-        return max(filter(None, [lost, *merged]), default=None)
+        return max([lost, *merged])
 
     def count_new(self, names: Sequence[str]) -> None:
         """Count new steps or waits. Raises `Dead` if they are too many, or if the job's work is undone."""
@@ -234,7 +239,9 @@ class StoredSteps:
         if len(self._names) > STEPS_MAX:
             raise Dead(f"the step {names[0]} exceeds a job's step limit of {STEPS_MAX:,}")
 
-    async def add_result(self, name: str, data: bytes, caller: Caller, on_response: Callable[[object], None]) -> None:
+    async def add_result(
+        self, name: str, data: bytes, caller: Caller, on_response: Callable[[object], None] | None
+    ) -> None:
         """Store the JSON of a step's result, and wait until the queue has it."""
         # Later calls of the handler have to get the errors before the result, too: a loop may count them, or wait. The
         # queue keeps an error by itself, but not the record of a retry.
@@ -245,7 +252,8 @@ class StoredSteps:
             await caller.wait(self.store(NewStep(name, error=b"null")))
         error, read = encode(earlier) if earlier else None, list(self._messages_read.values())
         storing = self.store(NewStep(name, data, error, answers_read=read, seconds=self.times.seconds.get(name)))
-        storing.add_done_callback(on_response)
+        if on_response is not None:
+            storing.add_done_callback(on_response)
         self.has_advanced |= await caller.wait(storing)
         for message in read:
             self._messages_read.pop(message["name"], None)
