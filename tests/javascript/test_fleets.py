@@ -18,6 +18,7 @@ let open;
 const gate = new Promise((resolve) => (open = resolve));
 const end = () => (open(), Promise.all(workers.map((worker) => worker.stop())));
 const add = (length, options) => client.enqueueMany(Array.from({ length }, () => ({ type: "a", ...options })));
+const reasonsOf = async (id) => (await client.call("GET /jobs/{id}/explain", { id })).reasons;
 """
 
 
@@ -44,6 +45,7 @@ def test_a_failing_worker_steps_back_until_a_job_succeeds(run: Run) -> None:
         const broken = () => isRepaired || (failures++, fail("full")());
         start(broken, { log: (event) => event.startsWith("worker_") && events.push(event) });
         await until(() => events.length === 1);
+        await until(async () => (await reasonsOf(200)).includes("left_out_stepped_back"));
         isRepaired = true;
         await until(() => events.length === 2);
         show([events, failures < 50]);
@@ -178,9 +180,43 @@ def test_a_type_with_long_runs_yields_and_leaves_a_slot_free(run: Run) -> None:
         clearInterval(timer);
         for (const id of [102, 103]) await add(1, { type: "mail" }), await client.wait(id);
         show([ends.length < 4, (await client.get(50)).status]);
+        await until(async () => (await reasonsOf(50)).includes("left_out_long_runs"));
         await end();
     """
     assert run(FLEET + program) == [[True, "QUEUED"]]
+
+
+SLOW_EXPORTS = """
+const { SlowFailures } = await import(new URL("slow-failures.js", import.meta.resolve("cqueue-client")));
+const at = (seconds) => new Date(seconds * 1000).toISOString();
+const job = (type, waited = 0) => ({ type, priority: 500, created_at: at(0), lease_expires_at: at(waited + 30) });
+const plan = { sharesSlots: true, concurrency: 8, leaseSeconds: 30, which: {} };
+const rule = new SlowFailures(plan, () => Array(5).fill({ job: job("export") }));
+const yields = (nowMs) => {
+  rule.noteLongRun({ job: job("export"), seenMs: nowMs, tookMs: 5_000 });
+  return rule.choose(3, ["export", "mail"], 3, nowMs).healthy !== undefined;
+};
+show(yields(0));
+"""
+
+
+def test_long_runs_yield_to_a_flood_only_if_they_fail(run: Run) -> None:
+    program = """
+        rule.refuse([job("mail", 9)], 1, 0);
+        show(yields(0));
+        rule.noteFailure(job("export"), 0, 5_000);
+        show(yields(0));
+    """
+    assert run(SLOW_EXPORTS + program) == [True, False, True]
+
+
+def test_a_type_does_not_yield_while_it_keeps_having_quick_runs(run: Run) -> None:
+    program = """
+        for (let count = 0; count < 32; count++) rule.noteSuccess({ job: job("export"), beganMs: 0 }, 5);
+        show(yields(500));
+        show(yields(1_500));
+    """
+    assert run(SLOW_EXPORTS + program) == [True, False, True]
 
 
 def test_a_clogged_worker_gives_back_its_prefetch_if_keys_share_time(run: Run) -> None:
