@@ -139,7 +139,7 @@ def _with_remedy(error: CqueueError, queue: str) -> str:
         return error.detail
     return (
         f"{error.detail}. The relay records its progress in the queue {queue}, where its token needs the roles "
-        "producer, viewer and operator; the option outbox_queue names another queue"
+        "producer, viewer and operator. If the token does not allow that queue, set the option outbox_queue"
     )
 
 

@@ -407,9 +407,12 @@ export class RetryPolicy {
   #warn(error: CqueueError, dueMs: number): void {
     if (this.#hasWarned || !SILENCE.has(error.code) || now() < dueMs + WARN_AFTER_MS) return;
     this.#hasWarned = true;
+    const unreached = this.#nodes.every(isPlain)
+      ? "check the address, and that a node runs there: `cqueue serve` starts one"
+      : "check that a node runs at this address, and that CQUEUE_CA or caFile names the CA of its certificate";
     const remedy = isTimeout(error)
       ? "a node took the request, but did not respond in time: `cqueue status` shows slow links and disks"
-      : "check the address, and that a node runs there: `cqueue serve` starts one";
+      : unreached;
     this.#log("no_node_reached", { nodes: this.#nodes.map(({ origin }) => origin), why: error.message, remedy });
   }
 }
