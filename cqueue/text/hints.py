@@ -231,10 +231,12 @@ def for_unreachable(url: str, *, is_late: bool = False) -> str:
     """What to do if the node at this URL does not respond. is_late: a request was sent, and has timed out."""
     if is_late:
         return "a node took the request, but did not respond in time: `cqueue status` shows slow links and disks"
+    if url.startswith("https:"):
+        return "check that a node runs at this address, and that CQUEUE_CA or ca_file names the CA of its certificate"
     host = url.partition("://")[2]
     if re.match(r"(localhost|127\.0\.0\.1):", host):
         return "start a node with `cqueue serve`, or name the address of your nodes in CQUEUE_NODE"
-    if ":" in host or url.startswith("https:"):
+    if ":" in host:
         return "check the address, and that a node runs there"
     return f'an address usually has a port, as in {host}:3000; if {host} is the name of an app, write name="{host}"'
 
