@@ -191,7 +191,7 @@ def process(job: Job, _context: object = None) -> Iterator[Span]:
         links=links,
     ) as span:
         if isinstance(_context, JobContext):
-            _context.trace_tags = _tags_of(span)
+            _context._trace_tags = _tags_of(span)
         try:
             yield span
         except (Parked, Suspended):  # the job goes on later, in a span of its own

@@ -90,21 +90,21 @@ class TaskRunner:
         signals.task_started.send_robust(type(self._backend), task_result=result)
         self._running[job.id] = result, context
         if not self.may_retry(job):
-            context.forbid_retries()
+            context._forbid_retries()
         try:
             try:
                 value = base.normalize_json(result.task.call(*args, **result.kwargs))
             finally:
-                context.end_steps()
+                context._end_steps()
         except BaseException as error:
-            is_stopped = context.is_cut_short or (isinstance(error, Cancelled) and context.reason is not None)
+            is_stopped = context._is_cut_short or (isinstance(error, Cancelled) and context.reason is not None)
             if is_stopped or isinstance(error, Suspended | GivenBack):
                 raise
-            for_bug = context.parked_for_bug(error)
+            for_bug = context._parked_for_bug(error)
             if isinstance(for_bug, Parked):
                 raise for_bug from None
             failure = _Dead(tasks.error_text(error)) if for_bug else self._failure_of(error, job)
-            if isinstance(failure, Retry) and context.has_attempts_left:
+            if isinstance(failure, Retry) and context._has_attempts_left:
                 fields = {"id": job.id, "type": job.type, "attempt": job.attempt}
                 log.warning("job_failed", **fields, error=summary_of(error), exc_info=error)
             else:
@@ -115,13 +115,13 @@ class TaskRunner:
             self._finish(job, result, context, status=base.TaskResultStatus.SUCCESSFUL, _return_value=value)
             return value
         finally:
-            if context.firm_reason != "timed_out":
+            if context._firm_reason != "timed_out":
                 self._running.pop(job.id, None)
 
     def _finish(self, job: Job, result: Any, context: Context, **fields: Any) -> None:
         """Set these fields of the result and send `task_finished`, unless the job was cancelled, lost or timed out."""
-        may_be_half_done = context.has_seen_doubt or context.is_cut_short
-        is_reported = context.firm_reason in {None, "stopping"} and not may_be_half_done
+        may_be_half_done = context._has_seen_doubt or context._is_cut_short
+        is_reported = context._firm_reason in {None, "stopping"} and not may_be_half_done
         if is_reported and self._running.pop(job.id, None) is not None:
             tasks.update(result, finished_at=timezone.now(), **fields)
             signals.task_finished.send_robust(type(self._backend), task_result=result)

@@ -45,4 +45,4 @@ class Defaults:
         if missing := [option for option in self._too_late if not getattr(context.job, option)]:
             hint = "a job of this task was enqueued without these options, which only its producer can set"
             logs.warn_once(log, "task_options_missing", type=self._name, options=", ".join(missing), hint=hint)
-        return context.request_defaults(self._stored)
+        return context._request_defaults(self._stored)

@@ -67,7 +67,7 @@ class RecordingContext(TaskContext):
 
     def send_within(self, _seconds: float, _slot: int, _job: Job | None) -> None:
         """Record the pending log lines and progress reports at once, instead of sending them to a node."""
-        for report in self.take_reports():
+        for report in self._take_reports():
             if "log" in report:
                 self.lines += report["log"]
             else:
@@ -75,7 +75,7 @@ class RecordingContext(TaskContext):
 
     def send_output_in(self, _seconds: float, _slot: int, _job: Job | None) -> None:
         """Record the unsent output at once, instead of sending it to a node."""
-        for report in self.unsent_output.take() if self.unsent_output else ():
+        for report in self._unsent_output.take() if self._unsent_output else ():
             self.chunks += [_as_json(chunk) for part in report.get("output", ()) for chunk in part["chunks"]]
 
     def store_step(self, _slot: int, _job: Job | None, step: NewStep) -> Future[bool]:

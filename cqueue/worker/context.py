@@ -1,7 +1,7 @@
 """The `Context` that a handler receives.
 
 The handler's thread and the engine's thread share a context. Each field is written by only one of the two threads,
-except for the log: see `Context.take_reports`.
+except for the log: see `Context._take_reports`.
 """
 
 from __future__ import annotations
@@ -154,23 +154,11 @@ class Context(StepAndWaitMethods):
     """
 
     __slots__ = (
-        *(
-            "_cancelled",
-            "_is_log_due",
-            "_job",
-            "_link",
-            "_live",
-            "_log",
-            "_progress",
-            "_sent",
-            "_slot",
-            "_slow",
-            "_steps",
-        ),
-        *("_is_in_doubt", "on_stop", "firm_reason", "has_seen_doubt", "next_jobs", "result", "used_cost"),
-        *("codecs", "has_returned", "is_cut_short", "max_attempts", "parks", "unsent_output"),
-        *("failed_step_s", "interruption", "line_watch", "next_condition", "passes_limit_key", "trace_tags"),
-        "__weakref__",
+        *("__weakref__", "_cancelled", "_codecs", "_failed_step_s", "_firm_reason", "_has_returned"),
+        *("_has_seen_doubt", "_interruption", "_is_cut_short", "_is_in_doubt", "_is_log_due", "_job"),
+        *("_line_watch", "_link", "_live", "_log", "_max_attempts", "_next_condition", "_next_jobs"),
+        *("_on_stop", "_parks", "_passes_limit_key", "_progress", "_sent", "_slot", "_slow", "_steps"),
+        *("_trace_tags", "_unsent_output", "_used_cost", "result"),
     )
 
     def __init__(
@@ -185,40 +173,40 @@ class Context(StepAndWaitMethods):
         if not isinstance(slot, int):
             link, slot = NoWorker(send_within or cast("Any", link), read_parents or slot), 0
         self._cancelled: threading.Event | None = None
-        self.firm_reason: Reason | None = None
+        self._firm_reason: Reason | None = None
         """For frameworks: `reason` without a lease that is only in doubt. Reading this has no effect on the job."""
-        self.has_seen_doubt = self._is_in_doubt = False
-        self.is_cut_short = False
+        self._has_seen_doubt = self._is_in_doubt = False
+        self._is_cut_short = False
         """For frameworks: whether a stop was raised in the handler, so that half of its work may be undone."""
-        self.has_returned = False
+        self._has_returned = False
         """For the worker: whether an `async def` handler has returned, so that a stop can no longer cut it short."""
-        self.next_jobs: Sequence[bytes] = ()
+        self._next_jobs: Sequence[bytes] = ()
         """The JSON of the jobs that the handler has passed to `enqueue_next`."""
-        self.next_condition: dict[str, Any] | None = None
-        """For the worker: the fields of the conclusion that make some of `next_jobs` depend on unread messages."""
-        self.trace_tags: dict[str, str] | None = None
+        self._next_condition: dict[str, Any] | None = None
+        """For the worker: the fields of the conclusion that make some of `_next_jobs` depend on unread messages."""
+        self._trace_tags: dict[str, str] | None = None
         """For the worker: the tags with which children and next jobs continue the trace of this job."""
-        self.used_cost: int | None = None
+        self._used_cost: int | None = None
         """The sum of what the handler has passed to `used`; None if it has passed nothing."""
-        self.unsent_output: UnsentOutput | None = None
+        self._unsent_output: UnsentOutput | None = None
         """For the worker: what the handler has passed to `write`; None if it has passed nothing."""
-        self.codecs: Codecs | None = None
+        self._codecs: Codecs | None = None
         """For the worker: its codecs, if it has any and they do not block, so that the handler may call them."""
-        self.max_attempts = 0
+        self._max_attempts = 0
         """For the worker: the job's `max_attempts` after it has taken defaults; 0 if it has not."""
-        self.parks = NO_SAFEGUARDS
+        self._parks = NO_SAFEGUARDS
         """For the worker: what else parks the job, apart from stored data that does not fit."""
-        self.passes_limit_key = False
+        self._passes_limit_key = False
         """For the worker: whether children and next jobs may inherit the job's limit key."""
-        self.failed_step_s = 0.0
+        self._failed_step_s = 0.0
         """For the worker: the duration of the longest try of a step that has failed in this run."""
         self.result: Any = None
         """For middleware, after its `yield`: what the handler has returned."""
-        self.on_stop: Callable[[Context, str], None] | None = None
+        self._on_stop: Callable[[Context, str], None] | None = None
         """For the worker: the function that interrupts the handler, if the reason allows that."""
-        self.line_watch: Any = None
+        self._line_watch: Any = None
         """For the worker: the `LineWatch` of the thread in which the handler can be interrupted now, or None."""
-        self.interruption: Any = None
+        self._interruption: Any = None
         """For the worker: the `Interruption` of the handler once it is being interrupted, or None."""
         self._progress: Mapping[str, Any] | None = None
         self._sent: Mapping[str, Any] | None = None
@@ -242,12 +230,12 @@ class Context(StepAndWaitMethods):
         A handler that learns here of a lease in doubt may return early, so its job is given back, whatever it returns.
         """
         if self._is_in_doubt:
-            self.has_seen_doubt = True
-        return "lease_lost" if self.has_seen_doubt else self.firm_reason
+            self._has_seen_doubt = True
+        return "lease_lost" if self._has_seen_doubt else self._firm_reason
 
     @reason.setter
     def reason(self, reason: Reason | None) -> None:
-        self.firm_reason = reason
+        self._firm_reason = reason
 
     @property
     def cancelled(self) -> threading.Event:
@@ -260,7 +248,7 @@ class Context(StepAndWaitMethods):
         return self._cancelled
 
     def _update_event(self) -> None:
-        if self._cancelled is not None and (self.firm_reason or self._is_in_doubt or self.has_seen_doubt):
+        if self._cancelled is not None and (self._firm_reason or self._is_in_doubt or self._has_seen_doubt):
             self._cancelled.set()
 
     @property
@@ -271,12 +259,12 @@ class Context(StepAndWaitMethods):
     def check(self) -> None:
         """Raise `Cancelled` if the handler must stop."""
         if (reason := self.reason) is not None:
-            self.note_cut()
+            self._note_cut()
             raise Cancelled(reason)
 
-    def note_cut(self) -> None:
+    def _note_cut(self) -> None:
         """For the worker: record that `Cancelled` is about to be raised in the current thread or task."""
-        self.is_cut_short = True
+        self._is_cut_short = True
         if self._steps is not None:
             self._steps.flow.note_cut()
 
@@ -290,7 +278,7 @@ class Context(StepAndWaitMethods):
             Cancelled: the handler must stop.
         """
         whole = _whole_percent(percent)
-        if whole != DONE_PERCENT or self.firm_reason != "stopping":  # Otherwise finished work would run again.
+        if whole != DONE_PERCENT or self._firm_reason != "stopping":  # Otherwise finished work would run again.
             self.check()
         is_ignored = whole is None and percent is not None
         if is_ignored and note is None:
@@ -330,11 +318,11 @@ class Context(StepAndWaitMethods):
         data, flow = _encode_chunk(chunk), self._steps and self._steps.flow
         if step and not (flow and step in flow.running):
             raise ValueError(f"step: expected the name of a step that is running, but got {step!r}")
-        if self.unsent_output is None:
+        if self._unsent_output is None:
             with _creating:
-                self.unsent_output = self.unsent_output or UnsentOutput()
+                self._unsent_output = self._unsent_output or UnsentOutput()
         found, replayed = (flow.writing_step(), flow.replayed) if flow else ("", [])
-        if (seconds := self.unsent_output.add(data, found if step is None else step, replayed)) is not None:
+        if (seconds := self._unsent_output.add(data, found if step is None else step, replayed)) is not None:
             self._link.send_output_in(seconds, self._slot, self._job)
 
     def used(self, cost: float) -> None:
@@ -346,7 +334,7 @@ class Context(StepAndWaitMethods):
         if not hasattr(cost, "__float__") or not 0 <= cost < math.inf:
             raise ValueError(f"used: expected a number of at least 0, but got {cost!r}")
         with _creating:
-            self.used_cost = min((self.used_cost or 0) + math.ceil(cost), COST_MAX)
+            self._used_cost = min((self._used_cost or 0) + math.ceil(cost), COST_MAX)
 
     def enqueue_next(self, jobs: Iterable[NewJob], *, if_unread: str | Iterable[str] | None = None) -> None:
         """Enqueue these jobs together with the handler's result: exactly once, and only if this attempt succeeds.
@@ -361,27 +349,27 @@ class Context(StepAndWaitMethods):
         """
         if self._steps is not None:
             self._steps.flow.check_outside("enqueue_next")
-        if self.next_condition:
+        if self._next_condition:
             raise Dead("enqueue_next was called after a call with if_unread: make the call with if_unread the last one")
-        news = encoded(self._with_limit_key(jobs), REPORT_JOBS_MAX - len(self.next_jobs))
+        news = encoded(self._with_limit_key(jobs), REPORT_JOBS_MAX - len(self._next_jobs))
         try:
-            check_jobs(news, len(self.next_jobs))
+            check_jobs(news, len(self._next_jobs))
         except Refused as error:
             raise Dead(f"a new job is invalid: {error}") from None
-        if self.codecs is not None:
+        if self._codecs is not None:
             try:
-                require_keys(self.codecs, self.job.id, news)
+                require_keys(self._codecs, self.job.id, news)
             except MissingKey as error:
                 raise Dead(f"a new job cannot be encoded: {error}") from error
         with _creating:
             if if_unread is not None:
-                self.next_condition = condition_of(self.job, if_unread, self.next_jobs, news)
-            self.next_jobs = [*self.next_jobs, *news]
+                self._next_condition = condition_of(self.job, if_unread, self._next_jobs, news)
+            self._next_jobs = [*self._next_jobs, *news]
 
     def _with_limit_key(self, jobs: Iterable[NewJob]) -> list[NewJob]:
-        return [with_limit_key_of(self.job, new) for new in jobs] if self.passes_limit_key else list(jobs)
+        return [with_limit_key_of(self.job, new) for new in jobs] if self._passes_limit_key else list(jobs)
 
-    def report_slow_steps(self) -> None:
+    def _report_slow_steps(self) -> None:
         """For the engine's thread: have the steps reported that have been running for some seconds, each once."""
         if self._steps is not None and self._slow is None:
             self._slow = self._steps.stored.report_of_slow_steps()
@@ -389,11 +377,11 @@ class Context(StepAndWaitMethods):
                 self._link.send_within(0, self._slot, self._job)
 
     @property
-    def has_reports(self) -> bool:
-        """For the engine's thread: whether `take_reports` would return progress or log lines."""
+    def _has_reports(self) -> bool:
+        """For the engine's thread: whether `_take_reports` would return progress or log lines."""
         return self._progress is not self._sent or bool(self._log)
 
-    def take_reports(self) -> list[Mapping[str, Any]]:
+    def _take_reports(self) -> list[Mapping[str, Any]]:
         """For the engine's thread: return the progress and log lines since the last call, as fields of requests."""
         reports: list[Mapping[str, Any]] = []
         if self._progress is not self._sent:
@@ -411,18 +399,27 @@ class Context(StepAndWaitMethods):
         return reports
 
     @property
-    def is_last_attempt(self) -> bool:
-        """Whether the job would get no retry if the handler raised now. Storing a step gives all attempts back."""
-        if self.is_cut_short and self.firm_reason == "stopping":
-            return False
-        return not self.has_attempts_left or (self._steps is not None and not self._steps.may_retry)
+    def max_attempts(self) -> int:
+        """How often the job may run. A stored step resets the count, so detect the last run with `is_last_attempt`."""
+        return self._max_attempts or self.job.max_attempts
+
+    @max_attempts.setter
+    def max_attempts(self, attempts: int) -> None:
+        self._max_attempts = attempts
 
     @property
-    def has_attempts_left(self) -> bool:
+    def is_last_attempt(self) -> bool:
+        """Whether the job would get no retry if the handler raised now. Storing a step gives all attempts back."""
+        if self._is_cut_short and self._firm_reason == "stopping":
+            return False
+        return not self._has_attempts_left or (self._steps is not None and not self._steps.may_retry)
+
+    @property
+    def _has_attempts_left(self) -> bool:
         """For a framework: whether the queue would retry the job if this attempt failed now."""
         if self._job is None:
             return False
-        return self._counted_attempt() < (self.max_attempts or self._job.max_attempts)
+        return self._counted_attempt() < self.max_attempts
 
     def _counted_attempt(self) -> int:
         """The number of this attempt, counted from the job's last stored step."""
@@ -430,7 +427,7 @@ class Context(StepAndWaitMethods):
             return 1
         return self.job.attempt - self.job.uncounted_attempts
 
-    def request_defaults(self, defaults: Mapping[str, Any]) -> Future[None] | None:
+    def _request_defaults(self, defaults: Mapping[str, Any]) -> Future[None] | None:
         """For frameworks: start to store those of a handler's options that the job lacks. None: it lacks none.
 
         defaults: the field of that name in a progress report; see docs/reference/api/jobs.md#report-on-a-job.
@@ -444,23 +441,23 @@ class Context(StepAndWaitMethods):
         )
         return self._link.store_defaults(self._slot, job, defaults) if lacks and not job.dead_letter_source else None
 
-    def forbid_retries(self) -> None:
+    def _forbid_retries(self) -> None:
         """For frameworks: declare that the job will not be retried, so that `is_last_attempt` is True."""
         self._own_steps().may_retry = False
 
-    def guard_waits(self, why_not: Callable[[], str | None]) -> None:
+    def _guard_waits(self, why_not: Callable[[], str | None]) -> None:
         """For frameworks: call `why_not` before the job sleeps or waits. If it returns a text, the job is DEAD."""
         self._own_steps().waits.why_no_wait = why_not
 
-    def parked_for_bug(self, error: BaseException) -> Parked | Dead | None:
+    def _parked_for_bug(self, error: BaseException) -> Parked | Dead | None:
         """For frameworks: the exception that replaces this error if `park_bugs` applies. See `bugs.parked_for_bug`."""
-        if not self.parks.bugs or self.firm_reason not in {None, "stopping"}:
+        if not self._parks.bugs or self._firm_reason not in {None, "stopping"}:
             return None
         if self._counted_attempt() < PARKED_AT_FAILURE and not self.is_last_attempt:
             return None
         return parked_for_bug(self.job, self._own_steps(), error)
 
-    def only_replay(self, accepted: Accepted) -> Steps:
+    def _only_replay(self, accepted: Accepted) -> Steps:
         """For `cqueue check`: let the handler end at its first new step. The result shows how far the handler came."""
         flow = self._own_steps().flow
         flow.is_check = True
@@ -468,7 +465,7 @@ class Context(StepAndWaitMethods):
         flow.is_removed = cache(partial(accepted.is_removed, self.job.type))
         return self._own_steps()
 
-    def end_steps(self) -> None:
+    def _end_steps(self) -> None:
         """Wait until the steps that still run are stored. The worker calls this in a `finally` around the handler.
 
         Raises:
@@ -477,12 +474,12 @@ class Context(StepAndWaitMethods):
         if self._steps is not None or (self._job is not None and self._job.steps):  # it may have a marker
             complete(self._own_steps().end(sys.exception(), sleep_blocking))
 
-    async def end_steps_async(self) -> None:
+    async def _end_steps_async(self) -> None:
         """Wait until the steps that still run are stored. The worker calls this after an `async def` handler."""
         if self._steps is not None or (self._job is not None and self._job.steps):
             await self._own_steps().end(sys.exception(), sleep_to_the_end)
 
-    def free_variables(self, error: BaseException | None = None) -> None:
+    def _free_variables(self, error: BaseException | None = None) -> None:
         """For the worker: free the variables of the ended handler, once its `error` has been logged."""
         if self._steps is not None:
             clear_frames([error, *self._steps.detach()])
@@ -531,22 +528,41 @@ class Context(StepAndWaitMethods):
 
     def stop(self, reason: Reason) -> bool:
         """Ask the handler to stop, and return True the first time. Only `lease_lost` replaces an earlier reason."""
-        is_new = self.firm_reason is None and not self.has_seen_doubt
-        if self.firm_reason is None or reason == "lease_lost":
+        is_new = self._firm_reason is None and not self._has_seen_doubt
+        if self._firm_reason is None or reason == "lease_lost":
             with _creating:
-                self.firm_reason = reason
+                self._firm_reason = reason
                 self._update_event()
-        if (on_stop := self.on_stop) is not None:
+        if (on_stop := self._on_stop) is not None:
             on_stop(self, reason)
         return is_new
 
-    def doubt_lease(self, *, is_in_doubt: bool) -> None:
+    def _doubt_lease(self, *, is_in_doubt: bool) -> None:
         """Ask the handler to stop because no node extends its lease. False withdraws a request that it has not seen."""
         with _creating:
-            if self._cancelled is not None and self._is_in_doubt and not (self.firm_reason or self.has_seen_doubt):
+            if self._cancelled is not None and self._is_in_doubt and not (self._firm_reason or self._has_seen_doubt):
                 self._cancelled.clear()
             self._is_in_doubt = is_in_doubt
             self._update_event()
+
+
+def _keep_old_names(*names: str) -> None:
+    """Let programs use these internal members without the underscore, as up to 1.4. Editors do not see such names."""
+    for name in names:
+        setattr(Context, name, _alias_of(f"_{name}"))
+
+
+def _alias_of(member: str) -> property:
+    return property(lambda context: getattr(context, member), lambda context, value: setattr(context, member, value))
+
+
+_keep_old_names(
+    *("codecs", "doubt_lease", "end_steps", "end_steps_async", "failed_step_s", "firm_reason"),
+    *("forbid_retries", "guard_waits", "has_attempts_left", "has_reports", "has_returned"),
+    *("has_seen_doubt", "interruption", "is_cut_short", "line_watch", "next_jobs", "note_cut", "on_stop"),
+    *("only_replay", "parked_for_bug", "parks", "passes_limit_key", "request_defaults", "take_reports"),
+    *("trace_tags", "unsent_output", "used_cost"),
+)
 
 
 def _whole_percent(percent: Any) -> int | None:

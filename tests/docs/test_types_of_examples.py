@@ -16,6 +16,7 @@ from tests.compatibility.libraries.editor import Editor
 from tests.compatibility.libraries.environments import ROOT, SDKS, python_of
 from tests.docs.examples import DOCS, FENCE
 from tests.support import do_without, eventually
+from tools.generators.python_api import PUBLIC_MEMBERS
 
 pytestmark = pytest.mark.frameworks
 
@@ -145,6 +146,8 @@ def test_editors_complete_fields_and_show_their_meaning(examples: Path) -> None:
         with Editor([*pyright("langserver.index"), "--stdio"], file) as editor:
             assert {"queue=", "priority=", "max_attempts=", "tags="} <= editor.completions_after('unique_key="a", ')
             assert {"payload", "attempt", "lease_token"} <= editor.completions_after("\njob.")
+            offered = {name for name in editor.completions_after("    context.") if not name.startswith("_")}
+            assert offered == set(PUBLIC_MEMBERS["cqueue.Context"])
             return all(meaning in editor.text_of(code) for code, meaning in meanings.items())
 
     # On a busy machine, an editor may answer before it has read all files, and keeps that answer.

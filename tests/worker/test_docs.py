@@ -13,6 +13,7 @@ from cqueue.worker.engine import courier, intake, lease_keeper, time_limits
 from cqueue.worker.processes import pool
 from tests.docs.examples import run_examples
 from tests.harness.fixtures import StartNode
+from tools.generators.python_api import PUBLIC_MEMBERS
 from tools.pages import unstated
 
 TEXT = (Path(__file__).parents[2] / "docs" / "reference/worker.md").read_text(encoding="utf-8")
@@ -28,36 +29,8 @@ def test_the_examples_run(start_node: StartNode) -> None:
 def test_every_name_is_documented() -> None:
     """Arguments, attributes of the context, reasons to stop, and environment variables."""
     names = set(inspect.signature(Worker).parameters) - {"nodes", "settings"}
-    names |= {f"context.{name}" for name in ("cancelled", "reason", *vars(Context)) if not name.startswith("_")} - {
-        "context.on_stop",
-        "context.codecs",
-        "context.doubt_lease",
-        "context.end_steps",
-        "context.end_steps_async",
-        "context.firm_reason",
-        "context.forbid_retries",
-        "context.guard_waits",
-        "context.has_attempts_left",
-        "context.has_reports",
-        "context.has_returned",
-        "context.has_seen_doubt",
-        "context.is_cut_short",
-        "context.note_cut",
-        "context.max_attempts",
-        "context.next_jobs",
-        "context.only_replay",
-        "context.parked_for_bug",
-        "context.parks",
-        "context.passes_limit_key",
-        "context.failed_step_s",
-        "context.trace_tags",
-        "context.request_defaults",
-        "context.stop",
-        "context.take_reports",
-        "context.interruption",
-        "context.line_watch",
-        "context.unsent_output",
-        "context.used_cost",
+    names |= {f"context.{name}" for name in PUBLIC_MEMBERS["cqueue.Context"] if name in vars(Context)} - {
+        "context.stop"
     }
     names |= set(get_args(context.Reason))
     assert {name for name in names if not re.search(rf"`{name}[`(]", TEXT)} == set()

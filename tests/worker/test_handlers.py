@@ -200,7 +200,7 @@ def test_the_report_of_100_percent_does_not_cut_finished_work_short() -> None:
     context = Context()
     context.stop("stopping")
     context.progress(100)
-    assert not context.is_cut_short
+    assert not context._is_cut_short
 
 
 @pytest.mark.parametrize("result", [object(), "x" * BODY_BYTES_MAX], ids=["object", "large"])

@@ -40,7 +40,7 @@ def test_no_fault_makes_a_worker_lose_or_repeat_work() -> None:
     ("owner", "name", "broken"),
     [
         pytest.param(Grace, "begin", lambda *_: None, id="no grace after an outage"),
-        pytest.param(Context, "doubt_lease", lambda own, **_: own.stop("lease_lost"), id="a doubt is final"),
+        pytest.param(Context, "_doubt_lease", lambda own, **_: own.stop("lease_lost"), id="a doubt is final"),
         pytest.param(courier, "decide", lambda *_, **__: "repeat", id="every request is repeated"),
     ],
 )

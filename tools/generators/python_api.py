@@ -6,6 +6,7 @@ import dis
 import inspect
 import json
 import re
+import tomllib
 from collections.abc import Iterator
 from importlib import import_module
 from inspect import Parameter
@@ -17,22 +18,22 @@ from msgspec import Struct
 from tools.generators.openapi import DOCS
 
 RELEASED: Final = Path(__file__).parents[2] / "tests/compatibility/api/python-api-released.json"
+PUBLIC_MEMBERS: Final = tomllib.loads(Path(__file__).with_name("public_members.toml").read_text(encoding="utf-8"))
 WITH_FRAMEWORK: Final = ("cqueue.celery", "cqueue.django")
 """Only the names of these modules are described, because their objects need a framework that may not be installed."""
 MODULES: Final = ("cqueue", "cqueue.models", "cqueue.otel", "cqueue.testing", *WITH_FRAMEWORK)
 
 
-def described(manual: str | None = None) -> dict[str, str]:
-    """{dotted name: words that describe it}. With a `manual`, without the members that the manual does not mention."""
+def described() -> dict[str, str]:
+    """{dotted name: words that describe it}. Of a class, only the public members are described."""
     api = {}
     for module in map(import_module, MODULES):
         for name in module.__all__:
             value = None if module.__name__ in WITH_FRAMEWORK else getattr(module, name)
             api[f"{module.__name__}.{name}"] = " ".join(words_of(value))
             for member in _members(value) if isinstance(value, type) else ():
-                mention = rf"\b{name}\(" if member == "__init__" else rf"[`.]{re.sub('_(async|many)$', '', member)}\b"
                 is_protocol = member.startswith("__") and member != "__init__"
-                if manual is None or is_protocol or re.search(mention, manual):
+                if is_protocol or member in PUBLIC_MEMBERS.get(f"{module.__name__}.{name}", ()):
                     part = value if member == "__init__" else getattr(value, member, None)
                     words = parameters_of(part) if part is value else words_of(part)
                     api[f"{module.__name__}.{name}.{member}"] = " ".join(words)
@@ -92,10 +93,13 @@ def parameters_of(function: Any) -> Iterator[str]:
 def breaks(released: dict[str, str], current: dict[str, str]) -> Iterator[str]:
     """What a program that was written against the released API could miss, or would have to add."""
     for name, words in released.items():
-        if name not in current:
+        owner, _, member = name.rpartition(".")
+        inherited = [f"cqueue.{base}.{member}" for base in current.get(owner, "").split()]
+        found = next((each for each in (name, *inherited) if each in current), None)
+        if found is None:
             yield f"{name} is gone"
             continue
-        before, now = set(words.split()), set(current[name].split())
+        before, now = set(words.split()), set(current[found].split())
         yield from (f"{name} has lost {word}" for word in sorted(before - now) if word[-1] != "!" or word == "async!")
         yield from (f"{name} requires {word[:-1]}" for word in sorted(now - before) if word[-1] == "!")
 
@@ -108,4 +112,4 @@ def user_manual() -> str:
 
 
 if __name__ == "__main__":
-    RELEASED.write_text(json.dumps(described(user_manual()), indent=1) + "\n", encoding="utf-8")
+    RELEASED.write_text(json.dumps(described(), indent=1) + "\n", encoding="utf-8")

@@ -20,7 +20,7 @@ from cqueue.node.metrics import METRICS
 from cqueue.web.http.problems import KINDS
 from cqueue.worker import settings as worker_settings
 from tools.generators.log_events import events, only_of_node_js
-from tools.generators.python_api import MODULES, WITH_FRAMEWORK, described, user_manual
+from tools.generators.python_api import MODULES, WITH_FRAMEWORK, described
 from tools.pages import rows_of
 
 DOCS: Final = Path(__file__).parents[2] / "docs"
@@ -91,8 +91,8 @@ def _worker_default(name: str) -> str:
 
 
 def _python_api(text: str) -> str:
-    """A directive of mkdocstrings for each public name, with the members that the manual makes public."""
-    public = described(user_manual())
+    """A directive of mkdocstrings for each public name, with its public members."""
+    public = described()
     made = text.partition(MARK)[0] + MARK
     for module in MODULES:
         made += f"\n## Signatures of `{module}`\n"

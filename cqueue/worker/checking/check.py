@@ -189,7 +189,7 @@ class Check:
     @contextmanager
     def _judging(self, job: Job, context: Context) -> Iterator[None]:
         """The innermost middleware. To all other middleware, each job seems to wait, so that none commits its work."""
-        steps = context.only_replay(self._report.accepted)
+        steps = context._only_replay(self._report.accepted)
         error = None
         try:
             yield

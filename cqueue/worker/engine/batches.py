@@ -80,16 +80,16 @@ class BatchContext(Context):
             clear_frames(self.errors)
             self.errors.clear()
 
-    def note_cut(self) -> None:
-        """See `Context.note_cut`."""
-        super().note_cut()
+    def _note_cut(self) -> None:
+        """See `Context._note_cut`."""
+        super()._note_cut()
         self._cuts += 1
 
     def note_returned(self, outcomes: Iterable[Any]) -> None:
         """Let the results count if the function has returned every `Cancelled` of a stop as the outcome of a job."""
         returned = {each for each in outcomes if isinstance(each, Cancelled | asyncio.CancelledError)}
-        if self.firm_reason == "stopping" and len(returned) >= max(self._cuts, 1):
-            self.is_cut_short = False
+        if self._firm_reason == "stopping" and len(returned) >= max(self._cuts, 1):
+            self._is_cut_short = False
 
     def progress(self, percent: float | None = None, note: str | None = None) -> None:
         """Report this progress for each job of the batch. Raises `Cancelled` if all of the jobs have to stop."""
@@ -254,7 +254,7 @@ class Collector:
             batch.context.stop(reason)
             if self._batching.is_async and batch.running is not None:
                 is_cancelled = batch.running.cancel()
-                batch.context.is_cut_short |= is_cancelled and reason == "stopping"
+                batch.context._is_cut_short |= is_cancelled and reason == "stopping"
         return reason is not None  # without a reason, the event loop is being closed
 
     def _is_ready(self, batch: _Batch) -> bool:
@@ -316,7 +316,7 @@ class Collector:
                 returned = await returned
             batch.outcomes = dict(zip(batch.items, _outcomes_of(returned, len(batch.items)), strict=True))
             context.has_results = not all(isinstance(each, BaseException) for each in batch.outcomes.values())
-            if context.is_cut_short:
+            if context._is_cut_short:
                 context.note_returned(batch.outcomes.values())
         except BaseException as error:  # noqa: BLE001 - any exception ends only these attempts
             context.marks_failures = self._plan.isolates_batches

@@ -122,7 +122,7 @@ class _Connections:
             self._savepoints.append((connection, connection.savepoint()))
         self._renew()
         if self._context is not None:
-            self._context.guard_waits(partial(_why_no_wait, _atomic_blocks()))
+            self._context._guard_waits(partial(_why_no_wait, _atomic_blocks()))
 
     def __exit__(self, *_error: object) -> None:
         for connection, savepoint in self._savepoints:

@@ -64,12 +64,12 @@ NO_SAFEGUARDS: Final = Safeguards()
 class Host(Protocol):
     """The part of a handler's `Context` that steps use."""
 
-    failed_step_s: float
-    firm_reason: Any
-    has_seen_doubt: bool
-    is_cut_short: bool
+    _failed_step_s: float
+    _firm_reason: Any
+    _has_seen_doubt: bool
+    _is_cut_short: bool
     max_attempts: int
-    parks: Safeguards
+    _parks: Safeguards
 
     @property
     def reason(self) -> str | None:
@@ -145,7 +145,7 @@ class Flow:
         """A new exception for a branch that outlives the handler. A stored one would keep the branch's variables."""
         if isinstance(self.left, Suspended):
             return type(self.left)(self.left.name, self.left.seconds, self.left.waits)
-        return Cancelled(self.host.firm_reason or "the handler has ended")
+        return Cancelled(self.host._firm_reason or "the handler has ended")
 
     def dead(self, error: str) -> BaseException:
         """Make the job DEAD, unless the attempt is ending already, and return the exception to raise."""
@@ -201,7 +201,7 @@ class Flow:
 
     def parked_after_stand_in(self, new_step: str | None) -> Parked | None:
         """The exception for a handler that comes to a new step or to its end on another path than before, if any."""
-        is_strict = self.host.parks.other_paths and not self.has_branches
+        is_strict = self.host._parks.other_paths and not self.has_branches
         return self.stand_ins.parked(self._stored, new_step, is_strict=is_strict)
 
     async def _check_unchanged(self, name: str, caller: Caller) -> None:
@@ -209,7 +209,7 @@ class Flow:
 
         With branches, that also happens to unchanged code, because one branch may wait for a thread or lock of another.
         """
-        if not self.host.parks.changed_steps or self._stored.has_begun(name) or not self._stored.bypassed():
+        if not self.host._parks.changed_steps or self._stored.has_begun(name) or not self._stored.bypassed():
             return
         with self.adding(name):
             await caller.let_others_begin()
@@ -306,7 +306,7 @@ class Flow:
         except (Cancelled, asyncio.CancelledError) as error:
             self._endings.append(error)
             if self.host.reason is not None:
-                self.host.is_cut_short = True
+                self.host._is_cut_short = True
                 self.left = self.left or Cancelled(self.host.reason)
             raise
         except (Dead, Suspended, GivenBack, Unreported) as error:
@@ -368,14 +368,14 @@ class Flow:
     async def until(self, is_done: Callable[[], bool], sleep: Callable[[float], Awaitable[None]]) -> None:
         """Poll until `is_done`, or until the job is lost, cancelled or timed out. A stopping worker keeps waiting."""
         pause_s = POLL_S / 16
-        while not is_done() and self.host.firm_reason in {None, "stopping"}:
+        while not is_done() and self.host._firm_reason in {None, "stopping"}:
             await sleep(pause_s)
             pause_s = min(2 * pause_s, POLL_S)
 
     async def until_no_step_runs(self, sleep: Callable[[float], Awaitable[None]]) -> None:
         """Wait for the running steps while the job is held, so that no retry or clean-up starts beside them."""
         await self.until(lambda: not self.running, sleep)
-        while self.running and self.host.firm_reason != "lease_lost":
+        while self.running and self.host._firm_reason != "lease_lost":
             await sleep(POLL_S)
 
 

@@ -13,7 +13,7 @@ import cqueue
 from cqueue import logs, models
 from cqueue.worker import runner
 from tools.generators.openapi import DOCS
-from tools.generators.python_api import MODULES, RELEASED, breaks, described, user_manual, words_of
+from tools.generators.python_api import MODULES, PUBLIC_MEMBERS, RELEASED, breaks, described, user_manual, words_of
 
 
 def test_the_api_keeps_everything_of_the_last_release():
@@ -41,6 +41,28 @@ def test_the_page_lists_exactly_the_public_names(module):
     section = page.partition(f"## `{module}`\n")[2].partition("\n## ")[0]
     listed = re.findall(r"`(\w+)`", "".join(re.findall(r"^\|[^|]*", section, re.MULTILINE)))
     assert sorted(listed) == sorted(import_module(module).__all__)
+
+
+def test_each_listed_member_exists():
+    assert {f"{kind}.{name}" for kind, names in PUBLIC_MEMBERS.items() for name in names} <= described().keys()
+
+
+def test_the_internal_names_of_a_context_of_version_1_4_keep_working():
+    context = cqueue.Context()
+    context.firm_reason = "cancelled"
+    context.log("line")
+    assert (context.reason, context.take_reports()) == ("cancelled", [{"log": ["line"]}])
+
+
+def test_a_task_knows_its_max_attempts(cqueue_queue):
+    app = cqueue.App(defaults="1.5")
+
+    def limit():
+        return cqueue.context().max_attempts
+
+    handles = [app.task(name="own", max_attempts=3)(limit).enqueue(), app.task(name="usual")(limit).enqueue()]
+    cqueue_queue.run_due(app)
+    assert [handle.result() for handle in handles] == [3, 25]
 
 
 def test_the_manual_imports_only_public_names():

@@ -111,7 +111,7 @@ def test_a_job_whose_results_could_not_be_encoded_is_parked_with_a_warning(block
     held, attempt = hold(codecs=Codecs(WithoutKey(blocks=blocks), is_for_worker=True))
     held.decode(attempt)
     assert ("parked" in attempt.instead.fields, caplog.text.count("job_parked")) == (True, 1)
-    assert (attempt.context.codecs is None) == blocks
+    assert (attempt.context._codecs is None) == blocks
 
 
 @played()

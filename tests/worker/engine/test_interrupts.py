@@ -257,7 +257,7 @@ def test_a_library_in_the_main_thread_gets_ctrl_c_and_may_swallow_it(is_within_l
     def stop():
         begun.wait(LONG_S)
         context.stop("timed_out")
-        eventually(lambda: notes or context.interruption.signal())
+        eventually(lambda: notes or context._interruption.signal())
 
     def call(_record):
         interruptible(Entry(wait, False, 1, interrupt=True)).handler(None, context)

@@ -125,13 +125,13 @@ def test_a_doubt_about_a_lease_is_withdrawn_unless_the_handler_has_seen_it(look:
     """In whichever way the handler looks. Looking before or after the doubt does not count."""
     context = Context()
     assert not look(context)
-    context.doubt_lease(is_in_doubt=True)
-    context.doubt_lease(is_in_doubt=False)
-    assert (bool(look(context)), context.has_seen_doubt) == (False, False)
-    context.doubt_lease(is_in_doubt=True)
+    context._doubt_lease(is_in_doubt=True)
+    context._doubt_lease(is_in_doubt=False)
+    assert (bool(look(context)), context._has_seen_doubt) == (False, False)
+    context._doubt_lease(is_in_doubt=True)
     assert look(context)
-    context.doubt_lease(is_in_doubt=False)
-    assert (bool(look(context)), context.has_seen_doubt) == (True, True)
+    context._doubt_lease(is_in_doubt=False)
+    assert (bool(look(context)), context._has_seen_doubt) == (True, True)
 
 
 def test_a_prefetched_job_is_stopped_before_the_handler_whose_thread_it_would_take(

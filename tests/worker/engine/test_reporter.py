@@ -123,9 +123,9 @@ async def test_the_response_to_the_options_of_a_task_can_stop_its_handler(line, 
         if fault == "cancel":
             line.intervene("cancel", job.id)
         line.is_down = fault == "outage"
-        await wrap_future(context.request_defaults({"max_attempts": 9}))
+        await wrap_future(context._request_defaults({"max_attempts": 9}))
         context.check()
-        line.note(f"({context.max_attempts} attempts)")
+        line.note(f"({context._max_attempts} attempts)")
 
     line.add(None)
     line.start(handle, max_jobs=1)
@@ -255,7 +255,7 @@ async def test_a_handler_that_learns_of_its_lost_lease_from_a_request_has_not_fa
         if request_ == "children":
             await gathers(job, context)
         else:
-            await wrap_future(context.request_defaults({"max_attempts": 9}))
+            await wrap_future(context._request_defaults({"max_attempts": 9}))
 
     line.add(2)
     line.start(handle)
@@ -431,7 +431,7 @@ def test_a_handler_that_outlives_its_engine_can_still_call_its_context():
     context.reason = None
     context.log("line")
     context.write("chunk")
-    assert isinstance(context.request_defaults({"max_attempts": 9}).exception(), Cancelled)
+    assert isinstance(context._request_defaults({"max_attempts": 9}).exception(), Cancelled)
 
 
 @played()

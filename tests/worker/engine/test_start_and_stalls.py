@@ -90,7 +90,7 @@ def test_a_thread_that_writes_after_the_end_of_its_job_leaves_no_output_to_send(
     q.run_due(worker)
     [context] = contexts
     context.write("late")
-    assert not context.unsent_output.is_pending
+    assert not context._unsent_output.is_pending
 
 
 @pytest.mark.parametrize(("status", "warns"), [(409, False), (502, True)])

@@ -65,7 +65,7 @@ def switch_off(rule: int) -> None:
     if rule in broken:
         setattr(*broken[rule])
     if rule == 5:  # The context remembers a stop, too, and would hand the job back.
-        patch(Context, is_cut_short=property(lambda _: False, lambda *_: None))
+        patch(Context, _is_cut_short=property(lambda _: False, lambda *_: None))
 
 
 async def steps_not_awaited() -> None:

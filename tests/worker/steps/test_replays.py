@@ -348,7 +348,7 @@ def test_a_thread_replays_its_step_although_no_other_thread_asks_for_an_earlier_
 def test_no_step_begins_after_the_end_of_its_handler():
     effects, context = Effects(), Context()
     context.step("charge", int)
-    context.end_steps()
+    context._end_steps()
     with pytest.raises(Cancelled):
         context.step("ship", effects.add, "ship")
     assert effects == []
