@@ -59,7 +59,7 @@ def shown(machine: StateMachine, path: str) -> Any:
         return json.loads(queues.queue_json(machine.query(GetQueue(name))))
     if rest:
         return json.loads(job.history_json(int(name), machine.query(GetHistory(int(name)))))
-    return json.loads(job.job_json(machine.query(GetJob(int(name))).job))
+    return json.loads(job.found_json(machine.query(GetJob(int(name))).job))
 
 
 @each_level
