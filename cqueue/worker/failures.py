@@ -26,7 +26,7 @@ log = logs.of(LOGGER)
 
 _LOGGERS_OF_FAILURES: Final = (LOGGER, "django.tasks", "django_tasks")
 """The loggers that Sentry must ignore: Sentry 2 would turn their errors into a second event for the same failure."""
-_NO_SCOPE: Final = nullcontext()
+NO_SCOPE: Final = nullcontext()
 _shown_s: Final[deque[float]] = deque(maxlen=10)
 """When a terminal got the last failures. It gets no more than these in a second; `job_lines` sums the others up."""
 
@@ -58,7 +58,7 @@ def report_job(job: Job, text: str, error: BaseException | None = None, *, is_la
     if is_last and (sentry := _sentry()):
         # A framework that has logged an exception itself raises another one, to tell the worker what to store.
         original = error.__context__ if error is not None and _is_logged(error) else error
-        with _NO_SCOPE if running_job.get(None) is job else _own_scope(sentry, job):
+        with NO_SCOPE if running_job.get(None) is job else _own_scope(sentry, job):
             if original is None:  # Without a stack, Sentry would group the failures of all tasks by their text.
                 sentry.capture_exception(
                     AttemptFailed(text), tags=_tags_of(job), fingerprint=["{{ default }}", job.type]
@@ -94,7 +94,7 @@ def scope_of(job: Job) -> AbstractContextManager[Any]:
     """Name the job in log records, and return a Sentry scope, which keeps a handler's data from other jobs."""
     running_job.set(job)
     sentry = _sentry() if "sentry_sdk" in sys.modules else None
-    return _NO_SCOPE if sentry is None else _own_scope(sentry, job)
+    return NO_SCOPE if sentry is None else _own_scope(sentry, job)
 
 
 @contextmanager
