@@ -565,7 +565,8 @@ class OperationGenerator:
             return ops.Held(job_id, token, rng.choice(delays_ms), rng.choice(("", "", *STEPS)), used=self._used())
         groups = [tuple(dict.fromkeys(rng.sample(STEPS, rng.choice((1, 2))))) for _ in range(rng.choice((1, 2)))]
         waits = [ops.NewWait(names, rng.choice(delays_ms), *rng.choices((0, 1), k=2)) for names in groups]
-        return ops.Held(job_id, token, waits=tuple(waits))
+        read = (("s", "t"), ("s#2", "s")) if self._with_children and job_id % 2 else ()
+        return ops.Held(job_id, token, waits=tuple(waits), answers_read=read)
 
     def _report(self, job_id: int, token: int | None) -> ops.Report:
         rng = self._rng

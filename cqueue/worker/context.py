@@ -369,6 +369,11 @@ class Context(StepAndWaitMethods):
     def _with_limit_key(self, jobs: Iterable[NewJob]) -> list[NewJob]:
         return [with_limit_key_of(self.job, new) for new in jobs] if self._passes_limit_key else list(jobs)
 
+    @property
+    def _messages_read(self) -> Sequence[Mapping[str, str]]:
+        """For the engine's thread: the field `answers_read` for the release of the job."""
+        return () if self._steps is None else self._steps.stored.messages_read
+
     def _report_slow_steps(self) -> None:
         """For the engine's thread: have the steps reported that have been running for some seconds, each once."""
         if self._steps is not None and self._slow is None:

@@ -31,7 +31,7 @@ def test_show_and_explain_name_the_running_and_then_the_failed_step(q, wording):
     q.enqueue()
     job = q.dequeue()
     report(q, running_steps=[{"name": "bill", "seconds": 2}])
-    assert "running bill since" in dict(good(at(q, "show", 1)).rows)
+    assert "running step bill since" in dict(good(at(q, "show", 1)).rows)
     assert good(at(q, "explain", 1)).rows[0][2] == wording
     q.fail(job, retry_in_seconds=600)
     assert ["failed in step", "bill"] in good(at(q, "show", 1)).rows

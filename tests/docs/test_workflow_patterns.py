@@ -46,12 +46,15 @@ def test_a_query_shows_the_stage(q, page):
     assert page.stage_of(1) == "shipped"
 
 
-def test_an_update_returns_its_reply_and_counts_once(q, page):
-    page.cart.enqueue()
+@pytest.mark.slow
+def test_an_update_returns_its_reply_and_counts_once_across_a_renewal(q, page):
+    q.replay = False
+    for number in range(99):
+        page.cart.using(unique_key="ann").call("ann", 0).send("add", {"id": number, "cents": 1})
     with ThreadPoolExecutor(1) as pool:
-        replies = [pool.submit(page.add_to_cart, 1, request, 5) for request in "aba"]
+        replies = [pool.submit(page.add_to_cart, "ann", request, 5) for request in "aba"]
         eventually(lambda: q.run_due(page.app) or replies[-1].done())
-    assert [reply.result() for reply in replies] == [5, 10, 5]
+    assert [reply.result() for reply in replies] == [104, 109, 104]
 
 
 def test_a_timer_ends_at_the_time_of_its_last_message(q, page):

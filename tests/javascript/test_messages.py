@@ -59,6 +59,14 @@ def test_a_message_whose_turn_comes_after_the_handlers_end_stays_unread(q, run):
     assert {step.name: step.was_awaited for step in q.get(1).steps} == {"b": True, "a": False}
 
 
+def test_a_job_that_goes_back_to_sleep_has_reported_its_message(q, run):
+    run("""
+        await client.send("add", 1, { start });
+        await work(async (job, context) => { while (await context.waitFor("add")); });
+    """)
+    assert (q.get(1).waiting_for, q.get(1).steps[0].was_awaited) == ("add", True)
+
+
 def test_mistakes_are_refused(q, run, wording):
     printed = run("""
         for (const [value, options] of [[1, {}], [null, { start }], [1, { start: {} }], [1, { start, id: "a" }]]) {

@@ -30,6 +30,7 @@ OPERATIONS = [
     ops.Conclude([ops.Conclusion(1), ops.Conclusion(2, result=b"{}"), ops.Conclusion(99)]),
     ops.Fail([ops.FailedAttempt(3, retryable=False), ops.FailedAttempt(4)]),
     ops.AnswerStep([4, 5], "approval", b"true"),
+    ops.SendMessage("default", "ann", "say", b"1", "m1"),
     ops.Release([ops.Held(5)]),
     ops.Redrive([3]),
     ops.Cancel([6, 7]),

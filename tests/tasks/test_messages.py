@@ -77,6 +77,18 @@ def test_a_wait_for_several_names_takes_the_earliest_and_reads_cost_no_request(a
     assert [step.was_awaited for step in handle.job().steps if step.message_id] == [True] * 4
 
 
+def test_a_job_that_goes_back_to_sleep_has_reported_its_message(app, q):
+    @app.task
+    def counter() -> None:
+        while context().wait_for("add"):
+            pass
+
+    counter.enqueue().send("add", 1)
+    q.run_due(app)
+    job = q.get(1)
+    assert (job.waiting_for, job.steps[0].was_awaited, job.progress) == ("add", True, None)
+
+
 def test_the_loser_of_a_race_leaves_its_message_unread(app, q):
     @app.task
     async def race() -> None:

@@ -132,7 +132,7 @@ def _open_steps_of(job: Job) -> Pairs:
     if job.tries is None:
         return []
     failed: Pairs = [("failed in step", step.name) for step in job.tries.failed_steps]
-    return [*failed, *((f"running {step.name} since", step.started_at) for step in job.tries.running_steps)]
+    return [*failed, *((f"running step {step.name} since", step.started_at) for step in job.tries.running_steps)]
 
 
 def _tries_of(job: Job) -> Pairs:
@@ -336,6 +336,8 @@ def _why_of(found: Explanation, job: Job | None) -> str:
     running = [f"the step {step.name} is running" for step in job.tries.running_steps]
     failed = [f"its last attempt failed in the step {step.name}" for step in job.tries.failed_steps]
     why = "; ".join([*running, *failed, why])
+    if unread := [step for step in job.steps if step.message_id and not step.was_awaited]:
+        why += f"; unread messages: {len(unread)}"
     if not job.tries.step:
         return why
     retry = f"the step {job.tries.step} has failed, and will be retried"

@@ -142,7 +142,7 @@ def _new_steps(state: State, job: Job, report: Report) -> dict[str, Step] | Refu
     return new
 
 
-def store_answers_read(state: State, job: Job, report: Report) -> None:
+def store_answers_read(state: State, job: Job, report: Report | Held) -> None:
     """Give the early answers that a consumer has read their places among the steps."""
     if report.answers_read:
         steps = rewinds.with_answers_read(steps_of(job), report.answers_read)
@@ -233,6 +233,8 @@ def _check_message(state: State, job: Job, message: AnswerStep) -> Refusal | Non
         return None
     if job.status in FINISHED:
         return Refusal("already_finished", f"job {job.id} is {job.status}")
+    if job.cancel_requested:  # The sender retries, and can start the workflow anew once the unique key is free.
+        return Refusal("mailbox_full", f"job {job.id} is being cancelled, and takes no more messages")
     steps, (name, ended) = steps_of(job), _place_of(state, job, message)
     if name in steps or (message.name in steps and steps[message.name].attempt):
         return Refusal("step_exists", f"job {job.id} has a step {message.name}, so a message needs another name")

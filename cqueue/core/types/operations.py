@@ -351,7 +351,7 @@ class Held(Struct, array_like=True, frozen=True, gc=False):
     is_unbegun: no handler has begun the job, so its hand-out is undone; see `transitions.undo_hand_out`. Such a job has
     neither a delay nor waits. Below feature level 6, this is an ordinary release.
 
-    used, run_ms: see `Conclusion`.
+    used, run_ms: see `Conclusion`. answers_read: see `Report`.
     pause_ms: unless 0, the job was throttled, and pauses its limit for this long; see `queue_limits.pause`. Such a job
     has neither a delay nor waits. pauses_queue: the pause is for the whole queue.
 
@@ -370,6 +370,7 @@ class Held(Struct, array_like=True, frozen=True, gc=False):
     pauses_queue: bool = False
     parked: str = ""
     run_ms: Amount | None = None
+    answers_read: tuple[tuple[str, str], ...] = ()
 
 
 class Release(Struct, array_like=True, frozen=True, tag=6):

@@ -385,6 +385,7 @@ def release(state: State, job: Record, item: Any) -> str | None:
         rate_limits.pay(state, job, -1, 0, job["cost"])
     elif job["cancel_requested_ms"] or item.pause_ms:
         is_undone = pay_for_release(state, job, item)
+        steps.note_all_read(job, item.answers_read)
     if job["cancel_requested_ms"]:
         state.finish(job, "cancel", "CANCELLED")
         return None
@@ -418,6 +419,7 @@ def release(state: State, job: Record, item: Any) -> str | None:
             job["waits_for"], wait_ms = first.names[0], max(first.ends_ms - state.now_ms, 0)
     state.charge_run(job, item.run_ms)
     correct_cost(state, job, item.used)
+    steps.note_all_read(job, item.answers_read)
     put_back(state, job, item, wait_ms)
     job["attempt"] -= 1
     own_values.wait_for_delay(state, job)
@@ -623,8 +625,7 @@ def progress(state: State, job: Record, item: Any) -> str | None:
         return code
     if item.defaults is not None:
         deployments.take_defaults(state, job, item.defaults)
-    for name, earlier in item.answers_read:
-        steps.note_read(job, name, earlier)
+    steps.note_all_read(job, item.answers_read)
     job["percent"] = job["percent"] if item.percent is None else item.percent
     if item.note is not None and not state.full_quota([(job["queue"], len(item.note))], FULL):
         job["note"] = item.note
@@ -739,6 +740,8 @@ def store_message(state: State, job: Record, operation: AnswerStep) -> str | Non
         return None
     if job["status"] in FINISHED:
         return "already_finished"
+    if job["cancel_requested_ms"]:
+        return "mailbox_full"
     name = steps.outcomes(job, operation.name)[1]
     if any(step.attempt for known, step in job["steps"] if known in {name, operation.name}):
         return "step_exists"

@@ -142,6 +142,12 @@ def split_at(job: Record, first: str) -> tuple[list[tuple[str, Step]], list[tupl
     return line[: min(starts, default=len(line))], line[min(starts, default=len(line)) :]
 
 
+def note_all_read(job: Record, read: tuple[tuple[str, str], ...]) -> None:
+    """Apply the `answers_read` of a report."""
+    for name, earlier in read:
+        note_read(job, name, earlier)
+
+
 def note_read(job: Record, name: str, earlier: str) -> None:
     """Put an answer that no wait has taken after the step `earlier`, or after the step which that one follows."""
     step, before = step_of(job, name), step_of(job, earlier)

@@ -106,7 +106,7 @@ KINDS: Final[dict[str, Kind]] = {
     "internal": Kind(500, "Internal error"),
     "unsupported_transfer_coding": Kind(501, "Unsupported transfer coding"),
     "queue_full": Kind(503, "The queue is full", 5),
-    "mailbox_full": Kind(503, "The job has too many unread messages", 1),
+    "mailbox_full": Kind(503, "The job cannot take a message now", 1),
     "disk_full": Kind(503, "Too little free disk space", 5),
     "keys_full": Kind(503, "Too many idempotency keys are stored", 5),
     "too_many_followers": Kind(503, "Too many event subscribers", 1),

@@ -79,6 +79,13 @@ class WaitBody(NullableBody):
     number: Annotated[int, Meta(ge=0, le=constants.STEPS_MAX, examples=[0])] = 0
 
 
+class ReadBody(NullableBody):
+    """An answer without `was_awaited` that the program has read. after: the step that the program had got before it."""
+
+    name: fields.StepName
+    after: fields.StepName | UnsetType = UNSET
+
+
 class ReleaseBody(EndBody):
     """The job goes back to its queue, for other consumers after `delay_seconds`. This does not count as an attempt.
 
@@ -100,6 +107,7 @@ class ReleaseBody(EndBody):
     pause_seconds: fields.SecondsAboveZero | UnsetType = UNSET
     pause_queue: fields.Flag = False
     parked: fields.ParkedReason | UnsetType = UNSET
+    answers_read: Annotated[list[ReadBody], Meta(max_length=constants.STEPS_MAX)] | UnsetType = UNSET
 
 
 class ExtendBody(HeldBody):
@@ -140,13 +148,6 @@ class OutputBody(NullableBody):
 
     chunks: list[fields.Chunk] = []  # noqa: RUF012 - msgspec copies it
     step: fields.StepName | UnsetType = UNSET
-
-
-class ReadBody(NullableBody):
-    """An answer without `was_awaited` that the program has read. after: the step that the program had got before it."""
-
-    name: fields.StepName
-    after: fields.StepName | UnsetType = UNSET
 
 
 class StepTimeBody(NullableBody):
@@ -235,7 +236,12 @@ def failed(job_id: int, body: FailBody, array: str | None, position: int) -> Fai
 def held(job_id: int, body: ReleaseBody, array: str | None, position: int) -> Held:
     """Convert the request for one job to its entry in a `Release` operation."""
     convert = _released if body.parked is UNSET else _parked
-    return msgspec.structs.replace(convert(job_id, body, array, position), run_ms=_run_ms(body))
+    item = convert(job_id, body, array, position)
+    return msgspec.structs.replace(item, run_ms=_run_ms(body), answers_read=_read(body))
+
+
+def _read(body: ReleaseBody | ProgressBody) -> tuple[tuple[str, str], ...]:
+    return tuple([(each.name, each.after or "") for each in body.answers_read or ()])
 
 
 def _parked(job_id: int, body: ReleaseBody, array: str | None, position: int) -> Held:
@@ -311,7 +317,7 @@ def report(job_id: int, body: ProgressBody, array: str | None, position: int) ->
     output = tuple([_written(part, f"{pointer}/output/{at}") for at, part in enumerate(body.output or ())])
     number = body.output_number or 0
     defaults = _defaults(body.defaults, pointer) if body.defaults else None
-    read = tuple([(each.name, each.after or "") for each in body.answers_read or ()])
+    read = _read(body)
     for at, step in enumerate(body.running_steps or ()):
         fields.check_printable(step.name, f"{pointer}/running_steps/{at}/name")
     times = _times(body.step_times), _times(body.running_steps)

@@ -92,6 +92,8 @@ def _with_report(spawning: Spawning, item: Conclusion | Held | Report) -> Spawni
                 "a progress report that enqueues jobs must set `children`, and must not contain other progress fields",
             )
         return spawning
+    if item.answers_read:
+        raise invalid_field("/answers_read", "cannot be combined with `enqueue`; send it in a progress report")
     if item.is_unbegun:
         raise invalid_field("/begun", "cannot be false when `enqueue` is set; omit `begun`")
     if spawning.step and item != Held(item.id, item.lease_token):

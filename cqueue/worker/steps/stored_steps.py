@@ -135,16 +135,21 @@ class StoredSteps:
     def _as_read(self, name: str) -> dict[str, str]:
         return {"name": name, "after": self._last} if self._last else {"name": name}
 
+    @property
+    def messages_read(self) -> list[dict[str, str]]:
+        """The field `answers_read` for the messages that the handler has got since its last result."""
+        return list(self._messages_read.values())
+
     def send_messages_read(self) -> list[Future[bool]]:
-        """As the run ends, report the messages that the handler has got since its last result."""
-        read = list(self._messages_read.values())
+        """Report `messages_read` in a request of its own, before the job is concluded or failed."""
+        read = self.messages_read
         return [self.store(NewStep(read[0]["name"], answers_read=read))] if read else []
 
     def report_of_slow_steps(self) -> dict[str, object] | None:
         """For the engine's thread: the fields of a report on the steps that have become slow, if there are any."""
         if not (slow := self.times.take_slow()):
             return None
-        read = list(self._messages_read.values())
+        read = self.messages_read
         return {"running_steps": slow, "answers_read": read} if read else {"running_steps": slow}
 
     @property
@@ -250,7 +255,7 @@ class StoredSteps:
         self._names.update([errors_name(name)] if last is not None and last.calls else ())
         if self.streaks.pop(name, None) and last is None:
             await caller.wait(self.store(NewStep(name, error=b"null")))
-        error, read = encode(earlier) if earlier else None, list(self._messages_read.values())
+        error, read = encode(earlier) if earlier else None, self.messages_read
         storing = self.store(NewStep(name, data, error, answers_read=read, seconds=self.times.seconds.get(name)))
         if on_response is not None:
             storing.add_done_callback(on_response)

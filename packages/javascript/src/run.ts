@@ -84,12 +84,12 @@ export class Run {
       warnOnce: withoutRepeats(plan.log),
       store: (job, name, report) => awaited(job, this.#settler.store(attempts.get(job), name, report)),
       gather: (job, wanted) => awaited(job, this.#settler.gather(attempts.get(job), wanted)),
-      release: (job, waits) => {
+      release: (job, waits, read) => {
         const attempt = attempts.get(job);
         if (!attempt) return;
         attempt.context.isWaiting = true;
         this.#leave(attempt, { result: undefined });
-        this.#settler.end(attempt, "release", waiting(waits));
+        this.#settler.end(attempt, "release", { ...waiting(waits), ...read });
       },
     };
   }

@@ -127,6 +127,13 @@ def test_a_finished_job_that_still_holds_its_key_is_no_receiver(queue):
     assert send(queue, by_key("a")) == "no_receiver"
 
 
+def test_a_job_that_is_being_cancelled_puts_a_message_off_until_its_key_is_free(chat):
+    chat.cancel(1)
+    assert send(chat, by_key("a")) == "mailbox_full"
+    chat.release(1)
+    assert send(chat, by_key("a")) == "no_receiver"
+
+
 def test_a_dry_run_finds_the_receiver_and_uses_up_no_id(chat):
     [result] = chat.perform(by_key("a", is_dry_run=True))
     assert result.outcomes[0].receiver_id == 1

@@ -83,7 +83,7 @@ def _spawning(item: ops.Spawning):
         gathers = ops.Held(**lease, delay_ms=constants.DELAY_MS_MAX, wait_for=item.step)
         return replace(item, conclusion=None, held=item.held and gathers)
     if item.held and not item.conclusion:
-        return replace(item, offset=0, held=replace(item.held, is_unbegun=False, **lease))
+        return replace(item, offset=0, held=replace(item.held, is_unbegun=False, answers_read=(), **lease))
     return replace(item, offset=0, held=None, conclusion=replace(item.conclusion or ops.Conclusion(0), **lease))
 
 
