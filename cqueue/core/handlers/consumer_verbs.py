@@ -255,6 +255,7 @@ def _release(state: State, job: Job, item: ops.Held) -> Refusal | None:
     wait_ms = begin_waits(state, job, waits) if waits else item.delay_ms
     if isinstance(wait_ms, Refusal):
         return wait_ms
+    store_answers_read(state, job, item)
     _end_released_run(state, job, item, record)
     is_throttled = item.pause_ms > 0 and state.rules.throttling_pauses_limits
     _correct_cost(state, job, (item.used or 0) if is_throttled else item.used)
