@@ -13,7 +13,7 @@ changelog: $(DEV) ## put this version's notes in front of those in CHANGELOG.md,
 check-tag: ## fail unless TAG is this version
 	@test "$(TAG)" = "v$(VERSION)" || { echo "the tag is $(TAG), and cqueue/__init__.py says $(VERSION)" >&2; exit 1; }
 
-check-figures: ## before a release: fail if a benchmark run in docs/ is from another version
+check-figures: ## before a release: list the benchmark runs of other versions, and fail if this version has none
 	@$(PYTHON) -m benchmarks.reports.versions $(VERSION)
 
 package: $(DEV) check-tag ## build cqueue-server and cqueue-client in dist/

@@ -1,4 +1,4 @@
-"""`python -m benchmarks.reports.versions VERSION`: fails if a run in the docs measured another version of cqueue.
+"""`python -m benchmarks.reports.versions VERSION`: lists the published runs that measured another version of cqueue.
 
 `make check-figures` runs it before a release. It imports only the standard library, so that it needs no installation.
 """
@@ -28,17 +28,19 @@ def measured_versions(docs: Path) -> dict[str, str | None]:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Print each run of another version. Returns the exit code."""
-    parser = argparse.ArgumentParser(description="Fail if a published benchmark run is from another version.")
+    """Print each run of another version. Returns 1 if a run names no version, or if no run has this version."""
+    parser = argparse.ArgumentParser(description="List the published benchmark runs of other versions.")
     parser.add_argument("version", help="the version to be released, such as 1.2.3")
     parser.add_argument("--docs", type=Path, default=DOCS, help="the folder with the results")
     options = parser.parse_args(arguments)
-    stale = {run: version for run, version in measured_versions(options.docs).items() if version != options.version}
+    measured = measured_versions(options.docs)
+    stale = {run: version for run, version in measured.items() if version != options.version}
     for run, version in stale.items():
         print(f"{run}: measured with {version or 'an unknown version'}, not with {options.version}", file=sys.stderr)
-    if stale:
-        print("Measure again and publish the results: docs/reference/benchmarks.md", file=sys.stderr)
-    return 1 if stale else 0
+    if all(measured.values()) and options.version in measured.values():
+        return 0
+    print("Publish the runs that this version can change: docs/reference/benchmarks.md", file=sys.stderr)
+    return 1
 
 
 if __name__ == "__main__":

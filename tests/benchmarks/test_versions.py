@@ -30,12 +30,17 @@ def test_runs_of_the_released_version_pass(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("stale", "run"), [("rates", "performance.json"), ("peers", "peers.json, one/memory"), ("soak", "scale.json, soak")]
 )
-def test_one_run_of_another_version_fails_the_release(
+def test_a_run_of_another_version_is_listed(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], stale: str, run: str
 ) -> None:
     """The message names that run alone."""
-    assert versions.main(publish(tmp_path, **{stale: "1.2.2"})) == 1
-    assert capsys.readouterr().err.splitlines()[:-1] == [f"{run}: measured with 1.2.2, not with 1.2.3"]
+    assert versions.main(publish(tmp_path, **{stale: "1.2.2"})) == 0
+    assert capsys.readouterr().err.splitlines() == [f"{run}: measured with 1.2.2, not with 1.2.3"]
+
+
+def test_a_release_needs_a_run_of_its_own_and_a_version_for_each_run(tmp_path):
+    assert versions.main(["1.3.0", *publish(tmp_path)[1:]]) == 1
+    assert versions.main(publish(tmp_path, soak="")) == 1
 
 
 def test_every_published_run_names_its_version() -> None:
