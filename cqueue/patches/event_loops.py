@@ -14,10 +14,10 @@ running_loop: Final[Callable[[], asyncio.AbstractEventLoop | None]] = asyncio._g
 """Returns None outside of a loop, where the public function raises a slow exception."""
 _JOINS: Final = frozenset(
     (
-        ("asyncio.tasks", "wait"),
-        ("asyncio.tasks", "_wait_for_one"),  # of `as_completed`
-        ("asyncio.taskgroups", "__aexit__"),
-        ("asyncio.threads", "to_thread"),
+        (asyncio.tasks.__file__, "wait"),
+        (asyncio.tasks.__file__, "_wait_for_one"),  # of `as_completed`
+        (asyncio.taskgroups.__file__, "__aexit__"),
+        (asyncio.threads.__file__, "to_thread"),
     )
 )
 """The coroutines in which asyncio awaits other tasks or a thread through a future of its own."""
@@ -69,8 +69,8 @@ def awaits_only(task: asyncio.Task[Any], others: Container[object]) -> bool:
     if all(each in others or each.done() for each in gathered):
         return True
     coroutine: object = task.get_coro()
-    while frame := getattr(coroutine, "cr_frame", None):
-        if (frame.f_globals.get("__name__"), frame.f_code.co_name) in _JOINS:
+    while code := getattr(coroutine, "cr_code", None):
+        if (code.co_filename, code.co_name) in _JOINS:
             return True
         coroutine = getattr(coroutine, "cr_await", None)
     return False
@@ -78,13 +78,11 @@ def awaits_only(task: asyncio.Task[Any], others: Container[object]) -> bool:
 
 def context_of_callback(thread: int) -> Context:
     """The context variables of the callback that the loop of a thread is running; empty between two callbacks."""
-    frame = stacks.current_frames().get(thread)
-    while frame is not None:
+    for frame in stacks.outwards(stacks.current_frames().get(thread)):
         if frame.f_code is asyncio.Handle._run.__code__:
-            handle = frame.f_locals.get("self")
+            handle = stacks.variable_of(frame, "self")
             if handle is None:  # The callback has ended while this thread was reading the stack.
                 break
             context: Context = handle._context  # `get_context` needs Python 3.12
             return context
-        frame = frame.f_back
     return Context()

@@ -11,7 +11,6 @@ import dis
 import threading
 from collections.abc import Iterable, Sequence
 from functools import partial
-from traceback import walk_stack
 from types import FrameType
 from typing import Final
 
@@ -148,7 +147,7 @@ class DamagedLibraries:
         before, self._since_s = self._since_s, {}
         stuck: list[Attempt] = []
         for thread, innermost in stacks.current_frames().items():
-            frames = [frame for frame, _ in walk_stack(innermost)]
+            frames = list(stacks.outwards(innermost))
             libraries = _libraries_in(frames)
             if "cqueue" in libraries or self.packages.isdisjoint(libraries):
                 continue
