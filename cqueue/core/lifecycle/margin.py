@@ -236,16 +236,17 @@ def refuse(state: State, job: Job, item: Spawning, growth: Size) -> Refusal | No
 def _are_all_families_idle(state: State, refused: Job) -> bool:
     """Whether no job in the margin is ready or runs, except to ask for room.
 
-    Only the oldest loans are examined, each as a whole, because its jobs have no order. A very large loan is busy.
+    Only the newest loans are examined, each as a whole, because its jobs have no order. A very large loan is busy.
     """
     most = constants.OLDER_FAMILIES_MAX
     examined = 0
-    for holder_id in (each for family in state.margin.families.values() for each in sorted(family.holder_ids)):
-        ids = list(islice(_with_descendants(state, [holder_id]), most + 1))
-        others = (state.jobs[each] for each in ids if each != refused.id and each not in state.margin.waiters)
-        if len(ids) > most or not all(_is_idle(state, job) for job in others):
-            return False
-        examined += len(ids)
+    families = reversed(state.margin.families.values())
+    for holder_id in (each for family in families for each in sorted(family.holder_ids)):
+        for number, job_id in enumerate(_with_descendants(state, [holder_id])):
+            needs_room = job_id == refused.id or job_id in state.margin.waiters
+            if number == most or not (needs_room or _is_idle(state, state.jobs[job_id])):
+                return False
+            examined += 1
         if examined >= most:
             break
     return True
@@ -282,6 +283,15 @@ def wake_waiters(state: State) -> None:
         job = state.jobs[margin.asleep.first[1]]
         growth = margin.waiters[job.id].growth
         loan = growth.at_most(growth + WAKING_SLACK - _free(state))
-        if not _may_borrow(state, family_id_of(state, job), loan, WAKING_QUARTERS):
+        has_room = _may_borrow(state, family_id_of(state, job), loan, WAKING_QUARTERS)
+        if not has_room and not _guards_in_vain(state, job):
             return
         transitions.requeue(state, state.writable(job), "become_due")
+
+
+def _guards_in_vain(state: State, job: Job) -> bool:
+    """Whether a waiter holds back its type for families that have gone to sleep. Its next try ends that."""
+    margin = state.margin
+    if not state.rules.sleepers_hold_back_no_type or margin.waiters[job.id].weight == 1:
+        return False
+    return len(margin.asleep) == len(margin.waiters) and _are_all_families_idle(state, job)

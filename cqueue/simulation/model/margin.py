@@ -82,9 +82,9 @@ def become_waiter(state: State, job: Record, item: Spawning, growth: Size) -> No
 
 
 def has_working_family(state: State) -> bool:
-    """Whether a job in the margin is ready or runs, and does not wait for room. Only the oldest loans count."""
+    """Whether a job in the margin is ready or runs, and does not wait for room. Only the newest loans count."""
     members: list[Record] = []
-    for holder in sorted(holders(state), key=lambda job: (job["loan"]["rank"], job["id"])):
+    for holder in sorted(holders(state), key=lambda job: (-job["loan"]["rank"], job["id"])):
         if len(members) >= constants.OLDER_FAMILIES_MAX:
             break
         if len(descendants(state, holder)) >= constants.OLDER_FAMILIES_MAX:
@@ -204,7 +204,8 @@ def wake_waiters(state: State) -> None:
         growth = job["waiter"]["growth"]
         awake = [each for each in waiters if each["status"] != "SCHEDULED"]
         has_room = may_borrow(state, job, growth.at_most(growth + WAKING_SLACK - free(state)), 1)
-        if not has_room or len(awake) >= constants.WOKEN_WAITERS_MAX:
+        in_vain = state.rules >= V1_5 and job["waiter"]["guards"] and not awake and not has_working_family(state)
+        if not (has_room or in_vain) or len(awake) >= constants.WOKEN_WAITERS_MAX:
             return
         job["due_ms"] = 0
         state.change_status(job, "become_due", "QUEUED")

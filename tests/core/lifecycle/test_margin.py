@@ -135,10 +135,9 @@ def test_a_family_that_waits_for_the_room_of_sleeping_families_holds_nothing_bac
     assert full.dequeue_ids() == [5]
 
 
-def test_a_waiter_opens_its_gate_at_its_next_try_after_the_families_have_gone_to_sleep(full):
+def test_a_waiter_tries_again_and_opens_its_gate_as_soon_as_the_families_have_gone_to_sleep(full):
     assert [spawn(full, 1), spawn(full, 4, options=TOMORROW), spawn(full, 8)] == [True, True, False]
     full.release(*take(full, "page"), DAY_MS)
-    full.pass_time(5_000)
     assert not spawn(full, 8)
     assert full.dequeue_ids() == [4]
 
