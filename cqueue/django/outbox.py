@@ -104,6 +104,13 @@ def store(jobs: Iterable[bytes], alias: str, result_id: str | None) -> None:
         connections[alias].cursor().execute(f"SELECT {NOTIFY}")
 
 
+def prepare_write(alias: str) -> None:
+    """Let a transaction of SQLite wait for its turn to write. After a read, it would fail while the relay writes."""
+    connection = connections[alias]
+    if connection.vendor == "sqlite" and connection.in_atomic_block:
+        connection.cursor().execute("DELETE FROM cqueue_outbox WHERE 0")
+
+
 def cursor_after_last(alias: str) -> str:
     """A cursor into the list of jobs, after the last job that the relay has added; "" if it has added none."""
     marker = OutboxPosition.objects.using(alias).values_list("marker", flat=True).first()

@@ -13,8 +13,9 @@ from asgiref.sync import async_to_sync
 from django.contrib.auth.models import User
 from django.core.management import CommandError, call_command
 from django.core.management.base import SystemCheckError
-from django.db import transaction
+from django.db import connection, transaction
 from django.test import Client, TestCase, TransactionTestCase, override_settings
+from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
 import cqueue
@@ -414,6 +415,12 @@ class OutboxTests(TestCase):
         work(backend="outbox")
         second.refresh()
         assert second.return_value == 4
+
+    def test_sqlite_writes_before_it_reads(self):
+        """Otherwise the transaction would not wait for the relay's lock, but fail at once."""
+        with CaptureQueriesContext(connection) as queries:
+            self.add.enqueue(1)
+        assert queries[0]["sql"].startswith("SELECT") == (connection.vendor != "sqlite")
 
     def test_a_refused_task_has_failed(self):
         """It stays in the table with its error."""
