@@ -94,6 +94,20 @@ def test_a_string_a_mapping_or_an_array_of_another_length_is_refused(app, q, ret
     assert [(handle.status(), handle.job().attempt) for handle in handles] == [("DEAD", 1)] * 2
 
 
+def test_a_last_retry_runs_alone_after_a_killed_worker(q):
+    app = App(defaults="1.5")
+
+    @app.task(batch=3, wait_s=3_600, max_attempts=2)
+    def invert(numbers: list[int]) -> list[float]:
+        return [1 / number for number in numbers]
+
+    handles = app.enqueue_many(invert.call(number) for number in range(3))
+    q.dequeue_many(3)
+    q.advance(3_600)
+    q.run_due(app)
+    assert [handle.status() for handle in handles] == ["DEAD", "CONCLUDED", "CONCLUDED"]
+
+
 def test_the_only_attempt_after_a_redrive_splits_no_batch(q):
     """`StopIteration` is the one exception that cannot pass from the function's thread to asyncio as it is."""
     app, sizes = App(defaults="1.5"), []

@@ -24,10 +24,15 @@ def of_whole_batch(failure: AttemptOutcome) -> AttemptOutcome:
 
 
 def runs_alone(attempt: Attempt) -> bool:
-    """Whether this is the last retry of a job whose batch has raised or timed out."""
+    """Whether this is the last retry of a job whose batch has raised, timed out, or lost its worker."""
     job = attempt.job
     failed_attempts = job.attempt - job.uncounted_attempts - 1
     if failed_attempts < 1 or attempt.context._has_attempts_left:
         return False
     since_redrive = job.errors[-failed_attempts:]
-    return any((each.error or "").startswith((WHOLE_BATCH, TIMED_OUT)) for each in since_redrive)
+    return any(_is_of_whole_batch(each.error) for each in since_redrive)
+
+
+def _is_of_whole_batch(error: str | None) -> bool:
+    """An expired lease has no error text. The killed worker has hidden whether the batch would have raised."""
+    return error is None or error.startswith((WHOLE_BATCH, TIMED_OUT))
