@@ -63,7 +63,7 @@ class TaskRunner:
         The signal is sent in a new thread, because its receivers may block.
         """
         result, context = self._running.pop(job.id, (None, None))
-        if context is not None and context.is_last_attempt:
+        if context is not None and context._gets_no_retry:
             threading.Thread(target=self._send_failed, args=(copy(result), error), name="cqueue-timed-out").start()
 
     def _send_failed(self, result: Any, error: str) -> None:

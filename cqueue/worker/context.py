@@ -414,7 +414,15 @@ class Context(StepAndWaitMethods):
 
     @property
     def is_last_attempt(self) -> bool:
-        """Whether the job would get no retry if the handler raised now. Storing a step gives all attempts back."""
+        """Whether the job would get no retry if the handler raised now. Storing a step gives all attempts back.
+
+        After a step's error from a last attempt, a replay gets True again, so that the handler takes the same path.
+        """
+        return self._gets_no_retry or (self._steps is not None and self._steps.replays_last_attempt)
+
+    @property
+    def _gets_no_retry(self) -> bool:
+        """Whether the job would die if this attempt failed now."""
         if self._is_cut_short and self._firm_reason == "stopping":
             return False
         return not self._has_attempts_left or (self._steps is not None and not self._steps.may_retry)
@@ -458,7 +466,7 @@ class Context(StepAndWaitMethods):
         """For frameworks: the exception that replaces this error if `park_bugs` applies. See `bugs.parked_for_bug`."""
         if not self._parks.bugs or self._firm_reason not in {None, "stopping"}:
             return None
-        if self._counted_attempt() < PARKED_AT_FAILURE and not self.is_last_attempt:
+        if self._counted_attempt() < PARKED_AT_FAILURE and not self._gets_no_retry:
             return None
         return parked_for_bug(self.job, self._own_steps(), error)
 

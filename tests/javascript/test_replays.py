@@ -105,3 +105,17 @@ def test_a_replay_reads_the_children_of_its_gathers_together(run):
 def test_a_wait_strands_no_branch_that_reads(run, code):
     job = run('const ask = async () => { await pause(100); await context.waitFor("approval"); };' + code)
     assert len(job.waits) == 2
+
+
+def test_a_fallback_of_the_last_attempt_stays_chosen(run):
+    job = run("""
+        try {
+          await context.step("card", () => count++ >= 4 || fail(new Error()));
+        } catch (error) {
+          if (!context.isLastAttempt) throw error;
+          await context.step("invoice", () => 1);
+        }
+        await context.sleep("pack", { seconds: 0 });
+        return [count, context.isLastAttempt];
+    """)
+    assert job.result == [4, False]

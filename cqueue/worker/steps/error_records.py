@@ -65,6 +65,7 @@ class ErrorRecord(Struct, omit_defaults=True):
     after, number: the name of the newest stored step when this error occurred, and a rising number.
     They order the error among the outcomes of parallel steps.
     bases: for a class that was made at run time, which another process may never do, the base classes, nearest first.
+    last_attempt: whether the job had no attempt left. The handler may have caught the error for that reason alone.
     """
 
     kind: str = field(name="class")
@@ -80,6 +81,7 @@ class ErrorRecord(Struct, omit_defaults=True):
     number: int = 0
     bases: list[str] = []
     streak: Streak | None = None
+    last_attempt: bool = False
 
     @property
     def is_rate_limit(self) -> bool:

@@ -72,6 +72,10 @@ class Host(Protocol):
     _parks: Safeguards
 
     @property
+    def _gets_no_retry(self) -> bool:
+        """Whether the job would die if this attempt failed now."""
+
+    @property
     def reason(self) -> str | None:
         """Why the handler must stop, or None if it may go on."""
 

@@ -24,7 +24,16 @@ OnMissing = Callable[[str], NoReturn]
 
 def rebuild(record: ErrorRecord, on_missing: OnMissing) -> tuple[Exception, str | None]:
     """Rebuild the exception from a record. Also returns why it may not have the stored class, or None if it has."""
-    return cast("tuple[Exception, str | None]", _rebuild(record, Exception, on_missing))
+    is_built = False
+
+    def on_read(name: str) -> NoReturn:
+        if not is_built:  # The rebuild itself tries the error's `__str__`, which may read a missing attribute.
+            raise AttributeError(name)
+        on_missing(name)
+
+    rebuilt = _rebuild(record, Exception, on_read)
+    is_built = True
+    return cast("tuple[Exception, str | None]", rebuilt)
 
 
 def _rebuild(record: ErrorRecord, root: type[BaseException], on_missing: OnMissing) -> tuple[BaseException, str | None]:

@@ -184,7 +184,12 @@ class Waits:
         await self._suspend(wait, LOST_RACE_S if has_begun and not self._flow.is_check else 0.0, caller)
 
     async def restart(self, name: str, caller: Caller) -> None:
-        """Let the handler start over after the step `name`, unless another step runs or the job must not wait."""
+        """Let the handler start over after the step `name`, unless another step runs or the job must not wait.
+
+        A handler that has bypassed stored work continues, or else a changing name would restart it a thousand times.
+        """
+        if not self._flow.has_branches and self._stored.bypassed():
+            return
         if self._has_job and not self._is_at_work() and not self.why_no_wait():
             await self._stored.store_errors(caller)
             raise suspended_class()(name, 0, [])

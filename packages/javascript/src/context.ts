@@ -153,13 +153,18 @@ export class Context<Jobs = Undeclared> {
     this.usedCost = Math.min((this.usedCost ?? 0) + Math.ceil(cost), COST_MAX);
   }
 
-  /** Whether the job has no attempt left if this one fails. That can change: a stored step gives attempts back. */
+  /**
+   * Whether the job has no attempt left if this one fails. That can change: a stored step gives attempts back. After a
+   * step's error from a last attempt, a replay gets true again, so that the handler takes the same path.
+   */
   get isLastAttempt(): boolean {
-    if (this.#isLastAttempt) this.#steps?.noteLastAttempt();
-    return this.#isLastAttempt;
+    const isLast = this.getsNoRetry || this.#steps?.replaysLastAttempt === true;
+    if (isLast) this.#steps?.noteLastAttempt();
+    return isLast;
   }
 
-  get #isLastAttempt(): boolean {
+  /** @internal Whether the job would die if this attempt failed now. */
+  get getsNoRetry(): boolean {
     if (this.isCutShort && this.#reason === "stopping") return false;
     return this.#countedAttempt >= this.#job.max_attempts;
   }
@@ -404,7 +409,7 @@ export class Context<Jobs = Undeclared> {
 
   /** @internal For `parkBugs`: the error that replaces a bug outside of steps; undefined: the attempt fails as usual. */
   parkedForBug(error: unknown): Error | undefined {
-    if (this.#countedAttempt < PARKED_AT_FAILURE && !this.#isLastAttempt) return undefined;
+    if (this.#countedAttempt < PARKED_AT_FAILURE && !this.getsNoRetry) return undefined;
     if (this.isCutShort || (this.firmReason ?? "stopping") !== "stopping") return undefined;
     const parked = parkedForBug(this.#job, error);
     if (!parked) return undefined;

@@ -30,6 +30,8 @@ export interface ErrorRecord {
   after?: string;
   number?: number;
   streak?: Streak | undefined;
+  /** Whether the job had no attempt left. The handler may have caught the error for that reason alone. */
+  last_attempt?: boolean | undefined;
 }
 
 /** How many attempts in a row a step has ended after a bypass of stored work, and the number of the last one. */

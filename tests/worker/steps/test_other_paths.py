@@ -136,3 +136,58 @@ def test_replay_exposes_numbered_steps_over_a_shrinking_list(replay, sent):
     with testing.queue(replay=replay) as q:
         q.enqueue()
         assert (work(q, handler).attempt, "".join(effects)) == (1, sent)
+
+
+def test_replay_runs_a_step_with_a_changing_name_twice(q):
+    effects = Effects()
+    q.replay = True
+    q.enqueue()
+    assert (work(q, with_changing_name(effects, [])).status, effects.count("charge")) == ("CONCLUDED", 2)
+
+
+def test_a_fallback_of_the_last_attempt_stays_chosen(q):
+    effects, is_last_at_the_end = Effects(), []
+
+    def handler(_job, context):
+        try:
+            context.step("card", failing, effects, "card", OSError(), OSError())
+        except OSError:
+            if not context.is_last_attempt:
+                raise
+            context.step("invoice", effects.add, "invoice")
+        context.sleep("pack", 0)
+        is_last_at_the_end.append(context.is_last_attempt)
+
+    q.enqueue(max_attempts=2, backoff={"seconds": 0})
+    assert work(q, handler).status == "CONCLUDED"
+    assert (effects.count("card"), effects.count("invoice"), is_last_at_the_end) == (2, 1, [False])
+
+
+class Request:
+    def __init__(self):
+        self._url = "https://example.com"
+
+    @property
+    def url(self):
+        return self._url
+
+
+class RequestError(Exception):
+    def __init__(self):
+        self.request = Request()
+
+    def __str__(self):
+        return self.request.url
+
+
+def test_an_error_whose_text_needs_a_lost_attribute_parks_no_job(q):
+    def handler(_job, context):
+        try:
+            context.step("fetch", failing, Effects(), "fetch", RequestError())
+        except RequestError as error:
+            context.sleep("later", 0)
+            return str(error)
+        return None
+
+    q.enqueue()
+    assert work(q, handler).result == "https://example.com"

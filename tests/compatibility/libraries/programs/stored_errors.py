@@ -87,7 +87,11 @@ CASES = [
 ]
 
 
+missed = []
+
+
 def missing(name):
+    missed.append(name)  # A worker parks the job, even if this error is caught.
     raise LookupError(name)
 
 
@@ -102,4 +106,4 @@ for provoke, attribute in CASES:
     except Exception as error:  # noqa: BLE001
         stored = encode(record_of(error)).decode()
         rebuilt, flaw = rebuild(read_record(json.loads(stored)), missing)
-        print(json.dumps([seen(error, attribute), seen(rebuilt, attribute), flaw, KEY in stored]))
+        print(json.dumps([seen(error, attribute), seen(rebuilt, attribute), flaw, KEY in stored, missed]))
