@@ -32,7 +32,9 @@ console.log((await client.get(job)).status);
 """
 
 
-@pytest.mark.parametrize("language", ["python", pytest.param("node", marks=pytest.mark.javascript)])
+@pytest.mark.parametrize(
+    "language", ["python", pytest.param("node", marks=[pytest.mark.javascript, pytest.mark.gate("nodes")])]
+)
 def test_the_variable_adds_trust_only_for_the_nodes_of_the_environment(start_node, tmp_path, language):
     ca = DevCa(tmp_path / "tls")
     own, other = str(ca.ca), str(DevCa(tmp_path / "other").ca)
