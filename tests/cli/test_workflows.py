@@ -38,6 +38,12 @@ def test_show_and_explain_name_the_running_and_then_the_failed_step(q, wording):
     assert good(at(q, "explain", 1)).rows[0][2] == wording
 
 
+def test_explain_counts_the_unread_messages_of_a_cancelled_job(q):
+    q.send("say", "hi", job=q.enqueue())
+    q.cancel(1)
+    assert good(at(q, "explain", 1)).rows[0][2].endswith("unread messages: 1")
+
+
 def test_a_terminal_shows_durations_and_no_bookkeeping(q, monkeypatch):
     q.enqueue()
     job = q.dequeue()

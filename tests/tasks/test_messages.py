@@ -4,9 +4,11 @@ import asyncio
 from contextlib import suppress
 
 import pytest
+from gevent import get_hub
 
 from cqueue import App, Encryption, JobFailed, Refused, context, testing
 from cqueue.client.sync_client import Client
+from cqueue.web.replica.client import ReplicaClient
 from cqueue.worker.engine.reporter import Reporter
 from cqueue.worker.steps import step_times
 from tests.support import eventually
@@ -36,8 +38,9 @@ def test_a_message_that_arrives_after_the_last_wait_gets_a_successor(app, q):
 def test_a_repeated_message_does_not_start_an_ended_workflow_again(app, q):
     heard = []
     call = one_turn(app, heard)
-    for message_id, job_id in (("a", 1), ("a", 1), ("b", 2)):
-        assert asyncio.run(call.send_async("say", message_id, message_id=message_id)).id == job_id
+    for message_id, job_id, duplicate in (("a", 1, False), ("a", 1, True), ("b", 2, False)):
+        handle = asyncio.run(call.send_async("say", message_id, message_id=message_id))
+        assert (handle.id, handle.duplicate) == (job_id, duplicate)
         q.run_due(app)
     assert heard == ["a", "b"]
 
@@ -58,6 +61,21 @@ def test_a_handle_reaches_the_successor_until_the_workflow_ends(app, q):
     with pytest.raises(Refused) as refusal:
         asyncio.run(handle.send_async("cancel", True))
     assert refusal.value.code == "no_receiver"
+
+
+def test_a_cancel_by_key_reaches_the_successor_of_a_job_that_concludes_meanwhile(q, monkeypatch):
+    q.enqueue(unique_key="ann")
+    running, pages = [q.dequeue()], ReplicaClient.pages
+
+    def renewing(*arguments):
+        found = list(pages(*arguments))
+        if running:
+            get_hub().threadpool.apply(q.conclude, [running.pop()], {"enqueue": [{"unique_key": "ann"}]})
+        return found
+
+    monkeypatch.setattr(ReplicaClient, "pages", renewing)
+    assert q.cancel_where(queue="default", unique_key="ann").matched == 1
+    assert [job.status for job in q.iter_jobs()] == ["CONCLUDED", "CANCELLED"]
 
 
 def test_a_wait_for_several_names_takes_the_earliest_and_reads_cost_no_request(app, q, monkeypatch):

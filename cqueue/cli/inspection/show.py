@@ -27,7 +27,7 @@ from cqueue.cli.job_selection import (
 )
 from cqueue.cli.workers.worker import app_option
 from cqueue.client.explanations import READY, failing_text, why_waiting
-from cqueue.client.job_fields import Job
+from cqueue.client.job_fields import Job, OpenStep, Step
 from cqueue.client.job_reader import DecodeError, codec_error_in
 from cqueue.client.requests import jobs, queries
 from cqueue.client.values.envelopes import described, described_text, is_envelope
@@ -112,9 +112,15 @@ def _steps_of(job: Job, gathers: Mapping[str, object]) -> Pairs:
         elif step.timed_out:  # The queue stores a sleep like a wait without an answer, so these words fit both.
             pairs.append((f"wait {step.name.removesuffix('#timeout')}", "waited the full time"))
         elif not _RECORD.search(step.name):
-            took = "" if step.run_seconds is None else f" ({step.run_seconds:,.1f} s)"
-            pairs.append((f"step {step.name}{took}", _shortened(step.value_json)))
+            pairs.append((f"step {_with_duration(step)}", _shortened(step.value_json)))
     return pairs
+
+
+def _with_duration(step: Step | OpenStep) -> str:
+    """The name of a step, and on a terminal also how long the step has run."""
+    if step.run_seconds is None or not output.for_person():
+        return step.name
+    return f"{step.name} ({step.run_seconds:,.1f} s)"
 
 
 def _errors_of_steps(job: Job) -> Pairs:
@@ -131,7 +137,7 @@ def _errors_of_steps(job: Job) -> Pairs:
 def _open_steps_of(job: Job) -> Pairs:
     if job.tries is None:
         return []
-    failed: Pairs = [("failed in step", step.name) for step in job.tries.failed_steps]
+    failed: Pairs = [("failed in step", _with_duration(step)) for step in job.tries.failed_steps]
     return [*failed, *((f"running step {step.name} since", step.started_at) for step in job.tries.running_steps)]
 
 
@@ -331,13 +337,15 @@ def _preview_of(job: Job) -> Any:
 def _why_of(found: Explanation, job: Job | None) -> str:
     """Why a job is not running, beginning with its running and failing steps."""
     why = why_waiting(found, job)
-    if job is None or job.tries is None:
+    if job is None:
+        return why
+    if unread := [step for step in job.steps if step.message_id and not step.was_awaited]:
+        why += f"; unread messages: {len(unread)}"
+    if job.tries is None:
         return why
     running = [f"the step {step.name} is running" for step in job.tries.running_steps]
     failed = [f"its last attempt failed in the step {step.name}" for step in job.tries.failed_steps]
     why = "; ".join([*running, *failed, why])
-    if unread := [step for step in job.steps if step.message_id and not step.was_awaited]:
-        why += f"; unread messages: {len(unread)}"
     if not job.tries.step:
         return why
     retry = f"the step {job.tries.step} has failed, and will be retried"
@@ -356,9 +364,9 @@ def explain(nodes: NodeOptions, ids: list[int], freshness: Any, *, as_json: bool
     """
     with connect(nodes) as client:
         found = [client.run(with_body(queries.explain(job_id, **freshness))) for job_id in ids]
-        # Fetch the jobs whose explanation names their type, queue, key, limit or step.
+        # Fetch the jobs whose explanation names their type, queue, key, limit, step or unread messages.
         needs_job = {*READY, "order", "key_paused", "asleep", "children", "held", "backing_off"}
-        named = [each.id for _, each in found if needs_job & set(each.reasons) or each.status == "DEAD"]
+        named = [each.id for _, each in found if needs_job & set(each.reasons) or each.status in {"DEAD", "CANCELLED"}]
         jobs = {} if as_json else {job_id: client.run(queries.get(job_id, **freshness)) for job_id in named}
     rows = ((each.id, _state_of(each), _why_of(each, jobs.get(each.id)), each.until) for _, each in found)
     output.table(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections import Counter
+from collections.abc import Iterator
 from typing import Final
 
 import msgspec
@@ -13,9 +14,9 @@ from cqueue.client.models import add_counts
 from cqueue.core.types import constants
 from cqueue.core.types.jobs import REDRIVABLE
 from cqueue.core.types.log_entry import PURGE_JOBS_MAX
-from cqueue.core.types.operations import AnswerStep, ById, Purge
+from cqueue.core.types.operations import AnswerStep, ById, Cancel, Purge
 from cqueue.core.types.queries import ListJobs, Preview, TraceJobs
-from cqueue.core.types.results import Done, Outcome, Previewed, Refusal, Traced
+from cqueue.core.types.results import Done, Outcome, Page, Previewed, Refusal, Traced
 from cqueue.core.types.tag_hashes import TagHashes
 from cqueue.errors import Refused, Unavailable
 from cqueue.node import ipc
@@ -40,6 +41,8 @@ SEARCH_S_MAX: Final = 10
 
 It is longer than `TIME_S_MAX` so that each request makes progress, even if its repetition searches from the start.
 """
+SEARCHES_MAX: Final = 5
+"""How often a cancel by unique key searches for a job, because a workflow may pass that key to its successor."""
 _decode_traced: Final = msgspec.msgpack.Decoder(Traced).decode
 
 
@@ -92,9 +95,10 @@ def settle_matching(replica: ReplicaClient, environ: Environ, wanted: Filter) ->
     total = FilteredAnswer(0, done=False, receivers=0 if isinstance(wanted.operation([]), AnswerStep) else UNSET)
     dry_run, index, after = _DryRun(), 0, query.after or None
     purged: list[int] = []
+    is_cancel_by_key = bool(query.unique_key) and isinstance(wanted.operation([]), Cancel)
     try:
         until_s = time.monotonic() + TIME_S_MAX
-        for page, page_index in replica.pages(environ, query, QueryParameters(), SEARCH_S_MAX):
+        for page, page_index in _pages(replica, environ, query, SEARCHES_MAX if is_cancel_by_key else 1):
             index = page_index
             if page.ids:
                 operation = wanted.operation(page.ids)
@@ -109,7 +113,7 @@ def settle_matching(replica: ReplicaClient, environ: Environ, wanted: Filter) ->
                     purged += [each for each, end in zip(operation.ids, found, strict=True) if type(end) is Done]
             after = page.next
             total.done = after is None
-            if total.done or (total.matched and time.monotonic() >= until_s):
+            if total.matched and (total.done or time.monotonic() >= until_s):
                 break
         total.left_descendants = len(set(trace(replica, purged).ids).difference(purged))
     except (Problem, Unavailable) as error:
@@ -118,6 +122,18 @@ def settle_matching(replica: ReplicaClient, environ: Environ, wanted: Filter) ->
             raise
     total.after = UNSET if after is None or not wanted.resumes else after
     return Answer(200, msgspec.json.encode(add_counts(total, dry_run.other_jobs())), index)
+
+
+def _pages(replica: ReplicaClient, environ: Environ, query: ListJobs, searches: int) -> Iterator[tuple[Page, int]]:
+    """Yield the pages of up to so many searches. Each further search covers the jobs that were added meanwhile."""
+    for _ in range(searches):
+        newest_id = 0
+        for page, index in replica.pages(environ, query, QueryParameters(), SEARCH_S_MAX):
+            newest_id = newest_id or page.newest
+            yield page, index
+        if page.next is not None or newest_id <= query.after:
+            return
+        query = structs.replace(query, after=newest_id)
 
 
 def _counts_of(operation: ById, found: list[Outcome]) -> FilteredAnswer:
