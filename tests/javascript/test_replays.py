@@ -119,3 +119,19 @@ def test_a_fallback_of_the_last_attempt_stays_chosen(run):
         return [count, context.isLastAttempt];
     """)
     assert job.result == [4, False]
+
+
+@pytest.mark.parametrize(
+    ("read", "result"),
+    [("issues", [1]), ("traits", None), ("headers.get('X-Plan')", None), ("response.headers['x-plan']", None)],
+)
+def test_a_hidden_property_or_a_header_is_kept_or_parks_the_job(run, read, result):
+    job = run(f"""
+        const headers = {{ "x-plan": "free" }};
+        const thrown = Object.assign(new Error(), {{ headers: new Headers(headers), response: {{ headers }} }});
+        Object.defineProperties(thrown, {{ issues: {{ value: [1] }}, traits: {{ value: new Set() }} }});
+        const error = await context.step("ask", () => fail(thrown)).catch((error) => error);
+        await context.sleep("later", {{ seconds: 0 }});
+        return error.{read};
+    """)
+    assert (job.result, bool(job.parked)) == (result, result is None)

@@ -4,7 +4,8 @@ Correct programs bypass stored work, too, as a loop over the rows that are still
 no job. packages/javascript/src/other-paths.ts has the same rules.
 
 1. After a stand-in. The handler has got a `StoredError` instead of the original error, and another `except` clause may
-   have caught it. The job is parked before it refunds an order that it has shipped.
+   have caught it. The same holds for a class that is made at run time, of which the handler may use another copy. The
+   job is parked before it refunds an order that it has shipped.
 2. A streak. A step whose name changes runs in each attempt, and its result gives the job all attempts back. So the
    attempts that end at the same failing step are counted in that step's error record.
 """
@@ -24,7 +25,7 @@ STREAK_MIN: Final = 3
 
 
 class StandIns:
-    """The errors that one call of a handler has got as a `StoredError`."""
+    """The errors that one call of a handler has got as a `StoredError`, or as an instance of an uncertain class."""
 
     def __init__(self) -> None:
         self._reason: str | None = None
@@ -36,6 +37,13 @@ class StandIns:
         self._reason = f"the error {record.kind} of the step {name} cannot be rebuilt for the replay ({flaw})"
         if record.bases:
             self._unmade.add(record.kind)
+
+    def add_lookalike(self, name: str, record: ErrorRecord) -> None:
+        """Record that the error of the step `name` has a class of the right name, which may exist several times."""
+        self._reason = (
+            f"the error {record.kind} of the step {name} has a class that is made at run time, so the handler may use"
+            " another class of that name (catch a base class instead, or catch the error inside the step)"
+        )
 
     def parked(self, stored: StoredSteps, new_step: str | None, *, is_strict: bool) -> Parked | None:
         """The exception for a handler that bypasses stored work with a new step, or with its end; otherwise None.

@@ -76,6 +76,13 @@ export function recordOf(error: unknown, depth = 0): ErrorRecord {
   };
   const message = String(error.message).slice(0, MESSAGE_CHARS_MAX).toWellFormed();
   const attributes = storable(error, []);
+  // A library may hide a property because it leads to credentials, so such a property is kept only if it is all JSON.
+  for (const [name, value] of unlisted(error)) {
+    const json = jsonOf(withoutSecrets(name, value), roomChars - name.length);
+    roomChars -= json ? name.length + json.length : 0;
+    if (json) attributes[name] = JSON.parse(json, withoutSecrets);
+    else missing.push([name]);
+  }
   const record: ErrorRecord = {
     class: classNameOf(error.constructor),
     name: String(error.name),
@@ -99,11 +106,28 @@ function withoutSecrets(name: string, value: unknown): unknown {
   return "get" in value ? { $: "headers", value: kept } : (value as { $?: string }).$ === "headers" ? value : kept;
 }
 
-/** Give stored headers their methods `get` and `has` back. */
-function withHeaders(_name: string, stored: { $?: string; value: Record<string, Json> } | null): unknown {
-  if (stored?.$ !== "headers") return stored;
-  const find = (name: string) => Object.entries(stored.value).find(([key]) => key.toLowerCase() === name.toLowerCase());
-  return { ...stored.value, get: (name: string) => find(name)?.[1] ?? null, has: (name: string) => !!find(name) };
+/** A stored value. Headers get their methods `get` and `has` back, and reading a dropped header calls `onMissing`. */
+function withHeaders(name: string, stored: unknown, onMissing: (name: string) => never): unknown {
+  if (!/headers$/i.test(name) || !stored || typeof stored !== "object") return stored;
+  const hasMethods = "$" in stored && stored.$ === "headers";
+  const headers = (hasMethods ? Reflect.get(stored, "value") : stored) as Record<string, unknown>;
+  const keys = Object.keys(headers);
+  for (const key of keys.filter((each) => headers[each] === null)) {
+    Object.defineProperty(headers, key, { get: () => onMissing(`${name}["${key}"]`), enumerable: false });
+  }
+  if (!hasMethods) return headers;
+  const keyOf = (wanted: string) => keys.find((key) => key.toLowerCase() === wanted.toLowerCase()) ?? "";
+  const get = (wanted: string) => headers[keyOf(wanted)] ?? null;
+  const has = (wanted: string) => keyOf(wanted) !== "";
+  return Object.defineProperties(headers, { get: { value: get }, has: { value: has } });
+}
+
+/** The own properties that `Object.entries` leaves out, apart from those of all errors. No getter is called. */
+function* unlisted(error: Error): Generator<[string, unknown]> {
+  for (const [name, { enumerable, get, value }] of Object.entries(Object.getOwnPropertyDescriptors(error))) {
+    const isUsual = name in Error.prototype || ["stack", "cause", "errors"].includes(name);
+    if (!enumerable && !isUsual && (get || value !== undefined)) yield [name, value];
+  }
 }
 
 /** What the getters of an error's class return. They may read private fields, which a rebuilt error does not have. */
@@ -198,7 +222,8 @@ export function rebuild(
     cause: record.cause && other(record.cause),
     errors: record.errors?.map(other),
   };
-  const attributes = JSON.parse(JSON.stringify(record.attributes ?? {}), withHeaders) as object; // a copy
+  const revive = (name: string, stored: unknown) => withHeaders(name, stored, onMissing);
+  const attributes = JSON.parse(JSON.stringify(record.attributes ?? {}), revive) as object; // a copy
   // Defined, not assigned: the class may have a getter or a setter under the same name.
   for (const [name, value] of Object.entries({ ...hidden, ...attributes })) {
     const enumerable = Object.hasOwn(record.attributes ?? {}, name);

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from contextlib import suppress
+from functools import cache
 from itertools import count
 
 import pytest
@@ -191,3 +192,35 @@ def test_an_error_whose_text_needs_a_lost_attribute_parks_no_job(q):
 
     q.enqueue()
     assert work(q, handler).result == "https://example.com"
+
+
+@pytest.mark.parametrize("catches_base", [False, True])
+@pytest.mark.usefixtures("still_clock")
+def test_a_class_that_each_run_makes_anew_parks_a_job_that_takes_another_path(q, catches_base):
+    """Each session of boto3 makes its own classes, but only when they are first needed."""
+    effects, made = Effects(), []
+
+    def handler(_job, context):
+        @cache
+        def no_such_key():
+            made.append(type(f"NoSuchKey{catches_base}", (LookupError,), {}))
+            return made[-1]
+
+        def fetch():
+            raise no_such_key()
+
+        def expected():
+            return LookupError if catches_base else no_such_key()
+
+        try:
+            context.step("fetch", fetch)
+        except expected():
+            context.step("create", effects.add, "create")
+        except LookupError:
+            context.step("alert", effects.add, "alert")
+        context.sleep("travel", DAY_S)
+
+    q.enqueue()
+    work(q, handler)
+    q.advance(DAY_S)
+    assert (work(q, handler).status, effects) == ("CONCLUDED" if catches_base else "SCHEDULED", ["create"])
