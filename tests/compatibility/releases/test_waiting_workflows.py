@@ -1,0 +1,69 @@
+"""Workflows that the previous version has left waiting finish after a rolling upgrade under load."""
+
+import sys
+from functools import partial
+
+import pytest
+
+from cqueue import Client
+from cqueue.core.types.feature_level import LEVEL
+from tests.compatibility.releases.upgrades import restart
+from tests.support import eventually
+
+ORDERS = """
+from cqueue import App, context
+
+app = App(defaults="1.4")
+
+def act(what, number):
+    with open("effects", "a") as effects:
+        effects.write(f"{what} {number}\\n")
+    if what == "card":
+        raise ConnectionError
+
+@app.task
+def pack(number: int) -> None:
+    context().step("pack", act, "pack", number)
+
+@app.task
+def order(number: int) -> None:
+    try:
+        context().step("card", act, "card", number)
+    except ConnectionError:
+        context().step("invoice", act, "invoice", number)
+    context().gather("parcels", [pack.call(number)])
+    context().wait_for("paid")
+    context().sleep("cooling-off", 1)
+    context().step("ship", act, "ship", number)
+"""
+EACH_ROUND = 50
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+def test_each_step_runs_once(start_cluster, start_command, older, tmp_path):
+    """Each round adds orders, and pays half of them. Meanwhile, a node restarts, and last the worker."""
+    cluster = start_cluster(durable=True, variables=older)
+    nodes = ",".join(f"{node.host}:{node.port}" for node in cluster.nodes)
+    (tmp_path / "orders.py").write_text(ORDERS)
+    command = ["env", "-C", str(tmp_path), sys.executable, "-m", "cqueue", "worker", "orders:app"]
+    old_worker = start_command(command, {**older, "CQUEUE_NODE": nodes})
+
+    def replace_worker():
+        start_command(command, {"CQUEUE_NODE": nodes})
+        assert old_worker.stop() == 0
+
+    orders = []
+    with Client(nodes, timeout_s=120) as client:
+        for upgrade in [*(partial(restart, node, {}) for node in cluster.nodes), replace_worker]:
+            numbers = range(len(orders), len(orders) + EACH_ROUND)
+            orders += client.enqueue_many([{"type": "order", "payload": {"number": each}} for each in numbers])
+            eventually(lambda first=orders[-EACH_ROUND]: client.get(first).waiting_for == "paid", within_s=120)
+            client.answer_many(orders[-EACH_ROUND + 1 :: 2], "paid", value=True)
+            upgrade()
+        eventually(lambda: {node.status()["level"] for node in cluster.nodes} == {LEVEL})
+        client.answer_many(orders[::2], "paid", value=True)
+        eventually(lambda: {job.status for job in client.iter_jobs()} == {"CONCLUDED"}, within_s=300)
+
+    expected = [f"{what} {number}" for what in ("card", "invoice", "pack", "ship") for number in range(len(orders))]
+    assert sorted((tmp_path / "effects").read_text().splitlines()) == sorted(expected)
