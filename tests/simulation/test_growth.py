@@ -44,8 +44,8 @@ EXCEPTIONS = {
         "ageing": ["new ageing"],
         "used shared rates": ["new ageing", "new expiry"],
     },
-    "A dequeue passes each shared limit that is reached once. There are at most 10,000.": {
-        "lines at shared rates": ["worker", "new ageing", "pause and resume"],
+    "A search for the next job passes each shared limit that is reached once. There are at most 10,000.": {
+        "lines at shared rates": ["status", "new ageing", "pause and resume"],
     },
 }
 """{reason: {shape: the stories whose work may grow}}."""

@@ -119,6 +119,7 @@ def test_lost_schedules_are_set_again_and_deleted_ones_are_not(start_node, tmp_p
         assert [(each.name, each.paused) for each in client.iter_schedules()] == [("kept", True)]
 
 
+@pytest.mark.usefixtures("still_clock")
 def test_a_skipped_slot_brings_forward_the_retry_of_a_child(q):
     app, outage = App(defaults="1.1"), [True]
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from contextlib import suppress
 from functools import cache
 from itertools import count
@@ -105,7 +104,7 @@ def test_an_error_that_cannot_be_rebuilt_parks_only_a_job_that_takes_another_pat
 
     q.enqueue()
     with monkeypatch.context() as patch:
-        patch.setattr(sys.modules[__name__], "Down", down, raising=False)
+        patch.setitem(globals(), "Down", down)
         work(q, handler, defaults)
     down.__qualname__ = "Renamed"
     q.advance(DAY_S)
