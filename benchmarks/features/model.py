@@ -38,9 +38,9 @@ def embed_one(texts: str) -> list[float]:
 
 
 @click.command(context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100})
-@click.option("--batches", default=20, show_default=True, type=click.IntRange(1, 300), help="In each round.")
-@click.option("--words", default=100, show_default=True, type=click.IntRange(1, 250), help="In each text.")
-@click.option("--rounds", default=5, show_default=True, type=click.IntRange(1, 100), help="Of each way.")
+@click.option("--batches", default=4, show_default=True, type=click.IntRange(1, 300), help="In each round.")
+@click.option("--words", default=50, show_default=True, type=click.IntRange(1, 250), help="In each text.")
+@click.option("--rounds", default=11, show_default=True, type=click.IntRange(1, 100), help="Of each way.")
 def main(*, batches: int, words: int, rounds: int) -> None:
     """Print the median rate of each way, and its median share of the bare loop."""
     chance = Random(0)  # noqa: S311 - it has to be repeatable
