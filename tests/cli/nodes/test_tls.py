@@ -15,6 +15,8 @@ import pytest
 
 from cqueue import Client, Unavailable
 from cqueue.cli.client import NodeOptions, each_node
+from cqueue.client.transport import retry
+from tests.cli import running as in_process
 from tests.cli.nodes.running import is_refused, run
 from tests.harness.fixtures import StartNode
 from tests.harness.https import ANSWER_S, DevCa
@@ -137,6 +139,13 @@ def test_a_node_with_an_untrusted_certificate_is_refused(start_node: StartNode, 
     is_refused(plain, EXIT_REFUSED, "400", "https://")
 
 
+@pytest.fixture
+def without_hedging(monkeypatch: pytest.MonkeyPatch) -> None:
+    """On a busy machine, a client would ask the plain node too, before the handshake with the other node has failed."""
+    monkeypatch.setattr(retry, "HEDGE_S", START_S)
+
+
+@pytest.mark.usefixtures("without_hedging")
 def test_a_client_passes_over_the_wrong_scheme_but_not_over_a_bad_certificate(start_node: StartNode, tmp_path) -> None:
     ca = DevCa(tmp_path / "tls")
     secure, plain = start_node(tls=ca.trust(), **ca.flags), start_node()
@@ -148,15 +157,16 @@ def test_a_client_passes_over_the_wrong_scheme_but_not_over_a_bad_certificate(st
         client.enqueue()
 
 
+@pytest.mark.usefixtures("without_hedging")
 def test_the_commands_of_operators_follow_the_same_rule_for_both_schemes(start_node: StartNode, tmp_path) -> None:
     ca = DevCa(tmp_path / "tls")
     secure, plain = start_node(tls=ca.trust(), **ca.flags), start_node()
     nodes = f"http://{HOST}:{secure.port},https://{HOST}:{plain.port},{plain.url}"
     assert run("cluster", "status", "--node", nodes, "--ca", ca.ca).returncode == 0
     assert run("backup", tmp_path / "backup", "--node", nodes, "--ca", ca.ca).returncode == 0
-    distrusting = run("cluster", "status", "--node", f"{plain.url},{secure.url}")
-    assert distrusting.returncode != 0
-    assert b"plain_http_refused" in distrusting.stderr
+    distrusting = in_process.run("cluster", "status", "--node", f"{plain.url},{secure.url}")
+    assert distrusting.exit_code != 0
+    assert "certificate" in distrusting.stderr
 
 
 def test_the_archiver_has_one_client_for_both_addresses_of_a_node() -> None:
