@@ -136,6 +136,8 @@ class Archiving:
             spans = spans[-1:]  # earlier chains may have entries that the cluster has lost since
         states = self._final_states() if cluster.lost_entries else cluster.states
         known = {at for span in spans for at in range(span.first_index, span.last_index + 1) if at in states}
+        if spans and isinstance(cluster.log, forks.ForkedLog):  # The archiver may have followed the nodes left behind.
+            known = {at for at in known if cluster.log.shares(at, spans[-1].last_term)}
         for index in self._random.sample(sorted(known), min(RESTORES, len(known))):
             try:
                 machine = moments.rebuild(folder, moments.Until(log_index=index), problems.append).machine

@@ -79,6 +79,13 @@ class ForkedLog(dict[int, bytes]):
         if self._is_behind(node_id):
             self.behind[node_id][-1][1] = now_s
 
+    def shares(self, index: int, last_term: int) -> bool:
+        """Whether a log that ends in `last_term` has this log's entry at `index`, if it has any entry there.
+
+        If the nodes left behind are a majority, they continue their own log, which differs from the first fork on.
+        """
+        return history_of(last_term) == self._history or all(index < first for _, first in self.forks)
+
     def may_be_missed(self, request: Request) -> bool:
         """Whether a forced bootstrap excuses that this answered request is missing from the log."""
         at_s = request.answered_s

@@ -11,7 +11,8 @@ from cqueue.node.ipc import ADD, Order
 from cqueue.raft import forced_bootstrap, rejoin
 from cqueue.raft.configuration import ORIGINS_LEVEL
 from cqueue.simulation import forks, slips
-from cqueue.simulation.cluster import Setup
+from cqueue.simulation.archiving import Archiving
+from cqueue.simulation.cluster import STATES_EVERY, Setup
 from cqueue.simulation.runner import run, simulated
 from cqueue.simulation.scenario_steps import Stage
 from tests.harness.wording import without_numbers
@@ -205,6 +206,21 @@ def test_a_cluster_that_was_forced_on_an_outdated_node_cannot_add_a_member_with_
     stage.rejoin(N1)
     stage.cluster.start(N2)
     assert without_numbers(refusal_of_add(stage, N2)) == wording
+
+
+def test_the_backup_of_the_nodes_left_behind_is_not_compared_with_the_forced_node(stage, tmp_path):
+    """The archiver reads from N1, which continues the old log with N2."""
+    stage.make_whole_cluster(N3)
+    stage.cluster.start(N1)
+    stage.cluster.start(N2)
+    wait_ready(stage, N1, N2)
+    archiving = Archiving(stage.cluster, 1, tmp_path)
+    stage.run(1.0)
+    for leader in (N3, N1 if stage.node(N1).is_leader else N2):
+        stage.write_each(leader, *STATES_EVERY * [1])
+    stage.run(2.0)
+    assert STATES_EVERY in stage.cluster.states
+    assert archiving.violations() == []
 
 
 def test_a_member_that_was_forced_by_mistake_wins_no_election_against_newer_jobs(stage):
