@@ -221,11 +221,11 @@ def an_upgrade_misses_a_member(scene):
     member = scene.member(durable=True, variables=scene.fixture("older"))
     summary = scene.type("cqueue status --check").stdout
     assert summary.count("\n") == 1
+    [version] = {each["version"] for each in scene.send("GET", "/cluster").json()["members"]} - {None}
     for node in scene.cluster.others(member):
         restart(node, {})
-    eventually(
-        lambda: re.search(rf"{member.settings['raft_addr']}\D+1\.3\.", scene.send("GET", "/status").data.decode())
-    )
+    named = rf"{member.settings['raft_addr']}\D+{re.escape(version)}"
+    eventually(lambda: re.search(named, scene.send("GET", "/status").data.decode()))
     yield ""
     restart(member, {})
 
