@@ -22,6 +22,8 @@ pytestmark = pytest.mark.frameworks
 
 NAMED: Final = re.compile(r"`(\w+)\.py`[^`]*\Z")
 """The file to save an example as, if the text above it names one."""
+ONE_PROGRAM: Final = DOCS / "reference/workflow-patterns.md"
+"""The examples of this page continue each other."""
 CHECK_S: Final = 280
 TYPED: Final = """
 from cqueue import Client, Context, Job
@@ -87,6 +89,9 @@ def examples(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("examples")
     for page in DOCS.rglob("*.md"):
         parts = FENCE.split(page.read_text(encoding="utf-8"))
+        if page == ONE_PROGRAM:
+            (folder / "workflow_patterns.py").write_text("\n".join(parts[2::3]))
+            continue
         for number, (prose, language, code) in enumerate(zip(parts[0::3], parts[1::3], parts[2::3], strict=False)):
             if language == "python":
                 named = NAMED.search(prose)
