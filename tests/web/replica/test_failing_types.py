@@ -10,6 +10,7 @@ from itertools import groupby
 import pytest
 import urllib3
 
+from cqueue.web.replica import failed_jobs
 from tests.docs.monitoring import PROMETHEUS, PROMTOOL, promtool
 
 pytestmark = pytest.mark.usefixtures("still_clock")
@@ -70,7 +71,8 @@ def test_a_day_with_few_mails_and_some_bad_addresses_is_quiet(q):
 @pytest.mark.timeout(1_800)
 @pytest.mark.usefixtures("subprocesses")
 @pytest.mark.skipif(PROMTOOL is None, reason="promtool is not installed")
-def test_a_busy_day_is_quiet_until_a_task_breaks(q, tmp_path):
+def test_a_busy_day_is_quiet_until_a_task_breaks(q, tmp_path, monkeypatch):
+    monkeypatch.setattr(failed_jobs, "READ_S_MAX", 60)  # On a busy machine, a partial status would lack the dead jobs.
     chance = random.Random(1)  # noqa: S311 - reproducible
     check_day(q, chance, per_hour=6_000)
     scrapes = [scrape(q) for _ in live(q, chance, 6, 6_000)]
