@@ -44,9 +44,9 @@ def q():
         yield local
 
 
-def check_status(page, q):
+def check_status(page, q, expected=()):
     if page in END_HEALTHY:
-        assert q.status().problems == ()
+        assert [problem.code for problem in q.status().problems] == list(expected)
 
 
 @pytest.mark.long
@@ -60,7 +60,8 @@ def test_the_first_example_prints_what_the_page_shows(page, q, tmp_path, cleanup
 @pytest.mark.parametrize("page", [page for page, text in HOW_TOS.items() if NODE_JS in text])
 def test_the_example_for_node_js_prints_what_the_page_shows(page, q, tmp_path, cleanup):
     follow(HOW_TOS[page].partition(NODE_JS)[2], q, installed(tmp_path), cleanup)
-    check_status(page, q)
+    lets_a_job_die = page == "undo-a-failed-job"
+    check_status(page, q, ["jobs_dead"] if lets_a_job_die else [])
 
 
 WITH_TASKS = re.compile(r"@app\.task|cqueue worker|Worker\(")
