@@ -41,6 +41,8 @@ ENQUEUE_S: Final = 0.03
 """Between two requests of a producer, on average."""
 DRAINED_S: Final = 90
 """For the jobs that are left: a lease ends after 4 s, and the machine may be busy."""
+FOR_CROWDS: Final = {"max_attempts": 1_000, "backoff": {"cap_seconds": 4}}
+"""Without the cap, a job that fails in its eighth attempt would wait for longer than `DRAINED_S`."""
 SETTLED_S: Final = 60
 READERS: Final = 8
 
@@ -136,7 +138,7 @@ def _producers(cluster: Cluster, chance: random.Random) -> Iterator[list[int]]:
         try:
             while not stopped.wait(chance.expovariate(1 / ENQUEUE_S)):
                 number += 1
-                whose = chance.choice(({"max_attempts": 1_000}, {"queue": QUEUE}))
+                whose = chance.choice((FOR_CROWDS, {"queue": QUEUE}))
                 jobs = [
                     {"payload": f"{home}/{number}", "delay_seconds": chance.choice((0, 0, 0, 0.5)), **whose}
                     for _ in range(chance.choice((1, 1, 3)))
@@ -175,11 +177,13 @@ def _enqueue(nodes: list[Node], home: int, key: str, jobs: list[dict[str, Any]])
 def _drain(cluster: Cluster) -> None:
     """Wait until every job is concluded: none is dead."""
 
-    def left() -> dict[str, int]:
+    def is_drained() -> bool:
         counts: dict[str, int] = cluster.nodes[0].call("GET", "/jobs/stats").body["jobs"]
-        return {status: jobs for status, jobs in counts.items() if jobs and status != "CONCLUDED"}
+        left = {status: jobs for status, jobs in counts.items() if jobs and status != "CONCLUDED"}
+        assert left == {}
+        return True
 
-    eventually(lambda: left() == {}, within_s=DRAINED_S)
+    eventually(is_drained, within_s=DRAINED_S, ignoring=AssertionError)
 
 
 # -- the jobs ------------------------------------------------------------------------------------
