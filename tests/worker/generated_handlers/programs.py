@@ -85,13 +85,14 @@ def generate(seed: int, idioms: Sequence[str] = ()) -> Program:
     chance = random.Random(seed)  # noqa: S311 - not for cryptography
     idioms = idioms or chance.sample(IDIOMS, chance.randint(3, 6))
     kinds = {"plain", "slow"} | {"flaky", "retried"}.intersection(idioms)
-    generator = _Generator(chance, [idiom for idiom in idioms if idiom not in kinds])
+    generator = _Generator(chance, [idiom for idiom in idioms if idiom not in kinds], has_flaky="flaky" in kinds)
     return [*generator.block(0, "", kinds), ["sleep", "sleep"]]  # The sleep makes the worker replay all of it.
 
 
 class _Generator:
-    def __init__(self, chance: random.Random, idioms: Sequence[str]) -> None:
+    def __init__(self, chance: random.Random, idioms: Sequence[str], *, has_flaky: bool) -> None:
         self._chance, self._idioms, self._numbers = chance, idioms, count()
+        self._has_flaky = has_flaky
         self._flaky_branches = 0
 
     def block(self, depth: int, branch: str, kinds: set[str]) -> Program:
@@ -115,7 +116,7 @@ class _Generator:
             "except": ["except", name, chance.choice(("timeout", "invalid", "group"))],
             "again": ["again", name, chance.choices((401, 500, 503), k=chance.randint(1, 3))],
             "read": ["read"],
-            "race": ["race", name, chance.choice(RACES)],
+            "race": ["race", name, self._race(is_beside=bool(branch))],
             "messages": ["messages", name, chance.choices(("yes", "no"), k=chance.randint(1, 3))],
         }[idiom]
 
@@ -137,6 +138,12 @@ class _Generator:
         if idiom == "completed":  # Only outcomes have an order, so each branch ends with a step.
             branches = [[*each, ["step", f"s{next(self._numbers)}", "plain"]] for each in branches]
         return ["all", branches, idiom, name]
+
+    def _race(self, *, is_beside: bool) -> str:
+        """A branch that reads data loses its order if a new attempt retries another branch; see replays.md."""
+        race = self._chance.choice(RACES)
+        may_lose_order = race == "reader" and is_beside and self._has_flaky
+        return "timer" if may_lose_order else race
 
     def _kind(self, kinds: set[str], *, is_beside: bool) -> str:
         kind = self._chance.choice(sorted(kinds) + ["declined"] * 2 * ("declined" in kinds))
