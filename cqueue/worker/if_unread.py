@@ -27,7 +27,8 @@ def condition_of(
     """
     is_list = isinstance(if_unread, Iterable) and not isinstance(if_unread, str)
     names = list(if_unread) if is_list else [if_unread]
-    if not names or not all(isinstance(name, str) and name for name in names):
+    are_valid = all(isinstance(name, str) and name for name in names)
+    if not names or not are_valid:
         raise Dead(f"if_unread: expected the name of a message, or a list of names, but got {if_unread!r}")
     addresses = [msgspec.json.decode(new, type=_Address) for new in (*earlier, *news)]
     if job.unique_key and _Address(job.queue, job.unique_key) not in addresses:

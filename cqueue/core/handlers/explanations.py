@@ -179,7 +179,8 @@ def kind_of_wait(job: Job) -> str:
         return "step_retry"
     longest_ms = job.started_ms + constants.DELAY_MS_MAX  # A wait without a timeout gets the longest delay.
     waits = [wait for wait in waits_of(job) if wait.names[0] == name]
-    return "answer" if any(len(wait.names) > 1 or wait.ends_ms >= longest_ms for wait in waits) else reason
+    awaits_answer = any(len(wait.names) > 1 or wait.ends_ms >= longest_ms for wait in waits)
+    return "answer" if awaits_answer else reason
 
 
 def has_failed_parent(state: State, job: Job) -> bool:

@@ -78,7 +78,8 @@ def _find_page(state: State, query: ListJobs, reach: Reach | None) -> Page:
                     jobs.append(shown)
                 else:
                     return Page(jobs, job.id - step, newest)
-            if len(jobs) == query.count or (search is not None and search.left <= 0):
+            is_out_of_budget = search is not None and search.left <= 0
+            if len(jobs) == query.count or is_out_of_budget:
                 return Page(jobs, job.id if job.id != last else None, newest, matched)
         if read == constants.LOOK_JOBS_MAX:
             return Page(jobs, run[-1] if run[-1] != last else None, newest, matched)
@@ -167,7 +168,8 @@ def _matching(jobs: list[Job | None], query: ListJobs, reach: Reach | None) -> l
     for name, key in query.keys.items():
         found = [job for job in found if getattr(job, name) == key]
     if query.died_from_ms is not None:
-        found = [job for job in found if (job.status == DEAD or _source_of(job)) and _has_died(job, query)]
+        found = [job for job in found if job.status == DEAD or _source_of(job)]
+        found = [job for job in found if _has_died(job, query)]
     elif query.queue is not None:
         by_source = query.has_died or query.is_for_answer
         found = [job for job in found if job.queue == query.queue or (by_source and _source_of(job) == query.queue)]
@@ -208,14 +210,22 @@ def _with_properties(found: list[Job], query: ListJobs) -> list[Job]:
 
 
 def _with_errors(found: list[Job], *, or_failing: bool) -> list[Job]:
-    return [job for job in found if job.details and (errors_of(job.details) or (or_failing and is_failing(job)))]
+    if or_failing:
+        return [job for job in found if job.details and _has_error_or_is_failing(job, job.details)]
+    return [job for job in found if job.details and errors_of(job.details)]
+
+
+def _has_error_or_is_failing(job: Job, details: Details) -> bool:
+    return bool(errors_of(details)) or is_failing(job)
 
 
 def _has_changed_in(job: Job, period_ms: range, *, by_failure: bool) -> bool:
     """Whether the job's history has a change in the period. With `by_failure`, only an error counts."""
     if by_failure:
         return any(error.at_ms in period_ms for error in errors_of(job.with_details()))
-    if job.created_ms in period_ms or (job.lease_token and job.started_ms in period_ms):
+    if job.created_ms in period_ms:
+        return True
+    if job.lease_token and job.started_ms in period_ms:
         return True
     if job.status in FINISHED and job.finished_ms in period_ms:
         return True
@@ -292,5 +302,7 @@ def _summary_of(job: Job, details: Details) -> Details:
     has_history = details.tries or details.changes
     tries = tries_of(job) if has_history else None
     stored = details.steps or {}
-    steps = {tries.step: stored[tries.step]} if tries and tries.step in stored else None
+    steps = None
+    if tries and tries.step in stored:
+        steps = {tries.step: stored[tries.step]}
     return replace(details, changes=tuple(errors_of(details)[-1:]), attributes=None, log=None, steps=steps, tries=tries)

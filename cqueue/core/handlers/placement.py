@@ -67,4 +67,6 @@ def _has_key_in_front(state: State, queue: Queue) -> bool:
     """Whether the oldest running or ready job has a key, which may be beyond `KEYS_MAX`."""
     ready = [queue.ready.oldest()] if len(queue.ready) else []
     jobs = [state.jobs[job_id] for job_id in chain(islice(queue.leased, 1), ready)]
-    return any(job.order_key or (job.details and job.details.unique) for job in jobs)
+    has_order_key = any(job.order_key for job in jobs)
+    has_unique_key = any(job.details and job.details.unique for job in jobs)
+    return has_order_key or has_unique_key

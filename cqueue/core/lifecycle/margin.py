@@ -244,7 +244,9 @@ def _are_all_families_idle(state: State, refused: Job) -> bool:
     for holder_id in (each for family in families for each in sorted(family.holder_ids)):
         for number, job_id in enumerate(_with_descendants(state, [holder_id])):
             needs_room = job_id == refused.id or job_id in state.margin.waiters
-            if number == most or not (needs_room or _is_idle(state, state.jobs[job_id])):
+            if number == most:
+                return False
+            if not needs_room and not _is_idle(state, state.jobs[job_id]):
                 return False
             examined += 1
         if examined >= most:

@@ -55,7 +55,9 @@ class FailedTry(NamedTuple):
 
 def has_died(job: Job) -> bool:
     """Whether a job is DEAD, or waits as a dead letter."""
-    return job.status == DEAD or (job.is_dead_letter and job.status in WAITING)
+    if job.status == DEAD:
+        return True
+    return job.is_dead_letter and job.status in WAITING
 
 
 def is_failing(job: Job) -> bool:
@@ -108,7 +110,9 @@ def running_steps(job: Job) -> list[OpenStep]:
 def failed_steps(job: Job) -> list[OpenStep]:
     """The steps whose errors have ended the last attempt of a failing or dead job, or else those that it was in."""
     steps = tries_of(job).open_steps
-    if not steps or not (has_died(job) or is_failing(job)):
+    if not steps:
+        return []
+    if not has_died(job) and not is_failing(job):
         return []
     last = _last_error(job.with_details())
     of_attempt = [step for step in steps if last is not None and step.lease_token == last.lease_token]

@@ -131,7 +131,10 @@ class Failures:
         An error of an unknown job counts as that of the id 0, and as that of the newest job.
         """
         for failure in self:
-            if failure.error and (matches(failure.source_id) or matches(failure.source_id or failure.jobs[0])):
+            if not failure.error:
+                continue
+            source_ids = [failure.source_id] if failure.source_id else [0, *failure.jobs[:1]]
+            if any(map(matches, source_ids)):
                 failure.error = REMOVED
 
     def _key_to_evict(self) -> tuple[str, str]:

@@ -118,7 +118,9 @@ class Jobs:
 
     def place_of(self, job: Job) -> Place:
         """The place of a job among the ready jobs of its priority. Only a job with details can have moved."""
-        return (job.details and self.places.get(job.id)) or job.id
+        if job.details is None:
+            return job.id
+        return self.places.get(job.id) or job.id
 
     def forget_place(self, job: Job) -> None:
         """Forget the returns of a job that is not among the ready jobs."""

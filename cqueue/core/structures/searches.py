@@ -67,7 +67,9 @@ class Search(Struct, frozen=True, gc=False):
         """Whether `job` matches this search."""
         if self.skips_step_errors and job.ready_type != job.type:
             return False
-        return (self.types is None or job.type in self.types) and self.key.fits(job)
+        if self.types is not None and job.type not in self.types:
+            return False
+        return self.key.fits(job)
 
 
 class IndexKey(Struct, frozen=True, gc=False):

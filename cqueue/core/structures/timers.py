@@ -111,7 +111,10 @@ class TimerWheel(Generic[Timed]):
     def discard(self, due_ms: int, key: Timed) -> None:
         """Remove a key if it is present with this due time."""
         span = self.spans.get(due_ms >> _SPAN_BITS)
-        if span is None or (slot := span.get(due_ms >> _SLOT_BITS)) is None:
+        if span is None:
+            return
+        slot = span.get(due_ms >> _SLOT_BITS)
+        if slot is None:
             return
         if not isinstance(slot, dict):
             slot.discard(due_ms, key)

@@ -22,7 +22,9 @@ def untraced_fingerprint(operation: ClientOperation) -> bytes:
     if type(inner) is not Enqueue and type(inner) is not Spawn:
         return b""
     for new in inner.new_jobs:
-        if new.options is not None and not TRACE_TAGS.isdisjoint(new.options.tags or ()):
+        if new.options is None or not new.options.tags:
+            continue
+        if not TRACE_TAGS.isdisjoint(new.options.tags):
             untraced = _without_traces(inner)
             return fingerprint(Scoped(operation.reach, untraced) if type(operation) is Scoped else untraced)
     return b""

@@ -39,10 +39,13 @@ def add_jobs(state: State, job: Record, item: Spawning, share: Share, enqueue: C
     wanted = (growth + inherited).at_most(growth - free(state))
     if not fits and may_borrow(state, job, wanted - inherited, quarters_for(state, job, item)):
         loan = wanted
-    added = enqueue(share=share._replace(cluster_percent=ADMITTED_PERCENT) if fits or loan else share)
+    is_admitted = fits or bool(loan)
+    if is_admitted:
+        share = share._replace(cluster_percent=ADMITTED_PERCENT)
+    added = enqueue(share=share)
     if "ids" in added:
         lend(state, job, item, loan, [each for each in added["ids"] if each > last_id])
-    elif added["code"] == "queue_full" and not (fits or loan or growth.fits(free(state, only_concluded=False))):
+    elif added["code"] == "queue_full" and not is_admitted and not growth.fits(free(state, only_concluded=False)):
         become_waiter(state, job, item, growth)
     return added
 
@@ -57,7 +60,8 @@ def shares_oldest_key(state: State, job: Record, item: Spawning) -> bool:
     """Whether a parent has the fairness key of the first job of the oldest family."""
     loans = sorted([each["loan"] for each in holders(state)], key=lambda loan: loan["rank"])
     keys = [fairness_key(each) for each in state.jobs if loans and each["id"] == loans[0]["family_id"]]
-    return bool(item.step and fairness_key(job)) and fairness_key(job) in keys
+    is_parent_with_key = bool(item.step and fairness_key(job))
+    return is_parent_with_key and fairness_key(job) in keys
 
 
 def quarters_for(state: State, job: Record, item: Spawning) -> int:
@@ -77,7 +81,8 @@ def become_waiter(state: State, job: Record, item: Spawning, growth: Size) -> No
     without_loan = SAME_KEY_RANK if shares_oldest_key(state, job, item) else NEWCOMER_RANK
     rank = OVERSIZED_RANK if is_oversized else rank_of(own, without_loan)
     job["waiter"] = {"type": job["type"], "token": job["lease_token"], "growth": growth, "rank": rank}
-    job["waiter"]["guards"] = rank < SAME_KEY_RANK and (state.rules < V1_5 or has_working_family(state))
+    expects_capacity = state.rules < V1_5 or has_working_family(state)
+    job["waiter"]["guards"] = rank < SAME_KEY_RANK and expects_capacity
     return_to_own_place(job)
 
 
@@ -157,7 +162,9 @@ def may_borrow(state: State, job: Record, added: Size, quarters: int) -> bool:
         fits = (total(own) + added).fits(part(state, 4))
     else:
         fits = (shared(state) + added).fits(part(state, max(quarters, 3) if own else quarters))
-    return added.fits(Size()) or (fits and is_open(state, job, added))
+    if added.fits(Size()):
+        return True
+    return fits and is_open(state, job, added)
 
 
 def is_open(state: State, job: Record, added: Size) -> bool:
@@ -166,7 +173,9 @@ def is_open(state: State, job: Record, added: Size) -> bool:
     most = part(state, 4).bytes
     first = state.find(state.borrower_of(job))
     is_cleanup = first is not None and cleanup_of(first).failed_id > 0
-    return failed_bytes <= most or (is_cleanup and failed_bytes + (total(state.jobs) + added).bytes <= 3 * most)
+    if failed_bytes <= most:
+        return True
+    return is_cleanup and failed_bytes + (total(state.jobs) + added).bytes <= 3 * most
 
 
 def are_older_families_idle(state: State, job: Record) -> bool:
@@ -205,7 +214,8 @@ def wake_waiters(state: State) -> None:
         awake = [each for each in waiters if each["status"] != "SCHEDULED"]
         has_room = may_borrow(state, job, growth.at_most(growth + WAKING_SLACK - free(state)), 1)
         in_vain = state.rules >= V1_5 and job["waiter"]["guards"] and not awake and not has_working_family(state)
-        if not (has_room or in_vain) or len(awake) >= constants.WOKEN_WAITERS_MAX:
+        should_wake = has_room or in_vain
+        if not should_wake or len(awake) >= constants.WOKEN_WAITERS_MAX:
             return
         job["due_ms"] = 0
         state.change_status(job, "become_due", "QUEUED")
@@ -221,13 +231,16 @@ def guarded_types(state: State, queue: str) -> set[str]:
 
 def guards(state: State, queue: str, types: tuple[str, ...] | None) -> bool:
     """Whether a consumer of these types has to stay for jobs that wait for room."""
-    return not state.is_paused(queue) and any(kind in (types or [kind]) for kind in guarded_types(state, queue))
+    if state.is_paused(queue):
+        return False
+    return any(not types or kind in types for kind in guarded_types(state, queue))
 
 
 def closed_types(state: State, queue: str) -> set[str]:
     """The guarded types without a ready job that is a child, has a loan, or has run and kept its place."""
     guarded = guarded_types(state, queue)
     for job in state.jobs_of(queue, "QUEUED") if guarded else ():
-        if job["origin"] or job["loan"] or (job["lease_token"] and place(job) <= (job["id"],)):
+        has_kept_place = job["lease_token"] and place(job) <= (job["id"],)
+        if job["origin"] or job["loan"] or has_kept_place:
             guarded.discard(job["type"])
     return guarded

@@ -41,6 +41,7 @@ def is_at_a_rate(state: State, job: Record) -> bool:
         if limit and limit["rate_milli"]:
             tokens = rate_limits.shared_tokens(limit, state.now_ms) // 1
             is_half_empty = 2 * tokens <= rate_limits.size(limit["rate_milli"], limit["rate_burst"])
-            if is_half_empty or (tokens == 1 and not limit["max_in_progress"]):
+            is_at_last_token = tokens == 1 and not limit["max_in_progress"]
+            if is_half_empty or is_at_last_token:
                 return True
     return any(dict(rate_limits.reasons(state, job)).values())

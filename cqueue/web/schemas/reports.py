@@ -241,7 +241,8 @@ def held(job_id: int, body: ReleaseBody, array: str | None, position: int) -> He
 
 
 def _read(body: ReleaseBody | ProgressBody) -> tuple[tuple[str, str], ...]:
-    return tuple([(each.name, each.after or "") for each in body.answers_read or ()])
+    answers = body.answers_read or ()
+    return tuple([(each.name, each.after or "") for each in answers])
 
 
 def _parked(job_id: int, body: ReleaseBody, array: str | None, position: int) -> Held:
@@ -330,7 +331,8 @@ def _times(steps: list[StepTimeBody] | UnsetType) -> tuple[tuple[str, int], ...]
 
 def _defaults(body: DefaultsBody, pointer: str) -> Options:
     def backoff(name: str) -> Backoff | None:
-        return fields.backoff_of(given, f"{pointer}/defaults/{name}") if (given := getattr(body, name)) else None
+        given = getattr(body, name)
+        return fields.backoff_of(given, f"{pointer}/defaults/{name}") if given else None
 
     return Options(
         max_attempts=body.max_attempts or 0,

@@ -145,9 +145,12 @@ class OutcomeOrder:
         """Whether an earlier stored outcome has not been asked for yet."""
         if self._expected is None:
             self._expected = sorted([each for each in run.expected_positions() if each > self._passed], reverse=True)
-        while self._expected and (self._expected[-1] in self._asked or self._expected[-1] <= self._skipped):
+        while self._expected:
+            oldest = self._expected[-1]
+            if oldest not in self._asked and oldest > self._skipped:
+                return oldest < place.position
             self._expected.pop()
-        return bool(self._expected) and self._expected[-1] < place.position
+        return False
 
 
 async def _let_react(live: LiveBranches, caller: Caller) -> None:

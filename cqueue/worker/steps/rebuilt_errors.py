@@ -154,7 +154,8 @@ class _StoredHeaders(Mapping[str, str]):
     """Replaces the HTTP headers in a rebuilt error. Their names are case-insensitive."""
 
     def __init__(self, headers: dict[str, str | None], on_missing: OnMissing) -> None:
-        self._headers, self._on_missing = headers, on_missing
+        self._headers = headers
+        self._on_missing = on_missing
 
     def __getitem__(self, name: str) -> str:
         text = self._headers[name.lower()]
