@@ -178,3 +178,18 @@ def test_a_function_may_use_up_its_list(app: App, q: LocalQueue) -> None:
     handles = app.enqueue_many(task.call(number) for number in range(3))
     q.run_due(app)
     assert [handle.result() for handle in handles] == [0, 1, 2]
+
+
+@pytest.mark.parametrize("defaults", [None, "1.5"])
+def test_a_batch_is_at_its_last_attempt_only_if_all_its_jobs_are(q, defaults):
+    app = App(defaults=defaults)
+    seen = []
+
+    @app.task(batch=10, wait_s=NEVER_S, max_attempts=3, backoff=0)
+    def send(numbers: list[int]) -> None:
+        seen.append((numbers, context().max_attempts, context().is_last_attempt))
+        raise ConnectionError
+
+    app.enqueue_many([send.using(max_attempts=1).call(1), send.call(2)])
+    q.run_due(app)
+    assert seen == [([1, 2], 3, False), ([2], 3, False), ([2], 3, True)]

@@ -72,6 +72,12 @@ class BatchContext(Context):
         """For the worker: the exceptions with which jobs have ended. They share the frames of the function."""
         self._jobs_left = len(members)
         self._cuts = 0
+        self._max_attempts = max(member.max_attempts for member in members)
+
+    @property
+    def _has_attempts_left(self) -> bool:
+        """Whether any job would be retried. A function that gives up at its last attempt must not drop such a job."""
+        return any(member._has_attempts_left for member in self.members)
 
     def note_job_ended(self) -> None:
         """For the worker: free the function's variables once the failures of all jobs have been logged."""

@@ -63,6 +63,7 @@ def test_a_task_knows_its_max_attempts(cqueue_queue):
     handles = [app.task(name="own", max_attempts=3)(limit).enqueue(), app.task(name="usual")(limit).enqueue()]
     cqueue_queue.run_due(app)
     assert [handle.result() for handle in handles] == [3, 25]
+    assert app.tasks["own"]() == 3
 
 
 def test_the_manual_imports_only_public_names():
