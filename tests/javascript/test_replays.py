@@ -135,3 +135,18 @@ def test_a_hidden_property_or_a_header_is_kept_or_parks_the_job(run, read, resul
         return error.{read};
     """)
     assert (job.result, bool(job.parked)) == (result, result is None)
+
+
+@pytest.mark.parametrize("then", ["", 'await context.sleep("replay", { seconds: 0 });'])
+def test_a_refund_in_the_last_attempt_gives_the_failed_step_no_retry(run, then):
+    job = run(f"""
+        try {{
+          await context.step("ship", () => count++ >= 4 || fail(new Error()));
+        }} catch (error) {{
+          if (!context.isLastAttempt) throw error;
+          await context.step("refund", () => 1);
+          {then}
+          throw error;
+        }}
+    """)
+    assert (job.status, job.steps[0].name, job.step_errors) == ("DEAD", "refund", ())

@@ -1,4 +1,4 @@
-"""Stops a job whose replay takes another path than before, in the two cases in which that is almost surely harmful.
+"""Stops a job whose replay takes another path than before, in the three cases in which that is almost surely harmful.
 
 Correct programs bypass stored work, too, as a loop over the rows that are still unsent does. So a bypass alone stops
 no job. packages/javascript/src/other-paths.ts has the same rules.
@@ -8,6 +8,8 @@ no job. packages/javascript/src/other-paths.ts has the same rules.
    job is parked before it refunds an order that it has shipped.
 2. A streak. A step whose name changes runs in each attempt, and its result gives the job all attempts back. So the
    attempts that end at the same failing step are counted in that step's error record.
+3. After the last attempt. The handler has seen `is_last_attempt`, has stored a step such as a refund, and raises the
+   failed step's error again. The refund would give the job all attempts back, and the retry might ship the order.
 """
 
 from __future__ import annotations
@@ -83,6 +85,13 @@ def dead_after(streaks: dict[str, Streak], max_attempts: int, stored: StoredStep
             dead.__cause__ = error
             return dead
     return None
+
+
+def dead_after_last_attempt(name: str, error: BaseException) -> Dead:
+    """The exception that replaces the `error` of a handler that has given up the step `name`."""
+    dead = Dead(f"the step {name} has failed in its last attempt, and the handler gave up with {summary_of(error)}")
+    dead.__cause__ = error
+    return dead
 
 
 def _bypassed(stored: StoredSteps) -> str:

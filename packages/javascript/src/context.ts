@@ -156,12 +156,17 @@ export class Context<Jobs = Undeclared> {
   /**
    * Whether the job has no attempt left if this one fails. That can change: a stored step gives attempts back. After a
    * step's error from a last attempt, a replay gets true again, so that the handler takes the same path.
+   * With `defaults: "1.5"`, throwing that error again ends the job, even after further steps such as a refund.
    */
   get isLastAttempt(): boolean {
     const isLast = this.getsNoRetry || this.#steps?.replaysLastAttempt === true;
     if (isLast) this.#steps?.noteLastAttempt();
+    this.hasSeenLastAttempt ||= isLast;
     return isLast;
   }
+
+  /** @internal Whether `isLastAttempt` has returned true, so that the handler may have given up. */
+  hasSeenLastAttempt = false;
 
   /** @internal Whether the job would die if this attempt failed now. */
   get getsNoRetry(): boolean {

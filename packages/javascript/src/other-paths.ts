@@ -1,4 +1,4 @@
-/** Stops a job whose replay takes a harmful other path. cqueue/worker/steps/other_paths.py describes the two rules. */
+/** Stops a job whose replay takes a harmful other path. cqueue/worker/steps/other_paths.py describes the rules. */
 import { nameInCode } from "./accepted.js";
 import { messageOf } from "./error-text.js";
 import { Dead, Parked } from "./errors.js";
@@ -39,6 +39,12 @@ export function deadAfter(
     return new Dead(message, { cause });
   }
   return undefined;
+}
+
+/** The error that replaces the `cause` of a handler that has given up the step `name`. */
+export function deadAfterLastAttempt(name: string, cause: unknown): Dead {
+  const message = `the step ${name} has failed in its last attempt, and the handler gave up with ${messageOf(cause)}`;
+  return new Dead(message, { cause });
 }
 
 function bypassed(stored: StoredSteps): string {

@@ -163,6 +163,50 @@ def test_a_fallback_of_the_last_attempt_stays_chosen(q):
     assert (effects.count("card"), effects.count("invoice"), is_last_at_the_end) == (2, 1, [False])
 
 
+def refunding(effects):
+    def handler(_job, context):
+        try:
+            context.step("ship", failing, effects, "ship", OSError("down"), OSError("down"))
+        except OSError:
+            if context.is_last_attempt:
+                context.step("refund", effects.add, "refund")
+                context.step("mail", failing, effects, "mail", ValueError())
+            raise
+
+    return handler
+
+
+@pytest.mark.parametrize("replay", [False, True])
+def test_a_refund_in_the_last_attempt_gives_the_failed_step_no_retry(q, replay, wording):
+    effects = Effects()
+    q.replay = replay
+    q.enqueue(max_attempts=2, backoff={"seconds": 0})
+    job = work(q, refunding(effects))
+    assert job.status == "DEAD"
+    assert [effects.count(name) for name in ("ship", "refund", "mail")] == [2, 1, 2]
+    assert job.errors[-1].error == wording
+    q.redrive(1)
+    assert (work(q, refunding(effects)).status, effects.count("ship")) == ("CONCLUDED", 3)
+
+
+def test_with_older_defaults_a_refund_in_the_last_attempt_gives_the_attempts_back(q):
+    q.enqueue(max_attempts=2, backoff={"seconds": 0})
+    assert work(q, refunding(Effects()), defaults="1.4").status == "CONCLUDED"
+
+
+def test_a_step_that_succeeds_in_the_last_attempt_gives_the_next_step_all_attempts(q):
+    effects = Effects()
+    seen = []
+
+    def handler(_job, context):
+        seen.append(context.is_last_attempt)
+        context.step("charge", failing, effects, "charge", OSError())
+        context.step("ship", failing, effects, "ship", OSError())
+
+    q.enqueue(max_attempts=2, backoff={"seconds": 0})
+    assert (work(q, handler).status, seen) == ("CONCLUDED", [False, True, True])
+
+
 class Request:
     def __init__(self):
         self._url = "https://example.com"
