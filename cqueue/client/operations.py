@@ -21,6 +21,7 @@ from cqueue.client.requests import erasure, jobs, keys, messages, queries, queue
 from cqueue.client.requests.request import Request, Seconds
 from cqueue.client.transport.credentials import Tls, hidden
 from cqueue.client.transport.retry import ANSWER_S_DEFAULT, TIMEOUT_S_DEFAULT, RetryPolicy
+from cqueue.system.old_names import keep_old_names
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -267,7 +268,7 @@ class Base(Operations):
         return f"{self._policy.preferred}{path}"
 
     @property
-    def codecs(self) -> Codecs | None:
+    def _codecs(self) -> Codecs | None:
         """For frameworks that store jobs elsewhere, as in an outbox: the client's codecs, or None if it has none."""
         return self._policy.codecs
 
@@ -275,3 +276,6 @@ class Base(Operations):
     def index(self) -> int:
         """The highest log index in any response so far. Pass it as `min_index`, and a stale read sees your writes."""
         return self._policy.index
+
+
+keep_old_names(Base, "codecs")

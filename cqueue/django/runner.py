@@ -50,7 +50,7 @@ class TaskRunner:
         contexts.pass_to_threads()
 
     def entry(self) -> Entry:
-        """The handler, for `Worker.register`."""
+        """The handler, for `Worker._register`."""
         return Entry(self, is_async=False, timeout_s=None, may_retry=self.may_retry, on_timeout=self.timed_out)
 
     def may_retry(self, job: Job) -> bool:

@@ -66,7 +66,7 @@ def _failed_job(job: Job, tasks: Mapping[str, TaskOfCall]) -> FailedJob:
     arguments = job.payload if isinstance(job.payload, dict) else {}
     if job.type in tasks:
         with suppress(Dead):
-            arguments = tasks[job.type].signature().arguments_of(job.payload)
+            arguments = tasks[job.type]._signature().arguments_of(job.payload)
     error = job.errors[-1].error if job.errors else None
     stored = {step.name: without_classes(step.value) for step in job.steps if not step.timed_out}
     steps = _Steps({name: value for name, value in stored.items() if not _BOOKKEEPING.search(name)})

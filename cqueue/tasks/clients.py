@@ -29,13 +29,13 @@ class Clients:
         self._in_tests = in_tests.NodesInTests(has_address=bool(connection.nodes))
 
     @property
-    def connection(self) -> Connection:
+    def _node_connection(self) -> Connection:
         """The addresses and credentials that the app uses; while a test queue is open, those of that queue."""
         queue = self._in_tests.queue()
         return self._connection if queue is None else cast("Connection", queue._connection)  # noqa: SLF001 - cqueue's own
 
-    @connection.setter
-    def connection(self, connection: Connection) -> None:
+    @_node_connection.setter
+    def _node_connection(self, connection: Connection) -> None:
         if not in_tests.open_queues:
             self._connection = connection
             self._in_tests.are_named |= bool(connection.nodes) and is_django_test_run()
@@ -52,7 +52,7 @@ class Clients:
 
     def _client_of(self, kind: type[C]) -> C:
         """Return the client of this class. It is made on first use, as environment variables may be set late."""
-        connection, known = self.connection, self._clients.get(kind)
+        connection, known = self._node_connection, self._clients.get(kind)
         if known is None or known[0] is not connection:
             made = kind(
                 *connection.nodes,

@@ -28,6 +28,7 @@ from cqueue.client.requests.coded_requests import require_keys
 from cqueue.client.requests.request import without_none
 from cqueue.client.values.values import encode, well_formed
 from cqueue.errors import Refused
+from cqueue.system.old_names import keep_old_names
 from cqueue.worker.bugs import PARKED_AT_FAILURE, parked_for_bug
 from cqueue.worker.ended_frames import clear_frames
 from cqueue.worker.if_unread import condition_of
@@ -566,17 +567,8 @@ class Context(StepAndWaitMethods):
             self._update_event()
 
 
-def _keep_old_names(*names: str) -> None:
-    """Let programs use these internal members without the underscore, as up to 1.4. Editors do not see such names."""
-    for name in names:
-        setattr(Context, name, _alias_of(f"_{name}"))
-
-
-def _alias_of(member: str) -> property:
-    return property(lambda context: getattr(context, member), lambda context, value: setattr(context, member, value))
-
-
-_keep_old_names(
+keep_old_names(
+    Context,
     *("codecs", "doubt_lease", "end_steps", "end_steps_async", "failed_step_s", "firm_reason"),
     *("forbid_retries", "guard_waits", "has_attempts_left", "has_reports", "has_returned"),
     *("has_seen_doubt", "interruption", "is_cut_short", "line_watch", "next_jobs", "note_cut", "on_stop"),

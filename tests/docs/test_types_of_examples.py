@@ -26,8 +26,14 @@ ONE_PROGRAM: Final = DOCS / "reference/workflow-patterns.md"
 """The examples of this page continue each other."""
 CHECK_S: Final = 280
 TYPED: Final = """
-from cqueue import Client, Context, Job
+from cqueue import App, Client, Context, Job, Worker
 
+app = App()
+app.name
+task = app.task(len)
+task.name
+worker = Worker()
+worker.settings
 client = Client()
 job = client.dequeue(queue="mail", wait=20)
 assert job is not None
@@ -146,13 +152,15 @@ def test_editors_complete_fields_and_show_their_meaning(examples: Path) -> None:
         "job.lease_token": "fencing token",
         "context.reason": "Why the handler must stop",
     }
+    codes = {"Context": "    context.", "App": "\napp.", "Task": "\ntask.", "Worker": "\nworker."}
 
     def shows_all() -> bool:
         with Editor([*pyright("langserver.index"), "--stdio"], file) as editor:
             assert {"queue=", "priority=", "max_attempts=", "tags="} <= editor.completions_after('unique_key="a", ')
             assert {"payload", "attempt", "lease_token"} <= editor.completions_after("\njob.")
-            offered = {name for name in editor.completions_after("    context.") if not name.startswith("_")}
-            assert offered == set(PUBLIC_MEMBERS["cqueue.Context"])
+            for kind, code in codes.items():
+                offered = {name for name in editor.completions_after(code) if not name.startswith("_")}
+                assert offered == set(PUBLIC_MEMBERS[f"cqueue.{kind}"]) - {"__init__"}
             return all(meaning in editor.text_of(code) for code, meaning in meanings.items())
 
     # On a busy machine, an editor may answer before it has read all files, and keeps that answer.

@@ -151,10 +151,10 @@ def _import_and_run(
     except ValueError as error:
         raise Unusable(str(error), exit_code=Exit.USAGE) from error
     found._choose_way("cqueue")
-    if found.has_children and importing.parent is None:
+    if found._has_children and importing.parent is None:
         preloading.warn_of_lost_threads()
     if importing.is_first_process():
-        click.echo("\n  ".join([f"Running {module}:{name} with {', '.join(found.nodes)}:", *found.describe()]))
+        click.echo("\n  ".join([f"Running {module}:{name} with {', '.join(found._node_urls)}:", *found._describe()]))
     found.run(until_empty=until_empty)
 
 
@@ -198,7 +198,7 @@ def find_worker(module: str, name: str) -> Worker:
             is_imported_by_worker.reset(mark)
         found = getattr(imported, name, None)
         if isinstance(found, App):
-            found.find_tasks()
+            found._find_tasks()
     if isinstance(found, Worker):
         return found
     if not isinstance(found, App):
@@ -278,7 +278,7 @@ def configure_worker(
     found: Worker, *, node: str | None, token: tuple[str | None, str | None] | None, **settings: Any
 ) -> None:
     """Let the options of a command override the connection and the settings in the code."""
-    connection = found.connection.completed()
+    connection = found._node_connection.completed()
     if node is not None:
         connection = connection._replace(nodes=(node,))
     if token is not None:

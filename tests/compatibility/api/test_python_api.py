@@ -6,6 +6,7 @@ import inspect
 import json
 import re
 from importlib import import_module
+from unittest import mock
 
 import pytest
 
@@ -52,6 +53,16 @@ def test_the_internal_names_of_a_context_of_version_1_4_keep_working():
     context.firm_reason = "cancelled"
     context.log("line")
     assert (context.reason, context.take_reports()) == ("cancelled", [{"log": ["line"]}])
+
+
+def test_the_internal_names_of_apps_tasks_and_workers_of_version_1_4_keep_working():
+    app = cqueue.App("node:3000")
+    task = app.task(name="one")(lambda: 1)
+    with mock.patch.object(task, "function", return_value=2):
+        assert task() == 2
+    assert task.function() == 1
+    assert app.connection.nodes == ("node:3000",)
+    assert app.worker().nodes == ["http://node:3000"]
 
 
 def test_a_task_knows_its_max_attempts(cqueue_queue):

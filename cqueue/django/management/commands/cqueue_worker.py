@@ -78,7 +78,7 @@ class Command(BaseCommand):  # type: ignore[misc] # Django has no types of its o
         try:
             given |= {"queues": queues, "tags": tags_of(given["tags"])}
             worker = Worker(*connection.pop("nodes"), **connection, **settings_of(given))
-            worker.register(None, TaskRunner(backend).entry())
+            worker._register(None, TaskRunner(backend).entry())
             worker.check()
         except (TypeError, ValueError, Unusable) as error:
             raise CommandError(str(error)) from error
@@ -94,11 +94,11 @@ class Command(BaseCommand):  # type: ignore[misc] # Django has no types of its o
         if options["verbosity"] and importing.is_first_process():
             note = " Looking for new queues." if is_looking else ""
             note += " Restarts when code has changed." if is_reloading else ""
-            nodes = ", ".join(worker.nodes)
+            nodes = ", ".join(worker._node_urls)
             self.stdout.write(f"Running tasks of {', '.join(queues)} from {nodes}.{note} Stop with Ctrl-C.")
 
         def run() -> None:
-            if is_looking and not (until_empty or worker.has_children):
+            if is_looking and not (until_empty or worker._has_children):
                 excluded = {backend.job_queue(queue) for queue in options["exclude_queue"]}
                 threading.Thread(target=_look, args=(backend, worker, {*queues, *excluded}), daemon=True).start()
             worker.run(until_empty=until_empty)
@@ -171,7 +171,7 @@ def _look(backend: Backend, worker: Worker, known: set[str]) -> None:
             found = find_queues(backend, known)
             known.update(found)
             for name in _first(found, QUEUES_MAX - len(worker.settings["queues"])):
-                worker.add_queue(name)
+                worker._add_queue(name)
 
 
 def _show_log_of_tasks() -> None:
