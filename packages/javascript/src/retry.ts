@@ -329,7 +329,7 @@ export class RetryPolicy {
 
       errors.clear();
       rounds++;
-      this.#warn(error, dueMs);
+      this.#warn(putOff ?? error, dueMs);
       if (!(pauseMs > 0 && pauseMs < Infinity)) {
         pauseMs = (0.5 + Math.random() / 2) * Math.min(PAUSE_MS_MIN * 2 ** rounds, PAUSE_MS_MAX);
       }
@@ -359,8 +359,10 @@ export class RetryPolicy {
    */
   #weigh(errors: Map<number, CqueueError>, doubt: OutcomeUnknown | undefined, hasKey: boolean): CqueueError | undefined {
     const refusals = [...errors].filter(([, error]) => error instanceof Refused);
-    if (refusals.length === 0) return undefined;
     const putOff = [...errors.values()].find(isPutOff);
+    const isLastUnreachable = [...errors.values()].at(-1)?.code === "unreachable";
+    if (putOff && isLastUnreachable) return putOff; // A dead node must not hide that the queue is full.
+    if (refusals.length === 0) return undefined;
     const hosts = new Set(this.#nodes.map(({ origin }) => new URL(origin).host));
     const count = this.#hasBothSchemes ? hosts.size : this.#nodes.length;
     if (putOff || (doubt && 2 * refusals.length <= count)) return putOff;

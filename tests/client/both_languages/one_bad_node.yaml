@@ -109,3 +109,11 @@
     - {proxy: {refusals: [{always: true, when: '"cost"', unknown: /enqueue/0/cost}]}}
     - {work: {queues: $queue}, types: {parent: [{gather: [parts, [{queue: $queue, cost: 5}]]}]}}
     - {get: [$parent], gives: {status: {like: SCHEDULED|QUEUED}, attempt: 0}}
+
+- name: A dead node does not hide that the queue is full
+  nodes: [node, closed]
+  settings: {timeout_s: 4} # less than the node's Retry-After, so the first round is the last
+  steps:
+    - {send: [PATCH, /queues/$queue, '{"max_depth": 1}']}
+    - *enqueue
+    - {enqueue: [2, {queue: $queue}], raises: {error: Unavailable, code: queue_full}}
