@@ -65,18 +65,19 @@ def test_the_programs_do_what_the_guide_describes(
     assert [payments.log.count(text) for text in ("charging", "(insufficient funds)", "still waiting")] == [1, 1, 1]
 
     next_one()
-    people = [f"{number}@example.org,Ada" for number in range(2_500)]
+    people = [f'{number}@example.org,"Ada\nLovelace"' for number in range(2_500)]
     (tmp_path / "people.csv").write_text("\n".join([*people[:1_500], "no name", *people[1_501:]]))
     start("imports.py")
     next_one()
     eventually(lambda: q.get(2).errors)
     with closing(sqlite3.connect(tmp_path / "people.sqlite")) as database, database:
         assert database.execute("DELETE FROM people").rowcount == 1_000
-    (tmp_path / "corrected.csv").write_text("\n".join(people))
+    (tmp_path / "corrected.csv").write_text("\n\n".join(people), encoding="utf-8-sig")
     (tmp_path / "corrected.csv").rename(tmp_path / "people.csv")  # a retry must not read half of the file
     eventually(lambda: q.get(2).result == 2_500)
     with closing(sqlite3.connect(tmp_path / "people.sqlite")) as database:
         assert database.execute("SELECT count(*) FROM people").fetchone() == (1_500,), "a step ran again"
+        assert database.execute("SELECT DISTINCT name FROM people").fetchall() == [("Ada\nLovelace",)]
 
     next_one()
     start("agent.py")

@@ -40,5 +40,5 @@ def test_the_examples_store_an_order_with_its_job(postgresql: Server) -> None:
         mover = Mover(database, queue)
         while mover.move():
             pass
-        found = [(job.type, job.payload) for job in queue.iter_jobs(queue="mail")]
-    assert found == [("confirm", {"order": 0}), ("confirm", {"order": 1})]
+        found = [(job.type, job.payload) for job in queue.iter_jobs(queue="default")]
+    assert found == [("confirm", {"number": 0}), ("confirm", {"number": 1})]
