@@ -76,8 +76,7 @@ def test_the_programs_do_what_the_guide_describes(
     (tmp_path / "corrected.csv").rename(tmp_path / "people.csv")  # a retry must not read half of the file
     eventually(lambda: q.get(2).result == 2_500)
     with closing(sqlite3.connect(tmp_path / "people.sqlite")) as database:
-        assert database.execute("SELECT count(*) FROM people").fetchone() == (1_500,), "a step ran again"
-        assert database.execute("SELECT DISTINCT name FROM people").fetchall() == [("Ada\nLovelace",)]
+        assert database.execute("SELECT name FROM people").fetchall() == [("Ada\nLovelace",)] * 1_500
 
     next_one()
     start("agent.py")
