@@ -159,7 +159,7 @@ class Context(StepAndWaitMethods):
         *("_has_seen_doubt", "_interruption", "_is_cut_short", "_is_in_doubt", "_is_log_due", "_job"),
         *("_line_watch", "_link", "_live", "_log", "_max_attempts", "_next_condition", "_next_jobs"),
         *("_on_stop", "_parks", "_passes_limit_key", "_progress", "_sent", "_slot", "_slow", "_steps"),
-        *("_has_seen_last_attempt", "_trace_tags", "_unsent_output", "_used_cost", "result"),
+        *("_trace_tags", "_unsent_output", "_used_cost", "result"),
     )
 
     def __init__(
@@ -177,8 +177,6 @@ class Context(StepAndWaitMethods):
         self._firm_reason: Reason | None = None
         """For frameworks: `reason` without a lease that is only in doubt. Reading this has no effect on the job."""
         self._has_seen_doubt = self._is_in_doubt = False
-        self._has_seen_last_attempt = False
-        """For the worker: whether `is_last_attempt` has returned True, so that the handler may have given up."""
         self._is_cut_short = False
         """For frameworks: whether a stop was raised in the handler, so that half of its work may be undone."""
         self._has_returned = False
@@ -420,13 +418,10 @@ class Context(StepAndWaitMethods):
         """Whether the job would get no retry if the handler raised now. Storing a step gives all attempts back.
 
         After a step's error from a last attempt, a replay gets True again, so that the handler takes the same path.
-        With `defaults="1.5"`, raising that error again ends the job, even after further steps such as a refund.
+        With `defaults="1.5"`, a handler without branches may then run steps such as a refund, and raise the error again
+        to end the job.
         """
-        is_replayed = self._steps is not None and self._steps.replays_last_attempt
-        is_last = is_replayed or self._gets_no_retry
-        if is_last:
-            self._has_seen_last_attempt = True
-        return is_last
+        return self._gets_no_retry if self._steps is None else self._steps.read_is_last_attempt()
 
     @property
     def _gets_no_retry(self) -> bool:

@@ -20,15 +20,17 @@ let count = 0, pages = 0;
 const { childrenPage } = Client.prototype;
 Client.prototype.childrenPage = function (...all) { pages++; return childrenPage.apply(this, all); };
 worker.job(async (job, context) => { HANDLER });
+SETUP
 await worker.run({ untilEmpty: true });
 """
 
 
 @pytest.fixture
 def run(q, project, cleanup, still_clock):
-    def run(handler):
+    def run(handler, setup=""):
         q.enqueue(max_attempts=4, backoff={"seconds": 0})
-        start(PROGRAM.replace("HANDLER", handler), q.address, project, cleanup).communicate(timeout=START_S)
+        program = PROGRAM.replace("HANDLER", handler).replace("SETUP", setup)
+        start(program, q.address, project, cleanup).communicate(timeout=START_S)
         return q.get(1)
 
     return run
@@ -137,16 +139,34 @@ def test_a_hidden_property_or_a_header_is_kept_or_parks_the_job(run, read, resul
     assert (job.result, bool(job.parked)) == (result, result is None)
 
 
+REFUNDING = """
+    try {
+      await context.step("ship", () => count++ >= 4 || fail(new Error()));
+    } catch (error) {
+      if (!context.isLastAttempt) throw error;
+      await context.step("refund", () => 1);
+      THEN
+      throw error;
+    }
+"""
+
+
 @pytest.mark.parametrize("then", ["", 'await context.sleep("replay", { seconds: 0 });'])
 def test_a_refund_in_the_last_attempt_gives_the_failed_step_no_retry(run, then):
-    job = run(f"""
-        try {{
-          await context.step("ship", () => count++ >= 4 || fail(new Error()));
-        }} catch (error) {{
-          if (!context.isLastAttempt) throw error;
-          await context.step("refund", () => 1);
-          {then}
-          throw error;
-        }}
-    """)
+    job = run(REFUNDING.replace("THEN", then))
     assert (job.status, job.steps[0].name, job.step_errors) == ("DEAD", "refund", ())
+
+
+def test_a_handler_that_has_learned_of_its_new_attempts_gets_them(run):
+    assert run(REFUNDING.replace("THEN", "context.isLastAttempt;")).status == "CONCLUDED"
+
+
+def test_middleware_sees_that_a_refunded_job_dies(run, q):
+    alert = """
+        worker.middleware((job, context, next) => next().catch((error) => {
+          if (context.isLastAttempt || error.name === "Dead") context.log("dies");
+          throw error;
+        }));
+    """
+    job = run(REFUNDING.replace("THEN", ""), alert)
+    assert (job.status, [line.text for line in q.log(1).lines]) == ("DEAD", ["dies"])

@@ -67,7 +67,6 @@ class Host(Protocol):
     _failed_step_s: float
     _firm_reason: Any
     _has_seen_doubt: bool
-    _has_seen_last_attempt: bool
     _is_cut_short: bool
     max_attempts: int
     _parks: Safeguards

@@ -10,6 +10,7 @@ no job. packages/javascript/src/other-paths.ts has the same rules.
    attempts that end at the same failing step are counted in that step's error record.
 3. After the last attempt. The handler has seen `is_last_attempt`, has stored a step such as a refund, and raises the
    failed step's error again. The refund would give the job all attempts back, and the retry might ship the order.
+   The rule spares a handler that has got False since, or that has branches: its other refunds may still be missing.
 """
 
 from __future__ import annotations

@@ -137,7 +137,7 @@ export function leavable(attempt: Attempt, call: () => unknown): () => Promise<u
       attempt.calls++;
       void outcomeOf(call).then((ended) => {
         attempt.returned();
-        resolve(ended);
+        resolve(attempt.context.outcomeForMiddleware(ended));
       });
     });
     if (attempt.timeout) throw attempt.timeout;

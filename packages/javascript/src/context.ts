@@ -156,17 +156,20 @@ export class Context<Jobs = Undeclared> {
   /**
    * Whether the job has no attempt left if this one fails. That can change: a stored step gives attempts back. After a
    * step's error from a last attempt, a replay gets true again, so that the handler takes the same path.
-   * With `defaults: "1.5"`, throwing that error again ends the job, even after further steps such as a refund.
+   * With `defaults: "1.5"`, a handler without branches may then run steps such as a refund, and throw the error again
+   * to end the job.
    */
   get isLastAttempt(): boolean {
     const isLast = this.getsNoRetry || this.#steps?.replaysLastAttempt === true;
-    if (isLast) this.#steps?.noteLastAttempt();
-    this.hasSeenLastAttempt ||= isLast;
+    this.#steps?.noteLastAttempt(isLast);
     return isLast;
   }
 
-  /** @internal Whether `isLastAttempt` has returned true, so that the handler may have given up. */
-  hasSeenLastAttempt = false;
+  /** @internal The handler's outcome as middleware gets it: `Dead` replaces the error of a step that was given up. */
+  outcomeForMiddleware(outcome: Outcome): Outcome {
+    const dead = "error" in outcome && this.#steps?.deadIfGivenUp(outcome.error);
+    return dead ? { error: dead } : outcome;
+  }
 
   /** @internal Whether the job would die if this attempt failed now. */
   get getsNoRetry(): boolean {

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from contextlib import suppress
 from functools import cache
 from itertools import count
@@ -187,6 +188,59 @@ def test_a_refund_in_the_last_attempt_gives_the_failed_step_no_retry(q, replay, 
     assert job.errors[-1].error == wording
     q.redrive(1)
     assert (work(q, refunding(effects)).status, effects.count("ship")) == ("CONCLUDED", 3)
+
+
+def test_outer_blocks_and_middleware_see_the_last_attempt_after_a_refund(q):
+    effects = Effects()
+    seen = []
+
+    def handler(job, context):
+        try:
+            refunding(effects)(job, context)
+        except OSError:
+            if context.is_last_attempt:
+                context.step("restock", effects.add, "restock")
+            raise
+
+    worker = worker_of(q, handler, defaults="1.5")
+
+    @worker.middleware
+    def alert(_job, context):
+        try:
+            yield
+        finally:
+            seen.append(context.is_last_attempt)
+
+    q.enqueue(max_attempts=2, backoff={"seconds": 0})
+    q.run_due(worker)
+    assert (q.get(1).status, effects.count("ship"), effects.count("restock")) == ("DEAD", 2, 1)
+    assert seen == [False, False, True]
+
+
+def test_reading_the_last_attempt_does_not_take_the_attempts_that_another_branch_gives_back(q):
+    effects = Effects()
+
+    async def handler(_job, context):
+        has_failed = asyncio.Event()
+
+        async def ship():
+            try:
+                await context.step_async("ship", failing, effects, "ship", OSError(), OSError())
+            finally:
+                context.log(f"last: {context.is_last_attempt}")
+                has_failed.set()
+
+        async def mail():
+            await has_failed.wait()
+            failing(effects, "mail", OSError())
+
+        outcomes = await asyncio.gather(ship(), context.step_async("mail", mail), return_exceptions=True)
+        errors = [each for each in outcomes if isinstance(each, OSError)]
+        if errors:
+            raise ExceptionGroup("failed", errors)
+
+    q.enqueue(max_attempts=2, backoff={"seconds": 0})
+    assert (work(q, handler).status, effects.count("ship")) == ("CONCLUDED", 3)
 
 
 def test_with_older_defaults_a_refund_in_the_last_attempt_gives_the_attempts_back(q):
