@@ -263,7 +263,8 @@ class Policies:
       as not begun.
     - Limits that jobs of several queues share are kept.
     - A key that always has a ready job is not starved: until it is served, no other key is served more often than their
-      weights allow. Where the keys share time, only the model checks their turns.
+      weights allow. Where the keys share time, only the model checks their turns. A job does not count as ready while a
+      full cluster holds back its type.
 
     _handed_out: (time, 1) of each job since the settings of its queue changed; a refund has -1.
     _leased: the jobs that were leased before the entry, by lease token.
@@ -298,6 +299,7 @@ class Policies:
         yield from self._shared_limits.check(machine, plain, leased, new)
         ready = [job for job in jobs if job.status == QUEUED and not job.limiter_key]
         ready = [job for job in ready if machine.state.queues[job.queue].settings.fairness_by == "jobs"]
+        ready = [job for job in ready if job.type not in machine.state.queues[job.queue].gates.closed_types()]
         dequeues = [each for each in plain if isinstance(each, Dequeue)]
         if not all(each.knows_step_errors for each in dequeues):  # such a consumer must not get jobs with errors
             ready = [job for job in ready if job.ready_type == job.type]

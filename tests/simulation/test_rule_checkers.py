@@ -20,12 +20,16 @@ from cqueue.core.types.operations import (
     Dequeue,
     Held,
     Idempotent,
+    NewJob,
     Progress,
     Purge,
     Release,
     Report,
+    SetBounds,
     SetLimit,
     SetQueue,
+    Spawn,
+    Spawning,
     StepError,
 )
 from cqueue.core.types.settings import LimitSettings
@@ -115,6 +119,19 @@ def test_a_key_is_not_starved_by_consumers_that_must_not_get_its_job() -> None:
     queue.settle(Release([Held(1)]))
     queue.enqueue(*["x"] * 5, group_keys=GroupKeys("ann"))
     assert (queue.dequeue_ids(9), queue.violations) == ([2, 3, 4, 5, 6], [])
+
+
+def test_a_key_is_not_starved_while_a_full_cluster_holds_back_its_type() -> None:
+    queue = Checked(Policies())
+    queue.perform(SetBounds(64, 10**9))
+    queue.enqueue(*["order"] * 59)
+    mails = queue.enqueue(*["mail"] * 5, group_keys=GroupKeys("ann"))
+    for job in queue.dequeue(2, types=("order",)):
+        pages = [NewJob("page", b"null", "pages")] * 8
+        held = Held(job.id, job.lease_token, 60_000, "parts")
+        outcome = queue.settle(Spawn([Spawning(job.id, job.lease_token, pages, "parts", held=held)]))
+    assert outcome == "queue_full"
+    assert (queue.dequeue_ids(9), queue.violations) == (mails, [])
 
 
 def test_changed_settings_reset_the_counts() -> None:
