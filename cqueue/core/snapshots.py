@@ -268,7 +268,7 @@ def _load_state(snapshot: Snapshot) -> State:
         queue_limits.update_limit(state, state.shared_limits.load(record))
     for stored in snapshot.queues:
         if stored.turns is not None:
-            state.queues[stored.name].as_fair().keys.keep_outdated(stored.turns)
+            state.queues[stored.name].as_fair().keep_outdated(stored.turns)
         _load_plans(state, state.queues[stored.name])
     for pattern, max_bytes in snapshot.quotas.items():
         state.accounts.add_quota(pattern, max_bytes, state.schedules.memory())

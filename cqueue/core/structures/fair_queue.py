@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
+from functools import partial
 from heapq import merge
 from typing import Final
 
@@ -19,7 +20,7 @@ from msgspec.structs import replace
 from cqueue.core.memory.job_memory import GROUP_KEYS_BYTES, carried
 from cqueue.core.structures import id_sets
 from cqueue.core.structures.id_sets import Few, discard_id, few_of, ids_of
-from cqueue.core.structures.keyed_jobs import ROUND, KeyedJobs, QueueKeys, TypeQueue, What, row_keys
+from cqueue.core.structures.keyed_jobs import ROUND, KeyedJobs, QueueKeys, Turns, TypeQueue, What, row_keys
 from cqueue.core.structures.limiters import KeyLimiter
 from cqueue.core.structures.ranking import UNKNOWN, Ageing, Rank, Ranking
 from cqueue.core.structures.ready_queue import ReadyJobs
@@ -430,6 +431,15 @@ class FairQueue:
             if alike is not None:
                 alike.wake(limiter, group_keys)
         return limiter, [what for what, _ in held_back]
+
+    def keep_outdated(self, turns: Turns) -> None:
+        """Give their old limits back to the keys of a snapshot that are busy only because of their leased jobs.
+
+        The new limits may have held back a key's jobs while the snapshot was loaded, so `update_limiter` wakes them.
+        """
+        for key, settings in self.keys.outdated(turns).items():
+            if self.keys.limiters[key].settings is self.keys.limits:
+                self.update_limiter(key, partial(KeyLimiter.refresh, settings=settings, now_ms=0))
 
     def set_room(self, key: str, room: int) -> int:
         """Override how many jobs the limiter of a key lets through. Returns the number before."""

@@ -15,7 +15,6 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterator
-from functools import partial
 from itertools import islice, repeat
 from typing import Final
 
@@ -288,7 +287,7 @@ class QueueKeys:
         return sorted([(flow.key, flow.usual_ms, flow.paid_ms) for flow in flows])
 
     def load(self, turns: Turns) -> None:
-        """Restore from a snapshot; the caller adds the jobs, and then calls `keep_outdated`."""
+        """Restore from a snapshot; the caller adds the jobs, and then calls `FairQueue.keep_outdated`."""
         self.now, self.joined, self.debts_end = turns.now, turns.joined, turns.debts_end
         for key, turn, since in turns.flows:
             self._add(Flow(key, 0, turn, since))
@@ -296,19 +295,14 @@ class QueueKeys:
             self.flows[key].usual_ms = usual_ms
             self.flows[key].paid_ms = paid_ms
         buckets, budgets = {key: (parts, at_ms) for key, parts, at_ms in turns.buckets}, dict(turns.budgets)
-        outdated = self._outdated(turns)
+        outdated = self.outdated(turns)
         for key in buckets | budgets:
             settings, override = outdated.get(key, self.limits), self.settings.key_overrides.get(key, NO_OVERRIDE)
             self.limiters.put(key, KeyLimiter(key, settings, buckets.get(key), budgets.get(key), override))
             self._busy[key] = None
 
-    def keep_outdated(self, turns: Turns) -> None:
-        """Give their old limits back to the keys of a snapshot that are busy only because of their leased jobs."""
-        for key, settings in self._outdated(turns).items():
-            if self.limiters[key].settings is self.limits:
-                self.update(self.limiters[key], partial(KeyLimiter.refresh, settings=settings, now_ms=0))
-
-    def _outdated(self, turns: Turns) -> dict[str, QueueSettings]:
+    def outdated(self, turns: Turns) -> dict[str, QueueSettings]:
+        """The old settings of each key in a snapshot that a change of the limits has not reached yet."""
         kinds = {values for _, values in turns.outdated}
         settings = {values: replace(self.settings, **dict(zip(KEY_LIMITS, values, strict=True))) for values in kinds}
         return {key: settings[values] for key, values in turns.outdated}

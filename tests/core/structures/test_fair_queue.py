@@ -333,3 +333,16 @@ def test_a_closed_key_that_is_held_back_early_leaves_the_other_keys_of_its_custo
 
     assert queue.dequeue_ids(4) == [3]
     assert check(queue.machine) == []
+
+
+def test_a_restart_during_a_change_of_key_limits_holds_back_no_job(queue: Driver, limit) -> None:
+    """The last key still has its old limit, so the members that have not restarted deliver its job, too."""
+    limit(DUE_JOBS_MAX=1)
+    queue.set_queue(key_max_in_progress=2)
+    for key in "abcde":
+        queue.enqueue("mail", group_keys=GroupKeys(limit=key))
+    queue.dequeue(5)
+    waiting = queue.enqueue("mail", group_keys=GroupKeys(limit="e"))
+    queue.set_queue(key_max_in_progress=1)
+    queue.restart()
+    assert queue.dequeue_ids() == waiting
