@@ -362,3 +362,10 @@ def test_a_period_finds_the_jobs_that_changed_or_failed_in_it(queue: Driver) -> 
     assert ids(queue.page(**period, newest_first=True)) == [5, 3, 2]
     assert ids(queue.page(**period, has_failed=True)) == [2]
     assert ids(queue.page(changed_from_ms=START_MS + 2_000)) == [6]
+
+
+def test_a_period_finds_a_job_that_has_only_started_in_it(queue: Driver) -> None:
+    queue.enqueue("mail", "mail")
+    queue.pass_time(1_000)
+    queue.dequeue()
+    assert ids(queue.page(changed_from_ms=START_MS + 1_000)) == [1]
