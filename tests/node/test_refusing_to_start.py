@@ -365,7 +365,8 @@ def test_a_node_waits_for_peers_that_cannot_be_resolved(start_node: StartNode, p
         peers=peer,
         request_timeout_s=2,
     )
-    eventually(lambda: "nowhere.invalid" in node.log, within_s=START_S)
+    # The warning can come first. Until the replica has started, a write is refused at once, with `not_ready`.
+    eventually(lambda: "nowhere.invalid" in node.log and "replica_started" in node.log, within_s=START_S)
 
     # A write waits for its whole time limit, long enough for the name to be looked up again.
     write = eventually(partial(node.ask, "PUT", "/jobs/enqueue"), within_s=START_S, ignoring=NotSent)
