@@ -415,11 +415,11 @@ class Context(StepAndWaitMethods):
 
     @property
     def is_last_attempt(self) -> bool:
-        """Whether the job would get no retry if the handler raised now. Storing a step gives all attempts back.
+        """Whether the job has no attempt left after this one. Storing a step gives all attempts back.
 
         After a step's error from a last attempt, a replay gets True again, so that the handler takes the same path.
-        With `defaults="1.5"`, a handler without branches may then run steps such as a refund, and raise the error again
-        to end the job.
+        With `defaults="1.5"`, the handler may then run a refund step, and raise the error again to end the job.
+        An error that is never retried, such as `Dead`, ends the job even if this value is False.
         """
         return self._gets_no_retry if self._steps is None else self._steps.read_is_last_attempt()
 

@@ -151,14 +151,19 @@ REFUNDING = """
 """
 
 
-@pytest.mark.parametrize("then", ["", 'await context.sleep("replay", { seconds: 0 });'])
+AFTER_THE_REFUND = {
+    "nothing": "",
+    "a replay": 'await context.sleep("replay", { seconds: 0 });',
+    "branches": 'await Promise.all([context.step("mail", () => 1), context.step("restock", () => 1)]);',
+    "a second read": "context.isLastAttempt;",
+    "errors until the last attempt": 'if (job.attempt < 7) throw new Error("no alert");',
+}
+
+
+@pytest.mark.parametrize("then", AFTER_THE_REFUND)
 def test_a_refund_in_the_last_attempt_gives_the_failed_step_no_retry(run, then):
-    job = run(REFUNDING.replace("THEN", then))
+    job = run(REFUNDING.replace("THEN", AFTER_THE_REFUND[then]))
     assert (job.status, job.steps[0].name, job.step_errors) == ("DEAD", "refund", ())
-
-
-def test_a_handler_that_has_learned_of_its_new_attempts_gets_them(run):
-    assert run(REFUNDING.replace("THEN", "context.isLastAttempt;")).status == "CONCLUDED"
 
 
 def test_middleware_sees_that_a_refunded_job_dies(run, q):

@@ -118,6 +118,8 @@ class Flow:
         """The stored steps whose results the handler has got, in this order."""
         self.order = OutcomeOrder()
         self.stand_ins = StandIns()
+        self.calls = 0
+        """Counts the handler's calls of steps and waits."""
         self.outcomes = 0
         """Counts the outcomes of steps and waits. After each, a thread or task of the handler may begin a step."""
         self.dealt_with: dict[int, BaseException | None] = {}
@@ -294,6 +296,7 @@ class Flow:
         if not names or not all(map(_is_name, names)):
             raise ValueError(f"name: expected 1 to {NAME_CHARS_MAX} printable characters")
         self._check_late_call(names)
+        self.calls += 1
         self.first_names = self.first_names or names
         self.dealt_with[id(sys.exception())] = sys.exception()
         self.has_branches = self.has_branches or bool(self._under_way) or may_have_siblings()

@@ -8,9 +8,9 @@ no job. packages/javascript/src/other-paths.ts has the same rules.
    job is parked before it refunds an order that it has shipped.
 2. A streak. A step whose name changes runs in each attempt, and its result gives the job all attempts back. So the
    attempts that end at the same failing step are counted in that step's error record.
-3. After the last attempt. The handler has seen `is_last_attempt`, has stored a step such as a refund, and raises the
-   failed step's error again. The refund would give the job all attempts back, and the retry might ship the order.
-   The rule spares a handler that has got False since, or that has branches: its other refunds may still be missing.
+3. After the last attempt. The handler has seen `is_last_attempt`, has then called a step such as a refund, and raises
+   the failed step's error again. The refund would give the job all attempts back, and the retry might ship the order.
+   A handler that only logs the value keeps the attempts that the running step of another branch gives back.
 """
 
 from __future__ import annotations

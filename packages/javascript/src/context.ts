@@ -156,12 +156,11 @@ export class Context<Jobs = Undeclared> {
   /**
    * Whether the job has no attempt left if this one fails. That can change: a stored step gives attempts back. After a
    * step's error from a last attempt, a replay gets true again, so that the handler takes the same path.
-   * With `defaults: "1.5"`, a handler without branches may then run steps such as a refund, and throw the error again
-   * to end the job.
+   * With `defaults: "1.5"`, the handler may then run steps such as a refund, and throw the error again to end the job.
    */
   get isLastAttempt(): boolean {
     const isLast = this.getsNoRetry || this.#steps?.replaysLastAttempt === true;
-    this.#steps?.noteLastAttempt(isLast);
+    if (isLast) this.#steps?.noteLastAttempt();
     return isLast;
   }
 

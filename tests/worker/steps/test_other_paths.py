@@ -190,6 +190,47 @@ def test_a_refund_in_the_last_attempt_gives_the_failed_step_no_retry(q, replay, 
     assert (work(q, refunding(effects)).status, effects.count("ship")) == ("CONCLUDED", 3)
 
 
+def test_a_refunded_job_dies_if_the_replay_of_its_refund_is_a_last_attempt_too(q):
+    effects = Effects()
+
+    def handler(_job, context):
+        try:
+            context.step("ship", failing, effects, "ship", OSError(), OSError())
+        except OSError:
+            if context.is_last_attempt:
+                context.step("refund", effects.add, "refund")
+                failing(effects, "alert", ValueError())
+            raise
+
+    q.enqueue(max_attempts=2, backoff={"seconds": 0})
+    assert (work(q, handler).status, effects.count("ship"), effects.count("alert")) == ("DEAD", 2, 2)
+
+
+@pytest.mark.parametrize("replay", [False, True])
+@pytest.mark.parametrize("orders", [["a"], ["a", "b"]])
+def test_a_refund_in_a_branch_gives_the_failed_step_no_retry(q, orders, replay):
+    effects = Effects()
+
+    async def ship(context, order):
+        try:
+            await asyncio.wait_for(context.step_async(order, failing, effects, order, OSError(), OSError()), DAY_S)
+        except OSError:
+            if context.is_last_attempt:
+                await asyncio.shield(context.step_async(f"refund {order}", effects.add, "refund"))
+            raise
+
+    async def handler(_job, context):
+        errors = await asyncio.gather(*[ship(context, order) for order in orders], return_exceptions=True)
+        if any(errors):
+            raise BaseExceptionGroup("failed", [error for error in errors if error])
+
+    q.replay = replay
+    q.enqueue(max_attempts=2, backoff={"seconds": 0})
+    assert work(q, handler).status == "DEAD"
+    assert [effects.count(order) for order in orders] == [2] * len(orders)
+    assert effects.count("refund") > 0
+
+
 def test_outer_blocks_and_middleware_see_the_last_attempt_after_a_refund(q):
     effects = Effects()
     seen = []
