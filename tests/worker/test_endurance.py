@@ -20,6 +20,7 @@ import pytest
 
 from cqueue import Client
 from tests.harness.fixtures import StartCommand, StartNode
+from tests.harness.processes import START_S
 from tests.support import SEED, eventually
 from tests.worker import endurance
 
@@ -71,6 +72,9 @@ def test_every_job_finishes_within_its_attempts(
                 tidy.start()
         eventually(lambda: {job.status for job in client.iter_jobs()} <= {"CONCLUDED", "DEAD"}, within_s=DRAINED_S)
         jobs = list(client.iter_jobs())
+    # SIGTERM kills a worker that is still starting. A parent of several processes holds the signal before it forks.
+    eventually(lambda: all(parent.children(parent.pid) for parent in unsafe[1:]), within_s=START_S)
+    tidy.wait_stoppable()
     # A handler that calls `os._exit` ends a worker that has no other process.
     assert [command.stop() for command in commands][1:] == [0, 0, 0, 0]
     for command in commands:
