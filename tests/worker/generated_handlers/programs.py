@@ -137,6 +137,8 @@ class _Generator:
         branches = [self.block(depth, f"{branch}.{at}", kinds - {"declined"}) for at in range(chance.randint(2, 3))]
         if idiom == "completed":  # Only outcomes have an order, so each branch ends with a step.
             branches = [[*each, ["step", f"s{next(self._numbers)}", "plain"]] for each in branches]
+            if self._has_flaky:  # The reason is that of `_race`.
+                _remove_reads(branches)
         return ["all", branches, idiom, name]
 
     def _race(self, *, is_beside: bool) -> str:
@@ -149,6 +151,12 @@ class _Generator:
         kind = self._chance.choice(sorted(kinds) + ["declined"] * 2 * ("declined" in kinds))
         self._flaky_branches += kind == "flaky" and is_beside
         return "slow" if kind == "flaky" and is_beside and self._flaky_branches > FLAKY_BRANCHES_MAX else kind
+
+
+def _remove_reads(branches: list[Program]) -> None:
+    for branch in branches:
+        for block in blocks_of(branch):
+            block[:] = [statement for statement in block if statement != ["read"]]
 
 
 def answer_to(seed: int, names: list[str], number: int) -> tuple[str, str] | None:
