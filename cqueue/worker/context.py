@@ -516,6 +516,10 @@ class Context(StepAndWaitMethods):
                 self._live = LiveBranches()
         return self._live
 
+    def _note_new_task(self) -> None:
+        if self._steps is not None:
+            self._steps.note_new_task()
+
     def _children_of(self, name: str, jobs: Iterable[Any]) -> NewChildren:
         news = self._with_limit_key(jobs)
         if self.job.queue != "default" and any(isinstance(new, Mapping) and not new.get("queue") for new in news):

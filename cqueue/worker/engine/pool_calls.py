@@ -43,6 +43,7 @@ def record_task(task: asyncio.Task[Any]) -> None:
         branches = attempt.context._live_branches()
         branches.add_task(creator)
         branches.add_task(task)
+        attempt.context._note_new_task()
 
 
 def share(batch: list[Attempt]) -> None:

@@ -187,3 +187,16 @@ def test_an_error_that_follows_from_a_wait_is_only_logged(q, wording):
     job = run(q, handler)
     assert (job.waiting_for, job.errors) == ("cents", ())
     assert [line.text for line in q.log(1).lines] == wording
+
+
+def test_an_error_that_follows_from_a_wait_in_an_except_block_is_only_logged(q):
+    async def handler(_job, context):
+        try:
+            return await context.step_async("card", failing, Effects(), "card", OSError())
+        except OSError:
+            return sum(await asyncio.gather(context.wait_for_async("cents"), return_exceptions=True))
+
+    job = run(q, handler)
+    assert (job.waiting_for, job.errors) == ("cents", ())
+    q.answer(1, "cents", 5)
+    assert resume(q, handler).result == 5
