@@ -39,7 +39,7 @@ def compared_codes(source: str) -> Iterator[str]:
 def test_clients_compare_only_with_codes_that_exist() -> None:
     """A comparison with a wrong code is never true, so the case that it is meant for would go unhandled."""
     python = [path.read_text() for pattern in CLIENTS for path in (ROOT / "cqueue").glob(pattern)]
-    node = "".join(path.read_text() for path in (ROOT / "packages/javascript/src").glob("*.ts"))
+    node = "".join(path.read_text() for path in (ROOT / "packages/javascript/src").rglob("*.ts"))
     compared = {code for source in python for code in compared_codes(source)}
     compared |= set(re.findall(r'(?<!typeof )\bcode(?:Of\(\w+\))? [!=]== "([a-z]+_[a-z_]+)"', node))
     # A client makes these codes itself, if it gets no response, or that of a proxy.
