@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing
 from datetime import UTC
@@ -12,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 import msgspec
 
+from cqueue import step_parts
 from cqueue.cli import output
 from cqueue.cli.client import NodeOptions, ask, change_options, connect, pages, read_options, with_body
 from cqueue.cli.command import Command, number_option
@@ -56,7 +56,7 @@ STEP_BYTES_MAX: Final = 200
 """How many bytes of a value are shown for each step (stored intermediate result) of a job."""
 _IN_LINES: Final = frozenset(("errors", "own_values", "parked", "progress", "step_errors", "steps", "tries", "waits"))
 """Fields of a job that `record_of` shows in lines of their own."""
-_RECORD: Final = re.compile(r"#(gathered|handled|of-[0-9]+)$")
+_RECORD: Final = step_parts.at_end("hidden")
 """The steps that workers store for their own bookkeeping."""
 
 
@@ -110,7 +110,7 @@ def _steps_of(job: Job, gathers: Mapping[str, object]) -> Pairs:
         elif not output.for_person():
             pairs.append((f"step {step.name}", "timed out" if step.timed_out else _shortened(step.value_json)))
         elif step.timed_out:  # The queue stores a sleep like a wait without an answer, so these words fit both.
-            pairs.append((f"wait {step.name.removesuffix('#timeout')}", "waited the full time"))
+            pairs.append((f"wait {step.name.removesuffix(step_parts.TIMEOUT)}", "waited the full time"))
         elif not _RECORD.search(step.name):
             pairs.append((f"step {_with_duration(step)}", _shortened(step.value_json)))
     return pairs

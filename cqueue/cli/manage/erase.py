@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from cqueue import step_parts
 from cqueue.cli import output
 from cqueue.cli.client import NodeOptions, connect, json_option, nodes_option
 from cqueue.cli.command import Command, Exit
@@ -143,7 +144,7 @@ def _effects(found: Erased) -> list[str]:
     if found.parked and found.cancelled_dependents:
         lines.append(
             "warning: a cancelled dependent that is a child counts as failed. To run it after all, do this before you "
-            "answer its parent: cqueue redrive PARENT --from-step 'NAME#gathered'"
+            f"answer its parent: cqueue redrive PARENT --from-step 'NAME{step_parts.GATHERED}'"
         )
     for parent in found.parked[:_NAMED_MAX]:
         command = f"cqueue answer {parent.id} {output.shown(shlex.quote(parent.answer))} VALUE"

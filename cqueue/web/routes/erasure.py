@@ -14,6 +14,7 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import UNSET, Meta, Struct, UnsetType, structs
 
+from cqueue import step_parts
 from cqueue.client.requests.erasure import Erased, ParkedParent, combined
 from cqueue.core.types import constants
 from cqueue.core.types.feature_level import V1_0
@@ -131,7 +132,9 @@ def _erase_jobs(replica: ReplicaClient, environ: Environ, body: EraseBody, query
         done=after is None,
         after=after,
         spared=sorted(set(found.spared)),
-        parked=[ParkedParent(job_id, f"{step}#erased"[-constants.STEP_CHARS_MAX :]) for job_id, step in gathers],
+        parked=[
+            ParkedParent(job_id, (step + step_parts.ERASED)[-constants.STEP_CHARS_MAX :]) for job_id, step in gathers
+        ],
         chords=sorted(chords.values()),
     )
 

@@ -7,11 +7,12 @@
 import { now, words } from "./format.js";
 import { stepsOf } from "./job-actions.js";
 import { stateOf } from "./job-parts.js";
+import { atEnd, GATHERED, TIMEOUT } from "./step-parts.js";
 
 const FAILURES = ["retry", "retry_now", "give_up", "lose_lease", "lose_last_lease"];
 const FINISHED = ["CONCLUDED", "DEAD", "CANCELLED", "EXPIRED"];
 /** The steps that workers store for themselves. Source: docs/reference/steps.md. */
-const INNER = /#(gathered|timeout|erased|errors|handled|unsent|of-\d+)$/;
+const INNER = atEnd("no_row");
 
 /** {bars, steps}: the job's own bars, and the steps of its program, each with `kind`, `status` and `bars`. */
 export function courseOf(job, history) {
@@ -126,15 +127,15 @@ function waitOf({ name }, { to }, bars) {
 /** The wait for the children of a step. Its row takes its colour from those children. */
 function gatherOf({ name, at }, job, stored, bars, knownMs) {
   const from = Date.parse(at);
-  const part = (suffix) => stored.find((step) => step.name === `${name}#${suffix}`);
+  const part = (suffix) => stored.find((step) => step.name === name + suffix);
   const isOpen = !job.finished_at && (job.waits ?? []).some(({ names }) => names.includes(name));
-  const readMs = part("gathered") && Date.parse(part("gathered").at);
+  const readMs = part(GATHERED) && Date.parse(part(GATHERED).at);
   const sleeps = bars.filter((bar) => bar.status === "SCHEDULED" && bar.from >= from);
   const sleep = readMs ? sleeps.findLast((bar) => bar.to <= readMs) : from >= knownMs && sleeps[0];
   const endedMs = sleep?.to || readMs || from;
   const to = isOpen ? Math.max(from, now()) : endedMs;
   const bar = { from, to, status: "SCHEDULED", name: "Waited for the children", isOpen };
-  return { kind: "children", timed_out: Boolean(part("timeout")), error: part("gathered")?.error, bars: [bar] };
+  return { kind: "children", timed_out: Boolean(part(TIMEOUT)), error: part(GATHERED)?.error, bars: [bar] };
 }
 
 /** The sleeps and waits for answers that have not ended. */

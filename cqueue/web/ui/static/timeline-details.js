@@ -5,6 +5,7 @@ import { brief, clock, count, described, happened, many, span, tallied } from ".
 import { duration, jobLink, stateBadge, taskLink } from "./job-parts.js";
 import { to } from "./router.js";
 import { may } from "./session.js";
+import { ERRORS } from "./step-parts.js";
 import { spanOf } from "./timeline-axis.js";
 import { badge, copyButton, facts, shortened } from "./widgets.js";
 
@@ -61,7 +62,7 @@ export function ofStep(step, job) {
   const next = step.will_retry && !job.finished_at && job.waits?.find(({ names }) => names[0] === step.name);
   const started = "run_seconds" in step && ["Started", clock(Date.parse(step.at) - step.run_seconds * 1000)];
   const inLog = h("span", { class: "hint block" }, "earlier errors are in the job's log");
-  const caught = job.step_errors?.find(({ name }) => name === `${step.name}#errors`);
+  const caught = job.step_errors?.find(({ name }) => name === step.name + ERRORS);
   return [
     facts([started, ended, ["Tries", count(tries), tries > 1 && inLog], next && ["Next try", clock(next.until)]]),
     "error" in step ? part("Error", errorOf(step.error)) : part("Result", json(step.value)),

@@ -12,6 +12,7 @@ import { duration, stateOf } from "./job-parts.js";
 import { parsed } from "./json.js";
 import { go } from "./router.js";
 import { may } from "./session.js";
+import { PATCHED } from "./step-parts.js";
 import { spanOf } from "./timeline-axis.js";
 import { courseOf, unknownBar } from "./timeline-bars.js";
 import { ofChildren, ofJob, ofStep } from "./timeline-details.js";
@@ -47,7 +48,7 @@ function stepRows(found, steps, tree) {
   return steps.map((step) => {
     const row = {
       key: `${prefixOf(step)} ${found.job.id} ${step.name}`,
-      label: step.name.replace(/#(\d+)$/, " ($1)").replace(/#patched$/, " (change of code)"),
+      label: step.name.replace(/#(\d+)$/, " ($1)").replace(new RegExp(`${PATCHED}$`), " (change of code)"),
       status: step.status,
       bars: step.bars,
     };
