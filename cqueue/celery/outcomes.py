@@ -137,7 +137,7 @@ def _record_loss(request: Any, error: Exception) -> AttemptOutcome:
 
 
 @cache
-def _followed(base: Any) -> Any:  # noqa: C901 - counts the branches of all methods
+def _followed(base: Any) -> Any:
     class Request(base):  # type: ignore[misc]
         _delivery: Delivery
         _error: type[BaseException] = Reject

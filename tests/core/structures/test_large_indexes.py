@@ -50,7 +50,7 @@ def _low_thresholds(monkeypatch, limit):
 
 @pytest.mark.parametrize("seed", [*range(6), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(6, 12))])
 @pytest.mark.parametrize("keys", [[None], FAIR, LIMITED, SHARED, MIXED])
-def test_jobs_are_delivered_in_the_order_of_the_model(keys, seed):  # noqa: C901 - one branch for each action
+def test_jobs_are_delivered_in_the_order_of_the_model(keys, seed):
     queue, rng = Compared(), Random(seed)  # noqa: S311 - not for secrets
     types = list("vwxyz") if seed % 2 else ["v"]
     tags = {} if seed % 3 else {"tags": {"to": "x"}}

@@ -73,7 +73,7 @@ async def _in_child(rng, scoped, note):
     await asyncio.gather(child(rng.randrange(2)))
 
 
-async def _with_sqlalchemy(rng, scoped, note):  # noqa: C901 - a branch for each action
+async def _with_sqlalchemy(rng, scoped, note):
     session, begun = scoped(), []
     for action in [*rng.choices(ACTIONS, k=30), "commit"]:
         begun = [each for each in begun if each.is_active]
