@@ -29,6 +29,7 @@ COMMITS: Final = {
     11: "d50b6f82",
     12: "2fe8d0a2",
     13: "99152b5f",
+    14: "cf7d68bc",
 }
 """The releases that are not the last commit of their level."""
 _LEVEL: Final = re.compile(r"^LEVEL: Final = (\d+)$", re.MULTILINE)
