@@ -11,6 +11,7 @@ from typing import Any, Final, Literal, cast
 import msgspec
 from msgspec.structs import replace
 
+from cqueue import step_parts
 from cqueue.core.types import operations as ops
 from cqueue.core.types import queries
 from cqueue.core.types.jobs import (
@@ -476,7 +477,7 @@ class OperationGenerator:
         if draw < 0.5:  # noqa: PLR2004
             held = ops.Held(job_id, token, rng.choice((400, 3_000, 60_000)), step)
             if step and self._chance(0.5):
-                held = ops.Held(job_id, token, waits=(ops.NewWait((step, f"{step}#timeout"), held.delay_ms),))
+                held = ops.Held(job_id, token, waits=(ops.NewWait((step, step + step_parts.TIMEOUT), held.delay_ms),))
             return ops.Spawn([replace(item, held=held if self._chance(0.8) else self._released(job_id, token))])
         self._held.append((job_id, token))
         return ops.Spawn([replace(item, conclusion=ops.Conclusion(job_id, token) if draw < 0.7 else None)])  # noqa: PLR2004
@@ -496,7 +497,7 @@ class OperationGenerator:
     def _change_parent(self) -> Operation:
         """An operator's change of a job that may have children."""
         ids, step = [self._rng.choice(self._parents)], self._rng.choice(STEPS)
-        step += self._rng.choice(("", "#gathered"))
+        step += self._rng.choice(("", step_parts.GATHERED))
         again = (ops.Redrive(ids, step), ops.Update(ids, ops.Changes(from_step=step)), ops.AnswerStep(ids, step, b"0"))
         family = list(range(ids[0] + self._rng.randint(0, 1), ids[0] + 9))
         others = (ops.Purge(ids), ops.Purge(family, by_filter=True), ops.Update(family, ops.Changes(payload=b"1")))
@@ -571,7 +572,7 @@ class OperationGenerator:
     def _report(self, job_id: int, token: int | None) -> ops.Report:
         rng = self._rng
         names = list(dict.fromkeys(rng.sample(STEPS, rng.choice((0, 1, 1, 2)))))
-        names += ["s#gathered"] if self._with_children and self._chance(0.1) else []
+        names += ["s" + step_parts.GATHERED] if self._with_children and self._chance(0.1) else []
         failed = names[: rng.choice((0, 0, 1, 2))]
         steps = tuple([(name, rng.choice(VALUES)) for name in names[len(failed) :]])
         errors = tuple([ops.StepError(name, rng.choice((b"3", b"3", None)), self._chance(0.3)) for name in failed])
@@ -583,7 +584,7 @@ class OperationGenerator:
             report = replace(report, answers_read=tuple([(name, STEPS[percent % len(STEPS)]) for name in STEPS[1:]]))
             report = replace(report, step_times=(("s", percent),), running_steps=(("t", percent),))
         if self._with_children and percent % 9 == 0:
-            report = replace(report, steps=(*steps, ("t#handled", b"null")))
+            report = replace(report, steps=(*steps, ("t" + step_parts.HANDLED, b"null")))
         if self._with_children and percent % 5 == 0:
             backoff = Backoff("fixed", 300, 300) if percent % 3 else None
             defaults = Options(max_attempts=percent % 3, backoff=backoff, on_failure="B" * (percent % 4 > 0))

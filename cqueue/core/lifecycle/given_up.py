@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from collections.abc import Container
 from itertools import zip_longest
-from typing import Final
 
 from msgspec.structs import replace
 
@@ -21,9 +20,7 @@ from cqueue.core.state.state import State
 from cqueue.core.types.jobs import CANCELLED, CONCLUDED, EXPIRED, Job
 from cqueue.core.types.operations import Redrive, Update
 from cqueue.core.types.results import Refusal
-
-_HANDLED: Final = "#handled"
-"""A worker stores `NAME#handled` if the error of `NAME` ends an attempt after other steps, such as a refund."""
+from cqueue.step_parts import HANDLED
 
 
 def given_up_by(state: State, job: Job, revived: Container[int] = ()) -> int:
@@ -59,7 +56,7 @@ def is_handled(state: State, job: Job) -> bool:
 def _has_handled_failure(job: Job) -> bool:
     """Whether a job has run other steps after the failure of a step, which still has no result."""
     steps = steps_of(job)
-    return any(name.endswith(_HANDLED) and not outcomes_of(steps, name.removesuffix(_HANDLED)) for name in steps)
+    return any(name.endswith(HANDLED) and not outcomes_of(steps, name.removesuffix(HANDLED)) for name in steps)
 
 
 def _restarts_handled_job(state: State, job: Job) -> bool:

@@ -15,13 +15,13 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from cqueue import step_parts
 from cqueue.core.lifecycle.steps import StoredSteps, errors_name, next_outcome, numbered, outcomes_of, with_step
 from cqueue.core.types.jobs import Step
 from cqueue.core.types.rules import Rules
 
-_KEPT: Final = "#kept"
 _NUMBER: Final = re.compile(r"#[0-9]+$")
-_RECORD: Final = re.compile(r"#(errors|gathered|handled|patched|of-[0-9]+)$")
+_RECORD: Final = step_parts.at_end("not_repeated")
 """The names of the steps that workers store for their own bookkeeping."""
 
 
@@ -91,7 +91,7 @@ def _kept_answers(steps: StoredSteps, forgotten: set[str]) -> dict[str, tuple[st
         elif follows:
             kept[name] = name, replace(step, follows=follows, is_read=False)
             if not step.turn and any(len(wait) > 1 or len(reopened[each]) > 1 for each in reopened.keys() & wait):
-                free = (numbered(awaited + _KEPT, number) for number in count(1))
+                free = (numbered(awaited + step_parts.KEPT, number) for number in count(1))
                 aside, is_reopened = next(each for each in free if each not in used_names), True
                 used_names.add(aside)
                 kept[name] = aside, replace(kept[name][1], wait=wait, turn=_next_turn(earlier, wait))
@@ -112,5 +112,6 @@ def with_kept_answer(steps: StoredSteps, wait: tuple[str, ...]) -> dict[str, Ste
     for name, step in steps.items():
         if step.turn and step.wait == wait and step.turn == _next_turn(steps, wait):
             others = {each: other for each, other in steps.items() if each != name}
-            return with_step(others, next_outcome(steps, name.rpartition(_KEPT)[0]), replace(step, follows="", turn=0))
+            awaited = name.rpartition(step_parts.KEPT)[0]
+            return with_step(others, next_outcome(steps, awaited), replace(step, follows="", turn=0))
     return None

@@ -12,6 +12,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from cqueue import step_parts
 from cqueue.core.memory.job_memory import size
 from cqueue.core.state.children import ranges_of, timeout_name
 from cqueue.core.state.state import State
@@ -50,7 +51,7 @@ def next_outcome(steps: StoredSteps, name: str) -> str:
 
 def errors_name(name: str) -> str:
     """The name under which the error of a step's earlier calls is kept, once the step has a result."""
-    return f"{name}#errors"[-constants.STEP_CHARS_MAX :]
+    return (name + step_parts.ERRORS)[-constants.STEP_CHARS_MAX :]
 
 
 def waits_of(job: Job) -> tuple[Wait, ...]:

@@ -16,6 +16,7 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
+from cqueue import step_parts
 from cqueue.core.types import constants
 from cqueue.core.types.jobs import CONCLUDED, Job, Step, has_failed
 from cqueue.core.types.results import Tally
@@ -49,12 +50,12 @@ def groups_of(job: Job) -> dict[str, Ranges]:
 
 def gathered_name(name: str) -> str:
     """The name of the step with which a consumer records that it has used the outcomes of the children under `name`."""
-    return f"{name}#gathered"[-constants.STEP_CHARS_MAX :]
+    return (name + step_parts.GATHERED)[-constants.STEP_CHARS_MAX :]
 
 
 def timeout_name(name: str) -> str:
     """The name of the wait whose timeout cancels the unfinished children under `name`."""
-    return f"{name}#timeout"[-constants.STEP_CHARS_MAX :]
+    return (name + step_parts.TIMEOUT)[-constants.STEP_CHARS_MAX :]
 
 
 def open_groups(job: Job) -> dict[str, Ranges]:
