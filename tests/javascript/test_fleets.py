@@ -187,7 +187,7 @@ def test_a_type_with_long_runs_yields_and_leaves_a_slot_free(run: Run) -> None:
 
 
 SLOW_EXPORTS = """
-const { SlowFailures } = await import(new URL("slow-failures.js", import.meta.resolve("cqueue-client")));
+const { SlowFailures } = await import(new URL("worker/engine/slow-failures.js", import.meta.resolve("cqueue-client")));
 const at = (seconds) => new Date(seconds * 1000).toISOString();
 const job = (type, waited = 0) => ({ type, priority: 500, created_at: at(0), lease_expires_at: at(waited + 30) });
 const plan = { sharesSlots: true, concurrency: 8, leaseSeconds: 30, which: {} };

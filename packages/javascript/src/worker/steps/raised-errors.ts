@@ -1,0 +1,84 @@
+/** `RaisedErrors`: the errors that steps have thrown in one call of a handler. It knows neither job nor worker. */
+import { causesOf } from "./step-errors.js";
+
+/** An error that the handler has got from the step `name`. isStandIn: the error was rebuilt without its class. */
+export interface Raised {
+  readonly name: string;
+  readonly error: unknown;
+  readonly isStandIn: boolean;
+}
+
+/**
+ * Invariants:
+ * - Errors are only added, in the order in which the handler has got them, and are compared by identity.
+ * - The errors that the handler has given up are the oldest ones, and it has seen `isLastAttempt` after each of them.
+ */
+export class RaisedErrors {
+  readonly #all: Raised[] = [];
+  /** How many errors the handler had got when it last saw `isLastAttempt`. */
+  #countAtLastAttempt = 0;
+  /** How many errors the handler has given up, by calling a step or wait after it saw `isLastAttempt`. */
+  #countGivenUp = 0;
+  #hasOutcome = false;
+  /** Whether the handler has seen `isLastAttempt` after an outcome, and whether a further outcome has followed. */
+  #hasSeenLastAttempt = false;
+  #hasReacted = false;
+
+  get all(): readonly Raised[] {
+    return this.#all;
+  }
+
+  /** Record that the handler gets this error from a step. */
+  add(name: string, error: unknown, isStandIn = false): void {
+    this.#all.push({ name, error, isStandIn });
+  }
+
+  /** Record that the handler calls a step or wait. */
+  noteCall(): void {
+    this.#countGivenUp = this.#countAtLastAttempt;
+  }
+
+  /** Record that the handler gets the outcome of a step or wait. */
+  noteOutcome(): void {
+    this.#hasOutcome = true;
+    this.#hasReacted = this.#hasSeenLastAttempt;
+  }
+
+  /** Record that the handler sees `isLastAttempt` between steps, so that a refund may follow. */
+  noteLastAttempt(): void {
+    this.#hasSeenLastAttempt = this.#hasOutcome;
+    this.#countAtLastAttempt = this.#all.length;
+  }
+
+  /** How many calls of a step have thrown. */
+  countOf(name: string): number {
+    return this.#all.filter((each) => each.name === name).length;
+  }
+
+  /** The sorted names of the steps that have thrown. */
+  names(): string[] {
+    return [...new Set(this.#all.map(({ name }) => name))].sort();
+  }
+
+  /** The last step whose stored error could not be rebuilt. */
+  get stepWithStandIn(): string | undefined {
+    return this.#all.findLast(({ isStandIn }) => isStandIn)?.name;
+  }
+
+  /** The errors of steps that are `ending`, or are among its causes. */
+  causing(ending: unknown): Raised[] {
+    const causes = causesOf(ending);
+    return this.#all.filter(({ error }) => causes.has(error));
+  }
+
+  /** Whether an error comes from a step, or the handler seems to have reacted to it with a step. */
+  isInvolvedIn(error: unknown): boolean {
+    return this.#hasReacted || this.causing(error).length > 0;
+  }
+
+  /** The step that has caused `ending`, if the handler has given that step up. */
+  givenUpStep(ending: unknown): string | undefined {
+    const causes = causesOf(ending);
+    return this.#all.slice(0, this.#countGivenUp).find(({ error }) => causes.has(error))?.name;
+  }
+}
