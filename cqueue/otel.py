@@ -38,6 +38,7 @@ from cqueue.client.transport.retry import Attempts, RetryPolicy
 from cqueue.errors import CqueueError
 from cqueue.tasks import app
 from cqueue.worker.context import Context as JobContext
+from cqueue.worker.context import run_of
 from cqueue.worker.outcomes import Parked, Suspended
 from cqueue.worker.settings import WorkerSettings
 
@@ -191,7 +192,7 @@ def process(job: Job, _context: object = None) -> Iterator[Span]:
         links=links,
     ) as span:
         if isinstance(_context, JobContext):
-            _context._trace_tags = _tags_of(span)
+            run_of(_context).trace_tags = _tags_of(span)
         try:
             yield span
         except (Parked, Suspended):  # the job goes on later, in a span of its own

@@ -46,7 +46,6 @@ from cqueue.client.requests import queries
 from cqueue.errors import CqueueError, Refused
 from cqueue.system.signals import ENDING_SIGNALS
 from cqueue.worker import outcomes
-from cqueue.worker.context import Reason
 from cqueue.worker.engine.attempts import Attempt, Attempts
 from cqueue.worker.engine.courier import Courier, Undelivered
 from cqueue.worker.engine.intake import Intake, Prefetch
@@ -54,11 +53,12 @@ from cqueue.worker.engine.keeper_process import answer_s_of
 from cqueue.worker.engine.leases import Leases
 from cqueue.worker.engine.reporter import Reporter
 from cqueue.worker.engine.watched_client import WatchedClient
+from cqueue.worker.handler_run import Reason
 from cqueue.worker.outcomes import UNBEGUN, AttemptOutcome, Cancelled, Dead, Suspended
 from cqueue.worker.plan import Entry, Plan
 from cqueue.worker.processes.held_jobs import HeldJobs, KeeperNotice
 from cqueue.worker.settings import Settings
-from cqueue.worker.steps.stored_steps import NewStep
+from cqueue.worker.steps.new_step import NewStep
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

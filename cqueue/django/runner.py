@@ -21,7 +21,7 @@ from cqueue.client.models import Change, Job
 from cqueue.django import contexts, tasks
 from cqueue.django.backend import Backend
 from cqueue.django.tasks import base, signals
-from cqueue.worker.context import Context
+from cqueue.worker.context import Context, run_of
 from cqueue.worker.engine.own_code import add_package_of
 from cqueue.worker.outcomes import Cancelled, Dead, GivenBack, Parked, Retry, Suspended, as_fault, summary_of
 from cqueue.worker.plan import Entry
@@ -63,7 +63,7 @@ class TaskRunner:
         The signal is sent in a new thread, because its receivers may block.
         """
         result, context = self._running.pop(job.id, (None, None))
-        if context is not None and context._gets_no_retry:
+        if context is not None and run_of(context).gets_no_retry:
             threading.Thread(target=self._send_failed, args=(copy(result), error), name="cqueue-timed-out").start()
 
     def _send_failed(self, result: Any, error: str) -> None:
@@ -79,6 +79,7 @@ class TaskRunner:
     def __call__(self, job: Job, context: Context) -> Any:
         """Run the task of a job, and return its result."""
         contexts.current.set(context)
+        run = run_of(context)
         try:
             result = tasks.result_of(job, self._attempts(job), self._backend)
         except tasks.UnknownTask as error:
@@ -90,21 +91,21 @@ class TaskRunner:
         signals.task_started.send_robust(type(self._backend), task_result=result)
         self._running[job.id] = result, context
         if not self.may_retry(job):
-            context._forbid_retries()
+            run.forbid_retries()
         try:
             try:
                 value = base.normalize_json(result.task.call(*args, **result.kwargs))
             finally:
-                context._end_steps()
+                run.end_steps()
         except BaseException as error:
-            is_stopped = context._is_cut_short or (isinstance(error, Cancelled) and context.reason is not None)
+            is_stopped = run.is_cut_short or (isinstance(error, Cancelled) and context.reason is not None)
             if is_stopped or isinstance(error, Suspended | GivenBack):
                 raise
-            for_bug = context._parked_for_bug(error)
+            for_bug = run.parked_for_bug(error)
             if isinstance(for_bug, Parked):
                 raise for_bug from None
             failure = _Dead(tasks.error_text(error)) if for_bug else self._failure_of(error, job)
-            if isinstance(failure, Retry) and context._has_attempts_left:
+            if isinstance(failure, Retry) and run.has_attempts_left:
                 fields = {"id": job.id, "type": job.type, "attempt": job.attempt}
                 log.warning("job_failed", **fields, error=summary_of(error), exc_info=error)
             else:
@@ -115,13 +116,14 @@ class TaskRunner:
             self._finish(job, result, context, status=base.TaskResultStatus.SUCCESSFUL, _return_value=value)
             return value
         finally:
-            if context._firm_reason != "timed_out":
+            if run.firm_reason != "timed_out":
                 self._running.pop(job.id, None)
 
     def _finish(self, job: Job, result: Any, context: Context, **fields: Any) -> None:
         """Set these fields of the result and send `task_finished`, unless the job was cancelled, lost or timed out."""
-        may_be_half_done = context._has_seen_doubt or context._is_cut_short
-        is_reported = context._firm_reason in {None, "stopping"} and not may_be_half_done
+        run = run_of(context)
+        may_be_half_done = run.has_seen_doubt or run.is_cut_short
+        is_reported = run.firm_reason in {None, "stopping"} and not may_be_half_done
         if is_reported and self._running.pop(job.id, None) is not None:
             tasks.update(result, finished_at=timezone.now(), **fields)
             signals.task_finished.send_robust(type(self._backend), task_result=result)

@@ -8,7 +8,7 @@ from concurrent.futures import Future
 from typing import Any, Final
 
 from cqueue import logs
-from cqueue.worker.context import Context
+from cqueue.worker.context import Context, run_of
 
 log = logs.of(__name__)
 
@@ -45,4 +45,4 @@ class Defaults:
         if missing := [option for option in self._too_late if not getattr(context.job, option)]:
             hint = "a job of this task was enqueued without these options, which only its producer can set"
             logs.warn_once(log, "task_options_missing", type=self._name, options=", ".join(missing), hint=hint)
-        return context._request_defaults(self._stored)
+        return run_of(context).request_defaults(self._stored)

@@ -15,10 +15,10 @@ from cqueue.client.job_fields import Job, Step
 from cqueue.client.values.values import encode
 from cqueue.tasks.contexts import TaskContext
 from cqueue.tasks.current_task import current
-from cqueue.worker.context import NoWorker, done, made_up_job
+from cqueue.worker.link import NoWorker, done, made_up_job
 from cqueue.worker.steps.child_pages import Child
 from cqueue.worker.steps.children import Gathering
-from cqueue.worker.steps.stored_steps import NewStep
+from cqueue.worker.steps.new_step import NewStep
 
 
 def context(payload: Any = None, *, steps: Mapping[str, Any] | None = None, **fields: Any) -> RecordingContext:
@@ -67,7 +67,7 @@ class RecordingContext(TaskContext):
 
     def send_within(self, _seconds: float, _slot: int, _job: Job | None) -> None:
         """Record the pending log lines and progress reports at once, instead of sending them to a node."""
-        for report in self._take_reports():
+        for report in self._run.take_reports():
             if "log" in report:
                 self.lines += report["log"]
             else:
@@ -75,7 +75,10 @@ class RecordingContext(TaskContext):
 
     def send_output_in(self, _seconds: float, _slot: int, _job: Job | None) -> None:
         """Record the unsent output at once, instead of sending it to a node."""
-        for report in self._unsent_output.take() if self._unsent_output else ():
+        output = self._run.unsent_output
+        if output is None:
+            return
+        for report in output.take():
             self.chunks += [_as_json(chunk) for part in report.get("output", ()) for chunk in part["chunks"]]
 
     def store_step(self, _slot: int, _job: Job | None, step: NewStep) -> Future[bool]:

@@ -17,7 +17,7 @@ from cqueue.client.values.values import decode_as
 from cqueue.tasks.signatures import Signature
 from cqueue.testing import LocalQueue
 from cqueue.worker.bugs import PARKED_S_MAX
-from cqueue.worker.context import made_up_job
+from cqueue.worker.link import made_up_job
 from cqueue.worker.outcomes import Parked
 
 # Each worker starts a process that keeps its leases, which adds up to too much time for `make test`.

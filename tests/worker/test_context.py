@@ -12,7 +12,8 @@ import pytest
 from cqueue import App, Cancelled, Context, Parked
 from cqueue.client.job_fields import Step
 from cqueue.worker import unsent_output
-from cqueue.worker.context import is_async, made_up_job
+from cqueue.worker.context import is_async, run_of
+from cqueue.worker.link import made_up_job
 from cqueue.worker.plan import Entry
 from cqueue.worker.steps.flow import Safeguards
 from cqueue.worker.unsent_output import UnsentOutput
@@ -34,7 +35,7 @@ def test_a_handler_that_must_stop_learns_so_when_it_reports(report):
     context.stop("cancelled")
     with pytest.raises(Cancelled):
         report(context)
-    assert (context._take_reports(), context.cancelled.is_set()) == ([], True)
+    assert (run_of(context).take_reports(), context.cancelled.is_set()) == ([], True)
 
 
 def test_only_a_lost_lease_replaces_the_reason_to_stop():
@@ -45,17 +46,17 @@ def test_only_a_lost_lease_replaces_the_reason_to_stop():
 
 def test_a_doubt_that_the_handler_has_seen_stays():
     context = Context()
-    context._doubt_lease(is_in_doubt=True)
+    run_of(context).doubt_lease(is_in_doubt=True)
     assert context.lease_lost
-    context._doubt_lease(is_in_doubt=False)
+    run_of(context).doubt_lease(is_in_doubt=False)
     assert (context.cancelled.is_set(), context.lease_lost, context.stop("stopping")) == (True, True, False)
 
 
 def test_the_event_is_set_while_the_lease_is_in_doubt_and_stays_set_if_the_handler_sets_it():
     context = Context()
     event = context.cancelled
-    context._doubt_lease(is_in_doubt=True)
-    context._doubt_lease(is_in_doubt=False)
+    run_of(context).doubt_lease(is_in_doubt=True)
+    run_of(context).doubt_lease(is_in_doubt=False)
     assert not event.is_set()
     event.set()
     assert (event.is_set(), event.wait(), context.reason) == (True, True, None)
@@ -65,7 +66,7 @@ def test_an_empty_line_and_an_empty_progress_are_reported():
     context = Context()
     context.log("")
     context.progress()
-    assert context._take_reports() == [{}, {"log": [""]}]
+    assert run_of(context).take_reports() == [{}, {"log": [""]}]
 
 
 def parts_of(output):
@@ -79,7 +80,7 @@ def test_output_belongs_to_its_step_and_follows_that_of_the_replayed_steps():
     context.step("stored", int)
     context.step("new", lambda: [context.write("a"), context.write("b", step="new"), context.write("c", step="")])
     context.write("d")
-    assert parts_of(context._unsent_output) == [[("stored", []), ("new", ["a", "b"]), ("", ["c", "d"])]]
+    assert parts_of(run_of(context).unsent_output) == [[("stored", []), ("new", ["a", "b"]), ("", ["c", "d"])]]
 
 
 @pytest.mark.parametrize("has_steps", [False, True])
@@ -128,8 +129,8 @@ def test_output_is_pending_until_its_request_has_ended():
 def test_an_attempt_is_the_last_without_a_job_or_if_a_framework_forbids_retries():
     context = Context(job=made_up_job())
     assert (Context().is_last_attempt, context.is_last_attempt) == (True, False)
-    context._forbid_retries()
-    assert (context.is_last_attempt, context._has_attempts_left) == (True, True)
+    run_of(context).forbid_retries()
+    assert (context.is_last_attempt, run_of(context).has_attempts_left) == (True, True)
 
 
 @pytest.mark.parametrize(
@@ -150,8 +151,8 @@ def test_a_job_takes_only_the_options_that_it_lacks_unless_it_is_a_dead_letter(d
 @pytest.mark.parametrize(("reason", "is_parked"), [(None, True), ("stopping", True), ("timed_out", False)])
 def test_a_bug_parks_a_job_unless_the_attempt_has_ended_for_another_reason(reason, is_parked, caplog):
     context = Context(job=made_up_job(max_attempts=1, steps=(Step("charge", 1, NOW, attempt=1),)))
-    context._parks, context.reason = Safeguards(bugs=True), reason
-    assert isinstance(context._parked_for_bug(KeyError("typo")), Parked) == is_parked
+    run_of(context).safeguards, context.reason = Safeguards(bugs=True), reason
+    assert isinstance(run_of(context).parked_for_bug(KeyError("typo")), Parked) == is_parked
     assert [each.exc_info[0] for each in caplog.records if each.levelname == "ERROR"] == [KeyError] * is_parked
 
 

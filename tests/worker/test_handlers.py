@@ -20,6 +20,7 @@ from cqueue import Client, Context, Dead, Retry, Worker
 from cqueue.client.models import Job
 from cqueue.testing import LocalQueue
 from cqueue.web.schemas import settle
+from cqueue.worker.context import run_of
 from cqueue.worker.outcomes import ERROR_CHARS_MAX, GivenBack, Suspended
 
 BODY_BYTES_MAX = 1024 * 1024
@@ -200,7 +201,7 @@ def test_the_report_of_100_percent_does_not_cut_finished_work_short() -> None:
     context = Context()
     context.stop("stopping")
     context.progress(100)
-    assert not context._is_cut_short
+    assert not run_of(context).is_cut_short
 
 
 @pytest.mark.parametrize("result", [object(), "x" * BODY_BYTES_MAX], ids=["object", "large"])

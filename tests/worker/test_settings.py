@@ -15,9 +15,9 @@ from cqueue import Cancelled, Worker, system
 from cqueue.errors import Unusable
 from cqueue.system import files, programs
 from cqueue.worker import worker as module
-from cqueue.worker.context import made_up_job
 from cqueue.worker.engine.batches import BatchContext
 from cqueue.worker.hooks import databases
+from cqueue.worker.link import made_up_job
 from cqueue.worker.plan import Batching, Entry
 from cqueue.worker.processes import this_process
 from cqueue.worker.settings import SETTINGS, WorkerSettings

@@ -12,7 +12,7 @@ import pytest
 from cqueue import Cancelled, Context, Retry, system
 from cqueue.system.sessions import RunningSessions
 from cqueue.worker import subprocess_handler
-from cqueue.worker.context import made_up_job
+from cqueue.worker.link import made_up_job
 from cqueue.worker.subprocess_handler import Program
 from tests.worker.running import END_S
 

@@ -19,14 +19,16 @@ from contextvars import copy_context
 from copy import copy
 from functools import partial
 from inspect import isawaitable
-from typing import Any, Final, Protocol
+from typing import Any, Final, Protocol, cast
 
-from cqueue.worker.context import Context
+from cqueue.worker.context import Context, run_of
 from cqueue.worker.ended_frames import clear_frames
 from cqueue.worker.engine import pool_calls
 from cqueue.worker.engine.attempts import Attempt, Attempts
 from cqueue.worker.engine.failed_batches import runs_alone
 from cqueue.worker.engine.thread_loans import ThreadLoan
+from cqueue.worker.handler_run import HandlerRun
+from cqueue.worker.link import NoWorker
 from cqueue.worker.outcomes import Cancelled, Dead
 from cqueue.worker.plan import Batching, Plan
 from cqueue.worker.processes import this_process
@@ -55,6 +57,49 @@ class NotBegun(asyncio.CancelledError):
     """Passes through the middleware of a job that goes back to the queue before its batch has begun."""
 
 
+class BatchRun(HandlerRun):
+    """The record of one call of a batch function. `members` are the runs of its jobs.
+
+    The task that runs the batch writes the added fields.
+    """
+
+    def __init__(self, members: Sequence[HandlerRun]) -> None:
+        super().__init__(NoWorker(), 0, None)
+        self._members = members
+        self.has_results = False
+        """Whether the function has returned, and at least one of the jobs has succeeded."""
+        self.marks_failures = False
+        """Whether the function has raised, and the jobs' errors say so; see `failed_batches`."""
+        self.errors: list[BaseException] = []
+        """The exceptions with which jobs have ended. They share the frames of the function."""
+        self._jobs_left = len(members)
+        self._cuts = 0
+        self.default_attempts = max(member.max_attempts for member in members)
+
+    @property
+    def has_attempts_left(self) -> bool:
+        """Whether any job would be retried. A function that gives up at its last attempt must not drop such a job."""
+        return any(member.has_attempts_left for member in self._members)
+
+    def note_job_ended(self) -> None:
+        """Free the function's variables once the failures of all jobs have been logged."""
+        self._jobs_left -= 1
+        if not self._jobs_left:
+            clear_frames(self.errors)
+            self.errors.clear()
+
+    def note_cut(self) -> None:
+        """See `HandlerRun.note_cut`."""
+        super().note_cut()
+        self._cuts += 1
+
+    def note_returned(self, outcomes: Iterable[Any]) -> None:
+        """Let the results count if the function has returned every `Cancelled` of a stop as the outcome of a job."""
+        returned = {each for each in outcomes if isinstance(each, Cancelled | asyncio.CancelledError)}
+        if self.firm_reason == "stopping" and len(returned) >= max(self._cuts, 1):
+            self.is_cut_short = False
+
+
 class BatchContext(Context):
     """The context of a batch function. Progress, output and log lines go to all of its jobs.
 
@@ -64,38 +109,7 @@ class BatchContext(Context):
     def __init__(self, members: Sequence[Context]) -> None:
         super().__init__()
         self.members = members
-        self.has_results = False
-        """For the worker: whether the function has returned, and at least one of the jobs has succeeded."""
-        self.marks_failures = False
-        """For the worker: whether the function has raised, and the jobs' errors say so; see `failed_batches`."""
-        self.errors: list[BaseException] = []
-        """For the worker: the exceptions with which jobs have ended. They share the frames of the function."""
-        self._jobs_left = len(members)
-        self._cuts = 0
-        self._max_attempts = max(member.max_attempts for member in members)
-
-    @property
-    def _has_attempts_left(self) -> bool:
-        """Whether any job would be retried. A function that gives up at its last attempt must not drop such a job."""
-        return any(member._has_attempts_left for member in self.members)
-
-    def note_job_ended(self) -> None:
-        """For the worker: free the function's variables once the failures of all jobs have been logged."""
-        self._jobs_left -= 1
-        if not self._jobs_left:
-            clear_frames(self.errors)
-            self.errors.clear()
-
-    def _note_cut(self) -> None:
-        """See `Context._note_cut`."""
-        super()._note_cut()
-        self._cuts += 1
-
-    def note_returned(self, outcomes: Iterable[Any]) -> None:
-        """Let the results count if the function has returned every `Cancelled` of a stop as the outcome of a job."""
-        returned = {each for each in outcomes if isinstance(each, Cancelled | asyncio.CancelledError)}
-        if self._firm_reason == "stopping" and len(returned) >= max(self._cuts, 1):
-            self._is_cut_short = False
+        self._run = BatchRun([run_of(member) for member in members])
 
     def progress(self, percent: float | None = None, note: str | None = None) -> None:
         """Report this progress for each job of the batch. Raises `Cancelled` if all of the jobs have to stop."""
@@ -145,8 +159,8 @@ class _Batch:
         """Makes the batch due after `wait_s`."""
         self.variables = copy_context()
         """The context variables of the job that has opened the batch, such as its trace."""
-        self.context: BatchContext | None = None
-        """The context that the batch function gets; None until the function begins."""
+        self.run: BatchRun | None = None
+        """The record of the batch function's call; None until the function begins."""
         self.loan: ThreadLoan | None = None
         self.running: asyncio.Task[None] | None = None
         self.ended = asyncio.Event()
@@ -248,19 +262,19 @@ class Collector:
 
         A job must not be reported while the function works on it, or the next job of its order key could begin.
         """
-        reason = attempt.context.reason
-        if batch.context is None:
+        reason = attempt.run.reason
+        if batch.run is None:
             del batch.items[attempt]
             if not batch.items and batch in self._waiting:
                 self._stop_waiting(batch)
             if not self._waiting:
                 self._withdraw_loan()
             return False
-        if reason is not None and all(each.context.reason for each in batch.items):
-            batch.context.stop(reason)
+        if reason is not None and all(each.run.reason for each in batch.items):
+            batch.run.stop(reason)
             if self._batching.is_async and batch.running is not None:
                 is_cancelled = batch.running.cancel()
-                batch.context._is_cut_short |= is_cancelled and reason == "stopping"
+                batch.run.is_cut_short |= is_cancelled and reason == "stopping"
         return reason is not None  # without a reason, the event loop is being closed
 
     def _is_ready(self, batch: _Batch) -> bool:
@@ -302,18 +316,19 @@ class Collector:
         self._stop_waiting(batch)
         self._running.append(batch)
         batch.loan, self._loan = self._loan, None
-        batch.context = self._batching.context_class([attempt.context for attempt in batch.items])
+        context = self._batching.context_class([attempt.context for attempt in batch.items])
+        batch.run = cast("BatchRun", run_of(context))
         batch.begun_s = self._executors.now_s()
         for attempt in batch.items:
-            self._held.begin_in_batch(attempt, batch.context, batch.begun_s)
-            if not self._batching.is_async and attempt.context.reason is None:
-                attempt.watched = batch.context
-        batch.running = asyncio.create_task(self._run(batch, batch.context), context=batch.variables)
+            self._held.begin_in_batch(attempt, batch.run, batch.begun_s)
+            if not self._batching.is_async and attempt.run.reason is None:
+                attempt.watched = batch.run
+        batch.running = asyncio.create_task(self._run(batch, context, batch.run), context=batch.variables)
         batch.running.add_done_callback(lambda _: self._end(batch))
         if self._prefetches and batch.counted is not None:  # Otherwise the thread would idle between two batches.
             self._give_up_room(batch.counted)
 
-    async def _run(self, batch: _Batch, context: BatchContext) -> None:
+    async def _run(self, batch: _Batch, context: Context, run: BatchRun) -> None:
         pool_calls.share(list(batch.items))
         call = partial(self._batching.function, list(batch.items.values()), context)
         try:
@@ -321,11 +336,11 @@ class Collector:
             if isawaitable(returned):
                 returned = await returned
             batch.outcomes = dict(zip(batch.items, _outcomes_of(returned, len(batch.items)), strict=True))
-            context.has_results = not all(isinstance(each, BaseException) for each in batch.outcomes.values())
-            if context._is_cut_short:
-                context.note_returned(batch.outcomes.values())
+            run.has_results = not all(isinstance(each, BaseException) for each in batch.outcomes.values())
+            if run.is_cut_short:
+                run.note_returned(batch.outcomes.values())
         except BaseException as error:  # noqa: BLE001 - any exception ends only these attempts
-            context.marks_failures = self._plan.isolates_batches
+            run.marks_failures = self._plan.isolates_batches
             batch.outcomes = dict.fromkeys(batch.items, error)
 
     def _in_thread(self, call: Callable[[], Any], loan: ThreadLoan | None) -> asyncio.Future[Any]:

@@ -27,7 +27,7 @@ def runs_alone(attempt: Attempt) -> bool:
     """Whether this is the last retry of a job whose batch has raised, timed out, or lost its worker."""
     job = attempt.job
     failed_attempts = job.attempt - job.uncounted_attempts - 1
-    if failed_attempts < 1 or attempt.context._has_attempts_left:
+    if failed_attempts < 1 or attempt.run.has_attempts_left:
         return False
     since_redrive = job.errors[-failed_attempts:]
     return any(_is_of_whole_batch(each.error) for each in since_redrive)

@@ -39,7 +39,7 @@ class LastResort:
 
     def enforce(self, attempts: Iterable[Attempt], now_s: float) -> None:
         """Interrupt each of these handlers whose library has had its time."""
-        stopped = {each.watched._interruption: each for each in attempts if each.watched._interruption}
+        stopped = {each.watched.interruption: each for each in attempts if each.watched.interruption}
         self._activities = {each: self._activities.get(each) or _Activity(each, now_s) for each in stopped}
         for interruption, activity in self._activities.items():
             if interruption.is_pending:
@@ -69,14 +69,14 @@ class LastResort:
 
     def needs_time(self, attempt: Attempt, now_s: float) -> bool:
         """Whether a handler does not hang yet, because its `cleanup_s` counts from a late exception."""
-        activity = self._activities.get(attempt.watched._interruption)
+        activity = self._activities.get(attempt.watched.interruption)
         return activity is not None and now_s < activity.spared_until_s
 
 
 def _end_program(attempt: Attempt, program: AwaitedProgram) -> bool:
     """Returns whether the program ends. The exception is sent first, so that no code continues with half a result."""
     programs = with_descendants(program.pid)
-    if not programs or not attempt.watched._interruption.raise_in_library(program):
+    if not programs or not attempt.watched.interruption.raise_in_library(program):
         return False
     if attempt.pool_calls is None:
         attempt.pool_calls = PoolCalls()

@@ -29,7 +29,7 @@ def of_caller() -> PoolCalls | None:
     if attempt.pool_calls is None:
         attempt.pool_calls = PoolCalls()
     if inside.get() is None:
-        attempt.context._live_branches().add_call(attempt.pool_calls)
+        attempt.run.live_branches().add_call(attempt.pool_calls)
     return attempt.pool_calls
 
 
@@ -40,10 +40,10 @@ def record_task(task: asyncio.Task[Any]) -> None:
         return
     creator = asyncio.current_task(task.get_loop())
     if creator is not None and task.get_name() != HANDLER_THREADS:
-        branches = attempt.context._live_branches()
+        branches = attempt.run.live_branches()
         branches.add_task(creator)
         branches.add_task(task)
-        attempt.context._note_new_task()
+        attempt.run.note_new_task()
 
 
 def share(batch: list[Attempt]) -> None:

@@ -172,7 +172,7 @@ class Suspects:
 
     def _release_overdue(self) -> None:
         now_s = self._loop.time()
-        self._release([each for each in self._waiting if each.context.reason or now_s >= each.expires_s])
+        self._release([each for each in self._waiting if each.run.reason or now_s >= each.expires_s])
         if self._handover.flags[STARTING]:
             self._starting_s = now_s
         is_busy = self._is_busy_here or (self._held.slots.handed_over[0] and not self._handover.can_send)

@@ -19,7 +19,7 @@ from typing import Any, Final
 from cqueue import logs
 from cqueue.client.models import Job
 from cqueue.patches.django import check_before_next_query, keeps_locals_in_threads
-from cqueue.worker.context import Around, Context
+from cqueue.worker.context import Around, Context, run_of
 from cqueue.worker.plan import Entry, Plan
 
 log = logs.of("cqueue.worker.databases")  # the released name
@@ -122,7 +122,7 @@ class _Connections:
             self._savepoints.append((connection, connection.savepoint()))
         self._renew()
         if self._context is not None:
-            self._context._guard_waits(partial(_why_no_wait, _atomic_blocks()))
+            run_of(self._context).guard_waits(partial(_why_no_wait, _atomic_blocks()))
 
     def __exit__(self, *_error: object) -> None:
         for connection, savepoint in self._savepoints:

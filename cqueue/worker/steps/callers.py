@@ -18,17 +18,10 @@ from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 from cqueue.patches.event_loops import running_loop
 from cqueue.worker.outcomes import RUNS_AGAIN, Cancelled, Suspended
+from cqueue.worker.steps.timing import POLL_S, SPREAD_ITERATIONS, TURN_ITERATIONS, TURN_S
 
-POLL_S: Final = 0.02
 HANDLER_THREADS: Final = "cqueue-handler"
 """The names of the threads that call handlers begin with this."""
-
-TURN_ITERATIONS: Final = 8
-"""Iterations of the event loop in which a handler can react to one outcome before it gets the next one."""
-TURN_S: Final = 0.0002
-"""The seconds that a thread of a handler gets to react to one outcome before another thread gets the next."""
-SPREAD_ITERATIONS: Final = 32
-"""How many loop iterations nested task groups get to cancel their tasks after a failure. Each group needs up to 3."""
 
 T = TypeVar("T")
 

@@ -46,7 +46,7 @@ class LiveBranches:
         self._calls = pools.PoolCalls()
         self._submitting_thread: int | None = None
         self.has_new_calls = False
-        """Set whenever the handler's thread passes a call to a pool. `OutcomeOrder` clears the flag."""
+        """Set whenever the handler's thread passes a call to a pool. `settle_new_calls` clears the flag."""
         self.changes = 0
         """Counts the tasks that have started or ended."""
 
@@ -72,6 +72,10 @@ class LiveBranches:
             self.has_new_calls = True
         elif task := asyncio.current_task():
             self.add_task(task)
+
+    def settle_new_calls(self) -> None:
+        """Record that the calls so far have had their time to begin."""
+        self.has_new_calls = False
 
     def is_submitter_busy(self, waiting_threads: Collection[int]) -> bool:
         """Whether the thread that has passed calls to a pool does something else than wait."""

@@ -1,20 +1,21 @@
-"""`StoredSteps`: the results and errors of steps that a job has, and the requests that add to them."""
+"""`StoredSteps`: the past of a job, and how far a call of its handler has replayed that past.
+
+This module sends nothing; `step_sender` adds to the job.
+"""
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import Future
 from itertools import chain, count
-from typing import Final, NamedTuple, NoReturn
+from typing import Final, NoReturn
 
 from cqueue.client.job_fields import Step, StepError
 from cqueue.client.models import Job
-from cqueue.client.values.values import encode
+from cqueue.step_parts import ERASED, ERRORS, GATHERED, HANDLED, LENGTH, PATCHED, UNSENT
 from cqueue.worker.outcomes import Dead
-from cqueue.worker.steps.callers import Caller, Position
+from cqueue.worker.steps.callers import Position
 from cqueue.worker.steps.error_records import ErrorRecord, read_record
-from cqueue.worker.steps.step_times import StepTimes
+from cqueue.worker.steps.read_answers import ReadAnswers
 
 STEPS_MAX: Final = 1_000
 STEP_LIMITS: Final = "a job can store at most 1,000 steps, of at most max_steps_bytes in total (16 MiB by default)"
@@ -22,42 +23,27 @@ NAME_CHARS_MAX: Final = 128
 """The longest name of a step. Source: docs/reference/api/jobs.md#report-on-a-job."""
 NAMED_MAX: Final = 10
 """How many names of steps an error or a log line lists at most."""
-UNSENT_REPORT: Final = "report#unsent"
+UNSENT_REPORT: Final = f"report{UNSENT}"
 """The name of the step that `unsent_report` describes."""
 
 
-class NewStep(NamedTuple):
-    """The result or the error of a step, as JSON to be stored in the job.
-
-    An `error` of `null` removes the stored error. Beside a `result`, `error` is that of earlier calls of the step.
-    answers_read: the field of that name in a progress report, which needs no result or error beside it.
-    seconds: how long the step's function ran.
-    """
-
-    name: str
-    result: bytes | None = None
-    error: bytes | None = None
-    will_retry: bool = False
-    answers_read: Sequence[dict[str, str]] = ()
-    seconds: float | None = None
-
-
 class StoredSteps:
-    """The steps of a job, as one call of its handler finds them and adds to them. Threads may use it at the same time.
+    """The steps that a job had when one call of its handler began. `job` is None outside of a worker.
 
-    store: sends a step to the queue. Its future says whether the queue can store errors of steps.
+    `results`, `positions` and `begun_waits` never change. `errors` follows the job, through `put_error` and
+    `remove_error`. The unreached work only shrinks. Any branch of the handler may write, but only under the name of its
+    own step, so no lock is needed.
     """
 
-    def __init__(self, job: Job | None, store: Callable[[NewStep], Future[bool]]) -> None:
-        self.store, self._job = store, job
+    def __init__(self, job: Job | None) -> None:
+        self._job = job
         steps, errors = ((), ()) if job is None else (job.steps, job.step_errors)
         self.results = {step.name: step for step in steps}
         """The results, answers and children that the job had when this call began, in the order of their storing."""
         self.positions = {name: (index, 0) for index, name in enumerate(self.results)}
-        self.lengths = [step for step in steps if "#of-" in step.name]
+        self.lengths = [step for step in steps if LENGTH in step.name]
         """The steps that may store the length of a list of children."""
         self._read_errors(errors)
-        self._newest = next(reversed(self.results), "")
         self._is_own = job is not None and job.dead_letter_source is None
         """Whether the steps are those of this handler. A dead letter may have another one, which ignores the steps."""
         self.begun_waits = [] if job is None else [wait.names for wait in job.waits]
@@ -66,23 +52,13 @@ class StoredSteps:
         self._work = dict.fromkeys(self._names_of_work(needed))
         self._unasked = self._work | {step.name: None for step in needed}
         """The names of the stored work and of the early answers that this call of the handler has not come to."""
-        self._last, self._last_wait = "", (-1, 0)
-        """The last stored step that the handler has come to, and the position of the newest such wait."""
-        self._answers_read: list[dict[str, str]] = []
-        """The early answers that the handler has read. The queue has yet to learn their places among the steps."""
-        self._messages_read: dict[str, dict[str, str]] = {}
-        """The messages that the handler has got, until the queue has confirmed that. They travel with results."""
-        self.times = StepTimes()
+        self._last_wait = (-1, 0)
+        """The position of the newest stored wait that the handler has come to."""
+        self.read = ReadAnswers()
         self.of_old_workers = {step.name for step in steps if step.attempt and not step.with_errors}
         """The results that version 0.5 has stored."""
         self._names = {*self.results, *self.errors}
-        """All names that count for `STEPS_MAX`."""
-        self._unsent: dict[str, NewStep] = {}
-        """Errors of steps that are not sent yet, because they are stored only if the handler goes on after them."""
-        self._sent: list[Future[bool]] = []
-        self._lock = threading.Lock()
-        self.has_advanced = False
-        """Whether a result was stored, so that the queue no longer counts the earlier attempts."""
+        """All names that count for `STEPS_MAX`, with those of new steps."""
 
     def _read_errors(self, errors: Sequence[StepError]) -> None:
         records = {each.name: read_record(each.error) for each in errors}
@@ -91,8 +67,9 @@ class StoredSteps:
         self.errors = {name: record for name, record in records.items() if not record.is_only_streak}
         """The last error of each step, by the step's name, or by `NAME#errors` if the step has a result by now."""
         self._first_errors = dict(self.errors)
-        self._error_numbers = count(1 + max([record.number for record in records.values()], default=-1))
-        self.has_had_errors = bool(records) or any(name.endswith("#handled") for name in self.results)
+        self.next_error_number = 1 + max([record.number for record in records.values()], default=-1)
+        """The number for the first new error, which orders that error after all stored errors."""
+        self.has_had_errors = bool(records) or any(name.endswith(HANDLED) for name in self.results)
         """Whether the job shows that a step has failed in an earlier call of the handler."""
 
     def error_of(self, name: str) -> ErrorRecord | None:
@@ -100,6 +77,18 @@ class StoredSteps:
         if not self.errors:
             return None
         return self.errors.get(name) or self.errors.get(errors_name(name))
+
+    def put_error(self, name: str, record: ErrorRecord) -> None:
+        """Record the newest error of a step."""
+        self.errors[name] = record
+
+    def remove_error(self, name: str) -> None:
+        """Record that a step has got its result."""
+        self.errors.pop(name, None)
+
+    def end_streak(self, name: str) -> bool:
+        """Record that a step has succeeded, and return whether the step had a streak."""
+        return self.streaks.pop(name, None) is not None
 
     def _names_of_work(self, steps: list[Step]) -> Iterator[str]:
         """Yield the names of all that shows how far the handler has come. An answer that came early shows nothing."""
@@ -115,47 +104,17 @@ class StoredSteps:
             self._is_own = self._is_own or name in self._work
             if (step := self.results.get(name)) is not None:
                 if name in self._unasked and name not in self._work and not step.message_id:
-                    self.note_read(name)
+                    self.read.note_answer(name)
                 elif name in self._work and (step.has_children or not step.attempt):
                     self._last_wait = max(self._last_wait, self.positions[name])
                 if not step.message_id:
-                    self._last = name
+                    self.read.note_step(name)
             self._unasked.pop(name, None)
-
-    def note_read(self, name: str) -> None:
-        """Record that the handler has read an answer that has ended no wait, for `send_answers_read`."""
-        self._answers_read.append(self._as_read(name))
-
-    def note_message(self, message: Step) -> None:
-        """Record that the handler gets a message. A wait that is cancelled before its turn leaves it unread."""
-        if not message.was_awaited:
-            self._messages_read[message.name] = self._as_read(message.name)
-        self._last = message.name
-
-    def _as_read(self, name: str) -> dict[str, str]:
-        return {"name": name, "after": self._last} if self._last else {"name": name}
-
-    @property
-    def messages_read(self) -> list[dict[str, str]]:
-        """The field `answers_read` for the messages that the handler has got since its last result."""
-        return list(self._messages_read.values())
-
-    def send_messages_read(self) -> list[Future[bool]]:
-        """Report `messages_read` in a request of its own, before the job is concluded or failed."""
-        read = self.messages_read
-        return [self.store(NewStep(read[0]["name"], answers_read=read))] if read else []
-
-    def report_of_slow_steps(self) -> dict[str, object] | None:
-        """For the engine's thread: the fields of a report on the steps that have become slow, if there are any."""
-        if not (slow := self.times.take_slow()):
-            return None
-        read = self.messages_read
-        return {"running_steps": slow, "answers_read": read} if read else {"running_steps": slow}
 
     @property
     def has_work(self) -> bool:
-        """Whether this handler has stored work in the job, in an earlier call or in this one."""
-        return self.has_advanced or (self._is_own and bool(self._work))
+        """Whether this handler has stored work in the job, in an earlier call."""
+        return self._is_own and bool(self._work)
 
     def work_ahead(self, *, has_branches: bool) -> list[str]:
         """The names of the stored work after the place to which the handler has come.
@@ -178,7 +137,7 @@ class StoredSteps:
 
         If a failed step runs again, the work that the handler did after its error is not on the way.
         """
-        handled = max([at for name, at in self.positions.items() if name.endswith("#handled")], default=(-1, 0))
+        handled = max([at for name, at in self.positions.items() if name.endswith(HANDLED)], default=(-1, 0))
         ahead = self.work_ahead(has_branches=False) if self._is_own else []
         return [name for name in ahead if self._position(name) > handled]
 
@@ -188,17 +147,13 @@ class StoredSteps:
             return self.position_of(self.errors[name])
         return self.positions.get(name, (STEPS_MAX, 0))
 
-    def has_continued_after(self, name: str) -> bool:
-        """Whether the handler has begun other steps after the error of the step `name`, and has stored a result."""
-        return name not in self._unsent and self.errors[name].after != self._newest
-
     def unreached(self, *, of_any_handler: bool = False) -> list[str]:
         """The names of the stored work that this call of the handler has not come to yet, oldest first."""
         return [name for name in list(self._unasked) if name in self._work] if self._is_own or of_any_handler else []
 
     def has_begun(self, name: str) -> bool:
         """Whether an earlier call of the handler has come to this step or wait, or to the gather that it belongs to."""
-        return name in self._work or name.removesuffix("#gathered") in self._work
+        return name in self._work or name.removesuffix(GATHERED) in self._work
 
     def unused(self) -> list[str]:
         """The names of the stored results, errors and answers that this call of the handler has not asked for.
@@ -244,58 +199,9 @@ class StoredSteps:
         if len(self._names) > STEPS_MAX:
             raise Dead(f"the step {names[0]} exceeds a job's step limit of {STEPS_MAX:,}")
 
-    async def add_result(
-        self, name: str, data: bytes, caller: Caller, on_response: Callable[[object], None] | None
-    ) -> None:
-        """Store the JSON of a step's result, and wait until the queue has it."""
-        # Later calls of the handler have to get the errors before the result, too: a loop may count them, or wait. The
-        # queue keeps an error by itself, but not the record of a retry.
-        last = self.errors.get(name)
-        earlier = last.before if last is not None and last.tries else None
-        self._names.update([errors_name(name)] if last is not None and last.calls else ())
-        if self.streaks.pop(name, None) and last is None:
-            await caller.wait(self.store(NewStep(name, error=b"null")))
-        error, read = encode(earlier) if earlier else None, self.messages_read
-        storing = self.store(NewStep(name, data, error, answers_read=read, seconds=self.times.seconds.get(name)))
-        if on_response is not None:
-            storing.add_done_callback(on_response)
-        self.has_advanced |= await caller.wait(storing)
-        for message in read:
-            self._messages_read.pop(message["name"], None)
-        self.errors.pop(name, None)
-
-    def note_newest(self, name: str) -> None:
-        """Record that the handler gets a new result, so that the handler's next errors are ordered after the result."""
-        self._newest = self._last = name
-
-    def add_error(self, name: str, record: ErrorRecord, calls: int, *, has_branches: bool = False) -> None:
-        """Keep the error of a step for `send_errors`. `calls` of the step have raised an error in the handler."""
-        record.calls, record.after, record.number = calls, self._newest, next(self._error_numbers)
-        record.streak = self.streaks.get(name)
-        record.follow(self.error_of(name), keeps_positions=has_branches)
-        self.errors[name] = record
-        seconds = self.times.seconds.get(name)
-        with self._lock:
-            self._unsent[name] = NewStep(name, error=encode(record), will_retry=record.tries > 0, seconds=seconds)
-
-    def send_errors(self) -> list[Future[bool]]:
-        """Send the errors of steps that are not sent yet, and return the futures of all that are not stored yet."""
-        with self._lock:
-            unsent, self._unsent = self._unsent, {}
-            pending = [sent for sent in self._sent if not _is_stored(sent)]
-            self._sent = [*pending, *self.send_answers_read(), *map(self.store, unsent.values())]
-            return self._sent
-
-    def send_answers_read(self) -> list[Future[bool]]:
-        """Tell the queue where the handler has read early answers, so that a rewind knows their places."""
-        read, self._answers_read = self._answers_read, []
-        return [self.store(NewStep(read[0]["name"], answers_read=read))] if read else []
-
-    async def store_errors(self, caller: Caller) -> None:
-        """Store all errors so far: the handler has gone on, and what it does next may depend on them."""
-        for sent in self.send_errors():
-            await caller.wait(sent)
-        caller.check()
+    def count_errors_of(self, name: str) -> None:
+        """Count `NAME#errors`, under which the queue keeps the errors of a step that gets its result."""
+        self._names.add(errors_name(name))
 
 
 def is_undone(job: Job) -> bool:
@@ -316,12 +222,12 @@ def refuse_undone(job: Job, _context: object = None) -> NoReturn:
 
 def errors_name(name: str) -> str:
     """The name under which a step that has a result keeps the errors of its earlier calls."""
-    return part_name(name, "errors")
+    return part_name(name, ERRORS)
 
 
 def handled_name(name: str) -> str:
     """The step which records that the error of a step has ended an attempt after other steps, such as a refund."""
-    return part_name(name, "handled")
+    return part_name(name, HANDLED)
 
 
 def numbered(name: str, number: int) -> str:
@@ -329,20 +235,16 @@ def numbered(name: str, number: int) -> str:
     return name if number == 1 else f"{name}#{number}"
 
 
-def part_name(name: str, part: str) -> str:
+def part_name(name: str, suffix: str) -> str:
     """The name of a step that belongs to the step `name`, such as `NAME#gathered`."""
-    return f"{name}#{part}"[-NAME_CHARS_MAX:]
+    return f"{name}{suffix}"[-NAME_CHARS_MAX:]
 
 
 def _may_be_skipped(step: Step) -> bool:
     """Whether a stored step is no work to come to: a record such as `NAME#handled`, or a deprecated marker."""
-    if step.name.endswith("#patched"):
+    if step.name.endswith(PATCHED):
         return isinstance(step.value, dict) and step.value.get("required") is False
-    return step.name.endswith(("#handled", "#erased", UNSENT_REPORT))
-
-
-def _is_stored(sent: Future[bool]) -> bool:
-    return sent.done() and not sent.cancelled() and sent.exception() is None
+    return step.name.endswith((HANDLED, ERASED, UNSENT_REPORT))
 
 
 def listed(names: Sequence[str]) -> str:

@@ -12,7 +12,7 @@ import pytest
 from cqueue import App, Dead, Retry, Worker, context, testing
 from cqueue.worker.checking import check
 from cqueue.worker.checking.findings import Finding, Report
-from cqueue.worker.context import made_up_job
+from cqueue.worker.link import made_up_job
 from cqueue.worker.steps.accepted import Accepted, UnknownResult
 from tests.cli.running import at
 from tests.cli.workers.checked_code import app_of, give_up, step

@@ -9,10 +9,10 @@ import pytest
 
 from cqueue import Codec
 from cqueue.client.codecs import Codecs, MissingKey
-from cqueue.worker.context import NoWorker, made_up_job
 from cqueue.worker.engine import attempts
 from cqueue.worker.engine.attempts import Attempts
 from cqueue.worker.engine.batches import BatchContext
+from cqueue.worker.link import NoWorker, made_up_job
 from cqueue.worker.plan import Batching, Entry, Plan
 from cqueue.worker.processes.held_jobs import KeeperNotice
 from cqueue.worker.settings import Settings
@@ -111,7 +111,7 @@ def test_a_job_whose_results_could_not_be_encoded_is_parked_with_a_warning(block
     held, attempt = hold(codecs=Codecs(WithoutKey(blocks=blocks), is_for_worker=True))
     held.decode(attempt)
     assert ("parked" in attempt.instead.fields, caplog.text.count("job_parked")) == (True, 1)
-    assert (attempt.context._codecs is None) == blocks
+    assert (attempt.run.codecs is None) == blocks
 
 
 @played()

@@ -10,9 +10,9 @@ import pytest
 
 from cqueue.client.job_fields import TYPE_DEFAULT
 from cqueue.core.types.operations import Dequeue
-from cqueue.worker.context import made_up_job
 from cqueue.worker.engine import check_ins, health
 from cqueue.worker.engine.health import FAILING_S, FORGET_S, LATELY_S, MIXED_STREAK, SUSPECT_STREAK, Health
+from cqueue.worker.link import made_up_job
 from tests.worker.timeline import CHECK_INS, DEQUEUES, DONE, INVALID, WAITS, play, played, work
 
 MAIL = made_up_job(type="mail")

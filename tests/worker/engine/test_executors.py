@@ -9,9 +9,10 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from cqueue.worker.context import NoWorker, is_async, made_up_job
+from cqueue.worker.context import is_async
 from cqueue.worker.engine.attempts import Attempts
 from cqueue.worker.engine.executors import Executors
+from cqueue.worker.link import NoWorker, made_up_job
 from cqueue.worker.outcomes import CONCLUDED, RELEASED
 from cqueue.worker.plan import Entry, Plan
 from cqueue.worker.settings import Settings

@@ -12,6 +12,7 @@ import pytest
 
 from cqueue import App, Cancelled, Context, Job, Worker
 from cqueue.testing import LocalQueue
+from cqueue.worker.context import run_of
 from cqueue.worker.engine.batches import BatchContext
 from cqueue.worker.engine.interrupts import interruptible
 from cqueue.worker.plan import Batching, Entry
@@ -257,7 +258,7 @@ def test_a_library_in_the_main_thread_gets_ctrl_c_and_may_swallow_it(is_within_l
     def stop():
         begun.wait(LONG_S)
         context.stop("timed_out")
-        eventually(lambda: notes or context._interruption.signal())
+        eventually(lambda: notes or run_of(context).interruption.signal())
 
     def call(_record):
         interruptible(Entry(wait, False, 1, interrupt=True)).handler(None, context)

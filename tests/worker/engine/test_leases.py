@@ -14,6 +14,7 @@ import pytest
 from cqueue import Context, Worker
 from cqueue.client.models import Event, Job
 from cqueue.testing import LocalQueue
+from cqueue.worker.context import run_of
 from cqueue.worker.engine.attempts import Attempt
 from cqueue.worker.engine.executors import Executors
 from cqueue.worker.engine.keeper_process import KeeperProcess
@@ -125,13 +126,13 @@ def test_a_doubt_about_a_lease_is_withdrawn_unless_the_handler_has_seen_it(look:
     """In whichever way the handler looks. Looking before or after the doubt does not count."""
     context = Context()
     assert not look(context)
-    context._doubt_lease(is_in_doubt=True)
-    context._doubt_lease(is_in_doubt=False)
-    assert (bool(look(context)), context._has_seen_doubt) == (False, False)
-    context._doubt_lease(is_in_doubt=True)
+    run_of(context).doubt_lease(is_in_doubt=True)
+    run_of(context).doubt_lease(is_in_doubt=False)
+    assert (bool(look(context)), run_of(context).has_seen_doubt) == (False, False)
+    run_of(context).doubt_lease(is_in_doubt=True)
     assert look(context)
-    context._doubt_lease(is_in_doubt=False)
-    assert (bool(look(context)), context._has_seen_doubt) == (True, True)
+    run_of(context).doubt_lease(is_in_doubt=False)
+    assert (bool(look(context)), run_of(context).has_seen_doubt) == (True, True)
 
 
 def test_a_prefetched_job_is_stopped_before_the_handler_whose_thread_it_would_take(

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from cqueue.client.codecs import CODEC_FAILED, KEY_MISSING
 from cqueue.client.transport.sends import Response
+from cqueue.worker.context import run_of
 from cqueue.worker.engine import reporter
 from cqueue.worker.outcomes import Cancelled, Parked, Retry
 from cqueue.worker.steps.children import Gathering
@@ -123,9 +124,9 @@ async def test_the_response_to_the_options_of_a_task_can_stop_its_handler(line, 
         if fault == "cancel":
             line.intervene("cancel", job.id)
         line.is_down = fault == "outage"
-        await wrap_future(context._request_defaults({"max_attempts": 9}))
+        await wrap_future(run_of(context).request_defaults({"max_attempts": 9}))
         context.check()
-        line.note(f"({context._max_attempts} attempts)")
+        line.note(f"({run_of(context).max_attempts} attempts)")
 
     line.add(None)
     line.start(handle, max_jobs=1)
@@ -255,7 +256,7 @@ async def test_a_handler_that_learns_of_its_lost_lease_from_a_request_has_not_fa
         if request_ == "children":
             await gathers(job, context)
         else:
-            await wrap_future(context._request_defaults({"max_attempts": 9}))
+            await wrap_future(run_of(context).request_defaults({"max_attempts": 9}))
 
     line.add(2)
     line.start(handle)
@@ -397,7 +398,7 @@ async def test_an_error_that_a_proxy_blocks_is_replaced_and_keeps_its_delay(line
 async def test_unfinished_children_are_read_only_if_the_handler_needs_them(line, monkeypatch, count, must_read, limit):
     async def handle(job, context):
         wanted = Gathering("all", [b"{}"] * count, count, must_read)
-        return await wrap_future(context._link.gather_children(context._slot, job, wanted))
+        return await wrap_future(run_of(context).link.gather_children(run_of(context).slot, job, wanted))
 
     monkeypatch.setattr(reporter, "REPORT_JOBS_MAX", 2)
     line.responses["children"] = lambda: {"jobs": [], "next": None, "unfinished": 1}
@@ -431,13 +432,13 @@ def test_a_handler_that_outlives_its_engine_can_still_call_its_context():
     context.reason = None
     context.log("line")
     context.write("chunk")
-    assert isinstance(context._request_defaults({"max_attempts": 9}).exception(), Cancelled)
+    assert isinstance(run_of(context).request_defaults({"max_attempts": 9}).exception(), Cancelled)
 
 
 @played()
 async def test_a_job_whose_parents_are_gone_is_dead(line):
     async def handle(job, context):
-        await wrap_future(context._link.read_parents(replace(job, depends_on=(7,))))
+        await wrap_future(run_of(context).link.read_parents(replace(job, depends_on=(7,))))
 
     line.responses["parents"] = lambda: {"jobs": [], "next": None}
     line.add(None)

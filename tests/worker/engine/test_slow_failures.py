@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from cqueue.worker.context import made_up_job
 from cqueue.worker.engine.slow_failures import SLOW_S, SlowFailures
+from cqueue.worker.link import made_up_job
 from cqueue.worker.plan import Plan
 from cqueue.worker.processes.shared_note import BYTES_MAX, SharedNote
 from cqueue.worker.settings import Settings

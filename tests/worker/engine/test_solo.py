@@ -12,10 +12,10 @@ import pytest
 from cqueue.client.job_reader import read_job
 from cqueue.core.types.operations import Dequeue
 from cqueue.web.schemas.job import job_json
-from cqueue.worker.context import made_up_job
 from cqueue.worker.engine.batches import BatchContext
 from cqueue.worker.engine.lease_keeper import BLOCKED, CRASHED, ENDED
 from cqueue.worker.engine.solo import WAIT_S_MAX, is_suspect, next_suspect
+from cqueue.worker.link import made_up_job
 from cqueue.worker.plan import Batching
 from cqueue.worker.processes.handover import DIED, READY, STARTING, SURVIVED, UNAVAILABLE, WANTED, Handover
 from tests.worker.timeline import DEQUEUES, DONE, STOP, played, work

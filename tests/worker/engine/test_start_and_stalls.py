@@ -12,6 +12,7 @@ import pytest
 from cqueue import Worker, testing
 from cqueue.client.transport.sends import Response
 from cqueue.testing import LocalQueue
+from cqueue.worker.context import run_of
 from cqueue.worker.engine import lifespans, watched_client
 from cqueue.worker.engine.attempts import Attempts
 from cqueue.worker.engine.watched_client import WatchedClient
@@ -90,7 +91,7 @@ def test_a_thread_that_writes_after_the_end_of_its_job_leaves_no_output_to_send(
     q.run_due(worker)
     [context] = contexts
     context.write("late")
-    assert not context._unsent_output.is_pending
+    assert not run_of(context).unsent_output.is_pending
 
 
 @pytest.mark.parametrize(("status", "warns"), [(409, False), (502, True)])

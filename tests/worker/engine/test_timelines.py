@@ -8,6 +8,7 @@ import pytest
 
 from cqueue.core.types.operations import Dequeue
 from cqueue.worker import unsent_output
+from cqueue.worker.context import run_of
 from cqueue.worker.engine.batches import BatchContext
 from cqueue.worker.engine.lease_keeper import CRASHED
 from cqueue.worker.engine.solo import next_suspect
@@ -49,7 +50,7 @@ async def report(job, context):
             await context.sleep_async("marked", 100)
         case "defaults":
             for _ in range(2):
-                await wrap_future(context._link.store_defaults(context._slot, job, {"max_attempts": 9}))
+                await wrap_future(run_of(context).link.store_defaults(run_of(context).slot, job, {"max_attempts": 9}))
     return "marked" if job.payload == "result" else None
 
 

@@ -20,8 +20,10 @@ from typing import Any, Final
 
 from cqueue import Cancelled, Client, Context
 from cqueue.cli import main
+from cqueue.worker.handler_run import HandlerRun
 from cqueue.worker.steps import waits
 from cqueue.worker.steps.flow import Flow
+from cqueue.worker.steps.step_sender import StepSender
 from cqueue.worker.steps.stored_steps import StoredSteps
 from tests.harness.patches import patch
 from tests.worker.generated_handlers.world import World, codec_of_run, worker_for
@@ -52,20 +54,20 @@ def switch_off(rule: int) -> None:
         begin(own, *arguments)
         own.of_old_workers = set(own.results)
 
-    def left_unless_stopped(own: Any, error: Any) -> None:
+    def ending_unless_stopped(own: Any, error: Any) -> None:
         own._ending = None if isinstance(error, Cancelled) else error
 
     broken: dict[int, tuple[Any, str, Any]] = {
-        1: (StoredSteps, "send_errors", lambda _: []),
+        1: (StepSender, "send_errors", lambda _: []),
         3: (StoredSteps, "__init__", as_old_steps),
         4: (Flow, "until_no_step_runs", lambda *_: steps_not_awaited()),
-        5: (Flow, "left", property(lambda own: own._ending, left_unless_stopped)),
+        5: (Flow, "ending", property(lambda own: own._ending, ending_unless_stopped)),
         6: (waits, "numbered", lambda name, _: name),
     }
     if rule in broken:
         setattr(*broken[rule])
     if rule == 5:  # The context remembers a stop, too, and would hand the job back.
-        patch(Context, _is_cut_short=property(lambda _: False, lambda *_: None))
+        patch(HandlerRun, is_cut_short=property(lambda _: False, lambda *_: None))
 
 
 async def steps_not_awaited() -> None:

@@ -13,7 +13,8 @@ import pytest
 
 from cqueue import Cancelled, Context, Suspended
 from cqueue.client.job_fields import Step
-from cqueue.worker.context import NoWorker, made_up_job
+from cqueue.worker.context import run_of
+from cqueue.worker.link import NoWorker, made_up_job
 from cqueue.worker.steps import callers
 from cqueue.worker.steps.child_pages import Child
 from tests.worker.running import END_S
@@ -126,7 +127,7 @@ def test_a_step_whose_lease_is_lost_does_not_wait_for_its_request_whose_failure_
         link.response.set_exception(Cancelled())
         await some_iterations()
         with pytest.raises(Cancelled):
-            await context._end_steps_async()
+            await run_of(context).end_steps_async()
 
     asyncio.run(cancel())
     gc.collect()
@@ -174,7 +175,7 @@ def test_the_end_of_an_attempt_waits_for_no_step_once_the_lease_is_lost():
         running = pool.submit(context.step, "charge", lambda: [begun.set(), may_end.wait(END_S)])
         begun.wait(END_S)
         context.stop("lease_lost")
-        context._end_steps()
+        run_of(context).end_steps()
         assert not running.done()
         may_end.set()
 
@@ -185,7 +186,7 @@ def test_a_wait_that_outlives_its_handler_ends():
     async def handler():
         left = asyncio.create_task(context.wait_for_async("cancellation"))
         await asyncio.sleep(0)
-        await context._end_steps_async()
+        await run_of(context).end_steps_async()
         await asyncio.wait([left])
         return type(left.exception())
 
@@ -202,7 +203,7 @@ def test_a_forgotten_task_that_is_suspended_causes_no_warning_of_asyncio():
 
     asyncio.run(handler())
     with pytest.raises(Suspended):
-        context._end_steps()
+        run_of(context).end_steps()
     context = None  # Its exception refers to the task.
     gc.collect()
     assert problems == []
@@ -214,8 +215,8 @@ def test_the_steps_of_an_attempt_end_only_once():
     with suppress(Suspended):
         context.wait_for("paid")
     with pytest.raises(Suspended):
-        context._end_steps()
-    context._end_steps()
+        run_of(context).end_steps()
+    run_of(context).end_steps()
 
 
 def test_a_stop_before_a_marker_does_not_park_the_job():
@@ -225,4 +226,4 @@ def test_a_stop_before_a_marker_does_not_park_the_job():
         try:
             context.check()
         finally:
-            context._end_steps()
+            run_of(context).end_steps()

@@ -11,7 +11,7 @@ from msgspec.json import encode
 
 from cqueue import ChildFailed, ChildrenFailed, Parked
 from cqueue.worker.children import TIMED_OUT, UNKNOWN, FailedPositions, reason_of
-from cqueue.worker.context import made_up_job
+from cqueue.worker.link import made_up_job
 from cqueue.worker.steps import children
 from cqueue.worker.steps.child_pages import Child
 from cqueue.worker.steps.children import Gathering, NewChildren

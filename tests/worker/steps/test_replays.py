@@ -12,10 +12,12 @@ import pytest
 
 from cqueue import Cancelled, Context, Dead, Parked, Retry, Throttled, logs
 from cqueue.client.job_fields import Step
-from cqueue.worker.context import done, made_up_job
+from cqueue.worker.context import run_of
+from cqueue.worker.link import made_up_job
 from cqueue.worker.steps import flow, stored_steps
 from cqueue.worker.steps.callers import BlockingCaller, complete
 from cqueue.worker.steps.error_records import ErrorRecord
+from cqueue.worker.steps.step_sender import StepSender
 from cqueue.worker.steps.stored_steps import StoredSteps
 from tests.worker.running import eventually, running
 from tests.worker.steps.failing import failing
@@ -308,7 +310,7 @@ def test_a_dead_letter_whose_work_is_undone_runs_no_step():
 
 def test_the_steps_of_a_dead_letter_belong_to_a_handler_once_it_comes_to_one():
     steps = tuple(Step(name, None, datetime.now(UTC), attempt=1) for name in ("charge", "ship"))
-    stored = StoredSteps(made_up_job(steps=steps, dead_letter_source="orders"), done)
+    stored = StoredSteps(made_up_job(steps=steps, dead_letter_source="orders"))
     assert (stored.has_work, stored.unreached()) == (False, [])
     assert stored.unreached(of_any_handler=True) == ["charge", "ship"]
     stored.reach("charge")
@@ -329,11 +331,11 @@ def test_the_errors_of_a_step_that_has_a_result_count_for_the_limit_of_steps(mon
 def test_no_step_begins_after_an_error_that_could_not_be_stored():
     refused = Future()
     refused.set_exception(Dead())
-    stored = StoredSteps(made_up_job(), lambda _step: refused)
-    stored.add_error("charge", ErrorRecord("builtins:KeyError"), 1)
+    sender = StepSender(StoredSteps(made_up_job()), lambda _step: refused)
+    sender.add_error("charge", ErrorRecord("builtins:KeyError"), 1)
     for _ in range(2):
         with pytest.raises(Dead):
-            complete(stored.store_errors(BlockingCaller()))
+            complete(sender.store_errors(BlockingCaller()))
 
 
 def test_a_thread_replays_its_step_although_no_other_thread_asks_for_an_earlier_one():
@@ -348,7 +350,7 @@ def test_a_thread_replays_its_step_although_no_other_thread_asks_for_an_earlier_
 def test_no_step_begins_after_the_end_of_its_handler():
     effects, context = Effects(), Context()
     context.step("charge", int)
-    context._end_steps()
+    run_of(context).end_steps()
     with pytest.raises(Cancelled):
         context.step("ship", effects.add, "ship")
     assert effects == []

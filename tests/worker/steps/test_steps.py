@@ -23,6 +23,7 @@ from cqueue.client.models import Job
 from cqueue.client.requests.request import Request
 from cqueue.core.types import constants
 from cqueue.testing import LocalQueue
+from cqueue.worker.context import run_of
 from cqueue.worker.engine import courier
 from cqueue.worker.engine.watched_client import WatchedClient
 from cqueue.worker.steps import stored_steps
@@ -118,7 +119,7 @@ def test_an_attempt_ends_when_the_step_beside_a_failed_one_is_stored(q: LocalQue
     def send() -> None:
         begun.set()
         failed.wait(PATIENCE_S)
-        eventually(lambda: contexts[0]._steps.flow.is_over)
+        eventually(lambda: run_of(contexts[0]).steps.flow.is_over)
 
     def update() -> None:
         begun.wait(PATIENCE_S)

@@ -1,0 +1,93 @@
+"""`Link`: what a handler's side asks of the worker's engine; and `NoWorker`, which stands in for that engine."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from concurrent.futures import Future
+from datetime import UTC, datetime
+from typing import Any, Protocol, TypeVar
+
+from cqueue.client.models import Job
+from cqueue.worker.outcomes import Dead
+from cqueue.worker.steps.child_pages import Child
+from cqueue.worker.steps.children import Gathering
+from cqueue.worker.steps.new_step import NewStep
+
+T = TypeVar("T")
+
+
+class Link(Protocol):
+    """The methods of the worker's engine that a `Context` calls. `slot` and `job` identify the context's attempt."""
+
+    def send_within(self, seconds: float, slot: int, job: Job | None) -> None:
+        """Send the pending progress and log lines of a job within this many seconds."""
+
+    def send_output_in(self, seconds: float, slot: int, job: Job | None) -> None:
+        """Send the unsent output of a job after this many seconds."""
+
+    def store_step(self, slot: int, job: Job | None, step: NewStep) -> Future[bool]:
+        """Store a step's result or error. The future says whether the queue can store errors of steps.
+
+        The future is cancelled if the worker ends first.
+        """
+
+    def gather_children(self, slot: int, job: Job | None, wanted: Gathering) -> Future[list[Child] | None]:
+        """Add the child jobs that are missing. The future has all children once they have ended, or else None."""
+
+    def store_defaults(self, slot: int, job: Job | None, defaults: Mapping[str, Any]) -> Future[None]:
+        """Store the options that a job lacks. Nodes that are too old for that leave the job as it is."""
+
+    def read_parents(self, job: Job | None) -> Future[list[Job]]:
+        """Start reading the jobs that this job depends on, with their results."""
+
+
+class NoWorker:
+    """Replaces the engine for a `Context` outside of a worker, as in a test. It sends no reports, and keeps no steps.
+
+    send_within, read_parents: functions that a test has given to `Context`.
+    """
+
+    def __init__(
+        self,
+        send_within: Callable[[float], object] | None = None,
+        read_parents: Callable[[], Future[list[Job]]] | None = None,
+    ) -> None:
+        self._send_within, self._read_parents = send_within, read_parents
+
+    def send_within(self, seconds: float, _slot: int, _job: Job | None) -> None:
+        """Send nothing, and only call the test's function `send_within`, if it has given one."""
+        if self._send_within is not None:
+            self._send_within(seconds)
+
+    def send_output_in(self, _seconds: float, _slot: int, _job: Job | None) -> None:
+        """Send nothing."""
+
+    def store_step(self, _slot: int, _job: Job | None, _step: NewStep) -> Future[bool]:
+        """Store nothing, and return a future that is done already."""
+        return done(result=False)
+
+    def store_defaults(self, _slot: int, _job: Job | None, _defaults: Mapping[str, Any]) -> Future[None]:
+        """Store nothing, and return a future that is done already."""
+        return done(None)
+
+    def gather_children(self, _slot: int, _job: Job | None, _wanted: Gathering) -> Future[list[Child] | None]:
+        """Raise `Dead`, because child jobs need a queue and a worker."""
+        raise Dead("child jobs cannot run without a queue and a worker: in a test, run the job with `run_due`")
+
+    def read_parents(self, _job: Job | None) -> Future[list[Job]]:
+        """Return the parent jobs from the test's function `read_parents`, or no parents if it has given none."""
+        return done([]) if self._read_parents is None else self._read_parents()
+
+
+def made_up_job(**fields: Any) -> Job:
+    """Make a dummy job in its first attempt, for code that runs without a queue. `fields` override the defaults."""
+    defaults = {"id": 0, "type": "", "status": "IN_PROGRESS", "queue": "default", "priority": 500, "payload": None}
+    attempt = {"created_at": datetime.now(UTC), "attempt": 1, "max_attempts": 5, "lease_token": 1}
+    return Job(**{**defaults, **attempt, **fields})
+
+
+def done(result: T) -> Future[T]:
+    """A future that has this result already."""
+    future: Future[T] = Future()
+    future.set_result(result)
+    return future

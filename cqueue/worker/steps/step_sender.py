@@ -1,0 +1,157 @@
+"""`StepSender`: adds the results and errors of new steps to a job, through the engine's thread."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Collection, Mapping
+from concurrent.futures import Future
+from itertools import count
+
+from cqueue.client.values.values import encode
+from cqueue.worker.steps.callers import Caller
+from cqueue.worker.steps.error_histories import ErrorHistories
+from cqueue.worker.steps.error_records import ErrorRecord, Streak
+from cqueue.worker.steps.new_step import NewStep
+from cqueue.worker.steps.read_answers import Reading
+from cqueue.worker.steps.step_times import StepTimes
+from cqueue.worker.steps.stored_steps import StoredSteps, handled_name
+
+Send = Callable[[NewStep], Future[bool]]
+"""Sends a step to the queue. The future says whether the queue can store errors of steps."""
+
+
+class StepSender:
+    """Sends what one call of a handler adds to its job.
+
+    A result is sent at once. An error is held back until the handler continues with another step or wait, because an
+    error that ends the attempt is not kept. Any branch of the handler may write, and a lock guards the errors. The
+    engine's thread only calls `report_of_slow_steps`.
+    """
+
+    def __init__(self, stored: StoredSteps, send: Send) -> None:
+        self._stored = stored
+        self._send = ErrorHistories(send, stored.errors).store
+        self.times = StepTimes()
+        self.has_advanced = False
+        """Whether a result was stored, so that the queue no longer counts the earlier attempts."""
+        self._newest = next(reversed(stored.results), "")
+        """The newest result that the job had, or that the handler has got. A new error has its position after it."""
+        self._error_numbers = count(stored.next_error_number)
+        self._unsent: dict[str, NewStep] = {}
+        """The errors that are held back."""
+        self._sent: list[Future[bool]] = []
+        """The requests for errors that were not known to be stored at the last call of `send_errors`."""
+        self._lock = threading.Lock()
+
+    # -- results -----------------------------------------------------------------------------------
+
+    async def add_result(
+        self, name: str, data: bytes, caller: Caller, on_response: Callable[[object], None] | None
+    ) -> None:
+        """Store the JSON of a step's result, and wait until the queue has it."""
+        stored = self._stored
+        last = stored.errors.get(name)
+        earlier_errors = None if last is None else self._errors_to_keep(name, last)
+        if stored.end_streak(name) and last is None:
+            await caller.wait(self._send(NewStep(name, error=b"null")))
+        read = stored.read.messages
+        seconds = self.times.seconds.get(name)
+        storing = self._send(NewStep(name, data, earlier_errors, answers_read=read, seconds=seconds))
+        if on_response is not None:
+            storing.add_done_callback(on_response)
+        if await caller.wait(storing):
+            self.has_advanced = True
+        if read:
+            stored.read.confirm(read)
+        if last is not None:
+            stored.remove_error(name)
+
+    def _errors_to_keep(self, name: str, last: ErrorRecord) -> bytes | None:
+        """The JSON of the errors to send with a result.
+
+        Later calls of the handler have to get the errors before the result, too: a loop may count them, or wait. The
+        queue keeps an error by itself, but not the record of a retry.
+        """
+        if last.calls:
+            self._stored.count_errors_of(name)
+        if last.tries and last.before:
+            return encode(last.before)
+        return None
+
+    def note_newest(self, name: str) -> None:
+        """Record that the handler gets a new result, so that the handler's next errors are ordered after the result."""
+        self._newest = name
+        self._stored.read.note_step(name)
+
+    def note_new_children(self) -> None:
+        """Record that the job has got children, which give the attempts back as a result does."""
+        self.has_advanced = True
+
+    # -- errors ------------------------------------------------------------------------------------
+
+    def add_error(self, name: str, record: ErrorRecord, calls: int, *, has_branches: bool = False) -> None:
+        """Keep the error of a step for `send_errors`. `calls` of the step have raised an error in the handler."""
+        record.calls = calls
+        record.after = self._newest
+        record.number = next(self._error_numbers)
+        record.streak = self._stored.streaks.get(name)
+        record.follow(self._stored.error_of(name), keeps_positions=has_branches)
+        self._stored.put_error(name, record)
+        seconds = self.times.seconds.get(name)
+        with self._lock:
+            self._unsent[name] = NewStep(name, error=encode(record), will_retry=record.tries > 0, seconds=seconds)
+
+    def send_errors(self) -> list[Future[bool]]:
+        """Send the errors of steps that are not sent yet, and return the futures of all that are not stored yet."""
+        with self._lock:
+            unsent, self._unsent = self._unsent, {}
+            pending = [sent for sent in self._sent if not _is_stored(sent)]
+            self._sent = [*pending, *self._send_answers_read(), *map(self._send, unsent.values())]
+            return self._sent
+
+    async def store_errors(self, caller: Caller) -> None:
+        """Store all errors so far: the handler has gone on, and what it does next may depend on them."""
+        for sent in self.send_errors():
+            await caller.wait(sent)
+        caller.check()
+
+    def remove_errors(self, names: Collection[str], streaks: Mapping[str, Streak]) -> list[Future[bool]]:
+        """Remove the stored errors of these steps, so that the steps run again. Returns the pending reports."""
+        news = [NewStep(handled_name(name), b"null") for name in names if self._has_continued_after(name)]
+        for name in names:
+            kept = self._stored.errors[name].only_streak(streaks[name]) if name in streaks else None
+            news.append(NewStep(name, error=encode(kept), seconds=self.times.seconds.get(name)))
+        return [*self._send_answers_read(), *map(self._send, news)]
+
+    def _has_continued_after(self, name: str) -> bool:
+        """Whether the handler has begun other steps after the error of the step `name`, and has stored a result."""
+        return name not in self._unsent and self._stored.errors[name].after != self._newest
+
+    # -- what the handler has read, and its slow steps -----------------------------------------------
+
+    def _send_answers_read(self) -> list[Future[bool]]:
+        """Tell the queue where the handler has read early answers, so that a rewind knows their places."""
+        return self._send_readings(self._stored.read.take_answers())
+
+    def send_messages_read(self) -> list[Future[bool]]:
+        """Report the messages that the handler has got, before the job is concluded or failed."""
+        return self._send_readings(self._stored.read.messages)
+
+    def _send_readings(self, readings: list[Reading]) -> list[Future[bool]]:
+        if not readings:
+            return []
+        return [self._send(NewStep(readings[0]["name"], answers_read=readings))]
+
+    def report_of_slow_steps(self) -> dict[str, object] | None:
+        """The fields of a report on the steps that have become slow, if there are any."""
+        slow = self.times.take_slow()
+        if not slow:
+            return None
+        report: dict[str, object] = {"running_steps": slow}
+        if read := self._stored.read.messages:
+            report["answers_read"] = read
+        return report
+
+
+def _is_stored(sent: Future[bool]) -> bool:
+    return sent.done() and not sent.cancelled() and sent.exception() is None
