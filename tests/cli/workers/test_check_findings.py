@@ -272,3 +272,8 @@ def test_the_name_of_an_accepted_step_may_have_an_equals_sign():
 
 def test_a_library_that_probes_an_unknown_result_has_not_used_it():
     assert not hasattr(UnknownResult(pytest.fail), "__dataclass_fields__")
+
+
+def test_a_pattern_without_a_colon_names_steps_and_no_type():
+    accepted = Accepted(removed=["order*"])
+    assert (accepted.is_removed("order", "pay"), accepted.is_removed("mail", "order 1")) == (False, True)

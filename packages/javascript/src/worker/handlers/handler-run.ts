@@ -1,6 +1,6 @@
 /**
  * `HandlerRun`: the engine's record of one attempt's handler. It knows whether the handler has to stop, what it has
- * reported, and its steps. `Context` is the handler's API on top of this record. cqueue/worker/run.py is its twin.
+ * reported, and its steps. `Context` is the handler's API on top of this record. cqueue/worker/handler_run.py is its twin.
  */
 import type { Json } from "../../api.js";
 import type { Condition } from "../../client/requests/messages.js";
