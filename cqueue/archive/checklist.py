@@ -28,9 +28,9 @@ from cqueue.archive.losses import (
     needing_parent,
     steps_run_by,
 )
+from cqueue.archive.messages import LaterMessages
 from cqueue.archive.moments import Moment, Until, first_state, stored_state
 from cqueue.core.handlers.erasure import derived_ids
-from cqueue.core.lifecycle.mailbox import sent_name
 from cqueue.core.lifecycle.steps import steps_of
 from cqueue.core.snapshots import UnreadableSnapshot
 from cqueue.core.state.change_feed import Feed, FeedEvent
@@ -88,8 +88,7 @@ class Aftermath(Feed):
         self.purged: set[int] = set()
         self.succeeded: dict[int, Job] = {}
         self.dropped: dict[Identity, bool] = {}
-        self.message_ids: dict[tuple[int, str], str] = {}
-        """The ids of those answers that are messages, by job and step."""
+        self.messages = LaterMessages(self.then)
         self.answered: dict[Identity, dict[str, bytes]] = {}
         self.outbox_rows: dict[Identity, list[int]] = {}
         self.creators: dict[Identity, int] = {}
@@ -196,6 +195,7 @@ class Aftermath(Feed):
 
     def _note_dropped(self, job: Job) -> None:
         self.dropped[identity(job)] = job.status in FINISHED
+        self.messages.note_dropped(job)
         if job.lease_token and job.cleanup.failed_id and self.then.jobs.get(job.cleanup.failed_id):
             self.undone[job.cleanup.failed_id] = job.status == CONCLUDED
         if job.origin:
@@ -228,13 +228,18 @@ class Aftermath(Feed):
     def _note_answers(self, job: Job) -> None:
         restored = self._restored(job)
         answers = {name: step.value for name, step in steps_of(job).items() if step.is_answer}
-        self.message_ids |= {(job.id, name): step.message_id for name, step in steps_of(job).items() if step.message_id}
+        self.messages.note_ids(job)
         if restored is None:
-            if answers and self._has_same_ids:
-                self.answered[identity(job)] = answers
+            if self._has_same_ids:
+                self._note_answers_of_dropped(job, answers)
             return
         known = {name: step.value for name, step in steps_of(restored).items()}
         self.answers |= {(job.id, name): value for name, value in answers.items() if known.get(name) != value}
+
+    def _note_answers_of_dropped(self, job: Job, answers: dict[str, bytes]) -> None:
+        self.answers |= self.messages.move_to_holder(job)
+        if own := {name: value for name, value in answers.items() if not self.messages.is_of_holder(job, name)}:
+            self.answered[identity(job)] = own
 
 
 def lines(found: Aftermath, source: Folder | StoredLog | None, now_ms: int) -> Iterator[str]:
@@ -294,13 +299,13 @@ def _answers(found: Aftermath) -> Iterator[str]:
     commands, undecided = [], []
     for (job_id, name), value in found.answers.items():
         job = found.then.jobs[job_id]
-        if job_id in found.erased:
+        if {job_id, found.messages.receiver_of(job_id, name)} & found.erased:
             continue
         if done := _work_since(found, job_id):
-            undecided.append(f"  job {job_id} got {_printable_json(value)} for {name!r}, and {done}")
+            undecided.append(f"  job {job_id} {_got(found, job_id, name)}, and {done}")
         else:
             options = ["--replace"] if name in steps_of(job) and steps_of(job)[name].is_answer else []
-            sent_as, options = (name, options) if options else _as_sent(found, job_id, name)
+            sent_as, options = (name, options) if options else found.messages.as_sent(job_id, name)
             commands.append(f"    {_answer_command(str(job_id), sent_as, value, options)}")
     children = {job: ancestor for job in found.answered if (ancestor := _restored_ancestor(found, job[0]))}
     for child, ancestor in sorted(children.items()):
@@ -321,14 +326,17 @@ def _answers_of_dropped(found: Aftermath, jobs: list[Identity]) -> Iterator[str]
         yield "- Answers: these dropped jobs had got answers. If you add a job again, answer it under its new id:"
     for job_id, created_ms in unfinished:
         for name, value in found.answered[job_id, created_ms].items():
-            sent_as, options = _as_sent(found, job_id, name)
+            sent_as, options = found.messages.as_sent(job_id, name)
             yield f"  for job {job_id}: {_answer_command('NEW_ID', sent_as, value, options)}"
 
 
-def _as_sent(found: Aftermath, job_id: int, name: str) -> tuple[str, list[str]]:
-    """The name and the options with which `cqueue answer` sends a stored answer or message again."""
-    message_id = found.message_ids.get((job_id, name))
-    return (sent_name(name), [f"--message-id={message_id}"]) if message_id else (name, [])
+def _got(found: Aftermath, job_id: int, name: str) -> str:
+    """Which answer a restored job has got since the moment, as a part of a sentence."""
+    value = _printable_json(found.answers[job_id, name])
+    receiver_id = found.messages.receiver_of(job_id, name)
+    if receiver_id == job_id:
+        return f"got {value} for {name!r}"
+    return f"got {value} for {found.messages.as_sent(job_id, name)[0]!r} (in its successor, job {receiver_id})"
 
 
 def _restored_ancestor(found: Aftermath, job_id: int) -> int:

@@ -130,6 +130,47 @@ def test_messages_by_key_are_repeated_with_their_names_and_ids(archived, items_a
     ]
 
 
+def renew(archived, job_id):
+    archived.do(ops.Dequeue(1))
+    lease = lease_of(archived, job_id)
+    successor = ops.NewJob("A", b"1", options=Options(unique=Unique("ann")))
+    archived.do(ops.Spawn([ops.Spawning(*lease, [successor], conclusion=ops.Conclusion(*lease))]))
+
+
+def say(archived, value):
+    return archived.do(ops.SendMessage("default", "ann", "say", b"%d" % value, f"m{value}"))
+
+
+def messages_in(items):
+    return [line.strip() for line in items if "say" in line]
+
+
+def test_each_later_message_of_dropped_successors_counts_once_for_the_restored_job(archived, items_after, wording):
+    archived.do(job(1, unique=Unique("ann")))
+    before = say(archived, 6)
+    for job_id, value in ((1, 7), (2, 8)):
+        say(archived, value)
+        renew(archived, job_id)
+    say(archived, 9)
+    assert messages_in(items_after(before)) == wording
+
+
+def test_the_message_of_an_erased_successor_is_not_printed(archived, items_after):
+    before = archived.do(job(1, unique=Unique("ann")))
+    renew(archived, 1)
+    say(archived, 7)
+    archived.do(ops.Erase([2]))
+    assert messages_in(items_after(before)) == []
+
+
+def test_a_job_that_was_enqueued_anew_with_the_key_keeps_its_messages(archived, items_after):
+    before = archived.do(job(1, unique=Unique("ann")))
+    archived.do(ops.Cancel([1]))
+    archived.do(job(2, unique=Unique("ann")))
+    say(archived, 7)
+    assert messages_in(items_after(before)) == ["for job 2: cqueue answer --message-id=m7 NEW_ID say 7"]
+
+
 def test_the_state_after_a_gap_shows_what_happened_in_it(archived, items_after, wording):
     archived.do(job(1), job(2))
     before = time_text(archived.replica.machine.now_ms)
