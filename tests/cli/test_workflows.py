@@ -18,6 +18,16 @@ def test_answer_sends_messages_by_id_and_by_key(q):
     assert good(at(q, "show", 1)).rows[-2:] == [["unread say", "7"], ["unread say#2", "7"]]
 
 
+def test_show_and_the_client_name_the_successor_that_has_got_the_unread_message(q):
+    q.enqueue(unique_key="ann")
+    job = q.dequeue()
+    at(q, "answer", 1, "--message-id=a", "say", "7")
+    assert q.conclude(job, enqueue=[{"unique_key": "ann"}]).successor_id == 2
+    assert ["successor_id", "2"] in good(at(q, "show", 1)).rows
+    assert (q.get(1).steps, q.get(2).successor_id) == ((), None)
+    assert [step.message_id for step in q.get(2).steps] == ["a"]
+
+
 @pytest.mark.parametrize("words", ["--unique-key=bob say 7", "--type=chat say 7", "--replace 1 say 7", "1 say null"])
 def test_a_message_that_is_not_sent_is_an_error(q, wording, words):
     q.enqueue(type="chat")

@@ -21,7 +21,7 @@ from cqueue.core.handlers.steps import (
     store_answer,
 )
 from cqueue.core.handlers.update import check_growth, check_newest, check_update, update, wake
-from cqueue.core.lifecycle import cleanups, eviction, given_up, transitions
+from cqueue.core.lifecycle import cleanups, eviction, given_up, retries, transitions
 from cqueue.core.lifecycle.finished_lists import resized
 from cqueue.core.lifecycle.rewinds import answers_after
 from cqueue.core.lifecycle.steps import steps_of, waits_of
@@ -113,6 +113,8 @@ def _answer(state: State, job: Job, operation: ops.AnswerStep) -> Refusal | None
         state.emit("answer", [job])
     if is_woken:
         wake(state, job)
+    if operation.message_id and state.rules.messages_end_backoff:
+        retries.bring_forward(state, job)
     if job.status not in FINISHED:
         eviction.trim_quotas(state, [job.queue], eviction.MARGIN)
     return None

@@ -11,7 +11,7 @@ import msgspec
 from msgspec.structs import replace
 
 from cqueue.core.handlers.enqueue import enqueue
-from cqueue.core.handlers.steps import check_room, pass_messages_on, step_exists, wanted_waits
+from cqueue.core.handlers.steps import check_room, hand_over, step_exists, wanted_waits
 from cqueue.core.lifecycle import eviction, families, mailbox, margin
 from cqueue.core.lifecycle.steps import NULL, replace_steps, steps_of
 from cqueue.core.state.children import Ranges, count_in, ids_in, ranges_of
@@ -79,7 +79,7 @@ def _add_next_jobs(state: State, job: Job, item: Spawning, reach: Reach | None) 
     if unique and item.conclusion is not None:
         holder_id = state.uniques.holder(job.queue, unique.key, state.now_ms) or 0
         if holder_id >= first_id:
-            pass_messages_on(state, state.jobs[job.id], state.jobs[holder_id])
+            hand_over(state, state.jobs[job.id], state.jobs[holder_id])
     return enqueued.ids
 
 

@@ -315,8 +315,10 @@ def store_answer(state: State, job: Job, answer: AnswerStep) -> bool | Refusal:
     return bool(ended) or name in steps
 
 
-def pass_messages_on(state: State, job: Job, successor: Job) -> None:
-    """Move the unread messages of a concluding job to the new job that has taken over its unique key."""
+def hand_over(state: State, job: Job, successor: Job) -> None:
+    """Link a concluding job to the new job that has taken over its unique key, and move its unread messages there."""
+    if state.rules.jobs_name_successors:
+        job.with_details().successor_id = successor.id
     if unread := mailbox.unread_messages(steps_of(job)):
         replace_steps(state, job, mailbox.without_unread(steps_of(job)), job.with_details().waits)
         change_steps(state, successor, mailbox.with_messages({}, unread), ())

@@ -527,6 +527,7 @@ class Details(Struct, array_like=True, gc=False):
         lost_leases: how many of its leases in a row have expired, since a step last stored a result.
         retry_ms: when its last backoff ends, if new work may bring that retry forward; otherwise `CHOSEN` or 0.
         tries: None until a try has failed, or a lease has ended without a conclusion.
+        successor_id: the next job that took over its unique key, and its unread messages, as it concluded; 0: none.
     """
 
     tags: dict[str, str] | None = None
@@ -570,6 +571,7 @@ class Details(Struct, array_like=True, gc=False):
     lost_leases: int = 0
     retry_ms: int = 0
     tries: Tries | None = None
+    successor_id: int = 0
 
     def has_expired(self, now_ms: int) -> bool:
         """Whether the job, if it still waits, has reached its expiry time."""

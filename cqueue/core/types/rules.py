@@ -11,7 +11,7 @@ from typing import Annotated, Final, get_args
 from msgspec import Struct
 from msgspec.structs import fields
 
-from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V1_0, V1_1, V1_3, V1_4, V1_5
+from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V1_0, V1_1, V1_3, V1_4, V1_5, V1_6
 
 
 class Rules(Struct, frozen=True):
@@ -310,6 +310,11 @@ class Rules(Struct, frozen=True):
     """Before, a job took only answers without a `message_id`."""
     steps_have_times: Annotated[bool, V1_5]
     """Before, a job stored neither the durations of its steps, nor which step was running or had failed an attempt."""
+
+    jobs_name_successors: Annotated[bool, V1_6]
+    """Before, a job had no link to the next job that had taken over its unique key."""
+    messages_end_backoff: Annotated[bool, V1_6]
+    """Before, a message left a failed job to wait for its whole backoff."""
 
 
 SINCE: Final[dict[str, int]] = {rule.name: get_args(rule.type)[1] for rule in fields(Rules) if rule.name != "level"}

@@ -33,6 +33,7 @@ CHANGEABLE: Final = (
     *("payload", "priority", "tags", "max_attempts", "backoff", "run_at_ms", "expires_ms", "order", "log"),
     *("queue", "lease_ms", "dead_letter_source", "type", "group_keys", "attributes", "steps", "waits_for"),
     *("waits", "uncounted_attempts", "origin", "cleanup", "cost", "output_bytes", "parking", "creator_id"),
+    "successor_id",
 )
 """The job fields that can change after a dequeue. A repeated dequeue response shows their current values."""
 

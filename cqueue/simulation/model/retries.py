@@ -5,9 +5,9 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V1_1
+from cqueue.core.types.feature_level import V1_1, V1_6
 from cqueue.core.types.jobs import BACKOFF_DEFAULT, Backoff, delay_ms
-from cqueue.core.types.operations import Dequeue
+from cqueue.core.types.operations import AnswerStep, Dequeue
 from cqueue.simulation.model.children import groups_of
 from cqueue.simulation.model.jobs import Record, counted_attempts, is_backing_off
 from cqueue.simulation.model.state import State
@@ -51,6 +51,12 @@ def bring_forward(state: State, job: Record | None) -> None:
         if due_ms == state.now_ms:
             job["due_ms"] = 0
             state.change_status(job, "become_due", "QUEUED")
+
+
+def follow_message(state: State, job: Record, answer: AnswerStep) -> None:
+    """A new message is new work, and a plain answer is not."""
+    if answer.message_id and state.rules >= V1_6:
+        bring_forward(state, job)
 
 
 def bring_forward_with_children(state: State, job: Record | None) -> None:

@@ -13,7 +13,7 @@ from cqueue.core.lifecycle.eviction import FULL, MARGIN
 from cqueue.core.memory.job_memory import CHILD_BYTES, STEP_BYTES, tail
 from cqueue.core.state.output import OUTPUT_BYTES, RUN_BYTES
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V1_1, V1_3, V1_4, V1_5
+from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V1_1, V1_3, V1_4, V1_5, V1_6
 from cqueue.core.types.jobs import GroupKeys, JobLog, LogLine, Origin, Step, Wait
 from cqueue.core.types.operations import (
     AnswerStep,
@@ -504,8 +504,15 @@ def add_next(state: State, job: Record, item: Spawning, reach: Reach | None) -> 
     if item.conclusion and job["unique"]:
         successor = state.find(state.key_holder(job["queue"], job["unique"].key) or 0)
         if successor and successor["id"] > last_id:
-            steps.move_unread(job, successor)
+            hand_over(state, job, successor)
     return added
+
+
+def hand_over(state: State, job: Record, successor: Record) -> None:
+    """Give the unread messages of a job to the next holder of its unique key, and link that holder."""
+    steps.move_unread(job, successor)
+    if state.rules >= V1_6:
+        job["successor_id"] = successor["id"]
 
 
 def add_children(state: State, job: Record, item: Spawning, reach: Reach | None) -> Record:
@@ -834,6 +841,7 @@ def put_answer(state: State, job: Record, operation: AnswerStep, name: str, awai
         job["waits_for"] = ""
         if job["status"] in WAITING:
             change(state, job, Changes(delay_ms=0), None, "answer" if state.rules >= V0_6 else "update")
+    retries.follow_message(state, job, operation)
     if job["status"] not in FINISHED:
         room.trim_quotas(state, [job["queue"]], MARGIN)
 

@@ -133,6 +133,7 @@ _TYPES: Final[dict[str, Any]] = {
     "JobAnswer.own_values": _like(str, None, "max_attempts"),
     "JobAnswer.skipped_children": fields.Count,
     "JobAnswer.repeated_answers": fields.Count,
+    "JobAnswer.successor_id": fields.Id,
     "JobAnswer.waiting_for": fields.StepName,
     "KeyAnswer.key": fields.GroupKey,
     "LimitAnswer.name": fields.LimitName,

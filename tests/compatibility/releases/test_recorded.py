@@ -42,6 +42,7 @@ TOO_RARE: Final = (
     "rewind_redrives_children",
     "rewound_answers_keep_their_place",
     "schedules_have_reserve",
+    "sleepers_hold_back_no_type",
     "throttled_jobs_back_off",
     "transient_jobs_are_no_work",
     "unchanged_key_limits_stay",

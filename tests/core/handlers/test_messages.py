@@ -92,6 +92,27 @@ def test_unread_messages_pass_to_the_successor_in_their_order_whatever_its_limit
     assert reported(chat) == []
 
 
+@pytest.mark.parametrize(("news", "successor_id"), [((OTHER, SUCCESSOR), 3), ((OTHER,), 0)])
+def test_a_job_names_the_next_job_that_takes_over_its_key(chat, news, successor_id):
+    conclude_with(chat, *news)
+    chat.enqueue("chat", unique=KEY)
+    assert chat.details(1).successor_id == successor_id
+
+
+def test_the_link_to_a_successor_outlasts_that_job(chat):
+    conclude_with(chat, SUCCESSOR)
+    chat.purge(2)
+    assert chat.details(1).successor_id == 2
+
+
+def test_a_job_named_no_successor_at_level_14():
+    older = Driver(V1_5)
+    older.enqueue("chat", unique=KEY)
+    older.dequeue()
+    conclude_with(older, SUCCESSOR)
+    assert older.details(1).successor_id == 0
+
+
 def test_a_message_that_has_ended_a_wait_is_unread_until_the_consumer_reports_it(chat):
     chat.release(1, delay_ms=9_000, wait_for="say")
     send(chat, by_key("a"))

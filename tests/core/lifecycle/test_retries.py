@@ -1,12 +1,12 @@
-"""A skipped slot, a debounce or a duplicate brings a retry forward, unless a program has chosen its delay."""
+"""New work, such as a duplicate or a message, brings a retry forward, unless a program has chosen its delay."""
 
 from __future__ import annotations
 
 import pytest
 
-from cqueue.core.types.feature_level import V1_0, V1_1
+from cqueue.core.types.feature_level import V1_0, V1_1, V1_5, V1_6
 from cqueue.core.types.jobs import Backoff, Options, Unique
-from cqueue.core.types.operations import NewJob
+from cqueue.core.types.operations import AnswerStep, NewJob, SendMessage
 from tests.core.driver import Driver
 from tests.core.schedules import given_schedule, plan
 from tests.simulation.compared import Compared
@@ -48,6 +48,41 @@ def test_a_flood_of_duplicates_causes_one_attempt_in_ten_seconds(queue):
         for job_id in queue.dequeue_ids():
             queue.fail(job_id)
     assert (queue.job(1).attempt, queue.job(1).counted_attempts) == (13, 10)
+
+
+def message(message_id):
+    return SendMessage("default", "k", "say", b"1", message_id)
+
+
+def test_a_flood_of_messages_causes_one_uncounted_attempt_in_ten_seconds(queue):
+    queue.enqueue("sync", **KEYED)
+    fail(queue, 10)
+    for number in range(30):
+        queue.perform(message(f"m{number}"))
+        queue.pass_time(1_000)
+        for job_id in queue.dequeue_ids():
+            queue.fail(job_id)
+    assert (queue.job(1).attempt, queue.job(1).counted_attempts) == (13, 10)
+
+
+def test_a_repeated_message_and_a_plain_answer_are_no_new_work(queue):
+    queue.enqueue("sync", **KEYED)
+    queue.perform(message("a"))
+    fail(queue, 10)
+    due_ms = queue.job(1).due_ms
+    queue.perform(message("a"))
+    queue.perform(AnswerStep([1], "ok", b"1"))
+    assert queue.job(1).due_ms == due_ms
+
+
+@pytest.mark.parametrize(("level", "chosen_ms"), [(V1_5, None), (V1_6, 90_000)])
+def test_a_message_ends_no_chosen_delay_and_no_backoff_of_level_14(level, chosen_ms):
+    queue = Driver(level)
+    queue.enqueue("sync", **KEYED)
+    fail(queue, 10, retry_in_ms=chosen_ms)
+    due_ms = queue.job(1).due_ms
+    queue.perform(message("a"))
+    assert queue.job(1).due_ms == due_ms
 
 
 def test_a_unique_call_brings_forward_the_job_that_has_its_order_key(queue):

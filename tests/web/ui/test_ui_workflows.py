@@ -92,6 +92,13 @@ def test_the_failing_one_of_ten_thousand_children_comes_first(q, open_page):
     expect(page).to_have_url(re.compile("parent_id=1&gather=parts"))
 
 
+def test_a_job_links_its_successor(q, open_page):
+    q.enqueue(type="chat", unique_key="ann")
+    q.conclude(q.dequeue(), enqueue=[{"type": "chat", "unique_key": "ann"}])
+    page = open_page(f"http://{q.address}/ui#/jobs/1")
+    expect(page.locator("dt:text-is('Continued by') + dd a")).to_have_attribute("href", "#/jobs/2")
+
+
 def test_the_buttons_of_a_group_spare_the_workflows_that_have_recovered(q, open_page):
     q.enqueue(type="refund")
     q.fail(q.dequeue(), error=f"OSError: {HOSTILE}", retry_in_seconds=0)

@@ -239,6 +239,7 @@ function about(job, changes) {
       job.on_failure && ["Clean-up", job.cleanup_id ? jobLink(job.cleanup_id) : `${job.on_failure}, if it fails`],
       job.cleanup_of && ["Cleans up after", jobLink(job.cleanup_of)],
       job.parent_id && ["Child of", jobLink(job.parent_id)],
+      job.successor_id && ["Continued by", jobLink(job.successor_id)],
       job.given_up_by && ["Given up by", jobLink(job.given_up_by)],
       job.dead_letter_source && ["Moved from", queueLink(job.dead_letter_source)],
       ["Type", taskLink(job.type), job.type === UNTYPED && h("span", { class: "hint" }, " the default type")],
