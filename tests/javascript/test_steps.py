@@ -301,6 +301,20 @@ def test_a_stored_error_has_retry_after_but_no_credentials(q: LocalQueue, run: R
     assert run(handler)[0].result == ["7", "7"]
 
 
+def test_a_stored_error_has_no_body_of_a_request(q: LocalQueue, run: Run) -> None:
+    handler = """
+        const config = { method: "post", data: "pin=hidden", adapter: () => {} };
+        const sent = { config, requestBody: "hidden", sql: "select ?", parameters: ["hidden"] };
+        const thrown = Object.assign(new Error(), sent, { response: { status: 401, data: "kept" } });
+        const error = await context.step("ask", () => fail(thrown)).catch((error) => error);
+        await context.waitFor("go");
+        return error.response.data === "kept" && error.config.data;
+    """
+    assert "hidden" not in str(run(handler)[0].step_errors[0].error)
+    q.answer(1, "go", 1)
+    assert " data " in run(handler)[0].parked.reason
+
+
 def test_half_an_emoji_in_the_result_of_a_step_is_replaced(run: Run) -> None:
     """A string that only looks like its escape stays."""
     job, _ = run(r'return context.step("ask", () => ["a\ud83d", "\\ud83d", "😀"]);')

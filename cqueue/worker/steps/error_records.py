@@ -28,6 +28,7 @@ from cqueue.client.values.decoders import convert
 from cqueue.client.values.model_classes import class_in_module, name_of
 from cqueue.client.values.values import decode_as, encode
 from cqueue.worker.outcomes import text_of
+from cqueue.worker.steps.error_secrets import has_secret, is_secret_attribute, is_secret_item, public_headers
 
 MESSAGE_CHARS_MAX: Final = 2_000
 VALUES_BYTES_MAX: Final = 8_192
@@ -39,11 +40,6 @@ ERRORS_MAX: Final = 10
 _ToJson = Callable[[Any, int], Any]
 """Converts a value to JSON, and gives each error or object within the value so many bytes for its own values."""
 _NOT_STORED: Final = frozenset(("__notes__", "__suppress_context__"))
-_SECRET: Final = re.compile(
-    r"(authorization|cookies?|api.?key|password|secret|(access|auth|refresh|security|session).?token)$", re.IGNORECASE
-)
-"""The names of attributes and keys that are never stored."""
-_PUBLIC_HEADER: Final = re.compile(r"retry|rate-?limit|request-?id|^date$|^content-(type|length)$", re.IGNORECASE)
 _RATE_LIMIT: Final = re.compile(r"\b429\b|rate.?limit|throttl|too.?many.?requests", re.IGNORECASE)
 
 
@@ -206,7 +202,7 @@ def _record_of(owner: object, values: dict[str, Any], to_json: _ToJson, room_byt
     encoded: dict[str, bytes] = {}
     for name, value in values.items():
         with suppress(Exception):  # Encoding and comparing run code of the value.
-            if not _SECRET.search(name):
+            if not is_secret_attribute(name, values, of_error=isinstance(owner, BaseException)):
                 encoded[name] = encode(_headers(name, value) or to_json(value, room_bytes))
     too_large = []
     for name, data in sorted(encoded.items(), key=lambda item: len(item[1])):
@@ -241,8 +237,7 @@ def _headers(name: str, value: Any) -> dict[str, Any] | None:
     """The JSON of an attribute or item with HTTP headers; None for any other."""
     if not (name.lower().endswith(("headers", "hdrs")) and hasattr(value, "items")):
         return None
-    kept = {key.lower(): str(text) if _PUBLIC_HEADER.search(key) else None for key, text in value.items()}
-    return {"$": "headers", "value": kept}
+    return {"$": "headers", "value": public_headers(value)}
 
 
 def _attribute(value: Any, error: BaseException, depth: int, room_bytes: int) -> Any:
@@ -266,12 +261,14 @@ def _to_json(value: Any, error: BaseException, depth: int, room_bytes: int) -> A
         items = [_to_json(each, error, depth, room_bytes) for each in value]
         return items if kind is list else {"$": "tuple", "value": items}
     if kind is dict and all(type(key) is str and key != "$" for key in value):
-        public = {key: each for key, each in value.items() if not (isinstance(each, str) and _SECRET.search(key))}
+        public = {key: each for key, each in value.items() if not is_secret_item(key, value)}
         return {key: _headers(key, each) or _to_json(each, error, depth, room_bytes) for key, each in public.items()}
     if isinstance(value, BaseException) and depth < DEPTH_MAX:
         return {"$": "error"} if value is error else {"$": "error", "value": record_of(value, depth + 1, room_bytes)}
     plain = msgspec.json.decode(encode(value))
-    if hasattr(value, "headers") or class_in_module(name_of(kind)) is not kind or decode_as(plain, kind) != value:
+    if hasattr(value, "headers") or has_secret(plain):
+        raise ValueError("the value may contain a secret")
+    if class_in_module(name_of(kind)) is not kind or decode_as(plain, kind) != value:
         raise ValueError("the value would change if it were stored as JSON")
     return {"$": "value", "class": name_of(kind), "value": plain}
 

@@ -11,6 +11,8 @@ from decimal import Decimal
 import msgspec
 import pydantic
 import pytest
+import requests
+import sqlalchemy
 from pydantic_core import PydanticCustomError
 
 from cqueue import StoredError
@@ -79,6 +81,42 @@ def test_a_lazy_text_is_stored_as_its_text():
 def test_no_secret_is_stored():
     record = record_of(Failure(api_key="hidden", body={"password": "hidden", "user": "ann"}))
     assert (record.attributes, record.missing) == ({"body": {"user": "ann"}}, ["api_key"])
+
+
+def test_the_body_of_a_request_is_missing():
+    request = requests.Request("POST", "https://shop.example/login", data={"pin": "hidden"}).prepare()
+    error = requests.ConnectionError("refused", request=request)
+    assert b"hidden" not in msgspec.json.encode(record_of(error))
+    assert again(error).request.method == "POST"
+    with pytest.raises(LookupError, match="body"):
+        _ = again(error).request.body
+
+
+@pytest.mark.parametrize(
+    "detail", [{"method": "card", "data": "kept"}, {"method": "POST", "status": 402, "body": "kept"}], ids=repr
+)
+def test_a_body_that_belongs_to_no_request_is_kept(detail):
+    rebuilt = again(Failure(detail=detail, method="POST", body="kept"))
+    assert (rebuilt.detail, rebuilt.body) == (detail, "kept")
+
+
+@pytest.mark.parametrize("is_hidden", [False, True])
+def test_sql_parameters_are_stored_only_if_the_message_shows_them(is_hidden):
+    error = sqlalchemy.exc.StatementError("failed", "select ?", ("4711",), None, hide_parameters=is_hidden)
+    record = record_of(error)
+    assert (b"4711" not in msgspec.json.encode(record), "params" in record.missing) == (is_hidden, is_hidden)
+
+
+@dataclass
+class Login:
+    user: str
+    password: str
+
+
+def test_a_secret_within_a_dataclass_is_missing():
+    error = Failure(login=Login("ann", "hidden"))
+    assert b"hidden" not in msgspec.json.encode(record_of(error))
+    assert again(error).login.user == "ann"
 
 
 def test_the_largest_attributes_are_missing_beyond_the_size_limit():

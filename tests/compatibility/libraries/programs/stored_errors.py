@@ -32,6 +32,10 @@ HEADERS = {"Authorization": f"Bearer {KEY}"}
 
 
 class NotFound(BaseHTTPRequestHandler):
+    def do_POST(self):
+        self.rfile.read(int(self.headers["Content-Length"]))
+        self.do_GET()
+
     def do_GET(self):
         self.send_response(404)
         self.end_headers()
@@ -56,7 +60,14 @@ def models(kind, url, seconds=60):
     return kind(base_url=url, api_key=KEY, max_retries=0, timeout=seconds).models.list()
 
 
+def with_hidden_parameters():
+    sqlalchemy.create_engine("sqlite://", hide_parameters=True).connect().exec_driver_sql("select x, ?", (KEY,))
+
+
 CASES = [
+    (lambda: requests.post(URL, data={"client_secret": KEY}, timeout=60).raise_for_status(), "request.method"),
+    (lambda: requests.post(CLOSED, data=f"pin={KEY}", timeout=60), "request.url"),
+    (with_hidden_parameters, "statement"),
     (lambda: requests.get(URL, headers=HEADERS, timeout=60).raise_for_status(), "response.status_code"),
     (lambda: requests.get(URL, timeout=60).json(), "pos"),
     (lambda: requests.get(SILENT, headers=HEADERS, timeout=0.01), "request.url"),

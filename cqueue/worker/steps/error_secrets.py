@@ -1,0 +1,64 @@
+"""Decides which values of an error are never stored: credentials, bodies of requests, and hidden SQL parameters.
+
+A value is judged by its name and by the values beside it. No string is searched, so a message stays as it is.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from http import HTTPMethod
+from typing import Any, Final
+
+_CREDENTIAL: Final = re.compile(
+    r"(authorization|cookies?|api.?key|password|secret|(access|auth|refresh|security|session).?token)$", re.IGNORECASE
+)
+_REQUEST_BODY: Final = re.compile(r"request.?(body|content|data|json|payload)", re.IGNORECASE)
+_BODY: Final = re.compile(r"_?(body|content|data|files|form|json|payload)", re.IGNORECASE)
+_STATUS: Final = ("status", "status_code", "statusCode")
+_PUBLIC_HEADER: Final = re.compile(r"retry|rate-?limit|request-?id|^date$|^content-(type|length)$", re.IGNORECASE)
+
+
+def is_secret_attribute(name: str, attributes: Mapping[str, Any], *, of_error: bool) -> bool:
+    """Whether one of these attributes is dropped. The `body` of an error itself is that of the response, and stays."""
+    if _CREDENTIAL.search(name):
+        return True
+    if name == "params" and attributes.get("hide_parameters") is True:  # Otherwise SQLAlchemy's message shows them.
+        return True
+    return _is_sent_body(name, attributes, may_be_request=not of_error)
+
+
+def is_secret_item(key: object, items: Mapping[Any, Any]) -> bool:
+    """Whether an item of a dict is dropped. A list under `password` stays, because it has the field's messages."""
+    if not isinstance(key, str):
+        return False
+    if _CREDENTIAL.search(key) and issubclass(type(items[key]), str | bytes):
+        return True
+    return _is_sent_body(key, items, may_be_request=True)
+
+
+def has_secret(plain: Any) -> bool:
+    """Whether JSON has an item that is dropped, at any depth."""
+    if isinstance(plain, dict):
+        return any(is_secret_item(key, plain) or has_secret(each) for key, each in plain.items())
+    return isinstance(plain, list) and any(map(has_secret, plain))
+
+
+def public_headers(headers: Any) -> dict[str, str | None]:
+    """HTTP headers by their names in lower case, with None for each value that might be a secret."""
+    return {key.lower(): str(text) if _PUBLIC_HEADER.search(key) else None for key, text in headers.items()}
+
+
+def _is_sent_body(name: str, values: Mapping[str, Any], *, may_be_request: bool) -> bool:
+    if values[name] is None:
+        return False
+    if _REQUEST_BODY.search(name):
+        return True
+    return may_be_request and bool(_BODY.fullmatch(name)) and _is_request(values)
+
+
+def _is_request(values: Mapping[str, Any]) -> bool:
+    """Whether the values have an HTTP method, and no status, as a response would."""
+    method = values.get("method")
+    has_method = issubclass(type(method), str) and str.upper(values["method"]) in HTTPMethod.__members__
+    return has_method and not any(name in values for name in _STATUS)
