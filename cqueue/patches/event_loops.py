@@ -76,6 +76,16 @@ def awaits_only(task: asyncio.Task[Any], others: Container[object]) -> bool:
     return False
 
 
+def error_of(ended: asyncio.Future[Any]) -> BaseException | None:
+    """The exception of a future or task, if it has one. `exception()` would keep asyncio from logging an unread one."""
+    return getattr(ended, "_exception", None)
+
+
+def gathered_by(task: asyncio.Task[Any]) -> list[asyncio.Future[Any]]:
+    """The futures and tasks of the `asyncio.gather` that a task awaits, also those that have ended."""
+    return getattr(getattr(task, "_fut_waiter", None), "_children", [])
+
+
 def context_of_callback(thread: int) -> Context:
     """The context variables of the callback that the loop of a thread is running; empty between two callbacks."""
     for frame in stacks.outwards(stacks.current_frames().get(thread)):

@@ -19,7 +19,7 @@ from cqueue.worker.outcomes import Dead, Parked
 from cqueue.worker.steps.accepted import Accepted
 from cqueue.worker.steps.callers import complete, sleep_blocking, sleep_to_the_end
 from cqueue.worker.steps.check_run import CheckRun
-from cqueue.worker.steps.flow import NO_SAFEGUARDS
+from cqueue.worker.steps.flow import NO_SAFEGUARDS, NO_STEP_RULES
 from cqueue.worker.steps.live_branches import LiveBranches
 from cqueue.worker.steps.steps import Steps
 from cqueue.worker.unsent_output import UnsentOutput
@@ -46,7 +46,7 @@ class HandlerRun:
         *("__weakref__", "_live", "_reports", "_stop_event", "codecs", "default_attempts", "firm_reason"),
         *("has_returned", "has_seen_doubt", "interruption", "is_cut_short", "is_in_doubt", "job", "line_watch", "link"),
         *("next_condition", "next_jobs", "on_stop", "passes_limit_key", "safeguards", "slot", "steps", "trace_tags"),
-        *("unsent_output", "used_cost"),
+        *("step_rules", "unsent_output", "used_cost"),
     )
 
     def __init__(self, link: Link, slot: int, job: Job | None) -> None:
@@ -59,6 +59,7 @@ class HandlerRun:
         self.default_attempts = 0
         """The job's `max_attempts` after the job has taken defaults; 0 if it has not."""
         self.safeguards = NO_SAFEGUARDS
+        self.step_rules = NO_STEP_RULES
         self.passes_limit_key = False
         """Whether children and next jobs may inherit the job's limit key."""
 

@@ -11,6 +11,7 @@ import threading
 from collections.abc import Collection
 from concurrent.futures import Future
 from typing import Any, NamedTuple
+from weakref import WeakSet
 
 from cqueue.patches import event_loops, pools, stacks
 from cqueue.worker.steps.callers import is_branch
@@ -39,10 +40,15 @@ class Waiter(NamedTuple):
 
 
 class LiveBranches:
-    """The unfinished branches of one call of a handler, together with the task or thread that has started them."""
+    """The unfinished branches of one call of a handler, together with the task or thread that has started them.
+
+    The thread of the handler's event loop writes the tasks, and the thread that submits a call writes the calls.
+    """
 
     def __init__(self) -> None:
         self._tasks: set[asyncio.Task[Any]] = set()
+        self._failed_tasks: WeakSet[asyncio.Task[Any]] | None = None
+        """The references are weak, because the errors of a long handler would otherwise pile up."""
         self._calls = pools.PoolCalls()
         self._submitting_thread: int | None = None
         self.has_new_calls = False
@@ -63,6 +69,20 @@ class LiveBranches:
     def _remove_task(self, task: asyncio.Task[Any]) -> None:
         self.changes += 1
         self._tasks.discard(task)
+        if event_loops.error_of(task) is not None:
+            if self._failed_tasks is None:
+                self._failed_tasks = WeakSet()
+            self._failed_tasks.add(task)
+
+    def errors_of_tasks(self, loop: asyncio.AbstractEventLoop) -> list[BaseException]:
+        """The errors with which tasks of the handler have ended so far. Call this in the thread of the loop.
+
+        In a loop that the handler has made, as with `asyncio.run`, only the members of a `gather` can be found.
+        """
+        tasks = self._tasks.copy() if event_loops.reports_tasks(loop) else asyncio.all_tasks(loop)
+        gathered = [each for task in tasks for each in event_loops.gathered_by(task)]
+        errors = map(event_loops.error_of, [*tasks, *gathered, *(self._failed_tasks or ())])
+        return [error for error in errors if error is not None]
 
     def add_call(self, calls: pools.PoolCalls) -> None:
         """Record that the current thread or task adds a call to `calls`."""

@@ -141,6 +141,14 @@ class StoredSteps:
         ahead = self.work_ahead(has_branches=False) if self._is_own else []
         return [name for name in ahead if self._position(name) > handled]
 
+    def results_before_retry(self, name: str) -> list[str]:
+        """The unreached results that the handler has stored before an error of this step ended an attempt."""
+        handled_at = self.positions.get(handled_name(name))
+        if handled_at is None:
+            return []
+        results = [each for each in self.unreached() if each in self.results and self.results[each].attempt]
+        return [each for each in results if self.positions[each] < handled_at]
+
     def _position(self, name: str) -> Position:
         """The position of a piece of work. A wait that has not ended is the newest."""
         if name in self.errors:

@@ -72,13 +72,20 @@ def test_an_error_overrides_a_wait_in_a_handler_without_branches():
 
 
 def test_with_branches_an_error_that_the_wait_may_have_caused_is_only_logged():
-    end = decide_end(facts_of(ending=WAIT, has_branches=True), KeyError("typo"))
+    end = decide_end(facts_of(ending=WAIT, has_branches=True, errors_before_wait=[]), KeyError("typo"))
     assert end.exception is WAIT
     assert ["typo" in line for line in end.log_lines] == [True]
 
 
+@pytest.mark.parametrize("is_in_thread", [False, True])
+def test_an_error_from_before_the_wait_counts_and_so_does_any_error_beside_a_waiting_thread(is_in_thread):
+    error = ConnectionError()
+    facts = facts_of(ending=WAIT, has_branches=True, errors_before_wait=None if is_in_thread else [error])
+    assert decide_end(facts, chained(Dead(), cause=error)).exception is not WAIT
+
+
 def test_the_error_of_a_step_overrides_the_wait_of_another_branch():
-    facts = facts_of(ending=WAIT, has_branches=True)
+    facts = facts_of(ending=WAIT, has_branches=True, errors_before_wait=[])
     group = BaseExceptionGroup("", [WAIT, fail(facts, "ship")])
     assert decide_end(facts, group) == End(group, {"ship"}, has_step_error=True)
 

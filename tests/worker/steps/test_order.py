@@ -6,12 +6,14 @@ import asyncio
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor, as_completed
+from types import SimpleNamespace
 
 import pytest
 
+from cqueue import Dead
 from cqueue.worker.steps import order, waits
 from tests.worker.steps.failing import failing
-from tests.worker.steps.running import DAY_S, Effects, resume, run
+from tests.worker.steps.running import DAY_S, Effects, resume, run, worker_of
 
 FOR_EVER_S = 3_600.0
 
@@ -103,6 +105,67 @@ def test_removed_steps_cost_a_run_only_one_idle_time(q, monkeypatch):
         return len(given_up)
 
     assert run(q, handler).result == 1
+
+
+@pytest.mark.parametrize("timeout_s", [None, 4 * FOR_EVER_S])
+def test_only_a_time_limit_bounds_the_sum_of_the_waits_for_reading_branches(q, monkeypatch, timeout_s):
+    """Each read takes 0.7 idle times on the clock of the order, so the second read uses up a quarter of the limit."""
+    now_s = [0.0]
+    monkeypatch.setattr(order, "IDLE_S_MAX", FOR_EVER_S)
+    monkeypatch.setattr(order, "clock", SimpleNamespace(monotonic=lambda: now_s[0]))
+
+    async def handler(job, context):
+        async def branch(name):
+            await context.wait_for_async(f"signed {name}")
+            if len(job.steps) > 8:
+                for _ in range(100):
+                    await asyncio.sleep(0)
+                now_s[0] += 0.7 * FOR_EVER_S
+            await context.step_async(f"file {name}", int)
+
+        await asyncio.gather(*map(branch, "abcd"))
+        await context.sleep_async("again", 0)
+
+    q.enqueue()
+    for name in "abcd":
+        q.run_due(worker_of(q, handler, timeout_s=timeout_s))
+        q.answer(1, f"signed {name}", 1)
+    q.run_due(worker_of(q, handler, timeout_s=timeout_s))
+    assert q.get(1).status == "CONCLUDED"
+    assert any("time limit" in line.text for line in q.log(1).lines) == (timeout_s is not None)
+
+
+async def with_gather(context, review):
+    results = await asyncio.gather(review(), context.wait_for_async("boss"), return_exceptions=True)
+    raise results[0]
+
+
+async def with_wait(context, review):
+    tasks = [asyncio.create_task(each) for each in (review(), context.wait_for_async("boss"))]
+    await asyncio.wait(tasks)
+    tasks[1].exception()
+    tasks[0].result()
+
+
+@pytest.mark.parametrize(("join", "has_own_loop"), [(with_gather, False), (with_gather, True), (with_wait, False)])
+def test_an_error_with_which_a_task_has_ended_before_the_wait_fails_the_attempt(q, join, has_own_loop):
+    async def review():
+        raise ConnectionError
+
+    async def handler(_job, context):
+        await join(context, review)
+
+    job = run(q, (lambda *given: asyncio.run(handler(*given))) if has_own_loop else handler)
+    assert ["ConnectionError" in each.error for each in job.errors] == [True]
+
+
+def test_any_error_counts_beside_a_thread_that_waits(q):
+    def handler(_job, context):
+        with ThreadPoolExecutor() as pool:
+            pool.submit(context.wait_for, "boss").exception()
+        raise Dead("the order is invalid")
+
+    assert run(q, handler).status == "DEAD"
 
 
 async def in_group(branches):

@@ -9,7 +9,7 @@ from itertools import count
 
 import pytest
 
-from cqueue import Dead, Throttled, testing
+from cqueue import Dead, Throttled, logs, testing
 from tests.worker.steps.failing import failing
 from tests.worker.steps.running import DAY_S, Effects, worker_of
 
@@ -112,6 +112,47 @@ def test_an_error_that_cannot_be_rebuilt_parks_only_a_job_that_takes_another_pat
     assert (bool(work(q, handler, defaults).parked), effects) == (is_parked, ["courier", "post"])
 
 
+class ClientError(Exception):
+    pass
+
+
+@pytest.mark.parametrize("is_made", [False, True])
+@pytest.mark.usefixtures("still_clock")
+def test_a_loop_over_unsent_rows_may_catch_the_base_of_a_class_that_is_made_at_run_time(q, is_made):
+    effects, kind = Effects(), type(f"NoSuchKey{is_made}", (ClientError,), {})
+
+    def handler(_job, context):
+        with suppress(ClientError):
+            context.step("logo", failing, effects, "logo", kind())
+        for row in [row for row in "abcd" if row not in effects][:2]:
+            context.step(row, effects.add, row)
+        context.sleep("pause", DAY_S)
+
+    q.enqueue()
+    work(q, handler)
+    if not is_made:
+        kind.__qualname__ = "NotInThisProcess"
+    q.advance(DAY_S)
+    assert (work(q, handler).status, effects) == ("CONCLUDED", ["logo", *"abcd"])
+
+
+def test_the_warning_after_a_refund_names_that_refund_and_blames_no_changed_code(q, caplog, monkeypatch):
+    monkeypatch.setattr(logs, "warned", {})
+    effects = Effects()
+
+    def handler(_job, context):
+        try:
+            context.step("ship", failing, effects, "ship", OSError())
+        except OSError:
+            context.step("refund", int)
+            raise
+
+    q.enqueue(backoff={"seconds": 0})
+    assert work(q, handler).status == "CONCLUDED"
+    assert "refund" in next(line for line in caplog.messages if "step_ran_before_retry" in line)
+    assert "stored_steps_skipped" not in caplog.text
+
+
 def test_a_retry_after_a_step_in_finally_is_named_in_the_log(q, wording):
     effects = Effects()
 
@@ -185,7 +226,9 @@ def test_a_refund_in_the_last_attempt_gives_the_failed_step_no_retry(q, replay, 
     job = work(q, refunding(effects))
     assert job.status == "DEAD"
     assert [effects.count(name) for name in ("ship", "refund", "mail")] == [2, 1, 2]
-    assert job.errors[-1].error == wording
+    why, _, traceback = job.errors[-1].error.partition("\n")
+    assert why == wording
+    assert "in handler" in traceback
     q.redrive(1)
     assert (work(q, refunding(effects)).status, effects.count("ship")) == ("CONCLUDED", 3)
 

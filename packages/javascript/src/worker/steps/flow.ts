@@ -21,6 +21,11 @@ import type { ErrorClass } from "./step-errors.js";
 import { listed, STEPS_MAX, StoredSteps } from "./stored-steps.js";
 import { ASKED_MS, POLL_MS } from "./timing.js";
 
+/** The options of a handler that its steps depend on. */
+export interface StepRules {
+  timeoutSeconds?: number | undefined;
+}
+
 /** What steps need of their worker. */
 export interface StepHost {
   /** The classes of errors that the program has listed. */
@@ -29,6 +34,8 @@ export interface StepHost {
   parkChangedSteps?: boolean;
   /** Whether the rules of other-paths.ts hold. */
   stopsOtherPaths?: boolean;
+  /** The options of the job's handler. */
+  rulesOf?(job: Job): StepRules | undefined;
   /** Resolves when the queue has the result or error of a step: with false if a client has answered it meanwhile. */
   store(job: Job, name: string, report: ProgressBody): Promise<boolean>;
   /** Add the children that a job lacks, and give all of them; undefined: some are still to end. */
@@ -62,6 +69,7 @@ export class Flow {
   readonly job: Job;
   readonly host: StepHost;
   readonly owner: Owner;
+  readonly rules: StepRules;
   readonly stored: StoredSteps;
   readonly errors = new RaisedErrors();
   readonly running = new RunningSteps();
@@ -92,8 +100,13 @@ export class Flow {
     this.host = host;
     this.owner = owner;
     this.stored = new StoredSteps(job);
-    const expectedPositions = () => this.stored.expectedPositions((name) => this.#check?.isRemoved(name) ?? false);
-    this.order = new OutcomeOrder(expectedPositions, () => this.#mayHaveBranches);
+    this.rules = host.rulesOf?.(job) ?? {};
+    this.order = new OutcomeOrder({
+      expectedPositions: () => this.stored.expectedPositions((name) => this.#check?.isRemoved(name) ?? false),
+      mayHaveBranches: () => this.#mayHaveBranches,
+      timeoutSeconds: this.rules.timeoutSeconds,
+      log: (text) => owner.log(text),
+    });
     this.#countedNames = new Set([...this.stored.results.keys(), ...this.stored.errors.keys()]);
   }
 

@@ -24,6 +24,12 @@ export const ASKED_MS = 1_000;
 export const IDLE_MS_MAX = 1_000;
 
 /**
+ * The race between the reads of many branches, which a replay takes in turn, and the time limit. All waits of
+ * `IDLE_MS_MAX` in one run take at most this share of the limit, but at least `IDLE_MS_MAX`.
+ */
+export const READS_SHARE_OF_LIMIT = 0.25;
+
+/**
  * The race between a wait from an earlier call, which may have lost a `Promise.race`, and a handler that reads between
  * two steps. After this time without an outcome, the wait leaves the handler.
  */
