@@ -193,3 +193,40 @@ def test_a_batch_is_at_its_last_attempt_only_if_all_its_jobs_are(q, defaults):
     app.enqueue_many([send.using(max_attempts=1).call(1), send.call(2)])
     q.run_due(app)
     assert seen == [([1, 2], 3, False), ([2], 3, False), ([2], 3, True)]
+
+
+def plain_middleware(_job, _context):
+    yield
+
+
+async def async_middleware(_job, _context):
+    yield
+
+
+async def async_batch(items):
+    return items
+
+
+@pytest.mark.parametrize(
+    ("changed", "warnings"),
+    [
+        ({}, 1),
+        ({"concurrency": 2}, 0),
+        ({"defaults": "1.4"}, 0),
+        ({"middleware": []}, 0),
+        ({"middleware": [async_middleware]}, 0),
+        ({"function": async_batch}, 0),
+    ],
+)
+def test_a_worker_warns_once_of_plain_middleware_that_cannot_reach_the_thread_of_its_batches(
+    q, caplog, changed, warnings
+):
+    usual = {"concurrency": 1, "defaults": "1.5", "middleware": [plain_middleware], "function": lambda items: items}
+    given = usual | changed
+    app = App("127.0.0.1:1", defaults=given["defaults"], inherit_tags=["customer"])
+    book = app.task(name="book", batch=10, wait_s=0.01)(given["function"])
+    for middleware in given["middleware"]:
+        app.middleware(middleware)
+    with running(app.worker(concurrency=given["concurrency"])):
+        assert [book.enqueue(number).result() for number in range(2)] == [0, 1]
+    assert [record.event for record in caplog.records].count("middleware_misses_batches") == warnings
