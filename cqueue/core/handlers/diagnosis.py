@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from itertools import chain, islice
 from typing import Final
 
+from cqueue.core.lifecycle import finished_lists
 from cqueue.core.lifecycle.queue_limits import limits_reached
 from cqueue.core.lifecycle.retention import first_deletion_of_dead
 from cqueue.core.memory.accounts import CHANGE_BYTES
@@ -128,7 +129,19 @@ def _health(state: State, queue: Queue, now_ms: int, visits: int, *, takes_dead_
         0 if is_transient else counts[DEAD],
         0 if is_transient else first_deletion_of_dead(state, queue),
         _behind_retries(state, queue, visits),
+        _last_dead_id(state, queue, visits),
     )
+
+
+def _last_dead_id(state: State, queue: Queue, visits: int) -> int:
+    if not queue.counts[DEAD]:
+        return 0
+    lasts = []
+    for rank in (finished_lists.FAILURES, finished_lists.SPARED_FAILURES):
+        jobs = map(state.jobs.get, queue.lines[rank].last_added(visits))
+        dead = (job for job in jobs if job and job.status == DEAD and job.queue == queue.name)
+        lasts += [(job.finished_ms, job.id) for job in islice(dead, 1)]
+    return max(lasts, default=(0, 0))[1]
 
 
 def _longest_wait(state: State, queue: Queue, now_ms: int) -> tuple[int, dict[str, int]]:

@@ -387,6 +387,10 @@ class Finished:
         """The id of the job that finished first. Must not be empty."""
         return self._order[0]
 
+    def last_added(self, count: int) -> Iterator[int]:
+        """Up to `count` ids, the newest first. Ids that were removed from the middle may be among them."""
+        return islice(reversed(self._order), count)
+
     def add(self, ids: list[int]) -> None:
         """Append jobs that have just finished, none of which may be present."""
         self._order += ids

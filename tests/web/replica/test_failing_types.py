@@ -169,3 +169,23 @@ def test_the_status_names_the_job_that_keeps_losing_its_worker(q, wording):
     assert (found.job_id, found.message) == (1, wording)
     work(q)
     assert not problems(q)
+
+
+@pytest.mark.parametrize(("age_s", "is_reported"), [(0, True), (7_200, False)])
+@pytest.mark.parametrize("read_s", [0, 60])
+def test_a_recent_death_is_reported_once_also_if_the_scan_is_partial(q, monkeypatch, read_s, age_s, is_reported):
+    monkeypatch.setattr(failed_jobs, "READ_S_MAX", read_s)
+    monkeypatch.setattr(failed_jobs, "LAST_DEATHS_S_MAX", 60)
+    q.enqueue_many([{"queue": "payouts", "max_attempts": 1}] * 3)
+    first, second, redriven = q.dequeue_many(3, queues=["payouts"])
+    q.fail(second, error="long ago")
+    q.redrive(q.fail(redriven, error="redriven").id)
+    q.extend(first, lease_seconds=10_000)
+    q.advance(7_200)
+    q.fail(first, error="declined")
+    q.redrive(q.fail(q.dequeue(queues=["payouts"]), error="redriven").id)
+    q.advance(age_s)
+    status = q.status()
+    assert status.is_partial == (read_s == 0)
+    assert [each.error for each in status.problems if each.code == "jobs_dead"] == ["declined"] * is_reported
+    assert sum(each.dead for each in (*status.attention, *status.failing)) == is_reported
