@@ -267,6 +267,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         if subscription is None:
             delivery.give_back()
             return
+        delivery.concludes_expected_errors = self._broker.settings.conclude_expected_errors
         try:
             fields = messages.message_of(bytes(job.payload))
             if job.queue != self._broker.prefix + subscription.queue and self._former.declines(delivery, fields):

@@ -62,6 +62,7 @@ class Delivery:
     refusal: the error with which the task fails instead of running, or None.
     is_task: whether a Celery worker has made a task of the message.
     is_followed: whether `outcomes` reports the end of the task. Otherwise the message's acknowledgement ends the job.
+    concludes_expected_errors: whether an error in the task's `throws` concludes the job.
     has_reached_pool: says whether a thread or process of Celery's pool has got the task.
     """
 
@@ -70,6 +71,7 @@ class Delivery:
         self.task_id: str | None = None
         self.refusal: Exception | None = WorkerLostError(job.lost) if job.lost else None
         self.has_reached_pool: Callable[[], bool] = bool
+        self.concludes_expected_errors = False
         self.is_task = self.is_followed = self._has_begun = False
 
     def begin(self, *, may_repeat: bool) -> bool:

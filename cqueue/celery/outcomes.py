@@ -7,6 +7,7 @@ A broker learns only of acknowledgements, which come before the task has run, or
     succeeded, was ignored or revoked               CONCLUDED, with that state as its result
     is retried                                      fails the attempt; without an exception, it is released
     failed, or was rejected                         DEAD, with the traceback
+    raised an error of its `throws`                 the same, or with `conclude_expected_errors`, CONCLUDED as FAILURE
     asked to be requeued                            released
     lost its process, and Celery requeues it        fails the attempt, so that a task cannot crash workers for ever
 """
@@ -20,7 +21,7 @@ from typing import Any, Final
 
 from billiard.einfo import ExceptionInfo
 from celery import signals, states
-from celery.exceptions import Ignore, Reject, Retry, TaskRevokedError, WorkerLostError
+from celery.exceptions import Ignore, Reject, Retry, TaskRevokedError, Terminated, TimeLimitExceeded, WorkerLostError
 from celery.worker.state import task_ready
 from kombu.asynchronous import get_event_loop
 
@@ -37,6 +38,7 @@ log = logs.of(__package__)
 BACKEND_DOWN_S: Final = 5
 """How long a lost task waits for the next try, if its failure could not be written to the result backend."""
 _CHAINED: Final = re.compile(r"\n(?:During handling of the|The) above exception.*:\n\n")
+_NEVER_EXPECTED: Final = (Reject, Terminated, TimeLimitExceeded, WorkerLostError)
 _STATES: Final = {"task-succeeded": states.SUCCESS, "task-revoked": states.REVOKED}
 
 
@@ -134,6 +136,17 @@ def _record_loss(request: Any, error: Exception) -> AttemptOutcome:
         signals.task_failure.send(sender=task, task_id=request.id, exception=error, **arguments)
         request.send_event("task-failed", exception=repr(error), traceback=info.traceback)
     return dead(f"{type(error).__name__}: {error}")
+
+
+def _after_failure(request: Any, kind: type[BaseException], text: str) -> AttemptOutcome:
+    """The outcome of a job whose task has raised an exception of this class."""
+    if issubclass(kind, Ignore):
+        return concluded(states.IGNORED)
+    # Celery raises the others in place of the task, even if `throws` names a base class such as `Exception`.
+    is_expected = issubclass(kind, tuple(request.task.throws)) and not issubclass(kind, _NEVER_EXPECTED)
+    if is_expected and request._delivery.concludes_expected_errors:
+        return concluded(states.FAILURE)
+    return dead(text)
 
 
 @cache
@@ -238,8 +251,7 @@ def _followed(base: Any) -> Any:
                     _resume_chord(self)
                 super().on_failure(info, *arguments, **options)
             finally:
-                is_ignored = issubclass(info.type, Ignore)
-                self._delivery.end(concluded(states.IGNORED) if is_ignored else dead(self._error_text))
+                self._delivery.end(_after_failure(self, info.type, self._error_text))
 
         def on_timeout(self, soft: bool, timeout: float) -> None:  # noqa: FBT001 - Celery's signature
             if not soft:

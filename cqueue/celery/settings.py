@@ -50,6 +50,7 @@ class Settings(Struct, frozen=True):
     global_keyprefix: str | None = None
     queue_order_strategy: Literal["round_robin", "priority", "sorted"] = "round_robin"
     high_priority_first: bool = False
+    conclude_expected_errors: bool = False
     lease_seconds: Annotated[int, Meta(ge=1, le=86_400)] = 30
     timeout_s: Annotated[float, Meta(gt=0, le=TIMEOUT_S_MAX)] = 5.0
     visibility_timeout: float | None = None

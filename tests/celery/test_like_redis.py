@@ -61,3 +61,24 @@ def test_a_program_sees_the_same_as_with_redis(seed, redis, node, *, tmp_path, s
     assert seen[1] == seen[0]
     assert seen[0]["order"] == sorted(seen[0]["order"])
     assert (seen[0]["revoked"][0][1], seen[0]["after its expiry"]) == ("REVOKED", "PENDING")
+
+
+def test_an_expected_error_calls_errbacks_and_fails_a_chord_as_with_redis(
+    redis, node, *, tmp_path, start_command, cleanup
+):
+    seen = []
+    for url, options in ((redis, {}), (url_of(node), {"conclude_expected_errors": True})):
+        (folder := tmp_path / url.partition(":")[0]).mkdir()
+        settings = repr({"result_backend": url, "broker_transport_options": options})
+        shop = Shop(folder, start_command, cleanup, version=VERSIONS[-1], broker=url, settings=settings)
+        worker = shop.celery("worker", "--pool", "solo", "--without-mingle", "--without-gossip")
+        results = [
+            "chain(expects.s('none').on_error(errback.s()), add.si(1, 1))()",
+            "chord([expects.s('none'), add.s(2, 2)], add.si(3, 3).on_error(errback.s()))()",
+        ]
+        errors = [shop(f"{each}.get(timeout=120)").partition(":")[0] for each in results]
+        eventually(lambda shop=shop: len(shop.ran) == 3, within_s=120)
+        seen.append((errors, sorted(shop.ran)))
+        worker.stop()
+    assert seen[1] == seen[0]
+    assert seen[0][1] == ["2", "ChordError", "FileNotFoundError"]

@@ -45,3 +45,15 @@ def test_a_revoke_of_a_waiting_or_a_running_task_is_no_problem(node, client, ope
     shop.let_go()
     assert [job_of(client, each).status for each in ("waiting", "running")] == ["CONCLUDED"] * 2
     assert client.status().problems == ()
+
+
+@pytest.mark.parametrize("version", EACH_VERSION)
+@pytest.mark.parametrize("is_concluded", [False, True])
+def test_an_expected_error_concludes_its_job_only_with_the_option(node, client, open_shop, is_concluded, version):
+    options = {"conclude_expected_errors": True} if is_concluded else {}
+    shop = open_shop(url_of(node), repr({"broker_transport_options": options}), version)
+    shop("expects.apply_async(('none',), task_id='expected').id, expects.apply_async(('.',), task_id='other').id")
+    shop.worker()
+    job = job_of(client, "expected")
+    assert (job.status, job.result) == (("CONCLUDED", {"state": "FAILURE"}) if is_concluded else ("DEAD", None))
+    assert (job_of(client, "other").status, shop("app.AsyncResult('expected').state")) == ("DEAD", "FAILURE")

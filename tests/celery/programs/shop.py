@@ -47,6 +47,15 @@ def needs(file):
     return Path(file).read_text()
 
 
+expects = app.task(name="expects", throws=(FileNotFoundError,))(needs.run)
+
+
+@app.task(name="errback")
+def errback(_request, error, _traceback):
+    """Note the class of a task's error."""
+    note(type(error).__name__)
+
+
 @app.task(name="twice", bind=True)
 def twice(self):
     """Succeed with the first retry."""
