@@ -1,6 +1,7 @@
 """What models and parsers need: arrays as results, one thread for all plain functions, and warnings of silent traps."""
 
 import threading
+from datetime import UTC, datetime
 from signal import SIGKILL, SIGSEGV
 
 import numpy as np
@@ -84,6 +85,26 @@ def test_a_batch_may_return_an_array_with_a_row_for_each_job(app, q, annotation)
     handles = app.enqueue_many(embed.call(number) for number in range(2))
     q.run_due(app)
     assert [handle.result() for handle in handles] == [[0.0, 0.5], [1.0, 0.5]]
+
+
+class MissingTime(datetime):
+    """As `pandas.NaT`, which has the fields of the year 1."""
+
+    __hash__ = datetime.__hash__
+
+    def __ne__(self, other):
+        return True
+
+
+def test_a_missing_time_in_the_results_of_a_batch_fails_only_its_job(app, q):
+    @app.task(batch=2, wait_s=3_600)
+    def due(days: list[int]) -> list[datetime | None]:
+        return [datetime(2030, 1, day, tzinfo=UTC) if day else MissingTime(1, 1, 1) for day in days]
+
+    known, unknown = app.enqueue_many(due.call(day) for day in (5, 0))
+    q.run_due(app)
+    assert (known.result().day, unknown.status()) == (5, "DEAD")
+    assert "NaT" in unknown.job().errors[0].error
 
 
 @pytest.mark.parametrize("returned", ["ab", np.str_("ab"), {0: 1, 1: 1}, np.ones((3, 2)), np.float32(1)], ids=repr)
