@@ -7,12 +7,13 @@ coroutine, so `complete` can run it without an event loop. A branch is one threa
 from __future__ import annotations
 
 import asyncio
+import sys
 import threading
 import time
 from asyncio.tasks import sleep  # The tests of a program may mock `asyncio.sleep`.
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from concurrent.futures import CancelledError, Future
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from inspect import isawaitable
 from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
@@ -167,6 +168,12 @@ def _retrieve_exception(ended: asyncio.Future[Any]) -> None:
         ended.exception()
 
 
+def _shielded_from_anyio() -> AbstractContextManager[object]:
+    """Keep a cancel scope of anyio from cancelling the task again, which it does in each iteration of the loop."""
+    scope = getattr(sys.modules.get("anyio"), "CancelScope", None)
+    return nullcontext() if scope is None else scope(shield=True)
+
+
 class Branches:
     """Coordinates the asyncio tasks that run steps of one attempt. `reason` says why the handler must stop, if so."""
 
@@ -218,7 +225,8 @@ class TaskCaller:
 
     async def sleep(self, seconds: float) -> None:
         """Pause the current task for this time."""
-        await sleep(seconds)
+        with self._cancelled_once():
+            await sleep(seconds)
 
     async def let_others_begin(self) -> None:
         """Yield to the event loop a few times, so that the handler's other tasks can reach their next steps."""
@@ -227,8 +235,9 @@ class TaskCaller:
 
     async def let_react(self) -> None:
         """Yield to the event loop a few times."""
-        for _ in range(TURN_ITERATIONS):
-            await sleep(0)
+        with self._cancelled_once():
+            for _ in range(TURN_ITERATIONS):
+                await sleep(0)
 
     async def let_tasks_start(self) -> None:
         """Yield to the event loop once."""
@@ -236,7 +245,8 @@ class TaskCaller:
 
     async def until(self, woken: Future[None], seconds: float) -> None:
         """Pause the current task until the future is done, but for at most this time."""
-        await asyncio.wait([asyncio.wrap_future(woken)], timeout=seconds)
+        with self._cancelled_once():
+            await asyncio.wait([asyncio.wrap_future(woken)], timeout=seconds)
 
     def blocks_tasks(self) -> bool:
         """False, because other tasks run while this task pauses."""
@@ -262,13 +272,17 @@ class TaskCaller:
             if running.done() or self._branches.spreading_failures:
                 self._put_off(cancellation)
             try:
-                while self._cancellation and not running.done() and self._branches.reason() is None:
-                    await asyncio.wait([running], timeout=POLL_S)
+                with self._cancelled_once():
+                    while self._cancellation and not running.done() and self._branches.reason() is None:
+                        await asyncio.wait([running], timeout=POLL_S)
             finally:
-                is_cut_short = running.cancel()
-            if is_cut_short and self._branches.reason() in RUNS_AGAIN:
-                await running
+                is_cut_short = running.cancel(*cancellation.args[:1])  # anyio knows its own by the message.
+            is_stopped = is_cut_short and self._branches.reason() in RUNS_AGAIN
+            with _shielded_from_anyio():  # The function may await something in a `finally` block.
+                value = await running
+            if is_stopped:
                 raise  # The function has caught the stop, so its result may stand for half of the work.
+            return value
         return await running
 
     async def wait(self, storing: Future[T]) -> T:
@@ -276,13 +290,19 @@ class TaskCaller:
         # Shielded, because the request may have the steps of other jobs, too.
         stored = asyncio.wrap_future(storing)
         try:
-            return await asyncio.shield(stored)
+            with self._cancelled_once():
+                return await asyncio.shield(stored)
         except asyncio.CancelledError as cancellation:
             if self._branches.reason() == "lease_lost":
                 stored.add_done_callback(_retrieve_exception)
                 raise
             self._put_off(cancellation)
-            return await asyncio.shield(stored)
+            with self._cancelled_once():
+                return await asyncio.shield(stored)
+
+    def _cancelled_once(self) -> AbstractContextManager[object]:
+        """The context of a pause. While a cancellation is deferred, anyio must not repeat that cancellation."""
+        return nullcontext() if self._cancellation is None else _shielded_from_anyio()
 
     def _put_off(self, cancellation: asyncio.CancelledError) -> None:
         self._cancellation = cancellation

@@ -1,0 +1,77 @@
+"""The timeouts and task groups of anyio work around steps as those of asyncio do."""
+
+import asyncio
+
+import anyio
+import pytest
+
+from tests.worker.steps.failing import failing
+from tests.worker.steps.running import Effects, resume, run
+
+
+@pytest.mark.parametrize("timer", [anyio.fail_after, anyio.move_on_after])
+def test_a_timeout_cancels_its_step_once_and_fires_again_on_a_replay(q, timer):
+    effects = Effects()
+
+    async def handler(_job, context):
+        async def hang(scope):
+            effects.add("asked")
+            scope.deadline = anyio.current_time()
+            try:
+                await asyncio.Event().wait()
+            finally:
+                for _ in range(5):
+                    await asyncio.sleep(0)
+                effects.add("closed")
+
+        try:
+            with timer(0 if effects else None) as scope:
+                await context.step_async("model", hang, scope)
+        except TimeoutError:
+            assert timer is anyio.fail_after
+        await context.wait_for_async("review")
+        return scope.cancelled_caught
+
+    q.answer(run(q, handler), "review", 1)
+    job = resume(q, handler)
+    assert (job.result, job.errors, effects) == (True, (), ["asked", "closed"])
+
+
+def test_a_failed_step_in_a_task_group_lets_the_running_steps_finish(q):
+    effects = Effects()
+
+    async def handler(_job, context):
+        begun = asyncio.Event()
+
+        async def book(scope):
+            effects.add("flight")
+            begun.set()
+            while not scope.cancel_called:  # noqa: ASYNC110 - no event says so
+                await asyncio.sleep(0)
+            for _ in range(50):
+                await asyncio.sleep(0)
+
+        async def refuse():
+            await begun.wait()
+            failing(effects, "hotel", KeyError())
+
+        async def branch(name, function, *arguments):
+            await context.step_async(name, function, *arguments)
+
+        async with anyio.create_task_group() as group:
+            group.start_soon(branch, "flight", book, group.cancel_scope)
+            group.start_soon(branch, "hotel", refuse)
+
+    job = run(q, handler)
+    assert ([step.name for step in job.steps], effects) == (["flight"], ["flight", "hotel"])
+    assert "KeyError" in job.errors[0].error
+
+
+def test_a_result_is_stored_although_its_scope_is_cancelled_meanwhile(q):
+    async def handler(_job, context):
+        with anyio.CancelScope() as scope:
+            await context.step_async("card", scope.cancel)
+        return scope.cancelled_caught
+
+    job = run(q, handler)
+    assert (job.result, [step.name for step in job.steps]) == (True, ["card"])
