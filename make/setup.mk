@@ -7,7 +7,7 @@ tools: ## install what some tests and the site ask for beside Python: Go, Graphv
 
 # What the tiers of `make release-check` would install by themselves.
 ENVIRONMENTS := sqs sqs-query node_modules javascript-projects provider django django-backport examples libraries pyright \
-	libraries-newest lowest-client lowest-below model generators typescript-generator
+	errors javascript-errors libraries-newest lowest-client lowest-below model generators typescript-generator
 environments: $(DEV) postgresql pgbouncer redis javascript-build $(ENVIRONMENTS:%=$(SDKS)/%/.ready) ## install all that `make release-check` needs
 environments: $(CELERY_VERSIONS:%=$(SDKS)/celery-%/.client) $(SDKS)/lowest/.whole $(SDKS)/newest/.whole $(SDKS)/newest-python/.whole
 
@@ -43,6 +43,7 @@ lock: $(DEV) ## pin requirements/*.txt anew
 	$(LOCK) requirements/generators.in -o requirements/generators.txt
 	$(LOCK) requirements/examples.in -c requirements/dev.txt -o requirements/examples.txt
 	$(LOCK) requirements/libraries.in -c requirements/dev.txt -o requirements/libraries.txt
+	$(LOCK) requirements/errors.in -c requirements/dev.txt -o requirements/errors.txt
 	$(LOCK) requirements/model.in -c requirements/dev.txt -o requirements/model.txt
 
 $(READY): requirements/run.txt requirements/build.txt pyproject.toml
@@ -116,9 +117,10 @@ $(SDKS)/biome/.ready: tools/biome/package-lock.json
 $(SDKS)/pyright/.ready: tests/compatibility/libraries/package-lock.json
 $(SDKS)/javascript/.ready: packages/javascript/package-lock.json
 $(SDKS)/javascript-projects/.ready: tests/javascript/projects/package-lock.json
+$(SDKS)/javascript-errors/.ready: tests/compatibility/libraries/real_errors/package-lock.json
 $(SDKS)/provider/.ready: tests/web/ui/provider/package-lock.json
 $(SDKS)/typescript-generator/.ready: tests/compatibility/api/generators/package-lock.json
-$(patsubst %,$(SDKS)/%/.ready,biome pyright javascript javascript-projects provider typescript-generator):
+$(patsubst %,$(SDKS)/%/.ready,biome pyright javascript javascript-errors javascript-projects provider typescript-generator):
 	@command -v npm >/dev/null || { $(APT) update; $(APT) install -y npm; }
 	@mkdir -p $(@D)
 	@cp $(<D)/package.json $< $(@D)

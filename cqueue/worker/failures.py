@@ -19,6 +19,7 @@ from cqueue import logs
 from cqueue.client.models import Job
 from cqueue.worker.job_logs import running_job
 from cqueue.worker.outcomes import Dead, Retry, summary_of, traceback_of
+from cqueue.worker.step_errors import printing
 
 LOGGER: Final = "cqueue.worker.executors"
 """The name of the logger that writes `job_failed`. The logging settings of users' programs may refer to it."""
@@ -58,7 +59,7 @@ def report_job(job: Job, text: str, error: BaseException | None = None, *, is_la
     if is_last and (sentry := _sentry()):
         # A framework that has logged an exception itself raises another one, to tell the worker what to store.
         original = error.__context__ if error is not None and _is_logged(error) else error
-        with NO_SCOPE if running_job.get(None) is job else _own_scope(sentry, job):
+        with printing(), NO_SCOPE if running_job.get(None) is job else _own_scope(sentry, job):
             if original is None:  # Without a stack, Sentry would group the failures of all tasks by their text.
                 sentry.capture_exception(
                     AttemptFailed(text), tags=_tags_of(job), fingerprint=["{{ default }}", job.type]

@@ -131,12 +131,55 @@ def test_a_hidden_property_or_a_header_is_kept_or_parks_the_job(run, read, resul
     job = run(f"""
         const headers = {{ "x-plan": "free" }};
         const thrown = Object.assign(new Error(), {{ headers: new Headers(headers), response: {{ headers }} }});
-        Object.defineProperties(thrown, {{ issues: {{ value: [1] }}, traits: {{ value: new Set() }} }});
+        Object.defineProperties(thrown, {{ issues: {{ value: [1] }}, traits: {{ value: new WeakSet() }} }});
         const error = await context.step("ask", () => fail(thrown)).catch((error) => error);
         await context.sleep("later", {{ seconds: 0 }});
         return error.{read};
     """)
     assert (job.result, bool(job.parked)) == (result, result is None)
+
+
+@pytest.mark.parametrize(
+    ("read", "result"),
+    [
+        ("at.getTime()", 5),
+        ("list[0].inner.code", "E1"),
+        ("list[0].amount === 7n", True),
+        ("response.status", 429),
+        ("detail.user", "ann"),
+        ("detail.password", None),
+        ("response.json", None),
+        ("client.region", None),
+        ("isFatal", None),
+    ],
+)
+def test_a_property_gives_what_it_gave_at_first_or_parks_the_job(run, read, result):
+    job = run(f"""
+        class Client {{ get region() {{ return "eu"; }} }}
+        class Unlisted extends Error {{ isFatal() {{ return true; }} }}
+        const list = [{{ inner: Object.assign(new Error(), {{ code: "E1" }}), amount: 7n }}];
+        const detail = {{ user: "ann", password: "hidden" }};
+        const response = new Response("", {{ status: 429 }});
+        const properties = {{ at: new Date(5), list, detail, response, client: new Client() }};
+        const thrown = Object.assign(new Unlisted(), properties);
+        const error = await context.step("ask", () => fail(thrown)).catch((error) => error);
+        await context.sleep("later", {{ seconds: 0 }});
+        return error.{read};
+    """)
+    assert (job.result, bool(job.parked)) == (result, result is None)
+
+
+def test_a_rebuilt_error_has_its_markers_and_can_be_printed(run):
+    job = run("""
+        const { inspect } = await import("node:util");
+        const marker = Symbol.for("shop.error");
+        const thrown = Object.assign(new Error("no"), { [marker]: true, errors: [() => {}], toJSON: () => 1 });
+        Object.defineProperty(thrown, "toString", { value: () => "own" });
+        const error = await context.step("ask", () => fail(thrown)).catch((error) => error);
+        await context.sleep("later", { seconds: 0 });
+        return [error[marker], `${error}`, JSON.stringify(error), inspect(error).split("\\n")[0]];
+    """)
+    assert job.result == [True, "Error: no", "{}", "Error: no"]
 
 
 REFUNDING = """

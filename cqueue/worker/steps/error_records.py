@@ -7,6 +7,16 @@ A value that JSON has no type for is stored as an object with the key `$`:
     {"$": "headers", "value": {…}}            HTTP headers, with null for each value that might be a secret
     {"$": "error", "value": record}           another error; without a value, the error itself
     {"$": "object", "value": record}          any other attribute of an error, of which its own attributes are kept
+    {"$": "value", "class": "", "value": form}
+
+A worker of version 1.5 finds no class with the empty name, and so takes a value with one of these forms for missing:
+
+    {"enum": …, "member": …}, {"type": …}     a member of an enum by its name, and a class
+    {"dict": {…}, "dropped": [key, …]}        a dict that has lost its secrets
+    {"instance": …, "content": …, "attributes": {…}, "missing": […]}
+                                              any other string, number or collection; a dict's content is its pairs
+
+Such a worker would lose a whole object for one such attribute, so an object has these attributes under the key `more`.
 """
 
 from __future__ import annotations
@@ -15,9 +25,9 @@ import math
 import re
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from enum import Enum
 from itertools import pairwise
 from operator import attrgetter
-from types import MemberDescriptorType
 from typing import Any, Final
 
 import msgspec
@@ -28,7 +38,9 @@ from cqueue.client.values.decoders import convert
 from cqueue.client.values.model_classes import class_in_module, name_of
 from cqueue.client.values.values import decode_as, encode
 from cqueue.worker.outcomes import text_of
-from cqueue.worker.steps.error_secrets import has_secret, is_secret_attribute, is_secret_item, public_headers
+from cqueue.worker.step_errors import printing
+from cqueue.worker.steps import error_fields as fields
+from cqueue.worker.steps import error_secrets as secrets
 
 MESSAGE_CHARS_MAX: Final = 2_000
 VALUES_BYTES_MAX: Final = 8_192
@@ -39,7 +51,7 @@ ERRORS_MAX: Final = 10
 """How many errors of one step are stored, if the handler calls the step again and again."""
 _ToJson = Callable[[Any, int], Any]
 """Converts a value to JSON, and gives each error or object within the value so many bytes for its own values."""
-_NOT_STORED: Final = frozenset(("__notes__", "__suppress_context__"))
+_UNSTORABLE: Final = (TypeError, ValueError, msgspec.DecodeError)
 _RATE_LIMIT: Final = re.compile(r"\b429\b|rate.?limit|throttl|too.?many.?requests", re.IGNORECASE)
 
 
@@ -162,35 +174,53 @@ def causes_of(error: BaseException) -> Iterator[BaseException]:
 
 
 def record_of(error: BaseException, depth: int = 0, room_bytes: int = VALUES_BYTES_MAX) -> ErrorRecord:
-    """The record of an error, whose values take up to `room_bytes`. Arguments that cannot be stored become text."""
+    """The record of an error, whose values take up to `room_bytes`. It never raises."""
     room_bytes = getattr(type(error), "STORED_BYTES_MAX", room_bytes)
-    args = _arguments_of(error, room_bytes)
-    named = {str(at): value for at, value in enumerate(args)} | dict(_attributes_of(error))
-    if depth >= DEPTH_MAX:
-        named.pop("__cause__", None)
-    record = _record_of(error, named, lambda value, room: _attribute(value, error, depth, room), room_bytes)
     chars_max = min(MESSAGE_CHARS_MAX, room_bytes // 4)
-    record.message = message_of(error)[:chars_max]
-    texts = [type(value).__name__ if hasattr(value, "headers") else message_of(value)[:chars_max] for value in args]
-    record.args = [record.attributes.pop(str(at), text) for at, text in enumerate(texts)]
-    record.missing = [name for name in record.missing if not name.isdecimal() and name != "__cause__"]
+    with printing():  # The error, or its cause, may be a rebuilt one.
+        try:
+            record = _with_values(error, depth, room_bytes, chars_max)
+        except Exception:  # noqa: BLE001 - the error's class may raise anything
+            record = ErrorRecord(name_of(type(error)), missing=[str(name) for name in vars(error)])
+        record.message = message_of(error)[:chars_max]
     if class_in_module(record.kind) is not type(error):
         bases = [base for base in type(error).__mro__[1:] if issubclass(base, Exception) and base is not Exception]
         record.bases = list(map(name_of, bases))
     return record
 
 
+def _with_values(error: BaseException, depth: int, room_bytes: int, chars_max: int) -> ErrorRecord:
+    """A record with the arguments and attributes of an error. Arguments that cannot be stored become text."""
+    args = _arguments_of(error, room_bytes)
+    named = {str(at): value for at, value in enumerate(args)} | fields.attributes_of(error)
+    if depth >= DEPTH_MAX:
+        named.pop("__cause__", None)
+    record = _record_of(error, named, lambda value, room: _attribute(value, error, depth, room), room_bytes)
+    for at, value in enumerate(args):
+        if str(at) in record.attributes:
+            record.args.append(record.attributes.pop(str(at)))
+        else:
+            record.args.append(type(value).__name__ if _has_headers(value) else message_of(value)[:chars_max])
+    unreadable = [name for name in fields.unreadable_names(error) if name not in named]
+    record.missing = [name for name in record.missing if not name.isdecimal() and name != "__cause__"] + unreadable
+    return record
+
+
+def _has_headers(value: Any) -> bool:
+    return hasattr(type(value), "headers") or "headers" in fields.fields_of(value)
+
+
 def _arguments_of(error: Any, room_bytes: int) -> tuple[Any, ...]:
     """The values from which an error is made."""
     if isinstance(error, BaseExceptionGroup):
         return error.message, list(error.exceptions)
-    if hasattr(error, "from_exception_data"):  # pydantic's ValidationError, which has no arguments
+    if hasattr(type(error), "from_exception_data"):  # pydantic's ValidationError, which has no arguments
         with suppress(Exception):
-            lines = msgspec.json.decode(error.json(include_url=False))
+            lines = secrets.without_secrets(msgspec.json.decode(error.json(include_url=False)))
             if len(encode([error.title, lines])) > room_bytes:  # Each line may repeat the whole input.
                 lines = [line | {"input": "…"} for line in lines]
             return error.title, lines
-    return tuple(error.args)
+    return tuple(vars(BaseException)["args"].__get__(error))
 
 
 def _record_of(owner: object, values: dict[str, Any], to_json: _ToJson, room_bytes: int) -> ErrorRecord:
@@ -202,7 +232,7 @@ def _record_of(owner: object, values: dict[str, Any], to_json: _ToJson, room_byt
     encoded: dict[str, bytes] = {}
     for name, value in values.items():
         with suppress(Exception):  # Encoding and comparing run code of the value.
-            if not is_secret_attribute(name, values, of_error=isinstance(owner, BaseException)):
+            if not secrets.is_secret_attribute(name, values, of_error=issubclass(type(owner), BaseException)):
                 encoded[name] = encode(_headers(name, value) or to_json(value, room_bytes))
     too_large = []
     for name, data in sorted(encoded.items(), key=lambda item: len(item[1])):
@@ -212,7 +242,7 @@ def _record_of(owner: object, values: dict[str, Any], to_json: _ToJson, room_byt
         room_bytes -= len(name) + len(data)
         record.attributes[name] = msgspec.json.decode(data)
     for name in too_large:
-        if not _headers(name, values[name]) and (smaller := _shrunk(values[name], to_json, room_bytes - len(name))):
+        if not _are_headers(name, values[name]) and (smaller := _shrunk(values[name], to_json, room_bytes - len(name))):
             room_bytes -= len(name) + len(smaller)
             record.attributes[name] = msgspec.json.decode(smaller)
     record.missing = [name for name in values if name not in record.attributes]
@@ -222,7 +252,7 @@ def _record_of(owner: object, values: dict[str, Any], to_json: _ToJson, room_byt
 def _shrunk(value: Any, to_json: _ToJson, room_bytes: int) -> bytes | None:
     """The JSON of a value whose errors and objects keep less. Of very many errors, the first of each class is kept."""
     choices = [(value, room_bytes // 2), (value, room_bytes // 16), (value, 0)]
-    if type(value) is list and all(isinstance(each, Exception) for each in value):
+    if type(value) is list and all(issubclass(type(each), Exception) for each in value):
         samples = list({type(each): each for each in reversed(value)}.values())
         choices += [(samples, room_bytes // 16), (samples, 0)]
     with suppress(Exception):  # as in `_record_of`
@@ -233,21 +263,43 @@ def _shrunk(value: Any, to_json: _ToJson, room_bytes: int) -> bytes | None:
     return None
 
 
+def _are_headers(name: str, value: Any) -> bool:
+    return name.lower().endswith(("headers", "hdrs")) and hasattr(type(value), "items")
+
+
 def _headers(name: str, value: Any) -> dict[str, Any] | None:
     """The JSON of an attribute or item with HTTP headers; None for any other."""
-    if not (name.lower().endswith(("headers", "hdrs")) and hasattr(value, "items")):
-        return None
-    return {"$": "headers", "value": public_headers(value)}
+    return {"$": "headers", "value": secrets.public_headers(value)} if _are_headers(name, value) else None
 
 
 def _attribute(value: Any, error: BaseException, depth: int, room_bytes: int) -> Any:
-    """The JSON of an error's attribute. Of an object such as an HTTP response, only the public attributes are kept."""
+    """The JSON of an error's attribute, which may also be an object such as an HTTP response."""
     try:
         return _to_json(value, error, depth, room_bytes)
-    except (TypeError, ValueError, msgspec.DecodeError):
-        public = {name: each for name, each in vars(value).items() if not name.startswith("_")}
-        record = _record_of(value, public, lambda each, room: _to_json(each, error, DEPTH_MAX, room), room_bytes)
-        return {"$": "object", "value": record, "is_true": bool(value)}
+    except _UNSTORABLE:
+        if not fields.may_stand_in(type(value)):
+            raise
+        return _object(value, error, room_bytes)
+
+
+def _object(value: Any, error: BaseException, room_bytes: int) -> dict[str, Any]:
+    """The JSON of an object of which only the public attributes are kept."""
+    kind = type(value)
+    values = fields.fields_of(value)
+    public = {name: each for name, each in values.items() if not name.startswith("_")}
+    record = _record_of(value, public, lambda each, room: _to_json(each, error, DEPTH_MAX, room), room_bytes)
+    record.missing += [name for name in values if name not in public]
+    stored = {"$": "object", "value": record, "is_true": True}
+    is_listed = fields.reader_of(kind) is not None
+    if hasattr(kind, "__len__") and not is_listed:  # A lazy collection would run its query.
+        stored["is_sized"] = True
+    else:
+        stored["is_true"] = bool(value)
+    if is_listed and hasattr(kind, "__getitem__"):
+        stored["has_items"] = True
+    if newer := [name for name, each in record.attributes.items() if b'"class":""' in encode(each)]:
+        stored["more"] = {name: record.attributes.pop(name) for name in newer}
+    return stored
 
 
 def _to_json(value: Any, error: BaseException, depth: int, room_bytes: int) -> Any:
@@ -255,32 +307,74 @@ def _to_json(value: Any, error: BaseException, depth: int, room_bytes: int) -> A
     kind = type(value)
     if value is None or kind in {str, int, bool} or (kind is float and math.isfinite(value)):
         return value
-    if kind.__module__ == "django.utils.functional":  # a text that is translated when it is used
-        return str(value)
+    if value is error:
+        return {"$": "error"}
+    if issubclass(kind, BaseException) and depth < DEPTH_MAX:
+        return {"$": "error", "value": record_of(value, depth + 1, room_bytes)}
+    if fields.is_lazy_text(kind):
+        return fields.text_of_lazy(value, error)
+    if fields.reader_of(kind):
+        return _object(value, error, room_bytes)
+    return _value(value, lambda each: _to_json(each, error, depth, room_bytes))
+
+
+def _value(value: Any, to_json: Callable[[Any], Any]) -> Any:
+    """The JSON of a collection, a class, or a value that converts back. `to_json` converts the items."""
+    kind = type(value)
     if kind in {list, tuple}:
-        items = [_to_json(each, error, depth, room_bytes) for each in value]
+        items = list(map(to_json, value))
         return items if kind is list else {"$": "tuple", "value": items}
     if kind is dict and all(type(key) is str and key != "$" for key in value):
-        public = {key: each for key, each in value.items() if not is_secret_item(key, value)}
-        return {key: _headers(key, each) or _to_json(each, error, depth, room_bytes) for key, each in public.items()}
-    if isinstance(value, BaseException) and depth < DEPTH_MAX:
-        return {"$": "error"} if value is error else {"$": "error", "value": record_of(value, depth + 1, room_bytes)}
+        return _dict(value, to_json)
+    if issubclass(kind, type):
+        return _form(type=_loaded_name(value))
+    with suppress(*_UNSTORABLE):
+        return _converted(value)
+    if issubclass(kind, Enum):
+        return _form(enum=_loaded_name(kind), member=value.name)
+    return _instance(value, to_json)
+
+
+def _form(**form: Any) -> dict[str, Any]:
+    return {"$": "value", "class": "", "value": form}
+
+
+def _loaded_name(kind: type) -> str:
+    if class_in_module(name_of(kind)) is not kind:
+        raise TypeError("a replay would not find the class")
+    return name_of(kind)
+
+
+def _dict(value: dict[str, Any], to_json: Callable[[Any], Any]) -> dict[str, Any]:
+    dropped = [key for key in value if secrets.is_secret_item(key, value)]
+    items = {key: None if key in dropped else _headers(key, each) or to_json(each) for key, each in value.items()}
+    return _form(dict=items, dropped=dropped) if dropped else items
+
+
+def _converted(value: Any) -> dict[str, Any]:
+    """The JSON of a value that the conversion of task arguments brings back. It is tried out here."""
+    kind = type(value)
+    if not fields.may_convert(kind) or _has_headers(value):
+        raise TypeError("the value is not converted")
+    name = _loaded_name(kind)
     plain = msgspec.json.decode(encode(value))
-    if hasattr(value, "headers") or has_secret(plain):
-        raise ValueError("the value may contain a secret")
-    if class_in_module(name_of(kind)) is not kind or decode_as(plain, kind) != value:
+    if not fields.comes_back(value, decode_as(plain, kind)):
         raise ValueError("the value would change if it were stored as JSON")
-    return {"$": "value", "class": name_of(kind), "value": plain}
+    return {"$": "value", "class": name, "value": plain}
 
 
-def _attributes_of(error: BaseException) -> Iterator[tuple[str, Any]]:
-    """Yield an error's attributes, also those in slots, such as `errno`. Slots that read as None must stay unset."""
-    yield from ((name, value) for name, value in vars(error).items() if name not in _NOT_STORED)
-    kinds = [kind for kind in type(error).__mro__ if kind is not BaseExceptionGroup]  # its slots are its arguments
-    slots = [name for kind in kinds for name, member in vars(kind).items() if isinstance(member, MemberDescriptorType)]
-    for name in [*slots, "__cause__"]:
-        if name not in _NOT_STORED and (value := getattr(error, name, None)) is not None:
-            yield name, value
+def _instance(value: Any, to_json: Callable[[Any], Any]) -> dict[str, Any]:
+    """The JSON of a value that derives from one of `fields.BASES`: its content, and its simplest public attributes."""
+    kind = type(value)
+    content = fields.content_of(value)
+    if type(content) is dict:
+        content = [[to_json(key), _headers(str(key), each) or to_json(each)] for key, each in content.items()]
+    else:
+        content = to_json(content)
+    own = {} if fields.is_named_tuple(kind) else fields.fields_of(value)
+    attributes = {name: to_json(each) for name, each in own.items() if fields.is_simple_attribute(name, own)}
+    missing = [name for name in own if name not in attributes]
+    return _form(instance=_loaded_name(kind), content=content, attributes=attributes, missing=missing)
 
 
 def message_of(value: object) -> str:

@@ -37,11 +37,23 @@ def is_secret_item(key: object, items: Mapping[Any, Any]) -> bool:
     return _is_sent_body(key, items, may_be_request=True)
 
 
-def has_secret(plain: Any) -> bool:
-    """Whether JSON has an item that is dropped, at any depth."""
+def without_secrets(plain: Any) -> Any:
+    """A copy of JSON without the items that are dropped."""
     if isinstance(plain, dict):
-        return any(is_secret_item(key, plain) or has_secret(each) for key, each in plain.items())
-    return isinstance(plain, list) and any(map(has_secret, plain))
+        return {key: without_secrets(each) for key, each in plain.items() if not is_secret_item(key, plain)}
+    return list(map(without_secrets, plain)) if isinstance(plain, list) else plain
+
+
+def is_secret_pair(value: Any) -> bool:
+    """Whether a value is a named pair such as `("authorization", "Bearer …")`, as in the metadata of gRPC."""
+    is_pair = issubclass(type(value), tuple) and type(value) is not tuple and len(value) == len(("name", "value"))
+    return is_pair and type(value[0]) is str and is_secret_item(value[0], {value[0]: value[1]})
+
+
+def has_form_secret(items: Mapping[Any, Any]) -> bool:
+    """Whether a dict has a list of plain strings under a key such as `password`, as the data of a web form has."""
+    lists = [each for key, each in items.items() if type(each) is list and _CREDENTIAL.search(str(key))]
+    return any(type(text) is str for each in lists for text in each)
 
 
 def public_headers(headers: Any) -> dict[str, str | None]:

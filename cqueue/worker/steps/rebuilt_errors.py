@@ -7,33 +7,40 @@ The class matters most, because it chooses the `except` clause. So a value that 
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import suppress
+from collections import deque
+from collections.abc import Callable
+from contextlib import nullcontext, suppress
 from types import BuiltinFunctionType
 from typing import Any, NoReturn, cast
 
 from cqueue.client.values.model_classes import class_in_module, name_of
 from cqueue.client.values.values import decode_as
 from cqueue.worker.outcomes import summary_of
-from cqueue.worker.step_errors import StoredError
+from cqueue.worker.step_errors import StoredError, missed_in_printing, printing
+from cqueue.worker.steps.error_fields import base_of
 from cqueue.worker.steps.error_records import ErrorRecord, message_of, read_record
-
-OnMissing = Callable[[str], NoReturn]
-"""A callback that raises when the handler reads an attribute that a stored error has lost. It gets the name."""
+from cqueue.worker.steps.partial_values import (
+    MissingAttribute,
+    OnMissing,
+    PartialDict,
+    Stored,
+    StoredHeaders,
+    stored_object,
+)
 
 
 def rebuild(record: ErrorRecord, on_missing: OnMissing) -> tuple[Exception, str | None]:
     """Rebuild the exception from a record. Also returns why it may not have the stored class, or None if it has."""
-    is_built = False
 
     def on_read(name: str) -> NoReturn:
-        if not is_built:  # The rebuild itself tries the error's `__str__`, which may read a missing attribute.
-            raise AttributeError(name)
-        on_missing(name)
+        missed = missed_in_printing.get()
+        if missed is None:
+            on_missing(name)
+        missed.append(name)
+        raise AttributeError(name)
 
-    rebuilt = _rebuild(record, Exception, on_read)
-    is_built = True
-    return cast("tuple[Exception, str | None]", rebuilt)
+    with printing():  # The rebuild runs code of the error's class, which may read a missing attribute.
+        return cast("tuple[Exception, str | None]", _rebuild(record, Exception, on_read))
 
 
 def _rebuild(record: ErrorRecord, root: type[BaseException], on_missing: OnMissing) -> tuple[BaseException, str | None]:
@@ -62,14 +69,29 @@ def _stand_in(record: ErrorRecord, on_missing: OnMissing) -> BaseException:
 
 def _instance_of(kind: type[BaseException], record: ErrorRecord, on_missing: OnMissing) -> BaseException:
     error, members = _restored(kind, record, on_missing)
-    if not members and message_of(error) == record.message:
+    with printing() as missed:
+        has_text = message_of(error) == record.message
+        _repr_of(error, kind, record)
+    if has_text and not members and not missed:
         return error
     # A subclass has the stored text, which may depend on what is missing.
-    names = {"__module__": kind.__module__, "__qualname__": kind.__qualname__, "_is_rebuilt": True}
+    members |= {"__str__": lambda _: record.message, "__repr__": lambda error: _repr_of(error, kind, record)}
     with suppress(Exception):  # Some classes allow no subclass.
-        subclass = type(kind.__name__, (kind,), members | names | {"__str__": lambda _: record.message})
-        return _restored(subclass, record, on_missing)[0]
+        return _restored(_subclass(kind, members), record, on_missing)[0]
     return error
+
+
+def _repr_of(error: BaseException, kind: type[BaseException], record: ErrorRecord) -> str:
+    """The error's own `repr`, or one with the stored message if that needs a missing attribute."""
+    outer = missed_in_printing.get()
+    with printing() if outer is None else nullcontext(), suppress(Exception):
+        return kind.__repr__(error)
+    return f"{kind.__name__}({record.message!r})"
+
+
+def _subclass(kind: type, members: dict[str, Any]) -> Any:
+    names = {"__module__": kind.__module__, "__qualname__": kind.__qualname__, "_is_rebuilt": True}
+    return type(kind.__name__, (kind,), members | names)
 
 
 def _restored(kind: Any, record: ErrorRecord, on_missing: OnMissing) -> tuple[BaseException, dict[str, Any]]:
@@ -88,19 +110,21 @@ def _restored(kind: Any, record: ErrorRecord, on_missing: OnMissing) -> tuple[Ba
             missing += ["errors", "error_count", "json"]
             lines = []
         error = kind.from_exception_data(title, [_validation_line(kind, line) for line in lines])
+        error.args = ()  # as in a live one
     else:
         error = _allocated(kind, args)
     for name, value in record.attributes.items():
         try:
             attribute = _from_json(_as_error(value) if name == "__cause__" else value, error, on_missing)
         except Exception:  # noqa: BLE001 - as above
-            missing.append(name)
+            if name != "__cause__":  # Each traceback reads it.
+                missing.append(name)
             continue
         try:
             object.__setattr__(error, name, attribute)
         except (AttributeError, TypeError):  # such as the `pgcode` of psycopg2
             members[name] = attribute
-    return error, members | {name: property(lambda _, name=name: on_missing(name)) for name in missing}  # type: ignore[misc]
+    return error, members | {name: MissingAttribute(name, on_missing) for name in missing}
 
 
 def _allocated(kind: Any, args: list[Any]) -> Any:
@@ -131,18 +155,16 @@ def _as_error(cause: dict[str, Any]) -> dict[str, Any]:
 def _from_json(value: Any, error: BaseException | None, on_missing: OnMissing) -> Any:  # noqa: PLR0911 - one for each kind
     """Rebuild an argument or attribute of an exception from its JSON. `error` is the exception that it belongs to."""
     match value:
+        case {"$": "value", "class": "", "value": form}:
+            return _from_form(form, lambda each: _from_json(each, error, on_missing), on_missing)
         case {"$": "value", "class": name, "value": plain}:
-            kind = class_in_module(name)
-            if kind is None:
-                raise TypeError(f"the error contains a value of the class {name}, which is not loaded")
-            return decode_as(plain, kind)
+            return decode_as(plain, _loaded(name))
         case {"$": "headers", "value": headers}:
-            return _StoredHeaders(headers, on_missing)
+            return StoredHeaders(headers, on_missing)
         case {"$": "error"}:
             return _rebuild(read_record(value["value"]), BaseException, on_missing)[0] if "value" in value else error
-        case {"$": "object", "value": record, "is_true": is_true}:
-            attributes = _from_json(read_record(record).attributes, error, on_missing)
-            return _StoredObject(attributes, on_missing, is_true=is_true)
+        case {"$": "object", "value": _, "is_true": _}:
+            return _object_of(value, error, on_missing)
         case {"$": "tuple", "value": items} | [*items]:
             return (list if isinstance(value, list) else tuple)(_from_json(each, error, on_missing) for each in items)
         case dict():
@@ -150,37 +172,60 @@ def _from_json(value: Any, error: BaseException | None, on_missing: OnMissing) -
     return value
 
 
-class _StoredHeaders(Mapping[str, str]):
-    """Replaces the HTTP headers in a rebuilt error. Their names are case-insensitive."""
-
-    def __init__(self, headers: dict[str, str | None], on_missing: OnMissing) -> None:
-        self._headers = headers
-        self._on_missing = on_missing
-
-    def __getitem__(self, name: str) -> str:
-        text = self._headers[name.lower()]
-        return self._on_missing(f"headers[{name!r}]") if text is None else text
-
-    def __iter__(self) -> Iterator[str]:
-        return (name for name, text in self._headers.items() if text is not None)
-
-    def __len__(self) -> int:
-        return sum(1 for _ in self)
+def _loaded(name: str) -> Any:
+    kind = class_in_module(name)
+    if kind is None:
+        raise TypeError(f"the error contains a value of the class {name}, which is not loaded")
+    return kind
 
 
-class _StoredObject:
-    """Replaces an object in a rebuilt error, such as an HTTP response, and has only the attributes that were stored."""
+def _object_of(stored: dict[str, Any], error: BaseException | None, on_missing: OnMissing) -> object:
+    record = read_record(stored["value"])
+    attributes = {}
+    for name, value in (record.attributes | stored.get("more", {})).items():
+        with suppress(Exception):  # The value's class is gone, or has changed, so the attribute is missing.
+            attributes[name] = _from_json(value, error, on_missing)
+    is_true = None if stored.get("is_sized") else bool(stored["is_true"])
+    has_items = stored.get("has_items", False)
+    return stored_object(
+        Stored(class_in_module(record.kind), record.missing, is_true, on_missing, has_items), attributes
+    )
 
-    def __init__(self, attributes: dict[str, Any], on_missing: OnMissing, *, is_true: bool) -> None:
-        vars(self).update(attributes, _on_missing=on_missing, _is_true=is_true)
 
-    def __bool__(self) -> bool:
-        return bool(self._is_true)
+def _from_form(form: Any, from_json: Callable[[Any], Any], on_missing: OnMissing) -> Any:
+    """Rebuild a value from one of the forms that version 1.5 does not know."""
+    match form:
+        case {"enum": name, "member": member}:
+            return _loaded(name).__members__[member]
+        case {"type": name}:
+            return _loaded(name)
+        case {"dict": items, "dropped": dropped}:
+            return PartialDict(from_json(items), dropped, on_missing)
+        case {"instance": name, "content": content, "attributes": attributes, "missing": missing}:
+            kind = _loaded(name)
+            if missing:
+                kind = _subclass(kind, {each: MissingAttribute(each, on_missing) for each in missing})
+            value = _filled(kind, from_json(content))
+            for attribute, each in attributes.items():
+                object.__setattr__(value, attribute, from_json(each))
+            return value
+    raise TypeError("a later version has stored the value")
 
-    def __getattr__(self, name: str) -> Any:
-        if name.startswith("_"):  # Python and libraries probe for such names
-            raise AttributeError(name)
-        return self._on_missing(name)
+
+def _filled(kind: type, content: Any) -> Any:
+    """An instance of a string, number or collection with this content, made without any code of a subclass."""
+    base = base_of(kind)
+    if base in {str, int, float, tuple, frozenset}:
+        return base.__new__(kind, content)
+    value = base.__new__(kind)
+    if issubclass(base, dict):
+        for key, each in content:
+            base.__setitem__(value, key, each)
+    elif base in {list, deque}:
+        base.extend(value, content)
+    else:
+        base.update(value, content)
+    return value
 
 
 def loaded_classes(name: str) -> list[type]:

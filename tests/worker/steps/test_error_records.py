@@ -4,8 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import copy
+import enum
+import json
 import math
-from dataclasses import dataclass
+import traceback
+from collections import OrderedDict, defaultdict, deque, namedtuple
+from dataclasses import dataclass, field
 from decimal import Decimal
 
 import msgspec
@@ -16,9 +20,17 @@ import sqlalchemy
 from pydantic_core import PydanticCustomError
 
 from cqueue import StoredError
-from cqueue.worker.steps.error_records import DEPTH_MAX, ERRORS_MAX, VALUES_BYTES_MAX, ErrorRecord, causes_of, record_of
+from cqueue.worker.steps.error_records import (
+    DEPTH_MAX,
+    ERRORS_MAX,
+    VALUES_BYTES_MAX,
+    ErrorRecord,
+    causes_of,
+    read_record,
+    record_of,
+)
 from cqueue.worker.steps.rebuilt_errors import rebuild
-from tests.worker.steps.failing import Declined, again, missing
+from tests.worker.steps.failing import Declined, Response, again, missing
 
 
 class Failure(Exception):
@@ -32,6 +44,19 @@ class Untyped:
     """JSON would turn its tuple into a list."""
 
     items: object
+
+
+class Status(enum.Enum):
+    """As the `StatusCode` of gRPC."""
+
+    EXISTS = (6, "already exists")
+
+
+class Coded(str):  # noqa: SLOT000
+    """As the `ErrorDetail` of REST framework. Its `==` ignores the attributes."""
+
+
+Pair = namedtuple("Pair", "first second")  # noqa: PYI024
 
 
 class LazyText:
@@ -50,14 +75,25 @@ class LazyText:
         {"amount": Decimal("1.50"), "pair": (1, 2), "note": "kept"},
         {"$": "tuple", "value": [1]},
         [{"nested": [None, True]}],
+        math.inf,
+        {1: "one"},
+        {"a", 2},
+        Status.EXISTS,
+        [KeyError],
+        OrderedDict(b=(1,), a=deque([2])),
+        defaultdict(list, a=[1]),
+        Pair((1,), Decimal(2)),
     ],
     ids=repr,
 )
 def test_an_attribute_comes_back_equal(value):
-    assert again(Failure(detail=value)).detail == value
+    detail = again(Failure(detail=value)).detail
+    assert (type(detail), detail) == (type(value), value)
 
 
-@pytest.mark.parametrize("value", [math.inf, {1: "one"}, {"when": object()}], ids=["inf", "number as key", "object"])
+@pytest.mark.parametrize(
+    "value", [{"when": object()}, lambda: 1, enum.Enum("Local", "A").A], ids=["object", "function", "enum"]
+)
 def test_an_attribute_that_json_would_change_is_missing(value):
     assert record_of(Failure(detail=value)).missing == ["detail"]
 
@@ -79,8 +115,150 @@ def test_a_lazy_text_is_stored_as_its_text():
 
 
 def test_no_secret_is_stored():
-    record = record_of(Failure(api_key="hidden", body={"password": "hidden", "user": "ann"}))
-    assert (record.attributes, record.missing) == ({"body": {"user": "ann"}}, ["api_key"])
+    error = Failure(api_key="hidden", body={"password": "hidden", "user": "ann"}, pairs=[Pair("cookie", "hidden")])
+    assert b"hidden" not in msgspec.json.encode(record_of(error))
+    assert (record_of(error).missing, again(error).body["user"]) == (["api_key", "pairs"], "ann")
+
+
+@pytest.mark.parametrize("use", ["body['password']", "body.get('password')", "dict(body)", "json.dumps(body)"])
+def test_a_dict_keeps_the_key_of_a_secret_but_its_value_is_missing(use):
+    body = again(Failure(body={"password": "hidden", "user": "ann"})).body
+    assert (list(body), "ann" in repr(body)) == (["password", "user"], True)
+    with pytest.raises(LookupError, match="password"):
+        eval(use, {"body": body, "json": json})  # noqa: S307
+
+
+def test_a_subclass_of_a_string_keeps_its_simple_attributes():
+    text = Coded("too short")
+    text.code, text.field = "min_length", object()
+    [rebuilt] = again(Failure(detail=[text])).detail
+    assert (isinstance(rebuilt, Coded), rebuilt, rebuilt.code) == (True, "too short", "min_length")
+    with pytest.raises(LookupError, match="field"):
+        _ = rebuilt.field
+
+
+@dataclass
+class PartlyCompared:
+    items: object = field(compare=False)
+
+
+def test_a_part_that_equality_ignores_does_not_change():
+    assert again(Failure(detail=PartlyCompared((1, 2)))).detail.items == (1, 2)
+
+
+class Money:
+    def __init__(self):
+        self.cents, self.status, self._currency = 5, Status.EXISTS, "EUR"
+
+    def __str__(self):
+        return "5 cents"
+
+    def __eq__(self, other):
+        return other == 5
+
+    def __lt__(self, other):
+        return other > 5
+
+    __hash__ = None
+
+
+@pytest.mark.parametrize("use", ["it == 5", "it != 5", "it < 6", "str(it)", "f'{it}'", "{it}", "it[0]", "it._currency"])
+def test_an_object_makes_no_value_up(use):
+    money = again(Failure(money=Money())).money
+    assert (isinstance(money, Money), money.cents, money.status) == (True, 5, Status.EXISTS)
+    with pytest.raises(LookupError):
+        eval(use, {"it": money})  # noqa: S307
+
+
+def test_an_object_without_operators_is_compared_and_printed_as_before():
+    response = again(Failure(response=Response())).response
+    assert (response == "other", str(response)) == (False, "<stored Response>")
+
+
+def test_an_attribute_that_version_1_5_cannot_read_does_not_take_the_others_with_it():
+    stored = record_of(Failure(money=Money())).attributes["money"]
+    assert (stored["value"]["attributes"], list(stored["more"])) == ({"cents": 5}, ["status"])
+
+
+class Slotted(Exception):
+    __slots__ = ("code", "unset")
+
+
+def test_a_slot_with_none_stays_set():
+    error = Slotted()
+    error.code = None
+    assert (again(error).code, hasattr(again(error), "unset")) == (None, False)
+
+
+class Query:
+    """As a lazy collection of an ORM. It notes each use that would reach the database."""
+
+    def __init__(self, uses):
+        self._uses = uses
+
+    def __len__(self):
+        self._uses.append("len")
+        return 0
+
+    def __getattr__(self, name):
+        self._uses.append(name)
+        raise AttributeError(name)
+
+    @property
+    def headers(self):
+        self._uses.append("headers")
+
+
+def test_storing_runs_no_query_and_reads_no_stream():
+    uses, stream = [], iter("abc")
+    rebuilt = again(Failure(rows=Query(uses), stream=stream))
+    assert (uses, next(stream)) == ([], "a")
+    with pytest.raises(LookupError):
+        bool(rebuilt.rows)
+
+
+class Broken(Exception):
+    def __getattribute__(self, name):
+        if name == "__cause__":
+            raise RuntimeError(name)
+        return super().__getattribute__(name)
+
+
+def test_storing_never_fails():
+    error = Broken("text")
+    error.code = 5
+    assert (record_of(error).message, record_of(error).missing) == ("text", ["code"])
+
+
+class Talkative(Failure):
+    def __str__(self):
+        return f"failed with {getattr(self, 'lock', None)}"
+
+    def __repr__(self):
+        return f"Talkative({self.lock})"
+
+
+@pytest.mark.parametrize(
+    "error",
+    [
+        Talkative(lock=object()),
+        KeyError(Money(), {"password": "hidden"}),
+        AttributeError("no", name="no", obj=object()),
+        SyntaxError("bad", ("file", 1, 1, "x" * VALUES_BYTES_MAX)),
+    ],
+    ids=lambda error: type(error).__name__,
+)
+def test_printing_an_error_reads_nothing_that_is_missing(error):
+    missed = []
+    rebuilt, _ = rebuild(read_record(json.loads(msgspec.json.encode(record_of(error)))), missed.append)
+    printed = [str(rebuilt), repr(rebuilt), "".join(traceback.format_exception(rebuilt))]
+    assert (missed, printed[0]) == ([], str(error))
+    assert all(type(error).__name__ in text for text in printed[1:])
+
+
+def test_an_error_that_is_stored_again_still_lacks_its_attribute():
+    with pytest.raises(LookupError, match="lock"):
+        _ = again(again(Declined())).lock
 
 
 def test_the_body_of_a_request_is_missing():

@@ -1,0 +1,208 @@
+"""Reads the values within an error, and compares them with their rebuilt copies.
+
+Reading runs no property of the program or its libraries, because a property may read a stream or make a request. The
+exceptions are in `_READERS`, and in the `diag` of an error. For the same reason, a value's class is taken from `type`:
+`isinstance` would evaluate a lazy object.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict, defaultdict, deque
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from datetime import date, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from functools import cached_property
+from pathlib import PurePath
+from types import (
+    BuiltinFunctionType,
+    FunctionType,
+    GetSetDescriptorType,
+    MemberDescriptorType,
+    MethodDescriptorType,
+    MethodType,
+    ModuleType,
+)
+from typing import Any, Final
+from uuid import UUID
+
+from cqueue.client.values.model_classes import name_of
+from cqueue.patches import stripe
+from cqueue.worker.steps.error_secrets import has_form_secret, is_secret_attribute, is_secret_item, is_secret_pair
+from cqueue.worker.steps.partial_values import MissingAttribute
+
+BASES: Final = (OrderedDict, dict, list, tuple, set, frozenset, deque, str, int, float)
+"""Instances of these classes and their subclasses are rebuilt from their contents. The first match counts."""
+_PLAIN_OF: Final[dict[type, Callable[[Any], Any]]] = {str: str.__str__, int: int.__int__, float: float.__repr__}
+_LEAVES: Final = (bytes, bytearray, date, time, timedelta, Decimal, Enum, PurePath, UUID)
+_RECORD_MARKS: Final = ("__dataclass_fields__", "__struct_fields__", "__attrs_attrs__", "model_dump")
+_KNOWN_BY_IDENTITY: Final = (type, Enum, BuiltinFunctionType, FunctionType, MethodType, ModuleType)
+_NOT_STORED: Final = frozenset(("__notes__", "__suppress_context__", "__pydantic_fields_set__", "__weakref__"))
+
+
+def _public_properties(value: Any) -> dict[str, Any]:
+    return {name: getattr(value, name) for name in dir(type(value)) if not name.startswith("_")}
+
+
+_READERS: Final[dict[str, Callable[[Any], dict[str, Any]]]] = {
+    "psycopg.errors:Diagnostic": _public_properties,
+    "psycopg2.extensions:Diagnostics": _public_properties,
+    "stripe._stripe_object:StripeObject": stripe.fields_of,
+}
+"""How to read the classes that keep their fields out of `vars`. Without an entry, such a field parks the job."""
+_WITH_DIAG: Final = frozenset(("psycopg:Error", "psycopg.errors:Error", "psycopg2:Error"))
+
+
+def reader_of(kind: type) -> Callable[[Any], dict[str, Any]] | None:
+    """The entry of `_READERS` for a class or one of its bases."""
+    return next((_READERS[name] for name in map(name_of, kind.__mro__) if name in _READERS), None)
+
+
+def fields_of(value: Any) -> dict[str, Any]:
+    """The attributes that an object holds itself, also in slots, or as a named tuple."""
+    kind = type(value)
+    if reader := reader_of(kind):
+        return reader(value)
+    fields = dict(vars(value)) if kind.__dictoffset__ else {}
+    if is_named_tuple(kind):
+        fields |= zip(kind._fields, tuple.__iter__(value), strict=True)
+    if issubclass(kind, defaultdict):
+        fields["default_factory"] = value.default_factory
+    for name, slot in _members(kind, MemberDescriptorType):
+        if "__slots__" in vars(slot.__objclass__):
+            with suppress(AttributeError):  # The slot is not set.
+                fields[name] = slot.__get__(value)
+    return {name: each for name, each in fields.items() if name not in _NOT_STORED}
+
+
+def attributes_of(error: BaseException) -> dict[str, Any]:
+    """The attributes of an error. A slot of a class in C, such as `errno`, must stay unset if it reads as None."""
+    kind = type(error)
+    names = [name for name, slot in _members(kind, MemberDescriptorType) if slot.__objclass__ is not BaseExceptionGroup]
+    if issubclass(kind, BlockingIOError):
+        names.append("characters_written")
+    if not _WITH_DIAG.isdisjoint(map(name_of, kind.__mro__)):
+        names.append("diag")
+    values = {name: getattr(error, name, None) for name in [*names, "__cause__"] if name not in _NOT_STORED}
+    return fields_of(error) | {name: value for name, value in values.items() if value is not None}
+
+
+def unreadable_names(error: BaseException) -> list[str]:
+    """The members that a rebuilt error cannot compute, because a library's code in C keeps their state to itself."""
+    kind = type(error)
+    names = [name for name, _ in _members(kind, MissingAttribute) if name not in vars(error)]
+    if hasattr(kind, "from_exception_data"):  # pydantic's ValidationError is rebuilt with that state.
+        return names
+    in_c = _members(kind, GetSetDescriptorType | MethodDescriptorType)
+    return names + [name for name, member in in_c if member.__objclass__.__module__ != "builtins" and name[0] != "_"]
+
+
+def _members(kind: type, member_kind: Any) -> Iterator[tuple[str, Any]]:
+    for base in kind.__mro__:
+        yield from ((name, member) for name, member in vars(base).items() if issubclass(type(member), member_kind))
+
+
+def is_named_tuple(kind: type) -> bool:
+    """Whether a class was made by `namedtuple`, or derives from such a class."""
+    return issubclass(kind, tuple) and hasattr(kind, "_fields")
+
+
+def base_of(kind: type) -> Any:
+    """The first of `BASES` from which a class derives, or None."""
+    return next((base for base in BASES if issubclass(kind, base)), None)
+
+
+def content_of(value: Any) -> Any:
+    """What an instance of one of `BASES` holds, as a plain string, number, list or dict. A float becomes its text.
+
+    Raises:
+        TypeError: the value has another class, or contains a secret.
+    """
+    base = base_of(type(value))
+    if base is None or (base is deque and value.maxlen is not None):
+        raise TypeError("the value is no string, number or plain collection")
+    if base in _PLAIN_OF:
+        return _PLAIN_OF[base](value)
+    is_dict = issubclass(base, dict)
+    named = dict(base.items(value)) if is_dict else fields_of(value)
+    if is_secret_pair(value) or has_form_secret(named) or any(is_secret_item(key, named) for key in named):
+        raise TypeError("the value contains a secret")
+    if is_named_tuple(type(value)) and "headers" in named:
+        raise TypeError("the headers may contain a secret")
+    return named if is_dict else list(base.__iter__(value))
+
+
+def is_simple_attribute(name: str, attributes: dict[str, Any]) -> bool:
+    """Whether one of these attributes is public, no secret, and leads to no other objects."""
+    is_simple = type(attributes[name]) in {str, int, float, bool, type, type(None)}
+    return is_simple and not name.startswith("_") and not is_secret_attribute(name, attributes, of_error=False)
+
+
+def is_lazy_text(kind: type) -> bool:
+    """Whether a class is that of Django's texts that are translated when they are used. Its lazy objects are not."""
+    return kind.__module__ == "django.utils.functional" and not _is_lazy_object(kind)
+
+
+def _is_lazy_object(kind: type) -> bool:
+    """Whether any use of an instance would load its value, as for Django's `request.user`."""
+    return "django.utils.functional:LazyObject" in map(name_of, kind.__mro__)
+
+
+def text_of_lazy(text: Any, error: BaseException) -> str:
+    """The translation of a lazy text. One with a plural is empty until it is formatted with the error's `params`."""
+    params = vars(error).get("params")
+    if str(text) or not params:
+        return str(text)
+    return str(text % params).replace("%", "%%")
+
+
+def may_convert(kind: type) -> bool:
+    """Whether it is safe to try the conversion of task arguments on an instance. Others might load data for it."""
+    return issubclass(kind, (*BASES, *_LEAVES)) or _is_record(kind) or hasattr(kind, "tolist")
+
+
+def may_stand_in(kind: type) -> bool:
+    """Whether an object with the same attributes can replace an instance. It cannot for `is`, or for code in C."""
+    if issubclass(kind, _KNOWN_BY_IDENTITY):
+        return False
+    if is_named_tuple(kind):
+        return True
+    has_fields = kind.__dictoffset__ != 0 or bool(getattr(kind, "__slots__", ()))
+    return has_fields and not _is_lazy_object(kind) and not issubclass(kind, (*BASES, *_LEAVES))
+
+
+def _is_record(kind: type) -> bool:
+    return is_named_tuple(kind) or any(hasattr(kind, mark) for mark in _RECORD_MARKS)
+
+
+def comes_back(live: Any, rebuilt: Any) -> bool:
+    """Whether a rebuilt value has the classes and the leaves of the live one, and none of them is a secret.
+
+    Whole objects are never compared, because their `==` may ignore a part, such as the `code` of a string.
+    """
+    kind = type(live)
+    if type(rebuilt) is not kind or is_secret_pair(live):
+        return False
+    if issubclass(kind, _LEAVES):
+        return bool(live == rebuilt)
+    if not _items_come_back(_declared_fields(live), _declared_fields(rebuilt)):
+        return False
+    if issubclass(kind, dict):
+        return _items_come_back(live, rebuilt)
+    if issubclass(kind, list | tuple | deque):
+        return len(live) == len(rebuilt) and all(map(comes_back, live, rebuilt))
+    return _is_record(kind) or bool(live == rebuilt)
+
+
+def _declared_fields(value: Any) -> dict[str, Any]:
+    """The fields of a value, also of a `Struct`, but without what a `cached_property` has computed from them."""
+    kind = type(value)
+    fields = fields_of(value) | {name: getattr(value, name) for name in getattr(kind, "__struct_fields__", ())}
+    return {name: each for name, each in fields.items() if not isinstance(getattr(kind, name, None), cached_property)}
+
+
+def _items_come_back(live: dict[Any, Any], rebuilt: dict[Any, Any]) -> bool:
+    if live.keys() != rebuilt.keys() or any(is_secret_item(key, live) for key in live):
+        return False
+    return all(comes_back(each, rebuilt[key]) for key, each in live.items())

@@ -1,0 +1,1 @@
+"""Compares the real errors of libraries with what a replay rebuilds of them."""
