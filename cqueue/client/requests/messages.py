@@ -8,6 +8,7 @@ from typing import Any, Final
 from cqueue.client.job_fields import NewJob
 from cqueue.client.models import Sent
 from cqueue.client.requests.jobs import enqueue
+from cqueue.client.requests.minimal import MINIMAL
 from cqueue.client.requests.options import WhichJob, id_of
 from cqueue.client.requests.request import Request, RetryMode, encode_fields, path, reader, without_none
 
@@ -37,21 +38,31 @@ def send(
         raise TypeError("expected exactly one of the arguments job, unique_key and start")
     if queue is not None and unique_key is None:
         raise TypeError("queue: this argument requires unique_key")
-    if value is None:  # With a codec, the node could not see that.
-        raise ValueError("a message cannot be None, which wait_for returns after its timeout: send True instead")
-    fields = {"name": name, "value": value, "message_id": os.urandom(16).hex() if message_id is None else message_id}
+    check_value(value)
+    fields = {"name": name, "value": value, "message_id": id_or_random(message_id)}
     if job is not None:
         target = path("jobs", id_of(job), "answer")
-        return Request("POST", target, reader(Sent), encode_fields(fields), RetryMode.WITH_KEY)
+        return Request("POST", target, reader(Sent), encode_fields(fields), RetryMode.WITH_KEY, prefer=MINIMAL)
     if start is not None:
-        unique_key = _key_of(start)
+        unique_key = key_of(start)
         queue = start.get("queue")
     body = encode_fields(fields | without_none({"queue": queue, "unique_key": unique_key}))
     starting = None if start is None else enqueue(**start)
     return Request("POST", "/jobs/answer", reader(Sent), body, RetryMode.WITH_KEY, start=starting)
 
 
-def _key_of(start: NewJob) -> str:
+def check_value(value: Any) -> None:
+    """Raise `ValueError` for None. With a codec, the node could not see that value."""
+    if value is None:
+        raise ValueError("a message cannot be None, which wait_for returns after its timeout: send True instead")
+
+
+def id_or_random(message_id: str | None) -> str:
+    """The id of a message."""
+    return os.urandom(16).hex() if message_id is None else message_id
+
+
+def key_of(start: NewJob) -> str:
     """The unique key by which messages find a new job. Other scopes do not hold the key for just the job's life."""
     if not start.get("unique_key"):
         raise ValueError("a job that starts with a message needs a unique_key, by which later messages find the job")

@@ -21,14 +21,27 @@ Count = Annotated[int, Meta(ge=1, le=constants.PAGE_JOBS_MAX)]
 JobKey = Literal["fairness_key", "limit_key", "order_key", "shared_limit"]
 
 
+class WantedSteps(Struct, array_like=True, frozen=True):
+    """Which steps the client of a `GetJob` needs. The replica leaves out the others, which may take megabytes.
+
+    all_if: the client needs all steps of a job that has `failed`, or of any job with `no-result`; "": of no job.
+    message_id: the client needs the message with this id.
+    """
+
+    all_if: Literal["", "failed", "no-result"] = ""
+    message_id: str = ""
+
+
 class GetJob(Struct, array_like=True, frozen=True, tag=65):
     """One job by id. Answer: `Found`, or `Refusal` not_found or gone.
 
     until_failed: a client that waits for the job to end is also answered when the job becomes a dead letter.
+    steps: None means all steps.
     """
 
     id: int
     until_failed: bool = False
+    steps: WantedSteps | None = None
 
 
 class GetStats(Struct, array_like=True, frozen=True, tag=66):

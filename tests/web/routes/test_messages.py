@@ -43,3 +43,7 @@ def test_a_second_plain_answer_is_pointed_to_messages(web):
 def test_an_invalid_message_is_refused(web, path, body, field, value):
     refused = web.send("POST", path, body | {field: value})
     assert (refused.status, refused.json["pointer"]) == (422, f"/{field}")
+
+
+def test_a_message_without_a_receiver_is_told_how_to_find_the_workflow(web, wording):
+    assert web.send("POST", "/jobs/answer", BY_KEY).json["detail"] == wording
