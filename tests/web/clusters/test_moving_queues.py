@@ -319,3 +319,18 @@ def test_a_change_fails_while_a_cluster_with_jobs_of_the_queue_is_silent(own_two
         assert two.ask("PUT", "/schedules/other", tick)[0] == 200
     finally:
         two.south.resume()
+
+
+def test_only_the_cluster_of_its_receiver_gets_the_value_of_a_message(two: Two) -> None:
+    """The queue has moved to south, but one workflow is still in north. Another starts with its first message."""
+    old, new = ({"queue": "south-chats", "unique_key": key} for key in ("old", "new"))
+    two.north.ask("PUT", "/jobs/enqueue", old, OLD_FILE)
+    until_known(two)
+    for node in (two.north, two.south):
+        with Client(node.url) as client:
+            receivers = [client.send("say", f"secret of {job['unique_key']}", start=job) for job in (old, new)]
+            assert [number_of(sent.id) for sent in receivers] == [0, 1]
+            assert [sent.repeated_answers for sent in receivers] == [0, 0]
+    for cluster, own, other in (("north", b"old", b"new"), ("south", b"new", b"old")):
+        stored = b"".join(path.read_bytes() for path in (two.file.parent / cluster).rglob("*") if path.is_file())
+        assert (b"secret of " + own in stored, b"secret of " + other in stored) == (True, False)
