@@ -81,6 +81,9 @@ class RecordingContext(TaskContext):
         for report in output.take():
             self.chunks += [_as_json(chunk) for part in report.get("output", ()) for chunk in part["chunks"]]
 
+    def restart_time_limit(self, _slot: int, _job: Job | None) -> None:
+        """Do nothing, because only a worker has time limits."""
+
     def store_step(self, _slot: int, _job: Job | None, step: NewStep) -> Future[bool]:
         """Record the result of a step in `steps`, instead of sending it to a node."""
         if step.result is not None:

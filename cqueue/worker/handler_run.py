@@ -286,6 +286,10 @@ class HandlerRun:
                 self._live = LiveBranches()
         return self._live
 
+    def restart_time_limit(self) -> None:
+        """Give the handler its whole time limit again, because a wait has taken a new message."""
+        self.link.restart_time_limit(self.slot, self.job)
+
     def note_new_task(self) -> None:
         """Record that the handler creates an asyncio task."""
         if self.steps is not None:

@@ -25,6 +25,9 @@ class Link(Protocol):
     def send_output_in(self, seconds: float, slot: int, job: Job | None) -> None:
         """Send the unsent output of a job after this many seconds."""
 
+    def restart_time_limit(self, slot: int, job: Job | None) -> None:
+        """Give the handler of a job its whole time limit again."""
+
     def store_step(self, slot: int, job: Job | None, step: NewStep) -> Future[bool]:
         """Store a step's result or error. The future says whether the queue can store errors of steps.
 
@@ -61,6 +64,9 @@ class NoWorker:
 
     def send_output_in(self, _seconds: float, _slot: int, _job: Job | None) -> None:
         """Send nothing."""
+
+    def restart_time_limit(self, _slot: int, _job: Job | None) -> None:
+        """Do nothing, because only a worker has time limits."""
 
     def store_step(self, _slot: int, _job: Job | None, _step: NewStep) -> Future[bool]:
         """Store nothing, and return a future that is done already."""

@@ -82,7 +82,10 @@ class StepValues:
             value = dict(value)
             request_id = value.pop(_REQUEST_ID, None)
         try:
-            converted: T = decoder_of(kind, with_classes=not is_answer)(encode(value))  # No answer may choose a class.
+            data = encode(value)
+            if kind is Any and not has_classes(data):  # Decoding would only copy the value, at every replay.
+                return cast("T", value)
+            converted: T = decoder_of(kind, with_classes=not is_answer)(data)  # No answer may choose a class.
         except (msgspec.ValidationError, TypeError) as error:
             raise self._end_at_unfit(name, error, is_answer=is_answer) from error
         if request_id and is_api_model(type(converted)):

@@ -42,6 +42,8 @@ export interface StepHost {
   gather(job: Job, wanted: Gathering): Promise<Child[] | undefined>;
   /** Ends the attempt: the job goes on when the first of these waits ends; without any, at once. */
   release(job: Job, waits: readonly WaitBody[], read: Pick<ProgressBody, "answers_read">): void;
+  /** Give the handler its whole time limit again, if it has one. */
+  restartTimeLimit?(job: Job): void;
   /** Warn of a probable mistake in the program, unless the worker has recently logged the same warning. */
   warnOnce: WarnOnce;
 }

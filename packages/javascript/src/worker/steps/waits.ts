@@ -2,7 +2,7 @@
  * `Waits`: the sleeps and waits of one call of a handler, and when that handler is left because of them.
  * cqueue/worker/steps/waits.py has the same rules.
  */
-import type { Json, WaitBody } from "../../api.js";
+import type { Json, StepAnswer, WaitBody } from "../../api.js";
 import { between, check, SECONDS_MAX } from "../../checks.js";
 import { now, sleep } from "../../clock.js";
 import { isCalledByRace, isInBranch } from "../../outcomes.js";
@@ -34,6 +34,7 @@ export class Waits {
   readonly #sender: StepSender;
   /** How many waits under each name have returned. */
   readonly #returned = new Map<string, number>();
+  readonly #storedNames = new WeakMap<Answered, string>();
   /** The waits that have not returned, oldest first. */
   readonly #open = new Set<Call>();
   /** What the job waits for when the handler is left, including backoffs and children. */
@@ -69,9 +70,12 @@ export class Waits {
       const used = first.step.timed_out ? ended.filter(({ step }) => step.timed_out) : [first];
       flow.stored.reach(...used.map(({ step }) => step.name));
       await flow.inTurn(first.step.position);
-      if (first.step.message_id && !flow.isOver) flow.stored.noteMessage(first.step);
+      if (first.step.message_id && !flow.isOver) this.#takeMessage(first.step);
       this.#close(call, used);
-      return first.step.timed_out ? null : { name: first.name, value: first.step.value };
+      if (first.step.timed_out) return null;
+      const answered = { name: first.name, value: first.step.value };
+      this.#storedNames.set(answered, first.step.name);
+      return answered;
     }
     this.#hasNewWait = true;
     const outcomeNames = slots.map(({ name, number }) => numbered(name, number));
@@ -87,6 +91,18 @@ export class Waits {
     }
     flow.check?.noteWait([...call.numbers.keys()], length);
     return this.leave(this.#bodyOf(slots, length, call.givenUp));
+  }
+
+  /** The name under which the job stores an answer that `waitFor` has returned, such as `say#3`. */
+  storedNameOf(answered: Answered): string {
+    return this.#storedNames.get(answered) ?? answered.name;
+  }
+
+  /** A new message restarts the time limit, as it would have done if the job had had to wait for it. */
+  #takeMessage(message: StepAnswer): void {
+    const flow = this.#flow;
+    flow.stored.noteMessage(message);
+    if (!message.was_awaited) flow.host.restartTimeLimit?.(flow.job);
   }
 
   /** Number a wait in the order of the calls. cqueue/worker/steps/waits.py says when it takes over an open wait. */
