@@ -77,7 +77,7 @@ class KeptCalls:
 
     def _keep(self, calls: list[Unsent], number: int) -> None:
         for whole in _wholes(calls):
-            sizes = [sum(CALL_BYTES + len(encode(job.get("payload"))) for job in call.jobs) for call in whole]
+            sizes = list(map(_bytes_of, whole))
             fits = self._bytes + sum(sizes) <= BYTES_MAX
             for call, size in zip(whole, sizes, strict=True):
                 if fits:
@@ -169,6 +169,11 @@ class KeptCalls:
                     for call in [each for each in line if each.added is None]:
                         _give_up(call, "the process exited before a node responded")
                     line.clear()
+
+
+def _bytes_of(call: Unsent) -> int:
+    message_bytes = 0 if call.message is None else call.message.size_bytes
+    return message_bytes + sum(CALL_BYTES + len(encode(job.get("payload"))) for job in call.jobs)
 
 
 def _wholes(calls: list[Unsent]) -> list[list[Unsent]]:

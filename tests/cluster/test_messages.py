@@ -7,7 +7,7 @@ from functools import partial
 
 import pytest
 
-from cqueue import Client
+from cqueue import App, Client
 from tests.docs.examples import FENCE
 from tests.docs.how_tos import HOW_TOS
 from tests.support import SEED, eventually
@@ -28,6 +28,14 @@ def send_all(client, numbers, sender):
             assert client.send("say", text, start=CHAT, message_id=text).repeated_answers == 1
 
 
+def worker_command(directory, turns):
+    """Save the guide's chat, which renews itself after so many turns, and return the command of its worker."""
+    [code] = [code for _, code in FENCE.findall(HOW_TOS["send-messages"]) if "if_unread" in code]
+    assert "range(100)" in code
+    (directory / "chats.py").write_text(code.replace("range(100)", f"range({turns})"))
+    return ["env", "-C", str(directory), sys.executable, "-m", "cqueue", "worker", "chats:app", "--lease-seconds=3"]
+
+
 def is_idle(client):
     """Whether the wait of the newest job has timed out. That job may not have concluded yet."""
     [newest] = client.list_jobs(order="newest", limit=1).jobs
@@ -39,9 +47,7 @@ def is_idle(client):
 def test_each_message_has_one_stored_reply_in_the_order_of_its_sender(start_cluster, start_command, tmp_path):
     cluster = start_cluster(durable=True, patient=False, request_timeout_s=2)
     nodes = ",".join(f"{node.host}:{node.port}" for node in cluster.nodes)
-    (tmp_path / "chats.py").write_text(FENCE.search(HOW_TOS["send-messages"])[2])
-    command = ["env", "-C", str(tmp_path), sys.executable, "-m", "cqueue", "worker", "chats:app", "--lease-seconds=3"]
-    start_worker = partial(start_command, command, {"CQUEUE_NODE": nodes})
+    start_worker = partial(start_command, worker_command(tmp_path, turns=100), {"CQUEUE_NODE": nodes})
     workers = [start_worker(), start_worker()]
 
     with Client(nodes, timeout_s=120) as client, ThreadPoolExecutor(len(SENDERS)) as pool:
@@ -66,3 +72,36 @@ def test_each_message_has_one_stored_reply_in_the_order_of_its_sender(start_clus
     for sender in SENDERS:
         assert [text for text in replies if text[0] == sender] == [f"{sender}{number}" for number in range(500)]
     assert all(step.was_awaited for step in steps if step.message_id)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+def test_each_handle_leads_to_its_own_reply_across_renewals_and_a_killed_worker(start_cluster, start_command, tmp_path):
+    cluster = start_cluster(durable=True)
+    nodes = ",".join(f"{node.host}:{node.port}" for node in cluster.nodes)
+    start_worker = partial(start_command, worker_command(tmp_path, turns=10), {"CQUEUE_NODE": nodes})
+    app = App(nodes, defaults="1.6", timeout_s=120)
+
+    @app.task(unique_key="chat-ann")
+    def chat(user: str, history: list[str]) -> list[str]:
+        raise NotImplementedError
+
+    def ask(number):
+        handle = chat.call("ann", []).send("say", str(number))
+        return handle.id, handle.result(300)
+
+    worker = start_worker()
+    with app.client as client, ThreadPoolExecutor(35) as pool:
+        asking = pool.map(ask, range(500))
+        eventually(lambda: client.stats().jobs["CONCLUDED"] >= 15, within_s=120)
+        worker.kill()
+        start_worker()
+        found = list(asking)
+        readers = {step.value: job for job in client.iter_jobs() for step in job.steps if step.message_id}
+
+    for number, (_, history) in enumerate(found):
+        assert f"you said {number}" in history
+        assert history == readers[str(number)].result
+    passed_on = sum(first_id != readers[str(number)].id for number, (first_id, _) in enumerate(found))
+    print(f"{passed_on} of {len(found)} messages were passed on")  # noqa: T201 - for `pytest -s`
+    assert passed_on > 0

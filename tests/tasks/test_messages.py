@@ -8,7 +8,10 @@ from gevent import get_hub
 
 from cqueue import App, Encryption, JobFailed, Refused, context, testing
 from cqueue.client.sync_client import Client
+from cqueue.client.transport.async_http import Http as AsyncHttp
+from cqueue.client.transport.blocking_http import Http
 from cqueue.web.replica.client import ReplicaClient
+from cqueue.worker.engine.attempts import Attempts
 from cqueue.worker.engine.reporter import Reporter
 from cqueue.worker.steps import step_times
 from tests.support import eventually
@@ -210,3 +213,78 @@ def test_a_job_names_its_running_step_and_then_its_failed_step(app, q, monkeypat
     job = q.get(1)
     assert running == [step.name for step in job.tries.failed_steps] == ["bill"]
     assert None not in (job.steps[0].run_seconds, job.tries.failed_steps[0].run_seconds)
+
+
+def test_each_new_message_restarts_the_time_limit_and_a_replayed_one_does_not(app, q, monkeypatch):
+    restarts, restart = [], Attempts.restart_time_limit
+
+    def noting(held, attempt, now_s):
+        restart(held, attempt, now_s)
+        restarts.append(attempt.due_s == now_s + 3600 < held.slots.due_s[attempt.slot])
+
+    monkeypatch.setattr(Attempts, "restart_time_limit", noting)
+
+    @app.task(timeout_s=3600, interrupt="always")
+    def chat() -> None:
+        for turn in range(4):
+            context().step(f"reply {turn}", str, context().wait_for("say"))
+
+    handle = chat.enqueue()
+    for count in (2, 4):
+        handle.send("say", 1)
+        handle.send("say", 2)
+        q.run_due(app)
+        assert restarts == [True] * count
+
+
+def test_the_reason_for_parking_names_the_malformed_message(app, q):
+    @app.task
+    def cart() -> None:
+        for _ in range(4):
+            context().wait_for_as("add", int)
+
+    handle = cart.enqueue()
+    for cents in (100, 200, "3.00", 400):
+        handle.send("add", cents)
+    q.run_due(app)
+    assert "the step add#3 " in handle.job().parked.reason
+
+
+@pytest.mark.parametrize("codec", [None, Encryption({"one": bytes(32)}, default="one")], ids=["plain", "encrypted"])
+def test_calls_that_need_no_steps_download_none(codec, monkeypatch):
+    app, large = App(codec=codec), []
+    send, send_async = Http.send, AsyncHttp.send
+
+    def noted(request, reply):
+        if len(getattr(reply, "body", b"")) > 50_000:
+            large.append(request.target.partition("?")[0])
+        return reply
+
+    async def noting_async(http, request):
+        return noted(request, await send_async(http, request))
+
+    monkeypatch.setattr(Http, "send", lambda http, request: noted(request, send(http, request)))
+    monkeypatch.setattr(AsyncHttp, "send", noting_async)
+
+    @app.task
+    def child() -> None:
+        pass
+
+    @app.task(unique_key="ann")
+    def agent() -> int:
+        context().step("think", lambda: "x" * 100_000)
+        context().gather("tools", [child.call()])
+        context().enqueue_next([{"queue": "audit"}])
+        return context().wait_for("say")
+
+    with testing.queue(codec=codec) as q:
+        monkeypatch.setattr(type(q), "_raise_if_stuck", lambda *_: None)  # Only a test queue reads the job for this.
+        handle = agent.enqueue()
+        q.run_due(app)
+        agent.call().send("say", 1)
+        handle.send("say", 2)
+        q.run_due(app)
+        assert (handle.status(), handle.result(), app.client.result(handle.id)) == ("CONCLUDED", 1, 1)
+        assert [target for target in large if target.startswith("/jobs/1")] == []
+        assert handle.job().steps[0].value == "x" * 100_000
+        assert large[-1] == "/jobs/1"

@@ -1,0 +1,137 @@
+"""Messages wait for the commit of a SQLAlchemy session. The tests of the libraries do the same with Django."""
+
+import asyncio
+import threading
+
+import pytest
+from sqlalchemy import create_engine, text
+from sqlalchemy.ext.asyncio import AsyncSession
+from sqlalchemy.orm import scoped_session, sessionmaker
+
+from cqueue import App, Refused, Unavailable
+from cqueue.client.sync_client import Client
+from cqueue.tasks.unsent import NotSent
+from tests.support import eventually
+from tests.tasks.notes import numbers_in, task_of
+
+
+@pytest.fixture
+def session(q, tmp_path, cleanup):
+    engine = create_engine(f"sqlite:///{tmp_path / 'shop'}")
+    cleanup.callback(engine.dispose)
+    with engine.begin() as connection:
+        connection.execute(text("CREATE TABLE cqueue_outbox (id INTEGER PRIMARY KEY, job TEXT NOT NULL)"))
+    made = scoped_session(sessionmaker(engine))
+    cleanup.callback(made.remove)
+    return made
+
+
+def note_of(session, defaults="1.6", **options):
+    return task_of(App(defaults=defaults, on_commit=session, **options)).using(unique_key="ann")
+
+
+def messages_in(q):
+    return [step.value for job in q.iter_jobs() for step in job.steps]
+
+
+def test_messages_leave_at_the_commit_in_their_order_among_the_calls(q, session):
+    note, items = note_of(session), ["first"]
+    with session.begin():
+        note.enqueue(1).send("say", items)
+        items.append("changed later")
+        handle = note.call(2).send("say", "second", message_id="a")
+        repeated = note.call(3).send("say", "second", message_id="a")
+        note.using(unique_key="bob").enqueue(4)
+        assert (q.count_jobs(), handle.is_sent) == (0, False)
+        with pytest.raises(NotSent):
+            handle.result()
+    assert (numbers_in(q), messages_in(q)) == ([1, 4], [["first"], "second"])
+    assert [(each.id, each.duplicate) for each in (handle, repeated)] == [(1, False), (1, True)]
+
+
+def test_a_rollback_drops_a_message_and_the_start_of_its_workflow(q, session):
+    note = note_of(session)
+    session.begin()
+    note.call(1).send("say", "rolled back")
+    session.rollback()
+    with session.begin():
+        handle = note.call(2).send("say", "committed")
+        savepoint = session.begin_nested()
+        handle.send("say", "rolled back")
+        savepoint.rollback()
+    assert (numbers_in(q), messages_in(q)) == ([2], ["committed"])
+
+
+def test_a_message_leaves_at_once_outside_of_a_transaction_or_if_asked_to(q, session):
+    note = note_of(session)
+    with note.app.collect():
+        handle = note.call(1).send("say", 1)
+        assert messages_in(q) == [1]
+    note.using(on_commit=session).handle(handle.id).send("say", 2)
+    with session.begin():
+        handle.send("say", 3, on_commit=False)
+        note.using(on_commit=False).handle(handle.id).send("say", 4)
+        assert note.call(1).send("say", 5, on_commit=False).id == handle.id
+        assert messages_in(q) == [1, 2, 3, 4, 5]
+
+
+@pytest.mark.parametrize("defaults", ["1.5", "1.6"])
+def test_a_message_can_name_an_async_session(q, defaults):
+    note = task_of(App(defaults=defaults)).using(unique_key="ann")
+
+    async def send():
+        async with AsyncSession() as session, session.begin():
+            handle = await note.call(1).send_async("say", 1, on_commit=session)
+            await handle.send_async("say", 2, on_commit=session)
+            assert q.count_jobs() == 0
+
+    asyncio.run(send())
+    assert messages_in(q) == [1, 2]
+
+
+def test_a_refused_message_raises_at_the_commit_and_stops_no_later_call(q, session):
+    note = note_of(session, timeout_s=0.01)
+    ended, full = note.using(unique_key="bob").enqueue(1), note.enqueue(2)
+    ended.cancel()
+    for _ in range(100):
+        full.send("say", 1)
+    for receiver, error, number in ((ended, Refused, 3), (full, Unavailable, 4)):
+        session.begin()
+        receiver.send("say", 1)
+        note.using(unique_key=str(number)).enqueue(number)
+        with pytest.raises(error):
+            session.commit()
+    assert numbers_in(q) == [1, 2, 3, 4]
+
+
+def test_a_message_does_not_enter_the_outbox(q, session):
+    note = note_of(session, outbox=True)
+    with session.begin():
+        note.call(1).send("say", "from memory")
+        assert q.count_jobs() == session.scalar(text("SELECT count(*) FROM cqueue_outbox")) == 0
+    assert messages_in(q) == ["from memory"]
+
+
+def test_a_committed_message_is_kept_behind_its_call_until_a_node_is_back(q, session, monkeypatch):
+    note, is_back, run = note_of(session, keep_unsent_s=600), threading.Event(), Client.run
+
+    def run_if_back(client, call):
+        if not is_back.is_set():
+            raise Unavailable("no node can be reached")
+        return run(client, call)
+
+    monkeypatch.setattr(Client, "run", run_if_back)
+    with session.begin():
+        note.enqueue(1).send("say", "kept")
+    is_back.set()
+    eventually(lambda: not note.app._kept.get().is_sending)
+    assert messages_in(q) == ["kept"]
+
+
+@pytest.mark.parametrize(("end", "warnings"), [("commit", 0), ("rollback", 1)])
+def test_older_defaults_send_at_once_and_warn_of_a_rollback(q, session, caplog, end, warnings):
+    session.begin()
+    note_of(session, "1.5").call(1).send("say", "early")
+    assert messages_in(q) == ["early"]
+    getattr(session, end)()
+    assert caplog.text.count("call_survived_rollback") == warnings
