@@ -583,6 +583,7 @@ class OperationGenerator:
         if self._with_children and percent % 2:
             report = replace(report, answers_read=tuple([(name, STEPS[percent % len(STEPS)]) for name in STEPS[1:]]))
             report = replace(report, step_times=(("s", percent),), running_steps=(("t", percent),))
+            report = replace(report, tries_are_attempts=percent % 3 == 0)
         if self._with_children and percent % 9 == 0:
             report = replace(report, steps=(*steps, ("t" + step_parts.HANDLED, b"null")))
         if self._with_children and percent % 5 == 0:

@@ -16,7 +16,7 @@ from cqueue.tasks.app import App
 from cqueue.tasks.clients import HurriedClients
 from cqueue.tasks.current_task import is_in_job
 from cqueue.worker import outcomes
-from cqueue.worker.context import Context
+from cqueue.worker.context import Context, run_of
 from cqueue.worker.ended_frames import keeps_variables
 from cqueue.worker.worker import Worker
 
@@ -36,6 +36,8 @@ class ImmediateRuns:
         self._handlers = 0
         self._begun: list[int] = []
         self._errors: list[BaseException] = []
+        self._trying: list[int] = []
+        """The jobs whose steps have tries left. A task may catch such an error, so these tries run at once, too."""
         self.failed: set[int] = set()
         """The jobs that have failed since the last `advance`. Their retries do not fail an unrelated later call."""
 
@@ -74,17 +76,25 @@ class ImmediateRuns:
             worker.sets_schedules = app is with_schedules
             worker._middleware.insert(0, self._watched)  # noqa: SLF001 - cqueue's own
             self._run_worker(worker, app, loop)
+            if self._trying:
+                self._client.update_many(self._trying, run_now=True)
+                self._trying = []
+                continue
             if len(self._begun) > before:  # These jobs may have added jobs for the other apps.
                 idle.clear()
             idle.add(app)
 
     @contextmanager
-    def _watched(self, job: Job, _context: Context) -> Iterator[None]:
+    def _watched(self, job: Job, context: Context) -> Iterator[None]:
         self._begun.append(job.id)
         self._handlers += 1
         try:
             yield
         except BaseException as error:
+            steps = run_of(context).steps
+            if steps is not None and steps.is_retrying_step:
+                self._trying.append(job.id)
+                raise
             ending = outcomes.raised(error)
             is_stuck = ending.verb == "fail" or "parked" in ending.fields
             if (

@@ -232,9 +232,10 @@ class HandlerRun:
     @property
     def has_attempts_left(self) -> bool:
         """Whether the queue would retry the job if this attempt failed now."""
-        return self.job is not None and self._counted_attempt() < self.max_attempts
+        return self.job is not None and self.counted_attempt < self.max_attempts
 
-    def _counted_attempt(self) -> int:
+    @property
+    def counted_attempt(self) -> int:
         """The number of this attempt, counted from the job's last stored step."""
         if self.steps is not None and self.steps.sender.has_advanced:
             return 1
@@ -264,7 +265,7 @@ class HandlerRun:
         """The exception that replaces this error if `park_bugs` applies. See `bugs.parked_for_bug`."""
         if not self.safeguards.bugs or self.firm_reason not in {None, "stopping"}:
             return None
-        if self._counted_attempt() < PARKED_AT_FAILURE and not self.gets_no_retry:
+        if self.counted_attempt < PARKED_AT_FAILURE and not self.gets_no_retry:
             return None
         return parked_for_bug(self._any_job, self.own_steps(), error)
 

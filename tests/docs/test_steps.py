@@ -10,12 +10,13 @@ import sqlite3
 import sys
 from collections.abc import Iterator
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from cqueue import testing
+from cqueue import App, context, testing
 from cqueue.testing import LocalQueue
 from cqueue.worker.outcomes import RETRY_S_MAX
 from cqueue.worker.steps import stored_steps
@@ -23,6 +24,8 @@ from tests.docs.examples import DOCS, said, steps_of
 from tests.harness.fixtures import StartCommand
 from tests.harness.processes import Ports
 from tests.support import eventually
+from tests.worker.steps.failing import failing
+from tests.worker.steps.running import Effects
 from tools.pages import unstated
 
 EXAMPLES = (DOCS / "reference/step-examples.md").read_text(encoding="utf-8").partition("\n## A durable ")[0]
@@ -112,3 +115,20 @@ def test_the_limits_are_documented() -> None:
             ("reference/steps.md#waits", RETRY_S_MAX / DAY_S, "days"),
         ]
     )
+
+
+@pytest.mark.parametrize(("failures", "status", "last"), [(1, "CONCLUDED", "ship"), (5, "DEAD", "refund")])
+def test_the_saga_of_the_guide_ships_or_refunds(q, failures, status, last):
+    guide = (DOCS / "how-to/run-a-job-in-steps.md").read_text(encoding="utf-8")
+    saga = guide.partition("## When a step fails")[2].partition("```py\n")[2].partition("```")[0]
+    effects, app = Effects(), App(defaults="1.6")
+    steps = {name: partial(effects.add, name) for name in ("charge", "refund")}
+    steps["ship"] = partial(failing, effects, "ship", *[OSError()] * failures)
+
+    @app.task
+    def order():
+        exec(saga, {"context": context, **steps})  # noqa: S102 - the manual's code
+
+    handle = order.enqueue()
+    q.run_due(app, retries=True)
+    assert (handle.status(), effects[-1], effects.count("ship")) == (status, last, min(failures + 1, 5))

@@ -137,8 +137,20 @@ def _errors_of_steps(job: Job) -> Pairs:
 def _open_steps_of(job: Job) -> Pairs:
     if job.tries is None:
         return []
-    failed: Pairs = [("failed in step", _with_duration(step)) for step in job.tries.failed_steps]
-    return [*failed, *((f"running step {step.name} since", step.started_at) for step in job.tries.running_steps)]
+    failed: Pairs = [("failed in step", _with_duration(step) + _try_of(job, step)) for step in job.tries.failed_steps]
+    return [
+        *failed,
+        *((f"running step {step.name}{_try_of(job, step)} since", step.started_at) for step in job.tries.running_steps),
+    ]
+
+
+def _try_of(job: Job, step: OpenStep) -> str:
+    """Words such as " (try 3)" for a running or failed step whose tries the job counts; otherwise ""."""
+    retried = next((each for each in job.step_errors if each.name == step.name and each.will_retry), None)
+    if retried is None:
+        return ""
+    is_running = job.tries is not None and step in job.tries.running_steps
+    return f" (try {retried.retries + is_running})"
 
 
 def _tries_of(job: Job) -> Pairs:
@@ -343,8 +355,8 @@ def _why_of(found: Explanation, job: Job | None) -> str:
         why += f"; unread messages: {len(unread)}"
     if job.tries is None:
         return why
-    running = [f"the step {step.name} is running" for step in job.tries.running_steps]
-    failed = [f"its last attempt failed in the step {step.name}" for step in job.tries.failed_steps]
+    running = [f"the step {step.name}{_try_of(job, step)} is running" for step in job.tries.running_steps]
+    failed = [f"its last attempt failed in the step {step.name}{_try_of(job, step)}" for step in job.tries.failed_steps]
     why = "; ".join([*running, *failed, why])
     if not job.tries.step:
         return why

@@ -71,11 +71,11 @@ def store_report(state: State, job: Job, report: Report) -> Refusal | None:
     if new:
         added_bytes = sum([len(step.value) for step in new.values()])
         eviction.make_room(state, added_bytes, only_concluded=state.rules.full_cluster_takes_results)
-    _store(state, job, kept if has_errors else None, new)
+    _store(state, job, kept if has_errors else None, new, tries_are_attempts=report.tries_are_attempts)
     return None
 
 
-def _store(state: State, job: Job, kept: StoredSteps | None, new: StoredSteps) -> None:
+def _store(state: State, job: Job, kept: StoredSteps | None, new: StoredSteps, *, tries_are_attempts: bool) -> None:
     """Add new steps to a job. kept: the stored steps that remain, or None if no errors are involved."""
     details, before = job.with_details(), tries_of(job)
     failed = [name for name, step in new.items() if _is_new_try(job, name, step)]
@@ -86,6 +86,9 @@ def _store(state: State, job: Job, kept: StoredSteps | None, new: StoredSteps) -
         counted = _with_retries(job, new, failed) if state.rules.jobs_record_tries else new
         replace_steps(state, job, {**kept, **counted}, details.waits)
     has_progress = not all(step.is_error for step in new.values())
+    if tries_are_attempts:
+        has_progress = any(step.kind != "retry" for step in new.values())
+        failed = []  # The failure of the attempt is about to count.
     if state.rules.steps_renew_attempts and has_progress:
         details.uncounted_attempts, details.throttles = job.attempt - 1, 0
     tries.note_steps(state, job, before, has_progress=has_progress, failed=failed)

@@ -16,7 +16,7 @@ from cqueue.core.state.state import State
 from cqueue.core.state.statistics import run_ms_of
 from cqueue.core.types import constants
 from cqueue.core.types.jobs import Details, Job, OpenStep, Tries
-from cqueue.core.types.operations import NewWait, Report
+from cqueue.core.types.operations import NewWait, Report, StepError
 
 
 def end_run(state: State, job: Job, before: Tries, reported_ms: int | None) -> None:
@@ -82,13 +82,18 @@ def note_open_steps(state: State, job: Job, report: Report) -> None:
 def _opened_by(state: State, job: Job, report: Report) -> dict[str, OpenStep]:
     """The running and the failed steps in a report. The report that a step runs may arrive after the step's result."""
     times = dict(report.step_times)
-    removed = [error.name for error in report.step_errors or () if error.value is None]
-    failed = {name: times[name] for name in removed if name in times}
+    ending = [error.name for error in report.step_errors or () if _fails_attempt(error, report)]
+    failed = {name: times[name] for name in ending if name in times}
     return {
         name: OpenStep(name, job.lease_token, max(state.now_ms - run_ms, job.started_ms), failed.get(name))
         for name, run_ms in (*report.running_steps, *failed.items())
         if not outcomes_of(steps_of(job), name)
     }
+
+
+def _fails_attempt(error: StepError, report: Report) -> bool:
+    """Whether the step of this error runs again in the next attempt."""
+    return error.value is None or (error.will_retry and report.tries_are_attempts)
 
 
 def with_waits(job: Job, wanted: Collection[NewWait]) -> Tries:

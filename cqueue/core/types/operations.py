@@ -402,7 +402,7 @@ class Extend(Struct, array_like=True, frozen=True, tag=7):
 class StepError(Struct, array_like=True, frozen=True, gc=False):
     """The error of a failed step of a job. `value` is JSON text, or None to remove the stored error.
 
-    will_retry: the step runs again after a wait that has the step's name.
+    will_retry: the step runs again after a wait that has the step's name, or in the next attempt.
     """
 
     name: str
@@ -434,6 +434,8 @@ class Report(Struct, array_like=True, frozen=True, gc=False):
     step_times: how many ms the functions of `steps` and `step_errors` ran, by name. A step with a time whose error is
     removed has failed the attempt.
     running_steps: the steps that are running, each with its ms so far.
+    tries_are_attempts: an error with `will_retry` is about to fail the attempt, and counts only as that failure. Any
+    other error is final, and gives the job its attempts back.
     """
 
     id: int
@@ -450,6 +452,7 @@ class Report(Struct, array_like=True, frozen=True, gc=False):
     answers_read: tuple[tuple[str, str], ...] = ()
     step_times: tuple[tuple[str, Amount], ...] = ()
     running_steps: tuple[tuple[str, Amount], ...] = ()
+    tries_are_attempts: bool = False
 
     @property
     def is_only_output(self) -> bool:

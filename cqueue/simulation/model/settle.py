@@ -701,9 +701,14 @@ def store_steps(state: State, job: Record, report: Report) -> str | None:
         room.make_room(state, sum(len(step.value) for step in added), only_concluded=state.rules >= V0_9)
     job["steps"] = steps.with_retries(job, trial["steps"], new, state.rules)
     steps.note_times(job, dict(report.step_times), new, state.rules)
-    if state.rules >= V0_6 and any(not step.is_error for step in added):
+    if state.rules >= V0_6 and renew_attempts(added, report):
         job.update(uncounted_attempts=job["attempt"] - 1, throttles=0)
     return None
+
+
+def renew_attempts(added: list[Step], report: Report) -> bool:
+    """Whether the new steps of a report give the job its attempts back: a result does, and so does a final error."""
+    return any(not step.is_error or (report.tries_are_attempts and step.kind == "error") for step in added)
 
 
 def store_result(trial: Record, name: str, result: Step) -> None:

@@ -132,7 +132,7 @@ class StepBody(NullableBody):
 class StepErrorBody(NullableBody):
     """The error of a failed step of a job. An `error` of null removes the stored error.
 
-    will_retry: true if the step runs again after the job has waited under the step's name.
+    will_retry: true if the step runs again after the job has waited under the step's name, or in the next attempt.
     """
 
     name: fields.StepName
@@ -179,6 +179,8 @@ class ProgressBody(HeldBody):
     used: the cost incurred under this lease so far. Any amount above the job's estimate is charged at once.
     step_times: for `steps` and `step_errors`. A step with a time whose error is removed has failed the attempt.
     running_steps: steps that are still running. A job shows up to ten, until each has a result or an error.
+    tries_are_attempts: for `step_errors`. An error with `will_retry` is about to fail the attempt, and counts only as
+    that failure. Any other error is final, and gives the job its attempts back, as a result does.
     """
 
     percent: Annotated[float, fields.about("0 to 100; rounded down", 40, ge=0, lt=101)] | UnsetType = UNSET
@@ -195,6 +197,7 @@ class ProgressBody(HeldBody):
     answers_read: Annotated[list[ReadBody], Meta(max_length=constants.STEPS_MAX)] | UnsetType = UNSET
     step_times: Annotated[list[StepTimeBody], Meta(max_length=constants.STEPS_MAX)] | UnsetType = UNSET
     running_steps: Annotated[list[StepTimeBody], Meta(max_length=constants.STEPS_MAX)] | UnsetType = UNSET
+    tries_are_attempts: fields.Flag = False
 
 
 def _token(body: HeldBody) -> int | None:
@@ -321,8 +324,22 @@ def report(job_id: int, body: ProgressBody, array: str | None, position: int) ->
     read = _read(body)
     for at, step in enumerate(body.running_steps or ()):
         fields.check_printable(step.name, f"{pointer}/running_steps/{at}/name")
-    times = _times(body.step_times), _times(body.running_steps)
-    return Report(job_id, _token(body), percent, note, log, *steps, output, number, _used(body), defaults, read, *times)
+    return Report(
+        job_id,
+        _token(body),
+        percent,
+        note,
+        log,
+        *steps,
+        output,
+        number,
+        _used(body),
+        defaults,
+        read,
+        _times(body.step_times),
+        _times(body.running_steps),
+        body.tries_are_attempts,
+    )
 
 
 def _times(steps: list[StepTimeBody] | UnsetType) -> tuple[tuple[str, int], ...]:

@@ -74,6 +74,13 @@ class ErrorRecord(Struct, omit_defaults=True):
     They order the error among the outcomes of parallel steps.
     bases: for a class that was made at run time, which another process may never do, the base classes, nearest first.
     last_attempt: whether the job had no attempt left. The handler may have caught the error for that reason alone.
+
+    Only a worker with `step_tries` writes the following fields; see the module `step_tries`.
+
+    failures: how many tries this call has had.
+    final_calls: how many of the `calls` another step or wait has followed, so that these never run again.
+    attempt: if the `tries` are attempts of the job, the number that the queue has counted for the last of them.
+    waits: the waits that the handler has called in these attempts.
     """
 
     kind: str = field(name="class")
@@ -90,6 +97,10 @@ class ErrorRecord(Struct, omit_defaults=True):
     bases: list[str] = []
     streak: Streak | None = None
     last_attempt: bool = False
+    failures: int = 0
+    final_calls: int = 0
+    attempt: int = 0
+    waits: list[str] = []
 
     @property
     def is_rate_limit(self) -> bool:
@@ -124,6 +135,10 @@ class ErrorRecord(Struct, omit_defaults=True):
     def without_oldest(self) -> ErrorRecord:
         """A copy without the oldest of the earlier errors."""
         return replace(self, before=_linked(self.history()[1:-1]))
+
+    def with_final_calls_only(self) -> ErrorRecord:
+        """A copy without the calls that are not final."""
+        return replace(self.of_call(self.final_calls), calls=self.final_calls, final_calls=self.final_calls)
 
     def only_streak(self, streak: Streak) -> ErrorRecord:
         """A record that stands for no call, so that workers of all versions run the step again."""

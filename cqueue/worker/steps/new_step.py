@@ -12,6 +12,7 @@ class NewStep(NamedTuple):
     An `error` of `null` removes the stored error. Beside a `result`, `error` is that of earlier calls of the step.
     answers_read: the field of that name in a progress report, which needs no result or error beside it.
     seconds: how long the step's function ran.
+    tries_are_attempts: the field of that name in a progress report.
     """
 
     name: str
@@ -20,3 +21,4 @@ class NewStep(NamedTuple):
     will_retry: bool = False
     answers_read: Sequence[dict[str, str]] = ()
     seconds: float | None = None
+    tries_are_attempts: bool = False

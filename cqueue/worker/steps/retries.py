@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from dataclasses import dataclass
+from typing import Final
 
 from cqueue.client.job_fields import BackoffOptions
 from cqueue.client.requests.request import seconds_of
@@ -45,3 +46,7 @@ class Retries:
         cap_s = min(seconds_of(backoff.get("cap_seconds", 3_600)), RETRY_S_MAX)
         jitter = random.random() * backoff.get("jitter", 10) / 100  # noqa: S311 - not for cryptography
         return max(float(min(seconds_of(backoff.get("seconds", 1)) * factor, cap_s)) * (1 - jitter), 0.0)
+
+
+ONE_TRY: Final = Retries(1, {}, Exception)
+"""For the steps in which cqueue keeps its own records. Their errors reach the handler at once."""

@@ -7,6 +7,8 @@ from collections.abc import Callable, Collection, Mapping
 from concurrent.futures import Future
 from itertools import count
 
+from msgspec.structs import replace
+
 from cqueue.client.values.values import encode
 from cqueue.worker.steps.callers import Caller
 from cqueue.worker.steps.error_histories import ErrorHistories
@@ -33,12 +35,14 @@ class StepSender:
         self._send = ErrorHistories(send, stored.errors).store
         self.times = StepTimes()
         self.has_advanced = False
-        """Whether a result was stored, so that the queue no longer counts the earlier attempts."""
+        """Whether a result or a final error was stored, so that the queue no longer counts the earlier attempts."""
         self._newest = next(reversed(stored.results), "")
         """The newest result that the job had, or that the handler has got. A new error has its position after it."""
         self._error_numbers = count(stored.next_error_number)
         self._unsent: dict[str, NewStep] = {}
-        """The errors that are held back."""
+        """The errors that the next call of `send_errors` sends."""
+        self._held: set[str] = set()
+        """The steps whose errors are sent only once they are final; see `step_tries`."""
         self._sent: list[Future[bool]] = []
         """The requests for errors that were not known to be stored at the last call of `send_errors`."""
         self._lock = threading.Lock()
@@ -74,6 +78,9 @@ class StepSender:
         """
         if last.calls:
             self._stored.count_errors_of(name)
+        if name in self._held:
+            self._held.discard(name)
+            return encode(last)
         if last.tries and last.before:
             return encode(last.before)
         return None
@@ -89,25 +96,67 @@ class StepSender:
 
     # -- errors ------------------------------------------------------------------------------------
 
-    def add_error(self, name: str, record: ErrorRecord, calls: int, *, has_branches: bool = False) -> None:
+    def add_error(
+        self, name: str, record: ErrorRecord, calls: int, *, has_branches: bool = False, is_held: bool = False
+    ) -> None:
         """Keep the error of a step for `send_errors`. `calls` of the step have raised an error in the handler."""
+        earlier = self._stored.error_of(name)
+        record.final_calls = earlier.final_calls if earlier else 0
         record.calls = calls
         record.after = self._newest
         record.number = next(self._error_numbers)
         record.streak = self._stored.streaks.get(name)
-        record.follow(self._stored.error_of(name), keeps_positions=has_branches)
+        record.follow(earlier, keeps_positions=has_branches)
         self._stored.put_error(name, record)
+        if is_held:
+            self._held.add(name)
+        else:
+            self._queue(self._report_of(name, record))
+
+    def add_final_error(self, name: str, record: ErrorRecord, *, renews_attempts: bool) -> None:
+        """Keep an error that has become final for `send_errors`."""
+        self._held.discard(name)
+        self._stored.put_error(name, record)
+        self._queue(self._report_of(name, record)._replace(tries_are_attempts=renews_attempts))
+
+    def release_held_errors(self) -> None:
+        """Keep the held errors for `send_errors`, too, because the job is concluded."""
+        for name in sorted(self._held):
+            self._queue(self._report_of(name, self._stored.errors[name]))
+
+    def _report_of(self, name: str, record: ErrorRecord | None) -> NewStep:
+        """The report that stores the error of a step, or with None, removes that error."""
         seconds = self.times.seconds.get(name)
+        if record is None:
+            return NewStep(name, error=b"null", seconds=seconds)
+        will_retry = record.tries > 0
+        return NewStep(name, None, encode(record), will_retry, seconds=seconds, tries_are_attempts=record.attempt > 0)
+
+    def _queue(self, report: NewStep) -> None:
         with self._lock:
-            self._unsent[name] = NewStep(name, error=encode(record), will_retry=record.tries > 0, seconds=seconds)
+            self._unsent[report.name] = report
+
+    def drop_unsent_errors(self, names: Collection[str], *, also_open: bool) -> None:
+        """Never send the errors of these steps, and with `also_open`, no other error that is not final, either."""
+        with self._lock:
+            for name in list(self._unsent):
+                record = self._stored.errors.get(name)
+                is_open = record is None or not record.final_calls
+                if name in names or (also_open and is_open):
+                    del self._unsent[name]
 
     def send_errors(self) -> list[Future[bool]]:
         """Send the errors of steps that are not sent yet, and return the futures of all that are not stored yet."""
         with self._lock:
             unsent, self._unsent = self._unsent, {}
             pending = [sent for sent in self._sent if not _is_stored(sent)]
-            self._sent = [*pending, *self._send_answers_read(), *map(self._send, unsent.values())]
+            self._sent = [*pending, *self._send_answers_read(), *map(self._send_error, unsent.values())]
             return self._sent
+
+    def _send_error(self, report: NewStep) -> Future[bool]:
+        if report.tries_are_attempts:
+            self.has_advanced = True
+        return self._send(report)
 
     async def store_errors(self, caller: Caller) -> None:
         """Store all errors so far: the handler has gone on, and what it does next may depend on them."""
@@ -117,10 +166,24 @@ class StepSender:
 
     def remove_errors(self, names: Collection[str], streaks: Mapping[str, Streak]) -> list[Future[bool]]:
         """Remove the stored errors of these steps, so that the steps run again. Returns the pending reports."""
-        news = [NewStep(handled_name(name), b"null") for name in names if self._has_continued_after(name)]
-        for name in names:
-            kept = self._stored.errors[name].only_streak(streaks[name]) if name in streaks else None
-            news.append(NewStep(name, error=encode(kept), seconds=self.times.seconds.get(name)))
+        handled = [name for name in names if self._has_continued_after(name)]
+        return self.replace_errors(dict.fromkeys(names), handled, streaks)
+
+    def replace_errors(
+        self, records: Mapping[str, ErrorRecord | None], handled: Collection[str], streaks: Mapping[str, Streak]
+    ) -> list[Future[bool]]:
+        """Store these records, or remove the errors of the steps with None. Returns the pending reports.
+
+        handled: the steps that get `NAME#handled`.
+        """
+        news = [NewStep(handled_name(name), b"null") for name in handled]
+        for name, record in records.items():
+            if name not in streaks:
+                news.append(self._report_of(name, record))
+            elif record is None:
+                news.append(self._report_of(name, self._stored.errors[name].only_streak(streaks[name])))
+            else:
+                news.append(self._report_of(name, replace(record, streak=streaks[name])))
         return [*self._send_answers_read(), *map(self._send, news)]
 
     def _has_continued_after(self, name: str) -> bool:

@@ -57,14 +57,18 @@ class StoredSteps:
         self.read = ReadAnswers()
         self.of_old_workers = {step.name for step in steps if step.attempt and not step.with_errors}
         """The results that version 0.5 has stored."""
-        self._names = {*self.results, *self.errors}
+        self._names = {*self.results, *self.errors, *self.tries}
         """All names that count for `STEPS_MAX`, with those of new steps."""
 
     def _read_errors(self, errors: Sequence[StepError]) -> None:
         records = {each.name: read_record(each.error) for each in errors}
         self.streaks = {name: record.streak for name, record in records.items() if record.streak}
         """The steps that have ended the last attempts after the handler had bypassed stored work."""
-        self.errors = {name: record for name, record in records.items() if not record.is_only_streak}
+        self.tries = {name: record for name, record in records.items() if record.attempt}
+        """The steps that have failed attempts under `step_tries`. These records are no work, and never change."""
+        self.errors = {
+            name: record for name, record in records.items() if not (record.is_only_streak or record.attempt)
+        }
         """The last error of each step, by the step's name, or by `NAME#errors` if the step has a result by now."""
         self._first_errors = dict(self.errors)
         self.next_error_number = 1 + max([record.number for record in records.values()], default=-1)
@@ -194,8 +198,10 @@ class StoredSteps:
 
         An error loses its position when its step is retried (`NAME#handled`), or when a later error stands for it.
         """
-        lost = self.positions.get(handled_name(name), (-1, 0))
         record = self._first_errors.get(name) or self._first_errors.get(errors_name(name))
+        lost = self.positions.get(handled_name(name), (-1, 0))
+        if record is not None and record.final_calls and self.position_of(record) < lost:
+            lost = (-1, 0)  # The job has died of this error, and has kept it.
         merged = [self.position_of(each) for each in record.history() if each.is_merged] if record else []
         return max([lost, *merged])
 

@@ -47,7 +47,10 @@ LOST_RACE_S: Final = 1.0
 The wait may have lost a race against a step, and then must not suspend the handler.
 """
 BUSY_BRANCH_S: Final = 1.0
-"""How much time a busy branch gets to reach its next step. It races against a long wait, which would stop it, too."""
+"""How much time a busy branch gets to reach its next step. It races against a long wait, which would stop it, too.
+
+The retry of a step stops the other branches as such a wait does. It also gives their running steps only this time.
+"""
 LONG_WAIT_S: Final = 60.0
 """A wait above this length counts as long. A shorter wait wins the race against a busy branch at once."""
 CHECK_QUIET_S: Final = 0.25

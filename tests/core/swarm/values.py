@@ -161,6 +161,7 @@ LIFE_THEMES = [
     "Spawn conclusion",
     "Options.on_failure Fail retryable",
     "Progress steps step_errors will_retry knows_step_errors",
+    "Progress step_errors will_retry step_times tries_are_attempts knows_step_errors Fail Release",
     "Progress step_errors will_retry knows_step_errors Release wait_for Update ends_retries Changes.delay_ms",
     "Progress output output_retention_ms",
     "Release waits wait_for NewWait.delay_ms Held.delay_ms AnswerStep",

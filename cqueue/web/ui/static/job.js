@@ -126,7 +126,7 @@ function view({ json: job, text }, { history, why, log, drawTimeline, written },
     head(job.type === UNTYPED ? `Job ${job.id}` : [taskLink(job.type, { class: "plain-link" }), ` #${job.id}`], { above: crumb(), beside: [stateBadge(waiting)], actions: actions(job, why, text, path, refresh) }),
     why.failing_child && heldUp(why.failing_child),
     job.tries?.step && failingStep(job.tries),
-    job.tries?.failed_steps && failedIn(job.tries.failed_steps),
+    job.tries?.failed_steps && failedIn(job.tries.failed_steps, job.step_errors),
     explained(why, job, refresh),
     dependencies,
     drawTimeline({ job: { ...parsed(text), ...listed, tries: job.tries }, history, why }),
@@ -151,8 +151,14 @@ function view({ json: job, text }, { history, why, log, drawTimeline, written },
 const heldUp = ({ id, type, attempt, error }) =>
   h("p", { class: "callout bad", "data-key": "child" }, "This job is held up by ", jobLink(id), " (", taskLink(type), attempt ? `), attempt ${attempt}: ` : "): ", h("b", { class: "code" }, described(error) || "its worker was lost, or sent no error"));
 
-const failedIn = (steps) =>
-  h("p", { class: "callout bad", "data-key": "failed" }, `The last attempt failed in the ${steps.length > 1 ? "steps" : "step"} `, h("b", {}, steps.map(({ name }) => name).join(", ")), ".");
+/** The name of a failed step, with the number of its try if the job counts that. */
+function withTry({ name }, errors = []) {
+  const retried = errors.find((each) => each.name === name && each.will_retry);
+  return retried ? `${name} (try ${retried.retries})` : name;
+}
+
+const failedIn = (steps, errors) =>
+  h("p", { class: "callout bad", "data-key": "failed" }, `The last attempt failed in the ${steps.length > 1 ? "steps" : "step"} `, h("b", {}, steps.map((step) => withTry(step, errors)).join(", ")), ".");
 
 const failingStep = ({ step, error, failing_since: since }) =>
   h("p", { class: "callout bad", "data-key": "step" }, `This job is failing since ${clock(since)}, in the step `, h("b", {}, step), ": ", h("b", { class: "code" }, error));

@@ -61,7 +61,7 @@ export function ofStep(step, job) {
   const tries = step.will_retry ? step.retries || 1 : (step.retries ?? 0) + 1;
   const next = step.will_retry && !job.finished_at && job.waits?.find(({ names }) => names[0] === step.name);
   const started = "run_seconds" in step && ["Started", clock(Date.parse(step.at) - step.run_seconds * 1000)];
-  const inLog = h("span", { class: "hint block" }, "earlier errors are in the job's log");
+  const inLog = h("span", { class: "hint block" }, "earlier errors are in the job's log, or among its attempts");
   const caught = job.step_errors?.find(({ name }) => name === step.name + ERRORS);
   return [
     facts([started, ended, ["Tries", count(tries), tries > 1 && inLog], next && ["Next try", clock(next.until)]]),

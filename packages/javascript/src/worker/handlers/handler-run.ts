@@ -144,11 +144,11 @@ export class HandlerRun {
   /** Whether the job would die if this attempt failed now. */
   get getsNoRetry(): boolean {
     if (this.#isCutShort && this.#reason === "stopping") return false;
-    return this.#countedAttempt >= this.#job.max_attempts;
+    return this.countedAttempt >= this.#job.max_attempts;
   }
 
   /** The number of this attempt, counted from the job's last stored step. */
-  get #countedAttempt(): number {
+  get countedAttempt(): number {
     const { attempt, uncounted_attempts = 0 } = this.#job;
     return this.#steps?.sender.hasAdvanced ? 1 : attempt - uncounted_attempts;
   }
@@ -274,7 +274,9 @@ export class HandlerRun {
 
   /** The handler's outcome as middleware gets it: `Dead` replaces the error of a step that was given up. */
   outcomeForMiddleware(outcome: Outcome): Outcome {
-    if (!("error" in outcome) || !this.#steps || !this.#host.stopsOtherPaths) return outcome;
+    if (!("error" in outcome) || !this.#steps) return outcome;
+    if (this.#steps.tries) return this.#steps.withheldInsteadOf(outcome.error) ?? outcome;
+    if (!this.#host.stopsOtherPaths) return outcome;
     const dead = deadIfGivenUp(this.#steps.flow.errors, outcome.error);
     return dead ? { error: dead } : outcome;
   }
@@ -300,11 +302,12 @@ export class HandlerRun {
 
   /** For `parkBugs`: the error that replaces a bug outside of steps; undefined: the attempt fails as usual. */
   parkedForBug(error: unknown): Error | undefined {
-    if (this.#countedAttempt < PARKED_AT_FAILURE && !this.getsNoRetry) return undefined;
+    if (this.countedAttempt < PARKED_AT_FAILURE && !this.getsNoRetry) return undefined;
     if (this.#isCutShort || (this.firmReason ?? "stopping") !== "stopping") return undefined;
     const parked = parkedForBug(this.#job, error);
     if (!parked) return undefined;
-    const { flow, sender } = this.ensureSteps();
+    const { flow, sender, tries } = this.ensureSteps();
+    if (tries?.hasWithheld) return undefined;
     const hasWork = flow.stored.hasWork || sender.hasAdvanced;
     return hasWork && !flow.errors.isInvolvedIn(error) ? parked : undefined;
   }

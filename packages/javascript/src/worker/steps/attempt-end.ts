@@ -10,17 +10,32 @@
  * 4. The handler's own result or error counts.
  *
  * If the handler's own error counts, the steps whose errors have caused it run again, unless other-paths.ts ends the job.
+ * With `stepTries`, a failure that a final error has caused ends the job, unless the handler asks for a retry.
  */
-import { messageOf } from "../../error-text.js";
-import { Dead, Parked, Throttled } from "../../errors.js";
+import { mainLineOf, messageOf, traceOf } from "../../error-text.js";
+import { Dead, Parked, Retry, Throttled } from "../../errors.js";
 import type { Job } from "../../jobs.js";
 import type { Outcome } from "../../outcomes.js";
 import { HANDLED } from "../../step-parts.js";
 import { missedMarkers, parkedAt } from "./markers.js";
 import { deadAfter, deadAfterLastAttempt, parkedAfterStandIn, prolonged } from "./other-paths.js";
 import type { Raised, RaisedErrors } from "./raised-errors.js";
-import { type ErrorRecord, isRateLimit, type Streak } from "./step-errors.js";
-import { partName, type StoredSteps } from "./stored-steps.js";
+import { causesOf, type ErrorRecord, isRateLimit, ofCall, type Streak } from "./step-errors.js";
+import { listed, partName, type StoredSteps } from "./stored-steps.js";
+
+/** What `StepTries` knows about one call of a handler. */
+export interface TriesState {
+  /** The errors of the steps that have tries left. The first one fails the attempt. */
+  withheld: ReadonlyMap<string, unknown>;
+  /** For each withheld or held error, the record with which the next attempt counts on. */
+  tried: ReadonlyMap<string, ErrorRecord>;
+  /** The steps whose open errors have come after several tries. */
+  exhausted: readonly string[];
+  /** The steps and waits that the handler has called since its first error, and how many came before each step's. */
+  calls: readonly string[];
+  callsBefore: ReadonlyMap<string, number>;
+  getsNoRetry: boolean;
+}
 
 /** What one call of a handler has done. */
 export interface AttemptState {
@@ -38,6 +53,8 @@ export interface AttemptState {
   hasAdvanced: boolean;
   unsent: ReadonlyMap<string, ErrorRecord>;
   newest: string;
+  /** Undefined for a handler without `stepTries`. */
+  tries?: TriesState | undefined;
 }
 
 /** The steps that run again after a failed attempt. */
@@ -58,6 +75,8 @@ export interface End {
   storesErrors: boolean;
   /** Set if the handler's own error has failed the attempt. */
   rerun?: Rerun;
+  /** Set if a withheld error fails the attempt. It replaces `ending` and the handler's outcome. */
+  withheld?: { error: unknown };
 }
 
 /** The end of an attempt whose handler has this outcome. */
@@ -69,7 +88,82 @@ export function decideEnd(state: AttemptState, outcome: Outcome): End {
   ending ??= parkedOnOtherPath(state, outcome);
   if (!("error" in outcome) || isStopped || ending instanceof Parked) return { ending, storesErrors: true };
   if (ending) return { ending, storesErrors: false };
-  return endOfFailure(state, outcome.error);
+  return state.tries ? endWithTries(state, state.tries, outcome.error) : endOfFailure(state, outcome.error);
+}
+
+/** The end of an attempt in which steps have failed with tries left. */
+export function endOfRetry(state: AttemptState, tries: TriesState): End {
+  const [error] = tries.withheld.values();
+  const streaks = streaksAfter(state, error, [...tries.withheld.keys()]);
+  const dead = deadAfter(streaks, state.job.max_attempts, state.stored, error);
+  const rerun: Rerun = { remains: new Map(), handled: [], isReplayedThrottling: false };
+  for (const [name, record] of tries.tried)
+    rerun.remains.set(name, dead ? null : { ...record, streak: streaks.get(name) });
+  return { ending: undefined, storesErrors: false, rerun, withheld: { error: dead ?? error } };
+}
+
+/** With `stepTries`, the end of an attempt that the handler's own error has failed. */
+function endWithTries(state: AttemptState, tries: TriesState, error: unknown): End {
+  const { stored, errors } = state;
+  const final = errors.causing(error).filter(({ name, call }) => call <= (stored.errors.get(name)?.final_calls ?? 0));
+  if (final.length > 0 && !asksToRepeat(errors, error)) return endAtFinalError(state, tries, error, final);
+  const end = endOfFailure(state, error);
+  const { rerun } = end;
+  if (!rerun) return end;
+  const { remains, isReplayedThrottling } = rerun;
+  const repeated = new Set(isReplayedThrottling ? remains.keys() : final.map(({ name }) => name));
+  // The retries of other branches are not over, either.
+  const others = remains.size > 0 ? tries.exhausted : [];
+  const isRetried = !end.ending && !(error instanceof Dead) && (!tries.getsNoRetry || error instanceof Throttled);
+  for (const name of new Set([...remains.keys(), ...others, ...tries.tried.keys()])) {
+    const streak = remains.get(name)?.streak;
+    const tried = isRetried ? tries.tried.get(name) : undefined;
+    const kept = repeated.has(name) ? undefined : (tried ?? finalCallsOf(stored.errors.get(name)));
+    remains.set(name, kept ? { ...kept, streak } : (remains.get(name) ?? null));
+  }
+  const wereFinal = [...repeated].filter((name) => stored.errors.get(name)?.final_calls);
+  rerun.handled = lackingHandled(stored, wereFinal);
+  return end;
+}
+
+/** A record without the calls that are not final; undefined if no call is final. */
+function finalCallsOf(record: ErrorRecord | undefined): ErrorRecord | undefined {
+  const calls = record?.final_calls;
+  return calls ? { ...ofCall(record, calls), calls, final_calls: calls } : undefined;
+}
+
+/** Whether the handler itself has thrown `Retry` or `Throttled`, as opposed to passing on that of a step. */
+function asksToRepeat(errors: RaisedErrors, error: unknown): boolean {
+  const ofSteps = new Set(errors.all.flatMap((each) => [...causesOf(each.error)]));
+  return [...causesOf(error)].some(
+    (each) => (each instanceof Retry || each instanceof Throttled) && !ofSteps.has(each),
+  );
+}
+
+function lackingHandled(stored: StoredSteps, names: readonly string[]): string[] {
+  return [...new Set(names.map((name) => partName(name, HANDLED)))].filter((name) => !stored.results.has(name));
+}
+
+/** Let the job die, and keep its final errors. Another branch first gets its tries: it may be undoing work, too. */
+function endAtFinalError(state: AttemptState, tries: TriesState, error: unknown, final: readonly Raised[]): End {
+  if (tries.withheld.size > 0) return endOfRetry(state, tries);
+  const names = final.map(({ name }) => name);
+  const handled = lackingHandled(state.stored, names);
+  // Without `handled`, the job has died of these errors before, so their classes make no difference.
+  const standIn = handled.length > 0 && state.errors.causing(error).find(({ isStandIn }) => isStandIn);
+  if (standIn) return { ending: parkedForStandIn(state.stored, standIn.name), storesErrors: true };
+  const [name = ""] = names;
+  const later = [...new Set(tries.calls.slice(tries.callsBefore.get(name)))].filter((each) => each !== name);
+  const quoted = /^[\w@%+=:,./-]+$/.test(name) ? name : `'${name.replaceAll("'", `'"'"'`)}'`;
+  const why =
+    `the step ${name} has failed for good, because ${listed(later) || "another step"} followed its error, so a plain` +
+    " redrive runs no step. If those steps undid earlier work, enqueue a new job. Otherwise redrive this job with" +
+    ` --from-step ${quoted}`;
+  const ending = new Dead(`${error instanceof Dead ? messageOf(error) : mainLineOf(traceOf(error))}\n${why}`, {
+    cause: error,
+  });
+  const remains = new Map([...tries.tried.keys()].map((each) => [each, null]));
+  return { ending, storesErrors: false, rerun: { remains, handled, isReplayedThrottling: false } };
 }
 
 /** With `stopsOtherPaths`, the error that replaces `error` if a step would run again although it was given up. */
@@ -114,7 +208,7 @@ function endOfFailure(state: AttemptState, error: unknown): End {
     if (record) failed.set(name, record);
   }
   const streaks = streaksAfter(state, error, [...failed.keys()]);
-  let dead = state.stopsOtherPaths ? deadIfGivenUp(errors, error) : undefined;
+  let dead = state.stopsOtherPaths && !state.tries ? deadIfGivenUp(errors, error) : undefined;
   dead ??= deadAfter(streaks, state.job.max_attempts, stored, error);
   const rerun: Rerun = { remains: new Map(), handled: [], isReplayedThrottling: mayBeReplayed && failed.size > 0 };
   for (const [name, record] of failed) {

@@ -24,6 +24,7 @@ import { ASKED_MS, POLL_MS } from "./timing.js";
 /** The options of a handler that its steps depend on. */
 export interface StepRules {
   timeoutSeconds?: number | undefined;
+  stepTries?: number | undefined;
 }
 
 /** What steps need of their worker. */
@@ -44,6 +45,8 @@ export interface StepHost {
   release(job: Job, waits: readonly WaitBody[], read: Pick<ProgressBody, "answers_read">): void;
   /** Give the handler its whole time limit again, if it has one. */
   restartTimeLimit?(job: Job): void;
+  /** Ends the attempt with an error that the handler does not get. Only a worker with `stepTries` needs this. */
+  fail?(job: Job, error: unknown): void;
   /** Warn of a probable mistake in the program, unless the worker has recently logged the same warning. */
   warnOnce: WarnOnce;
 }
@@ -55,6 +58,7 @@ export interface Owner {
   readonly reason: string | undefined;
   readonly firmReason: string | undefined;
   readonly getsNoRetry: boolean;
+  readonly countedAttempt: number;
   log(text: string): void;
 }
 
@@ -109,7 +113,11 @@ export class Flow {
       timeoutSeconds: this.rules.timeoutSeconds,
       log: (text) => owner.log(text),
     });
-    this.#countedNames = new Set([...this.stored.results.keys(), ...this.stored.errors.keys()]);
+    this.#countedNames = new Set([
+      ...this.stored.results.keys(),
+      ...this.stored.errors.keys(),
+      ...this.stored.tries.keys(),
+    ]);
   }
 
   /** Set if the handler is only replayed, by `worker.check`. */
@@ -234,6 +242,9 @@ export class Flow {
   /** Make the job DEAD if the handler also has a step with the name of a wait, or park it if other code had one. */
   checkIsNoStep(name: string): void {
     const { stored } = this;
+    if (stored.tries.has(name) && !this.isStep(name)) {
+      this.park(`the job has tried a step under the name ${name}, so a wait needs another name`);
+    }
     const wasStep = stored.errors.has(name) || stored.isResult(name);
     if (wasStep && !this.isStep(name) && stored.unreached({ ofAnyHandler: true }).includes(name)) {
       this.park(`the job has stored a step under the name ${name}, so a wait needs another name`);

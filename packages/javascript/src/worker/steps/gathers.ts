@@ -8,6 +8,7 @@ import { type Child, ChildPages, REPORT_JOBS_MAX } from "./child-pages.js";
 import { checkAll, checkSame, hasResult, outcomesOf, REASONS_BYTES_MAX } from "./children.js";
 import type { Flow } from "./flow.js";
 import type { StepSender } from "./step-sender.js";
+import type { StepTries } from "./step-tries.js";
 import { partName } from "./stored-steps.js";
 import type { Waits } from "./waits.js";
 
@@ -23,10 +24,12 @@ export class Gathers {
   readonly #flow: Flow;
   readonly #sender: StepSender;
   readonly #waits: Waits;
+  readonly #tries: StepTries | undefined;
   readonly #runStep: RunStep;
   #pages: ChildPages | undefined;
 
-  constructor(flow: Flow, sender: StepSender, waits: Waits, runStep: RunStep) {
+  constructor(flow: Flow, sender: StepSender, waits: Waits, tries: StepTries | undefined, runStep: RunStep) {
+    this.#tries = tries;
     this.#flow = flow;
     this.#sender = sender;
     this.#waits = waits;
@@ -89,6 +92,7 @@ export class Gathers {
     const { host, job, order } = flow;
     const step = flow.stored.results.get(name);
     flow.claimName(name, "gather");
+    this.#tries?.noteCall(name);
     if (step) order.hold(step.position)(); // Later outcomes have waited for the handler to come here.
     const stored = countOfChildren(step);
     const position = this.#positionOfOutcomes(name);

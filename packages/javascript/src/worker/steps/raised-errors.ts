@@ -6,6 +6,8 @@ export interface Raised {
   readonly name: string;
   readonly error: unknown;
   readonly isStandIn: boolean;
+  /** Which call of the step has thrown the error, counted from 1. */
+  readonly call: number;
 }
 
 /**
@@ -30,7 +32,7 @@ export class RaisedErrors {
 
   /** Record that the handler gets this error from a step. */
   add(name: string, error: unknown, isStandIn = false): void {
-    this.#all.push({ name, error, isStandIn });
+    this.#all.push({ name, error, isStandIn, call: this.countOf(name) + 1 });
   }
 
   /** Record that the handler calls a step or wait. */

@@ -12,6 +12,9 @@ import { beforeOf, type ErrorRecord, recordOf } from "./step-errors.js";
 import { StepTimes } from "./step-times.js";
 import { partName } from "./stored-steps.js";
 
+/** What `StepTries` says about an error: its field `failures`, and whether the error is held. */
+type OfTries = { failures?: number | undefined; isHeld?: boolean | undefined };
+
 /**
  * Invariants:
  * - A result is stored before the handler gets it.
@@ -24,6 +27,10 @@ export class StepSender {
   readonly #flow: Flow;
   readonly #histories: ErrorHistories;
   readonly #unsent = new Map<string, ErrorRecord>();
+  /** The steps whose errors are sent only once they are final; see step-tries.ts. */
+  readonly #held = new Set<string>();
+  /** The steps whose unsent errors give the job its attempts back. */
+  readonly #renewing = new Set<string>();
   #sent: Promise<unknown> = Promise.resolve();
   #newest: string;
   /** The `number` for the next error. */
@@ -54,7 +61,7 @@ export class StepSender {
     return this.#isAnswered;
   }
 
-  /** Whether a result or a child was stored, so that the queue no longer counts the earlier attempts. */
+  /** Whether a result, a child or a final error was stored, so that the queue no longer counts the earlier attempts. */
   get hasAdvanced(): boolean {
     return this.#hasAdvanced;
   }
@@ -89,7 +96,8 @@ export class StepSender {
     // Later calls of the handler have to get the errors before the result, too: a loop may count them, or wait. The
     // queue keeps an error by itself, but not the record of a retry.
     const last = stored.errors.get(name);
-    const error = last?.tries ? last.before : undefined;
+    let error = last?.tries ? last.before : undefined;
+    if (this.#held.delete(name)) error = last;
     if (last?.calls) flow.countName(partName(name, ERRORS));
     const step_errors = error ? [{ name: partName(name, ERRORS), error }] : [];
     const hadStreak = stored.endStreak(name);
@@ -103,27 +111,48 @@ export class StepSender {
   }
 
   /** Keep the record of a new error for `storeErrors`. tries: 0 if the handler gets the error. */
-  addError(name: string, error: unknown, tries: number): ErrorRecord {
+  addError(name: string, error: unknown, tries: number, { failures, isHeld }: OfTries = {}): ErrorRecord {
     const { stored, errors, owner, hasBranches } = this.#flow;
     const place = { calls: errors.countOf(name), after: this.#newest, number: this.#errorNumber++ };
     const last_attempt = owner.getsNoRetry || undefined;
-    const own = { ...recordOf(error), ...place, last_attempt, tries };
-    const before = beforeOf(own, stored.errorOf(name), hasBranches);
-    const record = { ...own, before, streak: stored.streaks.get(name) };
+    const earlier = stored.errorOf(name);
+    const own = { ...recordOf(error), ...place, last_attempt, tries, failures, final_calls: earlier?.final_calls };
+    const record = { ...own, before: beforeOf(own, earlier, hasBranches), streak: stored.streaks.get(name) };
     stored.noteError(name, record);
-    this.#unsent.set(name, record);
+    if (isHeld) this.#held.add(name);
+    else this.#unsent.set(name, record);
     return record;
+  }
+
+  /** Keep an error that has become final for `storeErrors`. */
+  addFinalError(name: string, record: ErrorRecord, renewsAttempts: boolean): void {
+    this.#held.delete(name);
+    this.#flow.stored.noteError(name, record);
+    this.#unsent.set(name, record);
+    if (renewsAttempts) this.#renewing.add(name);
+  }
+
+  /** Keep the held errors for `storeErrors`, too, because the job is concluded. */
+  releaseHeldErrors(): void {
+    for (const name of this.#held) this.#unsent.set(name, this.#flow.stored.errors.get(name) as ErrorRecord);
   }
 
   /** Store all errors so far: what the handler does next may depend on them. Returns whether it may go on. */
   async storeErrors(): Promise<boolean> {
-    const sent = [...this.#unsent].map(([name, error]) =>
-      this.store(name, { step_errors: [{ name, error, will_retry: Boolean(error.tries) }] }),
-    );
+    const sent = [...this.#unsent].map(([name, error]) => this.#storeError(name, error));
     this.#unsent.clear();
     this.#sent = Promise.all([this.#sent, ...sent, this.#storeAnswersRead()]).then(() => undefined);
     await this.#sent;
     return !this.#isAnswered;
+  }
+
+  /** Store the record of an error, or with null, remove the stored error. */
+  #storeError(name: string, error: ErrorRecord | null): Promise<boolean> {
+    const report: ProgressBody = { step_errors: [{ name, error, will_retry: Boolean(error?.tries) }] };
+    const renewsAttempts = this.#renewing.delete(name) && Boolean(error?.final_calls);
+    if (renewsAttempts) this.#hasAdvanced = true;
+    if (renewsAttempts || error?.attempt) report.tries_are_attempts = true;
+    return this.store(name, report);
   }
 
   /** As the attempt ends without a failure, store all that is left. */
@@ -133,11 +162,13 @@ export class StepSender {
 
   /** As the attempt fails, remove the errors that have caused the failure, so that their steps run again. */
   removeErrors({ remains, handled }: Rerun): Promise<unknown> {
+    const finals = [...this.#unsent].filter(([name, record]) => record.final_calls && !remains.has(name));
     return Promise.allSettled([
+      ...finals.map(([name, record]) => this.#storeError(name, record)),
       this.#storeAnswersRead(),
       this.#storeMessagesRead(),
       ...handled.map((name) => this.store(name, { steps: [{ name, value: null }], step_errors: [] })),
-      ...[...remains].map(([name, error]) => this.store(name, { step_errors: [{ name, error }] })),
+      ...[...remains].map(([name, error]) => this.#storeError(name, error)),
     ]);
   }
 

@@ -8,6 +8,7 @@ import { now, sleep } from "../../clock.js";
 import { isCalledByRace, isInBranch } from "../../outcomes.js";
 import type { Flow } from "./flow.js";
 import type { StepSender } from "./step-sender.js";
+import type { StepTries } from "./step-tries.js";
 import { numbered, STEPS_MAX } from "./stored-steps.js";
 import { BUSY_BRANCH_MS, CHECK_QUIET_MS, LONG_WAIT_SECONDS, LOST_RACE_MS, POLL_MS } from "./timing.js";
 
@@ -32,6 +33,7 @@ type Call = { numbers: Map<string, number>; outcomeCount: number; givenUp: numbe
 export class Waits {
   readonly #flow: Flow;
   readonly #sender: StepSender;
+  readonly #tries: StepTries | undefined;
   /** How many waits under each name have returned. */
   readonly #returned = new Map<string, number>();
   readonly #storedNames = new WeakMap<Answered, string>();
@@ -43,7 +45,8 @@ export class Waits {
   #hasNewWait = false;
   #hasCodeBesideWait = false;
 
-  constructor(flow: Flow, sender: StepSender) {
+  constructor(flow: Flow, sender: StepSender, tries: StepTries | undefined) {
+    this.#tries = tries;
     this.#flow = flow;
     this.#sender = sender;
   }
@@ -65,6 +68,8 @@ export class Waits {
     const slots = [...call.numbers].map(([name, number]) => ({ name, number }));
     const ended = this.#storedOutcomes(slots);
     const [first] = ended;
+    const slot = slots[0] as Slot; // `begin` has refused an empty list.
+    this.#tries?.noteWait(first?.step.name ?? numbered(slot.name, slot.number));
     if (first) {
       // An answer uses up only its own name, so that the other names can be waited for later.
       const used = first.step.timed_out ? ended.filter(({ step }) => step.timed_out) : [first];
@@ -81,7 +86,6 @@ export class Waits {
     const outcomeNames = slots.map(({ name, number }) => numbered(name, number));
     flow.stored.reach(...outcomeNames);
     await flow.checkNew(outcomeNames);
-    const slot = slots[0] as Slot; // `begin` has refused an empty list.
     const skipped = flow.check?.skip(numbered(slot.name, slot.number));
     if (skipped) {
       flow.check?.noteSkipped(outcomeNames);
@@ -162,6 +166,7 @@ export class Waits {
     if (flow.isBusy) this.#hasCodeBesideWait = true;
     const mayLeave = () => {
       if (flow.isBusy || sender.unsent.size > 0) return false;
+      if (this.#tries?.hasWithheld && !flow.ending) return false; // The attempt is about to fail.
       return flow.quietMsSince(calledMs) >= this.#quietMsNeeded(hasBegun, isLong);
     };
     do {
@@ -176,6 +181,28 @@ export class Waits {
       flow.noteLeft();
     }
     return new Promise(() => {});
+  }
+
+  /**
+   * For a step whose error is withheld: resolve once the other branches have come as far as they can.
+   *
+   * A running step may be waiting for the `finally` block of this branch. So unlike a wait, a retry stops waiting for
+   * running steps once no branch has got an outcome for a while.
+   */
+  async untilRetry(): Promise<void> {
+    const flow = this.#flow;
+    const calledMs = now();
+    let hasOtherCode = flow.hasBranches;
+    const isDue = () => {
+      const quietMs = flow.quietMsSince(calledMs);
+      return quietMs >= BUSY_BRANCH_MS || !(hasOtherCode || flow.isBusy);
+    };
+    flow.beginWait();
+    do {
+      await sleep(POLL_MS);
+      hasOtherCode ||= flow.hasBranches || isInBranch();
+      if (!flow.isOver) await this.#sender.storeErrors();
+    } while (!flow.refusesCalls && !isDue());
   }
 
   /** Whether the job has this wait from an earlier call of the handler. */

@@ -1,0 +1,238 @@
+"""`StepTries`: the rules of the option `step_tries`. A handler without that option has no such object.
+
+1. A step is tried `step_tries` times before the handler gets its error. Until then, the error is *withheld*: the
+   handler is left as for a wait, and the attempt fails.
+2. An error that the handler has got is *open*. Once another step or wait has followed it, the error is *final*, and
+   the job keeps it for good. `attempt_end` lets a job die whose handler raises a final error.
+
+An open error whose tries are used up is *held*: the job stores only the number of these tries. So the step runs again
+after a crash or a wait, and no stale error of an outage meets the new steps of the branches that have recovered.
+packages/javascript/src/worker/steps/step-tries.ts has the same rules.
+"""
+
+from __future__ import annotations
+
+import sys
+import threading
+from collections.abc import Iterator, Sequence
+from concurrent.futures import Future
+from itertools import chain
+
+from msgspec.structs import replace
+
+from cqueue.client.models import Job
+from cqueue.step_parts import GATHERED, PATCHED
+from cqueue.worker import outcomes
+from cqueue.worker.outcomes import Retry
+from cqueue.worker.steps.attempt_end import End, TriesFacts
+from cqueue.worker.steps.error_records import ErrorRecord, causes_of
+from cqueue.worker.steps.flow import Flow
+from cqueue.worker.steps.step_sender import StepSender
+from cqueue.worker.steps.stored_steps import StoredSteps, handled_name, part_name
+
+
+class StepTries:
+    """Counts the tries of the steps of one call of a handler, and knows which errors are final.
+
+    An error is queued as final before the step or wait that follows it begins. Any branch may write, under the lock.
+    The thread that has called the handler calls `facts` and `finish`.
+    """
+
+    def __init__(self, job: Job, stored: StoredSteps, sender: StepSender, flow: Flow) -> None:
+        self._first_attempt = job.attempt - job.uncounted_attempts
+        """The number of this attempt for the queue, before a result has given the attempts back."""
+        self._stored = stored
+        self._sender = sender
+        self._flow = flow
+        self._tried: dict[str, ErrorRecord] = {}
+        """For each withheld or held error, the record of its tries. `finish` sends these records."""
+        self._withheld: dict[str, Exception] = {}
+        self._open: dict[str, BaseException] = {}
+        """The last error of each step that has an open error."""
+        self._calls: list[str] = []
+        """The steps and waits that the handler has called since its first error."""
+        self._calls_before: dict[str, int] = {}
+        """For each step that has raised, the length of `_calls` at its first error."""
+        self._earlier_waits = set(chain.from_iterable(record.waits for record in stored.tries.values()))
+        """The waits that the handler has called in attempts that failed, so that the queue has not begun them."""
+        self._waits: list[str] = []
+        self._is_cut = False
+        """Whether a retry has ended the attempt although steps of other branches were running."""
+        self._has_cut_progress = False
+        """Whether such a step has succeeded."""
+        self._lock = threading.Lock()
+
+    # -- tries -------------------------------------------------------------------------------------
+
+    def withholds(self, name: str, error: Exception, record: ErrorRecord) -> bool:
+        """Count a failed try of a step without `retrying`, and return whether the handler must not get the error."""
+        host = self._flow.host
+        is_further_call = self._flow.errors.counts[name] > 0
+        if is_further_call or host.gets_no_retry or not _is_retryable(error, host.step_rules.final):
+            return False
+        record.failures = self._count_try(name)
+        self._tried[name] = replace(record, tries=record.failures, calls=0)
+        if record.failures >= host.step_rules.tries:
+            return False
+        self._withheld[name] = error
+        return True
+
+    def _count_try(self, name: str) -> int:
+        """The number of this try. An attempt that new work has brought forward has the number of the attempt before."""
+        before = self._stored.tries.get(name)
+        if before is None:
+            return 1
+        is_early = before.attempt == self._first_attempt > 1
+        return before.tries if is_early else before.tries + 1
+
+    def is_withheld(self, name: str) -> bool:
+        """Whether the last error of this step is withheld."""
+        return name in self._withheld
+
+    def is_held(self, name: str) -> bool:
+        """Whether the job must not store the errors of this step before they are final."""
+        return name in self._tried
+
+    def note_cancelled(self, name: str) -> None:
+        """Record that the handler has cancelled a step whose error is withheld, and continues without that step."""
+        del self._withheld[name]
+
+    def note_cut(self) -> None:
+        """Record that a retry ends the attempt although steps of other branches still run."""
+        self._is_cut = True
+
+    # -- final errors ------------------------------------------------------------------------------
+
+    def note_error(self, name: str, error: BaseException) -> None:
+        """Record that the handler gets an error of this step, which the job has stored or is about to store."""
+        record = self._stored.errors.get(name)
+        with self._lock:
+            self._calls_before.setdefault(name, len(self._calls))
+            if record is not None and self._flow.errors.counts[name] > record.final_calls:
+                self._open[name] = error
+
+    def note_result(self, name: str) -> None:
+        """Record that a step has succeeded, perhaps in a further call."""
+        if self._is_cut:
+            self._has_cut_progress = True
+        if name in self._open:
+            with self._lock:
+                self._open.pop(name, None)
+                self._tried.pop(name, None)
+
+    def note_wait(self, names: Sequence[str]) -> None:
+        """Record that the handler calls a wait for the outcomes with these names."""
+        self._waits.append(names[0])
+        self.note_call(names[0])
+
+    def note_call(self, name: str) -> None:
+        """Record that the handler calls a step, and make the errors final that this call follows."""
+        if not self._calls_before or self._flow.is_over or name.endswith((GATHERED, PATCHED)):
+            return
+        with self._lock:
+            self._calls.append(name)
+            for failed in [each for each, error in self._open.items() if self._follows(name, each, error)]:
+                self._make_final(failed)
+
+    def _follows(self, name: str, failed: str, error: BaseException) -> bool:
+        """Whether the call of `name` follows the open `error` of the step `failed`."""
+        if failed in {name, part_name(name, GATHERED)} or failed in self._flow.running:
+            return False
+        if not self._flow.has_branches or any(each is error for each in _errors_being_handled()):
+            return True
+        stored = self._stored
+        if name in stored.results:  # Only workers without these rules have left an open error before its refund.
+            record = stored.errors[failed]
+            return not record.failures and stored.positions[name] > stored.position_of(record)
+        has_begun = stored.has_begun(name) or name in stored.tries or name in self._earlier_waits
+        return not has_begun and not self._flow.errors.counts[name]
+
+    def _make_final(self, name: str) -> None:
+        del self._open[name]
+        self._tried.pop(name, None)
+        record = replace(self._stored.errors[name], final_calls=self._flow.errors.counts[name])
+        # A handler that repeats the step with `Retry` would otherwise never run out of attempts.
+        was_repeated = handled_name(name) in self._stored.results
+        self._sender.add_final_error(name, record, renews_attempts=not was_repeated and not record.tries)
+
+    # -- the end of the attempt --------------------------------------------------------------------
+
+    def facts(self) -> TriesFacts:
+        """What `attempt_end` needs to know."""
+        withheld = sorted(self._withheld.items(), key=lambda item: -_delay_s(item[1]))
+        return TriesFacts(dict(withheld), self._calls, self._calls_before)
+
+    def finish(self, end: End) -> list[Future[bool]]:
+        """Send the final errors and the counts of tries, and withdraw open errors. Returns the pending reports."""
+        sender = self._sender
+        if end.exception is None:
+            sender.release_held_errors()
+            sent = sender.send_errors()
+        else:
+            replaced = self._replacements(end)
+            sender.drop_unsent_errors(replaced, also_open=end.rerun is not None)
+            sent = [*sender.send_errors(), *sender.replace_errors(replaced, end.handled, end.streaks)]
+        self._withheld = {}
+        self._open = {}
+        return sent
+
+    def _replacements(self, end: End) -> dict[str, ErrorRecord | None]:
+        """For each step whose last call is to run again, what the job keeps in the place of that call's error."""
+        names = {*self._tried, *(end.rerun or ())}
+        if end.has_step_error and not end.is_withheld:  # The retries of other branches are not over, either.
+            names |= {name for name in self._open if self._stored.errors[name].failures > 1}
+        is_retried = not _ends_job(end.exception, self._flow)
+        replaced: dict[str, ErrorRecord | None] = {}
+        for name in sorted(names):
+            record = self._stored.errors.get(name)
+            if name in self._tried:
+                is_first = not replaced.keys() & self._tried.keys()
+                replaced[name] = self._record_of_tries(name, with_waits=is_first) if is_retried else None
+            elif record is not None and record.final_calls and name not in end.repeated:
+                replaced[name] = record.with_final_calls_only()
+            else:
+                replaced[name] = None
+        return replaced
+
+    def _record_of_tries(self, name: str, *, with_waits: bool) -> ErrorRecord:
+        """The record with which the next attempt counts on.
+
+        A try does not count if its retry has interrupted another branch that makes progress. The new steps of that
+        branch would otherwise follow the error of the last try.
+        """
+        record = replace(self._tried[name], attempt=self._flow.host.counted_attempt)
+        if with_waits:
+            open_waits = self._earlier_waits.union(self._waits) - self._stored.results.keys()
+            record.waits = sorted(open_waits)
+        if self._has_cut_progress and name in self._withheld:
+            record.tries = max(record.tries - 1, 1)
+        return record
+
+
+def _is_retryable(error: BaseException, final: tuple[type[Exception], ...]) -> bool:
+    """Whether the queue would retry a job that this error fails."""
+    outcome = outcomes.raised(error, final)
+    return outcome.verb == "fail" and outcome.fields.get("retryable", True)
+
+
+def _ends_job(ending: BaseException | None, flow: Flow) -> bool:
+    """Whether the job dies of this exception, so that a redrive has to start with all tries."""
+    if ending is None or flow.host.firm_reason is not None:
+        return False
+    outcome = outcomes.raised(ending, flow.host.step_rules.final)
+    return outcome.verb == "fail" and (flow.host.gets_no_retry or not outcome.fields.get("retryable", True))
+
+
+def _delay_s(error: Exception) -> float:
+    """The delay that a step has asked for. The longest delay of all branches holds for the job."""
+    return (error.in_seconds or 0.0) if isinstance(error, Retry) else 0.0
+
+
+def _errors_being_handled() -> Iterator[BaseException]:
+    """The exceptions of the `except` and `finally` blocks around the caller, with their causes."""
+    seen: set[int] = set()
+    handled = sys.exception()
+    while handled is not None and id(handled) not in seen:
+        seen.add(id(handled))
+        yield from causes_of(handled)
+        handled = handled.__context__

@@ -1,0 +1,171 @@
+/**
+ * `StepTries`: the rules of the option `stepTries`. A handler without that option has no such object.
+ * cqueue/worker/steps/step_tries.py describes the rules, and what makes an error withheld, open, held or final.
+ */
+import { Dead, Retry } from "../../errors.js";
+import { isInBranch } from "../../outcomes.js";
+import { GATHERED, HANDLED, PATCHED } from "../../step-parts.js";
+import type { TriesState } from "./attempt-end.js";
+import type { Flow } from "./flow.js";
+import { type ErrorRecord, recordOf } from "./step-errors.js";
+import type { StepSender } from "./step-sender.js";
+import { partName } from "./stored-steps.js";
+
+/**
+ * Invariants:
+ * - An error is among the unsent errors, as a final one, before the step or wait that follows it begins.
+ * - A withheld error never reaches the handler.
+ */
+export class StepTries {
+  readonly #flow: Flow;
+  readonly #sender: StepSender;
+  /** For each withheld or held error, the record of its tries. */
+  readonly #tried = new Map<string, ErrorRecord>();
+  readonly #withheld = new Map<string, unknown>();
+  /** The steps whose last error is open. */
+  readonly #open = new Set<string>();
+  /** The steps and waits that the handler has called since its first error. */
+  readonly #calls: string[] = [];
+  /** For each step that has thrown, the length of `#calls` at its first error. */
+  readonly #callsBefore = new Map<string, number>();
+  /** The waits that the handler has called in attempts that failed, so that the queue has not begun them. */
+  readonly #earlierWaits: ReadonlySet<string>;
+  readonly #waits = new Set<string>();
+  /** Whether a retry has ended the attempt although other steps were running, and whether such a step has succeeded. */
+  #isCut = false;
+  #hasCutProgress = false;
+
+  constructor(flow: Flow, sender: StepSender) {
+    this.#flow = flow;
+    this.#sender = sender;
+    this.#earlierWaits = new Set([...flow.stored.tries.values()].flatMap(({ waits = [] }) => waits));
+  }
+
+  // -- tries
+
+  /** Count a failed try of a step without its own `maxAttempts`. Returns that count, or 0 if the error arrives at once. */
+  countTry(name: string, error: unknown): number {
+    const { errors, owner, rules, stored, job } = this.#flow;
+    const isFurtherCall = errors.countOf(name) > 0;
+    if (isFurtherCall || owner.getsNoRetry || error instanceof Dead) return 0;
+    const before = stored.tries.get(name);
+    // An attempt that new work has brought forward has the number of the attempt before.
+    const firstAttempt = job.attempt - (job.uncounted_attempts ?? 0);
+    const isEarly = firstAttempt > 1 && before?.attempt === firstAttempt;
+    const tries = (before?.tries ?? 0) + (isEarly ? 0 : 1);
+    this.#tried.set(name, { ...recordOf(error), calls: 0, tries, failures: tries });
+    if (tries < (rules.stepTries ?? 0)) this.#withheld.set(name, error);
+    return tries;
+  }
+
+  isWithheld(name: string): boolean {
+    return this.#withheld.has(name);
+  }
+
+  get hasWithheld(): boolean {
+    return this.#withheld.size > 0;
+  }
+
+  /** Whether the job must not store the errors of this step before they are final. */
+  isHeld(name: string): boolean {
+    return this.#tried.has(name);
+  }
+
+  /** Record that a retry ends the attempt although steps of other branches still run. */
+  noteCut(): void {
+    this.#isCut = true;
+  }
+
+  // -- final errors
+
+  /** Record that the handler gets an error of this step, which the job has stored or is about to store. */
+  noteError(name: string): void {
+    const { stored, errors } = this.#flow;
+    if (!this.#callsBefore.has(name)) this.#callsBefore.set(name, this.#calls.length);
+    const record = stored.errors.get(name);
+    if (record && errors.countOf(name) > (record.final_calls ?? 0)) this.#open.add(name);
+  }
+
+  /** Record that a step has succeeded, perhaps in a further call. */
+  noteResult(name: string): void {
+    this.#hasCutProgress = this.#isCut;
+    this.#open.delete(name);
+    this.#tried.delete(name);
+  }
+
+  /** Record that the handler calls a wait for the outcome with this name. */
+  noteWait(name: string): void {
+    this.#waits.add(name);
+    this.noteCall(name);
+  }
+
+  /** Record that the handler calls a step, and make the errors final that this call follows. */
+  noteCall(name: string): void {
+    if (this.#callsBefore.size === 0 || name.endsWith(GATHERED) || name.endsWith(PATCHED)) return;
+    this.#calls.push(name);
+    for (const failed of this.#open) {
+      if (this.#follows(name, failed)) this.#makeFinal(failed);
+    }
+  }
+
+  /** Whether the call of `name` follows the open error of the step `failed`. */
+  #follows(name: string, failed: string): boolean {
+    const { stored, errors, hasBranches } = this.#flow;
+    if (failed === name || failed === partName(name, GATHERED) || this.#flow.isStep(failed)) return false;
+    if (!hasBranches && !isInBranch()) return true;
+    const result = stored.results.get(name);
+    const record = stored.errors.get(failed) as ErrorRecord;
+    // Only workers without these rules have left an open error before its refund.
+    if (result) return !record.failures && result.position > stored.positionOf(record);
+    const hasBegun = stored.hasBegun(name) || stored.tries.has(name) || this.#earlierWaits.has(name);
+    return !hasBegun && errors.countOf(name) === 0;
+  }
+
+  #makeFinal(name: string): void {
+    const { stored, errors } = this.#flow;
+    this.#open.delete(name);
+    this.#tried.delete(name);
+    const record = { ...(stored.errors.get(name) as ErrorRecord), final_calls: errors.countOf(name) };
+    // A handler that repeats the step with `Retry` would otherwise never run out of attempts.
+    const wasRepeated = stored.results.has(partName(name, HANDLED));
+    this.#sender.addFinalError(name, record, !wasRepeated && !record.tries);
+  }
+
+  // -- the end of the attempt
+
+  /** What attempt-end.ts needs to know. */
+  get state(): TriesState {
+    const withheld = [...this.#withheld].sort(([, one], [, other]) => delayOf(other) - delayOf(one));
+    const exhausted = [...this.#open].filter((name) => (this.#flow.stored.errors.get(name)?.failures ?? 0) > 1);
+    return {
+      withheld: new Map(withheld),
+      tried: this.#recordsOfTries(),
+      exhausted,
+      calls: this.#calls,
+      callsBefore: this.#callsBefore,
+      getsNoRetry: this.#flow.owner.getsNoRetry,
+    };
+  }
+
+  /**
+   * The records with which the next attempt counts on. A try does not count if its retry has interrupted another branch
+   * that makes progress. The new steps of that branch would otherwise follow the error of the last try.
+   */
+  #recordsOfTries(): Map<string, ErrorRecord> {
+    const { stored, owner } = this.#flow;
+    const waits = [...new Set([...this.#earlierWaits, ...this.#waits])].filter((name) => !stored.results.has(name));
+    const records = new Map<string, ErrorRecord>();
+    for (const [name, tried] of this.#tried) {
+      const record = { ...tried, attempt: owner.countedAttempt };
+      if (records.size === 0 && waits.length > 0) record.waits = waits;
+      if (this.#hasCutProgress && this.#withheld.has(name)) record.tries = Math.max((tried.tries ?? 1) - 1, 1);
+      records.set(name, record);
+    }
+    return records;
+  }
+}
+
+/** The delay that a step has asked for. The longest delay of all branches holds for the job. */
+function delayOf(error: unknown): number {
+  return error instanceof Retry ? (error.inSeconds ?? 0) : 0;
+}

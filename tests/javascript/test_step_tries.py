@@ -1,0 +1,142 @@
+"""`stepTries` in Node.js. tests/worker/steps/test_step_tries.py has the rules in Python."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from tests.harness.processes import START_S
+from tests.javascript.package import start
+
+pytestmark = [pytest.mark.javascript, pytest.mark.gate("nodes")]
+
+PROGRAM = """
+import { Dead, Retry, Worker } from "cqueue-client";
+
+class Unlisted extends Error {}
+const effects = [];
+const effect = (name, failures = 0, Kind = Error) => () => {
+  effects.push(name);
+  if (effects.filter((each) => each === name).length <= failures) throw new Kind(`${name} is down`);
+};
+const saga = async (context, { ship = Infinity, refund = 0, Kind, options, then = (error) => error } = {}) => {
+  try {
+    await context.step("ship", effect("ship", ship, Kind), options);
+  } catch (error) {
+    await context.step("refund", effect("refund", refund));
+    throw then(error);
+  }
+};
+const worker = new Worker(undefined, { defaults: "1.6", log() {} });
+worker.job(async (job, context) => { HANDLER });
+await worker.run({ untilEmpty: true });
+console.log(JSON.stringify(effects));
+"""
+NO_BACKOFF = {"seconds": 0}
+
+
+@pytest.fixture
+def run(q, project, cleanup):
+    """Runs a handler until the first job waits or has ended. Returns the job, and the effects of its steps."""
+
+    def run(handler):
+        process = start(PROGRAM.replace("HANDLER", handler), q.address, project, cleanup)
+        printed, _ = process.communicate(timeout=START_S)
+        return q.get(1), json.loads(printed)
+
+    return run
+
+
+@pytest.mark.parametrize(
+    ("how", "status", "expected"),
+    [
+        ("ship: 4", "CONCLUDED", ["ship"] * 5),
+        ("refund: 4", "DEAD", ["ship"] * 5 + ["refund"] * 5),
+        ("Kind: Retry", "DEAD", ["ship"] * 5 + ["refund"]),
+        ("Kind: Dead", "DEAD", ["ship", "refund"]),
+        ("options: { maxAttempts: 1 }", "DEAD", ["ship", "refund"]),
+        ("options: { retryIf: () => false }", "DEAD", ["ship", "refund"]),
+        (
+            "ship: 5, then: (cause) => Object.assign(new Retry(), { cause })",
+            "CONCLUDED",
+            [*["ship"] * 5, "refund", "ship"],
+        ),
+    ],
+)
+def test_a_step_has_its_tries_and_does_not_run_after_its_undoing(q, run, how, status, expected):
+    q.enqueue(backoff=NO_BACKOFF)
+    job, effects = run(f"await saga(context, {{ {how} }});")
+    assert (job.status, effects) == (status, expected)
+
+
+def test_a_plain_redrive_runs_no_step_even_if_the_class_of_the_error_is_not_listed(q, run, wording):
+    q.enqueue(backoff=NO_BACKOFF)
+    job, _ = run("await saga(context, { Kind: Unlisted });")
+    assert job.errors[-1].error.splitlines()[1] == wording
+    assert q.redrive_where(queue="default", skip_handled=True).refused == {"handled": 1}
+    q.redrive(1)
+    job, effects = run("await saga(context, { Kind: Unlisted });")
+    assert (job.status, effects) == ("DEAD", [])
+
+
+def test_an_uncaught_error_gets_the_attempts_of_its_job(q, run):
+    q.enqueue(backoff=NO_BACKOFF, max_attempts=7)
+    job, effects = run('await context.step("ship", effect("ship", Infinity));')
+    assert (job.status, len(effects), len(job.errors), job.step_errors) == ("DEAD", 7, 7, ())
+
+
+def test_a_further_call_has_one_try(q, run):
+    q.enqueue(backoff=NO_BACKOFF)
+    job, effects = run("""
+        let calls = 1;
+        while (await context.step("ask", effect("ask", 7)).then(() => false, () => true)) calls++;
+        await context.sleep("again", { seconds: 0 });
+        return calls;""")
+    assert (job.result, len(effects), len(job.errors)) == (4, 8, 4)
+
+
+@pytest.mark.parametrize(
+    "wait", ["", 'context.sleep("nap", { seconds: 0 }).then(() => context.step("after", () => {})),']
+)
+def test_eight_branches_without_catch_outlast_the_tries_of_their_steps(q, run, wait):
+    q.enqueue(backoff=NO_BACKOFF)
+    job, effects = run(f"""
+        const branch = async (at) => {{
+          for (const part of "abc") await context.step(at + part, effect(at + part, part === "b" ? 7 : 0));
+        }};
+        await Promise.all([{wait} ...[..."01234567"].map(branch)]);""")
+    assert (job.status, len(effects)) == ("CONCLUDED", 8 * 10)
+
+
+def test_a_retry_does_not_wait_for_a_step_that_waits_for_the_failed_branch(q, run):
+    q.enqueue(backoff=NO_BACKOFF)
+    job, effects = run("""
+        let finish;
+        const done = new Promise((resolve) => { finish = resolve; });
+        const consumer = context.step("consume", () => done);
+        await context.step("produce", effect("produce", 2)).finally(finish);
+        await consumer;""")
+    assert (job.status, effects) == ("CONCLUDED", ["produce"] * 3)
+    assert ["produce is down" in each.error for each in job.errors] == [True, True]
+
+
+def test_a_time_limit_bounds_the_waits_of_a_replay_for_reading_branches(q, project, cleanup):
+    """In the last replay, each read begins after the read before, so the four reads exceed a quarter of the limit."""
+    program = """
+        import { Worker } from "cqueue-client";
+        const worker = new Worker(undefined, { timeoutSeconds: 8 });
+        worker.job(async (job, context) => {
+          await Promise.all([..."abcd"].map(async (name) => {
+            await context.waitFor(`signed ${name}`);
+            if (job.steps.some((step) => step.name === "again")) await new Promise((read) => setTimeout(read, 700));
+            await context.step(`file ${name}`, () => {});
+          }));
+          await context.sleep("again", { seconds: 0 });
+        });
+        await worker.run({ untilEmpty: true });"""
+    q.enqueue()
+    for name in "abcd":
+        q.answer(1, f"signed {name}", 1)
+        start(program, q.address, project, cleanup).communicate(timeout=START_S)
+    assert any("time limit" in line.text for line in q.log(1).lines)
