@@ -1,6 +1,7 @@
 """Messages wait for the commit of a SQLAlchemy session. The tests of the libraries do the same with Django."""
 
 import asyncio
+import json
 import threading
 
 import pytest
@@ -10,6 +11,8 @@ from sqlalchemy.orm import scoped_session, sessionmaker
 
 from cqueue import App, Refused, Unavailable
 from cqueue.client.sync_client import Client
+from cqueue.tasks import calls
+from cqueue.tasks.outbox_jobs import OutboxJob
 from cqueue.tasks.unsent import NotSent
 from tests.support import eventually
 from tests.tasks.notes import numbers_in, task_of
@@ -110,6 +113,25 @@ def test_a_message_does_not_enter_the_outbox(q, session):
         note.call(1).send("say", "from memory")
         assert q.count_jobs() == session.scalar(text("SELECT count(*) FROM cqueue_outbox")) == 0
     assert messages_in(q) == ["from memory"]
+
+
+def test_a_message_to_a_row_of_the_outbox_waits_for_the_relay(q, session, monkeypatch):
+    note, search = note_of(session, outbox=True), OutboxJob.search
+
+    def search_after_relay(job, client):
+        with session.get_bind().begin() as connection:
+            q.enqueue_many(map(json.loads, connection.scalars(text("SELECT job FROM cqueue_outbox"))))
+        search(job, client)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(OutboxJob, "search", search_after_relay)
+        with session.begin():
+            note.enqueue(1).send("say", "relayed")
+    assert messages_in(q) == ["relayed"]
+    monkeypatch.setattr(calls, "RELAY_S", 0)
+    with pytest.raises(Refused) as refusal, session.begin():
+        note.using(unique_key="bob").enqueue(2).send("say", "without a relay")
+    assert refusal.value.code == "no_receiver"
 
 
 def test_a_committed_message_is_kept_behind_its_call_until_a_node_is_back(q, session, monkeypatch):
