@@ -25,7 +25,7 @@ from cqueue.core.state.relations import UniqueKeys
 from cqueue.core.structures.ready_queue import ReadyJobs
 from cqueue.core.types.jobs import DEAD, Details, Job
 from cqueue.core.types.rules import Rules
-from cqueue.raft import compaction, log_replication, member_changes, node, snapshots, sqlite_journal
+from cqueue.raft import compaction, log_replication, member_changes, node, slow_leader, snapshots, sqlite_journal
 from cqueue.raft.clock import LeaderClock
 from cqueue.raft.compaction import LogCompaction
 from cqueue.raft.configuration import Configuration, decode_members, majority
@@ -353,6 +353,7 @@ _REPLACEMENTS: Final[dict[str, tuple[Any, str, Any]]] = {
     "one-turn-each": (SlowLeaderTransfer, "on_message", _always(False)),
     "leader-keeps-up": (SlowLeaderTransfer, "_time_commits", _always(None)),
     "slow-leader-gives-way": (SignsOfLife, "is_behind_links", _always(False)),
+    "pauses-are-no-headroom": (slow_leader, "HEADROOM_S", 1.0),
     "third-clock-awaited": (LeaderClock, "awaits_clocks", _always(False)),
     "third-clock-counts": (LeaderClock, "catch_up", _always(False)),
     "used-time-stays": (Consensus, "_is_time_unused", _always(True)),

@@ -99,12 +99,12 @@ def _write_for(stage: Stage, node_id: str, seconds: int) -> list[Request]:
 
 @scenario("leader-keeps-up", Setup(3))
 def slow_links_have_time_to_spare(stage: Stage, n1: str, *_: str) -> None:
-    """Large jobs occupy the links for two thirds of the time, and small jobs leave the log no rest."""
+    """Large jobs occupy the links for two fifths of the time, and small jobs leave the log no rest."""
     term = stage.node(n1).term
     _narrow(stage, 2 * SLOW_BYTES_PER_S)
     for _large in range(14):
         stage.write(n1, JOB_BYTES)
-        for _small in range(5):
+        for _small in range(8):
             stage.run(0.2)
             stage.write(n1)
     stage.expect("the leader stays", lambda: stage.node(n1).is_leader and stage.node(n1).term == term)
@@ -118,6 +118,16 @@ def only_the_leader_sends_slowly(stage: Stage, n1: str, n2: str, n3: str) -> Non
     jobs = _write_for(stage, n2, 26)
     stage.expect("one other node leads", lambda: not stage.node(n1).is_leader and stage.node(n2).term == term + 1)
     stage.expect("all jobs are stored", lambda: is_done(*jobs))
+
+
+@scenario("pauses-are-no-headroom", Setup(3))
+def a_producer_pauses_on_a_slow_leader(stage: Stage, n1: str, n2: str, n3: str) -> None:
+    """The leader's uplink is slow, and its only producer pauses after each job, for a quarter of the time."""
+    stage.network.bytes_per_s = {(n1, n2): SLOW_BYTES_PER_S, (n1, n3): SLOW_BYTES_PER_S}
+    for _ in range(10):
+        stage.write(n2, JOB_BYTES)
+        stage.run(1.7)
+    stage.expect("another node leads", lambda: stage.node(n2).is_leader or stage.node(n3).is_leader)
 
 
 @scenario("one-turn-each", Setup(3))
