@@ -26,7 +26,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from cqueue.core.handlers.settle import settle
-from cqueue.core.lifecycle import queue_limits, suspects, turns
+from cqueue.core.lifecycle import margin, queue_limits, suspects, turns
 from cqueue.core.lifecycle.expiry import has_expired, with_expiry_of_queue
 from cqueue.core.lifecycle.given_up import with_given_up_by
 from cqueue.core.lifecycle.transitions import finish, hand_out, requeue
@@ -92,6 +92,8 @@ def _remember(state: State, delivered: Delivered, key: DequeueKey, jobs: list[Jo
 
 def dequeue(state: State, operation: Dequeue) -> Dequeued:
     """Lease up to `count` jobs, limited by `constants.DEQUEUE_PAYLOAD_BYTES_MAX`."""
+    if state.margin.families:
+        operation = replace(operation, count=margin.deliveries_max(state, operation))
     queues = _open_queues(state, operation)
     if operation.tags:
         for queue in queues:

@@ -297,8 +297,9 @@ def _delete(
 
 
 def _note_deletion(state: State, job: Job, *, is_for_results: bool) -> None:
-    """Record an eviction for the status. That a new job evicts a cancelled job is no problem."""
-    if state.rules.results_spare_few_failures and (is_for_results or job.status == EXPIRED):
+    """Record an eviction for the status. The eviction of a cancelled job is no problem."""
+    is_reported = job.status == EXPIRED or (is_for_results and not state.rules.cancelled_jobs_go_unreported)
+    if state.rules.results_spare_few_failures and is_reported:
         early_deletions.note(state.early_deletions, job.queue, "memory", state.now_ms, is_dead=False)
     else:
         state.note_early_deletion([job], "memory")

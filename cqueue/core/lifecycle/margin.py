@@ -15,6 +15,9 @@ the margin sleep, only the jobs that have not begun can free any room, so a type
 
 A slow customer soon has the oldest family. So further parents with that family's fairness key start to borrow
 only within the first quarter, and hold their type back only if very many of them wait.
+
+Steps are never refused, so each waiter may have stored large ones. Waiters therefore also hold back their type once
+their steps take a part beyond the limit. That leaves their weight as it is, and so wakes no waiter.
 """
 
 from __future__ import annotations
@@ -26,18 +29,21 @@ from typing import Final, NamedTuple
 from cqueue.core.lifecycle import transitions
 from cqueue.core.lifecycle.families import family_id_of, root_id_of
 from cqueue.core.lifecycle.finished_lists import SPARED_FAILURES, SUCCESSES
+from cqueue.core.lifecycle.steps import steps_of
 from cqueue.core.memory.job_memory import (
     BASE_BYTES,
     CHILD_BYTES,
     RESERVED_FOR_NEW_BYTES,
+    STEP_BYTES,
     forget_last_changes,
     needed_by,
 )
 from cqueue.core.state.margin import Size, Waiter
 from cqueue.core.state.state import State
+from cqueue.core.structures.gates import WHOLE_PPM
 from cqueue.core.types import constants
 from cqueue.core.types.jobs import FINISHED, IN_PROGRESS, QUEUED, Job
-from cqueue.core.types.operations import Spawning
+from cqueue.core.types.operations import Dequeue, Spawning
 from cqueue.core.types.places import Rejoined
 from cqueue.core.types.results import Refusal
 
@@ -227,10 +233,40 @@ def refuse(state: State, job: Job, item: Spawning, growth: Size) -> Refusal | No
     if weight > 1 and state.rules.sleepers_hold_back_no_type and _are_all_families_idle(state, job):
         weight = 1
     job.with_details()  # so that its end takes no path for plain jobs
-    state.add_waiter(job, Waiter(job.type, job.lease_token, growth, rank, weight))
+    state.add_waiter(job, Waiter(job.type, job.lease_token, growth, rank, weight, _steps_ppm(state, job, free)))
     _return_to_own_place(state, job)
     limit = f"--max-jobs of {state.max_jobs}" if growth.jobs > free.jobs else f"--max-bytes of {state.max_bytes}"
     return Refusal("queue_full", f"the cluster has reached its {limit}, and the margin for work that has begun {why}")
+
+
+def _steps_ppm(state: State, job: Job, free: Size) -> int:
+    """How much of a part the steps of a waiter take. Steps that fit below the cluster's limit count nothing."""
+    if not state.rules.steps_of_waiters_count or free.bytes >= 0:
+        return 0
+    ppm = WHOLE_PPM * min(_steps_bytes(job), -free.bytes) // max(_part(state).bytes, 1)
+    return min(ppm, WHOLE_PPM // constants.LARGE_WAITERS_MIN)
+
+
+def _steps_bytes(job: Job) -> int:
+    return sum([STEP_BYTES + len(step.value) for step in steps_of(job).values()])
+
+
+def deliveries_max(state: State, operation: Dequeue) -> int:
+    """How many jobs a dequeue may lease. A closed gate cannot stop the jobs that a worker has prefetched.
+
+    Beyond the cluster's limit, that is as many jobs as would fill a part with steps like those of the newest family.
+    """
+    if operation.count <= constants.LARGE_WAITERS_MIN or not state.rules.steps_of_waiters_count:
+        return operation.count
+    newest = state.jobs.get(next(reversed(state.margin.families), 0))
+    if newest is None or newest.queue not in operation.queues or _free(state, SPARED_FAILURES).bytes >= 0:
+        return operation.count
+    is_wanted = operation.types is None or newest.type in operation.types
+    steps_bytes = _steps_bytes(newest)
+    if not (is_wanted and steps_bytes):
+        return operation.count
+    fitting = max(_part(state).bytes // steps_bytes, constants.LARGE_WAITERS_MIN)
+    return min(operation.count, fitting)
 
 
 def _are_all_families_idle(state: State, refused: Job) -> bool:
@@ -269,7 +305,10 @@ def wait_for_room(state: State, job: Job, delay_ms: int) -> None:
     changes = job.with_details().changes[-3:]
     if [change.error for change in changes] == [None, NO_ROOM, None]:  # a lease, its release, and the end of the delay
         forget_last_changes(job, len(changes), state.account_of(job))
-    spread_ms = min(len(state.margin.waiters) * constants.WAITER_GAP_MS, constants.PARKED_MS_MAX)
+    waiters = len(state.margin.waiters)
+    if state.queues[job.queue].gates.is_full_of_steps(waiter.type):  # Each try moves all steps, so few count as many.
+        waiters = max(waiters, constants.OVERSIZED_WAITERS_MAX)
+    spread_ms = min(waiters * constants.WAITER_GAP_MS, constants.PARKED_MS_MAX)
     transitions.requeue(state, job, "release_later", max(delay_ms, spread_ms), NO_ROOM)
     if job.status not in FINISHED:  # A newer job with its unique key may have replaced it.
         state.add_waiter(job, waiter)

@@ -52,6 +52,7 @@ class Waiter(Struct, array_like=True, frozen=True, gc=False):
 
     growth: what the new jobs would add to the cluster. rank: waiters with a lower rank are woken first.
     weight: how much the job counts towards holding back the other jobs of its `type`; see `structures.gates`.
+    steps_ppm: how much its steps count towards the same, in millionths of a part of the margin.
     """
 
     type: str
@@ -59,6 +60,7 @@ class Waiter(Struct, array_like=True, frozen=True, gc=False):
     growth: Size
     rank: int
     weight: int
+    steps_ppm: int = 0
 
 
 class MarginRecord(Struct, array_like=True, frozen=True):

@@ -377,7 +377,7 @@ class State:
     def add_waiter(self, job: Job, waiter: Waiter) -> None:
         """Record that a job waits for room in the cluster."""
         self.margin.waiters[job.id] = waiter
-        gates.count(self.queues[job.queue].gates.waiting, waiter.type, waiter.weight)
+        self.queues[job.queue].gates.count_waiter(waiter.type, waiter.weight, waiter.steps_ppm)
         if job.status == SCHEDULED:
             self.margin.asleep.add((waiter.rank, job.id))
 
@@ -386,7 +386,7 @@ class State:
         if job.id in self.margin.waiters:
             self.margin.note_awake(job.id)
             waiter, queue = self.margin.waiters.pop(job.id), self.queues[job.queue]
-            gates.count(queue.gates.waiting, waiter.type, -waiter.weight)
+            queue.gates.count_waiter(waiter.type, -waiter.weight, -waiter.steps_ppm)
             self.ready_now.add((queue.name, None))
 
     def count_begun(self, queue: Queue, job: Job, sign: int) -> None:

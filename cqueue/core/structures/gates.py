@@ -5,24 +5,42 @@ Otherwise a worker would begin the whole backlog in vain, and each of these jobs
 
 from __future__ import annotations
 
+from typing import Final
+
 from cqueue.core.types import constants
+
+WHOLE_PPM: Final = 1_000_000
+"""The `steps_ppm` of the waiters whose steps take a whole part of the margin."""
 
 
 class Gates:
     """The gates of one queue. A gate is open while a job of its type is ready whose work has begun.
 
     waiting: {type: the weights of the jobs that wait for room}. begun: {type: number of ready jobs that have begun}.
+    steps: {type: the sum of the `steps_ppm` of the jobs that wait for room}.
     """
 
-    __slots__ = ("begun", "waiting")
+    __slots__ = ("begun", "steps", "waiting")
 
     def __init__(self) -> None:
         self.waiting: dict[str, int] = {}
         self.begun: dict[str, int] = {}
+        self.steps: dict[str, int] = {}
+
+    def count_waiter(self, kind: str, weight: int, steps_ppm: int) -> None:
+        """Count a job that begins to wait for room or, with negative amounts, one that stops waiting."""
+        count(self.waiting, kind, weight)
+        if steps_ppm:
+            count(self.steps, kind, steps_ppm)
+
+    def is_full_of_steps(self, kind: str) -> bool:
+        """Whether the steps of a type's waiters take a whole part of the margin."""
+        return self.steps.get(kind, 0) >= WHOLE_PPM
 
     def guarded_types(self) -> list[str]:
-        """The types with enough waiters to close their gate."""
-        return [kind for kind, weight in self.waiting.items() if weight >= constants.OVERSIZED_WAITERS_MAX]
+        """The types whose waiters are enough, or have enough steps, to close their gate."""
+        most = constants.OVERSIZED_WAITERS_MAX
+        return [kind for kind, weight in self.waiting.items() if weight >= most or self.is_full_of_steps(kind)]
 
     def guards(self, types: tuple[str, ...] | None) -> bool:
         """Whether one of these types is guarded; with None, any type."""

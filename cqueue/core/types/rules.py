@@ -315,6 +315,10 @@ class Rules(Struct, frozen=True):
     """Before, a job had no link to the next job that had taken over its unique key."""
     messages_end_backoff: Annotated[bool, V1_6]
     """Before, a message left a failed job to wait for its whole backoff."""
+    steps_of_waiters_count: Annotated[bool, V1_6]
+    """Before, a full cluster let `constants.OVERSIZED_WAITERS_MAX` jobs of a type wait, however large their steps."""
+    cancelled_jobs_go_unreported: Annotated[bool, V1_6]
+    """Before, the status reported the cancelled jobs that had been evicted to leave memory for results."""
 
 
 SINCE: Final[dict[str, int]] = {rule.name: get_args(rule.type)[1] for rule in fields(Rules) if rule.name != "level"}

@@ -26,6 +26,7 @@ from cqueue.simulation.model.state import State
 def dequeue(state: State, operation: Dequeue, _reach: Reach | None = None) -> Record:
     """Take jobs from the queues in order, or by weight; what one queue lacks is taken from the others."""
     turns.advance(state)
+    operation = margin.with_fewer_jobs(state, operation)
     answer = Answer(state, operation)
     weights = dict.fromkeys(operation.queues, 1) | dict(zip(operation.queues, operation.weights or (), strict=False))
     names = [name for name in weights if state.has_queue(name) and state.delivers(name)]

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
+
+from msgspec.structs import replace
 
 from cqueue.core.lifecycle.eviction import Share
 from cqueue.core.lifecycle.margin import (
@@ -13,11 +16,11 @@ from cqueue.core.lifecycle.margin import (
     SAME_KEY_RANK,
     WAKING_SLACK,
 )
-from cqueue.core.memory.job_memory import BASE_BYTES, CHILD_BYTES, RESERVED_FOR_NEW_BYTES
+from cqueue.core.memory.job_memory import BASE_BYTES, CHILD_BYTES, RESERVED_FOR_NEW_BYTES, STEP_BYTES
 from cqueue.core.state.margin import Size
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V1_4, V1_5
-from cqueue.core.types.operations import Spawning
+from cqueue.core.types.feature_level import V1_4, V1_5, V1_6
+from cqueue.core.types.operations import Dequeue, Spawning
 from cqueue.simulation.model.jobs import UNFINISHED, Record, cleanup_of, fairness_key, needed_bytes
 from cqueue.simulation.model.state import State, place
 
@@ -83,7 +86,36 @@ def become_waiter(state: State, job: Record, item: Spawning, growth: Size) -> No
     job["waiter"] = {"type": job["type"], "token": job["lease_token"], "growth": growth, "rank": rank}
     expects_capacity = state.rules < V1_5 or has_working_family(state)
     job["waiter"]["guards"] = rank < SAME_KEY_RANK and expects_capacity
+    job["waiter"]["steps"] = millionths_of_steps(state, job) if state.rules >= V1_6 else 0
     return_to_own_place(job)
+
+
+def millionths_of_steps(state: State, job: Record) -> int:
+    """The share of a part that the steps of a job take beyond the cluster's limit."""
+    excess = max(-free(state, only_concluded=False).bytes, 0)
+    taken = min(sum(STEP_BYTES + len(step.value) for _, step in job["steps"]), excess)
+    return min(10**6 * taken // (part(state, 4).bytes or 1), 10**6 // constants.LARGE_WAITERS_MIN)
+
+
+def with_fewer_jobs(state: State, operation: Dequeue) -> Dequeue:
+    """Beyond the limit, a dequeue for the newest family's type gets as many jobs as fill a part with such steps."""
+    loans = sorted([each["loan"] for each in holders(state)], key=lambda loan: loan["rank"])
+    first = state.find(loans[-1]["family_id"]) if loans and state.rules >= V1_6 else None
+    if not (first and first["steps"]) or free(state, only_concluded=False).bytes >= 0:
+        return operation
+    if first["queue"] not in operation.queues or not (operation.types is None or first["type"] in operation.types):
+        return operation
+    most = part(state, 4).bytes // sum(STEP_BYTES + len(step.value) for _, step in first["steps"])
+    return replace(operation, count=min(operation.count, max(most, constants.LARGE_WAITERS_MIN)))
+
+
+def types_full_of_steps(state: State, queue: str) -> set[str]:
+    """The types of a queue whose waiters have a whole part in their steps."""
+    sums: Counter[str] = Counter()
+    for job in state.jobs:
+        if job["waiter"] and job["queue"] == queue:
+            sums[job["waiter"]["type"]] += job["waiter"]["steps"]
+    return {kind for kind, millionths in sums.items() if millionths >= 10**6}
 
 
 def has_working_family(state: State) -> bool:
@@ -202,6 +234,8 @@ def wait_for_room(state: State, job: Record, delay_ms: int) -> None:
         job.update(kept=job["kept"][:-3], forgotten=job["forgotten"] + 3)
     waiter = job["waiter"]
     spread_ms = constants.WAITER_GAP_MS * len([each for each in state.jobs if each["waiter"]])
+    if waiter["type"] in types_full_of_steps(state, job["queue"]):
+        spread_ms = max(spread_ms, constants.WAITER_GAP_MS * constants.OVERSIZED_WAITERS_MAX)
     state.wait_again(job, "release_later", "SCHEDULED", NO_ROOM, wait_ms=max(delay_ms, spread_ms))
     job["waiter"] = waiter if job["status"] == "SCHEDULED" else None
 
@@ -222,11 +256,11 @@ def wake_waiters(state: State) -> None:
 
 
 def guarded_types(state: State, queue: str) -> set[str]:
-    """The types of a queue with a waiter that guards its type alone, or with many other waiters."""
+    """The types of a queue with a waiter that guards its type alone, or with many or large other waiters."""
     waiters = [job["waiter"] for job in state.jobs if job["waiter"] and job["queue"] == queue]
     kinds = [each["type"] for each in waiters]
     many = {kind for kind in kinds if kinds.count(kind) >= constants.OVERSIZED_WAITERS_MAX}
-    return many | {each["type"] for each in waiters if each["guards"]}
+    return many | types_full_of_steps(state, queue) | {each["type"] for each in waiters if each["guards"]}
 
 
 def guards(state: State, queue: str, types: tuple[str, ...] | None) -> bool:

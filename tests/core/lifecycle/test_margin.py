@@ -4,7 +4,7 @@ import pytest
 
 from cqueue.core.lifecycle.margin import NO_ROOM
 from cqueue.core.types import operations as ops
-from cqueue.core.types.feature_level import V1_3, V1_4, V1_5
+from cqueue.core.types.feature_level import V1_3, V1_4, V1_5, V1_6
 from cqueue.core.types.jobs import GroupKeys, Options, Unique
 from cqueue.core.types.queries import CountLeft, Diagnose
 from tests.core.driver import given_a_dead_job, is_sound
@@ -267,7 +267,20 @@ def test_cancelled_jobs_that_fill_the_memory_leave_a_share_to_results(shop):
         shop.perform(ops.Conclude([ops.Conclusion(*take(shop, "mail"), b"1" * 4_000)]))
     shop.pass_time(1)
     assert [shop.status(each) for each in (dead, flood[3], *mails)] == ["DEAD", "CANCELLED", "CONCLUDED", "CONCLUDED"]
-    assert list(reported_deletions(shop)) == ["default"]
+    assert (shop.machine.state.jobs.get(flood[0]), reported_deletions(shop)) == (None, {})
+
+
+@pytest.mark.parametrize(("level", "expire"), [(V1_6, True), (V1_5, False)])
+def test_jobs_that_results_displace_are_reported_if_they_have_expired_or_at_level_14(queue, level, expire):
+    queue.level = level
+    flood = queue.enqueue(*["import"] * 20, payload=b"1" * 5_000, expires_in_ms=int(expire))
+    queue.enqueue("mail")
+    queue.pass_time(1)
+    queue.perform(ops.Cancel(flood))
+    queue.perform(ops.SetBounds(MANY, queue.machine.state.taken_bytes))
+    conclude_all(queue, "mail")
+    queue.pass_time(1)
+    assert list(reported_deletions(queue)) == ["default"]
 
 
 def reported_deletions(queue):

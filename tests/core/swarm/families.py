@@ -43,6 +43,7 @@ class Workflows:
         self.queues = tuple(rng.sample(queues, len(queues)))
         self.slots, self.failing = rng.choice((1, 4, 30)), rng.choice((0, 0, 0.2))
         self.sleep_ms = rng.choice((0, 0, 60_000))
+        self.step_bytes = rng.choice((0, 0, 3_000, 30_000))
         self.concluded = 0
 
     def _draw_level(self, number, queue):
@@ -91,6 +92,7 @@ class Workflows:
         run = self.run
         run.now_ms += 10
         [dequeued] = run.perform(ops.Dequeue(self.slots, queues=self.queues))
+        self._store_steps(dequeued.jobs)
         reports = [(job, self._report(job)) for job in self.rng.sample(dequeued.jobs, len(dequeued.jobs))]
         refused = []
         for (job, _), settled in zip(reports, run.perform(*[report for _, report in reports]), strict=True):
@@ -103,6 +105,13 @@ class Workflows:
             run.perform(ops.Release(refused))
         self._check_bounds([held.id for held in refused])
         return bool(reports)
+
+    def _store_steps(self, jobs):
+        """Let the first job of each family store a large step, with which it may have to wait for room."""
+        steps = (("quote", b"1" * self.step_bytes),)
+        reports = [ops.Report(job.id, job.lease_token, steps=steps) for job in jobs if job.payload[1:2] == b"0"]
+        if self.step_bytes and reports:
+            self.run.perform(ops.Progress(reports))
 
     def _report(self, job):
         lease, number = (job.id, job.lease_token), int(job.payload[1:2])
