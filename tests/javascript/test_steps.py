@@ -267,12 +267,15 @@ def test_a_mistake_with_steps_is_not_retried(run: Run, handler: str, error: str)
 @pytest.mark.release
 @pytest.mark.timeout(600 + 5 * trial.PROGRAMS)
 @pytest.mark.parametrize("interrupted", ["never", "random", "each"])
+@pytest.mark.parametrize("has_tries", [False, True], ids=["old", "tries"])
 def test_a_generated_program_returns_what_it_would_without_a_queue(
-    project: Path, tmp_path: Path, interrupted: str
+    project: Path, tmp_path: Path, interrupted: str, *, has_tries: bool
 ) -> None:
     """The programs of tests/worker/generated_handlers, even if workers are stopped and killed."""
     worker = shutil.copy(Path(trial.__file__).with_name("worker.mjs"), project)
-    assert trial.faults_of(trial.Workers(["node", worker], interrupted), tmp_path, trial.SEEDS) == []
+    assert (
+        trial.faults_of(trial.Workers(["node", worker], interrupted, has_tries=has_tries), tmp_path, trial.SEEDS) == []
+    )
 
 
 @pytest.mark.release

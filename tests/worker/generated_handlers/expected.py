@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import selectors
 from collections import Counter, defaultdict
+from contextlib import suppress
 from inspect import isawaitable
 
 from cqueue import ChildFailed
@@ -23,7 +24,8 @@ class _Clock(selectors.SelectSelector):
 class Expected:
     """What a program does with the answers of a seed. This object is both the context and the world of the program.
 
-    trace: its result. kinds, hours: for each step that it runs, the kind and the hour. children: their names.
+    trace: its result, or None if it raises.
+    kinds, hours: for each step that it runs, the kind and the hour. children: their names.
     """
 
     code = None
@@ -34,9 +36,11 @@ class Expected:
         self._waited = Counter()
         self._messages = defaultdict(list)
         self.kinds, self.hours, self.children = {}, {}, []
+        self.trace = None
+        ends = [Declined] if "saga" in str(program) else []
         loop = asyncio.SelectorEventLoop(self._clock)
         loop.time = lambda: self._clock.now_s
-        with asyncio.Runner(loop_factory=lambda: loop) as runner:
+        with asyncio.Runner(loop_factory=lambda: loop) as runner, suppress(*ends):
             self.trace = runner.run(compiled(program, is_async=True)(self, self))
 
     # -- the context

@@ -9,6 +9,7 @@ A program is a list of statements. It returns its trace: what each statement has
     ["finally", name, body]           a step in `finally`
     ["except", name, kind]            a step that raises an error of a library, and an `except` clause for its class
     ["again", name, statuses]         a loop that calls one step until it no longer raises these statuses of HTTP
+    ["saga", name, kind]              a step that is down, and an undoing of this kind, after which the error continues
     ["read"]                          spends time outside of steps
     ["all", branches, how, name]      side by side; see `SIDE_BY_SIDE`
     ["race", name, how]               see `RACES`; a step stores the decision, which each replay has to repeat
@@ -41,6 +42,8 @@ KINDS: Final = {
     "declined": "always raises Declined",
     "flaky": "raises another error the first time, which ends the attempt",
     "retried": "the same, but the step has a retry of its own",
+    "shaky": "raises that error in its first four runs; only with `step_tries`",
+    "down": "raises Declined until its undoing has begun, and would then succeed; only with `step_tries`",
 }
 SIDE_BY_SIDE: Final = ("gather", "group", "limited", "settled", "completed")
 RACES: Final = ("signal", "failing", "timer", "listener", "reader")
@@ -78,21 +81,33 @@ def seeds_for(rule: int) -> range:
     return range(-100 * rule - 39, -100 * rule + 1)
 
 
-def generate(seed: int, idioms: Sequence[str] = ()) -> Program:
-    """The program of a seed, by default with a few of all idioms. The seeds of `seeds_for` have fixed programs."""
+def generate(seed: int, idioms: Sequence[str] = (), *, has_tries: bool = False) -> Program:
+    """The program of a seed, by default with a few of all idioms. The seeds of `seeds_for` have fixed programs.
+
+    has_tries: whether the program is for a worker with `step_tries`. Such a program may end with an error.
+    """
     if seed < 0:
         return _NEEDS_RULE[-seed // 100]
     chance = random.Random(seed)  # noqa: S311 - not for cryptography
     idioms = idioms or chance.sample(IDIOMS, chance.randint(3, 6))
     kinds = {"plain", "slow"} | {"flaky", "retried"}.intersection(idioms)
-    generator = _Generator(chance, [idiom for idiom in idioms if idiom not in kinds], has_flaky="flaky" in kinds)
+    others = [idiom for idiom in idioms if idiom not in kinds]
+    if has_tries:
+        generator = _Generator(chance, [*others, "saga"], has_flaky=False, has_tries=True)
+        kinds |= {"flaky", "shaky"}
+    else:
+        generator = _Generator(chance, others, has_flaky="flaky" in kinds)
     return [*generator.block(0, "", kinds), ["sleep", "sleep"]]  # The sleep makes the worker replay all of it.
 
 
 class _Generator:
-    def __init__(self, chance: random.Random, idioms: Sequence[str], *, has_flaky: bool) -> None:
+    def __init__(
+        self, chance: random.Random, idioms: Sequence[str], *, has_flaky: bool, has_tries: bool = False
+    ) -> None:
         self._chance, self._idioms, self._numbers = chance, idioms, count()
         self._has_flaky = has_flaky
+        """Whether a step may run again after its error has reached the handler."""
+        self._has_tries = has_tries
         self._flaky_branches = 0
 
     def block(self, depth: int, branch: str, kinds: set[str]) -> Program:
@@ -105,6 +120,8 @@ class _Generator:
         idiom = chance.choice(["step"] * 3 + [each for each in self._idioms if may_nest or each not in NESTING])
         if idiom in NESTING:
             return self._nested(idiom, name, depth + 1, branch, kinds)
+        if idiom == "saga":
+            return self._saga(name, branch, kinds)
         if idiom == "step":
             return ["step", name, self._kind(kinds, is_beside=bool(branch))]
         fail = [chance.random() < 0.3 for _ in range(chance.randint(0, 3))]
@@ -120,12 +137,19 @@ class _Generator:
             "messages": ["messages", name, chance.choices(("yes", "no"), k=chance.randint(1, 3))],
         }[idiom]
 
+    def _saga(self, name: str, branch: str, kinds: set[str]) -> list[Any]:
+        """Outside of branches, the error may end the job. Beside other branches, it would cut them short by chance."""
+        saga = ["saga", name, self._chance.choice(("plain", "flaky", "shaky"))]
+        may_end_job = not branch and self._chance.random() < 0.4
+        return saga if may_end_job or "declined" in kinds else ["try", [saga], [], "declined"]
+
     def _nested(self, idiom: str, name: str, depth: int, branch: str, kinds: set[str]) -> list[Any]:
         chance = self._chance
         match idiom:
             case "try":
                 catches = chance.choice(("declined", "all"))
-                body = self.block(depth, branch, kinds - ({"flaky"} if catches == "all" else set()) | {"declined"})
+                would_be_caught = {"flaky"} if catches == "all" and not self._has_tries else set()
+                body = self.block(depth, branch, kinds - would_be_caught | {"declined"})
                 return ["try", body, self.block(depth, branch, kinds) if chance.random() < 0.6 else [], catches]
             case "finally":
                 return ["finally", name, self.block(depth, branch, kinds)]
@@ -142,14 +166,14 @@ class _Generator:
         return ["all", branches, idiom, name]
 
     def _race(self, *, is_beside: bool) -> str:
-        """A branch that reads data loses its order if a new attempt retries another branch; see replays.md."""
+        """A branch that reads data loses its order without `step_tries`, if a new attempt retries another branch."""
         race = self._chance.choice(RACES)
         may_lose_order = race == "reader" and is_beside and self._has_flaky
         return "timer" if may_lose_order else race
 
     def _kind(self, kinds: set[str], *, is_beside: bool) -> str:
         kind = self._chance.choice(sorted(kinds) + ["declined"] * 2 * ("declined" in kinds))
-        self._flaky_branches += kind == "flaky" and is_beside
+        self._flaky_branches += kind == "flaky" and is_beside and not self._has_tries
         return "slow" if kind == "flaky" and is_beside and self._flaky_branches > FLAKY_BRANCHES_MAX else kind
 
 
@@ -213,7 +237,7 @@ class HttpError(Exception):
 def result_of(name: str, kind: str | int) -> Any:
     """What the function of a step returns or raises in the end."""
     match kind:
-        case "declined":
+        case "declined" | "down":
             raise Declined(step=name)
         case "timeout":
             raise TimeoutError

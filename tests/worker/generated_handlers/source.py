@@ -148,6 +148,14 @@ class _Writer:
             except Exception:
                 trace.append('another')"""
 
+    def _saga(self, name, kind):
+        yield f"""
+            try:
+                trace.append({_step(f"{name!r} + rounds", "'down'")})
+            except Exception:
+                {_step(f"{name!r} + rounds + ' undo'", repr(kind))}
+                raise"""
+
     def _again(self, name, statuses):
         yield f"""
             trace.append([])

@@ -32,7 +32,7 @@ from tests.worker.generated_handlers.programs import (
     smaller,
 )
 from tests.worker.generated_handlers.source import source_of
-from tests.worker.generated_handlers.world import World, codec_of_run, worker_for
+from tests.worker.generated_handlers.world import TRIES, World, codec_of_run, worker_for
 
 if TYPE_CHECKING:
     import pytest
@@ -73,11 +73,13 @@ class Workers(NamedTuple):
     command: that of a worker process. Without a command, the test queue runs the programs in this process.
     interrupted: where a process is stopped or killed. The test queue only knows "each", for which it uses `replay`.
     rule: the rule that a process switches off.
+    has_tries: whether the workers have `step_tries`.
     """
 
     command: Sequence[str] = ()
     interrupted: Literal["never", "random", "each"] = "never"
     rule: int = 0
+    has_tries: bool = False
 
 
 def faults_of(
@@ -86,7 +88,8 @@ def faults_of(
     """What went wrong as these programs ran. The first program that went wrong is shrunk and printed."""
     found = []
     for start in range(0, len(seeds), TOGETHER):
-        found += _run(workers, folder, [(seed, generate(seed, idioms)) for seed in seeds[start : start + TOGETHER]])
+        part = seeds[start : start + TOGETHER]
+        found += _run(workers, folder, [(seed, generate(seed, idioms, has_tries=workers.has_tries)) for seed in part])
     if found and shrinks:
         seed, program, fault = _shrunk(workers, folder, *found[0])
         print(f"seed {seed}: {fault}\n{source_of(program, is_async=seed % 3 > 0)}")  # noqa: T201 - pytest shows it
@@ -97,6 +100,10 @@ def _run(workers: Workers, folder: Path, programs: list[tuple[int, Program]]) ->
     with testing.queue(codec=codec_of_run()) as q:
         trial = _Trial(q, Path(mkdtemp(dir=folder)), workers, programs)
         trial.run()
+        if workers.has_tries:  # A job that has died after an undoing must not repeat a step.
+            for kind in TYPES[:3]:
+                q.redrive_where(type=kind)
+            trial.run()
         return trial.faults()
 
 
@@ -138,13 +145,13 @@ class _Trial:
                 q.advance(WAIT_S)
 
     def _work(self, how: str) -> None:
-        q, (command, interrupted, rule) = self._q, self._workers
+        q, (command, interrupted, rule, has_tries) = self._q, self._workers
         if not command:
             q.replay = interrupted == "each"
-            q.run_due(worker_for(q.address, lambda context: World(context, q, self._folder)))
+            q.run_due(worker_for(q.address, lambda context: World(context, q, self._folder), has_tries=has_tries))
             return
         chances = {"never": 0, "random": self._chance.randint(1, CHANCES_MAX), "each": "each"}[interrupted]
-        arguments = [q.address, str(self._folder), str(chances), how, str(rule), "old"]
+        arguments = [q.address, str(self._folder), str(chances), how, str(rule), "tries" if has_tries else "old"]
         done = subprocess.run([*command, *arguments], env=environment(), check=False, timeout=WORKER_S)
         assert done.returncode in {0, -signal.SIGKILL}
         if held := list(q.iter_jobs(status="IN_PROGRESS")):
@@ -176,7 +183,10 @@ class _Trial:
 
 
 def _faults_of_job(job: Job, expected: Expected, children: list[Job]) -> Iterator[str]:
-    if job.status != "CONCLUDED" or job.result != expected.trace:
+    is_as_expected = (job.status, job.result) == ("CONCLUDED", expected.trace)
+    if expected.trace is None:
+        is_as_expected = job.status == "DEAD" and "has failed for good" in job.errors[-1].error
+    if not is_as_expected:
         yield f"{job.status} with {job.result or job.parked or job.errors[-1:]}, instead of {expected.trace}"
     own = sorted(each.payload[0] for each in children if each.parent_id == job.id)
     if own != sorted(expected.children):
@@ -198,6 +208,8 @@ def _faults_without_interruption(job: Job, expected: Expected, ledger: list[list
     for name, kind in expected.kinds.items():
         if kind in {"plain", "slow", "late"} and runs[name] != 1:
             yield f"{name} ran {runs[name]} times, without an interruption"
+        if kind == "down" and runs[name] != TRIES:
+            yield f"{name} had {runs[name]} tries, without an interruption"
     # An error that ends an attempt may wait for the other branches, and chance decides which branch gets a semaphore.
     if "flaky" in expected.kinds.values() or "limited" in str(job.payload):
         return

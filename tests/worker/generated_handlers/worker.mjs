@@ -20,6 +20,7 @@ const settings = {
   leaseSeconds: 86_400,
   errors: [Declined],
   codec: process.env.STEPS_KEY ? new Encryption({ steps: process.env.STEPS_KEY }, { default: "steps" }) : undefined,
+  ...(code === "tries" && { stepTries: 5, maxAttempts: 25 }),
   log() {},
 };
 const client = new Client(address, { codec: settings.codec });
@@ -36,8 +37,10 @@ worker.job(["part of str", "part of int"], () => {});
 worker.job(async (job, context) => {
   const seen = [];
 
+  const markOf = (event) => `${folder}/${job.id} ${event.replaceAll("/", " ")}`;
+
   function isFirst(event) {
-    const mark = `${folder}/${job.id} ${event.replaceAll("/", " ")}`;
+    const mark = markOf(event);
     const wasThere = existsSync(mark);
     writeFileSync(mark, "");
     return !wasThere;
@@ -54,13 +57,16 @@ worker.job(async (job, context) => {
   async function work(name, kind, caught) {
     await interrupt(`before ${name}`);
     const { steps = [], step_errors: errors = [] } = await client.get(job);
-    const failed = errors.map((each) => each.name);
+    const failed = errors.filter((each) => !each.will_retry).map((each) => each.name);
     const isStored = steps.some((each) => each.name === name) || (kind === "declined" && failed.includes(name));
     const unstored = caught.filter((each) => !failed.includes(each));
-    appendFileSync(`${folder}/ledger`, `${JSON.stringify([job.id, name, isStored, unstored])}\n`);
+    const isUndone = kind === "down" && existsSync(markOf(`begun ${name} undo`));
+    isFirst(`begun ${name}`);
+    appendFileSync(`${folder}/ledger`, `${JSON.stringify([job.id, name, isStored || isUndone, unstored])}\n`);
     if (kind === "slow") await pause(10);
     await interrupt(`after ${name}`);
-    if (kind === "declined") throw new Declined({ step: name });
+    if (kind === "shaky" && [0, 1, 2, 3].some((at) => isFirst(`${name} try ${at}`))) throw new Error("connection refused");
+    if (kind === "declined" || (kind === "down" && !isUndone)) throw new Declined({ step: name });
     if (kind === "timeout") throw new DOMException("too late", "TimeoutError");
     if (kind === "invalid") throw new SyntaxError("x".repeat(9_000));
     if (kind === "group") throw new AggregateError([new Error("x".repeat(9_000))]);
@@ -107,6 +113,14 @@ worker.job(async (job, context) => {
     if (verb === "except") {
       const kind = { timeout: DOMException, invalid: SyntaxError, group: AggregateError }[second];
       return step(first + rounds, second, caught).catch((error) => (error instanceof kind ? second : "another"));
+    }
+    if (verb === "saga") {
+      try {
+        return await step(first + rounds, "down", caught);
+      } catch (error) {
+        await step(`${first}${rounds} undo`, second, caught);
+        throw error;
+      }
     }
     if (verb === "again") {
       const statuses = [];

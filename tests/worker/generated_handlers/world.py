@@ -17,6 +17,7 @@ from cqueue import Client, Context, Dead, Encryption, Job, Refused, Worker
 from tests.worker.generated_handlers.programs import TYPES, Declined, result_of
 from tests.worker.generated_handlers.source import compiled
 
+TRIES = 5
 _late_step_ran_again = threading.Event()
 
 
@@ -49,13 +50,19 @@ class World:
     def work(self, name, kind, caught):
         self.interrupt(self.context, self._is_first(f"before {name}"))
         job = self.client.get(self.context.job)
-        failed = {each.name for each in job.step_errors}
+        failed = {each.name for each in job.step_errors if not each.will_retry}
         is_stored = name in [step.name for step in job.steps] or (kind == "declined" and name in failed)
-        self._write("ledger", name, is_stored, sorted(set(caught) - failed))
+        is_undone = kind == "down" and self._mark_of(f"begun {name} undo").exists()
+        self._is_first(f"begun {name}")
+        self._write("ledger", name, is_stored or is_undone, sorted(set(caught) - failed))
         time.sleep(0.01 if kind == "slow" else 0)
         self.interrupt(self.context, self._is_first(f"after {name}"))
         if kind in {"flaky", "retried"} and self._is_first(name):
             raise ConnectionError
+        if kind == "shaky" and any(self._is_first(f"{name} try {number}") for number in range(TRIES - 1)):
+            raise ConnectionError
+        if is_undone:
+            return name
         if kind == "late" and self._is_first(name):
             _late_step_ran_again.wait(30)
         elif kind == "late":
@@ -93,16 +100,22 @@ class World:
         with (self.folder / file).open("a") as lines:
             lines.write(json.dumps([self.context.job.id, *values]) + "\n")
 
+    def _mark_of(self, event):
+        return self.folder / f"{self.context.job.id} {event.replace('/', ' ')}"
+
     def _is_first(self, event):
-        mark = self.folder / f"{self.context.job.id} {event.replace('/', ' ')}"
+        mark = self._mark_of(event)
         is_first = not mark.exists()
         mark.touch()
         return is_first
 
 
-def worker_for(address: str, world_of: Callable[[Context], World]) -> Worker:
+def worker_for(address: str, world_of: Callable[[Context], World], *, has_tries: bool = False) -> Worker:
     """A worker for the programs and their children."""
-    worker = Worker(address, concurrency=50, grace_s=0, cleanup_s=30, lease_seconds=86_400, codec=codec_of_run())
+    tries = {"step_tries": TRIES, "max_attempts": 25} if has_tries else {}
+    worker = Worker(
+        address, **tries, concurrency=50, grace_s=0, cleanup_s=30, lease_seconds=86_400, codec=codec_of_run()
+    )
     worker.job("part of str", "part of int", "clean-up")(lambda _job, _context: None)
 
     @worker.job("child")
