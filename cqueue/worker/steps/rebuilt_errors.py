@@ -49,13 +49,23 @@ def _rebuild(record: ErrorRecord, root: type[BaseException], on_missing: OnMissi
     why = "the error's class is not loaded; define or import the class at the top of a module"
     if kinds:
         try:
-            error = _instance_of(kinds[-1], record, on_missing)
+            error = _instance_of(_matching_all(kinds), record, on_missing)
         except Exception as failure:  # noqa: BLE001 - the class may raise anything
             why = summary_of(failure)
         else:
             ambiguous = "several classes have this error's name; define the error's class at module level"
             return error, None if len(kinds) == 1 else ambiguous
     return _stand_in(record, on_missing), why
+
+
+def _matching_all(kinds: list[type[BaseException]]) -> type[BaseException]:
+    """A class that `except` matches with each of these classes of one name, such as those of several boto3 sessions."""
+    newest = kinds[-1]
+    if len(kinds) > 1:
+        names = {"__module__": newest.__module__, "__qualname__": newest.__qualname__, "_is_rebuilt": True}
+        with suppress(Exception):  # Not all classes can be combined.
+            return type(newest.__name__, tuple(reversed(kinds)), names)
+    return newest
 
 
 def _stand_in(record: ErrorRecord, on_missing: OnMissing) -> BaseException:

@@ -116,10 +116,11 @@ class ClientError(Exception):
     pass
 
 
-@pytest.mark.parametrize("is_made", [False, True])
+@pytest.mark.parametrize("copies", [0, 1, 2])
 @pytest.mark.usefixtures("still_clock")
-def test_a_loop_over_unsent_rows_may_catch_the_base_of_a_class_that_is_made_at_run_time(q, is_made):
-    effects, kind = Effects(), type(f"NoSuchKey{is_made}", (ClientError,), {})
+def test_a_loop_over_unsent_rows_may_catch_the_base_of_a_class_that_is_made_at_run_time(q, copies):
+    effects = Effects()
+    kind, *_of_other_sessions = [type(f"NoSuchKey{copies}", (ClientError,), {}) for _ in range(copies or 1)]
 
     def handler(_job, context):
         with suppress(ClientError):
@@ -130,7 +131,7 @@ def test_a_loop_over_unsent_rows_may_catch_the_base_of_a_class_that_is_made_at_r
 
     q.enqueue()
     work(q, handler)
-    if not is_made:
+    if not copies:
         kind.__qualname__ = "NotInThisProcess"
     q.advance(DAY_S)
     assert (work(q, handler).status, effects) == ("CONCLUDED", ["logo", *"abcd"])
