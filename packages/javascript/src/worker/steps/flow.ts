@@ -35,6 +35,8 @@ export interface StepHost {
   parkChangedSteps?: boolean;
   /** Whether the rules of other-paths.ts hold. */
   stopsOtherPaths?: boolean;
+  /** Whether an error whose cause is `Dead` is final. */
+  followsCauses?: boolean;
   /** The options of the job's handler. */
   rulesOf?(job: Job): StepRules | undefined;
   /** Resolves when the queue has the result or error of a step: with false if a client has answered it meanwhile. */

@@ -6,6 +6,7 @@ import { Dead, Retry } from "../../errors.js";
 import { isInBranch } from "../../outcomes.js";
 import { GATHERED, HANDLED, PATCHED } from "../../step-parts.js";
 import type { TriesState } from "./attempt-end.js";
+import { isCausedByDead } from "./dead-causes.js";
 import type { Flow } from "./flow.js";
 import { type ErrorRecord, recordOf } from "./step-errors.js";
 import type { StepSender } from "./step-sender.js";
@@ -48,6 +49,7 @@ export class StepTries {
     const { errors, owner, rules, stored, job } = this.#flow;
     const isFurtherCall = errors.countOf(name) > 0;
     if (isFurtherCall || owner.getsNoRetry || error instanceof Dead) return 0;
+    if (this.#flow.host.followsCauses && isCausedByDead(error)) return 0;
     const before = stored.tries.get(name);
     // An attempt that new work has brought forward has the number of the attempt before.
     const firstAttempt = job.attempt - (job.uncounted_attempts ?? 0);
