@@ -26,7 +26,7 @@ cluster-tests: $(DEV) ## a step of `make gate-clusters`: the tests with clusters
 	@$(if $(IS_ROOT),,echo 'the tests that need root are left out; `sudo make root` runs them')
 	exec $(WITH_ENGINE) $(PYTEST) -q -n 3 --dist worksteal --phase clusters $(if $(IS_ROOT),,-m 'not root') tests
 
-RELEASE_TIERS := long root docker processes browser probe javascript test-package celery frameworks sqs relay realtime
+RELEASE_TIERS := long root docker processes browser probe javascript test-package celery frameworks agents sqs relay realtime
 
 release-check: environments core ## all that .ci/run leaves out, one tier after another; as root
 	$(MAKE) --no-print-directory -k -j 1 CI=true PHASE=release audit lowest newest newest-python $(RELEASE_TIERS)

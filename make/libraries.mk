@@ -44,15 +44,20 @@ bounds_of = $(BIN)/python -c 'import sys; from cqueue.client.extras import LOWES
 	print(*(f"{name}>={lowest[name]}" for name in sys.argv[1:]), sep="\n")' $(1)
 # Without --upgrade, uv would keep the pins that a file has.
 LOCK_ANEW := $(LOCK) --upgrade --no-annotate
+# The extra `pydantic-ai` excludes the lowest pydantic, so agents have environments of their own.
+EXTRAS := $(addprefix --extra=,stream cli encryption relay otel)
 OF_PROGRAMS := asgiref Django pydantic sentry-sdk SQLAlchemy
 
 # django-tasks needs a newer Django than cqueue does, so the lowest Django is in the environment of the client. The same
 # holds for pytest, of which the tests need a newer version. `make celery` has the lowest Celery.
 lock-libraries: $(DEV) ## a step of `make lock`: pin the lowest and the newest versions of libraries
 	$(call bounds_of,$(OF_PROGRAMS) django-tasks) | $(LOCK_ANEW) --resolution lowest-direct \
-		pyproject.toml --all-extras requirements/lowest.in - -o requirements/lowest.txt
+		pyproject.toml $(EXTRAS) requirements/lowest.in - -o requirements/lowest.txt
 	$(call bounds_of,asgiref Django pytest) | $(LOCK_ANEW) --resolution lowest-direct \
 		packages/client/pyproject.toml - -o requirements/lowest-client.txt
 	$(LOCK) --no-annotate --no-deps requirements/lowest-below.in -o requirements/lowest-below.txt
 	$(call bounds_of,$(OF_PROGRAMS)) | $(subst 3.11,$(NEWEST),$(LOCK_ANEW)) \
-		pyproject.toml --all-extras requirements/lowest.in - -o requirements/newest.txt
+		pyproject.toml $(EXTRAS) requirements/lowest.in - -o requirements/newest.txt
+	$(LOCK_ANEW) requirements/agents.in requirements/run.txt -o requirements/agents.txt
+	$(call bounds_of,pydantic-ai-slim) | sed 's/>=/[openai,mcp]==/' | $(LOCK_ANEW) \
+		requirements/agents-lowest.in requirements/run.txt - -o requirements/agents-lowest.txt

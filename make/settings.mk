@@ -29,7 +29,7 @@ QUICK_PYTEST = $(PYTEST) -q --tier quick --disable-plugin-autoload \
 	$(addprefix -p ,cqueue.pytest_plugin pytest_cov.plugin pytest_randomly pytest_timeout syrupy)
 # These files have only tests of other tiers, and their libraries take seconds to import.
 OTHER_TIERS = $(addprefix --ignore=,$(shell grep -rlE --include='test_*.py' \
-	'^pytestmark = .*mark\.(browser|celery|docker|frameworks|javascript|long|lowest|package|probe|relay|root|sqs)\b' tests))
+	'^pytestmark = .*mark\.(agents|browser|celery|docker|frameworks|javascript|long|lowest|package|probe|relay|root|sqs)\b' tests))
 NAMED_PARTS := tasks workers core raft web
 QUICK_PARTS := $(addprefix quick-,$(NAMED_PARTS) others)
 TESTS_OF_tasks := $(addprefix tests/,cli tasks)

@@ -7,7 +7,7 @@ tools: ## install what some tests and the site ask for beside Python: Go, Graphv
 
 # What the tiers of `make release-check` would install by themselves.
 ENVIRONMENTS := sqs sqs-query node_modules javascript-projects provider django django-backport examples libraries pyright \
-	errors javascript-errors libraries-newest lowest-client lowest-below model generators typescript-generator
+	errors javascript-errors libraries-newest lowest-client lowest-below model generators typescript-generator agents agents-lowest
 environments: $(DEV) postgresql pgbouncer redis javascript-build $(ENVIRONMENTS:%=$(SDKS)/%/.ready) ## install all that `make release-check` needs
 environments: $(CELERY_VERSIONS:%=$(SDKS)/celery-%/.client) $(SDKS)/lowest/.whole $(SDKS)/newest/.whole $(SDKS)/newest-python/.whole
 

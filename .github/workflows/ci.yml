@@ -49,7 +49,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [realtime, long, lowest, newest, probe, browser, javascript, sqs, celery, frameworks, relay, docker, docs, audit, lint-javascript]
+        target: [realtime, long, lowest, newest, probe, browser, javascript, sqs, celery, frameworks, agents, relay, docker, docs, audit, lint-javascript]
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:

@@ -22,6 +22,7 @@ RUN_ELSEWHERE = {
     "add-a-second-cluster",  # test_shell_examples.py
     *("use-sqs-clients", "keep-large-values-in-s3"),  # tests/web/sqs/sdks
     "run-a-model",  # test_model_guide.py
+    "run-an-ai-agent",  # tests/compatibility/agents
     "use-node",  # tests/javascript
     "deploy-on-kubernetes",  # tests/deploy
     *("add-or-remove-a-node", "recover-a-cluster", "upgrade-a-cluster"),  # tests/cluster

@@ -24,6 +24,7 @@ TIERS: Final = {
     "realtime": "needs a machine that keeps up with the clock, and so runs beside no other tier (`make realtime`)",
     "root": "cuts links or mounts volumes, which only root may do (`make root`)",
     "long": "takes many seconds of processor time (`make long`)",
+    "agents": "needs frameworks for AI agents (`make agents` installs them)",
     "browser": "needs Chromium (`make browser` installs it where it can)",
     "celery": "needs Celery (`make celery` installs several versions)",
     "docker": "needs a Docker engine (`make docker` finds or starts one)",

@@ -43,6 +43,7 @@ def test_every_library_that_cqueue_imports_has_a_lowest_version() -> None:
     # Celery requires the matching version of billiard.
     imported -= {*sys.stdlib_module_names, "cqueue", "_typeshed", "annotationlib", "billiard"}
     distributions = {"jwt": "pyjwt", "opentelemetry": "opentelemetry-api", "django_tasks": "django-tasks"}
+    distributions["pydantic_ai"] = "pydantic-ai-slim"
     assert {distributions.get(name, name) for name in imported} - {*OF_SERVER, *OPTIONAL} == set()
     assert len(OF_SERVER) == len(EVERYTHING["dependencies"])
 
@@ -62,11 +63,12 @@ def test_the_lowest_pins_are_the_declared_bounds() -> None:
     assert OF_SERVER["cryptography"] == (45, 0, 0)
     assert {name: client[name] for name in OF_CLIENT} == OF_CLIENT
     tested = server | client | {name: (*celery[name][:2], 0) for name in ("celery", "kombu")}
+    tested["pydantic-ai-slim"] = pins_of("agents-lowest")["pydantic-ai-slim"]
     assert {name: tested[name] for name in OPTIONAL} == OPTIONAL | {"cryptography": (45, 0, 1)}
 
 
 def test_no_pin_of_another_tier_is_newer_than_the_newest() -> None:
-    newest = pins_of("newest")
+    newest = pins_of("newest") | {"pydantic-ai-slim": pins_of("agents")["pydantic-ai-slim"]}
     for name in ("dev", "django", "libraries"):
         pins = pins_of(name)
         assert [each for each in pins.keys() & {*OF_SERVER, *OPTIONAL} if pins[each] > newest[each]] == []

@@ -1,0 +1,1 @@
+"""The adapter for pydantic-ai, and the recipes for other agent frameworks."""
