@@ -30,6 +30,11 @@ _ZEROS_OF_UTF32: Final = 3
 _FENCE: Final = b"```"
 _FENCED: Final = f"the text is in a Markdown code fence: remove the lines with {_FENCE.decode()}"
 _OLD_MAC: Final = "the lines end with CR alone, as on old Macs: save the file with LF line endings"
+_UNQUOTED_OBJECT: Final = re.compile(rb"'?\{\s*\w+\s*:")
+_LOST_QUOTES: Final = (
+    "its names need double quotes. If you have typed these, a shell has removed them, as those of Windows do: put the"
+    " JSON into a file, and send that, as with curl -d @FILE"
+)
 _JSON_CAUSES: Final = (
     ((b"//", b"/*", b"#"), "JSON does not allow comments"),
     ((b"NaN", b"Infinity"), "JSON does not allow NaN or Infinity: send null or a string"),
@@ -107,6 +112,13 @@ def why_not_json(data: bytes, error: msgspec.DecodeError) -> str:
         return other_encoding
     if _LONE_SURROGATE.search(data):
         return r"is not JSON: a \u escape is one half of a surrogate pair, and the other half is missing"
+    if _has_lost_quotes(data):
+        return f"is not JSON: {_LOST_QUOTES}"
+    return _why_malformed(data, error)
+
+
+def _why_malformed(data: bytes, error: msgspec.DecodeError) -> str:
+    """Explain the place at which msgspec has stopped."""
     match = _MALFORMED.fullmatch(str(error))
     if match is None:
         return f"is not JSON: {'it ends too early' if 'truncated' in str(error) else error}"
@@ -119,6 +131,11 @@ def why_not_json(data: bytes, error: msgspec.DecodeError) -> str:
         if data.startswith(beginnings, at):
             return f"is not JSON: {cause} (byte {at})"
     return f"is not JSON: {what} (byte {at})"
+
+
+def _has_lost_quotes(data: bytes) -> bool:
+    """Whether a text is an object without any double quotes, as cmd.exe and PowerShell 5 pass `'{"a": 1}'` on."""
+    return b'"' not in data and _UNQUOTED_OBJECT.match(data) is not None
 
 
 def _why_not_utf8(data: bytes) -> str | None:

@@ -54,7 +54,7 @@ def test_the_status_begins_with_what_fails(q: LocalQueue, wording) -> None:
         q.fail(job, error=f"card {job.id} declined", retryable=False)
     q.enqueue(queue="mail")
     q.pause_queue("mail")
-    title, payments, message, error, _, command, *mail, _dead = run("status", node=q.address).stdout.splitlines()
+    title, payments, message, error, _, command, *mail, _, _ = run("status", node=q.address).stdout.splitlines()
     assert [title, without_numbers(payments), without_numbers(message)] == wording
     assert "release:2.41.0" in message
     assert (error, mail[-1]) == ("    card 5 declined", "    cqueue resume mail")
@@ -83,7 +83,7 @@ def test_a_job_whose_parent_was_purged_needs_attention_until_it_is_redriven(q: L
         parent = q.enqueue(delay_seconds=3600)
         q.enqueue(depends_on=[parent.id], on_parent_failure="block", delay_seconds=3600)
     q.purge(1)
-    _, _, line, _, command = run("status", node=q.address).stdout.splitlines()
+    _, _, line, _, command, _ = run("status", node=q.address).stdout.splitlines()
     assert line == wording
     assert [row[0] for row in run(*command.split()[1:], node=q.address).rows] == ["2"]
     q.redrive(2)
@@ -94,7 +94,7 @@ def test_expired_jobs_need_attention_until_they_are_purged(q: LocalQueue, wordin
     """The suggested command lists them."""
     q.enqueue_many([{"expires_in_seconds": 5}, {"expires_in_seconds": 5}, {"delay_seconds": 3600}])
     q.advance(10)
-    _, _, line, _, command = run("status", node=q.address).stdout.splitlines()
+    _, _, line, _, command, _ = run("status", node=q.address).stdout.splitlines()
     assert line == wording
     assert [row[0] for row in run(*command.split()[1:], node=q.address).rows] == ["1", "2"]
     q.purge_many([1, 2])
@@ -109,7 +109,7 @@ def test_the_command_for_jobs_that_died_lists_those_that_were_counted(q: LocalQu
         q.enqueue()
         q.fail(q.dequeue(), error="broken")
         q.advance(seconds)
-    _, _, line, error, _, command, dead, letters = run("status", node=q.address).stdout.splitlines()
+    _, _, line, error, _, command, dead, letters, _ = run("status", node=q.address).stdout.splitlines()
     assert error.strip() == "broken"
     assert (line, without_numbers(dead), letters) == wording
     assert [row[0] for row in run(*command.split()[1:], node=q.address).rows] == ["2", "3"]

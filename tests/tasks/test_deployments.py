@@ -46,9 +46,9 @@ class Shop:
     def step(self, name: str) -> None:
         context().step(name, self.done.append, name)
 
-    def deploy(self, order) -> None:
+    def deploy(self, order, defaults=None) -> None:
         """Run all due jobs with this code, and the parked jobs, too."""
-        app = App()
+        app = App(defaults=defaults)
 
         @app.task
         def refund(failed: FailedJob) -> None:
@@ -134,6 +134,27 @@ def test_an_unknown_argument_parks_a_call_for_ten_minutes(shop: Shop, q: LocalQu
     q.advance(1)
     shop.deploy(lambda: None)
     assert (q.get(1).status, shop.done) == ("DEAD", ["refund"])
+
+
+@pytest.mark.parametrize(
+    ("changed", "fault"),
+    [(lambda gift, cents: None, "lacks the argument 'cents'"), (lambda: None, "unknown argument 'gift'")],
+)
+def test_the_newest_defaults_park_a_changed_call_for_a_day(shop: Shop, q: LocalQueue, changed, fault) -> None:
+    q.update(1, payload={"gift": True})
+    shop.deploy(changed, "1.6")
+    q.advance(24 * HOUR_S - 1)
+    shop.deploy(changed, "1.6")
+    assert fault in q.get(1).parked.reason
+    q.advance(1)
+    shop.deploy(changed, "1.6")
+    assert (q.get(1).status, shop.done) == ("DEAD", ["refund"])
+
+
+def test_a_rollback_saves_a_call_that_lacks_an_argument(shop: Shop, q: LocalQueue) -> None:
+    shop.deploy(lambda cents: None, "1.6")
+    shop.deploy(lambda: None, "1.6")
+    assert (q.get(1).status, shop.done) == ("CONCLUDED", [])
 
 
 def test_a_changed_signature_parks_a_job_that_has_stored_work(shop: Shop, q: LocalQueue) -> None:

@@ -346,11 +346,26 @@ def _preview_of(job: Job) -> Any:
         return described(start) if is_envelope(start) else job.payload
 
 
+def _why_dead(job: Job) -> str:
+    """The last error of a dead job, and the operator's next step."""
+    error = _brief(job.errors[-1].error) if job.errors else ""
+    died = f"it died in attempt {job.attempt}: {error}" if error else f"it died in attempt {job.attempt}"
+    if job.cleanup_id:
+        return f"{died}; the clean-up job {job.cleanup_id} undoes its work, so enqueue a new job after a fix"
+    names = {step.name for step in job.steps}
+    handled = [name.removesuffix(step_parts.HANDLED) for name in names if name.endswith(step_parts.HANDLED)]
+    if set(handled) - names:
+        return f"{died}; other steps have followed that error, so read `cqueue show {job.id}` before a redrive"
+    return f"{died}; after a fix, run `cqueue redrive {job.id}`"
+
+
 def _why_of(found: Explanation, job: Job | None) -> str:
     """Why a job is not running, beginning with its running and failing steps."""
     why = why_waiting(found, job)
     if job is None:
         return why
+    if found.status == "DEAD":
+        why = _why_dead(job)
     if unread := [step for step in job.steps if step.message_id and not step.was_awaited]:
         why += f"; unread messages: {len(unread)}"
     if job.tries is None:

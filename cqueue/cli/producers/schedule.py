@@ -32,6 +32,7 @@ from cqueue.client.requests.coded_requests import encode_row
 from cqueue.client.values.envelopes import is_envelope
 from cqueue.client.values.values import encode
 from cqueue.errors import Refused
+from cqueue.text.cron_steps import why_too_often
 
 if TYPE_CHECKING:
     from cqueue.cli.output import Pairs
@@ -97,6 +98,12 @@ def set_(
     elif is_encoded and payload is not None:
         output.words("warning: the schedule's payload is encoded, but without --app this payload is stored plain")
     ask_each(nodes, [calls.set_schedule(name, **settings)], _record_of, as_json=as_json)
+    _warn_of_steps(given.get("cron", ""))
+
+
+def _warn_of_steps(cron: str) -> None:
+    if why := why_too_often(cron):
+        output.words(f"warning: {why}")
 
 
 _EXCLUDED: Final = {"cron": ("every_seconds",), "every_seconds": ("cron", "time_zone"), "missed": ("missed_max",)}

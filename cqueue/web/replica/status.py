@@ -112,7 +112,7 @@ class StatusReader:
             is_partial=not found.is_all,
             dead=sum([each.dead for each in states]),
             dead_kept_until=_first_deletion(states),
-            notes=node.notes if caller.queues is None else (),
+            notes=_notes_of(node) if caller.queues is None else (),
         )
         # The released field `failing` counts attempts. For the problems, the broken types take its place.
         judged = replace(report, failing=(), attention=tuple(_attention(states, found, set(broken), at_ms)))
@@ -421,3 +421,11 @@ def _attention(
     return sorted(
         answers, key=lambda each: (statistics.REASONS.index(each.reasons[0]), -each.dead, -each.depth, each.queue)
     )
+
+
+def _notes_of(node: NodeStatus) -> tuple[str, ...]:
+    """The facts that an operator should know, although they are no problems."""
+    if node.mode != "memory":
+        return node.notes
+    restart = "a restart" if len(node.members) <= 1 else "a restart of most nodes"
+    return (*node.notes, f"Jobs are kept only in memory, so {restart} loses them. Set --data-dir to keep them on disk")

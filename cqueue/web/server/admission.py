@@ -46,6 +46,7 @@ CALLERS_MAX: Final = 10_000
 """The most callers whose request rate is tracked. Beyond that, the caller that has been idle longest is dropped."""
 _DOTS_OF_JWT: Final = 2
 _HINT: Final = "send the header Authorization: Bearer <token>"
+_HINT_FOR_CLIENTS: Final = "cqueue's own clients and workers take the token from CQUEUE_TOKEN"
 
 
 class Admission:
@@ -95,7 +96,7 @@ class Admission:
             takes_ticket = is_of_output or (spec.query is not None and issubclass(spec.query, TicketParameters))
             shown = parse_qs(environ["QUERY_STRING"]).get("ticket") if takes_ticket else None
             if shown is None:
-                raise Problem("unauthenticated", f"authentication required: {_HINT}")
+                raise Problem("unauthenticated", f"authentication required: {_HINT}; {_HINT_FOR_CLIENTS}")
             # Only the cluster of the job can check a ticket for its output, so the route's handler does that.
             principal = UNCHECKED if is_of_output else self._access.redeem(shown[0])
             if principal is None:

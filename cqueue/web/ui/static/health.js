@@ -125,7 +125,8 @@ export function judged(seen) {
     const isLast = up === needed;
     return { kind: "warn", title: "Degraded", about, advice: `${missing.join(" and ")} ${missing.length === 1 ? "is" : "are"} disconnected. Everything works${isLast ? ", but if one more node fails, nothing can be written" : ""}.` };
   }
-  return { kind: "good", title: "Writable", about, advice: "" };
+  const storage = seen.mode === "memory" && "in memory only";
+  return { kind: "good", title: "Writable", about: [about, storage].filter(Boolean).join(", "), advice: "" };
 }
 
 function unreachable() {

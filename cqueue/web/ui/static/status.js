@@ -119,18 +119,21 @@ function subjectOf(one) {
 
 const jobsOf = (one) => (one.job_id ? within(one, ["jobs", String(one.job_id)]) : one.jobs && within(one, ["jobs"], one.jobs));
 
+/** A text of the node, in which backticks enclose commands and names. */
+const withCode = (text) => text.split("`").map((part, at) => (at % 2 ? h("code", { class: "code" }, part) : part));
+
 /** The message leads to the problem's jobs, and the name of a task in it to that task. */
 function messageOf(one) {
-  const linked = (text) => (jobsOf(one) ? h("a", { href: jobsOf(one) }, text) : text);
+  const linked = (text) => (jobsOf(one) ? h("a", { href: jobsOf(one) }, withCode(text)) : withCode(text));
   const at = one.type && !isOfOther(one) ? one.message.indexOf(`type ${one.type}`) : -1;
   if (at < 0) return linked(one.message);
   const nameAt = at + "type ".length;
-  return [linked(one.message.slice(0, nameAt)), taskLink(one.type), one.message.slice(nameAt + one.type.length)];
+  return [linked(one.message.slice(0, nameAt)), taskLink(one.type), withCode(one.message.slice(nameAt + one.type.length))];
 }
 
 function adviceOf(one) {
   const command = !buttonAdvice(one) && one.command && [one.command, one.cluster].filter(Boolean).join(" --cluster ");
-  const advice = (buttonAdvice(one) ?? one.advice).split("`").map((text, at) => (at % 2 ? h("code", { class: "code" }, text) : text));
+  const advice = withCode(buttonAdvice(one) ?? one.advice);
   return h("p", { class: "detail hint" }, `${words(one.severity)} since ${minute(one.since)}. `, advice, command && [" ", h("code", { class: "code" }, command)]);
 }
 
