@@ -24,7 +24,7 @@ RUN_ELSEWHERE = {
     "run-a-model",  # test_model_guide.py
     "run-an-ai-agent",  # tests/compatibility/agents
     "use-node",  # tests/javascript
-    "deploy-on-kubernetes",  # tests/deploy
+    *("deploy-on-kubernetes", "deploy-on-one-machine"),  # tests/deploy
     *("add-or-remove-a-node", "recover-a-cluster", "upgrade-a-cluster"),  # tests/cluster
     *("deploy-with-systemd", "switch-tls-on", "change-the-cluster-secret"),  # tests/cluster
     "recover-to-any-moment",  # tests/cluster/test_recovery.py

@@ -1,0 +1,41 @@
+"""Runs the commands of "Deploy on one machine" and of its backup unit, in a temporary folder and without systemd."""
+
+import re
+import subprocess
+import sys
+from datetime import datetime
+
+from tests.deploy.platforms.guides import block, deploy_file
+from tests.harness.processes import START_S, environment
+
+GUIDE = "how-to/deploy-on-one-machine.md"
+
+
+def test_the_nightly_backup_brings_the_jobs_back(start_node, tmp_path):
+    def run(command, **variables):
+        moved = re.sub(r"/(?:var/lib|etc|tmp)/", lambda found: f"{tmp_path}{found[0]}", command)
+        moved = moved.replace("/opt/cqueue/bin/cqueue", f"{sys.executable} -m cqueue")
+        subprocess.run(["sh", "-ec", moved], cwd=backups, env=environment(**variables), check=True, timeout=START_S)
+
+    backups = tmp_path / "var/lib/cqueue-backups"
+    backups.mkdir(parents=True)
+    run("\n".join(line for line in block(GUIDE, "pip install").splitlines() if "/etc/cqueue" in line))
+    settings = tmp_path / "etc/cqueue/cqueue.toml"
+    node = start_node(config=str(settings))
+    node.call("PUT", "/jobs/enqueue", {"payload": "before"})
+
+    days = {datetime.now().astimezone().isoweekday()}
+    for command in re.findall(r"^ExecStart=(.*)$", deploy_file("systemd/cqueue-backup.service"), re.MULTILINE):
+        run(command.replace("$$", "$").replace("%%", "%"), CQUEUE_NODE=f"{node.host}:{node.port}")
+    days.add(datetime.now().astimezone().isoweekday())
+    [backup] = backups.iterdir()
+    assert int(backup.stem) in days
+    backup.rename(backups / "1.backup")
+
+    node.call("PUT", "/jobs/enqueue", {"payload": "after"})
+    node.stop()
+    node.wait_gone()
+    run(re.search(r"runuser -u cqueue -- (.*)", block(GUIDE, "runuser"))[1])
+    node.start_ready()
+    assert node.call("GET", "/jobs/1").body["payload"] == "before"
+    assert node.call("GET", "/jobs/2").status == 410
