@@ -21,7 +21,7 @@ log = logs.of(__name__)
 
 SLOW_S: Final = 10.0
 """A leader transfers its leadership once no majority has had free links to it for this long."""
-HEADROOM_S: Final = SLOW_S / 2
+HEADROOM_S: Final = 3.0
 """Links count as free if, for so much of that time, no entry has waited long for its commit."""
 TRANSFER_S_MAX: Final = 30.0
 """How long a leader refuses proposals while its successor still receives the rest of the log."""

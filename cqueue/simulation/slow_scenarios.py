@@ -99,12 +99,12 @@ def _write_for(stage: Stage, node_id: str, seconds: int) -> list[Request]:
 
 @scenario("leader-keeps-up", Setup(3))
 def slow_links_have_time_to_spare(stage: Stage, n1: str, *_: str) -> None:
-    """Large jobs occupy the links for two fifths of the time, and small jobs leave the log no rest."""
+    """Large jobs occupy the links for two thirds of the time, and small jobs leave the log no rest."""
     term = stage.node(n1).term
     _narrow(stage, 2 * SLOW_BYTES_PER_S)
     for _large in range(14):
         stage.write(n1, JOB_BYTES)
-        for _small in range(8):
+        for _small in range(5):
             stage.run(0.2)
             stage.write(n1)
     stage.expect("the leader stays", lambda: stage.node(n1).is_leader and stage.node(n1).term == term)
