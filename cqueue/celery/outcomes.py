@@ -143,8 +143,8 @@ def _after_failure(request: Any, kind: type[BaseException], text: str) -> Attemp
     if issubclass(kind, Ignore):
         return concluded(states.IGNORED)
     # Celery raises the others in place of the task, even if `throws` names a base class such as `Exception`.
-    is_expected = issubclass(kind, tuple(request.task.throws)) and not issubclass(kind, _NEVER_EXPECTED)
-    if is_expected and request._delivery.concludes_expected_errors:
+    may_conclude = request._delivery.concludes_expected_errors and not issubclass(kind, _NEVER_EXPECTED)
+    if may_conclude and issubclass(kind, request.task.throws):
         return concluded(states.FAILURE)
     return dead(text)
 

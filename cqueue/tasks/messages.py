@@ -6,13 +6,14 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any
 
-from msgspec import Raw
+from msgspec import Raw, to_builtins
 
 from cqueue.client.async_client import AsyncClient
 from cqueue.client.job_fields import NewJob
 from cqueue.client.models import Sent
 from cqueue.client.requests import messages, minimal
 from cqueue.client.sync_client import Client
+from cqueue.client.values.round_trip import warn_of_answer
 from cqueue.client.values.values import encode
 from cqueue.errors import Refused
 from cqueue.tasks.unsent import with_parent_ids
@@ -24,8 +25,9 @@ class _Message:
     def __init__(self, name: str, value: Any, message_id: str | None) -> None:
         messages.check_value(value)
         data = encode(value)
+        warn_of_answer(name, value)
         self.size_bytes = len(data)
-        self.id = messages.id_or_random(message_id)
+        self.id: str = to_builtins(messages.id_or_random(message_id))  # A node stores a UUID as its text.
         self._request = partial(messages.send, name, Raw(data), message_id=self.id)
 
 

@@ -2,7 +2,9 @@
 
 import asyncio
 import json
+import math
 import threading
+import uuid
 
 import pytest
 from sqlalchemy import create_engine, text
@@ -157,3 +159,15 @@ def test_older_defaults_send_at_once_and_warn_of_a_rollback(q, session, caplog, 
     assert messages_in(q) == ["early"]
     getattr(session, end)()
     assert caplog.text.count("call_survived_rollback") == warnings
+
+
+def test_a_value_that_json_changes_gets_its_warning(q, session, caplog):
+    note_of(session).call(1).send("price", {"cents": math.nan})
+    assert "value_changed" in caplog.text
+
+
+def test_a_uuid_can_be_the_id_of_a_message(q, session):
+    note = note_of(session)
+    handle = note.call(1).send("say", "yes", message_id=uuid.uuid4())
+    q.run_due(note.app)
+    assert handle.result() == note.handle(handle.id).result()

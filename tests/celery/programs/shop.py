@@ -47,7 +47,7 @@ def needs(file):
     return Path(file).read_text()
 
 
-expects = app.task(name="expects", throws=(FileNotFoundError,))(needs.run)
+expects = app.task(name="expects", throws=FileNotFoundError)(needs.run)
 
 
 @app.task(name="errback")
