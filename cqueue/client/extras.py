@@ -24,7 +24,7 @@ LOWEST_VERSIONS: Final = {
     "opentelemetry-api": "1.38",
     "psycopg": "3.1.8",
     "pydantic": "2.0",
-    "pydantic-ai-slim": "2.78",
+    "pydantic-ai-slim": "2.79",
     "pytest": "7.0",
     "rich": "13",
     "sentry-sdk": "2.0",

@@ -7,7 +7,18 @@ from dataclasses import dataclass
 from functools import cached_property, partial
 from typing import Any
 
-from pydantic_ai import Agent, FunctionToolset, ModelResponse, RunContext, Tool, UserError, WrapperToolset, durable_exec
+from pydantic_ai import (
+    Agent,
+    ExternalToolset,
+    FunctionToolset,
+    ModelResponse,
+    RunContext,
+    Tool,
+    UserError,
+    WrapperToolset,
+    durable_exec,
+)
+from pydantic_ai.agent import WrapperAgent
 from pydantic_ai.capabilities import AbstractCapability
 
 from cqueue.pydantic_ai import failures
@@ -52,6 +63,10 @@ class CqueueDurability(_Engine):
     @property
     def _adds_steps(self) -> bool:
         return self.in_durable_context and not is_inside_step()
+
+    def for_agent(self, agent: Any) -> Any:
+        """Register the agent's toolsets that have an id. The others get their steps in `get_wrapper_toolset`."""
+        return super().for_agent(_WithNamedToolsets(agent))
 
     def get_default_run_id(self) -> str | None:
         """An id that each replay of the run repeats, so that a tool can make an idempotency key of it."""
@@ -119,13 +134,27 @@ class CqueueDurability(_Engine):
             return await call(ctx)
 
         toolset = FunctionToolset([Tool(carry, takes_ctx=True)], id="cqueue")
-        agent = Agent("test", name=self.name, toolsets=[toolset], capabilities=[_Engine()], defer_model_check=True)
-        return _Engine.from_agent(agent).get_wrapper_toolset(toolset)
+        return _engine_for(toolset, self.name).get_wrapper_toolset(toolset)
+
+
+class _WithNamedToolsets(WrapperAgent):  # type: ignore[misc]
+    """An agent without the toolsets that pydantic-ai refuses to register, because they have no id."""
+
+    @property
+    def toolsets(self) -> list[Any]:
+        def if_named(leaf: Any) -> Any:
+            try:
+                _engine_for(leaf, "probe")  # `leaf.id` does not tell, because an MCP server derives one from its URL.
+            except UserError:
+                return ExternalToolset([])
+            return leaf
+
+        return [toolset.visit_and_replace(if_named) for toolset in self.wrapped.toolsets]
 
 
 @dataclass
 class _UnregisteredToolset(WrapperToolset):  # type: ignore[misc]
-    """Makes steps of the calls of a toolset that was added after the agent was built, or has a class of its own."""
+    """Makes steps of the calls of a toolset that has no id, has a class of its own, or was added to a built agent."""
 
     carrier: Any
 
@@ -135,6 +164,12 @@ class _UnregisteredToolset(WrapperToolset):  # type: ignore[misc]
             return await call(ctx)
         tools = await self.carrier.get_tools(ctx)
         return await self.carrier.call_tool("carry", {"call": call}, ctx, tools["carry"])
+
+
+def _engine_for(toolset: Any, name: str) -> Any:
+    """An engine that has registered only this toolset. Its agent never runs."""
+    agent = Agent("test", name=name, toolsets=[toolset], capabilities=[_Engine()], defer_model_check=True)
+    return _Engine.from_agent(agent)
 
 
 def _has_hook(ctx: RunContext[Any], hook: str) -> bool:

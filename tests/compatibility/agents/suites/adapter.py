@@ -4,7 +4,6 @@ import asyncio
 import json
 from contextlib import suppress
 from dataclasses import dataclass
-from datetime import timedelta
 
 import pytest
 from fastmcp import FastMCP
@@ -143,7 +142,20 @@ class OwnToolset(AbstractToolset):
 
 
 @pytest.mark.parametrize(
-    "way", ["decorator", "toolset", "dynamic", "run", "override", "class", "mcp", "mcp of the run"]
+    "way",
+    [
+        "decorator",
+        "no id",
+        "mcp without id",
+        "function",
+        "toolset",
+        "dynamic",
+        "run",
+        "override",
+        "class",
+        "mcp",
+        "mcp of the run",
+    ],
 )
 def test_a_tool_is_a_step_however_it_is_declared(world, way):
     server = FastMCP("till")
@@ -152,6 +164,9 @@ def test_a_tool_is_a_step_however_it_is_declared(world, way):
     async def body():
         toolsets = {
             "toolset": [FunctionToolset([world.charge], id="till")],
+            "no id": [FunctionToolset([world.charge])],
+            "mcp without id": [MCPToolset(server)],
+            "function": [lambda _ctx: FunctionToolset([world.charge])],
             "class": [OwnToolset(world.charge)],
             "mcp": [MCPToolset(server, id="till")],
         }
@@ -211,6 +226,18 @@ def test_outside_of_a_job_the_agent_is_an_ordinary_one(world):
     agent = agent_of(world.model(["charge"]), tools=[world.charge], stream=drain)
     assert len({asyncio.run(agent.run("a")).run_id for _ in range(2)}) == 2
     assert world.calls == ["model", "charge 0", "model"] * 2
+
+
+def test_an_agent_in_a_batch_kills_its_job_before_any_request(world):
+    app = App(defaults="1.6")
+
+    @app.task(batch=2)
+    async def ask(questions: list[str]) -> list[str]:
+        return [(await agent_of(world.model()).run(each)).output for each in questions]
+
+    handle = ask.enqueue("a")
+    world.q.run_due(app)
+    assert (handle.status(), world.calls) == ("DEAD", [])
 
 
 def test_an_agent_in_a_tool_is_part_of_its_step(world):
@@ -351,10 +378,11 @@ def test_no_model_is_asked_again_after_the_task_has_undone_its_work(world, way):
 
 @pytest.mark.parametrize("hooks", [[], [TellsTheModel()]], ids=["plain", "hook"])
 def test_a_streaming_agent_outlasts_an_outage_of_parallel_tools_that_recover_one_by_one(world, hooks):
-    begun = world.q.now
+    failures_left = [11, 4, 4, 6, 0]  # The backoffs after eleven failures last half an hour.
 
     async def pay(item: str) -> None:
-        if world.q.now < begun + timedelta(seconds=[600, 20, 20, 100, 0][int(item)]):
+        failures_left[int(item)] -= 1
+        if failures_left[int(item)] >= 0:
             raise ConnectionError
         world.calls.append(item)
 
