@@ -54,10 +54,9 @@ class _Engine(durable_exec.BaseDurabilityCapability):  # type: ignore[misc]
 class CqueueDurability(_Engine):
     """A capability that makes each model request and tool call of an agent a step, if the agent runs in a task.
 
-    Args:
-        event_stream_handler: gets the model's events while they stream, and is not called again on a replay.
-        models: further `Model` objects that a run may choose, by names of your own.
-        name: begins the names of the steps; default: the name of the agent.
+    event_stream_handler: gets the model's events while they stream, and is not called again on a replay.
+    models: further `Model` objects that a run may choose, by names of your own.
+    name: begins the names of the steps; default: the name of the agent.
     """
 
     @property

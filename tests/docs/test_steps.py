@@ -28,7 +28,7 @@ from tests.worker.steps.failing import failing
 from tests.worker.steps.running import Effects
 from tools.pages import unstated
 
-EXAMPLES = (DOCS / "reference/step-examples.md").read_text(encoding="utf-8").partition("\n## A durable ")[0]
+EXAMPLES = (DOCS / "reference/step-examples.md").read_text(encoding="utf-8")
 RULES = (DOCS / "reference/steps.md").read_text(encoding="utf-8").partition("\n## In Node.js\n")[0]
 DAY_S = 86_400
 
