@@ -148,9 +148,9 @@ def test_a_hidden_property_or_a_header_is_kept_or_parks_the_job(run, read, resul
         ("response.status", 429),
         ("detail.user", "ann"),
         ("detail.password", None),
-        ("response.json", None),
+        ("response.json()", None),
         ("client.region", None),
-        ("isFatal", None),
+        ("isFatal()", None),
     ],
 )
 def test_a_property_gives_what_it_gave_at_first_or_parks_the_job(run, read, result):
@@ -180,6 +180,37 @@ def test_a_rebuilt_error_has_its_markers_and_can_be_printed(run):
         return [error[marker], `${error}`, JSON.stringify(error), inspect(error).split("\\n")[0]];
     """)
     assert job.result == [True, "Error: no", "{}", "Error: no"]
+
+
+@pytest.mark.parametrize(
+    ("use", "result"),
+    [
+        ("[typeof error.request.pipe, typeof error.isRetryable]", ["function", "function"]),
+        ("error.request.pipe()", None),
+        ("error.isRetryable?.()", None),
+    ],
+)
+def test_a_method_whose_code_is_not_known_parks_the_job_only_if_it_is_called(run, use, result):
+    job = run(f"""
+        class Request {{ pipe() {{}} }}
+        class Busy extends Error {{ request = new Request(); isRetryable() {{ return true; }} }}
+        const error = await context.step("ask", () => fail(new Busy())).catch((error) => error);
+        await context.sleep("later", {{ seconds: 0 }});
+        return {use};
+    """)
+    assert (job.result, bool(job.parked)) == (result, result is None)
+
+
+def test_a_large_value_of_an_error_is_read_only_up_to_the_size_limit(run):
+    job = run("""
+        const row = new Proxy({ id: 1 }, { ownKeys: (target) => (count++, Reflect.ownKeys(target)) });
+        const response = { status: 422, data: { rows: Array(100_000).fill(row) } };
+        const thrown = Object.assign(new Error(), { response });
+        const error = await context.step("ask", () => fail(thrown)).catch((error) => error);
+        await context.sleep("later", { seconds: 0 });
+        return [error.response.status, count < 20_000];
+    """)
+    assert job.result == [422, True]
 
 
 REFUNDING = """

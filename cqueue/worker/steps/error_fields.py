@@ -29,7 +29,13 @@ from uuid import UUID
 
 from cqueue.client.values.model_classes import name_of
 from cqueue.patches import stripe
-from cqueue.worker.steps.error_secrets import has_form_secret, is_secret_attribute, is_secret_item, is_secret_pair
+from cqueue.worker.steps.error_secrets import (
+    are_headers,
+    has_form_secret,
+    is_secret_attribute,
+    is_secret_item,
+    is_secret_pair,
+)
 from cqueue.worker.steps.partial_values import MissingAttribute
 
 BASES: Final = (OrderedDict, dict, list, tuple, set, frozenset, deque, str, int, float)
@@ -38,6 +44,8 @@ _PLAIN_OF: Final[dict[type, Callable[[Any], Any]]] = {str: str.__str__, int: int
 _LEAVES: Final = (bytes, bytearray, date, time, timedelta, Decimal, Enum, PurePath, UUID)
 _RECORD_MARKS: Final = ("__dataclass_fields__", "__struct_fields__", "__attrs_attrs__", "model_dump")
 _KNOWN_BY_IDENTITY: Final = (type, Enum, BuiltinFunctionType, FunctionType, MethodType, ModuleType)
+_SIMPLE_LEVELS_MAX: Final = 4
+"""How deep the plain collections in an attribute of a string, number or collection may be. That ends a cycle."""
 _NOT_STORED: Final = frozenset(("__notes__", "__suppress_context__", "__pydantic_fields_set__", "__weakref__"))
 
 
@@ -135,8 +143,42 @@ def content_of(value: Any) -> Any:
 
 def is_simple_attribute(name: str, attributes: dict[str, Any]) -> bool:
     """Whether one of these attributes is public, no secret, and leads to no other objects."""
-    is_simple = type(attributes[name]) in {str, int, float, bool, type, type(None)}
-    return is_simple and not name.startswith("_") and not is_secret_attribute(name, attributes, of_error=False)
+    is_public = not name.startswith("_") and not is_secret_attribute(name, attributes, of_error=False)
+    return is_public and _is_simple(attributes[name], _SIMPLE_LEVELS_MAX)
+
+
+def _is_simple(value: Any, levels: int) -> bool:
+    kind = type(value)
+    if kind not in {list, tuple, dict}:
+        return kind in {str, int, float, bool, type, type(None)}
+    parts = [*value, *value.values()] if kind is dict else value
+    return levels > 0 and all(_is_simple(each, levels - 1) for each in parts)
+
+
+def is_attribute_dict(value: Any) -> bool:
+    """Whether the items of a dict are also its attributes, after `self.__dict__ = self`."""
+    kind = type(value)
+    return issubclass(kind, dict) and kind.__dictoffset__ != 0 and vars(value) is value
+
+
+def cannot_fit(value: Any, room_bytes: int) -> bool:
+    """Whether a collection has more items to store than `room_bytes`, at all levels. It reads no more than so many."""
+    pending = [] if is_attribute_dict(value) else [value]  # Such a dict can be stored in part, as an object.
+    while pending:
+        each = pending.pop()
+        base = base_of(type(each))
+        if base in {None, *_PLAIN_OF} or reader_of(type(each)):
+            continue
+        room_bytes -= base.__len__(each)
+        if room_bytes < 0:
+            return True
+        if issubclass(base, dict):
+            items = dict(base.items(each))
+            public = [key for key in items if not is_secret_item(key, items)]
+            pending += [items[key] for key in public if not (type(key) is str and are_headers(key, items[key]))]
+        else:
+            pending += base.__iter__(each)
+    return False
 
 
 def is_lazy_text(kind: type) -> bool:
@@ -193,6 +235,36 @@ def comes_back(live: Any, rebuilt: Any) -> bool:
     if issubclass(kind, list | tuple | deque):
         return len(live) == len(rebuilt) and all(map(comes_back, live, rebuilt))
     return _is_record(kind) or bool(live == rebuilt)
+
+
+def changed_fields(live: Any, rebuilt: Any) -> dict[str, Any]:
+    """The fields that a rebuilt record needs beside its JSON, such as the `100` of a field that is declared a float.
+
+    Raises:
+        ValueError: the value does not come back even with these fields, or contains a secret.
+    """
+    if comes_back(live, rebuilt):
+        return {}
+    kind = type(live)
+    if type(rebuilt) is kind and _is_record(kind) and live == rebuilt and not _has_secret(live, set()):
+        before, after = _declared_fields(live), _declared_fields(rebuilt)
+        changed = {name: each for name, each in before.items() if not comes_back(each, after.get(name))}
+        if changed and before.keys() == after.keys() and not any(name.startswith("_") for name in changed):
+            return changed
+    raise ValueError("the value would change if it were stored as JSON")
+
+
+def _has_secret(value: Any, seen: set[int]) -> bool:
+    """Whether a record or collection has a secret at any level. `seen` has the ids of those that are searched."""
+    kind = type(value)
+    is_collection = issubclass(kind, dict | list | tuple | set | frozenset | deque)
+    if id(value) in seen or not (is_collection or _is_record(kind)):
+        return False
+    seen.add(id(value))
+    named = _declared_fields(value) | (dict(value) if issubclass(kind, dict) else {})
+    if is_secret_pair(value) or any(is_secret_item(key, named) or are_headers(str(key), named[key]) for key in named):
+        return True
+    return any(_has_secret(each, seen) for each in [*named.values(), *(value if is_collection else ())])
 
 
 def _declared_fields(value: Any) -> dict[str, Any]:

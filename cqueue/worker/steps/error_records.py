@@ -2,21 +2,25 @@
 
 A value that JSON has no type for is stored as an object with the key `$`:
 
-    {"$": "value", "class": …, "value": …}    converts back to an equal value, as a `Decimal` or an enum does
+    {"$": "value", "class": …, "value": …}    converts back to an equal value, as a `Decimal` or an enum does; `fields`
+                                              has those of a dataclass that would come back with another class
     {"$": "tuple", "value": […]}
     {"$": "headers", "value": {…}}            HTTP headers, with null for each value that might be a secret
     {"$": "error", "value": record}           another error; without a value, the error itself
-    {"$": "object", "value": record}          any other attribute of an error, of which its own attributes are kept
+    {"$": "object", "value": record}          any other attribute of an error, of which its own attributes are kept;
+                                              `whole` has all of a dict whose items are its attributes
     {"$": "value", "class": "", "value": form}
 
 A worker of version 1.5 finds no class with the empty name, and so takes a value with one of these forms for missing:
 
     {"enum": …, "member": …}, {"type": …}     a member of an enum by its name, and a class
-    {"dict": {…}, "dropped": [key, …]}        a dict that has lost its secrets
+    {"dict": {…}, "dropped": [key, …]}        a dict that has lost the body of a request
     {"instance": …, "content": …, "attributes": {…}, "missing": […]}
                                               any other string, number or collection; a dict's content is its pairs
+    {"attribute_dict": …, "content": …}       a dict whose items are its attributes
 
 Such a worker would lose a whole object for one such attribute, so an object has these attributes under the key `more`.
+A dict that has only lost credentials stays plain JSON; see `dropped_keys`.
 """
 
 from __future__ import annotations
@@ -39,8 +43,10 @@ from cqueue.client.values.model_classes import class_in_module, name_of
 from cqueue.client.values.values import decode_as, encode
 from cqueue.worker.outcomes import text_of
 from cqueue.worker.step_errors import printing
+from cqueue.worker.steps import dropped_keys
 from cqueue.worker.steps import error_fields as fields
 from cqueue.worker.steps import error_secrets as secrets
+from cqueue.worker.steps.partial_values import ListedKey, PartialDict, Placeholder
 
 MESSAGE_CHARS_MAX: Final = 2_000
 VALUES_BYTES_MAX: Final = 8_192
@@ -66,6 +72,7 @@ class ErrorRecord(Struct, omit_defaults=True):
     """The error of a step as it is stored in the job. docs/reference/api/jobs.md#errors-of-steps describes the JSON.
 
     missing: the names of the attributes that could not be stored.
+    dropped: the keys of the credentials that dicts within the values have lost; see `dropped_keys`.
     calls: how many calls of the step had raised an error in the handler, including this call.
     before: the record of the earlier calls. Consecutive equal errors may share a record.
     tries: how often the function has failed within the current call, if the step has retries left.
@@ -88,6 +95,7 @@ class ErrorRecord(Struct, omit_defaults=True):
     args: list[Any] = []
     attributes: dict[str, Any] = {}
     missing: list[str] = []
+    dropped: dict[str, dict[str, Any]] = {}
     calls: int = 1
     before: ErrorRecord | None = None
     tries: int = 0
@@ -151,7 +159,7 @@ class ErrorRecord(Struct, omit_defaults=True):
 
 
 def _are_equal(one: ErrorRecord, other: ErrorRecord) -> bool:
-    visible = attrgetter("kind", "message", "args", "attributes")
+    visible = attrgetter("kind", "message", "args", "attributes", "dropped")
     return bool(visible(one) == visible(other))
 
 
@@ -195,6 +203,8 @@ def record_of(error: BaseException, depth: int = 0, room_bytes: int = VALUES_BYT
     with printing():  # The error, or its cause, may be a rebuilt one.
         try:
             record = _with_values(error, depth, room_bytes, chars_max)
+            if depth == 0:
+                record.dropped = dropped_keys.take_out([record.args, record.attributes])
         except Exception:  # noqa: BLE001 - the error's class may raise anything
             record = ErrorRecord(name_of(type(error)), missing=[str(name) for name in vars(error)])
         record.message = message_of(error)[:chars_max]
@@ -245,11 +255,15 @@ def _record_of(owner: object, values: dict[str, Any], to_json: _ToJson, room_byt
     """
     record = ErrorRecord(name_of(type(owner)))
     encoded: dict[str, bytes] = {}
+    too_large = []
     for name, value in values.items():
         with suppress(Exception):  # Encoding and comparing run code of the value.
-            if not secrets.is_secret_attribute(name, values, of_error=issubclass(type(owner), BaseException)):
+            if secrets.is_secret_attribute(name, values, of_error=issubclass(type(owner), BaseException)):
+                continue
+            if fields.cannot_fit(value, room_bytes):
+                too_large.append(name)
+            else:
                 encoded[name] = encode(_headers(name, value) or to_json(value, room_bytes))
-    too_large = []
     for name, data in sorted(encoded.items(), key=lambda item: len(item[1])):
         if len(name) + len(data) > room_bytes:
             too_large.append(name)
@@ -257,7 +271,9 @@ def _record_of(owner: object, values: dict[str, Any], to_json: _ToJson, room_byt
         room_bytes -= len(name) + len(data)
         record.attributes[name] = msgspec.json.decode(data)
     for name in too_large:
-        if not _are_headers(name, values[name]) and (smaller := _shrunk(values[name], to_json, room_bytes - len(name))):
+        if secrets.are_headers(name, values[name]):
+            continue
+        if smaller := _shrunk(values[name], to_json, room_bytes - len(name)):
             room_bytes -= len(name) + len(smaller)
             record.attributes[name] = msgspec.json.decode(smaller)
     record.missing = [name for name in values if name not in record.attributes]
@@ -272,29 +288,39 @@ def _shrunk(value: Any, to_json: _ToJson, room_bytes: int) -> bytes | None:
         choices += [(samples, room_bytes // 16), (samples, 0)]
     with suppress(Exception):  # as in `_record_of`
         for choice, inner_bytes in choices:
+            if fields.cannot_fit(choice, room_bytes):
+                continue
             data = encode(to_json(choice, max(inner_bytes, 0)))
             if len(data) <= room_bytes:
                 return data
     return None
 
 
-def _are_headers(name: str, value: Any) -> bool:
-    return name.lower().endswith(("headers", "hdrs")) and hasattr(type(value), "items")
-
-
 def _headers(name: str, value: Any) -> dict[str, Any] | None:
     """The JSON of an attribute or item with HTTP headers; None for any other."""
-    return {"$": "headers", "value": secrets.public_headers(value)} if _are_headers(name, value) else None
+    return {"$": "headers", "value": secrets.public_headers(value)} if secrets.are_headers(name, value) else None
 
 
 def _attribute(value: Any, error: BaseException, depth: int, room_bytes: int) -> Any:
     """The JSON of an error's attribute, which may also be an object such as an HTTP response."""
+    if fields.is_attribute_dict(value) and not fields.reader_of(type(value)):
+        return _attribute_dict(value, error, depth, room_bytes)
     try:
         return _to_json(value, error, depth, room_bytes)
     except _UNSTORABLE:
         if not fields.may_stand_in(type(value)):
             raise
         return _object(value, error, room_bytes)
+
+
+def _attribute_dict(value: Any, error: BaseException, depth: int, room_bytes: int) -> dict[str, Any]:
+    """The JSON of a dict whose items are its attributes: an object, which 1.5 can read, and if possible the dict."""
+    stored = _object(value, error, room_bytes) | {"is_true": bool(value), "is_sized": False, "has_items": True}
+    if not fields.cannot_fit(dict(value), room_bytes):
+        with suppress(*_UNSTORABLE):
+            with_whole = stored | {"whole": _to_json(value, error, depth, room_bytes)}
+            return with_whole if len(encode(with_whole)) <= room_bytes else stored
+    return stored
 
 
 def _object(value: Any, error: BaseException, room_bytes: int) -> dict[str, Any]:
@@ -326,6 +352,8 @@ def _to_json(value: Any, error: BaseException, depth: int, room_bytes: int) -> A
         return {"$": "error"}
     if issubclass(kind, BaseException) and depth < DEPTH_MAX:
         return {"$": "error", "value": record_of(value, depth + 1, room_bytes)}
+    if kind is Placeholder:
+        raise TypeError("the text was not stored")
     if fields.is_lazy_text(kind):
         return fields.text_of_lazy(value, error)
     if fields.reader_of(kind):
@@ -339,12 +367,12 @@ def _value(value: Any, to_json: Callable[[Any], Any]) -> Any:
     if kind in {list, tuple}:
         items = list(map(to_json, value))
         return items if kind is list else {"$": "tuple", "value": items}
-    if kind is dict and all(type(key) is str and key != "$" for key in value):
-        return _dict(value, to_json)
+    if kind in {dict, PartialDict} and all(type(key) in {str, ListedKey} and key != "$" for key in value):
+        return _dict({str(key): each for key, each in value.items()}, to_json)
     if issubclass(kind, type):
         return _form(type=_loaded_name(value))
     with suppress(*_UNSTORABLE):
-        return _converted(value)
+        return _converted(value, to_json)
     if issubclass(kind, Enum):
         return _form(enum=_loaded_name(kind), member=value.name)
     return _instance(value, to_json)
@@ -363,19 +391,28 @@ def _loaded_name(kind: type) -> str:
 def _dict(value: dict[str, Any], to_json: Callable[[Any], Any]) -> dict[str, Any]:
     dropped = [key for key in value if secrets.is_secret_item(key, value)]
     items = {key: None if key in dropped else _headers(key, each) or to_json(each) for key, each in value.items()}
-    return _form(dict=items, dropped=dropped) if dropped else items
+    if not dropped:
+        return items
+    if not all(secrets.is_credential_text(key, value[key]) for key in dropped):
+        return _form(dict=items, dropped=dropped)  # A worker of 1.5 would take the dropped body for absent.
+    positions = {key: at for at, key in enumerate(value) if key in dropped}
+    return {key: each for key, each in items.items() if key not in dropped} | {"$": positions}
 
 
-def _converted(value: Any) -> dict[str, Any]:
+def _converted(value: Any, to_json: Callable[[Any], Any]) -> dict[str, Any]:
     """The JSON of a value that the conversion of task arguments brings back. It is tried out here."""
     kind = type(value)
     if not fields.may_convert(kind) or _has_headers(value):
         raise TypeError("the value is not converted")
     name = _loaded_name(kind)
-    plain = msgspec.json.decode(encode(value))
-    if not fields.comes_back(value, decode_as(plain, kind)):
-        raise ValueError("the value would change if it were stored as JSON")
-    return {"$": "value", "class": name, "value": plain}
+    data = encode(value)
+    if len(data) > VALUES_BYTES_MAX:  # Comparing a large value would take long.
+        raise ValueError("the value is too large")
+    plain = msgspec.json.decode(data)
+    stored = {"$": "value", "class": name, "value": plain}
+    if changed := fields.changed_fields(value, decode_as(plain, kind)):
+        stored["fields"] = {key: to_json(each) for key, each in changed.items()}
+    return stored
 
 
 def _instance(value: Any, to_json: Callable[[Any], Any]) -> dict[str, Any]:
@@ -386,6 +423,8 @@ def _instance(value: Any, to_json: Callable[[Any], Any]) -> dict[str, Any]:
         content = [[to_json(key), _headers(str(key), each) or to_json(each)] for key, each in content.items()]
     else:
         content = to_json(content)
+    if fields.is_attribute_dict(value):
+        return _form(attribute_dict=_loaded_name(kind), content=content)
     own = {} if fields.is_named_tuple(kind) else fields.fields_of(value)
     attributes = {name: to_json(each) for name, each in own.items() if fields.is_simple_attribute(name, own)}
     missing = [name for name in own if name not in attributes]

@@ -37,6 +37,16 @@ def is_secret_item(key: object, items: Mapping[Any, Any]) -> bool:
     return _is_sent_body(key, items, may_be_request=True)
 
 
+def is_credential_text(key: str, value: Any) -> bool:
+    """Whether an item of a dict is one that version 1.5 has dropped, too."""
+    return issubclass(type(value), str) and bool(_CREDENTIAL.search(key))
+
+
+def are_headers(name: str, value: Any) -> bool:
+    """Whether an attribute or item has HTTP headers."""
+    return name.lower().endswith(("headers", "hdrs")) and hasattr(type(value), "items")
+
+
 def without_secrets(plain: Any) -> Any:
     """A copy of JSON without the items that are dropped."""
     if isinstance(plain, dict):

@@ -1,16 +1,24 @@
 """The parts of a rebuilt error that were stored incompletely. Each gives what was stored, and makes nothing up.
 
-Any other use calls `on_missing`, which parks the job. Only `repr` always works, so that an error can be printed.
+Any other use calls `on_missing`, which parks the job. Printing always works: a text that is not known is
+shown as a `Placeholder`.
 """
 
 from __future__ import annotations
 
+import logging
 import sys
 import traceback
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, MutableMapping
+from contextlib import suppress
 from functools import lru_cache
 from inspect import isroutine
-from typing import Any, Final, NamedTuple, NoReturn
+from types import SimpleNamespace
+from typing import Any, Final, NamedTuple, NoReturn, Self
+
+from cqueue.client.values import comparison
+from cqueue.client.values.values import encode
+from cqueue.worker.step_errors import printing
 
 OnMissing = Callable[[str], NoReturn]
 """A callback that raises when the handler uses a value that a stored error has lost. It gets the name."""
@@ -67,25 +75,121 @@ class StoredHeaders(Mapping[str, str]):
         return sum(1 for _ in self)
 
 
+class Placeholder(str):  # noqa: SLOT000 - a subclass of `str` can have no slots
+    """Is printed instead of a text that is not known. Comparing or searching it calls `on_missing`."""
+
+    _name: str
+    _on_missing: OnMissing
+
+    @classmethod
+    def of(cls, text: str, name: str, on_missing: OnMissing) -> Self:
+        """The placeholder for the value with this name."""
+        placeholder = cls(text)
+        vars(placeholder).update(_name=name, _on_missing=on_missing)
+        return placeholder
+
+    def _refuse(self, *_arguments: Any, **_options: Any) -> Any:
+        return self._on_missing(self._name)
+
+    def _keep(self, *_arguments: Any) -> Any:
+        return self
+
+    def __eq__(self, other: object) -> bool:
+        if type(other) is str and str.__eq__(self, other):  # A result is compared with its own JSON.
+            return True
+        return self._refuse() if isinstance(other, str) else False
+
+    def __ne__(self, other: object) -> bool:
+        return not self == other
+
+    def __hash__(self) -> int:
+        return self._on_missing(self._name)
+
+    def __str__(self) -> str:
+        return _for_caller(self)
+
+    __contains__ = startswith = endswith = find = index = split = partition = _refuse
+    __deepcopy__ = lower = upper = casefold = strip = _keep
+
+
+def _for_caller(text: str) -> str:
+    """The result of a `__str__`. The message of a log record is a plain string, because formatters search it."""
+    is_logged = sys._getframe(2).f_globals is vars(logging)
+    return str.__str__(text) if is_logged else text
+
+
+class ListedKey(str):
+    """A key of a `PartialDict` whose value was dropped, as the iteration of that dict yields it."""
+
+    __slots__ = ()
+
+
 class PartialDict(dict[str, Any]):
-    """A dict that has all its keys, but has lost the values of the `dropped` ones."""
+    """A dict that has all its keys, but has lost the values of the `dropped` ones.
+
+    Asking for such a value by its name calls `on_missing`. Going through all items, as `json.dumps` and `**` do, gives
+    a `Placeholder`. The underlying dict lacks these items, so a result that contains the dict is stored without them.
+    """
 
     def __init__(self, items: dict[str, Any], dropped: list[str], on_missing: OnMissing) -> None:
-        lost = stored_object(Stored(None, [], is_true=None, on_missing=on_missing), {})
-        super().__init__(items | dict.fromkeys(dropped, lost))
-        self._lost = lost
+        super().__init__({key: each for key, each in items.items() if key not in dropped})
+        self._order = list(items)
+        self._dropped = frozenset(dropped)
         self._on_missing = on_missing
 
-    def __getitem__(self, key: str) -> Any:
-        value = super().__getitem__(key)
-        return self._on_missing(f"[{key!r}]") if value is self._lost else value
+    def _is_lost(self, key: object) -> bool:
+        return key in self._dropped and not super().__contains__(key)
 
-    def __iter__(self) -> Iterator[str]:  # With its own `__iter__`, `dict(…)` and `**` use `__getitem__`.
-        return super().__iter__()
+    def __missing__(self, key: str) -> Any:
+        if not self._is_lost(key):
+            raise KeyError(key)
+        if type(key) is ListedKey:
+            return Placeholder.of("<not stored>", f"[{key!r}]", self._on_missing)
+        return self._on_missing(f"[{key!r}]")
 
+    def __contains__(self, key: object) -> bool:
+        return key in self._dropped or super().__contains__(key)
+
+    def __iter__(self) -> Iterator[str]:
+        keys = [key for key in dict.fromkeys([*self._order, *super().__iter__()]) if key in self]
+        return (ListedKey(key) if self._is_lost(key) else key for key in keys)
+
+    def __len__(self) -> int:
+        return super().__len__() + sum(map(self._is_lost, self._dropped))
+
+    def __delitem__(self, key: str) -> None:
+        if not self._is_lost(key):
+            super().__delitem__(key)
+        self._dropped -= {key}
+
+    def pop(self, key: str, *default: Any) -> Any:
+        """Remove an item. A handler may remove a secret before it logs the rest, so that gives a `Placeholder`."""
+        value = self[ListedKey(key)] if self._is_lost(key) else super().pop(key, *default)
+        self._dropped -= {key}
+        return value
+
+    def __eq__(self, other: object) -> bool:
+        return self._equals(other)
+
+    def __ne__(self, other: object) -> bool:
+        return not self._equals(other)
+
+    def _equals(self, other: object) -> bool:
+        if sys._getframe(2).f_globals is vars(comparison):  # It checks that a step or an argument survives its JSON.
+            return encode(self) == encode(other)
+        return dict(self) == other
+
+    def __repr__(self) -> str:
+        return repr(dict(self))
+
+    __hash__ = None
     get: Any = Mapping.get
+    keys: Any = Mapping.keys
     items: Any = Mapping.items
     values: Any = Mapping.values
+    clear: Any = MutableMapping.clear
+    popitem: Any = MutableMapping.popitem
+    setdefault: Any = MutableMapping.setdefault
 
 
 class Stored(NamedTuple):
@@ -133,8 +237,8 @@ class StoredObject:
         if other is self or other is None:
             return other is self
         kind: Any = self._stored.kind
-        is_compared_by_identity = kind is not None and kind.__eq__ is object.__eq__
-        if is_compared_by_identity and not isinstance(other, kind):
+        equals_only_its_class = kind is not None and kind.__eq__ in {object.__eq__, SimpleNamespace.__eq__}
+        if equals_only_its_class and not isinstance(other, kind):
             return False
         return self._stored.on_missing("__eq__")
 
@@ -155,7 +259,7 @@ class StoredObject:
 
 
 def stored_object(stored: Stored, attributes: dict[str, Any]) -> StoredObject:
-    """A `StoredObject` on which each operator of the live object's class, such as `str` or `<`, is missing."""
+    """A `StoredObject` on which each operator of the live object's class, such as `len` or `<`, is missing."""
     value = _class_for(stored.kind)()
     value._stored = stored  # noqa: SLF001 - a constructor would also be what `type(value)(…)` of a program calls
     vars(value).update(attributes)
@@ -166,12 +270,27 @@ def stored_object(stored: Stored, attributes: dict[str, Any]) -> StoredObject:
 def _class_for(kind: type | None) -> type[StoredObject]:
     if kind is None:
         operators = ["__contains__", "__float__", "__int__", "__iter__", "__len__", "__str__"]
-        return type("value", (StoredObject,), {name: _missing_operator(name) for name in operators})
+        return type("value", (StoredObject,), {name: _operator(name) for name in operators})
     members = {name: member for base in kind.__mro__[:-1] for name, member in vars(base).items()}
     operators = [name for name, member in members.items() if name.endswith("__") and isroutine(member)]
-    methods = {name: _missing_operator(name) for name in operators if name not in _OWN_METHODS}
+    methods = {name: _operator(name) for name in operators if name not in _OWN_METHODS}
     return type(kind.__name__, (StoredObject,), methods | {"__module__": kind.__module__})
 
 
-def _missing_operator(name: str) -> Any:
+def _text_of(value: StoredObject, method: str, *arguments: Any) -> str:
+    """The text that a method of the live object's class makes of the stored attributes, if it needs no others.
+
+    The live object's own text is not stored, because that text might contain a secret, or need a query.
+    """
+    stored = value._stored  # noqa: SLF001 - a method
+    with printing() as missed, suppress(Exception):  # The class may raise anything.
+        text: str = getattr(stored.kind, method)(value, *arguments)
+        if stored.kind is not None and not missed:
+            return text
+    return Placeholder.of(repr(value), method, stored.on_missing)
+
+
+def _operator(name: str) -> Any:
+    if name in {"__format__", "__str__"}:
+        return lambda value, *arguments: _for_caller(_text_of(value, name, *arguments))
     return lambda value, *_arguments, **_options: value._stored.on_missing(name)  # noqa: SLF001 - a method

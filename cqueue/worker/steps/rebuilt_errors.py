@@ -13,11 +13,15 @@ from contextlib import nullcontext, suppress
 from types import BuiltinFunctionType
 from typing import Any, NoReturn, cast
 
+from msgspec import Struct
+from msgspec.structs import force_setattr, replace
+
 from cqueue.client.values.model_classes import class_in_module, name_of
 from cqueue.client.values.values import decode_as
 from cqueue.worker.outcomes import summary_of
 from cqueue.worker.step_errors import StoredError, missed_in_printing, printing
-from cqueue.worker.steps.error_fields import base_of
+from cqueue.worker.steps import dropped_keys
+from cqueue.worker.steps.error_fields import base_of, is_named_tuple
 from cqueue.worker.steps.error_records import ErrorRecord, message_of, read_record
 from cqueue.worker.steps.partial_values import (
     MissingAttribute,
@@ -39,6 +43,9 @@ def rebuild(record: ErrorRecord, on_missing: OnMissing) -> tuple[Exception, str 
         missed.append(name)
         raise AttributeError(name)
 
+    if record.dropped:
+        args, attributes = dropped_keys.put_back([record.args, record.attributes], record.dropped)
+        record = replace(record, args=args, attributes=attributes)
     with printing():  # The rebuild runs code of the error's class, which may read a missing attribute.
         return cast("tuple[Exception, str | None]", _rebuild(record, Exception, on_read))
 
@@ -168,7 +175,10 @@ def _from_json(value: Any, error: BaseException | None, on_missing: OnMissing) -
         case {"$": "value", "class": "", "value": form}:
             return _from_form(form, lambda each: _from_json(each, error, on_missing), on_missing)
         case {"$": "value", "class": name, "value": plain}:
-            return decode_as(plain, _loaded(name))
+            return _with_fields(decode_as(plain, _loaded(name)), _from_json(value.get("fields", {}), error, on_missing))
+        case {"$": dict(positions), **kept}:
+            entries = dropped_keys.in_order(_from_json(kept, error, on_missing), positions)
+            return PartialDict(entries, list(positions), on_missing)
         case {"$": "headers", "value": headers}:
             return StoredHeaders(headers, on_missing)
         case {"$": "error"}:
@@ -182,6 +192,16 @@ def _from_json(value: Any, error: BaseException | None, on_missing: OnMissing) -
     return value
 
 
+def _with_fields(record: Any, fields: dict[str, Any]) -> Any:
+    """A dataclass or the like with these fields, even if it is frozen."""
+    if is_named_tuple(type(record)):
+        return record._replace(**fields)
+    assign: Any = force_setattr if isinstance(record, Struct) else object.__setattr__
+    for name, each in fields.items():
+        assign(record, name, each)
+    return record
+
+
 def _loaded(name: str) -> Any:
     kind = class_in_module(name)
     if kind is None:
@@ -190,6 +210,9 @@ def _loaded(name: str) -> Any:
 
 
 def _object_of(stored: dict[str, Any], error: BaseException | None, on_missing: OnMissing) -> object:
+    if "whole" in stored:
+        with suppress(Exception):  # Without its class, the value still has its attributes.
+            return _from_json(stored["whole"], error, on_missing)
     record = read_record(stored["value"])
     attributes = {}
     for name, value in (record.attributes | stored.get("more", {})).items():
@@ -211,6 +234,10 @@ def _from_form(form: Any, from_json: Callable[[Any], Any], on_missing: OnMissing
             return _loaded(name)
         case {"dict": items, "dropped": dropped}:
             return PartialDict(from_json(items), dropped, on_missing)
+        case {"attribute_dict": name, "content": content}:
+            value = _filled(_loaded(name), from_json(content))
+            object.__setattr__(value, "__dict__", value)
+            return value
         case {"instance": name, "content": content, "attributes": attributes, "missing": missing}:
             kind = _loaded(name)
             if missing:

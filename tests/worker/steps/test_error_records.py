@@ -6,11 +6,13 @@ import asyncio
 import copy
 import enum
 import json
+import logging
 import math
 import traceback
 from collections import OrderedDict, defaultdict, deque, namedtuple
 from dataclasses import dataclass, field
 from decimal import Decimal
+from types import SimpleNamespace
 
 import msgspec
 import pydantic
@@ -19,7 +21,9 @@ import requests
 import sqlalchemy
 from pydantic_core import PydanticCustomError
 
-from cqueue import StoredError
+from cqueue import App, StoredError, context
+from cqueue.client.values.values import encode
+from cqueue.worker.steps import error_records
 from cqueue.worker.steps.error_records import (
     DEPTH_MAX,
     ERRORS_MAX,
@@ -120,12 +124,192 @@ def test_no_secret_is_stored():
     assert (record_of(error).missing, again(error).body["user"]) == (["api_key", "pairs"], "ann")
 
 
-@pytest.mark.parametrize("use", ["body['password']", "body.get('password')", "dict(body)", "json.dumps(body)"])
+@pytest.mark.parametrize(
+    "use",
+    [
+        "body['password']",
+        "body.get('password')",
+        "dict(body)['password'] == 'short'",
+        "body == {'password': '', 'user': 'ann'}",
+    ],
+)
 def test_a_dict_keeps_the_key_of_a_secret_but_its_value_is_missing(use):
     body = again(Failure(body={"password": "hidden", "user": "ann"})).body
     assert (list(body), "ann" in repr(body)) == (["password", "user"], True)
     with pytest.raises(LookupError, match="password"):
         eval(use, {"body": body, "json": json})  # noqa: S307
+
+
+DECLINED = {"code": "declined", "intents": [{"client_secret": "hidden", "id": "pi_1"}]}
+
+
+def test_a_dict_that_has_lost_a_secret_can_be_logged_and_returned():
+    body = again(Failure(body=DECLINED)).body
+    [intent] = body["intents"]
+    assert json.dumps(body) == json.dumps(DECLINED).replace("hidden", "<not stored>")
+    assert repr(body) == repr(DECLINED).replace("hidden", "<not stored>")
+    assert encode(body) == b'{"code":"declined","intents":[{"id":"pi_1"}]}'
+    assert encode({**intent}) == encode(copy.deepcopy(intent).copy()) == b'{"client_secret":"<not stored>","id":"pi_1"}'
+    assert (len(intent), "client_secret" in intent, intent == {"id": "pi_1"}) == (2, True, False)
+
+
+@pytest.mark.parametrize(
+    ("change", "left"),
+    [("it.pop('password')", {}), ("del it['password']", {}), ("it['password'] = '*'", {"password": "*"})],
+)
+def test_a_handler_can_remove_a_dropped_secret(change, left):
+    body = again(Failure(body={"password": "hidden"})).body
+    exec(change, {"it": body})  # noqa: S102
+    assert (body, len(body)) == (left, len(left))
+
+
+def test_version_1_5_finds_a_plain_dict_without_the_secret():
+    error = Failure(body=DECLINED)
+    error.__cause__ = KeyError(DECLINED)
+    stored = record_of(error).attributes
+    plain = {"code": "declined", "intents": [{"id": "pi_1"}]}
+    assert (stored["body"], stored["__cause__"]["value"]["args"]) == (plain, [plain])
+    for body in (again(error).__cause__.args[0], again(again(error)).body):
+        with pytest.raises(LookupError, match="client_secret"):
+            body["intents"][0].get("client_secret")
+
+
+def test_version_1_5_does_not_take_the_body_of_a_request_for_absent():
+    assert record_of(Failure(sent={"method": "POST", "data": {"pin": 1}})).attributes["sent"]["class"] == ""
+
+
+class Field(enum.StrEnum):
+    AMOUNT = "amount"
+
+
+@dataclass(frozen=True)
+class Violation:
+    field: str
+    limit: float
+
+
+class Bound(msgspec.Struct, frozen=True):
+    limit: float
+
+
+@dataclass
+class Report:
+    violations: list[Violation]
+    notes: dict[str, str]
+
+
+@pytest.mark.parametrize(
+    "value",
+    [Violation("amount", 100), Violation(Field.AMOUNT, 1.5), Bound(100), Report([Violation("amount", 100)], {})],
+    ids=repr,
+)
+def test_a_field_keeps_a_value_of_another_class_than_it_declares(value):
+    [rebuilt] = again(Failure(detail=[value])).detail
+    assert (type(rebuilt), repr(rebuilt)) == (type(value), repr(value))
+
+
+def test_no_secret_is_stored_beside_a_field_of_another_class():
+    report = Report([Violation("amount", 100)], {"password": "hidden"})
+    assert b"hidden" not in encode(record_of(Failure(one=report, many=[report])))
+
+
+class Attributes(dict):
+    def __init__(self, **items):
+        super().__init__(items)
+        self.__dict__ = self
+
+
+def test_a_dict_whose_items_are_its_attributes_comes_back():
+    error = Failure(detail=Attributes(fields=["a"], inner=Attributes(codes=[1])))
+    detail = again(error).detail
+    assert (type(detail), detail, detail.fields, detail.inner.codes) == (Attributes, error.detail, ["a"], [1])
+    assert record_of(error).attributes["detail"]["value"]["attributes"] == {"fields": ["a"]}  # for version 1.5
+
+
+@pytest.mark.parametrize(
+    "lost", [{"password": "hidden"}, {"lock": object()}, {"rows": [0] * VALUES_BYTES_MAX}], ids=list
+)
+def test_such_a_dict_keeps_its_other_attributes_if_one_is_lost(lost):
+    error = Failure(detail=Attributes(fields=["a"], **lost))
+    detail = again(error).detail
+    assert (detail.fields, detail["fields"], b"hidden" in encode(record_of(error))) == (["a"], ["a"], False)
+    with pytest.raises(LookupError):
+        getattr(detail, *lost)
+
+
+def test_a_subclass_of_a_collection_keeps_an_attribute_that_is_a_list():
+    items = OrderedDict(code="x")
+    items.fields, items.cycle = ["a"], [items]
+    assert again(Failure(detail=items)).detail.fields == ["a"]
+
+
+class Order:
+    def __init__(self, text):
+        self.id, self.text, self._token = 7, text, "hidden"
+
+    def __str__(self):
+        return self.text.format(self)
+
+
+def test_the_text_of_an_object_is_made_from_its_stored_attributes():
+    order = again(Failure(order=Order("order {0.id}"))).order
+    assert (str(order), f"{order}!") == ("order 7", "order 7!")
+
+
+@pytest.mark.parametrize("use", ["str(it) == 'a'", "'a' in str(it).lower()", "f'{it}'.startswith('a')", "{str(it)}"])
+def test_a_text_that_needs_a_missing_attribute_can_be_logged_but_not_compared(use, caplog):
+    error = Failure(order=Order("order {0._token}"))
+    order = again(error).order
+    logging.getLogger("shop").warning("%s", order)
+    logging.getLogger("shop").warning(str(order))
+    assert (caplog.text.endswith("<stored Order>\n"), f"refused: {order}") == (True, "refused: <stored Order>")
+    assert b"hidden" not in encode(record_of(error))
+    with pytest.raises(LookupError, match="__str__"):
+        eval(use, {"it": order})  # noqa: S307
+
+
+def test_a_handler_passes_parts_of_a_stored_error_on(q):
+    app = App()
+
+    def charge():
+        raise Failure(body=DECLINED, order=Order("order {0._token}"))
+
+    @app.task
+    def report(body: dict, text: str) -> list:
+        return [body, text]
+
+    @app.task
+    def pay() -> list:
+        try:
+            context().step("charge", charge)
+        except Failure as error:
+            caught = error
+        context().wait_for("go")
+        kept = context().step("keep", lambda: [caught.body, str(caught.order)])
+        return [kept, *context().gather("report", [report.call(caught.body, str(caught.order))]), str(caught.order)]
+
+    call = pay.enqueue()
+    q.run_due(app)
+    q.answer(call.id, "go", 1)
+    q.run_due(app)
+    parts = [{"code": "declined", "intents": [{"id": "pi_1"}]}, "<stored Order>"]
+    assert q.get(call.id).result == [parts, parts, "<stored Order>"]
+
+
+def test_a_namespace_differs_from_a_value_of_another_class():
+    assert again(Failure(detail=SimpleNamespace(code=1))).detail != "other"
+
+
+def test_a_value_that_cannot_fit_is_not_converted(monkeypatch):
+    converted = []
+    monkeypatch.setattr(error_records, "_dict", lambda value, _: converted.append(value))
+    record = record_of(Failure(body={"pages": [[{"id": 1}] * 100] * 100}, status=422))
+    assert (record.attributes, record.missing, converted) == ({"status": 422}, ["body"], [])
+
+
+def test_a_large_value_that_is_dropped_takes_no_room():
+    sent = {"method": "POST", "json": [0] * 2 * VALUES_BYTES_MAX}
+    assert again(Failure(sent=sent)).sent["method"] == "POST"
 
 
 def test_a_subclass_of_a_string_keeps_its_simple_attributes():
@@ -159,10 +343,13 @@ class Money:
     def __lt__(self, other):
         return other > 5
 
+    def __len__(self):
+        return 1
+
     __hash__ = None
 
 
-@pytest.mark.parametrize("use", ["it == 5", "it != 5", "it < 6", "str(it)", "f'{it}'", "{it}", "it[0]", "it._currency"])
+@pytest.mark.parametrize("use", ["it == 5", "it != 5", "it < 6", "len(it)", "{it}", "it[0]", "it._currency"])
 def test_an_object_makes_no_value_up(use):
     money = again(Failure(money=Money())).money
     assert (isinstance(money, Money), money.cents, money.status) == (True, 5, Status.EXISTS)

@@ -10,8 +10,8 @@ import { isSecret, publicHeaders } from "./error-secrets.js";
 
 /** The names that lead from an error to a value, such as `["response", "request"]`. */
 export type Path = string[];
-/** A value that JSON has no type for. Workers of version 1.5 know only that its path is missing. */
-export type Typed = [path: Path, type: "bigint" | "date" | "error" | "number" | "set", content: Json];
+/** A value that JSON has no type for. Workers of version 1.5 know only that its path is missing, and ignore a method. */
+export type Typed = [path: Path, type: "bigint" | "date" | "error" | "method" | "number" | "set", content: Json];
 
 export interface Properties {
   attributes: Record<string, Json>;
@@ -28,7 +28,25 @@ const OF_RESPONSE = ["headers", "ok", "redirected", "status", "statusText", "typ
 /** The hidden property in which Zod keeps what its `instanceof` reads. */
 const OF_ZOD = "_zod";
 
-class Unstorable extends Error {}
+/** One instance serves all values, because making a stack trace for each of many keys would block the event loop. */
+const UNSTORABLE = new Error("the value cannot be stored");
+
+/** What the reading of one value has found beside its JSON. */
+class Findings {
+  readonly missing: Path[] = [];
+  readonly typed: Typed[] = [];
+  #roomChars: number;
+
+  constructor(roomChars: number) {
+    this.#roomChars = roomChars;
+  }
+
+  /** Count characters that the JSON has at least, so that the reading of a large value ends early. */
+  count(chars: number): void {
+    this.#roomChars -= chars;
+    if (this.#roomChars < 0) throw UNSTORABLE;
+  }
+}
 
 /** Collects the properties of one error, until they have used up `roomChars`. */
 export class PropertyReader implements Properties {
@@ -57,7 +75,7 @@ export class PropertyReader implements Properties {
     else if (!this.#keep(this.attributes, owner, [name], value)) this.missing.push([name]);
   }
 
-  /** The properties of an object that can be stored whole. All others are missing, also its methods. */
+  /** The properties of an object that can be stored whole. All others are missing. Its methods cannot be called. */
   partsOf(owner: object, path: Path): Record<string, Json> {
     const kept: Record<string, Json> = {};
     const entries = owner instanceof Response ? fieldsOfResponse(owner) : listedEntries(owner);
@@ -66,7 +84,10 @@ export class PropertyReader implements Properties {
     }
     const listed = new Set(entries.map(([name]) => name));
     const others = namesOf(owner).filter((name) => !listed.has(name));
-    this.missing.push(...others.map((name) => [...path, name]));
+    for (const name of others) {
+      if (isMethod(owner, name)) this.typed.push([[...path, name], "method", null]);
+      else this.missing.push([...path, name]);
+    }
     return kept;
   }
 
@@ -74,7 +95,7 @@ export class PropertyReader implements Properties {
   #keep(kept: Record<string, Json>, owner: object, path: Path, value: unknown): boolean {
     if (value === undefined) return true;
     const name = path.at(-1) as string;
-    const found: Properties = { attributes: {}, missing: [], typed: [] };
+    const found = new Findings(this.#roomChars);
     try {
       const json = this.#property(owner, path, value, found);
       const text = JSON.stringify(found.typed.length > 0 ? [json, found.typed] : (json ?? null));
@@ -91,30 +112,34 @@ export class PropertyReader implements Properties {
   }
 
   /** The JSON of a property, or nothing for a secret. */
-  #property(owner: object, path: Path, value: unknown, found: Properties): Json | undefined {
+  #property(owner: object, path: Path, value: unknown, found: Findings): Json | undefined {
     const name = path.at(-1) as string;
     if (value !== null && isSecret(name, owner)) {
       found.missing.push(path);
       return undefined;
     }
     if (!/headers$/i.test(name) || !value || typeof value !== "object") return this.#json(value, path, found);
-    const headers = this.#json(publicHeaders(value), path, { attributes: {}, missing: [], typed: [] }, false);
+    const headers = this.#json(publicHeaders(value), path, new Findings(this.#roomChars), false);
     return "get" in value ? { $: "headers", value: headers } : headers;
   }
 
-  #json(value: unknown, path: Path, found: Properties, dropsSecrets = true): Json {
+  #json(value: unknown, path: Path, found: Findings, dropsSecrets = true): Json {
+    found.count(typeof value === "string" ? value.length : 1);
     if (isPrimitiveJson(value)) return value;
-    if (path.length > NESTING_MAX) throw new Unstorable();
+    if (path.length > NESTING_MAX) throw UNSTORABLE;
     if (Array.isArray(value) && Object.getPrototypeOf(value)?.constructor.name === "Array") {
       return Array.from(value, (each, at) => this.#json(each, [...path, String(at)], found));
     }
     if (!isPlain(value)) {
-      found.typed.push([path, ...this.#typed(value)]);
+      const [type, content] = this.#typed(value);
+      found.count(JSON.stringify(content).length);
+      found.typed.push([path, type, content]);
       found.missing.push(path);
       return null;
     }
     const kept: Record<string, Json> = {};
-    for (const [name, { enumerable, get, value: each }] of Object.entries(Object.getOwnPropertyDescriptors(value))) {
+    for (const name of Object.getOwnPropertyNames(value)) {
+      const { enumerable, get, value: each } = Object.getOwnPropertyDescriptor(value, name) ?? {};
       const inner = [...path, name];
       if (get || !enumerable) {
         if (!PROBED.has(name)) found.missing.push(inner);
@@ -132,7 +157,7 @@ export class PropertyReader implements Properties {
     if (types.isDate(value)) return ["date", String(value.getTime())];
     if (types.isSet(value) && [...value].every(isPrimitiveJson)) return ["set", [...value] as Json[]];
     const record = isError(value) ? this.#storeError(value, this.#roomChars / 2) : undefined;
-    if (record === undefined) throw new Unstorable();
+    if (record === undefined) throw UNSTORABLE;
     return ["error", record];
   }
 }
@@ -182,6 +207,12 @@ export function chainOf(value: object): object[] {
     if (!isCommon) chain.push(link);
   }
   return chain;
+}
+
+/** Whether an object has a function under this name. No getter is called. */
+function isMethod(owner: object, name: string): boolean {
+  const link = chainOf(owner).find((each) => Object.hasOwn(each, name));
+  return typeof Object.getOwnPropertyDescriptor(link ?? {}, name)?.value === "function";
 }
 
 /** The names of an object's own properties, and of the public ones of its classes. */

@@ -35,6 +35,11 @@ export function defineMissing(owner: object, name: string, onMissing: () => neve
   });
 }
 
+/** Define a method whose code is not known. Loggers test for methods such as `pipe`, so only a call parks the job. */
+export function defineMissingMethod(owner: object, name: string, onMissing: OnMissing): void {
+  define(owner, name, () => (isPrinting ? undefined : onMissing(name)));
+}
+
 /** A stored value. Headers get their methods `get` and `has` back, and reading a dropped header calls `onMissing`. */
 export function withHeaders(name: string, stored: unknown, onMissing: OnMissing): unknown {
   if (!/headers$/i.test(name) || !stored || typeof stored !== "object") return stored;
@@ -77,6 +82,10 @@ export function complete(
   for (const [path, type, content] of known) {
     const owner = ownerOf(root, path);
     if (owner) Object.defineProperty(owner, path.at(-1) as string, { value: makers[type]?.(content) });
+  }
+  for (const [path] of typed.filter(([, type]) => type === "method")) {
+    const owner = ownerOf(root, path);
+    if (owner) defineMissingMethod(owner, path.at(-1) as string, onMissing);
   }
   for (const path of missing.filter((each) => Array.isArray(each) && !restored.has(JSON.stringify(each)))) {
     const owner = ownerOf(root, path);
