@@ -121,6 +121,51 @@ def test_a_retry_does_not_wait_for_a_step_that_waits_for_the_failed_branch(q, ru
     assert ["produce is down" in each.error for each in job.errors] == [True, True]
 
 
+@pytest.mark.parametrize(("hotel", "flights"), [("1, Dead", 1), ("5", 5)])
+def test_a_branch_that_the_handler_has_left_behind_does_not_run_after_the_undoing(q, run, hotel, flights):
+    handler = """
+        let begin;
+        const refunding = new Promise((resolve) => { begin = resolve; });
+        const flight = async () => {
+          if (effects.filter((each) => each === "flight").length === 4) await refunding;
+          effect("flight", FLIGHT)();
+        };
+        try {
+          await Promise.all([context.step("flight", flight), context.step("hotel", effect("hotel", HOTEL))]);
+        } catch (error) {
+          await context.step("refund", begin);
+          throw error;
+        }"""
+    failing = handler.replace("FLIGHT", "5").replace("HOTEL", hotel)
+    q.enqueue(backoff=NO_BACKOFF)
+    job, effects = run(failing)
+    assert (job.status, effects.count("flight")) == ("DEAD", flights)
+    q.redrive(1)
+    assert run(failing)[1] == []
+    q.redrive(1, from_step="hotel")
+    assert run(handler.replace("FLIGHT", "0").replace("HOTEL", "0"))[0].status == "CONCLUDED"
+
+
+def test_a_retry_loop_and_a_slow_declined_step_outlast_the_cancelling_of_a_retry(q, run):
+    q.enqueue(backoff=NO_BACKOFF)
+    job, effects = run("""
+        let finish;
+        const done = new Promise((resolve) => { finish = resolve; });
+        const charge = context.step("charge", () => done.then(effect("charge", 9)), { maxAttempts: 1 }).catch(() => {});
+        while (await context.step("mail", effect("mail", 1)).then(() => false, () => true)) finish();
+        finish();
+        await charge;""")
+    assert (job.status, effects) == ("CONCLUDED", ["mail", "charge", "mail"])
+
+
+def test_a_step_keeps_its_own_backoff_beside_the_tries_of_another_branch(q, run):
+    q.enqueue(backoff=NO_BACKOFF)
+    job, effects = run("""
+        const pay = context.step("pay", effect("pay", 1), { maxAttempts: 3, backoff: 3600 });
+        await Promise.all([pay, context.step("mail", effect("mail", 2))]);""")
+    assert (job.status, sorted(effects)) == ("SCHEDULED", ["mail", "mail", "mail", "pay"])
+
+
 def test_a_time_limit_bounds_the_waits_of_a_replay_for_reading_branches(q, project, cleanup):
     """In the last replay, each read begins after the read before, so the four reads exceed a quarter of the limit."""
     program = """

@@ -88,6 +88,7 @@ class ErrorRecord(Struct, omit_defaults=True):
     final_calls: how many of the `calls` another step or wait has followed, so that these never run again.
     attempt: if the `tries` are attempts of the job, the number that the queue has counted for the last of them.
     waits: the waits that the handler has called in these attempts.
+    pause: the seconds until the next try of a step that has retries of its own.
     """
 
     kind: str = field(name="class")
@@ -109,6 +110,7 @@ class ErrorRecord(Struct, omit_defaults=True):
     final_calls: int = 0
     attempt: int = 0
     waits: list[str] = []
+    pause: float = 0.0
 
     @property
     def is_rate_limit(self) -> bool:

@@ -19,7 +19,7 @@ from cqueue.worker.steps.step_times import StepTimes
 from cqueue.worker.steps.stored_steps import StoredSteps, handled_name
 
 Send = Callable[[NewStep], Future[bool]]
-"""Sends a step to the queue. The future says whether the queue can store errors of steps."""
+"""Sends a step to the queue. The future says whether the queue knows the report's fields on errors."""
 
 
 class StepSender:
@@ -34,8 +34,9 @@ class StepSender:
         self._stored = stored
         self._send = ErrorHistories(send, stored.errors).store
         self.times = StepTimes()
-        self.has_advanced = False
-        """Whether a result or a final error was stored, so that the queue no longer counts the earlier attempts."""
+        self._has_result = False
+        self._renewal: Future[bool] | None = None
+        """The request for the last final error that gives the attempts back. Older nodes do not know that rule."""
         self._newest = next(reversed(stored.results), "")
         """The newest result that the job had, or that the handler has got. A new error has its position after it."""
         self._error_numbers = count(stored.next_error_number)
@@ -46,6 +47,14 @@ class StepSender:
         self._sent: list[Future[bool]] = []
         """The requests for errors that were not known to be stored at the last call of `send_errors`."""
         self._lock = threading.Lock()
+
+    @property
+    def has_advanced(self) -> bool:
+        """Whether a result or a final error was stored, so that the queue no longer counts the earlier attempts."""
+        renewal = self._renewal
+        if self._has_result or renewal is None:
+            return self._has_result
+        return not _is_stored(renewal) or renewal.result()
 
     # -- results -----------------------------------------------------------------------------------
 
@@ -64,7 +73,7 @@ class StepSender:
         if on_response is not None:
             storing.add_done_callback(on_response)
         if await caller.wait(storing):
-            self.has_advanced = True
+            self._has_result = True
         if read:
             stored.read.confirm(read)
         if last is not None:
@@ -92,7 +101,7 @@ class StepSender:
 
     def note_new_children(self) -> None:
         """Record that the job has got children, which give the attempts back as a result does."""
-        self.has_advanced = True
+        self._has_result = True
 
     # -- errors ------------------------------------------------------------------------------------
 
@@ -118,6 +127,10 @@ class StepSender:
         self._held.discard(name)
         self._stored.put_error(name, record)
         self._queue(self._report_of(name, record)._replace(tries_are_attempts=renews_attempts))
+
+    def vacate(self, name: str) -> None:
+        """Remove the record of a step's tries. Its error would take that early place, which a rewind may keep."""
+        self._send(NewStep(name, error=b"null"))
 
     def release_held_errors(self) -> None:
         """Keep the held errors for `send_errors`, too, because the job is concluded."""
@@ -154,9 +167,10 @@ class StepSender:
             return self._sent
 
     def _send_error(self, report: NewStep) -> Future[bool]:
+        sent = self._send(report)
         if report.tries_are_attempts:
-            self.has_advanced = True
-        return self._send(report)
+            self._renewal = sent
+        return sent
 
     async def store_errors(self, caller: Caller) -> None:
         """Store all errors so far: the handler has gone on, and what it does next may depend on them."""

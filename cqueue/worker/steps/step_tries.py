@@ -23,7 +23,6 @@ from msgspec.structs import replace
 from cqueue.client.models import Job
 from cqueue.step_parts import GATHERED, PATCHED
 from cqueue.worker import outcomes
-from cqueue.worker.outcomes import Retry
 from cqueue.worker.steps.attempt_end import End, TriesFacts
 from cqueue.worker.steps.error_records import ErrorRecord, causes_of
 from cqueue.worker.steps.flow import Flow
@@ -41,6 +40,7 @@ class StepTries:
     def __init__(self, job: Job, stored: StoredSteps, sender: StepSender, flow: Flow) -> None:
         self._first_attempt = job.attempt - job.uncounted_attempts
         """The number of this attempt for the queue, before a result has given the attempts back."""
+        self._job = job
         self._stored = stored
         self._sender = sender
         self._flow = flow
@@ -93,9 +93,21 @@ class StepTries:
         """Whether the job must not store the errors of this step before they are final."""
         return name in self._tried
 
-    def note_cancelled(self, name: str) -> None:
-        """Record that the handler has cancelled a step whose error is withheld, and continues without that step."""
-        del self._withheld[name]
+    def stop_withholding(self, name: str) -> Exception:
+        """Record that the handler continues without the retry of this step, and return the withheld error."""
+        return self._withheld.pop(name)
+
+    def backoff_left_s(self, name: str) -> float:
+        """What remains of a step's own backoff, if the try of another step has failed the attempt before that wait."""
+        record, expires_at = self._stored.errors.get(name), self._job.lease_expires_at
+        if record is None or not record.tries or expires_at is None:
+            return 0.0
+        rules = self._flow.host.step_rules
+        if all(each.tries >= rules.tries for each in self._stored.tries.values()):
+            return 0.0
+        failed_at = next((each.at for each in self._job.step_errors if each.name == name), expires_at)
+        passed_s = (expires_at - failed_at).total_seconds() - rules.lease_seconds
+        return max(record.pause - passed_s, 0.0)
 
     def note_cut(self) -> None:
         """Record that a retry ends the attempt although steps of other branches still run."""
@@ -141,9 +153,9 @@ class StepTries:
         if not self._flow.has_branches or any(each is error for each in _errors_being_handled()):
             return True
         stored = self._stored
-        if name in stored.results:  # Only workers without these rules have left an open error before its refund.
-            record = stored.errors[failed]
-            return not record.failures and stored.positions[name] > stored.position_of(record)
+        has_had_its_tries = stored.errors[failed].failures > 0  # A worker without these rules has made only one try.
+        if name in stored.results or not has_had_its_tries:
+            return False
         has_begun = stored.has_begun(name) or name in stored.tries or name in self._earlier_waits
         return not has_begun and not self._flow.errors.counts[name]
 
@@ -159,7 +171,9 @@ class StepTries:
 
     def facts(self) -> TriesFacts:
         """What `attempt_end` needs to know."""
-        withheld = sorted(self._withheld.items(), key=lambda item: -_delay_s(item[1]))
+        withheld = list(self._withheld.items())
+        if len(withheld) > 1:
+            withheld.sort(key=lambda item: -_delay_s(item[1]))
         return TriesFacts(dict(withheld), self._calls, self._calls_before)
 
     def finish(self, end: End) -> list[Future[bool]]:
@@ -169,12 +183,25 @@ class StepTries:
             sender.release_held_errors()
             sent = sender.send_errors()
         else:
+            if end.is_final:
+                self._make_all_final()
             replaced = self._replacements(end)
-            sender.drop_unsent_errors(replaced, also_open=end.rerun is not None)
+            sender.drop_unsent_errors(replaced, also_open=end.rerun is not None and not end.is_withheld)
             sent = [*sender.send_errors(), *sender.replace_errors(replaced, end.handled, end.streaks)]
         self._withheld = {}
         self._open = {}
         return sent
+
+    def _make_all_final(self) -> None:
+        """Keep the errors of the other branches, so that a redrive does not run their steps after the undoing."""
+        for name in self._withheld:
+            self._sender.add_error(name, replace(self._tried[name], tries=0), 1, is_held=True)
+        for name in [*self._open, *self._withheld]:
+            if self._tried.pop(name, None) and name in self._stored.tries:
+                self._sender.vacate(name)
+            record = self._stored.errors[name]
+            self._sender.add_final_error(name, replace(record, final_calls=record.calls), renews_attempts=False)
+        self._open = {}
 
     def _replacements(self, end: End) -> dict[str, ErrorRecord | None]:
         """For each step whose last call is to run again, what the job keeps in the place of that call's error."""
@@ -225,7 +252,8 @@ def _ends_job(ending: BaseException | None, flow: Flow) -> bool:
 
 def _delay_s(error: Exception) -> float:
     """The delay that a step has asked for. The longest delay of all branches holds for the job."""
-    return (error.in_seconds or 0.0) if isinstance(error, Retry) else 0.0
+    delay_s: float = outcomes.raised(error).fields.get("retry_in_seconds", 0.0)
+    return delay_s
 
 
 def _errors_being_handled() -> Iterator[BaseException]:

@@ -362,6 +362,127 @@ def test_a_branch_that_waits_within_its_undoing_finishes_that_before_the_job_die
     assert (work(q, handler).status, effects[-2:]) == ("DEAD", ["undo a", "undo b"])
 
 
+@pytest.mark.parametrize("names", [("hotel", "flight"), ("flight", "hotel")])
+@pytest.mark.parametrize("hotel_tries", [1, 5])
+def test_a_branch_that_the_handler_has_left_behind_does_not_run_after_the_undoing(q, names, hotel_tries):
+    """The flight has tries left, or fails for the last time during the refund."""
+    effects = Effects()
+
+    async def handler(_job, context):
+        refunding = asyncio.Event()
+
+        async def book(name):
+            if name == "flight" and effects.count(name) == 4:
+                await refunding.wait()
+            return effect(effects, name, hotel_tries, Dead if name == "hotel" and hotel_tries == 1 else ConnectionError)
+
+        async def refund():
+            refunding.set()
+            effects.append("refund")
+
+        try:
+            await asyncio.gather(*[context.step_async(name, book, name) for name in names])
+        except (ConnectionError, Dead):
+            await context.step_async("refund", refund)
+            raise
+
+    q.enqueue()
+    assert work(q, handler).status == "DEAD"
+    q.redrive(1)
+    assert (work(q, handler).status, effects.count("flight"), effects.count("refund")) == ("DEAD", hotel_tries, 1)
+    q.redrive(1, from_step="hotel")
+    assert (work(q, handler).status, effects.count("refund")) == ("CONCLUDED", 1)
+
+
+def test_a_slow_declined_step_does_not_run_again_after_a_retry_has_ended_the_attempt(q, monkeypatch):
+    monkeypatch.setattr(waits, "BUSY_BRANCH_S", 0.05)
+    effects = Effects()
+
+    async def handler(_job, context):
+        async def charge():
+            await asyncio.wait([mail])
+            effect(effects, "charge", ALWAYS)
+
+        mail = asyncio.ensure_future(context.step_async("mail", effect, effects, "mail", 1))
+        await asyncio.gather(context.retrying(1).step_async("charge", charge), mail, return_exceptions=True)
+
+    q.enqueue()
+    assert (work(q, handler).status, effects) == ("CONCLUDED", ["mail", "charge", "mail"])
+
+
+@pytest.mark.usefixtures("still_clock")
+def test_a_step_keeps_its_own_backoff_beside_the_tries_of_another_branch(q):
+    effects = Effects()
+
+    async def handler(_job, context):
+        patient = context.retrying(3, backoff={"kind": "fixed", "seconds": 3_600, "jitter": 0})
+        pay = patient.step_async("pay", effect, effects, "pay", 1)
+        await asyncio.gather(pay, context.step_async("mail", effect, effects, "mail", 2))
+
+    q.enqueue(backoff={"kind": "fixed", "seconds": 100, "jitter": 0})
+    for seconds in (100, 100, 3_300, 101):
+        work(q, handler, retries=False)
+        assert effects.count("pay") == 1
+        q.advance(seconds)
+    assert (work(q, handler, retries=False).status, effects.count("pay")) == ("CONCLUDED", 2)
+
+
+def test_a_new_step_of_another_branch_does_not_follow_an_error_of_older_rules(q):
+    effects = Effects()
+
+    def handler(_job, context):
+        with ThreadPoolExecutor(1) as pool:
+            calls = [pool.submit(context.step, name, effect, effects, name, int(name in "ab")) for name in "abc"]
+        for call in calls:
+            call.result()
+
+    q.enqueue()
+    work(q, handler, step_tries=0, retries=False)
+    assert (work(q, handler).status, effects) == ("CONCLUDED", [*"abcab"])
+
+
+def test_a_retry_loop_with_a_bare_except_ends(q):
+    effects = Effects()
+
+    def handler(_job, context):
+        for _ in range(100):
+            with suppress(BaseException):
+                return context.step("ship", effect, effects, "ship", 2)
+        effects.append("gave up")
+        return None
+
+    q.enqueue()
+    assert (work(q, handler, retries=False).result, effects) == ("ship", ["ship"] * 3)
+
+
+def test_the_rewind_that_an_error_names_repeats_all_steps_that_have_failed_together(q):
+    effects = Effects()
+
+    def handler(_job, context):
+        try:
+            with ThreadPoolExecutor() as pool:
+                calls = [pool.submit(context.step, name, effect, effects, name, 5) for name in ("hotel", "flight")]
+            calls[0].result()
+        except ConnectionError:
+            context.step("refund", effect, effects, "refund")
+            raise
+
+    q.enqueue()
+    q.redrive(1, from_step=work(q, handler).errors[-1].error.partition("--from-step ")[2].split()[0])
+    assert (work(q, handler).status, effects.count("flight"), effects.count("refund")) == ("CONCLUDED", 6, 1)
+
+
+def test_a_step_with_retries_of_its_own_does_not_retry_an_error_that_dead_has_caused(q):
+    effects = Effects()
+
+    def call():
+        effects.append("call")
+        raise ValueError from Dead("declined")
+
+    q.enqueue()
+    assert (work(q, lambda _job, context: context.retrying(3).step("call", call)).status, effects) == ("DEAD", ["call"])
+
+
 def test_a_declined_step_does_not_run_again_with_the_tries_of_another_branch(q):
     effects = Effects()
 

@@ -56,6 +56,8 @@ export class HandlerRun {
   #hasEnded = false;
   #isWaiting = false;
   #isClosed = false;
+  /** See `Owner`. Only the engine's reports write this. */
+  hasOlderNodes = false;
 
   constructor(job: Job, host: StepHost, logger: Logger) {
     this.#job = job;

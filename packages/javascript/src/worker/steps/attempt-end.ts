@@ -77,6 +77,8 @@ export interface End {
   rerun?: Rerun;
   /** Set if a withheld error fails the attempt. It replaces `ending` and the handler's outcome. */
   withheld?: { error: unknown };
+  /** Whether the job dies of a final error. */
+  isFinal?: boolean;
 }
 
 /** The end of an attempt whose handler has this outcome. */
@@ -99,7 +101,7 @@ export function endOfRetry(state: AttemptState, tries: TriesState): End {
   const rerun: Rerun = { remains: new Map(), handled: [], isReplayedThrottling: false };
   for (const [name, record] of tries.tried)
     rerun.remains.set(name, dead ? null : { ...record, streak: streaks.get(name) });
-  return { ending: undefined, storesErrors: false, rerun, withheld: { error: dead ?? error } };
+  return { ending: undefined, storesErrors: true, rerun, withheld: { error: dead ?? error } };
 }
 
 /** With `stepTries`, the end of an attempt that the handler's own error has failed. */
@@ -144,9 +146,9 @@ function lackingHandled(stored: StoredSteps, names: readonly string[]): string[]
   return [...new Set(names.map((name) => partName(name, HANDLED)))].filter((name) => !stored.results.has(name));
 }
 
-/** Let the job die, and keep its final errors. Another branch first gets its tries: it may be undoing work, too. */
+/** Let the job die. A step that another branch has called after an error first gets its tries: it may undo work. */
 function endAtFinalError(state: AttemptState, tries: TriesState, error: unknown, final: readonly Raised[]): End {
-  if (tries.withheld.size > 0) return endOfRetry(state, tries);
+  if (tries.calls.some((name) => tries.withheld.has(name))) return endOfRetry(state, tries);
   const names = final.map(({ name }) => name);
   const handled = lackingHandled(state.stored, names);
   // Without `handled`, the job has died of these errors before, so their classes make no difference.
@@ -154,7 +156,10 @@ function endAtFinalError(state: AttemptState, tries: TriesState, error: unknown,
   if (standIn) return { ending: parkedForStandIn(state.stored, standIn.name), storesErrors: true };
   const [name = ""] = names;
   const later = [...new Set(tries.calls.slice(tries.callsBefore.get(name)))].filter((each) => each !== name);
-  const quoted = /^[\w@%+=:,./-]+$/.test(name) ? name : `'${name.replaceAll("'", `'"'"'`)}'`;
+  // A rewind keeps the errors that the job has stored before the named one, so name the first of a common failure.
+  const inOrder = [...state.stored.tries.keys(), ...state.stored.errors.keys()];
+  const first = inOrder.find((each) => tries.callsBefore.get(each) === tries.callsBefore.get(name)) ?? name;
+  const quoted = /^[\w@%+=:,./-]+$/.test(first) ? first : `'${first.replaceAll("'", `'"'"'`)}'`;
   const why =
     `the step ${name} has failed for good, because ${listed(later) || "another step"} followed its error, so a plain` +
     " redrive runs no step. If those steps undid earlier work, enqueue a new job. Otherwise redrive this job with" +
@@ -162,8 +167,8 @@ function endAtFinalError(state: AttemptState, tries: TriesState, error: unknown,
   const ending = new Dead(`${error instanceof Dead ? messageOf(error) : mainLineOf(traceOf(error))}\n${why}`, {
     cause: error,
   });
-  const remains = new Map([...tries.tried.keys()].map((each) => [each, null]));
-  return { ending, storesErrors: false, rerun: { remains, handled, isReplayedThrottling: false } };
+  const rerun: Rerun = { remains: new Map(), handled, isReplayedThrottling: false };
+  return { ending, storesErrors: false, rerun, isFinal: true };
 }
 
 /** With `stopsOtherPaths`, the error that replaces `error` if a step would run again although it was given up. */

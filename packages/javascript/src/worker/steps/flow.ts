@@ -37,6 +37,8 @@ export interface StepHost {
   stopsOtherPaths?: boolean;
   /** Whether an error whose cause is `Dead` is final. */
   followsCauses?: boolean;
+  /** The length of the lease with which a job is delivered. */
+  leaseSeconds?: number;
   /** The options of the job's handler. */
   rulesOf?(job: Job): StepRules | undefined;
   /** Resolves when the queue has the result or error of a step: with false if a client has answered it meanwhile. */
@@ -61,6 +63,8 @@ export interface Owner {
   readonly firmReason: string | undefined;
   readonly getsNoRetry: boolean;
   readonly countedAttempt: number;
+  /** Whether a report has had to leave out `tries_are_attempts`, so that a final error gives no attempts back. */
+  readonly hasOlderNodes: boolean;
   log(text: string): void;
 }
 

@@ -12,8 +12,8 @@ import { beforeOf, type ErrorRecord, recordOf } from "./step-errors.js";
 import { StepTimes } from "./step-times.js";
 import { partName } from "./stored-steps.js";
 
-/** What `StepTries` says about an error: its field `failures`, and whether the error is held. */
-type OfTries = { failures?: number | undefined; isHeld?: boolean | undefined };
+/** What `StepTries` says about an error: its fields `failures` and `pause`, and whether the error is held. */
+type OfTries = { failures?: number | undefined; pause?: number | undefined; isHeld?: boolean | undefined };
 
 /**
  * Invariants:
@@ -37,6 +37,7 @@ export class StepSender {
   #errorNumber: number;
   #isAnswered = false;
   #hasAdvanced = false;
+  #hasRenewed = false;
 
   constructor(flow: Flow) {
     const { job, host, stored } = flow;
@@ -63,7 +64,7 @@ export class StepSender {
 
   /** Whether a result, a child or a final error was stored, so that the queue no longer counts the earlier attempts. */
   get hasAdvanced(): boolean {
-    return this.#hasAdvanced;
+    return this.#hasAdvanced || (this.#hasRenewed && !this.#flow.owner.hasOlderNodes);
   }
 
   noteNewChildren(): void {
@@ -111,12 +112,12 @@ export class StepSender {
   }
 
   /** Keep the record of a new error for `storeErrors`. tries: 0 if the handler gets the error. */
-  addError(name: string, error: unknown, tries: number, { failures, isHeld }: OfTries = {}): ErrorRecord {
+  addError(name: string, error: unknown, tries: number, { isHeld, ...ofTries }: OfTries = {}): ErrorRecord {
     const { stored, errors, owner, hasBranches } = this.#flow;
     const place = { calls: errors.countOf(name), after: this.#newest, number: this.#errorNumber++ };
     const last_attempt = owner.getsNoRetry || undefined;
     const earlier = stored.errorOf(name);
-    const own = { ...recordOf(error), ...place, last_attempt, tries, failures, final_calls: earlier?.final_calls };
+    const own = { ...recordOf(error), ...place, last_attempt, tries, ...ofTries, final_calls: earlier?.final_calls };
     const record = { ...own, before: beforeOf(own, earlier, hasBranches), streak: stored.streaks.get(name) };
     stored.noteError(name, record);
     if (isHeld) this.#held.add(name);
@@ -130,6 +131,11 @@ export class StepSender {
     this.#flow.stored.noteError(name, record);
     this.#unsent.set(name, record);
     if (renewsAttempts) this.#renewing.add(name);
+  }
+
+  /** Remove the record of a step's tries. Its error would take that early place, which a rewind may keep. */
+  vacate(name: string): Promise<boolean> {
+    return this.#histories.store(name, { step_errors: [{ name, error: null }] });
   }
 
   /** Keep the held errors for `storeErrors`, too, because the job is concluded. */
@@ -150,7 +156,7 @@ export class StepSender {
   #storeError(name: string, error: ErrorRecord | null): Promise<boolean> {
     const report: ProgressBody = { step_errors: [{ name, error, will_retry: Boolean(error?.tries) }] };
     const renewsAttempts = this.#renewing.delete(name) && Boolean(error?.final_calls);
-    if (renewsAttempts) this.#hasAdvanced = true;
+    if (renewsAttempts) this.#hasRenewed = true;
     if (renewsAttempts || error?.attempt) report.tries_are_attempts = true;
     return this.store(name, report);
   }

@@ -73,6 +73,17 @@ export class StepTries {
     return this.#tried.has(name);
   }
 
+  /** What remains of a step's own backoff, if the try of another step has failed the attempt before that wait. */
+  backoffLeftSeconds(name: string): number {
+    const { stored, job, rules, host } = this.#flow;
+    const { tries, pause = 0 } = stored.errors.get(name) ?? {};
+    const failedAt = job.step_errors?.find((each) => each.name === name)?.at;
+    if (!tries || !failedAt || !job.lease_expires_at) return 0;
+    if ([...stored.tries.values()].every((each) => (each.tries ?? 0) >= (rules.stepTries ?? 0))) return 0;
+    const passedSeconds = (Date.parse(job.lease_expires_at) - Date.parse(failedAt)) / 1_000 - (host.leaseSeconds ?? 0);
+    return Math.max(pause - passedSeconds, 0);
+  }
+
   /** Record that a retry ends the attempt although steps of other branches still run. */
   noteCut(): void {
     this.#isCut = true;
@@ -115,10 +126,8 @@ export class StepTries {
     const { stored, errors, hasBranches } = this.#flow;
     if (failed === name || failed === partName(name, GATHERED) || this.#flow.isStep(failed)) return false;
     if (!hasBranches && !isInBranch()) return true;
-    const result = stored.results.get(name);
-    const record = stored.errors.get(failed) as ErrorRecord;
-    // Only workers without these rules have left an open error before its refund.
-    if (result) return !record.failures && result.position > stored.positionOf(record);
+    const hasHadItsTries = Boolean(stored.errors.get(failed)?.failures); // A worker without these rules has made one.
+    if (stored.results.has(name) || !hasHadItsTries) return false;
     const hasBegun = stored.hasBegun(name) || stored.tries.has(name) || this.#earlierWaits.has(name);
     return !hasBegun && errors.countOf(name) === 0;
   }
@@ -134,6 +143,20 @@ export class StepTries {
   }
 
   // -- the end of the attempt
+
+  /** Keep the errors of the other branches, so that a redrive does not run their steps after the undoing. */
+  async makeAllFinal(): Promise<void> {
+    const replaced = [...this.#tried.keys()].filter((name) => this.#flow.stored.tries.has(name));
+    await Promise.allSettled(replaced.map((name) => this.#sender.vacate(name)));
+    for (const [name, error] of this.#withheld) {
+      this.#sender.addError(name, error, 0, { failures: this.#tried.get(name)?.failures, isHeld: true });
+    }
+    for (const name of [...this.#open, ...this.#withheld.keys()]) {
+      const record = this.#flow.stored.errors.get(name) as ErrorRecord;
+      const calls = record.calls || 1;
+      this.#sender.addFinalError(name, { ...record, calls, final_calls: calls }, false);
+    }
+  }
 
   /** What attempt-end.ts needs to know. */
   get state(): TriesState {
