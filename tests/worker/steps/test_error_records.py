@@ -521,6 +521,14 @@ def test_an_error_during_whose_handling_a_timeout_occurs_is_not_its_cause():
     assert list(causes_of(timeout)) == [timeout]
 
 
+def test_a_validation_error_of_pydantic_stores_no_input_that_its_model_hides():
+    hiding = pydantic.TypeAdapter(int, config=pydantic.ConfigDict(hide_input_in_errors=True))
+    with pytest.raises(pydantic.ValidationError) as raised:
+        hiding.validate_python("hunter2")
+    record = record_of(raised.value)
+    assert (record.args[1][0]["type"], "hunter2" in repr(record)) == ("int_parsing", False)
+
+
 def test_a_validation_error_of_pydantic_keeps_its_errors():
     with pytest.raises(pydantic.ValidationError) as raised:
         pydantic.TypeAdapter(list[int]).validate_python(["one"])
