@@ -5,6 +5,7 @@ import urllib3
 
 from cqueue.cli import output
 from tests.cli.running import at, good
+from tests.worker.steps.running import worker_of
 
 
 def report(q, **fields):
@@ -67,3 +68,15 @@ def test_a_terminal_shows_durations_and_no_bookkeeping(q, monkeypatch):
     for words in ("timed out", "#gathered"):
         assert words in for_scripts
         assert words not in for_people
+
+
+def test_show_and_explain_say_which_try_of_a_step_has_failed(q):
+    def handler(_job, context):
+        context.step("ship", lambda: 1 / 0)
+
+    q.enqueue(backoff={"kind": "fixed", "seconds": 60})
+    for _ in range(2):
+        q.advance(60)
+        q.run_due(worker_of(q, handler, defaults="1.6", fork=False))
+    assert "ship (try 2)" in at(q, "show", 1).stdout
+    assert "failed in the step ship (try 2)" in at(q, "explain", 1).stdout

@@ -9,7 +9,7 @@ from contextlib import suppress
 
 import pytest
 
-from cqueue import App, ChildrenFailed, Dead, Encryption, FailedJob, Retry, Throttled, context, testing
+from cqueue import App, ChildrenFailed, Dead, Encryption, FailedJob, Retry, Throttled, Worker, context, testing
 from cqueue.worker.steps import waits
 from tests.worker.steps.failing import Declined, failing
 from tests.worker.steps.running import DAY_S, Effects, worker_of
@@ -636,3 +636,19 @@ def test_an_immediate_task_reaches_its_except_block(q):
 def test_a_task_refuses_other_tries_than_a_whole_number(tries):
     with pytest.raises(ValueError, match="step_tries"):
         App().task(step_tries=tries)(lambda: None)
+
+
+def test_caught_errors_kill_no_job_on_nodes_that_give_no_attempts_back(start_node):
+    node = start_node(hold_level=14)
+    effects = Effects()
+    worker = Worker(f"{node.host}:{node.port}", defaults="1.6", fork=False)
+
+    @worker.job
+    def try_providers(_job, context):
+        for name in "abc":
+            with suppress(ConnectionError):
+                context.step(name, effect, effects, name, ALWAYS)
+
+    node.call("PUT", "/jobs/enqueue", {"max_attempts": 3, "backoff": {"seconds": 0}})
+    worker.run(until_empty=True)
+    assert (node.call("GET", "/jobs/1").body["status"], effects) == ("CONCLUDED", [*"aaabc"])
