@@ -144,7 +144,8 @@ def _after_failure(request: Any, kind: type[BaseException], text: str) -> Attemp
         return concluded(states.IGNORED)
     # Celery raises the others in place of the task, even if `throws` names a base class such as `Exception`.
     may_conclude = request._delivery.concludes_expected_errors and not issubclass(kind, _NEVER_EXPECTED)
-    if may_conclude and issubclass(kind, request.task.throws):
+    throws = request.task.throws
+    if may_conclude and issubclass(kind, throws if isinstance(throws, type) else tuple(throws)):
         return concluded(states.FAILURE)
     return dead(text)
 

@@ -146,6 +146,14 @@ def test_a_branch_that_the_handler_has_left_behind_does_not_run_after_the_undoin
     assert run(handler.replace("FLIGHT", "0").replace("HOTEL", "0"))[0].status == "CONCLUDED"
 
 
+def test_a_saga_gets_its_tries_although_the_saga_of_another_branch_has_failed(q, run):
+    q.enqueue(backoff=NO_BACKOFF)
+    job, effects = run("""
+        const other = async () => { await context.step("other", effect("other", 1)); };
+        await Promise.all([saga(context, { Kind: Dead }), other()]);""")
+    assert (job.status, sorted(effects)) == ("DEAD", ["other", "other", "refund", "ship"])
+
+
 def test_a_retry_loop_and_a_slow_declined_step_outlast_the_cancelling_of_a_retry(q, run):
     q.enqueue(backoff=NO_BACKOFF)
     job, effects = run("""

@@ -151,6 +151,12 @@ def test_the_newest_defaults_park_a_changed_call_for_a_day(shop: Shop, q: LocalQ
     assert (q.get(1).status, shop.done) == ("DEAD", ["refund"])
 
 
+def test_a_changed_call_does_not_keep_a_correct_call_with_its_unique_key_out(shop: Shop, q: LocalQueue) -> None:
+    q.enqueue({}, type="order", unique_key="ann")
+    shop.deploy(lambda cents: None, "1.6")
+    assert not q.enqueue({"cents": 1}, type="order", unique_key="ann").duplicate
+
+
 def test_a_rollback_saves_a_call_that_lacks_an_argument(shop: Shop, q: LocalQueue) -> None:
     shop.deploy(lambda cents: None, "1.6")
     shop.deploy(lambda: None, "1.6")

@@ -244,7 +244,8 @@ def _arguments_of(error: Any, room_bytes: int) -> tuple[Any, ...]:
     if hasattr(type(error), "from_exception_data"):  # pydantic's ValidationError, which has no arguments
         with suppress(Exception):
             lines = secrets.without_secrets(msgspec.json.decode(error.json(include_url=False)))
-            hides_input = error.__reduce__()[1][-1] is True  # Only pickling shows the model's `hide_input_in_errors`.
+            # Only pickling shows the model's `hide_input_in_errors`, and only from pydantic 2.6 on.
+            hides_input = error.__reduce__()[1][-1:] == (True,)
             if hides_input or len(encode([error.title, lines])) > room_bytes:  # Each line may repeat the whole input.
                 lines = [line | {"input": "…"} for line in lines]
             return error.title, lines

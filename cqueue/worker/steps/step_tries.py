@@ -24,6 +24,7 @@ from cqueue.client.models import Job
 from cqueue.step_parts import GATHERED, PATCHED
 from cqueue.worker import outcomes
 from cqueue.worker.steps.attempt_end import End, TriesFacts
+from cqueue.worker.steps.callers import may_have_siblings
 from cqueue.worker.steps.error_records import ErrorRecord, causes_of
 from cqueue.worker.steps.flow import Flow
 from cqueue.worker.steps.step_sender import StepSender
@@ -53,6 +54,7 @@ class StepTries:
         """The steps and waits that the handler has called since its first error."""
         self._calls_before: dict[str, int] = {}
         """For each step that has raised, the length of `_calls` at its first error."""
+        self._has_undone_all = False
         self._earlier_waits = set(chain.from_iterable(record.waits for record in stored.tries.values()))
         """The waits that the handler has called in attempts that failed, so that the queue has not begun them."""
         self._waits: list[str] = []
@@ -143,6 +145,8 @@ class StepTries:
             return
         with self._lock:
             self._calls.append(name)
+            if not may_have_siblings():
+                self._has_undone_all = True
             for failed in [each for each, error in self._open.items() if self._follows(name, each, error)]:
                 self._make_final(failed)
 
@@ -174,7 +178,7 @@ class StepTries:
         withheld = list(self._withheld.items())
         if len(withheld) > 1:
             withheld.sort(key=lambda item: -_delay_s(item[1]))
-        return TriesFacts(dict(withheld), self._calls, self._calls_before)
+        return TriesFacts(dict(withheld), self._calls, self._calls_before, self._has_undone_all)
 
     def finish(self, end: End) -> list[Future[bool]]:
         """Send the final errors and the counts of tries, and withdraw open errors. Returns the pending reports."""

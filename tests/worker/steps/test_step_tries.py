@@ -394,6 +394,23 @@ def test_a_branch_that_the_handler_has_left_behind_does_not_run_after_the_undoin
     assert (work(q, handler).status, effects.count("refund")) == ("CONCLUDED", 1)
 
 
+def test_a_saga_gets_its_tries_although_the_saga_of_another_branch_has_failed(q):
+    effects = Effects()
+
+    async def handler(_job, context):
+        async def ship(name, kind):
+            try:
+                await context.step_async(name, effect, effects, name, 1, kind)
+            except (ConnectionError, Dead):
+                await context.step_async(f"refund {name}", effect, effects, f"refund {name}")
+                raise
+
+        await asyncio.gather(ship("a", Dead), ship("b", ConnectionError))
+
+    q.enqueue()
+    assert (work(q, handler).status, sorted(effects)) == ("DEAD", ["a", "b", "b", "refund a"])
+
+
 def test_a_slow_declined_step_does_not_run_again_after_a_retry_has_ended_the_attempt(q, monkeypatch):
     monkeypatch.setattr(waits, "BUSY_BRANCH_S", 0.05)
     effects = Effects()
@@ -445,6 +462,8 @@ def test_a_retry_loop_with_a_bare_except_ends(q):
     effects = Effects()
 
     def handler(_job, context):
+        with ThreadPoolExecutor() as pool:
+            pool.submit(context.step, "earlier branch", int)
         for _ in range(100):
             with suppress(BaseException):
                 return context.step("ship", effect, effects, "ship", 2)

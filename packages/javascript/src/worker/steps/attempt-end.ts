@@ -34,6 +34,8 @@ export interface TriesState {
   /** The steps and waits that the handler has called since its first error, and how many came before each step's. */
   calls: readonly string[];
   callsBefore: ReadonlyMap<string, number>;
+  /** Whether one of these calls came from outside of all branches, as in a block around `Promise.all`. */
+  hasUndoneAll: boolean;
   getsNoRetry: boolean;
 }
 
@@ -146,9 +148,10 @@ function lackingHandled(stored: StoredSteps, names: readonly string[]): string[]
   return [...new Set(names.map((name) => partName(name, HANDLED)))].filter((name) => !stored.results.has(name));
 }
 
-/** Let the job die. A step that another branch has called after an error first gets its tries: it may undo work. */
+/** Let the job die. Another branch first gets its tries, unless the handler has left it behind to undo all work. */
 function endAtFinalError(state: AttemptState, tries: TriesState, error: unknown, final: readonly Raised[]): End {
-  if (tries.calls.some((name) => tries.withheld.has(name))) return endOfRetry(state, tries);
+  const getsTries = (name: string) => tries.calls.includes(name) || !tries.hasUndoneAll;
+  if ([...tries.withheld.keys()].some(getsTries)) return endOfRetry(state, tries);
   const names = final.map(({ name }) => name);
   const handled = lackingHandled(state.stored, names);
   // Without `handled`, the job has died of these errors before, so their classes make no difference.
@@ -156,9 +159,7 @@ function endAtFinalError(state: AttemptState, tries: TriesState, error: unknown,
   if (standIn) return { ending: parkedForStandIn(state.stored, standIn.name), storesErrors: true };
   const [name = ""] = names;
   const later = [...new Set(tries.calls.slice(tries.callsBefore.get(name)))].filter((each) => each !== name);
-  // A rewind keeps the errors that the job has stored before the named one, so name the first of a common failure.
-  const inOrder = [...state.stored.tries.keys(), ...state.stored.errors.keys()];
-  const first = inOrder.find((each) => tries.callsBefore.get(each) === tries.callsBefore.get(name)) ?? name;
+  const first = firstOfFailure(state.stored, tries, name);
   const quoted = /^[\w@%+=:,./-]+$/.test(first) ? first : `'${first.replaceAll("'", `'"'"'`)}'`;
   const why =
     `the step ${name} has failed for good, because ${listed(later) || "another step"} followed its error, so a plain` +
@@ -169,6 +170,16 @@ function endAtFinalError(state: AttemptState, tries: TriesState, error: unknown,
   });
   const rerun: Rerun = { remains: new Map(), handled, isReplayedThrottling: false };
   return { ending, storesErrors: false, rerun, isFinal: true };
+}
+
+/** The first stored step that has failed together with `name`. A rewind to a later step would keep its error. */
+function firstOfFailure(stored: StoredSteps, { calls, callsBefore }: TriesState, name: string): string {
+  const isTogether = (other: string) => {
+    const places = [callsBefore.get(other) ?? 0, callsBefore.get(name) ?? 0];
+    return calls.slice(Math.min(...places), Math.max(...places)).every((call) => callsBefore.has(call));
+  };
+  const failed = [...stored.tries.keys(), ...stored.errors.keys()].filter((each) => callsBefore.has(each));
+  return failed.find(isTogether) ?? name;
 }
 
 /** With `stopsOtherPaths`, the error that replaces `error` if a step would run again although it was given up. */

@@ -35,6 +35,7 @@ export class StepTries {
   /** Whether a retry has ended the attempt although other steps were running, and whether such a step has succeeded. */
   #isCut = false;
   #hasCutProgress = false;
+  #hasUndoneAll = false;
 
   constructor(flow: Flow, sender: StepSender) {
     this.#flow = flow;
@@ -116,6 +117,7 @@ export class StepTries {
   noteCall(name: string): void {
     if (this.#callsBefore.size === 0 || name.endsWith(GATHERED) || name.endsWith(PATCHED)) return;
     this.#calls.push(name);
+    this.#hasUndoneAll ||= !isInBranch();
     for (const failed of this.#open) {
       if (this.#follows(name, failed)) this.#makeFinal(failed);
     }
@@ -168,6 +170,7 @@ export class StepTries {
       exhausted,
       calls: this.#calls,
       callsBefore: this.#callsBefore,
+      hasUndoneAll: this.#hasUndoneAll,
       getsNoRetry: this.#flow.owner.getsNoRetry,
     };
   }
