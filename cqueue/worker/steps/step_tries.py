@@ -1,4 +1,4 @@
-"""`StepTries`: the rules of the option `step_tries`. A handler without that option has no such object.
+"""`StepTries`: the rules of the option `step_tries`. Without it, they hold only for a job with a final error.
 
 1. A step is tried `step_tries` times before the handler gets its error. Until then, the error is *withheld*: the
    handler is left as for a wait, and the attempt fails.

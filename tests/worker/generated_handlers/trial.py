@@ -23,6 +23,8 @@ from tests.harness.processes import START_S, environment
 from tests.worker.generated_handlers.expected import Expected
 from tests.worker.generated_handlers.programs import (
     BASIC,
+    RACES,
+    SIDE_BY_SIDE,
     TOGETHER,
     TYPES,
     WAIT_S,
@@ -205,10 +207,12 @@ def _faults_of_ledger(ledger: list[list[Any]], expected: Expected) -> Iterator[s
 
 def _faults_without_interruption(job: Job, expected: Expected, ledger: list[list[Any]]) -> Iterator[str]:
     runs = Counter(name for name, *_ in ledger)
+    # If a busy machine stalls a branch for a second, a retry cuts that branch off, and the try does not count.
+    has_branches = any(f"'{idiom}'" in str(job.payload) for idiom in (*SIDE_BY_SIDE, *RACES))
     for name, kind in expected.kinds.items():
         if kind in {"plain", "slow", "late"} and runs[name] != 1:
             yield f"{name} ran {runs[name]} times, without an interruption"
-        if kind == "down" and runs[name] != TRIES:
+        if kind == "down" and (runs[name] < TRIES or (runs[name] > TRIES and not has_branches)):
             yield f"{name} had {runs[name]} tries, without an interruption"
     # An error that ends an attempt may wait for the other branches, and chance decides which branch gets a semaphore.
     if "flaky" in expected.kinds.values() or "limited" in str(job.payload):

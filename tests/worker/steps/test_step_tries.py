@@ -621,7 +621,8 @@ def test_a_failing_step_may_be_renamed_under_park_changed_steps(q):
     assert work(q, lambda _job, context: context.step("new", int), park_changed_steps=True).status == "CONCLUDED"
 
 
-def test_an_error_that_older_rules_have_stored_before_a_refund_is_final(q):
+@pytest.mark.parametrize(("first", "then"), [(0, 5), (1, 0)])
+def test_an_error_before_a_refund_is_final_if_only_one_of_two_workers_has_step_tries(q, first, then):
     effects = Effects()
 
     def handler(_job, context):
@@ -633,9 +634,9 @@ def test_an_error_that_older_rules_have_stored_before_a_refund_is_final(q):
             raise
 
     q.enqueue()
-    work(q, handler, step_tries=0)
+    work(q, handler, step_tries=first)
     q.advance(DAY_S)
-    assert (work(q, handler).status, effects) == ("DEAD", ["ship", "refund"])
+    assert (work(q, handler, step_tries=then).status, effects) == ("DEAD", ["ship", "refund"])
 
 
 def test_an_immediate_task_reaches_its_except_block(q):

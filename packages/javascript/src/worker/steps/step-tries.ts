@@ -1,5 +1,5 @@
 /**
- * `StepTries`: the rules of the option `stepTries`. A handler without that option has no such object.
+ * `StepTries`: the rules of the option `stepTries`. Without it, they hold only for a job with a final error.
  * cqueue/worker/steps/step_tries.py describes the rules, and what makes an error withheld, open, held or final.
  */
 import { Dead, Retry } from "../../errors.js";
