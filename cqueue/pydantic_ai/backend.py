@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Final
+from copy import copy
+from functools import partial
+from typing import Any, Final
 
-from pydantic_ai import durable_exec
+import msgspec
+from pydantic_ai import ModelAPIError, RunUsage, durable_exec
 
-from cqueue.pydantic_ai import failures
-from cqueue.pydantic_ai.runs import Failure, Run, is_inside_step, run_of
+from cqueue.pydantic_ai import failures, replays
+from cqueue.pydantic_ai.deps import digests_of
+from cqueue.pydantic_ai.runs import Failure, Run, is_inside_step, run_of, tool_call
+from cqueue.pydantic_ai.tool_calls import NOTES_KEY, Execution, Notes, execution, notes_of
 from cqueue.tasks.contexts import context
 
 _LABELS: Final = {
@@ -36,6 +41,12 @@ class StepBackend(durable_exec.JournalCallableOperationBackend):  # type: ignore
         if is_inside_step():  # An agent that a tool runs is part of the tool's step.
             return await body()
         run = run_of(self._agent)
+        step = _checked_step_name(run, operation_id, name)
+        executed = execution.get() if isinstance(operation_id, durable_exec.ToolsetCallToolId) else None
+        if executed is not None:
+            body = partial(_with_notes, body, run, executed)
+        elif isinstance(operation_id, durable_exec.ModelRequestId):
+            body = partial(_complete_response, body)
         has_hook = _has_hook_for(run, operation_id)
         has_run = False
 
@@ -51,11 +62,55 @@ class StepBackend(durable_exec.JournalCallableOperationBackend):  # type: ignore
         steps = context().retrying(1) if has_hook else context()
         run.note_step()
         try:
-            return await steps.step_as_async(_step_name(run, operation_id, name), object, call)
+            result = await steps.step_as_async(step, object, call)
         except Exception as error:
             failures.restore_http_class(error)
             run.failures.append(Failure(error, is_early=has_hook and has_run))
             raise
+        if executed is None or not isinstance(result, dict):
+            return result
+        _replay_effects(step, executed)
+        return {key: value for key, value in result.items() if key != NOTES_KEY}
+
+
+async def _complete_response(request: Callable[[], Awaitable[Any]]) -> object:
+    """Send a model request, and fail if the provider's stream has ended before its last event."""
+    result = await request()
+    response = result.get("response", result)
+    if response.get("state") == "incomplete":
+        raise ModelAPIError(response.get("model_name") or "", "the model's stream has ended before its response")
+    return result
+
+
+async def _with_notes(call: Callable[[], Awaitable[Any]], run: Run, executed: Execution) -> object:
+    """Run a tool, and add the `Notes` to its outcome."""
+    notes = Notes(run.name, run.part, executed.was_deferred)
+    usage, digests = copy(executed.usage), digests_of(executed.deps)
+    outcome = await call()
+    if executed.usage != usage:
+        notes.usage = durable_exec.JSON_CODEC.dump(RunUsage, executed.usage - usage)
+    notes.changed_deps = {name: new for name, new in digests_of(executed.deps).items() if new != digests.get(name)}
+    if notes.changed_deps:
+        context().log(f"{', '.join(notes.changed_deps)} has changed in a tool, so a replay would park this job")
+    return {**outcome, NOTES_KEY: msgspec.to_builtins(notes)}
+
+
+def _replay_effects(step: str, executed: Execution) -> None:
+    """If a tool call is replayed, count its usage again, and park the job if `ctx.deps` lacks the tool's changes."""
+    notes = notes_of(step)
+    if notes is None:
+        return
+    if notes.usage is not None:
+        executed.usage.incr(durable_exec.JSON_CODEC.load(RunUsage, notes.usage))
+    if not notes.changed_deps:
+        return
+    digests = digests_of(executed.deps)
+    lost = [name for name, digest in notes.changed_deps.items() if digests.get(name, digest) != digest]
+    if lost:
+        replays.park(
+            f"the replay would lose the change of {', '.join(lost)} in the step {step}. Keep such state in a"
+            " database, or return it from the tool. If the field is only a cache, start its name with an underscore"
+        )
 
 
 def _has_hook_for(run: Run, operation: object) -> bool:
@@ -63,6 +118,17 @@ def _has_hook_for(run: Run, operation: object) -> bool:
     if isinstance(operation, durable_exec.ModelRequestId):
         return run.handles_model_errors
     return run.handles_tool_errors and isinstance(operation, durable_exec.ToolsetCallToolId)
+
+
+def _checked_step_name(run: Run, operation: object, own_name: str) -> str:
+    """The name of the next step. Parks the job if that step would change the past of the run."""
+    is_request = isinstance(operation, durable_exec.ModelRequestId)
+    if is_request and not tool_call.get():
+        replays.check_none_skipped(run)
+    name = _step_name(run, operation, own_name)
+    if is_request or isinstance(operation, durable_exec.ToolsetCallToolId):
+        replays.check_step(run, name)
+    return name
 
 
 def _step_name(run: Run, operation: object, own_name: str) -> str:

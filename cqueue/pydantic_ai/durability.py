@@ -3,17 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from copy import copy
+from dataclasses import dataclass, replace
 from functools import cached_property, partial
-from typing import Any
+from typing import Any, Final
 
+from pydantic import TypeAdapter, ValidationError
 from pydantic_ai import (
     Agent,
+    AgentRunError,
+    ApprovalRequired,
+    CallDeferred,
     ExternalToolset,
     FunctionToolset,
     ModelResponse,
+    ModelRetry,
     RunContext,
     Tool,
+    ToolFailed,
     UserError,
     WrapperToolset,
     durable_exec,
@@ -21,12 +28,39 @@ from pydantic_ai import (
 from pydantic_ai.agent import WrapperAgent
 from pydantic_ai.capabilities import AbstractCapability
 
-from cqueue.pydantic_ai import failures
+from cqueue.pydantic_ai import failures, replays
 from cqueue.pydantic_ai.backend import StepBackend
-from cqueue.pydantic_ai.runs import current_run, digest_of, is_inside_step, run_of, runs_of_job, setting, tool_call
+from cqueue.pydantic_ai.runs import (
+    current_run,
+    digest_of,
+    is_inside_step,
+    run_of,
+    runs_of_job,
+    setting,
+    steps_of_job,
+    tool_call,
+)
+from cqueue.pydantic_ai.tool_calls import Execution, execution, has_run_without_deferral
 from cqueue.tasks.contexts import context
 from cqueue.tasks.current_task import current
 from cqueue.worker.outcomes import Dead, StoppedAgain, Suspended
+
+_REJECTIONS: Final = (ValidationError, ModelRetry, ToolFailed)
+"""The errors with which a validation of arguments answers the model."""
+
+
+class _Codec:
+    """pydantic-ai's JSON codec, except that a tool's result keeps the aliases of its fields, which the model sees."""
+
+    _tool_results: Final = TypeAdapter(durable_exec.CallToolResult)
+
+    def dump(self, kind: Any, value: Any) -> Any:
+        if kind is durable_exec.CallToolResult:
+            return self._tool_results.dump_python(value, mode="json", by_alias=True)
+        return durable_exec.JSON_CODEC.dump(kind, value)
+
+    def load(self, kind: Any, payload: Any) -> Any:
+        return durable_exec.JSON_CODEC.load(kind, payload)
 
 
 class _Engine(durable_exec.BaseDurabilityCapability):  # type: ignore[misc]
@@ -36,7 +70,7 @@ class _Engine(durable_exec.BaseDurabilityCapability):  # type: ignore[misc]
         engine_name="cqueue",
         durable_unit_noun="step",
         durable_container_noun="job",
-        codec=durable_exec.JSON_CODEC,
+        codec=_Codec(),
         serialization_failure=lambda error: Dead(f"the result of a step cannot be stored: {error}"),
         control_flow_error_types=(Suspended, StoppedAgain),
     )
@@ -84,21 +118,77 @@ class CqueueDurability(_Engine):
         run.handles_tool_errors = _has_hook(ctx, "on_tool_execute_error")
         try:
             with setting(current_run, run), setting(tool_call, ""):
-                return await super().wrap_run(ctx, handler=handler)
+                result = await super().wrap_run(ctx, handler=handler)
         except Exception as error:
+            if isinstance(error, AgentRunError):
+                replays.check_error(run, error)
             failures.classify(error)
             await failures.retry_if_due(run, error)
             raise
+        replays.check_result(run)
+        await context().step_async(run.name_of(replays.END), lambda: None)
+        return result
 
-    async def wrap_tool_validate(self, ctx: RunContext[Any], *, call: Any, **others: Any) -> Any:
-        """Name the steps of a validation after their tool call."""
+    async def wrap_tool_validate(self, ctx: RunContext[Any], *, call: Any, tool_def: Any, **others: Any) -> Any:
+        """Give a validation the outcome that it had before, although the time, the data or the tool has changed.
+
+        A stored result shows that its arguments were valid. So only two outcomes need a step of their own: a rejection,
+        and the acceptance of a call that is deferred, and may never get a result.
+        """
+        validate = partial(super().wrap_tool_validate, ctx, call=call, tool_def=tool_def, **others)
+        if not self._adds_steps or ctx.partial_output:
+            return await validate()
         with setting(tool_call, _place_of(ctx, call)):
-            return await super().wrap_tool_validate(ctx, call=call, **others)
+            is_deferred = tool_def.defer and not ctx.tool_call_approved
+            arguments = await self._validated(ctx, validate, is_deferred=is_deferred)
+        return call.args_as_dict() if arguments is None else arguments
+
+    async def _validated(
+        self, ctx: RunContext[Any], validate: Callable[[], Awaitable[Any]], *, is_deferred: bool
+    ) -> Any:
+        """The valid arguments, or None if they are invalid now, but were accepted, and the tool will not get them."""
+        run, stored = run_of(self.name), steps_of_job().stored.results
+        step, verdict = run.next_tool_call, run.next_place("arguments")
+        if is_deferred:
+            replays.check_deferral(step)
+        has_verdict = run.name_of(verdict) in stored
+        if has_verdict:
+            await self._store_verdict(ctx, verdict, None)  # This raises a stored rejection.
+        try:
+            arguments = await validate()
+        except _REJECTIONS as rejection:
+            if step in stored or (has_verdict and is_deferred):
+                return None
+            if not has_verdict:
+                await self._store_verdict(ctx, verdict, rejection)
+            raise
+        except Exception:  # such as a validator's request for an approval
+            if has_run_without_deferral(step):
+                return None
+            raise
+        if is_deferred and not has_verdict:
+            await self._store_verdict(ctx, verdict, None)
+        return arguments
+
+    async def _store_verdict(self, ctx: RunContext[Any], place: str, rejection: Exception | None) -> None:
+        """Make a step of the outcome of a validation, and raise the rejection that the step has stored, if any."""
+
+        async def judge(_ctx: RunContext[Any]) -> None:
+            if rejection is not None:
+                raise rejection
+
+        with setting(tool_call, place), setting(execution, None):
+            await _carry(self._carrier, judge, ctx)
 
     async def wrap_tool_execute(self, ctx: RunContext[Any], *, call: Any, **others: Any) -> Any:
         """Name the steps of a tool call after that call."""
         with setting(tool_call, _place_of(ctx, call)):
-            return await super().wrap_tool_execute(ctx, call=call, **others)
+            try:
+                return await super().wrap_tool_execute(ctx, call=call, **others)
+            except (ApprovalRequired, CallDeferred):
+                if self._adds_steps:
+                    replays.check_deferral(run_of(self.name).next_tool_call)
+                raise
 
     async def durable_sleep(self, seconds: float) -> None:
         """Let the job sleep without a worker, as between the polls of a model's background response."""
@@ -123,7 +213,7 @@ class CqueueDurability(_Engine):
             is_registered = registered is not None and registered is not leaf
             return registered if is_registered else _UnregisteredToolset(leaf, self._carrier)
 
-        return toolset.visit_and_replace(with_steps)
+        return _NotedToolset(toolset.visit_and_replace(with_steps))
 
     @cached_property
     def _carrier(self) -> Any:
@@ -151,6 +241,21 @@ class _WithNamedToolsets(WrapperAgent):  # type: ignore[misc]
         return [toolset.visit_and_replace(if_named) for toolset in self.wrapped.toolsets]
 
 
+class _NotedToolset(WrapperToolset):  # type: ignore[misc]
+    """Describes each call for the `Notes` of its step, and counts its usage apart from that of parallel calls."""
+
+    async def call_tool(self, name: str, tool_args: dict[str, Any], ctx: RunContext[Any], tool: Any) -> Any:
+        if is_inside_step():
+            return await self.wrapped.call_tool(name, tool_args, ctx, tool)
+        before = copy(ctx.usage)
+        executed = Execution(ctx.deps, copy(before), was_deferred=ctx.tool_call_approved or tool.tool_def.defer)
+        try:
+            with setting(execution, executed):
+                return await self.wrapped.call_tool(name, tool_args, replace(ctx, usage=executed.usage), tool)
+        finally:
+            ctx.usage.incr(executed.usage - before)
+
+
 @dataclass
 class _UnregisteredToolset(WrapperToolset):  # type: ignore[misc]
     """Makes steps of the calls of a toolset that has no id, has a class of its own, or was added to a built agent."""
@@ -161,8 +266,13 @@ class _UnregisteredToolset(WrapperToolset):  # type: ignore[misc]
         call = partial(self.wrapped.call_tool, name, tool_args, tool=tool)
         if tool.tool_def.durable is False:
             return await call(ctx)
-        tools = await self.carrier.get_tools(ctx)
-        return await self.carrier.call_tool("carry", {"call": call}, ctx, tools["carry"])
+        return await _carry(self.carrier, call, ctx)
+
+
+async def _carry(carrier: Any, call: Callable[[RunContext[Any]], Awaitable[Any]], ctx: RunContext[Any]) -> Any:
+    """Call a function as the step of the current tool call."""
+    tools = await carrier.get_tools(ctx)
+    return await carrier.call_tool("carry", {"call": call}, ctx, tools["carry"])
 
 
 def _engine_for(toolset: Any, name: str) -> Any:

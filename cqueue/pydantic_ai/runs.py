@@ -56,15 +56,36 @@ class Run:
 
     def numbered(self, label: str) -> str:
         """The name of the next step with this label, such as `shop 1: model 3`."""
+        return self.name_of(self.next_place(label))
+
+    def next_place(self, label: str) -> str:
+        """As `numbered`, without the name of the run."""
         place = tool_call.get()
         label = f"{place} {label}" if place else label
-        return self.name_of(f"{label} {self._count(label)}")
+        return f"{label} {self._count(label)}"
+
+    @property
+    def part(self) -> int:
+        """How many model requests the run has started."""
+        return self._counts["model"]
+
+    @property
+    def next_request(self) -> str:
+        """The name that the step of the next model request will get."""
+        return self.name_of(f"model {self.part + 1}")
+
+    @property
+    def next_tool_call(self) -> str:
+        """The name that `of_tool_call` will return."""
+        place = tool_call.get() or "tool"
+        count = self._counts[place] + 1
+        return self.name_of(place if count == 1 else f"{place} ({count})")
 
     def of_tool_call(self) -> str:
         """The name of the step that runs the current tool call. A hook may run a call more than once."""
-        place = tool_call.get() or "tool"
-        count = self._count(place)
-        return self.name_of(place if count == 1 else f"{place} ({count})")
+        name = self.next_tool_call
+        self._count(tool_call.get() or "tool")
+        return name
 
     def name_of(self, label: str) -> str:
         """A valid name for the only step with this label."""

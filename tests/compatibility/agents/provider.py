@@ -22,7 +22,7 @@ class Provider(ThreadingHTTPServer):
 
     turns_of: other turns for the conversations that start with certain messages.
     calls: the places that were called, such as `model 0` or `charge card`.
-    faults: what the next calls of a place meet: a status, "kill", "break" or "hang".
+    faults: what the next calls of a place meet: a status, "kill", "break", "reject" or "hang".
     """
 
     def __init__(self) -> None:
@@ -116,6 +116,9 @@ class _Handler(BaseHTTPRequestHandler):
     def _interrupt(self, fault: str) -> None:
         if fault == "break":
             self.wfile.write(b'data: {"error": {"type": "server_error", "message": "overloaded"}}\n\n')
+        elif fault == "reject":
+            error = {"type": "invalid_request_error", "code": "context_length_exceeded", "message": "too long"}
+            self.wfile.write(b"data: %s\n\n" % json.dumps({"error": error}).encode())
         elif fault == "hang":
             self.connection.settimeout(WITHIN_S)
             self.rfile.read(1)

@@ -92,6 +92,12 @@ def test_a_rejected_request_is_sent_once(site):
     assert (site.finish(enqueue(site)).status, site.provider.calls) == ("DEAD", ["model 0"])
 
 
+@only("agents-sdk")
+def test_a_request_that_is_rejected_within_its_stream_is_sent_once(site):
+    site.provider.faults["model 0"] = ["reject"] * 30
+    assert (site.finish(enqueue(site)).status, site.provider.calls) == ("DEAD", ["model 0"])
+
+
 @each_framework
 def test_parallel_approvals_get_their_own_answers(site):
     site.provider.reset([["refund tea", "refund cup", "charge pot"], []])

@@ -49,6 +49,17 @@ def test_the_stop_button_closes_the_stream_and_the_chat_continues(tmp_path):
         assert [each["content"] for each in provider.last_messages if each["role"] == "user"] == ["one", "three"]
 
 
+def test_a_failed_reply_is_not_taken_for_a_stop(tmp_path):
+    with site_of("replies.py", tmp_path) as site:
+        site.provider.faults["model 0"] = [400]
+        chat = site.q.enqueue({}, type="stoppable_chat").id
+        site.q.send("say", "one", job=chat)
+        eventually(lambda: site.provider.calls)
+        job = site.finish(chat)
+        assert job.status == "DEAD"
+        assert "scripted 400" in str(job.errors[-1])
+
+
 def test_a_deferred_tool_runs_an_agent_as_a_child_job(tmp_path):
     with site_of("research.py", tmp_path) as site:
         site.provider.reset([["investigate tea"], []])

@@ -2,21 +2,24 @@
 
 import asyncio
 import json
-from contextlib import suppress
-from dataclasses import dataclass
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field
 
 import pytest
 from fastmcp import FastMCP
+from pydantic import BaseModel, Field
 from pydantic_ai import (
     Agent,
     ApprovalRequired,
     BinaryContent,
+    DocumentUrl,
     FunctionToolset,
     ModelHTTPError,
     ModelResponse,
     ModelRetry,
     RunContext,
     TextPart,
+    Tool,
     ToolCallPart,
     ToolReturn,
     UsageLimits,
@@ -115,16 +118,17 @@ def test_the_names_of_steps_never_change(world):
         return await other.run("c")
 
     assert sorted(names_of(world.run(body))) == [
-        *("shop 1: charge 1.1", "shop 1: event 1", "shop 1: event 2", "shop 1: model 1", "shop 1: model 2"),
-        *("till 1: charge 1.1", "till 1: charge 1.2", "till 1: model 1", "till 1: model 2"),
-        *("till 2: charge 1.1", "till 2: charge 1.2", "till 2: model 1", "till 2: model 2"),
+        *("shop 1: charge 1.1", "shop 1: end", "shop 1: event 1", "shop 1: event 2"),
+        *("shop 1: model 1", "shop 1: model 2"),
+        *("till 1: charge 1.1", "till 1: charge 1.2", "till 1: end", "till 1: model 1", "till 1: model 2"),
+        *("till 2: charge 1.1", "till 2: charge 1.2", "till 2: end", "till 2: model 1", "till 2: model 2"),
     ]
 
 
 @pytest.mark.parametrize("call_id", ["", "call_0", "x" * 2_000, "a\n#gathered"], ids=["empty", "same", "long", "odd"])
 def test_any_id_of_a_tool_call_and_any_name_of_an_agent_works(world, call_id):
     agent = agent_of(world.model(["charge"], ["charge"], call_id=call_id), name="shop\n" * 50, tools=[world.charge])
-    assert len(names_of(world.run(lambda: agent.run("a")))) == 5
+    assert len(names_of(world.run(lambda: agent.run("a")))) == 6
     assert world.calls == ["model", "charge 0", "model", "charge 0", "model"]
 
 
@@ -218,7 +222,7 @@ def test_each_way_to_run_an_agent_stores_its_steps(world, way):
                 pass
         return run.result
 
-    assert names_of(world.run(body)) == ["shop 1: model 1", "shop 1: charge 1.1", "shop 1: model 2"]
+    assert names_of(world.run(body)) == ["shop 1: model 1", "shop 1: charge 1.1", "shop 1: model 2", "shop 1: end"]
     assert world.calls == ["model", "charge 0", "model"]
 
 
@@ -256,7 +260,9 @@ def test_an_agent_in_a_tool_is_part_of_its_step(world):
         "shop 1: model 1",
         "shop 1: delegate 1.1",
         "shop 1: model 2",
+        "shop 1: end",
         "shop 2: model 1",
+        "shop 2: end",
     ]
 
 
@@ -403,3 +409,222 @@ def test_a_running_tool_is_not_interrupted_by_the_failure_of_another(world, hook
 
     names_of(world.run(lambda: agent_of(world.model(["pay", "pay"]), *hooks, tools=[pay], stream=drain).run("a")))
     assert world.calls.count("1") == 1
+
+
+# -- replays
+
+
+class Chat:
+    """A job that runs the agent once for each message. A test replaces `agent` to deploy other code."""
+
+    def __init__(self, world, agent, deps=lambda: None):
+        self.world, self.agent, self.app = world, agent, App(defaults="1.6")
+        self.histories = []
+
+        @self.app.task
+        async def chat() -> None:
+            result = await self.agent.run("a", deps=deps())
+            self.histories.append([str(getattr(each.parts[0], "content", "")) for each in result.all_messages()])
+            await context().wait_for_async("say")
+
+        self.id = chat.enqueue().id
+        world.q.run_due(self.app)
+        self.calls = list(world.calls)
+
+    def resume(self, agent=None):
+        """Replay the finished run, check that no model or tool is called, and return the job."""
+        self.agent = agent or self.agent
+        assert self.world.q.get(self.id).waiting_for == "say"
+        self.world.q.answer(self.id, "say", "more")
+        self.world.q.run_due(self.app)
+        assert self.world.calls == self.calls
+        return self.world.q.get(self.id)
+
+    def check_unchanged(self, agent=None):
+        names_of(self.resume(agent))
+        assert self.histories[-1] == self.histories[0]
+
+
+def deciding(answer):
+    def decide(_ctx, requests):
+        return requests.build_results(approvals={call.tool_call_id: answer for call in requests.approvals})
+
+    return HandleDeferredToolCalls(decide)
+
+
+def test_a_denied_call_does_not_run_after_its_approval_is_removed(world):
+    model = world.model(["charge"])
+    chat = Chat(world, agent_of(model, deciding(False), tools=[Tool(world.charge, requires_approval=True)]))
+    assert "new step shop 1: charge 1.1" in chat.resume(agent_of(model, tools=[world.charge])).parked.reason
+
+
+@pytest.mark.parametrize("change", ["name", "approval", "approval of the toolset"])
+def test_a_replay_that_would_skip_a_finished_call_parks_until_a_rollback(world, change):
+    model = world.model(["charge"], ["charge"])
+    old = agent_of(model, tools=[world.charge])
+    options = {
+        "name": {"tools": [Tool(world.charge, name="pay")]},
+        "approval": {"tools": [Tool(world.charge, requires_approval=True)]},
+        "approval of the toolset": {"toolsets": [FunctionToolset([world.charge]).approval_required()]},
+    }
+    chat = Chat(world, old)
+    new = agent_of(model, deciding(True), **options[change])
+    assert "finished tool call shop 1: charge 1.1" in chat.resume(new).parked.reason
+    chat.agent = old
+    world.q.advance(3_600)
+    world.q.run_due(chat.app)
+    assert (world.q.get(chat.id).status, world.calls) == ("CONCLUDED", chat.calls)
+
+
+@pytest.mark.parametrize("way", ["tool", "toolset"])
+def test_an_approved_call_is_replayed(world, way):
+    options = {
+        "tool": {"tools": [Tool(world.charge, requires_approval=True)]},
+        "toolset": {"toolsets": [FunctionToolset([world.charge]).approval_required()]},
+    }
+    Chat(world, agent_of(world.model(["charge"]), deciding(True), **options[way])).check_unchanged()
+    assert world.calls == ["model", "charge 0", "model"]
+
+
+def test_finished_calls_keep_their_results_after_a_parameter_is_added(world):
+    def charge(item: str, currency: str) -> None:
+        world.calls.append(currency)
+
+    model = world.model(["charge"], ["charge"])
+    Chat(world, agent_of(model, tools=[world.charge])).check_unchanged(agent_of(model, tools=[charge]))
+
+
+@pytest.mark.parametrize("approval", [None, True, False])
+@pytest.mark.parametrize("was_valid", [True, False])
+def test_a_validation_keeps_its_outcome_when_the_data_changes(world, was_valid, approval):
+    is_valid = was_valid
+
+    def validate(_ctx, item):
+        if not is_valid:
+            raise ModelRetry("sold out")
+
+    tool = Tool(world.charge, args_validator=validate, requires_approval=approval is not None)
+    chat = Chat(world, agent_of(world.model(["charge"]), deciding(approval), tools=[tool]))
+    is_valid = not was_valid
+    chat.check_unchanged()
+    assert ("charge 0" in world.calls) == (was_valid and approval is not False)
+
+
+def test_a_rejected_call_stays_rejected_after_a_parameter_is_removed(world):
+    def charge(item: str, currency: str) -> None:
+        world.calls.append(currency)
+
+    model = world.model(["charge"])
+    chat = Chat(world, agent_of(model, tools=[charge]))
+    chat.check_unchanged(agent_of(model, tools=[world.charge]))
+    assert "Field required" in chat.histories[-1][2]
+
+
+@pytest.mark.parametrize(("retries", "reason"), [(1, "new step shop 1: model 2"), (0, "stored step shop 1: end")])
+def test_a_finished_run_sends_no_request_after_its_output_type_has_changed(world, retries, reason):
+    class Old(BaseModel):
+        item: str
+
+    class New(Old):
+        price: int
+
+    model = world.model(["final_result"])
+    chat = Chat(world, agent_of(model, output_type=Old))
+    assert reason in chat.resume(agent_of(model, output_type=New, retries=retries)).parked.reason
+
+
+def test_a_later_outage_does_not_park_a_run_that_has_handled_errors(world):
+    def pay(item: str) -> None:
+        raise KeyError
+
+    main = world.model(["pay"], status=iter([500, 500, 500, None]).__next__)
+    spare = world.model(["pay"], name="spare", status=iter([None, 500, 500]).__next__)
+    hooks = ModelFallback(spare, fallback_on=(ModelHTTPError,)), TellsTheModel()
+    agent = agent_of(main, *hooks, models={"spare": spare}, tools=[pay])
+    names_of(world.run(lambda: agent.run("a")))
+
+
+@dataclass
+class Deps:
+    cart: list = field(default_factory=list)
+    client: object = field(default_factory=object)
+    _cache: dict = field(default_factory=dict)
+
+
+def test_a_replay_that_would_lose_a_change_of_deps_parks(world):
+    def add(ctx: RunContext, item: str) -> None:
+        ctx.deps.cart.append(item)
+
+    chat = Chat(world, agent_of(world.model(["add"]), tools=[add]), Deps)
+    job = world.q.get(chat.id) if world.q.replay else chat.resume()
+    assert "ctx.deps.cart in the step shop 1: add 1.1" in job.parked.reason
+
+
+def test_a_tool_may_change_a_cache_and_a_client_in_deps(world):
+    def look(ctx: RunContext, item: str) -> None:
+        ctx.deps._cache[item] = ctx.deps.client = object()
+
+    Chat(world, agent_of(world.model(["look"]), tools=[look]), Deps).check_unchanged()
+
+
+def test_the_usage_of_parallel_delegates_counts_once(world):
+    inner = Agent(world.model(name="inner"))
+
+    async def delegate(ctx: RunContext, item: str) -> str:
+        return (await inner.run(item, usage=ctx.usage)).output
+
+    async def body():
+        usage = (await agent_of(world.model(["delegate"] * 3), tools=[delegate]).run("a")).usage
+        await context().sleep_async("pause", 1)
+        return f"{usage.requests} requests, {usage.tool_calls} tools"
+
+    app = App(defaults="1.6")
+    handle = app.task(body).enqueue()
+    world.q.run_due(app)
+    world.q.advance(2)
+    world.q.run_due(app)
+    assert (world.q.get(handle.id).result, len(world.calls)) == ("5 requests, 3 tools", 5)
+
+
+def test_a_truncated_stream_is_requested_again(world):
+    class Truncating(FunctionModel):
+        @asynccontextmanager
+        async def request_stream(self, *args, **options):
+            async with super().request_stream(*args, **options) as response:
+                if not world.calls[1:]:
+                    response.state = "incomplete"
+                yield response
+
+    agent = agent_of(Truncating(stream_function=world.model().stream_function), stream=drain)
+    assert (world.run(lambda: agent.run("a")).status, world.calls) == ("CONCLUDED", ["model", "model"])
+
+
+def test_the_model_sees_the_aliases_and_files_of_a_result(world):
+    class Row(BaseModel):
+        order_id: int = Field(alias="orderId")
+
+    document = DocumentUrl("https://example.com/terms", media_type="application/pdf", identifier="terms")
+
+    def find(item: str):
+        return [Row(orderId=1), document]
+
+    names_of(world.run(lambda: agent_of(world.model(["find"]), tools=[find]).run("a")))
+    assert world.messages[-1].parts[0].content == [{"orderId": 1}, document]
+
+
+def test_a_child_gets_the_history_from_a_step(world):
+    app, agent = App(defaults="1.6"), agent_of(world.model())
+
+    @app.task
+    def specialist(history: str) -> int:
+        return len(json.loads(history))
+
+    @app.task
+    async def hand_over() -> list[int]:
+        result = await agent.run("a")
+        history = await context().step_async("history", lambda: result.all_messages_json().decode())
+        return await context().gather_async("specialist", [specialist.call(history)])
+
+    handle = hand_over.enqueue()
+    world.q.run_due(app)
+    assert world.q.get(handle.id).result == [2]

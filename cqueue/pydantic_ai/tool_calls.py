@@ -1,0 +1,59 @@
+"""`Notes`: what the step of a tool call stores beside the tool's result, for the replays of that call."""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+from dataclasses import dataclass
+from typing import Any, Final
+
+import msgspec
+
+from cqueue.pydantic_ai.runs import steps_of_job
+
+NOTES_KEY: Final = "cqueue"
+"""The key of the notes in the JSON object that pydantic-ai makes of a tool's outcome."""
+
+
+class Notes(msgspec.Struct, omit_defaults=True):
+    """The circumstances and the effects of a tool call.
+
+    run, part: the name of the run, and how many model requests the run had started.
+    was_deferred: whether the call has needed an approval.
+    usage: what the tool has added to `ctx.usage`, as JSON.
+    changed_deps: the new digest of each field of `ctx.deps` that has changed while the tool ran.
+    """
+
+    run: str
+    part: int
+    was_deferred: bool = False
+    usage: Any = None
+    changed_deps: dict[str, str] = {}
+
+
+@dataclass(frozen=True)
+class Execution:
+    """A tool call that is being executed. `usage` is a `RunUsage` that no parallel call changes."""
+
+    deps: object
+    usage: Any
+    was_deferred: bool
+
+
+execution: Final[ContextVar[Execution | None]] = ContextVar("cqueue_agent_execution", default=None)
+
+
+def notes_of(name: str) -> Notes | None:
+    """The notes of the stored step with this name. A result that an operator has entered has none."""
+    step = steps_of_job().stored.results.get(name)
+    if step is None or not step.attempt or not isinstance(step.value, dict):
+        return None
+    try:
+        return msgspec.convert(step.value.get(NOTES_KEY), Notes)
+    except msgspec.ValidationError:  # The step is no tool call.
+        return None
+
+
+def has_run_without_deferral(name: str) -> bool:
+    """Whether the step with this name is a stored tool call that has needed no approval."""
+    notes = notes_of(name)
+    return notes is not None and not notes.was_deferred
