@@ -40,13 +40,13 @@ def test_every_file_is_in_exactly_one_distribution(wheels: dict[str, zipfile.Zip
 
 
 def test_the_server_requires_the_client_of_its_version(wheels: dict[str, zipfile.ZipFile]) -> None:
-    """And the libraries of all its extras, except OpenTelemetry and psycopg."""
+    """And the libraries of all its extras, except OpenTelemetry, psycopg and pydantic-ai."""
     client, server = metadata_of(wheels["cqueue-client"]), metadata_of(wheels["cqueue-server"])
     assert client["Version"] == server["Version"] == __version__
     required = server.get_all("Requires-Dist", [])
     assert f"cqueue-client=={__version__}" in required
     extras = [each.partition(";")[0] for each in client.get_all("Requires-Dist", []) if "extra ==" in each]
-    assert {*extras} - {*required} == {"opentelemetry-api>=1.38", "psycopg[binary]>=3.1.8"}
+    assert {*extras} - {*required} == {"opentelemetry-api>=1.38", "psycopg[binary]>=3.1.8", "pydantic-ai-slim>=2.79"}
 
 
 def test_what_pip_installs_from_a_repository_is_a_client_with_everything(

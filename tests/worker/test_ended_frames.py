@@ -12,6 +12,7 @@ from contextlib import suppress
 import pytest
 
 from cqueue import App, Dead, Parked, Retry, Throttled, context, testing
+from cqueue.worker.context import run_of
 from cqueue.worker.ended_frames import clear_frames
 from tests.worker.running import END_S, eventually, running
 
@@ -63,7 +64,7 @@ async def time_out_a_step(own, _document):
 
 
 async def late_branch(own, _document):
-    while not own._steps.flow._is_detached:  # noqa: ASYNC110 - the end of a run has no event
+    while not run_of(own).steps.flow._is_detached:  # noqa: ASYNC110 - the end of a run has no event
         await asyncio.sleep(0.01)
     await own.step_async("late", int)
 
