@@ -53,7 +53,6 @@ LOGIN = {"user": "ann", "password": SECRET}
 SENT = {"headers": {"Authorization": f"Bearer {SECRET}"}, "data": {"pin": SECRET}, "timeout": 60}
 NOWHERE = {"host": "127.0.0.1", "port": int(CLOSED.rpartition(":")[2]), "password": SECRET}
 TWICE = "CREATE TEMP TABLE t (email text CONSTRAINT one_email UNIQUE); INSERT INTO t VALUES ('a'), ('a')"
-stripe.api_key, stripe.enable_telemetry, stripe.max_network_retries = SECRET, False, 0
 
 
 @cache
@@ -72,8 +71,8 @@ def with_model(kind, url):
 
 
 def with_stripe(url):
-    stripe.api_base = url
-    stripe.PaymentIntent.create(amount=1990, currency="usd", description=SECRET)
+    client = stripe.StripeClient(SECRET, base_addresses={"api": url}, max_network_retries=0)
+    client.v1.payment_intents.create({"amount": 1990, "currency": "usd", "description": SECRET})
 
 
 def with_postgresql(library, statement):
