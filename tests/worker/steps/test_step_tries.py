@@ -658,6 +658,21 @@ def test_a_task_refuses_other_tries_than_a_whole_number(tries):
         App().task(step_tries=tries)(lambda: None)
 
 
+def test_a_worker_without_step_tries_makes_no_further_error_final(q):
+    effects = Effects()
+
+    def handler(job, context):
+        with suppress(ConnectionError):
+            context.step("optional", effect, effects, "optional", ALWAYS)
+        context.sleep("pause", DAY_S)
+        saga(effects, ship=1)(job, context)
+
+    q.enqueue()
+    work(q, handler, step_tries=1)
+    q.advance(DAY_S)
+    assert (work(q, handler, step_tries=0).status, effects.count("optional")) == ("CONCLUDED", 1)
+
+
 def test_caught_errors_kill_no_job_on_nodes_that_give_no_attempts_back(start_node):
     node = start_node(hold_level=14)
     effects = Effects()

@@ -1,5 +1,5 @@
 /**
- * `StepTries`: the rules of the option `stepTries`. Without it, they hold only for a job with a final error.
+ * `StepTries`: the rules of the option `stepTries`. Without it, a job only keeps its final errors.
  * cqueue/worker/steps/step_tries.py describes the rules, and what makes an error withheld, open, held or final.
  */
 import { Dead, Retry } from "../../errors.js";
@@ -48,8 +48,8 @@ export class StepTries {
   /** Count a failed try of a step without its own `maxAttempts`. Returns that count, or 0 if the error arrives at once. */
   countTry(name: string, error: unknown): number {
     const { errors, owner, rules, stored, job } = this.#flow;
-    const isFurtherCall = errors.countOf(name) > 0;
-    if (isFurtherCall || owner.getsNoRetry || error instanceof Dead) return 0;
+    const hasOneTry = errors.countOf(name) > 0 || !rules.stepTries;
+    if (hasOneTry || owner.getsNoRetry || error instanceof Dead) return 0;
     if (this.#flow.host.followsCauses && isCausedByDead(error)) return 0;
     const before = stored.tries.get(name);
     // An attempt that new work has brought forward has the number of the attempt before.
@@ -126,6 +126,7 @@ export class StepTries {
   /** Whether the call of `name` follows the open error of the step `failed`. */
   #follows(name: string, failed: string): boolean {
     const { stored, errors, hasBranches } = this.#flow;
+    if (!this.#flow.rules.stepTries) return false;
     if (failed === name || failed === partName(name, GATHERED) || this.#flow.isStep(failed)) return false;
     if (!hasBranches && !isInBranch()) return true;
     const hasHadItsTries = Boolean(stored.errors.get(failed)?.failures); // A worker without these rules has made one.
