@@ -15,7 +15,10 @@ from cqueue.worker.steps.stored_steps import handled_name
 
 END: Final = "end"
 """The label of the step which records that a run has returned its result."""
-_ADVICE: Final = "Restore the agent's earlier tools, approvals and output type, and put the change behind `patched`"
+_ADVICE: Final = (
+    "After a deployment, restore the agent's earlier tools, approvals and output type, and put the change behind"
+    " `patched`. Otherwise a cache, a `prepare` function or a hook has read data that has changed: read it in a step"
+)
 
 
 def check_step(run: Run, name: str) -> None:
