@@ -83,8 +83,7 @@ class StepValues:
             request_id = value.pop(_REQUEST_ID, None)
         try:
             data = encode(value)
-            # Decoding would only copy the value. A stored value needs that copy, because `job.steps` has it, too.
-            if kind is Any and stored is None and not has_classes(data):
+            if kind is Any and not has_classes(data):  # Decoding would only copy the value, at every replay.
                 return cast("T", value)
             converted: T = decoder_of(kind, with_classes=not is_answer)(data)  # No answer may choose a class.
         except (msgspec.ValidationError, TypeError) as error:
