@@ -22,7 +22,7 @@ BACKOFF_S_MAX: Final = 3_600
 
 
 def classify(error: Exception) -> None:
-    """Mark an error as final if no retry can mend it, or else with the delay that the provider has asked for."""
+    """Mark an error as final if no retry can fix it, or else with the delay that the provider has asked for."""
     if _is_permanent(error):
         outcomes.mark_final(error)
     elif (delay_s := _delay_s(error)) is not None:
