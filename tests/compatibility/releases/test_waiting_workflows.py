@@ -1,4 +1,4 @@
-"""Workflows that the previous version has left waiting finish after a rolling upgrade under load."""
+"""Workflows of the previous version, waiting or with unread messages, finish after a rolling upgrade under load."""
 
 import sys
 from functools import partial
@@ -13,7 +13,7 @@ from tests.support import eventually
 ORDERS = """
 from cqueue import App, context
 
-app = App(defaults="1.4")
+app = App(defaults="1.5")
 
 def act(what, number):
     with open("effects", "a") as effects:
@@ -33,6 +33,9 @@ def order(number: int) -> None:
         context().step("invoice", act, "invoice", number)
     context().gather("parcels", [pack.call(number)])
     context().wait_for("paid")
+    for turn in range(2):
+        note = context().wait_for("note")
+        context().step(f"note {turn}", act, f"note {turn} {note}", number)
     context().sleep("cooling-off", 1)
     context().step("ship", act, "ship", number)
 """
@@ -42,7 +45,7 @@ EACH_ROUND = 50
 @pytest.mark.long
 @pytest.mark.timeout(900)
 def test_each_step_runs_once(start_cluster, start_command, older, tmp_path):
-    """Each round adds orders, and pays half of them. Meanwhile, a node restarts, and last the worker."""
+    """Each round adds orders, sends each a note, and pays half. Meanwhile, a node restarts, and last the worker."""
     cluster = start_cluster(durable=True, variables=older)
     nodes = ",".join(f"{node.host}:{node.port}" for node in cluster.nodes)
     (tmp_path / "orders.py").write_text(ORDERS)
@@ -59,11 +62,16 @@ def test_each_step_runs_once(start_cluster, start_command, older, tmp_path):
             numbers = range(len(orders), len(orders) + EACH_ROUND)
             orders += client.enqueue_many([{"type": "order", "payload": {"number": each}} for each in numbers])
             eventually(lambda first=orders[-EACH_ROUND]: client.get(first).waiting_for == "paid", within_s=120)
+            for order in orders[-EACH_ROUND:]:
+                client.send("note", "early", job=order)
             client.answer_many(orders[-EACH_ROUND + 1 :: 2], "paid", value=True)
             upgrade()
         eventually(lambda: {node.status()["level"] for node in cluster.nodes} == {LEVEL})
+        for order in orders:
+            client.send("note", "late", job=order)
         client.answer_many(orders[::2], "paid", value=True)
         eventually(lambda: {job.status for job in client.iter_jobs()} == {"CONCLUDED"}, within_s=300)
 
-    expected = [f"{what} {number}" for what in ("card", "invoice", "pack", "ship") for number in range(len(orders))]
+    effects = ["card", "invoice", "pack", "note 0 early", "note 1 late", "ship"]
+    expected = [f"{what} {number}" for what in effects for number in range(len(orders))]
     assert sorted((tmp_path / "effects").read_text().splitlines()) == sorted(expected)
