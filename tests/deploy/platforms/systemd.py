@@ -45,6 +45,17 @@ def wait_for_file(machine: Machine, unit: str, pattern: str) -> None:
     wait_until(exists)
 
 
+def copy_units(machine: Machine) -> None:
+    """Put `deploy/systemd` into the machine's checkout."""
+    archive = run("sh", "-c", "tar -c deploy/systemd | base64", cwd=ROOT)
+    machine.run("base64 -d | tar -x", stdin=archive)
+
+
+def installation_of(guide: str) -> str:
+    """The first commands of a guide, without `pip install`, which has run when the disk was built."""
+    return re.sub(r".*pip install.*", "", block(guide, "pip install"))
+
+
 def settings_of(name: str) -> list[str]:
     """The guide's lines for the second machine, with the names swapped for another machine."""
     swapped = {"node2": name, name: "node2"}
@@ -66,10 +77,9 @@ class Systemd(Installation):
             node.wait_for_ssh()
 
     def install_nodes(self) -> None:
-        deploy = run("sh", "-c", "tar -c deploy/systemd | base64", cwd=ROOT)
         for machine in (self.guest, *self.nodes.values()):
-            machine.run("base64 -d | tar -x", stdin=deploy)
-            machine.run(re.sub(r".*pip install.*", "", block(GUIDE, "pip install")))
+            copy_units(machine)
+            machine.run(installation_of(GUIDE))
 
         self.guest.run(block(GUIDE, "openssl rand"))
         self.guest.run(
