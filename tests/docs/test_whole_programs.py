@@ -21,6 +21,7 @@ import yaml
 from cqueue import testing
 from cqueue.testing import LocalQueue
 from tests.docs.examples import DOCS, FENCE, program_of, save_http_scripts
+from tests.docs.how_tos import HOW_TOS
 from tests.harness.processes import START_S, environment
 from tests.support import eventually
 
@@ -78,8 +79,8 @@ def failed(q: LocalQueue, job_id: int) -> None:
     eventually(lambda: q.get(job_id).errors, within_s=START_S)
 
 
-def test_the_webhooks_recipe_retries_until_the_hook_is_delivered(q: LocalQueue, start: Start) -> None:
-    """It retries after a 503; after a 404 or a redirect the job is `DEAD` at once."""
+def test_the_webhooks_recipe_retries_until_the_hook_is_delivered(q: LocalQueue, start: Start, tmp_path: Path) -> None:
+    """It retries after a 503; after a 404, a redirect or an invalid URL, the job is `DEAD` at once."""
     seen: list[tuple[str, str]] = []
 
     class Receiver(BaseHTTPRequestHandler):
@@ -100,23 +101,21 @@ def test_the_webhooks_recipe_retries_until_the_hook_is_delivered(q: LocalQueue, 
     with HTTPServer(("127.0.0.1", 0), Receiver) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         url = f"http://127.0.0.1:{server.server_port}"
-        start(sys.executable, "-c", program_of("send-webhooks", "python"))
-        hook = q.enqueue({"event_id": 7, "url": f"{url}/hook", "body": {"n": 1}}, queue="hooks", max_attempts=20)
+        task, caller = [code for kind, code in FENCE.findall(HOW_TOS["send-webhooks"]) if kind == "py"]
+        (tmp_path / "webhooks.py").write_text(task)
+        start("sh", "-c", program_of("send-webhooks", "sh"))
+        calling = start(sys.executable, "-c", caller.replace("http://localhost:8000", url))
+        eventually(lambda: q.stats().total, within_s=START_S)
         for attempts in (1, 2):
-            eventually(lambda attempts=attempts: len(q.get(hook.id).errors) == attempts, within_s=START_S)
-            q.advance(60)
-        concluded(q, hook.id)
-        gone = q.enqueue({"event_id": 8, "url": f"{url}/gone", "body": 2}, queue="hooks")
-        for dead in (
-            gone,
-            q.enqueue({"event_id": 8, "url": f"{url}/moved", "body": 2}, queue="hooks"),
-            q.enqueue("text", queue="hooks"),
-            q.enqueue({"event_id": 9, "url": "nowhere", "body": 3}, queue="hooks"),
-            q.enqueue({"event_id": 9, "url": "data:,", "body": 3}, queue="hooks"),
-        ):
+            eventually(lambda attempts=attempts: len(q.get(1).errors) >= attempts, within_s=START_S)
+            q.advance(3)
+        assert calling.communicate(timeout=START_S)[0] == "204\n"
+        for address in (f"{url}/gone", f"{url}/moved", "nowhere", "data:,"):
+            dead = q.enqueue({"event_id": "lost", "url": address, "body": {}}, queue="hooks", type="deliver")
             eventually(lambda dead=dead: q.get(dead.id).status == "DEAD", within_s=START_S)
+            assert q.get(dead.id).attempt == 1
         server.shutdown()
-    assert seen == [("event-7", '{"n": 1}')] * 3 + [("event-8", "2")] * 2
+    assert seen == [("order-17-paid", '{"order": 17}')] * 3 + [("lost", "{}")] * 2
 
 
 def test_the_fan_out_recipe_collects_the_results_of_all_jobs(q: LocalQueue, start: Start) -> None:
