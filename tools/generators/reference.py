@@ -193,7 +193,7 @@ PAGES: Final[dict[str, Callable[[str], str]]] = {
     "reference/errors.md": _errors,
     "reference/log-events.md": _log_events,
     "reference/metrics.md": _metrics,
-    "reference/job-changes.md": _job_changes,
+    "reference/retries.md": _job_changes,
 }
 
 

@@ -1,4 +1,4 @@
-"""What a job keeps when it changes queues, and when its time to wait begins: docs/reference/job-changes.md."""
+"""What a job keeps when it changes queues, and when its time to wait begins: docs/reference/retries.md."""
 
 from __future__ import annotations
 
