@@ -47,7 +47,7 @@ def test_documented_defaults_and_limits_are_correct() -> None:
             (settings, lease_keeper.JOBS_MAX, courier.REPORT_BYTES_MAX),
             ("reference/worker.md", "types", worker.TYPES_MAX),
             ("reference/worker.md", "`context.progress(", context.NOTE_CHARS_MAX),
-            ("reference/worker.md#a-handler-hangs", time_limits.HUNG_MAX, time_limits.BLOCKED_S_MAX),
+            ("reference/worker-processes.md#a-handler-hangs", time_limits.HUNG_MAX, time_limits.BLOCKED_S_MAX),
             ("reference/worker.md#results-retries-and-dead-jobs", "`errors`", outcomes.ERROR_CHARS_MAX),
             (commands, f"| {subprocess_handler.EXIT_RETRY} |"),
             (commands, f"| {subprocess_handler.EXIT_DEAD} |", "`DEAD`"),

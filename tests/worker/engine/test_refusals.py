@@ -16,6 +16,7 @@ from tests.docs.examples import DOCS
 from tests.web.callers import Callers
 from tests.worker.languages import command_of, in_both_languages
 from tests.worker.running import eventually
+from tools.pages import section_at
 
 REMEDY = REMEDIES["insufficient_scope"]
 
@@ -28,7 +29,7 @@ def test_the_table_has_every_code_of_the_routes_for_reports():
 
 
 def test_the_reference_has_the_same_table():
-    section = (DOCS / "reference/worker.md").read_text().partition("### A node refuses a report")[2].split("\n### ")[0]
+    section = section_at((DOCS / "reference/refused-requests.md").read_text(), "a-node-refuses-a-report")
     rows = [re.findall(r"`(\w+)`", row.split("|")[2]) for row in section.splitlines() if "| `" in row]
     kinds = dict.fromkeys(REFUSALS.values())
     assert rows == [[code for code in REFUSALS if REFUSALS[code] == kind] for kind in kinds]
