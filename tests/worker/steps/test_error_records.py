@@ -81,7 +81,7 @@ class LazyText:
         [{"nested": [None, True]}],
         math.inf,
         {1: "one"},
-        {"a", 2},
+        {(1,), 2},
         Status.EXISTS,
         [KeyError],
         OrderedDict(b=(1,), a=deque([2])),
