@@ -40,6 +40,12 @@ def wrap_factory(scoped: Any, create: Callable[[Any, Callable[[], Any]], Any]) -
         registry.createfunc = partial(create, scoped, registry.createfunc)
 
 
+def copy_listeners(session: Any, name: str) -> None:
+    """Let a session take a new listener for an event, although SQLAlchemy may be iterating over the present ones."""
+    collection = getattr(session.dispatch, name).for_modify(session.dispatch)
+    collection.listeners = collection.listeners.copy()
+
+
 def bind_for_write(session: Any, statement: Any) -> Any:
     """Ask the session as a flush does. Sessions that send reads to a replica tell a write by `_flushing`."""
     was_flushing, session._flushing = session._flushing, True

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -114,8 +114,14 @@ def note_message_sent(task: str, session: Any) -> None:
         return
     _with_messages[transaction] = task
     if not event.contains(plain, "after_commit", _forget_messages):
-        event.listen(plain, "after_commit", _forget_messages)
-        event.listen(plain, "after_transaction_end", _warn_of_messages)
+        _listen(plain, "after_commit", _forget_messages)
+        _listen(plain, "after_transaction_end", _warn_of_messages)
+
+
+def _listen(session: Session, name: str, listener: Callable[..., None]) -> None:
+    """Add a listener. If the program's listener for that event is running, the new one may miss the present event."""
+    patches.copy_listeners(session, name)
+    event.listen(session, name, listener)
 
 
 def _forget_messages(session: Session) -> None:
@@ -254,13 +260,15 @@ class _Calls:
         self._deferred: list[_Call] = []
         """The calls whose rows could not be inserted at once."""
         self._has_committed: dict[SessionTransaction | None, bool] = {}
-        event.listen(session, "after_commit", lambda ended: self._has_committed.update({_innermost(ended): True}))
-        event.listen(session, "after_rollback", lambda ended: self._has_committed.update({_innermost(ended): False}))
+        _listen(session, "after_commit", lambda ended: self._has_committed.update({_innermost(ended): True}))
+        _listen(session, "after_rollback", lambda ended: self._has_committed.update({_innermost(ended): False}))
         # An error of the nodes in an earlier event would leave the session unusable.
-        event.listen(session, "after_transaction_end", self._end)
+        _listen(session, "after_transaction_end", self._end)
 
     def add(self, session: Session, call: _Call) -> None:
         """Keep a call, and insert its rows: at once, or before the commit if the calling code cannot run a query."""
+        if patches.is_committed(call.made_in):  # A listener for the commit of a savepoint has made the call.
+            self._has_committed[call.made_in] = True
         if call.ends_at_flush:
             self._calls.append(call)
             if not _has_changes(session):

@@ -7,11 +7,11 @@ import threading
 import uuid
 
 import pytest
-from sqlalchemy import create_engine, text
+from sqlalchemy import create_engine, event, text
 from sqlalchemy.ext.asyncio import AsyncSession
 from sqlalchemy.orm import scoped_session, sessionmaker
 
-from cqueue import App, Refused, Unavailable
+from cqueue import App, Refused, Unavailable, logs
 from cqueue.client.sync_client import Client
 from cqueue.tasks import calls
 from cqueue.tasks.outbox_jobs import OutboxJob
@@ -154,11 +154,32 @@ def test_a_committed_message_is_kept_behind_its_call_until_a_node_is_back(q, ses
 
 @pytest.mark.parametrize(("end", "warnings"), [("commit", 0), ("rollback", 1)])
 def test_older_defaults_send_at_once_and_warn_of_a_rollback(q, session, caplog, end, warnings):
+    logs.warned.clear()
     session.begin()
     note_of(session, "1.5").call(1).send("say", "early")
     assert messages_in(q) == ["early"]
     getattr(session, end)()
     assert caplog.text.count("call_survived_rollback") == warnings
+
+
+@pytest.mark.parametrize("end", ["commit", "rollback"])
+@pytest.mark.parametrize("name", ["after_commit", "after_transaction_end"])
+@pytest.mark.parametrize("owner", ["session", "factory"])
+@pytest.mark.parametrize("defaults", ["1.5", "1.6"])
+def test_a_listener_may_send_at_the_end_of_a_savepoint(q, session, defaults, owner, name, end):
+    note = note_of(session, defaults)
+
+    def send(*_):
+        note.call(1).send("say", "hello")
+        note.using(unique_key="bob").enqueue(2)
+
+    session.execute(text("DELETE FROM cqueue_outbox"))
+    event.listen(session() if owner == "session" else session.session_factory, name, send, once=True)
+    session.begin_nested().commit()
+    getattr(session, end)()
+    is_sent = end == "commit" or defaults == "1.5"
+    assert messages_in(q) == ["hello"] * is_sent
+    assert (2 in numbers_in(q)) == (end == "commit")
 
 
 def test_a_value_that_json_changes_gets_its_warning(q, session, caplog):
