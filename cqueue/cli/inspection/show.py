@@ -348,7 +348,7 @@ def _preview_of(job: Job) -> Any:
 
 def _why_dead(job: Job) -> str:
     """The last error of a dead job, and the operator's next step."""
-    error = _brief(job.errors[-1].error) if job.errors else ""
+    error = last_line(described_text(job.errors[-1].error) or "") if job.errors else ""
     died = f"it died in attempt {job.attempt}: {error}" if error else f"it died in attempt {job.attempt}"
     if job.cleanup_id:
         return f"{died}; the clean-up job {job.cleanup_id} undoes its work, so enqueue a new job after a fix"
