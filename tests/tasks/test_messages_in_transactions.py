@@ -166,7 +166,7 @@ def test_older_defaults_send_at_once_and_warn_of_a_rollback(q, session, caplog, 
 @pytest.mark.parametrize("name", ["after_commit", "after_transaction_end"])
 @pytest.mark.parametrize("owner", ["session", "factory"])
 @pytest.mark.parametrize("defaults", ["1.5", "1.6"])
-def test_a_listener_may_send_at_the_end_of_a_savepoint(q, session, defaults, owner, name, end):
+def test_a_listener_may_send_at_the_end_of_a_savepoint(q, session, *, defaults, owner, name, end):
     note = note_of(session, defaults)
 
     def send(*_):
