@@ -1,7 +1,7 @@
 /**
  * Reads the properties of an error into JSON, and notes each one that JSON would lose or change.
  *
- * Beside the getters of the error and the listed ones of its direct properties, only those of a `Response` are called.
+ * Beside the getters of the error and of a `Response`, only enumerable getters are called, as `JSON.stringify` does.
  */
 import { types } from "node:util";
 import type { Json } from "../../api.js";
@@ -139,14 +139,15 @@ export class PropertyReader implements Properties {
     }
     const kept: Record<string, Json> = {};
     for (const name of Object.getOwnPropertyNames(value)) {
-      const { enumerable, get, value: each } = Object.getOwnPropertyDescriptor(value, name) ?? {};
       const inner = [...path, name];
-      if (get || !enumerable) {
+      if (!Object.getOwnPropertyDescriptor(value, name)?.enumerable) {
         if (!PROBED.has(name)) found.missing.push(inner);
-      } else if (each !== undefined) {
-        const json = dropsSecrets ? this.#property(value, inner, each, found) : this.#json(each, inner, found);
-        if (json !== undefined) Object.defineProperty(kept, name, { value: json, enumerable: true });
+        continue;
       }
+      const each: unknown = Reflect.get(value, name);
+      if (each === undefined) continue;
+      const json = dropsSecrets ? this.#property(value, inner, each, found) : this.#json(each, inner, found);
+      if (json !== undefined) Object.defineProperty(kept, name, { value: json, enumerable: true });
     }
     return kept;
   }
