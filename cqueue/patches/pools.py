@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+import weakref
 from collections.abc import Callable
 from concurrent import futures
 from contextlib import suppress
@@ -17,6 +18,7 @@ class PoolCalls:
 
     def __init__(self) -> None:
         self._futures: set[futures.Future[Any]] = set()
+        self._failed: set[weakref.ref[futures.Future[Any]]] = set()
         self._pools: dict[Any, tuple[dict[int, Any], list[Any]]] = {}
         """The open results and the workers of each pool of `multiprocessing`, by the thread that manages the pool.
 
@@ -36,7 +38,14 @@ class PoolCalls:
         future.add_done_callback(self._forget)  # which keeps this object alive
 
     def _forget(self, future: futures.Future[Any]) -> None:
+        if not future.cancelled() and future.exception() is not None:
+            self._failed.add(weakref.ref(future, self._failed.discard))
         self._futures.discard(future)
+
+    def errors(self) -> list[BaseException]:
+        """The errors with which calls in executors have ended, as long as the program keeps their futures."""
+        kept = [future for each in self._failed.copy() if (future := each())]
+        return [error for future in kept if (error := future.exception()) is not None]
 
     def add_result(self, result: Any, pool: Any) -> None:
         """Add a call in a pool of `multiprocessing`.

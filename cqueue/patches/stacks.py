@@ -35,6 +35,13 @@ def current_frames() -> dict[int, FrameType]:
     return _without_collector(sys._current_frames)
 
 
+def error_handled_by(thread: int) -> BaseException | None:
+    """The exception that a thread is handling, as in an `except` block or in `__exit__`."""
+    handled: Any = _without_collector(sys._current_exceptions).get(thread)
+    error: BaseException | None = handled[1] if isinstance(handled, tuple) else handled  # a tuple in Python 3.11
+    return error
+
+
 def caller_of(frame: FrameType) -> FrameType | None:
     """The `f_back` of a frame, which may belong to another thread."""
     caller: FrameType | None = _without_collector(partial(getattr, frame, "f_back"))

@@ -288,7 +288,7 @@ class HandlerRun:
         return self._live
 
     def restart_time_limit(self) -> None:
-        """Give the handler its whole time limit again, because a wait has taken a new message."""
+        """Give the handler its whole time limit again, after a new message or a replay's wait for its branches."""
         self.link.restart_time_limit(self.slot, self.job)
 
     def note_new_task(self) -> None:

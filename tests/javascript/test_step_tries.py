@@ -174,22 +174,25 @@ def test_a_step_keeps_its_own_backoff_beside_the_tries_of_another_branch(q, run)
     assert (job.status, sorted(effects)) == ("SCHEDULED", ["mail", "mail", "mail", "pay"])
 
 
-def test_a_time_limit_bounds_the_waits_of_a_replay_for_reading_branches(q, project, cleanup):
-    """In the last replay, each read begins after the read before, so the four reads exceed a quarter of the limit."""
+def test_the_waits_of_a_replay_for_reading_branches_restart_the_time_limit(q, project, cleanup):
+    """In the replay, each read begins after the read before, so the ten reads exceed the limit."""
     program = """
         import { Worker } from "cqueue-client";
-        const worker = new Worker(undefined, { timeoutSeconds: 8 });
+        const worker = new Worker(undefined, { timeoutSeconds: 6 });
         worker.job(async (job, context) => {
-          await Promise.all([..."abcd"].map(async (name) => {
-            await context.waitFor(`signed ${name}`);
-            if (job.steps.some((step) => step.name === "again")) await new Promise((read) => setTimeout(read, 700));
+          const isReplay = job.steps !== undefined;
+          const branch = async (name) => {
+            await context.step(`sign ${name}`, () => {});
+            if (isReplay) await new Promise((read) => setTimeout(read, 700));
             await context.step(`file ${name}`, () => {});
-          }));
-          await context.sleep("again", { seconds: 0 });
+          };
+          if (isReplay) await Promise.all([..."abcdefghij"].map(branch));
+          else for (const name of "abcdefghij") await branch(name);
+          await context.waitFor("boss");
         });
         await worker.run({ untilEmpty: true });"""
     q.enqueue()
-    for name in "abcd":
-        q.answer(1, f"signed {name}", 1)
-        start(program, q.address, project, cleanup).communicate(timeout=START_S)
-    assert any("time limit" in line.text for line in q.log(1).lines)
+    start(program, q.address, project, cleanup).communicate(timeout=START_S)
+    q.answer(1, "boss", 1)
+    start(program, q.address, project, cleanup).communicate(timeout=START_S)
+    assert (q.get(1).status, q.get(1).errors) == ("CONCLUDED", ())

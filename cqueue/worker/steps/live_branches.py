@@ -11,7 +11,7 @@ import threading
 from collections.abc import Collection
 from concurrent.futures import Future
 from typing import Any, NamedTuple
-from weakref import WeakSet
+from weakref import ref
 
 from cqueue.patches import event_loops, pools, stacks
 from cqueue.worker.steps.callers import is_branch
@@ -47,7 +47,7 @@ class LiveBranches:
 
     def __init__(self) -> None:
         self._tasks: set[asyncio.Task[Any]] = set()
-        self._failed_tasks: WeakSet[asyncio.Task[Any]] | None = None
+        self._failed_tasks: set[ref[asyncio.Task[Any]]] = set()
         """The references are weak, because the errors of a long handler would otherwise pile up."""
         self._calls = pools.PoolCalls()
         self._submitting_thread: int | None = None
@@ -70,18 +70,30 @@ class LiveBranches:
         self.changes += 1
         self._tasks.discard(task)
         if event_loops.error_of(task) is not None:
-            if self._failed_tasks is None:
-                self._failed_tasks = WeakSet()
-            self._failed_tasks.add(task)
+            self._failed_tasks.add(ref(task, self._failed_tasks.discard))
 
-    def errors_of_tasks(self, loop: asyncio.AbstractEventLoop) -> list[BaseException]:
+    def errors_before(self, waiter: Waiter) -> list[BaseException] | None:
+        """The errors that are older than a wait, and so not its result. None in a thread that is no executor's."""
+        if waiter.task is not None:
+            return self._errors_of_tasks(waiter.task.get_loop())
+        if waiter.pool_call is None:
+            return None
+        errors = [*self._calls.errors(), *map(event_loops.error_of, self._kept_failed_tasks())]
+        if self._submitting_thread is not None:  # That thread may be leaving the pool's `with` block with an error.
+            errors.append(stacks.error_handled_by(self._submitting_thread))
+        return [error for error in errors if error is not None]
+
+    def _kept_failed_tasks(self) -> list[asyncio.Task[Any]]:
+        return [task for each in self._failed_tasks.copy() if (task := each())]
+
+    def _errors_of_tasks(self, loop: asyncio.AbstractEventLoop) -> list[BaseException]:
         """The errors with which tasks of the handler have ended so far. Call this in the thread of the loop.
 
         In a loop that the handler has made, as with `asyncio.run`, only the members of a `gather` can be found.
         """
         tasks = self._tasks.copy() if event_loops.reports_tasks(loop) else asyncio.all_tasks(loop)
         gathered = [each for task in tasks for each in event_loops.gathered_by(task)]
-        errors = map(event_loops.error_of, [*tasks, *gathered, *(self._failed_tasks or ())])
+        errors = map(event_loops.error_of, [*tasks, *gathered, *self._kept_failed_tasks()])
         return [error for error in errors if error is not None]
 
     def add_call(self, calls: pools.PoolCalls) -> None:

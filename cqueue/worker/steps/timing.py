@@ -34,7 +34,7 @@ IDLE_S_MAX: Final = 1.0
 A branch that reads data before its step races against the later outcomes. Changed code may never ask for that step.
 """
 READS_SHARE_OF_LIMIT: Final = 0.25
-"""With a time limit, all these waits of one run take at most this share of the limit, but at least `IDLE_S_MAX`.
+"""A time limit restarts whenever these waits have taken this share of the limit.
 
 The reads of many branches, which a replay takes in turn, race against the time limit.
 """

@@ -6,12 +6,14 @@ import asyncio
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor, as_completed
+from contextlib import suppress
 from types import SimpleNamespace
 
 import pytest
 
-from cqueue import Dead
+from cqueue import Dead, Suspended
 from cqueue.worker.steps import order, waits
+from cqueue.worker.steps.flow import Flow
 from tests.worker.steps.failing import failing
 from tests.worker.steps.running import DAY_S, Effects, resume, run, worker_of
 
@@ -108,9 +110,10 @@ def test_removed_steps_cost_a_run_only_one_idle_time(q, monkeypatch):
 
 
 @pytest.mark.parametrize("timeout_s", [None, 4 * FOR_EVER_S])
-def test_only_a_time_limit_bounds_the_sum_of_the_waits_for_reading_branches(q, monkeypatch, timeout_s):
+def test_the_waits_for_reading_branches_keep_the_order_and_restart_a_time_limit(q, monkeypatch, timeout_s):
     """Each read takes 0.7 idle times on the clock of the order, so the second read uses up a quarter of the limit."""
-    now_s = [0.0]
+    now_s, events = [0.0], []
+    monkeypatch.setattr(Flow, "restart_time_limit", lambda _: events.append("restart"))
     monkeypatch.setattr(order, "IDLE_S_MAX", FOR_EVER_S)
     monkeypatch.setattr(order, "clock", SimpleNamespace(monotonic=lambda: now_s[0]))
 
@@ -122,7 +125,9 @@ def test_only_a_time_limit_bounds_the_sum_of_the_waits_for_reading_branches(q, m
                     await asyncio.sleep(0)
                 now_s[0] += 0.7 * FOR_EVER_S
             await context.step_async(f"file {name}", int)
+            events.append(name)
 
+        events.clear()
         await asyncio.gather(*map(branch, "abcd"))
         await context.sleep_async("again", 0)
 
@@ -132,7 +137,8 @@ def test_only_a_time_limit_bounds_the_sum_of_the_waits_for_reading_branches(q, m
         q.answer(1, f"signed {name}", 1)
     q.run_due(worker_of(q, handler, timeout_s=timeout_s))
     assert q.get(1).status == "CONCLUDED"
-    assert any("time limit" in line.text for line in q.log(1).lines) == (timeout_s is not None)
+    assert [each for each in events if each != "restart"] == list("abcd")
+    assert ("restart" in events) == (timeout_s is not None)
 
 
 async def with_gather(context, review):
@@ -159,10 +165,69 @@ def test_an_error_with_which_a_task_has_ended_before_the_wait_fails_the_attempt(
     assert ["ConnectionError" in each.error for each in job.errors] == [True]
 
 
-def test_any_error_counts_beside_a_thread_that_waits(q):
+def review():
+    raise ConnectionError
+
+
+def fails_in_a_call(context):
+    with ThreadPoolExecutor() as pool:
+        calls = [pool.submit(review), pool.submit(context.wait_for, "boss")]
+    return [call.result() for call in calls]
+
+
+def fails_in_the_block(context):
+    with ThreadPoolExecutor() as pool:
+        pool.submit(context.wait_for, "boss")
+        review()
+
+
+@pytest.mark.usefixtures("patient")
+@pytest.mark.parametrize("handler", [fails_in_a_call, fails_in_the_block])
+def test_an_error_before_the_wait_of_a_pool_fails_the_attempt(q, handler):
+    job = run(q, lambda _job, context: handler(context))
+    assert ["ConnectionError" in each.error for each in job.errors] == [True]
+
+
+def checks_futures(_job, context):
+    with ThreadPoolExecutor() as pool:
+        if pool.submit(context.wait_for, "boss").exception():
+            raise Dead("a branch has failed")
+
+
+async def checks_threads(_job, context):
+    if (await asyncio.gather(asyncio.to_thread(context.wait_for, "boss"), return_exceptions=True)) != [None]:
+        raise Dead("a branch has failed")
+
+
+@pytest.mark.parametrize("handler", [checks_futures, checks_threads])
+def test_an_error_that_the_wait_of_a_pool_has_caused_does_not_count(q, handler):
+    job = run(q, handler)
+    assert (job.waiting_for, job.errors) == ("boss", ())
+
+
+def test_an_error_that_the_answer_to_a_running_step_has_caused_does_not_count(q):
+    async def handler(job, context):
+        steps = [
+            context.step_async("price", lambda: q.answer(job.id, "price", 7) and 0),
+            context.step_async("tax", int),
+        ]
+        results = await asyncio.gather(*steps, return_exceptions=True)
+        if any(isinstance(each, BaseException) for each in results):
+            raise Dead("a branch has failed")
+        return results
+
+    assert run(q, handler).result == [7, 0]
+
+
+def test_any_error_counts_beside_a_wait_in_a_thread_of_no_pool(q):
     def handler(_job, context):
-        with ThreadPoolExecutor() as pool:
-            pool.submit(context.wait_for, "boss").exception()
+        def wait():
+            with suppress(Suspended):
+                context.wait_for("boss")
+
+        thread = threading.Thread(target=wait)
+        thread.start()
+        thread.join()
         raise Dead("the order is invalid")
 
     assert run(q, handler).status == "DEAD"

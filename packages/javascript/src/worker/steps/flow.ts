@@ -117,7 +117,7 @@ export class Flow {
       expectedPositions: () => this.stored.expectedPositions((name) => this.#check?.isRemoved(name) ?? false),
       mayHaveBranches: () => this.#mayHaveBranches,
       timeoutSeconds: this.rules.timeoutSeconds,
-      log: (text) => owner.log(text),
+      restartTimeLimit: () => host.restartTimeLimit?.(job),
     });
     this.#countedNames = new Set([
       ...this.stored.results.keys(),

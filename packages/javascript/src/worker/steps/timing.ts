@@ -24,8 +24,8 @@ export const ASKED_MS = 1_000;
 export const IDLE_MS_MAX = 1_000;
 
 /**
- * The race between the reads of many branches, which a replay takes in turn, and the time limit. All waits of
- * `IDLE_MS_MAX` in one run take at most this share of the limit, but at least `IDLE_MS_MAX`.
+ * The race between the reads of many branches, which a replay takes in turn, and the time limit. The limit restarts
+ * whenever the waits for these reads have taken this share of the limit.
  */
 export const READS_SHARE_OF_LIMIT = 0.25;
 
