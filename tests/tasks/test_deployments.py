@@ -157,6 +157,15 @@ def test_a_changed_call_does_not_keep_a_correct_call_with_its_unique_key_out(sho
     assert not q.enqueue({"cents": 1}, type="order", unique_key="ann").duplicate
 
 
+def test_a_changed_run_by_hand_does_not_make_its_schedule_skip_slots(q: LocalQueue) -> None:
+    q.set_schedule("report", cron="0 6 1 1 *", overlap="skip", job={"type": "report", "payload": {}})
+    q.run_schedule("report")
+    app = App(defaults="1.6")
+    app.task(name="report", cron="0 6 1 1 *", arguments={"to": "ann"})(lambda to: None)
+    q.run_due(app)
+    assert q.get(1).status == "DEAD"
+
+
 def test_a_rollback_saves_a_call_that_lacks_an_argument(shop: Shop, q: LocalQueue) -> None:
     shop.deploy(lambda cents: None, "1.6")
     shop.deploy(lambda: None, "1.6")
