@@ -31,7 +31,9 @@ def test_a_printed_status_goes_with_no_other_status(q):
 def test_redrive_says_how_to_run_a_retrying_job_now(q):
     job_id = failed(q, retry_in_seconds=3600)
     assert "cqueue update ID --run-now" in at(q, "redrive", job_id).stderr
-    at(q, "update", job_id, "--run-now")
+    said = at(q, "redrive", "--status", "RETRYING", "--yes")
+    assert (said.exit_code, "cqueue update --retrying --run-now" in said.stderr) == (0, True)
+    at(q, "update", "--retrying", "--run-now", "--yes")
     assert q.dequeue().id == job_id
 
 

@@ -46,7 +46,9 @@ CALLERS_MAX: Final = 10_000
 """The most callers whose request rate is tracked. Beyond that, the caller that has been idle longest is dropped."""
 _DOTS_OF_JWT: Final = 2
 _HINT: Final = "send the header Authorization: Bearer <token>"
-_HINT_FOR_CLIENTS: Final = "cqueue's own clients and workers take the token from CQUEUE_TOKEN"
+_HINT_FOR_CLIENTS: Final = (
+    "for cqueue's own clients and workers, set CQUEUE_TOKEN, or pass `token` if the code passes an address"
+)
 
 
 class Admission:
