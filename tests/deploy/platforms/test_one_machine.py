@@ -66,5 +66,6 @@ def test_the_jobs_survive_a_power_cut_and_come_back_from_the_nightly_backup(gues
 
     guest.run(block(GUIDE, "runuser").replace("1.backup", backup))
     wait_for_results(guest, ["before"])
+    guest.run(block(GUIDE, "cluster resume"))
     enqueue(guest, "restored")
     wait_for_results(guest, ["before", "restored"])
