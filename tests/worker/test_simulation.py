@@ -9,9 +9,9 @@ import yaml
 
 import cqueue
 from cqueue.core.state.outages import Grace
-from cqueue.worker.context import Context
 from cqueue.worker.engine import courier
 from cqueue.worker.engine.decisions import decide
+from cqueue.worker.handler_run import HandlerRun
 from tests.worker.simulation import simulate
 
 CASES = yaml.safe_load(Path(__file__).with_name("failed_requests.yaml").read_text(encoding="utf-8"))
@@ -40,7 +40,7 @@ def test_no_fault_makes_a_worker_lose_or_repeat_work() -> None:
     ("owner", "name", "broken"),
     [
         pytest.param(Grace, "begin", lambda *_: None, id="no grace after an outage"),
-        pytest.param(Context, "_doubt_lease", lambda own, **_: own.stop("lease_lost"), id="a doubt is final"),
+        pytest.param(HandlerRun, "doubt_lease", lambda own, **_: own.stop("lease_lost"), id="a doubt is final"),
         pytest.param(courier, "decide", lambda *_, **__: "repeat", id="every request is repeated"),
     ],
 )
