@@ -7,6 +7,7 @@ a caller enqueues, and the folder is restored and exported.
 from __future__ import annotations
 
 import json
+import re
 import signal
 import subprocess
 import sys
@@ -64,6 +65,7 @@ def _measure(turns: tuple[str, ...], batches: int, late_s: float, directory: Pat
             _wait_for_a_segment(folder, archiver)
             costs = _costs(turns, batches, client, nodes, archiver)
             archiver.send_signal(signal.SIGCONT)
+            _wait_until_archived(folder, client.index)
             acknowledged_s = _enqueue_late_jobs(client, late_s)
             archiver.kill()
             killed_s = time.monotonic()
@@ -84,6 +86,16 @@ def _wait_for_a_segment(folder: Path, archiver: subprocess.Popen[bytes]) -> None
         if archiver.poll() is not None:
             raise NotServed("the archiver has ended")
         time.sleep(0.1)
+
+
+def _wait_until_archived(folder: Path, index: int) -> None:
+    """The last round runs without the archiver, which must not be killed before it has read that round."""
+    for _ in range(_LOOKS_MAX):
+        last_indexes = re.findall(rb"index \d+ to (\d+)", _timed("inspect", folder)[0])
+        if last_indexes and int(last_indexes[-1]) >= index:
+            return
+        time.sleep(_LOOK_S)
+    raise NotServed(f"the archiver has not reached index {index}")
 
 
 def _costs(
