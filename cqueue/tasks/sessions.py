@@ -60,10 +60,17 @@ def watch(session: Any) -> None:
         inherited_sessions.watch(session)
 
 
+def _note_commit(session: Session) -> None:
+    """Record a commit. This listener comes first, because an error in the program's listener skips all later ones."""
+    if calls := session.info.get(_KEY):
+        calls.note_commit(_innermost(session))
+
+
 @cache
 def _watch_transactions() -> None:
     """Note from now on which transactions a savepoint starts, and which write. SQLAlchemy records neither."""
     event.listen(Session, "after_commit", _committed.add)
+    event.listen(Session, "after_commit", _note_commit, insert=True)  # before the listeners of a session's factory
 
     @event.listens_for(Session, "after_transaction_create")
     def note_begin(_session: Session, transaction: SessionTransaction) -> None:
@@ -118,10 +125,10 @@ def note_message_sent(task: str, session: Any) -> None:
         _listen(plain, "after_transaction_end", _warn_of_messages)
 
 
-def _listen(session: Session, name: str, listener: Callable[..., None]) -> None:
+def _listen(session: Session, name: str, listener: Callable[..., None], *, is_first: bool = False) -> None:
     """Add a listener. If the program's listener for that event is running, the new one may miss the present event."""
     patches.copy_listeners(session, name)
-    event.listen(session, name, listener)
+    event.listen(session, name, listener, insert=is_first)
 
 
 def _forget_messages(session: Session) -> None:
@@ -260,15 +267,19 @@ class _Calls:
         self._deferred: list[_Call] = []
         """The calls whose rows could not be inserted at once."""
         self._has_committed: dict[SessionTransaction | None, bool] = {}
-        _listen(session, "after_commit", lambda ended: self._has_committed.update({_innermost(ended): True}))
+        _listen(session, "after_commit", _note_commit, is_first=True)  # also if no app names a session
         _listen(session, "after_rollback", lambda ended: self._has_committed.update({_innermost(ended): False}))
         # An error of the nodes in an earlier event would leave the session unusable.
         _listen(session, "after_transaction_end", self._end)
 
+    def note_commit(self, transaction: SessionTransaction | None) -> None:
+        """Record that a transaction or savepoint has committed."""
+        self._has_committed[transaction] = True
+
     def add(self, session: Session, call: _Call) -> None:
         """Keep a call, and insert its rows: at once, or before the commit if the calling code cannot run a query."""
         if patches.is_committed(call.made_in):  # A listener for the commit of a savepoint has made the call.
-            self._has_committed[call.made_in] = True
+            self.note_commit(call.made_in)
         if call.ends_at_flush:
             self._calls.append(call)
             if not _has_changes(session):

@@ -182,6 +182,20 @@ def test_a_listener_may_send_at_the_end_of_a_savepoint(q, session, *, defaults, 
     assert (2 in numbers_in(q)) == (end == "commit")
 
 
+@pytest.mark.parametrize("owner", ["session", "factory"])
+def test_a_listener_that_raises_after_the_commit_loses_no_call(q, session, owner):
+    def clear_cache(_session):
+        raise ConnectionError
+
+    event.listen(session() if owner == "session" else session.session_factory, "after_commit", clear_cache)
+    session.execute(text("DELETE FROM cqueue_outbox"))
+    note_of(session).enqueue(1).send("say", "hello")
+    with pytest.raises(ConnectionError):
+        session.commit()
+    session.close()
+    assert (numbers_in(q), messages_in(q)) == ([1], ["hello"])
+
+
 def test_a_value_that_json_changes_gets_its_warning(q, session, caplog):
     note_of(session).call(1).send("price", {"cents": math.nan})
     assert "value_changed" in caplog.text
