@@ -84,6 +84,23 @@ def test_steps_that_fit_below_the_limit_hold_nothing_back(shop):
     assert len(work(shop, 20_000)) == 20
 
 
+def test_waiters_that_are_too_large_for_the_margin_hold_back_no_backlog(shop):
+    """Only the backlog can free their room, so a closed gate would stay closed."""
+    assert len(work(fill(shop), 40_000, children=CHECKS * 30)) == 100
+
+
+def test_waiters_hold_back_no_backlog_while_only_failed_parents_take_the_margin(shop):
+    parents = shop.enqueue(*["import"] * 2, payload=PAYLOAD)
+    fill(shop)
+    for parent in parents:
+        assert shop.dequeue_ids(types=("import",)) == [parent]
+        lease = parent, shop.job(parent).lease_token
+        shop.settle(ops.Spawn([ops.Spawning(*lease, [ops.NewJob("row", PAYLOAD)] * 8, "rows")]))
+        shop.fail(parent, retryable=False)
+    assert shop.machine.state.margin.failed.keys() == set(parents)
+    assert len(work(shop, 40_000)) == 100
+
+
 def test_free_room_wakes_the_waiters_and_opens_their_gate(shop):
     waiters = work(fill(shop), 4_000)
     shop.perform(ops.SetBounds(MANY, MANY))
