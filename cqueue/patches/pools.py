@@ -17,7 +17,8 @@ class PoolCalls:
     """The calls that one caller has passed to pools. It is true while one of them is unfinished."""
 
     def __init__(self) -> None:
-        self._futures: set[futures.Future[Any]] = set()
+        self._futures: dict[futures.Future[Any], BaseException | None] = {}
+        """The unfinished calls, each with the error that its submitter was handling."""
         self._failed: set[weakref.ref[futures.Future[Any]]] = set()
         self._pools: dict[Any, tuple[dict[int, Any], list[Any]]] = {}
         """The open results and the workers of each pool of `multiprocessing`, by the thread that manages the pool.
@@ -30,17 +31,21 @@ class PoolCalls:
 
     def unfinished(self) -> set[futures.Future[Any]]:
         """The unfinished calls in executors."""
-        return self._futures.copy()
+        return set(self._futures.copy())
+
+    def reacted_to(self) -> list[BaseException | None]:
+        """The errors in whose `except` or `finally` blocks the unfinished calls were submitted."""
+        return list(self._futures.copy().values())
 
     def add_future(self, future: futures.Future[Any]) -> None:
         """Add a call in an executor."""
-        self._futures.add(future)
+        self._futures[future] = sys.exception()
         future.add_done_callback(self._forget)  # which keeps this object alive
 
     def _forget(self, future: futures.Future[Any]) -> None:
         if not future.cancelled() and future.exception() is not None:
             self._failed.add(weakref.ref(future, self._failed.discard))
-        self._futures.discard(future)
+        self._futures.pop(future, None)
 
     def errors(self) -> list[BaseException]:
         """The errors with which calls in executors have ended, as long as the program keeps their futures."""

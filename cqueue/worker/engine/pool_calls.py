@@ -43,6 +43,7 @@ def record_task(task: asyncio.Task[Any]) -> None:
         branches = attempt.run.live_branches()
         branches.add_task(creator)
         branches.add_task(task)
+        branches.note_start(task)
         attempt.run.note_new_task()
 
 

@@ -7,6 +7,7 @@ a job sleeps, the worker gives such a branch time. In doubt a branch counts as b
 from __future__ import annotations
 
 import asyncio
+import sys
 import threading
 from collections.abc import Collection
 from concurrent.futures import Future
@@ -15,6 +16,7 @@ from weakref import ref
 
 from cqueue.patches import event_loops, pools, stacks
 from cqueue.worker.steps.callers import is_branch
+from cqueue.worker.steps.error_records import causes_of
 
 
 class Waiter(NamedTuple):
@@ -49,6 +51,8 @@ class LiveBranches:
         self._tasks: set[asyncio.Task[Any]] = set()
         self._failed_tasks: set[ref[asyncio.Task[Any]]] = set()
         """The references are weak, because the errors of a long handler would otherwise pile up."""
+        self._reacted_to: dict[asyncio.Task[Any], BaseException] = {}
+        """For the unfinished tasks that began in an `except` or `finally` block, the error of that block."""
         self._calls = pools.PoolCalls()
         self._submitting_thread: int | None = None
         self.has_new_calls = False
@@ -66,18 +70,30 @@ class LiveBranches:
             self._tasks.add(task)
             task.add_done_callback(self._remove_task)
 
+    def note_start(self, task: asyncio.Task[Any]) -> None:
+        """Record that the calling code has just created a task."""
+        if (error := sys.exception()) is not None:
+            self._reacted_to[task] = error
+
     def _remove_task(self, task: asyncio.Task[Any]) -> None:
+        self._reacted_to.pop(task, None)
         self.changes += 1
         self._tasks.discard(task)
         if event_loops.error_of(task) is not None:
             self._failed_tasks.add(ref(task, self._failed_tasks.discard))
 
-    def errors_before(self, waiter: Waiter) -> list[BaseException] | None:
-        """The errors that are older than a wait, and so not its result. None in a thread that is no executor's."""
+    def errors_before(self, waiter: Waiter) -> list[BaseException]:
+        """The errors that are older than a wait, and so not its result.
+
+        An error is left out while a branch that began in its `except` block is unfinished, as that may undo work.
+        """
+        handled = [*self._calls.reacted_to(), *self._reacted_to.copy().values()]
+        undone = {id(each) for error in handled if error is not None for each in causes_of(error)}
+        return [error for error in self._older_errors(waiter) if id(error) not in undone]
+
+    def _older_errors(self, waiter: Waiter) -> list[BaseException]:
         if waiter.task is not None:
             return self._errors_of_tasks(waiter.task.get_loop())
-        if waiter.pool_call is None:
-            return None
         errors = [*self._calls.errors(), *map(event_loops.error_of, self._kept_failed_tasks())]
         if self._submitting_thread is not None:  # That thread may be leaving the pool's `with` block with an error.
             errors.append(stacks.error_handled_by(self._submitting_thread))

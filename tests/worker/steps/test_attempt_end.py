@@ -77,10 +77,9 @@ def test_with_branches_an_error_that_the_wait_may_have_caused_is_only_logged():
     assert ["typo" in line for line in end.log_lines] == [True]
 
 
-@pytest.mark.parametrize("is_in_thread", [False, True])
-def test_an_error_from_before_the_wait_counts_and_so_does_any_error_beside_a_waiting_thread(is_in_thread):
+def test_an_error_from_before_the_wait_counts():
     error = ConnectionError()
-    facts = facts_of(ending=WAIT, has_branches=True, errors_before_wait=None if is_in_thread else [error])
+    facts = facts_of(ending=WAIT, has_branches=True, errors_before_wait=[error])
     assert decide_end(facts, chained(Dead(), cause=error)).exception is not WAIT
 
 

@@ -7,6 +7,7 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from contextlib import suppress
+from itertools import count
 from types import SimpleNamespace
 
 import pytest
@@ -141,6 +142,28 @@ def test_the_waits_for_reading_branches_keep_the_order_and_restart_a_time_limit(
     assert ("restart" in events) == (timeout_s is not None)
 
 
+def test_work_that_stays_missing_restarts_the_time_limit_only_once(monkeypatch):
+    """Otherwise a handler that polls behind the gap would never time out."""
+    monkeypatch.setattr(order, "clock", SimpleNamespace(monotonic=count().__next__))
+    restarts = []
+    flow = SimpleNamespace(
+        may_have_branches=True, expected_positions=lambda: [(0, 0)], restart_time_limit=lambda: restarts.append(1)
+    )
+    line = order.OutcomeOrder(time_limit_s=1)
+    waits_left = [5]
+
+    async def until(woken, _seconds):
+        waits_left[0] -= 1
+        if not waits_left[0]:
+            raise TimeoutError
+        woken.set_result(None)
+
+    caller = SimpleNamespace(blocks_tasks=bool, until=until)
+    with pytest.raises(TimeoutError):
+        asyncio.run(line.wait_for_turn(line.enter((1, 0)), flow, caller))
+    assert restarts == [1]
+
+
 async def with_gather(context, review):
     results = await asyncio.gather(review(), context.wait_for_async("boss"), return_exceptions=True)
     raise results[0]
@@ -188,6 +211,36 @@ def test_an_error_before_the_wait_of_a_pool_fails_the_attempt(q, handler):
     assert ["ConnectionError" in each.error for each in job.errors] == [True]
 
 
+def refund(context):
+    context.sleep("settle", 0)
+    context.step("refund", int)
+
+
+def refunds_in_a_pool(_job, context):
+    try:
+        raise Dead("sold out")
+    finally:
+        with ThreadPoolExecutor() as pool:
+            pool.submit(refund, context)
+
+
+async def refunds_in_a_task(_job, context):
+    async def book():
+        raise Dead("sold out")
+
+    booking = asyncio.create_task(book())
+    try:
+        await booking
+    finally:
+        await asyncio.gather(asyncio.to_thread(refund, context), return_exceptions=True)
+
+
+@pytest.mark.parametrize("handler", [refunds_in_a_pool, refunds_in_a_task])
+def test_an_older_error_does_not_count_while_a_branch_undoes_its_work(q, handler):
+    job = run(q, handler)
+    assert (job.status, [step.name for step in job.steps]) == ("DEAD", ["settle", "refund"])
+
+
 def checks_futures(_job, context):
     with ThreadPoolExecutor() as pool:
         if pool.submit(context.wait_for, "boss").exception():
@@ -199,8 +252,20 @@ async def checks_threads(_job, context):
         raise Dead("a branch has failed")
 
 
-@pytest.mark.parametrize("handler", [checks_futures, checks_threads])
-def test_an_error_that_the_wait_of_a_pool_has_caused_does_not_count(q, handler):
+def checks_own_thread(_job, context):
+    def wait():
+        with suppress(Suspended):
+            answers.append(context.wait_for("boss"))
+
+    answers = []
+    thread = threading.Thread(target=wait)
+    thread.start()
+    thread.join()
+    return answers[0]
+
+
+@pytest.mark.parametrize("handler", [checks_futures, checks_threads, checks_own_thread])
+def test_an_error_that_the_wait_of_a_thread_has_caused_does_not_count(q, handler):
     job = run(q, handler)
     assert (job.waiting_for, job.errors) == ("boss", ())
 
@@ -217,20 +282,6 @@ def test_an_error_that_the_answer_to_a_running_step_has_caused_does_not_count(q)
         return results
 
     assert run(q, handler).result == [7, 0]
-
-
-def test_any_error_counts_beside_a_wait_in_a_thread_of_no_pool(q):
-    def handler(_job, context):
-        def wait():
-            with suppress(Suspended):
-                context.wait_for("boss")
-
-        thread = threading.Thread(target=wait)
-        thread.start()
-        thread.join()
-        raise Dead("the order is invalid")
-
-    assert run(q, handler).status == "DEAD"
 
 
 async def in_group(branches):
