@@ -18,7 +18,7 @@ only within the first quarter, and hold their type back only if very many of the
 
 Steps are never refused, so each waiter may have stored large ones. Waiters therefore also hold back their type once
 their steps take a part beyond the limit. That leaves their weight as it is, and so wakes no waiter. The steps count
-only if the end of a family in the margin would help their job. Otherwise the type would be held back for ever.
+only if a family in the margin can end, and that would help their job. Otherwise the type could stay held for ever.
 """
 
 from __future__ import annotations
@@ -234,13 +234,22 @@ def refuse(state: State, job: Job, item: Spawning, growth: Size) -> Refusal | No
     if weight > 1 and state.rules.sleepers_hold_back_no_type and _are_all_families_idle(state, job):
         weight = 1
     job.with_details()  # so that its end takes no path for plain jobs
-    # If no family's end would help this job, only the backlog can free its room, and so must not be held back.
-    needs_backlog = is_oversized or not state.margin.families
-    steps_ppm = 0 if needs_backlog else _steps_ppm(state, job, free)
+    steps_ppm = _steps_ppm(state, job, free)
+    if steps_ppm and (is_oversized or _do_all_families_wait(state, job)):
+        steps_ppm = 0  # Only the backlog can free the room for this job, and so must not be held back.
     state.add_waiter(job, Waiter(job.type, job.lease_token, growth, rank, weight, steps_ppm))
     _return_to_own_place(state, job)
     limit = f"--max-jobs of {state.max_jobs}" if growth.jobs > free.jobs else f"--max-bytes of {state.max_bytes}"
     return Refusal("queue_full", f"the cluster has reached its {limit}, and the margin for work that has begun {why}")
+
+
+def _do_all_families_wait(state: State, refused: Job) -> bool:
+    """Whether each family in the margin waits for room itself, so that none of them will end and free any."""
+    margin = state.margin
+    if len(margin.families) > len(margin.waiters) + 1:
+        return False
+    waiting = {family_id_of(state, state.jobs[job_id]) for job_id in (refused.id, *margin.waiters)}
+    return waiting.issuperset(margin.families)
 
 
 def _steps_ppm(state: State, job: Job, free: Size) -> int:

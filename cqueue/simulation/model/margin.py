@@ -86,7 +86,9 @@ def become_waiter(state: State, job: Record, item: Spawning, growth: Size) -> No
     job["waiter"] = {"type": job["type"], "token": job["lease_token"], "growth": growth, "rank": rank}
     expects_capacity = state.rules < V1_5 or has_working_family(state)
     job["waiter"]["guards"] = rank < SAME_KEY_RANK and expects_capacity
-    steps_count = state.rules >= V1_6 and rank != OVERSIZED_RANK and bool(holders(state))
+    waiting = {state.borrower_of(each) for each in state.jobs if each["waiter"]}
+    may_end = any(each["loan"]["family_id"] not in waiting for each in holders(state))
+    steps_count = state.rules >= V1_6 and rank != OVERSIZED_RANK and may_end
     job["waiter"]["steps"] = millionths_of_steps(state, job) if steps_count else 0
     return_to_own_place(job)
 

@@ -101,6 +101,19 @@ def test_waiters_hold_back_no_backlog_while_only_failed_parents_take_the_margin(
     assert len(work(shop, 40_000)) == 100
 
 
+def test_waiters_hold_back_no_backlog_while_all_families_wait_themselves(shop):
+    parents = shop.enqueue(*["import"] * 2, payload=PAYLOAD)
+    fill(shop)
+    for parent in parents:
+        assert shop.dequeue_ids(types=("import",)) == [parent]
+        lease = parent, shop.job(parent).lease_token
+        shop.settle(ops.Spawn([ops.Spawning(*lease, CHECKS * 3, "first")]))
+        assert shop.settle(ops.Spawn([ops.Spawning(*lease, CHECKS * 30, "second")])) == "queue_full"
+        shop.release(*lease, 5_000)
+    assert list(shop.machine.state.margin.families) == parents
+    assert len(work(shop, 40_000, children=CHECKS * 3)) == 100
+
+
 def test_free_room_wakes_the_waiters_and_opens_their_gate(shop):
     waiters = work(fill(shop), 4_000)
     shop.perform(ops.SetBounds(MANY, MANY))
