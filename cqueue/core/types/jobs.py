@@ -101,7 +101,8 @@ RESULTS: Final = f"celery-results{TRANSIENT}"
 """Ends the names of queues whose jobs are no work, but the values of Celery's result backend."""
 
 
-Amount = Annotated[int, Meta(ge=0, le=2**53)]
+AMOUNT_MAX: Final = 2**53
+Amount = Annotated[int, Meta(ge=0, le=AMOUNT_MAX)]
 """A time, a duration or a count. The limit leaves room to add several of them within 64 bits."""
 Cost = Annotated[int, Meta(ge=0, le=constants.COST_MAX)]
 """What a job uses of the limits on cost, in a unit that its user chooses, such as the tokens of a language model."""

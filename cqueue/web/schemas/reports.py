@@ -10,7 +10,7 @@ from msgspec import UNSET, Meta, Raw, UnsetType
 
 from cqueue.core.memory.job_memory import tail
 from cqueue.core.types import constants
-from cqueue.core.types.jobs import Backoff, Options
+from cqueue.core.types.jobs import AMOUNT_MAX, Backoff, Options
 from cqueue.core.types.operations import (
     Conclusion,
     EarlyEnd,
@@ -191,7 +191,7 @@ class ProgressBody(HeldBody):
     steps: Annotated[list[StepBody], Meta(max_length=constants.STEPS_MAX)] | UnsetType = UNSET
     step_errors: Annotated[list[StepErrorBody], Meta(max_length=constants.STEPS_MAX)] | UnsetType = UNSET
     output: Annotated[list[OutputBody], Meta(max_length=constants.OUTPUT_RUNS_MAX)] | UnsetType = UNSET
-    output_number: Annotated[int, Meta(ge=1, le=fields.ID_MAX, examples=[1])] | UnsetType = UNSET
+    output_number: Annotated[int, Meta(ge=1, le=AMOUNT_MAX, examples=[1])] | UnsetType = UNSET
     used: fields.Cost | UnsetType = UNSET
     defaults: DefaultsBody | UnsetType = UNSET
     answers_read: Annotated[list[ReadBody], Meta(max_length=constants.STEPS_MAX)] | UnsetType = UNSET

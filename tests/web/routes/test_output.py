@@ -10,6 +10,7 @@ from pathlib import Path
 from urllib.request import Request, urlopen
 
 import pytest
+import urllib3
 
 from cqueue import Client, Refused
 from cqueue.node.config import Settings
@@ -78,3 +79,10 @@ def test_a_ticket_outlives_its_jwt_but_not_its_own_time(
     with pytest.raises(Refused) as raised:
         output_tickets.check(access, ticket, 1)
     assert str(raised.value) == wording
+
+
+def test_a_number_that_the_log_cannot_store_is_refused(q) -> None:
+    q.enqueue()
+    body = {"lease_token": q.dequeue().lease_token, "output_number": 2**53 + 1}
+    response = urllib3.request("POST", f"http://{q.address}/jobs/1/progress", json=body)
+    assert (response.status, "/output_number" in response.json()["detail"]) == (422, True)
