@@ -25,7 +25,7 @@ pytestmark = [pytest.mark.package, pytest.mark.timeout(900)]
 
 INTERPRETERS: Final = interpreters()
 KINDS: Final = ("wheel", "sdist", "git")
-PASSWORD: Final = "secret"  # noqa: S105 - of a repository on this machine
+PASSWORD: Final = "in-no-file-name"  # noqa: S105 - of a repository on this machine
 SERVER_LIBRARIES: Final = ("flask", "gunicorn", "gevent", "pysyncobj", "cryptography", "jwt")
 PROGRAM: Final = """
 import sys
