@@ -267,7 +267,8 @@ class _Calls:
         self._deferred: list[_Call] = []
         """The calls whose rows could not be inserted at once."""
         self._has_committed: dict[SessionTransaction | None, bool] = {}
-        _listen(session, "after_commit", _note_commit, is_first=True)  # also if no app names a session
+        # This listener also serves if no app names a session, or if the program has cleared `session.info`.
+        _listen(session, "after_commit", lambda ended: self.note_commit(_innermost(ended)), is_first=True)
         _listen(session, "after_rollback", lambda ended: self._has_committed.update({_innermost(ended): False}))
         # An error of the nodes in an earlier event would leave the session unusable.
         _listen(session, "after_transaction_end", self._end)

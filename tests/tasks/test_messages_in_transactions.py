@@ -196,6 +196,13 @@ def test_a_listener_that_raises_after_the_commit_loses_no_call(q, session, owner
     assert (numbers_in(q), messages_in(q)) == ([1], ["hello"])
 
 
+def test_a_listener_that_clears_the_info_of_its_session_loses_no_call(q, session):
+    event.listen(session(), "before_commit", lambda ending: ending.info.clear())
+    with session.begin():
+        note_of(session).enqueue(1)
+    assert numbers_in(q) == [1]
+
+
 def test_a_value_that_json_changes_gets_its_warning(q, session, caplog):
     note_of(session).call(1).send("price", {"cents": math.nan})
     assert "value_changed" in caplog.text
