@@ -17,8 +17,8 @@ class PoolCalls:
     """The calls that one caller has passed to pools. It is true while one of them is unfinished."""
 
     def __init__(self) -> None:
-        self._futures: dict[futures.Future[Any], BaseException | None] = {}
-        """The unfinished calls, each with the error that its submitter was handling."""
+        self._futures: dict[futures.Future[Any], bool] = {}
+        """The unfinished calls, each with whether its submitter was handling an error."""
         self._failed: set[weakref.ref[futures.Future[Any]]] = set()
         self._pools: dict[Any, tuple[dict[int, Any], list[Any]]] = {}
         """The open results and the workers of each pool of `multiprocessing`, by the thread that manages the pool.
@@ -33,13 +33,13 @@ class PoolCalls:
         """The unfinished calls in executors."""
         return set(self._futures.copy())
 
-    def reacted_to(self) -> list[BaseException | None]:
-        """The errors in whose `except` or `finally` blocks the unfinished calls were submitted."""
-        return list(self._futures.copy().values())
+    def has_reaction(self) -> bool:
+        """Whether an unfinished call was submitted during the handling of an error, as in an `except` block."""
+        return any(self._futures.copy().values())
 
     def add_future(self, future: futures.Future[Any]) -> None:
         """Add a call in an executor."""
-        self._futures[future] = sys.exception()
+        self._futures[future] = sys.exception() is not None
         future.add_done_callback(self._forget)  # which keeps this object alive
 
     def _forget(self, future: futures.Future[Any]) -> None:

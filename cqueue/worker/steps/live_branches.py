@@ -16,7 +16,6 @@ from weakref import ref
 
 from cqueue.patches import event_loops, pools, stacks
 from cqueue.worker.steps.callers import is_branch
-from cqueue.worker.steps.error_records import causes_of
 
 
 class Waiter(NamedTuple):
@@ -51,8 +50,8 @@ class LiveBranches:
         self._tasks: set[asyncio.Task[Any]] = set()
         self._failed_tasks: set[ref[asyncio.Task[Any]]] = set()
         """The references are weak, because the errors of a long handler would otherwise pile up."""
-        self._reacted_to: dict[asyncio.Task[Any], BaseException] = {}
-        """For the unfinished tasks that began in an `except` or `finally` block, the error of that block."""
+        self._reactions: set[asyncio.Task[Any]] = set()
+        """The unfinished tasks that began during the handling of an error, as in an `except` block."""
         self._calls = pools.PoolCalls()
         self._submitting_thread: int | None = None
         self.has_new_calls = False
@@ -72,11 +71,11 @@ class LiveBranches:
 
     def note_start(self, task: asyncio.Task[Any]) -> None:
         """Record that the calling code has just created a task."""
-        if (error := sys.exception()) is not None:
-            self._reacted_to[task] = error
+        if sys.exception() is not None:
+            self._reactions.add(task)
 
     def _remove_task(self, task: asyncio.Task[Any]) -> None:
-        self._reacted_to.pop(task, None)
+        self._reactions.discard(task)
         self.changes += 1
         self._tasks.discard(task)
         if event_loops.error_of(task) is not None:
@@ -85,18 +84,17 @@ class LiveBranches:
     def errors_before(self, waiter: Waiter) -> list[BaseException]:
         """The errors that are older than a wait, and so not its result.
 
-        An error is left out while a branch that began in its `except` block is unfinished, as that may undo work.
+        The list is empty while a branch that began in an `except` block is unfinished, because it may undo work.
         """
-        handled = [*self._calls.reacted_to(), *self._reacted_to.copy().values()]
-        undone = {id(each) for error in handled if error is not None for each in causes_of(error)}
-        return [error for error in self._older_errors(waiter) if id(error) not in undone]
-
-    def _older_errors(self, waiter: Waiter) -> list[BaseException]:
+        if self._reactions or self._calls.has_reaction():
+            return []
         if waiter.task is not None:
             return self._errors_of_tasks(waiter.task.get_loop())
-        errors = [*self._calls.errors(), *map(event_loops.error_of, self._kept_failed_tasks())]
-        if self._submitting_thread is not None:  # That thread may be leaving the pool's `with` block with an error.
-            errors.append(stacks.error_handled_by(self._submitting_thread))
+        # The thread that has submitted the calls may be leaving the pool's `with` block with an error.
+        handled = stacks.error_handled_by(self._submitting_thread) if self._submitting_thread else None
+        if handled is not None and waiter.pool_call is None:  # The waiting thread may have begun after that error.
+            return []
+        errors = [handled, *self._calls.errors(), *map(event_loops.error_of, self._kept_failed_tasks())]
         return [error for error in errors if error is not None]
 
     def _kept_failed_tasks(self) -> list[asyncio.Task[Any]]:

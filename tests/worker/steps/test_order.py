@@ -235,7 +235,38 @@ async def refunds_in_a_task(_job, context):
         await asyncio.gather(asyncio.to_thread(refund, context), return_exceptions=True)
 
 
-@pytest.mark.parametrize("handler", [refunds_in_a_pool, refunds_in_a_task])
+def refunds_in_an_inner_block(_job, context):
+    try:
+        raise Dead("sold out")
+    finally:
+        try:
+            review()
+        except ConnectionError:
+            with ThreadPoolExecutor() as pool:
+                pool.submit(refund, context)
+
+
+def refunds_in_a_thread(_job, context):
+    def book():
+        raise Dead("sold out")
+
+    def undo():
+        with suppress(Suspended):
+            refund(context)
+
+    try:
+        with ThreadPoolExecutor() as pool:
+            booking = pool.submit(book)
+        booking.result()
+    finally:
+        thread = threading.Thread(target=undo)
+        thread.start()
+        thread.join()
+
+
+@pytest.mark.parametrize(
+    "handler", [refunds_in_a_pool, refunds_in_a_task, refunds_in_an_inner_block, refunds_in_a_thread]
+)
 def test_an_older_error_does_not_count_while_a_branch_undoes_its_work(q, handler):
     job = run(q, handler)
     assert (job.status, [step.name for step in job.steps]) == ("DEAD", ["settle", "refund"])
