@@ -86,7 +86,7 @@ def test_steps_that_fit_below_the_limit_hold_nothing_back(shop):
 
 def test_waiters_that_are_too_large_for_the_margin_hold_back_no_backlog(shop):
     """Only the backlog can free their room, so a closed gate would stay closed."""
-    assert len(work(fill(shop), 40_000, children=CHECKS * 30)) == 100
+    assert len(work(fill(shop), 6_000, children=CHECKS * 30)) == 100
 
 
 def test_waiters_hold_back_no_backlog_while_only_failed_parents_take_the_margin(shop):
@@ -98,7 +98,7 @@ def test_waiters_hold_back_no_backlog_while_only_failed_parents_take_the_margin(
         shop.settle(ops.Spawn([ops.Spawning(*lease, [ops.NewJob("row", PAYLOAD)] * 8, "rows")]))
         shop.fail(parent, retryable=False)
     assert shop.machine.state.margin.failed.keys() == set(parents)
-    assert len(work(shop, 40_000)) == 100
+    assert len(work(shop, 6_000)) == 100
 
 
 def test_waiters_hold_back_no_backlog_while_all_families_wait_themselves(shop):
@@ -111,7 +111,7 @@ def test_waiters_hold_back_no_backlog_while_all_families_wait_themselves(shop):
         assert shop.settle(ops.Spawn([ops.Spawning(*lease, CHECKS * 30, "second")])) == "queue_full"
         shop.release(*lease, 5_000)
     assert list(shop.machine.state.margin.families) == parents
-    assert len(work(shop, 40_000, children=CHECKS * 3)) == 100
+    assert len(work(shop, 6_000, children=CHECKS * 3)) == 100
 
 
 def test_free_room_wakes_the_waiters_and_opens_their_gate(shop):
