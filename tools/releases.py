@@ -30,6 +30,7 @@ COMMITS: Final = {
     12: "2fe8d0a2",
     13: "99152b5f",
     14: "cf7d68bc",
+    15: "0a9709f6",
 }
 """The releases that are not the last commit of their level."""
 _LEVEL: Final = re.compile(r"^LEVEL: Final = (\d+)$", re.MULTILINE)
