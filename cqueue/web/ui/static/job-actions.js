@@ -67,13 +67,19 @@ function nextOutcome({ waiting_for: name, steps = [] }) {
   return next;
 }
 
+/** The job's note, which often has its question. With several open waits, the note might belong to another wait. */
+function latestNote({ progress, waits = [] }) {
+  if (!progress?.note || waits.length > 1) return null;
+  return h("div", { class: "field" }, h("span", {}, "Latest note"), h("p", { class: "callout latest-note" }, progress.note));
+}
+
 /** The form to give a job the value that it waits for. */
 function answer(job, path, refresh) {
   const value = h("textarea", { rows: 3, required: true, spellcheck: "false", class: "code", placeholder: "true" });
   openDialog({
     title: `Answer ${job.waiting_for}`,
     text: `Job ${job.id} is waiting for an answer (a signal). The job continues with the value that you send.`,
-    fields: [field("Value", value, 'any JSON value, such as true, 3 or "a string"'), plainConsent(JSON.stringify(job), value)],
+    fields: [latestNote(job), field("Value", value, 'any JSON value, such as true, 3 or "a string"'), plainConsent(JSON.stringify(job), value)],
     submit: "Answer",
     onSubmit: async () => {
       await change("POST", `${path}/answer`, joined({ name: nextOutcome(job) }, "value", value.value));

@@ -267,7 +267,7 @@ function about(job, changes) {
       job.limit_key && ["Limit key", job.limit_key],
       job.order_key && ["Order key", job.order_key],
       ...Object.entries(job).filter(([name, value]) => typeof value === "string" && !SHOWN.test(name)).map(([name, value]) => [titled(name), value]),
-      (job.progress?.percent ?? job.progress?.note) !== undefined && ["Progress", ...progress(job.progress)],
+      (job.progress?.percent !== undefined || Boolean(job.progress?.note)) && ["Progress", ...progress(job.progress)],
       job.tags && ["Tags", h("span", { class: "tags" }, Object.entries(job.tags).map(([name, value]) => h("span", { class: "tag" }, jobsLink({ tag: `${name}:${value}` }, `${name}:${value}`))))],
     ]),
   );

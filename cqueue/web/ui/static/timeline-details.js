@@ -12,6 +12,9 @@ import { badge, copyButton, facts, shortened } from "./widgets.js";
 /** The history names the job's last consumer for these events, too, although no consumer causes them. */
 const NOT_BY_CONSUMER = ["update", "redrive", "answer", "cancel", "request_cancel", "become_due", "expire"];
 
+/** A little more than a row can show on a wide screen. */
+const START_CHARS_MAX = 240;
+
 const heading = (title, beside) => h("div", { class: "card-head" }, h("h4", {}, title), beside);
 
 function part(title, text) {
@@ -27,6 +30,18 @@ function errorOf(error) {
   const kind = typeof error.class === "string" ? error.class.split(":").at(-1) : "";
   return !kind || kind.endsWith("FailedPositions") ? error.message : `${kind}: ${error.message}`;
 }
+
+/** The start of a step's result, answer or error, in one line. It is empty if the step has none, or returned null. */
+export function startOf(step) {
+  const value = step.error ?? step.value ?? null;
+  if (value === null) return "";
+  const text = value === step.error ? errorLine(value) : described(JSON.stringify(value));
+  if (text.length <= START_CHARS_MAX) return text;
+  return `${text.slice(0, START_CHARS_MAX).toWellFormed()}…`;
+}
+
+/** The error of an attempt is a text, often with a stack trace. */
+const errorLine = (error) => (typeof error === "string" ? brief(error) : errorOf(error));
 
 /** The page itself has the payload, result and errors of its own job. */
 export function ofJob({ job, history }, { isChild = false } = {}) {

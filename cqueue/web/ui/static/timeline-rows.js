@@ -1,8 +1,8 @@
 /**
  * The rows of a workflow's tree: the job, its steps, the children of a step, their steps, and so on.
  *
- * A row is {key, label, status, note, bars, details, below, startsOpen}. `details` and `below` are functions, so that
- * only what the user has unfolded is read. `tree` is the state of timeline.js: {read, round, limits}.
+ * A row is {key, label, status, note, bars, value, details, below, startsOpen}. `value`, `details` and `below` are
+ * functions, so that only what the user has unfolded is read. `tree` is the state of timeline.js: {read, round, limits}.
  */
 
 import { look, looked } from "./api.js";
@@ -15,7 +15,7 @@ import { may } from "./session.js";
 import { PATCHED } from "./step-parts.js";
 import { spanOf } from "./timeline-axis.js";
 import { courseOf, unknownBar } from "./timeline-bars.js";
-import { ofChildren, ofJob, ofStep } from "./timeline-details.js";
+import { ofChildren, ofJob, ofStep, startOf } from "./timeline-details.js";
 
 /** Of more steps, only the newest are shown at once. The others are folded into sections. */
 const STEPS_MAX = 30;
@@ -52,8 +52,10 @@ function stepRows(found, steps, tree) {
       status: step.status,
       bars: step.bars,
     };
-    if (step.kind !== "children") return { ...row, note: noteOf(step), details: () => ofStep(step, found.job) };
-    return { ...row, ...gatherRow(found, step, row.key, tree), startsOpen: newest.includes(step) };
+    if (step.kind === "children") {
+      return { ...row, ...gatherRow(found, step, row.key, tree), startsOpen: newest.includes(step) };
+    }
+    return { ...row, note: noteOf(step), value: () => startOf(step), details: () => ofStep(step, found.job) };
   });
 }
 

@@ -100,14 +100,14 @@ export function timeline(signal) {
       tabindex: row.key === focused ? "0" : "-1",
       onclick: (event) => (row.below && event.target.closest(".lane-fold") ? fold(row) : activate(row)),
     };
-    const indents = Array.from({ length: row.level - 1 }, () => h("span", { class: "lane-indent" }));
     const name = [
       h("span", { class: "lane-fold" }, Boolean(row.below) && icon("next")),
       row.status && h("i", { "data-status": row.status }),
       h("span", { class: "lane-name", title: row.label }, row.label),
     ];
     const note = h("span", { class: "lane-note", title: row.note }, row.note);
-    return h("li", attributes, h("span", { class: "lane-head" }, indents, name), track(row.bars, axis), note);
+    const head = h("span", { class: "lane-head" }, indentsOf(row), name);
+    return h("li", attributes, head, track(row.bars, axis), note, valueLine(row));
   }
 
   function panel(row) {
@@ -176,6 +176,15 @@ export function timeline(signal) {
     return card;
   };
 }
+
+/** The second line of a step's row, which is indented like the step's name. */
+function valueLine(row) {
+  const text = row.value?.();
+  if (!text) return null;
+  return h("span", { class: "lane-value" }, indentsOf(row), h("span", { class: "code" }, text));
+}
+
+const indentsOf = ({ level }) => Array.from({ length: level - 1 }, () => h("span", { class: "lane-indent" }));
 
 const lacksDuration = (step) =>
   step.attempt && !step.has_children && !step.name.includes("#") && !("run_seconds" in step);
