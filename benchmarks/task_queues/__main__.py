@@ -51,7 +51,12 @@ DEFAULT_WORKERS: Final = {
 AHEAD_OF_DRAMATIQ: Final = {3: 1.2, 20: 4}
 """For each of `measured.REQUEST_SIZES`, the target for cqueue's rate over Dramatiq's. Over the others, it is 1."""
 COLUMNS: Final = (
-    *("adds/s", "CPU µs/add", "async adds/s", "CPU µs/async add", "worker runs/s", "result ms"),
+    "adds/s",
+    "CPU µs/add",
+    "async adds/s",
+    "CPU µs/async add",
+    "worker runs/s",
+    "result ms",
     *(f"by {size}, {what}" for size in AHEAD_OF_DRAMATIQ for what in ("adds/s", "CPU µs/add")),
 )
 CALL_US_MAX: Final = 100

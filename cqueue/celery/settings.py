@@ -19,19 +19,46 @@ log = logs.of(__package__)
 
 NEEDLESS: Final = frozenset(
     (
-        *("ack_emulation", "body_encoding", "client_name", "fanout_patterns", "fanout_prefix", "health_check_interval"),
-        *("master_name", "max_connections", "min_other_sentinels", "polling_interval", "priority_steps"),
-        *("result_chord_ordered", "retry_on_timeout", "retry_policy", "sentinel_kwargs", "sep"),
-        *("socket_connect_timeout", "socket_keepalive", "socket_keepalive_options", "socket_timeout"),
-        *("unacked_index_key", "unacked_key", "unacked_mutex_expire", "unacked_mutex_key"),
-        *("unacked_restore_interval", "unacked_restore_limit", "unacked_restore_throttle"),
+        "ack_emulation",
+        "body_encoding",
+        "client_name",
+        "fanout_patterns",
+        "fanout_prefix",
+        "health_check_interval",
+        "master_name",
+        "max_connections",
+        "min_other_sentinels",
+        "polling_interval",
+        "priority_steps",
+        "result_chord_ordered",
+        "retry_on_timeout",
+        "retry_policy",
+        "sentinel_kwargs",
+        "sep",
+        "socket_connect_timeout",
+        "socket_keepalive",
+        "socket_keepalive_options",
+        "socket_timeout",
+        "unacked_index_key",
+        "unacked_key",
+        "unacked_mutex_expire",
+        "unacked_mutex_key",
+        "unacked_restore_interval",
+        "unacked_restore_limit",
+        "unacked_restore_throttle",
     )
 )
 """The options that only tune how Celery uses Redis. They have no effect, and cause no warning."""
 OF_KOMBU: Final = frozenset(
     (
-        *("callback", "connect_retries_timeout", "deadletter_queue", "errback"),
-        *("interval_max", "interval_start", "interval_step", "max_retries"),
+        "callback",
+        "connect_retries_timeout",
+        "deadletter_queue",
+        "errback",
+        "interval_max",
+        "interval_start",
+        "interval_step",
+        "max_retries",
     )
 )
 """The options that kombu reads itself, whatever the transport."""

@@ -39,8 +39,15 @@ SIZES: Final = {
 LOST_SHARE: Final = 0.3
 """The probability that `Disk.damage` deletes a whole file instead of changing one byte."""
 _CALLS: Final = (
-    *("open", "mkdir", "rmdir", "unlink", "rename", "replace"),
-    *("pwrite", "ftruncate", "fsync"),
+    "open",
+    "mkdir",
+    "rmdir",
+    "unlink",
+    "rename",
+    "replace",
+    "pwrite",
+    "ftruncate",
+    "fsync",
 )
 _real: Final = SimpleNamespace(**{name: getattr(os, name) for name in _CALLS})
 _REMOVALS: Final[list[finalize[..., object]]] = []

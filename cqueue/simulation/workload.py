@@ -221,8 +221,13 @@ STEPS: Final = ("s", "s", "t", "é", "s#2")
 VALUES: Final = (b"[1]", b"[1]", b"[ 1 ]", b"2", b"null")
 ORDER_KEYS: Final = ("", "", "", "", "o", "p")
 GROUP_KEYS: Final = (
-    *(GroupKeys("ann"), GroupKeys("bob"), GroupKeys("", "smtp"), GroupKeys("ann", "smtp"), GroupKeys("bob", "ftp")),
-    *(GroupKeys(shared="api"), GroupKeys("ann", shared="api", weight=3)),
+    GroupKeys("ann"),
+    GroupKeys("bob"),
+    GroupKeys("", "smtp"),
+    GroupKeys("ann", "smtp"),
+    GroupKeys("bob", "ftp"),
+    GroupKeys(shared="api"),
+    GroupKeys("ann", shared="api", weight=3),
 )
 UNIQUES: Final = (Unique("k", "queued"), Unique("k"), Unique("l"), Unique("m", "window", 4_000))
 ON_FAILURE: Final[tuple[OnParentFailure, ...]] = ("cancel", "run", "block")

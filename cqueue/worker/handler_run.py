@@ -43,10 +43,32 @@ class HandlerRun:
     """
 
     __slots__ = (
-        *("__weakref__", "_live", "_reports", "_stop_event", "codecs", "default_attempts", "firm_reason"),
-        *("has_returned", "has_seen_doubt", "interruption", "is_cut_short", "is_in_doubt", "job", "line_watch", "link"),
-        *("next_condition", "next_jobs", "on_stop", "passes_limit_key", "safeguards", "slot", "steps", "trace_tags"),
-        *("step_rules", "unsent_output", "used_cost"),
+        "__weakref__",
+        "_live",
+        "_reports",
+        "_stop_event",
+        "codecs",
+        "default_attempts",
+        "firm_reason",
+        "has_returned",
+        "has_seen_doubt",
+        "interruption",
+        "is_cut_short",
+        "is_in_doubt",
+        "job",
+        "line_watch",
+        "link",
+        "next_condition",
+        "next_jobs",
+        "on_stop",
+        "passes_limit_key",
+        "safeguards",
+        "slot",
+        "step_rules",
+        "steps",
+        "trace_tags",
+        "unsent_output",
+        "used_cost",
     )
 
     def __init__(self, link: Link, slot: int, job: Job | None) -> None:

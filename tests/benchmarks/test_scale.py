@@ -55,14 +55,33 @@ MOMENTS = {
     "soak": ["--seconds", "0.2"],
     "task_queues": ["--jobs", "20", "--rounds", "1", "--only", "cqueue"],
     "waiting": [
-        *("--consumers", "20", "--pollers", "20", "--wait-s", "1", "--seconds", "0.2"),
-        *("--singles", "2", "--burst", "5"),
+        "--consumers",
+        "20",
+        "--pollers",
+        "20",
+        "--wait-s",
+        "1",
+        "--seconds",
+        "0.2",
+        "--singles",
+        "2",
+        "--burst",
+        "5",
     ],
 }
 
 KEEPS_NOTHING = {
-    *("batching", "clusters", "deep", "division", "encryption", "memory"),
-    *("options", "outage", "relay", "scrape", "steps"),
+    "batching",
+    "clusters",
+    "deep",
+    "division",
+    "encryption",
+    "memory",
+    "options",
+    "outage",
+    "relay",
+    "scrape",
+    "steps",
 }
 """Those whose nodes have no data directories."""
 

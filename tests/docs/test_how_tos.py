@@ -11,28 +11,39 @@ from tests.javascript.package import installed
 from tests.web.clusters.two_clusters import Two
 
 RUN_ELSEWHERE = {
-    *("send-tasks-from-django", "send-tasks-from-fastapi", "use-djangos-tasks", "switch-celery"),  # tests/packages
-    *(
-        "push-jobs",
-        "work-in-bash",
-        "work-in-go",
-        "send-webhooks",
-        "scale-workers",
-    ),  # test_shell_examples.py, test_whole_programs.py
+    "send-tasks-from-django",  # tests/packages
+    "send-tasks-from-fastapi",  # tests/packages
+    "use-djangos-tasks",  # tests/packages
+    "switch-celery",  # tests/packages
+    "push-jobs",  # test_shell_examples.py, test_whole_programs.py
+    "work-in-bash",  # test_shell_examples.py, test_whole_programs.py
+    "work-in-go",  # test_shell_examples.py, test_whole_programs.py
+    "send-webhooks",  # test_shell_examples.py, test_whole_programs.py
+    "scale-workers",  # test_shell_examples.py, test_whole_programs.py
     "add-a-second-cluster",  # test_shell_examples.py
-    *("use-sqs-clients", "keep-large-values-in-s3"),  # tests/web/sqs/sdks
+    "use-sqs-clients",  # tests/web/sqs/sdks
+    "keep-large-values-in-s3",  # tests/web/sqs/sdks
     "run-a-model",  # test_model_guide.py
     "run-an-ai-agent",  # tests/compatibility/agents
     "use-node",  # tests/javascript
-    *("deploy-on-kubernetes", "deploy-on-one-machine"),  # tests/deploy
-    *("add-or-remove-a-node", "recover-a-cluster", "upgrade-a-cluster"),  # tests/cluster
-    *("deploy-with-systemd", "switch-tls-on", "change-the-cluster-secret"),  # tests/cluster
+    "deploy-on-kubernetes",  # tests/deploy
+    "deploy-on-one-machine",  # tests/deploy
+    "add-or-remove-a-node",  # tests/cluster
+    "recover-a-cluster",  # tests/cluster
+    "upgrade-a-cluster",  # tests/cluster
+    "deploy-with-systemd",  # tests/cluster
+    "switch-tls-on",  # tests/cluster
+    "change-the-cluster-secret",  # tests/cluster
     "recover-to-any-moment",  # tests/cluster/test_recovery.py
     "deploy-with-docker",  # tests/deploy/containers
 }
 END_HEALTHY = {
-    *("serve-many-customers", "fan-out", "run-a-job-in-steps", "run-jobs-after-others"),
-    *("wait-for-a-person", "undo-a-failed-job"),
+    "serve-many-customers",
+    "fan-out",
+    "run-a-job-in-steps",
+    "run-jobs-after-others",
+    "wait-for-a-person",
+    "undo-a-failed-job",
 }
 """The guides on customers and workflows, after which the status must have no problem."""
 WORDS_MAX = 1_000

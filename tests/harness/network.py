@@ -54,7 +54,7 @@ class Network:
         _ip("link", "set", self._bridge, "up")
         for number, name in enumerate(self._names):
             _ip("netns", "add", name)
-            _ip(*("link", "add", name, "type", "veth", "peer", "name", "eth0", "netns", name))
+            _ip("link", "add", name, "type", "veth", "peer", "name", "eth0", "netns", name)
             _ip("link", "set", name, "master", self._bridge, "up")
             _ip("-n", name, "link", "set", "eth0", "address", _hardware(number), "up")
             _ip("-n", name, "link", "set", "lo", "up")

@@ -169,7 +169,8 @@ REFUSED: Final[Mapping[str, tuple[int, Callable[[Place], Situation]]]] = {
     "a certificate for the links that is not there": (
         NOT_YET,
         lambda place: place.member(
-            *("--raft-addr", f"{HOST}:10"),
+            "--raft-addr",
+            f"{HOST}:10",
             *(part for name in ("cert", "key", "ca") for part in (f"--raft-tls-{name}", "nowhere")),
             CQUEUE_CLUSTER_SECRET=SECRET,
         ),
@@ -183,7 +184,8 @@ REFUSED: Final[Mapping[str, tuple[int, Callable[[Place], Situation]]]] = {
     "a certificate for the links that is not valid yet": (
         NOT_YET,
         lambda place: place.member(
-            *("--raft-addr", f"{HOST}:10"),
+            "--raft-addr",
+            f"{HOST}:10",
             *place.raft_tls(days=(2, 9)),
             CQUEUE_CLUSTER_SECRET=SECRET,
         ),
@@ -195,8 +197,12 @@ REFUSED: Final[Mapping[str, tuple[int, Callable[[Place], Situation]]]] = {
     "a JWKS file that is half written": (
         NOT_YET,
         lambda place: place.single(
-            *("--jwt-issuer", "https://id.example.org", "--jwt-audience", "cqueue"),
-            *("--jwt-jwks", place.file("jwks.json", b'{"keys": [{"kty": "E')),
+            "--jwt-issuer",
+            "https://id.example.org",
+            "--jwt-audience",
+            "cqueue",
+            "--jwt-jwks",
+            place.file("jwks.json", b'{"keys": [{"kty": "E'),
         ),
     ),
     "a key that is not the certificate's": (

@@ -18,15 +18,44 @@ pytestmark = [pytest.mark.relay, pytest.mark.gate("nodes")]
 ACCENT: Final = {"EUC_JP": "\u3042", "LATIN1": "\u00e9"}
 """A character that the encoding has."""
 VALUES: Final = (
-    *("null", "true", "0", "-0", "1.50", "1E+2", "1e400", "1e-400", "1" * 400, "[]", "{}", "[[[[1]]]]", '""'),
-    *(r'"\u0000"', r'"\ud83d\ude00"', r'"\u20ac"', r'"\/\b\f\n\r\t\"\\"', '"' + "x" * 100_000 + '"'),
-    *('{"a": 1, "a": 2}', '{"": " "}', r'{"\u0000": 1}', " [ 1 ,\n\t2 ] "),
+    "null",
+    "true",
+    "0",
+    "-0",
+    "1.50",
+    "1E+2",
+    "1e400",
+    "1e-400",
+    "1" * 400,
+    "[]",
+    "{}",
+    "[[[[1]]]]",
+    '""',
+    r'"\u0000"',
+    r'"\ud83d\ude00"',
+    r'"\u20ac"',
+    r'"\/\b\f\n\r\t\"\\"',
+    '"' + "x" * 100_000 + '"',
+    '{"a": 1, "a": 2}',
+    '{"": " "}',
+    r'{"\u0000": 1}',
+    " [ 1 ,\n\t2 ] ",
 )
 """Payloads."""
 BAD: Final = (
-    *("null", "5", '"x"', "[]", '{"type": {}}', r'{"\u20ac": 1}', r'{"\ud800": 1}', r'{"payload": "\ud800"}'),
-    *(r'{"type": "\u0000"}', r'{"tags": {"a\u20ac\u0000": 1}}', r'{"queue": "/\u20ac"}'),
-    *('{"max_attempts": 1e400}', '{"depends_on": [1e400]}'),
+    "null",
+    "5",
+    '"x"',
+    "[]",
+    '{"type": {}}',
+    r'{"\u20ac": 1}',
+    r'{"\ud800": 1}',
+    r'{"payload": "\ud800"}',
+    r'{"type": "\u0000"}',
+    r'{"tags": {"a\u20ac\u0000": 1}}',
+    r'{"queue": "/\u20ac"}',
+    '{"max_attempts": 1e400}',
+    '{"depends_on": [1e400]}',
 )
 """Valid JSON, but no jobs."""
 

@@ -42,8 +42,15 @@ _LEVELS: Final = ("DEBUG", "INFO", "WARNING", "ERROR", "CRITICAL")
 _LEVEL: Final = re.compile(rf"\S+Z ({'|'.join(_LEVELS)})\b")
 _ELECTED: Final = re.compile(r" leader_elected .*term=(\d+)")
 _COLOURS: Final = (
-    *("cyan", "magenta", "yellow", "green", "blue", "red"),
-    *("bright_cyan", "bright_magenta", "bright_yellow"),
+    "cyan",
+    "magenta",
+    "yellow",
+    "green",
+    "blue",
+    "red",
+    "bright_cyan",
+    "bright_magenta",
+    "bright_yellow",
 )
 
 _KEPT: Final[list[socket.socket]] = []

@@ -15,8 +15,12 @@ from cqueue.worker.checking.claims import Claims
 from cqueue.worker.checking.findings import Finding, Group
 
 _LIMITS: Final = (
-    *("max_in_progress", "rate_per_second", "cost_per_second"),
-    *("key_max_in_progress", "key_rate_per_second", "key_cost_per_second"),
+    "max_in_progress",
+    "rate_per_second",
+    "cost_per_second",
+    "key_max_in_progress",
+    "key_rate_per_second",
+    "key_cost_per_second",
 )
 """The settings whose protection a task loses in silence when it moves to another queue."""
 HOW_TO_MOVE: Final = (

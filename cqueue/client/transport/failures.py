@@ -24,9 +24,18 @@ MAY_WANT_TLS: Final = "http_400"
 """The error code with which a node with TLS refuses plain HTTP."""
 NODE_CODES: Final = frozenset(
     (
-        *("unauthenticated", INVALID_TOKEN, "insufficient_scope", "not_found", "schedule_not_found"),
+        "unauthenticated",
+        INVALID_TOKEN,
+        "insufficient_scope",
+        "not_found",
+        "schedule_not_found",
         "too_many_failures",  # a refusal only to the commands for operators, which do not wait for its end
-        *("body_too_large", "events_off", "invalid_field", "method_not_allowed", "unknown_verb", MAY_WANT_TLS),
+        "body_too_large",
+        "events_off",
+        "invalid_field",
+        "method_not_allowed",
+        "unknown_verb",
+        MAY_WANT_TLS,
     )
 )
 """The refusals that can stem from one node's tokens, settings or version. What a token may not see is not found."""

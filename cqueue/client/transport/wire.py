@@ -127,8 +127,21 @@ class Responses:
     """
 
     __slots__ = (
-        *("_callback_error", "_errors", "_head_bytes", "_inflate", "_is_rejected", "_is_timeout", "_lines", "_parser"),
-        *("_parts", "failure", "headers", "is_over", "is_reusable", "on_header", "status"),
+        "_callback_error",
+        "_errors",
+        "_head_bytes",
+        "_inflate",
+        "_is_rejected",
+        "_is_timeout",
+        "_lines",
+        "_parser",
+        "_parts",
+        "failure",
+        "headers",
+        "is_over",
+        "is_reusable",
+        "on_header",
+        "status",
     )
 
     def __init__(self) -> None:

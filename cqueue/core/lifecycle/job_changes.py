@@ -90,8 +90,14 @@ class Rule(NamedTuple):
 
 
 _UPDATE: Final[tuple[Property, ...]] = (
-    *("payload", "priority", "tags", "backoff", "max_attempts"),
-    *("expires_in_seconds", "delay_seconds", "lease_seconds"),
+    "payload",
+    "priority",
+    "tags",
+    "backoff",
+    "max_attempts",
+    "expires_in_seconds",
+    "delay_seconds",
+    "lease_seconds",
 )
 _DEBOUNCE: Final = ("type", "attributes", "fairness_key", "limit_key", "shared_limit", "on_failure", "cost")
 _REDRIVE: Final = Rule(restarts=("attempt", "expires_in_seconds", "unique_seconds"))

@@ -34,9 +34,25 @@ from cqueue.simulation.model.jobs import (
 from cqueue.simulation.model.state import State
 
 COUNTERS_AND_TIMES: Final = (
-    *("attempt", "lease_token", "started_ms", "started_index", "finished_ms", "finished_index"),
-    *("progress_ms", "cancel_requested_ms", "slot_ms", "receives_before", "uncounted_attempts"),
-    *("output", "output_bytes", "throttles", "overrun", "creator_id", "lost_leases", "retry_ms", "successor_id"),
+    "attempt",
+    "lease_token",
+    "started_ms",
+    "started_index",
+    "finished_ms",
+    "finished_index",
+    "progress_ms",
+    "cancel_requested_ms",
+    "slot_ms",
+    "receives_before",
+    "uncounted_attempts",
+    "output",
+    "output_bytes",
+    "throttles",
+    "overrun",
+    "creator_id",
+    "lost_leases",
+    "retry_ms",
+    "successor_id",
 )
 """Fields that are 0 in a new job."""
 OPTIONS: Final = ("priority", "payload", "tags", "max_attempts", "lease_ms", "backoff")

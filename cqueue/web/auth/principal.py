@@ -58,8 +58,15 @@ AUDIT_FIELDS: Final = "cqueue.audit"
 _PER_JOB: Final = get_args(PerJob)
 _OF_QUEUE: Final = (queries.GetQueue, queries.ListKeys, queries.ListJobs, queries.GetFigures, queries.ListFailures)
 _WITH_REACH: Final = (
-    *(queries.GetSchedule, queries.ListSchedules, queries.ListLimits, queries.ListQuotas),
-    *(queries.GetFigures, queries.ListFailures, queries.ListConsumers, queries.Diagnose, queries.Preview),
+    queries.GetSchedule,
+    queries.ListSchedules,
+    queries.ListLimits,
+    queries.ListQuotas,
+    queries.GetFigures,
+    queries.ListFailures,
+    queries.ListConsumers,
+    queries.Diagnose,
+    queries.Preview,
     queries.GetPlacement,
 )
 """Queries that have the caller's queues in a field of their own."""

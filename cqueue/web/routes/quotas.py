@@ -17,7 +17,8 @@ from cqueue.web.schemas.settle import NothingBody
 
 SET: Final = change_spec(
     ResponseSpec("the quota", (quotas.QuotaAnswer,)),
-    *("too_many_limits", "not_found"),
+    "too_many_limits",
+    "not_found",
     bodies=(quotas.QuotaBody,),
     body_required=True,
     roles=ADMINS,

@@ -39,14 +39,22 @@ _READERS: Final = VIEWERS | SCHEDULERS
 
 SET: Final = change_spec(
     replace(_SCHEDULE, links=_TO_SCHEDULE),
-    *("too_many_schedules", "not_found", "queue_full", "disk_full"),
+    "too_many_schedules",
+    "not_found",
+    "queue_full",
+    "disk_full",
     bodies=(schedules.Body,),
     body_required=True,
     roles=SCHEDULERS,
 )
 RUN: Final = change_spec(
     {201: _ADDED, 200: replace(_ADDED, meaning="nothing was added: another job has the unique key")},
-    *("schedule_not_found", "not_found", "last_unfinished", "too_many_queues", "queue_full", "disk_full"),
+    "schedule_not_found",
+    "not_found",
+    "last_unfinished",
+    "too_many_queues",
+    "queue_full",
+    "disk_full",
     bodies=(NothingBody,),
     roles=SCHEDULERS,
 )

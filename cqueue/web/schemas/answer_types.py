@@ -193,9 +193,15 @@ _REQUIRED: Final = frozenset(("StatsAnswer.totals",))
 """Fields that answers always have, although the client has a default for them because older nodes omit them."""
 _NULLABLE: Final = frozenset(
     (
-        *("ChangeAnswer.consumer", "ChangeAnswer.error", "ErrorAnswer.consumer", "ErrorAnswer.error"),
-        *("ExplanationAnswer.until", "ProgressAnswer.note", "ProgressAnswer.percent"),
-        *("ResultAnswer.code", "ResultAnswer.status"),
+        "ChangeAnswer.consumer",
+        "ChangeAnswer.error",
+        "ErrorAnswer.consumer",
+        "ErrorAnswer.error",
+        "ExplanationAnswer.until",
+        "ProgressAnswer.note",
+        "ProgressAnswer.percent",
+        "ResultAnswer.code",
+        "ResultAnswer.status",
     )
 )
 """Fields that the OpenAPI document allows to be null, although today's nodes omit them instead."""

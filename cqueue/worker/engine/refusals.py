@@ -38,15 +38,32 @@ REMEDIES: Final[Mapping[str, str]] = {
 
 _CODES: Final[Mapping[Kind, tuple[str, ...]]] = {
     "outage": (
-        *("no_leader", "not_ready", "shutting_down", "overloaded", "index_not_reached", "outcome_unknown", "too_slow"),
-        *("keys_full", "key_reused", "too_many_requests", "too_many_failures", "unauthenticated", "invalid_token"),
+        "no_leader",
+        "not_ready",
+        "shutting_down",
+        "overloaded",
+        "index_not_reached",
+        "outcome_unknown",
+        "too_slow",
+        "keys_full",
+        "key_reused",
+        "too_many_requests",
+        "too_many_failures",
+        "unauthenticated",
+        "invalid_token",
     ),
     "fixable": tuple(REMEDIES),
     "no_room": ("queue_full", "disk_full", "not_upgraded", "unique_key_taken"),
     "lost": ("lease_lost", "not_in_progress", "gone", "not_found"),
     "content": (
-        *("invalid_json", "invalid_field", "body_too_large", "steps_full", "parent_not_found", "token_required"),
-        *("step_exists", "step_not_found"),
+        "invalid_json",
+        "invalid_field",
+        "body_too_large",
+        "steps_full",
+        "parent_not_found",
+        "token_required",
+        "step_exists",
+        "step_not_found",
         "internal",  # only after it has met the same report for a whole lease, while extensions passed
     ),
 }

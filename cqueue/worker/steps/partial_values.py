@@ -25,9 +25,28 @@ OnMissing = Callable[[str], NoReturn]
 
 _OWN_METHODS: Final = frozenset(
     (
-        *("__bool__", "__class__", "__copy__", "__deepcopy__", "__del__", "__delattr__", "__dir__", "__eq__"),
-        *("__getattr__", "__getattribute__", "__getitem__", "__getstate__", "__hash__", "__init__", "__ne__"),
-        *("__new__", "__reduce__", "__reduce_ex__", "__repr__", "__setattr__", "__setstate__", "__sizeof__"),
+        "__bool__",
+        "__class__",
+        "__copy__",
+        "__deepcopy__",
+        "__del__",
+        "__delattr__",
+        "__dir__",
+        "__eq__",
+        "__getattr__",
+        "__getattribute__",
+        "__getitem__",
+        "__getstate__",
+        "__hash__",
+        "__init__",
+        "__ne__",
+        "__new__",
+        "__reduce__",
+        "__reduce_ex__",
+        "__repr__",
+        "__setattr__",
+        "__setstate__",
+        "__sizeof__",
     )
 )
 """The special methods that `StoredObject` has itself, or that do not tell anything about an object's value."""

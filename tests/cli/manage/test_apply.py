@@ -87,8 +87,11 @@ def test_a_dry_run_shows_the_changes_and_makes_none(q):
     said = apply(q, "[queues.mail]\nmax_attempts = 4\n", "--dry-run")
     assert said.exit_code == Exit.DIFFERENT
     assert said.stdout.splitlines() == [
-        *("change queues.mail", "  - max_attempts = 3", "  + max_attempts = 4"),
-        *("  - max_depth = 9", '  - labels.old = "1"'),
+        "change queues.mail",
+        "  - max_attempts = 3",
+        "  + max_attempts = 4",
+        "  - max_depth = 9",
+        '  - labels.old = "1"',
     ]
     assert q.get_queue("mail").settings.max_attempts == 3
     apply(q, "[queues.mail]\nmax_attempts = 4\n")

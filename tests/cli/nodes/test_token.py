@@ -37,8 +37,23 @@ def test_a_new_token_can_be_added_to_the_tokens_file(tmp_path: Path, wording) ->
     path = tmp_path / "tokens.toml"
     first = run(*ANN, "--file", str(path))
     second = run(
-        *("token", "new", "--name", "bob", "--role", "producer", "--role", "consumer", "--days", "30"),
-        *("--queues", "a", "--queues", "b", "--file", str(path), "--json"),
+        "token",
+        "new",
+        "--name",
+        "bob",
+        "--role",
+        "producer",
+        "--role",
+        "consumer",
+        "--days",
+        "30",
+        "--queues",
+        "a",
+        "--queues",
+        "b",
+        "--file",
+        str(path),
+        "--json",
     )
 
     assert (first.exit_code, second.exit_code) == (0, 0)

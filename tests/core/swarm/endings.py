@@ -9,8 +9,23 @@ from cqueue.core.types.queries import Explain
 
 DAY_MS = 86_400_000
 EMPTIED = (
-    *("jobs", "queues", "live", "usage", "uniques", "dependencies", "children", "dead_debounced", "order_keys"),
-    *("shared_limits", "families", "family_bytes", "outputs", "next_jobs", "switching", "erasure_notes", "margin"),
+    "jobs",
+    "queues",
+    "live",
+    "usage",
+    "uniques",
+    "dependencies",
+    "children",
+    "dead_debounced",
+    "order_keys",
+    "shared_limits",
+    "families",
+    "family_bytes",
+    "outputs",
+    "next_jobs",
+    "switching",
+    "erasure_notes",
+    "margin",
 )
 """The attributes of `State` that hold nothing once all jobs, queues and shared limits are deleted."""
 

@@ -45,8 +45,20 @@ HUNG_S = 120
 NAMES_PER_STEP = 1_000
 NO_JOB = 999_999
 REFERRING = {
-    *("id", "ids", "parent_id", "parents", "lease_token", "seen_index"),
-    *("jobs", "options", "depends_on", "operation", "query", "held", "conclusion", "key"),
+    "id",
+    "ids",
+    "parent_id",
+    "parents",
+    "lease_token",
+    "seen_index",
+    "jobs",
+    "options",
+    "depends_on",
+    "operation",
+    "query",
+    "held",
+    "conclusion",
+    "key",
 }
 """The fields that name jobs, leases or log entries, and the fields that contain those."""
 

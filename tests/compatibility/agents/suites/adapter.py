@@ -118,10 +118,22 @@ def test_the_names_of_steps_never_change(world):
         return await other.run("c")
 
     assert sorted(names_of(world.run(body))) == [
-        *("shop 1: charge 1.1", "shop 1: end", "shop 1: event 1", "shop 1: event 2"),
-        *("shop 1: model 1", "shop 1: model 2"),
-        *("till 1: charge 1.1", "till 1: charge 1.2", "till 1: end", "till 1: model 1", "till 1: model 2"),
-        *("till 2: charge 1.1", "till 2: charge 1.2", "till 2: end", "till 2: model 1", "till 2: model 2"),
+        "shop 1: charge 1.1",
+        "shop 1: end",
+        "shop 1: event 1",
+        "shop 1: event 2",
+        "shop 1: model 1",
+        "shop 1: model 2",
+        "till 1: charge 1.1",
+        "till 1: charge 1.2",
+        "till 1: end",
+        "till 1: model 1",
+        "till 1: model 2",
+        "till 2: charge 1.1",
+        "till 2: charge 1.2",
+        "till 2: end",
+        "till 2: model 1",
+        "till 2: model 2",
     ]
 
 

@@ -27,9 +27,26 @@ from cqueue import App, relay
 
 LIBRARY, FILE, SEEDS = sys.argv[1:]
 ACTIONS = (
-    *("begin", "savepoint", "savepoint", "flush", "failed flush", "expunge", "close"),
-    *("rollback", "commit", "end with rollback", "end with commit", "end with commit"),
-    *("enqueue", "enqueue", "enqueue", "enqueue by name", "enqueue in flush", "child", "child", "child"),
+    "begin",
+    "savepoint",
+    "savepoint",
+    "flush",
+    "failed flush",
+    "expunge",
+    "close",
+    "rollback",
+    "commit",
+    "end with rollback",
+    "end with commit",
+    "end with commit",
+    "enqueue",
+    "enqueue",
+    "enqueue",
+    "enqueue by name",
+    "enqueue in flush",
+    "child",
+    "child",
+    "child",
 )
 numbers = itertools.count(1)
 Base = declarative_base()
