@@ -196,3 +196,27 @@ def test_the_waits_of_a_replay_for_reading_branches_restart_the_time_limit(q, pr
     q.answer(1, "boss", 1)
     start(program, q.address, project, cleanup).communicate(timeout=START_S)
     assert (q.get(1).status, q.get(1).errors) == ("CONCLUDED", ())
+
+
+@pytest.mark.parametrize("options", ["{}", "{ maxAttempts: 3, backoff: { seconds: 600 } }"])
+@pytest.mark.parametrize(
+    "thrown", ['Object.assign(new Error("away", { cause: "hidden" }), LOGIN)', '{ message: "away", ...LOGIN }']
+)
+def test_a_try_stores_only_the_class_and_the_message_of_its_error(q, run, thrown, options):
+    q.enqueue(backoff={"seconds": 600})
+    thrown = thrown.replace("LOGIN", '{ login: "hidden" }')
+    job, _ = run(f'await context.step("charge", () => Promise.reject({thrown}), {options});')
+    [stored] = job.step_errors
+    assert (stored.error["message"], "hidden" in str(stored.error)) == ("away", False)
+
+
+def test_a_step_that_polls_leaves_the_status_healthy(q, run):
+    q.enqueue()
+    handler = """
+        const poll = () => Promise.reject(new Retry("not yet", { inSeconds: 600 }));
+        await context.step("poll", poll, { maxAttempts: 99 });"""
+    for _ in range(8):
+        q.advance(601)
+        job, _ = run(handler)
+    assert job.step_errors[0].error["attributes"] == {"inSeconds": 600}
+    assert (job.step_errors[0].error["tries"], q.status().problems) == (8, ())

@@ -293,7 +293,7 @@ def test_a_stored_error_has_retry_after_but_no_credentials(q: LocalQueue, run: R
     """With plain headers, and with those of `fetch`."""
     handler = """
         const headers = { "retry-after": "7", "set-cookie": "hidden", "x-own": "hidden" };
-        const config = { headers, deep: [{ password: "hidden" }] };
+        const config = { headers, deep: [{ password: "hidden", SECRET_KEY: "hidden", secretAccessKey: "hidden" }] };
         const thrown = Object.assign(new Error(), { apiKey: "hidden", config, headers: new Headers(headers) });
         const error = await context.step("ask", () => fail(thrown)).catch((error) => error);
         await context.waitFor("go");

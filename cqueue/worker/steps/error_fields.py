@@ -31,6 +31,7 @@ from cqueue.client.values.model_classes import name_of
 from cqueue.patches import stripe
 from cqueue.worker.steps.error_secrets import (
     are_headers,
+    has_auth,
     has_form_secret,
     is_secret_attribute,
     is_secret_item,
@@ -136,8 +137,8 @@ def content_of(value: Any) -> Any:
     named = dict(base.items(value)) if is_dict else fields_of(value)
     if is_secret_pair(value) or has_form_secret(named) or any(is_secret_item(key, named) for key in named):
         raise TypeError("the value contains a secret")
-    if is_named_tuple(type(value)) and "headers" in named:
-        raise TypeError("the headers may contain a secret")
+    if is_named_tuple(type(value)) and ("headers" in named or has_auth(named)):
+        raise TypeError("the headers or the login may contain a secret")
     return named if is_dict else list(base.__iter__(value))
 
 
@@ -228,7 +229,8 @@ def comes_back(live: Any, rebuilt: Any) -> bool:
         return False
     if issubclass(kind, _LEAVES):
         return bool(live == rebuilt)
-    if not _items_come_back(_declared_fields(live), _declared_fields(rebuilt)):
+    declared = _declared_fields(live)
+    if has_auth(declared) or not _items_come_back(declared, _declared_fields(rebuilt)):
         return False
     if issubclass(kind, dict):
         return _items_come_back(live, rebuilt)
@@ -261,7 +263,10 @@ def _has_secret(value: Any, seen: set[int]) -> bool:
     if id(value) in seen or not (is_collection or _is_record(kind)):
         return False
     seen.add(id(value))
-    named = _declared_fields(value) | (dict(value) if issubclass(kind, dict) else {})
+    declared = _declared_fields(value)
+    if has_auth(declared):
+        return True
+    named = declared | (dict(value) if issubclass(kind, dict) else {})
     if is_secret_pair(value) or any(is_secret_item(key, named) or are_headers(str(key), named[key]) for key in named):
         return True
     return any(_has_secret(each, seen) for each in [*named.values(), *(value if is_collection else ())])

@@ -58,6 +58,8 @@ ERRORS_MAX: Final = 10
 _ToJson = Callable[[Any, int], Any]
 """Converts a value to JSON, and gives each error or object within the value so many bytes for its own values."""
 _UNSTORABLE: Final = (TypeError, ValueError, msgspec.DecodeError)
+_DELAY: Final = "in_seconds"
+"""The attribute of `Retry` by which a node tells a step that polls from a step that fails."""
 _RATE_LIMIT: Final = re.compile(r"\b429\b|rate.?limit|throttl|too.?many.?requests", re.IGNORECASE)
 
 
@@ -150,6 +152,16 @@ class ErrorRecord(Struct, omit_defaults=True):
         """A copy without the calls that are not final."""
         return replace(self.of_call(self.final_calls), calls=self.final_calls, final_calls=self.final_calls)
 
+    def as_stored(self) -> ErrorRecord:
+        """What the job gets of this record. No replay raises the error of a try, so that error loses its values."""
+        if not self.tries:
+            return self
+        delay = {name: value for name, value in self.attributes.items() if name == _DELAY}
+        bare = replace(self, args=[], attributes=delay, missing=[], dropped={}, bases=[])
+        if self.before is not None:  # In a full job, the try can come to stand for these earlier errors.
+            bare.missing = [name for name in (*self.missing, *self.attributes) if name not in {_DELAY, "__cause__"}]
+        return bare
+
     def only_streak(self, streak: Streak) -> ErrorRecord:
         """A record that stands for no call, so that workers of all versions run the step again."""
         return ErrorRecord(self.kind, self.message, calls=0, streak=streak)
@@ -222,13 +234,16 @@ def _with_values(error: BaseException, depth: int, room_bytes: int, chars_max: i
     named = {str(at): value for at, value in enumerate(args)} | fields.attributes_of(error)
     if depth >= DEPTH_MAX:
         named.pop("__cause__", None)
+    unreadable = [name for name in fields.unreadable_names(error) if name not in named]
+    if isinstance(error, AttributeError) and "obj" in named:  # Python attaches the whole object, such as all settings.
+        del named["obj"]
+        unreadable.append("obj")
     record = _record_of(error, named, lambda value, room: _attribute(value, error, depth, room), room_bytes)
     for at, value in enumerate(args):
         if str(at) in record.attributes:
             record.args.append(record.attributes.pop(str(at)))
         else:
             record.args.append(type(value).__name__ if _has_headers(value) else message_of(value)[:chars_max])
-    unreadable = [name for name in fields.unreadable_names(error) if name not in named]
     record.missing = [name for name in record.missing if not name.isdecimal() and name != "__cause__"] + unreadable
     return record
 

@@ -13,6 +13,7 @@ from typing import Any, Final
 _CREDENTIAL: Final = re.compile(
     r"(authorization|cookies?|api.?key|password|secret|(access|auth|refresh|security|session).?token)$", re.IGNORECASE
 )
+_SECRET_KEY: Final = re.compile(r"secret_?(access_?)?key$", re.IGNORECASE)
 _REQUEST_BODY: Final = re.compile(r"request.?(body|content|data|json|payload)", re.IGNORECASE)
 _BODY: Final = re.compile(r"_?(body|content|data|files|form|json|payload)", re.IGNORECASE)
 _STATUS: Final = ("status", "status_code", "statusCode")
@@ -21,8 +22,10 @@ _PUBLIC_HEADER: Final = re.compile(r"retry|rate-?limit|request-?id|^date$|^conte
 
 def is_secret_attribute(name: str, attributes: Mapping[str, Any], *, of_error: bool) -> bool:
     """Whether one of these attributes is dropped. The `body` of an error itself is that of the response, and stays."""
-    if _CREDENTIAL.search(name):
+    if _CREDENTIAL.search(name) or _is_secret_key(name, attributes[name]):
         return True
+    if name == "auth" and not of_error:
+        return has_auth(attributes)
     if name == "params" and attributes.get("hide_parameters") is True:  # Otherwise SQLAlchemy's message shows them.
         return True
     return _is_sent_body(name, attributes, may_be_request=not of_error)
@@ -34,7 +37,12 @@ def is_secret_item(key: object, items: Mapping[Any, Any]) -> bool:
         return False
     if _CREDENTIAL.search(key) and issubclass(type(items[key]), str | bytes):
         return True
-    return _is_sent_body(key, items, may_be_request=True)
+    return _is_secret_key(key, items[key]) or _is_sent_body(key, items, may_be_request=True)
+
+
+def has_auth(attributes: Mapping[str, Any]) -> bool:
+    """Whether an object has a login under `auth`, as the parsed URL of a proxy has in `requests`."""
+    return attributes.get("auth") is not None
 
 
 def is_credential_text(key: str, value: Any) -> bool:
@@ -69,6 +77,10 @@ def has_form_secret(items: Mapping[Any, Any]) -> bool:
 def public_headers(headers: Any) -> dict[str, str | None]:
     """HTTP headers by their names in lower case, with None for each value that might be a secret."""
     return {key.lower(): str(text) if _PUBLIC_HEADER.search(key) else None for key, text in headers.items()}
+
+
+def _is_secret_key(name: str, value: Any) -> bool:
+    return issubclass(type(value), str | bytes) and bool(_SECRET_KEY.search(name))
 
 
 def _is_sent_body(name: str, values: Mapping[str, Any], *, may_be_request: bool) -> bool:

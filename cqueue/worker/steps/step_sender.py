@@ -143,7 +143,8 @@ class StepSender:
         if record is None:
             return NewStep(name, error=b"null", seconds=seconds)
         will_retry = record.tries > 0
-        return NewStep(name, None, encode(record), will_retry, seconds=seconds, tries_are_attempts=record.attempt > 0)
+        error = encode(record.as_stored())
+        return NewStep(name, None, error, will_retry, seconds=seconds, tries_are_attempts=record.attempt > 0)
 
     def _queue(self, report: NewStep) -> None:
         with self._lock:

@@ -19,6 +19,7 @@ import pydantic
 import pytest
 import requests
 import sqlalchemy
+import urllib3
 from pydantic_core import PydanticCustomError
 
 from cqueue import App, StoredError, context
@@ -482,6 +483,61 @@ def test_a_secret_within_a_dataclass_is_missing():
     error = Failure(login=Login("ann", "hidden"))
     assert b"hidden" not in msgspec.json.encode(record_of(error))
     assert again(error).login.user == "ann"
+
+
+@pytest.mark.parametrize("is_cause", [False, True])
+def test_the_object_of_an_attribute_error_is_missing(is_cause):
+    with pytest.raises(AttributeError) as raised:
+        _ = SimpleNamespace(signing="hidden").singing
+    error = Failure(reason=raised.value) if is_cause else raised.value
+    rebuilt = again(error).reason if is_cause else again(error)
+    assert b"hidden" not in encode(record_of(error))
+    assert (rebuilt.name, "singing" in traceback.format_exception(rebuilt)[-1]) == ("singing", True)
+    with pytest.raises(LookupError, match="obj"):
+        _ = rebuilt.obj
+
+
+@dataclass
+class Proxy:
+    host: str
+    auth: str | None
+
+
+@pytest.mark.parametrize(
+    "proxy",
+    [
+        urllib3.util.parse_url("http://ann:hidden@proxy"),
+        Proxy("proxy", "ann:hidden"),
+        SimpleNamespace(host="proxy", auth=("ann", "hidden")),
+    ],
+    ids=["named tuple", "dataclass", "object"],
+)
+def test_the_login_of_a_proxy_is_missing(proxy):
+    error = Failure(proxy=proxy, pool=SimpleNamespace(proxy=proxy), proxies=[proxy])
+    assert b"hidden" not in encode(record_of(error))
+    assert again(error).proxy.host == "proxy"
+
+
+@pytest.mark.parametrize("name", ["SECRET_KEY", "stripe_secret_key", "AWS_SECRET_ACCESS_KEY", "SecretAccessKey"])
+def test_a_string_that_is_named_as_a_secret_key_is_missing(name):
+    values = {name: "hidden", "region": "eu"}
+    error = Failure(**values, options=values, client=SimpleNamespace(**values))
+    assert b"hidden" not in encode(record_of(error))
+    assert (again(error).options["region"], again(error).client.region) == ("eu", "eu")
+
+
+def test_values_with_names_like_those_of_secrets_stay():
+    body = {"password1": ["too short"], "secret_key": ["required"], "auth": "failed"}
+    values = {"body": body, "auth": "basic", "has_secret_key": True, "proxy": Proxy("proxy", None)}
+    assert vars(again(Failure(**values))) == values
+
+
+def test_a_try_that_stands_for_an_earlier_error_makes_no_attribute_up():
+    record = record_of(Declined(amount=7))
+    record.tries, record.before = 1, record_of(Declined(amount=7))
+    rebuilt, _ = rebuild(record.as_stored().without_oldest(), missing)
+    with pytest.raises(LookupError, match="amount"):
+        _ = rebuilt.amount
 
 
 def test_the_largest_attributes_are_missing_beyond_the_size_limit():

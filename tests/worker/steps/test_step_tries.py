@@ -192,6 +192,22 @@ def test_the_delay_that_a_step_asks_for_holds_between_its_tries(q):
     assert round((job.run_at - q.now).total_seconds()) == 600
 
 
+@pytest.mark.parametrize(("defaults", "is_retrying"), [("1.6", False), ("1.6", True), ("1.5", True)])
+def test_a_try_stores_only_the_class_and_the_message_of_its_error(q, defaults, is_retrying):
+    def charge():
+        error = ConnectionError("the bank is away")
+        error.login = "hidden"
+        raise error from KeyError("hidden")
+
+    def handler(_job, context):
+        (context.retrying(backoff=600) if is_retrying else context).step("charge", charge)
+
+    q.enqueue(backoff={"seconds": 600})
+    [stored] = work(q, handler, retries=False, defaults=defaults).step_errors
+    assert (stored.error["class"], stored.error["message"]) == ("builtins:ConnectionError", "the bank is away")
+    assert stored.error.keys().isdisjoint({"args", "attributes", "missing"})
+
+
 @pytest.mark.parametrize("pauses", [False, True])
 @pytest.mark.usefixtures("also_replayed")
 def test_a_further_call_has_one_try_and_costs_no_attempt(q, pauses):
@@ -687,3 +703,15 @@ def test_caught_errors_kill_no_job_on_nodes_that_give_no_attempts_back(start_nod
     node.call("PUT", "/jobs/enqueue", {"max_attempts": 3, "backoff": {"seconds": 0}})
     worker.run(until_empty=True)
     assert (node.call("GET", "/jobs/1").body["status"], effects) == ("CONCLUDED", [*"aaabc"])
+
+
+def test_a_step_that_polls_leaves_the_status_healthy(q):
+    def poll():
+        raise Retry(in_seconds=600)
+
+    q.enqueue()
+    for _ in range(8):
+        q.advance(601)
+        job = work(q, lambda _job, context: context.step("poll", poll), retries=False, step_tries=20)
+    assert job.step_errors[0].error["attributes"] == {"in_seconds": 600}
+    assert (job.step_errors[0].error["tries"], q.status().problems) == (8, ())

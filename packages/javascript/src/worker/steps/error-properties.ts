@@ -64,7 +64,7 @@ export class PropertyReader implements Properties {
   /** Add a property. Of an object such as a response, the parts are kept that can be, such as the status. */
   add(owner: object, name: string, value: unknown): void {
     if (this.#keep(this.attributes, owner, [name], value)) return;
-    const isOpened = !isSecret(name, owner) && (isOrdinary(value) || value instanceof Response);
+    const isOpened = !isSecret(name, owner, value) && (isOrdinary(value) || value instanceof Response);
     if (isOpened) this.attributes[name] = this.partsOf(value as object, [name]);
     else this.missing.push([name]);
   }
@@ -114,7 +114,7 @@ export class PropertyReader implements Properties {
   /** The JSON of a property, or nothing for a secret. */
   #property(owner: object, path: Path, value: unknown, found: Findings): Json | undefined {
     const name = path.at(-1) as string;
-    if (value !== null && isSecret(name, owner)) {
+    if (value !== null && isSecret(name, owner, value)) {
       found.missing.push(path);
       return undefined;
     }

@@ -9,14 +9,16 @@ import { isError } from "../../identity.js";
 /** `_header` is the text of a request of `node:http`. */
 const CREDENTIAL =
   /(authorization|cookies?|api.?key|password|secret|(access|auth|refresh|security|session).?token|^auth|^_header|^rawHeaders)$/i;
+const SECRET_KEY = /secret_?(access_?)?key$/i;
 const REQUEST_BODY = /request.?(body|content|data|json|payload)/i;
 /** `outputData` is what a request of `node:http` has not sent yet. */
 const BODY = /^_?(body|content|data|files|form|formData|json|outputData|payload)$/i;
 const PUBLIC_HEADER = /retry|rate-?limit|request-?id|^date$|^content-(type|length)$/i;
 
 /** Whether a property of `owner` is dropped. The `body` of an error itself is that of the response, and stays. */
-export function isSecret(name: string, owner: object): boolean {
+export function isSecret(name: string, owner: object, value: unknown): boolean {
   if (CREDENTIAL.test(name) || REQUEST_BODY.test(name)) return true;
+  if (SECRET_KEY.test(name)) return typeof value === "string";
   if (name === "parameters") return hasStatement(owner);
   return BODY.test(name) && !isError(owner) && isRequest(owner);
 }

@@ -8,7 +8,7 @@ import type { Rerun } from "./attempt-end.js";
 import { ErrorHistories } from "./error-histories.js";
 import type { Flow } from "./flow.js";
 import { NEW } from "./order.js";
-import { beforeOf, type ErrorRecord, recordOf } from "./step-errors.js";
+import { asStored, beforeOf, type ErrorRecord, recordOf } from "./step-errors.js";
 import { StepTimes } from "./step-times.js";
 import { partName } from "./stored-steps.js";
 
@@ -154,7 +154,8 @@ export class StepSender {
 
   /** Store the record of an error, or with null, remove the stored error. */
   #storeError(name: string, error: ErrorRecord | null): Promise<boolean> {
-    const report: ProgressBody = { step_errors: [{ name, error, will_retry: Boolean(error?.tries) }] };
+    const stored = error && asStored(error);
+    const report: ProgressBody = { step_errors: [{ name, error: stored, will_retry: Boolean(error?.tries) }] };
     const renewsAttempts = this.#renewing.delete(name) && Boolean(error?.final_calls);
     if (renewsAttempts) this.#hasRenewed = true;
     if (renewsAttempts || error?.attempt) report.tries_are_attempts = true;
