@@ -10,7 +10,7 @@ from typing import Any, Final
 import msgspec
 from pydantic_ai import ModelAPIError, RunUsage, durable_exec
 
-from cqueue.pydantic_ai import failures, replays
+from cqueue.pydantic_ai import failures, replays, telemetry
 from cqueue.pydantic_ai.deps import digests_of
 from cqueue.pydantic_ai.runs import Failure, Run, is_inside_step, run_of, tool_call
 from cqueue.pydantic_ai.tool_calls import NOTES_KEY, Execution, Notes, execution, notes_of
@@ -24,6 +24,11 @@ _LABELS: Final = {
     durable_exec.EventStreamHandlerId: "event",
     durable_exec.ToolsetValidateToolArgumentsId: "validate",
 }
+_DEPS_ADVICE: Final = (
+    "Declare the tool with `durable=False` if it only changes data in memory. The tool then runs again on every replay,"
+    " so it must have no outside effect. If it has one, keep the data in a database instead. If the field is only a"
+    " cache, start its name with an underscore"
+)
 _NO_CONFIG: Final = durable_exec.RoleBasedOperationConfig(model={}, event={}, capability={}, tool={})
 
 
@@ -67,6 +72,8 @@ class StepBackend(durable_exec.JournalCallableOperationBackend):  # type: ignore
             failures.restore_http_class(error)
             run.failures.append(Failure(error, is_early=has_hook and has_run))
             raise
+        finally:
+            telemetry.count_step(run, operation_id, has_run=has_run)
         if executed is None or not isinstance(result, dict):
             return result
         _replay_effects(step, executed)
@@ -91,7 +98,8 @@ async def _with_notes(call: Callable[[], Awaitable[Any]], run: Run, executed: Ex
         notes.usage = durable_exec.JSON_CODEC.dump(RunUsage, executed.usage - usage)
     notes.changed_deps = {name: new for name, new in digests_of(executed.deps).items() if new != digests.get(name)}
     if notes.changed_deps:
-        context().log(f"{', '.join(notes.changed_deps)} has changed in a tool, so a replay would park this job")
+        fields = ", ".join(notes.changed_deps)
+        context().log(f"{fields} has changed in a tool, so a replay would park this job. {_DEPS_ADVICE}")
     return {**outcome, NOTES_KEY: msgspec.to_builtins(notes)}
 
 
@@ -107,10 +115,7 @@ def _replay_effects(step: str, executed: Execution) -> None:
     digests = digests_of(executed.deps)
     lost = [name for name, digest in notes.changed_deps.items() if digests.get(name, digest) != digest]
     if lost:
-        replays.park(
-            f"the replay would lose the change of {', '.join(lost)} in the step {step}. Keep such state in a"
-            " database, or return it from the tool. If the field is only a cache, start its name with an underscore"
-        )
+        replays.park(f"the replay would lose the change of {', '.join(lost)} in the step {step}. {_DEPS_ADVICE}")
 
 
 def _has_hook_for(run: Run, operation: object) -> bool:

@@ -26,20 +26,22 @@ from pydantic_ai import (
     durable_exec,
 )
 from pydantic_ai.agent import WrapperAgent
-from pydantic_ai.capabilities import AbstractCapability
+from pydantic_ai.capabilities import AbstractCapability, CombinedCapability
 
-from cqueue.pydantic_ai import failures, replays
+from cqueue.pydantic_ai import failures, model_objects, replays
 from cqueue.pydantic_ai.backend import StepBackend
 from cqueue.pydantic_ai.runs import (
     current_run,
     digest_of,
     is_inside_step,
+    may_add_steps,
     run_of,
     runs_of_job,
     setting,
     steps_of_job,
     tool_call,
 )
+from cqueue.pydantic_ai.telemetry import QuietReplays, counting_requests, scope_of
 from cqueue.pydantic_ai.tool_calls import Execution, execution, has_run_without_deferral
 from cqueue.tasks.contexts import context
 from cqueue.tasks.current_task import current
@@ -93,31 +95,30 @@ class CqueueDurability(_Engine):
     name: begins the names of the steps; default: the name of the agent.
     """
 
-    @property
-    def _adds_steps(self) -> bool:
-        return self.in_durable_context and not is_inside_step()
-
     def for_agent(self, agent: Any) -> Any:
         """Register the agent's toolsets that have an id. The others get their steps in `get_wrapper_toolset`."""
-        return super().for_agent(_WithNamedToolsets(agent))
+        bound = super().for_agent(_WithNamedToolsets(agent))
+        # A wrapper, such as `PrefixTools`, cannot hold both an innermost and an outermost capability.
+        is_unwrapped = any(each is self for each in agent.root_capability.capabilities)
+        return CombinedCapability([QuietReplays(), bound]) if is_unwrapped else bound
 
     def get_default_run_id(self) -> str | None:
         """An id that each replay of the run repeats, so that a tool can make an idempotency key of it."""
-        return runs_of_job().reserve(self.name) if self._adds_steps else None
+        return runs_of_job().reserve(self.name) if may_add_steps() else None
 
     def get_default_conversation_id(self, run_id: str) -> str | None:
         """An id that each replay of the run repeats."""
-        return durable_exec.conversation_id_from_run_id(run_id) if self._adds_steps else None
+        return durable_exec.conversation_id_from_run_id(run_id) if may_add_steps() else None
 
     async def wrap_run(self, ctx: RunContext[Any], *, handler: Callable[[], Awaitable[Any]]) -> Any:
         """Give the run's steps their names, and decide what follows from its error."""
-        if not self._adds_steps:
+        if not may_add_steps():
             return await super().wrap_run(ctx, handler=handler)
         run = runs_of_job().start(self.name, ctx.run_id)
         run.handles_model_errors = _has_hook(ctx, "on_model_request_error")
         run.handles_tool_errors = _has_hook(ctx, "on_tool_execute_error")
         try:
-            with setting(current_run, run), setting(tool_call, ""):
+            with setting(current_run, run), setting(tool_call, ""), scope_of(ctx):
                 result = await super().wrap_run(ctx, handler=handler)
         except Exception as error:
             if isinstance(error, AgentRunError):
@@ -129,6 +130,30 @@ class CqueueDurability(_Engine):
         await context().step_async(run.name_of(replays.END), lambda: None)
         return result
 
+    async def wrap_model_request(
+        self, ctx: RunContext[Any], *, request_context: Any, handler: Callable[[Any], Awaitable[Any]]
+    ) -> Any:
+        """Also accept the `Model` object of `agent.override(model=…)` or `agent.run(model=…)`."""
+        is_accepted = False
+
+        async def send(request: Any) -> Any:
+            nonlocal is_accepted
+            is_accepted = True
+            return await handler(request)
+
+        wrap = partial(super().wrap_model_request, ctx, request_context=request_context, handler=send)
+        with counting_requests(self.name):
+            try:
+                return await wrap()
+            except UserError:
+                if is_accepted or not await model_objects.offer(ctx, request_context):
+                    raise
+            return await wrap()
+
+    async def resolve_model_id(self, ctx: Any, *, model_id: str) -> Any:
+        """The `Model` object with this id, or None if pydantic-ai has to build one."""
+        return model_objects.find(model_id) or await super().resolve_model_id(ctx, model_id=model_id)
+
     async def wrap_tool_validate(self, ctx: RunContext[Any], *, call: Any, tool_def: Any, **others: Any) -> Any:
         """Give a validation the outcome that it had before, although the time, the data or the tool has changed.
 
@@ -136,7 +161,7 @@ class CqueueDurability(_Engine):
         and the acceptance of a call that is deferred, and may never get a result.
         """
         validate = partial(super().wrap_tool_validate, ctx, call=call, tool_def=tool_def, **others)
-        if not self._adds_steps or ctx.partial_output:
+        if not may_add_steps() or ctx.partial_output:
             return await validate()
         with setting(tool_call, _place_of(ctx, call)):
             is_deferred = tool_def.defer and not ctx.tool_call_approved
@@ -186,13 +211,13 @@ class CqueueDurability(_Engine):
             try:
                 return await super().wrap_tool_execute(ctx, call=call, **others)
             except (ApprovalRequired, CallDeferred):
-                if self._adds_steps:
+                if may_add_steps():
                     replays.check_deferral(run_of(self.name).next_tool_call)
                 raise
 
     async def durable_sleep(self, seconds: float) -> None:
         """Let the job sleep without a worker, as between the polls of a model's background response."""
-        if not self._adds_steps:
+        if not may_add_steps():
             await super().durable_sleep(seconds)
             return
         run = run_of(self.name)

@@ -19,6 +19,9 @@ _ADVICE: Final = (
     "After a deployment, restore the agent's earlier tools, approvals and output type, and put the change behind"
     " `patched`. Otherwise a cache, a `prepare` function or a hook has read data that has changed: read it in a step"
 )
+_IF_NOT_DURABLE: Final = (
+    "If the tool now has `durable=False`, cancel the job, or redrive it from that step, which repeats all later steps"
+)
 
 
 def check_step(run: Run, name: str) -> None:
@@ -37,7 +40,8 @@ def check_none_skipped(run: Run) -> None:
     for name in steps.stored.unreached():
         notes = notes_of(name)
         if notes is not None and notes.run == run.name and notes.part <= run.part:
-            park(f"the replay would skip the finished tool call {name}, so the model might repeat it. {_ADVICE}")
+            problem = f"the replay would skip the finished tool call {name}, so the model might repeat it"
+            park(f"{problem}. {_ADVICE}. {_IF_NOT_DURABLE}")
 
 
 def check_result(run: Run) -> None:

@@ -18,6 +18,7 @@ from uuid import NAMESPACE_OID, uuid5
 from weakref import WeakKeyDictionary
 
 from cqueue.tasks.contexts import TaskContext, context
+from cqueue.tasks.current_task import current
 from cqueue.worker.steps.flow import inside
 from cqueue.worker.steps.steps import Steps
 
@@ -46,12 +47,14 @@ class Run:
 
     name: the agent's name, and the number of this run among those of the agent in the job.
     handles_model_errors, handles_tool_errors: whether a hook of the agent may recover from such errors.
+    requests_sent: for each step of a model request, whether it has run, and was not only replayed.
     """
 
     name: str
     handles_model_errors: bool = False
     handles_tool_errors: bool = False
     failures: list[Failure] = field(default_factory=list)
+    requests_sent: list[bool] = field(default_factory=list)
     _counts: Counter[str] = field(default_factory=Counter)
 
     def numbered(self, label: str) -> str:
@@ -157,6 +160,11 @@ def steps_of_job() -> Steps:
 def is_inside_step() -> bool:
     """Whether the function of one of the job's steps is running, so that no other step may start."""
     return inside.get() is steps_of_job().flow
+
+
+def may_add_steps() -> bool:
+    """Whether a task is running, and is not inside one of its steps."""
+    return current.get(None) is not None and not is_inside_step()
 
 
 def digest_of(text: str) -> str:

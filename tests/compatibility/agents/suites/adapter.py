@@ -7,6 +7,11 @@ from dataclasses import dataclass, field
 
 import pytest
 from fastmcp import FastMCP
+from opentelemetry.sdk.metrics import MeterProvider
+from opentelemetry.sdk.metrics.export import InMemoryMetricReader
+from opentelemetry.sdk.trace import TracerProvider
+from opentelemetry.sdk.trace.export import SimpleSpanProcessor
+from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from pydantic import BaseModel, Field
 from pydantic_ai import (
     Agent,
@@ -14,6 +19,7 @@ from pydantic_ai import (
     BinaryContent,
     DocumentUrl,
     FunctionToolset,
+    InstrumentationSettings,
     ModelHTTPError,
     ModelResponse,
     ModelRetry,
@@ -24,11 +30,19 @@ from pydantic_ai import (
     ToolReturn,
     UsageLimits,
 )
-from pydantic_ai.capabilities import AbstractCapability, HandleDeferredToolCalls, ModelFallback
+from pydantic_ai.capabilities import (
+    AbstractCapability,
+    HandleDeferredToolCalls,
+    Instrumentation,
+    ModelFallback,
+    ResolveModelId,
+    WrapperCapability,
+)
 from pydantic_ai.exceptions import ModelAuthenticationError, ModelRequestRejectedError, ModelServerError
 from pydantic_ai.mcp import MCPToolset
 from pydantic_ai.models.fallback import FallbackModel
 from pydantic_ai.models.function import DeltaToolCall, FunctionModel
+from pydantic_ai.models.test import TestModel
 from pydantic_ai.toolsets import AbstractToolset
 
 from cqueue import App, context
@@ -423,6 +437,124 @@ def test_a_running_tool_is_not_interrupted_by_the_failure_of_another(world, hook
     assert world.calls.count("1") == 1
 
 
+# -- other models than the agent's
+
+
+@pytest.mark.parametrize("stream", [None, drain])
+@pytest.mark.parametrize("is_named", [False, True])
+def test_a_test_overrides_the_model(world, is_named, stream):
+    own = "openai:never-built" if is_named else world.model()
+    agent = agent_of(own, tools=[world.charge], stream=stream, defer_model_check=True)
+    with agent.override(model=TestModel(custom_output_text="tested")):
+        job = world.run(lambda: agent.run("a"))
+    assert (job.result, world.calls) == ("tested", ["charge a"])
+    assert {"shop 1: model 1", "shop 1: charge 1.1", "shop 1: model 2"} <= set(names_of(job))
+
+
+def test_a_test_replaces_the_model_of_a_task_that_runs_in_a_thread(world, monkeypatch):
+    app, agent = App(defaults="1.6"), agent_of(world.model())
+
+    @app.task
+    def ask() -> str:
+        return agent.run_sync("a").output
+
+    monkeypatch.setattr(agent, "model", TestModel(custom_output_text="tested"))
+    handle = ask.enqueue()
+    world.q.run_due(app)
+    assert (handle.result(), world.calls) == ("tested", [])
+
+
+def test_parallel_runs_keep_their_own_model_objects(world):
+    agent = agent_of(world.model(), tools=[world.charge])
+
+    async def body():
+        runs = [agent.run("a", model=world.model(["charge"], name=name)) for name in ("ann", "bob")]
+        return " ".join(result.output for result in await asyncio.gather(*runs))
+
+    assert world.run(body).result == "ann bob"
+    assert sorted(world.calls) == ["ann", "ann", "bob", "bob", "charge 0", "charge 0"]
+
+
+def test_an_overridden_request_never_reaches_the_model_of_a_resolver_that_claims_every_id(world):
+    agent = agent_of(world.model(), ResolveModelId(lambda _ctx, _id: world.model(name="real")))
+    with agent.override(model=TestModel()):
+        job = world.run(lambda: agent.run("a"))
+    assert (job.status, world.calls) == ("DEAD", [])
+    assert "models=" in job.errors[-1].error
+
+
+# -- telemetry
+
+
+class Telemetry:
+    def __init__(self):
+        self._spans, self._metrics, tracers = InMemorySpanExporter(), InMemoryMetricReader(), TracerProvider()
+        tracers.add_span_processor(SimpleSpanProcessor(self._spans))
+        meters = MeterProvider([self._metrics])
+        self.settings = InstrumentationSettings(tracer_provider=tracers, meter_provider=meters)
+
+    def spans(self, operation):
+        return [span for span in self._spans.get_finished_spans() if span.name.startswith(operation)]
+
+    def input_tokens(self):
+        """The sums in the spans of the requests, in those of the runs, and in the metric."""
+        [scope] = self._metrics.get_metrics_data().resource_metrics[0].scope_metrics
+        [metric] = [each for each in scope.metrics if each.name == "gen_ai.client.token.usage"]
+        return (
+            sum(span.attributes["gen_ai.usage.input_tokens"] for span in self.spans("chat")),
+            sum(span.attributes["gen_ai.aggregated_usage.input_tokens"] for span in self.spans("invoke_agent")),
+            sum(each.sum for each in metric.data.data_points if each.attributes["gen_ai.token.type"] == "input"),
+        )
+
+
+@pytest.mark.parametrize("stream", [None, drain])
+@pytest.mark.parametrize("way", ["capability", "attribute"])
+def test_a_replayed_run_reports_no_spans_and_no_tokens(cqueue_queue, way, stream):
+    world, telemetry, app, used = World(cqueue_queue), Telemetry(), App(defaults="1.6"), {}
+    capabilities = [Instrumentation(telemetry.settings)] if way == "capability" else []
+    agent = agent_of(world.model(["charge"]), *capabilities, tools=[world.charge], stream=stream)
+    if way == "attribute":
+        agent.instrument = telemetry.settings
+
+    @app.task
+    async def chat() -> None:
+        for turn in range(10):
+            used[turn] = (await agent.run("a")).usage.input_tokens
+            await context().sleep_async(f"pause {turn}", 60)
+
+    handle = chat.enqueue()
+    for _ in range(11):
+        world.q.run_due(app)
+        world.q.advance(60)
+    assert handle.status() == "CONCLUDED"
+    assert [len(telemetry.spans(name)) for name in ("invoke_agent", "chat", "execute_tool")] == [10, 20, 10]
+    assert telemetry.input_tokens() == (sum(used.values()),) * 3
+
+
+@pytest.mark.parametrize("wrap", [lambda capability: capability, WrapperCapability], ids=["plain", "wrapped"])
+def test_a_run_that_continues_after_an_approval_reports_each_request_once(cqueue_queue, wrap):
+    async def ask(_ctx, requests):
+        await context().wait_for_async("approve")
+        return requests.build_results(approve_all=True)
+
+    world, telemetry, app = World(cqueue_queue), Telemetry(), App(defaults="1.6")
+    capabilities = Instrumentation(telemetry.settings), HandleDeferredToolCalls(ask), wrap(CqueueDurability())
+    tools = [Tool(world.charge, requires_approval=True)]
+    agent = Agent(world.model(["charge"]), name="shop", tools=tools, capabilities=capabilities)
+
+    @app.task
+    async def tokens() -> int:
+        return (await agent.run("a")).usage.input_tokens
+
+    handle = tokens.enqueue()
+    world.q.run_due(app)
+    world.q.answer(handle.id, "approve", True)
+    world.q.run_due(app)
+    of_requests, _, of_metric = telemetry.input_tokens()
+    assert of_requests == of_metric == handle.result()
+    assert len(telemetry.spans("chat")) == 2
+
+
 # -- replays
 
 
@@ -570,6 +702,51 @@ def test_a_replay_that_would_lose_a_change_of_deps_parks(world):
     chat = Chat(world, agent_of(world.model(["add"]), tools=[add]), Deps)
     job = world.q.get(chat.id) if world.q.replay else chat.resume()
     assert "ctx.deps.cart in the step shop 1: add 1.1" in job.parked.reason
+    for text in (job.parked.reason, world.q.log(chat.id).lines[0].text):
+        assert "`durable=False`" in text
+        assert "no outside effect" in text
+
+
+class Cart:
+    def __init__(self):
+        self.items = []
+
+
+def test_a_tool_that_is_not_durable_fills_a_plain_class_again_after_an_outage(world):
+    def add(ctx: RunContext, item: str) -> None:
+        ctx.deps.cart.items.append(item)
+
+    model = world.model(["add"], ["charge", "add"], status=iter([None, 500, None, 500, None]).__next__)
+    agent = agent_of(model, tools=[Tool(add, durable=False), world.charge])
+
+    async def body():
+        deps = Deps(Cart())
+        await agent.run("a", deps=deps)
+        return " ".join(deps.cart.items)
+
+    assert world.run(body).result == "0 1"
+    assert world.calls.count("charge 0") == 1
+
+
+def test_a_job_that_has_used_a_tool_before_it_got_durable_false_continues_after_a_redrive_from_that_step(world):
+    def add(ctx: RunContext, item: str) -> None:
+        ctx.deps.cart.append(item)
+
+    model, deps = world.model(["add"]), []
+
+    def new_deps():
+        deps.append(Deps())
+        return deps[-1]
+
+    world.q.replay = False
+    chat = Chat(world, agent_of(model, tools=[add]), new_deps)
+    reason = chat.resume(agent_of(model, tools=[Tool(add, durable=False)])).parked.reason
+    assert "finished tool call shop 1: add 1.1" in reason
+    assert "redrive it from that step" in reason
+    world.q.redrive(chat.id, from_step="shop 1: add 1.1")
+    world.q.run_due(chat.app)
+    job = world.q.get(chat.id)
+    assert (job.parked, deps[-1].cart, world.calls) == (None, ["0"], ["model"] * 3)
 
 
 def test_a_tool_may_change_a_cache_and_a_client_in_deps(world):
