@@ -57,6 +57,9 @@ class _Handler(BaseHTTPRequestHandler):
 
     def do_POST(self) -> None:
         request = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        if self.path == "/kill":
+            self.server.kill()
+            return
         if self.path == "/tool":
             if not self._fails(self.server.fault_at(request["place"])):
                 self._begin(200)

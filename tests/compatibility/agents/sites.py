@@ -34,6 +34,13 @@ def blocks() -> Iterator[tuple[str | None, str]]:
             yield named and named[1], code
 
 
+def save_examples(folder: Path, parts: int | None = None) -> None:
+    """Save the named examples. The guide builds `shop.py` section by section; `parts` stops after so many."""
+    for name in {name for name, _ in blocks() if name}:
+        codes = [code for each, code in blocks() if each == name]
+        (folder / name).write_text("\n\n".join(codes[:parts]), encoding="utf-8")
+
+
 def block_with(text: str) -> str:
     [found] = [code for _, code in blocks() if text in code]
     return found
@@ -110,20 +117,20 @@ class Site:
 
     def _at_rest(self, job_id: int) -> Job | None:
         job = self.q.get(job_id)
-        is_delayed = job.status == "SCHEDULED" and not (job.waiting_for or "").startswith(("reply", "research"))
+        is_delayed = job.status == "SCHEDULED" and not (job.waiting_for or "").startswith("research")
         return job if is_delayed or job.status in ENDED or self._is_killed else None
 
 
 @contextmanager
-def site_of(program: str, folder: Path, sdk: str = "agents", usage: str | None = None) -> Iterator[Site]:
+def site_of(
+    program: str, folder: Path, sdk: str = "agents", usage: str | None = None, parts: int | None = None
+) -> Iterator[Site]:
     """Start a file of `programs`. The manual's block with the text `usage` takes the place of its line `USAGE`."""
     if program.endswith(".mjs"):
         folder, command = _with_ai_sdk(folder), ["node", program]
     else:
         command = [python_of(sdk), LAUNCHER, program.removesuffix(".py")]
-    for name, code in blocks():
-        if name:
-            (folder / name).write_text(code, encoding="utf-8")
+    save_examples(folder, parts)
     for path in PROGRAMS.glob("*.*"):
         text = path.read_text(encoding="utf-8")
         if usage and path.name == program:
