@@ -7,7 +7,7 @@ exceptions are in `_READERS`, and in the `diag` of an error. For the same reason
 
 from __future__ import annotations
 
-from collections import OrderedDict, defaultdict, deque
+from collections import OrderedDict, UserDict, UserList, defaultdict, deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from datetime import date, time, timedelta
@@ -41,6 +41,8 @@ from cqueue.worker.steps.partial_values import MissingAttribute
 
 BASES: Final = (OrderedDict, dict, list, tuple, set, frozenset, deque, str, int, float)
 """Instances of these classes and their subclasses are rebuilt from their contents. The first match counts."""
+COLLECTIONS: Final = (dict, list, tuple, set, frozenset, deque, UserDict, UserList)
+"""The collections that have their items in memory. Asking any other one for its length might run a query."""
 _PLAIN_OF: Final[dict[type, Callable[[Any], Any]]] = {str: str.__str__, int: int.__int__, float: float.__repr__}
 _LEAVES: Final = (bytes, bytearray, date, time, timedelta, Decimal, Enum, PurePath, UUID)
 _RECORD_MARKS: Final = ("__dataclass_fields__", "__struct_fields__", "__attrs_attrs__", "model_dump")
@@ -93,6 +95,8 @@ def attributes_of(error: BaseException) -> dict[str, Any]:
         names.append("characters_written")
     if not _WITH_DIAG.isdisjoint(map(name_of, kind.__mro__)):
         names.append("diag")
+    if issubclass(kind, AttributeError):  # Python attaches the whole object, such as all of Django's settings.
+        names.remove("obj")
     values = {name: getattr(error, name, None) for name in [*names, "__cause__"] if name not in _NOT_STORED}
     return fields_of(error) | {name: value for name, value in values.items() if value is not None}
 
@@ -101,6 +105,8 @@ def unreadable_names(error: BaseException) -> list[str]:
     """The members that a rebuilt error cannot compute, because a library's code in C keeps their state to itself."""
     kind = type(error)
     names = [name for name, _ in _members(kind, MissingAttribute) if name not in vars(error)]
+    if issubclass(kind, AttributeError) and vars(AttributeError)["obj"].__get__(error) is not None:
+        names.append("obj")  # See `attributes_of`.
     if hasattr(kind, "from_exception_data"):  # pydantic's ValidationError is rebuilt with that state.
         return names
     in_c = _members(kind, GetSetDescriptorType | MethodDescriptorType)
@@ -212,7 +218,7 @@ def may_stand_in(kind: type) -> bool:
     if is_named_tuple(kind):
         return True
     has_fields = kind.__dictoffset__ != 0 or bool(getattr(kind, "__slots__", ()))
-    return has_fields and not _is_lazy_object(kind) and not issubclass(kind, (*BASES, *_LEAVES))
+    return has_fields and not _is_lazy_object(kind) and not issubclass(kind, (*_PLAIN_OF, *_LEAVES))
 
 
 def _is_record(kind: type) -> bool:

@@ -47,6 +47,7 @@ from cqueue.worker.steps import dropped_keys
 from cqueue.worker.steps import error_fields as fields
 from cqueue.worker.steps import error_secrets as secrets
 from cqueue.worker.steps.partial_values import ListedKey, PartialDict, Placeholder
+from cqueue.worker.steps.spare_room import SpareRoom
 
 MESSAGE_CHARS_MAX: Final = 2_000
 VALUES_BYTES_MAX: Final = 8_192
@@ -218,6 +219,7 @@ def record_of(error: BaseException, depth: int = 0, room_bytes: int = VALUES_BYT
         try:
             record = _with_values(error, depth, room_bytes, chars_max)
             if depth == 0:
+                _fill_spare_room(error, record, room_bytes)
                 record.dropped = dropped_keys.take_out([record.args, record.attributes])
         except Exception:  # noqa: BLE001 - the error's class may raise anything
             record = ErrorRecord(name_of(type(error)), missing=[str(name) for name in vars(error)])
@@ -234,18 +236,21 @@ def _with_values(error: BaseException, depth: int, room_bytes: int, chars_max: i
     named = {str(at): value for at, value in enumerate(args)} | fields.attributes_of(error)
     if depth >= DEPTH_MAX:
         named.pop("__cause__", None)
-    unreadable = [name for name in fields.unreadable_names(error) if name not in named]
-    if isinstance(error, AttributeError) and "obj" in named:  # Python attaches the whole object, such as all settings.
-        del named["obj"]
-        unreadable.append("obj")
     record = _record_of(error, named, lambda value, room: _attribute(value, error, depth, room), room_bytes)
     for at, value in enumerate(args):
         if str(at) in record.attributes:
             record.args.append(record.attributes.pop(str(at)))
         else:
             record.args.append(type(value).__name__ if _has_headers(value) else message_of(value)[:chars_max])
+    unreadable = [name for name in fields.unreadable_names(error) if name not in named]
     record.missing = [name for name in record.missing if not name.isdecimal() and name != "__cause__"] + unreadable
     return record
+
+
+def _fill_spare_room(error: BaseException, record: ErrorRecord, room_bytes: int) -> None:
+    spare_bytes = room_bytes - len(encode([record.args, record.attributes]))
+    parts = {"args": record.args, "attributes": record.attributes, "missing": record.missing}
+    SpareRoom(spare_bytes, _object).fill(error, parts)
 
 
 def _has_headers(value: Any) -> bool:
@@ -351,7 +356,8 @@ def _object(value: Any, error: BaseException, room_bytes: int) -> dict[str, Any]
     record.missing += [name for name in values if name not in public]
     stored = {"$": "object", "value": record, "is_true": True}
     is_listed = fields.reader_of(kind) is not None
-    if hasattr(kind, "__len__") and not is_listed:  # A lazy collection would run its query.
+    is_in_memory = is_listed or issubclass(kind, fields.COLLECTIONS)
+    if hasattr(kind, "__len__") and not is_in_memory:  # A lazy collection would run its query.
         stored["is_sized"] = True
     else:
         stored["is_true"] = bool(value)

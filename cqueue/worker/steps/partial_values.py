@@ -6,6 +6,7 @@ shown as a `Placeholder`.
 
 from __future__ import annotations
 
+import json
 import logging
 import sys
 import traceback
@@ -14,7 +15,7 @@ from contextlib import suppress
 from functools import lru_cache
 from inspect import isroutine
 from types import SimpleNamespace
-from typing import Any, Final, NamedTuple, NoReturn, Self
+from typing import Any, Final, NamedTuple, NoReturn, Self, cast
 
 from cqueue.client.values import comparison
 from cqueue.client.values.values import encode
@@ -236,10 +237,15 @@ class StoredObject:
     @property  # type: ignore[misc]
     def __class__(self) -> type:
         """The class of the live object, for `isinstance` and `match`."""
-        return self._stored.kind or type(self)
+        kind = self._stored.kind or type(self)
+        if issubclass(kind, dict | list | tuple) and sys._getframe(1).f_globals is vars(json.encoder):
+            self._stored.on_missing("__iter__")  # `json` has encoded the live collection, but is about to raise.
+        return kind
 
     def __bool__(self) -> bool:
         is_true = self._stored.is_true
+        if is_true is None and sys._getframe(1).f_globals is vars(logging):  # It tests a mapping that it is to print.
+            return False
         return self._stored.on_missing("__bool__") if is_true is None else is_true
 
     def __getattr__(self, name: str) -> Any:
@@ -296,17 +302,35 @@ def _class_for(kind: type | None) -> type[StoredObject]:
     return type(kind.__name__, (StoredObject,), methods | {"__module__": kind.__module__})
 
 
+def printers_of(kind: type, on_missing: OnMissing) -> dict[str, Any]:
+    """The methods that print an instance of a subclass of `kind`, even if `kind` needs a missing attribute for that."""
+    unknown = f"<stored {kind.__name__}>"
+    method = "__repr__" if cast("Any", kind).__str__ is object.__str__ else "__str__"
+
+    def as_text(value: Any) -> str:
+        text = _printed(kind, method, value)
+        return _for_caller(Placeholder.of(unknown, "__str__", on_missing) if text is None else text)
+
+    return {"__str__": as_text, "__repr__": lambda value: _printed(kind, "__repr__", value) or unknown}
+
+
+def _printed(kind: type, method: str, value: Any, *arguments: Any) -> str | None:
+    """The text that a method of this class makes of a value, or None if the method needs what is missing."""
+    with printing() as missed, suppress(Exception):  # The class may raise anything.
+        text: str = getattr(kind, method)(value, *arguments)
+        if not missed:
+            return text
+    return None
+
+
 def _text_of(value: StoredObject, method: str, *arguments: Any) -> str:
     """The text that a method of the live object's class makes of the stored attributes, if it needs no others.
 
     The live object's own text is not stored, because that text might contain a secret, or need a query.
     """
     stored = value._stored  # noqa: SLF001 - a method
-    with printing() as missed, suppress(Exception):  # The class may raise anything.
-        text: str = getattr(stored.kind, method)(value, *arguments)
-        if stored.kind is not None and not missed:
-            return text
-    return Placeholder.of(repr(value), method, stored.on_missing)
+    text = None if stored.kind is None else _printed(stored.kind, method, value, *arguments)
+    return Placeholder.of(repr(value), method, stored.on_missing) if text is None else text
 
 
 def _operator(name: str) -> Any:

@@ -29,6 +29,7 @@ from cqueue.worker.steps.partial_values import (
     PartialDict,
     Stored,
     StoredHeaders,
+    printers_of,
     stored_object,
 )
 
@@ -241,7 +242,8 @@ def _from_form(form: Any, from_json: Callable[[Any], Any], on_missing: OnMissing
         case {"instance": name, "content": content, "attributes": attributes, "missing": missing}:
             kind = _loaded(name)
             if missing:
-                kind = _subclass(kind, {each: MissingAttribute(each, on_missing) for each in missing})
+                members = {each: MissingAttribute(each, on_missing) for each in missing}
+                kind = _subclass(kind, printers_of(kind, on_missing) | members)
             value = _filled(kind, from_json(content))
             for attribute, each in attributes.items():
                 object.__setattr__(value, attribute, from_json(each))

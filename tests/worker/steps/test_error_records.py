@@ -9,7 +9,8 @@ import json
 import logging
 import math
 import traceback
-from collections import OrderedDict, defaultdict, deque, namedtuple
+from collections import OrderedDict, UserDict, defaultdict, deque, namedtuple
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from decimal import Decimal
 from types import SimpleNamespace
@@ -295,6 +296,75 @@ def test_a_handler_passes_parts_of_a_stored_error_on(q):
     q.run_due(app)
     parts = [{"code": "declined", "intents": [{"id": "pi_1"}]}, "<stored Order>"]
     assert q.get(call.id).result == [parts, parts, "<stored Order>"]
+
+
+class Reply(dict):
+    """As the response of `httplib2`, whose items are the headers."""
+
+    def __init__(self, items, **attributes):
+        super().__init__(items)
+        vars(self).update(attributes)
+
+
+class Rendered(Reply):
+    """As the errors of a Django form."""
+
+    def __str__(self):
+        return f"{self.renderer} {list(self)}"
+
+
+class Remote(Mapping):
+    def __init__(self):
+        self.table = "orders"
+
+    def __len__(self, *_):
+        raise AssertionError("a query")
+
+    __iter__ = __getitem__ = __len__
+
+
+@pytest.mark.parametrize(
+    "items", [{"set-cookie": "hidden"}, {"rows": [0] * 10_000}, {"age": "7"}], ids=["secret", "large", "whole"]
+)
+@pytest.mark.parametrize("is_cause", [False, True])
+def test_a_collection_keeps_its_attributes_even_without_its_items(items, is_cause):
+    error = Failure(resp=Reply(items, status=404, price=Decimal(7), cookie="hidden"))
+    error = Failure(reason=error) if is_cause else error
+    reply = (again(error).reason if is_cause else again(error)).resp
+    assert b"hidden" not in encode(record_of(error))
+    assert (reply.status, reply.price, bool(reply), isinstance(reply, Reply)) == (404, Decimal(7), True, True)
+
+
+@pytest.mark.parametrize("use", ["reply['age']", "reply.get('age')", "list(reply)", "json.dumps(reply)"])
+def test_a_collection_without_its_items_makes_none_up(use):
+    reply = again(Failure(resp=Reply({"set-cookie": "hidden", "age": "7"}))).resp
+    with pytest.raises(LookupError):
+        eval(use, {"reply": reply, "json": json})  # noqa: S307
+
+
+def test_the_attributes_of_a_secret_collection_stay_missing():
+    error = AttributeError("no such setting", obj=Reply({}, signing="hidden"))
+    error.cookies = Reply({}, session="hidden")
+    assert b"hidden" not in encode(record_of(error))
+
+
+@pytest.mark.parametrize(
+    "value",
+    [Rendered({"email": ["invalid"]}, renderer=object()), Reply({"set-cookie": "x"}), UserDict(a=1), Remote()],
+    ids=["rendered", "secret", "UserDict", "lazy"],
+)
+def test_a_collection_that_is_stored_in_part_can_be_logged(value, caplog):
+    rebuilt = again(Failure(detail=value)).detail
+    logging.getLogger("shop").warning("skipped: %s", rebuilt)
+    assert caplog.messages == [f"skipped: <stored {type(value).__name__}>"]
+    assert f"{rebuilt}" == f"<stored {type(value).__name__}>"
+
+
+def test_the_unknown_text_of_a_collection_cannot_be_searched():
+    rebuilt = again(Failure(detail=Rendered({"email": ["invalid"]}, renderer=object()))).detail
+    assert rebuilt["email"] == ["invalid"]
+    with pytest.raises(LookupError):
+        _ = "email" in str(rebuilt)
 
 
 def test_a_namespace_differs_from_a_value_of_another_class():
