@@ -7,17 +7,19 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
 from cqueue.client.values.model_classes import name_of
 from cqueue.client.values.values import encode
+from cqueue.patches import responses
 from cqueue.worker.steps import error_fields as fields
 from cqueue.worker.steps import error_secrets as secrets
 
 ToObject = Callable[[Any, BaseException, int], dict[str, Any]]
 """Converts the public attributes of a value within an error to the form `object`, in so many bytes."""
+_RESPONSES: Final = frozenset(("httpx:Response", "requests.models:Response"))
 
 
 class SpareRoom:
@@ -43,6 +45,10 @@ class SpareRoom:
         match stored:
             case {"$": "error", "value": record} if record["class"] == name_of(type(value)):
                 self.fill(value, record)
+            case {"$": "object", "value": record} if _is_response(value):
+                text = responses.text_of(value, self._room_bytes)
+                if text is not None:
+                    self._add("text", text, record)
             case {"$": "value", "class": "", "value": {"instance": _, "missing": [_, *_]} as form}:
                 self._add_attributes(self._object_of(value, error), form)
             case list() if type(value) is list and len(value) == len(stored):
@@ -68,6 +74,10 @@ class SpareRoom:
         owner.setdefault("attributes", {})[name] = value
         if name in owner.get("missing", ()):
             owner["missing"].remove(name)
+
+
+def _is_response(value: Any) -> bool:
+    return not _RESPONSES.isdisjoint(map(name_of, type(value).__mro__))
 
 
 def _is_public_collection(name: str, values: dict[str, Any]) -> bool:

@@ -10,6 +10,8 @@ COUNTS = {"python": 46, "node": 41}
 BRANCHED_ON = {
     "python": [
         ("requests: status", "error.response.status_code"),
+        ("requests: status", "error.response.text"),
+        ("httpx: status", "error.response.text"),
         ("httpx: status", "error.response.headers['retry-after']"),
         ("boto3: no key", "error.response['Error']['Code']"),
         ("stripe: declined", "error.error.decline_code"),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import copy
 import enum
+import io
 import json
 import logging
 import math
@@ -517,6 +518,41 @@ def test_printing_an_error_reads_nothing_that_is_missing(error):
 def test_an_error_that_is_stored_again_still_lacks_its_attribute():
     with pytest.raises(LookupError, match="lock"):
         _ = again(again(Declined())).lock
+
+
+def refusal(body, *, is_read=True):
+    response = requests.Response()
+    response.status_code, response.encoding, response.raw = 422, "utf-8", io.BytesIO(body.encode())
+    if is_read:
+        _ = response.content
+    return requests.HTTPError("refused", response=response)
+
+
+@pytest.mark.parametrize("body", ["", "no such Straße", "x" * 7_000], ids=["empty", "short", "long"])
+def test_the_text_of_a_response_comes_back(body):
+    wrapped = RuntimeError("not shipped")
+    wrapped.__cause__ = refusal(body)
+    assert again(refusal(body)).response.text == body
+    assert again(again(refusal(body))).response.text == body
+    assert again(wrapped).__cause__.response.text == body
+    assert again(ExceptionGroup("all", [KeyError(), refusal(body)])).exceptions[1].response.text == body
+
+
+def test_a_response_that_is_still_a_stream_stays_unread():
+    error = refusal("no such street", is_read=False)
+    with pytest.raises(LookupError, match="text"):
+        _ = again(error).response.text
+    assert error.response.raw.tell() == 0
+
+
+@pytest.mark.parametrize(("body", "other"), [("x" * 9_000, ""), ('"' * 5_000, ""), ("x" * 3_000, "y" * 6_000)], ids=len)
+def test_a_text_that_does_not_fit_is_missing_and_displaces_nothing(body, other):
+    error = refusal(body)
+    error.other = other
+    rebuilt = again(error)
+    assert (rebuilt.response.status_code, rebuilt.other) == (422, other)
+    with pytest.raises(LookupError, match="text"):
+        _ = rebuilt.response.text
 
 
 def test_the_body_of_a_request_is_missing():
