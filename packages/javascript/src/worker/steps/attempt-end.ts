@@ -155,7 +155,7 @@ function endAtFinalError(state: AttemptState, tries: TriesState, error: unknown,
   const names = final.map(({ name }) => name);
   const handled = lackingHandled(state.stored, names);
   // Without `handled`, the job has died of these errors before, so their classes make no difference.
-  const standIn = handled.length > 0 && state.errors.causing(error).find(({ isStandIn }) => isStandIn);
+  const standIn = handled.length > 0 && state.errors.missedStandIn(error, state.stored.bypassed().length > 0);
   if (standIn) return { ending: parkedForStandIn(state.stored, standIn.name), storesErrors: true };
   const [name = ""] = names;
   const later = [...new Set(tries.calls.slice(tries.callsBefore.get(name)))].filter((each) => each !== name);
@@ -213,7 +213,7 @@ function parkedOnOtherPath(state: AttemptState, outcome: Outcome): Parked | unde
 function endOfFailure(state: AttemptState, error: unknown): End {
   const { stored, errors } = state;
   let causing: readonly Raised[] = errors.causing(error);
-  const standIn = causing.find(({ isStandIn }) => isStandIn);
+  const standIn = errors.missedStandIn(error, stored.bypassed().length > 0);
   if (standIn) return { ending: parkedForStandIn(stored, standIn.name), storesErrors: false };
   // If no step has run, a stored error may be the 429 behind a `Throttled` that names no cause.
   const mayBeReplayed = error instanceof Throttled && !state.hasRunAStep;

@@ -1,5 +1,5 @@
 /** `RaisedErrors`: the errors that steps have thrown in one call of a handler. It knows neither job nor worker. */
-import { causesOf } from "./step-errors.js";
+import { causesOf, hasListedBase } from "./step-errors.js";
 
 /** An error that the handler has got from the step `name`. isStandIn: the error was rebuilt without its class. */
 export interface Raised {
@@ -21,6 +21,8 @@ export class RaisedErrors {
   #countAtLastAttempt = 0;
   /** How many errors the handler has given up, by calling a step or wait after it saw `isLastAttempt`. */
   #countGivenUp = 0;
+  /** How many errors the handler had got when it last called a step or wait. */
+  #countFollowed = 0;
   #hasOutcome = false;
   /** Whether the handler has seen `isLastAttempt` after an outcome, and whether a further outcome has followed. */
   #hasSeenLastAttempt = false;
@@ -38,6 +40,7 @@ export class RaisedErrors {
   /** Record that the handler calls a step or wait. */
   noteCall(): void {
     this.#countGivenUp = this.#countAtLastAttempt;
+    this.#countFollowed = this.#all.length;
   }
 
   /** Record that the handler gets the outcome of a step or wait. */
@@ -71,6 +74,17 @@ export class RaisedErrors {
   causing(ending: unknown): Raised[] {
     const causes = causesOf(ending);
     return this.#all.filter(({ error }) => causes.has(error));
+  }
+
+  /**
+   * The stand-in behind `ending` that the handler might have caught if it had its true class. A listed base class was
+   * enough if the handler has gone on after the error, and has come to all of its stored work, as before.
+   */
+  missedStandIn(ending: unknown, hasBypassed: boolean): Raised | undefined {
+    const handled = hasBypassed ? [] : this.#all.slice(0, this.#countFollowed);
+    return this.causing(ending).find(
+      (each) => each.isStandIn && !(hasListedBase(each.error) && handled.includes(each)),
+    );
   }
 
   /** Whether an error comes from a step, or the handler seems to have reacted to it with a step. */
