@@ -46,7 +46,8 @@ async def handle(job: Job, context: Context) -> None:
 CALLS: Final = """
 # pyright: reportUnnecessaryTypeIgnoreComment=error
 from decimal import Decimal
-from typing import assert_type
+from json import loads
+from typing import Any, assert_type
 
 from billing import Order, Receipt, app, bill
 
@@ -69,6 +70,9 @@ async def names(orders: list[Order]) -> list[str | Exception]:
 @app.task(batch=10)
 def store(orders: list[Order]) -> None: ...
 
+def rows() -> list[Any]:
+    return []
+
 async def calls(order: Order) -> None:
     assert_type(bill.using(delay_seconds=60).enqueue(order, urgent=True).result(), Receipt)
     assert_type(await (await report.enqueue_async()).result_async(), int)
@@ -78,6 +82,15 @@ async def calls(order: Order) -> None:
     assert_type(store.enqueue(order), Handle[None])
     assert_type(context().step("bill", bill, order), Receipt)
     assert_type(await context().retrying(2).step_async("report", report), int)
+    assert_type(context().step("one", bill.enqueue, order), None)
+    assert_type(context().step("lambda", lambda: bill.enqueue(order)), None)
+    assert_type(context().step("many", app.enqueue_many, [bill.call(order)]), None)
+    assert_type(context().step("send", bill.call(order).send, "paid", 1), None)
+    assert_type(await context().step_async("async", report.enqueue_async), None)
+    assert_type(await context().step_async("plain", bill.enqueue, order), None)
+    context().step("any", loads, "{}")["id"]
+    (await context().step_async("any", loads, "{}"))["id"]
+    context().step("rows", rows)[0]
 
     bill.enqueue("A-17")  # type: ignore[arg-type]
     bill.enqueue()  # type: ignore[call-arg]

@@ -14,6 +14,7 @@ from cqueue.client.values.round_trip import field_of, warn_of_losses
 from cqueue.client.values.values import decoder_of, encode, has_classes, well_formed
 from cqueue.worker.outcomes import Dead, Parked, summary_of
 from cqueue.worker.steps.accepted import UnknownResult
+from cqueue.worker.steps.enqueued_calls import without_handles
 from cqueue.worker.steps.flow import Flow
 from cqueue.worker.steps.stored_steps import StoredSteps
 
@@ -46,7 +47,7 @@ class StepValues:
         Raises:
             Dead: the result cannot be stored.
         """
-        result, data = _with_json(name, result)
+        result, data = _with_json(name, without_handles(name, result))
         encoder = self._encoders.get(name)
         if encoder is not None and has_classes(data):  # Once stored, such data could choose a class.
             raise Dead(f"the result of the step {name} cannot be stored: the key {CLASS_KEY} is reserved")

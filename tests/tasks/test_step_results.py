@@ -1,0 +1,135 @@
+"""Steps that return what is no plain JSON."""
+
+from __future__ import annotations
+
+import pytest
+from sqlalchemy import create_engine, text
+from sqlalchemy.orm import Session
+
+from cqueue import App, Handle, context
+
+
+def mail_of(app, sent):
+    @app.task(name="mail")
+    def mail(number: int) -> None:
+        sent.append(number)
+
+    return mail
+
+
+def run_twice(q, app, task):
+    """Run a task that sleeps for a minute, and return its job."""
+    handle = task.using(on_commit=False).enqueue()
+    q.run_due(app)
+    q.advance(60)
+    q.run_due(app)
+    return handle.job()
+
+
+def in_a_block(app, mail):
+    with app.collect():
+        return [mail.enqueue(7)]
+
+
+def if_wanted(mail) -> Handle[None] | None:
+    return mail.enqueue(7)
+
+
+ENQUEUES = {
+    "method": lambda _, mail: (mail.enqueue, 7),
+    "lambda": lambda _, mail: (lambda: mail.enqueue(7),),
+    "using": lambda _, mail: (mail.using(priority=1).enqueue, 7),
+    "many": lambda app, mail: (app.enqueue_many, [mail.call(7)]),
+    "send": lambda _, mail: (mail.using(unique_key="ann").call(7).send, "paid", 1),
+    "block": lambda app, mail: (in_a_block, app, mail),
+    "optional": lambda _, mail: (if_wanted, mail),
+}
+AWAITED = {
+    "async": lambda _, mail: (mail.enqueue_async, 7),
+    "async lambda": lambda _, mail: (lambda: mail.enqueue_async(7),),
+    "async many": lambda app, mail: (app.enqueue_many_async, [mail.call(7)]),
+    "async send": lambda _, mail: (mail.using(unique_key="ann").call(7).send_async, "paid", 1),
+}
+
+
+@pytest.mark.parametrize("form", [*ENQUEUES, *AWAITED])
+def test_a_step_enqueues_a_task_once_and_returns_none(app, q, form):
+    sent, results = [], []
+    call = (ENQUEUES | AWAITED)[form](app, mail_of(app, sent))
+
+    @app.task
+    def order():
+        results.append(context().step("mail", *call))
+        context().sleep("pause", 60)
+
+    @app.task
+    async def order_async():
+        results.append(await context().step_async("mail", *call))
+        await context().sleep_async("pause", 60)
+
+    job = run_twice(q, app, order_async if form in AWAITED else order)
+    assert (job.status, sent, results) == ("CONCLUDED", [7], [None, None])
+
+
+def test_a_step_that_enqueues_no_calls_returns_none_but_another_empty_list_stays(app, q):
+    @app.task
+    def order():
+        return [context().step("mail", app.enqueue_many, []), context().step("rows", lambda: [])]  # noqa: PIE807
+
+    assert run_twice(q, app, order).result == [None, []]
+
+
+def test_a_block_around_a_step_does_not_hold_its_call(app, q):
+    sent = []
+    mail = mail_of(app, sent)
+
+    @app.task(max_attempts=1)
+    def order():
+        with app.collect():
+            context().step("mail", mail.enqueue, 7)
+            raise ConnectionError
+
+    run_twice(q, app, order)
+    assert sent == [7]
+
+
+@pytest.fixture
+def session(tmp_path, cleanup):
+    engine = create_engine(f"sqlite:///{tmp_path / 'shop'}")
+    cleanup.callback(engine.dispose)
+    with engine.begin() as connection:
+        connection.execute(text("CREATE TABLE cqueue_outbox (id INTEGER PRIMARY KEY, job TEXT NOT NULL)"))
+    return cleanup.enter_context(Session(engine))
+
+
+@pytest.mark.parametrize("outbox", [False, True])
+def test_a_step_is_not_stored_while_a_transaction_holds_its_call(q, session, outbox, wording):
+    app, sent = App(outbox=outbox, on_commit=session), []
+    mail = mail_of(app, sent)
+
+    @app.task
+    def order():
+        with session.begin():
+            context().step("mail", mail.enqueue, 7)
+
+    job = run_twice(q, app, order)
+    assert (job.status, job.steps, sent) == ("DEAD", (), [])
+    assert job.errors[-1].error == wording
+
+
+@pytest.mark.parametrize("outbox", [False, True])
+def test_a_step_may_enqueue_in_a_transaction_of_its_own(q, session, outbox):
+    app = App(outbox=outbox, on_commit=session)
+    mail = mail_of(app, [])
+
+    def confirm():
+        with session.begin():
+            return mail.enqueue(7)
+
+    @app.task
+    def order():
+        context().step("mail", confirm)
+
+    assert run_twice(q, app, order).status == "CONCLUDED"
+    rows = session.execute(text("SELECT count(*) FROM cqueue_outbox")).scalar()
+    assert rows + q.count_jobs(type="mail") == 1
