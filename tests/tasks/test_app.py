@@ -131,7 +131,7 @@ def test_steps_return_the_types_of_their_functions(app: App, q: LocalQueue, word
 
     @app.task
     def unannotated() -> None:
-        context().step("id", uuid4)
+        context().step("ids", lambda: {uuid4()})
 
     handles = [pay.enqueue(), pay_async.enqueue(), unannotated.enqueue()]
     q.run_due(app)

@@ -2,11 +2,19 @@
 
 from __future__ import annotations
 
+import datetime as dt
+import uuid
+from decimal import Decimal
+from zoneinfo import ZoneInfo
+
+import freezegun
+import pydantic
 import pytest
 from sqlalchemy import create_engine, text
 from sqlalchemy.orm import Session
 
-from cqueue import App, Handle, context
+from cqueue import App, FailedJob, Handle, context
+from tests.worker.steps.running import run
 
 
 def mail_of(app, sent):
@@ -133,3 +141,74 @@ def test_a_step_may_enqueue_in_a_transaction_of_its_own(q, session, outbox):
     assert run_twice(q, app, order).status == "CONCLUDED"
     rows = session.execute(text("SELECT count(*) FROM cqueue_outbox")).scalar()
     assert rows + q.count_jobs(type="mail") == 1
+
+
+class Receipt(pydantic.BaseModel):
+    cents: int
+
+
+def results_of(q, app, function):
+    """The job of a task with one step, and what that step has returned in each run."""
+    results = []
+
+    @app.task
+    def order():
+        results.append(context().step("read", function))
+        context().sleep("pause", 60)
+
+    return run_twice(q, app, order), results
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        uuid.UUID(int=7),
+        dt.datetime(2030, 1, 2, 3, 4, 5, 6),  # noqa: DTZ001
+        dt.datetime(2030, 7, 2, tzinfo=ZoneInfo("Europe/Berlin")),
+        dt.date(2030, 1, 2),
+        dt.time(3, 4),
+        dt.timedelta(days=-1, microseconds=5),
+        Decimal("19.90"),
+        {"at": [dt.date(2030, 1, 2)], "text": "2030-01-02", "receipt": Receipt(cents=1)},
+    ],
+    ids=str,
+)
+def test_a_step_without_an_annotation_returns_an_equal_value_of_the_same_type(app, q, value):
+    job, results = results_of(q, app, lambda: value)
+    assert (job.status, results) == ("CONCLUDED", [value, value])
+    assert list(map(type, results)) == [type(value)] * 2
+
+
+@pytest.mark.parametrize(("function", "kind"), [(uuid.uuid4, uuid.UUID), (dt.datetime.now, dt.datetime)])
+def test_a_replay_gets_the_same_id_and_time(app, q, function, kind):
+    _, [first, again] = results_of(q, app, function)
+    assert (again, type(again)) == (first, kind)
+
+
+def test_a_step_returns_a_frozen_time(app, q):
+    with freezegun.freeze_time("2030-01-02"):
+        _, results = results_of(q, app, lambda: dt.datetime.now(dt.UTC))
+    assert results == [dt.datetime(2030, 1, 2, tzinfo=dt.UTC)] * 2
+
+
+@pytest.mark.parametrize("value", [type("Cents", (Decimal,), {})(1), {dt.date(2030, 1, 2): 1}], ids=["subclass", "key"])
+def test_a_value_that_would_come_back_as_another_type_is_still_refused(app, q, value):
+    job, results = results_of(q, app, lambda: value)
+    assert (job.status, results) == ("DEAD", [])
+
+
+def test_a_clean_up_and_the_steps_of_a_plain_worker_get_strings(app, q):
+    seen = []
+
+    @app.task
+    def undo(failed: FailedJob) -> None:
+        seen.append(failed.steps["price"])
+
+    @app.task(on_failure=undo, max_attempts=1)
+    def order():
+        context().step("price", lambda: Decimal("1.50"))
+        raise ConnectionError
+
+    run_twice(q, app, order)
+    job = run(q, lambda _job, context: context.step("price", lambda: Decimal("1.50")))
+    assert (seen, job.result, job.steps[0].value) == (["1.50"], "1.50", "1.50")
