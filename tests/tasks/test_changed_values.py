@@ -19,12 +19,13 @@ import pydantic
 import pytest
 from pydantic import AfterValidator, BaseModel, Field, SecretStr
 
-from cqueue import Dead, Worker, context, logs
+from cqueue import Dead, Refused, Worker, context, logs
 from cqueue.client.values import round_trip
 from cqueue.client.values.values import encode
 from cqueue.tasks.signatures import Signature
 from tests.support import SEED
 from tests.tasks.generated_values import PRIVATE, cases, essence
+from tests.tasks.missing_time import MissingTime
 
 
 class Discount(BaseModel):
@@ -331,3 +332,31 @@ def test_an_answer_is_sent_although_its_check_fails(q, monkeypatch):
     job = q.enqueue()
     q.answer(job.id, "mail", Mail(["ada"]))
     assert [step.value for step in q.get(job).steps] == [{"tolist": ["ada"]}]
+
+
+def test_a_missing_time_becomes_none_with_a_warning(app, q, warned):
+    missing, seen = MissingTime(1, 1, 1), []
+
+    @app.task
+    def load(paid: datetime | None, row):
+        seen.extend([paid, row, context().step("read", lambda: [missing])])
+        context().write({"paid": missing})
+        return [{"paid": missing}]
+
+    handle = load.enqueue(missing, {"paid": missing})
+    q.run_due(app)
+    assert (handle.result(), seen) == ([{"paid": None}], [None, {"paid": None}, [None]])
+    assert [event.value for event in handle.output() if event.kind == "chunk"] == [{"paid": None}]
+    assert fields_of(warned) == ["paid", "row[]", "step read[]", "output[]", "result[][]"]
+
+
+def test_a_missing_time_is_no_option_and_no_condition(q):
+    missing, job = MissingTime(1, 1, 1), q.enqueue(delay_seconds=60)
+    for request in (
+        lambda: q.enqueue(run_at=missing),
+        lambda: q.update(job.id, run_at=missing, priority=1),
+        lambda: q.update(job.id, expires_in_seconds=missing),
+        lambda: q.purge_where(queue="default", created_before=missing),
+    ):
+        with pytest.raises(Refused):
+            request()

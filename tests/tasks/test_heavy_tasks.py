@@ -12,6 +12,7 @@ from cqueue import App, context
 from cqueue.worker.engine import batches
 from tests.compatibility.matched_texts import TIMED_OUT, WHOLE_BATCH
 from tests.harness.processes import CQUEUE
+from tests.tasks.missing_time import MissingTime
 from tests.worker.running import END_S, eventually, running
 
 pytestmark = pytest.mark.usefixtures("still_clock", "subprocesses")
@@ -87,24 +88,14 @@ def test_a_batch_may_return_an_array_with_a_row_for_each_job(app, q, annotation)
     assert [handle.result() for handle in handles] == [[0.0, 0.5], [1.0, 0.5]]
 
 
-class MissingTime(datetime):
-    """As `pandas.NaT`, which has the fields of the year 1."""
-
-    __hash__ = datetime.__hash__
-
-    def __ne__(self, other):
-        return True
-
-
-def test_a_missing_time_in_the_results_of_a_batch_fails_only_its_job(app, q):
+def test_a_missing_time_in_the_results_of_a_batch_becomes_none(app, q):
     @app.task(batch=2, wait_s=3_600)
     def due(days: list[int]) -> list[datetime | None]:
         return [datetime(2030, 1, day, tzinfo=UTC) if day else MissingTime(1, 1, 1) for day in days]
 
     known, unknown = app.enqueue_many(due.call(day) for day in (5, 0))
     q.run_due(app)
-    assert (known.result().day, unknown.status()) == (5, "DEAD")
-    assert "NaT" in unknown.job().errors[0].error
+    assert (known.result().day, unknown.result()) == (5, None)
 
 
 @pytest.mark.parametrize("returned", ["ab", np.str_("ab"), {0: 1, 1: 1}, np.ones((3, 2)), np.float32(1)], ids=repr)
