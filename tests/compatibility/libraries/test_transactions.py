@@ -38,3 +38,15 @@ def test_a_message_waits_for_the_commit_or_its_rollback_is_logged(q, tmp_path, d
     )
     assert [step.value for step in q.get(1).steps] == ["committed", "awaited", *survivors, "outside"]
     assert printed.count("call_survived_rollback") == len(survivors)
+
+
+@pytest.mark.parametrize(("last_hook", "context"), [("returns", "NoneType"), ("raises", "KeyError")])
+def test_a_rejected_message_is_raised_after_the_later_hooks_of_its_commit(q, tmp_path, last_hook, context) -> None:
+    program = Path(__file__).parent / "programs" / "commit_hooks.py"
+    printed = subprocess.check_output(
+        [python_of("libraries"), str(program), str(tmp_path / "shop.db"), last_hook],
+        env=environment(PYTHONPATH=str(ROOT), CQUEUE_NODE=q.address),
+        text=True,
+    )
+    assert printed.splitlines() == ["first", "last", f"already_finished {context}", "committed"]
+    assert q.count_jobs() == 3
