@@ -50,3 +50,14 @@ def test_a_rejected_message_is_raised_after_the_later_hooks_of_its_commit(q, tmp
     )
     assert printed.splitlines() == ["first", "last", f"already_finished {context}", "committed"]
     assert q.count_jobs() == 3
+
+
+@pytest.mark.parametrize("place", ["memory", "outbox"])
+def test_a_step_enqueues_a_task_unless_a_transaction_of_django_still_holds_the_call(q, tmp_path, place) -> None:
+    program = Path(__file__).parent / "programs" / "enqueuing_steps.py"
+    printed = subprocess.check_output(
+        [python_of("libraries"), str(program), str(tmp_path / "shop.db"), place],
+        env=environment(PYTHONPATH=str(ROOT), CQUEUE_NODE=q.address),
+        text=True,
+    )
+    assert (printed.splitlines()[-1], q.count_jobs(type="mail")) == ("CONCLUDED CONCLUDED DEAD", 2)
