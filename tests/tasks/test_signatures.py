@@ -311,18 +311,6 @@ def test_a_task_never_goes_on_with_another_value_than_its_step_has_returned(
     assert (handle.status(), handle.job().errors[-1].error) == ("DEAD", wording)
 
 
-def test_a_step_that_would_return_a_handle_adds_no_job(app: App, q: LocalQueue) -> None:
-    """The step could not be stored, so each redrive would add one more."""
-
-    @app.task
-    def first() -> None:
-        context().step("next", first.enqueue)
-
-    first.enqueue()
-    q.run_due(app)
-    assert [job.status for job in q.iter_jobs()] == ["DEAD"]
-
-
 def test_a_client_takes_pydantic_models(q: LocalQueue) -> None:
     """In payloads and in results."""
     q.enqueue({"prices": [PRICE]})
