@@ -447,6 +447,17 @@ def test_show_prints_the_fields_of_a_job(q: LocalQueue) -> None:
     assert [row[1] for row in good(at(q, "show", 1, "--history")).rows] == ["enqueue", "hand_out", "retry"]
 
 
+def test_show_leaves_out_a_cleared_note(q: LocalQueue) -> None:
+    q.enqueue()
+    job = q.dequeue()
+    assert job is not None
+    q.progress(job, note="Allow the refund?")
+    q.progress(job, note="")
+    assert "progress" not in good(at(q, "show", 1)).stdout
+    q.progress(job, percent=0)
+    assert ["progress", "0 %"] in good(at(q, "show", 1)).rows
+
+
 def test_log_prints_the_lines_of_a_job(q: LocalQueue, wording) -> None:
     """Each with its time and attempt."""
     q.enqueue()

@@ -88,15 +88,20 @@ def record_of(job: Job, why: Explanation | None = None) -> Pairs:
     pairs += _tries_of(job)
     if job.parked is not None:
         pairs += [("parked", described_text(job.parked.reason)), ("parked since", job.parked.since)]
-    if job.progress is not None and (job.progress.percent, job.progress.note) != (None, None):
-        percent = "" if job.progress.percent is None else f"{job.progress.percent} % "
-        pairs.append(("progress", f"{percent}{job.progress.note or ''}".strip()))
-    pairs += _steps_of(job, gathers) + _errors_of_steps(job) + _open_steps_of(job)
+    pairs += _progress_of(job) + _steps_of(job, gathers) + _errors_of_steps(job) + _open_steps_of(job)
     if [wait.names for wait in waits] != [(job.waiting_for,)]:  # otherwise `waiting_for` and `run_at` say it all
         pairs += [(f"wait {' or '.join(wait.names)}", wait.until) for wait in waits]
     if why and why.failing_child:
         pairs.append(("held up by", failing_text(why.failing_child)))
     return pairs + _attempts_of(job)
+
+
+def _progress_of(job: Job) -> Pairs:
+    if job.progress is None:
+        return []
+    percent = "" if job.progress.percent is None else f"{job.progress.percent} % "
+    text = f"{percent}{job.progress.note or ''}".strip()
+    return [("progress", text)] if text else []
 
 
 def _steps_of(job: Job, gathers: Mapping[str, object]) -> Pairs:
