@@ -11,7 +11,7 @@ import msgspec
 from pydantic_ai import ModelAPIError, RunUsage, durable_exec
 
 from cqueue.pydantic_ai import failures, replays, telemetry
-from cqueue.pydantic_ai.deps import digests_of
+from cqueue.pydantic_ai.deps_watch import watch_of
 from cqueue.pydantic_ai.runs import Failure, Run, is_inside_step, run_of, tool_call
 from cqueue.pydantic_ai.tool_calls import NOTES_KEY, Execution, Notes, execution, notes_of
 from cqueue.tasks.contexts import context
@@ -24,11 +24,6 @@ _LABELS: Final = {
     durable_exec.EventStreamHandlerId: "event",
     durable_exec.ToolsetValidateToolArgumentsId: "validate",
 }
-_DEPS_ADVICE: Final = (
-    "Declare the tool with `durable=False` if it only changes data in memory. The tool then runs again on every replay,"
-    " so it must have no outside effect. If it has one, keep the data in a database instead. If the field is only a"
-    " cache, start its name with an underscore"
-)
 _NO_CONFIG: Final = durable_exec.RoleBasedOperationConfig(model={}, event={}, capability={}, tool={})
 
 
@@ -76,7 +71,7 @@ class StepBackend(durable_exec.JournalCallableOperationBackend):  # type: ignore
             telemetry.count_step(run, operation_id, has_run=has_run)
         if executed is None or not isinstance(result, dict):
             return result
-        _replay_effects(step, executed)
+        _replay_effects(run, step, executed)
         return {key: value for key, value in result.items() if key != NOTES_KEY}
 
 
@@ -92,30 +87,22 @@ async def _complete_response(request: Callable[[], Awaitable[Any]]) -> object:
 async def _with_notes(call: Callable[[], Awaitable[Any]], run: Run, executed: Execution) -> object:
     """Run a tool, and add the `Notes` to its outcome."""
     notes = Notes(run.name, run.part, executed.was_deferred)
-    usage, digests = copy(executed.usage), digests_of(executed.deps)
-    outcome = await call()
+    usage = copy(executed.usage)
+    with watch_of(run).durable_call(tool_call.get(), executed.deps, notes):
+        outcome = await call()
     if executed.usage != usage:
         notes.usage = durable_exec.JSON_CODEC.dump(RunUsage, executed.usage - usage)
-    notes.changed_deps = {name: new for name, new in digests_of(executed.deps).items() if new != digests.get(name)}
-    if notes.changed_deps:
-        fields = ", ".join(notes.changed_deps)
-        context().log(f"{fields} has changed in a tool, so a replay would park this job. {_DEPS_ADVICE}")
     return {**outcome, NOTES_KEY: msgspec.to_builtins(notes)}
 
 
-def _replay_effects(step: str, executed: Execution) -> None:
+def _replay_effects(run: Run, step: str, executed: Execution) -> None:
     """If a tool call is replayed, count its usage again, and park the job if `ctx.deps` lacks the tool's changes."""
     notes = notes_of(step)
     if notes is None:
         return
     if notes.usage is not None:
         executed.usage.incr(durable_exec.JSON_CODEC.load(RunUsage, notes.usage))
-    if not notes.changed_deps:
-        return
-    digests = digests_of(executed.deps)
-    lost = [name for name, digest in notes.changed_deps.items() if digests.get(name, digest) != digest]
-    if lost:
-        replays.park(f"the replay would lose the change of {', '.join(lost)} in the step {step}. {_DEPS_ADVICE}")
+    watch_of(run).check_replay(step, executed.deps, notes)
 
 
 def _has_hook_for(run: Run, operation: object) -> bool:

@@ -30,6 +30,7 @@ from pydantic_ai.capabilities import AbstractCapability, CombinedCapability
 
 from cqueue.pydantic_ai import failures, model_objects, replays
 from cqueue.pydantic_ai.backend import StepBackend
+from cqueue.pydantic_ai.deps_watch import watch_of
 from cqueue.pydantic_ai.runs import (
     current_run,
     digest_of,
@@ -238,7 +239,7 @@ class CqueueDurability(_Engine):
             is_registered = registered is not None and registered is not leaf
             return registered if is_registered else _UnregisteredToolset(leaf, self._carrier)
 
-        return _NotedToolset(toolset.visit_and_replace(with_steps))
+        return _NotedToolset(toolset.visit_and_replace(with_steps), self.name)
 
     @cached_property
     def _carrier(self) -> Any:
@@ -266,19 +267,35 @@ class _WithNamedToolsets(WrapperAgent):  # type: ignore[misc]
         return [toolset.visit_and_replace(if_named) for toolset in self.wrapped.toolsets]
 
 
+@dataclass
 class _NotedToolset(WrapperToolset):  # type: ignore[misc]
     """Describes each call for the `Notes` of its step, and counts its usage apart from that of parallel calls."""
+
+    agent_name: str
 
     async def call_tool(self, name: str, tool_args: dict[str, Any], ctx: RunContext[Any], tool: Any) -> Any:
         if is_inside_step():
             return await self.wrapped.call_tool(name, tool_args, ctx, tool)
         before = copy(ctx.usage)
         executed = Execution(ctx.deps, copy(before), was_deferred=ctx.tool_call_approved or tool.tool_def.defer)
+        call = partial(self.wrapped.call_tool, name, tool_args, replace(ctx, usage=executed.usage), tool)
         try:
             with setting(execution, executed):
-                return await self.wrapped.call_tool(name, tool_args, replace(ctx, usage=executed.usage), tool)
+                return await (self._repeat(call, ctx.deps) if tool.tool_def.durable is False else call())
         finally:
             ctx.usage.incr(executed.usage - before)
+
+    async def _repeat(self, call: Callable[[], Awaitable[Any]], deps: object) -> Any:
+        """Run a tool with `durable=False`, so that its changes of `deps` are not taken for those of a parallel step."""
+        watch, place = watch_of(run_of(self.agent_name)), tool_call.get()
+        try:
+            with watch.call_that_repeats(place):
+                result = await call()
+        except _REJECTIONS:
+            watch.check_after_repeat(place, deps)
+            raise
+        watch.check_after_repeat(place, deps)
+        return result
 
 
 @dataclass

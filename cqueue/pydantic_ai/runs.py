@@ -41,7 +41,7 @@ class Failure:
     is_followed: bool = False
 
 
-@dataclass
+@dataclass(eq=False)
 class Run:
     """The state of a run. Only the event loop that runs the agent writes it.
 

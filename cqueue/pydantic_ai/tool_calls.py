@@ -14,6 +14,19 @@ NOTES_KEY: Final = "cqueue"
 """The key of the notes in the JSON object that pydantic-ai makes of a tool's outcome."""
 
 
+class UnclearChange(msgspec.Struct):
+    """A change of a field of `ctx.deps` that a parallel tool with `durable=False` may have made.
+
+    old, new: the field's digests before and after the durable call.
+    repeated_calls: the places of the calls with `durable=False` that were running.
+    """
+
+    name: str
+    old: str | None
+    new: str
+    repeated_calls: list[str]
+
+
 class Notes(msgspec.Struct, omit_defaults=True):
     """The circumstances and the effects of a tool call.
 
@@ -21,6 +34,8 @@ class Notes(msgspec.Struct, omit_defaults=True):
     was_deferred: whether the call has needed an approval.
     usage: what the tool has added to `ctx.usage`, as JSON.
     changed_deps: the new digest of each field of `ctx.deps` that has changed while the tool ran.
+    unclear_deps: the changes that are left out of `changed_deps`, because a replay may repeat them.
+    beside: the places of the other durable calls that were running during a change.
     """
 
     run: str
@@ -28,6 +43,8 @@ class Notes(msgspec.Struct, omit_defaults=True):
     was_deferred: bool = False
     usage: Any = None
     changed_deps: dict[str, str] = {}
+    unclear_deps: list[UnclearChange] = []
+    beside: list[str] = []
 
 
 @dataclass(frozen=True)

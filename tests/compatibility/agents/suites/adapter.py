@@ -707,6 +707,76 @@ def test_a_replay_that_would_lose_a_change_of_deps_parks(world):
         assert "no outside effect" in text
 
 
+def overlapping(world, first, second, *, durable):
+    """A chat with the tools `quick` and `slow`, which call `first` and `second` with `deps`.
+
+    `second` gets a function that waits for `quick` to end. On a replay, `quick` ends after the stored `slow`.
+    """
+    events = {}
+
+    async def quick(ctx: RunContext, item: str) -> None:
+        await asyncio.sleep(0.2)
+        first(ctx.deps)
+        events["quick"].set()
+
+    async def slow(ctx: RunContext, item: str) -> None:
+        async def after_quick():
+            await events["quick"].wait()
+            await asyncio.sleep(0.05)
+
+        await second(ctx.deps, after_quick)
+
+    def new_deps():
+        events["quick"] = asyncio.Event()
+        return Deps()
+
+    tools = [Tool(quick, durable=durable), slow]
+    return Chat(world, agent_of(world.model(["slow", "quick"]), tools=tools), new_deps)
+
+
+def fill_cart(deps):
+    deps.cart.append("tea")
+
+
+async def only_wait(_deps, after_quick):
+    await after_quick()
+
+
+async def fill_cart_and_wait(deps, after_quick):
+    fill_cart(deps)
+    await after_quick()
+
+
+async def wait_and_fill_cart(deps, after_quick):
+    await after_quick()
+    fill_cart(deps)
+
+
+def test_a_tool_that_is_not_durable_may_change_deps_beside_a_durable_tool(world):
+    chat = overlapping(world, fill_cart, only_wait, durable=False)
+    chat.check_unchanged()
+    assert not world.q.log(chat.id).lines
+
+
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [(id, fill_cart_and_wait), (id, wait_and_fill_cart), (fill_cart, wait_and_fill_cart)],
+    ids=["meanwhile", "afterwards", "both"],
+)
+def test_a_lost_change_of_deps_parks_beside_a_tool_that_is_not_durable(world, first, second):
+    chat = overlapping(world, first, second, durable=False)
+    job = world.q.get(chat.id) if world.q.replay else chat.resume()
+    assert "ctx.deps.cart in the step shop 1: slow 1.1" in job.parked.reason
+
+
+def test_a_lost_change_of_deps_names_all_durable_tools_that_may_have_made_it(world):
+    world.q.replay = False
+    reason = overlapping(world, fill_cart, only_wait, durable=True).resume().parked.reason
+    assert "ctx.deps.cart in one of the parallel steps" in reason
+    assert "slow 1.1" in reason
+    assert "quick 1.2" in reason
+
+
 class Cart:
     def __init__(self):
         self.items = []
