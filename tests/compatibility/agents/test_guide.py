@@ -122,6 +122,14 @@ def test_the_stop_button_closes_the_stream_and_the_chat_continues(tmp_path):
         assert stored(site) == heard(site) == ["one", "three"]
 
 
+def test_the_stop_button_accepts_a_reply_that_has_finished(tmp_path):
+    with site_of("shop.py", tmp_path) as site:
+        late = "from shop import ask\nhandle = ask.enqueue('Hi')\nhandle.result()\nstop(handle)\nprint(handle.status())"
+        command = [python_of("agents"), "-c", f"{block_with('def stop(')}\n{late}"]
+        printed = subprocess.check_output(command, cwd=tmp_path, env=site.variables, timeout=START_S, text=True)
+        assert printed == "CONCLUDED\n"
+
+
 @pytest.mark.parametrize("faults", [[], [429]], ids=["approval", "retry"])
 def test_a_waiting_reply_holds_back_its_chat_until_it_is_stopped(tmp_path, faults):
     with site_of("shop.py", tmp_path) as site:
