@@ -253,14 +253,19 @@ def test_a_refunded_job_dies_if_the_replay_of_its_refund_is_a_last_attempt_too(q
 @pytest.mark.parametrize("replay", [False, True])
 @pytest.mark.parametrize("orders", [["a"], ["a", "b"]])
 def test_a_refund_in_a_branch_gives_the_failed_step_no_retry(q, orders, replay):
-    effects = Effects()
+    """A stored refund gives the attempts back, so no refund may end before all orders have failed in their last one."""
+    effects, all_have_failed = Effects(), asyncio.Barrier(len(orders))
+
+    async def refund():
+        await all_have_failed.wait()
+        effects.add("refund")
 
     async def ship(context, order):
         try:
             await asyncio.wait_for(context.step_async(order, failing, effects, order, OSError(), OSError()), DAY_S)
         except OSError:
             if context.is_last_attempt:
-                await asyncio.shield(context.step_async(f"refund {order}", effects.add, "refund"))
+                await asyncio.shield(context.step_async(f"refund {order}", refund))
             raise
 
     async def handler(_job, context):
@@ -272,7 +277,7 @@ def test_a_refund_in_a_branch_gives_the_failed_step_no_retry(q, orders, replay):
     q.enqueue(max_attempts=2, backoff={"seconds": 0})
     assert work(q, handler).status == "DEAD"
     assert [effects.count(order) for order in orders] == [2] * len(orders)
-    assert effects.count("refund") > 0
+    assert effects.count("refund") == len(orders)
 
 
 def test_outer_blocks_and_middleware_see_the_last_attempt_after_a_refund(q):
