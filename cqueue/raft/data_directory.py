@@ -48,10 +48,10 @@ LOCK_NAME: Final = "lock"
 SECRET: Final = "ticket-secret"  # noqa: S105 - the name of a file
 
 FILE_MODE: Final = 0o600
-_OF_DIRECTORIES: Final = 0o700
-_OF_A_NODE: Final = (JOURNAL, SNAPSHOT, REPLACED.partition("{")[0])
+_DIRECTORY_MODE: Final = 0o700
+_DATA_PREFIXES: Final = (JOURNAL, SNAPSHOT, REPLACED.partition("{")[0])
 """Prefixes of the names of files with queue data. The prefix `journal` also covers the SQLite files of old versions."""
-_OF_OTHERS: Final = 0o077
+_OTHER_USERS_BITS: Final = 0o077
 _COPIED_BYTES: Final = 1024 * 1024
 
 EXIT_DATA: Final = 4
@@ -179,7 +179,7 @@ def set_aside(directory: Path) -> Path | None:
     part = directory / f"{SET_ASIDE}.part"
     for name in (SNAPSHOT, JOURNAL, SQLITE_JOURNAL, *(SQLITE_JOURNAL + suffix for suffix in BESIDE_SQLITE)):
         if (directory / name).exists():
-            make_directory(part, _OF_DIRECTORIES)
+            make_directory(part, _DIRECTORY_MODE)
             (directory / name).replace(part / name)
     if not part.exists():
         return None
@@ -202,11 +202,11 @@ def restrict_files(directory: Path) -> None:
     Only a file's owner can change its mode; files of other users stay as they are.
     """
     for path in directory.iterdir():
-        if path.name.startswith(_OF_A_NODE):
+        if path.name.startswith(_DATA_PREFIXES):
             with suppress(OSError):
                 mode = path.stat().st_mode
-                if mode & _OF_OTHERS:
-                    path.chmod(mode & (_OF_DIRECTORIES if path.is_dir() else FILE_MODE))
+                if mode & _OTHER_USERS_BITS:
+                    path.chmod(mode & (_DIRECTORY_MODE if path.is_dir() else FILE_MODE))
 
 
 def owner_for(directory: Path) -> os.stat_result | None:
@@ -252,7 +252,7 @@ def node_secret(directory: Path) -> str:
 
     try:
         if not (directory / SECRET).exists():
-            make_directory(directory, _OF_DIRECTORIES)
+            make_directory(directory, _DIRECTORY_MODE)
             write_file(directory / SECRET, fill)
         return (directory / SECRET).read_bytes().hex()
     except OSError:

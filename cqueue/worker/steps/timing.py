@@ -1,7 +1,7 @@
 """The timing constants of the workflow engine, each with the race that it decides.
 
-Each constant is a guess about how fast a handler's branches are, and a wrong guess changes what a workflow does. So
-this list is closed: a further constant needs an issue. packages/javascript/src/worker/steps/timing.ts is its twin.
+Each constant is a guess about how fast a handler's branches are; DESIGN.md says why the engine has as few as possible.
+packages/javascript/src/worker/steps/timing.ts has the constants of Node.js.
 """
 
 from __future__ import annotations

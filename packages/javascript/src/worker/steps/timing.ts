@@ -2,7 +2,7 @@
  * The timing constants of the workflow engine. A handler does not say what its branches are about to do, so each
  * constant decides a race between those branches. cqueue/worker/steps/timing.py has the constants of Python.
  *
- * This list is closed. A further constant is a further guess about the program, so it needs an issue of its own.
+ * cqueue/worker/steps/DESIGN.md says why the engine has as few constants as possible.
  */
 
 /**
