@@ -220,3 +220,77 @@ def test_a_step_that_polls_leaves_the_status_healthy(q, run):
         job, _ = run(handler)
     assert job.step_errors[0].error["attributes"] == {"inSeconds": 600}
     assert (job.step_errors[0].error["tries"], q.status().problems) == (8, ())
+
+
+# -- the rules of tests/worker/steps/test_counting_tries.py
+
+
+def test_a_concluded_job_shows_the_error_that_its_handler_has_caught_last(q, run):
+    q.enqueue(backoff=NO_BACKOFF)
+    job, _ = run('await context.step("optional", effect("optional", Infinity)).catch(() => {});')
+    assert [(each.name, each.will_retry) for each in job.step_errors] == [("optional", False)]
+
+
+def test_a_job_that_dies_of_its_own_decision_gets_all_tries_back_from_a_redrive(q, run):
+    handler = 'await context.step("ship", effect("ship", 9)).catch((cause) => { throw new Dead("no", { cause }); });'
+    q.enqueue(backoff=NO_BACKOFF)
+    run(handler)
+    q.redrive(1)
+    assert run(handler)[1] == ["ship"] * 5
+
+
+def test_a_final_error_gives_the_attempts_back_once(q, run):
+    q.enqueue(backoff=NO_BACKOFF, max_attempts=3)
+    job, effects = run("""
+        try { await context.step("optional", effect("optional", 9)); } catch {}
+        await context.step("ship", () => effect(`ship ${context.isLastAttempt}`, 9)());""")
+    assert (job.status, effects[3:]) == ("DEAD", ["ship false", "ship false", "ship true"])
+
+
+def test_the_longest_delay_that_a_branch_asks_for_holds_for_the_job(q, run):
+    q.enqueue()
+    job, _ = run("""
+        const poll = (inSeconds) => context.step(`${inSeconds}`, () => { throw new Retry("later", { inSeconds }); });
+        await Promise.all([1_000, 60_000, 2_000].map(poll));""")
+    assert (job.run_at - job.errors[0].at).total_seconds() == pytest.approx(60_000, abs=1)
+
+
+def test_an_operator_can_end_the_backoff_of_a_step_with_retries_of_its_own(q, run):
+    handler = 'await context.step("pay", effect("pay", FAILURES), { maxAttempts: 2, backoff: 3600 });'
+    q.enqueue()
+    run(handler.replace("FAILURES", "1"))
+    q.update(1, run_now=True)
+    assert run(handler.replace("FAILURES", "0"))[0].status == "CONCLUDED"
+
+
+def test_a_try_does_not_count_while_its_retry_interrupts_a_branch_that_makes_progress(q, run):
+    q.enqueue(backoff=NO_BACKOFF)
+    job, effects = run("""
+        let leave;
+        const left = new Promise((resolve) => { leave = resolve; });
+        const pages = async () => { for (const page of "123") await context.step(page, () => left); };
+        await Promise.all([pages(), saga(context, { ship: 5 }).finally(leave)]);""")
+    assert (job.status, effects) == ("CONCLUDED", ["ship"] * 6)
+
+
+def test_a_wait_that_a_failed_attempt_has_called_does_not_follow_a_later_error(q, run):
+    q.enqueue(backoff=NO_BACKOFF)
+    job, effects = run("""
+        const ship = context.step("ship", effect("ship", 5));
+        const remind = async () => {
+          if (job.attempt > 1) await ship.catch(() => {});
+          await context.sleep("reminder", { seconds: 0 });
+        };
+        await Promise.all([ship, remind()]);""")
+    assert (job.status, effects) == ("CONCLUDED", ["ship"] * 6)
+
+
+@pytest.mark.parametrize(("end", "is_parked"), [("return", True), ('throw new Error("a read has failed")', False)])
+def test_an_unlisted_error_parks_a_job_that_ends_early_but_not_one_that_fails(q, run, end, is_parked):
+    q.enqueue(backoff={"seconds": 3_600})
+    job, _ = run(f"""
+        try {{ await context.step("card", effect("card", 1, Unlisted), {{ maxAttempts: 1 }}); }} catch {{}}
+        if (job.steps) {end};
+        await context.step("mail", effect("mail"));
+        await context.sleep("again", {{ seconds: 0 }});""")
+    assert (job.parked is not None, len(job.errors)) == (is_parked, int(not is_parked))

@@ -154,6 +154,7 @@ class StepTries:
         """Whether the call of `name` follows the open `error` of the step `failed`."""
         if not self._flow.host.step_rules.tries:
             return False
+        # A running step races with this call: the handler has called it again, or has not got its error yet.
         if failed in {name, part_name(name, GATHERED)} or failed in self._flow.running:
             return False
         if not self._flow.has_branches or any(each is error for each in _errors_being_handled()):
@@ -250,7 +251,7 @@ def _is_retryable(error: BaseException, final: tuple[type[Exception], ...]) -> b
 
 def _ends_job(ending: BaseException | None, flow: Flow) -> bool:
     """Whether the job dies of this exception, so that a redrive has to start with all tries."""
-    if ending is None or flow.host.firm_reason is not None:
+    if ending is None or flow.host.firm_reason is not None:  # A stop can race with the end of the handler.
         return False
     outcome = outcomes.raised(ending, flow.host.step_rules.final)
     return outcome.verb == "fail" and (flow.host.gets_no_retry or not outcome.fields.get("retryable", True))

@@ -105,6 +105,7 @@ def test_throttling_after_a_stored_rate_limit_repeats_only_that_step_at_once():
     facts = facts_of()
     fail(facts, "charge")
     fail(facts, "ask", RuntimeError("429"))
+    fail(facts, "pages#gathered", RuntimeError("a child has got 429"))
     end = decide_end(facts, Throttled(5))
     assert (type(end.exception), end.exception.seconds, end.rerun) == (Suspended, 0, {"ask"})
 
@@ -125,3 +126,24 @@ def test_the_third_failure_in_a_row_after_bypassed_work_ends_the_job(length, is_
     facts.stored.streaks["ship"] = Streak(length, length)
     end = decide_end(facts, error)
     assert (isinstance(end.exception, Dead), end.streaks) == (is_dead, {} if is_dead else {"ship": Streak(2, 2)})
+
+
+@pytest.mark.parametrize("kind", [Dead, Throttled])
+def test_a_handler_that_has_given_a_step_up_may_still_choose_its_own_end(kind):
+    facts = facts_of(stops_other_paths=True, has_run_a_step=True)
+    error = chained(kind(), cause=fail(facts, "ship"))
+    facts.errors.note_last_attempt()
+    facts.errors.note_call()
+    assert decide_end(facts, error).exception is error
+
+
+def test_throttling_neither_prolongs_nor_ends_a_streak():
+    facts = facts_of({"mail 1": None}, stops_other_paths=True, has_stored_a_result=True, has_run_a_step=True)
+    error = chained(Throttled(), cause=fail(facts, "ship"))
+    facts.stored.streaks["ship"] = Streak(2, 7)
+    assert decide_end(facts, error).streaks == {"ship": Streak(2, 7)}
+
+
+def test_a_handler_with_branches_has_no_streak_because_an_error_cuts_the_other_branches_short():
+    facts = facts_of({"mail 1": None}, stops_other_paths=True, has_stored_a_result=True, has_branches=True)
+    assert decide_end(facts, fail(facts, "ship")).streaks == {}

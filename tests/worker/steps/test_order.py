@@ -13,8 +13,8 @@ from types import SimpleNamespace
 import pytest
 
 from cqueue import Dead, Suspended
+from cqueue.worker.handler_run import HandlerRun
 from cqueue.worker.steps import order, waits
-from cqueue.worker.steps.flow import Flow
 from tests.worker.steps.failing import failing
 from tests.worker.steps.running import DAY_S, Effects, resume, run, worker_of
 
@@ -114,7 +114,7 @@ def test_removed_steps_cost_a_run_only_one_idle_time(q, monkeypatch):
 def test_the_waits_for_reading_branches_keep_the_order_and_restart_a_time_limit(q, monkeypatch, timeout_s):
     """Each read takes 0.7 idle times on the clock of the order, so the second read uses up a quarter of the limit."""
     now_s, events = [0.0], []
-    monkeypatch.setattr(Flow, "restart_time_limit", lambda _: events.append("restart"))
+    monkeypatch.setattr(HandlerRun, "restart_time_limit", lambda _: events.append("restart"))
     monkeypatch.setattr(order, "IDLE_S_MAX", FOR_EVER_S)
     monkeypatch.setattr(order, "clock", SimpleNamespace(monotonic=lambda: now_s[0]))
 
@@ -410,3 +410,46 @@ def test_an_error_that_follows_from_a_wait_in_an_except_block_is_only_logged(q):
     assert (job.waiting_for, job.errors) == ("cents", ())
     q.answer(1, "cents", 5)
     assert resume(q, handler).result == 5
+
+
+def test_the_waits_of_several_branches_are_no_error_for_the_log(q):
+    async def handler(_job, context):
+        await asyncio.gather(context.wait_for_async("boss"), context.wait_for_async("legal"))
+
+    assert (len(run(q, handler).waits), q.log(1).lines) == (2, ())
+
+
+def test_an_error_from_before_the_answer_to_a_running_step_fails_that_attempt(q):
+    calls = []
+
+    async def handler(job, context):
+        async def read():
+            calls.append(job.attempt)
+            raise ConnectionError
+
+        price = context.step_async("price", lambda: q.answer(job.id, "price", 7) and 0)
+        raise (await asyncio.gather(read(), price, return_exceptions=True))[0]
+
+    assert (len(run(q, handler).errors), len(calls)) == (1, 1)
+
+
+@pytest.mark.usefixtures("patient")
+def test_the_steps_before_the_first_branch_hold_no_later_outcome_back(q):
+    async def handler(_job, context):
+        await context.step_async("load", int)
+        await asyncio.gather(context.step_async("a", int), context.step_async("b", int))
+        await context.sleep_async("again", 0)
+
+    assert run(q, handler).status == "CONCLUDED"
+
+
+@pytest.mark.usefixtures("patient")
+def test_a_step_that_outlasts_its_handler_does_not_wait_for_work_that_the_handler_has_skipped(q):
+    async def handler(_job, context):
+        has_begun = asyncio.Event()
+        mail = asyncio.create_task(context.step_async("mail", has_begun.set))
+        await has_begun.wait()
+        return mail.done()
+
+    q.answer(run(q, lambda _job, context: [context.step("removed", int), context.wait_for("paid")]), "paid", 1)
+    assert [step.name for step in resume(q, handler).steps] == ["removed", "paid", "mail"]

@@ -411,3 +411,19 @@ def test_a_class_that_each_run_makes_anew_parks_a_job_that_takes_another_path(q,
     work(q, handler)
     q.advance(DAY_S)
     assert (work(q, handler).status, effects) == ("CONCLUDED" if catches_base else "SCHEDULED", ["create"])
+
+
+def test_a_step_that_reads_is_last_attempt_does_not_give_the_failed_step_up(q):
+    effects = Effects()
+
+    def handler(job, context):
+        try:
+            context.step("ship", failing, effects, "ship", OSError(), OSError())
+        except OSError:
+            if job.attempt == 2:
+                context.step("alert", lambda: context.is_last_attempt)
+                context.step("log", int)
+            raise
+
+    q.enqueue(max_attempts=2, backoff={"seconds": 0})
+    assert (work(q, handler).status, effects) == ("CONCLUDED", ["ship"] * 3)

@@ -120,3 +120,20 @@ def test_a_string_is_no_list_of_names():
 def test_an_invalid_name_is_refused(name):
     with pytest.raises(ValueError, match=r"^name"):
         Context().wait_for(name)
+
+
+@pytest.mark.parametrize("error", [None, KeyError()])
+def test_a_wait_after_the_outcome_of_a_step_replaces_the_wait_that_was_left_behind(q, error):
+    def work():
+        if error:
+            raise error
+
+    async def handler(_job, context):
+        listener = asyncio.create_task(context.wait_for_async("stop", 30))
+        await asyncio.sleep(0)
+        await asyncio.gather(context.step_async("work", work), return_exceptions=True)
+        return [await context.wait_for_async("stop", 50), await listener]
+
+    assert (run(q, handler).run_at - q.now).total_seconds() == pytest.approx(50, abs=1)
+    q.answer(1, "stop", "now")
+    assert resume(q, handler).result == ["now", "now"]
