@@ -1,7 +1,9 @@
 """`DepsWatch`: tells which of a run's parallel tool calls may have changed `ctx.deps`, and whether a replay loses that.
 
 A change belongs to all calls that were running at the time. If one of them has `durable=False`, only the replay can
-tell: it runs that tool again, so the change is lost only if the field then still has its old value.
+tell: it runs that tool again, and the field must then have the value that it had at the end of the durable call.
+That proves nothing if such a tool has outlasted the durable call, because the tool's later change may look like the
+lost one, as with a counter. So the durable call then counts as the cause.
 """
 
 from __future__ import annotations
@@ -21,7 +23,8 @@ from cqueue.tasks.contexts import context
 _ADVICE: Final = (
     "Find the tool that changes the field. Declare that tool with `durable=False` if it only changes data in memory. It"
     " then runs again on every replay, so it must have no outside effect. If it has one, keep the data in a database"
-    " instead. If the field is only a cache, start its name with an underscore"
+    " instead. If the tool already has `durable=False`, add `sequential=True`. If the field is only a cache, start its"
+    " name with an underscore"
 )
 
 
@@ -67,10 +70,10 @@ class DepsWatch:
         for name, new in call.digests.items():
             if new == before.get(name):
                 continue
-            if name in call.changed:
+            if name in call.changed or self._not_durable:
                 notes.changed_deps[name] = new
             else:
-                notes.unclear_deps.append(UnclearChange(name, before.get(name), new, sorted(call.unclear[name])))
+                notes.unclear_deps.append(UnclearChange(name, new, sorted(call.unclear[name])))
         notes.beside = sorted(call.beside)
         if notes.changed_deps:
             change = _change_of(notes.changed_deps, place, notes)
@@ -107,7 +110,7 @@ class DepsWatch:
             step, notes, change = entry
             if self._finished.issuperset(change.repeated_calls):
                 self._unchecked.remove(entry)
-                if digests_of(deps).get(change.name, change.new) == change.old:
+                if digests_of(deps).get(change.name, change.new) != change.new:
                     _park([change.name], step, notes)
 
     def _compare(self) -> None:

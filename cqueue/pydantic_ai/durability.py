@@ -291,7 +291,7 @@ class _NotedToolset(WrapperToolset):  # type: ignore[misc]
         try:
             with watch.call_that_repeats(place):
                 result = await call()
-        except _REJECTIONS:
+        except (*_REJECTIONS, ApprovalRequired, CallDeferred):
             watch.check_after_repeat(place, deps)
             raise
         watch.check_after_repeat(place, deps)

@@ -17,12 +17,11 @@ NOTES_KEY: Final = "cqueue"
 class UnclearChange(msgspec.Struct):
     """A change of a field of `ctx.deps` that a parallel tool with `durable=False` may have made.
 
-    old, new: the field's digests before and after the durable call.
+    new: the field's digest after the durable call.
     repeated_calls: the places of the calls with `durable=False` that were running.
     """
 
     name: str
-    old: str | None
     new: str
     repeated_calls: list[str]
 

@@ -769,6 +769,44 @@ def test_a_lost_change_of_deps_parks_beside_a_tool_that_is_not_durable(world, fi
     assert "ctx.deps.cart in the step shop 1: slow 1.1" in job.parked.reason
 
 
+def in_turn(world, early, late):
+    """A chat with two parallel tools. Each is a pair: whether the tool is durable, and what it adds to the cart."""
+
+    def tool_of(name, seconds, durable, added):
+        async def run(ctx: RunContext, item: str) -> None:
+            await asyncio.sleep(seconds)
+            ctx.deps.cart.extend([added] if added else [])
+
+        return Tool(run, name=name, durable=durable)
+
+    tools = [tool_of("early", 0.1, *early), tool_of("late", 0.5, *late)]
+    return Chat(world, agent_of(world.model(["early", "late"]), tools=tools), Deps)
+
+
+@pytest.mark.parametrize("item", ["tea", "milk", None], ids=["equal change", "other change", "no change"])
+def test_a_lost_change_of_deps_parks_if_a_tool_that_is_not_durable_ends_later(world, item):
+    chat = in_turn(world, (True, "tea"), (False, item))
+    job = world.q.get(chat.id) if world.q.replay else chat.resume()
+    assert "ctx.deps.cart in the step shop 1: early 1.1" in job.parked.reason
+    assert "a replay would park this job" in str(world.q.log(chat.id).lines)
+
+
+def test_a_lost_change_of_deps_parks_if_a_tool_that_is_not_durable_changes_the_field_meanwhile(world):
+    chat = overlapping(world, fill_cart, fill_cart_and_wait, durable=False)
+    job = world.q.get(chat.id) if world.q.replay else chat.resume()
+    assert "ctx.deps.cart in the step shop 1: slow 1.1" in job.parked.reason
+
+
+def test_a_sequential_tool_that_is_not_durable_may_change_deps_at_any_time(world):
+    async def add(ctx: RunContext, item: str) -> None:
+        fill_cart(ctx.deps)
+        await asyncio.sleep(0.2)
+        fill_cart(ctx.deps)
+
+    tools = [Tool(add, durable=False, sequential=True), world.charge]
+    Chat(world, agent_of(world.model(["charge", "add"]), tools=tools), Deps).check_unchanged()
+
+
 def test_a_lost_change_of_deps_names_all_durable_tools_that_may_have_made_it(world):
     world.q.replay = False
     reason = overlapping(world, fill_cart, only_wait, durable=True).resume().parked.reason
