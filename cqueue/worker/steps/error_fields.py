@@ -143,9 +143,15 @@ def content_of(value: Any) -> Any:
     named = dict(base.items(value)) if is_dict else fields_of(value)
     if is_secret_pair(value) or has_form_secret(named) or any(is_secret_item(key, named) for key in named):
         raise TypeError("the value contains a secret")
-    if is_named_tuple(type(value)) and ("headers" in named or has_auth(named)):
-        raise TypeError("the headers or the login may contain a secret")
+    if is_named_tuple(type(value)) and "headers" in named:
+        raise TypeError("the headers may contain a secret")
+    if _has_login_in_key(value, base):
+        raise TypeError("a record with a login gets a stand-in, which has no hash")
     return named if is_dict else list(base.__iter__(value))
+
+
+def _has_login_in_key(value: Any, base: Any) -> bool:
+    return issubclass(base, dict | set | frozenset) and has_login(list(base.__iter__(value)))
 
 
 def is_simple_attribute(name: str, attributes: dict[str, Any]) -> bool:
@@ -208,7 +214,7 @@ def text_of_lazy(text: Any, error: BaseException) -> str:
 
 def may_convert(kind: type) -> bool:
     """Whether it is safe to try the conversion of task arguments on an instance. Others might load data for it."""
-    return issubclass(kind, (*BASES, *_LEAVES)) or _is_record(kind) or hasattr(kind, "tolist")
+    return issubclass(kind, (*BASES, *_LEAVES)) or is_record(kind) or hasattr(kind, "tolist")
 
 
 def may_stand_in(kind: type) -> bool:
@@ -217,11 +223,16 @@ def may_stand_in(kind: type) -> bool:
         return False
     if is_named_tuple(kind):
         return True
-    has_fields = kind.__dictoffset__ != 0 or bool(getattr(kind, "__slots__", ()))
-    return has_fields and not _is_lazy_object(kind) and not issubclass(kind, (*_PLAIN_OF, *_LEAVES))
+    return has_fields(kind) and not _is_lazy_object(kind) and not issubclass(kind, (*BASES, *_LEAVES))
 
 
-def _is_record(kind: type) -> bool:
+def has_fields(kind: type) -> bool:
+    """Whether an instance can have attributes of its own."""
+    return kind.__dictoffset__ != 0 or bool(getattr(kind, "__slots__", ()))
+
+
+def is_record(kind: type) -> bool:
+    """Whether a class is a dataclass, a model, a named tuple or the like."""
     return is_named_tuple(kind) or any(hasattr(kind, mark) for mark in _RECORD_MARKS)
 
 
@@ -235,14 +246,13 @@ def comes_back(live: Any, rebuilt: Any) -> bool:
         return False
     if issubclass(kind, _LEAVES):
         return bool(live == rebuilt)
-    declared = _declared_fields(live)
-    if has_auth(declared) or not _items_come_back(declared, _declared_fields(rebuilt)):
+    if not _items_come_back(_declared_fields(live), _declared_fields(rebuilt)):
         return False
     if issubclass(kind, dict):
         return _items_come_back(live, rebuilt)
     if issubclass(kind, list | tuple | deque):
         return len(live) == len(rebuilt) and all(map(comes_back, live, rebuilt))
-    return _is_record(kind) or bool(live == rebuilt)
+    return is_record(kind) or bool(live == rebuilt)
 
 
 def changed_fields(live: Any, rebuilt: Any) -> dict[str, Any]:
@@ -254,7 +264,7 @@ def changed_fields(live: Any, rebuilt: Any) -> dict[str, Any]:
     if comes_back(live, rebuilt):
         return {}
     kind = type(live)
-    if type(rebuilt) is kind and _is_record(kind) and live == rebuilt and not _has_secret(live, set()):
+    if type(rebuilt) is kind and is_record(kind) and live == rebuilt and not _has_secret(live):
         before, after = _declared_fields(live), _declared_fields(rebuilt)
         changed = {name: each for name, each in before.items() if not comes_back(each, after.get(name))}
         if changed and before.keys() == after.keys() and not any(name.startswith("_") for name in changed):
@@ -262,20 +272,32 @@ def changed_fields(live: Any, rebuilt: Any) -> dict[str, Any]:
     raise ValueError("the value would change if it were stored as JSON")
 
 
-def _has_secret(value: Any, seen: set[int]) -> bool:
-    """Whether a record or collection has a secret at any level. `seen` has the ids of those that are searched."""
+def has_login(value: Any) -> bool:
+    """Whether a record or collection has an object with a login under `auth`, at any level."""
+    return any(has_auth(_declared_fields(part)) for part, _ in _parts(value, set()))
+
+
+def _has_secret(value: Any) -> bool:
+    """Whether a record or collection has any other secret, at any level."""
+    for part, named in _parts(value, set()):
+        if is_secret_pair(part) or any(
+            is_secret_item(key, named) or are_headers(str(key), named[key]) for key in named
+        ):
+            return True
+    return False
+
+
+def _parts(value: Any, seen: set[int]) -> Iterator[tuple[Any, dict[Any, Any]]]:
+    """Yield the records and collections at all levels, each with its fields and items. `seen` has their ids."""
     kind = type(value)
     is_collection = issubclass(kind, dict | list | tuple | set | frozenset | deque)
-    if id(value) in seen or not (is_collection or _is_record(kind)):
-        return False
+    if id(value) in seen or not (is_collection or is_record(kind)):
+        return
     seen.add(id(value))
-    declared = _declared_fields(value)
-    if has_auth(declared):
-        return True
-    named = declared | (dict(value) if issubclass(kind, dict) else {})
-    if is_secret_pair(value) or any(is_secret_item(key, named) or are_headers(str(key), named[key]) for key in named):
-        return True
-    return any(_has_secret(each, seen) for each in [*named.values(), *(value if is_collection else ())])
+    named = _declared_fields(value) | (dict(value) if issubclass(kind, dict) else {})
+    yield value, named
+    for each in [*named.values(), *(value if is_collection else ())]:
+        yield from _parts(each, seen)
 
 
 def _declared_fields(value: Any) -> dict[str, Any]:

@@ -7,7 +7,7 @@ A value that JSON has no type for is stored as an object with the key `$`:
     {"$": "tuple", "value": […]}
     {"$": "headers", "value": {…}}            HTTP headers, with null for each value that might be a secret
     {"$": "error", "value": record}           another error; without a value, the error itself
-    {"$": "object", "value": record}          any other attribute of an error, of which its own attributes are kept;
+    {"$": "object", "value": record}          any other attribute of an error, or a record with a login: its attributes;
                                               `whole` has all of a dict whose items are its attributes
     {"$": "value", "class": "", "value": form}
 
@@ -381,9 +381,12 @@ def _to_json(value: Any, error: BaseException, depth: int, room_bytes: int) -> A
         raise TypeError("the text was not stored")
     if fields.is_lazy_text(kind):
         return fields.text_of_lazy(value, error)
-    if fields.reader_of(kind):
-        return _object(value, error, room_bytes)
-    return _value(value, lambda each: _to_json(each, error, depth, room_bytes))
+    if not fields.reader_of(kind):
+        whole = _value(value, lambda each: _to_json(each, error, depth, room_bytes))
+        is_record_with_login = fields.is_record(kind) and fields.has_login(value)
+        if not is_record_with_login:  # Such a record loses only its login, so the list or dict around it stays.
+            return whole
+    return _object(value, error, room_bytes)
 
 
 def _value(value: Any, to_json: Callable[[Any], Any]) -> Any:
@@ -434,6 +437,8 @@ def _converted(value: Any, to_json: Callable[[Any], Any]) -> dict[str, Any]:
     if len(data) > VALUES_BYTES_MAX:  # Comparing a large value would take long.
         raise ValueError("the value is too large")
     plain = msgspec.json.decode(data)
+    if not fields.is_record(kind) and fields.has_login(value):
+        raise TypeError("the items are stored one by one")
     stored = {"$": "value", "class": name, "value": plain}
     if changed := fields.changed_fields(value, decode_as(plain, kind)):
         stored["fields"] = {key: to_json(each) for key, each in changed.items()}

@@ -7,7 +7,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from decimal import Decimal
+from enum import Enum
 from http import HTTPMethod
+from types import NoneType
 from typing import Any, Final
 
 _CREDENTIAL: Final = re.compile(
@@ -42,7 +45,13 @@ def is_secret_item(key: object, items: Mapping[Any, Any]) -> bool:
 
 def has_auth(attributes: Mapping[str, Any]) -> bool:
     """Whether an object has a login under `auth`, as the parsed URL of a proxy has in `requests`."""
-    return attributes.get("auth") is not None
+    return may_be_secret(attributes.get("auth"))
+
+
+def may_be_secret(value: Any) -> bool:
+    """Whether a value is anything but None, a boolean, a number or the member of an enum."""
+    kind = type(value)
+    return kind not in {NoneType, bool, int, float, Decimal} and not issubclass(kind, Enum)
 
 
 def is_credential_text(key: str, value: Any) -> bool:

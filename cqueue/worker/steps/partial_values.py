@@ -256,6 +256,9 @@ class StoredObject:
     def __getitem__(self, key: Any) -> Any:
         if self._stored.has_items and key in vars(self):
             return vars(self)[key]
+        kind: Any = self._stored.kind
+        if type(key) is int and hasattr(kind, "_fields") and kind.__getitem__ is tuple.__getitem__:  # a named tuple
+            return getattr(self, kind._fields[key])
         return self._stored.on_missing(f"[{key!r}]")
 
     def __eq__(self, other: object) -> bool:

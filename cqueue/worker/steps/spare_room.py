@@ -56,7 +56,14 @@ class SpareRoom:
                     self._complete(each, its_json, error)
 
     def _object_of(self, value: Any, error: BaseException) -> Any:
-        return msgspec.json.decode(encode(self._to_object(value, error, self._room_bytes // 2)))
+        """The form `object` of a collection, with only those attributes that cannot be a secret, such as a status."""
+        stored = msgspec.json.decode(encode(self._to_object(value, error, self._room_bytes // 2)))
+        record, values = stored["value"], fields.fields_of(value)
+        for attributes in (record.get("attributes", {}), stored.get("more", {})):
+            for name in [name for name in attributes if secrets.may_be_secret(values[name])]:
+                del attributes[name]
+                record.setdefault("missing", []).append(name)
+        return stored
 
     def _add_attributes(self, as_object: dict[str, Any], form: dict[str, Any]) -> None:
         """Give a collection the attributes that are not simple, such as a `Decimal`."""
@@ -83,6 +90,6 @@ def _is_response(value: Any) -> bool:
 def _is_public_collection(name: str, values: dict[str, Any]) -> bool:
     """Whether an attribute of an error is a collection that can be stored without its items."""
     kind = type(values[name])
-    if not issubclass(kind, fields.COLLECTIONS) or not fields.may_stand_in(kind):
+    if not issubclass(kind, fields.COLLECTIONS) or not fields.has_fields(kind):
         return False
     return not secrets.is_secret_attribute(name, values, of_error=True) and not secrets.are_headers(name, values[name])

@@ -336,6 +336,42 @@ def test_a_collection_keeps_its_attributes_even_without_its_items(items, is_caus
     assert (reply.status, reply.price, bool(reply), isinstance(reply, Reply)) == (404, Decimal(7), True, True)
 
 
+class Page(list):
+    def __init__(self, items, **attributes):
+        super().__init__(items)
+        vars(self).update(attributes)
+
+
+@dataclass
+class Api:
+    token: str
+
+
+@pytest.mark.parametrize(
+    ("collection", "name"),
+    [
+        (Page([1], client=Api("hidden")), "client"),
+        (Page([1], token=b"hidden"), "token"),
+        (Page([object()], dsn="postgresql://ann:hidden@db"), "dsn"),
+        (Reply({"password": "x", "token": "hidden"}, password="x", token="hidden"), "token"),  # noqa: S106
+    ],
+    ids=["record", "bytes", "without items", "mirrored items"],
+)
+def test_a_collection_gains_no_attribute_that_may_be_a_secret(collection, name):
+    error = Failure(detail=collection)
+    stored = encode(record_of(error))
+    assert b"hidden" not in stored
+    assert b"aGlkZGVu" not in stored  # in Base64
+    with pytest.raises(LookupError, match=name):
+        getattr(again(error).detail, name)
+
+
+def test_a_collection_that_cannot_be_stored_stays_text_as_an_argument():
+    error = ValueError(OrderedDict(email="taken", row=object()))
+    assert again(error).args == (str(error.args[0]),)
+    assert "taken" in repr(again(error))
+
+
 @pytest.mark.parametrize("use", ["reply['age']", "reply.get('age')", "list(reply)", "json.dumps(reply)"])
 def test_a_collection_without_its_items_makes_none_up(use):
     reply = again(Failure(resp=Reply({"set-cookie": "hidden", "age": "7"}))).resp
@@ -622,6 +658,57 @@ def test_the_login_of_a_proxy_is_missing(proxy):
     error = Failure(proxy=proxy, pool=SimpleNamespace(proxy=proxy), proxies=[proxy])
     assert b"hidden" not in encode(record_of(error))
     assert again(error).proxy.host == "proxy"
+
+
+class ProxyModel(pydantic.BaseModel, frozen=True):
+    host: str
+    auth: str | bool
+
+
+class ProxyStruct(msgspec.Struct, frozen=True):
+    host: str
+    auth: str | bool
+
+
+ProxyTuple = namedtuple("ProxyTuple", "host auth")  # noqa: PYI024
+
+
+@dataclass
+class Route:
+    proxy: Proxy
+
+
+@pytest.mark.parametrize("kind", [Proxy, ProxyModel, ProxyStruct, ProxyTuple])
+def test_the_neighbours_of_a_login_stay(kind):
+    proxy = kind(host="proxy", auth="hidden")
+    routes = [Route(Proxy("proxy", "hidden"))]
+    error = Failure(proxies=[proxy], body={"status": 402, "last": proxy}, ordered=OrderedDict(a=proxy), routes=routes)
+    rebuilt = again(error)
+    assert b"hidden" not in encode(record_of(error))
+    assert rebuilt.body["status"] == 402
+    for each in (rebuilt.proxies[0], rebuilt.body["last"], rebuilt.ordered["a"], rebuilt.routes[0].proxy):
+        assert each.host == "proxy"
+        with pytest.raises(LookupError, match="auth"):
+            _ = each.auth
+
+
+def test_a_named_tuple_with_a_login_keeps_its_other_positions():
+    rebuilt = again(Failure(proxy=ProxyTuple("proxy", "hidden"))).proxy
+    assert rebuilt[0] == "proxy"
+    with pytest.raises(LookupError, match="auth"):
+        _ = rebuilt[1]
+
+
+def test_a_set_or_a_key_with_a_login_is_missing():
+    proxy = ProxyTuple("proxy", "hidden")
+    record = record_of(Failure(tried={proxy}, counts={proxy: 1}))
+    assert (record.attributes, record.missing) == ({}, ["tried", "counts"])
+
+
+@pytest.mark.parametrize("kind", [ProxyModel, ProxyStruct, ProxyTuple])
+def test_a_record_stays_whole_if_its_auth_cannot_be_a_secret(kind):
+    proxy = kind(host="proxy", auth=False)
+    assert vars(again(Failure(proxy=proxy, proxies=[proxy]))) == {"proxy": proxy, "proxies": [proxy]}
 
 
 @pytest.mark.parametrize("name", ["SECRET_KEY", "stripe_secret_key", "AWS_SECRET_ACCESS_KEY", "SecretAccessKey"])
