@@ -5,6 +5,7 @@ from __future__ import annotations
 import datetime as dt
 import uuid
 from decimal import Decimal
+from functools import partial
 from zoneinfo import ZoneInfo
 
 import freezegun
@@ -13,7 +14,7 @@ import pytest
 from sqlalchemy import create_engine, text
 from sqlalchemy.orm import Session
 
-from cqueue import App, FailedJob, Handle, context
+from cqueue import App, FailedJob, Handle, context, logs
 from tests.worker.steps.running import run
 
 
@@ -126,6 +127,50 @@ def test_a_step_is_not_stored_while_a_transaction_holds_its_call(q, session, out
 
 
 @pytest.mark.parametrize("outbox", [False, True])
+@pytest.mark.parametrize("is_message", [False, True])
+def test_a_step_that_discards_a_held_call_warns(q, session, outbox, is_message, caplog):
+    logs.warned.clear()
+    app = App(defaults="1.6", outbox=outbox, on_commit=session)
+    mail = mail_of(app, [])
+    receiver = mail.using(on_commit=False, delay_seconds=3600).enqueue(1)
+
+    def notify() -> None:
+        _ = receiver.send("paid", 1, on_commit=session) if is_message else mail.enqueue(7)
+
+    @app.task
+    def order():
+        with session.begin():
+            context().step("mail", notify)
+        context().sleep("pause", 60)
+
+    job = run_twice(q, app, order)
+    assert job.status == "CONCLUDED"
+    assert str(q.log(job.id).lines).count("commit the transaction inside the step") == 1
+    assert "step_ended_before_commit" in caplog.text
+
+
+@pytest.mark.parametrize("form", ["enqueue", "lambda", "many", "send", "send in a lambda"])
+def test_a_step_returns_the_response_of_the_client(app, q, form):
+    receiver, results = q.enqueue(queue="other").id, []
+    calls = {
+        "enqueue": partial(app.client.enqueue, queue="other"),
+        "lambda": lambda: app.client.enqueue(queue="other"),
+        "many": lambda: app.client.enqueue_many([{"queue": "other"}])[0],
+        "send": partial(app.client.send, "paid", 1, job=receiver),
+        "send in a lambda": lambda: app.client.send("paid", 1, job=receiver),
+    }
+
+    @app.task
+    def order():
+        results.append(context().step("add", calls[form]).id)
+        context().sleep("pause", 60)
+
+    assert run_twice(q, app, order).status == "CONCLUDED"
+    assert results == [q.get(results[0]).id] * 2
+    assert q.count_jobs(queue="other") == (1 if "send" in form else 2)
+
+
+@pytest.mark.parametrize("outbox", [False, True])
 def test_a_step_may_enqueue_in_a_transaction_of_its_own(q, session, outbox):
     app = App(outbox=outbox, on_commit=session)
     mail = mail_of(app, [])
@@ -138,7 +183,9 @@ def test_a_step_may_enqueue_in_a_transaction_of_its_own(q, session, outbox):
     def order():
         context().step("mail", confirm)
 
-    assert run_twice(q, app, order).status == "CONCLUDED"
+    job = run_twice(q, app, order)
+    assert job.status == "CONCLUDED"
+    assert not q.log(job.id).lines
     rows = session.execute(text("SELECT count(*) FROM cqueue_outbox")).scalar()
     assert rows + q.count_jobs(type="mail") == 1
 

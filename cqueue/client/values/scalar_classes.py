@@ -1,5 +1,6 @@
 """Stores times, ids and decimals with the names of their classes, for the results of steps without an annotation.
 
+What a client's `enqueue` and `send` return is stored in the same way, so that a `lambda` can call these in a step.
 The form is that of `model_classes`, so every reader of that form brings these values back.
 """
 
@@ -10,6 +11,8 @@ from typing import Any, Final
 from cqueue.client.values.model_classes import CLASS_KEY, class_in_module, is_model, name_of, with_class
 
 _NAMES: Final = (
+    "cqueue.client.models:Enqueued",
+    "cqueue.client.models:Sent",
     "datetime:datetime",
     "datetime:date",
     "datetime:time",

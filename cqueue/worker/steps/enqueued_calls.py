@@ -2,9 +2,16 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Any, Final
 
 from cqueue.worker.outcomes import Dead
+
+HeldCalls = list[Callable[[], bool]]
+"""For each call or message that a step has given to a transaction, whether a rollback can drop it, or has done so."""
+_held: Final[ContextVar[HeldCalls | None]] = ContextVar("cqueue_held_calls", default=None)
 
 
 class EnqueuedCall:
@@ -16,6 +23,24 @@ class EnqueuedCall:
     def _may_be_dropped(self) -> bool:
         """Whether a rollback or an exception can still drop the call, or has done so."""
         return False
+
+
+@contextmanager
+def held_calls() -> Iterator[HeldCalls]:
+    """Collect what `note_held` gets while the function of a step runs."""
+    calls: HeldCalls = []
+    token = _held.set(calls)
+    try:
+        yield calls
+    finally:
+        _held.reset(token)
+
+
+def note_held(may_be_dropped: Callable[[], bool]) -> None:
+    """Record that a call or message waits for a commit. Outside of a step, this does nothing."""
+    calls = _held.get()
+    if calls is not None:
+        calls.append(may_be_dropped)
 
 
 def without_handles(name: str, result: Any) -> Any:
