@@ -473,6 +473,10 @@ class LogReplication(Histories):
             self.compaction.is_wanted = not self.is_state_in_doubt
             self._send_snapshot_message(peer, Image(0, 0, 0), 0, b"")
             return
+        if self._snapshots.is_damaged:  # The compaction replaces it.
+            self._outgoing.pop(peer, None)
+            self._send_snapshot_message(peer, Image(0, 0, 0), 0, b"")
+            return
         outgoing = self._outgoing.get(peer)
         if outgoing is None or outgoing.image != image:
             outgoing = self._outgoing[peer] = _Outgoing(image)

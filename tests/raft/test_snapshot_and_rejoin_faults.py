@@ -120,3 +120,12 @@ def test_a_node_without_a_data_directory_names_the_folder_that_cannot_take_a_sna
     with pytest.raises(Unusable) as raised:
         FileSnapshots(None).receive(b"piece")
     assert str(raised.value) == wording
+
+
+def test_a_file_is_closed_even_without_the_memory_for_a_thread(store, monkeypatch):
+    monkeypatch.setattr(snapshots.Thread, "start", Mock(side_effect=RuntimeError("can't start new thread")))
+    store.receive(b"half")
+    descriptor = store._received.descriptor
+    store.drop_received()
+    with pytest.raises(OSError, match="Bad file descriptor"):
+        os.fstat(descriptor)
