@@ -139,7 +139,8 @@ services:
 
   prometheus:
     <<: *contained
-    image: docker.io/prom/prometheus:v3.5.0
+    # A release with long-term support, until July 2027.
+    image: docker.io/prom/prometheus:v3.13.3
     profiles: [monitoring]
     user: "65534:65534" # the image's own user, nobody
     restart: unless-stopped
@@ -156,7 +157,8 @@ services:
 
   grafana:
     <<: *contained
-    image: docker.io/grafana/grafana:12.0.2
+    # Supported until May 2027. From 13.2 on, the data source is a plugin, whose updates fail in a read-only container.
+    image: docker.io/grafana/grafana:12.4.14
     profiles: [monitoring]
     user: "472:0" # the image's own user
     restart: unless-stopped

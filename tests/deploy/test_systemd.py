@@ -109,3 +109,19 @@ def test_the_settings_file_is_valid(tmp_path: Path) -> None:
 
     assert (settings.is_cluster, settings.mode, settings.requires_authentication) == (True, "durable", True)
     assert settings.data_dir == f"/var/lib/{given_directives()['StateDirectory'][0]}"
+
+
+@pytest.mark.usefixtures("subprocesses")
+@pytest.mark.parametrize(("exit_codes", "expected"), [("69 69 0", 0), ("69 1", 1), (" ".join(["69"] * 20), 1)])
+def test_a_missed_backup_follows_the_boot_and_waits_for_the_node(
+    tmp_path: Path, exit_codes: str, expected: int
+) -> None:
+    """The stand-in for `cqueue backup` ends with these codes, one after the other."""
+    assert "\nPersistent=true\n" in (DEPLOY / "cqueue-backup.timer").read_text()
+    unit = (DEPLOY / "cqueue-backup.service").read_text().replace("\\\n", " ").replace("$$", "$")
+    *shell, script = shlex.split(re.findall(r"^ExecStart=(.*)$", unit, re.MULTILINE)[0])
+    stand_ins = f"codes='{exit_codes} '; sleep() {{ :; }}; "
+    stand_ins += 'cqueue() { echo "$1"; code=${codes%% *}; codes=${codes#* }; return "$code"; }; '
+    command = [*shell, stand_ins + script.replace("/opt/cqueue/bin/", "")]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False, timeout=60)
+    assert (done.returncode, done.stdout.split()) == (expected, ["backup"] * len(exit_codes.split()))

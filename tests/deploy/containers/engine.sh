@@ -104,6 +104,7 @@ make_base_image() {
     local base=$1
     if docker image inspect "$base" >/dev/null 2>&1; then return 0; fi
     say "making the base image $base from Debian's packages ..."
+    # Debian 12 stands in for the newer Debian of the real base image, because its packages have the same Python 3.11.
     # pip trusts what this machine trusts: its certificates may be a private authority's.
     # mmdebstrap needs free file descriptors below 10 for its shell, so close those that `make -j` passes on.
     # shellcheck disable=SC2016 # mmdebstrap's shell expands $1
