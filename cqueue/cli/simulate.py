@@ -208,7 +208,7 @@ def _show(name: str, verdict: Verdict, *, trace: bool) -> None:
     for at_s, line in verdict.trace if trace else ():
         click.echo(f"{at_s:9.3f} s  {line}", err=True)
     for line in verdict.violations[:_SHOWN_MAX]:
-        click.echo(f"{name}: {line}", err=True)
+        click.echo(f"{name} ({verdict.levels}): {line}", err=True)
 
 
 def _as_json(verdicts: list[Verdict]) -> str:

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from cqueue.core.types import constants, log_entry
 from cqueue.core.types.feature_level import LEVEL, LEVEL_FIRST, V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V1_1, V1_3
+from cqueue.core.types.rules import Rules
 from cqueue.node import ipc
 from cqueue.raft import compaction, raft_log
 from cqueue.replica import erasures
@@ -87,6 +88,11 @@ LIMITS: Final = {
 """Overrides for `types.constants`, small enough to be reached in a run and for the slow model to keep up."""
 LEVELS: Final = (LEVEL_FIRST, LEVEL, LEVEL, V0_3, V1_1, V0_9, V0_4, V0_5, V0_6, V0_7, V0_8, V1_3, LEVEL)
 """The feature levels that clusters start with, chosen by seed. Older clusters are upgraded during the run."""
+CORRECTED: Final = ("late_turns_join_the_end", "replaced_keys_are_skipped")
+"""The rules that hold at every level of a run. Without them, a restored state differs from the state of its snapshot.
+
+These faults are known, and old logs must replay with them; the recordings of the releases check that.
+"""
 NUMBERS: Final = (None, None, 0, None, None, 1, None)
 """The cluster numbers, chosen by seed. A number selects a range of job ids; None is a standalone cluster."""
 BOUNDS: Final = ((60, 45_000), (60, 35_000))
@@ -98,6 +104,7 @@ class Verdict:
     """The result of one run. violations: as sentences; trace: (seconds, line).
 
     searched: the history was also checked without the log, see `checkers.search`.
+    level_reached: the feature level of the newest rules in the log. `setup` has the level with which the run began.
     """
 
     seed: int
@@ -108,8 +115,16 @@ class Verdict:
     terms: int = 0
     snapshots: int = 0
     searched: bool = False
+    level_reached: int = LEVEL_FIRST
     violations: list[str] = field(default_factory=list)
     trace: list[tuple[float, str]] = field(default_factory=list)
+
+    @property
+    def levels(self) -> str:
+        """The feature levels that the run has played, in words."""
+        if self.level_reached > self.setup.level_max:
+            return f"feature level {self.setup.level_max}, upgraded to {self.level_reached}"
+        return f"feature level {self.setup.level_max}"
 
 
 def run(
@@ -205,6 +220,7 @@ def simulated(without: str | None) -> Iterator[None]:
     logging.disable(logging.CRITICAL)
     try:
         with (
+            replaced(Rules, **dict.fromkeys(CORRECTED, True)),
             mutations.without(without),
             replaced(constants, **LIMITS),
             replaced(raft_log, STALLED_S=STALLED_S),
@@ -231,6 +247,7 @@ def judge(seed: int, cluster: Cluster, history: list[Request], program: Program 
     verdict.operations = len(history)
     verdict.acknowledged = sum(request.outcome == ipc.RESULT for request in history)
     verdict.entries, verdict.terms = len(cluster.log), len(cluster.leaders)
+    verdict.level_reached = log_entry.RULES[max([data[0] for data in cluster.log.values()], default=1) - 1]
     verdict.snapshots = sum(node.disk.snapshot is not None for node in cluster.nodes.values())
     if cluster.lost_entries:
         # Nodes lost entries that they had acknowledged: jobs may be missing, and states may differ.

@@ -10,7 +10,13 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
+from cqueue.cli import main
+from cqueue.core.types.feature_level import LEVEL_FIRST
+from cqueue.core.types.rules import rules_at
+from cqueue.simulation import runner
+from cqueue.simulation.cluster import Setup
 from cqueue.simulation.runner import run
 from tests.harness.processes import CQUEUE, Command
 from tests.simulation.rest import checked_at_rest  # noqa: F401
@@ -79,3 +85,16 @@ def test_an_interrupted_simulation_leaves_no_process(tmp_path: Path, number: sig
         eventually(lambda: len(command.processes()) == 3)
         command.send_signal(number)
         command.wait_gone()
+
+
+def test_a_run_at_an_old_level_has_the_rules_that_keep_a_restored_state_equal() -> None:
+    with runner.simulated(None):
+        assert all(getattr(rules_at(LEVEL_FIRST), name) for name in runner.CORRECTED)
+    assert not any(getattr(rules_at(LEVEL_FIRST), name) for name in runner.CORRECTED)
+
+
+def test_a_failure_names_the_feature_levels_of_its_seed(monkeypatch: pytest.MonkeyPatch) -> None:
+    verdict = runner.Verdict(7, Setup(3, level_max=4), level_reached=16, violations=["a job was lost"])
+    monkeypatch.setattr(runner, "run", lambda *_, **__: verdict)
+    result = CliRunner().invoke(main, ["simulate", "--seed", "7"])
+    assert "seed 7 (feature level 4, upgraded to 16): a job was lost" in result.stderr
