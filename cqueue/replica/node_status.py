@@ -69,6 +69,7 @@ def node_status(
         is_paused=paused_ms > 0,
         notes=_notes(consensus, machine),
         now_ms=consensus.now_ms(),
+        fitting_bytes=0 if checks.memory is None else checks.memory.fitting_bytes,
     )
 
 

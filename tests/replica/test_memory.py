@@ -30,7 +30,7 @@ from cqueue.core.types.operations import (
 )
 from cqueue.node import ipc
 from cqueue.replica.ipc_server import submit_next
-from cqueue.replica.memory import COLLECT_JOBS, MIB, Memory, MemoryWatch, measure
+from cqueue.replica.memory import COLLECT_JOBS, FRAGMENTS_SHARE, MIB, Memory, MemoryWatch, measure
 from cqueue.simulation.cluster import Cluster, Setup
 from cqueue.simulation.runner import simulated
 from cqueue.simulation.virtual_time import World
@@ -52,6 +52,7 @@ from tests.replica.simulated import (
 
 LARGE = Memory(64_000 * MIB, 100 * MIB, 60_000 * MIB)
 ONE_GIB = Memory(1_024 * MIB, 100 * MIB, 900 * MIB)
+SMALL = Memory(64 * MIB, 20 * MIB, 44 * MIB)
 
 
 class Machines:
@@ -165,6 +166,65 @@ def test_reports_cannot_enlarge_the_jobs_until_a_member_dies(machines: Machines)
     assert machines.does(Conclude([Conclusion(4, result=b"1")]))
     machines.limit_with(LARGE)
     assert machines.does(Conclude([Conclusion(2, result=b"1")]))
+
+
+def given_jobs_above_their_limit(machines: Machines) -> None:
+    """Four jobs run, and the last one depends on the first. Their limit is 8 MiB, which the second job far exceeds."""
+    child = NewJob("A", b"1", options=Options(depends_on=DependsOn((0,))))
+    assert machines.limit_with(SMALL) == 8 * MIB
+    assert machines.does(Enqueue([*[NewJob("A", b"1")] * 4, child]))
+    assert machines.does(Dequeue(4, 600_000))
+    assert machines.does(Progress([Report(2, steps=(("fetch", b"1" * 11 * MIB),))]))
+
+
+def with_free(share: float) -> Memory:
+    """A small member with this share of its reserve free."""
+    return SMALL._replace(free_bytes=int(share * SMALL.reserve_bytes))
+
+
+def test_small_steps_and_results_pass_until_a_quarter_of_the_reserve_is_left(machines: Machines) -> None:
+    given_jobs_above_their_limit(machines)
+    small = Report(3, steps=(("a", b"1" * 1_024),))
+    machines.limit_with(with_free(0.2))
+    assert not machines.does(Progress([small]))
+    machines.limit_with(with_free(0.3))
+    assert not machines.does(Progress([small, Report(4, steps=(("a", b"1" * 1_025),))]))
+    assert machines.does(Progress([small]))
+    assert not machines.does(Conclude([Conclusion(1, result=b"1" * 1_025)]))
+    assert machines.does(Conclude([Conclusion(1, result=b"1")]))
+
+
+def test_a_burst_of_large_steps_counts_before_it_is_measured(machines: Machines) -> None:
+    given_jobs_above_their_limit(machines)
+    machines.limit_with(with_free(1.1))
+    steps = [Progress([Report(job_id, steps=(("a", b"1" * MIB),))]) for job_id in (3, 4)]
+    asked = [operate(machines.cluster, machines.leader, step) for step in steps]
+    answered(machines.cluster, *asked)
+    assert list(map(is_done, asked)) == [True, False]
+    let_pass(machines.cluster, 1)
+    assert machines.does(steps[1])
+
+
+def test_a_shortage_needs_jobs_above_their_limit_and_lasts_until_twice_the_reserve_is_free(machines: Machines) -> None:
+    def is_short_with(share: float) -> bool:
+        machines.limit_with(with_free(share))
+        [is_short] = {each.machine.state.is_memory_short for each in replicas(machines.cluster)}
+        return is_short
+
+    assert not is_short_with(0.9)
+    given_jobs_above_their_limit(machines)
+    let_pass(machines.cluster, 3)
+    assert list(map(is_short_with, (1.1, 0.9, 1.9, 2.1, 0.9))) == [False, True, True, False, True]
+    assert machines.does(Conclude([Conclusion(2)]))
+    assert not is_short_with(0.9)
+
+
+def test_the_gaps_that_ended_jobs_leave_in_the_heap_are_free_despite_a_resource_limit(monkeypatch) -> None:
+    limited = {resource.RLIMIT_DATA: 256 * MIB}
+    monkeypatch.setattr(resource, "getrlimit", lambda kind: (limited.get(kind, resource.RLIM_INFINITY),) * 2)
+    monkeypatch.setattr("cqueue.replica.memory.own_memory", lambda: {"VmData": 250 * MIB, "RssAnon": 140 * MIB})
+    monkeypatch.setattr("cqueue.replica.memory.free_heap_bytes", lambda: 100 * MIB)
+    assert measure().free_bytes == 106 * MIB - 256 * MIB // FRAGMENTS_SHARE
 
 
 def test_every_node_names_a_refusal_for_a_while(machines: Machines) -> None:

@@ -1,0 +1,112 @@
+"""What a worker does while the nodes have no memory for its large steps."""
+
+from asyncio import sleep
+from collections import Counter
+
+from cqueue.core.types.operations import Dequeue
+from tests.worker.timeline import DONE, play
+
+NO_MEMORY = (503, "queue_full")
+LARGE = "large" * 500
+
+
+class Shop:
+    """A worker with reviews, which store their payload as a step, and mails. runs: how often each step has run."""
+
+    def __init__(self, line, **settings):
+        self.line, self.runs = line, Counter()
+        line.refusals[b"largelarge"] = NO_MEMORY
+        options = {"queues": ["default"], "types": ["review", "mail"]}
+        line.start(self.handle, options=options, **settings)
+
+    async def handle(self, job, context):
+        async def fetch():
+            self.runs[job.id] += 1
+            return job.payload
+
+        if job.type == "review":
+            await context.step_async("fetch", fetch)
+
+    @property
+    def drops(self):
+        return self.line.logged("step_dropped")
+
+    async def recover(self, seconds=30):
+        """Give the nodes memory, and return the statuses at the end."""
+        self.line.refusals.clear()
+        return await self.line.stop_after(seconds)
+
+
+def test_a_small_step_is_not_stuck_in_the_request_of_a_large_one():
+    async def script(line):
+        line.add(LARGE, LARGE, "small", type="review")
+        shop = Shop(line, concurrency=3)
+        await sleep(60)
+        assert len(line.sent("progress")[0]["jobs"]) == 3
+        assert (line.statuses, shop.drops) == (["IN_PROGRESS", "IN_PROGRESS", DONE], [])
+        assert await shop.recover() == [DONE] * 3
+        assert set(shop.runs.values()) == {1}
+
+    play(script)
+
+
+def test_a_brief_lack_of_memory_costs_no_step():
+    async def script(line):
+        line.add(LARGE, LARGE, type="review")
+        shop = Shop(line)
+        await sleep(4)
+        assert await shop.recover() == [DONE] * 2
+        assert shop.drops == []
+
+    play(script)
+
+
+def test_one_step_is_dropped_for_other_jobs_and_the_backlog_does_not_repeat_its_first_step():
+    async def script(line):
+        line.add(*[LARGE] * 10, type="review", max_attempts=1)
+        line.add(None)
+        shop = Shop(line, prefetch=3)
+        await sleep(120)
+        line.add(None)
+        await sleep(2)
+        assert line.statuses[-2:] == [DONE] * 2
+        assert (len(shop.drops), shop.runs.total()) == (1, 2)
+        assert await shop.recover(15) == [DONE] * 12
+        assert shop.runs.total() == 11
+
+    play(script)
+
+
+def test_a_job_with_steps_gets_the_freed_slot():
+    async def script(line):
+        line.add("small", type="review")
+        line.node.apply(Dequeue(1))
+        line.intervene("progress", 1, steps=[{"name": "fetch", "value": "small"}])
+        line.intervene("release", 1, delay_seconds=20)
+        line.add(*[LARGE] * 6, type="review")
+        shop = Shop(line, concurrency=4, shares_slots=True)
+        for _ in range(25):  # Mails would have a claim to the last slot if the stuck jobs counted as long runs.
+            line.add(None)
+            await sleep(1)
+        assert (line.statuses[0], len(shop.drops)) == (DONE, 1)
+        await shop.recover()
+
+    play(script)
+
+
+def test_a_single_slot_pauses_the_type_for_longer_after_each_drop_until_a_large_step_is_stored():
+    async def script(line):
+        line.add(*[LARGE] * 5, type="review")
+        shop = Shop(line, concurrency=1)
+        await sleep(60)
+        assert [drop["type_paused_s"] for drop in shop.drops] == [1, 4, 16, 64]
+        line.refusals.clear()
+        await sleep(60)
+        assert line.statuses == [DONE] * 5
+        line.refusals[b"largelarge"] = NO_MEMORY
+        line.add(LARGE, type="review")
+        await sleep(7)
+        assert shop.drops[4]["type_paused_s"] == 1
+        await shop.recover()
+
+    play(script)
