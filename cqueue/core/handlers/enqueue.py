@@ -387,6 +387,11 @@ def _apply_options(state: State, job: Job, options: Options) -> None:
         if state.rules.jobs_store_expiry_duration:
             job.details.expires_in_ms = wait_max_ms
         job.details.is_debounced = options.debounce_ms is not None and state.rules.only_newest_debounced_returns
+    _copy_plain_options(state, job, options)
+
+
+def _copy_plain_options(state: State, job: Job, options: Options) -> None:
+    """Copy the options that depend on no other option. Call this after the job has got its other details."""
     if options.order_key:
         job.with_details().order = OrderKey(options.order_key)
     if options.attributes:
