@@ -32,6 +32,10 @@ SKIPPED: Final = {
 }
 """Advice for the jobs that a change leaves alone on purpose, by the code of their refusal. They are no failure."""
 _HANDLED: Final = "jobs whose failure they or their parent have handled, perhaps with a refund"
+_CAUGHT_ERRORS: Final = (
+    "warning: these are all steps that have an error and no result, so a step runs again even if the handler has"
+    " caught its error and has used a fallback"
+)
 _STEPS_SHOWN: Final = 1_000
 """All steps that one job can have."""
 _WAITING: Final = ("SCHEDULED", "BLOCKED", "QUEUED")
@@ -63,6 +67,11 @@ class Change(NamedTuple):
         """Whether the change can let failed jobs run again: it is a redrive, or a move, as of dead letters."""
         return self.verb == "redrive" or "queue" in self.fields
 
+    @property
+    def repeats_steps(self) -> bool:
+        """Whether the change lets jobs forget stored steps or their errors."""
+        return "from_step" in self.fields or "failed_steps" in self.fields
+
     def fields_of_one(self) -> dict[str, Any]:
         """The fields of a request for one job."""
         return self.fields | ({"drop_answers": True} if self.drop_answers else {})
@@ -92,7 +101,7 @@ def preview(client: Client, change: Change) -> Swept:
     return Swept(matched, done=True, refused=dict(refused), kept_answers=dict(kept), repeated_steps=dict(repeated))
 
 
-def print_preview(found: Swept) -> None:
+def print_preview(change: Change, found: Swept) -> None:
     """Print what a change would do besides changing its jobs, and which jobs it would skip."""
     counts = {
         "descendants that would be cancelled as well": found.cancelled_descendants,
@@ -102,7 +111,7 @@ def print_preview(found: Swept) -> None:
     for text, number in counts.items():
         if number:
             output.words(f"{text}: {number:,}")
-    _print_repeated(found, "would")
+    _print_repeated(change, found, "would")
     if found.kept_answers:
         output.words(f"answers that would be kept: {output.shown(', '.join(found.kept_answers))}")
     print_refused(found, "would be refused")
@@ -111,14 +120,16 @@ def print_preview(found: Swept) -> None:
 
 def warn_of_repeats(client: Client, change: Change) -> None:
     """Name the stored steps that a change is about to run again."""
-    if "from_step" in change.fields:
+    if change.repeats_steps:
         with suppress(CqueueError):  # Nodes of older versions do not know dry runs.
-            _print_repeated(preview(client, change), "will")
+            _print_repeated(change, preview(client, change), "will")
 
 
-def _print_repeated(found: Swept, verb: str) -> None:
+def _print_repeated(change: Change, found: Swept, verb: str) -> None:
     if names := list(found.repeated_steps):
         output.words(f"steps that {verb} run again: {output.shown(output.first(names, _STEPS_SHOWN))}")
+        if "failed_steps" in change.fields:
+            output.words(_CAUGHT_ERRORS)
 
 
 def warn_of_handled(client: Client, change: Change) -> None:
@@ -156,7 +167,7 @@ def print_refused(found: Swept, verb: str = "refused") -> None:
 def confirm(client: Client, change: Change) -> Change:
     """Ask the operator to confirm a change, unless it names a single id. Returns the change with the choices made."""
     found = None
-    if change.which or (sys.stdin.isatty() and (change.restarts_jobs or "from_step" in change.fields)):
+    if change.which or (sys.stdin.isatty() and (change.restarts_jobs or change.repeats_steps)):
         try:
             change, found = _choose(client, change)
         except CqueueError as error:
@@ -166,13 +177,13 @@ def confirm(client: Client, change: Change) -> Change:
         fits = ", ".join(f"{name} {output.shown(value)}" for name, value in change.which.items())
         number = _count(client, change) if found is None else found.matched
         if found is not None:
-            print_preview(found)
+            print_preview(change, found)
         if not number and not (found and found.refused):
             output.words(f"nothing to {change.verb}: no job matches {fits}")
         output.sure(f"{change.verb} {number:,} job{'s' * (number != 1)} with {fits}?", yes=False)
     elif len(change.ids) > 1:
         if found is not None:
-            _print_repeated(found, "would")
+            _print_repeated(change, found, "would")
         output.sure(f"{change.verb} {len(change.ids):,} jobs?", yes=False)
     return change
 

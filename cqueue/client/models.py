@@ -58,7 +58,7 @@ class Outcome(Struct, frozen=True):
     repeated_answers: how many answers were ignored, because the job already had the same answer.
     given_up_by: after a redrive, the ancestor that had given the job up, for example by being cancelled.
     kept_answers: after a change with `from_step`, the names of the later answers that the job keeps.
-    repeated_steps: in a dry run with `from_step`, the names of the stored steps that would run again.
+    repeated_steps: in a dry run with `from_step` or `failed_steps`, the names of the steps that would run again.
     """
 
     id: int
@@ -88,7 +88,7 @@ class Swept(Struct, frozen=True):
     cancelled_descendants, started_cleanups: in a dry run, how many children and grandchildren would be cancelled, and
         how many clean-ups would be added.
     left_descendants: after a purge, how many descendants, next jobs and clean-ups of the deleted jobs stay.
-    repeated_steps: in a dry run with `from_step`, how many jobs would run a stored step again, by the step's name.
+    repeated_steps: in a dry run, how many jobs would run a stored or failed step again, by the step's name.
     """
 
     matched: int

@@ -521,7 +521,9 @@ class OperationGenerator:
         skips = {"by_filter": self._chance(0.6), "skip_handled": self._chance(0.3)}
         if isinstance(operation, ops.Redrive):
             payload = self._rng.choice((None, None, b"7", b'"a corrected payload"'))
-            return replace(operation, **skips, drop_answers=self._chance(0.3), payload=payload)
+            failed_steps = not operation.from_step and self._chance(0.4)
+            choices = {"drop_answers": self._chance(0.3), "payload": payload, "failed_steps": failed_steps}
+            return replace(operation, **skips, **choices)
         if isinstance(operation, ops.Update):
             return replace(operation, **skips, changes=replace(operation.changes, drop_answers=self._chance(0.3)))
         return replace(operation, replace=self._chance(0.4)) if isinstance(operation, ops.AnswerStep) else operation

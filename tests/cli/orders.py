@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import urllib3
+
 from cqueue.testing import LocalQueue
 
 
@@ -21,6 +23,16 @@ def given_an_approved_quote(q: LocalQueue) -> None:
     q.progress(job := q.dequeue(), steps={"quote": 100})
     q.release(job, wait_for="approval")
     q.answer(1, "approval", True)
+
+
+def given_a_failed_step(q: LocalQueue) -> None:
+    """Job 1 has died of its step `page 1`, because the step `page 2` has followed that error."""
+    q.enqueue()
+    job = q.dequeue()
+    errors = [{"name": "page 1", "error": {"class": "TimeoutError", "message": ""}}]
+    urllib3.request("POST", f"http://{q.address}/jobs/1/progress", json={"step_errors": errors})
+    q.progress(job, steps={"page 2": "summary", "page 1#handled": None})
+    q.fail(job, retryable=False)
 
 
 def statuses(q: LocalQueue, *ids: int) -> list[str]:

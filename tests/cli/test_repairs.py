@@ -14,7 +14,7 @@ from cqueue.cli import confirmation, output
 from cqueue.cli.command import Exit
 from cqueue.core.types import constants
 from cqueue.testing import LocalQueue
-from tests.cli.orders import given_an_approved_quote, given_orders, statuses
+from tests.cli.orders import given_a_failed_step, given_an_approved_quote, given_orders, statuses
 from tests.cli.running import at
 
 
@@ -79,6 +79,29 @@ def test_a_rewind_names_the_answers_that_it_keeps(
     said = at(q, verb, 1, "--from-step", "quote", *words, stdin=typed)
     assert said.stdout + said.stderr == wording
     assert [step.name for step in q.get(1).steps] == ["approval"] * is_kept
+
+
+@pytest.mark.parametrize(
+    ("words", "typed", "errors"),
+    [([1], "include\n", 0), ([1, "--dry-run"], None, 1), (["--queue", "default"], "include\ny\n", 0)],
+    ids=["by id", "dry run", "by filter"],
+)
+@pytest.mark.usefixtures("terminal")
+def test_a_redrive_of_failed_steps_lists_them_and_warns_of_fallbacks(
+    q: LocalQueue, words: list[Any], typed: str | None, errors: int, wording
+) -> None:
+    given_a_failed_step(q)
+    said = at(q, "redrive", *words, "--failed-steps", stdin=typed)
+    assert said.stderr == wording
+    assert (said.exit_code, len(q.get(1).step_errors), len(q.get(1).steps)) == (0, errors, 2)
+
+
+def test_failed_steps_cannot_be_combined_with_a_rewind(q: LocalQueue) -> None:
+    given_a_failed_step(q)
+    assert at(q, "redrive", 1, "--failed-steps", "--from-step", "page 2").exit_code == Exit.USAGE
+    with pytest.raises(Refused, match="from_step"):
+        q.redrive_many([1], failed_steps=True, from_step="page 2")
+    assert q.redrive_where(queue="default", failed_steps=True, dry_run=True).repeated_steps == {"page 1": 1}
 
 
 def test_a_dry_run_counts_each_affected_job_once_and_changes_nothing(

@@ -15,6 +15,7 @@ from cqueue.core.handlers.blocking import cancel_cleanup, cancelled_with, may_re
 from cqueue.core.handlers.steps import (
     check_answer,
     check_step,
+    forget_failed_steps,
     forget_steps,
     is_repeated,
     redrive_children,
@@ -185,7 +186,8 @@ def _check_redrive(state: State, job: Job, operation: ops.Redrive, *, force: boo
         refusal = None if tally is not None and tally.failed else _check_restart(state, job)
     else:
         refusal = _check_restart(state, job) or cleanups.check_redrive(state, job, force=force)
-        refusal = refusal or cleanups.check_rewind(state, job, operation.from_step)
+        loses_steps = bool(operation.from_step) or operation.failed_steps
+        refusal = refusal or cleanups.check_rewind(state, job, loses_steps=loses_steps)
         refusal = refusal or check_step(state, job, operation.from_step) or eviction.check_redrive(state, job)
     if refusal is None and operation.payload is not None:
         return check_growth(state, job, ops.Changes(payload=operation.payload))
@@ -193,6 +195,8 @@ def _check_redrive(state: State, job: Job, operation: ops.Redrive, *, force: boo
 
 
 def _redrive(state: State, job: Job, operation: ops.Redrive) -> None:
+    if operation.failed_steps:
+        forget_failed_steps(state, job)
     is_waiting = job.status in WAITING
     if is_waiting and (as_update := _as_update(state, job, operation)):
         update(state, job, as_update)

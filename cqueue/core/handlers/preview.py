@@ -13,7 +13,7 @@ from cqueue.core.handlers.blocking import doomed_dependents
 from cqueue.core.handlers.operator_verbs import Repair, foresee, returns_to_source, rewind_of
 from cqueue.core.handlers.queries import out_of_reach
 from cqueue.core.handlers.steps import groups_from
-from cqueue.core.lifecycle.rewinds import repeated_steps
+from cqueue.core.lifecycle.rewinds import failed_steps, repeated_steps
 from cqueue.core.lifecycle.steps import steps_of
 from cqueue.core.state.children import ids_in
 from cqueue.core.state.state import State
@@ -40,8 +40,8 @@ def preview(state: State, query: Preview) -> Previewed | Refusal:
         outcomes[job_id] = foresee(state, job, operation, revived)
         if isinstance(outcomes[job_id], Done):
             cancelled.add_effects(job, operation)
-            if isinstance(operation, Repair) and (first := rewind_of(operation).from_step):
-                repeated[job_id] = repeated_steps(steps_of(job), first)
+            if (names := _repeated_by(operation, job)) is not None:
+                repeated[job_id] = names
             if state.children.is_parent(job_id) and _revives(job, operation):
                 revived.add(job_id)
     failing = state.jobs.some(sorted(cancelled.named | cancelled.descendants | cancelled.dependents))
@@ -53,6 +53,15 @@ def preview(state: State, query: Preview) -> Previewed | Refusal:
         sorted(revived - query.revived),
         repeated,
     )
+
+
+def _repeated_by(operation: ops.ById, job: Job) -> tuple[str, ...] | None:
+    """The steps that would run again, or None if the operation lets the job forget no steps."""
+    if isinstance(operation, Repair) and (first := rewind_of(operation).from_step):
+        return repeated_steps(steps_of(job), first)
+    if isinstance(operation, ops.Redrive) and operation.failed_steps:
+        return failed_steps(steps_of(job))
+    return None
 
 
 def _is_accessible(state: State, job: Job, query: Preview) -> bool:

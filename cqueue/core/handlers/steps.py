@@ -356,6 +356,15 @@ def forget_steps(state: State, job: Job, first: str, *, drop_answers: bool) -> N
     job.with_details().waits_for = ""
 
 
+def forget_failed_steps(state: State, job: Job) -> None:
+    """Let an unleased job forget the error of each step that has no result, so that only these steps run again."""
+    steps = steps_of(job)
+    failed = set(rewinds.failed_steps(steps))
+    if failed:
+        kept = {name: step for name, step in steps.items() if name not in failed}
+        change_steps(state, job, kept, waits_of(job))
+
+
 def groups_from(job: Job, first: str) -> list[Ranges]:
     """The children that a job gives up if it starts again from the step `first`."""
     later = set(rewinds.steps_from(steps_of(job), first))

@@ -60,7 +60,7 @@ def check_update(state: State, job: Job, operation: Update, *, force: bool = Fal
     elif attempts_max <= job.counted_attempts:
         refusal = Refusal("attempts_used", f"job {job.id} has had {job.counted_attempts} attempts already")
     else:
-        refusal = cleanups.check_rewind(state, job, changes.from_step)
+        refusal = cleanups.check_rewind(state, job, loses_steps=bool(changes.from_step))
     refusal = cleanups.check_expiry(job, changes) or refusal
     return refusal or check_step(state, job, changes.from_step) or check_growth(state, job, changes)
 

@@ -153,9 +153,9 @@ def check_purge(state: State, job: Job, *, by_filter: bool) -> Refusal | None:
     return _check_cleaned_up(state, job, f"job {job.id} is kept")
 
 
-def check_rewind(state: State, job: Job, from_step: str) -> Refusal | None:
+def check_rewind(state: State, job: Job, *, loses_steps: bool) -> Refusal | None:
     """Refuse to delete steps that a clean-up has yet to read, for a job that stays in its dead-letter queue."""
-    if not (from_step and job.is_dead_letter and state.rules.cleanups_keep_steps):
+    if not (loses_steps and job.is_dead_letter and state.rules.cleanups_keep_steps):
         return None
     return _check_cleaned_up(state, job, f"the steps of job {job.id} are kept")
 

@@ -60,6 +60,12 @@ def repeated_steps(steps: StoredSteps, first: str) -> tuple[str, ...]:
     return tuple([name for name in steps_from(steps, first) if steps[name].attempt and not _RECORD.search(name)])
 
 
+def failed_steps(steps: StoredSteps) -> tuple[str, ...]:
+    """The names of the steps that have an error and no result. A step that has tries left runs again anyway."""
+    failed = [name for name, step in steps.items() if step.kind == "error"]
+    return tuple([name for name in failed if not name.endswith(step_parts.ERRORS)])
+
+
 def rewound(steps: StoredSteps, first: str, rules: Rules, *, drop_answers: bool) -> dict[str, Step]:
     """The steps that remain after a rewind to the step `first`."""
     answers = answers_after(steps, first) if rules.rewind_keeps_answers and not drop_answers else ()

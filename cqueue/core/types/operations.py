@@ -523,6 +523,7 @@ class Redrive(Struct, array_like=True, frozen=True, tag=10):
     force: restart a job even if its clean-up has begun.
     by_filter: a filter has chosen the ids, so children that their family has given up are refused as `given_up`.
     skip_handled: children whose failure an ancestor has handled are refused as `handled`.
+    failed_steps: the job forgets the error of every step that has no result, and keeps all its other steps.
     """
 
     ids: list[int]
@@ -532,6 +533,7 @@ class Redrive(Struct, array_like=True, frozen=True, tag=10):
     skip_handled: bool = False
     drop_answers: bool = False
     payload: bytes | None = None
+    failed_steps: bool = False
 
 
 class Purge(Struct, array_like=True, frozen=True, tag=11):

@@ -52,10 +52,11 @@ def why_no_purge(state: State, job: Record, *, by_filter: bool) -> str | None:
     )
 
 
-def why_no_rewind(state: State, job: Record, from_step: str) -> str | None:
+def why_no_rewind(state: State, job: Record, *, loses_steps: bool) -> str | None:
     """The error code if a job that stays a dead letter would lose steps that its clean-up may still need."""
     is_needed = state.status(cleanup_of(job).job_id) not in {None, "CONCLUDED", "CANCELLED"}
-    return "cleanup_pending" if from_step and job["dead_letter_source"] and is_needed and state.rules >= V0_8 else None
+    is_refused = loses_steps and job["dead_letter_source"] and is_needed and state.rules >= V0_8
+    return "cleanup_pending" if is_refused else None
 
 
 def why_no_redrive(state: State, job: Record, *, force: bool = False) -> str | None:

@@ -378,7 +378,9 @@ def update(
     attempts = state.settings(job["queue"])["max_attempts"] if is_of_queue else changes.max_attempts
     if attempts is not None and attempts <= counted_attempts(job):
         return "attempts_used"
-    code = cleanups.why_no_rewind(state, job, changes.from_step) or why_unchangeable(state, job, changes)
+    code = cleanups.why_no_rewind(state, job, loses_steps=bool(changes.from_step)) or why_unchangeable(
+        state, job, changes
+    )
     if code := code or given_up.why_skipped(state, job, asked if isinstance(asked, Redrive) else None):
         return code
     grows = may_grow(job, changes)
@@ -430,6 +432,7 @@ def move(state: State, job: Record, changes: Changes, asked: Redrive | Update | 
         return code
     if changes.expires_in_ms is None and not job["expires_ms"] and state.rules < V0_4:
         changes = replace(changes, expires_in_ms=state.settings(queue)["expires_in_ms"] or None)
+    forget_errors(state, job, asked)
     if job["dead_letter_source"] and state.rules >= V0_6:
         changes = ending_sleep(job, changes)
         job.update(waits=tuple(wait for wait in job["waits"] if not wait.is_of_dead_letter), waits_for="")
@@ -457,6 +460,14 @@ def enter_again(state: State, job: Record) -> None:
     """Update the ageing of a ready job with step errors, which is indexed anew when its steps change."""
     if job["status"] == "QUEUED" and has_step_errors(job):
         state.set_late(job)
+
+
+def forget_errors(state: State, job: Record, asked: Redrive | Update | None) -> None:
+    """If a redrive asks for that, remove the errors of the steps that have no result."""
+    kept = [(name, step) for name, step in job["steps"] if step.kind != "error" or name.endswith("#errors")]
+    if isinstance(asked, Redrive) and asked.failed_steps and len(kept) < len(job["steps"]):
+        enter_again(state, job)
+        job["steps"] = kept
 
 
 def change_family(state: State, job: Record, changes: Changes) -> Changes:

@@ -56,7 +56,15 @@ from cqueue.simulation.model import (
     steps,
 )
 from cqueue.simulation.model.dependencies import go_on
-from cqueue.simulation.model.enqueue import change, enqueue, enter_again, is_outdated, update, why_unchangeable
+from cqueue.simulation.model.enqueue import (
+    change,
+    enqueue,
+    enter_again,
+    forget_errors,
+    is_outdated,
+    update,
+    why_unchangeable,
+)
 from cqueue.simulation.model.jobs import FINISHED, NO_OPTIONS, WAITING, Record, is_within
 from cqueue.simulation.model.state import State
 from cqueue.text.error_lines import last_line
@@ -881,12 +889,13 @@ def redrive(state: State, job: Record, operation: Redrive) -> str | None:
     if (state.rules >= V0_3 and not state.may_take_key(job)) or is_outdated(state, job):
         return "unique_key_taken"
     code = cleanups.why_no_redrive(state, job, force=operation.force)
-    code = code or cleanups.why_no_rewind(state, job, operation.from_step)
+    code = code or cleanups.why_no_rewind(state, job, loses_steps=any((operation.from_step, operation.failed_steps)))
     if code or not steps.has_step(job, operation.from_step, state.rules):
         return code or "step_not_found"
     code = why_unchangeable(state, job, changes) if room.admits_redrive(state, job) else "queue_full"
     if code := code or given_up.why_skipped(state, job, operation):
         return code
+    forget_errors(state, job, operation)
     if operation.from_step:
         state.forget_steps(job, operation.from_step, drop_answers=operation.drop_answers)
     if job["status"] in FINISHED:
@@ -919,6 +928,7 @@ def redrive_waiting(state: State, job: Record, changes: Changes, operation: Redr
         return "not_dead"
     if code := why_unchangeable(state, job, changes) or given_up.why_skipped(state, job, operation):
         return code
+    forget_errors(state, job, operation)
     children.plan_redrive(state, job)
     correct(state, job, operation)
     return None

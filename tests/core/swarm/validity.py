@@ -127,7 +127,7 @@ def _changes(changes: ops.Changes):
 def _redrive(redrive: ops.Redrive):
     if redrive.force or redrive.payload:
         redrive = replace(redrive, by_filter=False)
-    return redrive if redrive.from_step else replace(redrive, drop_answers=False)
+    return replace(redrive, failed_steps=False) if redrive.from_step else replace(redrive, drop_answers=False)
 
 
 @valid.register

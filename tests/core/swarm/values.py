@@ -168,6 +168,7 @@ LIFE_THEMES = [
     "Progress output output_retention_ms",
     "Release waits wait_for NewWait.delay_ms Held.delay_ms AnswerStep",
     "Redrive Update from_step Progress steps",
+    "Redrive failed_steps Progress steps step_errors will_retry knows_step_errors Fail retryable dead_letter_queue",
     "unique SendMessage Spawn conclusion if_unread Progress answers_read",
     "unique SendMessage AnswerStep message_id Release waits NewWait.delay_ms Progress answers_read Update from_step",
     "Progress steps step_errors step_times running_steps knows_step_errors Fail Release",

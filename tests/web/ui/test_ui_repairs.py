@@ -6,7 +6,7 @@ import pytest
 from playwright.sync_api import expect
 
 from cqueue import testing
-from tests.cli.orders import given_an_approved_quote, given_orders, statuses
+from tests.cli.orders import given_a_failed_step, given_an_approved_quote, given_orders, statuses
 from tests.web.ui.conftest import PATIENCE_MS, OpenPage
 
 pytestmark = [pytest.mark.browser, pytest.mark.gate("nodes")]
@@ -22,11 +22,28 @@ def test_a_redrive_of_many_jobs_shows_what_it_skips_and_asks_about_handled_child
         page.get_by_role("button", name="Redrive…").click()
         expect(dialog).to_contain_text("given up")
         dialog.get_by_role("button", name="Redrive").click()
-        expect(dialog.get_by_label("Handled child jobs")).to_be_focused()
-        dialog.get_by_label("Handled child jobs").select_option("skip")
+        expect(dialog.get_by_label("Handled jobs")).to_be_focused()
+        dialog.get_by_label("Handled jobs").select_option("skip")
         dialog.get_by_role("button", name="Redrive").click()
         expect(dialog).to_have_count(0)
         assert statuses(queue, 2, 4, 6) == ["DEAD", "DEAD", "QUEUED"]
+
+
+@pytest.mark.parametrize("view", ["jobs/1", "queues/default"])
+def test_a_redrive_can_run_only_the_failed_steps_again(open_page: OpenPage, view: str) -> None:
+    with testing.queue() as queue:
+        given_a_failed_step(queue)
+        page = open_page(f"http://{queue.address}/ui#/{view}")
+        dialog = page.get_by_role("dialog")
+        page.get_by_role("button", name="Redrive…").click()
+        dialog.get_by_label("Run the failed steps again").check()
+        expect(dialog).to_contain_text("Steps that will run again: page 1.")
+        expect(dialog).to_contain_text("fallback")
+        if view != "jobs/1":
+            dialog.get_by_label("Handled jobs").select_option("include")
+        dialog.get_by_role("button", name="Redrive").click()
+        expect(dialog).to_have_count(0)
+        assert (queue.get(1).status, queue.get(1).step_errors, len(queue.get(1).steps)) == ("QUEUED", (), 2)
 
 
 def test_an_answer_is_replaced_and_then_dropped_by_a_redrive_with_another_payload(open_page: OpenPage) -> None:

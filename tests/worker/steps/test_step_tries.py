@@ -507,6 +507,21 @@ def test_the_rewind_that_an_error_names_repeats_all_steps_that_have_failed_toget
     assert (work(q, handler).status, effects.count("flight"), effects.count("refund")) == ("CONCLUDED", 6, 1)
 
 
+@pytest.mark.usefixtures("also_replayed")
+def test_a_redrive_of_the_failed_steps_repeats_no_finished_item(q):
+    effects = Effects()
+
+    def handler(_job, context):
+        with ThreadPoolExecutor(1) as pool:
+            calls = [pool.submit(context.retrying(1).step, at, effect, effects, at, int(at in "ac")) for at in "abcd"]
+        return [call.result() for call in calls]
+
+    q.enqueue()
+    assert "--failed-steps" in work(q, handler).errors[-1].error
+    q.redrive(1, failed_steps=True)
+    assert (work(q, handler).result, effects) == ([*"abcd"], [*"abcdac"])
+
+
 def test_a_step_with_retries_of_its_own_does_not_retry_an_error_that_dead_has_caused(q):
     effects = Effects()
 

@@ -9,6 +9,7 @@ import { plainConsent } from "./plain-values.js";
 import { preview } from "./preview.js";
 import { go } from "./router.js";
 import { may } from "./session.js";
+import { ERRORS } from "./step-parts.js";
 import { attempt, button, confirm, copyButton, field, openDialog, toast } from "./widgets.js";
 import { enqueueButton, optionsOf, tagLines, tagsOf } from "./enqueue.js";
 
@@ -148,7 +149,10 @@ function redrive(job, payload, path, refresh, isCorrection = false) {
   const corrected = payloadField(job, payload, isCorrection);
   const foreseen = preview();
   const body = () => ({ ...(from.value && { from_step: from.value }), ...(force.checked && { force: true }) });
-  from.onchange = force.onchange = () => foreseen.show("redrive", { ids: [job.id], ...body() }, { asksForHandled: false });
+  const hasFailedSteps = (job.step_errors ?? []).some(({ name, will_retry }) => !will_retry && !name.endsWith(ERRORS));
+  const show = () => foreseen.show("redrive", { ids: [job.id], ...body() }, { asksForHandled: false, hasFailedSteps });
+  from.onchange = force.onchange = show;
+  if (hasFailedSteps) show();
   openDialog({
     title: isCorrection ? `Correct job ${job.id} and retry it` : `Redrive job ${job.id}?`,
     text: job.given_up_by ? `Job ${job.given_up_by}, an ancestor of this job, has given it up. Its work may no longer be wanted.` : job.parent_id && `This is a child of job ${job.parent_id}. If that job has continued without it, its work may no longer be wanted.`,

@@ -64,27 +64,46 @@ async function dryRun(route, body) {
  */
 export function preview() {
   const lines = h("div", { class: "hint", "aria-live": "polite" });
-  const handled = choice("Handled child jobs", { skip: "skip them", include: "run them again" }, "they or their parent have continued after the failure, perhaps with a refund");
+  const handled = choice("Handled jobs", { skip: "skip them", include: "run them again" }, "they or their parent have continued after the failure, perhaps with a refund");
   const answers = choice("Later answers", { keep: "keep them", drop: "drop them, and wait for new answers" }, "a kept answer still counts if the repeated steps give other results");
+  const failedSteps = h("input", { type: "checkbox" });
+  const failedStepsField = h("div", {});
+  const failedStepsLabel = h("label", { class: "check" }, failedSteps, "Run the failed steps again, and keep all completed steps");
   let newest = null;
 
-  async function show(route, body, { asksForHandled = true } = {}) {
+  /** Offer the checkbox for failed steps, or withdraw it. The element stays if it is there, so it keeps the focus. */
+  function offerFailedSteps(isOffered) {
+    if (isOffered === failedStepsField.hasChildNodes()) return;
+    failedSteps.checked = false;
+    failedStepsField.replaceChildren(...(isOffered ? [failedStepsLabel] : []));
+  }
+
+  /** hasFailedSteps: whether the dialog's one job has such steps. For many jobs, the dry run shows that. */
+  async function show(route, request, { asksForHandled = true, hasFailedSteps = false } = {}) {
+    failedSteps.onchange = () => show(route, request, { asksForHandled, hasFailedSteps });
+    if (request.from_step) offerFailedSteps(false);
+    const body = { ...request, ...(failedSteps.checked && { failed_steps: true }) };
     const restarts = asksForHandled && (route === "redrive" || Boolean(body.changes?.queue));
     // Nodes of older versions know no dry runs. The action itself reports any other error.
     const asked = (newest = dryRun(route, { ...body, ...(restarts && { skip_handled: true }) }).catch((error) => (error.code === "invalid_field" ? null : { refused: {}, others: {}, answers: new Set(), steps: new Set(), isAll: false })));
     const found = await asked;
+    // Jobs with failed steps mostly count as handled, so the dry run above has skipped them.
+    const { steps } = (restarts && body.failed_steps && (await dryRun(route, body).catch(() => null))) || found || {};
     if (asked !== newest || !found) return;
     const { handled: handledJobs, ...refused } = found.refused;
     const others = Object.entries(found.others).filter(([, jobs]) => jobs > 0);
     const texts = [
       ...others.map(([name, jobs]) => OTHER_JOBS[name](jobs)),
       ...skippedWords(refused).map((text) => `Will be skipped: ${text}.`),
-      handledJobs > 0 && `Child jobs whose failure was handled: ${count(handledJobs)}.`,
-      found.steps.size > 0 && `Steps that will run again: ${[...found.steps].join(", ")}.`,
+      handledJobs > 0 && `Jobs whose failure was handled: ${count(handledJobs)}.`,
+      steps.size > 0 && `Steps that will run again: ${[...steps].join(", ")}.`,
+      steps.size > 0 && body.failed_steps && "A step runs again even if the handler has caught its error, and has used a fallback.",
       found.answers.size > 0 && `Answers that were sent after that step: ${[...found.answers].join(", ")}.`,
       !found.isAll && "This preview is incomplete.",
     ];
     fill(lines, texts.filter(Boolean).map((text) => h("p", {}, text)));
+    const mayHaveFailedSteps = hasFailedSteps || failedSteps.checked || handledJobs > 0 || (restarts && !found.isAll);
+    offerFailedSteps(route === "redrive" && !request.from_step && mayHaveFailedSteps);
     handled.offer(restarts && (handledJobs > 0 || !found.isAll));
     answers.offer(found.answers.size > 0 || (!found.isAll && Boolean((body.changes ?? body).from_step)));
   }
@@ -93,8 +112,8 @@ export function preview() {
     await newest;
     if ([handled, answers].some(({ select }) => select.required && !select.value)) throw new Error("make the choice above first");
     const has = ({ select }, value) => select.required && select.value === value;
-    return { ...(has(handled, "skip") && { skip_handled: true }), ...(has(answers, "drop") && { drop_answers: true }) };
+    return { ...(has(handled, "skip") && { skip_handled: true }), ...(has(answers, "drop") && { drop_answers: true }), ...(failedSteps.checked && { failed_steps: true }) };
   }
 
-  return { element: [lines, handled.element, answers.element], show, choices };
+  return { element: [failedStepsField, lines, handled.element, answers.element], show, choices };
 }
