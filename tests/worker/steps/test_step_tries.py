@@ -208,6 +208,29 @@ def test_a_try_stores_only_the_class_and_the_message_of_its_error(q, defaults, i
     assert stored.error.keys().isdisjoint({"args", "attributes", "missing"})
 
 
+@pytest.mark.parametrize(
+    ("errors", "expected"),
+    [
+        ([Throttled(0)], ["ship", "ship"]),
+        ([Throttled(0), ExceptionGroup("inner", [Throttled(0)])], ["ship", "ship"]),
+        ([Dead()], ["ship", "refund ExceptionGroup"]),
+    ],
+)
+def test_a_step_unwraps_only_a_group_whose_members_all_give_the_job_back(q, errors, expected):
+    effects = Effects()
+
+    def handler(_job, context):
+        try:
+            context.step("ship", failing, effects, "ship", ExceptionGroup("task group", errors))
+        except Exception as error:
+            context.step("refund", effects.add, f"refund {type(error).__name__}")
+            raise
+
+    q.enqueue()
+    work(q, handler)
+    assert effects == expected
+
+
 @pytest.mark.parametrize("pauses", [False, True])
 @pytest.mark.usefixtures("also_replayed")
 def test_a_further_call_has_one_try_and_costs_no_attempt(q, pauses):
