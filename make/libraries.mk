@@ -3,7 +3,8 @@
 # The tests with the most contact with libraries per second. Each tier may take 80 seconds of processor time.
 LIBRARY_TESTS := $(patsubst %,tests/%.py,cli/test_commands cli/producers/test_file_formats client/test_otel client/transport/test_streams \
 	client/values/test_model_classes node/test_tls node/test_cron tasks/test_libraries tasks/test_signatures tasks/test_aliases \
-	web/auth/test_jwt web/http/test_http web/stream/test_session worker/steps/test_step_errors compatibility/libraries/test_nodes) \
+	web/auth/test_jwt web/http/test_http web/stream/test_session worker/steps/test_anyio \
+	worker/steps/test_step_errors compatibility/libraries/test_nodes) \
 	'tests/compatibility/libraries/test_django.py::test_the_tests_of_the_project_pass[django]'
 LOWEST_TESTS := $(patsubst %,tests/compatibility/libraries/test_%_versions.py,lowest old)
 # Libraries put their own words into some messages.
@@ -46,7 +47,7 @@ bounds_of = $(BIN)/python -c 'import sys; from cqueue.client.extras import LOWES
 LOCK_ANEW := $(LOCK) --upgrade --no-annotate
 # The extra `pydantic-ai` excludes the lowest pydantic, so agents have environments of their own.
 EXTRAS := $(addprefix --extra=,stream cli encryption relay otel)
-OF_PROGRAMS := asgiref Django pydantic sentry-sdk SQLAlchemy
+OF_PROGRAMS := anyio asgiref Django pydantic sentry-sdk SQLAlchemy
 
 # django-tasks needs a newer Django than cqueue does, so the lowest Django is in the environment of the client. The same
 # holds for pytest, of which the tests need a newer version. `make celery` has the lowest Celery.

@@ -14,6 +14,7 @@ from importlib.util import find_spec
 from typing import Final
 
 LOWEST_VERSIONS: Final = {
+    "anyio": "4.0",
     "asgiref": "3.5.2",
     "Celery": "5.2",
     "cryptography": "45",

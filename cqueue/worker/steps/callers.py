@@ -7,6 +7,7 @@ coroutine, so `complete` can run it without an event loop. A branch is one threa
 from __future__ import annotations
 
 import asyncio
+import math
 import sys
 import threading
 import time
@@ -174,6 +175,12 @@ def _shielded_from_anyio() -> AbstractContextManager[object]:
     return nullcontext() if scope is None else scope(shield=True)
 
 
+def _is_cancelled_by_anyio() -> bool:
+    """Whether the current task is in a cancelled scope. Its message would make a step's task group swallow the stop."""
+    deadline_of = getattr(sys.modules.get("anyio"), "current_effective_deadline", None)
+    return deadline_of is not None and deadline_of() == -math.inf
+
+
 class Branches:
     """Coordinates the asyncio tasks that run steps of one attempt. `reason` says why the handler must stop, if so."""
 
@@ -276,10 +283,14 @@ class TaskCaller:
                     while self._cancellation and not running.done() and self._branches.reason() is None:
                         await asyncio.wait([running], timeout=POLL_S)
             finally:
-                is_cut_short = running.cancel(*cancellation.args[:1])  # anyio knows its own by the message.
+                message = () if _is_cancelled_by_anyio() else cancellation.args[:1]
+                is_cut_short = running.cancel(*message)
             is_stopped = is_cut_short and self._branches.reason() in RUNS_AGAIN
-            with _shielded_from_anyio():  # The function may await something in a `finally` block.
-                value = await running
+            try:
+                with _shielded_from_anyio():  # The function may await something in a `finally` block.
+                    value = await running
+            except asyncio.CancelledError:
+                raise cancellation from None  # anyio knows its own cancellation by the message.
             if is_stopped:
                 raise  # The function has caught the stop, so its result may stand for half of the work.
             return value

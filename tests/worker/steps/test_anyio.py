@@ -75,3 +75,51 @@ def test_a_result_is_stored_although_its_scope_is_cancelled_meanwhile(q):
 
     job = run(q, handler)
     assert (job.result, [step.name for step in job.steps]) == (True, ["card"])
+
+
+def test_a_cancelled_step_with_a_task_group_of_its_own_stays_cancelled(q):
+    """From 4.7 to 4.15, a task group swallows each cancellation whose message is that of any cancel scope."""
+    effects, messages = Effects(), []
+
+    async def handler(_job, context):
+        async def rebuild(scope):
+            async with anyio.create_task_group() as group:
+                group.start_soon(anyio.sleep_forever)
+                scope.cancel()
+            effects.add("published half of the pages")
+
+        async def watch(scope):
+            scope.cancel()
+            try:
+                await asyncio.Event().wait()
+            except asyncio.CancelledError as cancellation:
+                messages.extend(cancellation.args)
+                raise
+
+        caught = []
+        for function in (rebuild, watch):
+            with anyio.CancelScope() as scope:
+                await context.step_async(function.__name__, function, scope)
+            caught.append(scope.cancelled_caught)
+        return caught
+
+    job = run(q, handler)
+    assert (job.result, job.steps, effects, messages) == ([True, True], (), [], [])
+
+
+def test_the_function_of_a_step_gets_the_message_of_any_other_cancellation(q):
+    messages = []
+
+    async def handler(_job, context):
+        async def watch():
+            task.cancel("superseded")
+            try:
+                await asyncio.Event().wait()
+            except asyncio.CancelledError as cancellation:
+                messages.extend(cancellation.args)
+                raise
+
+        task = asyncio.create_task(context.step_async("watch", watch))
+        await asyncio.wait([task])
+
+    assert (run(q, handler).status, messages) == ("CONCLUDED", ["superseded"])
