@@ -215,7 +215,7 @@ class StepTries:
         names = {*self._tried, *(end.rerun or ())}
         if end.has_step_error and not end.is_withheld:  # The retries of other branches are not over, either.
             names |= {name for name in self._open if self._stored.errors[name].failures > 1}
-        is_retried = not _ends_job(end.exception, self._flow)
+        is_retried = not ends_job(end.exception, self._flow)
         replaced: dict[str, ErrorRecord | None] = {}
         for name in sorted(names):
             record = self._stored.errors.get(name)
@@ -249,7 +249,7 @@ def _is_retryable(error: BaseException, final: tuple[type[Exception], ...]) -> b
     return outcome.verb == "fail" and outcome.fields.get("retryable", True)
 
 
-def _ends_job(ending: BaseException | None, flow: Flow) -> bool:
+def ends_job(ending: BaseException | None, flow: Flow) -> bool:
     """Whether the job dies of this exception, so that a redrive has to start with all tries."""
     if ending is None or flow.host.firm_reason is not None:  # A stop can race with the end of the handler.
         return False

@@ -80,7 +80,7 @@ def test_with_branches_an_error_that_the_wait_may_have_caused_is_only_logged():
 def test_an_error_from_before_the_wait_counts():
     error = ConnectionError()
     facts = facts_of(ending=WAIT, has_branches=True, errors_before_wait=[error])
-    assert decide_end(facts, chained(Dead(), cause=error)).exception is not WAIT
+    assert decide_end(facts, chained(KeyError(), cause=error)).exception is not WAIT
 
 
 def test_the_error_of_a_step_overrides_the_wait_of_another_branch():

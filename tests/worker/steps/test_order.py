@@ -211,6 +211,60 @@ def test_an_error_before_the_wait_of_a_pool_fails_the_attempt(q, handler):
     assert ["ConnectionError" in each.error for each in job.errors] == [True]
 
 
+@pytest.mark.parametrize(
+    ("error", "max_attempts", "failures"),
+    [(Dead, 25, 0), (ConnectionError, 25, 4), (ConnectionError, 3, 2), (KeyError, 25, 4)],
+)
+def test_one_bad_row_keeps_no_other_row_from_its_sleep_and_its_mail(q, error, max_attempts, failures):
+    effects = Effects()
+
+    async def handler(_job, context):
+        async def mail(row):
+            if row == 0:
+                raise error("no address")
+            await context.sleep_async(f"pause {row}", 30)
+            await context.step_async(f"mail {row}", effects.add, row)
+
+        await context.step_async("load", int)
+        for outcome in await asyncio.gather(*map(mail, range(3)), return_exceptions=True):
+            if isinstance(outcome, Exception):
+                raise outcome
+
+    q.enqueue(max_attempts=max_attempts, backoff={"seconds": 0})
+    q.run_due(worker_of(q, handler, defaults="1.6"))
+    assert (q.get(1).waiting_for, len(q.get(1).errors)) == ("pause 1", failures)
+    q.advance(30)
+    q.run_due(worker_of(q, handler, defaults="1.6"))
+    assert (sorted(effects), q.get(1).result) == ([1, 2], None)
+
+
+@pytest.mark.usefixtures("patient")
+def test_a_handler_that_gives_up_beside_a_waiting_thread_first_waits_for_that_thread(q):
+    def handler(_job, context):
+        with ThreadPoolExecutor() as pool:
+            pool.submit(refund, context)
+            raise Dead("sold out")
+
+    job = run(q, handler)
+    assert (job.status, [step.name for step in job.steps]) == ("DEAD", ["settle", "refund"])
+
+
+def test_a_refund_that_sleeps_is_not_lost_to_the_older_error_of_another_branch(q):
+    async def handler(_job, context):
+        async def hotel():
+            raise Dead("sold out")
+
+        async def flight():
+            await context.sleep_async("settle", 0)
+            await context.step_async("refund", int)
+
+        error, _ = await asyncio.gather(hotel(), flight(), return_exceptions=True)
+        raise error
+
+    job = run(q, handler)
+    assert (job.status, [step.name for step in job.steps]) == ("DEAD", ["settle", "refund"])
+
+
 def refund(context):
     context.sleep("settle", 0)
     context.step("refund", int)
@@ -218,7 +272,7 @@ def refund(context):
 
 def refunds_in_a_pool(_job, context):
     try:
-        raise Dead("sold out")
+        raise ConnectionError
     finally:
         with ThreadPoolExecutor() as pool:
             pool.submit(refund, context)
@@ -226,7 +280,7 @@ def refunds_in_a_pool(_job, context):
 
 async def refunds_in_a_task(_job, context):
     async def book():
-        raise Dead("sold out")
+        raise ConnectionError
 
     booking = asyncio.create_task(book())
     try:
@@ -237,7 +291,7 @@ async def refunds_in_a_task(_job, context):
 
 def refunds_in_an_inner_block(_job, context):
     try:
-        raise Dead("sold out")
+        raise ConnectionError
     finally:
         try:
             review()
@@ -248,7 +302,7 @@ def refunds_in_an_inner_block(_job, context):
 
 def refunds_in_a_thread(_job, context):
     def book():
-        raise Dead("sold out")
+        raise ConnectionError
 
     def undo():
         with suppress(Suspended):
@@ -269,7 +323,7 @@ def refunds_in_a_thread(_job, context):
 )
 def test_an_older_error_does_not_count_while_a_branch_undoes_its_work(q, handler):
     job = run(q, handler)
-    assert (job.status, [step.name for step in job.steps]) == ("DEAD", ["settle", "refund"])
+    assert (len(job.errors), [step.name for step in job.steps]) == (1, ["settle", "refund"])
 
 
 def checks_futures(_job, context):
