@@ -294,3 +294,64 @@ def test_an_unlisted_error_parks_a_job_that_ends_early_but_not_one_that_fails(q,
         await context.step("mail", effect("mail"));
         await context.sleep("again", {{ seconds: 0 }});""")
     assert (job.parked is not None, len(job.errors)) == (is_parked, int(not is_parked))
+
+
+# -- the delay of new steps
+
+LIMITED = """
+    let free = 2;
+    const queued = [];
+    const limit = async (act) => {
+      if (free-- <= 0) await new Promise((go) => queued.push(go));
+      try { return await act(); } finally { free++; queued.shift()?.(); }
+    };
+    const items = (act) => [..."abcd"].map((name) => limit(() => act(name)));
+"""
+
+
+def test_steps_behind_a_limiter_outlast_an_outage(q, run):
+    q.enqueue(backoff=NO_BACKOFF)
+    job, effects = run(f"""{LIMITED}
+        await Promise.all(items((name) => context.step(name, effect(name, "ab".includes(name) ? 6 : 0))));""")
+    assert (job.status, effects.count("c"), effects.count("d")) == ("CONCLUDED", 1, 1)
+
+
+def test_a_saga_behind_a_limiter_is_refunded_and_does_not_run_again(q, run):
+    q.enqueue(backoff=NO_BACKOFF)
+    handler = f"""{LIMITED}
+        await Promise.all(items((name) => (name === "a" ? saga(context, {{ ship: 5 }}) : undefined)));"""
+    job, effects = run(handler)
+    assert (job.status, effects) == ("DEAD", [*["ship"] * 5, "refund"])
+
+
+def test_a_branch_that_has_caught_the_error_refunds_before_the_error_of_another_branch_ends_the_handler(q, run):
+    q.enqueue(backoff=NO_BACKOFF)
+    job, effects = run("""
+        const mail = () => new Promise((end) => setTimeout(end, 100)).then(effect("mail", Infinity));
+        await Promise.all([saga(context), context.step("mail", mail)]);""")
+    assert (job.status, effects.count("ship"), effects.count("refund")) == ("DEAD", 5, 1)
+
+
+@pytest.mark.parametrize(
+    ("reaction", "status", "later"),
+    [
+        ("", "CONCLUDED", ["b"]),
+        ('throw new Dead("no", { cause });', "DEAD", ["b"]),
+        ('await context.step("refund", effect("refund"));', "CONCLUDED", ["b", "refund"]),
+    ],
+)
+def test_a_delayed_step_begins_if_the_handler_catches_the_error(q, run, reaction, status, later):
+    q.enqueue(backoff=NO_BACKOFF)
+    job, effects = run(f"""
+        const first = context.step("a", effect("a", 5));
+        const second = async () => {{ await first.catch(() => {{}}); await context.step("b", effect("b")); }};
+        try {{ await Promise.all([second(), first.then().then().then()]); }} catch (cause) {{ {reaction} }}""")
+    assert (job.status, effects[5:]) == (status, later)
+
+
+def test_the_wait_of_another_branch_does_not_suspend_the_job_before_a_delayed_step(q, run):
+    q.enqueue(backoff=NO_BACKOFF)
+    job, effects = run(f"""{LIMITED}
+        const steps = items((name) => context.step(name, effect(name, "ab".includes(name) ? 5 : 0)));
+        await Promise.all([Promise.allSettled(steps), context.sleep("pause", {{ seconds: 50 }})]);""")
+    assert (job.waiting_for, effects[10:]) == ("pause", ["c", "d"])

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, as_completed
 from functools import lru_cache
 from textwrap import dedent, indent
 from typing import Any, Final
@@ -18,7 +18,7 @@ from pydantic import ValidationError
 from cqueue import ChildFailed, ChildrenFailed
 from tests.worker.generated_handlers.programs import TOGETHER, WAIT_S, Declined, HttpError, Program
 
-_IMPORTED: Final = (asyncio, time, ThreadPoolExecutor, ValidationError, ChildFailed, ChildrenFailed)
+_IMPORTED: Final = (asyncio, time, ThreadPoolExecutor, as_completed, ValidationError, ChildFailed, ChildrenFailed)
 _CAUGHT: Final = {"timeout": "TimeoutError", "invalid": "ValidationError", "group": "ExceptionGroup"}
 
 _IN_TASKS: Final = {
@@ -46,6 +46,17 @@ _IN_THREADS: Final = """
     with ThreadPoolExecutor({threads}) as pool:
         futures = [pool.submit(branch) for branch in branches]
         traces = [future.result() for future in futures]"""
+_QUEUED_TASKS: Final = """
+    async def limited(branch, semaphore=asyncio.Semaphore({slots})):
+        async with semaphore:
+            return await branch()
+    branches = [lambda branch=branch: limited(branch) for branch in branches]"""
+_QUEUED_THREADS: Final = """
+    with ThreadPoolExecutor({slots}) as pool:
+        futures = [pool.submit(branch) for branch in branches]
+        for future in {order}:
+            future.result()
+    traces = [future.result() for future in futures]"""
 
 _FIRST: Final = """
     tasks = [asyncio.ensure_future(each) for each in ({0}, {1})]
@@ -172,10 +183,24 @@ class _Writer:
         yield self.function("body(rounds)", body)
         yield f"trace.append([await body(f'{{rounds}}/{{at}}') for at in range({times})])"
 
-    def _all(self, branches, how, name):
+    def _branches(self, branches):
         for at, branch in enumerate(branches):
             yield self.function(f"branch_{at}()", branch)
         yield f"branches = [{', '.join(f'branch_{at}' for at in range(len(branches)))}]"
+
+    def _queued(self, branches, slots):
+        """Results that are read in order would keep an error behind the next step of an earlier branch."""
+        has_single_steps = all(len(branch) == 1 for branch in branches)
+        yield from self._branches(branches)
+        if self._is_async:
+            yield _QUEUED_TASKS.format(slots=slots)
+            yield _IN_TASKS["group" if has_single_steps else "gather"]
+        else:
+            yield _QUEUED_THREADS.format(slots=slots, order="futures" if has_single_steps else "as_completed(futures)")
+        yield "trace.append(traces)"
+
+    def _all(self, branches, how, name):
+        yield from self._branches(branches)
         yield _IN_TASKS[how] if self._is_async else _IN_THREADS.format(threads=2 if how == "limited" else 3)
         yield "trace.append(traces)"
         if how == "completed" and self._is_async:  # Which thread continues first is up to the operating system.

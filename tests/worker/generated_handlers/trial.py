@@ -12,6 +12,7 @@ from base64 import b64encode
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from tempfile import mkdtemp
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
@@ -76,12 +77,14 @@ class Workers(NamedTuple):
     interrupted: where a process is stopped or killed. The test queue only knows "each", for which it uses `replay`.
     rule: the rule that a process switches off.
     has_tries: whether the workers have `step_tries`.
+    has_outage: whether each program has a limited fan-out whose steps fail for longer than these tries.
     """
 
     command: Sequence[str] = ()
     interrupted: Literal["never", "random", "each"] = "never"
     rule: int = 0
     has_tries: bool = False
+    has_outage: bool = False
 
 
 def faults_of(
@@ -89,9 +92,9 @@ def faults_of(
 ) -> list[str]:
     """What went wrong as these programs ran. The first program that went wrong is shrunk and printed."""
     found = []
+    program_of = partial(generate, idioms=idioms, has_tries=workers.has_tries, has_outage=workers.has_outage)
     for start in range(0, len(seeds), TOGETHER):
-        part = seeds[start : start + TOGETHER]
-        found += _run(workers, folder, [(seed, generate(seed, idioms, has_tries=workers.has_tries)) for seed in part])
+        found += _run(workers, folder, [(seed, program_of(seed)) for seed in seeds[start : start + TOGETHER]])
     if found and shrinks:
         seed, program, fault = _shrunk(workers, folder, *found[0])
         print(f"seed {seed}: {fault}\n{source_of(program, is_async=seed % 3 > 0)}")  # noqa: T201 - pytest shows it
@@ -147,7 +150,7 @@ class _Trial:
                 q.advance(WAIT_S)
 
     def _work(self, how: str) -> None:
-        q, (command, interrupted, rule, has_tries) = self._q, self._workers
+        q, (command, interrupted, rule, has_tries, _) = self._q, self._workers
         if not command:
             q.replay = interrupted == "each"
             q.run_due(worker_for(q.address, lambda context: World(context, q, self._folder), has_tries=has_tries))

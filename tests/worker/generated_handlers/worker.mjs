@@ -11,6 +11,19 @@ class Declined extends Error {
   }
 }
 
+function limiter(free) {
+  const queued = [];
+  return async (act) => {
+    if (free-- <= 0) await new Promise((go) => queued.push(go));
+    try {
+      return await act();
+    } finally {
+      free++;
+      queued.shift()?.();
+    }
+  };
+}
+
 const WAIT = { timeoutSeconds: 3_600 };
 const [address, folder, chancesMax, how, , code] = process.argv.slice(2);
 const settings = {
@@ -65,7 +78,8 @@ worker.job(async (job, context) => {
     appendFileSync(`${folder}/ledger`, `${JSON.stringify([job.id, name, isStored || isUndone, unstored])}\n`);
     if (kind === "slow") await pause(10);
     await interrupt(`after ${name}`);
-    if (kind === "shaky" && [0, 1, 2, 3].some((at) => isFirst(`${name} try ${at}`))) throw new Error("connection refused");
+    const failures = [...Array({ shaky: 4, outage: 7 }[kind] ?? 0).keys()];
+    if (failures.some((at) => isFirst(`${name} try ${at}`))) throw new Error("connection refused");
     if (kind === "declined" || (kind === "down" && !isUndone)) throw new Declined({ step: name });
     if (kind === "timeout") throw new DOMException("too late", "TimeoutError");
     if (kind === "invalid") throw new SyntaxError("x".repeat(9_000));
@@ -128,6 +142,10 @@ worker.job(async (job, context) => {
       return statuses;
     }
     if (verb === "read") await pause(50);
+    if (verb === "queued") {
+      const limit = limiter(second);
+      return Promise.all(first.map((branch) => limit(() => block(branch, rounds, caught))));
+    }
     if (verb === "all") {
       const order = [];
       const branches = first.map(async (branch, at) => {

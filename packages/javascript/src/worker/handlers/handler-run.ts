@@ -295,7 +295,7 @@ export class HandlerRun {
 
   async #conclusionOf(own: Outcome): Promise<Outcome> {
     const steps = this.#job.steps?.length ? this.ensureSteps() : this.#steps; // a stored step may be a marker
-    await steps?.settle();
+    await steps?.settle(own);
     let outcome = own;
     if ("result" in own) outcome = (await this.#floating?.forgotten()) ?? own;
     await steps?.end(outcome);
