@@ -22,9 +22,9 @@ from cqueue.tasks.contexts import context
 
 _ADVICE: Final = (
     "Find the tool that changes the field. Declare that tool with `durable=False` if it only changes data in memory. It"
-    " then runs again on every replay, so it must have no outside effect. If it has one, keep the data in a database"
-    " instead. If the tool already has `durable=False`, add `sequential=True`. If the field is only a cache, start its"
-    " name with an underscore"
+    " then runs again on every replay, so it must have no outside effect, and must read nothing that can change."
+    " Otherwise keep the data in a database. If the tool already has `durable=False`, add `sequential=True`. If the"
+    " field is only a cache, start its name with an underscore"
 )
 
 

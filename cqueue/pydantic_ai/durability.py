@@ -294,6 +294,9 @@ class _NotedToolset(WrapperToolset):  # type: ignore[misc]
         except (*_REJECTIONS, ApprovalRequired, CallDeferred):
             watch.check_after_repeat(place, deps)
             raise
+        except Exception:
+            steps_of_job().branches.note_error()  # The running tools finish, as after the error of a step.
+            raise
         watch.check_after_repeat(place, deps)
         return result
 

@@ -437,6 +437,24 @@ def test_a_running_tool_is_not_interrupted_by_the_failure_of_another(world, hook
     assert world.calls.count("1") == 1
 
 
+def test_a_running_tool_is_not_interrupted_by_the_failure_of_a_tool_that_is_no_step(world):
+    async def reserve(item: str) -> None:
+        while "pay" not in world.calls:  # noqa: ASYNC110 - a replay has no event
+            await asyncio.sleep(0)
+        world.calls.append("reserve")
+        if world.calls.count("reserve") == 1:
+            raise ConnectionError
+
+    async def pay(item: str) -> None:
+        world.calls.append("pay")
+        with suppress(TimeoutError):  # longer than the handling of the other tool's error
+            await asyncio.wait_for(asyncio.Event().wait(), 0.3)
+
+    agent = agent_of(world.model(["reserve", "pay"]), tools=[Tool(reserve, durable=False), pay])
+    names_of(world.run(lambda: agent.run("a")))
+    assert world.calls.count("pay") == 1
+
+
 # -- other models than the agent's
 
 
