@@ -34,7 +34,7 @@ SKIPPED: Final = {
 _HANDLED: Final = "jobs whose failure they or their parent have handled, perhaps with a refund"
 _CAUGHT_ERRORS: Final = (
     "warning: these are all steps that have an error and no result, so a step runs again even if the handler has"
-    " caught its error and has used a fallback"
+    " caught its error, and has used a fallback or has refunded the work"
 )
 _STEPS_SHOWN: Final = 1_000
 """All steps that one job can have."""

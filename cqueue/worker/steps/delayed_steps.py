@@ -6,20 +6,23 @@ error ends the handler meanwhile, nothing has followed it, and the job is retrie
 error is final. A wrong guess therefore costs a second, or the job's attempts, but never repeats a step after its
 undoing. Code that may have caught an error does not wait, because its step may well be a refund.
 
-The `with` block of a thread pool lets no error pass before all queued calls have ended. So if the handler is leaving
-such a block with the error, the queued calls get `Suspended`. packages/javascript/src/worker/steps/delayed-steps.ts
-has the rule for Node.js, which has no such pools.
+A waiting step must not get lost if the handler catches the error. So the step begins before any refund, and before the
+job ends. Where the step cannot begin any more, because it was cancelled or its loop stands still, the attempt is *cut*:
+no further step begins. The attempt is also cut if a pool's `with` block lets the error wait for the queued calls. If
+the error then fails the attempt, all is well. Otherwise the error becomes final, and the handler is called again at
+once, now without a delay. packages/javascript/src/worker/steps/delayed-steps.ts needs no such cut.
 """
 
 from __future__ import annotations
 
+import asyncio
 import sys
 from collections.abc import Awaitable, Callable
 
 from cqueue.system import clock
 from cqueue.worker.outcomes import Suspended
 from cqueue.worker.steps.attempt_end import End
-from cqueue.worker.steps.callers import Branches, Caller, may_have_siblings, suspended_class
+from cqueue.worker.steps.callers import Caller, may_have_siblings, suspended_class
 from cqueue.worker.steps.error_records import causes_of
 from cqueue.worker.steps.flow import Flow
 from cqueue.worker.steps.step_tries import StepTries, ends_job
@@ -37,11 +40,9 @@ class DelayedSteps:
         self._stored = stored
         self._flow = flow
         self._tries = tries
-        self.names: set[str] = set()
-        """The steps that wait."""
         self._releases = 0
         """Counts how often all waiting steps were told to begin."""
-        self._has_suspended_pool = False
+        self._is_cut = False
 
     async def wait(self, name: str, caller: Caller) -> None:
         """Return when the step `name` may begin.
@@ -49,18 +50,23 @@ class DelayedSteps:
         Raises:
             Cancelled, Suspended: the attempt ends, and the step has not begun.
         """
-        if not self._tries.follows_held_error(name) or caller.blocks_tasks():
+        flow = self._flow
+        if not self._tries.follows_held_error(name):
             return
-        with self._flow.adding(name):
-            if self._may_react_to_error():
-                await self.release(caller.sleep)  # The steps that were called earlier begin before a refund.
-                self._flow.check_not_ending()
-                return
-            self.names.add(name)
+        if caller.blocks_tasks():  # Neither the error nor a waiting step could continue meanwhile.
+            if flow.delayed.names:
+                self._cut(name)
+        elif self._may_react_to_error():
+            await self._release(caller.sleep)
+        else:
+            flow.delayed.names.add(name)
             try:
                 await self._wait_for_error(name, caller)
             finally:
-                self.names.discard(name)
+                flow.delayed.names.discard(name)
+            if flow.live.is_in_reaction():
+                await self._release(caller.sleep)
+        flow.check_not_ending()
 
     def _may_react_to_error(self) -> bool:
         live = self._flow.live
@@ -71,22 +77,37 @@ class DelayedSteps:
     async def _wait_for_error(self, name: str, caller: Caller) -> None:
         flow, releases = self._flow, self._releases
         until_s = self._tries.held_s + BUSY_BRANCH_S
-        latest_s = clock.monotonic() + LONG_WAIT_S  # The other step's try may in turn be waiting for this step.
+        called_s = clock.monotonic()
+        latest_s = called_s + LONG_WAIT_S  # The other step's try may in turn be waiting for this step.
         # A pool records a call only after its start, so `is_in_reaction` may become true a moment later.
         while releases == self._releases and self._tries.follows_held_error(name) and not flow.live.is_in_reaction():
-            if self._keeps_error_in_pool():
-                self._has_suspended_pool = True
-                raise suspended_class()(name, 0, [])
             now_s = clock.monotonic()
+            if self._keeps_error_in_pool():
+                self._cut(name)
+                return
             if now_s < latest_s and self._is_error_behind_a_try():
                 until_s = now_s + BUSY_BRANCH_S
             elif now_s >= until_s:
                 return
             else:
                 flow.restart_time_limit()
-            await caller.sleep(POLL_S)
+            flow.delayed.note_waiting()
+            try:
+                await caller.sleep(POLL_S)
+            except asyncio.CancelledError:
+                # A cancellation that comes at once also reaches a step without a delay before its function begins.
+                if clock.monotonic() - called_s >= POLL_S:
+                    self._cut(name)
+                raise
             flow.check_not_ending()
             flow.check_not_over()
+
+    def _cut(self, name: str) -> None:
+        """End the attempt as a wait of no length does, unless the attempt is ending anyway."""
+        flow = self._flow
+        if flow.ending is None and not flow.is_over and flow.host.firm_reason is None:
+            self._is_cut = True
+            flow.end_with(suspended_class()(name, 0, []))
 
     def _is_error_behind_a_try(self) -> bool:
         """Whether a held error has ended a call in a pool, while another step still has its tries.
@@ -103,7 +124,7 @@ class DelayedSteps:
         leaving = live.error_of_submitter()
         if leaving is None or live.is_submitter_busy([]):
             return False
-        return live.is_in_ordinary_call() and self._comes_from_held_error(leaving)
+        return live.is_in_ordinary_branch() and self._comes_from_held_error(leaving)
 
     def _comes_from_held_error(self, error: BaseException | None) -> bool:
         if error is None:
@@ -111,31 +132,26 @@ class DelayedSteps:
         contexts = [each.__context__ for each in causes_of(error) if each.__context__]
         return any(self._tries.is_held_error(cause) for each in (error, *contexts) for cause in causes_of(each))
 
-    def is_cancelled_by_error(self, branches: Branches) -> bool:
-        """Whether the cancellation of a waiting step comes from a `TaskGroup` or `asyncio.run`, not from a timer."""
-        return branches.spreading_failures > 0 or self._comes_from_held_error(sys.exception())
-
-    async def release(self, sleep: Callable[[float], Awaitable[None]]) -> None:
-        """Let the waiting steps begin, and return when they have."""
+    async def _release(self, sleep: Callable[[float], Awaitable[None]]) -> None:
+        """Let the waiting steps begin, and return when they have. Cut the attempt if one of them stands still."""
+        flow = self._flow
         self._releases += 1
-        waiting = self.names.copy()
-        await self._flow.until(lambda: waiting.isdisjoint(self.names), sleep)
+        waiting = flow.delayed.names.copy()
+        await flow.until(lambda: waiting.isdisjoint(flow.delayed.names) or not flow.delayed.will_begin, sleep)
+        if stuck := waiting & flow.delayed.names:
+            self._cut(min(stuck))
 
     async def before_end(self, error: BaseException | None, sleep: Callable[[float], Awaitable[None]]) -> None:
         """Let the waiting steps begin after all, unless the handler has ended with a held error that is retried."""
-        if not self.names:
+        if not self._flow.delayed.names:
             return
         if not self._comes_from_held_error(error) or ends_job(error, self._flow):
-            await self.release(sleep)
+            await self._release(sleep)
 
     def corrected(self, end: End) -> End:
-        """The end of the attempt, given that the queued calls of a pool may have got `Suspended`.
-
-        That is right only if the error then fails the attempt. If the handler has caught the error instead, the error
-        becomes final, and the handler is called again at once. That replay runs the queued calls, and then the refund.
-        """
+        """The end of the attempt. A cut attempt that does not fail with its error becomes a replay."""
         flow = self._flow
-        if not self._has_suspended_pool or end.is_withheld or flow.host.firm_reason is not None:
+        if not self._is_cut or end.is_withheld or flow.host.firm_reason is not None:
             return end
         has_continued = flow.may_have_refused_undoing or isinstance(end.exception, Suspended)
         if not has_continued and not ends_job(end.exception, flow):

@@ -115,9 +115,14 @@ class LiveBranches:
         branch = Waiter.current()
         return branch.task in self._reactions or self._calls.is_reaction(branch.pool_call) is True
 
-    def is_in_ordinary_call(self) -> bool:
-        """Whether the current code is known to be a pool call that neither handles an error nor has begun for one."""
-        return sys.exception() is None and self._calls.is_reaction(pools.running_call()) is False
+    def is_in_ordinary_branch(self) -> bool:
+        """Whether the current code is known to be a task or pool call that has no error to react to."""
+        if sys.exception() is not None or not may_have_siblings():
+            return False
+        branch = Waiter.current()
+        if branch.task is not None:
+            return branch.task not in self._reactions
+        return self._calls.is_reaction(branch.pool_call) is False
 
     def _remove_task(self, task: asyncio.Task[Any]) -> None:
         self._reactions.discard(task)

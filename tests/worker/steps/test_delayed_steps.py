@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import operator
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
@@ -12,7 +13,7 @@ import anyio
 import pytest
 
 from cqueue import Dead
-from cqueue.worker.steps import delayed_steps, step_tries, waits
+from cqueue.worker.steps import delayed_steps, flow, step_tries, waits
 from tests.worker.running import END_S
 from tests.worker.steps.running import Effects, worker_of
 
@@ -271,26 +272,105 @@ def test_a_step_that_was_called_before_a_refund_begins_before_it(q):
     assert (work(q, handler).status, service) == ("CONCLUDED", ["reserve", "undo"])
 
 
-def test_a_delayed_step_that_its_timer_has_cancelled_does_not_run_after_the_refund(q):
+def test_the_timer_around_a_delayed_step_chooses_no_refund(q):
     service = Service()
 
     async def handler(_job, context):
         async def ship(context, name):
+            is_delayed = name == "ship" and all(each.will_retry for each in context.job.step_errors)
             try:
-                async with asyncio.timeout(0.1 if name == "ship" else None):
+                async with asyncio.timeout(0.1 if is_delayed else None):
                     await service.step_async(context, name)
             except TimeoutError:
                 await service.step_async(context, "refund")
 
-        async def skip(context, name):
-            with suppress(ConnectionError):
-                await ship(context, name)
-
-        await asyncio.gather(*limited(skip, context, ["bad", "ship"]))
-        await context.sleep_async("again", 0)
+        await asyncio.gather(*limited(ship, context, ["bad", "ship"]), return_exceptions=True)
 
     q.enqueue()
-    assert (work(q, handler).status, service) == ("CONCLUDED", ["refund"])
+    assert (work(q, handler).status, service) == ("CONCLUDED", ["ship"])
+
+
+async def slowly_failing(service, context, join):
+    """The error of "bad" frees the slot of "reserve", and is then on its way until that step has run or waits."""
+    limit, is_called = asyncio.Semaphore(1), asyncio.Event()
+
+    async def bad():
+        try:
+            async with limit:
+                await service.step_async(context, "bad")
+        finally:
+            await is_called.wait()
+
+    async def reserve():
+        async with limit:
+            step = asyncio.ensure_future(service.step_async(context, "reserve"))
+            is_final = any(not each.will_retry for each in context.job.step_errors)
+            await asyncio.wait([step], timeout=None if is_final else 0.05)
+            is_called.set()
+            await step
+
+    await join(bad(), reserve())
+
+
+async def in_group(*branches):
+    async with asyncio.TaskGroup() as group:
+        for each in branches:
+            group.create_task(each)
+
+
+def cancelled_by_asyncio_run(service, context):
+    asyncio.run(slowly_failing(service, context, asyncio.gather))
+
+
+def cancelled_by_a_group(service, context):
+    asyncio.run(slowly_failing(service, context, in_group))
+
+
+def left_in_a_stopped_loop(service, context):
+    loop = asyncio.new_event_loop()
+    service.loops.append(loop)
+    loop.run_until_complete(slowly_failing(service, context, asyncio.gather))
+
+
+@pytest.mark.parametrize("fan_out", [cancelled_by_asyncio_run, cancelled_by_a_group, left_in_a_stopped_loop])
+def test_a_delayed_step_that_can_no_longer_begin_runs_in_a_replay_before_the_refund(q, monkeypatch, fan_out):
+    monkeypatch.setattr(flow, "BUSY_BRANCH_S", 0.1)
+    service = Service()
+    service.loops = []
+
+    def handler(_job, context):
+        try:
+            fan_out(service, context)
+        except* ConnectionError:
+            service.step(context, "undo")
+
+    q.enqueue()
+    job = work(q, handler)
+    for loop in service.loops:
+        if tasks := asyncio.all_tasks(loop):
+            loop.run_until_complete(asyncio.gather(*tasks, return_exceptions=True))
+        loop.close()
+    assert (job.status, service) == ("CONCLUDED", ["reserve", "undo"])
+
+
+def in_pool(function, *arguments):
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(function, *arguments).result()
+
+
+@pytest.mark.parametrize("call", [operator.call, in_pool])
+def test_a_blocking_refund_does_not_overtake_a_delayed_step(q, monkeypatch, call):
+    monkeypatch.setattr(flow, "BUSY_BRANCH_S", 0.1)
+    service = Service()
+
+    async def handler(_job, context):
+        try:
+            await slowly_failing(service, context, asyncio.gather)
+        except ConnectionError:
+            call(service.step, context, "undo")
+
+    q.enqueue()
+    assert (work(q, handler).status, service) == ("CONCLUDED", ["reserve", "undo"])
 
 
 def test_an_error_without_tries_delays_nothing(q):

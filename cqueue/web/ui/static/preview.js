@@ -97,7 +97,7 @@ export function preview() {
       ...skippedWords(refused).map((text) => `Will be skipped: ${text}.`),
       handledJobs > 0 && `Jobs whose failure was handled: ${count(handledJobs)}.`,
       steps.size > 0 && `Steps that will run again: ${[...steps].join(", ")}.`,
-      steps.size > 0 && body.failed_steps && "A step runs again even if the handler has caught its error, and has used a fallback.",
+      steps.size > 0 && body.failed_steps && "A step runs again even if the handler has caught its error, and has used a fallback or has refunded the work.",
       found.answers.size > 0 && `Answers that were sent after that step: ${[...found.answers].join(", ")}.`,
       !found.isAll && "This preview is incomplete.",
     ];

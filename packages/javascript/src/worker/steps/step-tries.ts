@@ -141,7 +141,8 @@ export class StepTries {
   mayReactToError(): boolean {
     const branch = branchOfCaller();
     if (branch === undefined) return false;
-    return branch === "" || [...this.#open].some((failed) => this.#receivers.get(failed)?.endsWith(branch));
+    const receivers = [...this.#open].flatMap((failed) => this.#receivers.get(failed) ?? []);
+    return branch === "" || receivers.some((each) => each.endsWith(branch) || branch.endsWith(each));
   }
 
   /** When the newest held error has had its time to end the handler. */
