@@ -76,21 +76,22 @@ class DelayedSteps:
 
     async def _wait_for_error(self, name: str, caller: Caller) -> None:
         flow, releases = self._flow, self._releases
-        until_s = self._tries.held_s + BUSY_BRANCH_S
         called_s = clock.monotonic()
         latest_s = called_s + LONG_WAIT_S  # The other step's try may in turn be waiting for this step.
+        # `now_s` is read before each sleep, so that the error can still arrive after a pause of the whole process.
+        now_s = hindered_s = self._tries.held_s
         # A pool records a call only after its start, so `is_in_reaction` may become true a moment later.
         while releases == self._releases and self._tries.follows_held_error(name) and not flow.live.is_in_reaction():
-            now_s = clock.monotonic()
             if self._keeps_error_in_pool():
                 self._cut(name)
                 return
             if now_s < latest_s and self._is_error_behind_a_try():
-                until_s = now_s + BUSY_BRANCH_S
-            elif now_s >= until_s:
+                hindered_s = clock.monotonic()
+            elif now_s >= max(hindered_s, self._tries.held_s) + BUSY_BRANCH_S:
                 return
             else:
                 flow.restart_time_limit()
+            now_s = clock.monotonic()
             flow.delayed.note_waiting()
             try:
                 await caller.sleep(POLL_S)
