@@ -66,21 +66,6 @@ def return_freed_memory() -> None:
         libc.malloc_trim(0)
 
 
-class _HeapSizes(ctypes.Structure):
-    """`struct mallinfo2`, of which only the size of the free blocks is needed. Source: mallinfo(3)."""
-
-    _fields_ = (("before", ctypes.c_size_t * 8), ("fordblks", ctypes.c_size_t), ("keepcost", ctypes.c_size_t))
-
-
-def free_heap_bytes() -> int:
-    """The size of the freed blocks that glibc can use again; 0 with other C libraries, and before glibc 2.33."""
-    libc = ctypes.CDLL(None)
-    if not hasattr(libc, "mallinfo2"):
-        return 0
-    libc.mallinfo2.restype = _HeapSizes
-    return int(libc.mallinfo2().fordblks)
-
-
 def spare_the_collector() -> None:
     """Make garbage collection rarer and cheaper: freeze the existing objects, and raise the threshold.
 

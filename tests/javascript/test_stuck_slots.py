@@ -50,7 +50,7 @@ def test_a_small_step_is_not_stuck_in_the_request_of_a_large_one(q, run):
 def test_one_step_is_dropped_for_other_jobs_and_the_backlog_does_not_repeat_its_first_step(q, run):
     q.enqueue_many([{"type": "review", "payload": 5_000, "max_attempts": 1}] * 6)
     shown = run(f"""{WORKER}
-        await until(() => drops.length > 0);
+        await until(() => runs === 2);
         await client.enqueue(null, {{ type: "mail" }});
         await until(() => isDone(7));
         await until(async () => (await client.get(drops[0])).status === "QUEUED");
@@ -61,3 +61,30 @@ def test_one_step_is_dropped_for_other_jobs_and_the_backlog_does_not_repeat_its_
         await worker.stop();
     """)
     assert shown == [[2, 1], [7, 1]]
+
+
+def test_no_step_is_dropped_if_no_other_job_could_use_the_slot(q, run):
+    q.enqueue_many([{"type": "review", "payload": 5_000, "max_attempts": 1}] * 3)
+    shown = run(f"""{WORKER.replace("concurrency: 2, prefetch: 3", "concurrency: 1")}
+        await new Promise((resolve) => setTimeout(resolve, 9_000));
+        await client.enqueue(null, {{ queue: "more-memory" }});
+        for (let id = 1; id < 4; id++) await until(() => isDone(id));
+        show([runs, drops]);
+        await worker.stop();
+    """)
+    assert shown == [[3, []]]
+
+
+def test_a_single_slot_drops_one_step_for_all_mails_and_continues_when_memory_recovers(q, run):
+    q.enqueue_many([{"type": "review", "payload": 5_000}] * 3 + [{"type": "mail", "payload": 0}] * 2)
+    shown = run(f"""{WORKER.replace("concurrency: 2, prefetch: 3", "concurrency: 1")}
+        await until(() => drops.length > 0);
+        await until(() => isDone(5));
+        await until(async () => (await client.get(drops[0])).status === "QUEUED");
+        show([runs, drops]);
+        await client.enqueue(null, {{ queue: "more-memory" }});
+        for (let id = 1; id < 4; id++) await until(() => isDone(id));
+        show([runs, drops]);
+        await worker.stop();
+    """)
+    assert shown == [[1, [1]], [4, [1]]]

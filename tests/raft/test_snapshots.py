@@ -53,6 +53,20 @@ def test_a_snapshot_holds_the_state_at_its_beginning(tmp_path: Path) -> None:
 
 
 @pytest.mark.usefixtures("subprocesses")
+def test_damage_is_noticed_after_a_partial_read(tmp_path: Path) -> None:
+    """The first start after a restore reads only the header."""
+    store = FileSnapshots(tmp_path)
+    image = made(store, 100, lambda: b"x" * 1_000)
+    store.read(0, 64)
+    with (tmp_path / SNAPSHOT).open("r+b") as file:
+        file.seek(500)
+        file.write(b"y")
+    for offset in range(0, image.bytes, 300):
+        store.read(offset, 300)
+    assert store.is_damaged
+
+
+@pytest.mark.usefixtures("subprocesses")
 def test_a_new_snapshot_replaces_the_last_one(tmp_path: Path) -> None:
     """Pieces are read from the newest."""
     store = FileSnapshots(tmp_path)

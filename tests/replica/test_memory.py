@@ -30,7 +30,7 @@ from cqueue.core.types.operations import (
 )
 from cqueue.node import ipc
 from cqueue.replica.ipc_server import submit_next
-from cqueue.replica.memory import COLLECT_JOBS, FRAGMENTS_SHARE, MIB, Memory, MemoryWatch, measure
+from cqueue.replica.memory import COLLECT_JOBS, MIB, Memory, MemoryWatch, measure
 from cqueue.simulation.cluster import Cluster, Setup
 from cqueue.simulation.runner import simulated
 from cqueue.simulation.virtual_time import World
@@ -219,12 +219,25 @@ def test_a_shortage_needs_jobs_above_their_limit_and_lasts_until_twice_the_reser
     assert not is_short_with(0.9)
 
 
-def test_the_gaps_that_ended_jobs_leave_in_the_heap_are_free_despite_a_resource_limit(monkeypatch) -> None:
+def test_a_shortage_that_only_growth_has_started_ends_with_that_growth(machines: Machines, monkeypatch) -> None:
+    given_jobs_above_their_limit(machines)
+    machines.limit_with(with_free(1.5))
+    let_pass(machines.cluster, 3)
+    begun = []
+    monkeypatch.setattr("cqueue.replica.host_checks.log.warning", lambda event, **_: begun.append(event))
+    assert machines.does(Progress([Report(3, steps=(("a", b"1" * MIB),))]))
+    let_pass(machines.cluster, 3)
+    assert "workflows_held_back" in begun
+    assert not any(each.machine.state.is_memory_short for each in replicas(machines.cluster))
+
+
+def test_gaps_in_the_heap_are_not_free_under_a_resource_limit_because_large_steps_may_not_fit(monkeypatch) -> None:
     limited = {resource.RLIMIT_DATA: 256 * MIB}
     monkeypatch.setattr(resource, "getrlimit", lambda kind: (limited.get(kind, resource.RLIM_INFINITY),) * 2)
     monkeypatch.setattr("cqueue.replica.memory.own_memory", lambda: {"VmData": 250 * MIB, "RssAnon": 140 * MIB})
-    monkeypatch.setattr("cqueue.replica.memory.free_heap_bytes", lambda: 100 * MIB)
-    assert measure().free_bytes == 106 * MIB - 256 * MIB // FRAGMENTS_SHARE
+    blocks = [bytes(50_000) for _ in range(1_000)]
+    del blocks[::2]
+    assert measure().free_bytes == 6 * MIB
 
 
 def test_every_node_names_a_refusal_for_a_while(machines: Machines) -> None:

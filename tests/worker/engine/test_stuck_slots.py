@@ -3,6 +3,8 @@
 from asyncio import sleep
 from collections import Counter
 
+import pytest
+
 from cqueue.core.types.operations import Dequeue
 from tests.worker.timeline import DONE, play
 
@@ -13,10 +15,10 @@ LARGE = "large" * 500
 class Shop:
     """A worker with reviews, which store their payload as a step, and mails. runs: how often each step has run."""
 
-    def __init__(self, line, **settings):
+    def __init__(self, line, *, names_types=True, **settings):
         self.line, self.runs = line, Counter()
         line.refusals[b"largelarge"] = NO_MEMORY
-        options = {"queues": ["default"], "types": ["review", "mail"]}
+        options = {"queues": ["default"], "types": ["review", "mail"]} if names_types else {"queues": ["default"]}
         line.start(self.handle, options=options, **settings)
 
     async def handle(self, job, context):
@@ -24,6 +26,8 @@ class Shop:
             self.runs[job.id] += 1
             return job.payload
 
+        if job.steps and job.steps[0].name == "earlier":
+            await context.step_async("earlier", fetch)
         if job.type == "review":
             await context.step_async("fetch", fetch)
 
@@ -94,19 +98,45 @@ def test_a_job_with_steps_gets_the_freed_slot():
     play(script)
 
 
-def test_a_single_slot_pauses_the_type_for_longer_after_each_drop_until_a_large_step_is_stored():
+@pytest.mark.parametrize("prefetch", [None, 0, 3])
+def test_no_step_is_dropped_if_no_other_job_could_use_the_slot(prefetch):
+    async def script(line):
+        line.add(*[LARGE] * 5, type="review", max_attempts=1)
+        shop = Shop(line, concurrency=1, prefetch=prefetch)
+        await sleep(60)
+        assert await shop.recover(4) == [DONE] * 5
+        assert (shop.drops, shop.runs.total()) == ([], 5)
+
+    play(script)
+
+
+@pytest.mark.parametrize("settings", [{"prefetch": None}, {"prefetch": 0}, {"prefetch": 3}, {"names_types": False}])
+def test_a_single_slot_drops_one_step_for_all_mails_and_continues_as_soon_as_memory_recovers(settings):
     async def script(line):
         line.add(*[LARGE] * 5, type="review")
+        line.advice["ready_types"] = ["mail", "review"]
+        shop = Shop(line, concurrency=1, **settings)
+        for _ in range(6):
+            line.add(None, type="mail")
+            await sleep(20)
+            assert line.statuses[-1] == DONE
+        assert (len(shop.drops), shop.runs.total()) == (1, 1)
+        assert await shop.recover(4) == [DONE] * 11
+        assert shop.runs.total() == 6
+
+    play(script)
+
+
+def test_woken_jobs_that_keep_growing_pause_their_type_for_longer_each_time_until_memory_recovers():
+    async def script(line):
+        line.add(LARGE, LARGE, type="review")
+        line.node.apply(Dequeue(2))
+        for job_id in (1, 2):
+            line.intervene("progress", job_id, steps=[{"name": "earlier", "value": "small"}])
+            line.intervene("release", job_id)
         shop = Shop(line, concurrency=1)
-        await sleep(60)
+        await sleep(70)
         assert [drop["type_paused_s"] for drop in shop.drops] == [1, 4, 16, 64]
-        line.refusals.clear()
-        await sleep(60)
-        assert line.statuses == [DONE] * 5
-        line.refusals[b"largelarge"] = NO_MEMORY
-        line.add(LARGE, type="review")
-        await sleep(7)
-        assert shop.drops[4]["type_paused_s"] == 1
-        await shop.recover()
+        assert await shop.recover(4) == [DONE] * 2
 
     play(script)

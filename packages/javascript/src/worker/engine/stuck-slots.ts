@@ -13,8 +13,6 @@ const STUCK_MS = 5_000;
 const PAUSE_MS_MIN = 1_000;
 const PAUSE_MS_MAX = 300_000;
 const PAUSE_FACTOR = 4;
-/** Nodes take a step of 1,024 bytes even while they refuse others. This size is that of the JSON of its whole report. */
-const SMALL_SIZE = 2_048;
 const REMEDY = "the cluster has no memory for this step, which will run again: follow the advice of `cqueue status`";
 
 export class StuckSlots {
@@ -27,6 +25,9 @@ export class StuckSlots {
   readonly #pausesMs = new Map<string, number>();
   /** The paused types, each with the timer that ends its pause. */
   readonly paused = new Map<string, NodeJS.Timeout>();
+  /** Whether the worker has found a job that could use one of the stuck slots. */
+  #hasOtherWork = false;
+  #isAwaitingMemory = false;
 
   constructor(plan: Plan, held: Held, releaseWaiting: () => void) {
     this.#plan = plan;
@@ -42,27 +43,37 @@ export class StuckSlots {
       attempt.stuckSteps++;
       this.#releaseWaiting(); // The cluster decides anew which of these jobs should start.
     }
-    if (!attempt.hasDroppedSteps && this.#stuck(STUCK_MS).size >= this.#plan.concurrency) this.#freeSlot(attempt);
+    if (!attempt.hasDroppedSteps && this.#stuckTypes().size > 0) {
+      if (this.#hasOtherWork) this.#freeSlot(attempt);
+      else this.#lookForWork();
+      this.#releaseWaiting();
+    }
     return attempt.hasDroppedSteps;
   }
 
-  /** The attempts in slots that have waited for this long to store a step. */
-  #stuck(forMs: number): Set<Attempt> {
-    const untilMs = now() - forMs;
+  /** The types of the jobs in the slots if all slots have been stuck for `STUCK_MS`; otherwise no type. */
+  #stuckTypes(): Set<string> {
+    const untilMs = now() - STUCK_MS;
     const waiting = [...this.#refused.values()].filter(({ sinceMs }) => sinceMs <= untilMs);
-    const attempts = waiting.map(({ attempt }) => attempt);
-    return new Set(attempts.filter((attempt) => attempt.phase === "running" && !attempt.hasDroppedSteps));
+    const attempts = new Set(waiting.map(({ attempt }) => attempt));
+    const stuck = [...attempts].filter((attempt) => attempt.phase === "running" && !attempt.hasDroppedSteps);
+    return new Set(stuck.length >= this.#plan.concurrency ? stuck.map(({ job }) => job.type) : []);
+  }
+
+  #lookForWork(): void {
+    this.#held.looksForWork = true;
+    this.#held.wake();
   }
 
   #freeSlot(attempt: Attempt): void {
     attempt.hasDroppedSteps = true;
+    this.#hasOtherWork = false;
     const { type } = attempt.job;
     const lastMs = this.#pausesMs.get(type) ?? 0;
     const pauseMs = Math.min(Math.max(PAUSE_FACTOR * lastMs, PAUSE_MS_MIN), PAUSE_MS_MAX);
     this.#pausesMs.set(type, pauseMs);
     this.#plan.log("step_dropped", { id: attempt.lease.id, type, type_paused_s: pauseMs / 1000, remedy: REMEDY });
     this.#pause(type, pauseMs);
-    this.#releaseWaiting();
   }
 
   #pause(type: string, ms: number): void {
@@ -76,10 +87,13 @@ export class StuckSlots {
     this.#held.wake();
   }
 
-  /** Note that a node has stored a step. If the node might have refused that step, the memory has recovered. */
-  noteStored(report: object, size: number): void {
-    const hasRecovered = size > SMALL_SIZE || this.#refused.has(report);
-    if (this.#pausesMs.size === 0 || !hasRecovered) return;
+  /** End all pauses when the memory has recovered. isRefused: sends a dropped step again, and never rejects. */
+  async awaitMemory(isRefused: () => Promise<boolean>): Promise<void> {
+    if (this.#isAwaitingMemory) return;
+    this.#isAwaitingMemory = true;
+    do await new Promise((resolve) => setTimeout(resolve, PAUSE_MS_MIN).unref());
+    while (await isRefused());
+    this.#isAwaitingMemory = false;
     this.#pausesMs.clear();
     for (const type of [...this.paused.keys()]) this.#resume(type);
   }
@@ -87,20 +101,25 @@ export class StuckSlots {
   /** Note that a handler no longer waits for a step. */
   forget(report: object): void {
     const refused = this.#refused.get(report);
-    if (refused) refused.attempt.stuckSteps--;
+    if (!refused) return;
+    refused.attempt.stuckSteps--;
     this.#refused.delete(report);
+    this.#hasOtherWork = false;
+    this.#held.looksForWork = false;
   }
 
   /** Those of the new jobs that would only get stuck. */
   refused(jobs: readonly Job[]): Job[] {
-    if (this.#pausesMs.size === 0) return [];
-    const types = [...this.#stuck(0)].map(({ job }) => job.type);
-    const stuckTypes = new Set(types.filter((type) => this.#pausesMs.has(type)));
+    if (this.#pausesMs.size === 0 && this.#refused.size === 0) return [];
+    const stuckTypes = this.#stuckTypes();
+    const lacksMemory = ({ type }: Job) => stuckTypes.has(type) || this.#pausesMs.has(type);
     const hasSteps = (job: Job) => job.steps?.some((step) => step.attempt);
-    const refused = jobs.filter((job) => this.paused.has(job.type) || (stuckTypes.has(job.type) && !hasSteps(job)));
+    const refused = jobs.filter((job) => this.paused.has(job.type) || (lacksMemory(job) && !hasSteps(job)));
     for (const { type } of refused) {
       if (!this.paused.has(type)) this.#pause(type, PAUSE_MS_MIN); // The next dequeue would get the same job.
     }
+    if (stuckTypes.size > 0 && refused.length < jobs.length) this.#hasOtherWork = true;
+    else if (stuckTypes.size > 0 && refused.length > 0) this.#lookForWork();
     return refused;
   }
 }
