@@ -124,13 +124,19 @@ class _Generator:
         """A limited fan-out. A branch may skip a step that always fails, but none catches the errors of an outage."""
         chance = self._chance
         length_max = chance.randint(1, 2)
-        branches = [[self._item() for _ in range(chance.randint(1, length_max))] for _ in range(chance.randint(3, 5))]
+        branches = [self._queued_branch(chance.randint(1, length_max)) for _ in range(chance.randint(3, 5))]
         return ["queued", branches, chance.randint(1, 3)]
 
-    def _item(self) -> list[Any]:
-        kind = self._chance.choice(("plain", "slow", "shaky", "outage", "outage", "declined"))
-        step = ["step", f"s{next(self._numbers)}", kind]
-        return ["try", [step], [], "declined"] if kind == "declined" else step
+    def _queued_branch(self, length: int) -> Program:
+        """A branch ends after a caught error, because a further step may be a refund, which makes all errors final."""
+        branch: Program = []
+        for _ in range(length):
+            kind = self._chance.choice(("plain", "slow", "shaky", "outage", "outage", "declined"))
+            step = ["step", f"s{next(self._numbers)}", kind]
+            if kind == "declined":
+                return [*branch, ["try", [step], [], "declined"]]
+            branch.append(step)
+        return branch
 
     def _statement(self, depth: int, branch: str, kinds: set[str]) -> list[Any]:
         chance, name = self._chance, f"s{next(self._numbers)}"
