@@ -88,3 +88,15 @@ def test_a_single_slot_drops_one_step_for_all_mails_and_continues_when_memory_re
         await worker.stop();
     """)
     assert shown == [[1, [1]], [4, [1]]]
+
+
+def test_no_step_is_dropped_if_its_job_could_expire(q, run):
+    q.enqueue_many([{"type": "review", "payload": 5_000, "expires_in_seconds": 600}, {"type": "mail", "payload": 0}])
+    shown = run(f"""{WORKER.replace("concurrency: 2, prefetch: 3", "concurrency: 1")}
+        await new Promise((resolve) => setTimeout(resolve, 9_000));
+        await client.enqueue(null, {{ queue: "more-memory" }});
+        await until(() => isDone(2));
+        show([runs, drops]);
+        await worker.stop();
+    """)
+    assert shown == [[1, []]]

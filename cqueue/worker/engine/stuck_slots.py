@@ -3,12 +3,14 @@
 A handler whose step is refused waits in its slot, and the worker sends the step again, because a finished step may have
 cost money. But only jobs that end can free the memory. So if all slots have been *stuck* in this way for `STUCK_S`, the
 worker looks for a job that could use a slot: one of another type, or one that has steps already. Only for such a job
-does the worker drop the steps of a stuck job, which it releases without using an attempt.
+does the worker drop the steps of a stuck job, which it releases without using an attempt. A job is not stuck while
+another of its steps still runs, and a job that could expire in the queue is never dropped.
 
 The next job of that type would probably get stuck, too. So the worker then *pauses* the type, for longer after each
 drop. After the pause it starts only those jobs of the type that have steps, so that a backlog does not repeat its first
 step. Both rules end when the memory has recovered. To learn of that, the worker keeps sending the dropped step: a node
 checks the memory before the lease, so the node's answer changes from `queue_full` to `lease_lost`.
+A process that retires after `max_jobs` drops nothing, because its successor would not know of the pause.
 packages/javascript/src/worker/engine/stuck-slots.ts has the same rules.
 """
 
@@ -23,6 +25,8 @@ from cqueue import logs
 from cqueue.client.models import Job
 from cqueue.worker.engine.attempts import Attempt, Attempts
 from cqueue.worker.engine.executors import Executors
+from cqueue.worker.engine.lease_keeper import IDS_EACH
+from cqueue.worker.settings import Settings
 
 log = logs.of("cqueue.worker.engine")
 
@@ -33,22 +37,25 @@ PAUSE_S_MAX: Final = 300.0
 PAUSE_FACTOR: Final = 4
 REMEDY: Final = "the cluster has no memory for this step, which will run again: follow the advice of `cqueue status`"
 
+Kind = tuple[int, str]
+"""The number of a job's cluster, and the job's type."""
+
 
 class StuckSlots:
     """The refused steps of one engine. release: gives back jobs that have not begun.
 
     _refused: {the future for which a handler waits: its attempt, and the time of the first refusal}.
-    _pauses_s: {a type of which a step was dropped: the length of the pause after the last drop}.
+    _pauses_s: {a kind of job of which a step was dropped: the length of the pause after the last drop}.
     _has_other_work: whether the worker has found a job that could use one of the stuck slots.
     """
 
     def __init__(
-        self, concurrency: int, held: Attempts, executors: Executors, release: Callable[[Sequence[Attempt]], None]
+        self, settings: Settings, held: Attempts, executors: Executors, release: Callable[[Sequence[Attempt]], None]
     ) -> None:
-        self._concurrency, self._held, self._executors, self._release = concurrency, held, executors, release
+        self._settings, self._held, self._executors, self._release = settings, held, executors, release
         self._loop = asyncio.get_running_loop()
         self._refused: dict[asyncio.Future[Any], tuple[Attempt, float]] = {}
-        self._pauses_s: dict[str, float] = {}
+        self._pauses_s: dict[Kind, float] = {}
         self._paused = held.paused_types
         self._has_other_work = self._is_awaiting_memory = False
 
@@ -60,7 +67,8 @@ class StuckSlots:
             self._refused[answer] = attempt, self._loop.time()
             attempt.stuck_steps += 1
             self._release(self._executors.take_back())  # The cluster decides anew which of these jobs should start.
-        if not attempt.has_dropped_steps and self._stuck_types():
+        may_drop = self._settings.max_jobs is None and attempt.job.expires_at is None
+        if may_drop and _only_waits(attempt) and self._stuck_kinds():
             if self._has_other_work:
                 self._free_slot(attempt)
             else:
@@ -68,12 +76,12 @@ class StuckSlots:
             self._release(self._executors.take_back())
         return attempt.has_dropped_steps
 
-    def _stuck_types(self) -> set[str]:
-        """The types of the jobs in the slots if all slots have been stuck for `STUCK_S`; otherwise no type."""
+    def _stuck_kinds(self) -> set[Kind]:
+        """The kinds of the jobs in the slots if all slots have been stuck for `STUCK_S`; otherwise no kind."""
         until_s = self._loop.time() - STUCK_S
         waiting = {attempt for attempt, since_s in self._refused.values() if since_s <= until_s}
-        stuck = [attempt for attempt in waiting if attempt.phase == "running" and not attempt.has_dropped_steps]
-        return {attempt.job.type for attempt in stuck} if len(stuck) >= self._concurrency else set()
+        stuck = [attempt for attempt in waiting if _only_waits(attempt)]
+        return {_kind_of(attempt.job) for attempt in stuck} if len(stuck) >= self._settings.concurrency else set()
 
     def _look_for_work(self) -> None:
         self._held.looks_for_work = True
@@ -82,19 +90,19 @@ class StuckSlots:
     def _free_slot(self, attempt: Attempt) -> None:
         attempt.has_dropped_steps = True
         self._has_other_work = False
-        kind = attempt.job.type
+        kind = _kind_of(attempt.job)
         last_s = self._pauses_s.get(kind, 0.0)
         pause_s = self._pauses_s[kind] = min(max(PAUSE_FACTOR * last_s, PAUSE_S_MIN), PAUSE_S_MAX)
-        log.warning("step_dropped", id=attempt.job.id, type=kind, type_paused_s=pause_s, remedy=REMEDY)
-        self._pause(kind, pause_s)
+        log.warning("step_dropped", id=attempt.job.id, type=attempt.job.type, type_paused_s=pause_s, remedy=REMEDY)
+        self._pause(attempt.job.type, pause_s)
 
-    def _pause(self, kind: str, seconds: float) -> None:
-        if kind in self._paused:
-            self._paused[kind].cancel()
-        self._paused[kind] = self._loop.call_later(seconds, self._resume, kind)
+    def _pause(self, job_type: str, seconds: float) -> None:
+        if job_type in self._paused:
+            self._paused[job_type].cancel()
+        self._paused[job_type] = self._loop.call_later(seconds, self._resume, job_type)
 
-    def _resume(self, kind: str) -> None:
-        self._paused.pop(kind).cancel()
+    def _resume(self, job_type: str) -> None:
+        self._paused.pop(job_type).cancel()
         self._held.changed.set()
 
     def forget(self, answer: asyncio.Future[Any]) -> None:
@@ -114,27 +122,38 @@ class StuckSlots:
             await sleep(PAUSE_S_MIN)
         self._is_awaiting_memory = False
         self._pauses_s.clear()
-        for kind in list(self._paused):
-            self._resume(kind)
+        for job_type in list(self._paused):
+            self._resume(job_type)
 
     def admit(self, attempts: list[Attempt]) -> list[Attempt]:
         """Return the new attempts that may run, and release those that would only get stuck."""
         if not self._pauses_s and not self._refused:
             return attempts
-        stuck_types = self._stuck_types()
-        refused = dict.fromkeys([attempt for attempt in attempts if self._refuses(attempt.job, stuck_types)])
+        stuck_kinds = self._stuck_kinds()
+        refused = dict.fromkeys([attempt for attempt in attempts if self._refuses(attempt.job, stuck_kinds)])
         for attempt in refused:
             if attempt.job.type not in self._paused:  # The next dequeue would get the same job.
                 self._pause(attempt.job.type, PAUSE_S_MIN)
         self._release(list(refused))
         admitted = [attempt for attempt in attempts if attempt not in refused]
-        if stuck_types and admitted:
+        if stuck_kinds and admitted:
             self._has_other_work = True
-        elif stuck_types and refused:
+        elif stuck_kinds and refused:
             self._look_for_work()
         return admitted
 
-    def _refuses(self, job: Job, stuck_types: set[str]) -> bool:
+    def _refuses(self, job: Job, stuck_kinds: set[Kind]) -> bool:
         has_steps = any(step.attempt for step in job.steps)
-        lacks_memory = job.type in stuck_types or job.type in self._pauses_s
-        return job.type in self._paused or (lacks_memory and not has_steps)
+        lacks_memory = _kind_of(job) in stuck_kinds or _kind_of(job) in self._pauses_s
+        return lacks_memory and (job.type in self._paused or not has_steps)
+
+
+def _kind_of(job: Job) -> Kind:
+    return job.id // IDS_EACH, job.type
+
+
+def _only_waits(attempt: Attempt) -> bool:
+    """Whether the handler still waits for its refused steps, and no other step of the handler runs."""
+    steps = attempt.run.steps
+    has_running_step = steps is not None and len(steps.flow.running) > attempt.stuck_steps
+    return attempt.phase == "running" and not attempt.has_dropped_steps and not has_running_step

@@ -1,6 +1,6 @@
 """What a worker does while the nodes have no memory for its large steps."""
 
-from asyncio import sleep
+from asyncio import gather, sleep
 from collections import Counter
 
 import pytest
@@ -138,5 +138,57 @@ def test_woken_jobs_that_keep_growing_pause_their_type_for_longer_each_time_unti
         await sleep(70)
         assert [drop["type_paused_s"] for drop in shop.drops] == [1, 4, 16, 64]
         assert await shop.recover(4) == [DONE] * 2
+
+    play(script)
+
+
+@pytest.mark.parametrize(("options", "settings"), [({"expires_in_seconds": 604_800}, {}), ({}, {"max_jobs": 2})])
+def test_no_step_is_dropped_if_its_job_could_expire_or_its_process_retires(options, settings):
+    async def script(line):
+        line.add(LARGE, type="review", **options)
+        line.add(None, type="mail")
+        shop = Shop(line, concurrency=1, **settings)
+        await sleep(20)
+        assert await shop.recover(4) == [DONE] * 2
+        assert shop.drops == []
+
+    play(script)
+
+
+def test_a_dropped_job_is_ready_at_once():
+    """A worker with `until_empty` would not wait for a job that is scheduled."""
+
+    async def script(line):
+        line.add(LARGE, type="review")
+        line.add(None, type="mail")
+        shop = Shop(line, concurrency=1)
+        await sleep(9)
+        assert (len(shop.drops), line.statuses[0]) == (1, "QUEUED")
+        assert await shop.recover(4) == [DONE] * 2
+
+    play(script)
+
+
+@pytest.mark.parametrize("other_value", ["small", LARGE], ids=["small", "large"])
+def test_a_job_is_not_stuck_while_another_of_its_steps_runs(other_value):
+    async def returns(value, after_s):
+        await sleep(after_s)
+        return value
+
+    async def handle(job, context):
+        if job.type == "review":
+            await gather(context.step_async("a", returns, LARGE, 0), context.step_async("b", returns, other_value, 30))
+
+    async def script(line):
+        line.add(None, type="review")
+        line.add(None, type="mail")
+        line.refusals[b"largelarge"] = NO_MEMORY
+        line.start(handle, options={"queues": ["default"], "types": ["review", "mail"]}, concurrency=1)
+        await sleep(29)
+        assert line.logged("step_dropped") == []
+        await sleep(15)
+        assert line.statuses[1] == DONE
+        line.refusals.clear()
+        assert await line.stop_after(40) == [DONE] * 2
 
     play(script)

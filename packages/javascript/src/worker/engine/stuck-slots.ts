@@ -7,6 +7,7 @@ import type { Job } from "../../jobs.js";
 import type { Plan } from "../handlers/plan.js";
 import type { Attempt } from "./attempts.js";
 import type { Held } from "./held.js";
+import { IDS_EACH } from "./reports.js";
 
 /** A shorter lack of memory, as during a snapshot, costs no step. */
 const STUCK_MS = 5_000;
@@ -15,13 +16,23 @@ const PAUSE_MS_MAX = 300_000;
 const PAUSE_FACTOR = 4;
 const REMEDY = "the cluster has no memory for this step, which will run again: follow the advice of `cqueue status`";
 
+/** The number of a job's cluster, and the job's type. */
+function kindOf({ id, type }: Job): string {
+  return `${Math.floor(id / IDS_EACH)} ${type}`;
+}
+
+/** Whether the handler still waits for its refused steps, and no other step of the handler runs. */
+function onlyWaits(attempt: Attempt): boolean {
+  return attempt.phase === "running" && !attempt.hasDroppedSteps && !attempt.run.hasRunningStep;
+}
+
 export class StuckSlots {
   readonly #plan: Plan;
   readonly #held: Held;
   readonly #releaseWaiting: () => void;
   /** The reports for which handlers wait, each with the time of its first refusal. */
   readonly #refused = new Map<object, { attempt: Attempt; sinceMs: number }>();
-  /** For each type of which a step was dropped, the length of the pause after the last drop. */
+  /** For each kind of job of which a step was dropped, the length of the pause after the last drop. */
   readonly #pausesMs = new Map<string, number>();
   /** The paused types, each with the timer that ends its pause. */
   readonly paused = new Map<string, NodeJS.Timeout>();
@@ -43,7 +54,7 @@ export class StuckSlots {
       attempt.stuckSteps++;
       this.#releaseWaiting(); // The cluster decides anew which of these jobs should start.
     }
-    if (!attempt.hasDroppedSteps && this.#stuckTypes().size > 0) {
+    if (!attempt.job.expires_at && onlyWaits(attempt) && this.#stuckKinds().size > 0) {
       if (this.#hasOtherWork) this.#freeSlot(attempt);
       else this.#lookForWork();
       this.#releaseWaiting();
@@ -51,13 +62,13 @@ export class StuckSlots {
     return attempt.hasDroppedSteps;
   }
 
-  /** The types of the jobs in the slots if all slots have been stuck for `STUCK_MS`; otherwise no type. */
-  #stuckTypes(): Set<string> {
+  /** The kinds of the jobs in the slots if all slots have been stuck for `STUCK_MS`; otherwise no kind. */
+  #stuckKinds(): Set<string> {
     const untilMs = now() - STUCK_MS;
     const waiting = [...this.#refused.values()].filter(({ sinceMs }) => sinceMs <= untilMs);
     const attempts = new Set(waiting.map(({ attempt }) => attempt));
-    const stuck = [...attempts].filter((attempt) => attempt.phase === "running" && !attempt.hasDroppedSteps);
-    return new Set(stuck.length >= this.#plan.concurrency ? stuck.map(({ job }) => job.type) : []);
+    const stuck = [...attempts].filter(onlyWaits);
+    return new Set(stuck.length >= this.#plan.concurrency ? stuck.map(({ job }) => kindOf(job)) : []);
   }
 
   #lookForWork(): void {
@@ -69,9 +80,9 @@ export class StuckSlots {
     attempt.hasDroppedSteps = true;
     this.#hasOtherWork = false;
     const { type } = attempt.job;
-    const lastMs = this.#pausesMs.get(type) ?? 0;
+    const lastMs = this.#pausesMs.get(kindOf(attempt.job)) ?? 0;
     const pauseMs = Math.min(Math.max(PAUSE_FACTOR * lastMs, PAUSE_MS_MIN), PAUSE_MS_MAX);
-    this.#pausesMs.set(type, pauseMs);
+    this.#pausesMs.set(kindOf(attempt.job), pauseMs);
     this.#plan.log("step_dropped", { id: attempt.lease.id, type, type_paused_s: pauseMs / 1000, remedy: REMEDY });
     this.#pause(type, pauseMs);
   }
@@ -111,15 +122,15 @@ export class StuckSlots {
   /** Those of the new jobs that would only get stuck. */
   refused(jobs: readonly Job[]): Job[] {
     if (this.#pausesMs.size === 0 && this.#refused.size === 0) return [];
-    const stuckTypes = this.#stuckTypes();
-    const lacksMemory = ({ type }: Job) => stuckTypes.has(type) || this.#pausesMs.has(type);
+    const stuckKinds = this.#stuckKinds();
+    const lacksMemory = (job: Job) => stuckKinds.has(kindOf(job)) || this.#pausesMs.has(kindOf(job));
     const hasSteps = (job: Job) => job.steps?.some((step) => step.attempt);
-    const refused = jobs.filter((job) => this.paused.has(job.type) || (lacksMemory(job) && !hasSteps(job)));
+    const refused = jobs.filter((job) => lacksMemory(job) && (this.paused.has(job.type) || !hasSteps(job)));
     for (const { type } of refused) {
       if (!this.paused.has(type)) this.#pause(type, PAUSE_MS_MIN); // The next dequeue would get the same job.
     }
-    if (stuckTypes.size > 0 && refused.length < jobs.length) this.#hasOtherWork = true;
-    else if (stuckTypes.size > 0 && refused.length > 0) this.#lookForWork();
+    if (stuckKinds.size > 0 && refused.length < jobs.length) this.#hasOtherWork = true;
+    else if (stuckKinds.size > 0 && refused.length > 0) this.#lookForWork();
     return refused;
   }
 }
