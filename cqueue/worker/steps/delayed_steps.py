@@ -87,7 +87,7 @@ class DelayedSteps:
                 return
             if now_s < latest_s and self._is_error_behind_a_try():
                 hindered_s = clock.monotonic()
-            elif now_s >= max(hindered_s, self._tries.held_s) + BUSY_BRANCH_S:
+            elif now_s >= max(hindered_s + BUSY_BRANCH_S, self._tries.held_s):  # A later error gets only one poll.
                 return
             else:
                 flow.restart_time_limit()
