@@ -25,7 +25,8 @@ def test_the_nightly_backup_brings_the_jobs_back(start_node, tmp_path):
     node.call("PUT", "/jobs/enqueue", {"payload": "before"})
 
     days = {datetime.now().astimezone().isoweekday()}
-    for command in re.findall(r"^ExecStart=(.*)$", deploy_file("systemd/cqueue-backup.service"), re.MULTILINE):
+    unit = deploy_file("systemd/cqueue-backup.service").replace("\\\n", " ")
+    for command in re.findall(r"^ExecStart=(.*)$", unit, re.MULTILINE):
         run(command.replace("$$", "$").replace("%%", "%"), CQUEUE_NODE=f"{node.host}:{node.port}")
     days.add(datetime.now().astimezone().isoweekday())
     [backup] = backups.iterdir()
