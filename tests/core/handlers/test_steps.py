@@ -534,3 +534,13 @@ def test_a_rewind_to_an_answer_does_not_give_the_next_answer_to_its_wait(level: 
     queue.update(1, from_step="ok")
     assert queue.steps(1) == {name: b"2"}
     queue.compare()
+
+
+@pytest.mark.parametrize(("will_retry", "uncounted"), [(True, 0), (False, 1)])
+def test_only_the_final_error_of_a_step_with_tries_gives_the_attempts_back(queue, will_retry, uncounted):
+    queue.fail(1)
+    queue.pass_time(DAY_MS)
+    queue.dequeue()
+    errors = (StepError("ship", b"0", will_retry=will_retry),)
+    queue.settle(Progress([Report(1, step_errors=errors, tries_are_attempts=True)]))
+    assert queue.job(1).with_details().uncounted_attempts == uncounted

@@ -4,6 +4,7 @@ from random import Random
 
 import pytest
 
+from cqueue.core.structures.id_sets import OWN_MAX
 from cqueue.core.types import operations as ops
 from cqueue.core.types.feature_level import V1_6
 from cqueue.core.types.jobs import GroupKeys, Options
@@ -196,3 +197,12 @@ def test_random_runs_with_shortages_agree_with_the_model(shop, limit, seed):
         if number % 50 == 49:
             shop.compare()
             assert is_sound(shop)
+
+
+def test_a_search_among_many_types_with_fairness_keys_finds_no_fresh_job(shop):
+    others = [f"mail {number}" for number in range(2 * OWN_MAX)]
+    options = {"tags": {"to": "ann"}, "group_keys": GroupKeys("bob")}
+    given_a_sleeper(shop)
+    _fresh, *mails = shop.enqueue("review", *others, **options)
+    set_shortage(shop)
+    assert shop.dequeue_ids(99, types=("review", *others), tags={"to": "ann"}) == mails
