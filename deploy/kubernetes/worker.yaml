@@ -35,7 +35,7 @@ spec:
       containers:
         - name: worker
           image: shop
-          command: ["cqueue", "worker", "shop.tasks:app", "--fork", "--grace", "60", "--heartbeat-file", "/run/worker/alive"]
+          command: ["cqueue", "worker", "shop.tasks:app", "--grace", "60", "--heartbeat-file", "/run/worker/alive"]
           securityContext:
             allowPrivilegeEscalation: false
             capabilities:

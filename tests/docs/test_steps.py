@@ -131,7 +131,7 @@ def test_the_limits_are_documented() -> None:
 @pytest.mark.parametrize(("failures", "status", "last"), [(1, "CONCLUDED", "ship"), (5, "DEAD", "refund")])
 def test_the_saga_of_the_guide_ships_or_refunds(q, failures, status, last):
     saga = block_with("workflows/failing-steps.md", "py", '"refund"')
-    effects, app = Effects(), App(defaults="1.6")
+    effects, app = Effects(), App()
     steps = {name: partial(effects.add, name) for name in ("charge", "refund")}
     steps["ship"] = partial(failing, effects, "ship", *[OSError()] * failures)
 
@@ -147,7 +147,7 @@ def test_the_saga_of_the_guide_ships_or_refunds(q, failures, status, last):
 @pytest.mark.parametrize(("loop", "reminded"), [("# Wrong", [1, 3]), ("# Right", [1, 2, 3])])
 def test_only_the_right_loop_reminds_every_customer(q, loop, reminded):
     """Each customer pays after the reminder, and the task is replayed after each step."""
-    q.replay, effects, app = True, [], App(defaults="1.6")
+    q.replay, effects, app = True, [], App()
 
     def unpaid_customers() -> list[Customer]:
         return [Customer(number) for number in (1, 2, 3) if number not in effects]
@@ -167,7 +167,7 @@ def test_only_the_right_loop_reminds_every_customer(q, loop, reminded):
     ("failures", "status", "cancelled"), [(1, "CONCLUDED", []), (5, "DEAD", ["hotel"])], ids=["outage", "for good"]
 )
 def test_parallel_steps_are_undone_only_if_one_fails_for_good(q, failures, status, cancelled):
-    undone, app, errors = [], App(defaults="1.6"), [OSError()] * failures
+    undone, app, errors = [], App(), [OSError()] * failures
 
     def book(what):
         if what == "car" and errors:
