@@ -14,7 +14,8 @@ def copy_checkout(target: Path, programs: Path) -> Path:
 
     `make` must find a complete environment, or it would install this copy into the one that runs the tests.
     """
-    shutil.copytree(ROOT, target, symlinks=True, ignore=shutil.ignore_patterns(".*", "site", "tests", "dist"))
+    left_out = shutil.ignore_patterns(".*", "site", "tests", "dist", "cqueue-data")
+    shutil.copytree(ROOT, target, symlinks=True, ignore=left_out)
     (target / ".venv").mkdir()
     for name in ("bin", "lib", "pyvenv.cfg"):
         (target / ".venv" / name).symlink_to(programs.parent / name)

@@ -47,6 +47,7 @@ def test_the_commands_do_what_the_tutorial_describes(q: LocalQueue, tmp_path: Pa
     by_hand, *listed = next_one().partition("hourly\t0 * * * * UTC")
     assert "paused\tyes" in by_hand
     assert all(listed)
+    next_one()
     assert {schedule.name for schedule in q.iter_schedules()} == {"nightly", "poll"}
     assert next(blocks, None) is None
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+from contextlib import ExitStack
 
 import pytest
 
@@ -20,7 +21,6 @@ pytestmark = pytest.mark.usefixtures("subprocesses")
 @pytest.mark.parametrize(
     "address",
     [
-        "../README.md",
         "production/several-clusters.md",
         "other-languages/push.md",
         "production/cluster.md#try-a-failover",
@@ -32,6 +32,19 @@ def test_each_command_prints_what_the_page_shows(address, prefix, cleanup, tmp_p
     installed = ["env", f"PATH={checkout / '.venv/bin'}{os.pathsep}{os.environ['PATH']}"]
     open_terminal = terminals(checkout, tmp_path, [*prefix, *installed], cleanup)
     follow(section_at(address).text if "#" in address else text_of(address), open_terminal)
+
+
+@pytest.mark.gate("clusters")
+@pytest.mark.timeout(300)
+def test_the_readme_works_again_with_the_jobs_of_the_first_time(prefix, tmp_path):
+    checkout = copy_checkout(tmp_path / "cqueue", ROOT / ".venv" / "bin")
+    installed = ["env", f"PATH={checkout / '.venv/bin'}{os.pathsep}{os.environ['PATH']}"]
+    for number in (1, 2):
+        notes = tmp_path / f"round-{number}"
+        notes.mkdir()
+        with ExitStack() as cleanup:
+            follow(text_of("../README.md"), terminals(checkout, notes, [*prefix, *installed], cleanup))
+        assert (checkout / "cqueue-data").is_dir()
 
 
 def test_the_commands_on_dependencies_print_what_the_page_shows(tmp_path):

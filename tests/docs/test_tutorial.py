@@ -3,6 +3,7 @@
 import os
 import re
 import sys
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -15,11 +16,11 @@ PATH = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
 FILE = re.compile(r"(?P<adds>end\s+of\s+)?`(?P<name>\w+\.py)`:\n\n```py\n(?P<code>.*?)^```", re.MULTILINE | re.DOTALL)
 WORKER_OUTPUT = re.compile(r"^```text\n.*?^```\n", re.MULTILINE | re.DOTALL)
 PAUSES = {
-    "cqueue show 2\n": "cqueue show 2 --json | grep -q 'server is down'",
+    'cqueue show "$job"\n': "cqueue show $job --json | grep -q 'server is down'",
     "cqueue schedule list\n": "cqueue schedule list | grep -q nightly_report",
-    "python -m pytest -q\n": "cqueue list --json --type send_mail --status CONCLUDED | grep -q 'is sold out'",
+    "python -m pytest -q\n": "cqueue list --json --status CONCLUDED | grep -c 'is sold out' | grep -qx $ROUND",
 }
-"""{a command: what has happened by the time that a person has read the text above it}."""
+"""{a command: what has happened by the time that a person has read the text above it}. ROUND counts from 1."""
 
 
 def as_command(file):
@@ -37,15 +38,9 @@ def typed_text():
     return text
 
 
-@pytest.mark.gate("nodes")
-@pytest.mark.usefixtures("subprocesses")
-@pytest.mark.timeout(300)
-def test_the_tutorial_runs_as_written(prefix, cleanup, tmp_path):
-    folder = tmp_path / "shop"
-    folder.mkdir()
+def follow_in(folder, open_terminal):
     (first_file,) = PYTHON.finditer(text_of(PAGE))  # saved here, as the only terminal at that point runs the node
     (folder / first_file["name"]).write_text(first_file["code"])
-    open_terminal = terminals(folder, tmp_path, [*prefix, "env", f"PATH={PATH}"], cleanup)
     opened = []
 
     def open_and_remember():
@@ -57,3 +52,16 @@ def test_the_tutorial_runs_as_written(prefix, cleanup, tmp_path):
     _node, worker, _reader = opened
     for line in "".join(code_of(PAGE, "text")).splitlines():
         assert worker.command.log.count(line) == 1, f"{line}\n{worker.command.log}"
+
+
+@pytest.mark.gate("nodes")
+@pytest.mark.usefixtures("subprocesses")
+@pytest.mark.timeout(300)
+def test_the_tutorial_runs_as_written_and_again_with_the_jobs_of_the_first_time(prefix, tmp_path):
+    folder = tmp_path / "shop"
+    folder.mkdir()
+    for number in (1, 2):
+        notes = tmp_path / f"round-{number}"
+        notes.mkdir()
+        with ExitStack() as cleanup:
+            follow_in(folder, terminals(folder, notes, [*prefix, "env", f"PATH={PATH}", f"ROUND={number}"], cleanup))
