@@ -29,6 +29,7 @@ from cqueue.status_problems import (
     problem,
     problems_in,
     with_full_cluster,
+    with_large_steps,
     with_problems,
     with_slot_holder,
     with_stored_errors,
@@ -118,7 +119,7 @@ class StatusReader:
         judged = replace(report, failing=(), attention=tuple(_attention(states, found, set(broken), at_ms)))
         problems = with_full_cluster(_problems(judged, node, caller, diagnosis, found), _useful_max_bytes(node))
         problems = [_with_share_of_errors(each, report.limits, diagnosis) for each in problems]
-        problems = _with_slot_holders(problems, node, caller)
+        problems = _with_large_steps(_with_slot_holders(problems, node, caller), node, caller)
         if _reads_jobs(caller):
             problems = _with_errors_of_dead(problems, statistics.died_lately(found.jobs, at_ms))
         problems += [_of_broken(types, found, caller) for types in broken.values()]
@@ -216,6 +217,16 @@ def _with_slot_holders(problems: list[StatusProblem], node: NodeStatus, caller: 
             queue, _, kind = finding.detail.partition("\n")
             holders[finding.subject] = kind if _reads_jobs(caller) and caller.has_queue(queue) else None
     return [with_slot_holder(each, holders[each.subject]) if each.subject in holders else each for each in problems]
+
+
+def _with_large_steps(problems: list[StatusProblem], node: NodeStatus, caller: Principal) -> list[StatusProblem]:
+    """Name the cause of a shortage of memory, if that cause is the steps of jobs."""
+    steps = next((each for each in node.of_workers if each.code == "steps_fill_memory"), None)
+    if steps is None:
+        return problems
+    queue = steps.subject if caller.has_queue(steps.subject) else None
+    kind = steps.detail if queue is not None and _reads_jobs(caller) else None
+    return [with_large_steps(each, queue, kind) for each in problems]
 
 
 def _with_share_of_errors(found: StatusProblem, limits: tuple[NearLimit, ...], diagnosis: Diagnosis) -> StatusProblem:

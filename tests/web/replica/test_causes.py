@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 import pytest
 
 from cqueue import Worker
-from cqueue.status_problems import KINDS, problem, with_full_cluster
+from cqueue.status_problems import KINDS, problem, with_full_cluster, with_large_steps
 from cqueue.text.formatting import size_text
 from tests.worker.running import eventually, running
 
@@ -51,3 +51,13 @@ def test_a_higher_limit_is_advised_only_if_it_fits(fitting_bytes, wording):
     [advice] = {each.advice for each in with_full_cluster([full, refused], fitting_bytes)}
     assert ("--max-bytes" in advice, "more memory" in advice) == (fitting_bytes > 0, fitting_bytes == 0)
     assert advice == wording
+
+
+@pytest.mark.parametrize(
+    ("code", "subject"), [("limit_full", "bytes"), ("limit_near", "memory"), ("queue_late", "a"), ("jobs_refused", "a")]
+)
+def test_neither_consumers_nor_a_higher_limit_are_advised_when_steps_fill_the_memory(code, subject):
+    found = problem(code, subject, datetime.now(UTC), detail="", remedy="Add consumers, or raise --max-bytes.")
+    advice = with_large_steps(found, "orders", "review").advice
+    assert [word in advice for word in ("orders", "review", "more memory", "purge")] == [True] * 4
+    assert [word in advice for word in ("consumers", "workers", "--max-bytes")] == [False] * 3
