@@ -3,7 +3,8 @@
 import re
 import subprocess
 import sys
-from datetime import datetime
+from datetime import UTC, date, datetime, time, timedelta
+from zoneinfo import ZoneInfo, available_timezones
 
 from tests.deploy.platforms.guides import block, deploy_file
 from tests.harness.processes import START_S, environment
@@ -40,3 +41,18 @@ def test_the_nightly_backup_brings_the_jobs_back(start_node, tmp_path):
     node.start_ready()
     assert node.call("GET", "/jobs/1").body["payload"] == "before"
     assert node.call("GET", "/jobs/2").status == 410
+
+
+def test_the_nightly_backup_runs_no_command_that_loads_the_jobs():
+    commands = re.findall(r"/bin/cqueue (\w+)", deploy_file("systemd/cqueue-backup.service"))
+    assert commands == ["backup"]
+
+
+def test_the_time_of_the_nightly_backup_exists_on_every_day_in_every_zone():
+    [clock] = re.findall(r"^OnCalendar=(.*)$", deploy_file("systemd/cqueue-backup.timer"), re.MULTILINE)
+    days = [date(2026, 1, 1) + timedelta(days=number) for number in range(365)]
+    zones = available_timezones()
+    assert "Europe/Helsinki" in zones
+    for zone in map(ZoneInfo, zones):
+        planned = [datetime.combine(day, time.fromisoformat(clock), zone) for day in days]
+        assert [each for each in planned if each.astimezone(UTC).astimezone(zone).time() != each.time()] == []
