@@ -47,10 +47,10 @@ def names(monkeypatch):
         return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (address, 0)) for address in known[host].split()]
 
     def thread(target, args, **_):
-        return SimpleNamespace(start=partial(target, *args))
+        return SimpleNamespace(start=partial(target, *args), is_alive=lambda: False)
 
     monkeypatch.setattr(socket, "getaddrinfo", look_up)
-    monkeypatch.setattr(transport, "threading", SimpleNamespace(Thread=thread))
+    monkeypatch.setattr(transport, "Thread", thread)
     monkeypatch.setattr(transport, "FRESH_S", -1.0)
     return known
 

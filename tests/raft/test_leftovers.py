@@ -49,14 +49,17 @@ def test_links_carry_large_messages_without_blocking_and_end_with_their_nodes():
 def test_a_name_has_one_lookup_at_a_time_and_an_outage_warns_once_and_keeps_the_address(monkeypatch, caplog):
     found, threads, clock = [(0, 0, 0, "", ("127.0.0.9", 0))], Mock(), Mock()
     monkeypatch.setattr(transport, "socket", Mock(getaddrinfo=Mock(side_effect=[OSError, OSError, found, OSError])))
-    monkeypatch.setattr(transport, "threading", threads)
+    monkeypatch.setattr(transport, "Thread", threads)
     monkeypatch.setattr(transport, "time", clock)
     resolver = transport.Resolver()
     for number, address in enumerate([(), (), ("127.0.0.9",), ("127.0.0.9",)], 1):
         clock.monotonic.return_value = number * 2 * transport.FRESH_S
-        assert resolver.resolve("peer") == resolver.resolve("peer")
+        threads().is_alive.return_value = False
+        known = resolver.resolve("peer")
+        threads().is_alive.return_value = True
+        assert resolver.resolve("peer") == known
         resolver._look_up("peer")
-        assert (resolver.resolve("peer"), threads.Thread().start.call_count) == (address, number)
+        assert (resolver.resolve("peer"), threads().start.call_count) == (address, number)
     assert caplog.text.count("peer_name_not_resolved") == 2
 
 
