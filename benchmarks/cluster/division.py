@@ -30,7 +30,7 @@ from cqueue import App, Client
 SIZES: Final = (1, 2, 4)
 RATIO_MAX: Final = 1.1
 
-app = App(defaults="1.5")
+app = App()
 
 
 @app.task(name="nothing")

@@ -51,7 +51,7 @@ def _any_customer() -> dict[str, str]:
     return {"customer": str(random.randrange(CUSTOMERS))}  # noqa: S311 - no secret
 
 
-app: Final = App(defaults="1.5", queue=QUEUE)
+app: Final = App(queue=QUEUE)
 
 
 def _cqueue_task(name: str) -> Add:

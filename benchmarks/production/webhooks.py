@@ -15,7 +15,7 @@ ATTEMPTS: Final = 25
 """As with cqueue's defaults. Celery would not retry by itself."""
 SLOTS: Final = 8
 
-app: Final = App(defaults="1.5")
+app: Final = App()
 
 
 def _note(name: str, value: float) -> None:

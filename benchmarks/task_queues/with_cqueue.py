@@ -3,7 +3,7 @@
 from benchmarks.task_queues import contents, measured
 from cqueue import App
 
-app = App(f"127.0.0.1:{measured.PORT}", defaults="1.5")
+app = App(f"127.0.0.1:{measured.PORT}")
 
 
 @app.task

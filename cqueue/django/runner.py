@@ -49,9 +49,19 @@ class TaskRunner:
         """The `TaskResult` and the context of each running job, by the id of the job."""
         contexts.pass_to_threads()
 
-    def entry(self) -> Entry:
-        """The handler, for `Worker._register`."""
-        return Entry(self, is_async=False, timeout_s=None, may_retry=self.may_retry, on_timeout=self.timed_out)
+    def entry(self, max_attempts: int | None = None) -> Entry:
+        """The handler, for `Worker._register`.
+
+        max_attempts: the value of `--max-attempts`. Without it, jobs keep their queue's number instead of getting 25.
+        """
+        return Entry(
+            self,
+            is_async=False,
+            timeout_s=None,
+            max_attempts=max_attempts or 0,
+            may_retry=self.may_retry,
+            on_timeout=self.timed_out,
+        )
 
     def may_retry(self, job: Job) -> bool:
         """Whether the task was enqueued with `max_attempts`, and so is retried after an exception or a timeout."""

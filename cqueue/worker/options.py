@@ -42,6 +42,8 @@ def name_of(flag: str) -> str:
 
 def _options_of_settings() -> Iterator[Option]:
     for name, setting in SETTINGS.items():
+        if setting.flag is None:
+            continue
         flag, _, metavar = setting.flag.partition(" ")
         yield Option(flag, name, setting.kind, metavar or None, help_of(name))
         if setting.other_flag:

@@ -1,4 +1,4 @@
-"""Requests that download no steps. Nodes before 1.6 ignore the preference, so each reader also takes a whole job."""
+"""Requests that download no steps. A proxy may drop the preference, so each reader also takes a whole job."""
 
 from __future__ import annotations
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 import logging
 import os
 import sys
-import threading
 from argparse import ArgumentParser, BooleanOptionalAction
 from collections.abc import Container, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 from django.apps import apps
 from django.conf import settings
@@ -34,14 +34,19 @@ from cqueue.worker.worker import Worker
 
 log = logs.of(__name__)
 
-LOOK_S: Final = 5.0
-"""The pause between two searches for new queues. The worker searches only if no setting or option names its queues."""
-
 
 class Command(BaseCommand):  # type: ignore[misc] # Django has no types of its own
     """The management command that runs a worker for Django's tasks."""
 
     help = "Run tasks from cqueue until Ctrl-C or SIGTERM."
+
+    _is_own_process = False
+    """Whether the command line of this process is this command, so that other processes can run that line again."""
+
+    def run_from_argv(self, argv: list[str]) -> None:
+        """Run the command with the arguments of a command line."""
+        self._is_own_process = argv[1:] == sys.argv[1:]
+        super().run_from_argv(argv)
 
     def add_arguments(self, parser: ArgumentParser) -> None:
         """Declare the options."""
@@ -72,20 +77,7 @@ class Command(BaseCommand):  # type: ignore[misc] # Django has no types of its o
             sys.exit(_run_and_reload())
 
         queues, is_looking = self._queues(backend, given["queues"], options["exclude_queue"])
-        connection = {
-            name: value for name, value in backend.connection.items() if name not in {"timeout_s", "answer_s"}
-        }
-        try:
-            given |= {"queues": queues, "tags": tags_of(given["tags"])}
-            worker = Worker(*connection.pop("nodes"), **connection, **settings_of(given))
-            worker._register(None, TaskRunner(backend).entry())
-            worker.check()
-        except (TypeError, ValueError, Unusable) as error:
-            raise CommandError(str(error)) from error
-        if worker._settings.imports_in_children and not self._called_from_command_line:  # noqa: SLF001 - cqueue's own
-            raise CommandError(
-                "--no-preload runs the command line again in each process, so `call_command` cannot use it"
-            )
+        worker = self._worker(backend, given | {"queues": queues})
         main = sys.modules["__main__"].__spec__
         worker._choose_way(None if main is None else main.name)
         logging.getLogger("cqueue.worker.worker").addHandler(logging.NullHandler())  # the line below says the same
@@ -97,18 +89,36 @@ class Command(BaseCommand):  # type: ignore[misc] # Django has no types of its o
             nodes = ", ".join(worker._node_urls)
             self.stdout.write(f"Running tasks of {', '.join(queues)} from {nodes}.{note} Stop with Ctrl-C.")
 
-        def run() -> None:
-            if is_looking and not (until_empty or worker._has_children):
-                excluded = {backend.job_queue(queue) for queue in options["exclude_queue"]}
-                threading.Thread(target=_look, args=(backend, worker, {*queues, *excluded}), daemon=True).start()
-            worker.run(until_empty=until_empty)
-
+        if is_looking and not until_empty:
+            excluded = {backend.job_queue(queue) for queue in options["exclude_queue"]}
+            worker._chores.append(partial(_add_new_queues, backend, worker, {*queues, *excluded}))
+        run = partial(worker.run, until_empty=until_empty)
         try:
             django_commits.run_worker(
                 run, backend.client, backend.outbox_database, backend.outbox_queue, until_empty=until_empty
             )
         except CqueueError as error:
             raise CommandError(error.detail) from error
+
+    def _worker(self, backend: Backend, given: dict[str, Any]) -> Worker:
+        """Create and check the worker, with the values of the shared options."""
+        connection = {
+            name: value for name, value in backend.connection.items() if name not in {"timeout_s", "answer_s"}
+        }
+        try:
+            given = given | {"tags": tags_of(given["tags"])}
+            worker = Worker(*connection.pop("nodes"), **connection, **settings_of(given))
+            if self._is_own_process:
+                worker._settings = worker._settings.for_command()  # noqa: SLF001 - cqueue's own
+            worker._register(None, TaskRunner(backend).entry(given["max_attempts"]))
+            worker.check()
+        except (TypeError, ValueError, Unusable) as error:
+            raise CommandError(str(error)) from error
+        if worker._settings.imports_in_children and not self._called_from_command_line:  # noqa: SLF001 - cqueue's own
+            raise CommandError(
+                "--no-preload runs the command line again in each process, so `call_command` cannot use it"
+            )
+        return worker
 
     def _queues(
         self, backend: Backend, named: Sequence[str] | None, excluded: Sequence[str]
@@ -163,15 +173,13 @@ def _first(queues: list[str], room: int) -> list[str]:
     return queues[:room]
 
 
-def _look(backend: Backend, worker: Worker, known: set[str]) -> None:
-    """Search periodically for new queues with tasks of this project, and add them to the worker."""
-    pause = threading.Event()
-    while not pause.wait(LOOK_S):
-        with suppress(CqueueError):  # no node answers, which the worker logs
-            found = find_queues(backend, known)
-            known.update(found)
-            for name in _first(found, QUEUES_MAX - len(worker.settings["queues"])):
-                worker._add_queue(name)
+def _add_new_queues(backend: Backend, worker: Worker, known: set[str]) -> None:
+    """Search for new queues with tasks of this project, and add them to the worker. Each process does so itself."""
+    with suppress(CqueueError):  # no node answers, which the worker logs
+        found = find_queues(backend, known)
+        known.update(found)
+        for name in _first(found, QUEUES_MAX - len(worker.settings["queues"])):
+            worker._add_queue(name)
 
 
 def _show_log_of_tasks() -> None:
