@@ -79,7 +79,7 @@ def test_each_handle_leads_to_its_own_reply_across_renewals_and_a_killed_worker(
     cluster = start_cluster(durable=True)
     nodes = ",".join(f"{node.host}:{node.port}" for node in cluster.nodes)
     start_worker = partial(start_command, worker_command(tmp_path, turns=10), {"CQUEUE_NODE": nodes})
-    app = App(nodes, defaults="1.6", timeout_s=120)
+    app = App(nodes, request_timeout_s=120)
 
     @app.task(unique_key="chat-ann")
     def chat(user: str, history: list[str]) -> list[str]:

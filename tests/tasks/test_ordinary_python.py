@@ -63,7 +63,7 @@ def test_subclasses_of_plain_types_and_literals_of_enums_arrive(app: App, q: Loc
 
 def test_none_is_the_default_and_a_timedelta_is_a_time(q: LocalQueue) -> None:
     """For apps, tasks, calls, workers, retries and the clock of the test."""
-    app, hour = App(queue="own", name=None, timeout_s=None), timedelta(hours=1)
+    app, hour = App(queue="own", name=None, request_timeout_s=None), timedelta(hours=1)
 
     @app.task(queue=None, priority=7, final=None, cron=None, timeout_s=hour)
     def twice() -> int:

@@ -114,7 +114,7 @@ def test_keys_and_dependencies_keep_their_meaning(q: LocalQueue, with_features: 
 
 def test_a_call_that_fails_does_not_take_the_others_with_it(q: LocalQueue, wording) -> None:
     """Neither a refused one, nor one for a full queue. Only a call that depends on it is lost, too."""
-    app = App(timeout_s=2)
+    app = App(request_timeout_s=2)
     note = task_of(app)
     q.configure_queue("full", max_depth=1)
     q.enqueue(queue="full")

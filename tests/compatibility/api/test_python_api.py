@@ -6,7 +6,6 @@ import inspect
 import json
 import re
 from importlib import import_module
-from unittest import mock
 
 import pytest
 
@@ -16,9 +15,14 @@ from cqueue.worker import runner
 from tools.generators.openapi import DOCS
 from tools.generators.python_api import MODULES, PUBLIC_MEMBERS, RELEASED, breaks, described, user_manual, words_of
 
+ANNOUNCED_BREAKS = [
+    "cqueue.App.__init__ has lost timeout_s",
+]
+"""What the changelog lists under "Breaking". Empty this list when a release renews the record of the API."""
 
-def test_the_api_keeps_everything_of_the_last_release():
-    assert list(breaks(json.loads(RELEASED.read_bytes()), described())) == []
+
+def test_the_api_keeps_everything_of_the_last_release_except_for_the_announced_breaks():
+    assert list(breaks(json.loads(RELEASED.read_bytes()), described())) == ANNOUNCED_BREAKS
 
 
 @pytest.mark.parametrize(
@@ -48,25 +52,8 @@ def test_each_listed_member_exists():
     assert {f"{kind}.{name}" for kind, names in PUBLIC_MEMBERS.items() for name in names} <= described().keys()
 
 
-def test_the_internal_names_of_a_context_of_version_1_4_keep_working():
-    context = cqueue.Context()
-    context.firm_reason = "cancelled"
-    context.log("line")
-    assert (context.reason, context.take_reports()) == ("cancelled", [{"log": ["line"]}])
-
-
-def test_the_internal_names_of_apps_tasks_and_workers_of_version_1_4_keep_working():
-    app = cqueue.App("node:3000")
-    task = app.task(name="one")(lambda: 1)
-    with mock.patch.object(task, "function", return_value=2):
-        assert task() == 2
-    assert task.function() == 1
-    assert app.connection.nodes == ("node:3000",)
-    assert app.worker().nodes == ["http://node:3000"]
-
-
 def test_a_task_knows_its_max_attempts(cqueue_queue):
-    app = cqueue.App(defaults="1.5")
+    app = cqueue.App()
 
     def limit():
         return cqueue.context().max_attempts

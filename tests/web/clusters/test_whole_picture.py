@@ -157,7 +157,7 @@ def test_a_parent_whose_children_cannot_follow_is_parked(two, cleanup):
 @pytest.mark.usefixtures("subprocesses")
 def test_a_dead_cluster_holds_up_neither_calls_nor_slots_nor_the_start_of_a_worker(tmp_path, ports, cleanup, check):
     two, charges, is_down = Two(tmp_path, ports).started(cleanup), [], threading.Event()
-    app = App(two.north.url, timeout_s=1, keep_unsent_s=600)
+    app = App(two.north.url, request_timeout_s=1, keep_unsent_s=600)
     mail = app.task(name="mail", queue="mail")(lambda: "sent")
 
     @app.task(name="order", queue="south-orders")
