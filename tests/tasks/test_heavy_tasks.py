@@ -227,7 +227,15 @@ def test_a_worker_warns_once_if_it_starts_above_its_memory_limit(q, start_worker
     assert worker.log.count("memory_limit_too_low") == warnings
 
 
-@pytest.mark.parametrize("option", ["unique_key", "order_key", "limit_key", "fairness_key"])
+def test_a_task_whose_unique_key_looks_like_a_template_is_refused():
+    app = App()
+    app.task(name="fixed", unique_key='{"a": 1}')(lambda order: order)
+    with pytest.raises(ValueError, match=r'using\(unique_key=f"invoice \{order\}"\)'):
+        app.task(name="invoice", unique_key="invoice {order}")(lambda order: order)
+    assert list(app.tasks) == ["fixed"]
+
+
+@pytest.mark.parametrize("option", ["order_key", "limit_key", "fairness_key"])
 def test_a_placeholder_in_the_key_of_a_task_gets_a_warning(option, caplog):
     for key in ("index", '{"a": 1}', "index-{document_id}"):
         App().task(name="index", **{option: key})(lambda document_id: document_id)
