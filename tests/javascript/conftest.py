@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 
 from cqueue.testing import LocalQueue
-from tests.compatibility.releases.conftest import older, without_parking, without_step_errors, without_steps
+from tests.compatibility.releases.conftest import older
 from tests.harness.processes import START_S
 from tests.javascript.package import installed, start
 from tests.javascript.programs import HEAD, Run
 
-__all__ = ["older", "without_parking", "without_step_errors", "without_steps"]
+__all__ = ["older"]
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ import pytest
 pytestmark = pytest.mark.javascript
 
 HEAD = """
-import { Dead, Parked, Throttled } from "cqueue-client";
+import { Dead, Parked, Retry, Throttled } from "cqueue-client";
 import { Accepted } from "./node_modules/cqueue-client/dist/worker/steps/accepted.js";
 import { decideEnd } from "./node_modules/cqueue-client/dist/worker/steps/attempt-end.js";
 import { RaisedErrors } from "./node_modules/cqueue-client/dist/worker/steps/raised-errors.js";
@@ -21,10 +21,11 @@ const storedWith = (exact) => new StoredSteps({ steps: [], exact });
 const failed = (fields, steps = []) =>
   storedWith({ steps, step_errors: [{ name: "pay", error: { class: "Error", message: "no", after: "", ...fields } }] });
 const aborted = new DOMException("stopped", "AbortError");
+const tries = { withheld: new Map(), tried: new Map(), exhausted: [], calls: [], callsBefore: new Map() };
 
 function end(outcome, given = {}) {
-  const past = { job: { attempt: 3, max_attempts: 3 }, stored: failed(), unsent: new Map(), newest: "" };
-  const { ending, storesErrors, rerun } = decideEnd({ ...past, errors, stopsOtherPaths: true, ...given }, outcome);
+  const past = { job: { attempt: 3, max_attempts: 3 }, stored: failed(), tries };
+  const { ending, storesErrors, rerun } = decideEnd({ ...past, errors, ...given }, outcome);
   const steps = rerun && { ...rerun, remains: Object.fromEntries(rerun.remains) };
   show({ ending: ending?.name, storesErrors, ...steps });
 }
@@ -65,8 +66,7 @@ def test_only_a_step_whose_error_has_caused_the_failure_runs_again(shown):
         errors.add("pay", error);
         end({ error: new Error("other") });
         end({ error: new AggregateError([new Error("wrapped", { cause: error })]) });
-        end({ error }, { newest: "refund" });
-    """) == [rerun({}), rerun({"pay": None}), rerun({"pay": None}, handled=["pay#handled"])]
+    """) == [rerun({}), rerun({"pay": None})]
 
 
 def test_a_missed_marker_parks_the_job_unless_the_worker_has_stopped_the_handler(shown):
@@ -110,15 +110,13 @@ def test_a_streak_of_other_paths_grows_until_it_ends_the_job(shown):
     """) == [rerun({"pay": remains}), rerun({"pay": None}, ending="Dead")]
 
 
-def test_a_step_is_given_up_by_a_call_after_the_handler_has_seen_its_last_attempt(shown):
+def test_a_final_error_ends_the_job_unless_the_handler_asks_for_a_retry(shown):
     assert shown("""
         errors.add("pay", error);
-        errors.noteLastAttempt();
-        end({ error });
-        errors.noteCall();
-        end({ error });
-        end({ error }, { stopsOtherPaths: false });
-    """) == [rerun({"pay": None}), rerun({"pay": None}, ending="Dead"), rerun({"pay": None})]
+        const stored = failed({ final_calls: 1 });
+        end({ error }, { stored });
+        end({ error: new Retry("again", { cause: error }) }, { stored });
+    """) == [rerun({}, ending="Dead", handled=["pay#handled"]), rerun({"pay": None}, handled=["pay#handled"])]
 
 
 def test_steps_are_involved_in_any_error_after_a_reaction_to_the_last_attempt(shown):

@@ -12,7 +12,7 @@ pytestmark = [pytest.mark.javascript, pytest.mark.usefixtures("subprocesses")]
 
 PROGRAM = """
 const queues = ["south-orders", "mail"];
-const worker = new Worker(undefined, { log, queues, concurrency: 2, leaseSeconds: 600, defaults: "1.4" });
+const worker = new Worker(undefined, { log, queues, concurrency: 2, leaseSeconds: 600 });
 const isDown = async () => (await client.call("GET /clusters", {})).clusters.some(({ problem }) => problem);
 let charges = 0;
 worker.job("order", (job, context) => job.payload ?? context.step("charge", () => (charges++, until(isDown))));

@@ -13,7 +13,7 @@ PROGRAM = """
 import { Dead, Retry, Worker } from "cqueue-client";
 
 const calls = { wrapped: 0, inStep: 0, retried: 0 };
-const worker = new Worker(undefined, { defaults: "VERSION", log() {} });
+const worker = new Worker(undefined, { log() {} });
 worker.job(async ({ type }, context) => {
   const fail = () => {
     calls[type]++;
@@ -27,9 +27,8 @@ console.log(Object.values(calls).join());
 """
 
 
-@pytest.mark.parametrize(("version", "calls"), [("1.7", "1,1,3"), ("1.6", "1,1,3"), ("1.5", "3,3,3")])
-def test_only_an_error_that_wraps_dead_ends_the_job_at_once(q, project, cleanup, version, calls):
+def test_only_an_error_that_wraps_dead_ends_the_job_at_once(q, project, cleanup):
     for kind in ("wrapped", "inStep", "retried"):
         q.enqueue(type=kind, max_attempts=3, backoff={"seconds": 0})
-    printed, _ = start(PROGRAM.replace("VERSION", version), q.address, project, cleanup).communicate(timeout=START_S)
-    assert printed.strip() == calls
+    printed, _ = start(PROGRAM, q.address, project, cleanup).communicate(timeout=START_S)
+    assert printed.strip() == "1,1,3"

@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
 import pytest
 
-from cqueue import Client
 from cqueue.testing import LocalQueue
-from tests.harness.fixtures import StartNode
 from tests.harness.processes import START_S
 from tests.javascript.package import start
 
@@ -100,19 +98,6 @@ def test_the_options_of_a_handler_hold_for_a_job_that_lacks_them(q: LocalQueue, 
     assert [(job.result, job.max_attempts) for job in q.iter_jobs(type="refund")] == [("refunded", 7)] * 2
 
 
-def test_an_older_node_delays_a_job_instead_of_parking_it(
-    start_node: StartNode, without_parking: Mapping[str, str], deploy: Deploy
-) -> None:
-    """The job does without the options of its handler."""
-    node = start_node(variables=without_parking)
-    address = f"{node.host}:{node.port}"
-    with Client(address) as client:
-        client.enqueue(type="order")
-        deploy('throw new Parked("not yet");', options="maxAttempts: 1", address=address)
-        job = client.get(1)
-    assert (job.max_attempts, job.errors, job.run_at is not None) == (5, (), True)
-
-
 CHANGES: Final = {
     "patched": (CHARGE + REVIEW + SHIP, True, []),
     "renamed": (CHARGE.replace("charge", "pay") + SHIP, False, ["changed_steps"]),
@@ -163,7 +148,7 @@ def test_a_removed_step_hides_no_review_after_a_wait(q: LocalQueue, deploy: Depl
 
 def test_a_worker_stores_what_a_safe_repair_needs(q: LocalQueue, deploy: Deploy) -> None:
     """That is where it has read an early answer, and that it has continued after the error of which the job dies."""
-    q.enqueue(type="order")
+    q.enqueue(type="order", backoff={"seconds": 0})
     q.answer(1, "address", "typo")
     deploy(f"""
         {CHARGE} await context.waitFor("address");
@@ -201,10 +186,10 @@ def test_a_bug_outside_of_steps_parks_a_job_for_seven_days(q: LocalQueue, deploy
     cases = [*(CHARGE + each for each in bugs + others), "typo"]
     q.enqueue_many([{"type": "order", "max_attempts": 1}] * len(cases))
     handler = " ".join(f"if (job.id === {number}) {{ {case} }}" for number, case in enumerate(cases, 1))
-    deploy(handler, settings='defaults: "1.1", log() {}')
+    deploy(handler, settings="log() {}")
     assert [bool(job.parked) for job in q.iter_jobs()] == [True] * 8 + [False] * 6
     q.advance(7 * 86_400 + 1)
-    deploy(f"if (job.id > 1) {{ {handler} }}", settings="parkBugs: true, log() {}")
+    deploy(f"if (job.id > 1) {{ {handler} }}", settings="log() {}")
     assert [q.get(job_id).status for job_id in range(1, 9)] == ["CONCLUDED", *["DEAD"] * 7]
 
 
@@ -212,7 +197,7 @@ def test_a_bug_parks_a_job_at_its_fifth_failure_and_only_once(q: LocalQueue, dep
     q.enqueue(type="order", backoff={"seconds": 0})
     for seconds, status, errors in ((0, "SCHEDULED", 4), (7 * 86_400 + 1, "DEAD", 5)):
         q.advance(seconds)
-        deploy(CHARGE + "typo", settings='defaults: "1.0", log() {}')
+        deploy(CHARGE + "typo", settings="log() {}")
         assert (q.get(1).status, len(q.get(1).errors)) == (status, errors)
 
 

@@ -16,7 +16,7 @@ class Card extends Bank { isFinal() { return true; } }
 class Carrier extends Error {}
 const refusalOf = (Base) => class Refusal extends Base {};
 const [OfBank, OfCarrier, Twin] = [Bank, Carrier, Bank].map(refusalOf);
-const worker = new Worker(undefined, { defaults: "1.6", errors: [LISTED], log });
+const worker = new Worker(undefined, { errors: [LISTED], log });
 const charge = (context, Kind) => context.step("charge", () => Promise.reject(new Kind("no")), { maxAttempts: 1 });
 worker.job(async (job, context) => { HANDLER });
 await worker.run({ untilEmpty: true });

@@ -37,7 +37,7 @@ def test_the_middleware_of_the_reference_reports_the_fifth_failure_and_the_death
         console.error = (_, error) => show(error.message);
         const kinds = {{ bug: ReferenceError, poll: Retry, dead: Dead }};
         const {{ Throttled }} = await import("cqueue-client");
-        const worker = new Worker(undefined, {{ log, defaults: "1.0" }});
+        const worker = new Worker(undefined, {{ log }});
         worker.job(({{ type, attempt }}) => Promise.reject(new kinds[type](type + attempt)));
         {recipe[recipe.index("worker.middleware") :].replace("run()", "run({ untilEmpty: true })")}
     """)

@@ -169,7 +169,7 @@ def test_a_type_with_long_runs_yields_and_leaves_a_slot_free(run: Run) -> None:
     program = """
         const ends = [];
         let mails = 0;
-        const worker = new Worker(undefined, { log, concurrency: 4, prefetch: 0, defaults: "1.4" });
+        const worker = new Worker(undefined, { log, concurrency: 4, prefetch: 0 });
         worker.job("a", () => Promise.race([gate, new Promise((resolve) => ends.push(resolve))]));
         workers.push(worker.job("mail", () => void mails++));
         await add(100);
@@ -224,7 +224,7 @@ def test_a_clogged_worker_gives_back_its_prefetch_if_keys_share_time(run: Run) -
         let begun = 0;
         await client.call("PATCH /queues/{name}", { name: "default" }, { fairness_by: "time" });
         await add(5, { fairness_key: "ada" });
-        start(() => (begun++, gate), { concurrency: 2, prefetch: 3, defaults: "1.4" });
+        start(() => (begun++, gate), { concurrency: 2, prefetch: 3 });
         await until(async () => begun === 2 && (await client.get(5)).status === "QUEUED");
         show((await client.get(2)).status);
         await end();
@@ -232,11 +232,10 @@ def test_a_clogged_worker_gives_back_its_prefetch_if_keys_share_time(run: Run) -
     assert run(FLEET + program) == ["IN_PROGRESS"]
 
 
-@pytest.mark.parametrize(("defaults", "key"), [("1.4", "ada"), ("1.3", None)])
-def test_children_and_next_jobs_inherit_a_customers_limit_key(run: Run, defaults: str, key: str | None) -> None:
+def test_children_and_next_jobs_inherit_a_customers_limit_key(run: Run) -> None:
     program = """
         await add(1, { fairness_key: "ada", limit_key: "ada" });
-        const worker = new Worker(undefined, { log, defaults }).job(() => {});
+        const worker = new Worker(undefined, { log }).job(() => {});
         worker.job("a", async (job, context) => {
           await context.gather("parts", [{}]);
           context.enqueueNext([{}, { limit_key: "b" }, { fairness_key: "b" }, { shared_limit: "b" }, { queue: "b" }]);
@@ -244,4 +243,4 @@ def test_children_and_next_jobs_inherit_a_customers_limit_key(run: Run, defaults
         await worker.run({ untilEmpty: true });
         for (let id = 2; id <= 7; id++) show((await client.get(id)).limit_key ?? null);
     """
-    assert run(f'{FLEET}const defaults = "{defaults}";{program}') == [key, key, "b", None, None, None]
+    assert run(FLEET + program) == ["ada", "ada", "b", None, None, None]

@@ -10,10 +10,10 @@ from tests.javascript.package import start
 pytestmark = [pytest.mark.javascript, pytest.mark.gate("nodes")]
 
 PROGRAM = """
-import { Client, Worker } from "cqueue-client";
+import { Client, Retry, Worker } from "cqueue-client";
 
 class Down extends Error {}
-const worker = new Worker(undefined, { defaults: "1.5" });
+const worker = new Worker();
 const fail = (error) => Promise.reject(error);
 const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 let count = 0, pages = 0;
@@ -63,7 +63,8 @@ def test_an_unlisted_error_parks_only_a_job_that_takes_another_path(run, reactio
 
 def test_a_retry_after_a_step_in_finally_is_named_in_the_log(q, run, wording):
     run("""
-        try { await context.step("migrate", () => count++ || fail(new Error())); }
+        try { await context.step("migrate", () => count++ || fail(new Error()), { maxAttempts: 1 }); }
+        catch (cause) { throw new Retry("again", { cause }); }
         finally { await context.step("unlock", () => 1); }
     """)
     assert [line.text for line in q.log(1).lines] == wording
@@ -217,7 +218,7 @@ def test_a_large_value_of_an_error_is_read_only_up_to_the_size_limit(run):
         const row = new Proxy({ id: 1 }, { ownKeys: (target) => (count++, Reflect.ownKeys(target)) });
         const response = { status: 422, data: { rows: Array(100_000).fill(row) } };
         const thrown = Object.assign(new Error(), { response });
-        const error = await context.step("ask", () => fail(thrown)).catch((error) => error);
+        const error = await context.step("ask", () => fail(thrown), { maxAttempts: 1 }).catch((error) => error);
         await context.sleep("later", { seconds: 0 });
         return [error.response.status, count < 20_000];
     """)
@@ -248,15 +249,6 @@ AFTER_THE_REFUND = {
 @pytest.mark.parametrize("then", AFTER_THE_REFUND)
 def test_a_refund_in_the_last_attempt_gives_the_failed_step_no_retry(run, then):
     job = run(REFUNDING.replace("THEN", AFTER_THE_REFUND[then]))
-    assert (job.status, job.steps[0].name, job.step_errors) == ("DEAD", "refund", ())
-
-
-def test_middleware_sees_that_a_refunded_job_dies(run, q):
-    alert = """
-        worker.middleware((job, context, next) => next().catch((error) => {
-          if (context.isLastAttempt || error.name === "Dead") context.log("dies");
-          throw error;
-        }));
-    """
-    job = run(REFUNDING.replace("THEN", ""), alert)
-    assert (job.status, [line.text for line in q.log(1).lines]) == ("DEAD", ["dies"])
+    names = [step.name for step in job.steps]
+    assert (job.status, names[0], [each.name for each in job.step_errors]) == ("DEAD", "refund", ["ship"])
+    assert "ship" not in names

@@ -28,7 +28,7 @@ const saga = async (context, { ship = Infinity, refund = 0, Kind, options, then 
     throw then(error);
   }
 };
-const worker = new Worker(undefined, { defaults: "1.6", log() {}, ...OPTIONS });
+const worker = new Worker(undefined, { log() {}, ...OPTIONS });
 worker.job(async (job, context) => { HANDLER });
 await worker.run({ untilEmpty: true });
 console.log(JSON.stringify(effects));
@@ -409,3 +409,22 @@ def test_the_wait_of_another_branch_does_not_suspend_the_job_before_the_next_ite
         const steps = items((name) => context.step(name, effect(name, "ab".includes(name) ? 5 : 0)));
         await Promise.all([Promise.allSettled(steps), context.sleep("pause", {{ seconds: 50 }})]);""")
     assert (job.waiting_for, effects[10:]) == ("pause", ["c", "d"])
+
+
+def test_the_setting_defaults_has_no_effect(q, run):
+    q.enqueue(backoff=NO_BACKOFF)
+    job, effects = run("await saga(context);", '{ defaults: "1.0" }')
+    assert (job.status, effects) == ("DEAD", ["ship"] * 5 + ["refund"])
+
+
+def test_zero_tries_are_refused_with_the_number_to_use_instead(q, run, wording):
+    q.enqueue()
+    _, effects = run("""
+        const options = { stepTries: 0 };
+        for (const act of [() => new Worker(undefined, options), () => worker.job("a", () => {}, options)]) {
+          try { act(); } catch (error) { effects.push(`${error}`); }
+        }
+    """)
+    of_worker, of_handler = effects
+    assert of_worker == of_handler
+    assert of_worker == wording

@@ -4,21 +4,17 @@ from __future__ import annotations
 
 import re
 import shutil
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
 import pytest
 
-from cqueue import Client
 from cqueue.client.models import Job
 from cqueue.testing import LocalQueue
-from tests.compatibility.releases.upgrades import restart
-from tests.harness.fixtures import StartNode
 from tests.harness.processes import START_S
 from tests.javascript.package import start
-from tests.support import eventually
 from tests.worker.generated_handlers import changes, series, trial
 
 pytestmark = [pytest.mark.javascript, pytest.mark.gate("nodes")]
@@ -183,23 +179,6 @@ def test_a_step_has_retries_of_its_own(q: LocalQueue, run: Run) -> None:
     assert (job.result, sorted(printed.split())) == (3, ["1", "declined"])
 
 
-def test_a_worker_does_without_errors_of_steps_until_the_upgrade(
-    start_node: StartNode, without_step_errors: Mapping[str, str], project: Path, cleanup: ExitStack
-) -> None:
-    """Of two waits, a node of 0.5 gets the first."""
-    node = start_node(variables=without_step_errors)
-    handler = """
-        await context.step("card", () => fail(new Declined())).catch(() => context.step("ask", () => 1));
-        await Promise.all([context.waitFor("paid"), context.sleep("nap", { days: 1 })]);
-    """
-    address = f"{node.host}:{node.port}"
-    with Client(address) as client:
-        added = client.enqueue(max_attempts=1)
-        start(PROGRAM.replace("HANDLER", handler), address, project, cleanup).communicate(timeout=START_S)
-        job = client.get(added)
-    assert (job.waiting_for, [step.name for step in job.steps]) == ("paid", ["ask"])
-
-
 def test_values_are_parsed_and_a_time_that_has_passed_is_over(q: LocalQueue, run: Run) -> None:
     """A value that cannot be parsed parks the job, whatever the handler catches."""
     q.answer(1, "amount", "much")
@@ -210,26 +189,6 @@ def test_values_are_parsed_and_a_time_that_has_passed_is_over(q: LocalQueue, run
     """)
     assert printed.startswith("7\n7\n")
     assert re.match(r".*\bamount\b.*SyntaxError", job.parked.reason)
-
-
-def test_jobs_with_steps_go_on_after_the_upgrade_of_a_node(
-    start_node: StartNode, without_steps: Mapping[str, str], project: Path, cleanup: ExitStack, tmp_path: Path
-) -> None:
-    """A worker of this version loses no step at a node of 0.4, and no attempt."""
-    node = start_node(variables=without_steps, data_dir=str(tmp_path / "data"))
-    handler = """
-        if (job.type === "charge") await context.step("charge", () => console.log("charged"));
-        await context.sleep("night", { days: 1 });
-    """
-    address = f"{node.host}:{node.port}"
-    with Client(address) as client:
-        client.enqueue_many([{"type": kind, "max_attempts": 1} for kind in ("sleep", "charge")])
-        process = start(PROGRAM.replace("HANDLER", handler), address, project, cleanup)
-        assert process.stdout is not None
-        assert process.stdout.readline() == "charged\n"
-        restart(node, {})
-        eventually(lambda: [job.waiting_for for job in client.iter_jobs()] == ["night"] * 2)
-        assert process.communicate(timeout=START_S)[0] == ""
 
 
 def test_the_first_attempt_sees_what_later_ones_do(run: Run) -> None:

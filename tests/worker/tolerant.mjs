@@ -34,7 +34,7 @@ async function sendAll(job, context) {
   }
 }
 
-await new Worker(address, { defaults: "1.0", concurrency: 25, prefetch: 0, graceSeconds: 0, cleanupSeconds: 60 })
+await new Worker(address, { concurrency: 25, prefetch: 0, graceSeconds: 0, cleanupSeconds: 60 })
   .job(async (job, context) => {
     const connect = () => {
       const isDerived = job.type === "async" && job.id % 2 === 0;

@@ -27,7 +27,7 @@
           - {write: [last]}
     - {result: [$added]}
     - {stop: []}
-    - {output: [$added], gives: {text: 2 one 1 between two 2 last, status: CONCLUDED, cut: false}}
+    - {output: [$added], gives: {text: 5 one 1 between two 5 last, status: CONCLUDED, cut: false}}
 
 - name: A job that writes too much goes on, and its readers learn that the output is cut
   steps:

@@ -1,4 +1,4 @@
-# The requests with which a worker takes jobs and reports on them, also through proxies and to older nodes.
+# The requests with which a worker takes jobs and reports on them, also through proxies.
 # test_scenarios.py describes the format.
 
 - name: A busy worker needs one request for each job
@@ -375,33 +375,13 @@
     - {work: {queues: $queue, concurrency: 1, prefetch: 1}, types: {slow: [{pause: 1}], quick: [{return: quick}]}}
     - {requests: '"quick",[^}]*"run_seconds":0\b|"run_seconds":0\b[^}]*"quick"', gives: *sent}
 
-# -- older nodes
-
-- name: After an older node has refused the run time, a worker leaves it out
-  nodes: [lossy]
-  steps:
-    - {fill: 10}
-    - {proxy: {refusals: [{when: run_seconds, always: true, unknown: /jobs/0/run_seconds}]}}
-    - {work: {queues: $queue, concurrency: 1, prefetch: 0}, types: {echo: [{echo: true}]}}
-    - {concluded: 10}
-    - {requests: run_seconds, gives: {count: {at_least: 1, at_most: 4}}}
-
-- name: After an older node has refused to hand out jobs with a report, a worker takes them with requests of their own
-  nodes: [lossy]
-  steps:
-    - {fill: 10}
-    - {proxy: {refusals: [{when: '"next":', always: true, unknown: /next}]}}
-    - {work: {queues: $queue, concurrency: 1, prefetch: 0}, types: {echo: [{echo: true}]}}
-    - {concluded: 10}
-    - {requests: '"next":', gives: {count: {at_most: 1}}}
-
-- name: An older node gets no log and a shorter error, but the progress of the job
+- name: A refused log line is dropped, and a refused error is shortened, but the progress of the job arrives
   nodes: [lossy]
   steps:
     - {enqueue: [1, {queue: $queue, type: fails, backoff: {seconds: 3600}}], as: added}
     - proxy:
         refusals:
-          - {when: '"log":', always: true, unknown: /jobs/0/log}
+          - {when: '"log":', always: true, status: 422, json: {code: invalid_field, detail: "/jobs/0/log: too long"}}
           - {when: '"error":".{4200}', always: true, status: 422, json: {code: invalid_field, detail: "/jobs/0/error: too long"}}
     - {work: {queues: $queue}, types: {fails: [{progress: [40]}, {log: a line}, {throw_long: 5000}]}}
     - {get: [$added], gives: {status: SCHEDULED, progress: {percent: 40}, errors: [{error: {like: x. the end}}]}}

@@ -171,7 +171,7 @@
     - {hear: [left]}
     - {get: [$added], gives: {steps: []}}
 
-- name: An error of a step is stored if the handler goes on, and removed if it ends the attempt
+- name: An error of a step is stored if the handler goes on, and removed if the handler asks for a retry
   steps:
     - {send: [PATCH, /queues/$queue, '{"backoff": {"seconds": 0}}']}
     - {enqueue: [1, {queue: $queue, type: survives}], as: survives}
@@ -180,14 +180,14 @@
     - {enqueue: [1, {queue: $queue, type: last, max_attempts: 2}], as: last}
     - work: {queues: $queue}
       types:
-        survives: [{each: [{catch: [&card {step_of: [card, [{log: card}, {throw: declined}, {return: paid}]]}]}, {step_of: [mail, [{log: mail}, {throw: down}]]}, {sleep: [night, 0]}]}]
+        survives: [{each: [{catch: [&card {step_of: [card, [{log: card}, {throw: declined}, {return: paid}], 1, 0]}]}, {step_of: [mail, [{log: mail}, {throw: down}]]}, {sleep: [night, 0]}]}]
         raises: [{rethrow: [[*card], [{sleep: [night, 0]}], same]}]
         retries: [{rethrow: [[*card], [{sleep: [night, 0]}], retry]}]
         last: [{log_if_last: true}, {throw: odd}, {step_of: [one, []]}, {log_if_last: true}, {retry: again}]
     - {get: [$survives], gives: {result: [caught, null, null], step_errors: [{name: card}]}}
     - {log: [$survives], gives: {lines: [{text: card}, {text: mail}, {text: mail}]}}
-    - {get: [$raises], gives: &paid {result: paid, attempt: 2, step_errors: []}}
-    - {get: [$retries], gives: *paid}
+    - {get: [$raises], gives: {status: DEAD, attempt: 1, step_errors: [{name: card}]}}
+    - {get: [$retries], gives: {result: paid, attempt: 2, step_errors: []}}
     - {get: [$last], gives: {status: DEAD, attempt: 3}}
     - {log: [$last], gives: {lines: [{text: not last}, {text: last}, {text: not last}, {text: last}, {text: last}]}}
 

@@ -33,7 +33,6 @@ const settings = {
   leaseSeconds: 86_400,
   errors: [Declined],
   codec: process.env.STEPS_KEY ? new Encryption({ steps: process.env.STEPS_KEY }, { default: "steps" }) : undefined,
-  ...(code === "tries" && { stepTries: 5, maxAttempts: 25 }),
   log() {},
 };
 const client = new Client(address, { codec: settings.codec });

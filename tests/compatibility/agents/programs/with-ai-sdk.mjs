@@ -15,7 +15,7 @@ const toolOf = (name) =>
     },
   });
 export const [charge, refund] = ["charge", "refund"].map(toolOf);
-const worker = new Worker(undefined, { defaults: "1.6" });
+const worker = new Worker();
 
 // USAGE
 

@@ -1,4 +1,4 @@
-/** The header `Prefer` of requests that download no steps. Nodes before 1.6 ignore it, and send the whole job. */
+/** The header `Prefer` of requests that download no steps. */
 
 export const MINIMAL = "return=minimal";
 

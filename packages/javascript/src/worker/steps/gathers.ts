@@ -24,11 +24,11 @@ export class Gathers {
   readonly #flow: Flow;
   readonly #sender: StepSender;
   readonly #waits: Waits;
-  readonly #tries: StepTries | undefined;
+  readonly #tries: StepTries;
   readonly #runStep: RunStep;
   #pages: ChildPages | undefined;
 
-  constructor(flow: Flow, sender: StepSender, waits: Waits, tries: StepTries | undefined, runStep: RunStep) {
+  constructor(flow: Flow, sender: StepSender, waits: Waits, tries: StepTries, runStep: RunStep) {
     this.#tries = tries;
     this.#flow = flow;
     this.#sender = sender;
@@ -92,7 +92,7 @@ export class Gathers {
     const { host, job, order } = flow;
     const step = flow.stored.results.get(name);
     flow.claimName(name, "gather");
-    this.#tries?.noteCall(name);
+    this.#tries.noteCall(name);
     if (step) order.hold(step.position)(); // Later outcomes have waited for the handler to come here.
     const stored = countOfChildren(step);
     const position = this.#positionOfOutcomes(name);

@@ -11,16 +11,10 @@ export interface Raised {
 }
 
 /**
- * Invariants:
- * - Errors are only added, in the order in which the handler has got them, and are compared by identity.
- * - The errors that the handler has given up are the oldest ones, and it has seen `isLastAttempt` after each of them.
+ * Invariant: errors are only added, in the order in which the handler has got them, and are compared by identity.
  */
 export class RaisedErrors {
   readonly #all: Raised[] = [];
-  /** How many errors the handler had got when it last saw `isLastAttempt`. */
-  #countAtLastAttempt = 0;
-  /** How many errors the handler has given up, by calling a step or wait after it saw `isLastAttempt`. */
-  #countGivenUp = 0;
   /** How many errors the handler had got when it last called a step or wait. */
   #countFollowed = 0;
   #hasOutcome = false;
@@ -39,7 +33,6 @@ export class RaisedErrors {
 
   /** Record that the handler calls a step or wait. */
   noteCall(): void {
-    this.#countGivenUp = this.#countAtLastAttempt;
     this.#countFollowed = this.#all.length;
   }
 
@@ -52,7 +45,6 @@ export class RaisedErrors {
   /** Record that the handler sees `isLastAttempt` between steps, so that a refund may follow. */
   noteLastAttempt(): void {
     this.#hasSeenLastAttempt = this.#hasOutcome;
-    this.#countAtLastAttempt = this.#all.length;
   }
 
   /** How many calls of a step have thrown. */
@@ -90,11 +82,5 @@ export class RaisedErrors {
   /** Whether an error comes from a step, or the handler seems to have reacted to it with a step. */
   isInvolvedIn(error: unknown): boolean {
     return this.#hasReacted || this.causing(error).length > 0;
-  }
-
-  /** The step that has caused `ending`, if the handler has given that step up. */
-  givenUpStep(ending: unknown): string | undefined {
-    const causes = causesOf(ending);
-    return this.#all.slice(0, this.#countGivenUp).find(({ error }) => causes.has(error))?.name;
   }
 }
