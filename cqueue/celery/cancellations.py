@@ -83,10 +83,9 @@ class Cancellations:
     def _check(self) -> None:
         if (start_s := time.monotonic()) < self._next_s:
             return
-        prefixes = {self._broker.prefix, self._broker.base_prefix}
-        for queue in [prefix + name for name in [*self._backend.app.amqp.queues] for prefix in prefixes]:
+        for name in [*self._backend.app.amqp.queues]:
             try:
-                self._check_queue(queue)
+                self._check_queue(self._broker.prefix + name)
             except OperationalError as error:
                 if not isinstance(error.__cause__, Refused):  # A queue need not exist, or be allowed.
                     raise
@@ -110,15 +109,13 @@ class Cancellations:
         )
 
     def _key_of(self, queue: str) -> str:
-        """The key of a queue's checkpoint. Applications with different prefixes may share a queue of version 0.8."""
+        """The key of a queue's checkpoint."""
         return f"{self._broker.key_prefix}cancelled-{queue}"
 
     def _record(self, job: Job) -> None:
         with suppress(Refused, DecodeError, ContentDisallowed, *messages.MALFORMED):  # The job may be gone, or no task.
             job = self._broker.get(job)
             message = messages.message_of(job.payload_json)
-            if self._broker.is_foreign(message):
-                return
             embedded = messages.body_of(message, self._backend.app.conf.accept_content)[2]
             request = Context({**message["headers"], **embedded})
             if job.status in _ENDED and self._backend.stored_meta(request.id)["status"] != states.SUCCESS:

@@ -16,7 +16,7 @@ REQUEUED: Final = "requeued"
 RETRY: Final = "retry-"
 """With a lease token, the step of a task that has called `retry`. Its value has the headers that the retry changes."""
 REPLACEABLE: Final = "replaceable"
-"""The step of a job that may get the step `REPLACED`, because all workers of its queue understand that step."""
+"""The step of a job that may get the step `REPLACED`, because its task has sent its retry as a new job."""
 REPLACED: Final = "replaced"
 """The step of a job whose retry is another job. The next lease holder concludes the job, and does not deliver it."""
 

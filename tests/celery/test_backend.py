@@ -10,7 +10,8 @@ from urllib.request import urlopen
 
 import pytest
 
-from cqueue import Client
+from cqueue import Client, Job
+from cqueue.celery.frames import REVOKED
 from tests.celery.conftest import VERSIONS, OpenShop, Shop, job_of, url_of
 from tests.cli.running import run
 from tests.harness.fixtures import StartNode
@@ -258,20 +259,49 @@ def test_a_full_node_drains_and_keeps_its_dead_jobs(start_node: StartNode, open_
         assert client.get(dead).status == "DEAD"
 
 
-def test_global_keyprefix_separates_applications_and_strands_no_earlier_task(
-    node: Node, client: Client, open_shop: OpenShop
-) -> None:
-    """Version 0.8 has sent its tasks to the queues without the prefix."""
+def test_global_keyprefix_separates_applications(node: Node, client: Client, open_shop: OpenShop) -> None:
     plain = open_shop(url_of(node))
     options = {"global_keyprefix": "billing:", "visiblity_timeout": 1}
     billing = open_shop(url_of(node), repr({"broker_transport_options": options}))
-    headers = {"task": "add", "id": "old"}
-    old = {"headers": headers, "body": "[[2, 3], {}, {}]", "properties": {"delivery_info": {}}}
     foreign = plain("add.delay(9, 9).id")
-    client.enqueue({**old, "content-type": "application/json", "content-encoding": "utf-8"}, queue="celery")
     worker = billing.worker()
-    assert billing("outcome('old'), outcome(add.delay(1, 1).id)") == ["SUCCESS 5", "SUCCESS 2"]
-    assert job_of(client, foreign, ["QUEUED", "SCHEDULED"]).queue == "celery"
-    assert (plain("app.control.ping(timeout=0.3)"), "task_of_another_application" in worker.log) == ([], True)
-    assert "9" not in billing.ran
+    assert billing("outcome(add.delay(1, 1).id)") == "SUCCESS 2"
+    untouched = job_of(client, foreign, ["QUEUED"])
+    assert (untouched.queue, untouched.attempt) == ("celery", 0)
+    assert plain("app.control.ping(timeout=0.3)") == []
     assert "visiblity_timeout" in worker.log
+
+
+def test_tasks_from_a_queue_without_global_keyprefix_run_once_they_are_moved(
+    node: Node, client: Client, open_shop: OpenShop
+) -> None:
+    """The step of the upgrade notes for the tasks of version 0.8. Their delays and revokes still hold."""
+    shop = open_shop(url_of(node), repr({"broker_transport_options": {"global_keyprefix": "shop:"}}))
+
+    def add_old(task_id: str, task: str = "add", delay_seconds: int = 0) -> Job:
+        message = {
+            "headers": {"task": task, "id": task_id},
+            "body": "[[2, 3], {}, {}]",
+            "properties": {"delivery_info": {}},
+            "content-type": "application/json",
+            "content-encoding": "utf-8",
+        }
+        return client.get(client.enqueue(message, queue="celery", type=task, delay_seconds=delay_seconds))
+
+    add_old("ready")
+    client.answer(add_old("revoked"), REVOKED, "")
+    delayed = add_old("delayed", delay_seconds=3_600)
+    foreign = add_old("foreign", task="of_another_application")
+    shop.worker()
+
+    move = ("update", "--queue", "celery", "--to-queue", "shop:celery", "--yes")
+    assert run(*move, "--type", "add", node=node.url).exit_code == 0
+    assert shop("outcome('ready')") == "SUCCESS 5"
+    assert shop("outcome('revoked')").startswith("REVOKED")
+    assert (client.get(delayed).queue, client.get(delayed).run_at) == ("shop:celery", delayed.run_at)
+    assert client.get(foreign).queue == "celery"
+
+    client.cancel(foreign)
+    add_old("last")
+    assert run(*move, node=node.url).exit_code == 0
+    assert shop("outcome('last')") == "SUCCESS 5"

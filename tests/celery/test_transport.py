@@ -249,18 +249,6 @@ def test_a_retry_is_a_failed_attempt(node: Node, client: Client, open_shop: Open
     assert [(each.type, each.attempts, each.dead) for each in client.failures().failures] == [("mails", 68, 0)]
 
 
-def test_a_retry_is_a_new_job_beside_a_worker_of_version_0_7(node: Node, client: Client, open_shop: OpenShop) -> None:
-    """Such a worker reads the number of retries from the payload, and takes a second attempt for a lost worker."""
-    shop = open_shop(url_of(node))
-    with Client(node.url, consumer="host:123") as old:
-        shop("mails.delay(2), mails.delay(9, args=[0])")
-        old.release(old.dequeue(queue="celery"))
-    shop.worker()
-    eventually(lambda: client.count_jobs(queue="celery", status="CONCLUDED") == 5, within_s=START_S)
-    found = [(job.payload["headers"]["retries"], job.attempt) for job in client.list_jobs(queue="celery").jobs]
-    assert sorted(found) == [(0, 1), (0, 1), (1, 1), (1, 1), (2, 1)]
-
-
 def test_corrected_arguments_are_those_that_run(node: Node, client: Client, open_shop: OpenShop) -> None:
     """A description that is shortened, hidden or invalid cannot replace the arguments, so its task does not run."""
     shop = open_shop(url_of(node))
