@@ -72,7 +72,7 @@ def take_sample(client: Client, before: Sample | None) -> Sample:
             rates[queue.name] = {
                 event: max(queue.totals.get(event, 0) - totals.get(event, 0), 0) / seconds for event in _COUNTED
             }
-    return Sample(now_s, cluster, queues, rates, _newest_failures(client))
+    return Sample(now_s, cluster, queues, rates, client.failures(limit=_FAILURES_MAX).failures)
 
 
 def _without_queues(client: Client, before: Sample | None) -> Sample | None:
@@ -85,15 +85,6 @@ def _without_queues(client: Client, before: Sample | None) -> Sample | None:
     except CqueueError:
         return before
     return before if cluster.leader else Sample(time.monotonic(), cluster, (), {}, ())
-
-
-def _newest_failures(client: Client) -> Sequence[Failure]:
-    try:
-        return client.failures(limit=_FAILURES_MAX).failures
-    except Refused as error:
-        if error.code != "not_found":
-            raise
-        return ()  # the node has an older version
 
 
 @click.command(

@@ -93,19 +93,10 @@ def _declarations(client: Client, kind: str) -> dict[str, Raw]:
     cursor = None
     while True:
         target = query("/declarations", {"kind": kind, "limit": _PAGE, "cursor": cursor})
-        page = _ask(client, Request("GET", target, reader(_Page)))
+        page = client.run(Request("GET", target, reader(_Page)))
         found |= page.declarations
         if (cursor := page.next) is None:
             return found
-
-
-def _ask(client: Client, request: Request[Any]) -> Any:
-    try:
-        return client.run(request)
-    except Refused as error:
-        if error.code == "not_found":
-            error.detail = "the node is too old: this command needs a node of version 0.7 or later"
-        raise
 
 
 @click.command(

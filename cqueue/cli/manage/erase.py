@@ -18,7 +18,6 @@ from cqueue.cli.job_selection import as_query, selection
 from cqueue.cli.manage.celery_workflows import warn_of_workflows
 from cqueue.client.requests import erasure
 from cqueue.client.values.values import encode
-from cqueue.errors import Refused
 
 if TYPE_CHECKING:
     from cqueue.client.requests.erasure import Erased
@@ -62,7 +61,7 @@ def erase(
         return erasure.erase(ids, dry_run=dry_run) if ids else erasure.erase_where(dry_run=dry_run, **which)
 
     with connect(nodes) as client:
-        found = _run(client, erasure.check_erasure() if check else request(dry_run=True))
+        found = client.run(erasure.check_erasure() if check else request(dry_run=True))
         if "text" in which:
             _print_matches(client, which)
         if not check:
@@ -72,7 +71,7 @@ def erase(
             warn_of_workflows(client, which.get("tags", {}))
         if not (check or dry_run):
             output.sure(f"erase {found.jobs:,} job{'s' * (found.jobs != 1)} for good?", yes=yes)
-            foreseen, found = found, _run(client, request(dry_run=False))
+            foreseen, found = found, client.run(request(dry_run=False))
             _print_effects(found, known=_effects(foreseen))
             _ask_to_repeat(client, found, which)
     if as_json:
@@ -81,15 +80,6 @@ def erase(
         output.echo(found.jobs)
     if not dry_run:
         _print_end(found)
-
-
-def _run(client: Client, request: Request[Erased]) -> Erased:
-    try:
-        return client.run(request)
-    except Refused as error:
-        if error.code not in {"not_found", "method_not_allowed"}:
-            raise
-        raise Refused("this node cannot erase: upgrade all nodes to version 0.9", code="not_upgraded") from error
 
 
 def _print_matches(client: Client, which: dict[str, Any]) -> None:

@@ -66,8 +66,6 @@ def new(
     stanza = api_tokens.stanza(body)
     if file is not None:
         api_tokens.append(Path(file), body)
-    if "monitor" in roles:
-        output.echo("nodes before version 0.9 refuse a file with the role monitor: upgrade all nodes first", err=True)
     if as_json:
         output.echo(json.dumps({"token": secret, "stanza": stanza}))
         return
