@@ -1,7 +1,6 @@
 """The list of tasks marks what has changed, and a task's page shows everything about that task."""
 
 import re
-from urllib.parse import quote
 
 import pytest
 from playwright.sync_api import expect
@@ -10,7 +9,7 @@ from cqueue.core.types import constants
 from cqueue.web.routes import job_queries
 from tests.web.callers import Callers
 from tests.web.ui.conftest import PATIENCE_MS
-from tests.web.ui.pages import HOSTILE, PLACE
+from tests.web.ui.pages import HOSTILE
 
 pytestmark = pytest.mark.browser
 
@@ -23,14 +22,14 @@ MARKED = """async ({ jobs, share, seconds, from = 0, to = 0, tasks }) => {
   const normal = () => Math.sqrt(-2 * Math.log(random())) * Math.cos(2 * Math.PI * random());
   const marked = { failing: 0, slower: 0 };
   for (let task = 0; task < tasks; task++) {
-    const trend = { concluded: [], failed_jobs: [], run_seconds: [] };
+    const trend = { concluded: [], failed_jobs: [], total_run_seconds: [] };
     for (let at = 0; at < 48; at++) {
       const changed = Number(at >= from && at < to);
       const runs = Array.from({ length: Math.round(2 * jobs * random()) }, () => seconds[changed] * Math.exp(normal()));
       const good = runs.filter(() => random() >= share[changed]).sort((one, other) => one - other);
       trend.concluded.push(good.length);
       trend.failed_jobs.push(runs.length - good.length);
-      trend.run_seconds.push(good[good.length >> 1] ?? 0);
+      trend.total_run_seconds.push(good[good.length >> 1] ?? 0);
     }
     for (const { kind } of changesOf({ trend })) marked[kind]++;
   }
@@ -104,14 +103,6 @@ def test_a_long_search_shows_its_first_jobs_and_goes_on(q, open_page, monkeypatc
             page.evaluate("new Promise(requestAnimationFrame)")
         held[0].continue_()
         expect(page.locator("tbody .id")).to_have_text(["#4", "#1"])
-
-
-def test_the_addresses_of_types_in_version_1_2_lead_to_the_tasks(q, open_page):
-    q.enqueue(type="a/b")
-    page = open_page(f"http://{q.address}/ui#/?by=type&order=slowest")
-    expect(page.get_by_label("Order")).to_have_value("slowest")
-    page.evaluate(PLACE, f"#/?range=day&type={quote('a/b', safe='')}")
-    expect(page.get_by_role("heading", level=1)).to_have_text("a/b")
 
 
 def test_a_token_for_some_queues_sees_no_task_of_the_others(start_node, open_page, tmp_path):

@@ -40,7 +40,7 @@ export function busiestKeys(queue, path, signal) {
       element.hidden = !keys.length;
       fill(element, keys.length > 0 && card("Busiest keys", isPartial && PARTIAL, table("Keys", COLUMNS, rows), more));
     } catch (error) {
-      // The queue may not exist, and a node of an older version lacks the route.
+      // The queue may not exist.
       if (!signal.aborted && error.status !== 404) complain(error);
     }
   }

@@ -29,8 +29,8 @@ export function changesOf({ trend }) {
   return [failing(trend), slower(trend)].filter(Boolean);
 }
 
-/** Each job counts once, at its first failure. Nodes before version 1.4 count only attempts, and so give no mark. */
-function failing({ concluded, failed_jobs: failed = [] }) {
+/** Each job counts once, at its first failure. */
+function failing({ concluded, failed_jobs: failed }) {
   if (!failed.some(Boolean)) return null;
   const periods = failed.map((count, at) => {
     const weight = count + concluded[at];
@@ -45,7 +45,7 @@ function failing({ concluded, failed_jobs: failed = [] }) {
   return isLarge && { kind: "failing", ...rise };
 }
 
-function slower({ concluded, run_seconds: last, total_run_seconds: seconds = last }) {
+function slower({ concluded, total_run_seconds: seconds }) {
   const periods = seconds.map((median, at) => ({ at, weight: concluded[at], value: Math.log(median || 0.001) }));
   const count = periods.filter(({ weight }) => weight > 0).length;
   if (count < PERIODS_MIN) return null;

@@ -83,7 +83,7 @@ async function numbersOf({ queue, ...others }, signal) {
   };
   const isNarrowed = Object.keys(others).length > 0;
   const numbers = {};
-  for (const kind of Object.keys(KINDS)) numbers[kind] = await search({ [kind]: true }).catch(() => ""); // An older node may lack the filter.
+  for (const kind of Object.keys(KINDS)) numbers[kind] = await search({ [kind]: true });
   for (const status of STATUSES) numbers[status] = isNarrowed ? await search({ status }) : short(totalOf(status));
   return numbers;
 }

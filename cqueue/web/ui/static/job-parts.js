@@ -20,7 +20,7 @@ const WAITS = {
   delayed: ["SCHEDULED", "Delayed"],
 };
 
-/** The colour and the words of a job's state. Nodes before version 1.3 give no reason in lists. */
+/** The colour and the words of a job's state. */
 export const stateOf = ({ status, reason }) => (status === "SCHEDULED" && WAITS[reason]) || [status];
 
 export const stateBadge = (job) => badge(...stateOf(job));
@@ -51,7 +51,7 @@ export function duration(job) {
 /** The node decides whether a job is failing. */
 export const isFailing = (job) => Boolean(job.tries?.failing_since);
 
-/** Whether the errors of a job's attempts are over. Nodes before version 1.4 say that only of concluded jobs. */
+/** Whether the errors of a job's attempts are over. */
 export function hasRecovered(job) {
   if (job.finished_at) return job.status === "CONCLUDED";
   return Boolean(job.tries) && !job.dead_letter_source && !isFailing(job);

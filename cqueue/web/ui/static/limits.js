@@ -43,8 +43,7 @@ export function quotas(signal) {
       element.hidden = !found.length;
       fill(element, found.length > 0 && [h("div", { class: "card-head" }, h("h2", {}, "Quotas")), table("Quotas", QUOTA_COLUMNS, found.map(rowOf))]);
     } catch (error) {
-      // A node of an older version lacks the route.
-      if (!signal.aborted && error.status !== 404) complain(error);
+      if (!signal.aborted) complain(error);
     }
   }
 
@@ -79,7 +78,7 @@ function edit(limit, refresh) {
     fields: [h("div", { class: "fields" }, field("In progress at most", inputs.max_in_progress, "units"), field("Delivered per second", inputs.rate_per_second, "units"), field("Burst", inputs.rate_burst, "units at once after an idle period"), field("Cost per second", inputs.cost_per_second, "at most"), field("Cost burst", inputs.cost_burst, "cost allowed at once after an idle period")), h("label", { class: "check" }, adjust, "Consumers may pause deliveries when they are throttled, and report the actual cost of their jobs")],
     submit: "Save",
     onSubmit: async () => {
-      // Omitted settings are off. A node of an older version knows only some of them.
+      // Omitted settings are off.
       const given = [...Object.entries(inputs).map(([name, input]) => [name, Number(input.value)]), ["consumers_adjust", adjust.checked]].filter(([, value]) => value);
       await change("PUT", `/limits/${encodeURIComponent(limit.name)}`, Object.fromEntries(given));
       toast(`The limit ${limit.name} is changed`);

@@ -115,7 +115,7 @@ const happened = (queue) =>
 
 function settings(queue, path, refresh) {
   const set = queue.settings;
-  const labels = Object.entries(set.labels ?? {}); // a node of an older version has none
+  const labels = Object.entries(set.labels);
   const backoff = `${set.backoff.kind}, ${span(set.backoff.seconds)} to ${span(set.backoff.cap_seconds)}`;
   const priorities = Object.entries(set.priorities).map(([type, priority], at) => [at > 0 && ", ", taskLink(type), ` ${priority}`]);
   return h(

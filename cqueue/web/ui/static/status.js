@@ -40,7 +40,7 @@ export async function follow() {
     } catch (error) {
       // If no node answers, the last status stays, and the header shows that it is old.
       if (error.status === 403) return;
-      if (error.status === 404 || error.code === "no_leader") latest = null;
+      if (error.code === "no_leader") latest = null;
     }
     status.dispatchEvent(new Event("change"));
     const tookMs = performance.now() - begunMs;

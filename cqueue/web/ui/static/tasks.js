@@ -47,11 +47,7 @@ const ORDERS = {
 
 /** The tasks of a range, each with its `changes`, and the start of the range in `from`. filter: {type} or {}. */
 export async function tasksOf(range, filter = {}) {
-  const query = { ...filter, range, by: "type" };
-  const { series, buckets } = await look("/history", { ...query, trend: true }).catch((error) => {
-    if (error.code !== "invalid_field") throw error;
-    return look("/history", query); // Nodes before version 1.3 have no trends.
-  });
+  const { series, buckets } = await look("/history", { ...filter, range, by: "type", trend: true });
   const dated = (change) => ({ ...change, since: buckets[change.at].at });
   return series.map((task) => ({
     ...ofAllTries(task),
