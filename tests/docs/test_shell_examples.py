@@ -38,12 +38,13 @@ def test_each_command_prints_what_the_page_shows(address, prefix, cleanup, tmp_p
 @pytest.mark.timeout(300)
 def test_the_readme_works_again_with_the_jobs_of_the_first_time(prefix, tmp_path):
     checkout = copy_checkout(tmp_path / "cqueue", ROOT / ".venv" / "bin")
-    installed = ["env", f"PATH={checkout / '.venv/bin'}{os.pathsep}{os.environ['PATH']}"]
+    path = f"{checkout / '.venv/bin'}{os.pathsep}{os.environ['PATH']}"
+    shell = [*prefix, "env", "-u", "CQUEUE_DEFAULT_DATA_DIR", f"PATH={path}"]
     for number in (1, 2):
         notes = tmp_path / f"round-{number}"
         notes.mkdir()
         with ExitStack() as cleanup:
-            follow(text_of("../README.md"), terminals(checkout, notes, [*prefix, *installed], cleanup))
+            follow(text_of("../README.md"), terminals(checkout, notes, shell, cleanup))
         assert (checkout / "cqueue-data").is_dir()
 
 

@@ -63,5 +63,6 @@ def test_the_tutorial_runs_as_written_and_again_with_the_jobs_of_the_first_time(
     for number in (1, 2):
         notes = tmp_path / f"round-{number}"
         notes.mkdir()
+        shell = [*prefix, "env", "-u", "CQUEUE_DEFAULT_DATA_DIR", f"PATH={PATH}", f"ROUND={number}"]
         with ExitStack() as cleanup:
-            follow_in(folder, terminals(folder, notes, [*prefix, "env", f"PATH={PATH}", f"ROUND={number}"], cleanup))
+            follow_in(folder, terminals(folder, notes, shell, cleanup))
