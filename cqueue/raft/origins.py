@@ -3,12 +3,14 @@
 Raft takes two logs for equal if they have the same term at the same index. That holds only for logs of one cluster. So
 each connection begins with the origins of both nodes, and Raft learns of the connection only if they match. To Raft, a
 node of another origin is down: it gets no votes or entries, and cannot disturb an election. DESIGN.md has the reasons.
+
+A node that needs a feature level below `LEVEL_MIN` is kept apart in the same way.
 """
 
 from __future__ import annotations
 
 from operator import itemgetter
-from typing import Final
+from typing import Final, cast
 
 import msgspec
 from msgspec import Struct
@@ -19,7 +21,6 @@ from cqueue.node.ipc import Failure
 from cqueue.raft.configuration import (
     DIVERGED,
     ORIGINS_LEVEL,
-    Configuration,
     Origin,
     decode_members,
     history_of,
@@ -28,7 +29,7 @@ from cqueue.raft.configuration import (
 from cqueue.raft.elections import Place
 from cqueue.raft.forced_bootstrap import ADD_AGAIN
 from cqueue.raft.membership import Membership
-from cqueue.raft.messages import Message
+from cqueue.raft.messages import Introduction, Message
 from cqueue.raft.pysyncobj_base import GREETING, Peer
 from cqueue.raft.raft_log import Journal
 
@@ -69,20 +70,20 @@ class Origins:
     """Exchanges origins with the other nodes, and shows Raft only the connections to nodes whose origin matches.
 
     why_excluded: why this node's data is not that of its cluster, so that it must serve nothing; otherwise None.
+    outdated: {id of a node with an open connection: why it is refused because of its feature level}.
     _claim: what this node has last said about its data.
     _claims: {node with an open connection: what it says about its data, or None before its first message}.
     _log_ends: {node with an open connection: its last entry, when it last said so}.
 
     Args:
-        first: the members according to the settings.
         repair: what an operator does so that this node takes the data of the other members, as a part of a sentence.
     """
 
-    def __init__(self, raft: Membership, journal: Journal, first: Configuration, repair: str) -> None:
+    def __init__(self, raft: Membership, journal: Journal, repair: str) -> None:
         self.why_excluded: str | None = None
+        self.outdated: dict[str, str] = {}
         self._raft = raft
         self._journal = journal
-        self._first = first
         self._repair = repair
         self._claim = Claim(None)
         self._claims: dict[Peer, Claim | None] = {}
@@ -107,6 +108,7 @@ class Origins:
     def on_connected(self, node: Peer) -> None:
         """Greet a node. It gets no other message until its origin is known to match."""
         self._claims[node] = None
+        self.outdated.pop(node.id, None)
         self._raft.mute(node)
         self._greet(node)
 
@@ -114,6 +116,7 @@ class Origins:
         """Forget what a node has said about its data."""
         self._claims.pop(node, None)
         self._log_ends.pop(node, None)
+        self.outdated.pop(node.id, None)
 
     def _greet(self, node: Peer) -> None:
         last = {"last_log_index": self._raft.last_index, "last_log_term": self._raft.last_term}
@@ -124,13 +127,25 @@ class Origins:
         kind = message["type"]
         if kind in WITH_LOG_END:
             self._log_ends[node] = message["last_log_term"], message["last_log_index"]
+        if node.id in self.outdated:
+            return False
         if kind == GREETING:
             self._compare(node, msgspec.convert(message["claim"], Claim))
         elif kind == "configuration" and self._claims[node] is None:  # versions before 0.8 begin with this message
-            theirs = decode_members(message["configuration"]) or self._first
-            origin = Origin() if theirs.number else None
-            self._compare(node, Claim(origin, theirs.incarnations, history_of(message["term"])))
+            self.admits_version(node, cast("Introduction", message))
         return self._raft.is_connected(node)
+
+    def admits_version(self, node: Peer, message: Introduction) -> bool:
+        """Return whether Raft may keep using the connection to `node`, and hide the connection if not."""
+        why = _why_outdated(node.id, message, self._raft.level_min)
+        if why is None:
+            return True
+        log.error("peer_refused", peer=node.id, why=why)
+        self.outdated[node.id] = why
+        self._claims[node] = None
+        self._raft.mute(node)
+        self._raft.forget_connection(node)
+        return False
 
     def _compare(self, node: Peer, claim: Claim) -> None:
         """Let Raft use the connection to `node` if its data matches this node's, and hide the connection if not."""
@@ -219,7 +234,9 @@ class Origins:
     # -- orders of operators -------------------------------------------------------------------
 
     def why_not_added(self, peer: Peer) -> str | None:
-        """Why the origin of `peer` keeps it from becoming a member; None if its origin matches or is not known."""
+        """Why the version or origin of `peer` keeps it from becoming a member; None if no reason is known."""
+        if peer.id in self.outdated:
+            return self.outdated[peer.id]
         claim = self._claims.get(peer)
         if claim is None or self._raft.is_connected(peer):
             return None
@@ -242,3 +259,18 @@ class Origins:
                     f"{last_term}. Pass the HTTP address of that member in --node instead",
                 )
         return None
+
+
+def _why_outdated(node_id: str, message: Introduction, level_min: int) -> str | None:
+    """Why the sender of `message` cannot share a cluster with this node; None if it can."""
+    remedy = "or stop all nodes, and start them with this version; see docs/production/upgrading.md"
+    if message["level"] < level_min:
+        return f"{node_id} runs a version before 1.7. Upgrade all nodes to version 1.7 first, {remedy}"
+    theirs = decode_members(message["configuration"])
+    has_risen = theirs is not None and theirs.level >= level_min  # then the node's hold has no effect
+    if 0 < message.get("hold", 0) < level_min and not has_risen:
+        return (
+            f"{node_id} holds the feature level at {message['hold']}, but this version needs level {level_min}. "
+            f"Restart that node without --hold-level, {remedy}"
+        )
+    return None

@@ -15,7 +15,6 @@ from typing import Final
 import msgspec
 
 from cqueue.core.types import constants, log_entry
-from cqueue.core.types.feature_level import V0_7
 from cqueue.core.types.operations import Outage
 from cqueue.raft import messages
 from cqueue.raft.clock import Clock, LeaderClock
@@ -100,7 +99,6 @@ class Outages:
             # The leader may have slowed the log's time down since.
             outage, self._outage = Outage(min(self._outage.ended_ms, now_ms), self._outage.length_ms), None
             entry = log_entry.encode(0, 0, 0, [msgspec.msgpack.encode(outage)])
-            if level >= V0_7:
-                entries.append(log_entry.stamp(entry, now_ms, level, REGULAR))
+            entries.append(log_entry.stamp(entry, now_ms, level, REGULAR))
         entries.append(log_entry.stamp(data, now_ms, level, REGULAR))
         return entries

@@ -14,7 +14,7 @@ from cqueue.replica.requests import Request
 from cqueue.replica.roster import Roster
 
 SURVEY_S: Final = 1.0
-"""How long members have to report their waiting consumers. Members of older versions never answer."""
+"""How long members have to report their waiting consumers."""
 
 
 @dataclass(eq=False)

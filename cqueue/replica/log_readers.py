@@ -1,8 +1,8 @@
 """Serves the committed log to the archiver, keeps the entries that it has not read, and notices if it falls behind.
 
 The member that the archiver reads from tells the other members how far the archiver has got, and all members repeat
-that once a second. That progress is only in memory. From feature level 10 on, the state records that there is an
-archiver, so that the members also miss it after a restart or a restore.
+that once a second. That progress is only in memory. The state records that there is an archiver,
+so that the members also miss it after a restart or a restore.
 """
 
 from __future__ import annotations
@@ -26,8 +26,6 @@ SEND_S: Final = 1.0
 PAGE_BYTES_MAX: Final = 2 * 1024 * 1024
 LATE_MS: Final = 60_000
 """An archiver has stopped if it has read nothing for this long, and is behind if it lacks entries of this age."""
-FORGET_MS: Final = 7 * 86_400_000
-"""Below feature level 10, the members assume after this time without a read that the archiver is retired."""
 RETURN_MS: Final = 5_000
 """How long an archiver may take for its first read after all members have restarted."""
 
@@ -114,9 +112,7 @@ class LogReaders:
 
     def _is_retired(self, progress: Progress) -> bool:
         state = self._state()
-        if state.has_archiver:
-            return False
-        return progress.read_ms <= state.archiver_ms or self._consensus.now_ms() - progress.read_ms > FORGET_MS
+        return not state.has_archiver and progress.read_ms <= state.archiver_ms
 
     def advance(self, now_s: float, *, is_disk_low: bool) -> None:
         """Tell the compaction which entries to keep, and the other members how far the archiver has got."""
@@ -133,12 +129,7 @@ class LogReaders:
             for member, _ in consensus.peer_states:
                 consensus.send_message(member, "archiver_progress", progress=list(self._progress))
             if consensus.is_leader and consensus.is_current and not self._state().has_archiver:
-                self._log_archiver()
-
-    def _log_archiver(self) -> None:
-        operation = NoteArchiver(is_expected=True)
-        if not self._consensus.why_not_yet(operation):
-            self._consensus.propose(log_entry.encode(0, 0, 0, [ipc.encode(operation)]))
+                consensus.propose(log_entry.encode(0, 0, 0, [ipc.encode(NoteArchiver(is_expected=True))]))
 
     def findings(self) -> list[Finding]:
         """The problem of the archiver, if it has one."""

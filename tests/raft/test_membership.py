@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from cqueue.core.types.feature_level import LEVEL
+from cqueue.core.types.feature_level import LEVEL, LEVEL_MIN
 from cqueue.core.types.log_entry import UnreadableEntry
 from cqueue.core.types.operations import SetQueue
 from cqueue.raft import membership
@@ -125,9 +125,9 @@ def test_a_node_stops_at_a_level_that_it_does_not_support_and_does_not_start_wit
         follower.restart()
 
 
-@pytest.mark.parametrize("hold", [0, 8])
+@pytest.mark.parametrize("hold", [0, LEVEL_MIN])
 def test_a_request_above_the_level_is_refused_with_what_keeps_the_level_down(hold, monkeypatch, wording):
-    monkeypatch.setattr(membership, "level_of", lambda _operation: 9)
-    follower = given_follower(level=8)
-    follower.connect(C, level=LEVEL if hold else 8, hold=hold)
+    monkeypatch.setattr(membership, "level_of", lambda _operation: LEVEL)
+    follower = given_follower(level=LEVEL_MIN)
+    follower.connect(C, level=LEVEL if hold else LEVEL_MIN, hold=hold)
     assert follower.raft.why_not_yet(SetQueue("A")) == wording

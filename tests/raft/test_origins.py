@@ -133,18 +133,6 @@ def test_an_empty_node_takes_no_entry_of_a_second_cluster_even_in_the_same_itera
     assert (member.raft.leader_id, member.raft.last_index) == (B, 2)
 
 
-@pytest.mark.parametrize(
-    ("members", "is_connected"),
-    [(None, True), (configuration(ME, B, C), True), (configuration(C).reporting({C: 999}), False)],
-    ids=["no data", "same cluster", "another cluster"],
-)
-def test_a_version_without_origins_is_judged_by_the_members_that_it_knows(members, is_connected):
-    follower = given_follower()
-    follower.open(C)
-    follower.hear(C, "configuration", configuration=encode_members(members), level=7, life=LIVES[C])
-    assert dict(follower.raft.peer_states)[C] == is_connected
-
-
 def test_a_configuration_does_not_replace_the_origin_that_a_peer_has_named():
     follower = given_follower()
     follower.greet(C, OTHER)
@@ -174,3 +162,11 @@ def test_a_bootstrap_is_refused_while_a_connected_node_has_a_longer_log():
         assert follower.raft.changes.bootstrap([ME]).code == "more_data_elsewhere"
         follower.wire.close(C)
         assert follower.raft.changes.bootstrap([ME]) is None
+
+
+def test_a_version_that_sends_no_greeting_is_refused_as_outdated():
+    follower = given_follower()
+    follower.open(C)
+    follower.hear(C, "configuration", configuration=encode_members(None), level=7, life=LIVES[C])
+    assert not dict(follower.raft.peer_states)[C]
+    assert "before 1.7" in follower.raft.origins.outdated[C]

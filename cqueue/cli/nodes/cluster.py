@@ -113,8 +113,6 @@ def _warnings(view: Cluster) -> Iterator[str]:
         yield f"no leader is known; the log of {view.node} goes up to index {view.last_index}, of term {view.last_term}"
     if len({member.level_max for member in view.members} - {None}) > 1:
         yield "the upgrade is unfinished: the members run different versions"
-    elif any(member.state == "self" and not member.version for member in view.members):
-        yield f"the responding node, {view.node}, runs a version before 0.8, and does not report the members' versions"
     if view.differing:
         yield f"the data of {', '.join(view.differing)} differs from that of {view.node}; check /readyz on each node"
     if not view.accepts_jobs:

@@ -116,8 +116,9 @@ class ClusterQueues:
         return cluster in self._last
 
     def had_schedule(self, cluster: str, name: str) -> bool:
-        """Whether `cluster` may have this schedule. Before version 1.4, nodes report schedules like queues."""
-        return self.had(cluster, name) or schedule_mark_of(name) in (self._last.get(cluster) or ())
+        """Whether `cluster` may have this schedule."""
+        last = self._last.get(cluster)
+        return last is None or schedule_mark_of(name) in last
 
     def learn(self, cluster: str, node: str, marks: Marks | None, later: Marks = frozenset()) -> None:
         """Record the hashed queue names that a node reports: `marks` have ready jobs, `later` have jobs to come.

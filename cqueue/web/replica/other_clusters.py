@@ -27,7 +27,7 @@ def read_own(replica: ReplicaClient, environ: Environ) -> tuple[Placement, Quota
 
 
 def problems_between_clusters(replica: ReplicaClient, environ: Environ, now: datetime) -> list[StatusProblem]:
-    """Compare this cluster with the others. Clusters that are down, or older than version 1.4, are left out."""
+    """Compare this cluster with the others. Clusters that are down are left out."""
     router = replica.router
     if router is None:
         return []

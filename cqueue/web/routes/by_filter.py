@@ -12,7 +12,6 @@ from msgspec import UNSET, structs
 
 from cqueue.client.models import add_counts
 from cqueue.core.types import constants
-from cqueue.core.types.jobs import REDRIVABLE
 from cqueue.core.types.log_entry import PURGE_JOBS_MAX
 from cqueue.core.types.operations import AnswerStep, ById, Cancel, Purge
 from cqueue.core.types.queries import ListJobs, Preview, TraceJobs
@@ -146,13 +145,8 @@ def _counts_of(operation: ById, found: list[Outcome]) -> FilteredAnswer:
         skipped_children=sum([outcome.skipped for outcome in done]),
         repeated_answers=sum([outcome.repeated for outcome in done]),
         kept_answers=Counter([name for outcome in done for name in outcome.kept_answers]),
-        receivers=sum(map(_is_receiver, done)) if isinstance(operation, AnswerStep) else UNSET,
+        receivers=sum([not outcome.is_unread for outcome in done]) if isinstance(operation, AnswerStep) else UNSET,
     )
-
-
-def _is_receiver(outcome: Done) -> bool:
-    # Below feature level 9, an outcome does not say `is_unread`.
-    return not (outcome.is_unread or outcome.status in REDRIVABLE or outcome.cancel_requested)
 
 
 class _DryRun:

@@ -17,7 +17,6 @@ from msgspec import UNSET, Meta, Struct, UnsetType, structs
 from cqueue import step_parts
 from cqueue.client.requests.erasure import Erased, ParkedParent, combined
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V1_0
 from cqueue.core.types.jobs import QUEUED, SCHEDULED
 from cqueue.core.types.operations import Changes, Erase, Purge, Update
 from cqueue.core.types.queries import ListJobs
@@ -113,9 +112,6 @@ def _erase_jobs(replica: ReplicaClient, environ: Environ, body: EraseBody, query
     doomed = {*found.ids, *results}
     chords = {job_id: name for job_id, name in _chords(replica, environ, found.chords) if job_id not in doomed}
     gathers = sorted({(job_id, step) for job_id, step in found.gathers if job_id not in doomed})
-    if ipc.decode_status(replica.ask(ipc.STATUS)[0]).level < V1_0:
-        _refuse_harm(found.spared, [job_id for job_id, _ in gathers])
-        tags = ()
     if not body.dry_run:
         # Chords and results go first: if the request fails in between, its repetition still finds their tasks.
         operations: list[Erase | Update] = [Update(part, Changes(delay_ms=0)) for part in _parts([*chords])]
@@ -136,16 +132,6 @@ def _erase_jobs(replica: ReplicaClient, environ: Environ, body: EraseBody, query
         ],
         chords=sorted(chords.values()),
     )
-
-
-def _refuse_harm(spared: list[int], parents: list[int]) -> None:
-    """Below feature level 10, an erasure can neither spare a job nor park a parent. Refuse it if it would have to."""
-    remedy = f"upgrade all members, and remove --hold-level, so that the cluster reaches feature level {V1_0}"
-    if spared:
-        raise Problem("not_upgraded", f"this erasure would also delete job {spared[0]}, which has to stay: {remedy}")
-    if parents:
-        harm = f"job {parents[0]} would take its erased child for a failed one"
-        raise Problem("not_upgraded", f"{harm}: wait until that job is concluded, or erase it, too. Or {remedy}")
 
 
 def _parts(ids: list[int]) -> list[list[int]]:

@@ -458,8 +458,7 @@ def of_clusters(reports: Mapping[str, models.StatusReport | str]) -> models.Stat
     now = datetime.now(UTC)
     problems = list(problems_in(models.StatusReport((), (), 0, clusters=answer.clusters), now))
     for name, report in known.items():
-        listed = report.problems if report.summary else problems_in(report, now)  # versions before 0.8 make no list
-        problems += [replace(each, cluster=name) for each in listed]
+        problems += [replace(each, cluster=name) for each in report.problems]
     return with_problems(answer, problems)
 
 

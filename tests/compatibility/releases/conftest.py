@@ -10,7 +10,7 @@ from typing import Final
 
 import pytest
 
-from cqueue.core.types.feature_level import LEVEL, V0_5, V0_6, V0_8, V0_9, V1_0, V1_4
+from cqueue.core.types.feature_level import LEVEL, LEVEL_MIN
 from tools.releases import ROOT, NoHistory, export, previous, variables_of
 
 EXPORTS: Final = ROOT / ".sdks" / "releases"
@@ -24,39 +24,9 @@ def older(subprocesses: None) -> Mapping[str, str]:
 
 
 @pytest.fixture(scope="session")
-def without_steps(subprocesses: None) -> Mapping[str, str]:
-    """The same for version 0.4, the last one without steps."""
-    return _version_before(V0_5)
-
-
-@pytest.fixture(scope="session")
-def without_step_errors(subprocesses: None) -> Mapping[str, str]:
-    """The same for version 0.5, the last one without errors of steps, and without children."""
-    return _version_before(V0_6)
-
-
-@pytest.fixture(scope="session")
-def without_max_steps_bytes(subprocesses: None) -> Mapping[str, str]:
-    """The same for version 0.7, the last one without that setting of a queue."""
-    return _version_before(V0_8)
-
-
-@pytest.fixture(scope="session")
-def without_parking(subprocesses: None) -> Mapping[str, str]:
-    """The same for version 0.8, the last one that cannot park a job."""
-    return _version_before(V0_9)
-
-
-@pytest.fixture(scope="session")
-def without_paused_restores(subprocesses: None) -> Mapping[str, str]:
-    """The same for version 0.9, the last one that cannot read a paused restore."""
-    return _version_before(V1_0)
-
-
-@pytest.fixture(scope="session")
-def without_paused_keys(subprocesses: None) -> Mapping[str, str]:
-    """The same for version 1.3, the last one that cannot pause one limit key."""
-    return _version_before(V1_4)
+def outdated(subprocesses: None) -> Mapping[str, str]:
+    """The same for version 1.6, the last one that cannot share a cluster with this version."""
+    return _version_before(LEVEL_MIN)
 
 
 def _version_before(level: int) -> Mapping[str, str]:

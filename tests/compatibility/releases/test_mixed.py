@@ -6,17 +6,13 @@ import json
 import re
 import shutil
 from collections.abc import Mapping
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
 import pytest
 
-from cqueue import Client, Context, Worker
-from cqueue.client.models import Job
-from cqueue.client.transport.blocking_http import Connection
-from cqueue.core.state.queues import DEFAULTS
-from cqueue.core.types.feature_level import LEVEL, V0_7, V0_9, V1_3
+from cqueue.core.types.feature_level import LEVEL, LEVEL_MIN
 from cqueue.core.types.id_ranges import TIMED_TOKENS
 from tests.cli.running import run
 from tests.compatibility.releases.upgrades import install, restart
@@ -26,7 +22,6 @@ from tests.harness.processes import CQUEUE, HOST, Cluster, Command, Node, Ports
 from tests.harness.wording import without_numbers
 from tests.support import eventually
 from tests.web.clusters.clusters_file import clusters
-from tests.worker.running import running
 
 WITHIN_S: Final = 60
 DATA: Final = 4
@@ -52,12 +47,9 @@ def add(cluster: Cluster, node: Node) -> tuple[int, str]:
     return answer.status, answer.data.decode()
 
 
-def waits_without_expiring(node: Node) -> bool:
-    """Whether the default expiry of a queue begins when a job is due, as it does from level 4 on."""
-    assert node.call("PATCH", "/queues/late", {"expires_in_seconds": 60}).status == 200
-    job_id = node.call("PUT", "/jobs/enqueue", {"queue": "late", "delay_seconds": 3600}).body["id"]
-    job = node.call("GET", f"/jobs/{job_id}").body
-    return bool(job["run_at"] < job["expires_at"])
+def records_five_attempts(node: Node) -> bool:
+    """Whether a queue tells a `max_attempts` of 5 from none, as it does from level 17 on."""
+    return "max_attempts" not in node.call("PATCH", "/queues/five", {"max_attempts": 5}).body.get("unset", [])
 
 
 @pytest.mark.gate("clusters")
@@ -93,7 +85,7 @@ def test_a_cluster_with_two_versions_can_be_upgraded_under_load(
         wait_level(cluster.nodes, LEVEL)
         load.wait_progress(5, cluster.nodes)
     load.record.check(cluster.nodes)
-    assert waits_without_expiring(cluster.nodes[0])
+    assert records_five_attempts(cluster.nodes[0])
 
     status, said = add(cluster, another)
     assert (status, "not_caught_up" in said) == (409, True), said
@@ -149,37 +141,15 @@ def test_with_the_level_held_all_nodes_go_back_under_load_and_through_a_snapshot
 @pytest.mark.gate("clusters")
 @pytest.mark.long
 def test_the_level_rises_when_the_last_member_no_longer_holds_it(start_cluster: StartCluster) -> None:
-    nodes = start_cluster(durable=True, variables={"CQUEUE_HOLD_LEVEL": str(V0_9)}).nodes
+    nodes = start_cluster(durable=True, variables={"CQUEUE_HOLD_LEVEL": str(LEVEL_MIN)}).nodes
     for node in nodes:
-        wait_level(nodes, V0_9)
-        assert node.ask("DELETE", "/cluster/archiver").body["code"] == "not_upgraded"
+        wait_level(nodes, LEVEL_MIN)
+        assert not records_five_attempts(node)
         node.variables = {**node.variables, "CQUEUE_HOLD_LEVEL": "0"}
         restart(node, {})
     wait_level(nodes, LEVEL)
-    assert nodes[0].call("DELETE", "/cluster/archiver").status == 204
+    assert records_five_attempts(nodes[0])
     eventually(lambda: "notes" not in nodes[0].call("GET", "/status").body, within_s=WITHIN_S)
-
-
-@pytest.mark.gate("clusters")
-@pytest.mark.long
-def test_a_paused_restore_is_resumed_at_a_held_level_and_can_then_go_back(
-    start_node: StartNode, without_paused_restores: Mapping[str, str], tmp_path: Path
-) -> None:
-    data, older = tmp_path / "data", without_paused_restores
-    node = start_node(variables=older, data_dir=str(data))
-    node.call("PUT", "/jobs/enqueue")
-    node.stop()
-    assert run("restore", str(data), "--data-dir", str(data), "--force", "--pause-all").exit_code == 0
-    paused = (data / "snapshot").read_bytes()
-    node.start()
-    assert node.wait() == DATA
-    install(node, {"CQUEUE_HOLD_LEVEL": str(V0_9)})
-    node.start_ready()
-    assert [node.call("POST", "/cluster/resume").body["was_paused"] for _ in range(2)] == [True, False]
-    eventually(lambda: (data / "snapshot").read_bytes() != paused, within_s=WITHIN_S)
-    del node.variables["CQUEUE_HOLD_LEVEL"]
-    restart(node, older)
-    assert node.call("POST", "/jobs/dequeue").body["id"] == 1
 
 
 @pytest.mark.gate("clusters")
@@ -232,106 +202,54 @@ def test_the_data_of_an_older_version_opens_as_the_first_of_several_clusters(
     eventually(lambda: next_token() > TIMED_TOKENS, within_s=WITHIN_S)
 
 
-def test_a_client_dequeues_from_nodes_of_both_versions(
-    start_cluster: StartCluster, older: Mapping[str, str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Older nodes refuse to take back the job of a call that was interrupted, which the client ignores."""
-    cluster = start_cluster(durable=True, variables=older)
-    restart(cluster.nodes[0], {})
-    read_all = Connection.read_all
-
-    def interrupt(connection: Connection) -> None:
-        monkeypatch.setattr(Connection, "read_all", read_all)
-        read_all(connection)
-        raise KeyboardInterrupt
-
-    for node in (cluster.nodes[0], cluster.nodes[2]):
-        with Client(f"{node.host}:{node.port}") as client:
-            client.enqueue_many([{}, {}, {}])
-            monkeypatch.setattr(Connection, "read_all", interrupt)
-            with pytest.raises(KeyboardInterrupt):
-                client.dequeue()
-            job = client.dequeue()
-            assert job is not None
-            assert client.conclude_and_next(job) is not None
-
-
-def test_jobs_with_steps_go_on_after_the_upgrade(
-    start_node: StartNode, without_steps: Mapping[str, str], tmp_path: Path
-) -> None:
-    """A worker of this version loses no step at a node of 0.4, and no attempt."""
-    node = start_node(variables=without_steps, data_dir=str(tmp_path / "data"))
-    address, effects = f"{node.host}:{node.port}", []
-    worker = Worker(address)
-
-    @worker.job("charge")
-    def charge(job: Job, context: Context) -> None:
-        context.step("charge", effects.append, job.id)
-
-    @worker.job("sleep")
-    def sleep(_job: Job, context: Context) -> None:
-        context.sleep("night", 3600)
-
-    with Client(address) as client:
-        charged, asleep = client.enqueue_many([{"type": kind, "max_attempts": 1} for kind in ("charge", "sleep")])
-        with running(worker):
-            eventually(lambda: effects and client.get(asleep.id).status == "SCHEDULED")
-            assert client.get(charged.id).status == "IN_PROGRESS"
-            restart(node, {})
-            eventually(lambda: client.get(charged.id).status == "CONCLUDED")
-            client.update(asleep.id, delay_seconds=0)
-            eventually(lambda: client.get(asleep.id).waiting_for == "night")
-    assert effects == [charged.id]
-
-
-def test_a_worker_does_without_errors_of_steps_until_the_upgrade(
-    start_node: StartNode, without_step_errors: Mapping[str, str], tmp_path: Path
-) -> None:
-    """Waits that the older node does not know are put off. The `null` that it has stored counts as a timeout."""
-    node = start_node(variables=without_step_errors, data_dir=str(tmp_path / "data"))
-    address = f"{node.host}:{node.port}"
-    worker = Worker(address)
-
-    @worker.job()
-    def order(_job: Job, context: Context) -> object:
-        with suppress(ValueError):
-            context.step("card", int, "declined")
-        return context.wait_for("paid", 0) or context.wait_for("paid")
-
-    with Client(address) as client:
-        added = client.enqueue(max_attempts=1)
-        worker.run(until_empty=True)
-        job = client.get(added)
-        assert (job.status, job.waiting_for, job.step_errors) == ("SCHEDULED", None, ())
-        restart(node, {})
-        client.update(added, delay_seconds=0)
-        wait_level([node], LEVEL)
-        worker.run(until_empty=True)
-        assert [each.name for each in client.answer(added, "paid", 1).step_errors] == ["card"]
-        worker.run(until_empty=True)
-        assert client.get(added).result == 1
-
-
-def test_the_pause_of_a_key_is_refused_until_the_upgrade(start_cluster, without_paused_keys, wording):
-    new, old, _ = start_cluster(durable=True, variables=without_paused_keys).nodes
-    wait_level([new], V1_3)
+def test_a_settings_file_is_applied_through_nodes_of_both_versions(start_cluster, older):
+    """The older node would refuse a `null`, and the cluster cannot record a chosen 5 yet."""
+    new, old, _ = start_cluster(durable=True, variables=older).nodes
+    wait_level([new], LEVEL_MIN)
     restart(new, {})
-    for node in (old, new):
-        refused = run("pause", "mail", "--limit-key", "ada", node=node.url)
-        assert refused.exit_code != 0
-        assert without_numbers(refused.stderr) == wording
-    assert run("queues", node=new.url).stdout == ""
+    assert old.call("PATCH", "/queues/mail", {"max_attempts": 2}).status == 200
+
+    def patch_for(settings):
+        compared = new.call("POST", "/declarations/compare", {"kind": "queues", "name": "mail", "settings": settings})
+        return compared.body["patch"]
+
+    assert patch_for({}) == {"max_attempts": 5}
+    assert old.call("PATCH", "/queues/mail", patch_for({"max_attempts": 5})).status == 200
+    assert patch_for({"max_attempts": 5}) == {}
 
 
-def test_a_settings_file_that_needs_the_upgrade_changes_nothing(
-    start_cluster: StartCluster, without_max_steps_bytes: Mapping[str, str], wording
-) -> None:
-    """A new setting with its default value is not sent, so it needs no upgrade."""
-    node = start_cluster(durable=True, variables=without_max_steps_bytes).nodes[0]
-    wait_level([node], V0_7)
-    restart(node, {})
-    text = "[limits.api]\nmax_in_progress = 4\n[queues.mail]\nmax_attempts = 2\nmax_steps_bytes = {}"
-    refused = run("apply", "-", node=node.url, stdin=text.format(2_000_000))
-    assert (refused.exit_code, without_numbers(refused.stderr)) == (1, wording)
-    applied = run("apply", "-", node=node.url, stdin=text.format(DEFAULTS.max_steps_bytes))
-    assert (applied.exit_code, applied.stderr) == (0, wording)
+def test_a_cluster_without_data_directories_is_upgraded_one_node_at_a_time(start_cluster, older):
+    nodes = start_cluster(variables=older).nodes
+    wait_level(nodes, LEVEL_MIN)
+    ids = nodes[0].call("PUT", "/jobs/enqueue", [{}] * 3).body["ids"]
+    for node in nodes:
+        restart(node, {})
+    wait_level(nodes, LEVEL)
+    assert [job["id"] for job in nodes[0].call("POST", "/jobs/dequeue", {"count": 9}).body["jobs"]] == ids
+
+
+def test_an_outdated_cluster_refuses_a_rolling_upgrade_and_continues_once_a_majority_is_upgraded(
+    start_cluster, outdated, wording
+):
+    first, second, third = start_cluster(durable=True, variables=outdated).nodes
+    wait_level([first], LEVEL_MIN - 1)
+    job_id = first.call("PUT", "/jobs/enqueue").body["id"]
+    assert first.stop() == 0
+    install(first, {})
+    first.start()
+    eventually(lambda: first.log.count("peer_refused") >= 2, within_s=WITHIN_S)
+    eventually(first.is_alive, within_s=WITHIN_S)
+    refusal = first.ask("POST", "/jobs/dequeue")
+    assert refusal.status == 503
+    assert without_numbers(refusal.body["detail"]) == wording
+    assert first.status()["level"] == LEVEL_MIN - 1
+    assert second.call("PUT", "/jobs/enqueue").status == 201
+
+    assert third.stop() == 0
+    restart(second, {})
+    wait_level([first, second], LEVEL_MIN)
+    assert first.call("POST", "/jobs/dequeue").body["id"] == job_id
+    install(third, {})
+    third.start_ready()
+    wait_level([first, second, third], LEVEL)
+    assert first.call("POST", "/cluster/verify").body["result"] == "equal"
