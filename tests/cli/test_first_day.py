@@ -50,12 +50,6 @@ def test_configure_warns_of_a_name_only_if_a_similar_queue_has_jobs(q):
     good(at(q, "configure", "mail", "rate_per_second=1"))
 
 
-def test_configure_warns_that_five_attempts_count_as_unset(q):
-    said = at(q, "configure", "mail", "max_attempts=5")
-    assert (said.exit_code, "choose 4 or 6" in said.stderr) == (0, True)
-    good(at(q, "configure", "mail", "max_attempts=6"))
-
-
 @pytest.mark.parametrize("cron", ["*/60 * * * *", "0 */24 * * *", "5-50/15 * */2 * 1-5", "@daily", ""])
 def test_a_cron_step_within_its_range_gets_no_warning(cron):
     assert why_too_often(cron) is None

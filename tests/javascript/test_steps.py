@@ -294,15 +294,6 @@ def test_half_an_emoji_in_the_result_of_a_step_is_replaced(run: Run) -> None:
     assert job.result == ["a\ufffd", r"\ud83d", "😀"]
 
 
-def test_a_debounce_without_a_scope_warns_once(run: Run) -> None:
-    """The warning is one of the process, because a client has no log."""
-    handler = """
-        process.on("warning", ({ code }) => console.log(code));
-        for (const each of [1, 2]) await client.enqueue(each, { queue: "q", unique_key: "k", unique_replace: true });
-    """
-    assert run(handler)[1].splitlines().count("debounce_without_scope") == 1
-
-
 @pytest.mark.parametrize(("name", "warnings"), [("old", 0), ("new", 1)])
 def test_a_renamed_step_warns_once(q: LocalQueue, run: Run, name: str, warnings: int) -> None:
     """An unused answer is no sign of a renamed step."""

@@ -153,7 +153,7 @@ def growth(backlogs: Backlogs, *operations: ops.Operation) -> float:
 def test_every_operation_and_setting_is_measured() -> None:
     """Add a new one to the tables above."""
     assert {type(operation) for operation in OPERATIONS} | {ops.SetQueue} == set(get_args(ops.Operation))
-    assert {"queue", "must_exist", *SETTINGS} == set(ops.SetQueue.__struct_fields__)
+    assert {"queue", "must_exist", "set_to_default", *SETTINGS} == set(ops.SetQueue.__struct_fields__)
 
 
 @pytest.mark.slow

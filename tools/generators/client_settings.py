@@ -8,7 +8,7 @@ from typing import Any, Final
 from msgspec.structs import FieldInfo, fields
 
 from cqueue.core.types.operations import SetQueue
-from cqueue.core.types.settings import QueueSettings
+from cqueue.core.types.settings import RETRY_DEFAULTS, QueueSettings
 from cqueue.web.schemas.queues import SETTINGS, SettingsAnswer
 
 CLIENT: Final = Path(__file__).parents[2] / "cqueue" / "client"
@@ -82,4 +82,8 @@ def _taken(name: str, setting: FieldInfo) -> str:
         kind = "float"
     elif name.endswith("_seconds"):
         kind = "WholeSeconds" if setting.type.__metadata__[-1].extra["low"] else "Seconds"
-    return f'    {name}: {kind}\n    """{setting.type.__metadata__[-1].description}"""'
+    text = setting.type.__metadata__[-1].description
+    if name in RETRY_DEFAULTS:
+        kind += " | None"
+        text += " None unsets it."
+    return f'    {name}: {kind}\n    """{text}"""'

@@ -289,6 +289,8 @@ class Queue:
     def change(self, operation: SetQueue, now_ms: int, *, is_explicit: bool) -> None:
         """Apply the settings given in `operation`. is_explicit: see `QueueSettings`."""
         changed = {name: value for name in _CHANGEABLE if (value := getattr(operation, name)) is not None}
+        kept = [name for name in self.settings.set_to_default if name not in changed]
+        changed["set_to_default"] = tuple(sorted({*kept, *operation.set_to_default}))
         self.settings = settings = replace(self.settings, **changed, is_explicit=is_explicit)
         if isinstance(self.ready, FairQueue):
             self.ready.change(settings)

@@ -34,11 +34,17 @@ def take_defaults(state: State, job: Record, defaults: Options) -> None:
     if state.rules < V0_9 or job["dead_letter_source"] or first_index <= state.last_index_before_9:
         return
     settings = state.settings(job["queue"])
-    if defaults.max_attempts and not job["max_attempts"] and settings["max_attempts"] == constants.ATTEMPTS_MAX_DEFAULT:
+    if defaults.max_attempts and not job["max_attempts"] and is_unset(settings, "max_attempts"):
         job["max_attempts"] = max(defaults.max_attempts, jobs.counted_attempts(job))
-    if job["backoff"] is None and settings["backoff"] == BACKOFF_DEFAULT:
+    if job["backoff"] is None and is_unset(settings, "backoff"):
         job["backoff"] = defaults.backoff
     if defaults.on_failure and job["cleanup"] is None:
         attempts, backoff = defaults.cleanup_max_attempts, defaults.cleanup_backoff
         job["cleanup"] = Cleanup(defaults.on_failure, max_attempts=attempts, backoff=backoff)
         room.make_room(state, 0)
+
+
+def is_unset(settings: Record, name: str) -> bool:
+    """Whether a queue has the default value of a retry setting, without having chosen it."""
+    default = BACKOFF_DEFAULT if name == "backoff" else constants.ATTEMPTS_MAX_DEFAULT
+    return settings[name] == default and name not in settings["set_to_default"]

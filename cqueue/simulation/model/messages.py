@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from cqueue.core.handlers.idempotency import KEY_BYTES
 from cqueue.core.types.operations import AnswerStep, Reach, SendMessage
+from cqueue.simulation.model import edits
 from cqueue.simulation.model.jobs import FINISHED, Record, is_within
 from cqueue.simulation.model.own_values import show_now
 from cqueue.simulation.model.settle import done, settle_one
@@ -70,4 +71,4 @@ class Sender:
         job = self.state.find(self.state.key_holder(message.queue, message.unique_key) or 0)
         if not job or job["status"] in FINISHED:
             return None
-        return job if job["queue"] == message.queue else None
+        return edits.receiver(self.state, job) if job["queue"] == message.queue else None

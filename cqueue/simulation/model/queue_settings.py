@@ -46,6 +46,7 @@ def change_queue(state: State, operation: SetQueue, labels: dict[str, str]) -> R
     before = dict(queue)
     given = {name: value for name in SETTINGS if (value := getattr(operation, name, None)) is not None}
     given["labels"] = labels
+    given["set_to_default"] = chosen_defaults(queue, operation)
     given["is_explicit"] = state.rules >= V0_3
     left = rate_limits.queue_tokens(queue, state.now_ms) if queue["rate_milli"] else None
     old_limits = {key: rate_limits.limits_of_key(state, queue, key) for key in rate_limits.busy_keys(state, queue)}
@@ -72,6 +73,12 @@ def change_queue(state: State, operation: SetQueue, labels: dict[str, str]) -> R
     shown = show_queue(state, operation.queue)
     state.delete_unused_queues()
     return shown
+
+
+def chosen_defaults(queue: Record, operation: SetQueue) -> tuple[str, ...]:
+    """The retry settings that are set to their default values after a change."""
+    kept = [name for name in queue["set_to_default"] if getattr(operation, name) is None]
+    return tuple(name for name in ("backoff", "max_attempts") if name in kept or name in operation.set_to_default)
 
 
 def begin_switches(state: State, queue: Record, before: Record) -> None:

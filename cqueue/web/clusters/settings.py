@@ -7,7 +7,7 @@ limits and no pause there. `cqueue.web.clusters.router` then sends later changes
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Annotated, Final
+from typing import Any, Annotated, Final
 
 import msgspec
 from msgspec import Struct
@@ -16,7 +16,7 @@ from msgspec.structs import asdict, replace
 from cqueue.core.types.operations import Enqueue, KeyChange, SetQueue, Spawn
 from cqueue.core.types.queries import GetQueue
 from cqueue.core.types.results import QueueState, Refusal
-from cqueue.core.types.settings import NO_OVERRIDE, QueueSettings
+from cqueue.core.types.settings import NO_OVERRIDE, RETRY_DEFAULTS, QueueSettings
 from cqueue.errors import CqueueError, Refused, Unavailable
 from cqueue.node.clusters import Clusters
 from cqueue.node.ipc import OPERATE, PEEK, RESULT, encode
@@ -115,14 +115,21 @@ def _copy(forwarder: Forwarder, environ: Environ, name: str, *, is_strict: bool)
         settings = settings if settings.is_explicit else own  # The home has no settings, as during a move.
         if is_strict:
             _check(clusters, name, settings.dead_letter_queue, lacks_target=is_pushed and not own.push_url)
-        changes = {key: value for key, value in asdict(settings).items() if value != getattr(own, key)}
-        changes = {key: value for key, value in changes.items() if key not in _NOT_COPIED}
+        changes = _differences(own, settings)
         if not changes:
             break
         changes.pop("key_overrides", None)
         for each in (changes, *[{"key_change": change} for change in _key_changes(own, settings)]):
             own = _run(forwarder, OPERATE, SetQueue(name, **each, reach=principal_of(environ).queues))
     return own
+
+
+def _differences(own: QueueSettings, home: QueueSettings) -> dict[str, Any]:
+    """The settings of the home that the copy lacks."""
+    changes = {key: value for key, value in asdict(home).items() if value != getattr(own, key)}
+    if "set_to_default" in changes:  # It applies only to the settings that come with it.
+        changes |= {name: getattr(home, name) for name in RETRY_DEFAULTS}
+    return {key: value for key, value in changes.items() if key not in _NOT_COPIED}
 
 
 def _key_changes(own: QueueSettings, home: QueueSettings) -> list[KeyChange]:

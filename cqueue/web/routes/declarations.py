@@ -7,15 +7,15 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from hashlib import sha256
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import msgspec
 from msgspec import Raw
 from msgspec.structs import replace
 
 from cqueue.core.state.queues import DEFAULTS
-from cqueue.core.types.feature_level import level_of
-from cqueue.core.types.operations import Operation, SetQuota
+from cqueue.core.types.feature_level import V2_0, level_of, without_ignorable
+from cqueue.core.types.operations import Operation, SetQueue, SetQuota
 from cqueue.core.types.queries import (
     GetLimit,
     GetQueue,
@@ -136,15 +136,17 @@ class _Comparer:
             raise request_body.invalid_field(
                 "/paused", "a settings file cannot pause or resume a queue: use `cqueue pause` and `cqueue resume`"
             )
-        operation = queues.set_queue_of(
-            msgspec.json.encode({"push_secret": _ANY_SECRET} | given), self._name, self._hosts
-        )
+        level = decode_status(self._replica.ask(STATUS)[0]).level
+        body = msgspec.json.encode({"push_secret": _ANY_SECRET} | given)
+        operation = cast("SetQueue", without_ignorable(queues.set_queue_of(body, self._name, self._hosts), level))
         wanted = declarations.settings_of(operation)
         if "push_secret" in given and not wanted.push_url:
             raise request_body.invalid_field("/push_secret", "this field requires `push_url`")
         state = self._stored(queues.decode_queue, GetQueue(self._name))
         stored = state and declarations.of_queue(state.settings)
         patch = declarations.patch_between(state.settings if state else DEFAULTS, wanted)
+        if level < V2_0:
+            patch = declarations.without_nulls(patch)
         is_new = (
             "push_secret" in given and state and state.secret_digest != sha256(wanted.push_secret.encode()).hexdigest()
         )

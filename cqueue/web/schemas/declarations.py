@@ -18,7 +18,7 @@ from cqueue.core.types.jobs import DEFAULT_QUEUE
 from cqueue.core.types.operations import ScheduleSettings, SetQueue
 from cqueue.core.types.results import LimitState
 from cqueue.core.types.schedules import Schedule
-from cqueue.core.types.settings import LimitSettings, QueueSettings
+from cqueue.core.types.settings import RETRY_DEFAULTS, LimitSettings, QueueSettings
 from cqueue.web.schemas import fields, queues, schedules
 from cqueue.web.schemas.fields import about
 from cqueue.web.schemas.parameters import PageParameters
@@ -123,13 +123,21 @@ def settings_of(operation: SetQueue) -> QueueSettings:
 
 def patch_between(stored: QueueSettings, wanted: QueueSettings) -> Declaration:
     """The body of the `PATCH` that changes a queue's settings. That route changes labels one by one."""
-    patch = _changed(_shown(wanted), _shown(stored))
+    before = _shown(stored)
+    patch = {name: value for name, value in _shown(wanted).items() if value != before[name]}
     return patch | ({"labels": dict.fromkeys(stored.labels) | wanted.labels} if "labels" in patch else {})
 
 
+def without_nulls(patch: Declaration) -> Declaration:
+    """A patch for feature level 16, at which a default value unsets a retry setting, and a node may refuse `null`."""
+    defaults = msgspec.to_builtins(queues.settings_answer(DEFAULTS))
+    return {name: defaults[name] if value is None else value for name, value in patch.items()}
+
+
 def _shown(settings: QueueSettings) -> Declaration:
+    """The settings as a request would set them: an unset retry setting is None."""
     shown: Declaration = msgspec.to_builtins(queues.settings_answer(settings))
-    return shown
+    return shown | {name: None for name in RETRY_DEFAULTS if not settings.is_set(name)}
 
 
 def _changed(values: Declaration, before: Declaration) -> Declaration:

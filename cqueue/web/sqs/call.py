@@ -123,7 +123,8 @@ class Call:
 
     def change_queue(self, name: str, *, must_exist: bool = True, **changes: Any) -> None:
         """Change settings of a queue. With `must_exist`, a queue that was deleted meanwhile is not created again."""
-        self.operate(queues.decode_queue, SetQueue(name, must_exist=must_exist, **changes))
+        operation = SetQueue(name, must_exist=must_exist, set_to_default=queues.defaults_among(changes), **changes)
+        self.operate(queues.decode_queue, operation)
         self.service.queues.forget(name)
 
 

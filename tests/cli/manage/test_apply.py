@@ -78,7 +78,7 @@ def test_the_export_of_an_empty_cluster_can_be_applied(q):
 
 def test_another_spelling_of_the_same_settings_is_no_change(q):
     q.configure_queue("mail", backoff={"seconds": 2}, rate_per_second=2)
-    text = "[queues.mail]\nmax_attempts = 5\nrate_per_second = 2.0\nbackoff.seconds = 2.0\n"
+    text = "[queues.mail]\nmax_depth = 0\nrate_per_second = 2.0\nbackoff.seconds = 2.0\n"
     assert apply(q, text, "--dry-run").exit_code == 0
 
 
@@ -178,3 +178,13 @@ def test_the_files_of_the_guide_can_be_applied(q, wording):
     guide = (Path(__file__).parents[3] / "docs" / "production/configuration-as-code.md").read_text(encoding="utf-8")
     text = "\n".join(re.findall(r"```toml\n(.*?)```", guide, re.DOTALL))
     assert apply(q, text, PUSH_SECRET_SHOP_HOOKS=SECRET).stderr == wording
+
+
+def test_a_retry_setting_with_its_default_value_is_set_until_the_file_omits_it(q):
+    text = "[queues.mail]\nmax_attempts = 5\n"
+    apply(q, text)
+    assert (export(q), q.get_queue("mail").unset) == (text, ("backoff",))
+    apply(q, "[queues.mail]\nmax_depth = 9\nbackoff = {}\n")
+    assert q.get_queue("mail").unset == ("max_attempts",)
+    apply(q, "[queues.other]\nmax_depth = 9\n", "--prune")
+    assert q.get_queue("mail").unset == ("max_attempts", "backoff")

@@ -6,7 +6,8 @@ import pytest
 
 from cqueue.core.types.feature_level import LEVEL, V0_8
 from cqueue.core.types.jobs import Backoff, Cleanup, Options
-from cqueue.core.types.operations import Progress, Report
+from cqueue.core.types.operations import Dequeue, Idempotent, Progress, Report
+from cqueue.core.types.settings import RETRY_DEFAULTS
 from tests.core.driver import LEASE_MS, Driver
 
 pytestmark = pytest.mark.usefixtures("soundness")
@@ -72,3 +73,24 @@ def test_a_job_that_has_run_before_level_9_stays_unchanged(leases: int) -> None:
     queue.pass_time(1)
     queue.restart()
     assert take(queue) == ((0, None, "") if leases else (1, OF_TASK, "refund"))
+
+
+def test_a_queue_that_has_chosen_the_default_values_wins_until_they_are_unset(queue):
+    queue.set_queue(**RETRY_DEFAULTS, set_to_default=("backoff", "max_attempts"))
+    queue.set_queue(lease_ms=LEASE_MS)
+    queue.restart()
+    queue.enqueue("order", "order")
+    assert take(queue) == (0, None, "refund")
+    queue.set_queue(max_attempts=RETRY_DEFAULTS["max_attempts"])
+    assert take(queue) == (1, None, "refund")
+
+
+def test_a_dequeue_and_its_repetition_show_chosen_default_attempts_as_those_of_the_job(queue):
+    """The stored job keeps following its queue."""
+    queue.set_queue(max_attempts=5, set_to_default=("max_attempts",))
+    queue.enqueue("order")
+    queue.enqueue("order", max_attempts=2)
+    for _ in range(2):
+        [dequeued] = queue.perform(Idempotent("key", b"", Dequeue(2)))
+        assert [job.max_attempts for job in dequeued.jobs] == [5, 2]
+    assert queue.job(1).max_attempts == 0

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from cqueue.core.types import constants
 from cqueue.core.types import operations as ops
 from cqueue.core.types.jobs import GroupKeys, Options, Unique
+from cqueue.core.types.settings import RETRY_DEFAULTS
 
 CURRENT, STALE = 1, 2
 """These stand for a job's lease token and for an older one, so that a case stays valid while it is shrunk."""
@@ -40,6 +41,8 @@ def _options(options: Options):
         options = replace(options, run_at_ms=0)
     if options.unique is None:
         options = replace(options, debounce_ms=None)
+    if options.debounce_ms is None or options.unique.scope != "unfinished":
+        options = replace(options, follows_run=False)
     return None if options == Options() else options
 
 
@@ -139,6 +142,7 @@ def _answer(answer: ops.AnswerStep):
 
 @valid.register
 def _set_queue(change: ops.SetQueue):
+    change = replace(change, **{name: RETRY_DEFAULTS[name] for name in change.set_to_default})
     return replace(change, dead_letter_queue="") if change.dead_letter_queue == change.queue else change
 
 
@@ -147,5 +151,5 @@ def _set_schedule(change: ops.SetSchedule):
     job = change.settings.job
     options = job.options or Options()
     tags = {**(options.tags or {}), "schedule": change.name}
-    options = replace(options, delay_ms=0, run_at_ms=0, depends_on=None, debounce_ms=None, tags=tags)
+    options = replace(options, delay_ms=0, run_at_ms=0, depends_on=None, debounce_ms=None, follows_run=False, tags=tags)
     return replace(change, settings=replace(change.settings, job=replace(job, options=options)))

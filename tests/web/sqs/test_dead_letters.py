@@ -262,3 +262,9 @@ def test_the_sources_of_a_dead_letter_queue_are_listed(sqs: SqsClient) -> None:
     rest = sqs.call("ListDeadLetterSourceQueues", QueueUrl=dead, MaxResults=2, NextToken=page["NextToken"])
     assert rest == {"queueUrls": urls[2:]}
     assert sqs.call("ListDeadLetterSourceQueues", QueueUrl=urls[0]) == {}
+
+
+def test_a_receive_count_of_five_is_not_left_to_workers(sqs, replica):
+    sqs.given_queue("dead")
+    sqs.given_queue("mail", RedrivePolicy=json.dumps({"deadLetterTargetArn": f"{ARN}:dead", "maxReceiveCount": 5}))
+    assert Client(given_app(replica)).get("/queues/mail").json["unset"] == ["backoff"]

@@ -259,6 +259,20 @@ def test_a_failed_job_is_found_in_the_dead_letter_queue_and_moved_back(
     assert node.call("GET", "/jobs/1").body["queue"] == "mail"
 
 
+def test_the_settings_tell_retries_that_are_set_from_those_that_are_not(start_node, open_page):
+    node = start_node()
+    node.call("PATCH", "/queues/mail", {"max_depth": 9})
+    page = open_ui(open_page, node, "#/queues/mail")
+    settings = page.get_by_role("region", name="Settings")
+    for attempts, backoff, unset in (("5", "Exponential", []), ("", "Not set", ["max_attempts", "backoff"])):
+        page.get_by_role("button", name="Change…").click()
+        page.get_by_role("dialog").get_by_label("Attempts").first.fill(attempts)
+        page.get_by_role("dialog").get_by_label("Backoff").select_option(label=backoff)
+        page.get_by_role("button", name="Save").click()
+        expect(settings.get_by_text("not set")).to_have_count(len(unset))
+        assert node.call("GET", "/queues/mail").body.get("unset", []) == unset
+
+
 def test_a_job_in_progress_can_be_purged(start_node: StartNode, open_page: OpenPage) -> None:
     """On its page, and with all others of its queue."""
     node = start_node()

@@ -30,7 +30,7 @@ const NUMBERS = [
   [
     "Defaults for jobs",
     [
-      ["max_attempts", "Attempts", whole(1, 1_000), "at most"],
+      ["max_attempts", "Attempts", { ...whole(1, 1_000), required: false, placeholder: "not set" }, "at most; if empty, workers decide"],
       ["lease_seconds", "Lease", whole(1, 86_400), "seconds"],
       ["delay_seconds", "Delay", decimal(SECONDS_MAX), "seconds"],
       ["expires_in_seconds", "Expiry", decimal(SECONDS_MAX), "seconds; 0: never"],
@@ -50,11 +50,13 @@ const NUMBERS = [
 /** Settings with inputs of their own. A number or flag that is in none of these tables is shown by its name. */
 const TEXTS = ["backoff", "priorities", "fairness_weights", "fairness_by", "push_url", "dead_letter_queue", "labels"];
 const SHARES = { jobs: "The number of jobs", time: "The workers' time" };
-const BACKOFF = { exponential: "Exponential", linear: "Linear", fixed: "Fixed" };
+const BACKOFF = { "": "Not set", exponential: "Exponential", linear: "Linear", fixed: "Fixed" };
 
 /** Open the form. queue: as GET /queues/{name} returns it. */
 export function configure(queue, path, refresh) {
-  const set = queue.settings;
+  const isUnset = (name) => queue.unset?.includes(name);
+  const set = { ...queue.settings, ...(isUnset("max_attempts") && { max_attempts: null }) };
+  const kindBefore = isUnset("backoff") ? "" : set.backoff.kind;
   const inputs = {};
   const flags = {};
   const number = (source, name, attributes) => (inputs[name] = h("input", { ...attributes, value: source[name] }));
@@ -64,8 +66,9 @@ export function configure(queue, path, refresh) {
   const text = (value, attributes = {}) => h("input", { value, spellcheck: "false", autocomplete: "off", ...attributes });
   const area = (value, placeholder) => h("textarea", { rows: 3, spellcheck: "false", placeholder }, value);
 
-  const kind = h("select", {}, Object.entries(BACKOFF).map(([value, title]) => h("option", { value, selected: value === set.backoff.kind }, title)));
+  const kind = h("select", {}, Object.entries(BACKOFF).map(([value, title]) => h("option", { value, selected: value === kindBefore }, title)));
   const backoff = ["seconds", "cap_seconds", "jitter"].map((name) => h("input", { ...decimal(name === "jitter" ? 100 : SECONDS_MAX), ...(name === "jitter" && { step: 1 }), value: set.backoff[name] }));
+  for (const input of backoff) input.addEventListener("input", () => (kind.value ||= set.backoff.kind));
   const priorities = area(pairLines(set.priorities), "receipt: 100");
   const weights = area(pairLines(set.fairness_weights), "customer-7: 3");
   const shares = h("select", {}, Object.entries(SHARES).map(([value, title]) => h("option", { value, selected: value === set.fairness_by }, title)));
@@ -115,9 +118,11 @@ export function configure(queue, path, refresh) {
       const add = (name, value) => {
         if (JSON.stringify(value) !== JSON.stringify(set[name])) body[name] = value;
       };
-      for (const [name, input] of Object.entries(inputs)) add(name, Number(input.value));
+      for (const [name, input] of Object.entries(inputs)) add(name, input.value === "" ? null : Number(input.value));
       const [seconds, cap, jitter] = backoff.map((input) => Number(input.value));
-      if (kind.value !== set.backoff.kind || seconds !== set.backoff.seconds || cap !== set.backoff.cap_seconds || jitter !== set.backoff.jitter) {
+      if (!kind.value) {
+        if (kindBefore) body.backoff = null;
+      } else if (kind.value !== kindBefore || seconds !== set.backoff.seconds || cap !== set.backoff.cap_seconds || jitter !== set.backoff.jitter) {
         body.backoff = { kind: kind.value, seconds, cap_seconds: cap, jitter };
       }
       if (priorities.value !== pairLines(set.priorities)) body.priorities = numbersOf(priorities.value, "priority");

@@ -1,0 +1,119 @@
+"""Keeps an *edit*, a debounce with `follows_run`, that arrives after the holder of its unique key has begun.
+
+A job has *begun* if it is leased or has steps. It may have read outdated data, and cannot be replaced. So the edit
+becomes a new job, which takes over the unique key, and which later edits replace:
+
+- The new job waits for the begun one through an order key. If the begun job has none, both get one now, so a debounce
+  that meets no run costs nothing. An edit with an order key of its own keeps that key instead.
+- If the begun job returns from its lease without steps, it is cancelled, because the new job does the same work.
+- Messages for the unique key still go to the begun job, which may be waiting for them.
+- A next job with its creator's unique key is no edit: it neither follows the creator nor replaces a newer edit.
+"""
+
+from __future__ import annotations
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from cqueue.core.handlers.job_queries import first_status_of
+from cqueue.core.state.state import State
+from cqueue.core.types.jobs import BLOCKED, IN_PROGRESS, Job, Options, OrderKey, Unique
+from cqueue.core.types.operations import NewJob
+
+
+class Takeover(Struct, frozen=True, gc=False):
+    """The edit at `position` of a request takes the unique key from the job `begun_id`, which gets `order_key`."""
+
+    position: int
+    begun_id: int
+    order_key: str
+
+
+class Edits(Struct, gc=False):
+    """What the edits of a request do.
+
+    requested: all jobs of the request, with the options that they are added with.
+    positions: the edits for which the unique key counts as free.
+    takeovers: by the id of the begun job, the first of these edits for each key. The other edits replace that one.
+    """
+
+    requested: list[NewJob]
+    positions: set[int] = set()
+    takeovers: dict[int, Takeover] = {}
+
+
+def plan_edits(state: State, requested: list[NewJob], creator_id: int) -> Edits:
+    """Find the edits that follow a begun job. This changes no state. creator_id: 0 unless these are next jobs."""
+    edits = Edits(list(requested))
+    creator = state.jobs.get(creator_id)
+    for position, new in enumerate(requested):
+        options = new.options
+        if options is None or options.unique is None or not options.follows_run:
+            continue
+        holder = state.jobs.get(state.uniques.holder(new.queue, options.unique.key, state.now_ms) or 0)
+        if holder is None or holder.id == creator_id:
+            continue
+        if creator is not None and _has_key(creator, new.queue, options.unique.key):
+            edits.requested[position] = replace(new, options=replace(options, debounce_ms=None))
+        elif _has_begun(holder):
+            _add_edit(state, edits, position, options, holder)
+    return edits
+
+
+def _add_edit(state: State, edits: Edits, position: int, options: Options, begun: Job) -> None:
+    edits.positions.add(position)
+    if begun.id in edits.takeovers:
+        return
+    if options.order_key:
+        edits.takeovers[begun.id] = Takeover(position, begun.id, begun.order_key)
+        return
+    order_key = begun.order_key or _unused_order_key(state, begun)
+    edits.takeovers[begun.id] = Takeover(position, begun.id, order_key)
+    edits.requested[position] = replace(edits.requested[position], options=replace(options, order_key=order_key))
+
+
+def _unique_of(job: Job) -> Unique:
+    return (job.details and job.details.unique) or Unique("")
+
+
+def _has_key(job: Job, queue: str, key: str) -> bool:
+    return job.queue == queue and _unique_of(job).key == key
+
+
+def _has_begun(holder: Job) -> bool:
+    """Whether an edit follows this holder of its key. A key with a time window stays taken, even from an edit."""
+    return _unique_of(holder).scope != "window" and (holder.status == IN_PROGRESS or holder.has_steps)
+
+
+def _unused_order_key(state: State, begun: Job) -> str:
+    order_key = f"edits of job {begun.id}"
+    while state.order_keys.is_taken(begun.queue, order_key):  # for example, by jobs that were imported from a backup
+        order_key += "+"
+    return order_key
+
+
+def take_over(state: State, edits: Edits | None, ids: list[int]) -> None:
+    """Prepare the begun jobs for their edits, before those are added. ids: of all requested jobs."""
+    if edits is None:
+        return
+    for takeover in edits.takeovers.values():
+        begun = state.writable(state.jobs[takeover.begun_id])
+        details = begun.with_details()
+        if begun.status == IN_PROGRESS:
+            details.superseded_by = ids[takeover.position]
+        if takeover.order_key != begun.order_key:
+            state.book(begun, -1)
+            details.order = OrderKey(takeover.order_key, first_status_of(begun))
+            state.book(begun)
+            state.order_keys.enter(begun)
+
+
+def receiver_id(state: State, queue: str, key: str) -> int | None:
+    """The id of the job that takes the messages for a unique key: its holder, or the begun job that an edit follows."""
+    holder_id = state.uniques.holder(queue, key, state.now_ms)
+    holder = state.jobs.get(holder_id or 0)
+    if holder is None or holder.status != BLOCKED or not holder.order_key or not state.rules.edits_follow_runs:
+        return holder_id
+    first = state.jobs[state.order_keys.first(holder)]
+    is_followed = _has_key(first, queue, key) and _unique_of(first).scope == "unfinished"
+    return first.id if is_followed else holder_id
