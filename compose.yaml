@@ -6,7 +6,6 @@ services:
     image: ${CQUEUE_IMAGE:-cqueue:local}
     build: .
     environment:
-      CQUEUE_DATA_DIR: /var/lib/cqueue
       # The port below is published on this machine's loopback address only, so nobody is asked for a token. Before you
       # publish it elsewhere, mount a tokens file, set CQUEUE_TOKENS and take this away (docs/production/authentication.md).
       CQUEUE_INSECURE: "1"

@@ -85,6 +85,7 @@ def start_clusters(file: Path, groups: dict[str, Path | None]) -> list[Server]:
     nodes = []
     for (name, group), port in zip(groups.items(), ports, strict=True):
         command = [sys.executable, "-m", "cqueue", "serve", "--port", str(port), "--log-level", "error"]
+        command += ["--data-dir", ":memory:"]
         if len(groups) > 1:
             command += ["--clusters", str(file), "--cluster", name]
         if group is not None:

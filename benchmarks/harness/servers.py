@@ -200,7 +200,9 @@ def start_nodes(
         if count > 1:
             peers = ",".join(peer for peer in raft_addrs if peer != raft_addr)
             arguments += ["--raft-addr", raft_addr, "--peers", peers, "--cluster-secret", secret]
-        if data_dir is not None:
+        if data_dir is None:
+            arguments += ["--data-dir", ":memory:"]
+        else:
             arguments += ["--data-dir", str(data_dir / str(port)), "--fsync", fsync]
         nodes.append(Server(arguments, port, is_ready or answers(rendered("GET", "/readyz")), raft_addr))
     return nodes

@@ -44,6 +44,7 @@ SET_ASIDE: Final = "set-aside"
 REJOIN: Final = "rejoin"
 """An empty file that tells the node to set its data aside at its next start, and to get that of the other members."""
 
+GITIGNORE: Final = ".gitignore"
 LOCK_NAME: Final = "lock"
 SECRET: Final = "ticket-secret"  # noqa: S105 - the name of a file
 
@@ -87,6 +88,10 @@ _OF_SQLITE: Final = {
 }
 
 
+class NotLocked(Unusable):
+    """A data directory is in use, or cannot be written."""
+
+
 class DirectoryLock:
     """Holds the lock of a data directory until `close`.
 
@@ -94,20 +99,20 @@ class DirectoryLock:
     nodes on network file systems, which lock no directories.
 
     Raises:
-        Unusable: the directory cannot be created, or another process holds the lock.
+        NotLocked: the directory cannot be created or written, or another process holds the lock.
     """
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._descriptors: list[int] = []
         try:
-            make_directory(directory, 0o700)
+            create(directory)
             self._descriptors.append(os.open(directory, os.O_RDONLY | os.O_CLOEXEC))
             self._descriptors.append(os.open(directory / LOCK_NAME, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600))
         except OSError as error:
             self.close()
             why = f"cannot be used: {cause_of(directory, error)}"
-            raise Unusable(f"--data-dir: {directory}: {why}", exit_code=EXIT_DATA) from error
+            raise NotLocked(f"--data-dir: {directory}: {why}", exit_code=EXIT_DATA) from error
         for descriptor in self._descriptors:
             try:
                 files.lock(descriptor)
@@ -115,7 +120,7 @@ class DirectoryLock:
                 if descriptor == self._descriptors[0] and not isinstance(error, BlockingIOError):
                     continue  # a network file system, which locks only files
                 self.close()
-                raise Unusable(f"--data-dir: {directory}: in use by another node", exit_code=EXIT_DATA) from error
+                raise NotLocked(f"--data-dir: {directory}: in use by another node", exit_code=EXIT_DATA) from error
 
     def renew(self) -> None:
         """Lock the directory again if it or its file `lock` was deleted or replaced.
@@ -252,11 +257,18 @@ def node_secret(directory: Path) -> str:
 
     try:
         if not (directory / SECRET).exists():
-            make_directory(directory, _DIRECTORY_MODE)
+            create(directory)
             write_file(directory / SECRET, fill)
         return (directory / SECRET).read_bytes().hex()
     except OSError:
         return ""
+
+
+def create(directory: Path) -> None:
+    """Create a data directory unless it exists. Only its owner can read it, and Git ignores it."""
+    if not directory.is_dir():
+        make_directory(directory, _DIRECTORY_MODE)
+        (directory / GITIGNORE).write_bytes(b"*\n")
 
 
 def make_directory(directory: Path, mode: int = 0o777) -> None:

@@ -25,6 +25,7 @@ from cqueue.raft import data_directory, snapshots
 from cqueue.raft.clock import Clock, SystemClock
 from cqueue.raft.data_directory import (
     EXIT_DATA,
+    GITIGNORE,
     LOCK_NAME,
     PREPARED,
     PREPARED_PART,
@@ -42,7 +43,7 @@ from cqueue.system.files import sync_directory
 
 log = logs.of(__name__)
 
-_OF_ANY_NODE: Final = frozenset({LOCK_NAME, BALLAST_NAME, "lost+found"})
+_OF_ANY_NODE: Final = frozenset({GITIGNORE, LOCK_NAME, BALLAST_NAME, "lost+found"})
 """Names in a data directory that contain no queue data. ext4 creates the last one in each new file system."""
 
 

@@ -182,7 +182,7 @@ def last_message(error: EntryFailed, data_dir: str, unapplied: Iterable[Entry]) 
             f"({count_left_out(unapplied)}){also_lacks}. Then restore the file on all nodes"
         )
     else:
-        way_out = "restore a backup, because nodes without --data-dir lose their jobs"
+        way_out = "restore a backup, because nodes without a data directory lose their jobs"
     return (
         f"{error.detail}. This is a bug in cqueue. If you have just upgraded, first start the previous version again. "
         f"Otherwise, unless a majority keeps running, {way_out}: see docs/production/disaster-recovery.md#after-a-bug"

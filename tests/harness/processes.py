@@ -54,11 +54,14 @@ Settings = Mapping[str, str | int]
 
 
 def environment(**variables: str) -> dict[str, str]:
-    """This process's environment without settings of cqueue, plus `variables`; logs are human-readable."""
+    """This process's environment without settings of cqueue, plus `variables`.
+
+    Logs are human-readable, and a node that is given no data directory leaves none in the repository.
+    """
     # Each start of Node.js would parse the machine's certificates, which no test needs.
     dropped = ("CQUEUE_", "CFQUEUE_", "NODE_EXTRA_CA_CERTS")
     kept = {name: value for name, value in os.environ.items() if not name.startswith(dropped)}
-    return {**kept, "CQUEUE_LOG_FORMAT": "console", **variables}
+    return {**kept, "CQUEUE_LOG_FORMAT": "console", "CQUEUE_DEFAULT_DATA_DIR": ":memory:", **variables}
 
 
 def flags(settings: Settings) -> list[str]:

@@ -44,12 +44,11 @@ def refusal(flags: Mapping[str, Any], environ: Mapping[str, str] | None = None) 
     return caught.value.detail
 
 
-def test_by_default_a_node_runs_alone_in_memory_on_port_3000() -> None:
-    """As the original queue does."""
+def test_by_default_a_node_runs_alone_on_port_3000_and_keeps_its_jobs() -> None:
     settings = load({}, {})
 
-    assert settings == Settings()
-    assert (settings.addr, settings.port, settings.mode, settings.is_cluster) == ("127.0.0.1", 3000, "memory", False)
+    assert settings == Settings(data_dir="./cqueue-data")
+    assert (settings.addr, settings.port, settings.mode, settings.is_cluster) == ("127.0.0.1", 3000, "durable", False)
 
 
 @pytest.mark.parametrize("name", SETTINGS_ORIGINAL)
@@ -92,7 +91,7 @@ def test_every_setting_can_come_from_a_flag_a_variable_or_the_file(tmp_path: Pat
         "log_format": "json",
         "access_log": True,
         "workers": 3,
-        "hold_level": 9,
+        "hold_level": 16,
         "raft_addr": "node1:4000",
         "raft_listen": "0.0.0.0:4001",
         "peers": "node2:4000,node3:4000",

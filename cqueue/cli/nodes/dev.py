@@ -29,7 +29,7 @@ _UNITS_S: Final = {"s": 1, "m": 60, "h": 3_600, "d": 86_400}
 @click.option("--demo/--no-demo", default=True, help="Run a small example shop, and check that no job is lost.")
 @click.pass_context
 def dev(ctx: click.Context, port: int, addr: str, nodes: int, log_level: str, *, demo: bool) -> None:
-    """Run a local cluster for development, in memory.
+    """Run a temporary local cluster for development, which forgets its jobs when you stop it.
 
     Nodes that are killed restart automatically; Ctrl-C stops the cluster. The demo's queues begin with `demo`.
     """

@@ -91,7 +91,7 @@ def run(port: int, addr: str, count: int, log_level: str, clock_options: str, *,
 
 
 def _settings(port: int, addr: str, count: int, log_level: str) -> list[Settings]:
-    from cqueue.node.config import load  # noqa: PLC0415 - as above
+    from cqueue.node.config import IN_MEMORY, load  # noqa: PLC0415 - as above
 
     raft_addrs = [f"127.0.0.1:{_raft_port(port + RAFT_PORTS_ABOVE + position)}" for position in range(count)]
     secret = os.urandom(32).hex()
@@ -101,6 +101,7 @@ def _settings(port: int, addr: str, count: int, log_level: str) -> list[Settings
                 "port": port + position,
                 "addr": addr,
                 "insecure": True,
+                "data_dir": IN_MEMORY,
                 "log_format": "console",
                 "log_level": "debug" if log_level == "debug" else "info",
                 "workers": 1,
@@ -279,7 +280,7 @@ class _Terminal:
             f"{kill if self._can_fail_over else ''}"
             f"Watch the queues:\n  {cqueue} top --node {','.join(self._addresses)}\n"
             f"Move the clock by a week:\n  {cqueue} dev clock +7d{self._clock_options}\n"
-            "Ctrl-C stops all nodes.\n"
+            "Ctrl-C stops all nodes. They are temporary, so they then forget their jobs.\n"
         )
         if self._with_demo:
             self._demo = self._fork(partial(_demonstrate, self._addresses), self._count, ignore_interrupt=True)

@@ -444,4 +444,7 @@ def _notes_of(node: NodeStatus) -> tuple[str, ...]:
     if node.mode != "memory":
         return node.notes
     restart = "a restart" if len(node.members) <= 1 else "a restart of most nodes"
-    return (*node.notes, f"Jobs are kept only in memory, so {restart} loses them. Set --data-dir to keep them on disk")
+    return (
+        *node.notes,
+        f"Jobs are kept only in memory, so {restart} loses them. Give --data-dir a directory instead",
+    )
