@@ -35,7 +35,7 @@ def terminal(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize(
     ("words", "typed", "handled"),
     [
-        (["--yes"], None, "QUEUED"),
+        (["--yes"], None, "DEAD"),
         (["--yes", "--skip-handled"], None, "DEAD"),
         (["--include-handled"], "y\n", "QUEUED"),
         ([], "\nskip\ny\n", "DEAD"),

@@ -75,8 +75,8 @@ def _section_of(words: str, command: click.Command) -> Iterator[str]:
     yield f"`{' '.join([words, *arguments])}`\n"
     yield _as_markdown(inspect.cleandoc(command.help or "").replace("\b\n", "")) + "\n"
     if isinstance(command, Command):
-        examples = "".join(f"# {why}\n{line}\n" for line, why in command.examples)
-        yield f"```bash\n{examples}```\n"
+        # Each example has its own block, so that a reader who copies a dry run does not also copy the real one.
+        yield from (f"```bash\n# {why}\n{line}\n```\n" for line, why in command.examples)
     if words == "cqueue serve":
         yield "The options are the [settings of a node](settings.md).\n"
         return
