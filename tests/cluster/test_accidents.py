@@ -80,7 +80,8 @@ class Shop:
     def restore(self, machine, source, until="", refusal=None):
         """Type the page's commands on the machine with the source. refusal: finds the moment that step 3 asks for."""
         printed = ""
-        for line in each_command(commands_of(PAGE, "ssh").replace(FOLDER, source)):
+        commands = commands_of(PAGE, "systemctl stop") + commands_of(PAGE, "ssh $node systemctl start")
+        for line in each_command(commands.replace(FOLDER, source)):
             if remote := re.fullmatch(r"ssh node(\d) (.*)", line):
                 self.nodes[int(remote[1]) - 1].type(remote[2].replace("< ", f"< {machine.home}/"))
             elif "--output" in line:
@@ -188,7 +189,10 @@ def test_no_handler_starts_before_the_resume_and_no_number_is_given_twice(site, 
     assert (shop.client.get(kept).payload, shop.client.verify().result) == ("kept", "equal")
 
 
-@pytest.mark.parametrize("platform", ["ssh", "compose stop", "stopped.yaml"])
-def test_a_folder_is_restored_on_three_nodes_with_at_most_14_commands(platform):
-    commands = each_command(commands_of(PAGE, platform) + commands_of(PAGE, "cluster resume"))
+@pytest.mark.parametrize(
+    "blocks",
+    [("systemctl stop", "ssh $node systemctl start"), ("compose stop", "compose up"), ("stopped.yaml", "apply -k")],
+)
+def test_a_folder_is_restored_on_three_nodes_with_at_most_14_commands(blocks):
+    commands = each_command("".join(commands_of(PAGE, words) for words in (*blocks, "cluster resume")))
     assert len(commands) <= 14

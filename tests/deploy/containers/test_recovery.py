@@ -28,7 +28,7 @@ def test_a_member_starts_empty_and_all_nodes_are_restored_from_the_archivers_fol
             node.container.remove(force=True)
             engine.volumes.get(f"{project.name}_{node.name}").remove()
 
-        project.type(commands_of(PAGE, "compose stop"), image, tmp_path)
+        project.type(commands_of(PAGE, "compose stop") + commands_of(PAGE, "compose up"), image, tmp_path)
         for node in project.nodes:
             node.wait_ready()
         assert project.nodes[1].call("POST", "/jobs/dequeue").status == 204

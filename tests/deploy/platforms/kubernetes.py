@@ -113,7 +113,7 @@ class Kubernetes(Installation):
         return self.shell("kubectl -n cqueue exec deployment/cqueue-archiver -- cqueue inspect /archive/log")
 
     def restore(self) -> None:
-        self.shell(block(RECOVERY, "stopped.yaml"))
+        self.shell(block(RECOVERY, "stopped.yaml") + block(RECOVERY, "apply -k"))
         self.shell("../../rollout.sh cqueue")
 
     def resume(self) -> None:

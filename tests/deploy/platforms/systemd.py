@@ -122,7 +122,7 @@ class Systemd(Installation):
         return self.guest.run("/opt/cqueue/bin/cqueue inspect /var/lib/cqueue-archive")
 
     def restore(self) -> None:
-        self.guest.run(block(RECOVERY, "systemctl stop"))
+        self.guest.run(block(RECOVERY, "systemctl stop") + block(RECOVERY, "systemctl start"))
 
     def resume(self) -> None:
         environment = f"export PATH=/opt/cqueue/bin:$PATH CQUEUE_NODE={NODES} CQUEUE_TOKEN=$(cat admin.token)\n"
