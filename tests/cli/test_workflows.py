@@ -77,6 +77,6 @@ def test_show_and_explain_say_which_try_of_a_step_has_failed(q):
     q.enqueue(backoff={"kind": "fixed", "seconds": 60})
     for _ in range(2):
         q.advance(60)
-        q.run_due(worker_of(q, handler, defaults="1.6", fork=False))
+        q.run_due(worker_of(q, handler, fork=False))
     assert "ship (try 2)" in at(q, "show", 1).stdout
     assert "failed in the step ship (try 2)" in at(q, "explain", 1).stdout

@@ -7,7 +7,7 @@ import pickle
 import sys
 import threading
 from collections.abc import AsyncIterator, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor
 from decimal import Decimal
 from types import ModuleType
 from uuid import UUID, uuid4
@@ -383,17 +383,6 @@ def test_a_handler_can_be_called_with_a_context_of_a_test() -> None:
         assert task() == Decimal(5)
 
 
-def test_the_constructor_of_version_0_4_makes_a_context() -> None:
-    """With arguments by position or by name."""
-    sent: list[float] = []
-    parents: Future[list] = Future()
-    parents.set_result(["parent"])
-    for made in (Context(sent.append, lambda: parents), Context(send_within=sent.append, read_parents=lambda: parents)):
-        made.progress(50)
-        assert (made.parents(), made.take_reports()) == (["parent"], [{"percent": 50}])
-    assert sent == [0, 0]
-
-
 def test_the_due_jobs_of_a_worker_can_be_run(q: LocalQueue) -> None:
     """In this process, whatever its own address and its processes are."""
     worker, seen = Worker("127.0.0.1:1", processes=4, max_jobs=1), []
@@ -427,4 +416,4 @@ def test_an_app_enqueues_at_the_nodes_that_its_worker_was_given() -> None:
     app.task(name="noop")(lambda: None)
     connection = Connection(("127.0.0.1:2",))
     app.worker().configure(connection)
-    assert app.connection == connection
+    assert app._node_connection == connection

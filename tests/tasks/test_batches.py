@@ -180,9 +180,8 @@ def test_a_function_may_use_up_its_list(app: App, q: LocalQueue) -> None:
     assert [handle.result() for handle in handles] == [0, 1, 2]
 
 
-@pytest.mark.parametrize("defaults", [None, "1.5"])
-def test_a_batch_is_at_its_last_attempt_only_if_all_its_jobs_are(q, defaults):
-    app = App(defaults=defaults)
+def test_a_batch_is_at_its_last_attempt_only_if_all_its_jobs_are(q):
+    app = App()
     seen = []
 
     @app.task(batch=10, wait_s=NEVER_S, max_attempts=3, backoff=0)
@@ -212,7 +211,6 @@ async def async_batch(items):
     [
         ({}, 1),
         ({"concurrency": 2}, 0),
-        ({"defaults": "1.4"}, 0),
         ({"middleware": []}, 0),
         ({"middleware": [async_middleware]}, 0),
         ({"function": async_batch}, 0),
@@ -221,9 +219,9 @@ async def async_batch(items):
 def test_a_worker_warns_once_of_plain_middleware_that_cannot_reach_the_thread_of_its_batches(
     q, caplog, changed, warnings
 ):
-    usual = {"concurrency": 1, "defaults": "1.5", "middleware": [plain_middleware], "function": lambda items: items}
+    usual = {"concurrency": 1, "middleware": [plain_middleware], "function": lambda items: items}
     given = usual | changed
-    app = App("127.0.0.1:1", defaults=given["defaults"], inherit_tags=["customer"])
+    app = App("127.0.0.1:1", inherit_tags=["customer"])
     book = app.task(name="book", batch=10, wait_s=0.01)(given["function"])
     for middleware in given["middleware"]:
         app.middleware(middleware)

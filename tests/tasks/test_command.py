@@ -144,9 +144,7 @@ def test_a_process_is_replaced_at_its_limit(
 def test_a_forked_process_interrupts_a_sleep(start: Start, q: LocalQueue, wording) -> None:
     """With one job at a time, the function runs in the main thread, which a signal reaches."""
     added = q.enqueue(type="sleeps", max_attempts=1)
-    worker = start(
-        "shop:app", "--max-jobs", "9", "--concurrency", "1", "--interrupt", "--cleanup", "600", "--until-empty"
-    )
+    worker = start("shop:app", "--max-jobs", "9", "--concurrency", "1", "--cleanup", "600", "--until-empty")
     assert (worker.wait(END_S), q.get(added).errors[0].error) == (0, wording)
 
 
@@ -188,7 +186,7 @@ import http.client, os, sys, threading, time
 from concurrent.futures import ThreadPoolExecutor
 from cqueue import App
 
-app, pool, importer = App(defaults="1.0"), ThreadPoolExecutor(1), os.getpid()
+app, pool, importer = App(), ThreadPoolExecutor(1), os.getpid()
 connection = http.client.HTTPConnection("{address}")
 connection.connect()
 thread = pool.submit(threading.get_ident).result()
@@ -237,7 +235,7 @@ from concurrent.futures import ThreadPoolExecutor
 from multiprocessing.pool import ThreadPool
 from cqueue import App
 
-app, executor, pool = App(defaults="1.1"), ThreadPoolExecutor(1), ThreadPool(1)
+app, executor, pool = App(), ThreadPoolExecutor(1), ThreadPool(1)
 
 def send():
     while not pathlib.Path("go").exists():
@@ -282,7 +280,7 @@ from concurrent import futures
 from cqueue import App
 import sums
 
-app = App(defaults="1.1")
+app = App()
 
 @app.task(max_attempts=1)
 def double(number: int):
@@ -359,17 +357,3 @@ def test_jobs_that_wait_for_their_batch_lose_no_attempt_when_the_worker_is_kille
     q.result(later)
     worker.stop(signal.SIGKILL)
     eventually(lambda: [(q.get(each).status, q.get(each).attempt) for each in added] == [("QUEUED", 0)] * 3)
-
-
-@pytest.mark.parametrize("defaults", ["1.0", "1.1"])
-def test_an_app_with_older_defaults_gets_no_note_and_no_warning(
-    start: Start, q: LocalQueue, tmp_path: Path, defaults: str
-) -> None:
-    """Such an app has made its choice, too."""
-    code = f'from cqueue import App\napp = App(defaults="{defaults}")\n@app.task\ndef f(): ...\n'
-    (tmp_path / "chosen.py").write_text(code)
-    added = q.enqueue({}, type="f")
-    worker = start("chosen:app", "--until-empty")
-    assert (worker.wait(END_S), q.get(added).status) == (0, "CONCLUDED")
-    assert "defaults" not in worker.log
-    assert "warning" not in worker.log.lower()

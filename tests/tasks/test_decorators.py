@@ -28,17 +28,15 @@ def pair(first, second):
     return [first, second]
 
 
-@pytest.mark.parametrize("defaults", [None, "1.1"])
 @pytest.mark.parametrize("decorator", [supplies_first, supplies_by_name, converts])
-def test_a_job_has_the_result_of_the_plain_call(q, decorator, defaults):
-    q.immediate, task = True, App(defaults=defaults).task(decorator(pair))
+def test_a_job_has_the_result_of_the_plain_call(q, decorator):
+    q.immediate, task = True, App().task(decorator(pair))
     assert task.enqueue(5).result() == task(5)
 
 
-@pytest.mark.parametrize(("defaults", "positional"), [("1.0", []), ("1.1", [5])])
-def test_with_older_defaults_a_decorator_that_reads_its_keywords_still_gets_them(q, defaults, positional):
+def test_a_decorator_that_reads_its_keywords_gets_a_positional_argument_as_such(q):
     q.immediate = True
-    assert App(defaults=defaults).task(shows_call(pair)).enqueue(5).result()[1] == positional
+    assert App().task(shows_call(pair)).enqueue(5).result()[1] == [5]
 
 
 def test_a_call_that_the_decorator_cannot_take_is_refused():
@@ -47,7 +45,7 @@ def test_a_call_that_the_decorator_cannot_take_is_refused():
 
 
 def test_a_value_that_would_get_the_type_of_another_parameter_is_refused(q):
-    @App(defaults="1.1").task
+    @App().task
     @supplies_first
     def pay(_database, amount: float, user: int) -> str:
         return f"{amount} {user}"
@@ -70,7 +68,7 @@ def retries_for_ever(function):
 
 @pytest.mark.parametrize(("in_step", "status", "ships"), [(True, "CONCLUDED", 2), (False, "DEAD", 1)])
 def test_a_retrying_decorator_around_steps_neither_loops_nor_repeats_a_step(q, in_step, status, ships):
-    app, done = App(defaults="1.1"), []
+    app, done = App(), []
 
     def ship():
         done.append("ship")

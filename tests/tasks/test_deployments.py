@@ -46,9 +46,9 @@ class Shop:
     def step(self, name: str) -> None:
         context().step(name, self.done.append, name)
 
-    def deploy(self, order, defaults=None) -> None:
+    def deploy(self, order) -> None:
         """Run all due jobs with this code, and the parked jobs, too."""
-        app = App(defaults=defaults)
+        app = App()
 
         @app.task
         def refund(failed: FailedJob) -> None:
@@ -140,35 +140,35 @@ def test_an_unknown_argument_parks_a_call_for_ten_minutes(shop: Shop, q: LocalQu
     ("changed", "fault"),
     [(lambda gift, cents: None, "lacks the argument 'cents'"), (lambda: None, "unknown argument 'gift'")],
 )
-def test_the_newest_defaults_park_a_changed_call_for_a_day(shop: Shop, q: LocalQueue, changed, fault) -> None:
+def test_a_changed_call_is_parked_for_a_day(shop: Shop, q: LocalQueue, changed, fault) -> None:
     q.update(1, payload={"gift": True})
-    shop.deploy(changed, "1.6")
+    shop.deploy(changed)
     q.advance(24 * HOUR_S - 1)
-    shop.deploy(changed, "1.6")
+    shop.deploy(changed)
     assert fault in q.get(1).parked.reason
     q.advance(1)
-    shop.deploy(changed, "1.6")
+    shop.deploy(changed)
     assert (q.get(1).status, shop.done) == ("DEAD", ["refund"])
 
 
 def test_a_changed_call_does_not_keep_a_correct_call_with_its_unique_key_out(shop: Shop, q: LocalQueue) -> None:
     q.enqueue({}, type="order", unique_key="ann")
-    shop.deploy(lambda cents: None, "1.6")
+    shop.deploy(lambda cents: None)
     assert not q.enqueue({"cents": 1}, type="order", unique_key="ann").duplicate
 
 
 def test_a_changed_run_by_hand_does_not_make_its_schedule_skip_slots(q: LocalQueue) -> None:
     q.set_schedule("report", cron="0 6 1 1 *", overlap="skip", job={"type": "report", "payload": {}})
     q.run_schedule("report")
-    app = App(defaults="1.6")
+    app = App()
     app.task(name="report", cron="0 6 1 1 *", arguments={"to": "ann"})(lambda to: None)
     q.run_due(app)
     assert q.get(1).status == "DEAD"
 
 
 def test_a_rollback_saves_a_call_that_lacks_an_argument(shop: Shop, q: LocalQueue) -> None:
-    shop.deploy(lambda cents: None, "1.6")
-    shop.deploy(lambda: None, "1.6")
+    shop.deploy(lambda cents: None)
+    shop.deploy(lambda: None)
     assert (q.get(1).status, shop.done) == ("CONCLUDED", [])
 
 

@@ -16,7 +16,7 @@ from cqueue.tasks import nodes_for_tests
 
 @pytest.fixture
 def app():
-    return App(defaults="1.1")
+    return App()
 
 
 def test_an_immediate_task_runs_when_its_call_is_sent_and_due(q, app):
@@ -103,7 +103,7 @@ async def age(born: datetime) -> int:
     return (datetime.now(UTC) - born).days
 
 def check(q, move):
-    app, now = cqueue.App(defaults="1.1"), datetime.now(UTC)
+    app, now = cqueue.App(), datetime.now(UTC)
     handle = app.task(age).using(run_at=now + timedelta(days=1)).enqueue(now)
     q.run_due(app)
     assert handle.status() == "SCHEDULED" and abs(handle.job().created_at - now) < timedelta(hours=1)

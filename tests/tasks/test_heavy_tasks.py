@@ -23,7 +23,7 @@ from pathlib import Path
 from cqueue import App
 
 resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
-app = App(defaults="1.5")
+app = App()
 folder, library, both = Path(__file__).parent, threading.Lock(), threading.Barrier(2)
 
 def use_library(how):
@@ -107,7 +107,7 @@ def test_a_string_a_mapping_or_an_array_of_another_length_is_refused(app, q, ret
 
 
 def test_a_last_retry_runs_alone_after_a_killed_worker(q):
-    app = App(defaults="1.5")
+    app = App()
 
     @app.task(batch=3, wait_s=3_600, max_attempts=2)
     def invert(numbers: list[int]) -> list[float]:
@@ -122,7 +122,7 @@ def test_a_last_retry_runs_alone_after_a_killed_worker(q):
 
 def test_the_only_attempt_after_a_redrive_splits_no_batch(q):
     """`StopIteration` is the one exception that cannot pass from the function's thread to asyncio as it is."""
-    app, sizes = App(defaults="1.5"), []
+    app, sizes = App(), []
 
     @app.task(batch=2, wait_s=3_600, max_attempts=1)
     def embed(numbers: list[int]) -> None:
@@ -164,7 +164,7 @@ def test_batches_behind_a_hung_function_go_back_and_lose_no_attempt(q, start_wor
 
 def test_after_a_quick_batch_the_next_one_is_collected_while_the_thread_is_busy(q, monkeypatch):
     monkeypatch.setattr(batches, "QUICK_S", END_S)
-    app, collected = App(defaults="1.5"), []
+    app, collected = App(), []
 
     @app.middleware
     def note(job, _context):
@@ -192,7 +192,7 @@ def test_the_main_thread_continues_after_a_batch_was_interrupted(q, start_worker
 @pytest.mark.parametrize("batching", [{}, {"batch": 1}])
 @pytest.mark.parametrize("hangs", [False, True])
 def test_without_forks_only_a_hung_function_gets_a_second_thread(q, batching, hangs, ready_for_limit):
-    app, threads, may_end = App(defaults="1.5"), [], threading.Event()
+    app, threads, may_end = App(), [], threading.Event()
     later = app.task(name="later", batch=1)(lambda _items: threads.append(threading.current_thread()))
 
     @app.task(timeout_s=0.01, max_attempts=1, interrupt=False, **batching)

@@ -27,7 +27,7 @@ def wait_for(name):
     while not pathlib.Path(name).exists():
         time.sleep(0.01)
 
-app = App(defaults=os.environ["DEFAULTS"] or None)
+app = App()
 atexit.register(note, "exit")
 note("import")
 
@@ -51,10 +51,10 @@ def hang() -> None:
 def start(start_command, q, tmp_path):
     """Starts a worker for `SHOP` and further lines of code."""
 
-    def start_worker(code, *options, defaults="1.1"):
+    def start_worker(code, *options):
         (tmp_path / "shop.py").write_text(SHOP + code)
         command = ["env", "-C", str(tmp_path), sys.executable, "-m", "cqueue", "worker", "shop:app", *options]
-        return start_command(command, {"CQUEUE_NODE": q.address, "DEFAULTS": defaults})
+        return start_command(command, {"CQUEUE_NODE": q.address})
 
     return start_worker
 
@@ -86,12 +86,12 @@ def test_each_process_imports_and_ends_as_a_program(start, pids, tmp_path, optio
     assert (worker.log.count("shop:app"), (tmp_path / "unclosed").read_text()) == (1, "xx")
 
 
-@pytest.mark.parametrize("options", [(), ("--processes", "2")], ids=["alone", "preloaded"])
+@pytest.mark.parametrize("options", [("--no-fork",), ("--preload", "--processes", "2")], ids=["alone", "preloaded"])
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_a_worker_without_the_new_defaults_imports_once_and_counts_a_signal_once(
+def test_a_worker_that_preloads_or_does_not_fork_imports_once_and_counts_a_signal_once(
     start, q, pids, tmp_path, *, options, number
 ):
-    added, worker = q.enqueue({"after": "go"}, type="pid"), start("", *options, defaults="")
+    added, worker = q.enqueue({"after": "go"}, type="pid"), start("", *options)
     eventually(lambda: pids("job"))
     worker.send_signal_to_group(number)
     eventually(lambda: logged(worker, "worker_waits_for_jobs"))
@@ -102,7 +102,7 @@ def test_a_worker_without_the_new_defaults_imports_once_and_counts_a_signal_once
 
 def test_a_worker_that_does_not_fork_ends_with_the_signal_of_its_crash(start, q):
     q.enqueue(type="crash")
-    assert start("", defaults="").wait(END_S) == -signal.SIGKILL
+    assert start("", "--no-fork").wait(END_S) == -signal.SIGKILL
 
 
 def test_signals_reach_the_handlers_of_the_application_or_else_end_the_worker(start, q, pids):
@@ -195,7 +195,7 @@ engine.connect().close()
 def test_preloading_warns_once_of_the_connections_that_it_does_not_renew(start):
     with socket.create_server(("127.0.0.1", 0)) as shared, socket.create_server(("127.0.0.1", 0)) as renewed:
         code = CONNECTIONS.format(shared=shared.getsockname(), renewed=renewed.getsockname())
-        worker = start(code, "--processes", "2", "--until-empty", defaults="1.0")
+        worker = start(code, "--processes", "2", "--until-empty")
         assert worker.wait(END_S) == 0
         assert [line["peers"] for line in logged(worker, "connections_shared")] == [
             [f"127.0.0.1:{shared.getsockname()[1]}"]
@@ -208,11 +208,11 @@ def test_threads_take_short_turns_unless_the_application_chooses_others(start, q
     assert q.result(q.enqueue(type="turn")) == pytest.approx(seconds)
 
 
-@pytest.mark.parametrize("defaults", ["1.1", ""])
-def test_a_stop_signal_that_the_import_swallows_still_stops_the_worker(start, q, pids, defaults):
+@pytest.mark.parametrize("setting", ["", "fork=False"])
+def test_a_stop_signal_that_the_import_swallows_still_stops_the_worker(start, q, pids, setting):
     q.enqueue(type="pid")
     code = 'signal.signal(signal.SIGTERM, lambda *_: os.mkdir("go"))\nnote("waits")\nwait_for("go")'
-    worker = start(code, defaults=defaults)
+    worker = start(f"{code}\napp = app.worker({setting})")
     eventually(lambda: pids("waits"))
     assert (worker.stop(), pids("job")) == (0, [])
 
@@ -223,7 +223,7 @@ def test_a_replacement_whose_import_is_stuck_is_started_anew(start_command, q, t
     impatient = "import cqueue.worker.processes.importing as it, runpy; it.START_S = 1"
     impatient += "; runpy.run_module('cqueue', {}, '__main__')"
     command = ["env", "-C", str(tmp_path), sys.executable, "-c", impatient, "worker", "shop:app", "--max-jobs", "1"]
-    worker = start_command(command, {"CQUEUE_NODE": q.address, "DEFAULTS": "1.1"})
+    worker = start_command(command, {"CQUEUE_NODE": q.address})
     assert q.result(q.enqueue(type="pid")) != q.result(q.enqueue(type="pid"))
     assert logged(worker, "worker_process_stuck")
 

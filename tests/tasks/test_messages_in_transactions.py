@@ -11,7 +11,7 @@ from sqlalchemy import create_engine, event, text
 from sqlalchemy.ext.asyncio import AsyncSession
 from sqlalchemy.orm import scoped_session, sessionmaker
 
-from cqueue import App, Refused, Unavailable, logs
+from cqueue import App, Refused, Unavailable
 from cqueue.client.sync_client import Client
 from cqueue.tasks import calls
 from cqueue.tasks.outbox_jobs import OutboxJob
@@ -31,8 +31,8 @@ def session(q, tmp_path, cleanup):
     return made
 
 
-def note_of(session, defaults="1.6", **options):
-    return task_of(App(defaults=defaults, on_commit=session, **options)).using(unique_key="ann")
+def note_of(session, **options):
+    return task_of(App(on_commit=session, **options)).using(unique_key="ann")
 
 
 def messages_in(q):
@@ -80,9 +80,8 @@ def test_a_message_leaves_at_once_outside_of_a_transaction_or_if_asked_to(q, ses
         assert messages_in(q) == [1, 2, 3, 4, 5]
 
 
-@pytest.mark.parametrize("defaults", ["1.5", "1.6"])
-def test_a_message_can_name_an_async_session(q, defaults):
-    note = task_of(App(defaults=defaults)).using(unique_key="ann")
+def test_a_message_can_name_an_async_session(q):
+    note = task_of(App()).using(unique_key="ann")
 
     async def send():
         async with AsyncSession() as session, session.begin():
@@ -95,7 +94,7 @@ def test_a_message_can_name_an_async_session(q, defaults):
 
 
 def test_a_refused_message_raises_at_the_commit_and_stops_no_later_call(q, session):
-    note = note_of(session, timeout_s=0.01)
+    note = note_of(session, request_timeout_s=0.01)
     ended, full = note.using(unique_key="bob").enqueue(1), note.enqueue(2)
     ended.cancel()
     for _ in range(100):
@@ -152,22 +151,11 @@ def test_a_committed_message_is_kept_behind_its_call_until_a_node_is_back(q, ses
     assert messages_in(q) == ["kept"]
 
 
-@pytest.mark.parametrize(("end", "warnings"), [("commit", 0), ("rollback", 1)])
-def test_older_defaults_send_at_once_and_warn_of_a_rollback(q, session, caplog, end, warnings):
-    logs.warned.clear()
-    session.begin()
-    note_of(session, "1.5").call(1).send("say", "early")
-    assert messages_in(q) == ["early"]
-    getattr(session, end)()
-    assert caplog.text.count("call_survived_rollback") == warnings
-
-
 @pytest.mark.parametrize("end", ["commit", "rollback"])
 @pytest.mark.parametrize("name", ["after_commit", "after_transaction_end"])
 @pytest.mark.parametrize("owner", ["session", "factory"])
-@pytest.mark.parametrize("defaults", ["1.5", "1.6"])
-def test_a_listener_may_send_at_the_end_of_a_savepoint(q, session, *, defaults, owner, name, end):
-    note = note_of(session, defaults)
+def test_a_listener_may_send_at_the_end_of_a_savepoint(q, session, *, owner, name, end):
+    note = note_of(session)
 
     def send(*_):
         note.call(1).send("say", "hello")
@@ -177,8 +165,7 @@ def test_a_listener_may_send_at_the_end_of_a_savepoint(q, session, *, defaults, 
     event.listen(session() if owner == "session" else session.session_factory, name, send, once=True)
     session.begin_nested().commit()
     getattr(session, end)()
-    is_sent = end == "commit" or defaults == "1.5"
-    assert messages_in(q) == ["hello"] * is_sent
+    assert messages_in(q) == ["hello"] * (end == "commit")
     assert (2 in numbers_in(q)) == (end == "commit")
 
 

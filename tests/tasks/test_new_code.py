@@ -25,7 +25,7 @@ pytestmark = pytest.mark.usefixtures("still_clock", "subprocesses")
 
 
 def deploy(q: LocalQueue, function, final=(), **settings) -> None:
-    app = App(q.address, defaults="1.0")
+    app = App(q.address)
     app.task(name="order", final=final, backoff={"seconds": 0})(function)
     q.update_where({"parked": True}, delay_seconds=0)
     app.worker(**settings).run(until_empty=True)

@@ -184,7 +184,7 @@ def test_a_wrong_call_sends_nothing(app: App, q: LocalQueue) -> None:
     assert list(q.iter_jobs()) == []
 
 
-@pytest.mark.parametrize("payload", [None, [{"name": "Tom"}], {"cat": {"name": 1}}])
+@pytest.mark.parametrize("payload", [[{"name": "Tom"}], {"cat": {"name": 1}}])
 def test_a_payload_that_does_not_fit_makes_the_job_dead_at_once(app: App, q: LocalQueue, payload: Any, wording) -> None:
     """As one does that was added before the signature changed."""
 

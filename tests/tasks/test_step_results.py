@@ -130,7 +130,7 @@ def test_a_step_is_not_stored_while_a_transaction_holds_its_call(q, session, out
 @pytest.mark.parametrize("is_message", [False, True])
 def test_a_step_that_discards_a_held_call_warns(q, session, outbox, is_message, caplog):
     logs.warned.clear()
-    app = App(defaults="1.6", outbox=outbox, on_commit=session)
+    app = App(outbox=outbox, on_commit=session)
     mail = mail_of(app, [])
     receiver = mail.using(on_commit=False, delay_seconds=3600).enqueue(1)
 

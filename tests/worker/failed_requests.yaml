@@ -4,7 +4,6 @@
 #   error           the class of the client's error and its code; `detail` is its text
 #   timed_out       whether the client has given up waiting for the response; false unless given
 #   parts           how many parts the request can be split into; 1 unless given
-#   has_new_fields  whether the request has fields that can be left out for older nodes; false unless given
 #   blocked_leases  for how many leases the request has failed although nodes answer extensions: 0 after the
 #                   first such failure, and missing if nodes do not answer
 #   if_never        what follows if the request can never pass: `fail_job` unless given, `give_up` for the failure that
@@ -14,7 +13,7 @@
 # -- The cluster is down, or asks for a later try.
 - {error: [Unavailable, unreachable], then: repeat}
 - {error: [Unavailable, unreachable], parts: 100, then: repeat}
-- {error: [Unavailable, no_leader], parts: 100, has_new_fields: true, then: repeat}
+- {error: [Unavailable, no_leader], parts: 100, then: repeat}
 - {error: [Unavailable, no_leader], if_never: drop, then: repeat}
 - {error: [Unavailable, overloaded], blocked_leases: 5, then: repeat}
 
@@ -31,9 +30,6 @@
 - {error: [OutcomeUnknown, unsupported_transfer_coding], blocked_leases: 5, then: repeat}
 
 # -- A node is too old for the request.
-- {error: [Unavailable, not_upgraded], has_new_fields: true, then: leave_out}
-- {error: [Unavailable, not_upgraded], has_new_fields: true, parts: 100, then: leave_out}
-- {error: [Refused, invalid_field], detail: "/jobs/0/run_seconds: unknown field", has_new_fields: true, then: leave_out}
 - {error: [Unavailable, not_upgraded], parts: 2, then: split}
 - {error: [Unavailable, not_upgraded], then: repeat}
 - {error: [Refused, invalid_field], detail: "/jobs/0/steps: unknown field", then: repeat}
@@ -43,8 +39,8 @@
 # -- A node refuses the request, or the request is too large for a proxy.
 - {error: [Refused, invalid_field], parts: 2, then: split}
 - {error: [Refused, invalid_field], then: fail_job}
-- {error: [Refused, invalid_field], detail: "/enqueue/0/colour: unknown field", has_new_fields: true, then: fail_job}
-- {error: [Refused, body_too_large], has_new_fields: true, then: fail_job}
+- {error: [Refused, invalid_field], detail: "/enqueue/0/colour: unknown field", then: fail_job}
+- {error: [Refused, body_too_large], then: fail_job}
 - {error: [Refused, http_413], parts: 1000, then: split}
 - {error: [Refused, http_413], then: fail_job}
 - {error: [Refused, forbidden], if_never: give_up, then: give_up}
@@ -63,8 +59,8 @@
 - {error: [Refused, http_403], parts: 2, blocked_leases: 0, then: split}
 - {error: [Unavailable, http_408], parts: 2, blocked_leases: 0, then: split}
 - {error: [Refused, http_403], blocked_leases: 0, then: repeat}
-- {error: [OutcomeUnknown, no_answer], blocked_leases: 0.9, has_new_fields: true, then: repeat}
-- {error: [OutcomeUnknown, no_answer], blocked_leases: 1, has_new_fields: true, then: fail_job}
+- {error: [OutcomeUnknown, no_answer], blocked_leases: 0.9, then: repeat}
+- {error: [OutcomeUnknown, no_answer], blocked_leases: 1, then: fail_job}
 - {error: [Refused, http_403], blocked_leases: 1, then: fail_job}
 - {error: [OutcomeUnknown, http_404], blocked_leases: 1.5, then: fail_job}
 - {error: [OutcomeUnknown, internal], blocked_leases: 1, then: fail_job}

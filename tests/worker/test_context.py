@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 import msgspec
 import pytest
 
-from cqueue import App, Cancelled, Context, Parked
+from cqueue import Cancelled, Context, Parked
 from cqueue.client.job_fields import Step
 from cqueue.worker import unsent_output
 from cqueue.worker.context import is_async, run_of
@@ -145,7 +145,7 @@ def test_an_attempt_is_the_last_without_a_job_or_if_a_framework_forbids_retries(
     ],
 )
 def test_a_job_takes_only_the_options_that_it_lacks_unless_it_is_a_dead_letter(defaults, fields, is_stored):
-    assert isinstance(Context(job=made_up_job(**fields)).request_defaults(defaults), Future) == is_stored
+    assert isinstance(run_of(Context(job=made_up_job(**fields))).request_defaults(defaults), Future) == is_stored
 
 
 @pytest.mark.parametrize(("reason", "is_parked"), [(None, True), ("stopping", True), ("timed_out", False)])
@@ -159,7 +159,7 @@ def test_a_bug_parks_a_job_unless_the_attempt_has_ended_for_another_reason(reaso
 def test_an_async_handler_without_steps_cannot_conclude_a_job_that_has_a_marker():
     marker = Step("review#patched", {"required": True}, NOW, attempt=1)
     with pytest.raises(Parked):
-        asyncio.run(Context(job=made_up_job(steps=(marker,))).end_steps_async())
+        asyncio.run(run_of(Context(job=made_up_job(steps=(marker,)))).end_steps_async())
 
 
 def test_a_handler_that_is_always_interrupted_can_be_forced_without_a_time_limit():
@@ -173,9 +173,3 @@ def test_an_object_whose_call_is_async_is_an_async_handler():
             pass
 
     assert (is_async(Handler()), is_async(print)) == (True, False)
-
-
-@pytest.mark.parametrize("version", ["2.0", 1.0])
-def test_unknown_defaults_are_refused(version):
-    with pytest.raises(ValueError, match=r"^defaults"):
-        App(defaults=version)

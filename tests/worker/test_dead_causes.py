@@ -1,4 +1,4 @@
-"""With `defaults="1.6"`, an error whose cause is `Dead` is final, because frameworks wrap the errors of tools."""
+"""An error whose cause is `Dead` is final, because frameworks wrap the errors of tools."""
 
 from __future__ import annotations
 
@@ -30,27 +30,26 @@ def within_except():
 
 @pytest.mark.parametrize("in_step", [False, True])
 @pytest.mark.parametrize(
-    ("make", "defaults", "runs"),
+    ("make", "runs"),
     [
-        (lambda: chained(ValueError, Dead), "1.6", 1),
-        (lambda: chained(ValueError, KeyError, Dead), "1.6", 1),
-        (lambda: ExceptionGroup("", [chained(ValueError, Dead), Dead()]), "1.6", 1),
-        (lambda: ExceptionGroup("", [chained(ValueError, Dead), KeyError()]), "1.6", 3),
-        (lambda: chained(ValueError, Dead), "1.5", 3),
-        (lambda: chained(Retry, Dead), "1.6", 3),
-        (lambda: chained(ValueError, Retry, Dead), "1.6", 3),
-        (circular, "1.6", 3),
-        (within_except, "1.6", 3),
+        (lambda: chained(ValueError, Dead), 1),
+        (lambda: chained(ValueError, KeyError, Dead), 1),
+        (lambda: ExceptionGroup("", [chained(ValueError, Dead), Dead()]), 1),
+        (lambda: ExceptionGroup("", [chained(ValueError, Dead), KeyError()]), 3),
+        (lambda: chained(Retry, Dead), 3),
+        (lambda: chained(ValueError, Retry, Dead), 3),
+        (circular, 3),
+        (within_except, 3),
     ],
 )
-def test_only_an_error_that_wraps_dead_ends_the_job_at_once(q, make, defaults, runs, in_step):
+def test_only_an_error_that_wraps_dead_ends_the_job_at_once(q, make, runs, in_step):
     calls = []
 
     def fail():
         calls.append(None)
         raise make()
 
-    worker = Worker(q.address, defaults=defaults)
+    worker = Worker(q.address)
     worker.job(lambda _job, context: context.step("pay", fail) if in_step else fail())
     q.enqueue(max_attempts=3)
     q.run_due(worker, retries=True)

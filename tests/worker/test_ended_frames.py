@@ -127,7 +127,7 @@ def app_with(act, alive, *, is_async=False, **options):
 
     Also returns a list that gets a weak reference to the context of each call.
     """
-    app, calls = App(defaults="1.5"), []
+    app, calls = App(), []
 
     def open_document():
         document = Document()

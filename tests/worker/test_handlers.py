@@ -12,16 +12,14 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-import msgspec
 import pytest
 from msgspec import Raw
 
 from cqueue import Client, Context, Dead, Retry, Worker
 from cqueue.client.models import Job
 from cqueue.testing import LocalQueue
-from cqueue.web.schemas import settle
 from cqueue.worker.context import run_of
-from cqueue.worker.outcomes import ERROR_CHARS_MAX, GivenBack, Suspended
+from cqueue.worker.outcomes import ERROR_CHARS_MAX, GivenBack
 
 BODY_BYTES_MAX = 1024 * 1024
 """What a node takes by default."""
@@ -178,19 +176,6 @@ def test_a_job_that_is_given_back_waits_for_other_workers(q: LocalQueue) -> None
     """No attempt counts."""
     job = done(q, raises(GivenBack(5)), max_attempts=1)
     assert (job.status, job.attempt, job.errors) == ("SCHEDULED", 0, ())
-
-
-@pytest.mark.parametrize("error", [GivenBack(5), Suspended("approval", 1_000_000)])
-def test_an_older_node_counts_an_attempt_of_a_job_that_is_given_back(
-    q: LocalQueue, monkeypatch: pytest.MonkeyPatch, error: BaseException
-) -> None:
-    """It knows no delay, and no steps. Without a delay, the same worker would get the job again at once."""
-    old: Any = settle._many(settle.ManyBody, settle.HeldBody)
-    monkeypatch.setattr(settle.VERBS["release"], "_many", msgspec.json.Decoder(old))
-    job = done(q, raises(error))
-    assert (job.status, job.attempt) == ("SCHEDULED", 1)
-    assert job.run_at is not None
-    assert 200 < (job.run_at - q.now).total_seconds() <= 300
 
 
 def test_odd_values_in_the_log_and_half_an_emoji_in_the_result_fail_no_job(q: LocalQueue) -> None:

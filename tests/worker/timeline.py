@@ -189,7 +189,7 @@ class Timeline(logging.Handler):
             if part in (request.body or request.target.encode()):
                 return Response(status, headers, json.dumps({"code": code, "detail": "".join(detail)}).encode())
         if verb == "check-in":
-            return Response(200, headers, json.dumps({"level": 12} | self.advice).encode())
+            return Response(200, headers, json.dumps(self.node.advice | self.advice).encode())
         if respond := self.responses.get(verb.rpartition("/")[2].partition("?")[0]):
             return Response(200, headers, json.dumps(respond()).encode())
         if verb.isdigit():

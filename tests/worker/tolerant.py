@@ -90,7 +90,7 @@ async def handle_async(job, context):
 
 
 if __name__ == "__main__":
-    worker = Worker(sys.argv[1], defaults="1.0", concurrency=SLOTS, prefetch=0, grace_s=0, cleanup_s=60)
+    worker = Worker(sys.argv[1], concurrency=SLOTS, prefetch=0, grace_s=0, cleanup_s=60)
     worker.job("plain", "untouched")(handle)
     worker.job("async")(handle_async)
     worker.run()

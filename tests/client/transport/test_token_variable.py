@@ -17,7 +17,7 @@ def test_the_token_of_the_environment_reaches_only_the_nodes_of_the_environment(
     monkeypatch.setenv("CQUEUE_TOKEN", "of-environment\n")
     for kind in (Client, AsyncClient):
         assert kind(*nodes, **options)._policy.headers.get("Authorization") == (token and f"Bearer {token}")
-    assert Worker(*nodes, **options).connection.credentials["token"] == token
+    assert Worker(*nodes, **options)._node_connection.credentials["token"] == token
 
 
 @pytest.mark.parametrize(("login", "warnings"), [("", 0), ("ada:password@", 1)])

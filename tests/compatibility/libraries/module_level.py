@@ -67,14 +67,13 @@ class Application(ExitStack):
         (folder / "metrics").mkdir()
         (folder / "events").touch()
 
-    def start_worker(self, *options, defaults="1.1", python=()):
+    def start_worker(self, *options, python=()):
         variables = {
             "AWS_EC2_METADATA_DISABLED": "true",
             "AWS_ACCESS_KEY_ID": "none",
             "AWS_SECRET_ACCESS_KEY": "none",
             "CQUEUE_NODE": self._q.address,
             "DATABASE": self.database.url,
-            "DEFAULTS": defaults,
             "DSN": self._sentry_url.replace("//", "//key@") + "/1",
             "METRICS_PORT": str(self._metrics_port),
             "PROMETHEUS_MULTIPROC_DIR": "metrics",

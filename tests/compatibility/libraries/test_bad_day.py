@@ -40,9 +40,3 @@ def test_no_healthy_job_dies_and_no_call_of_a_rollback_runs(q, python, tmp_path)
     eventually(lambda: q.get(MAIL).status == "CONCLUDED")
     assert ((tmp_path / "service" / "sent").read_text(), q.stats().total) == ("committed\n", 3)
     assert worker.stop() == 0
-
-
-def test_without_the_defaults_a_call_survives_a_rollback_with_one_warning(q, python):
-    producer = python("-m", "bad_day", "without-defaults")
-    assert (producer.wait(60), q.stats().total) == (0, 4)
-    assert producer.log.count("call_survived_rollback") == producer.log.count("type=mail") == 1

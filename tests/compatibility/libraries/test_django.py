@@ -8,6 +8,7 @@ from typing import Final
 
 import pytest
 
+from cqueue import Client
 from tests.compatibility.libraries.environments import ROOT, python_of
 from tests.compatibility.libraries.project_copy import FINISHED_S, Project
 from tests.harness.fixtures import StartCluster, StartCommand, StartNode
@@ -60,15 +61,42 @@ print("results:", *{{result.status.value for result in results}}, "orders:", mod
     assert [worker.stop() for worker in workers] == [0, 0]
 
 
-def test_without_preloading_each_process_sets_django_up_itself(start_node, start_command, tmp_path) -> None:
+def test_each_process_sets_django_up_itself(start_node, start_command, tmp_path) -> None:
     project = Project("django", tmp_path, start_node(), start=start_command)
     project.run("migrate")
     project.run("shell", "-c", "from shop import tasks; tasks.take.enqueue(1); tasks.take.enqueue(2)")
     with (project.directory / "shop" / "settings.py").open("a") as settings:
         settings.write("print('settings_read')\n")
-    log = project.run("cqueue_worker", "--no-preload", "--max-jobs", "1", "--until-empty")
+    log = project.run("cqueue_worker", "--max-jobs", "1", "--until-empty")
     # The command itself, one process for each task, and one that finds the queue empty.
     assert (log.count("settings_read"), log.count("SUCCESSFUL")) == (4, 2)
+
+
+@pytest.mark.parametrize(
+    ("how", "options", "attempts"), [("crash", (), 5), ("retry", (), 5), ("retry", ("--max-attempts", "7"), 7)]
+)
+def test_a_task_without_options_has_five_attempts_and_its_crash_ends_no_worker(
+    start_node, start_command, tmp_path, *, how, options, attempts
+) -> None:
+    node = start_node()
+    project = Project("django", tmp_path, node, start=start_command)
+    project.run("shell", "-c", f"from shop import tasks; tasks.never_finish.enqueue({how!r})")
+    worker = project.start("cqueue_worker", "--no-reload", *options)
+    with Client(node.url) as client:
+        job = client.wait(1, FINISHED_S)
+    assert (job.status, job.attempt, worker.stop()) == ("DEAD", attempts, 0)
+
+
+@pytest.mark.parametrize("options", [(), ("--preload",)])
+def test_the_child_process_of_a_worker_notices_a_new_queue(start_node, start_command, tmp_path, options) -> None:
+    node = start_node()
+    project = Project("django", tmp_path, node, start=start_command)
+    worker = project.start("cqueue_worker", "--no-reload", "--backend", "any_queue", *options)
+    eventually(lambda: "Looking for new queues" in worker.log, within_s=START_S)
+    enqueue = "from shop import tasks; tasks.add.using(backend='any_queue', queue_name='new').enqueue(3, 4)"
+    project.run("shell", "-c", enqueue)
+    with Client(node.url) as client:
+        assert client.result(1, timeout_s=FINISHED_S) == 7
 
 
 def test_results_are_found_in_other_clusters(

@@ -24,9 +24,9 @@ def application(q, start_command, tmp_path):
         yield application
 
 
-@pytest.mark.parametrize(("defaults", "processes"), [("1.0", 1), ("1.1", 2)])
-def test_each_job_gets_its_own_answer_through_a_crash_a_hung_handler_and_a_stop(application, q, defaults, processes):
-    worker = application.start_worker("--processes", str(processes), "--grace", "120", defaults=defaults)
+@pytest.mark.parametrize("processes", [1, 2])
+def test_each_job_gets_its_own_answer_through_a_crash_a_hung_handler_and_a_stop(application, q, processes):
+    worker = application.start_worker("--processes", str(processes), "--grace", "120")
     eventually(lambda: len(q.consumers().consumers) == processes or not worker.processes(), within_s=END_S)
     jobs, faults = application.finished(worker, application.enqueue_uses()), []
     for number, fault in enumerate(("crash", "hang"), 1):

@@ -22,13 +22,12 @@ def test_an_error_keeps_its_class_cause_text_and_attributes_but_no_credential():
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("defaults", ["1.5", "1.6"])
-def test_a_mistake_in_a_step_puts_no_secret_into_a_job_or_the_journal(start_node, tmp_path, defaults):
+def test_a_mistake_in_a_step_puts_no_secret_into_a_job_or_the_journal(start_node, tmp_path):
     planted, folder = "not-for-the-queue", tmp_path / "data"
     node = start_node(data_dir=str(folder))
     command = [python_of("libraries"), "-P", Path(__file__).with_name("programs") / "mistakes.py"]
     variables = environment() | {"PYTHONPATH": str(ROOT)}
-    count = int(subprocess.check_output([*command, node.url, planted, defaults], env=variables).split()[-1])
+    count = int(subprocess.check_output([*command, node.url, planted], env=variables).split()[-1])
     with Client(node.url) as client:
         jobs = [client.get(number + 1) for number in range(count)]
     journal = b"".join(path.read_bytes() for path in folder.rglob("*") if path.is_file())

@@ -27,17 +27,16 @@ def test_a_call_arrives_exactly_if_its_row_is_committed(library: str, start_node
     assert int(seeds) < committed < made
 
 
-@pytest.mark.parametrize(("defaults", "survivors"), [("1.5", ["rolled back"]), ("1.6", [])])
-def test_a_message_waits_for_the_commit_or_its_rollback_is_logged(q, tmp_path, defaults, survivors) -> None:
+def test_a_message_waits_for_the_commit(q, tmp_path) -> None:
     program = Path(__file__).parent / "programs" / "messages.py"
     printed = subprocess.check_output(
-        [python_of("libraries"), str(program), defaults, str(tmp_path / "shop.db")],
+        [python_of("libraries"), str(program), str(tmp_path / "shop.db")],
         env=environment(PYTHONPATH=str(ROOT), CQUEUE_NODE=q.address),
         stderr=subprocess.STDOUT,
         text=True,
     )
-    assert [step.value for step in q.get(1).steps] == ["committed", "awaited", *survivors, "outside"]
-    assert printed.count("call_survived_rollback") == len(survivors)
+    assert [step.value for step in q.get(1).steps] == ["committed", "awaited", "outside"]
+    assert "call_survived_rollback" not in printed
 
 
 @pytest.mark.parametrize(("last_hook", "context"), [("returns", "NoneType"), ("raises", "KeyError")])

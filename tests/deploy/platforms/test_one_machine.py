@@ -17,7 +17,7 @@ GUIDE = "production/one-server.md"
 TASKS = """
 from cqueue import App
 
-app = App(defaults="1.6")
+app = App()
 
 @app.task(name="ship")
 def ship(order: str) -> str:

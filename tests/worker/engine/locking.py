@@ -1,4 +1,4 @@
-"""`python -m tests.worker.engine.locking ADDRESS FOLDER CONCURRENCY DEFAULTS`: a worker whose jobs hold a lock.
+"""`python -m tests.worker.engine.locking ADDRESS FOLDER CONCURRENCY`: a worker whose jobs hold a lock.
 
 Each job has three steps, and appends its events with their times to a file of its own in the folder.
 """
@@ -53,7 +53,7 @@ def handle(job, context):
 if __name__ == "__main__":
     os.chdir(sys.argv[2])
     settings = {"concurrency": int(sys.argv[3]), "prefetch": 0, "grace_s": GRACE_S, "cleanup_s": CLEANUP_S}
-    worker = Worker(sys.argv[1], defaults=sys.argv[4], fork=True, **settings)
+    worker = Worker(sys.argv[1], fork=True, **settings)
     worker.job("interruptible")(handle)
     worker.job("protected", interrupt=False)(handle)
     worker.run()

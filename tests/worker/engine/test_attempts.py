@@ -9,6 +9,7 @@ import pytest
 
 from cqueue import Codec
 from cqueue.client.codecs import Codecs, MissingKey
+from cqueue.worker.context import run_of
 from cqueue.worker.engine import attempts
 from cqueue.worker.engine.attempts import Attempts
 from cqueue.worker.engine.batches import BatchContext
@@ -85,7 +86,7 @@ def test_the_keeper_learns_when_it_may_end_an_attempt(entry, due_s, ends_at_canc
 
 def test_a_job_of_a_batch_is_called_off_only_with_its_batch():
     _, attempt = hold({"interrupt": "always", "batching": BATCHING})
-    attempt.batch = BatchContext([attempt.context])
+    attempt.batch = run_of(BatchContext([attempt.context]))
     attempt.context.stop("cancelled")
     assert not attempt.is_called_off
     attempt.batch.stop("cancelled")

@@ -126,7 +126,7 @@ async def test_the_failures_of_cancelled_jobs_say_nothing_about_a_worker(line):
     for job_id in line.ids:
         line.intervene("cancel", job_id)
     await line.stop_after(2)
-    assert line.sent("check-in") == [{"queues": ["default"]}]
+    assert {state for body in line.sent("check-in") for state in body.get("health", {}).values()} == {"ok"}
 
 
 def test_a_warning_of_a_type_without_a_worker_says_what_to_do(wording):

@@ -28,7 +28,7 @@ PATIENCE_S = 60
 def test_a_hanging_handler_is_replaced(q: LocalQueue, ready_for_limit: threading.Event, kind: str, wording) -> None:
     """Its attempt fails after the grace period, and the next job runs while it still hangs. Its result is discarded."""
     go, told = threading.Event(), []
-    worker = Worker(q.address, concurrency=1, prefetch=0, timeout_s=0.05, grace_s=0, cleanup_s=0)
+    worker = Worker(q.address, concurrency=1, prefetch=0, timeout_s=0.05, interrupt=False, grace_s=0, cleanup_s=0)
 
     async def catches(_job: Job, _context: Context) -> None:
         ready_for_limit.set()

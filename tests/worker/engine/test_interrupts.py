@@ -71,7 +71,7 @@ def test_a_function_that_finishes_late_is_logged(
     q: LocalQueue, ready_for_limit: threading.Event, caplog: pytest.LogCaptureFixture
 ) -> None:
     """With the name of the option."""
-    worker = Worker(q.address, timeout_s=0.05)
+    worker = Worker(q.address, timeout_s=0.05, interrupt=False)
 
     @worker.job
     def late(_job: Job, context: Context) -> None:
@@ -81,7 +81,7 @@ def test_a_function_that_finishes_late_is_logged(
     q.enqueue(max_attempts=1)
     with running(worker):
         eventually(lambda: "handler_finished_late" in caplog.text)
-    assert "interrupt=True" in caplog.text
+    assert "interrupt=False" in caplog.text
 
 
 def test_with_always_a_cancel_raises_inside_a_function_without_a_time_limit(q: LocalQueue) -> None:
@@ -126,7 +126,7 @@ def test_a_job_is_held_until_its_handler_has_ended_and_other_jobs_get_the_slot(
 
 
 def test_a_step_that_finishes_after_the_time_limit_is_stored_and_not_repeated(q, ready_for_limit) -> None:
-    worker, charges = Worker(q.address, timeout_s=0.05, grace_s=LONG_S), []
+    worker, charges = Worker(q.address, timeout_s=0.05, interrupt=False, grace_s=LONG_S), []
 
     def charge(context: Context) -> None:
         ready_for_limit.set()
@@ -161,7 +161,7 @@ def test_an_interrupt_waits_until_the_function_has_left_logging(q, ready_for_lim
 
 @pytest.mark.parametrize("part", ["thread", "pool", "step", "submit", "wrap_future", "shared Pool", "own Pool"])
 def test_a_cancelled_job_is_held_while_a_part_of_its_handler_runs(q, part) -> None:
-    worker, has_left, seen = Worker(q.address, grace_s=LONG_S), threading.Event(), []
+    worker, has_left, seen = Worker(q.address, interrupt=False, grace_s=LONG_S), threading.Event(), []
     worker.job("other")(lambda _job, _context: None)
 
     def outlive(job: Job) -> None:

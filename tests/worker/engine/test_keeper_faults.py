@@ -89,13 +89,12 @@ def test_the_leases_of_a_suspended_worker_expire_unless_it_is_ending(is_ending):
     assert [bool(kept.tick(now_s, is_silent=True)) for now_s in (10, 20)] == [True, is_ending]
 
 
-@pytest.mark.parametrize("is_old", [True, False])
-def test_a_release_is_repeated_only_for_a_node_that_is_too_old(is_old, caplog):
+def test_a_refused_release_is_logged_and_not_repeated(caplog):
     kept = Kept(1)
-    kept.held.states[0], kept.errors = TAKEN, [Refused("no", code="not_upgraded" if is_old else "forbidden")]
+    kept.held.states[0], kept.errors = TAKEN, [Refused("no", code="forbidden")]
     kept.keeper.settle()
-    assert kept.sent == [("release", 1)] * (1 + is_old)
-    assert ("settling_failed" in caplog.text, "worker_process_died" in caplog.text) == (not is_old, True)
+    assert kept.sent == [("release", 1)]
+    assert ("settling_failed" in caplog.text, "worker_process_died" in caplog.text) == (True, True)
 
 
 def test_a_blocked_worker_is_killed_after_the_grace_of_its_healthy_jobs(kill, caplog):

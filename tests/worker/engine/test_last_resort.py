@@ -13,7 +13,7 @@ PROGRAM = """
 import library, multiprocessing, os, pathlib, time
 from cqueue import App, Cancelled
 
-app = App(defaults="1.1")
+app = App()
 processes = multiprocessing.get_context("forkserver")
 
 @app.task

@@ -10,7 +10,7 @@ from contextlib import suppress
 import pytest
 
 from cqueue import Worker, testing
-from cqueue.client.transport.sends import Response
+from cqueue.client.transport.sends import Response, Send
 from cqueue.testing import LocalQueue
 from cqueue.worker.context import run_of
 from cqueue.worker.engine import lifespans, watched_client
@@ -104,7 +104,7 @@ def test_the_error_page_of_a_proxy_is_no_response_of_a_node(status, warns, monke
     async def ask() -> None:
         async with WatchedClient("127.0.0.1:1") as client:
             monkeypatch.setattr(client._http, "send", respond)
-            await client._send(None)
+            await client._send(Send("node", "GET", "/", {}, None, 0))
             await asyncio.sleep(0.001)  # a loop runs its timers in the order of their times
 
     asyncio.run(ask())

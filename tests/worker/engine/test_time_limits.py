@@ -63,8 +63,8 @@ async def test_a_process_that_is_replaced_returns_its_prefetched_jobs_at_once(li
     line.add(2, 2, 2)
     line.start_forked(stubborn, PLAIN, {"hangs": LIMITED | PLAIN}, concurrency=1, prefetch=3)
     await sleep(1.7)
-    assert line.statuses == ["IN_PROGRESS", "IN_PROGRESS", "QUEUED", "QUEUED"]
-    assert await line.exit() == ["SCHEDULED", DONE, "QUEUED", "QUEUED"]
+    assert line.statuses == ["IN_PROGRESS", "QUEUED", "QUEUED", "QUEUED"]
+    assert await line.exit() == ["SCHEDULED", "QUEUED", "QUEUED", "QUEUED"]
 
 
 @pytest.mark.parametrize("forks", [True, False])
@@ -158,13 +158,14 @@ async def test_a_process_that_cannot_be_replaced_ends_with_an_error_when_it_is_s
 @pytest.mark.parametrize("seconds", [2, 6])
 @played()
 async def test_with_always_a_job_that_is_called_off_gives_up_its_slot(line, seconds, verb, status):
-    line.add(seconds, 0)
-    line.start(stubborn, ALWAYS | PLAIN | {"on_timeout": lambda *_: line.note("(on_timeout)")}, concurrency=1)
+    line.add(seconds, seconds, 0)
+    line.start(stubborn, ALWAYS | PLAIN | {"on_timeout": lambda *_: line.note("(on_timeout)")})
     await sleep(0.1)
     line.intervene(verb, 1)
+    line.intervene(verb, 2)
     await sleep(1.5)
-    assert line.statuses[1] == DONE
-    assert await line.stop_after(5) == [status, DONE]
+    assert line.statuses[2] == DONE
+    assert await line.stop_after(5) == [status, status, DONE]
     assert not line.logged("job_failed")
 
 
@@ -181,12 +182,13 @@ async def test_without_always_a_cancelled_function_keeps_its_slot_until_its_time
 
 @played()
 async def test_the_limit_of_a_handler_that_has_lost_its_lease_still_frees_its_slot(line):
-    line.add(4, 0)
-    line.start(stubborn, PLAIN | {"timeout_s": 1.95}, concurrency=1)
+    line.add(4, 4, 0)
+    line.start(stubborn, PLAIN | {"timeout_s": 1.95})
     await sleep(0.1)
     line.intervene("conclude", 1)
+    line.intervene("conclude", 2)
     await sleep(2.5)
-    assert line.statuses == [DONE, DONE]
+    assert line.statuses == [DONE] * 3
     await line.stop_after(2)
 
 

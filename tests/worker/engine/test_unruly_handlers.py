@@ -154,10 +154,10 @@ def test_a_handler_that_catches_its_stop_concludes_no_half_done_job(q, start_com
 
 @pytest.fixture
 def deploy(q, start_command, tmp_path):
-    def stop_in_second_step(news, concurrency, defaults="1.3"):
+    def stop_in_second_step(news, concurrency):
         """Returns the jobs, the command of their worker, and the time before which its process would not have ended."""
         jobs = q.enqueue_many([{**new, "max_attempts": 1} for new in news])
-        command = [sys.executable, "-m", locking.__name__, q.address, str(tmp_path), str(concurrency), defaults]
+        command = [sys.executable, "-m", locking.__name__, q.address, str(tmp_path), str(concurrency)]
         worker = start_command(command)
         eventually(lambda: all((tmp_path / f"{job.id}.stopped").exists() for job in jobs))
         earliest_s = time.monotonic() + locking.GRACE_S + locking.CLEANUP_S
@@ -192,8 +192,7 @@ def test_a_deployment_runs_finally_and_repeats_only_steps_that_outlast_their_pro
             assert dict(events).get("interrupted", earliest_s) >= earliest_s
 
 
-@pytest.mark.parametrize(("defaults", "kind"), [("1.1", "interruptible"), ("1.3", "protected")])
-def test_a_deployment_interrupts_no_other_function(q, deploy, tmp_path, defaults, kind):
-    [job], _, _ = deploy([{"type": kind, "payload": {"act": "loop"}}], 2, defaults)
+def test_a_deployment_interrupts_no_protected_function(q, deploy, tmp_path):
+    [job], _, _ = deploy([{"type": "protected", "payload": {"act": "loop"}}], 2)
     eventually(lambda: q.get(job).status == "QUEUED")
     assert [event for event, _ in events_of(job, tmp_path)] == ["first", "second"]

@@ -89,7 +89,7 @@ async def handle_in_thread(job, context):
 
 if __name__ == "__main__":
     logging.basicConfig(level="INFO")
-    worker = Worker(sys.argv[1], defaults="1.3", processes=2, concurrency=int(sys.argv[3]), grace_s=2, cleanup_s=0.5)
+    worker = Worker(sys.argv[1], processes=2, concurrency=int(sys.argv[3]), grace_s=2, cleanup_s=0.5)
     for name, interrupt in INTERRUPTS.items():
         worker.job(name, timeout_s=LIMIT_S, interrupt=interrupt)(handle)
     worker.job("unlimited", interrupt="always")(handle)

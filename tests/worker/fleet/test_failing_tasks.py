@@ -88,13 +88,10 @@ def test_failing_jobs_do_not_yield(settings, options):
     simulate(1, scenario, nodes=1)
 
 
-@pytest.mark.parametrize(("level_needed", "mails"), [(12, 16), (99, 0)])
-def test_a_type_is_left_out_only_if_the_nodes_can_bear_that(monkeypatch, level_needed, mails):
-    monkeypatch.setattr("cqueue.worker.engine.check_ins.LEVEL_MIN", level_needed)
-
+def test_a_type_that_fails_slowly_is_left_out():
     async def scenario(fleet):
         await outage(fleet)
-        assert len(await mail_waits(fleet)) == mails
+        assert len(await mail_waits(fleet)) == 16
 
     simulate(1, scenario, nodes=1)
 

@@ -10,7 +10,7 @@ TASKS = """
 import os, subprocess
 from cqueue import App
 
-app = App(defaults="1.3")
+app = App()
 
 @app.task
 def convert() -> list[int]:

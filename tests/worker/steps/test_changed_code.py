@@ -22,20 +22,20 @@ FOR_EVER_S = 3_600.0
 pytestmark = pytest.mark.usefixtures("still_clock")
 
 
-def work(q, handler, defaults="1.6"):
-    q.run_due(worker_of(q, handler, defaults=defaults, fork=False))
+def work(q, handler, **settings):
+    q.run_due(worker_of(q, handler, fork=False, **settings))
     return q.get(1)
 
 
-def deploy(q, old, new, defaults="1.6", meanwhile=lambda: None):
+def deploy(q, old, new, meanwhile=lambda: None, **settings):
     """Run the old handler until its job waits or has failed, and then the new handler."""
     q.enqueue(backoff={"seconds": 3_600})
-    if work(q, old, defaults).waiting_for:
+    if work(q, old, **settings).waiting_for:
         q.answer(1, "paid", 1)
     else:
         q.update(1, run_now=True)
     meanwhile()
-    return work(q, new, defaults)
+    return work(q, new, **settings)
 
 
 # -- markers
@@ -167,7 +167,7 @@ def test_a_decorator_that_starts_the_handler_over_and_then_gives_up_does_not_con
                 context.step("ship", failing, Effects(), "ship", OSError("down"))
 
     q.enqueue(backoff={"seconds": 3_600})
-    job = work(q, handler, defaults="1.5")
+    job = work(q, handler, step_tries=1)
     assert (job.status, "OSError: down" in job.errors[-1].error) == ("SCHEDULED", True)
     assert [line.text for line in q.log(1).lines] == wording
 
@@ -255,4 +255,4 @@ def test_a_lost_class_parks_the_job_even_if_its_step_has_succeeded_since(q, kind
             context.wait_for("paid")
             raise
 
-    assert "cannot be rebuilt" in deploy(q, handler, handler, "1.5", kind.rename).parked.reason
+    assert "cannot be rebuilt" in deploy(q, handler, handler, kind.rename, step_tries=1).parked.reason

@@ -9,7 +9,7 @@ import pytest
 
 from cqueue import Dead, Parked, Retry
 from cqueue.worker.steps import waits
-from tests.worker.steps.running import DAY_S, Effects, worker_of
+from tests.worker.steps.running import DAY_S, Effects, leave_as_version_1, worker_of
 
 ALWAYS = 10_000
 
@@ -17,7 +17,7 @@ pytestmark = pytest.mark.usefixtures("still_clock")
 
 
 def work(q, handler, *, retries=True, **settings):
-    q.run_due(worker_of(q, handler, **{"defaults": "1.6", "fork": False, "step_tries": 2, **settings}), retries=retries)
+    q.run_due(worker_of(q, handler, **{"fork": False, "step_tries": 2, **settings}), retries=retries)
     return q.get(1)
 
 
@@ -100,23 +100,6 @@ def test_a_job_that_dies_of_its_own_decision_gets_all_tries_back_from_a_redrive(
     work(q, handler)
     q.redrive(1)
     assert (work(q, handler).status, len(effects)) == ("DEAD", 4)
-
-
-def test_a_worker_without_step_tries_stores_a_caught_error_in_a_job_that_has_final_errors(q):
-    effects = Effects()
-
-    def handler(_job, context):
-        for name in ("first", "second"):
-            with suppress(ConnectionError):
-                context.step(name, effect, effects, name, ALWAYS)
-            context.sleep(f"after {name}", DAY_S)
-
-    q.enqueue()
-    work(q, handler, step_tries=1)
-    for _ in range(2):
-        q.advance(DAY_S)
-        job = work(q, handler, step_tries=0)
-    assert (job.status, effects) == ("CONCLUDED", ["first", "second"])
 
 
 def test_a_bare_dead_after_a_refund_keeps_the_traceback_of_the_failed_step(q):
@@ -276,7 +259,7 @@ def test_the_further_call_of_another_step_follows_an_error_only_in_its_except_bl
     assert work(q, handler).status == status
 
 
-def test_a_step_that_a_worker_without_step_tries_has_tried_once_still_gets_its_retry(q):
+def test_a_step_that_an_older_worker_has_tried_once_still_gets_its_retry(q):
     effects = Effects()
 
     async def handler(_job, context):
@@ -290,8 +273,8 @@ def test_a_step_that_a_worker_without_step_tries_has_tried_once_still_gets_its_r
         if outcomes[1] is None and isinstance(outcomes[0], Exception):
             raise outcomes[0]
 
-    q.enqueue()
-    work(q, handler, step_tries=0, retries=False)
+    effects.append("ship")
+    leave_as_version_1(q, "ship", {}, wait_for="pause", delay_seconds=30)
     q.advance(30)
     assert (work(q, handler).status, effects) == ("CONCLUDED", ["ship", "ship"])
 

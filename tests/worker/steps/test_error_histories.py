@@ -27,6 +27,6 @@ def test_the_oldest_errors_make_room(q, result_bytes, status, kept, sleeps):
             context.sleep("pause", 0)
         context.step("report", lambda: "x" * result_bytes)
 
-    job = run(q, handler)
+    job = run(q, handler, step_tries=1)
     history = read_record(job.step_errors[0].error).history()
     assert (job.status, "".join(each.message[0] for each in history), len(effects)) == (status, kept, 9)

@@ -20,7 +20,7 @@ OUTAGE_ATTEMPTS = 7
 
 
 def work(q, handler, **settings):
-    settings = {"defaults": "1.6", "fork": False, "step_tries": TRIES, **settings}
+    settings = {"fork": False, "step_tries": TRIES, **settings}
     q.run_due(worker_of(q, handler, **settings), retries=True)
     return q.get(1)
 
@@ -341,7 +341,7 @@ def test_the_wait_of_another_branch_does_not_suspend_the_job_before_the_next_ite
         await asyncio.gather(context.sleep_async("pause", 30), skip_and_continue(service, context))
 
     q.enqueue(backoff={"seconds": 0})
-    q.run_due(worker_of(q, handler, defaults="1.6", step_tries=2))
+    q.run_due(worker_of(q, handler, step_tries=2))
     assert (q.get(1).waiting_for, service) == ("pause", ["mail"])
 
 

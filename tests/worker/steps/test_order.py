@@ -231,10 +231,10 @@ def test_one_bad_row_keeps_no_other_row_from_its_sleep_and_its_mail(q, error, ma
                 raise outcome
 
     q.enqueue(max_attempts=max_attempts, backoff={"seconds": 0})
-    q.run_due(worker_of(q, handler, defaults="1.6"))
+    q.run_due(worker_of(q, handler))
     assert (q.get(1).waiting_for, len(q.get(1).errors)) == ("pause 1", failures)
     q.advance(30)
-    q.run_due(worker_of(q, handler, defaults="1.6"))
+    q.run_due(worker_of(q, handler))
     assert (sorted(effects), q.get(1).result) == ([1, 2], None)
 
 
@@ -460,10 +460,10 @@ def test_an_error_that_follows_from_a_wait_in_an_except_block_is_only_logged(q):
         except OSError:
             return sum(await asyncio.gather(context.wait_for_async("cents"), return_exceptions=True))
 
-    job = run(q, handler)
+    job = run(q, handler, step_tries=1)
     assert (job.waiting_for, job.errors) == ("cents", ())
     q.answer(1, "cents", 5)
-    assert resume(q, handler).result == 5
+    assert resume(q, handler, step_tries=1).result == 5
 
 
 def test_the_waits_of_several_branches_are_no_error_for_the_log(q):

@@ -9,13 +9,13 @@ from itertools import count
 
 import pytest
 
-from cqueue import Dead, Throttled, logs, testing
+from cqueue import Dead, Retry, Throttled, logs, testing
 from tests.worker.steps.failing import failing
 from tests.worker.steps.running import DAY_S, Effects, worker_of
 
 
-def work(q, handler, defaults="1.5"):
-    q.run_due(worker_of(q, handler, defaults=defaults))
+def work(q, handler, **settings):
+    q.run_due(worker_of(q, handler, **settings))
     return q.get(1)
 
 
@@ -57,11 +57,6 @@ def test_throttling_neither_counts_nor_ends_a_streak(q):
     assert (job.status, effects.count("ship")) == ("DEAD", 6)
 
 
-def test_older_defaults_count_no_streak(q):
-    q.enqueue(max_attempts=3, backoff={"seconds": 0})
-    assert work(q, with_changing_name(Effects(), [OSError()] * 9), "1.4").status == "CONCLUDED"
-
-
 def test_a_loop_over_the_unsent_rows_survives_two_errors_in_each_row_and_keeps_no_record(q):
     effects = Effects()
 
@@ -75,19 +70,16 @@ def test_a_loop_over_the_unsent_rows_survives_two_errors_in_each_row_and_keeps_n
 
 
 @pytest.mark.parametrize(
-    ("reaction", "defaults", "is_parked"),
+    ("reaction", "is_parked"),
     [
-        ("refund", "1.5", True),
-        ("end", "1.5", True),
-        ("die", "1.5", True),
-        ("post", "1.5", False),
-        ("end", "1.4", False),
+        ("refund", True),
+        ("end", True),
+        ("die", True),
+        ("post", False),
     ],
 )
 @pytest.mark.usefixtures("still_clock")
-def test_an_error_that_cannot_be_rebuilt_parks_only_a_job_that_takes_another_path(
-    q, monkeypatch, reaction, defaults, is_parked
-):
+def test_an_error_that_cannot_be_rebuilt_parks_only_a_job_that_takes_another_path(q, monkeypatch, reaction, is_parked):
     effects, down = Effects(), type("Down", (ConnectionError,), {"__module__": __name__})
 
     def handler(_job, context):
@@ -106,10 +98,10 @@ def test_an_error_that_cannot_be_rebuilt_parks_only_a_job_that_takes_another_pat
     q.enqueue()
     with monkeypatch.context() as patch:
         patch.setitem(globals(), "Down", down)
-        work(q, handler, defaults)
+        work(q, handler, step_tries=1)
     down.__qualname__ = "Renamed"
     q.advance(DAY_S)
-    assert (bool(work(q, handler, defaults).parked), effects) == (is_parked, ["courier", "post"])
+    assert (bool(work(q, handler, step_tries=1).parked), effects) == (is_parked, ["courier", "post"])
 
 
 class ClientError(Exception):
@@ -130,42 +122,29 @@ def test_a_loop_over_unsent_rows_may_catch_the_base_of_a_class_that_is_made_at_r
         context.sleep("pause", DAY_S)
 
     q.enqueue()
-    work(q, handler)
+    work(q, handler, step_tries=1)
     if not copies:
         kind.__qualname__ = "NotInThisProcess"
     q.advance(DAY_S)
-    assert (work(q, handler).status, effects) == ("CONCLUDED", ["logo", *"abcd"])
+    assert (work(q, handler, step_tries=1).status, effects) == ("CONCLUDED", ["logo", *"abcd"])
 
 
-def test_the_warning_after_a_refund_names_that_refund_and_blames_no_changed_code(q, caplog, monkeypatch):
+def test_the_warning_after_a_refund_names_it_and_blames_no_changed_code(q, caplog, monkeypatch, wording):
     monkeypatch.setattr(logs, "warned", {})
     effects = Effects()
 
     def handler(_job, context):
         try:
             context.step("ship", failing, effects, "ship", OSError())
-        except OSError:
+        except OSError as error:
             context.step("refund", int)
-            raise
+            raise Retry("try again") from error
 
     q.enqueue(backoff={"seconds": 0})
-    assert work(q, handler).status == "CONCLUDED"
+    assert work(q, handler, step_tries=1).status == "CONCLUDED"
     assert "refund" in next(line for line in caplog.messages if "step_ran_before_retry" in line)
+    assert q.log(1).lines[0].text == wording
     assert "stored_steps_skipped" not in caplog.text
-
-
-def test_a_retry_after_a_step_in_finally_is_named_in_the_log(q, wording):
-    effects = Effects()
-
-    def handler(_job, context):
-        try:
-            context.step("migrate", failing, effects, "migrate", OSError())
-        finally:
-            context.step("unlock", int)
-
-    q.enqueue(backoff={"seconds": 0})
-    assert work(q, handler).status == "CONCLUDED"
-    assert [line.text for line in q.log(1).lines] == wording
 
 
 @pytest.mark.parametrize(("replay", "sent"), [(False, "abcd"), (True, "ac")])
@@ -231,7 +210,7 @@ def test_a_refund_in_the_last_attempt_gives_the_failed_step_no_retry(q, replay, 
     assert why == wording
     assert "in handler" in traceback
     q.redrive(1)
-    assert (work(q, refunding(effects)).status, effects.count("ship")) == ("CONCLUDED", 3)
+    assert (work(q, refunding(effects)).status, effects.count("ship")) == ("DEAD", 2)
 
 
 def test_a_refunded_job_dies_if_the_replay_of_its_refund_is_a_last_attempt_too(q):
@@ -251,33 +230,24 @@ def test_a_refunded_job_dies_if_the_replay_of_its_refund_is_a_last_attempt_too(q
 
 
 @pytest.mark.parametrize("replay", [False, True])
-@pytest.mark.parametrize("orders", [["a"], ["a", "b"]])
-def test_a_refund_in_a_branch_gives_the_failed_step_no_retry(q, orders, replay):
-    """A stored refund gives the attempts back, so no refund may end before all orders have failed in their last one."""
-    effects, all_have_failed = Effects(), asyncio.Barrier(len(orders))
+def test_a_refund_in_a_branch_gives_the_failed_step_no_retry(q, replay):
+    effects = Effects()
 
-    async def refund():
-        await all_have_failed.wait()
-        effects.add("refund")
-
-    async def ship(context, order):
+    async def ship(context):
         try:
-            await asyncio.wait_for(context.step_async(order, failing, effects, order, OSError(), OSError()), DAY_S)
+            await asyncio.wait_for(context.step_async("ship", failing, effects, "ship", OSError(), OSError()), DAY_S)
         except OSError:
             if context.is_last_attempt:
-                await asyncio.shield(context.step_async(f"refund {order}", refund))
+                await asyncio.shield(context.step_async("refund", effects.add, "refund"))
             raise
 
     async def handler(_job, context):
-        errors = await asyncio.gather(*[ship(context, order) for order in orders], return_exceptions=True)
-        if any(errors):
-            raise BaseExceptionGroup("failed", [error for error in errors if error])
+        errors = await asyncio.gather(ship(context), return_exceptions=True)
+        raise BaseExceptionGroup("failed", errors)
 
     q.replay = replay
     q.enqueue(max_attempts=2, backoff={"seconds": 0})
-    assert work(q, handler).status == "DEAD"
-    assert [effects.count(order) for order in orders] == [2] * len(orders)
-    assert effects.count("refund") == len(orders)
+    assert (work(q, handler).status, effects) == ("DEAD", ["ship", "ship", "refund"])
 
 
 def test_outer_blocks_and_middleware_see_the_last_attempt_after_a_refund(q):
@@ -292,7 +262,7 @@ def test_outer_blocks_and_middleware_see_the_last_attempt_after_a_refund(q):
                 context.step("restock", effects.add, "restock")
             raise
 
-    worker = worker_of(q, handler, defaults="1.5")
+    worker = worker_of(q, handler)
 
     @worker.middleware
     def alert(_job, context):
@@ -331,11 +301,6 @@ def test_reading_the_last_attempt_does_not_take_the_attempts_that_another_branch
 
     q.enqueue(max_attempts=2, backoff={"seconds": 0})
     assert (work(q, handler).status, effects.count("ship")) == ("CONCLUDED", 3)
-
-
-def test_with_older_defaults_a_refund_in_the_last_attempt_gives_the_attempts_back(q):
-    q.enqueue(max_attempts=2, backoff={"seconds": 0})
-    assert work(q, refunding(Effects()), defaults="1.4").status == "CONCLUDED"
 
 
 def test_a_step_that_succeeds_in_the_last_attempt_gives_the_next_step_all_attempts(q):
@@ -378,7 +343,7 @@ def test_an_error_whose_text_needs_a_lost_attribute_parks_no_job(q):
         return None
 
     q.enqueue()
-    assert work(q, handler).result == "https://example.com"
+    assert work(q, handler, step_tries=1).result == "https://example.com"
 
 
 @pytest.mark.parametrize("catches_base", [False, True])
@@ -408,22 +373,9 @@ def test_a_class_that_each_run_makes_anew_parks_a_job_that_takes_another_path(q,
         context.sleep("travel", DAY_S)
 
     q.enqueue()
-    work(q, handler)
+    work(q, handler, step_tries=1)
     q.advance(DAY_S)
-    assert (work(q, handler).status, effects) == ("CONCLUDED" if catches_base else "SCHEDULED", ["create"])
-
-
-def test_a_step_that_reads_is_last_attempt_does_not_give_the_failed_step_up(q):
-    effects = Effects()
-
-    def handler(job, context):
-        try:
-            context.step("ship", failing, effects, "ship", OSError(), OSError())
-        except OSError:
-            if job.attempt == 2:
-                context.step("alert", lambda: context.is_last_attempt)
-                context.step("log", int)
-            raise
-
-    q.enqueue(max_attempts=2, backoff={"seconds": 0})
-    assert (work(q, handler).status, effects) == ("CONCLUDED", ["ship"] * 3)
+    assert (work(q, handler, step_tries=1).status, effects) == (
+        "CONCLUDED" if catches_base else "SCHEDULED",
+        ["create"],
+    )

@@ -9,16 +9,16 @@ from contextlib import suppress
 
 import pytest
 
-from cqueue import App, ChildrenFailed, Dead, Encryption, FailedJob, Retry, Throttled, Worker, context, testing
+from cqueue import App, ChildrenFailed, Dead, Encryption, FailedJob, Retry, Throttled, context, testing
 from cqueue.worker.steps import waits
 from tests.worker.steps.failing import Declined, failing
-from tests.worker.steps.running import DAY_S, Effects, worker_of
+from tests.worker.steps.running import DAY_S, Effects, leave_as_version_1, worker_of
 
 ALWAYS = 10_000
 
 
 def work(q, handler, *, retries=True, **settings):
-    q.run_due(worker_of(q, handler, **{"defaults": "1.6", "fork": False, **settings}), retries=retries)
+    q.run_due(worker_of(q, handler, **{"fork": False, **settings}), retries=retries)
     return q.get(1)
 
 
@@ -155,7 +155,7 @@ def test_an_attempt_that_a_message_has_brought_forward_is_no_try(q):
     ],
 )
 def test_an_expected_error_arrives_at_once_and_is_final_too(q, steps_of, error, tries):
-    effects, app = Effects(), App(defaults="1.6")
+    effects, app = Effects(), App()
 
     @app.task(final=Declined)
     def migrate():
@@ -192,8 +192,8 @@ def test_the_delay_that_a_step_asks_for_holds_between_its_tries(q):
     assert round((job.run_at - q.now).total_seconds()) == 600
 
 
-@pytest.mark.parametrize(("defaults", "is_retrying"), [("1.6", False), ("1.6", True), ("1.5", True)])
-def test_a_try_stores_only_the_class_and_the_message_of_its_error(q, defaults, is_retrying):
+@pytest.mark.parametrize("is_retrying", [False, True])
+def test_a_try_stores_only_the_class_and_the_message_of_its_error(q, is_retrying):
     def charge():
         error = ConnectionError("the bank is away")
         error.login = "hidden"
@@ -203,7 +203,7 @@ def test_a_try_stores_only_the_class_and_the_message_of_its_error(q, defaults, i
         (context.retrying(backoff=600) if is_retrying else context).step("charge", charge)
 
     q.enqueue(backoff={"seconds": 600})
-    [stored] = work(q, handler, retries=False, defaults=defaults).step_errors
+    [stored] = work(q, handler, retries=False).step_errors
     assert (stored.error["class"], stored.error["message"]) == ("builtins:ConnectionError", "the bank is away")
     assert stored.error.keys().isdisjoint({"args", "attributes", "missing"})
 
@@ -492,8 +492,8 @@ def test_a_new_step_of_another_branch_does_not_follow_an_error_of_older_rules(q)
         for call in calls:
             call.result()
 
-    q.enqueue()
-    work(q, handler, step_tries=0, retries=False)
+    effects += "abc"
+    leave_as_version_1(q, "b", {"c": "c", "a#handled": None})
     assert (work(q, handler).status, effects) == ("CONCLUDED", [*"abcab"])
 
 
@@ -627,7 +627,7 @@ def test_a_dead_letter_keeps_its_final_error(q):
 
 
 def test_the_cleanup_of_such_a_job_sees_its_refund(q):
-    effects, app = Effects(), App(defaults="1.6")
+    effects, app = Effects(), App()
 
     @app.task
     def undo(failed: FailedJob):
@@ -675,8 +675,7 @@ def test_a_failing_step_may_be_renamed_under_park_changed_steps(q):
     assert work(q, lambda _job, context: context.step("new", int), park_changed_steps=True).status == "CONCLUDED"
 
 
-@pytest.mark.parametrize(("first", "then"), [(0, 5), (1, 0)])
-def test_an_error_before_a_refund_is_final_if_only_one_of_two_workers_has_step_tries(q, first, then):
+def test_an_error_before_a_refund_is_final_although_an_older_worker_has_stored_it(q):
     effects = Effects()
 
     def handler(_job, context):
@@ -687,14 +686,14 @@ def test_an_error_before_a_refund_is_final_if_only_one_of_two_workers_has_step_t
             context.sleep("pause", DAY_S)
             raise
 
-    q.enqueue()
-    work(q, handler, step_tries=first)
+    effects += ["ship", "refund"]
+    leave_as_version_1(q, "ship", {"refund": "refund"}, wait_for="pause", delay_seconds=DAY_S)
     q.advance(DAY_S)
-    assert (work(q, handler, step_tries=then).status, effects) == ("DEAD", ["ship", "refund"])
+    assert (work(q, handler).status, effects) == ("DEAD", ["ship", "refund"])
 
 
 def test_an_immediate_task_reaches_its_except_block(q):
-    effects, app = Effects(), App(defaults="1.6")
+    effects, app = Effects(), App()
 
     @app.task(step_tries=3)
     def order() -> str:
@@ -710,37 +709,6 @@ def test_an_immediate_task_reaches_its_except_block(q):
 def test_a_task_refuses_other_tries_than_a_whole_number(tries):
     with pytest.raises(ValueError, match="step_tries"):
         App().task(step_tries=tries)(lambda: None)
-
-
-def test_a_worker_without_step_tries_makes_no_further_error_final(q):
-    effects = Effects()
-
-    def handler(job, context):
-        with suppress(ConnectionError):
-            context.step("optional", effect, effects, "optional", ALWAYS)
-        context.sleep("pause", DAY_S)
-        saga(effects, ship=1)(job, context)
-
-    q.enqueue()
-    work(q, handler, step_tries=1)
-    q.advance(DAY_S)
-    assert (work(q, handler, step_tries=0).status, effects.count("optional")) == ("CONCLUDED", 1)
-
-
-def test_caught_errors_kill_no_job_on_nodes_that_give_no_attempts_back(start_node):
-    node = start_node(hold_level=14)
-    effects = Effects()
-    worker = Worker(f"{node.host}:{node.port}", defaults="1.6", fork=False)
-
-    @worker.job
-    def try_providers(_job, context):
-        for name in "abc":
-            with suppress(ConnectionError):
-                context.step(name, effect, effects, name, ALWAYS)
-
-    node.call("PUT", "/jobs/enqueue", {"max_attempts": 3, "backoff": {"seconds": 0}})
-    worker.run(until_empty=True)
-    assert (node.call("GET", "/jobs/1").body["status"], effects) == ("CONCLUDED", [*"aaabc"])
 
 
 def test_a_step_that_polls_leaves_the_status_healthy(q):

@@ -134,6 +134,6 @@ def test_a_wait_after_the_outcome_of_a_step_replaces_the_wait_that_was_left_behi
         await asyncio.gather(context.step_async("work", work), return_exceptions=True)
         return [await context.wait_for_async("stop", 50), await listener]
 
-    assert (run(q, handler).run_at - q.now).total_seconds() == pytest.approx(50, abs=1)
+    assert (run(q, handler, step_tries=1).run_at - q.now).total_seconds() == pytest.approx(50, abs=1)
     q.answer(1, "stop", "now")
-    assert resume(q, handler).result == ["now", "now"]
+    assert resume(q, handler, step_tries=1).result == ["now", "now"]

@@ -7,7 +7,7 @@ from cqueue import App
 from tools import add_chat, charge, refund  # noqa: F401
 
 agents.set_default_openai_api("chat_completions")
-app = App(defaults="1.6")
+app = App()
 
 # USAGE
 

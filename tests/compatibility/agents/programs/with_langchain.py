@@ -6,7 +6,7 @@ from langchain.agents.middleware import ModelFallbackMiddleware, ToolRetryMiddle
 from cqueue import App
 from tools import add_chat, charge, refund
 
-app = App(defaults="1.6")
+app = App()
 
 # USAGE
 

@@ -8,7 +8,7 @@ from cqueue import App
 from cqueue.pydantic_ai import CqueueDurability
 from tools import add_chat, charge, refund
 
-app = App(defaults="1.6")
+app = App()
 tools = [charge, Tool(refund, requires_approval=True)]
 capabilities = [HandleDeferredToolCalls(ask_staff), CqueueDurability(event_stream_handler=stream_text)]
 agent = Agent("openai-chat:m", name="shop", tools=tools, capabilities=capabilities)

@@ -86,7 +86,7 @@ class World:
 
     def run(self, body, **options):
         """Run `body` as a task with all its retries, and return the job."""
-        app = App(defaults="1.6")
+        app = App()
 
         @app.task(**options)
         async def task() -> str:
@@ -259,7 +259,7 @@ def test_outside_of_a_job_the_agent_is_an_ordinary_one(world):
 
 
 def test_an_agent_in_a_batch_kills_its_job_before_any_request(world):
-    app = App(defaults="1.6")
+    app = App()
 
     @app.task(batch=2)
     async def ask(questions: list[str]) -> list[str]:
@@ -470,7 +470,7 @@ def test_a_test_overrides_the_model(world, is_named, stream):
 
 
 def test_a_test_replaces_the_model_of_a_task_that_runs_in_a_thread(world, monkeypatch):
-    app, agent = App(defaults="1.6"), agent_of(world.model())
+    app, agent = App(), agent_of(world.model())
 
     @app.task
     def ask() -> str:
@@ -528,7 +528,7 @@ class Telemetry:
 @pytest.mark.parametrize("stream", [None, drain])
 @pytest.mark.parametrize("way", ["capability", "attribute"])
 def test_a_replayed_run_reports_no_spans_and_no_tokens(cqueue_queue, way, stream):
-    world, telemetry, app, used = World(cqueue_queue), Telemetry(), App(defaults="1.6"), {}
+    world, telemetry, app, used = World(cqueue_queue), Telemetry(), App(), {}
     capabilities = [Instrumentation(telemetry.settings)] if way == "capability" else []
     agent = agent_of(world.model(["charge"]), *capabilities, tools=[world.charge], stream=stream)
     if way == "attribute":
@@ -555,7 +555,7 @@ def test_a_run_that_continues_after_an_approval_reports_each_request_once(cqueue
         await context().wait_for_async("approve")
         return requests.build_results(approve_all=True)
 
-    world, telemetry, app = World(cqueue_queue), Telemetry(), App(defaults="1.6")
+    world, telemetry, app = World(cqueue_queue), Telemetry(), App()
     capabilities = Instrumentation(telemetry.settings), HandleDeferredToolCalls(ask), wrap(CqueueDurability())
     tools = [Tool(world.charge, requires_approval=True)]
     agent = Agent(world.model(["charge"]), name="shop", tools=tools, capabilities=capabilities)
@@ -580,7 +580,7 @@ class Chat:
     """A job that runs the agent once for each message. A test replaces `agent` to deploy other code."""
 
     def __init__(self, world, agent, deps=lambda: None):
-        self.world, self.agent, self.app = world, agent, App(defaults="1.6")
+        self.world, self.agent, self.app = world, agent, App()
         self.histories = []
 
         @self.app.task
@@ -893,7 +893,7 @@ def test_the_usage_of_parallel_delegates_counts_once(world):
         await context().sleep_async("pause", 1)
         return f"{usage.requests} requests, {usage.tool_calls} tools"
 
-    app = App(defaults="1.6")
+    app = App()
     handle = app.task(body).enqueue()
     world.q.run_due(app)
     world.q.advance(2)
@@ -928,7 +928,7 @@ def test_the_model_sees_the_aliases_and_files_of_a_result(world):
 
 
 def test_a_child_gets_the_history_from_a_step(world):
-    app, agent = App(defaults="1.6"), agent_of(world.model())
+    app, agent = App(), agent_of(world.model())
 
     @app.task
     def specialist(history: str) -> int:

@@ -14,7 +14,7 @@ def test_messages_and_documents_come_back_from_a_step(cqueue_queue):
         ToolMessage("done", tool_call_id="1"),
         Document("a"),
     ]
-    app = App(defaults="1.6")
+    app = App()
 
     @app.task
     def ask() -> bool:

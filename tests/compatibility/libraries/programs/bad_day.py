@@ -1,8 +1,7 @@
-"""An application with Django and no option but `defaults="1.0"`. As a program, it enqueues the calls of a bad day."""
+"""An application with Django and no other option. As a program, it enqueues the calls of a bad day."""
 
 import os
 import signal
-import sys
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -16,7 +15,7 @@ from cqueue import App
 FOLDER = Path(os.environ["FOLDER"])
 settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": FOLDER / "database"}})
 django.setup()
-app = App(django=True) if "without-defaults" in sys.argv else App(django=True, defaults="1.0")
+app = App(django=True)
 
 
 @app.task

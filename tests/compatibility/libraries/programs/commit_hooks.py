@@ -13,7 +13,7 @@ from cqueue import App, Refused
 
 settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": sys.argv[1]}})
 django.setup()
-app = App(defaults="1.6", django=True)
+app = App(django=True)
 
 
 @app.task

@@ -16,7 +16,7 @@ DATABASE = {"ENGINE": "django.db.backends.sqlite3", "NAME": sys.argv[1]}
 settings.configure(DATABASES={"default": DATABASE}, INSTALLED_APPS=["cqueue.django"])
 django.setup()
 call_command("migrate", verbosity=0)
-app = App(defaults="1.6", django=True, outbox=sys.argv[2] == "outbox")
+app = App(django=True, outbox=sys.argv[2] == "outbox")
 
 
 @app.task

@@ -1,4 +1,4 @@
-"""Sends messages in transactions of Django, of which one is rolled back. Arguments: the defaults and the database."""
+"""Sends messages in transactions of Django, of which one is rolled back. The argument is the database."""
 
 import asyncio
 import sys
@@ -11,9 +11,9 @@ from django.db import transaction
 
 from cqueue import App
 
-settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": sys.argv[2]}})
+settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": sys.argv[1]}})
 django.setup()
-app = App(defaults=sys.argv[1], django=True)
+app = App(django=True)
 
 
 @app.task(unique_key="order")

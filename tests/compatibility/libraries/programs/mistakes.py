@@ -1,6 +1,6 @@
 """Makes ordinary mistakes inside steps, on settings and API clients that hold a secret. Prints the number of jobs.
 
-The arguments are the address of a node, the secret, and the worker's `defaults`. No client makes a request.
+The arguments are the address of a node, and the secret. No client makes a request.
 """
 
 import argparse
@@ -23,7 +23,7 @@ from django.conf import settings
 
 from cqueue import Client, Worker
 
-NODE, SECRET, DEFAULTS = sys.argv[1:]
+NODE, SECRET = sys.argv[1:]
 NOWHERE = "http://127.0.0.1:9"
 
 
@@ -96,7 +96,7 @@ MISTAKES = [
     lambda: url.hots,
     lambda: SECRET.split(":")[1],
 ]
-worker = Worker(NODE, defaults=DEFAULTS, fork=False)
+worker = Worker(NODE, fork=False)
 
 
 @worker.job("uncaught")

@@ -41,7 +41,7 @@ PATIENCE_S = 600
 QUERY = "SELECT %s::text, pg_sleep(%s)"
 USES = {}
 
-app = App(defaults=os.environ["DEFAULTS"])
+app = App()
 
 sentry_sdk.init(os.environ["DSN"], http_proxy="", shutdown_timeout=PATIENCE_S, auto_enabling_integrations=False)
 old_pool = ThreadedConnectionPool(1, 40, DATABASE)
@@ -207,7 +207,7 @@ def crawl(library: str) -> None:
             note(f"crawls-{job.id}")
 
 
-app.task(name="crawl_briefly", timeout_s=0.3)(crawl.function)
+app.task(name="crawl_briefly", timeout_s=0.3)(crawl._function)
 
 
 @app.task

@@ -13,7 +13,7 @@ LEDGER = ("10.0.2.100", 7000)
 # A real application needs some seconds for its imports.
 time.sleep(int(os.environ.get("SHOP_IMPORT_S", "0")))
 
-app = App(defaults="1.1")
+app = App()
 
 
 @app.task(name="ship")

@@ -1,6 +1,8 @@
 """The tasks of the project."""
 
 import asyncio
+import os
+import signal
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -81,6 +83,15 @@ def third_time(context):
     if context.attempt < 3:
         raise ConnectionError(f"attempt {context.attempt}")
     return context.task_result.worker_ids
+
+
+@job_options(backoff={"kind": "fixed", "seconds": 0})
+@task
+def never_finish(how):
+    """Ask for another attempt each time, or kill the process."""
+    if how == "crash":
+        os.kill(os.getpid(), signal.SIGKILL)
+    raise Retry("not yet", in_seconds=0)
 
 
 @task

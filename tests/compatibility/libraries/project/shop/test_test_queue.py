@@ -12,7 +12,7 @@ from shop.models import Order
 
 NODES = os.environ["CQUEUE_NODES"]
 
-app = cqueue.App(NODES, defaults="1.1", django=True, queue="stray")
+app = cqueue.App(NODES, django=True, queue="stray")
 
 
 @app.task
@@ -32,7 +32,7 @@ class Calls(TestCase):
 
     def test_only_a_node_that_the_test_names_gets_calls(self):
         named = cqueue.App(NODES, queue="stray")
-        named.task(place.function).enqueue(1)
+        named.task(place._function).enqueue(1)
         with cqueue.Client(NODES) as real:
             self.assertEqual([job.payload for job in real.iter_jobs(queue="stray")], [{"number": 1}])
 

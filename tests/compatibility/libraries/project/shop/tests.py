@@ -300,7 +300,7 @@ class QueueTests(CqueueTestCase):
             workers.append(cqueue.Worker(*nodes, **options))
             return workers[0]
 
-        with patch.object(cqueue_worker, "LOOK_S", 0.01), patch.object(cqueue_worker, "Worker", start):
+        with patch("cqueue.worker.engine.engine.CHORES_S", 0.01), patch.object(cqueue_worker, "Worker", start):
             thread = threading.Thread(target=work, kwargs={"backend": "any_queue", "until_empty": False})
             thread.start()
             while not workers:
