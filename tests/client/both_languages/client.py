@@ -229,9 +229,11 @@ def swap_tenant(name: str) -> str | None:
 
 def wait_for_stop(context: Context) -> None:
     """Wait until the handler has to stop, and print why."""
-    context.cancelled.wait()
-    say(context.reason)
-    context.check()
+    try:
+        context.cancelled.wait()
+        context.check()
+    finally:  # The worker may interrupt the handler before its check.
+        say(context.reason)
 
 
 def fail(error: Exception, *, when: bool = True) -> None:

@@ -91,7 +91,7 @@
     - work: {queues: $queue, concurrency: 2, prefetch: 1, lease_seconds: 12, until_empty: false}
       types:
         lost: [{say: began}, {catch: [{wait_for_stop: true}]}, {hang: true}]
-        cancelled: [{say: began}, {catch: [{wait_for_stop: true}]}, {log: stopped}, {wait_for_go: true}, {return: late}]
+        cancelled: [{say: began}, {catch: [{wait_for_stop: true}]}, {log: stopped}, {wait_for_go: true}]
         waiting: [{log: began}]
     - {hear: [began, began]}
     - {end_lease: [$lost.id]}
@@ -100,7 +100,7 @@
     - {hear: {any_order: [lease_lost, cancelled]}}
     - {log: [$cancelled], eventually: true, gives: {lines: [{text: stopped}]}}
     - {go: true}
-    - {wait: [$cancelled], gives: {status: CANCELLED, result: late}}
+    - {wait: [$cancelled], gives: {status: CANCELLED}}
     - {wait: [$waiting], gives: {status: CANCELLED}}
     - {log: [$waiting], gives: {lines: []}}
     - {requests: '^/jobs/extend.*("id".*){3}', gives: {count: {at_least: 1}}}

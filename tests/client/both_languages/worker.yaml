@@ -369,11 +369,12 @@
 
 - name: Only the next job of its order key waits for a handler that has passed its time limit
   steps:
+    - {enqueue: [0, {queue: $queue, type: busy}]} # fills one slot: with only one, Python starts no second thread
     - {enqueue: [1, {queue: $queue, type: late, order_key: ann, max_attempts: 1}], as: first}
     - {enqueue: [2, {queue: $queue, type: next, order_key: ann}], as: second}
     - {enqueue: [3, {queue: $queue, type: next, order_key: bob}], as: other}
-    - work: {queues: $queue, concurrency: 1, prefetch: 0, limits: {late: 0.05}, cleanup_s: 600, until_empty: false}
-      types: {late: [{wait_for_go: true}], next: [{echo: true}]}
+    - work: {queues: $queue, concurrency: 2, prefetch: 0, limits: {late: 0.05}, cleanup_s: 600, until_empty: false}
+      types: {busy: [{hang: true}], late: [{wait_for_go: true}], next: [{echo: true}]}
     - {result: [$other], gives: 3}
     - {get: [$first], gives: {status: IN_PROGRESS}}
     - {get: [$second], gives: {attempt: 0}}
