@@ -7,7 +7,7 @@ limits and no pause there. `cqueue.web.clusters.router` then sends later changes
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Any, Annotated, Final
+from typing import Annotated, Any, Final
 
 import msgspec
 from msgspec import Struct
