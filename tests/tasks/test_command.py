@@ -85,7 +85,7 @@ def test_it_prints_and_runs_the_tasks_of_an_app(start: Start, q: LocalQueue, wor
     assert worker.wait(END_S) == 0
     lines = worker.log.splitlines()
     first = next(at for at, line in enumerate(lines) if "shop:app" in line and q.address in line)
-    assert lines[first : first + 8] == wording
+    assert lines[first : first + 7] == wording
     assert (q.result(q.result(report)), q.get(other).status) == (worker.pid, "QUEUED")
     assert q.get_schedule("report").cron == "0 6 * * *"
 

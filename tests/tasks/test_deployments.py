@@ -13,7 +13,6 @@ import pytest
 
 from cqueue import App, Dead, FailedJob, Parked, Refused, context
 from cqueue.testing import LocalQueue
-from cqueue.worker import outcomes
 from tests.cli.running import at
 
 # Each worker starts a process that keeps its leases, which adds up to too much time for `make test`.
@@ -118,22 +117,23 @@ def test_a_step_that_has_failed_before_the_parking_does_not_run_at_each_try(shop
     def order() -> None:
         with suppress(Declined):
             context().step("charge", decline)
+        shop.step("note")
         raise Parked("needs the next release")
 
     shop.deploy(order)
     shop.deploy(order)
-    assert (q.get(1).parked.reason, shop.done) == ("needs the next release", ["charge"])
+    assert (q.get(1).parked.reason, shop.done) == ("needs the next release", ["charge"] * 5 + ["note"])
 
 
-def test_an_unknown_argument_parks_a_call_for_ten_minutes(shop: Shop, q: LocalQueue) -> None:
-    q.update(1, payload={"gift": True})
+def test_an_unknown_argument_parks_a_call_with_a_unique_key_for_ten_minutes(shop: Shop, q: LocalQueue) -> None:
+    q.enqueue({"gift": True}, type="order", unique_key="ann")
     shop.deploy(lambda: None)
     q.advance(599)
     shop.deploy(lambda: None)
-    assert q.get(1).run_at - q.get(1).parked.since <= timedelta(seconds=600)
+    assert q.get(2).run_at - q.get(2).parked.since <= timedelta(seconds=600)
     q.advance(1)
     shop.deploy(lambda: None)
-    assert (q.get(1).status, shop.done) == ("DEAD", ["refund"])
+    assert (q.get(2).status, shop.done) == ("DEAD", ["refund"])
 
 
 @pytest.mark.parametrize(
@@ -181,14 +181,6 @@ def test_a_changed_signature_parks_a_job_that_has_stored_work(shop: Shop, q: Loc
     q.update(1, payload={"cents": 1})
     shop.deploy(lambda cents: None)
     assert q.get(1).status == "CONCLUDED"
-
-
-def test_older_nodes_get_a_delay_instead_of_a_parking() -> None:
-    """A parking for a limited time could never end there, so the job dies at once, as it did before."""
-    parked = Parked("no fit")
-    assert outcomes.plainer(outcomes.raised(parked)).fields.keys() == {"delay_seconds"}
-    parked.fields["delay_seconds"] = 600
-    assert outcomes.plainer(outcomes.raised(parked)).fields == {"error": "no fit", "retryable": False}
 
 
 # -- patched ---------------------------------------------------------------------------------------

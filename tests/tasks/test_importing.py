@@ -195,7 +195,7 @@ engine.connect().close()
 def test_preloading_warns_once_of_the_connections_that_it_does_not_renew(start):
     with socket.create_server(("127.0.0.1", 0)) as shared, socket.create_server(("127.0.0.1", 0)) as renewed:
         code = CONNECTIONS.format(shared=shared.getsockname(), renewed=renewed.getsockname())
-        worker = start(code, "--processes", "2", "--until-empty")
+        worker = start(code, "--preload", "--processes", "2", "--until-empty")
         assert worker.wait(END_S) == 0
         assert [line["peers"] for line in logged(worker, "connections_shared")] == [
             [f"127.0.0.1:{shared.getsockname()[1]}"]

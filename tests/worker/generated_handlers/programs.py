@@ -43,8 +43,8 @@ KINDS: Final = {
     "declined": "always raises Declined",
     "flaky": "raises another error the first time, which ends the attempt",
     "retried": "the same, but the step has a retry of its own",
-    "shaky": "raises that error in its first four runs; only with `step_tries`",
-    "down": "raises Declined until its undoing has begun, and would then succeed; only with `step_tries`",
+    "shaky": "raises that error in its first four runs; only with `has_tries`",
+    "down": "raises Declined until its undoing has begun, and would then succeed; only with `has_tries`",
 }
 SIDE_BY_SIDE: Final = ("gather", "group", "limited", "settled", "completed")
 RACES: Final = ("signal", "failing", "timer", "listener", "reader")
@@ -85,8 +85,8 @@ def seeds_for(rule: int) -> range:
 def generate(seed: int, idioms: Sequence[str] = (), *, has_tries: bool = False, has_limit: bool = False) -> Program:
     """The program of a seed, by default with a few of all idioms. The seeds of `seeds_for` have fixed programs.
 
-    has_tries: whether the program is for a worker with `step_tries`. Such a program may end with an error.
-    has_limit: whether the program also has a statement `queued`, which needs `step_tries`.
+    has_tries: whether the program has sagas, and steps that need several tries. Such a program may end with an error.
+    has_limit: whether the program also has a statement `queued`, which needs `has_tries`.
     """
     if seed < 0:
         return _NEEDS_RULE[-seed // 100]
@@ -183,7 +183,7 @@ class _Generator:
         return ["all", branches, idiom, name]
 
     def _race(self, *, is_beside: bool) -> str:
-        """A branch that reads data loses its order without `step_tries`, if a new attempt retries another branch."""
+        """A branch that reads data may lose its order if a new attempt retries another branch."""
         race = self._chance.choice(RACES)
         may_lose_order = race == "reader" and is_beside and self._has_flaky
         return "timer" if may_lose_order else race

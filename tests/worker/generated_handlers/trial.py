@@ -76,7 +76,7 @@ class Workers(NamedTuple):
     command: that of a worker process. Without a command, the test queue runs the programs in this process.
     interrupted: where a process is stopped or killed. The test queue only knows "each", for which it uses `replay`.
     rule: the rule that a process switches off.
-    has_tries: whether the workers have `step_tries`.
+    has_tries: whether the programs have sagas, and steps that need several tries.
     has_limit: whether each program has a fan-out behind a semaphore or in a small pool.
     """
 
@@ -150,13 +150,13 @@ class _Trial:
                 q.advance(WAIT_S)
 
     def _work(self, how: str) -> None:
-        q, (command, interrupted, rule, has_tries, _) = self._q, self._workers
+        q, (command, interrupted, rule, *_) = self._q, self._workers
         if not command:
             q.replay = interrupted == "each"
-            q.run_due(worker_for(q.address, lambda context: World(context, q, self._folder), has_tries=has_tries))
+            q.run_due(worker_for(q.address, lambda context: World(context, q, self._folder)))
             return
         chances = {"never": 0, "random": self._chance.randint(1, CHANCES_MAX), "each": "each"}[interrupted]
-        arguments = [q.address, str(self._folder), str(chances), how, str(rule), "tries" if has_tries else "old"]
+        arguments = [q.address, str(self._folder), str(chances), how, str(rule), "old"]
         done = subprocess.run([*command, *arguments], env=environment(), check=False, timeout=WORKER_S)
         assert done.returncode in {0, -signal.SIGKILL}
         if held := list(q.iter_jobs(status="IN_PROGRESS")):

@@ -4,7 +4,6 @@ Arguments: the node, a directory, after how many chances to interrupt itself (0:
 program), how ("stop" or "kill"), the rule to switch off (0: none), and the code ("old" or "new") for a program with a
 change. With the code "check", the new code only checks the jobs. With a key in `STEPS_KEY`, the worker encrypts. In a
 series, the code is the number of a version, after "check " for a check with the changes in the file `accepted`.
-With the code "tries", the worker has `step_tries`.
 """
 
 from __future__ import annotations
@@ -32,9 +31,7 @@ from tests.worker.generated_handlers.world import World, codec_of_run, worker_fo
 HALT_S: Final = 0.3
 ADDRESS, FOLDER, CHANCES, HOW, RULE, CODE = sys.argv[1:]
 client, chances = Client(ADDRESS, codec=codec_of_run()), count(1)
-worker = worker_for(
-    ADDRESS, lambda context: World(context, client, Path(FOLDER), CODE, interrupt), has_tries=CODE == "tries"
-)
+worker = worker_for(ADDRESS, lambda context: World(context, client, Path(FOLDER), CODE, interrupt))
 
 
 def interrupt(context: Context, is_new_point: bool) -> None:  # noqa: FBT001

@@ -110,12 +110,9 @@ class World:
         return is_first
 
 
-def worker_for(address: str, world_of: Callable[[Context], World], *, has_tries: bool = False) -> Worker:
+def worker_for(address: str, world_of: Callable[[Context], World]) -> Worker:
     """A worker for the programs and their children."""
-    tries = {"step_tries": TRIES, "max_attempts": 25} if has_tries else {}
-    worker = Worker(
-        address, **tries, concurrency=50, grace_s=0, cleanup_s=30, lease_seconds=86_400, codec=codec_of_run()
-    )
+    worker = Worker(address, concurrency=50, grace_s=0, cleanup_s=30, lease_seconds=86_400, codec=codec_of_run())
     worker.job("part of str", "part of int", "clean-up")(lambda _job, _context: None)
 
     @worker.job("child")

@@ -85,7 +85,7 @@ class _WithoutQueue:
 
 if sys.argv[2:]:
     app = App()
-    app.task(name="agent")(lambda: _agent(context()))
+    app.task(name="agent", step_tries=1)(lambda: _agent(context()))
     app.worker().run()
 else:
     print(_agent(_WithoutQueue()))
