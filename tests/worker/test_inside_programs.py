@@ -55,7 +55,8 @@ import ctypes, subprocess, sys
 from cqueue import Worker
 
 address, how = sys.argv[1:]
-worker = Worker(address, processes=1 if how == "one process" else 2, timeout_s=2, cleanup_s=0, grace_s=0)
+processes = 1 if how == "one process" else 2
+worker = Worker(address, processes=processes, timeout_s=2, interrupt=False, cleanup_s=0, grace_s=0)
 
 @worker.job
 def hang(job, context):

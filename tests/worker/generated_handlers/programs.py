@@ -64,7 +64,7 @@ FLAKY_BRANCHES_MAX: Final = 2
 
 _NEEDS_RULE: Final[dict[int, Program]] = {
     1: [["try", [["step", "s0", "declined"]], [["step", "s1", "plain"]], "declined"]],
-    2: [["loop", 6, [["step", "s0", "flaky"]]]],
+    2: [["loop", 26, [["step", "s0", "flaky"]]]],
     3: [["removed", "s0"], ["sleep", "sleep"], ["step", "s1", "plain"]],
     4: [["all", [[["step", "s0", "late"]], [["step", "s1", "flaky"]]], "gather", "s2"]],
     5: [["loop", 20, [["try", [["step", "s0", "plain"]], [], "all"]]]],
@@ -77,6 +77,8 @@ def seeds_for(rule: int) -> range:
 
     Their answers differ.
     """
+    if rule == 2:
+        return range(-201, -199)  # The program is long, because it has to outlast 25 attempts.
     if rule == 4:
         return range(-401, -400)  # Only `asyncio.gather` leaves a branch behind, and this seed runs in tasks.
     return range(-100 * rule - 39, -100 * rule + 1)

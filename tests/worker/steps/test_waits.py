@@ -90,7 +90,7 @@ def test_a_name_that_a_handler_uses_twice_ends_the_job(q, order):
                     context.step("pay", lambda: 1 / 0)
         effects.add("went on")
 
-    job = run(q, handler)
+    job = run(q, handler, step_tries=1)
     assert (job.status, job.parked, effects) == ("DEAD", None, ["pay"] * order.startswith("step"))
 
 
@@ -102,7 +102,7 @@ def test_a_step_that_was_replayed_and_a_wait_of_that_name_are_a_mistake_and_no_d
         context.sleep("night", 0)
         context.wait_for("pay")
 
-    job = run(q, handler)
+    job = run(q, handler, step_tries=1)
     assert (job.status, job.parked) == ("DEAD", None)
 
 
