@@ -8,6 +8,8 @@ import pytest
 from cqueue import Client
 from cqueue.errors import Unusable
 from cqueue.node.config import load
+from tests.cli.running import run
+from tests.compatibility.releases.write import KEPT
 from tests.harness.processes import CQUEUE, START_S
 from tests.support import eventually
 
@@ -64,3 +66,9 @@ def test_a_flag_a_variable_and_a_settings_file_win_over_the_default_of_the_image
 def test_an_empty_value_is_refused(flags, variables):
     with pytest.raises(Unusable, match="empty"):
         load(flags, variables)
+
+
+@pytest.mark.parametrize("value", ["", ":memory:"])
+def test_a_restore_needs_a_real_directory(value):
+    said = run("restore", KEPT / "16" / "backup", "--data-dir", value)
+    assert (said.exit_code, "name a directory" in said.stderr) == (2, True)

@@ -166,3 +166,20 @@ def test_an_async_session_with_autocommit_needs_no_commit(database, q, outbox) -
 
     asyncio.run(main())
     assert (numbers_in(q), stored_in(engine)) == (([1], [2]) if outbox else ([1, 2], []))
+
+
+def test_a_task_that_debounces_itself_writes_no_row_to_the_outbox(database, q):
+    """A relay would send that row after the job has ended, and so start the task again."""
+    engine, app = database(), App(outbox=True)
+
+    @app.task
+    def index(number: int) -> None:
+        with Session(engine) as session:
+            session.add(Order())
+            debounced.using(on_commit=session).enqueue(number)
+            session.commit()
+
+    debounced = index.using(unique_key="index 7", unique_replace=True)
+    q.enqueue({"number": 1}, type=index.name, unique_key="index 7", unique_replace=True)
+    q.run_due(app)
+    assert (stored_in(engine), [job.status for job in q.iter_jobs()]) == ([], ["CONCLUDED"])

@@ -256,8 +256,7 @@ def restore(
     from cqueue.cli.nodes import archive  # noqa: PLC0415
     from cqueue.web.schemas.fields import time_text  # noqa: PLC0415
 
-    if (data_dir is None) == (output_file is None):
-        raise click.UsageError("specify either --data-dir or --output")
+    _check_target(data_dir, output_file)
     _limit_replays()
     source, wanted = archive.open_directory(file), moments.Until(**until or {})
     if isinstance(source, Folder) and data_dir and Path(data_dir).resolve().is_relative_to(source.path.resolve()):
@@ -527,3 +526,10 @@ def read_backup(file: str, spool: str | None = None) -> tuple[Image, memoryview,
     if not machine.state.jobs:
         output.words(f"warning: {file} contains no jobs; if the cluster has lost its data, keep your older backups")
     return image, state, machine
+
+
+def _check_target(data_dir: str | None, output_file: str | None) -> None:
+    if (data_dir is None) == (output_file is None):
+        raise click.UsageError("specify either --data-dir or --output")
+    if data_dir in {"", ":memory:"}:
+        raise click.UsageError("--data-dir: name a directory, because a node reads restored jobs only from its disk")

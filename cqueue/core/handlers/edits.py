@@ -5,19 +5,23 @@ becomes a new job, which takes over the unique key, and which later edits replac
 
 - The new job waits for the begun one through an order key. If the begun job has none, both get one now, so a debounce
   that meets no run costs nothing. An edit with an order key of its own keeps that key instead.
-- If the begun job returns from its lease without steps, it is cancelled, because the new job does the same work.
+- Once the begun job waits for a retry, it is cancelled, because the new job does the same work. Its arguments may be
+  the cause of the failure. But a job that has completed a step, or is in a wait, continues.
 - Messages for the unique key still go to the begun job, which may be waiting for them.
 - A next job with its creator's unique key is no edit: it neither follows the creator nor replaces a newer edit.
 """
 
 from __future__ import annotations
 
+from hashlib import sha256
+
 from msgspec import Struct
 from msgspec.structs import replace
 
 from cqueue.core.handlers.job_queries import first_status_of
+from cqueue.core.lifecycle.transitions import cancel_if_superseded
 from cqueue.core.state.state import State
-from cqueue.core.types.jobs import BLOCKED, IN_PROGRESS, Job, Options, OrderKey, Unique
+from cqueue.core.types.jobs import BLOCKED, IN_PROGRESS, WAITING, Job, Options, OrderKey, Unique
 from cqueue.core.types.operations import NewJob
 
 
@@ -50,7 +54,7 @@ def plan_edits(state: State, requested: list[NewJob], creator_id: int) -> Edits:
         options = new.options
         if options is None or options.unique is None or not options.follows_run:
             continue
-        holder = state.jobs.get(state.uniques.holder(new.queue, options.unique.key, state.now_ms) or 0)
+        holder = _holder_of(state, new.queue, options.unique.key)
         if holder is None or holder.id == creator_id:
             continue
         if creator is not None and _has_key(creator, new.queue, options.unique.key):
@@ -58,6 +62,15 @@ def plan_edits(state: State, requested: list[NewJob], creator_id: int) -> Edits:
         elif _has_begun(holder):
             _add_edit(state, edits, position, options, holder)
     return edits
+
+
+def _holder_of(state: State, queue: str, key: str) -> Job | None:
+    """The job that holds a unique key, or else the job whose edit is gone, for example after a cancel."""
+    holder_id = state.uniques.holder(queue, key, state.now_ms)
+    if holder_id is not None:
+        return state.jobs.get(holder_id)
+    first = state.jobs.get(state.order_keys.first_of(queue, _order_key_for(key)))
+    return first if first is not None and _has_key(first, queue, key) else None
 
 
 def _add_edit(state: State, edits: Edits, position: int, options: Options, begun: Job) -> None:
@@ -85,9 +98,14 @@ def _has_begun(holder: Job) -> bool:
     return _unique_of(holder).scope != "window" and (holder.status == IN_PROGRESS or holder.has_steps)
 
 
+def _order_key_for(unique_key: str) -> str:
+    """The order key of the edits with a unique key. It is a hash, so that it is short, and no order key of a user."""
+    return f"edits {sha256(unique_key.encode()).hexdigest()[:16]}"
+
+
 def _unused_order_key(state: State, begun: Job) -> str:
-    order_key = f"edits of job {begun.id}"
-    while state.order_keys.is_taken(begun.queue, order_key):  # for example, by jobs that were imported from a backup
+    order_key = _order_key_for(_unique_of(begun).key)
+    while state.order_keys.is_taken(begun.queue, order_key):  # for example, by an older edit that was redriven
         order_key += "+"
     return order_key
 
@@ -106,6 +124,16 @@ def take_over(state: State, edits: Edits | None, ids: list[int]) -> None:
             details.order = OrderKey(takeover.order_key, first_status_of(begun))
             state.book(begun)
             state.order_keys.enter(begun)
+
+
+def cancel_failed(state: State, edits: Edits | None, ids: list[int]) -> None:
+    """Cancel the begun jobs that only wait to repeat a failed step, after their edits were added."""
+    if edits is None:
+        return
+    for takeover in edits.takeovers.values():
+        begun = state.jobs[takeover.begun_id]
+        if begun.status in WAITING:
+            cancel_if_superseded(state, state.writable(begun), ids[takeover.position])
 
 
 def receiver_id(state: State, queue: str, key: str) -> int | None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from hashlib import sha256
 from itertools import count
 
 from msgspec.structs import replace
@@ -9,7 +10,7 @@ from msgspec.structs import replace
 from cqueue.core.types.feature_level import V2_0
 from cqueue.core.types.jobs import Options
 from cqueue.core.types.operations import NewJob
-from cqueue.simulation.model.jobs import NO_OPTIONS, Record, has_steps
+from cqueue.simulation.model.jobs import NO_OPTIONS, WAITING, Record, has_steps
 from cqueue.simulation.model.state import State
 
 
@@ -20,7 +21,7 @@ def plan(state: State, news: list[NewJob], creator_id: int) -> tuple[list[NewJob
     for position, new in enumerate(news):
         options = new.options or NO_OPTIONS
         key = key_of_edit(state, options)
-        holder = state.find(state.key_holder(new.queue, key) or 0) if key else None
+        holder = holder_of(state, new.queue, key) if key else None
         if holder is None or holder["id"] == creator_id:
             pass
         elif has_key(state.find(creator_id), new.queue, key):
@@ -31,6 +32,19 @@ def plan(state: State, news: list[NewJob], creator_id: int) -> tuple[list[NewJob
             followed[position] = holder
         planned.append(replace(new, options=options))
     return planned, followed
+
+
+def holder_of(state: State, queue: str, key: str) -> Record | None:
+    """The job that holds a unique key, or else the first job with that key and the order key of its edits."""
+    if holder_id := state.key_holder(queue, key):
+        return state.find(holder_id)
+    ordered = [job for job in state.ordered_jobs() if job["order"] == usual_order_key(key) and not job["is_held_back"]]
+    return next((job for job in ordered if has_key(job, queue, key)), None)
+
+
+def usual_order_key(key: str) -> str:
+    """The order key of the edits with a unique key, unless another job has it."""
+    return "edits " + sha256(key.encode()).hexdigest()[:16]
 
 
 def key_of_edit(state: State, options: Options) -> str | None:
@@ -46,7 +60,7 @@ def has_key(job: Record | None, queue: str, key: str | None) -> bool:
 
 def order_key_for(state: State, begun: Record) -> str:
     """The order key of a begun job, or else one that no job has."""
-    names = (f"edits of job {begun['id']}" + "+" * pluses for pluses in count())
+    names = (usual_order_key(begun["unique"].key) + "+" * pluses for pluses in count())
     return str(begun["order"] or next(name for name in names if not state.is_order_taken(begun["queue"], name, 0)))
 
 
@@ -59,6 +73,13 @@ def take_over(asked: list[NewJob], planned: list[NewJob], ids: list[int], follow
             begun["newer_id"] = ids[position]
         if not (asked[position].options or NO_OPTIONS).order_key:
             begun["order"] = (planned[position].options or NO_OPTIONS).order_key
+
+
+def cancel_failed(state: State, ids: list[int], followed: dict[int, Record]) -> None:
+    """Let the edits replace the begun jobs that are not running."""
+    for position, begun in followed.items():
+        if begun["status"] in WAITING:
+            state.supersede(begun, ids[position])
 
 
 def receiver(state: State, holder: Record) -> Record:

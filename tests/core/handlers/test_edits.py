@@ -1,10 +1,22 @@
 """A debounce without a scope is added behind a job that has begun, instead of being dropped."""
 
+from hashlib import sha256
+
 import pytest
 
 from cqueue.core.types.feature_level import LEVEL, LEVEL_MIN, fingerprint
 from cqueue.core.types.jobs import Options, Unique
-from cqueue.core.types.operations import Conclusion, Enqueue, NewJob, SendMessage, Spawn, Spawning
+from cqueue.core.types.operations import (
+    Conclusion,
+    Enqueue,
+    NewJob,
+    Progress,
+    Report,
+    SendMessage,
+    Spawn,
+    Spawning,
+    StepError,
+)
 from tests.core.driver import Driver
 
 pytestmark = pytest.mark.usefixtures("soundness")
@@ -45,11 +57,37 @@ def test_edits_that_meet_no_run_have_no_order_key(queue):
     assert (queue.job(1).payload, queue.job(1).order_key) == (b"2", "")
 
 
-def test_an_edit_replaces_a_run_that_fails(queue):
-    given_a_run(queue)
+def test_an_edit_replaces_a_run_that_fails_and_starts_no_cleanup(queue):
+    given_a_run(queue, on_failure="undo")
     edit(queue, 2)
     queue.fail(1)
-    assert queue.statuses(1, 2) == ["CANCELLED", "QUEUED"]
+    assert [job.status for job in queue.page().jobs] == ["CANCELLED", "QUEUED"]
+
+
+@pytest.mark.parametrize("is_during_run", [False, True])
+@pytest.mark.parametrize(
+    ("steps", "statuses"), [((), ["CANCELLED", "QUEUED"]), ((("a", b"1"),), ["SCHEDULED", "BLOCKED"])]
+)
+def test_an_edit_replaces_a_workflow_that_has_only_a_failed_step(queue, steps, statuses, is_during_run):
+    edit(queue, 1)
+    [job] = queue.dequeue(knows_step_errors=True)
+    failed = StepError("render", b'"e"', will_retry=True)
+    queue.settle(Progress([Report(1, job.lease_token, steps=steps, step_errors=(failed,))]))
+    if is_during_run:
+        edit(queue, 2)
+    queue.fail(1)
+    edit(queue, 2)
+    assert queue.statuses(1, 2) == statuses
+
+
+def test_an_edit_still_follows_the_run_after_an_earlier_edit_was_cancelled(queue):
+    given_a_run(queue)
+    edit(queue, 2)
+    queue.cancel(2)
+    assert edit(queue, 3) == [3]
+    assert queue.status(3) == "BLOCKED"
+    queue.fail(1)
+    assert queue.statuses(1, 3) == ["CANCELLED", "QUEUED"]
 
 
 def test_a_waiting_workflow_keeps_its_messages_and_is_followed(queue):
@@ -70,7 +108,7 @@ def test_an_order_key_of_the_edits_replaces_only_the_default_order(queue):
 
 def test_the_default_order_key_avoids_one_that_is_taken(queue):
     given_a_run(queue)
-    queue.enqueue("other", order_key="edits of job 1")
+    queue.enqueue("other", order_key=f"edits {sha256(KEY.key.encode()).hexdigest()[:16]}")
     assert edit(queue, 2) == [3]
     queue.conclude(1)
     assert queue.statuses(2, 3) == ["QUEUED", "QUEUED"]
