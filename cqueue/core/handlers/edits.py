@@ -9,6 +9,7 @@ becomes a new job, which takes over the unique key, and which later edits replac
   the cause of the failure. But a job that has completed a step, or is in a wait, continues.
 - Messages for the unique key still go to the begun job, which may be waiting for them.
 - A next job with its creator's unique key is no edit: it neither follows the creator nor replaces a newer edit.
+  That edit takes the next job's place, and gets the creator's unread messages.
 """
 
 from __future__ import annotations
@@ -136,12 +137,20 @@ def cancel_failed(state: State, edits: Edits | None, ids: list[int]) -> None:
             cancel_if_superseded(state, state.writable(begun), ids[takeover.position])
 
 
+def is_edit_behind(state: State, job: Job, holder_id: int) -> bool:
+    """Whether the holder of a job's unique key is an edit that waits for the job, and has no messages of its own."""
+    if holder_id == job.id or receiver_id(state, job.queue, _unique_of(job).key) != job.id:
+        return False
+    return not state.jobs[holder_id].has_steps
+
+
 def receiver_id(state: State, queue: str, key: str) -> int | None:
     """The id of the job that takes the messages for a unique key: its holder, or the begun job that an edit follows."""
     holder_id = state.uniques.holder(queue, key, state.now_ms)
     holder = state.jobs.get(holder_id or 0)
     if holder is None or holder.status != BLOCKED or not holder.order_key or not state.rules.edits_follow_runs:
         return holder_id
-    first = state.jobs[state.order_keys.first(holder)]
-    is_followed = _has_key(first, queue, key) and _unique_of(first).scope == "unfinished"
-    return first.id if is_followed else holder_id
+    first = state.jobs.get(state.order_keys.first(holder))  # None if that job has ended in this operation
+    if first is None or not _has_key(first, queue, key) or _unique_of(first).scope != "unfinished":
+        return holder_id
+    return first.id

@@ -82,11 +82,16 @@ def cancel_failed(state: State, ids: list[int], followed: dict[int, Record]) -> 
             state.supersede(begun, ids[position])
 
 
+def waits_for(state: State, holder: Record, job: Record) -> bool:
+    """Whether the holder of a unique key is an edit without steps, whose messages go to `job`."""
+    return holder is not job and not has_steps(holder) and receiver(state, holder) is job
+
+
 def receiver(state: State, holder: Record) -> Record:
     """The job that takes the messages for the unique key of `holder`: a begun job ahead of it, or else `holder`."""
     if not holder["is_held_back"] or state.rules < V2_0:
         return holder
     line = [job for job in state.ordered_jobs() if (job["queue"], job["order"]) == (holder["queue"], holder["order"])]
-    first = next(job for job in line if not job["is_held_back"])
+    first = next((job for job in line if not job["is_held_back"]), holder)
     is_followed = has_key(first, holder["queue"], holder["unique"].key) and first["unique"].scope == "unfinished"
     return first if is_followed else holder

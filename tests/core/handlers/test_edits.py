@@ -17,7 +17,7 @@ from cqueue.core.types.operations import (
     Spawning,
     StepError,
 )
-from tests.core.driver import Driver
+from tests.core.driver import LEASE_MS, Driver
 
 pytestmark = pytest.mark.usefixtures("soundness")
 
@@ -50,6 +50,20 @@ def test_the_last_edit_during_a_run_starts_after_that_run(queue):
     assert [job.payload for job in queue.dequeue(9)] == [b"4"]
     assert edit(queue, 5) == [3]
     assert queue.status(3) == "BLOCKED"
+
+
+def test_a_message_reaches_the_edit_if_the_last_lease_of_the_run_has_just_ended(queue):
+    given_a_run(queue, max_attempts=1)
+    edit(queue, 2)
+    queue.now_ms += LEASE_MS
+    [sent] = queue.perform(SendMessage("default", KEY.key, "note", b"7", "m1"))
+    assert sent.outcomes[0].receiver_id == 2
+
+
+def test_an_edit_shares_its_request_with_other_jobs(queue):
+    given_a_run(queue)
+    [enqueued] = queue.perform(Enqueue([NewJob("other", b"0"), edit_of(2, follows_run=False), edit_of(3)]))
+    assert (enqueued.ids, queue.job(3).payload) == ([2, 1, 3], b"3")
 
 
 def test_edits_that_meet_no_run_have_no_order_key(queue):
@@ -131,6 +145,14 @@ def test_a_next_job_continues_its_creator_but_replaces_no_newer_edit(queue, edit
         edit(queue, version)
     queue.perform(Spawn([Spawning(1, queue.job(1).lease_token, [edit_of(9)], conclusion=Conclusion(1))]))
     assert [job.payload for job in queue.dequeue(9)] == [payload]
+
+
+def test_the_edit_that_takes_the_place_of_a_next_job_gets_the_unread_messages(queue):
+    given_a_run(queue)
+    edit(queue, 2)
+    queue.perform(SendMessage("default", KEY.key, "note", b"7", "m1"))
+    queue.perform(Spawn([Spawning(1, queue.job(1).lease_token, [edit_of(9)], conclusion=Conclusion(1))]))
+    assert (queue.steps(1), queue.steps(2), queue.details(1).successor_id) == ({}, {"note": b"7"}, 2)
 
 
 def test_a_job_that_has_waited_across_the_upgrade_takes_edits_and_is_followed():
