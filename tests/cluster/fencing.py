@@ -97,7 +97,7 @@ def worker_of(ledger: Ledger, nodes: list[str], chance: random.Random) -> Worker
             # If this were cancelled, it would be unknown whether the effect was recorded.
             await asyncio.shield(asyncio.to_thread(effect, job))
 
-    @worker.job("slow")
+    @worker.job("slow", interrupt=False)  # It has to attempt its effect after its lease is lost.
     def slow(job: Job, context: Context) -> None:
         ledger.begin(job.id, job.lease_token or 0)
         tell("begun", job)

@@ -93,7 +93,7 @@ def run_examples(text: str, directory: Path, places: Mapping[str, str]) -> None:
         done = subprocess.run(
             ["sh", "-ec", program],
             cwd=directory,
-            env={**environment(), "CURL_HOME": str(directory)},
+            env={**environment(ID="2", QUEUE="mail"), "CURL_HOME": str(directory)},
             capture_output=True,
             text=True,
             check=False,

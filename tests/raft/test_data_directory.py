@@ -299,6 +299,7 @@ def test_an_interrupted_restore_leaves_the_old_or_the_new_data(tmp_path: Path) -
     assert turn > 0
     assert found == [old] * turn + [new] * (len(found) - turn)
     assert {path.name for path in directory.iterdir()} == {
+        ".gitignore",
         "journal",
         "journal.sqlite3",
         "lock",

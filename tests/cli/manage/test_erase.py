@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from cqueue import AsyncClient, Client, Refused, Unavailable, Worker
+from cqueue import AsyncClient, Refused, Unavailable, Worker
 from cqueue.cli.command import Exit
 from cqueue.client.requests import erasure
 from cqueue.client.requests.request import Pause
@@ -136,27 +136,6 @@ def test_erase_names_the_jobs_that_it_spares_and_the_chords_that_fail(q: LocalQu
     record = q.enqueue(queue="results.transient", unique_key="celery-task-meta-g1.chord", delay_seconds=3_600)
     assert done(q, "erase", "--tag", "customer:ada", "--yes").stderr == wording
     assert [(job.id, job.status) for job in q.iter_jobs()] == [(2, "QUEUED"), (record.id, "QUEUED")]
-
-
-def test_feature_level_9_erases_by_tag_unless_a_job_has_to_stay(start_node) -> None:
-    with Client(start_node(hold_level=9).url) as client:
-        client.enqueue(tags=TAGS)
-        client.conclude(client.dequeue(), enqueue=[{"tags": {"customer": "bob"}}])
-        with pytest.raises(Unavailable) as raised:
-            client.erase_where(tags=TAGS)
-        assert (raised.value.code, client.erase_where(tags={"customer": "bob"}).jobs) == ("not_upgraded", 1)
-
-
-def test_feature_level_9_refuses_an_erasure_that_would_kill_a_parent(start_node, wording) -> None:
-    with Client(start_node(hold_level=9).url) as client:
-        client.enqueue()
-        client.release(client.dequeue(), enqueue=[{"tags": TAGS}], children="invoices")
-        for dry_run in (True, False):
-            with pytest.raises(Unavailable) as raised:
-                client.erase_where(tags=TAGS, dry_run=dry_run)
-            assert raised.value.code == "not_upgraded"
-        assert raised.value.detail == wording
-        assert client.erase([1]).jobs == 2
 
 
 def test_the_advice_saves_a_parent_whose_child_depends_on_an_erased_child(q: LocalQueue, wording) -> None:

@@ -305,8 +305,8 @@ def test_a_replaced_job_waits_no_longer_than_its_maximum(web: Web, replica: Stan
 
 
 def test_a_job_in_progress_is_not_replaced(web: Web) -> None:
-    """With the default scope it holds its key, and the new job is dropped. A batch has the positions of both kinds."""
-    body = {"unique_key": "k", "unique_replace": True}
+    """With an explicit scope it keeps its key, and the new job is dropped. A batch has the positions of both kinds."""
+    body = {"unique_key": "k", "unique_replace": True, "unique_scope": "unfinished"}
     web.send("PUT", "/jobs/enqueue", body | {"payload": 1})
     web.send("POST", "/jobs/dequeue")
     assert web.send("PUT", "/jobs/enqueue", body | {"payload": 2}).json == {"id": 1, "duplicate": True}

@@ -68,6 +68,7 @@ def test_a_queue_is_created_by_its_first_job(web: Web) -> None:
     assert rates["enqueued"] > 0
     counts = dict.fromkeys(STATUSES, 0) | {"QUEUED": 2, "SCHEDULED": 1}
     assert queue.pop("runnable") == 3
+    assert queue.pop("unset") == ["max_attempts", "backoff"]
     assert queue == {"name": "mail", "paused": False, "settings": DEFAULTS, "jobs": counts, "depth": 3, "bytes": 1151}
 
 

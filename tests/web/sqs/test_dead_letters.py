@@ -267,4 +267,4 @@ def test_the_sources_of_a_dead_letter_queue_are_listed(sqs: SqsClient) -> None:
 def test_a_receive_count_of_five_is_not_left_to_workers(sqs, replica):
     sqs.given_queue("dead")
     sqs.given_queue("mail", RedrivePolicy=json.dumps({"deadLetterTargetArn": f"{ARN}:dead", "maxReceiveCount": 5}))
-    assert Client(given_app(replica)).get("/queues/mail").json["unset"] == ["backoff"]
+    assert replica.machine.state.queues["mail"].settings.is_set("max_attempts")
