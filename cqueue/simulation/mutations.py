@@ -382,7 +382,7 @@ _OLD_RULES: Final[dict[str, tuple[Any, str, Any]]] = {
     "errors-stay": (job_memory, "_least_important", _always(0)),
     "letters-return": (operator_verbs, "returns_to_source", _always(False)),
     "moves-are-counted": (Rules, "moves_count_as_arrivals", False),
-    "newest-request-counts": (transitions, "_is_superseded", _always(False)),
+    "newest-request-counts": (transitions, "cancel_if_superseded", _always(None)),
     "no-circles": (queue_settings, "closes_circle", _always(False)),
     "own-values-only": (Rules, "jobs_follow_queue_settings", False),
     "pauses-stop-expiry": (expiry, "ends_ms", lambda queue, ready_ms: ready_ms + queue.settings.expires_in_ms),
