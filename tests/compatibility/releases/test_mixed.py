@@ -238,7 +238,7 @@ def test_an_outdated_cluster_refuses_a_rolling_upgrade_and_continues_once_a_majo
     install(first, {})
     first.start()
     eventually(lambda: first.log.count("peer_refused") >= 2, within_s=WITHIN_S)
-    eventually(first.is_alive, within_s=WITHIN_S)
+    eventually(first.status, within_s=WITHIN_S, ignoring=OSError)
     refusal = first.ask("POST", "/jobs/dequeue")
     assert refusal.status == 503
     assert without_numbers(refusal.body["detail"]) == wording
