@@ -20,7 +20,7 @@ from msgspec import Struct
 from cqueue.core.state.change_feed import ChangeFilter
 from cqueue.core.state_machine import StateMachine
 from cqueue.core.types import constants, log_entry
-from cqueue.core.types.feature_level import LEVEL, level_of
+from cqueue.core.types.feature_level import LEVEL, LEVEL_MIN, level_of
 from cqueue.core.types.log_entry import UnreadableEntry
 from cqueue.errors import Unusable
 from cqueue.node.ipc import ADD, encode
@@ -422,7 +422,7 @@ class Cluster:
         if known != data:
             self.violations.append(f"index {index} was applied differently by {node.life} than by {first}")
         if node.replica is not None:
-            if node.supports < LEVEL and any(
+            if LEVEL_MIN <= node.supports < LEVEL and any(
                 level_of(operation) > node.supports for operation in log_entry.decode(data)[4]
             ):
                 self.violations.append(f"index {index} has an operation that {node.id} does not support")

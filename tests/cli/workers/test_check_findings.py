@@ -42,7 +42,7 @@ def throw(error):
 
 def declined(name="charge"):
     with suppress(KeyError):
-        context().step(name, throw, KeyError("card"))
+        context().retrying(1).step(name, throw, KeyError("card"))
 
 
 def parts(count=1):
