@@ -83,7 +83,7 @@ def test_a_rewind_names_the_answers_that_it_keeps(
 
 @pytest.mark.parametrize(
     ("words", "typed", "errors"),
-    [([1], "include\n", 0), ([1, "--dry-run"], None, 1), (["--queue", "default"], "include\ny\n", 0)],
+    [([1], "include\ny\n", 0), ([1, "--dry-run"], None, 1), (["--queue", "default"], "include\ny\n", 0)],
     ids=["by id", "dry run", "by filter"],
 )
 @pytest.mark.usefixtures("terminal")
@@ -94,6 +94,48 @@ def test_a_redrive_of_failed_steps_lists_them_and_warns_of_fallbacks(
     said = at(q, "redrive", *words, "--failed-steps", stdin=typed)
     assert said.stderr == wording
     assert (said.exit_code, len(q.get(1).step_errors), len(q.get(1).steps)) == (0, errors, 2)
+
+
+def given_a_dead_job(q: LocalQueue, *names: str) -> None:
+    """Add a dead job with these steps, in this order. Those whose names begin with "failing" have an error."""
+    q.enqueue()
+    job = q.dequeue()
+    for name in names:
+        is_error = name.startswith("failing") and not name.endswith("#handled")
+        step = {"step_errors": [{"name": name, "error": {}}]} if is_error else {"steps": [{"name": name, "value": 1}]}
+        q.progress_many([{"id": job.id, "lease_token": job.lease_token, **step}])
+        q.advance(1)
+    q.fail(job, retryable=False)
+
+
+@pytest.mark.parametrize(
+    ("names", "asks"),
+    [
+        (["failing card", "transfer"], True),
+        (["failing card", "transfer", "failing mail", "alert", "failing mail#handled"], True),
+        (["failing card", "alert", "failing card#handled", "transfer"], True),
+        (["failing card", "alert", "failing card#handled"], False),
+        (["reserve", "failing card", "failing mail", "failing mail#handled"], False),
+    ],
+)
+def test_a_redrive_of_failed_steps_needs_consent_for_a_step_that_may_have_had_a_fallback(
+    q: LocalQueue, names: list[str], *, asks: bool
+) -> None:
+    given_a_dead_job(q, *names)
+    said = at(q, "redrive", 1, "--failed-steps")
+    assert (said.exit_code, q.get(1).status) == ((Exit.USAGE, "DEAD") if asks else (0, "QUEUED"))
+    if asks:
+        assert "with a fallback: failing card\n" in said.stderr
+        assert at(q, "redrive", 1, "--failed-steps", "--yes").exit_code == 0
+        assert q.get(1).step_errors == ()
+
+
+@pytest.mark.parametrize(("typed", "status"), [("y\n", "QUEUED"), ("n\n", "DEAD")])
+@pytest.mark.usefixtures("terminal")
+def test_a_terminal_asks_about_a_step_that_may_have_had_a_fallback(q: LocalQueue, typed: str, status: str) -> None:
+    given_a_dead_job(q, "failing card", "transfer")
+    at(q, "redrive", 1, "--failed-steps", stdin=typed)
+    assert q.get(1).status == status
 
 
 def test_failed_steps_cannot_be_combined_with_a_rewind(q: LocalQueue) -> None:

@@ -21,7 +21,7 @@ const storedWith = (exact) => new StoredSteps({ steps: [], exact });
 const failed = (fields, steps = []) =>
   storedWith({ steps, step_errors: [{ name: "pay", error: { class: "Error", message: "no", after: "", ...fields } }] });
 const aborted = new DOMException("stopped", "AbortError");
-const tries = { withheld: new Map(), tried: new Map(), exhausted: [], calls: [], callsBefore: new Map() };
+const tries = { withheld: new Map(), tried: new Map(), exhausted: [], spent: [], calls: [], callsBefore: new Map() };
 
 function end(outcome, given = {}) {
   const past = { job: { attempt: 3, max_attempts: 3 }, stored: failed(), tries };

@@ -428,3 +428,48 @@ def test_zero_tries_are_refused_with_the_number_to_use_instead(q, run, wording):
     of_worker, of_handler = effects
     assert of_worker == of_handler
     assert of_worker == wording
+
+
+@pytest.mark.parametrize(
+    ("options", "runs"),
+    [
+        ("{ maxAttempts: 1 }", 1),
+        ("{ maxAttempts: 3, backoff: 0 }", 3),
+        ("{ maxAttempts: 3, retryIf: () => false }", 1),
+        ("{ retryIf: () => false }", 1),
+    ],
+)
+def test_an_uncaught_error_at_the_limit_of_a_step_ends_the_job_until_a_redrive(q, run, options, runs):
+    q.enqueue(backoff=NO_BACKOFF)
+    handler = f'await context.step("charge", effect("charge", Infinity), {options});'
+    job, effects = run(handler)
+    assert (job.status, len(effects), job.step_errors) == ("DEAD", runs, ())
+    assert "redrive the job" in job.errors[-1].error
+    assert q.redrive_where(queue="default").matched == 1
+    assert len(run(handler)[1]) == runs
+
+
+CHARGE = 'context.step("charge", effect("charge", 2), { maxAttempts: 1 })'
+
+
+@pytest.mark.parametrize(
+    ("handler", "status", "runs"),
+    [
+        (f'await {CHARGE}.catch(() => {{}}); throw new Error("unrelated");', "DEAD", 1),
+        (f"await {CHARGE}.catch(() => {{ throw new Retry(); }});", "CONCLUDED", 3),
+        (f'await {CHARGE}.catch((cause) => {{ throw new Error("wrapped", {{ cause }}); }});', "DEAD", 1),
+        (f'await Promise.all([{CHARGE}.catch(() => {{}}), context.step("mail", effect("mail", 9))]);', "DEAD", 1),
+    ],
+    ids=["other code fails", "Retry", "wrapped", "another branch fails"],
+)
+def test_only_the_handler_can_ask_to_exceed_the_limit_of_a_step(q, run, handler, status, runs):
+    q.enqueue(backoff=NO_BACKOFF, max_attempts=7)
+    job, effects = run(handler)
+    assert (job.status, effects.count("charge")) == (status, runs)
+    assert status == "CONCLUDED" or job.step_errors == ()
+
+
+def test_the_advice_of_a_dead_job_names_the_steps_that_may_have_had_a_fallback(q, run):
+    q.enqueue(backoff=NO_BACKOFF)
+    job, _ = run(f'await {CHARGE}.catch(() => context.step("transfer", effect("transfer"))); await saga(context);')
+    assert "if it is safe to also repeat charge, for which a fallback" in job.errors[-1].error

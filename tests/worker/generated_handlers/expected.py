@@ -37,7 +37,7 @@ class Expected:
         self._messages = defaultdict(list)
         self.kinds, self.hours, self.children = {}, {}, []
         self.trace = None
-        ends = [Declined] if "saga" in str(program) else []
+        ends = [Declined] if "saga" in str(program) or "spent" in str(program) else []
         loop = asyncio.SelectorEventLoop(self._clock)
         loop.time = lambda: self._clock.now_s
         with asyncio.Runner(loop_factory=lambda: loop) as runner, suppress(*ends):

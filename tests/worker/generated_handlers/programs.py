@@ -45,6 +45,7 @@ KINDS: Final = {
     "retried": "the same, but the step has a retry of its own",
     "shaky": "raises that error in its first four runs; only with `has_tries`",
     "down": "raises Declined until its undoing has begun, and would then succeed; only with `has_tries`",
+    "spent": "always raises Declined, and has two tries from `retrying`; only with `has_tries`",
 }
 SIDE_BY_SIDE: Final = ("gather", "group", "limited", "settled", "completed")
 RACES: Final = ("signal", "failing", "timer", "listener", "reader")
@@ -104,6 +105,8 @@ def generate(seed: int, idioms: Sequence[str] = (), *, has_tries: bool = False, 
     block = generator.block(0, "", kinds)
     if has_limit:
         block.insert(chance.randint(0, len(block)), generator.queued())
+    if has_tries and chance.random() < 0.4:
+        block.insert(chance.randint(0, len(block)), generator.spent())
     return [*block, ["sleep", "sleep"]]  # The sleep makes the worker replay all of it.
 
 
@@ -127,6 +130,14 @@ class _Generator:
         length_max = chance.randint(1, 2)
         branches = [[self._item() for _ in range(chance.randint(1, length_max))] for _ in range(chance.randint(3, 5))]
         return ["queued", branches, chance.randint(1, 3)]
+
+    def spent(self) -> list[Any]:
+        """A step that uses up the tries of `retrying`. Its error ends the job, or is caught, also in a branch."""
+        name = f"s{next(self._numbers)}"
+        step = ["step", name, "spent"]
+        caught = ["try", [step], [], "declined"]
+        beside = ["all", [[caught], [["step", f"{name} beside", "shaky"]]], "gather", f"{name} all"]
+        return self._chance.choice((step, step, caught, beside, ["finally", f"{name} last", [step]]))
 
     def _item(self) -> list[Any]:
         kind = self._chance.choice(("plain", "slow", "shaky", "shaky", "declined"))
@@ -256,7 +267,7 @@ class HttpError(Exception):
 def result_of(name: str, kind: str | int) -> Any:
     """What the function of a step returns or raises in the end."""
     match kind:
-        case "declined" | "down":
+        case "declined" | "down" | "spent":
             raise Declined(step=name)
         case "timeout":
             raise TimeoutError

@@ -123,8 +123,11 @@ class _Writer:
         return f"async def {signature}:\n{indent(body, '    ')}"
 
     def _step(self, name, kind):
-        retrying = f"context.retrying(2, backoff=dict(seconds={WAIT_S}, jitter=0))"
-        yield f"trace.append({_step(f'{name!r} + rounds', repr(kind), retrying if kind == 'retried' else 'context')})"
+        steps = {
+            "retried": f"context.retrying(2, backoff=dict(seconds={WAIT_S}, jitter=0))",
+            "spent": "context.retrying(2, backoff=dict(seconds=0))",
+        }
+        yield f"trace.append({_step(f'{name!r} + rounds', repr(kind), steps.get(kind, 'context'))})"
 
     def _removed(self, name):
         yield f"if world.has_never_waited:\n    {_step(f'{name!r} + rounds', repr('removed'))}"

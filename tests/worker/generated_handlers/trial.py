@@ -190,7 +190,7 @@ class _Trial:
 def _faults_of_job(job: Job, expected: Expected, children: list[Job]) -> Iterator[str]:
     is_as_expected = (job.status, job.result) == ("CONCLUDED", expected.trace)
     if expected.trace is None:
-        is_as_expected = job.status == "DEAD" and "has failed for good" in job.errors[-1].error
+        is_as_expected = job.status == "DEAD" and re.search("has failed for good|no further try", job.errors[-1].error)
     if not is_as_expected:
         yield f"{job.status} with {job.result or job.parked or job.errors[-1:]}, instead of {expected.trace}"
     own = sorted(each.payload[0] for each in children if each.parent_id == job.id)
@@ -208,6 +208,10 @@ def _faults_of_ledger(ledger: list[list[Any]], expected: Expected) -> Iterator[s
             yield f"{name} has run, but not in plain Python"
 
 
+def _has_handled(job: Job) -> bool:
+    return any(step.name.endswith("#handled") for step in job.steps)
+
+
 def _faults_without_interruption(job: Job, expected: Expected, ledger: list[list[Any]]) -> Iterator[str]:
     runs = Counter(name for name, *_ in ledger)
     # If a busy machine stalls a branch for a second, a retry cuts that branch off, and the try does not count.
@@ -215,6 +219,9 @@ def _faults_without_interruption(job: Job, expected: Expected, ledger: list[list
     for name, kind in expected.kinds.items():
         if kind in {"plain", "slow", "late"} and runs[name] != 1:
             yield f"{name} ran {runs[name]} times, without an interruption"
+        is_redriven = job.status == "DEAD" and f"the step {name} " in job.errors[-1].error and not _has_handled(job)
+        if kind == "spent" and runs[name] != (4 if is_redriven else 2):
+            yield f"{name} ran {runs[name]} times, although it has a limit"
         if kind == "down" and (runs[name] < TRIES or (runs[name] > TRIES and not has_branches)):
             yield f"{name} had {runs[name]} tries, without an interruption"
     # An error that ends an attempt may wait for the other branches, and chance decides which branch gets a semaphore.

@@ -70,7 +70,7 @@ worker.job(async (job, context) => {
     await interrupt(`before ${name}`);
     const { steps = [], step_errors: errors = [] } = await client.get(job);
     const failed = errors.filter((each) => !each.will_retry).map((each) => each.name);
-    const isStored = steps.some((each) => each.name === name) || (kind === "declined" && failed.includes(name));
+    const isStored = steps.some((each) => each.name === name) || (["declined", "spent"].includes(kind) && failed.includes(name));
     const unstored = caught.filter((each) => !failed.includes(each));
     const isUndone = kind === "down" && existsSync(markOf(`begun ${name} undo`));
     isFirst(`begun ${name}`);
@@ -78,7 +78,7 @@ worker.job(async (job, context) => {
     if (kind === "slow") await pause(10);
     await interrupt(`after ${name}`);
     if (kind === "shaky" && [0, 1, 2, 3].some((at) => isFirst(`${name} try ${at}`))) throw new Error("connection refused");
-    if (kind === "declined" || (kind === "down" && !isUndone)) throw new Declined({ step: name });
+    if (kind === "declined" || kind === "spent" || (kind === "down" && !isUndone)) throw new Declined({ step: name });
     if (kind === "timeout") throw new DOMException("too late", "TimeoutError");
     if (kind === "invalid") throw new SyntaxError("x".repeat(9_000));
     if (kind === "group") throw new AggregateError([new Error("x".repeat(9_000))]);
@@ -88,7 +88,8 @@ worker.job(async (job, context) => {
   }
 
   function step(name, kind, caught) {
-    const retries = kind === "retried" ? { maxAttempts: 2, backoff: { seconds: 3_600, jitter: 0 } } : {};
+    const seconds = { retried: 3_600, spent: 0 }[kind];
+    const retries = seconds === undefined ? {} : { maxAttempts: 2, backoff: { seconds, jitter: 0 } };
     return context.step(name, () => work(name, kind, caught), retries);
   }
 

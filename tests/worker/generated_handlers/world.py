@@ -51,7 +51,7 @@ class World:
         self.interrupt(self.context, self._is_first(f"before {name}"))
         job = self.client.get(self.context.job)
         failed = {each.name for each in job.step_errors if not each.will_retry}
-        is_stored = name in [step.name for step in job.steps] or (kind == "declined" and name in failed)
+        is_stored = name in [step.name for step in job.steps] or (kind in {"declined", "spent"} and name in failed)
         is_undone = kind == "down" and self._mark_of(f"begun {name} undo").exists()
         self._is_first(f"begun {name}")
         self._write("ledger", name, is_stored or is_undone, sorted(set(caught) - failed))

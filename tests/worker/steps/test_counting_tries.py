@@ -52,11 +52,11 @@ def test_a_caught_error_that_no_step_has_followed_is_forgotten_if_the_attempt_fa
 
     def handler(_job, context):
         with suppress(ConnectionError):
-            context.retrying(1).step("optional", effect, effects, "optional", 1)
+            context.step("optional", effect, effects, "optional", 1)
         effect(effects, "read", 1)
 
     q.enqueue()
-    assert (work(q, handler).status, effects) == ("CONCLUDED", ["optional", "read"] * 2)
+    assert (work(q, handler, step_tries=1).status, effects) == ("CONCLUDED", ["optional", "read"] * 2)
 
 
 def test_a_job_that_its_handler_parks_keeps_the_error_that_has_caused_that(q):
@@ -256,6 +256,8 @@ def test_the_further_call_of_another_step_follows_an_error_only_in_its_except_bl
         await asyncio.gather(branch())
 
     q.enqueue()
+    assert work(q, handler).status == "DEAD"
+    q.redrive(1)
     assert work(q, handler).status == status
 
 

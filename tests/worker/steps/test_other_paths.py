@@ -24,7 +24,10 @@ def with_changing_name(effects, errors, tries=1):
 
     def handler(_job, context):
         context.step(f"charge {next(numbers)}", effects.add, "charge")
-        context.retrying(tries, backoff=0).step("ship", failing, effects, "ship", *errors)
+        try:
+            context.retrying(tries, backoff=0).step("ship", failing, effects, "ship", *errors)
+        except OSError as error:
+            raise Retry from error
 
     return handler
 
