@@ -19,14 +19,14 @@ from weakref import WeakKeyDictionary
 from cqueue.pydantic_ai import replays
 from cqueue.pydantic_ai.deps import digests_of
 from cqueue.pydantic_ai.runs import Run
-from cqueue.pydantic_ai.tool_calls import Notes, UnclearChange
+from cqueue.pydantic_ai.tool_calls import Notes, UnclearChange, compares_objects
 from cqueue.tasks.contexts import context
 
 _ADVICE: Final = (
     "Find the tool that changes the field. Declare that tool with `durable=False` if it only changes data in memory. It"
     " then runs again on every replay, so it must have no outside effect, and must read nothing that can change."
     " Otherwise keep the data in a database. If the tool already has `durable=False`, add `sequential=True`. If the"
-    " field is only a cache, start its name with an underscore"
+    " field is only a cache, or a client that counts its calls, start its name with an underscore"
 )
 
 
@@ -52,6 +52,7 @@ class DepsWatch:
     """Compares `ctx.deps` whenever a call starts or ends. A call is named by its place, such as `charge 3.2`."""
 
     def __init__(self) -> None:
+        self._with_objects = compares_objects()
         self._durable: list[_Call] = []
         self._not_durable: list[str] = []
         self._finished: set[str] = set()
@@ -61,7 +62,8 @@ class DepsWatch:
     def durable_call(self, place: str, deps: object, notes: Notes) -> Iterator[None]:
         """Write into `notes` what changes during the `with` block, and warn if a replay is sure to miss it."""
         self._compare()
-        before = digests_of(deps)
+        notes.with_objects = self._with_objects
+        before = digests_of(deps, with_objects=self._with_objects)
         call = _Call(place, deps, before)
         self._durable.append(call)
         try:
@@ -101,7 +103,7 @@ class DepsWatch:
         """Park the job if `deps` lacks the changes of a stored call."""
         if not notes.changed_deps and not notes.unclear_deps:
             return
-        digests = digests_of(deps)
+        digests = digests_of(deps, with_objects=notes.with_objects)
         if lost := [name for name, new in notes.changed_deps.items() if digests.get(name, new) != new]:
             _park(lost, step, notes)
         self._unchecked += [(step, notes, each) for each in notes.unclear_deps if digests.get(each.name) != each.new]
@@ -112,13 +114,13 @@ class DepsWatch:
             step, notes, change = entry
             if self._finished.issuperset(change.repeated_calls):
                 self._unchecked.remove(entry)
-                if digests_of(deps).get(change.name, change.new) != change.new:
+                if digests_of(deps, with_objects=notes.with_objects).get(change.name, change.new) != change.new:
                     _park([change.name], step, notes)
 
     def _compare(self) -> None:
         """Assign the changes since the last comparison to the calls that are running."""
         all_deps = {id(call.deps): call.deps for call in self._durable}
-        all_digests = {key: digests_of(deps) for key, deps in all_deps.items()}
+        all_digests = {key: digests_of(deps, with_objects=self._with_objects) for key, deps in all_deps.items()}
         for call in self._durable:
             digests = all_digests[id(call.deps)]
             names = [name for name, new in digests.items() if new != call.digests.get(name)]
@@ -136,7 +138,9 @@ _watches: Final[WeakKeyDictionary[Run, DepsWatch]] = WeakKeyDictionary()
 
 def watch_of(run: Run) -> DepsWatch:
     """The watch over the tool calls of this run."""
-    return _watches.setdefault(run, DepsWatch())
+    if run not in _watches:
+        _watches[run] = DepsWatch()
+    return _watches[run]
 
 
 def _park(names: Iterable[str], step: str, notes: Notes) -> None:

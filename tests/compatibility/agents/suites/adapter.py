@@ -2,8 +2,10 @@
 
 import asyncio
 import json
+from collections import deque
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
+from types import SimpleNamespace
 
 import pytest
 from fastmcp import FastMCP
@@ -46,7 +48,7 @@ from pydantic_ai.models.test import TestModel
 from pydantic_ai.toolsets import AbstractToolset
 
 from cqueue import App, context
-from cqueue.pydantic_ai import CqueueDurability
+from cqueue.pydantic_ai import CqueueDurability, deps_watch
 
 CATEGORIES = {400: ModelRequestRejectedError, 401: ModelAuthenticationError, 500: ModelServerError}
 
@@ -836,6 +838,58 @@ def test_a_lost_change_of_deps_names_all_durable_tools_that_may_have_made_it(wor
 class Cart:
     def __init__(self):
         self.items = []
+
+
+class SlottedCart:
+    __slots__ = ("items",)
+
+    def __init__(self):
+        self.items = deque()
+
+
+@pytest.mark.parametrize(
+    ("new_deps", "items_of"),
+    [
+        (lambda: Deps(Cart()), lambda deps: deps.cart.items),
+        (lambda: Deps(SlottedCart()), lambda deps: deps.cart.items),
+        (lambda: Deps(deque()), lambda deps: deps.cart),
+        (lambda: {"cart": Cart()}, lambda deps: deps["cart"].items),
+    ],
+    ids=["object", "slots", "deque", "dict"],
+)
+def test_a_replay_that_would_lose_a_change_of_a_plain_object_parks(world, new_deps, items_of):
+    def add(ctx: RunContext, item: str) -> None:
+        items_of(ctx.deps).append(item)
+
+    chat = Chat(world, agent_of(world.model(["add"]), tools=[add]), new_deps)
+    job = world.q.get(chat.id) if world.q.replay else chat.resume()
+    assert "would lose the change of ctx.deps" in job.parked.reason
+    assert "underscore" in job.parked.reason
+
+
+def test_a_tool_may_change_the_private_data_and_the_inner_objects_of_a_client(world):
+    def new_deps():
+        return Deps(client=SimpleNamespace(pool=Cart(), _calls=[]))
+
+    def look(ctx: RunContext, item: str) -> None:
+        ctx.deps.client.pool.items.append(item)
+        ctx.deps.client._calls.append(item)
+
+    Chat(world, agent_of(world.model(["look"]), tools=[look]), new_deps).check_unchanged()
+
+
+def test_the_digests_of_version_1_7_park_no_job(world, monkeypatch):
+    """Each run of the task has a new `Cart`, but the field beside it is the same in the replay."""
+    shared = []
+
+    def add(ctx: RunContext, item: str) -> None:
+        ctx.deps.cart[1].append(item)
+        ctx.deps.client.items.append(item)
+
+    with monkeypatch.context() as old_version:
+        old_version.setattr(deps_watch, "compares_objects", lambda: False)
+        chat = Chat(world, agent_of(world.model(["add"]), tools=[add]), lambda: Deps([deque([1]), shared], Cart()))
+    chat.check_unchanged()
 
 
 def test_a_tool_that_is_not_durable_fills_a_plain_class_again_after_an_outage(world):
