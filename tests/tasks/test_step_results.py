@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import datetime as dt
 import uuid
+from contextlib import ExitStack
 from decimal import Decimal
 from functools import partial
 from zoneinfo import ZoneInfo
@@ -14,7 +15,7 @@ import pytest
 from sqlalchemy import create_engine, text
 from sqlalchemy.orm import Session
 
-from cqueue import App, FailedJob, Handle, context, logs
+from cqueue import App, FailedJob, Handle, context
 from tests.worker.steps.running import run
 
 
@@ -62,7 +63,7 @@ AWAITED = {
 
 
 @pytest.mark.parametrize("form", [*ENQUEUES, *AWAITED])
-def test_a_step_enqueues_a_task_once_and_returns_none(app, q, form):
+def test_a_step_enqueues_a_task_once_and_returns_its_id(app, q, form):
     sent, results = [], []
     call = (ENQUEUES | AWAITED)[form](app, mail_of(app, sent))
 
@@ -77,15 +78,43 @@ def test_a_step_enqueues_a_task_once_and_returns_none(app, q, form):
         await context().sleep_async("pause", 60)
 
     job = run_twice(q, app, order_async if form in AWAITED else order)
-    assert (job.status, sent, results) == ("CONCLUDED", [7], [None, None])
+    expected = [2] if "many" in form or form == "block" else 2
+    assert (job.status, sent, results) == ("CONCLUDED", [7], [expected] * 2)
 
 
-def test_a_step_that_enqueues_no_calls_returns_none_but_another_empty_list_stays(app, q):
+def test_a_step_that_enqueues_no_calls_returns_an_empty_list(app, q):
     @app.task
     def order():
         return [context().step("mail", app.enqueue_many, []), context().step("rows", lambda: [])]  # noqa: PIE807
 
-    assert run_twice(q, app, order).result == [None, []]
+    assert run_twice(q, app, order).result == [[], []]
+
+
+def test_a_job_depends_on_the_ids_that_a_step_has_returned(app, q):
+    mail = mail_of(app, [])
+
+    @app.task
+    def order():
+        parts = context().step("parts", app.enqueue_many, [mail.call(1), mail.call(2)])
+        return context().step("total", mail.using(depends_on=parts).enqueue, 3)
+
+    assert q.get(run_twice(q, app, order).result).depends_on == (2, 3)
+
+
+def test_a_step_that_version_1_7_has_stored_still_returns_none(app, q):
+    mail = mail_of(app, [])
+
+    @app.task
+    def order():
+        return [context().step("mail", mail.enqueue, 7)]
+
+    handle = order.enqueue()
+    job = q.dequeue()
+    stored = {"steps": [{"name": "mail", "value": None}], "step_errors": []}
+    q.progress_many([{"id": job.id, "lease_token": job.lease_token, **stored}])
+    q.release(job)
+    q.run_due(app)
+    assert handle.result() == [None]
 
 
 def test_a_block_around_a_step_does_not_hold_its_call(app, q):
@@ -128,8 +157,7 @@ def test_a_step_is_not_stored_while_a_transaction_holds_its_call(q, session, out
 
 @pytest.mark.parametrize("outbox", [False, True])
 @pytest.mark.parametrize("is_message", [False, True])
-def test_a_step_that_discards_a_held_call_warns(q, session, outbox, is_message, caplog):
-    logs.warned.clear()
+def test_a_step_that_discards_the_handle_of_a_held_call_is_not_stored(q, session, outbox, is_message):
     app = App(outbox=outbox, on_commit=session)
     mail = mail_of(app, [])
     receiver = mail.using(on_commit=False, delay_seconds=3600).enqueue(1)
@@ -144,9 +172,43 @@ def test_a_step_that_discards_a_held_call_warns(q, session, outbox, is_message, 
         context().sleep("pause", 60)
 
     job = run_twice(q, app, order)
-    assert job.status == "CONCLUDED"
-    assert str(q.log(job.id).lines).count("commit the transaction inside the step") == 1
-    assert "step_ended_before_commit" in caplog.text
+    assert (job.status, job.steps) == ("DEAD", ())
+    assert "commit the transaction inside the step" in job.errors[-1].error
+
+
+def test_a_step_is_not_stored_while_a_block_holds_its_call(app, q):
+    mail, block = mail_of(app, []), ExitStack()
+
+    def enqueue():
+        block.enter_context(app.collect())
+        return mail.enqueue(7)
+
+    @app.task
+    def order():
+        with block:
+            context().step("mail", enqueue)
+
+    job = run_twice(q, app, order)
+    assert (job.status, job.steps, q.count_jobs(type="mail")) == ("DEAD", (), 0)
+
+
+@pytest.mark.parametrize("as_dependency", [lambda value: value, lambda value: [value]], ids=["alone", "in a list"])
+def test_the_unknown_id_of_a_call_in_an_outbox_fails_as_a_dependency(q, session, as_dependency):
+    app = App(outbox=True, on_commit=session)
+    mail = mail_of(app, [])
+
+    def confirm():
+        with session.begin():
+            return mail.enqueue(7)
+
+    @app.task(max_attempts=1)
+    def order():
+        first = context().step("mail", confirm)
+        context().step("next", lambda: mail.using(depends_on=as_dependency(first)).enqueue(8))
+
+    job = run_twice(q, app, order)
+    assert job.status == "DEAD"
+    assert "through the outbox, so its id is unknown" in job.errors[-1].error
 
 
 @pytest.mark.parametrize("form", ["enqueue", "lambda", "many", "send", "send in a lambda"])

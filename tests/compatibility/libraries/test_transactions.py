@@ -60,3 +60,17 @@ def test_a_step_enqueues_a_task_unless_a_transaction_of_django_still_holds_the_c
         text=True,
     )
     assert (printed.splitlines()[-1], q.count_jobs(type="mail")) == ("CONCLUDED CONCLUDED DEAD", 2)
+
+
+@pytest.mark.parametrize("place", ["test", "production"])
+def test_a_step_is_not_stored_while_a_transaction_of_django_holds_its_writes(q, tmp_path, place) -> None:
+    program = Path(__file__).parent / "programs" / "writing_steps.py"
+    printed = subprocess.check_output(
+        [python_of("libraries"), str(program), str(tmp_path / "shop.db"), place],
+        env=environment(PYTHONPATH=str(ROOT), CQUEUE_NODE=q.address),
+        text=True,
+    )
+    statuses = dict(line.split() for line in printed.splitlines() if line)
+    assert len(statuses) == 8
+    assert statuses == {name: "DEAD" if name.startswith("lost") else "CONCLUDED" for name in statuses}
+    assert all("are not committed" in q.get(job_id).errors[-1].error for job_id in (1, 2, 3))

@@ -1,0 +1,144 @@
+"""A step is not stored while SQLAlchemy holds its writes. tests/compatibility/libraries has the cases of Django."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+from sqlalchemy import create_engine, event, func, insert, select
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
+
+from tests.worker.steps.running import run
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class Row(Base):
+    __tablename__ = "rows"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    name: Mapped[str]
+    note: Mapped[str] = mapped_column(default="")
+
+
+@pytest.fixture
+def engine(tmp_path, cleanup):
+    engine = create_engine(f"sqlite:///{tmp_path / 'shop'}", connect_args={"isolation_level": None})
+    event.listen(engine, "begin", lambda connection: connection.exec_driver_sql("BEGIN"))  # for savepoints
+    cleanup.callback(engine.dispose)
+    Base.metadata.create_all(engine)
+    with engine.begin() as connection:
+        connection.execute(insert(Row).values(id=1, name="first"))
+    return engine
+
+
+def add(session):
+    session.add(Row(name="new"))
+
+
+def rename(session):
+    session.get(Row, 1).name = "new"
+
+
+def delete(session):
+    session.delete(session.get(Row, 1))
+
+
+def execute(session):
+    session.execute(insert(Row).values(name="new"))
+
+
+def in_a_savepoint(session):
+    with session.begin_nested():
+        add(session)
+
+
+def in_a_failed_savepoint(session):
+    with suppress(KeyError), session.begin_nested():
+        in_a_savepoint(session)
+        raise KeyError
+
+
+def read(session):
+    session.scalar(select(func.count(Row.id)))
+
+
+def set_the_same_name(session):
+    session.get(Row, 1).name = "first"
+
+
+def change_a_note(session):
+    session.get(Row, 1).note = "outside"
+
+
+def job_of(q, engine, inside, before=()):
+    """The job of a plain worker that calls some functions `before` a step and others `inside` it, and then commits."""
+
+    def handler(_job, context):
+        with Session(engine) as session:
+            for function in before:
+                function(session)
+            with suppress(Exception):
+                context.step("reserve", lambda: [function(session) for function in inside])
+            session.commit()
+
+    return run(q, handler)
+
+
+@pytest.mark.parametrize("write", [add, rename, delete, execute, in_a_savepoint])
+@pytest.mark.parametrize("then", [(), (Session.flush,), (in_a_failed_savepoint,)], ids=["", "flush", "savepoint"])
+@pytest.mark.parametrize("before", [(), (add, change_a_note)], ids=["", "after other changes"])
+def test_a_job_dies_of_an_uncommitted_write_even_if_it_catches_the_error(q, engine, write, then, before):
+    job = job_of(q, engine, [write, *then], before)
+    assert (job.status, job.attempt, job.steps) == ("DEAD", 1, ())
+    assert "the function of the step reserve has run" in job.errors[-1].error
+
+
+@pytest.mark.parametrize("write", [add, rename, delete, execute])
+@pytest.mark.parametrize("end", [Session.commit, Session.rollback, Session.close])
+def test_a_step_that_ends_its_transaction_is_stored(q, engine, write, end):
+    assert job_of(q, engine, [write, end, read]).status == "CONCLUDED"
+
+
+@pytest.mark.parametrize("inside", [read, in_a_failed_savepoint, set_the_same_name])
+def test_a_step_without_writes_may_flush_the_changes_of_the_handler(q, engine, inside):
+    assert job_of(q, engine, [inside], [change_a_note, add]).status == "CONCLUDED"
+
+
+def test_a_job_dies_of_an_uncommitted_statement_of_a_connection(q, engine):
+    def handler(_job, context):
+        with engine.begin() as connection:
+            context.step("reserve", execute, connection)
+
+    assert run(q, handler).status == "DEAD"
+
+
+def test_a_branch_may_change_objects_while_the_step_of_another_branch_runs(q, engine):
+    async def handler(_job, context):
+        has_begun, has_changed = asyncio.Event(), asyncio.Event()
+
+        async def call():
+            has_begun.set()
+            await has_changed.wait()
+
+        async def change(row):
+            await has_begun.wait()
+            row.name = "new"
+            has_changed.set()
+
+        with Session(engine) as session:
+            await asyncio.gather(change(session.get(Row, 1)), context.step_async("call", call))
+            session.commit()
+
+    assert run(q, handler).status == "CONCLUDED"
+
+
+@pytest.mark.parametrize("mode", ["rollback_only", "create_savepoint"])
+@pytest.mark.parametrize(("end", "status"), [(Session.commit, "CONCLUDED"), (Session.flush, "DEAD")])
+def test_the_transaction_around_a_test_does_not_count(q, engine, mode, end, status):
+    with engine.connect() as connection, connection.begin(), Session(connection, join_transaction_mode=mode) as session:
+        read(session)
+        job = run(q, lambda _job, context: context.step("reserve", lambda: [add(session), end(session)]))
+    assert job.status == status
