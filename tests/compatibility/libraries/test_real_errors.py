@@ -1,4 +1,4 @@
-"""A real error of a library gives on a replay what it gave at first, or parks the job."""
+"""A real error of a library gives on a replay what it gave at first, shows a placeholder, or parks the job."""
 
 import pytest
 
@@ -10,8 +10,8 @@ COUNTS = {"python": 46, "node": 41}
 BRANCHED_ON = {
     "python": [
         ("requests: status", "error.response.status_code"),
-        ("requests: status", "error.response.text"),
-        ("httpx: status", "error.response.text"),
+        ("requests: status", "error.response.json()['error']['code']"),
+        ("httpx: status", "error.response.json()['error']['decline_code']"),
         ("httpx: status", "error.response.headers['retry-after']"),
         ("boto3: no key", "error.response['Error']['Code']"),
         ("stripe: declined", "error.error.decline_code"),
@@ -25,7 +25,6 @@ BRANCHED_ON = {
         ("django: fields", "error.message_dict['email'][0]"),
         ("rest_framework: one", "error.get_codes()['password'][0]"),
         ("marshmallow: many", "error.messages[0]['count'][0]"),
-        ("jsonschema: type", "error.json_path"),
     ],
     "node": [
         ("axios: status", '((error)["response"])["status"]'),

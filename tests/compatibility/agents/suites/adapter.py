@@ -955,6 +955,27 @@ def test_the_usage_of_parallel_delegates_counts_once(world):
     assert (world.q.get(handle.id).result, len(world.calls)) == ("5 requests, 3 tools", 5)
 
 
+@pytest.mark.parametrize("size", [100, 4_000, 40_000])
+def test_a_caught_error_with_a_long_page_is_replayed(world, size):
+    def refuse(_messages, _info):
+        page = "<p>" * (size // 3)
+        raise ModelHTTPError.for_category(ModelRequestRejectedError, status_code=400, model_name="model", body=page)
+
+    async def body():
+        try:
+            await agent_of(FunctionModel(refuse)).run("a")
+        except ModelHTTPError as error:
+            await context().sleep_async("pause", 1)
+            return [error.status_code, isinstance(error, ModelRequestRejectedError)]
+
+    app = App()
+    handle = app.task(body).enqueue()
+    world.q.run_due(app)
+    world.q.advance(2)
+    world.q.run_due(app)
+    assert world.q.get(handle.id).result == [400, True]
+
+
 def test_a_truncated_stream_is_requested_again(world):
     class Truncating(FunctionModel):
         @asynccontextmanager

@@ -66,11 +66,11 @@ def with_hidden_parameters():
 
 CASES = [
     (lambda: requests.post(URL, data={"client_secret": KEY}, timeout=60).raise_for_status(), "request.method"),
-    (lambda: requests.post(CLOSED, data=f"pin={KEY}", timeout=60), "request.url"),
+    (lambda: requests.post(CLOSED, data=f"pin={KEY}", timeout=60), "request.method"),
     (with_hidden_parameters, "statement"),
     (lambda: requests.get(URL, headers=HEADERS, timeout=60).raise_for_status(), "response.status_code"),
     (lambda: requests.get(URL, timeout=60).json(), "pos"),
-    (lambda: requests.get(SILENT, headers=HEADERS, timeout=0.01), "request.url"),
+    (lambda: requests.get(SILENT, headers=HEADERS, timeout=0.01), "request.method"),
     (lambda: requests.get(CLOSED, headers=HEADERS, timeout=60), "response"),
     (lambda: httpx.get(URL, headers=HEADERS, timeout=60).raise_for_status(), "response.status_code"),
     (lambda: httpx.get(SILENT, headers=HEADERS, timeout=0.01), "request.method"),

@@ -12,7 +12,6 @@ prints the shares of kept and missing attributes, also for the built checkout of
 from __future__ import annotations
 
 import json
-import re
 import shutil
 import socket
 import subprocess
@@ -109,7 +108,7 @@ def replayed(language: str, variables: dict[str, str], writer: Path = ROOT, read
 
 
 def verdicts_of(cases: list[Case]) -> dict[tuple[str, str], str]:
-    """For each error and expression, whether the value is kept, missing, a documented approximation, or differs."""
+    """For each error and expression, whether the value is kept, missing, a placeholder, approximated, or differs."""
     return {(case["name"], path): _verdict(case, path) for case in cases for path in case["live"]}
 
 
@@ -119,9 +118,9 @@ def _verdict(case: Case, path: str) -> str:
         return "missing"
     if rebuilt == live:
         return "kept"
-    argument = re.match(r".*?\.args\[\d+\]", path)
-    is_argument_as_text = argument is not None and str(case["rebuilt"][argument[0]]).startswith(("'", '"'))
-    return "approximated" if is_argument_as_text or live == "lazy text" else "differs"
+    if "<not saved>" in rebuilt or rebuilt.startswith("<stored "):
+        return "placeholder"
+    return "approximated" if live == "lazy text" else "differs"
 
 
 def has_secret(case: Case) -> bool:

@@ -90,7 +90,7 @@ export function complete(
   for (const path of missing.filter((each) => Array.isArray(each) && !restored.has(JSON.stringify(each)))) {
     const owner = ownerOf(root, path);
     const name = path.at(-1) as string;
-    if (owner) defineMissing(owner, name, () => onMissing(name));
+    if (owner) defineMissing(owner, name, () => onMissing(path.join(".")));
   }
 }
 

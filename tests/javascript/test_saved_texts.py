@@ -1,0 +1,93 @@
+"""Which texts of a step's error Node.js saves. tests/worker/steps/test_saved_texts.py has the cases of Python."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+
+import pytest
+
+from tests.text.urls import HOSTILE, MASKED
+
+pytestmark = [pytest.mark.javascript, pytest.mark.gate("nodes")]
+
+HEAD = """
+import { masked } from "./node_modules/cqueue-client/dist/masking.js";
+import { rebuild, recordOf } from "./node_modules/cqueue-client/dist/worker/steps/step-errors.js";
+
+const KEY = "planted-0123456789abcdef";
+class Listing extends Error { static saved = ["advice"]; }
+class ListingMore extends Listing { static saved = ["note"]; }
+const failure = (fields, Kind = Error) => Object.assign(new Kind("order A-17 is declined"), fields);
+const stored = (error) => JSON.stringify(recordOf(error));
+const again = (error) => rebuild(JSON.parse(stored(error)), [], (name) => { throw `parks at ${name}`; }).error;
+const outcome = (read) => { try { return read(); } catch (thrown) { return thrown; } };
+"""
+
+
+@pytest.fixture
+def value_of(project):
+    def value_of(expression):
+        program = f"{HEAD}console.log(JSON.stringify({expression}));"
+        return json.loads(subprocess.check_output(["node", "--input-type=module", "-e", program], cwd=project))
+
+    return value_of
+
+
+def test_harmless_values_and_the_texts_of_log_lines_are_saved(value_of):
+    response = {"status": 402, "statusText": "No way", "url": "https://shop/?page=3", "data": {"message": "Try later"}}
+    fields = {"order": "A-17", "code": "stolen", "body": {"errors": [{"type": "taken"}]}, "response": response}
+    assert value_of(f"{{ ...again(failure({json.dumps(fields)})) }}") == fields
+
+
+def test_any_other_text_is_not_saved(value_of):
+    values = """[KEY, [KEY], [[KEY]], new Set([KEY]), Buffer.from(KEY), { note: KEY }, { code: `Bearer ${KEY}` },
+        { url: `https://shop/?key=${KEY}` }, { message: `no https://ann:${KEY}@shop` }, { headers: { cookie: KEY } },
+        new (class { note = KEY })(), failure({ note: KEY })]"""
+    places = "[failure({ detail }), { detail }, new Error('no', { cause: { detail } })]"
+    errors = f"{values}.flatMap((detail) => {places})"
+    assert "planted" not in value_of(f"{errors}.map(stored).join()")
+
+
+def test_reading_a_text_that_was_not_saved_parks_but_printing_the_error_does_not(value_of):
+    uses = (
+        "[() => error.stdout, () => error.response.data, () => error.lines, () => JSON.stringify(error)].map(outcome)"
+    )
+    error = "again(failure({ stdout: KEY, response: { status: 500, data: KEY }, lines: [1, KEY] }))"
+    parks = ["parks at stdout", "parks at response.data", "parks at lines"]
+    assert value_of(f"((error) => {uses})({error})") == [*parks, '{"response":{"status":500}}']
+
+
+def test_a_class_and_its_bases_list_properties(value_of):
+    error = "failure({ advice: { say: ['call us'] }, note: 'by noon', other: KEY }, ListingMore)"
+    assert value_of(f"{{ ...again({error}) }}") == {"advice": {"say": ["call us"]}, "note": "by noon"}
+
+
+def test_the_body_and_credentials_of_a_request_are_never_saved(value_of):
+    request = "{ method: 'post', data: { code: '4711', message: '4711' }, auth: { pin: 4711 } }"
+    error = f"failure({{ advice: {request}, config: {request}, requestBodyValues: {{ pin: 4711 }} }}, Listing)"
+    assert "4711" not in value_of(f"stored({error})")
+
+
+def test_urls_are_masked_as_in_python(value_of):
+    assert value_of(f"{json.dumps(list(MASKED))}.map(masked)") == list(MASKED.values())
+    assert all(value_of(f"{json.dumps(HOSTILE)}.map((part) => masked('://a:' + part.repeat(500_000)).length)"))
+
+
+def test_the_urls_in_the_errors_and_log_lines_of_a_job_are_masked(q, run):
+    q.enqueue(max_attempts=1)
+    run("""
+        const key = ["planted", "0123456789abcdef"].join("-");
+        const lines = [];
+        const worker = new Worker(undefined, { log: (...line) => lines.push(line) });
+        const call = () => { throw new Error(`postgres://ann:${key}@db`, { cause: new Error(`/v1?key=${key}`) }); };
+        worker.job(async (job, context) => {
+          await context.step("first", call, { maxAttempts: 2, backoff: 0 }).catch(() => context.step("next", () => 1));
+          call();
+        });
+        await worker.run({ untilEmpty: true });
+        if (JSON.stringify(lines).includes(key)) process.exit(1);
+    """)
+    job = q.get(1)
+    shown = f"{job.errors} {job.step_errors} {q.log(1)}"
+    assert (job.status, "ann:***@db" in shown, "planted" in shown) == ("DEAD", True, False)

@@ -1,0 +1,253 @@
+"""Which texts of a step's error are saved, and what a replay can do with the others."""
+
+from __future__ import annotations
+
+import datetime as dt
+import json
+import logging
+import os
+import re
+import subprocess
+import uuid
+from collections import OrderedDict
+from dataclasses import dataclass
+from pathlib import Path
+from types import SimpleNamespace
+
+import pydantic
+import pytest
+import requests
+import sqlalchemy
+
+from cqueue import App, Dead, Parked, context
+from cqueue.client.values.values import encode
+from cqueue.worker.steps.error_records import ErrorRecord, read_record, record_of
+from cqueue.worker.steps.rebuilt_errors import rebuild
+from tests.worker.steps.failing import again, missing
+
+KEY = "planted-0123456789abcdef"
+
+
+class Failure(Exception):
+    def __init__(self, message="order A-17 isn't paid", **attributes):
+        super().__init__(message)
+        vars(self).update(attributes)
+
+
+class Listing(Failure):
+    SAVED = ("advice",)
+
+
+class ListingMore(Listing):
+    SAVED = ("computed", "response")
+
+    @property
+    def computed(self):
+        return os.sep
+
+
+@dataclass
+class Login:
+    user: str
+    attempts: int
+
+
+def stored(error):
+    return encode(record_of(error)).decode()
+
+
+def refusal(body):
+    response = requests.Response()
+    response.status_code, response.encoding, response._content = 422, "utf-8", body.encode()
+    response.headers.update({"Retry-After": "7", "Set-Cookie": KEY})
+    response.request = requests.Request("POST", "https://shop/", data={"pin": KEY}, auth=("ann", KEY)).prepare()
+    return response
+
+
+@pytest.mark.parametrize(
+    "attributes",
+    [
+        {"order": "A-17", "why": "isn't paid", "empty": ""},
+        {"code": "card_declined", "type": "card.error", "id": "pi_1", "request_id": "req-1"},
+        {"cents": 1990, "is_final": True, "at": dt.datetime(2030, 1, 2, tzinfo=dt.UTC), "wait": dt.timedelta(1)},
+        {"body": {"errors": [{"code": "taken", "loc": ("body", 0)}]}, "login": Login("A-17", 3)},
+    ],
+    ids=["in the message", "codes", "no texts", "nested"],
+)
+def test_a_harmless_value_is_saved(attributes):
+    assert vars(again(Failure(**attributes))) == attributes
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        KEY,
+        KEY.encode(),
+        bytearray(KEY.encode()),
+        Path(KEY),
+        [KEY],
+        {KEY},
+        {"note": KEY},
+        {"code": f"Bearer {KEY}"},
+        {"code": KEY * 3},
+        OrderedDict(note=(KEY,)),
+        Login(KEY, 3),
+        SimpleNamespace(inner=SimpleNamespace(note=KEY)),
+        type("Text", (str,), {})(KEY),
+        refusal(json.dumps({"token": KEY})),
+    ],
+    ids=lambda value: type(value).__name__,
+)
+def test_any_other_text_is_not_saved(value):
+    error = Failure(detail=value, _private=value)
+    error.__cause__ = Failure(detail=value)
+    assert not re.search("planted|cGxhbnRl", stored(error))  # also in Base64
+
+
+def test_a_uuid_counts_as_a_text():
+    token = uuid.UUID(int=123456789123456789)
+    error = Failure(token=token, id=token)
+    assert (again(error).id, stored(Failure(token=token)).count("123456789")) == (token, 0)
+
+
+def test_a_class_and_its_bases_list_attributes():
+    rebuilt = again(ListingMore(advice={"say": ["call the bank"]}, response=refusal("no street"), other=KEY))
+    assert (rebuilt.advice, rebuilt.response.text) == ({"say": ["call the bank"]}, "no street")
+    assert record_of(ListingMore()).attributes["computed"] == os.sep
+    assert "planted" not in stored(ListingMore(response=refusal(""), other=KEY))
+
+
+@pytest.mark.parametrize(
+    "attributes",
+    [
+        {"advice": {"method": "post", "json": {"code": "4711", "pin": 4711}, "auth": ("ann", 4711)}},
+        {"advice": SimpleNamespace(method="POST", body={"4711": None})},
+        {"request_body": {"pin": 4711}},
+    ],
+)
+def test_the_body_and_credentials_of_a_request_are_never_saved(attributes):
+    assert "4711" not in stored(Listing(**attributes))
+
+
+def test_hidden_parameters_are_never_saved():
+    assert "4711" not in stored(sqlalchemy.exc.StatementError("no", "select ?", (4711,), None, hide_parameters=True))
+    hiding = pydantic.TypeAdapter(str, config=pydantic.ConfigDict(hide_input_in_errors=True))
+    with pytest.raises(pydantic.ValidationError) as raised:
+        hiding.validate_python(4711)
+    assert "4711" not in stored(raised.value)
+    assert repr(again(raised.value).errors()[0]["input"]) == "<not saved>"
+
+
+def test_a_response_keeps_its_status_and_the_codes_of_its_body():
+    response = again(Failure(response=refusal('{"error": {"code": "taken", "message": "Try another"}}'))).response
+    assert (response.status_code, response.headers["retry-after"], response.request.method) == (422, "7", "POST")
+    assert repr(response.json()) == "{'error': {'code': 'taken', 'message': <not saved>}}"
+    with pytest.raises(LookupError, match=re.escape("response.json()['error']['message']")):
+        _ = "another" in response.json()["error"]["message"]
+
+
+@pytest.mark.parametrize("use", ["str(it)", "repr(it)", "f'{it}'", "f'{it:5}'", "'%s' % it", "f'{it[:99].strip()}'"])
+@pytest.mark.parametrize("text", ["disk full", b"disk full"])
+def test_a_text_that_was_not_saved_can_be_printed(use, text, caplog):
+    rebuilt = again(Failure(stderr=text)).stderr
+    logging.getLogger("shop").warning("%s", eval(use, {"it": rebuilt}))  # noqa: S307
+    assert (caplog.messages, isinstance(rebuilt, type(text))) == (["<not saved>"], True)
+
+
+@pytest.mark.parametrize(
+    "use",
+    [
+        "it == 'full'",
+        "it != b'full'",
+        "it in ('full', 'empty')",
+        "it in {'full'}",
+        "'full' in it",
+        "'full' in it[:9]",
+        "'full' in it.lower()",
+        "'full' in str(it)",
+        "'full' in 'said: ' + it",
+        "it.startswith('disk')",
+        "it < 'e'",
+        "len(it)",
+        "int(it)",
+        "json.loads(it)",
+        "json.dumps([it])",
+    ],
+)
+def test_a_text_that_was_not_saved_cannot_be_compared_or_searched(use):
+    with pytest.raises(LookupError, match="stderr"):
+        eval(use, {"it": again(Failure(stderr="disk full")).stderr, "json": json})  # noqa: S307
+
+
+@pytest.mark.parametrize(
+    "search", [lambda text: "full" in text, lambda text: re.search("full", text)], ids=["in", "regular expression"]
+)
+def test_a_test_with_replay_shows_the_park_with_its_attribute_and_remedies(q, search):
+    app = App()
+    q.replay = True
+
+    def copy():
+        raise subprocess.CalledProcessError(1, "cp", stderr="disk full")
+
+    @app.task(final=subprocess.CalledProcessError)
+    def backup():
+        try:
+            context().step("copy", copy)
+        except subprocess.CalledProcessError as error:
+            if search(error.stderr):
+                context().step("alert", int)
+
+    handle = backup.enqueue()
+    q.run_due(app)
+    assert all(part in q.get(handle.id).parked.reason for part in ("stderr", "SAVED", "inside the step"))
+
+
+def test_a_replay_sees_the_masked_message_but_no_other_masked_text():
+    url = f"https://shop/v1?key={KEY}"
+    error = Failure(f"refused: {url}", url=url)
+    rebuilt = again(error)
+    assert "planted" not in stored(error)
+    assert (str(rebuilt), *rebuilt.args, repr(rebuilt.url)) == (
+        *["refused: https://shop/v1?key=***"] * 2,
+        "<not saved>",
+    )
+
+
+@pytest.mark.parametrize("kind", [ConnectionError, Dead, Parked])
+@pytest.mark.parametrize("is_step", [False, True])
+def test_the_urls_in_the_errors_and_log_lines_of_a_job_are_masked(q, caplog, kind, is_step):
+    app = App()
+
+    def call():
+        raise kind(f"postgres://ann:{KEY}@db") from OSError(f"{'x' * 470} /v1?key={KEY}")
+
+    @app.task(max_attempts=1)
+    def sync():
+        return context().retrying(2, backoff=0).step("call", call) if is_step else call()
+
+    handle = sync.enqueue()
+    q.run_due(app, retries=True)
+    shown = f"{q.get(handle.id)!r} {q.get(handle.id).errors} {q.get(handle.id).parked} {q.log(handle.id)} {caplog.text}"
+    assert ("ann:***@db" in shown, "planted" in shown) == (True, False)
+
+
+def test_results_and_the_lines_of_a_task_are_not_masked(q):
+    app, url = App(), f"https://ann:{KEY}@shop"
+
+    @app.task
+    def link() -> str:
+        context().log(url)
+        return context().step("sign", str, url)
+
+    handle = link.enqueue()
+    q.run_due(app)
+    assert (handle.result(), q.log(handle.id).lines[0].text) == (url, url)
+
+
+def test_a_record_of_version_1_7_gives_its_values_and_makes_no_dropped_one_up():
+    sent = {"$": "value", "class": "", "value": {"dict": {"method": "POST", "data": None}, "dropped": ["data"]}}
+    attributes = {"body": {"user": "ann", "note": "kept"}, "sent": sent}
+    record = ErrorRecord("builtins:KeyError", attributes=attributes, dropped={"1": {"password": 1}})
+    error, _ = rebuild(read_record(json.loads(encode(record))), missing)
+    assert repr(error.body) == "{'user': 'ann', 'password': <not saved>, 'note': 'kept'}"
+    assert repr(error.sent) == "{'method': 'POST', 'data': <not saved>}"
