@@ -201,15 +201,20 @@ export function ask(verb, filter, onDone) {
 
   function choose() {
     draw();
-    if (checked().length > 0) foreseen.show(routeOf(verb), request());
-    counting = counting.then(countRest).catch((failure) => fill(state, `Counting failed: ${failure.message}`));
+    counting = counting.then(countAll).catch((failure) => fill(state, `Counting failed: ${failure.message}`));
   }
 
-  /** Count the jobs of each status, the chosen ones first. */
-  async function countRest() {
+  /** The chosen jobs come first, because the preview needs their ids. */
+  async function countAll() {
     bounded ??= await existing(filter);
+    await countEach(checked);
+    if (checked().length > 0) foreseen.show(routeOf(verb), request(), { ids: total()?.isAll ? total().ids : null });
+    await countEach(() => [...checked(), ...statuses]);
+  }
+
+  async function countEach(wanted) {
     while (!isClosed) {
-      const status = [...checked(), ...statuses].find((one) => !isCounted(one));
+      const status = wanted().find((one) => !isCounted(one));
       if (!status) return;
       counts.set(status, await counted({ ...bounded, status }, checked().includes(status), isStopped));
       draw();
