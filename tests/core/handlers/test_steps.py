@@ -544,3 +544,11 @@ def test_only_the_final_error_of_a_step_with_tries_gives_the_attempts_back(queue
     errors = (StepError("ship", b"0", will_retry=will_retry),)
     queue.settle(Progress([Report(1, step_errors=errors, tries_are_attempts=True)]))
     assert queue.job(1).with_details().uncounted_attempts == uncounted
+
+
+@pytest.mark.parametrize("will_retry", [True, False])
+def test_a_search_finds_the_error_of_a_step(queue: Driver, *, will_retry: bool) -> None:
+    error = StepError("charge", b'{"message": "card declined"}', will_retry)
+    queue.perform(Progress([Report(1, queue.job(1).lease_token, step_errors=(error,))]))
+    assert [job.id for job in queue.page(text="Declined").jobs] == [1]
+    assert not queue.page(text="accepted").jobs
