@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import json
+import re
 from typing import TYPE_CHECKING
 
 from tests.harness.processes import Node
 from tests.web.ui.conftest import OpenPage
 
 if TYPE_CHECKING:
-    from playwright.sync_api import Page
+    from playwright.sync_api import Locator, Page
 
 ENQUEUE = """async url => {
     const answer = await fetch(url + "/jobs/enqueue", {
@@ -60,3 +61,14 @@ def findings(page: Page) -> list[str]:
         for one in found
         for node in one["nodes"]
     ]
+
+
+def open_dialog(page: Page, button: str | re.Pattern[str]) -> Locator:
+    """Press the first button with this name, and return its dialog."""
+    page.get_by_role("button", name=button).first.click()
+    return page.get_by_role("dialog")
+
+
+def submit(dialog: Locator) -> None:
+    """Press the button that sends a dialog's form."""
+    dialog.locator("[type=submit]").click()

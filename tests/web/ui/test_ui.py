@@ -189,7 +189,7 @@ def test_a_job_shows_its_steps_and_takes_the_answer_that_it_waits_for(open_page:
             assert shown.evaluate("element => element.scrollWidth <= element.clientWidth")
         dialog.get_by_label("Value").fill("yes")
         dialog.get_by_role("button", name="Answer").click()
-        expect(dialog.get_by_role("alert")).to_contain_text("the value is not valid JSON")
+        expect(dialog.get_by_role("alert")).to_contain_text("Value: the text is not valid JSON")
         dialog.get_by_label("Value").fill(f'{{"by": {BIG}}}')
         dialog.get_by_role("button", name="Answer").click()
         expect_status(page, "Queued")

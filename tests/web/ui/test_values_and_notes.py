@@ -16,10 +16,10 @@ pytestmark = pytest.mark.browser
 expect.set_options(timeout=PATIENCE_MS)
 
 
-def answer_dialog(page):
+def answer_dialog(page, first="Value"):
     page.get_by_role("button", name="Answer…", exact=True).click()
     dialog = page.get_by_role("dialog")
-    expect(dialog.get_by_role("textbox", name="Value")).to_be_focused()
+    expect(dialog.get_by_label(first)).to_be_focused()
     return dialog
 
 
@@ -78,4 +78,4 @@ def test_the_note_is_not_shown_if_it_might_belong_to_another_wait(q, open_page):
     q.run_due(app)
     page = open_page(f"http://{q.address}/ui#/jobs/1")
     expect(page.get_by_role("region", name="About")).to_contain_text("Refund the kettle?")
-    expect(answer_dialog(page)).not_to_contain_text("Latest note")
+    expect(answer_dialog(page, first="Name")).not_to_contain_text("Latest note")

@@ -19,7 +19,9 @@ const PLAIN = new Set(["/cluster", "/clusters", "/readyz", "/whoami"]);
 const isUnchosen = (path) => /^\/(clusters|readyz|whoami|jobs\/(enqueue|[0-9]+.*)|tickets|schedules\/.+)$/.test(path);
 /** Changes of a queue, for all clusters that have jobs of it. */
 const isForAll = (method, path) => method !== "GET" && path.startsWith("/queues/");
-const UNKNOWN = "the node did not respond, so the action may or may not have been applied: check before you try again";
+/** How often a change whose response is lost goes to each node, and the pause between these rounds. */
+const ROUNDS_MAX = 3;
+const ROUND_PAUSE_MS = 1_000;
 const ELSEWHERE = new Set(["not_ready", "no_leader", "shutting_down", "index_not_reached"]);
 
 const home = new URL(".", location.href).href;
@@ -100,6 +102,17 @@ export class Problem extends Error {
     this.status = status;
     this.index = index;
     this.code = problem.code ?? "";
+    this.pointer = problem.pointer ?? "";
+  }
+}
+
+/** A mistake in the field of a form that has this name, in the shape of a node's refusal. */
+export const invalid = (name, detail) => new Problem(0, { code: "invalid_field", pointer: `/${name}`, detail });
+
+/** A change was sent, and its response is lost. */
+export class OutcomeUnknown extends Error {
+  constructor() {
+    super("the node did not confirm the action, but may have applied it. Check before you try again");
   }
 }
 
@@ -117,7 +130,10 @@ class Silence extends Error {}
 /** Read something; returns its JSON. */
 export const look = async (path, query = {}) => (await looked(path, query)).json;
 
-/** The same with its text: {json, text}. */
+/** Read what the leader has now, to check that a dialog is still up to date. */
+export const lookLatest = async (path) => (await call("GET", path, {})).json;
+
+/** The same as `look`, with its text: {json, text}. */
 export function looked(path, query = {}) {
   const own = PLAIN.has(path) || path.endsWith("/output") ? {} : { consistency: "stale", min_index: seenIndex || "" };
   return call("GET", path, { query: { ...query, ...own } });
@@ -132,7 +148,7 @@ export function looked(path, query = {}) {
 export async function change(method, path, body, { keyed = true, once = !keyed } = {}) {
   const key = keyed ? `"page-session-${crypto.getRandomValues(new Uint32Array(4)).join("-")}.1"` : null;
   const text = body === undefined || typeof body === "string" ? body : JSON.stringify(body);
-  const answer = await call(method, path, { body: text, key, once });
+  const answer = await callUntilKnown(method, path, { body: text, key, once });
   seenIndex = Math.max(seenIndex, answer.index);
   if (path !== "/tickets" && !body?.dry_run) wire.dispatchEvent(new Event("changed"));
   return answer.json;
@@ -141,9 +157,22 @@ export async function change(method, path, body, { keyed = true, once = !keyed }
 /** Ask one node, and no other: {json}. For what a node says of itself. */
 export const ask = (base, path) => send(base, "GET", path, {});
 
-async function call(method, path, request) {
+/** While the outcome of a change is unknown, repeat it with the same key, for example until a new leader is elected. */
+async function callUntilKnown(method, path, request) {
+  for (let round = 1; ; round += 1) {
+    try {
+      return await call(method, path, request, round > 1);
+    } catch (error) {
+      if (!(error instanceof OutcomeUnknown) || !request.key || round === ROUNDS_MAX) throw error;
+    }
+    await new Promise((settle) => setTimeout(settle, ROUND_PAUSE_MS));
+  }
+}
+
+/** Ask each node at most once. wasSent: an earlier copy of the request may have been applied. */
+async function call(method, path, request, wasSent = false) {
   let failure = null;
-  let mayBeDone = false;
+  let mayBeDone = wasSent;
   for (let tried = 0; tried < nodes.length; tried += 1) {
     const asked = current;
     try {
@@ -154,13 +183,11 @@ async function call(method, path, request) {
       const isAnswer = error instanceof Problem;
       if (isAnswer && !ELSEWHERE.has(error.code)) {
         tellAnswered(asked);
-        // A proxy's 5xx says nothing about the node behind it. A refusal that has passed the log is stored.
-        const isUnknown = method !== "GET" && error.status >= 500 ? mayBeDone || !error.code : mayBeDone && !error.index;
-        throw isUnknown ? new Error(UNKNOWN) : error;
+        throw method !== "GET" && leavesUnknown(error, mayBeDone) ? new OutcomeUnknown() : error;
       }
       // The newest changes may be lost with that node, or out of reach.
       if (!isAnswer || error.code === "index_not_reached") seenIndex = 0;
-      if (!isAnswer && request.once) throw new Error(UNKNOWN);
+      if (!isAnswer && request.once) throw new OutcomeUnknown();
       mayBeDone ||= !isAnswer && Boolean(request.key);
       if (isAnswer) wire.dispatchEvent(new Event("refused"));
       // The reason that one node gives says more than the silence of the next.
@@ -170,7 +197,13 @@ async function call(method, path, request) {
     }
   }
   tellSilence(failure);
-  throw mayBeDone && failure instanceof Problem ? new Error(UNKNOWN) : failure;
+  throw mayBeDone ? new OutcomeUnknown() : failure;
+}
+
+/** A proxy's 5xx says nothing about the node behind it. A refusal that has passed the log is stored, and so is final. */
+function leavesUnknown({ status, code, index }, mayBeDone) {
+  if (status >= 500) return mayBeDone || !code || code === "outcome_unknown";
+  return mayBeDone && !index;
 }
 
 async function signedIn(again) {

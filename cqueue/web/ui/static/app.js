@@ -7,7 +7,7 @@ import { words } from "./format.js";
 import { health, healthNow, watch } from "./health.js";
 import { listen, showKeys } from "./keys.js";
 import { groupsIn, handOver, provider } from "./oidc.js";
-import { go, memory, place, to } from "./router.js";
+import { go, memory, place, remember, to } from "./router.js";
 import { begin, caller, hasToken, may, ownToken, session, signOut, signOutButton } from "./session.js";
 import { follow, status, statusNow } from "./status.js";
 import { copyButton, empty, head, toast } from "./widgets.js";
@@ -56,8 +56,15 @@ function viewAt(parts) {
   return { at, view: at?.views[Math.max(0, parts.length - 1)] };
 }
 
+/** A caller who may not see the overview starts at the first view that the token allows. */
+function avoidForbiddenStart() {
+  const first = VIEWS.find(({ views }) => may(views[0].route));
+  if (place().parts.length === 0 && first?.parts.length > 0) history.replaceState(history.state, "", to(first.parts));
+}
+
 /** Show the view of the current address; then the window gets the event "shown". */
 async function showView() {
+  avoidForbiddenStart();
   const { parts, query } = place();
   const { at, view } = viewAt(parts);
   const path = location.hash.split("?")[0];
@@ -211,7 +218,8 @@ async function run() {
   drawHealth();
   history.scrollRestoration = "manual";
   addEventListener("hashchange", showView);
-  addEventListener("pagehide", () => history.replaceState({ ...history.state, y: scrollY }, ""));
+  // Some browsers ignore a change of the history once a reload has begun.
+  for (const what of ["scrollend", "pagehide"]) addEventListener(what, () => remember({ y: scrollY }));
   document.getElementById("keys").onclick = showKeys;
   listen();
   wire.addEventListener("chosen", () => {

@@ -26,13 +26,13 @@ const VERBS = {
     statuses: ["QUEUED", "SCHEDULED", "BLOCKED", "IN_PROGRESS"],
     chosen: ["QUEUED", "SCHEDULED", "BLOCKED", "IN_PROGRESS"],
     done: "cancelled",
-    text: "Waiting jobs will not be delivered; consumers of jobs in progress are asked to stop. You can redrive cancelled jobs later.",
+    text: "Waiting jobs will not be delivered; consumers of jobs in progress are asked to stop. Their unfinished children are cancelled, too. You can redrive cancelled jobs later.",
   },
   purge: {
     statuses: ["DEAD", ...STATUSES.filter((status) => status !== "DEAD")],
     chosen: ["DEAD"],
     done: "purged",
-    text: "These jobs are deleted with their history. This cannot be undone.",
+    text: "These jobs are deleted with their history, and the children that they wait for are cancelled. This cannot be undone.",
   },
   "run now": {
     route: "update",
@@ -89,21 +89,29 @@ export function selectedButton(verb, jobs, onDone) {
   const { statuses, spares } = VERBS[verb];
   const ids = jobs.filter((job) => statuses.includes(job.status) && !spares?.(job)).map((job) => job.id);
   const what = phrase(verb, many(ids.length, "job"));
-  return may(`POST /jobs/${routeOf(verb)}`) && ids.length > 0 && button(`${what}…`, () => askSelected(verb, what, ids, onDone), { kind: kindOf(verb), "data-key": verb });
+  return may(`POST /jobs/${routeOf(verb)}`) && ids.length > 0 && button(`${what}…`, () => askSelected(verb, ids, onDone), { kind: kindOf(verb), "data-key": verb });
+}
+
+/** Let the title and the button of a dialog say what will happen. */
+function rename(dialog, what, isPossible) {
+  dialog.querySelector("h2").textContent = `${what}?`;
+  Object.assign(dialog.querySelector("[type=submit]"), { textContent: what, disabled: !isPossible });
 }
 
 /** Ask, and apply the action to the jobs with these ids. onDone as below. */
-function askSelected(verb, what, ids, onDone) {
-  const foreseen = preview();
-  if (verb === "redrive") foreseen.show(verb, { ids });
-  openDialog({
+function askSelected(verb, ids, onDone) {
+  const what = phrase(verb, many(ids.length, "job"));
+  const request = { ids, ...VERBS[verb].body?.(), ...(verb === "purge" && { force: true }) };
+  const foreseen = preview((jobs) => rename(dialog, phrase(verb, many(Math.min(jobs, ids.length), "job")), jobs > 0));
+  foreseen.show(routeOf(verb), request);
+  const dialog = openDialog({
     title: `${what}?`,
     text: VERBS[verb].text,
     fields: foreseen.element,
     submit: what,
     kind: isHarmful(verb) ? "danger" : "primary",
     onSubmit: async () => {
-      const { results } = await change("POST", `/jobs/${routeOf(verb)}`, verb === "purge" ? { ids, force: true } : { ids, ...VERBS[verb].body?.(), ...(await foreseen.choices()) });
+      const { results } = await change("POST", `/jobs/${routeOf(verb)}`, { ...request, ...(await foreseen.choices()) });
       const refused = results.filter((one) => one.code);
       const givenUp = results.filter((one) => one.given_up_by);
       if (givenUp.length) toast(`Job ${givenUp[0].given_up_by} had given up job ${givenUp[0].id}, which now runs again${givenUp.length > 1 ? `; so do ${count(givenUp.length - 1)} more such jobs` : ""}`, "bad");
@@ -122,7 +130,12 @@ export function ask(verb, filter, onDone) {
   const numbers = statuses.map(() => h("span", { class: "hint" }, "…"));
   const choice = h("fieldset", {}, h("legend", {}, "Jobs that are"), boxes.map((box, at) => h("label", { class: "check" }, box, badge(box.value), numbers[at])));
   const state = h("p", { class: "bulk", role: "status" });
-  const foreseen = preview();
+  /** How many jobs the preview would change; null: it is not there yet. */
+  let changing = null;
+  const foreseen = preview((jobs) => {
+    changing = jobs;
+    draw();
+  });
   const error = h("div", { class: "error-line" });
   let isRunning = false;
   let isClosed = false;
@@ -151,7 +164,7 @@ export function ask(verb, filter, onDone) {
     submit: words(verb),
     kind: isHarmful(verb) ? "danger" : "primary",
     onSubmit: async () => {
-      if (!total()) throw new Error("the jobs are still being counted");
+      if (!total() || changing === null) throw new Error("the jobs are still being counted");
       const { jobs, isAll, ids } = total();
       isRunning = choice.disabled = true;
       let bodies = null;
@@ -182,24 +195,24 @@ export function ask(verb, filter, onDone) {
       }
     },
   });
-  const send = dialog.querySelector("[type=submit]");
   dialog.addEventListener("close", () => (isClosed = true));
 
-  /** Show the number of chosen jobs. Without it nothing can be confirmed. */
+  /** Show how many of the chosen jobs will be changed. Without that number, nothing can be confirmed. */
   function draw() {
     statuses.forEach((status, at) => (numbers[at].textContent = shown(counts.get(status))));
     if (isRunning) return;
-    const all = total();
-    const counted_as = verb === "redrive" ? checked() : statuses;
-    const named = all ? `${all.isAll ? "" : "at least "}${many(all.jobs, counted_as.length === 1 ? `${filter.failing || filter.retrying ? "retrying" : statusWords(counted_as)} job` : "job")}` : "jobs";
+    const all = changing === null ? null : total();
+    const jobs = all && Math.min(all.jobs, changing);
+    const countedAs = verb === "redrive" ? checked() : statuses;
+    const kind = filter.failing || filter.retrying ? "retrying" : statusWords(countedAs);
+    const named = all ? `${boundOf(all, changing)}${many(jobs, countedAs.length === 1 ? `${kind} job` : "job")}` : "jobs";
     const what = verb === "move back" ? `Move ${named} back to ${filter.dead_letter_source}` : phrase(verb, named);
-    dialog.querySelector("h2").textContent = `${what}?`;
-    send.textContent = what;
-    send.disabled = !all || (all.isAll && !all.jobs);
+    rename(dialog, what, all && (jobs > 0 || !all.isAll));
     fill(state, all ? !all.isAll && "There are too many jobs to track one by one, so older jobs that begin to match meanwhile are included." : "Counting…");
   }
 
   function choose() {
+    changing = checked().length > 0 ? null : 0;
     draw();
     counting = counting.then(countAll).catch((failure) => fill(state, `Counting failed: ${failure.message}`));
   }
@@ -233,6 +246,12 @@ async function nameFailure(id, element) {
   if (found) fill(element, `${found.type}: ${found.error || "No error text"}`);
 }
 
+/** The words before the number on a button. An incomplete preview may have missed jobs that will be skipped. */
+function boundOf({ isAll }, changing) {
+  if (!isAll) return "at least ";
+  return changing === Infinity ? "up to " : "";
+}
+
 const shown = (found) => (found ? `${found.isAll ? "" : "at least "}${count(found.jobs)}` : "…");
 
 const routeOf = (verb) => VERBS[verb].route ?? verb;
@@ -259,6 +278,7 @@ async function run(verb, bodies, tell, isStopped) {
     }
     return { matched, refused, isDone: bodies.length === 0 };
   } catch (error) {
-    throw matched ? new Error(`${error.message}. Before that, ${many(matched, "job was", "jobs were")} ${VERBS[verb].done}`) : error;
+    if (matched) error.message += `. Before that, ${many(matched, "job was", "jobs were")} ${VERBS[verb].done}`;
+    throw error;
   }
 }

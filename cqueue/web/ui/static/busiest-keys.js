@@ -1,7 +1,7 @@
 /** The busiest limit keys and fairness keys of a queue, with the actions that hold back one limit key. */
 
 import { change, look } from "./api.js";
-import { fill, h } from "./dom.js";
+import { fill, h, heldKeys } from "./dom.js";
 import { count, span, words } from "./format.js";
 import { keepFresh } from "./live.js";
 import { to } from "./router.js";
@@ -34,11 +34,17 @@ export function busiestKeys(queue, path, signal) {
     try {
       const { keys, is_partial: isPartial } = await look(`${path}/keys`);
       const needsAttention = (key) => key.paused || key.failing || limits(key);
-      const shown = keys.filter((key, at) => showsAll || at < ROWS_SHOWN || needsAttention(key));
+      const held = heldKeys(element);
+      const isWanted = (key, at) => showsAll || at < ROWS_SHOWN || needsAttention(key) || held.includes(idOf(key));
+      const shown = keys.filter(isWanted);
       const rows = shown.map((one) => row(one, queue, path, refresh));
       const more = shown.length < keys.length && button(`Show all ${keys.length}`, showAll, { kind: "small" });
       element.hidden = !keys.length;
-      fill(element, keys.length > 0 && card("Busiest keys", isPartial && PARTIAL, table("Keys", COLUMNS, rows), more));
+      fill(
+        element,
+        keys.length > 0 &&
+          card("Busiest keys", isPartial && PARTIAL, table("Keys", COLUMNS, rows, { isSteady: true }), more),
+      );
     } catch (error) {
       // The queue may not exist.
       if (!signal.aborted && error.status !== 404) complain(error);
@@ -48,6 +54,8 @@ export function busiestKeys(queue, path, signal) {
   if (may("GET /queues/{name}/keys")) keepFresh(refresh, { everyMs: EVERY_MS, signal });
   return element;
 }
+
+const idOf = ({ kinds, key }) => `${kinds[0]}/${key}`;
 
 /** The limits that a key has of its own, in words; "" without any. */
 function limits({ max_in_progress: most, rate_per_second: rate }) {
@@ -64,7 +72,7 @@ function row(one, queue, path, refresh) {
   const mayChange = kind === "limit_key" && may("POST /queues/{name}/keys/pause");
   const hint = h("span", { class: "hint" }, kind === "limit_key" ? limits(one) : "fairness key");
   return {
-    key: `${kind}/${one.key}`,
+    key: idOf(one),
     cells: [
       [h("a", { class: "name", href: jobs({}) }, one.key), " ", one.paused && badge("PAUSED"), " ", hint],
       link(one.in_progress, { status: "IN_PROGRESS" }),
@@ -91,8 +99,8 @@ function actions(one, path, refresh) {
 }
 
 function edit(one, path, refresh) {
-  const most = h("input", { type: "number", min: 0, value: one.max_in_progress });
-  const rate = h("input", { type: "number", min: 0, step: "any", value: one.rate_per_second });
+  const most = h("input", { name: "max_in_progress", type: "number", min: 0, value: one.max_in_progress });
+  const rate = h("input", { name: "rate_per_second", type: "number", min: 0, step: "any", value: one.rate_per_second });
   const numberIn = (input) => (input.value === "" ? null : Number(input.value));
   openDialog({
     title: `Limit ${one.key}`,

@@ -64,7 +64,7 @@ function view(seen, refresh) {
     h(
       "section",
       { class: "card" },
-      table("Nodes", canTransfer ? COLUMNS : COLUMNS.slice(0, -1), ids.map((id) => row(id, seen, told.get(id), { committed, canTransfer, refresh }))),
+      table("Nodes", canTransfer ? COLUMNS : COLUMNS.slice(0, -1), ids.map((id) => row(id, seen, told.get(id), { committed, canTransfer, refresh })), { isSteady: canTransfer }),
       told.size < ids.length && !isElsewhere() && h("p", { class: "hint foot-note" }, "Some nodes show no statistics because they are down or this browser cannot reach them. If they are running, check their addresses in --node-urls."),
     ),
     h(
@@ -104,7 +104,7 @@ function transfer(id, seen, refresh) {
   const others = seen.members.filter((one) => one.id !== seen.leader);
   const to = h(
     "select",
-    {},
+    { name: "to" },
     h("option", { value: "" }, "The most up-to-date node"),
     others.map((one) => h("option", { value: one.id, selected: one.id === id }, one.id)),
   );

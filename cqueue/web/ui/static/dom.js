@@ -41,9 +41,36 @@ const ICONS = {
 /** A drawing beside a text; screen readers skip it. */
 export const icon = (name) => svg("svg", { viewBox: "0 0 24 24", class: "icon", "aria-hidden": "true" }, svg("path", { d: ICONS[name] }));
 
-/** Replace the children of `parent`. Existing elements that match new ones are updated, so they keep focus and scroll position. */
+/** Matches a table or list with `data-steady` while the pointer or the focus is in it. */
+const HELD = "[data-steady]:is(:hover, :focus-within)";
+const ROWS = `${HELD} tbody, ol${HELD}`;
+
+/** The keys of the rows in `element` that have to stay in place now. */
+export const heldKeys = (element) => [...element.querySelectorAll(`:is(${ROWS}) > [data-key]`)].map((row) => row.dataset.key);
+
+/** The wanted rows in the order of the shown ones, and new rows last. A row that is gone stays, without its actions. */
+function inShownOrder(parent, rows) {
+  const shown = [...parent.children].filter((row) => row.dataset.key !== undefined);
+  const kept = shown.map((known) => rows.find((row) => row.dataset.key === known.dataset.key) ?? retired(known));
+  const added = rows.filter((row) => !kept.includes(row));
+  // A list of the newest jobs would grow for as long as the pointer rests on it.
+  return kept.length > 2 * rows.length ? kept : [...kept, ...added];
+}
+
+function retired(row) {
+  row.classList.add("faded", "gone");
+  for (const button of row.querySelectorAll("button")) Object.assign(button, { onclick: null, ariaDisabled: "true" });
+  return row;
+}
+
+/**
+ * Replace the children of `parent`. Existing elements that match new ones are updated, so they keep focus and scroll position.
+ *
+ * The rows of an element with `data-steady` keep their places while the user may be about to press one of their buttons.
+ */
 export function fill(parent, ...children) {
-  const wanted = children.flat(Infinity).filter((child) => child !== false && child !== null && child !== undefined);
+  const given = children.flat(Infinity).filter((child) => child !== false && child !== null && child !== undefined);
+  const wanted = parent.matches(ROWS) ? inShownOrder(parent, given) : given;
   wanted.forEach((child, position) => {
     const next = typeof child === "string" ? document.createTextNode(child) : child;
     const at = parent.childNodes[position];

@@ -1,9 +1,9 @@
 /** The form to enqueue a job: a new one, or one with all options of another job. */
 
-import { change } from "./api.js";
+import { change, invalid } from "./api.js";
 import { h, icon } from "./dom.js";
 import { UNTYPED } from "./format.js";
-import { joined } from "./json.js";
+import { joined, objectIn } from "./json.js";
 import { plainConsent } from "./plain-values.js";
 import { go } from "./router.js";
 import { may } from "./session.js";
@@ -30,16 +30,16 @@ export const added = ({ id, duplicate }) => (duplicate ? `Nothing was added: job
 
 function open(given, text) {
   const others = Object.fromEntries(Object.entries(given).filter(([name]) => !IN_FORM.has(name)));
-  const queue = h("input", { value: given.queue ?? "default", required: true, maxlength: 128, list: "queue-names", spellcheck: "false" });
-  const type = h("input", { value: given.type, maxlength: 128, placeholder: `none: ${UNTYPED}`, list: "type-names", spellcheck: "false" });
-  const payload = h("textarea", { rows: 6, spellcheck: "false", class: "code" }, text);
-  const delay = h("input", { type: "number", min: 0, max: 31_622_400, step: "any", placeholder: "queue default" });
-  const priority = h("input", { type: "number", value: given.priority, min: 0, max: 1_000, placeholder: "by type" });
-  const attempts = h("input", { type: "number", value: given.max_attempts, min: 1, max: 1_000, placeholder: "queue default" });
-  const tags = h("textarea", { rows: 2, placeholder: "campaign:spring", spellcheck: "false" }, tagLines(given.tags));
-  const unique = h("input", { value: given.unique_key, maxlength: 255, spellcheck: "false" });
-  const order = h("input", { value: given.order_key, maxlength: 128, spellcheck: "false" });
-  const more = h("textarea", { rows: 3, spellcheck: "false", placeholder: '{"fairness_key": "customer-7"}' }, Object.keys(others).length ? JSON.stringify(others, null, 2) : "");
+  const queue = h("input", { name: "queue", value: given.queue ?? "default", required: true, maxlength: 128, list: "queue-names", spellcheck: "false" });
+  const type = h("input", { name: "type", value: given.type, maxlength: 128, placeholder: `none: ${UNTYPED}`, list: "type-names", spellcheck: "false" });
+  const payload = h("textarea", { name: "payload", rows: 6, spellcheck: "false", class: "code" }, text);
+  const delay = h("input", { name: "delay_seconds", type: "number", min: 0, max: 31_622_400, step: "any", placeholder: "queue default" });
+  const priority = h("input", { name: "priority", type: "number", value: given.priority, min: 0, max: 1_000, placeholder: "by type" });
+  const attempts = h("input", { name: "max_attempts", type: "number", value: given.max_attempts, min: 1, max: 1_000, placeholder: "queue default" });
+  const tags = h("textarea", { name: "tags", rows: 2, placeholder: "campaign:spring", spellcheck: "false" }, tagLines(given.tags));
+  const unique = h("input", { name: "unique_key", value: given.unique_key, maxlength: 255, spellcheck: "false" });
+  const order = h("input", { name: "order_key", value: given.order_key, maxlength: 128, spellcheck: "false" });
+  const more = h("textarea", { name: "*", rows: 3, spellcheck: "false", placeholder: '{"fairness_key": "customer-7"}' }, Object.keys(others).length ? JSON.stringify(others, null, 2) : "");
 
   openDialog({
     title: "Enqueue a job",
@@ -68,7 +68,7 @@ function open(given, text) {
     ],
     submit: "Enqueue",
     onSubmit: async () => {
-      const body = { ...objectOf(more.value), queue: queue.value };
+      const body = { ...objectIn("*", more.value), queue: queue.value };
       if (type.value) body.type = type.value;
       if (delay.value) body.delay_seconds = Number(delay.value);
       if (priority.value) body.priority = Number(priority.value);
@@ -84,18 +84,6 @@ function open(given, text) {
   payload.focus();
 }
 
-function objectOf(text) {
-  if (!text.trim()) return {};
-  let value = null;
-  try {
-    value = JSON.parse(text);
-  } catch {
-    // Reported below.
-  }
-  if (value === null || typeof value !== "object" || Array.isArray(value)) throw new Error("“Other fields” is not a JSON object");
-  return value;
-}
-
 /** Tags as lines of name:value. */
 export const tagLines = (tags = {}) => Object.entries(tags).map((pair) => pair.join(":")).join("\n");
 
@@ -105,7 +93,7 @@ export function tagsOf(text) {
   return Object.fromEntries(
     pairs.map((pair) => {
       const at = pair.indexOf(":");
-      if (at < 1) throw new Error(`the tag ${pair} is not in the form name:value`);
+      if (at < 1) throw invalid("tags", `“${pair}” is not in the form name:value`);
       return [pair.slice(0, at).trim(), pair.slice(at + 1).trim()];
     }),
   );

@@ -140,6 +140,9 @@ export function words(name) {
   return text[0].toUpperCase() + text.slice(1);
 }
 
+/** approval#2 → "approval (2)". */
+export const stepLabel = (name) => name.replace(/#(\d+)$/, " ($1)");
+
 /** How the children of a job stand: "37 of 50 done, 1 failed". */
 export function tallied({ total, concluded, failed, unfinished }) {
   const gone = total - concluded - failed - unfinished;

@@ -66,16 +66,16 @@ const COLUMNS = [
 ];
 
 /** A short list of jobs from a request with `preview`. actionOf: returns the button of a job. */
-export function jobTable(caption, jobs, actionOf = () => null) {
+export function jobTable(caption, jobs, actionOf = null) {
   const cellsOf = (job) => [
     jobLink(job.id),
     stateBadge(job),
-    [actionOf(job), about(job)],
+    [actionOf?.(job), about(job)],
     duration(job),
     since(job.created_at),
   ];
   const rows = jobs.map((job) => ({ key: job.id, cells: cellsOf(job) }));
-  return table(caption, COLUMNS, rows);
+  return table(caption, COLUMNS, rows, { isSteady: Boolean(actionOf) });
 }
 
 function about({ payload, ...job }) {

@@ -4,6 +4,8 @@
  * Browsers without "JSON.parse source text access" show such numbers rounded.
  */
 
+import { invalid } from "./api.js";
+
 const exact = (_key, value, context) =>
   typeof value === "number" && context?.source && String(value) !== context.source && JSON.rawJSON
     ? JSON.rawJSON(context.source)
@@ -18,12 +20,26 @@ export function member(text, name, indent = 2) {
   return name in object ? JSON.stringify(object[name], null, indent) : null;
 }
 
+/** The value of the JSON that the user has typed into the field with this name. */
+function valueIn(name, text) {
+  try {
+    return JSON.parse(text);
+  } catch (error) {
+    throw invalid(name, `the text is not valid JSON: ${error.message}`);
+  }
+}
+
+/** The same for a field that takes only an object. An empty field is an empty object. */
+export function objectIn(name, text) {
+  const value = valueIn(name, text.trim() || "{}");
+  const isObject = typeof value === "object" && value !== null && !Array.isArray(value);
+  if (!isObject) throw invalid(name, 'expected a JSON object, such as {"name": "value"}');
+  return value;
+}
+
 /** An object in JSON with one more member, whose value is JSON text from the user. */
 export function joined(object, name, text) {
-  try {
-    JSON.parse(text);
-  } catch (error) {
-    throw new Error(`the ${name} is not valid JSON: ${error.message}`);
-  }
-  return `${JSON.stringify(object).slice(0, -1)}${Object.keys(object).length ? "," : ""}"${name}":${text}}`;
+  valueIn(name, text);
+  const start = JSON.stringify(object).slice(0, -1);
+  return `${start}${start === "{" ? "" : ","}"${name}":${text}}`;
 }

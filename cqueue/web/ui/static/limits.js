@@ -1,6 +1,6 @@
 /** Limits and quotas that several queues share: how much of each is in use, and a form to change a limit. */
 
-import { change, look } from "./api.js";
+import { change, look, lookLatest } from "./api.js";
 import { fill, h } from "./dom.js";
 import { count, size } from "./format.js";
 import { keepFresh } from "./live.js";
@@ -19,7 +19,7 @@ export function sharedLimits(signal) {
       const limits = await allOf("/limits", "limits");
       if (signal.aborted) return;
       element.hidden = !limits.length;
-      fill(element, h("div", { class: "card-head" }, h("h2", {}, "Shared limits")), table("Shared limits", COLUMNS, limits.map((limit) => row(limit, refresh))));
+      fill(element, h("div", { class: "card-head" }, h("h2", {}, "Shared limits")), table("Shared limits", COLUMNS, limits.map((limit) => row(limit, refresh)), { isSteady: true }));
     } catch (error) {
       if (!signal.aborted) complain(error);
     }
@@ -63,7 +63,7 @@ const row = (limit, refresh) => ({
 });
 
 function edit(limit, refresh) {
-  const number = (name, attributes) => h("input", { type: "number", min: 0, required: true, value: limit[name] ?? 0, ...attributes });
+  const number = (name, attributes) => h("input", { name, type: "number", min: 0, required: true, value: limit[name] ?? 0, ...attributes });
   const inputs = {
     max_in_progress: number("max_in_progress", { max: 1_000_000_000 }),
     rate_per_second: number("rate_per_second", { max: 1_000_000, step: "any" }),
@@ -80,7 +80,9 @@ function edit(limit, refresh) {
     onSubmit: async () => {
       // Omitted settings are off.
       const given = [...Object.entries(inputs).map(([name, input]) => [name, Number(input.value)]), ["consumers_adjust", adjust.checked]].filter(([, value]) => value);
-      await change("PUT", `/limits/${encodeURIComponent(limit.name)}`, Object.fromEntries(given));
+      const path = `/limits/${encodeURIComponent(limit.name)}`;
+      if (!limit.unset) await lookLatest(path); // The change would create a limit that was deleted meanwhile.
+      await change("PUT", path, Object.fromEntries(given));
       toast(`The limit ${limit.name} is changed`);
       refresh();
     },

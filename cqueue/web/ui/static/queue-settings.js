@@ -1,7 +1,8 @@
 /** The form with the settings of a queue. Only those that the user changes are sent. */
 
-import { change } from "./api.js";
+import { change, invalid, lookLatest } from "./api.js";
 import { h } from "./dom.js";
+import { objectIn } from "./json.js";
 import { field, openDialog, toast } from "./widgets.js";
 
 const COUNT_MAX = 1_000_000_000;
@@ -59,23 +60,23 @@ export function configure(queue, path, refresh) {
   const kindBefore = isUnset("backoff") ? "" : set.backoff.kind;
   const inputs = {};
   const flags = {};
-  const number = (source, name, attributes) => (inputs[name] = h("input", { ...attributes, value: source[name] }));
+  const number = (source, name, attributes) => (inputs[name] = h("input", { name, ...attributes, value: source[name] }));
   const flag = (name, label) => h("label", { class: "check" }, (flags[name] = h("input", { type: "checkbox", checked: set[name] })), label);
   const group = ([title, fields]) => section(title, fields.map(([name, label, attributes, hint]) => field(label, number(set, name, attributes), hint)));
   const [limits, defaults, rest] = NUMBERS.map(group);
   const text = (value, attributes = {}) => h("input", { value, spellcheck: "false", autocomplete: "off", ...attributes });
-  const area = (value, placeholder) => h("textarea", { rows: 3, spellcheck: "false", placeholder }, value);
+  const area = (name, value, placeholder) => h("textarea", { name, rows: 3, spellcheck: "false", placeholder }, value);
 
-  const kind = h("select", {}, Object.entries(BACKOFF).map(([value, title]) => h("option", { value, selected: value === kindBefore }, title)));
-  const backoff = ["seconds", "cap_seconds", "jitter"].map((name) => h("input", { ...decimal(name === "jitter" ? 100 : SECONDS_MAX), ...(name === "jitter" && { step: 1 }), value: set.backoff[name] }));
+  const kind = h("select", { name: "backoff/kind" }, Object.entries(BACKOFF).map(([value, title]) => h("option", { value, selected: value === kindBefore }, title)));
+  const backoff = ["seconds", "cap_seconds", "jitter"].map((name) => h("input", { name: `backoff/${name}`, ...decimal(name === "jitter" ? 100 : SECONDS_MAX), ...(name === "jitter" && { step: 1 }), value: set.backoff[name] }));
   for (const input of backoff) input.addEventListener("input", () => (kind.value ||= set.backoff.kind));
-  const priorities = area(pairLines(set.priorities), "receipt: 100");
-  const weights = area(pairLines(set.fairness_weights), "customer-7: 3");
-  const shares = h("select", {}, Object.entries(SHARES).map(([value, title]) => h("option", { value, selected: value === set.fairness_by }, title)));
-  const labels = area(JSON.stringify(set.labels ?? {}, null, 2), '{"team": "mail"}');
-  const url = text(set.push_url, { type: "url", maxlength: 2_048, placeholder: "https://example.org/jobs" });
-  const secret = text("", { maxlength: 100, pattern: "whsec_.+", placeholder: set.push_url ? "unchanged" : "whsec_…" });
-  const dead = text(set.dead_letter_queue ?? "", { maxlength: 128, placeholder: "none" });
+  const priorities = area("priorities", pairLines(set.priorities), "receipt: 100");
+  const weights = area("fairness_weights", pairLines(set.fairness_weights), "customer-7: 3");
+  const shares = h("select", { name: "fairness_by" }, Object.entries(SHARES).map(([value, title]) => h("option", { value, selected: value === set.fairness_by }, title)));
+  const labels = area("labels", JSON.stringify(set.labels ?? {}, null, 2), '{"team": "mail"}');
+  const url = text(set.push_url, { name: "push_url", type: "url", maxlength: 2_048, placeholder: "https://example.org/jobs" });
+  const secret = text("", { name: "push_secret", maxlength: 100, pattern: "whsec_.+", placeholder: set.push_url ? "unchanged" : "whsec_…" });
+  const dead = text(set.dead_letter_queue ?? "", { name: "dead_letter_queue", maxlength: 128, placeholder: "none" });
 
   const known = [
     limits,
@@ -125,14 +126,15 @@ export function configure(queue, path, refresh) {
       } else if (kind.value !== kindBefore || seconds !== set.backoff.seconds || cap !== set.backoff.cap_seconds || jitter !== set.backoff.jitter) {
         body.backoff = { kind: kind.value, seconds, cap_seconds: cap, jitter };
       }
-      if (priorities.value !== pairLines(set.priorities)) body.priorities = numbersOf(priorities.value, "priority");
-      if (weights.value !== pairLines(set.fairness_weights)) body.fairness_weights = numbersOf(weights.value, "weight");
+      if (priorities.value !== pairLines(set.priorities)) body.priorities = numbersOf(priorities);
+      if (weights.value !== pairLines(set.fairness_weights)) body.fairness_weights = numbersOf(weights);
       if (set.fairness_by) add("fairness_by", shares.value);
       Object.assign(body, labelsOf(labels.value, set.labels ?? {}));
       if (url.value !== set.push_url) body.push_url = url.value;
       if (secret.value) body.push_secret = secret.value;
       if (dead.value !== (set.dead_letter_queue ?? "")) body.dead_letter_queue = dead.value;
       for (const [name, input] of Object.entries(flags)) add(name, input.checked);
+      await lookLatest(path); // The change would create a queue that was deleted meanwhile.
       if (Object.keys(body).length) await change("PATCH", path, body);
       toast(`The settings of ${queue.name} are saved`);
       refresh();
@@ -145,12 +147,12 @@ const section = (title, fields) => h("fieldset", {}, h("legend", {}, title), h("
 const pairLines = (numbers) => Object.entries(numbers).map(([name, value]) => `${name}: ${value}`).join("\n");
 
 /** Lines of "name: number" → an object. Names may contain colons. */
-function numbersOf(text, what) {
-  const lines = text.split("\n").map((one) => one.trim()).filter(Boolean);
+function numbersOf(input) {
+  const lines = input.value.split("\n").map((one) => one.trim()).filter(Boolean);
   return Object.fromEntries(
     lines.map((line) => {
       const [, name, number] = /^(.+):\s*(\d+)$/.exec(line) ?? [];
-      if (!name) throw new Error(`the ${what} “${line}” is not in the form “name: number”`);
+      if (!name) throw invalid(input.name, `“${line}” is not in the form “name: number”`);
       return [name.trim(), Number(number)];
     }),
   );
@@ -158,12 +160,7 @@ function numbersOf(text, what) {
 
 /** {labels} with what is new or different, and null for those that are removed; {} if nothing changed. */
 function labelsOf(text, before) {
-  let after;
-  try {
-    after = JSON.parse(text || "{}");
-  } catch (error) {
-    throw new Error(`the labels are not valid JSON: ${error.message}`);
-  }
+  const after = objectIn("labels", text);
   const changed = Object.entries(after).filter(([name, value]) => before[name] !== value);
   const removed = Object.keys(before).filter((name) => !(name in after)).map((name) => [name, null]);
   return changed.length || removed.length ? { labels: Object.fromEntries([...changed, ...removed]) } : {};

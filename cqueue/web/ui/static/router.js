@@ -30,6 +30,9 @@ export function memory() {
   return memories.get(key);
 }
 
+/** Store values in the current entry of the browser's history. `history.state` has them even after a reload. */
+export const remember = (values) => history.replaceState({ ...history.state, ...values }, "");
+
 function decoded(part) {
   try {
     return decodeURIComponent(part);

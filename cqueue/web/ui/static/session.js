@@ -4,7 +4,7 @@
  * The token is kept until the last tab is closed: a new tab gets it from one that is open, and signing out applies to all.
  */
 
-import { look, useToken } from "./api.js";
+import { invalid, look, useToken } from "./api.js";
 import { fill, h } from "./dom.js";
 import { provider, renew, signIn } from "./oidc.js";
 import { openDialog } from "./widgets.js";
@@ -12,6 +12,8 @@ import { openDialog } from "./widgets.js";
 const KEY = "cqueue.token";
 /** How long a new tab waits for the token of another one. */
 const TABS_MS = 300;
+/** No token has such a character, and browsers refuse to send most of them. */
+const FOREIGN = /[^ -~]/u;
 
 let who = { name: "", roles: [], queues: null, routes: [] };
 let asking = null;
@@ -34,6 +36,7 @@ export const ownToken = () => kept();
 
 /** Find out who the caller is; asks the user for a token if the node requires one. */
 export async function begin() {
+  if (FOREIGN.test(kept() ?? "")) keep(null);
   useToken(kept(), askForToken);
   await identify();
 }
@@ -88,7 +91,7 @@ function askForToken(why) {
 
 function askUser(why) {
   const hasEnded = who.name !== "";
-  const field = h("input", { type: "password", id: "token", required: true, autocomplete: "off", spellcheck: "false" });
+  const field = h("input", { type: "password", id: "token", name: "token", required: true, autocomplete: "off", spellcheck: "false" });
   const label = h("label", { class: "field", for: "token" }, h("span", {}, "Token"), field);
   const wrong = h("p", { class: "wrong", role: "alert" });
   return new Promise((settle) => {
@@ -108,10 +111,17 @@ function askUser(why) {
       submit: "Sign in",
       kind: provider ? "" : "primary",
       mustAnswer: true,
-      onSubmit: async () => settle(field.value.trim()),
+      onSubmit: async () => settle(checked(field.value.trim())),
     });
     dialog.classList.add("sign-in");
   });
+}
+
+function checked(token) {
+  const found = FOREIGN.exec(token);
+  if (!found) return token;
+  const code = found[0].codePointAt(0).toString(16).toUpperCase().padStart(4, "0");
+  throw invalid("token", `character ${found.index + 1} (U+${code}) is no part of a token. It may be a curly quote, or invisible: copy the token again`);
 }
 
 function textFor(why) {

@@ -1,6 +1,6 @@
 /** The form for a new schedule, or to change one. */
 
-import { change, look } from "./api.js";
+import { change, invalid, lookLatest } from "./api.js";
 import { h, icon } from "./dom.js";
 import { joined } from "./json.js";
 import { plainConsent } from "./plain-values.js";
@@ -17,11 +17,13 @@ export const scheduleButton = (text = "New schedule", name = "") =>
   may("PUT /schedules/{name}") && button([icon("plus"), text], () => make(name), { kind: "primary" });
 
 function make(given) {
-  const name = h("input", { value: given, required: true, maxlength: 128, spellcheck: "false" });
+  const name = h("input", { name: "name", value: given, required: true, maxlength: 128, spellcheck: "false" });
   const zone = Intl.DateTimeFormat().resolvedOptions().timeZone;
   open({ title: "New schedule", above: field("Name", name), schedule: { time_zone: zone, missed: "once", overlap: "start" }, job: JOB }, async (said) => {
+    // The name becomes a part of the request's path, so the node's refusal would not be about this field.
+    if (/\/|^\$|^\.\.?$/.test(name.value)) throw invalid("name", "a name must not contain “/”, start with “$”, or be “.” or “..”");
     const path = `/schedules/${encodeURIComponent(name.value)}`;
-    if (await isThere(path)) throw new Error(`a schedule named ${name.value} already exists`);
+    if (await isThere(path)) throw invalid("name", `a schedule named ${name.value} already exists`);
     await change("PUT", path, said);
     toast(`${name.value} is created`);
     go(["schedules", name.value]);
@@ -31,14 +33,16 @@ function make(given) {
 /** Open the form for an existing schedule. job: its job as JSON text. */
 export const changeSchedule = (schedule, job, refresh) =>
   open({ title: `Settings of ${schedule.name}`, schedule, job }, async (said) => {
-    await change("PUT", `/schedules/${encodeURIComponent(schedule.name)}`, said);
+    const path = `/schedules/${encodeURIComponent(schedule.name)}`;
+    if (!(await isThere(path))) throw new Error(`the schedule ${schedule.name} was deleted meanwhile`);
+    await change("PUT", path, said);
     toast(`The settings of ${schedule.name} are saved`);
     refresh();
   });
 
 async function isThere(path) {
   try {
-    return Boolean(await look(path));
+    return Boolean(await lookLatest(path));
   } catch (error) {
     if (error.code === "schedule_not_found") return false;
     throw error;
@@ -47,14 +51,14 @@ async function isThere(path) {
 
 /** The form. onSubmit: gets the schedule as JSON text. */
 function open({ title, above, schedule, job }, onSubmit) {
-  const choice = (words, chosen) => h("select", {}, Object.entries(words).map(([value, text]) => h("option", { value, selected: value === chosen }, text)));
-  const cron = h("input", { value: schedule.cron ?? "", placeholder: "0 3 * * *", spellcheck: "false" });
-  const zone = h("input", { value: schedule.time_zone ?? "UTC", list: "time-zones", spellcheck: "false" });
-  const every = h("input", { type: "number", value: schedule.every_seconds, min: 1, max: 31_622_400, step: "any" });
-  const missed = choice(MISSED, schedule.missed);
-  const most = h("input", { type: "number", value: schedule.missed_max, min: 1, max: 1_000, placeholder: "100" });
-  const overlap = choice(OVERLAP, schedule.overlap);
-  const template = h("textarea", { rows: 7, spellcheck: "false", class: "code" }, job);
+  const choice = (name, words) => h("select", { name }, Object.entries(words).map(([value, text]) => h("option", { value, selected: value === schedule[name] }, text)));
+  const cron = h("input", { name: "cron", value: schedule.cron ?? "", placeholder: "0 3 * * *", spellcheck: "false" });
+  const zone = h("input", { name: "time_zone", value: schedule.time_zone ?? "UTC", list: "time-zones", spellcheck: "false" });
+  const every = h("input", { name: "every_seconds", type: "number", value: schedule.every_seconds, min: 1, max: 31_622_400, step: "any" });
+  const missed = choice("missed", MISSED);
+  const most = h("input", { name: "missed_max", type: "number", value: schedule.missed_max, min: 1, max: 1_000, placeholder: "100" });
+  const overlap = choice("overlap", OVERLAP);
+  const template = h("textarea", { name: "job", rows: 7, spellcheck: "false", class: "code" }, job);
   openDialog({
     title,
     fields: [

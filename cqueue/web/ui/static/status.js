@@ -17,7 +17,7 @@ const HIDDEN_MS = 30_000;
 const PAUSE_RATIO = 20;
 const PAUSE_MS_MAX = 15_000;
 
-/** "change": there is a new status. "stale": the user has changed a queue. */
+/** "change": there is a new status. "stale": a queue has changed. */
 export const status = new EventTarget();
 
 let latest = null;
@@ -28,12 +28,17 @@ export const statusNow = () => latest;
 /** Begin, also before the page knows what the caller may do. */
 export async function follow() {
   let wake = () => {};
+  let isStale = false;
   for (const what of ["node", "chosen"]) wire.addEventListener(what, () => wake());
-  status.addEventListener("stale", () => wake());
+  status.addEventListener("stale", () => {
+    isStale = true;
+    wake();
+  });
   health.addEventListener("change", () => wake());
   document.addEventListener("visibilitychange", () => document.hidden || wake());
   for (;;) {
     const begunMs = performance.now();
+    isStale = false;
     try {
       // Unless the user has chosen another cluster, the status is that of all.
       latest = await look("/status", isElsewhere() ? {} : { cluster: "" });
@@ -43,6 +48,7 @@ export async function follow() {
       if (error.code === "no_leader") latest = null;
     }
     status.dispatchEvent(new Event("change"));
+    if (isStale) continue; // The response may be older than the change.
     const tookMs = performance.now() - begunMs;
     await new Promise((settle) => {
       wake = settle;

@@ -7,7 +7,7 @@
 
 import { look, looked } from "./api.js";
 import { childrenOf } from "./children.js";
-import { count, many, tallied, UNTYPED, words } from "./format.js";
+import { count, many, stepLabel, tallied, UNTYPED, words } from "./format.js";
 import { duration, stateOf } from "./job-parts.js";
 import { parsed } from "./json.js";
 import { go } from "./router.js";
@@ -48,7 +48,7 @@ function stepRows(found, steps, tree) {
   return steps.map((step) => {
     const row = {
       key: `${prefixOf(step)} ${found.job.id} ${step.name}`,
-      label: step.name.replace(/#(\d+)$/, " ($1)").replace(new RegExp(`${PATCHED}$`), " (change of code)"),
+      label: stepLabel(step.name).replace(new RegExp(`${PATCHED}$`), " (change of code)"),
       status: step.status,
       bars: step.bars,
     };

@@ -1,0 +1,90 @@
+"""Lists stay where the user has left them, and fit into narrow windows."""
+
+import pytest
+from playwright.sync_api import expect
+
+from tests.web.ui.conftest import PATIENCE_MS
+
+pytestmark = pytest.mark.browser
+
+expect.set_options(timeout=PATIENCE_MS)
+
+NO_SLOW_REFRESHES = """const set = setTimeout;
+window.setTimeout = (act, ms, ...more) => set(act, [5_000, 10_000].includes(ms) ? 1e9 : ms, ...more);"""
+"""Takes away the timers with which the overview reads the status and the list of queues."""
+
+
+def given_busy_keys(q, open_page):
+    q.enqueue_many([{"limit_key": "ada"}] * 2 + [{"limit_key": "grace"}])
+    page = open_page(f"http://{q.address}/ui#/queues/default")
+    keys = page.get_by_role("region", name="Keys", exact=True)
+    expect(keys.locator(".name")).to_have_text(["ada", "grace"])
+    return page, keys
+
+
+@pytest.mark.parametrize("means", ["hover", "focus"])
+def test_rows_with_actions_stay_in_place_while_the_user_is_in_their_table(q, open_page, means):
+    page, keys = given_busy_keys(q, open_page)
+    getattr(keys.get_by_role("button", name="Pause ada"), means)()
+    q.enqueue_many([{"limit_key": "grace"}] * 76 + [{"limit_key": "alan"}] * 9)
+    expect(keys).to_contain_text("77")
+    assert keys.locator(".name").all_inner_texts() == ["ada", "grace", "alan"]
+    assert page.locator(f"button:{means}").get_attribute("aria-label") == "Pause ada"
+
+    page.get_by_role("heading", level=1).click()
+    expect(keys.locator(".name")).to_have_text(["grace", "alan", "ada"])
+
+
+def test_a_row_that_is_gone_keeps_its_place_but_not_its_actions(q, open_page):
+    _, keys = given_busy_keys(q, open_page)
+    pause = keys.get_by_role("button", name="Pause ada")
+    pause.focus()
+    q.purge_many([1, 2])
+    expect(pause).to_be_disabled()
+    expect(keys.locator(".name")).to_have_text(["ada", "grace"])
+
+
+@pytest.mark.parametrize("width", [390, 1_000])
+def test_the_busiest_keys_have_names_in_a_narrow_window(q, open_page, width):
+    page, keys = given_busy_keys(q, open_page)
+    page.set_viewport_size({"width": width, "height": 900})
+    expect(keys.get_by_role("link", name="ada")).to_be_visible()
+
+
+def test_a_shared_limit_does_not_widen_the_page_of_a_phone(q, open_page):
+    q.set_limit("payment-provider", max_in_progress=5)
+    page = open_page(f"http://{q.address}/ui#/queues")
+    page.set_viewport_size({"width": 390, "height": 844})
+    expect(page.get_by_text("payment-provider")).to_be_visible()
+    assert page.evaluate("document.documentElement.scrollWidth <= innerWidth")
+
+
+def test_a_reload_keeps_the_loaded_jobs_and_the_position(q, open_page):
+    q.enqueue_many([{}] * 160)
+    page = open_page(f"http://{q.address}/ui#/jobs")
+    for rows in (100, 150):
+        page.get_by_role("button", name="Show more").click()
+        expect(page.locator("tbody tr")).to_have_count(rows)
+    job = page.get_by_role("link", name="#40", exact=True)
+    job.evaluate("link => new Promise(settle => { onscrollend = settle; link.scrollIntoView({block: 'center'}); })")
+    page.reload()
+    expect(page.locator("tbody tr")).to_have_count(150)
+    expect(job).to_be_in_viewport()
+
+
+def test_removing_a_filter_keeps_the_order(q, open_page):
+    q.enqueue_many([{"queue": "mail"}, {}])
+    page = open_page(f"http://{q.address}/ui#/jobs?queue=mail&order=oldest")
+    page.get_by_role("link", name="Remove this filter").click()
+    expect(page.locator("td .id")).to_have_text(["#1", "#2"])
+
+
+def test_the_overview_knows_of_the_first_queue_as_soon_as_it_counts_the_first_job(q, open_page):
+    page = open_page("about:blank")
+    page.add_init_script(NO_SLOW_REFRESHES)
+    page.goto(f"http://{q.address}/ui")
+    expect(page.get_by_role("heading", level=1)).to_have_text("No queues yet")
+    expect(page.get_by_role("heading", name="Add your first job")).to_be_visible()
+    q.enqueue(queue="mail")
+    expect(page.get_by_role("heading", level=1)).not_to_have_text("No queues yet")
+    expect(page.locator(".series")).to_contain_text("mail")

@@ -1,0 +1,102 @@
+"""The page says beforehand what an action will do, and afterwards what it has done, even if a response is lost."""
+
+import pytest
+from playwright.sync_api import expect
+
+from cqueue import Client
+from tests.cli.orders import given_a_failed_step, given_orders, statuses
+from tests.web.ui.conftest import PATIENCE_MS
+from tests.web.ui.pages import open_dialog, submit
+
+pytestmark = pytest.mark.browser
+
+expect.set_options(timeout=PATIENCE_MS)
+
+
+def answer_with_losses(q, open_page, lost):
+    """Send an answer whose first `lost` responses never arrive. Returns the dialog, and the keys of the requests."""
+    q.enqueue()
+    q.release(q.dequeue(), wait_for="approval")
+    page = open_page(f"http://{q.address}/ui#/jobs/1")
+    keys = []
+
+    def lose(route):
+        keys.append(route.request.headers["idempotency-key"])
+        response = route.fetch()
+        if len(keys) <= lost:
+            route.abort()
+        else:
+            route.fulfill(response=response)
+
+    page.route("**/answer", lose)
+    dialog = open_dialog(page, "Answer…")
+    dialog.get_by_label("Value").fill("true")
+    submit(dialog)
+    return dialog, keys
+
+
+def test_a_request_whose_response_is_lost_is_repeated_with_the_same_key(q, open_page):
+    dialog, keys = answer_with_losses(q, open_page, lost=1)
+    expect(dialog.page.locator(".toast")).to_contain_text("was sent to job 1")
+    assert keys == [keys[0]] * 2
+    assert [step.name for step in q.get(1).steps] == ["approval"]
+
+
+def test_the_outcome_is_called_unknown_if_every_response_is_lost(q, open_page):
+    dialog, _ = answer_with_losses(q, open_page, lost=99)
+    expect(dialog.get_by_role("alert")).to_contain_text("The outcome of “Answer” is unknown")
+    expect(dialog.get_by_role("alert")).not_to_contain_text("failed")
+    assert q.get(1).status == "QUEUED"
+
+
+def test_an_action_takes_effect_once_if_the_leader_dies_before_it_responds(start_cluster, open_page):
+    cluster = start_cluster(patient=False)
+    leader = cluster.leader()
+    page = open_page(f"{leader.url}/ui#/jobs")
+    dialog = open_dialog(page, "Enqueue")
+    expect(dialog).to_be_visible()
+
+    def die(route):
+        assert route.fetch().ok
+        leader.kill()
+        cluster.leader(cluster.others(leader))
+        route.abort()
+
+    page.route("**/jobs/enqueue", die, times=1)
+    submit(dialog)
+    expect(page.locator("#toasts")).to_contain_text("Job 1 is enqueued")
+    with Client(cluster.others(leader)[0].url) as client:
+        assert client.stats().total == 1
+
+
+def test_the_button_counts_only_the_jobs_that_will_run(q, open_page):
+    given_orders(q)
+    dialog = open_dialog(open_page(f"http://{q.address}/ui#/queues/default"), "Redrive…")
+    send = dialog.locator("[type=submit]")
+    expect(send).to_have_text("Redrive 1 dead job")
+    dialog.get_by_label("Handled jobs").select_option("include")
+    expect(send).to_have_text("Redrive 2 dead jobs")
+    send.click()
+    expect(dialog).to_have_count(0)
+    assert statuses(q, 2, 4, 6) == ["DEAD", "QUEUED", "QUEUED"]
+
+
+def test_a_redrive_asks_before_it_leaves_a_step_failed_and_offers_no_internal_names(q, open_page):
+    given_a_failed_step(q)
+    dialog = open_dialog(open_page(f"http://{q.address}/ui#/jobs/1"), "Redrive…")
+    question = dialog.get_by_label("Redrive without running page 1 again")
+    expect(question).to_be_visible()
+    assert sorted(dialog.locator("option").all_inner_texts()) == ["page 1", "page 2", "where it stopped"]
+    submit(dialog)
+    expect(question).to_be_focused()
+    assert q.get(1).status == "DEAD"
+    dialog.get_by_label("Run the failed steps again").check()
+    expect(question).to_have_count(0)
+
+
+@pytest.mark.parametrize("action", ["Cancel…", "Purge…"])
+def test_the_dialog_of_a_parent_counts_the_children_that_are_cancelled(q, open_page, action):
+    q.enqueue()
+    q.release(q.dequeue(), children="pack", enqueue=[{}] * 3)
+    dialog = open_dialog(open_page(f"http://{q.address}/ui#/jobs/1"), action)
+    expect(dialog).to_contain_text("Its 3 unfinished children are cancelled, too.")
