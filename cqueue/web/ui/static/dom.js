@@ -41,9 +41,8 @@ const ICONS = {
 /** A drawing beside a text; screen readers skip it. */
 export const icon = (name) => svg("svg", { viewBox: "0 0 24 24", class: "icon", "aria-hidden": "true" }, svg("path", { d: ICONS[name] }));
 
-/** Matches a table or list with `data-steady` while the pointer or the focus is in it. */
-const HELD = "[data-steady]:is(:hover, :focus-within)";
-const ROWS = `${HELD} tbody, ol${HELD}`;
+/** Matches the body of a table with `data-steady` while the pointer or the focus is in that table. */
+const ROWS = "[data-steady]:is(:hover, :focus-within) tbody";
 
 /** The keys of the rows in `element` that have to stay in place now. */
 export const heldKeys = (element) => [...element.querySelectorAll(`:is(${ROWS}) > [data-key]`)].map((row) => row.dataset.key);
