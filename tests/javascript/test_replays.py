@@ -143,12 +143,12 @@ def test_a_hidden_property_or_a_header_is_kept_or_parks_the_job(run, read, resul
 def test_the_getters_of_plain_objects_and_a_long_computed_message_are_kept(run):
     job = run("""
         class Invalid extends Error { get message() { return JSON.stringify("x".repeat(3000)); } }
-        const thrown = Object.assign(new Invalid(), { detail: { card: { get digits() { return "4242"; } } } });
+        const thrown = Object.assign(new Invalid(), { detail: { card: { get digits() { return 4242; } } } });
         const error = await context.step("ask", () => fail(thrown)).catch((error) => error);
         await context.sleep("later", { seconds: 0 });
         return [error.detail.card.digits, JSON.parse(error.message).length];
     """)
-    assert job.result == ["4242", 3000]
+    assert job.result == [4242, 3000]
 
 
 @pytest.mark.parametrize(
@@ -158,7 +158,7 @@ def test_the_getters_of_plain_objects_and_a_long_computed_message_are_kept(run):
         ("list[0].inner.code", "E1"),
         ("list[0].amount === 7n", True),
         ("response.status", 429),
-        ("detail.user", "ann"),
+        ("detail.user", None),
         ("detail.password", None),
         ("response.json()", None),
         ("client.region", None),

@@ -130,7 +130,7 @@ def test_an_error_that_the_handler_survives_comes_again(run: Run) -> None:
         try { error.response.json(); } catch {}
     """)
     assert printed.splitlines()[:2] == ["true 51 Error: no funds TypeError: why 402 7"] * 2
-    assert " json" in job.parked.reason
+    assert " response.json " in job.parked.reason
 
 
 def test_the_stand_in_for_a_stored_error_stays_if_it_ends_the_attempt(run: Run) -> None:
@@ -285,7 +285,7 @@ def test_a_stored_error_has_no_body_of_a_request(q: LocalQueue, run: Run) -> Non
     """
     assert "hidden" not in str(run(handler)[0].step_errors[0].error)
     q.answer(1, "go", 1)
-    assert " data " in run(handler)[0].parked.reason
+    assert " response.data " in run(handler)[0].parked.reason
 
 
 def test_half_an_emoji_in_the_result_of_a_step_is_replaced(run: Run) -> None:

@@ -251,6 +251,8 @@ def smaller(program: Program) -> Iterator[Program]:
 class Declined(Exception):
     """step: the name of the step."""
 
+    SAVED = ("step",)
+
     def __init__(self, *, step: str) -> None:
         super().__init__("no funds")
         self.step = step

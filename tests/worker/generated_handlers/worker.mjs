@@ -5,6 +5,8 @@ import { setTimeout as pause } from "node:timers/promises";
 import { ChildFailed, ChildrenFailed, Client, Dead, Encryption, Worker } from "cqueue-client";
 
 class Declined extends Error {
+  static saved = ["step"];
+
   constructor({ step }) {
     super("no funds");
     this.step = step;
