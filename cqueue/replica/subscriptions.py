@@ -19,6 +19,8 @@ SUBSCRIPTIONS_MAX: Final = 10_000
 """Maximum number of requests that wait for changes on one node."""
 AHEAD_S_MAX: Final = 1.0
 """How long a subscriber's position may be ahead of this node's log before it is refused as being from another log."""
+ERROR_CHARS_MAX: Final = 64 * 1024
+"""An answer ends with the change at which its errors reach this length."""
 _BEGINNING: Final = (0, 0)
 """The position before all changes; it stands for the start of the feed."""
 
@@ -131,6 +133,10 @@ class Subscriptions:
             self._refuse_place(subscription, feed, index, "no longer has the events after position")
             return True
         found, subscription.after = feed.look(subscription.wanted, subscription.after)
+        count = _count_fitting(found)
+        if count < len(found):
+            del found[count:]
+            subscription.after = found[-1].index, found[-1].position
         if found or subscription.after < feed.last:
             self._answer(subscription, found, index)
             return True
@@ -148,6 +154,15 @@ class Subscriptions:
 
     def _refuse(self, request: Request, index: int, failure: Failure) -> None:
         request.answer(ipc.UNAVAILABLE if failure.retry_after_s else ipc.REFUSED, index, ipc.encode(failure))
+
+
+def _count_fitting(changes: list[Changed]) -> int:
+    chars = 0
+    for count, change in enumerate(changes, 1):
+        chars += len(change.error or "")
+        if chars >= ERROR_CHARS_MAX:
+            return count
+    return len(changes)
 
 
 def _text(place: Place) -> str:

@@ -135,7 +135,9 @@ def test_the_first_operation_may_be_about_no_job(cluster: Cluster) -> None:
 def test_no_job_is_taken_if_the_report_is_refused_at_once(calm: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """The consumer gets only that failure, and so would never learn of the job."""
     node_id = given_jobs(calm, 2)
-    monkeypatch.setattr(Replica, "_why_not_now", lambda _, operation: FULL if isinstance(operation, Conclude) else None)
+    monkeypatch.setattr(
+        Replica, "_why_not_now", lambda _, operation, _size: FULL if isinstance(operation, Conclude) else None
+    )
     both = Both(calm, node_id, Conclude([Conclusion(1)]))
     let_pass(calm, 0.5)
     assert ([ipc.decode_failure(body) for _, _, body in both.replies], queued(calm, node_id)) == ([FULL], 1)
@@ -144,7 +146,9 @@ def test_no_job_is_taken_if_the_report_is_refused_at_once(calm: Cluster, monkeyp
 @pytest.mark.slow
 def test_a_report_has_its_result_although_the_dequeue_fails(calm: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     node_id = given_jobs(calm, 2)
-    monkeypatch.setattr(Replica, "_why_not_now", lambda _, operation: FULL if isinstance(operation, Dequeue) else None)
+    monkeypatch.setattr(
+        Replica, "_why_not_now", lambda _, operation, _size: FULL if isinstance(operation, Dequeue) else None
+    )
     both = Both(calm, node_id, Conclude([Conclusion(1)]))
     until(calm, lambda: both.replies)
     [(outcome, _, body)] = both.replies

@@ -182,6 +182,7 @@ class StandInReplica:
                 return
 
     def _take(self, connection: socket.socket, request_id: int, kind: int, wait_ms: int, body: bytes) -> None:
+        kind &= ~ipc.BY_REFERENCE  # It always sends the values.
         if kind == ipc.REPORT:
             # Web processes send it at intervals, whatever a test does.
             self.tallies.report(connection, body)

@@ -12,9 +12,9 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 import msgspec
-from flask import Response
 from msgspec import UNSET, Struct
 from msgspec.structs import replace
+from werkzeug.wsgi import ClosingIterator
 
 from cqueue.core.state.change_feed import Changed, ChangeFilter, Followed, Place, decode_followed
 from cqueue.core.types.jobs import Status
@@ -25,6 +25,7 @@ from cqueue.web.auth.principal import VIEWERS, Principal, principal_of
 from cqueue.web.http import Environ
 from cqueue.web.http.connection import STALLED_S_MAX, ClientConnection, client_of
 from cqueue.web.http.problems import KINDS, Problem
+from cqueue.web.http.response import STATUS_LINES, Answer
 from cqueue.web.replica.client import ReplicaClient
 from cqueue.web.routes.route_spec import EVENTS, REPLICA, Application, ResponseSpec, RouteSpec, route
 from cqueue.web.schemas import fields, parameters
@@ -81,7 +82,7 @@ def add_routes(app: Application, replica: ReplicaClient, access: Access) -> None
     ) -> Iterator[bytes]:
         yield HELLO
         while True:
-            yield _text(followed)
+            yield _take_text(followed)
             try:
                 followed, _ = follow(replace(wanted, after=followed.after), HEARTBEAT_S, caller)
                 access.check_unchanged(principal)
@@ -95,7 +96,7 @@ def add_routes(app: Application, replica: ReplicaClient, access: Access) -> None
                 return
 
     @route(app, "GET /events", FOLLOW_EVENTS)
-    def follow_events(environ: Environ) -> Response:
+    def follow_events(environ: Environ) -> Answer:
         """Streams every change of every job as Server-Sent Events, in the order in which the changes happen."""
         wanted, caller = _wanted(environ), client_of(environ)
         try:
@@ -107,13 +108,16 @@ def add_routes(app: Application, replica: ReplicaClient, access: Access) -> None
             return stream_response((HELLO, _end(error.code, error.detail)))
         caller.give_up_after(STALLED_S_MAX)
         response = stream_response(stream(wanted, followed, caller, principal_of(environ)))
-        response.headers["X-Cqueue-Index"] = str(index)
+        response.add_headers([("X-Cqueue-Index", str(index))])
         return response
 
 
-def stream_response(events: Iterable[bytes]) -> Response:
+def stream_response(events: Iterable[bytes]) -> Answer:
     """An answer with Server-Sent Events, which caches do not store, and proxies such as nginx do not buffer."""
-    return Response(events, 200, {"Cache-Control": "no-store", "X-Accel-Buffering": "no"}, mimetype=EVENTS)
+    headers = {"Cache-Control": "no-store", "X-Accel-Buffering": "no", "Content-Type": f"{EVENTS}; charset=utf-8"}
+    answer = Answer.made(STATUS_LINES[200], "", b"", headers.items())
+    answer.parts = ClosingIterator(events)
+    return answer
 
 
 def _wanted(environ: Environ) -> ChangeFilter:
@@ -141,12 +145,14 @@ def _place(text: str, where: str) -> Place:
     return int(place[1]), int(place[2])
 
 
-def _text(followed: Followed) -> bytes:
+def _take_text(followed: Followed) -> bytes:
     """Encode job changes as Server-Sent Events, followed by the log position up to which changes were read.
 
     A client that reconnects sends that position, even if its filter matched none of the latest changes.
+    The changes are removed from `followed`, so that a stalled reader keeps none of them in memory.
     """
     parts = [b"id: %d.%d\ndata: %b\n\n" % (one.index, one.position, _encode(_answer(one))) for one in followed.changes]
+    followed.changes.clear()
     return b"".join((*parts, b": so far\nid: %d.%d\n\n" % followed.after))
 
 

@@ -10,11 +10,11 @@ from typing import Any, Final, Self, TypeVar
 
 from msgspec import Struct, field
 
-from cqueue.core.types.operations import SetQueue
+from cqueue.core.types.operations import PerJob, SetQueue
 from cqueue.core.types.queries import GetQueue, Query
 from cqueue.core.types.results import QueueState, Refusal
 from cqueue.core.types.settings import QueueSettings
-from cqueue.node.ipc import OPERATE, PEEK, QUERY, encode
+from cqueue.node.ipc import OPERATE, PEEK, QUERY, SETTLE, encode
 from cqueue.web.auth.authenticator import Access
 from cqueue.web.auth.principal import CallerOperation, principal_of
 from cqueue.web.http import Environ
@@ -97,7 +97,8 @@ class Call:
         principal = principal_of(self.environ)
         scoped = principal.scope_operation(operation)
         wanted = encode(once(key, scoped, principal.identity) if key else scoped)
-        return result_of(decode, self.service.replica.link.ask(OPERATE, wanted))[0]
+        kind = SETTLE if isinstance(operation, PerJob) else OPERATE  # No action of SQS responds with the changed job.
+        return result_of(decode, self.service.replica.link.ask(kind, wanted))[0]
 
     def operate_once(self, decode: Callable[[bytes], T | Refusal], operation: CallerOperation) -> T:
         """Run an operation with the AWS SDK's invocation id as its idempotency key, so that retries apply it once."""
@@ -113,8 +114,8 @@ class Call:
         return self.operate(decode, operation)
 
     def query(self, decode: Callable[[bytes], T | Refusal], query: Query) -> T:
-        """Run a query, limited to the caller's queues, and return its result."""
-        return self.service.replica.query(self.environ, decode, query, _LINEARIZABLE)[0]
+        """Run a query, limited to the caller's queues, and return its result. Jobs may lack their large values."""
+        return self.service.replica.query(self.environ, decode, query, _LINEARIZABLE, pins={})[0]
 
     def state(self, name: str) -> QueueState:
         """The settings and the counts of a queue."""

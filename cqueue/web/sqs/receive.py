@@ -9,14 +9,18 @@ another consumer has received it since: then nothing changes, and the client get
 from __future__ import annotations
 
 import re
+import secrets
 import time
 from collections.abc import Callable, Container, Sequence
 from functools import lru_cache
 from hashlib import md5
+from itertools import chain
 from typing import Final, TypeVar
 
 import msgspec
 from msgspec import UNSET, Struct, UnsetType, field
+from msgspec.structs import replace
+from werkzeug.wsgi import ClosingIterator
 
 from cqueue.core.types import constants
 from cqueue.core.types.jobs import FINISHED, Details, Job
@@ -36,12 +40,14 @@ from cqueue.core.types.operations import (
 from cqueue.core.types.queries import GetJob
 from cqueue.core.types.results import Outcome, Refusal, Settled
 from cqueue.node.ipc import encode
+from cqueue.node.spool import Spooled
 from cqueue.web.auth.principal import principal_of
 from cqueue.web.http import Environ
 from cqueue.web.http.connection import client_of
 from cqueue.web.http.problems import Problem
 from cqueue.web.http.response import Answer
 from cqueue.web.replica.link import complete
+from cqueue.web.replica.references import Pins, whole
 from cqueue.web.schemas import job
 from cqueue.web.schemas.fields import ID_MAX
 from cqueue.web.schemas.parameters import once
@@ -113,15 +119,38 @@ def receive_message(call: Call, given: ReceiveMessage) -> Answer:
     replica, caller = call.service.replica, client_of(call.environ)
     ends_s = time.monotonic() + _DROPPING_S_MAX
     while True:
-        leased, _ = complete(replica.link, replica.dequeuing(operation, wait_ms, caller))
+        pins: Pins = {}
+        leased, _ = complete(replica.link, replica.dequeuing(operation, wait_ms, caller, pins))
         jobs = _drop_old(call, queue, leased)
         if jobs or not leased or attempt_id or time.monotonic() > ends_s:
             break
     on_lost = None
     if not attempt_id:  # else the client can repeat the request and get the same messages
         jobs, on_lost = replica.deliverable(call.environ, caller, jobs)
-    answer = call.answer(Messages(list(map(_converter(call.environ, given), jobs)) if jobs else UNSET))
+    answer = _answer_with(call, jobs, pins, _converter(call.environ, given))
     answer.on_lost = on_lost
+    return answer
+
+
+def _answer_with(call: Call, jobs: list[Job], pins: Pins, to_message: Callable[[Job], _Message]) -> Answer:
+    """The response for these jobs. If they have references, only one body at a time is outside the spool."""
+    if not jobs:
+        return call.answer(Messages())
+    if not pins:
+        return call.answer(Messages(list(map(to_message, jobs))))
+    gap = secrets.token_hex()
+    before, _, after = call.answer(Messages([_Message("", "", "", gap)])).body.partition(gap.encode())
+
+    def convert(job: Job) -> tuple[_Message, Spooled]:
+        message = to_message(replace(job, payload=whole(job.payload, pins)))
+        alone = call.answer(Messages([_Message("", "", "", message.body)])).body
+        return replace(message, body=gap), Spooled(alone[len(before) : -len(after)])
+
+    shown, bodies = zip(*map(convert, jobs), strict=True)
+    answer = call.answer(Messages(list(shown)))
+    *texts, last = map(Spooled, answer.body.split(gap.encode()))
+    parts = [*chain.from_iterable(zip(texts, bodies, strict=True)), last]
+    answer.stream(ClosingIterator(chain.from_iterable(map(Spooled.pieces, parts))), sum([each.size for each in parts]))
     return answer
 
 

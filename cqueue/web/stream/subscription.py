@@ -12,19 +12,23 @@ from contextlib import suppress
 from typing import Any, Final
 
 import gevent
-from msgspec import Raw, msgpack
+from msgspec import Raw, Struct, msgpack
 from msgspec.structs import replace
+from websockets.frames import CloseCode
 
 from cqueue.core.types import constants, operations
 from cqueue.core.types.jobs import IN_PROGRESS, Job
 from cqueue.core.types.queries import GetJob
 from cqueue.core.types.results import Found, Outcome, Refusal
 from cqueue.errors import CqueueError
-from cqueue.node.ipc import OPERATE, PEEK, QUERY, RESULT, STREAM, encode
+from cqueue.node import spool
+from cqueue.node.ipc import BY_REFERENCE, PEEK, QUERY, RESULT, SETTLE, STREAM, encode
+from cqueue.node.spool import SMALL_BYTES, Spooled
 from cqueue.web.http import problems
 from cqueue.web.http.problems import Problem
-from cqueue.web.replica.client import ReplicaClient, result_of
+from cqueue.web.replica.client import Lease, ReplicaClient, leases_of, result_of
 from cqueue.web.replica.link import ReplicaReply
+from cqueue.web.replica.references import Filling, Pins, size_of, take_pin, whole
 from cqueue.web.schemas import dequeue, fields, job, stream
 from cqueue.web.stream.websocket import WebSocket
 
@@ -124,7 +128,7 @@ class Subscription:
                 self._encoded = encode(self._dequeue)
             try:
                 self._link.check_load()
-                self._request_id = self._link.post(self, STREAM, self._encoded, WAIT_MS)
+                self._request_id = self._link.post(self, STREAM | BY_REFERENCE, self._encoded, WAIT_MS)
             except CqueueError as error:
                 self._interrupt(Problem.of(error))
             else:
@@ -208,7 +212,7 @@ class Subscription:
 
     def give_back_unseen(self) -> None:
         """Release the jobs that were not sent, so that other consumers get them at once."""
-        unseen = [each for each in self._buffer.unseen() if self._held.pop(each.id, None)]
+        unseen = [each for each in self._buffer.unseen() if self._held.pop(each[0], None)]
         if unseen:
             self._replica.release(unseen)
 
@@ -223,26 +227,28 @@ class Subscription:
         with suppress(CqueueError):
             for job_id, (token, due_ms, _) in holds:
                 if due_ms > until_ms:
-                    _, outcome, _, body = self._link.ask(kind, encode(GetJob(job_id)))
+                    reply = self._link.ask(kind | BY_REFERENCE, encode(GetJob(job_id)))
+                    _, outcome, _, body = take_pin(self._link, reply, {})
                     if outcome != RESULT:
                         return
                     found, kind = _decode_found(body), PEEK  # the first read has brought this node up to date
                     if isinstance(found, Found) and found.job.due_ms <= due_ms + CLOCKS_DIFFER_MS:
                         cut.append(operations.Extension(job_id, token, self._grace_ms))
             if cut:
-                self._link.ask(OPERATE, encode(operations.Extend(cut)))
+                self._link.ask(SETTLE, encode(operations.Extend(cut)))
 
     def switch(self, reply: ReplicaReply) -> None:
         """Handle the replica's reply to a dequeue: push the jobs to the client, or tell the client about the error."""
         self._answered()
+        pins: Pins = {}
         try:
-            dequeued, index = result_of(dequeue.decode, reply)
+            dequeued, index = result_of(dequeue.decode, take_pin(self._link, reply, pins))
         except Problem as problem:
             self._interrupt(problem)
         else:
             self._interrupted = False
             if dequeued.jobs:
-                self._push(dequeued.jobs, index)
+                self._push(dequeued.jobs, index, pins)
                 return
         self._go_on()
 
@@ -256,17 +262,17 @@ class Subscription:
         self._request_id = None
         self._replica.counts.wait("websocket", -1)
 
-    def _push(self, jobs: list[Job], index: int) -> None:
+    def _push(self, jobs: list[Job], index: int, pins: Pins) -> None:
         if self._ended:
-            self._replica.release(jobs)
+            self._replica.release(leases_of(jobs))
             return
         if self._key is not None:
             self._unseen.append((jobs[0].lease_token, index))
         now_ms = fields.now_ms()
         self._held.update({each.id: (each.lease_token, each.due_ms, each.due_ms - now_ms) for each in jobs})
         self._ends_at(min([each.due_ms for each in jobs]))
-        for some in _in_parts(jobs):
-            self._buffer.put(stream.Pushed(index, job.answers_of(list(some))), some)
+        for some in _in_parts(jobs, pins):
+            self._buffer.put(stream.Pushed(index, job.answers_of(list(some))), leases_of(some), pins)
 
     def _interrupt(self, problem: Problem) -> None:
         """Handle a failed dequeue: notify the client, unless it knows already, and schedule a retry."""
@@ -304,10 +310,10 @@ def _is_out_of_hand(operation: operations.Operation, outcome: Outcome) -> bool:
     return outcome.status != IN_PROGRESS or isinstance(operation, operations.Purge)
 
 
-def _in_parts(jobs: Sequence[Job]) -> Iterator[Sequence[Job]]:
+def _in_parts(jobs: Sequence[Job], pins: Pins) -> Iterator[Sequence[Job]]:
     start, payload_bytes = 0, 0
     for position, each in enumerate(jobs):
-        payload_bytes += len(each.payload)
+        payload_bytes += size_of(each.payload, pins) if pins else len(each.payload)
         if position + 1 - start == PUSH_JOBS or payload_bytes > FRAME_BYTES:
             yield jobs[start : position + 1]
             start, payload_bytes = position + 1, 0
@@ -315,72 +321,111 @@ def _in_parts(jobs: Sequence[Job]) -> Iterator[Sequence[Job]]:
         yield jobs[start:]
 
 
+class _Unsent(Struct, gc=False):
+    """A message, the jobs that it delivers, and the pins of its references. size: with the values of these."""
+
+    data: bytes | Spooled
+    size: int
+    leases: Sequence[Lease]
+    pins: Pins | None
+
+
 class SendBuffer:
     """Sends messages to a WebSocket client in order, and combines small messages into one frame.
 
     on_written: called after each frame is written.
-    unsent: pairs of a message and the jobs in it. A message stays here until the kernel has accepted all of it.
-    sending: how many of the unsent messages are in a frame that the kernel has accepted only in part.
+    unsent: the messages, the large ones in the spool. A message stays here until the kernel has accepted all of it.
+    sending: how many of the unsent messages are in a frame that the kernel has not accepted in full.
+    is_filling: whether that frame still waits for the values of its references.
     """
 
     def __init__(self, socket: WebSocket, codec: stream.Json, on_written: Callable[[], None]) -> None:
         self._socket = socket
         self._codec = codec
         self._on_written = on_written
-        self._unsent: deque[tuple[bytes, Sequence[Job]]] = deque()
+        self._unsent: deque[_Unsent] = deque()
         self._bytes = 0
         self._sending = 0
-        self._is_scheduled = False
+        self._is_scheduled = self._is_filling = False
 
     def __bool__(self) -> bool:
         return bool(self._unsent)
 
     @property
     def is_full(self) -> bool:
-        """Whether the client reads too slowly."""
-        return self._bytes > UNSENT_BYTES_MAX
+        """Whether the client reads too slowly. It gets less time if other clients are slow, too."""
+        if self._bytes <= SMALL_BYTES:
+            return False
+        return self._bytes > UNSENT_BYTES_MAX or not spool.of_process.has_memory_for(FRAME_BYTES)
 
-    def put(self, message: Any, jobs: Sequence[Job] = ()) -> None:
-        """Queue the struct `message`, to be sent with others of this event loop iteration. It hands out `jobs`."""
+    def put(self, message: Any, leases: Sequence[Lease] = (), pins: Pins | None = None) -> None:
+        """Queue the struct `message`, to be sent with others of this event loop iteration. It delivers `leases`."""
         data = stream.encode(message)
-        self._unsent.append((data, jobs))
-        self._bytes += len(data)
+        size = size_of(data, pins) if pins else len(data)
+        is_waiting = self._sending > 0 or self._bytes > FRAME_BYTES
+        self._unsent.append(_Unsent(Spooled(data) if is_waiting or size > SMALL_BYTES else data, size, leases, pins))
+        self._bytes += size
         if not self._is_scheduled and not self._sending:
             self._is_scheduled = True
             gevent.get_hub().loop.run_callback(self._write)
 
     def go_on(self) -> None:
         """Drop the messages of the frame that the kernel has now accepted in full, and write the next frames."""
+        if self._is_filling:  # The kernel has accepted a ping or a pong.
+            return
         self._forget(self._sending)
         self._sending = 0
         self._write()
 
     def _write(self) -> None:
         self._is_scheduled = False
-        while self._unsent:
+        while self._unsent and not self._sending:
+            if self._unsent[0].pins:
+                self._sending, self._is_filling = 1, True
+                gevent.spawn(self._send_filled, self._unsent[0])
+                return
             messages = self._next_frame()
-            if not self._socket.send(self._codec.written(messages)):
+            frame = self._codec.written(messages)
+            is_small = len(frame) <= SMALL_BYTES
+            if not (self._socket.send(frame) if is_small else self._socket.send_spooled([Spooled(frame)])):
                 self._sending = len(messages)
                 return
             self._forget(len(messages))
 
+    def _send_filled(self, message: _Unsent) -> None:
+        """Send a message with the values of its references, which needs a greenlet."""
+        try:
+            if self._codec.is_binary:
+                parts = [Spooled(self._codec.written([whole(_bytes_of(message), message.pins or {})]))]
+            else:
+                parts = list(map(Spooled, Filling(_bytes_of(message), message.pins or {})))
+        except (CqueueError, Problem) as error:
+            self._socket.close(CloseCode.TRY_AGAIN_LATER, error.detail)
+            return
+        self._is_filling = False
+        if self._socket.send_spooled(parts):
+            self.go_on()
+
     def _forget(self, count: int) -> None:
         for _ in range(count):
-            message, _ = self._unsent.popleft()
-            self._bytes -= len(message)
+            self._bytes -= self._unsent.popleft().size
         self._on_written()
 
-    def unseen(self) -> Iterator[Job]:
+    def unseen(self) -> Iterator[Lease]:
         """The jobs in messages that were not sent completely."""
-        for _, jobs in self._unsent:
-            yield from jobs
+        for message in self._unsent:
+            yield from message.leases
 
     def _next_frame(self) -> list[bytes]:
         messages: list[bytes] = []
         size = 0
-        for message, _ in self._unsent:
-            size += len(message)
-            if messages and size > FRAME_BYTES:
+        for message in self._unsent:
+            size += message.size
+            if messages and (size > FRAME_BYTES or message.pins):
                 break
-            messages.append(message)
+            messages.append(_bytes_of(message))
         return messages
+
+
+def _bytes_of(message: _Unsent) -> bytes:
+    return message.data if isinstance(message.data, bytes) else message.data.read()

@@ -12,8 +12,11 @@ import logging
 import socket
 import struct
 import time
-from collections.abc import Callable
+from collections import deque
+from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import partial
+from itertools import chain
 from typing import Any, Final
 
 import gevent
@@ -31,10 +34,12 @@ from websockets.protocol import OPEN, SERVER, Protocol
 from websockets.server import ServerProtocol
 
 from cqueue.node.socket_writer import SocketWriter
+from cqueue.node.spool import SMALL_BYTES, Spooled
 from cqueue.system import sockets
-from cqueue.web.http import Environ
+from cqueue.web.http import Environ, turns
 from cqueue.web.http.connection import TlsSocket, linger
 from cqueue.web.http.problems import Problem
+from cqueue.web.stream.arrivals import LAST, LENGTH_16, LENGTH_64, MASKED, Arrivals
 
 READ_BYTES: Final = 64 * 1024
 SEND_BUFFER_BYTES: Final = 256 * 1024
@@ -49,12 +54,6 @@ _HEADERS: Final = ("Connection", "Upgrade", "Sec-WebSocket-Key", "Sec-WebSocket-
 _READ, _WRITE = 1, 2
 """The flags of gevent's I/O watchers for a readable and for a writable socket."""
 _OF_MESSAGES: Final = frozenset((Opcode.TEXT, Opcode.BINARY, Opcode.CONT))
-_LAST: Final = 0x80
-"""The FIN bit in the first byte of a frame: no more fragments follow."""
-_MASKED: Final = 0x80
-"""The mask bit in the second byte of a frame. The other bits are the length, or say how many bytes hold the length."""
-_LENGTH_16: Final = 126
-_LENGTH_64: Final = 127
 _HEAD_BYTES: Final = 6
 """Minimum size of the head of a client's frame: two bytes, and the mask."""
 _quiet: Final = logging.getLogger("cqueue.web.frames")
@@ -90,9 +89,12 @@ class WebSocket:
 
     The event loop reads and writes. The greenlet that calls `serve` waits for the end of the connection.
 
+    on_turn: gets the turn under which large messages were just delivered, and has to end it.
     _taken_s: when the kernel last accepted data to send.
     _heard_s: when the client last sent something, or was sent a ping, which `_has_ping` then says.
     _parts: the fragments received so far of an incomplete message, while `_in_message` is true.
+    _later: the pieces of the output that follows `_output`, most of them from the spool.
+    _awaited: the turn for which received data is waiting. Nothing is read meanwhile.
     _error: the exception of `on_message` that ended the connection, if any.
 
     Args:
@@ -110,6 +112,9 @@ class WebSocket:
         self._silence_s = silence_s
         self._opcode = Opcode.BINARY if is_binary else Opcode.TEXT
         self._output = SocketWriter()
+        self._later: deque[Iterator[bytes]] = deque()
+        self._arrivals = Arrivals(message_bytes_max)
+        self._awaited: turns.Turn | None = None
         self._parts: list[bytes] = []
         self._in_message = False
         self._heard_s = self._taken_s = time.monotonic()
@@ -119,6 +124,7 @@ class WebSocket:
         self._error: Exception | None = None
         self._on_message: Callable[[bytes], None]
         self._on_writable: Callable[[], None] = lambda: None
+        self.on_turn: Callable[[turns.Turn], None] = turns.Turn.end
         with suppress(OSError):
             connection.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BUFFER_BYTES)
             # Here `silence_s` limits how long the client may read nothing, not the timeout for HTTP responses.
@@ -162,7 +168,7 @@ class WebSocket:
 
     def resume(self) -> None:
         """Start reading from the socket again after `pause`."""
-        if self._is_paused and not self._ended.is_set():
+        if self._is_paused and self._awaited is None and not self._ended.is_set():
             self._is_paused = False
             self._heard_s = time.monotonic()
             self._readable.start(self._on_readable)
@@ -174,7 +180,16 @@ class WebSocket:
         """Send a message without waiting. Return False if bytes remain buffered, or if the connection has ended."""
         if not self.is_open:
             return False
-        self._protocol.writes += (_head_of(message, self._opcode), message)
+        self._protocol.writes += (_head_of(len(message), self._opcode), message)
+        self._flush()
+        return not self._output.unsent_bytes and not self._ended.is_set()
+
+    def send_spooled(self, parts: list[Spooled]) -> bool:
+        """Like `send`, for a message whose parts are in the spool."""
+        if not self.is_open:
+            return False
+        head = _head_of(sum([part.size for part in parts]), self._opcode)
+        self._later += (iter((head,)), *map(Spooled.pieces, parts))
         self._flush()
         return not self._output.unsent_bytes and not self._ended.is_set()
 
@@ -188,7 +203,8 @@ class WebSocket:
         """Before the socket is closed, send the buffered data, and give the client `CLOSE_S` seconds to read it."""
         self._socket.settimeout(CLOSE_S)
         with suppress(OSError, gevent.Timeout), gevent.Timeout(CLOSE_S):
-            self._socket.sendall(b"".join((self._output.take(), *self._protocol.data_to_send())))
+            for piece in filter(None, chain([self._output.take()], *self._later, self._protocol.data_to_send())):
+                self._socket.sendall(piece)
             linger(self._socket, CLOSE_S)
 
     def _end(self, error: Exception | None = None) -> None:
@@ -197,6 +213,9 @@ class WebSocket:
             for watcher in (self._readable, self._writable, self._timer):
                 watcher.stop()
             self._ended.set()
+            if self._awaited is not None:
+                self._awaited.end()
+                self._awaited = None
 
     def _on_readable(self) -> None:
         while not self._ended.is_set() and not self._is_paused:
@@ -218,12 +237,37 @@ class WebSocket:
                 return  # the event loop calls again if there is more
 
     def _read(self, data: bytes) -> None:
-        if not self._in_message and not self._protocol.reader.buffer:
+        if len(data) <= SMALL_BYTES and not self._in_message and self._arrivals.is_between_messages:
             message = _message_in(data, self._opcode, self._message_bytes_max)
             if message is not None:
                 self._on_message(message)
                 return
-        self._protocol.receive_data(data)
+        parts = self._arrivals.add(data)
+        size = sum([part.size for part in parts])
+        if self._arrivals.is_excess:
+            self.close(CloseCode.TRY_AGAIN_LATER, "the node has no memory for further large messages at the moment")
+        elif size > SMALL_BYTES:
+            self._awaited = turn = turns.of_process.ask(size, self, partial(self._parse_in_turn, parts))
+            if turn.has_begun:
+                self._parse_in_turn(parts)
+            else:
+                self.pause()
+        elif parts:
+            self._parse(parts)
+
+    def _parse_in_turn(self, parts: list[Spooled]) -> None:
+        turn, self._awaited = self._awaited, None
+        if turn is None:  # The connection has ended.
+            return
+        try:
+            self._parse(parts)
+        except Exception as error:  # noqa: BLE001 - `serve` raises it
+            self._end(error)
+        parts.clear()
+        self.on_turn(turn)
+
+    def _parse(self, parts: list[Spooled]) -> None:
+        self._protocol.receive_data(b"".join([part.read() for part in parts]))
         for frame in self._protocol.events_received():
             if isinstance(frame, Frame) and frame.opcode in _OF_MESSAGES and not self._ended.is_set():
                 self._take(frame)
@@ -241,6 +285,7 @@ class WebSocket:
         self._in_message = not frame.fin
         if frame.data:
             self._parts.append(bytes(frame.data))
+            frame.data = b""  # The parser keeps its last frame.
         if frame.fin:
             message = b"".join(self._parts)
             self._parts.clear()
@@ -250,18 +295,33 @@ class WebSocket:
         """Write as much buffered output as the kernel accepts now. `_on_room` writes the rest later."""
         output, was_empty = self._output, not self._output.unsent_bytes
         for part in self._protocol.data_to_send():
-            output.put(part)
-        unsent_bytes = output.unsent_bytes
+            if self._later:
+                self._later.append(iter((part,)))
+            else:
+                output.put(part)
         try:
-            is_written = output.write(self._socket)
+            has_progress = self._write()
         except OSError:
             output.take()
+            self._later.clear()
             self._end()
             return
-        if was_empty or output.unsent_bytes < unsent_bytes:
+        if was_empty or has_progress:
             self._taken_s = time.monotonic()
-        if not is_written:
+        if output.unsent_bytes:
             self._writable.start(self._on_room)
+
+    def _write(self) -> bool:
+        """Write until the kernel accepts no more, and return whether it has accepted anything."""
+        output, unsent_bytes = self._output, self._output.unsent_bytes
+        while output.write(self._socket) and self._later:
+            piece = next(self._later[0], None)
+            if piece is None:
+                self._later.popleft()
+            else:
+                output.put(piece)
+                unsent_bytes += len(piece)
+        return output.unsent_bytes < unsent_bytes
 
     def _on_room(self) -> None:
         self._flush()
@@ -300,22 +360,21 @@ class WebSocket:
 
 def _message_in(data: bytes, opcode: Opcode, bytes_max: int) -> bytes | None:
     """Return the message if `data` is exactly one frame with a whole message within `bytes_max`, else None."""
-    if len(data) < _HEAD_BYTES or data[0] != _LAST | opcode:
+    if len(data) < _HEAD_BYTES or data[0] != LAST | opcode:
         return None
-    size, start = data[1] - _MASKED, _HEAD_BYTES
-    if size == _LENGTH_16:
+    size, start = data[1] - MASKED, _HEAD_BYTES
+    if size == LENGTH_16:
         size, start = int.from_bytes(data[2:4]), _HEAD_BYTES + 2
-    elif size == _LENGTH_64:
+    elif size == LENGTH_64:
         return None
     if len(data) != start + size or size > bytes_max:
         return None
     return apply_mask(data[start:], data[start - 4 : start])
 
 
-def _head_of(message: bytes, opcode: Opcode) -> bytes:
-    size = len(message)
-    if size < _LENGTH_16:
-        return bytes((_LAST | opcode, size))
+def _head_of(size: int, opcode: Opcode) -> bytes:
+    if size < LENGTH_16:
+        return bytes((LAST | opcode, size))
     if size < 1 << 16:
-        return struct.pack("!BBH", _LAST | opcode, _LENGTH_16, size)
-    return struct.pack("!BBQ", _LAST | opcode, _LENGTH_64, size)
+        return struct.pack("!BBH", LAST | opcode, LENGTH_16, size)
+    return struct.pack("!BBQ", LAST | opcode, LENGTH_64, size)

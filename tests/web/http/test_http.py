@@ -10,10 +10,10 @@ from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from functools import cache
 from pathlib import Path
-from threading import Thread
 from types import SimpleNamespace
 from typing import Any, BinaryIO
 
+import gevent.socket
 import pytest
 from flask import Response
 from gunicorn.config import Config
@@ -398,7 +398,7 @@ def test_the_number_of_known_heads_is_limited(heads: KnownHeads) -> None:
 
 def served(answer: Answer, version: str = "HTTP/1.1") -> list[bytes]:
     """The response as a list of its writes, without its date."""
-    ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+    ours, theirs = gevent.socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     with ours, theirs:
         write(ours, answer, closes=False, version=version)
         ours.shutdown(socket.SHUT_WR)
@@ -442,7 +442,7 @@ def test_a_stream_sends_each_part_at_once() -> None:
 def test_a_partial_write_is_continued() -> None:
     """The response arrives completely, and no byte is repeated."""
     body = b"x" * 4_000_000
-    ours, theirs = socket.socketpair()
+    ours, theirs = gevent.socket.socketpair()
     with ours, theirs:
         ours.settimeout(30)
 
@@ -450,8 +450,7 @@ def test_a_partial_write_is_continued() -> None:
             write(ours, Answer(200, body), closes=True)
             ours.shutdown(socket.SHUT_WR)
 
-        writer = Thread(target=send)
-        writer.start()
+        writer = gevent.spawn(send)
         taken = b"".join(iter(lambda: theirs.recv(65536), b""))
         writer.join()
     assert taken.partition(b"\r\n\r\n")[2] == body + b"\n"
