@@ -2,7 +2,8 @@
 
 Each kind of request runs with 1, 16 and 160 clients at once. A cell shows by how many MiB the replica and the web
 process grew at most. With `--full`, steps first fill a node of 384 MiB. That node reads its limit from files that
-imitate a cgroup, and the command fails if the anonymous memory of its processes exceeds that limit.
+imitate a cgroup, and the command fails if the anonymous memory of its processes exceeds that limit. With
+`--forwarded`, the clients ask a node of another cluster, and the cells show the growth of that node.
 
 `--rates` measures instead how many large jobs a node handles in a second of its CPU time. It needs Linux.
 """
@@ -19,9 +20,9 @@ import sys
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
 from http.client import HTTPConnection, HTTPResponse
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -32,6 +33,7 @@ from websockets.sync.client import connect
 
 MIB: Final = 1024 * 1024
 FULL_BYTES: Final = 384 * MIB
+HEALTHY_BYTES: Final = 2_048 * MIB
 JOB_BYTES: Final = 500_000
 UPLOAD_BYTES: Final = 900_000
 WAIT_S_MAX: Final = 120.0
@@ -39,6 +41,11 @@ STALL_S: Final = 1.5
 ROUNDS: Final = 5
 """The nodes whose rates are compared take turns, so that they meet the same load of the machine."""
 _JSON: Final = {"Content-Type": "application/json"}
+_CLUSTERS: Final = """
+clusters.home = {number = 0, nodes = ["http://127.0.0.1:%d"]}
+clusters.away = {number = 1, nodes = ["http://127.0.0.1:%d"]}
+queues."*" = "home"
+"""
 _IN_CGROUP: Final = (
     "import pathlib, runpy, sys; from cqueue.system import cgroups; cgroups.MOUNTS = pathlib.Path(sys.argv.pop(1)); "
     "cgroups.MEMBERSHIPS = cgroups.MOUNTS / 'none'; runpy.run_module('cqueue', run_name='__main__')"
@@ -64,18 +71,23 @@ def _children(pid: int) -> list[int]:
     return list(map(int, Path(f"/proc/{pid}/task/{pid}/children").read_text().split()))
 
 
-class Node:
-    """A node with one web process and a data directory. peak_bytes: the most anonymous memory of all its processes."""
+def _free_port() -> int:
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port: int = free.getsockname()[1]
+    return port
 
-    def __init__(self, folder: Path, python: str, limit_bytes: int) -> None:
+
+class Node:
+    """A node with one web process. peak_bytes: the most anonymous memory of all its processes."""
+
+    def __init__(self, folder: Path, python: str, limit_bytes: int, port: int, more_options: Sequence[str]) -> None:
         self._folder = folder
         self.peak_bytes = self.used_bytes = 0
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            self.port = free.getsockname()[1]
+        self.port = port
         (folder / "memory.max").write_text(str(limit_bytes))
         (folder / "memory.current").write_text("0")
         options = f"--port {self.port} --workers 1 --data-dir data --fsync never --max-bytes {limit_bytes // 2}"
-        command = [python, "-c", _IN_CGROUP, str(folder), "serve", *options.split(), "--log-level", "error"]
+        command = [python, "-c", _IN_CGROUP, str(folder), "serve", *options.split(), *more_options]
         self._process = subprocess.Popen(command, cwd=folder, stderr=subprocess.DEVNULL, start_new_session=True)
         self._watch = threading.Thread(target=self._account)
 
@@ -161,11 +173,29 @@ class Node:
 
 
 @contextmanager
-def running(python: str = sys.executable, limit_bytes: int = 2_048 * MIB) -> Iterator[Node]:
+def running(
+    python: str = sys.executable, limit_bytes: int = HEALTHY_BYTES, options: Sequence[str] = (), port: int = 0
+) -> Iterator[Node]:
     """A node for the duration of a `with` block."""
-    with TemporaryDirectory() as folder, closing(Node(Path(folder), python, limit_bytes)) as node:
+    port = port or _free_port()
+    with TemporaryDirectory() as folder, closing(Node(Path(folder), python, limit_bytes, port, options)) as node:
         node.wait_ready()
         yield node
+
+
+@contextmanager
+def forwarding(python: str, limit_bytes: int, options: Sequence[str]) -> Iterator[Node]:
+    """A node that forwards all requests for jobs to a healthy node of another cluster."""
+    home_port, port = _free_port(), _free_port()
+    with TemporaryDirectory() as folder:
+        file = Path(folder, "clusters.toml")
+        file.write_text(_CLUSTERS % (home_port, port))
+        with (
+            running(python, HEALTHY_BYTES, [f"--clusters={file}", "--cluster=home"], home_port),
+            running(python, limit_bytes, [f"--clusters={file}", "--cluster=away", *options], port) as node,
+        ):
+            _until(lambda: node.call("GET", "/jobs?queue=large")[0] == 200)
+            yield node
 
 
 class Scene(NamedTuple):
@@ -301,8 +331,8 @@ def measure(node: Node, client: Client, clients: int, stall_s: float = 0.0) -> G
     return Growth(replica_bytes, web_bytes, statuses)
 
 
-def _show_growth(python: str, wanted: tuple[str, ...], *, is_full: bool) -> None:
-    with running(python, FULL_BYTES if is_full else 2_048 * MIB) as node:
+def _show_growth(started: AbstractContextManager[Node], wanted: tuple[str, ...], *, is_full: bool) -> None:
+    with started as node:
         scene = prepare(node)
         if is_full:
             fill(node)
@@ -357,15 +387,19 @@ def _show_rates(python: str, other: str) -> None:
 
 @click.command(context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100})
 @click.option("--full", is_flag=True, help="Use a node of 384 MiB that steps have filled.")
+@click.option("--forwarded", is_flag=True, help="Use a node that forwards the requests to another cluster.")
+@click.option("--data-dir", default="data", help="The node's data directory; :memory: leaves it no disk.")
 @click.option("--kind", multiple=True, help="Measure only this kind of request; repeatable.")
 @click.option("--python", default=sys.executable, help="The Python whose cqueue runs the node.")
 @click.option("--rates", metavar="PYTHON", help="Compare the rates with those of the cqueue of this Python.")
-def main(*, full: bool, kind: tuple[str, ...], python: str, rates: str | None) -> None:
+def main(*, full: bool, forwarded: bool, data_dir: str, kind: tuple[str, ...], python: str, rates: str | None) -> None:
     """Measure the memory of large requests and responses."""
     if rates:
         _show_rates(python, rates)
-    else:
-        _show_growth(python, kind, is_full=full)
+        return
+    start = forwarding if forwarded else running
+    limit_bytes = FULL_BYTES if full else HEALTHY_BYTES
+    _show_growth(start(python, limit_bytes, ["--data-dir", data_dir]), kind, is_full=full)
 
 
 if __name__ == "__main__":

@@ -1,24 +1,27 @@
 """Keeps the bytes that wait for a slow peer: in memory up to a budget, and beyond that in files without a name.
 
-So a peer that stalls holds up no other, and the memory of a process does not grow with the number of its peers.
+So a peer that stalls holds up no other, and the memory of a process does not grow with the number of its peers. A
+node without a data directory, or with a full disk, keeps the rest in memory, too, for as long as it has some to spare.
 Source: docs/contributing/adr/0022-data-in-transit.md.
 """
 
 from __future__ import annotations
 
 import os
-import resource
 import shutil
 import tempfile
 import weakref
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from itertools import chain
 from math import inf
 from typing import Final
 
+from cqueue.errors import Unavailable
 from cqueue.node.config import Settings
+from cqueue.node.memory import MIB, measure
 from cqueue.system import cgroups
 
-MIB: Final = 1024 * 1024
 SMALL_BYTES: Final = 16 * 1024
 """A request or response up to this size is small: it is not counted, and waits for no large one."""
 MEMORY_SHARE: Final = 256
@@ -36,11 +39,7 @@ DISK_BYTES_MAX: Final = 1024 * MIB
 
 def budget_of(settings: Settings) -> int:
     """The bytes that one process of this node keeps in memory for slow peers, and that it works on at a time."""
-    limits = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")]
-    limits += [limit_bytes for limit_bytes, _ in cgroups.memory_limits()]
-    limits += [resource.getrlimit(kind)[0] for kind in (resource.RLIMIT_DATA, resource.RLIMIT_AS)]
-    memory_bytes = min([each for each in limits if each != resource.RLIM_INFINITY])
-    node_bytes = min(memory_bytes // MEMORY_SHARE, NODE_BYTES_MAX)
+    node_bytes = min(measure().limit_bytes // MEMORY_SHARE, NODE_BYTES_MAX)
     return max(node_bytes // web_processes_of(settings), BUDGET_BYTES_MIN)
 
 
@@ -49,27 +48,36 @@ def web_processes_of(settings: Settings) -> int:
     return settings.workers or max(1, cgroups.usable_cores() - 1)
 
 
+def no_memory() -> Unavailable:
+    """The refusal of a large request for which this process has no memory at present."""
+    return Unavailable(
+        "this node has no memory for further large requests at the moment, so this request was not carried out: try "
+        "again later, send fewer large requests at a time, or give the node more memory",
+        code="overloaded",
+    )
+
+
 class _File:
     """A file without a name, which is closed with its last reference."""
 
     def __init__(self, directory: str) -> None:
-        file = tempfile.TemporaryFile(dir=directory, buffering=0)  # noqa: SIM115 - the finalizer closes it
-        weakref.finalize(self, file.close)
-        self.descriptor = file.fileno()
+        self.opened = tempfile.TemporaryFile(dir=directory, buffering=0)  # noqa: SIM115 - the finalizer closes it
+        weakref.finalize(self, self.opened.close)
         self.size = 0
 
 
 class Spool:
-    """Decides where the waiting bytes of one process are. directory: for the files; "" means the temporary directory.
+    """Decides where the waiting bytes of one process are. directory: for the files; with "", there are none.
 
     memory_bytes: how much is in memory now.
     _newest: returns the file that takes new data, while that file exists.
+    _credit_bytes: how much more may exceed the budget before the free memory is measured again.
     """
 
     def __init__(self, budget_bytes: float = inf, directory: str = "") -> None:
         self._budget_bytes = budget_bytes
         self._directory = directory
-        self.memory_bytes = 0
+        self.memory_bytes = self._credit_bytes = 0
         self._files: weakref.WeakSet[_File] = weakref.WeakSet()
         self._newest: weakref.ref[_File] | None = None
 
@@ -77,27 +85,41 @@ class Spool:
         """Whether so many more bytes may stay in memory. Data above the budget may stay there alone."""
         return not self.memory_bytes or self.memory_bytes + size <= self._budget_bytes
 
+    def can_spare(self, size: int) -> bool:
+        """Whether the node has so much free memory for data that exceeds the budget."""
+        self._credit_bytes -= size
+        if self._credit_bytes >= 0:
+            return True
+        memory = measure()
+        is_used_up = memory._replace(free_bytes=memory.free_bytes - size - MIB).is_used_up
+        self._credit_bytes = 0 if is_used_up else MIB
+        return not is_used_up
+
     def write(self, data: bytes) -> tuple[_File, int] | None:
         """Write data to a file, and return that file and the offset. Returns None if the disk cannot take the data."""
         try:
-            file = self._newest() if self._newest is not None else None
-            if file is None or file.size >= FILE_BYTES:
-                file = self._new_file()
-            if file is None or os.pwrite(file.descriptor, data, file.size) < len(data):
+            if not self._has_disk_space_for(len(data)):
+                return None
+            file = self._current_file()
+            if os.pwrite(file.opened.fileno(), data, file.size) < len(data):
                 return None
         except OSError:
             return None
         file.size += len(data)
         return file, file.size - len(data)
 
-    def _new_file(self) -> _File | None:
-        directory = self._directory or tempfile.gettempdir()
-        allowed_bytes = min(shutil.disk_usage(directory).free // DISK_SHARE, DISK_BYTES_MAX)
-        if (len(self._files) + 1) * FILE_BYTES > allowed_bytes:
-            return None
-        file = _File(directory)
-        self._files.add(file)
-        self._newest = weakref.ref(file)
+    def _has_disk_space_for(self, size: int) -> bool:
+        if not self._directory:
+            return False
+        allowed_bytes = min(shutil.disk_usage(self._directory).free // DISK_SHARE, DISK_BYTES_MAX)
+        return sum([file.size for file in self._files]) + size <= allowed_bytes
+
+    def _current_file(self) -> _File:
+        file = None if self._newest is None else self._newest()
+        if file is None or file.size >= FILE_BYTES:
+            file = _File(self._directory)
+            self._files.add(file)
+            self._newest = weakref.ref(file)
         return file
 
 
@@ -108,8 +130,8 @@ of_process = Spool()
 class Spooled:
     """Bytes in the spool of this process, which they leave with the last reference to this object.
 
-    is_excess: whether they are in memory beyond the budget, because the disk could not take them. Their owner should
-        then give up its peer, if it can.
+    is_excess: whether neither the disk nor the memory had space for them. They are in memory all the same, and their
+        owner should give up its peer, if it can.
     """
 
     __slots__ = ("_data", "_place", "_spool", "is_excess", "size")
@@ -117,22 +139,31 @@ class Spooled:
     def __init__(self, data: bytes) -> None:
         self._spool, self._data = of_process, b""
         self.size = len(data)
-        fits = self._spool.has_memory_for(self.size)
-        self._place = None if fits else self._spool.write(data)
-        self.is_excess = not fits and self._place is None
-        if self._place is None:
-            self._data = data
-            self._spool.memory_bytes += self.size
+        self._place: tuple[_File, int] | None = None
+        self.is_excess = False
+        if not self._spool.has_memory_for(self.size):
+            self._place = self._spool.write(data)
+            if self._place is not None:
+                return
+            self.is_excess = not self._spool.can_spare(self.size)
+        self._data = data
+        self._spool.memory_bytes += self.size
 
     def __del__(self) -> None:
         self._spool.memory_bytes -= len(self._data)
+        if self._place is None:
+            return
+        # The data of a stalled peer can keep the file open, also after the job that these bytes belong to is erased.
+        file, offset = self._place
+        with suppress(OSError, ValueError):  # The garbage collector may have closed the file first.
+            os.pwrite(file.opened.fileno(), bytes(self.size), offset)
 
     def read(self) -> bytes:
         """All of the bytes."""
         if self._place is None:
             return self._data
         file, offset = self._place
-        return os.pread(file.descriptor, self.size, offset)
+        return os.pread(file.opened.fileno(), self.size, offset)
 
     def pieces(self) -> Iterator[bytes]:
         """The bytes in pieces that a sender may hold for as long as its peer stalls."""
@@ -141,4 +172,36 @@ class Spooled:
             return
         file, offset = self._place
         for start in range(0, self.size, PIECE_BYTES):
-            yield os.pread(file.descriptor, min(PIECE_BYTES, self.size - start), offset + start)
+            yield os.pread(file.opened.fileno(), min(PIECE_BYTES, self.size - start), offset + start)
+
+
+class SpooledParts:
+    """A body or message that enters the spool part by part. It can be read in pieces any number of times.
+
+    Raises:
+        Unavailable: it is large, and neither the disk nor the memory has space for it.
+    """
+
+    def __init__(self, parts: Iterable[bytes] = ()) -> None:
+        self._parts: list[Spooled] = []
+        self.size = 0
+        for part in map(Spooled, parts):  # With `map`, no variable keeps a part in memory until the next one arrives.
+            self.add(part)
+
+    def add(self, part: Spooled) -> None:
+        """Append a part."""
+        self.size += part.size
+        if part.is_excess and self.size > SMALL_BYTES:
+            raise no_memory()
+        self._parts.append(part)
+
+    def __iter__(self) -> Iterator[bytes]:
+        return chain.from_iterable(map(Spooled.pieces, self._parts))
+
+    def read(self) -> bytes:
+        """All of the bytes."""
+        return b"".join([part.read() for part in self._parts])
+
+    def close(self) -> None:
+        """Remove the parts from the spool."""
+        self._parts.clear()

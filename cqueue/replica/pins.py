@@ -14,6 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from cqueue.core.memory.job_memory import carried, carried_by
+from cqueue.core.state.state import State
 from cqueue.core.types.jobs import Change, Details, Job, Step
 from cqueue.core.types.queries import GetChildren, ListJobs, Query
 from cqueue.core.types.results import Dequeued, Found, Page, Result, Settled
@@ -37,17 +38,21 @@ class Pin:
     """The values to which the reply to one request refers.
 
     secret: a part of each reference, and newer than the jobs, so that no text of a job can look like a reference.
+    is_unread: whether no value was fetched since the last call of `drop_unread`.
+    job_ids: the jobs that the values belong to.
 
     Args:
         backlog: the large replies that are waiting for the web process. While there are any, fewer bytes are copied.
     """
 
-    __slots__ = ("_backlog", "secret", "values")
+    __slots__ = ("_backlog", "is_unread", "job_ids", "secret", "values")
 
     def __init__(self, backlog: Sized) -> None:
         self._backlog = backlog
         self.secret = ""
         self.values: list[bytes | str] = []
+        self.job_ids: list[int] = []
+        self.is_unread = False
 
     def encode(self, result: Result, request: Request) -> bytes:
         """Encode the result of a request, with references if it is large."""
@@ -89,6 +94,7 @@ class Pin:
         return copies
 
     def _in_job(self, job: Job) -> Job:
+        self.job_ids.append(job.id)
         result = None if job.result is None else self._in_json(job.result)
         details = None if job.details is None else self._in_details(job.details)
         return replace(job, payload=self._in_json(job.payload), result=result, details=details)
@@ -124,12 +130,21 @@ def assemble(template: bytes, pins: Mapping[int, Pin]) -> bytes | None:
         if isinstance(part, bytes):
             return part
         request_id, number, start, end = part
+        pins[request_id].is_unread = False
         return memoryview(_json_of(pins[request_id].values[number]))[start:end]
 
     try:
         return b"".join(map(bytes_of, ipc.decode_template(template)))
     except (LookupError, msgspec.MsgspecError):
         return None
+
+
+def drop_unread(pins: dict[int, Pin], state: State) -> None:
+    """Drop the pins that keep deleted jobs in memory for a reader that has taken nothing since the previous call."""
+    for request_id, pin in tuple(pins.items()):
+        if pin.is_unread and None in state.jobs.find(pin.job_ids):
+            del pins[request_id]
+        pin.is_unread = True
 
 
 def _json_of(value: bytes | str) -> bytes:

@@ -7,8 +7,10 @@ from types import SimpleNamespace
 
 import pytest
 
+from cqueue.errors import Unavailable
 from cqueue.node import spool
-from cqueue.node.spool import FILE_BYTES, PIECE_BYTES, Spool, Spooled
+from cqueue.node.memory import MIB, Memory
+from cqueue.node.spool import PIECE_BYTES, Spool, Spooled, SpooledParts
 
 DATA = bytes(range(256)) * 400
 
@@ -38,7 +40,29 @@ def test_memory_and_files_are_free_once_the_data_is_dropped(small):
 
 
 @pytest.mark.usefixtures("small")
-def test_a_nearly_full_disk_is_left_to_the_journal(monkeypatch):
-    monkeypatch.setattr(spool.shutil, "disk_usage", lambda _: SimpleNamespace(free=2 * FILE_BYTES))
-    alone, second = Spooled(DATA * 3), Spooled(DATA)
-    assert (alone.is_excess, second.is_excess, second.read()) == (False, True, DATA)
+def test_dropped_data_leaves_a_file_that_a_stalled_peer_keeps_open():
+    kept = [Spooled(DATA) for _ in range(3)]
+    erased = Spooled(b"secret" * 1_000)
+    file, _ = erased._place
+    del erased
+    assert os.pread(file.opened.fileno(), file.size, 0) == kept[-1].read() + bytes(6_000)
+
+
+def test_a_nearly_full_disk_is_left_to_the_journal_and_the_memory_takes_the_rest(small, monkeypatch):
+    monkeypatch.setattr(spool.shutil, "disk_usage", lambda _: SimpleNamespace(free=4 * len(DATA)))
+    parts = SpooledParts([DATA] * 5)
+    assert (small.memory_bytes, parts.read(), b"".join(parts)) == (4 * len(DATA), DATA * 5, DATA * 5)
+
+
+def test_a_node_without_a_data_directory_writes_nothing_and_refuses_what_it_cannot_spare(monkeypatch):
+    def measure():
+        return Memory(400 * MIB, 0, 20 * MIB - spool.of_process.memory_bytes)
+
+    monkeypatch.setattr(spool, "of_process", Spool(MIB))
+    monkeypatch.setattr(spool, "measure", measure)
+    monkeypatch.delattr(spool, "_File")
+    kept = SpooledParts([DATA] * 50)
+    with pytest.raises(Unavailable, match="give the node more memory"):
+        SpooledParts([DATA] * 60)
+    assert SpooledParts([b"small"]).read() == b"small"
+    assert spool.of_process.memory_bytes == kept.size

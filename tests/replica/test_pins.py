@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import msgspec
 import pytest
 
@@ -9,7 +11,7 @@ from cqueue.core.types.jobs import QUEUED, Change, Details, Job, Step
 from cqueue.core.types.queries import GetChildren, GetJob, ListJobs
 from cqueue.core.types.results import Dequeued, Found, Page
 from cqueue.node import ipc
-from cqueue.replica.pins import Pin, assemble
+from cqueue.replica.pins import Pin, assemble, drop_unread
 from cqueue.replica.requests import Request
 
 
@@ -43,6 +45,16 @@ def test_values_can_be_fetched_in_parts_until_their_pin_is_gone():
     pin, _ = encoded(Found(job(1, steps={"a": Step(value, 0, 1)})), GetJob(1))
     template = ipc.encode([b"[", (7, 0, 12, 15), b"]"])
     assert (assemble(template, {7: pin}), assemble(template, {})) == (b"[345]", None)
+
+
+def test_only_a_stalled_reader_of_deleted_jobs_loses_its_values():
+    stalled, reading, of_stored_job = 1, 2, 3
+    pins = {number: encoded(Found(job(number, b"1" * 500_000)))[0] for number in (stalled, reading, of_stored_job)}
+    state = SimpleNamespace(jobs=SimpleNamespace(find=lambda ids: [{3: job(3)}.get(each) for each in ids]))
+    drop_unread(pins, state)
+    assemble(ipc.encode([(reading, 0, 0, 10)]), pins)
+    drop_unread(pins, state)
+    assert list(pins) == [reading, of_stored_job]
 
 
 def test_a_page_of_summaries_keeps_its_errors_and_is_shortened():

@@ -72,7 +72,7 @@ class Receiving(Struct):
 
 def jobs_in(answer: Answer) -> list[Raw]:
     """The jobs in the answer to a dequeue with `count`."""
-    return _decode_many(answer.body)["jobs"]
+    return _decode_many(answer.read())["jobs"]
 
 
 def is_empty(answer: Answer) -> bool:

@@ -9,9 +9,10 @@ import re
 import ssl
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from functools import lru_cache
+from itertools import chain
 from socket import SHUT_RDWR, SHUT_WR
 from typing import Any, Final
 from urllib.parse import urlsplit
@@ -24,6 +25,7 @@ from cqueue import logs
 from cqueue.errors import OutcomeUnknown, Unavailable
 from cqueue.node.config import Settings
 from cqueue.node.ipc import OPERATE
+from cqueue.node.spool import SpooledParts
 from cqueue.node.tls import TlsFiles
 from cqueue.system.sockets import is_established
 from cqueue.web.clusters.queues import Marks, News
@@ -31,7 +33,7 @@ from cqueue.web.http import Environ
 from cqueue.web.http.connection import ClientConnection, TlsSocket
 from cqueue.web.http.problems import path_of
 from cqueue.web.http.request_body import BODY
-from cqueue.web.http.response import Answer
+from cqueue.web.http.response import Answer, unreadable
 from cqueue.web.replica.link import ReplicaLink, WaitingClients
 
 log = logs.of(__name__)
@@ -256,12 +258,25 @@ def _read_answer(connection: Any) -> tuple[Answer, bool]:
     first, _, rest = f"{head.decode('latin-1')}\r\n".partition("Connection: ")
     connected, _, lines = rest.partition("\r\n")
     length = lines.partition("Content-Length: ")[2].partition("\r\n")[0]
-    parts, missing_bytes = [body], int(length or 0) - len(body)
-    while missing_bytes > 0:
-        parts.append(_receive(connection))
-        missing_bytes -= len(parts[-1])
     status = first.partition("\r\n")[0].removeprefix("HTTP/1.1 ")
-    return Answer.made(status, lines, b"".join(parts)), connected != "close"
+    answer = Answer.made(status, lines, b"")
+    size = int(length or 0)
+    pieces = chain([body], _pieces_of(connection, size - len(body)))
+    if size <= _READ_BYTES:
+        answer.body = b"".join(pieces)
+    else:
+        try:
+            answer.parts = SpooledParts(pieces)
+        except Unavailable as error:
+            raise unreadable() from error
+    return answer, connected != "close"
+
+
+def _pieces_of(connection: Any, size: int) -> Iterator[bytes]:
+    while size > 0:
+        piece = _receive(connection)
+        size -= len(piece)
+        yield piece
 
 
 def _receive(connection: Any) -> bytes:

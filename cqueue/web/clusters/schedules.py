@@ -82,5 +82,5 @@ def _look_up(forwarder: Forwarder, name: str, environ: Environ) -> tuple[dict[st
         if response is None or not response.status.startswith(("200", "404")):
             failed[cluster] = response
         elif response.status.startswith("200"):
-            found[cluster] = msgspec.json.decode(response.body)["paused"]
+            found[cluster] = msgspec.json.decode(response.read())["paused"]
     return found, failed

@@ -108,7 +108,7 @@ def _copy(forwarder: Forwarder, environ: Environ, name: str, *, is_strict: bool)
             what = f"cannot read the settings of the queue {name!r}: its cluster {home} {how_failed(answer)}"
             raise Unavailable(what, code="not_ready")
         if answer is not None and answer.status.startswith("200"):
-            found = msgspec.json.decode(answer.body, type=CopyAnswer)
+            found = msgspec.json.decode(answer.read(), type=CopyAnswer)
             settings, is_pushed = msgspec.json.decode(found.settings, type=QueueSettings), found.is_pushed
         else:
             settings, is_pushed = _DEFAULTS, False

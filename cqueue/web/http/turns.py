@@ -15,22 +15,13 @@ from typing import Any, Final
 import gevent
 from gevent.event import Event
 
-from cqueue.errors import Unavailable
+from cqueue.node.spool import no_memory
 
 TURN: Final = "cqueue.turn"
 """Key in the WSGI environment for the `Turn` of a request with a large body."""
 PASSING_BYTES_PER_S: Final = 1024 * 1024
 """For each so many bytes of its size, a request lets those pass that arrive within the next second."""
 HURRY_S: Final = 0.05
-
-
-def no_memory() -> Unavailable:
-    """The refusal of a large request for which this process has no memory at present."""
-    return Unavailable(
-        "this node has no memory for further large requests at the moment, so this request was not carried out: try "
-        "again later, send fewer large requests at a time, or give the node more memory",
-        code="overloaded",
-    )
 
 
 class Turn:
@@ -87,12 +78,12 @@ class Turns:
             self._hurrying = gevent.spawn(self._keep_hurrying)
         return turn
 
-    def wait(self, size: int, owner: object, *, may_wait: bool = True) -> Turn:
+    def wait(self, size: int, owner: object) -> Turn:
         """Block this greenlet until its turn has begun. Raises `Unavailable` if that takes too long."""
         begun = Event()
         turn = self.ask(size, owner, begun.set)
         try:
-            if may_wait and not turn.has_begun:
+            if not turn.has_begun:
                 begun.wait(self._wait_s_max)
             if not turn.has_begun:
                 raise no_memory()  # noqa: TRY301 - the turn also ends if the greenlet is killed

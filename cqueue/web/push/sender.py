@@ -28,9 +28,9 @@ import cqueue
 from cqueue.core.types.jobs import Job
 from cqueue.errors import Refused
 from cqueue.node.ipc import Target
+from cqueue.node.spool import SpooledParts
 from cqueue.web.auth.push_hosts import PushHosts
 from cqueue.web.http import request_body
-from cqueue.web.schemas.job import job_json
 
 if TYPE_CHECKING:
     from urllib3 import HTTPHeaderDict
@@ -130,8 +130,8 @@ class Sender:
         """Check that the target's host is allowed."""
         self._hosts.check(self._host)
 
-    def send(self, job: Job) -> TargetAnswer:
-        """Send a job and wait for the response, within the target's timeout.
+    def send(self, job: Job, sent: SpooledParts) -> TargetAnswer:
+        """Send a job, whose JSON is `sent`, and wait for the response, within the target's timeout.
 
         Raises:
             Forbidden: the target's host or address is not allowed; nothing was sent.
@@ -141,7 +141,6 @@ class Sender:
         used: HTTPConnection | None = None
         try:
             with limit:
-                sent = job_json(job)
                 used = self._kept()
                 if used is not None:
                     # Web servers close idle connections. If they do so while a request arrives, they never read it.
@@ -160,12 +159,12 @@ class Sender:
         self._resolve_at_s = 0.0  # the addresses of the name may have changed
         return ConnectFailed(why) if used is None else Failed(why)
 
-    def _post(self, connection: HTTPConnection, job: Job, sent: bytes) -> TargetAnswer:
+    def _post(self, connection: HTTPConnection, job: Job, sent: SpooledParts) -> TargetAnswer:
         """Send a job. Keep the connection only after a whole response, or the next job would read the rest of it."""
         is_complete = False
         try:
-            headers = {**self._signature(job, sent), "Host": self._named, **_HEADERS}
-            connection.request("POST", self._path, sent, headers, preload_content=False, decode_content=False)
+            headers = {**self._signature(job, sent), "Host": self._named, "Content-Length": str(sent.size), **_HEADERS}
+            connection.request("POST", self._path, iter(sent), headers, preload_content=False, decode_content=False)
             answer = connection.getresponse()
             began = f"the target began a response with {answer.status}"
             try:
@@ -183,15 +182,17 @@ class Sender:
             else:
                 connection.close()
 
-    def _signature(self, job: Job, sent: bytes) -> dict[str, str]:
+    def _signature(self, job: Job, sent: SpooledParts) -> dict[str, str]:
         # All attempts of a job share this id. The creation time makes it unique among clusters, and after a cluster was
         # reset.
         message_id, now_s = f"job_{job.id}_{job.created_ms}", str(int(time.time()))
-        signed = hmac.digest(self._key, f"{message_id}.{now_s}.".encode() + sent, "sha256")
+        signed = hmac.new(self._key, f"{message_id}.{now_s}.".encode(), "sha256")
+        for piece in sent:
+            signed.update(piece)
         return {
             "webhook-id": message_id,
             "webhook-timestamp": now_s,
-            "webhook-signature": f"v1,{base64.b64encode(signed).decode()}",
+            "webhook-signature": f"v1,{base64.b64encode(signed.digest()).decode()}",
         }
 
     def _kept(self) -> HTTPConnection | None:

@@ -14,7 +14,7 @@ from typing import Final
 from werkzeug.wsgi import ClosingIterator
 
 from cqueue.node import ipc
-from cqueue.node.spool import SMALL_BYTES, Spooled
+from cqueue.node.spool import SMALL_BYTES, Spooled, SpooledParts
 from cqueue.web.http.problems import Problem
 from cqueue.web.http.response import Answer
 from cqueue.web.replica.link import ReplicaLink, ReplicaReply
@@ -130,10 +130,9 @@ class Filling:
         self._room, self._text_room = ipc.PIECE_BYTES, TEXT_BYTES_MAX
 
 
-def whole(text: bytes, pins: Pins) -> bytes:
-    """A JSON text with its values, for a caller that has to read them. Until all are there, they wait in the spool."""
-    pieces = list(map(Spooled, Filling(text, pins)))
-    return b"".join([piece.read() for piece in pieces])
+def spooled(text: bytes, pins: Pins) -> SpooledParts:
+    """A JSON text with its values, for a caller that needs all of them before it can send any."""
+    return SpooledParts(Filling(text, pins) if pins else (text,))
 
 
 def filled(answer: Answer, pins: Pins) -> Answer:

@@ -20,7 +20,6 @@ from typing import Final, TypeVar
 import msgspec
 from msgspec import UNSET, Struct, UnsetType, field
 from msgspec.structs import replace
-from werkzeug.wsgi import ClosingIterator
 
 from cqueue.core.types import constants
 from cqueue.core.types.jobs import FINISHED, Details, Job
@@ -39,15 +38,16 @@ from cqueue.core.types.operations import (
 )
 from cqueue.core.types.queries import GetJob
 from cqueue.core.types.results import Outcome, Refusal, Settled
+from cqueue.errors import CqueueError
 from cqueue.node.ipc import encode
-from cqueue.node.spool import Spooled
+from cqueue.node.spool import Spooled, SpooledParts
 from cqueue.web.auth.principal import principal_of
 from cqueue.web.http import Environ
 from cqueue.web.http.connection import client_of
 from cqueue.web.http.problems import Problem
 from cqueue.web.http.response import Answer
 from cqueue.web.replica.link import complete
-from cqueue.web.replica.references import Pins, whole
+from cqueue.web.replica.references import Pins, spooled
 from cqueue.web.schemas import job
 from cqueue.web.schemas.fields import ID_MAX
 from cqueue.web.schemas.parameters import once
@@ -127,7 +127,12 @@ def receive_message(call: Call, given: ReceiveMessage) -> Answer:
     on_lost = None
     if not attempt_id:  # else the client can repeat the request and get the same messages
         jobs, on_lost = replica.deliverable(call.environ, caller, jobs)
-    answer = _answer_with(call, jobs, pins, _converter(call.environ, given))
+    try:
+        answer = _answer_with(call, jobs, pins, _converter(call.environ, given))
+    except (CqueueError, Problem):
+        if on_lost is not None:
+            on_lost()
+        raise
     answer.on_lost = on_lost
     return answer
 
@@ -142,15 +147,17 @@ def _answer_with(call: Call, jobs: list[Job], pins: Pins, to_message: Callable[[
     before, _, after = call.answer(Messages([_Message("", "", "", gap)])).body.partition(gap.encode())
 
     def convert(job: Job) -> tuple[_Message, Spooled]:
-        message = to_message(replace(job, payload=whole(job.payload, pins)))
+        message = to_message(replace(job, payload=spooled(job.payload, pins).read()))
         alone = call.answer(Messages([_Message("", "", "", message.body)])).body
         return replace(message, body=gap), Spooled(alone[len(before) : -len(after)])
 
     shown, bodies = zip(*map(convert, jobs), strict=True)
     answer = call.answer(Messages(list(shown)))
     *texts, last = map(Spooled, answer.body.split(gap.encode()))
-    parts = [*chain.from_iterable(zip(texts, bodies, strict=True)), last]
-    answer.stream(ClosingIterator(chain.from_iterable(map(Spooled.pieces, parts))), sum([each.size for each in parts]))
+    parts = SpooledParts()
+    for part in (*chain.from_iterable(zip(texts, bodies, strict=True)), last):
+        parts.add(part)
+    answer.stream(parts, parts.size)
     return answer
 
 

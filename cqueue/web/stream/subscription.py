@@ -23,12 +23,12 @@ from cqueue.core.types.results import Found, Outcome, Refusal
 from cqueue.errors import CqueueError
 from cqueue.node import spool
 from cqueue.node.ipc import BY_REFERENCE, PEEK, QUERY, RESULT, SETTLE, STREAM, encode
-from cqueue.node.spool import SMALL_BYTES, Spooled
+from cqueue.node.spool import SMALL_BYTES, Spooled, SpooledParts
 from cqueue.web.http import problems
 from cqueue.web.http.problems import Problem
 from cqueue.web.replica.client import Lease, ReplicaClient, leases_of, result_of
 from cqueue.web.replica.link import ReplicaReply
-from cqueue.web.replica.references import Filling, Pins, size_of, take_pin, whole
+from cqueue.web.replica.references import Pins, size_of, spooled, take_pin
 from cqueue.web.schemas import dequeue, fields, job, stream
 from cqueue.web.stream.websocket import WebSocket
 
@@ -386,8 +386,11 @@ class SendBuffer:
                 return
             messages = self._next_frame()
             frame = self._codec.written(messages)
-            is_small = len(frame) <= SMALL_BYTES
-            if not (self._socket.send(frame) if is_small else self._socket.send_spooled([Spooled(frame)])):
+            if len(frame) <= SMALL_BYTES:
+                is_sent = self._socket.send(frame)
+            else:
+                is_sent = self._socket.send_spooled(Spooled(frame).pieces(), len(frame))
+            if not is_sent:
                 self._sending = len(messages)
                 return
             self._forget(len(messages))
@@ -395,15 +398,14 @@ class SendBuffer:
     def _send_filled(self, message: _Unsent) -> None:
         """Send a message with the values of its references, which needs a greenlet."""
         try:
+            parts = spooled(_bytes_of(message), message.pins or {})
             if self._codec.is_binary:
-                parts = [Spooled(self._codec.written([whole(_bytes_of(message), message.pins or {})]))]
-            else:
-                parts = list(map(Spooled, Filling(_bytes_of(message), message.pins or {})))
+                parts = SpooledParts([self._codec.written([parts.read()])])
         except (CqueueError, Problem) as error:
             self._socket.close(CloseCode.TRY_AGAIN_LATER, error.detail)
             return
         self._is_filling = False
-        if self._socket.send_spooled(parts):
+        if self._socket.send_spooled(iter(parts), parts.size):
             self.go_on()
 
     def _forget(self, count: int) -> None:

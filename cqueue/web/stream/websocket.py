@@ -184,12 +184,11 @@ class WebSocket:
         self._flush()
         return not self._output.unsent_bytes and not self._ended.is_set()
 
-    def send_spooled(self, parts: list[Spooled]) -> bool:
-        """Like `send`, for a message whose parts are in the spool."""
+    def send_spooled(self, pieces: Iterator[bytes], size: int) -> bool:
+        """Like `send`, for a message of `size` bytes whose pieces come from the spool."""
         if not self.is_open:
             return False
-        head = _head_of(sum([part.size for part in parts]), self._opcode)
-        self._later += (iter((head,)), *map(Spooled.pieces, parts))
+        self._later.append(chain([_head_of(size, self._opcode)], pieces))
         self._flush()
         return not self._output.unsent_bytes and not self._ended.is_set()
 

@@ -36,6 +36,17 @@ def two(subprocesses: None, ports: Ports, cleanup: ExitStack, tmp_path: Path) ->
     return nodes
 
 
+def test_large_jobs_of_both_clusters_are_passed_on_and_merged_whole(two):
+    large = {queue: f'"{queue}" é' * 50_000 for queue in ("a", "south-a")}
+    for queue in [*large, *large]:
+        assert two.ask("PUT", "/jobs/enqueue", {"queue": queue, "payload": large[queue]})[0] == 201
+    assert [job["payload"] for job in two.ask("GET", "/jobs?queue=south-a")[1]["jobs"]] == [large["south-a"]] * 2
+    first = two.ask("POST", "/jobs/dequeue", {"queue": "south-a"})[1]
+    body = {"lease_token": first["lease_token"], "next": {"queues": list(large), "count": 3}}
+    both = two.ask("POST", f"/jobs/{first['id']}/conclude", body)[1]
+    assert [job["payload"] for job in (*both["next"], both["job"])] == [large["a"]] * 2 + [large["south-a"]] * 2
+
+
 @pytest.mark.realtime
 def test_a_worker_empties_queues_of_several_clusters(two: Two) -> None:
     """It keeps the leases of both while a handler takes longer than one."""

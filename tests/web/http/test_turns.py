@@ -7,6 +7,7 @@ import pytest
 
 from cqueue.errors import Unavailable
 from cqueue.node import spool
+from cqueue.node.memory import Memory
 from cqueue.web.http import request_body, turns
 from cqueue.web.http.turns import Turns
 
@@ -51,6 +52,7 @@ def test_a_request_that_waits_too_long_is_refused_and_the_running_ones_are_hurri
 
 def test_a_large_body_is_refused_at_once_if_neither_memory_nor_disk_can_take_it(monkeypatch, tmp_path):
     monkeypatch.setattr(spool, "of_process", spool.Spool(50_000, str(tmp_path / "missing")))
+    monkeypatch.setattr(spool, "measure", lambda: Memory(400 * MB, 0, 0))
     path = tmp_path / "body"
     path.write_bytes(b"1" * MB)
     with path.open("rb") as source:

@@ -93,6 +93,20 @@ def test_a_pushed_job_is_concluded_with_the_response(start_node: StartNode) -> N
     assert SECRET[6:] not in node.log
 
 
+def test_large_jobs_are_pushed_whole_and_signed(start_node):
+    node = start_node(push_hosts=LOOPBACK)
+    payloads = [f'"{number}" é' * 60_000 for number in range(3)] + [1]
+    ids = [enqueue(node, payload=payload) for payload in payloads]
+    with Receiver(lambda _: Says(200, b"{}", JSON)) as receiver:
+        push(node, receiver.target("/hook"))
+        for job_id in ids:
+            concluded(node, job_id)
+    assert all(delivery.is_signed() for delivery in receiver.deliveries)
+    assert {each.job["id"]: each.job["payload"] for each in receiver.deliveries} == dict(
+        zip(ids, payloads, strict=True)
+    )
+
+
 def test_a_target_can_store_steps_and_wait_for_an_answer(start_node: StartNode) -> None:
     """It reports with the lease token of the request. Once it has released the job, its response changes nothing."""
     node = start_node(push_hosts=LOOPBACK)

@@ -9,6 +9,7 @@ import pytest
 from urllib3 import HTTPHeaderDict
 
 from cqueue.node.ipc import Target
+from cqueue.node.spool import SpooledParts
 from cqueue.web.auth.push_hosts import PushHosts
 from cqueue.web.push.sender import ConnectFailed, Failed, RetryLater, Sender, Succeeded, answer_of
 from tests.web.push.receiver import HOST, SECRET, Receiver, Says
@@ -22,7 +23,6 @@ OTHER = "127.0.0.2"
 def send(monkeypatch):
     """Returns a function that makes the `send` of a target, whose name resolves to `addresses`."""
     resolve, senders = socket.getaddrinfo, []
-    monkeypatch.setattr("cqueue.web.push.sender.job_json", lambda _: b"{}")
     monkeypatch.setattr(Sender, "_signature", lambda *_: {})
 
     def make(port, addresses=(HOST,), allowed="127.0.0.0/8", timeout_ms=60_000):
@@ -33,7 +33,7 @@ def send(monkeypatch):
         monkeypatch.setattr(socket, "getaddrinfo", resolve_name)
         sender = Sender(Target("mail", f"http://{NAME}:{port}/", SECRET, timeout_ms, 1), PushHosts((NAME, allowed)))
         senders.append(sender)
-        return lambda: sender.send(None)
+        return lambda: sender.send(None, SpooledParts([b"{}"]))
 
     yield make
     for sender in senders:
