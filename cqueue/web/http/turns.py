@@ -21,6 +21,8 @@ TURN: Final = "cqueue.turn"
 """Key in the WSGI environment for the `Turn` of a request with a large body."""
 PASSING_BYTES_PER_S: Final = 1024 * 1024
 """For each so many bytes of its size, a request lets those pass that arrive within the next second."""
+RUNNING_BYTES_MAX: Final = 2 * 1024 * 1024
+"""The highest budget of a process. A small request can wait for so much: two batches of 10,000 jobs take 0.2 s."""
 HURRY_S: Final = 0.05
 
 
