@@ -3,7 +3,7 @@
 Each kind of request runs with 1, 16 and 160 clients at once. A cell shows by how many MiB the replica and the web
 process grew at most. With `--full`, steps first fill a node of 384 MiB. That node reads its limit from files that
 imitate a cgroup, and the command fails if the anonymous memory of its processes exceeds that limit. With
-`--forwarded`, the clients ask a node of another cluster, and the cells show the growth of that node.
+`--forwarded`, the clients ask an empty node of that size, which belongs to another cluster than the jobs.
 
 `--rates` measures instead how many large jobs a node handles in a second of its CPU time. It needs Linux.
 """
@@ -29,6 +29,8 @@ from tempfile import TemporaryDirectory
 from typing import Any, Final, NamedTuple
 
 import click
+from websockets.exceptions import ConnectionClosedError
+from websockets.frames import CloseCode
 from websockets.sync.client import connect
 
 MIB: Final = 1024 * 1024
@@ -83,7 +85,7 @@ class Node:
     def __init__(self, folder: Path, python: str, limit_bytes: int, port: int, more_options: Sequence[str]) -> None:
         self._folder = folder
         self.peak_bytes = self.used_bytes = 0
-        self.port = port
+        self.port, self.limit_bytes = port, limit_bytes
         (folder / "memory.max").write_text(str(limit_bytes))
         (folder / "memory.current").write_text("0")
         options = f"--port {self.port} --workers 1 --data-dir data --fsync never --max-bytes {limit_bytes // 2}"
@@ -281,8 +283,11 @@ def kinds_of(scene: Scene) -> dict[str, Client]:
             opened = held.enter_context(
                 connect(f"ws://127.0.0.1:{node.port}/stream", open_timeout=WAIT_S_MAX, **options)
             )
-            opened.send(text)
-            reply = json.loads(opened.recv(WAIT_S_MAX))
+            try:
+                opened.send(text)
+                reply = json.loads(opened.recv(WAIT_S_MAX))
+            except ConnectionClosedError as error:
+                return error.rcvd.code if error.rcvd else CloseCode.ABNORMAL_CLOSURE
             return int((reply[0] if isinstance(reply, list) else reply)["status"])
 
         return client
@@ -345,7 +350,7 @@ def _show_growth(started: AbstractContextManager[Node], wanted: tuple[str, ...],
             found = [measure(node, client, clients, STALL_S * ("stalled" in name)) for clients in (1, 16, 160)]
             cells = "".join([f"{each.replica_bytes / MIB:6.0f} +{each.web_bytes / MIB:3.0f}" for each in found])
             click.echo(f"{name:20}{cells}   peak {node.peak_bytes / MIB:.0f}   {dict(found[-1].statuses)}")
-        allowed_bytes = FULL_BYTES if is_full else 1.3 * size_bytes + 300 * MIB
+        allowed_bytes = FULL_BYTES if node.limit_bytes == FULL_BYTES else 1.3 * size_bytes + 300 * MIB
         click.echo(f"peak {node.peak_bytes / MIB:.0f} MiB of {allowed_bytes / MIB:.0f} MiB")
         if node.peak_bytes > allowed_bytes:
             raise click.ClickException("the node needed too much memory")
@@ -398,7 +403,7 @@ def main(*, full: bool, forwarded: bool, data_dir: str, kind: tuple[str, ...], p
         _show_rates(python, rates)
         return
     start = forwarding if forwarded else running
-    limit_bytes = FULL_BYTES if full else HEALTHY_BYTES
+    limit_bytes = FULL_BYTES if full or forwarded else HEALTHY_BYTES
     _show_growth(start(python, limit_bytes, ["--data-dir", data_dir]), kind, is_full=full)
 
 

@@ -86,12 +86,16 @@ class Spool:
         return not self.memory_bytes or self.memory_bytes + size <= self._budget_bytes
 
     def can_spare(self, size: int) -> bool:
-        """Whether the node has so much free memory for data that exceeds the budget."""
+        """Whether the node has so much free memory for data that exceeds the budget.
+
+        What the spool holds counts twice, so that it leaves half of the spare memory to the node's other processes.
+        """
         self._credit_bytes -= size
         if self._credit_bytes >= 0:
             return True
         memory = measure()
-        is_used_up = memory._replace(free_bytes=memory.free_bytes - size - MIB).is_used_up
+        left_bytes = memory.free_bytes - self.memory_bytes - size - MIB
+        is_used_up = memory._replace(free_bytes=left_bytes).is_used_up
         self._credit_bytes = 0 if is_used_up else MIB
         return not is_used_up
 

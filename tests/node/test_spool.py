@@ -56,7 +56,7 @@ def test_a_nearly_full_disk_is_left_to_the_journal_and_the_memory_takes_the_rest
 
 def test_a_node_without_a_data_directory_writes_nothing_and_refuses_what_it_cannot_spare(monkeypatch):
     def measure():
-        return Memory(400 * MIB, 0, 20 * MIB - spool.of_process.memory_bytes)
+        return Memory(400 * MIB, 0, 24 * MIB - spool.of_process.memory_bytes)
 
     monkeypatch.setattr(spool, "of_process", Spool(MIB))
     monkeypatch.setattr(spool, "measure", measure)

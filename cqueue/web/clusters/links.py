@@ -12,7 +12,6 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from functools import lru_cache
-from itertools import chain
 from socket import SHUT_RDWR, SHUT_WR
 from typing import Any, Final
 from urllib.parse import urlsplit
@@ -20,20 +19,20 @@ from urllib.parse import urlsplit
 import gevent
 import msgspec
 from gevent import socket
+from werkzeug.wsgi import ClosingIterator
 
 from cqueue import logs
 from cqueue.errors import OutcomeUnknown, Unavailable
 from cqueue.node.config import Settings
 from cqueue.node.ipc import OPERATE
-from cqueue.node.spool import SpooledParts
 from cqueue.node.tls import TlsFiles
 from cqueue.system.sockets import is_established
 from cqueue.web.clusters.queues import Marks, News
 from cqueue.web.http import Environ
-from cqueue.web.http.connection import ClientConnection, TlsSocket
+from cqueue.web.http.connection import STALLED_S_MAX, ClientConnection, TlsSocket
 from cqueue.web.http.problems import path_of
 from cqueue.web.http.request_body import BODY
-from cqueue.web.http.response import Answer, unreadable
+from cqueue.web.http.response import Answer
 from cqueue.web.replica.link import ReplicaLink, WaitingClients
 
 log = logs.of(__name__)
@@ -125,7 +124,7 @@ class NodeLink:
         return not self.why_not
 
     def ask(self, request: bytes, client: ClientConnection) -> Answer:
-        """Send a request, and wait for its answer.
+        """Send a request, and wait for its answer. A large body stays at the other node until it is read.
 
         Raises:
             Unavailable: there is no connection, and nothing was done.
@@ -142,7 +141,7 @@ class NodeLink:
             self.clients.add(number, OPERATE, client)
             if self._is_draining:
                 self.stop(number)
-            answer, is_kept = _read_answer(connection)
+            answer, missing_bytes, is_kept = _read_answer(connection)
         except BaseException as error:
             connection.close()
             if isinstance(error, OSError):
@@ -151,11 +150,33 @@ class NodeLink:
         finally:
             del self._asked[number]
             self.clients.remove(number)
+        if missing_bytes > 0:
+            pieces = self._pieces_of(connection, answer.body, missing_bytes, is_kept=is_kept)
+            answer.body, answer.parts = b"", ClosingIterator(pieces)
+        else:
+            self._put_back(connection, is_kept=is_kept)
+        return answer
+
+    def _pieces_of(self, connection: Any, piece: bytes, missing_bytes: int, *, is_kept: bool) -> Iterator[bytes]:
+        """Yield the first piece of a large body, and then receive the rest as fast as the caller takes it."""
+        connection.settimeout(STALLED_S_MAX)
+        try:
+            yield piece
+            while missing_bytes > 0:
+                piece = _receive(connection)
+                missing_bytes -= len(piece)
+                yield piece
+            connection.settimeout(None)
+        except BaseException:
+            connection.close()
+            raise
+        self._put_back(connection, is_kept=is_kept)
+
+    def _put_back(self, connection: Any, *, is_kept: bool) -> None:
         if is_kept:
             self._idle.append((connection, time.monotonic() + IDLE_S_MAX))
         else:
             connection.close()
-        return answer
 
     def _kept(self) -> Any:
         """Take an idle connection that neither end has closed, or return None if there is none."""
@@ -248,8 +269,11 @@ class NodeLink:
             self._idle.popleft()[0].close()
 
 
-def _read_answer(connection: Any) -> tuple[Answer, bool]:
-    """Read an HTTP response, and return it and whether the connection can be used for the next request."""
+def _read_answer(connection: Any) -> tuple[Answer, int, bool]:
+    """Read an HTTP response, but only the beginning of a large body.
+
+    Returns the response, the size of the unread rest, and whether the connection can be used for the next request.
+    """
     data = b""
     while b"\r\n\r\n" not in data:
         data += _receive(connection)
@@ -257,26 +281,11 @@ def _read_answer(connection: Any) -> tuple[Answer, bool]:
     # This node adds the first headers, up to `Connection`, itself.
     first, _, rest = f"{head.decode('latin-1')}\r\n".partition("Connection: ")
     connected, _, lines = rest.partition("\r\n")
-    length = lines.partition("Content-Length: ")[2].partition("\r\n")[0]
+    size = int(lines.partition("Content-Length: ")[2].partition("\r\n")[0] or 0)
+    while len(body) < size <= _READ_BYTES:
+        body += _receive(connection)
     status = first.partition("\r\n")[0].removeprefix("HTTP/1.1 ")
-    answer = Answer.made(status, lines, b"")
-    size = int(length or 0)
-    pieces = chain([body], _pieces_of(connection, size - len(body)))
-    if size <= _READ_BYTES:
-        answer.body = b"".join(pieces)
-    else:
-        try:
-            answer.parts = SpooledParts(pieces)
-        except Unavailable as error:
-            raise unreadable() from error
-    return answer, connected != "close"
-
-
-def _pieces_of(connection: Any, size: int) -> Iterator[bytes]:
-    while size > 0:
-        piece = _receive(connection)
-        size -= len(piece)
-        yield piece
+    return Answer.made(status, lines, body), size - len(body), connected != "close"
 
 
 def _receive(connection: Any) -> bytes:
