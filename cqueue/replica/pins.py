@@ -72,7 +72,8 @@ class Pin:
         return size > COPIED_BYTES_MAX or (is_too_much and size >= count * LARGE_JOB_BYTES)
 
     def _in_page(self, page: Page, query: Query) -> Page:
-        has_summaries = type(query) is ListJobs and query.show != "all"  # The web process reads their errors.
+        # The web process reads the errors of summaries.
+        has_summaries = type(query) is ListJobs and query.show in {"summary", "preview"}
         if not has_summaries and self._are_large(len(page.jobs), carried_by(page.jobs)):
             page = replace(page, jobs=self._in_jobs(page.jobs))
         count = _count_fitting(page.jobs)

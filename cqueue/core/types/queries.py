@@ -81,6 +81,7 @@ class ListJobs(Struct, array_like=True, frozen=True, tag=67):
     without_transient: leave out the jobs of transient queues.
     without_results: leave out the stored results of Celery.
     held_keys: only the jobs of `queue` that hold one of these unique keys; they are found without a search.
+    ids: only the jobs with these ids; they are found without a search.
     keys: jobs with all of these keys.
     results_of: the jobs in which `cqueue.celery.store` keeps the results of the Celery tasks with these ids.
     parent_id: the children of this job; with `gather`, only the children under the step of that name.
@@ -88,7 +89,7 @@ class ListJobs(Struct, array_like=True, frozen=True, tag=67):
     matches the queue that a waiting dead letter came from.
     show: `all` returns whole jobs. `summary` omits payload, result, attributes and all errors but the newest. `ids`
     returns only `Page.ids`, and `count` only `Page.matched`. `preview` is a summary with the start of the
-    payload as a string.
+    payload as a string. `result` omits payloads and details, and leaves out the jobs that have failed for good.
     """
 
     after: int = 0
@@ -105,7 +106,7 @@ class ListJobs(Struct, array_like=True, frozen=True, tag=67):
     consumer: str | None = None
     tag_value: str | None = None
     failure: str = ""
-    show: Literal["all", "summary", "preview", "ids", "count"] = "all"
+    show: Literal["all", "summary", "preview", "ids", "count", "result"] = "all"
     dead_letter_source: str | None = None
     has_failed: bool = False
     has_died: bool = False
@@ -130,6 +131,7 @@ class ListJobs(Struct, array_like=True, frozen=True, tag=67):
     is_failing: bool = False
     failing_with: str = ""
     or_failing: bool = False
+    ids: tuple[int, ...] = ()
 
 
 class GetHistory(Struct, array_like=True, frozen=True, tag=68):

@@ -43,6 +43,7 @@ BODIES: Final[dict[str, Any]] = {
     **{f"POST /jobs/{verb}": {"ids": IDS, **NEEDED.get(verb, {})} for verb in VERBS},
     "POST /jobs/update": {"ids": IDS, "changes": NEEDED["update"]},
     "POST /jobs/erase": {"ids": IDS},
+    "POST /jobs/results": {"ids": IDS},
     "PUT /jobs/enqueue": {"queue": "mail", "depends_on": [HELD]},
     "POST /jobs/enqueue": {"queue": "mail", "depends_on": [HELD]},
     "POST /jobs/dequeue": {"queue": QUEUE},

@@ -51,6 +51,7 @@ TABLE: Final = """
     POST /jobs/{id}/answer         -      yes      -        -       -      -         -         yes      -      yes
     POST /jobs/answer              -      yes      -        -       -      -         -         yes      -      yes
     GET /jobs/{id}                 -      yes      yes      -       yes    yes       yes       yes      -      yes
+    POST /jobs/results             -      yes      yes      -       yes    yes       yes       yes      -      yes
     GET /jobs/{id}/history         -      yes      yes      -       yes    yes       yes       yes      -      yes
     GET /jobs/{id}/log             -      yes      yes      -       yes    yes       yes       yes      -      yes
     GET /jobs/{id}/output          -      yes      yes      -       yes    yes       yes       yes      -      yes

@@ -264,7 +264,7 @@ function* encodedIn(holder: unknown, within = ""): Generator<{ holder: object; n
   }
 }
 
-function isEnvelope(value: unknown): value is string {
+export function isEnvelope(value: unknown): value is string {
   return typeof value === "string" && value.startsWith(PREFIX);
 }
 
