@@ -38,7 +38,7 @@ from cqueue.core.handlers.queue_settings import (
 )
 from cqueue.core.handlers.schedules import change_schedule, plan, run_due_slots, set_schedule
 from cqueue.core.handlers.settle import conclude_each, reaches_all, settle
-from cqueue.core.lifecycle import eviction, expiry, job_output, margin, retention, rollouts, turns
+from cqueue.core.lifecycle import at_once, eviction, expiry, job_output, margin, retention, rollouts, turns
 from cqueue.core.lifecycle.job_changes import change_rules
 from cqueue.core.lifecycle.queue_limits import refill, refresh_key, update_limit
 from cqueue.core.lifecycle.transitions import finish, requeue
@@ -88,10 +88,12 @@ def _scoped_each(state: State, operations: list[ops.Scoped]) -> Sequence[Result]
 
 
 def _follow_up(state: State) -> None:
-    """Update the jobs that waited for jobs which have just ended: dependents, and the next job of each order key."""
+    """Update the jobs that waited for jobs which have just ended: dependents, next jobs of order keys, and siblings."""
     if not state.erasing:
         notify_dependents(state)
     start_next(state)
+    if state.children.opened:
+        at_once.release_children(state)
 
 
 def _end_entry(state: State) -> None:
@@ -317,7 +319,7 @@ class StateMachine:
             result = messages.send_by_ids(self.state, self.keys, inner, getattr(operation, "reach", None))
         else:
             result = _HANDLERS[type(operation)](self.state, operation)
-        if self.state.dependencies.ended or self.state.order_keys.ended:
+        if self.state.dependencies.ended or self.state.order_keys.ended or self.state.children.opened:
             _follow_up(self.state)
         return result
 

@@ -84,7 +84,7 @@ class _Drain:
         elif job.type == "parent" and step:
             held = ops.Held(job.id, job.lease_token, constants.DELAY_MS_MAX, step)
             children = [ops.NewJob(step, b"1" * size, PARTS) for size in GATHERS[step]]
-            spawn = ops.Spawn([ops.Spawning(job.id, job.lease_token, children, step, held=held)])
+            spawn = ops.Spawn([ops.Spawning(job.id, job.lease_token, children, step, held=held, at_once=job.id % 3)])
             if isinstance(self._perform(spawn).outcomes[0], Refusal):
                 self._perform(ops.Release([ops.Held(job.id, job.lease_token, RETRY_MS)]))
         else:
@@ -105,7 +105,8 @@ class _Drain:
         if "queue_paused" in explanation.reasons or explanation.paused_queues:
             return True
         state = self.machine.state
-        awaited = state.jobs.find([job_id for job_id in explanation.waits_for if job_id not in waiting_ids])
+        awaited_ids = explanation.held_by if "at_once" in explanation.reasons else explanation.waits_for
+        awaited = state.jobs.find([job_id for job_id in awaited_ids if job_id not in waiting_ids])
         return any(not other or has_failed(other) or self._stays(other, (*waiting_ids, job.id)) for other in awaited)
 
     def _stays(self, job: Job, waiting_ids: tuple[int, ...]) -> bool:

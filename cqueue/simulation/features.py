@@ -36,6 +36,7 @@ FEATURES: Final = (
     "Progress AnswerStep SendMessage",
     "Release",
     "Spawn",
+    "Spawning.at_once",
     "Update",
     "Cancel Redrive Purge",
     "Erase",

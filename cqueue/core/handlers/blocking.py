@@ -20,10 +20,10 @@ from collections.abc import Collection
 from msgspec.structs import replace
 
 from cqueue.core.handlers.queries import out_of_reach
-from cqueue.core.lifecycle import cleanups
+from cqueue.core.lifecycle import at_once, cleanups
 from cqueue.core.lifecycle.job_changes import JobChange, renew
 from cqueue.core.lifecycle.retention import keep_parents
-from cqueue.core.lifecycle.transitions import finish, join_line, link_cleanup, reopen, requeue
+from cqueue.core.lifecycle.transitions import finish, join_line, link_cleanup, reopen, requeue, start_blocked
 from cqueue.core.state.state import State
 from cqueue.core.types import constants
 from cqueue.core.types.jobs import BLOCKED, CONCLUDED, DEAD, FINISHED, QUEUED, WAITING, Job, OrderKey, Parents, Status
@@ -52,6 +52,7 @@ def redrive(state: State, job: Job, change: JobChange) -> None:
     renew(state, job, change)
     requeue(state, job, "redrive")
     join_line(state, job)
+    at_once.hold_back_returned(state, job)
     if not job.is_dead_letter:
         withdraw_cleanup(state, job)
 
@@ -82,10 +83,9 @@ def start_next(state: State) -> None:
 def unblock(state: State, job: Job) -> None:
     """Make a BLOCKED job QUEUED, or SCHEDULED until its delay ends, unless it still waits for other jobs."""
     parents = job.parents
-    is_held_back = state.order_keys.is_held_back(job) or cleanups.waits_for_children(state, job)
+    is_held_back = job.needs_place or state.order_keys.is_held_back(job) or cleanups.waits_for_children(state, job)
     if (parents is None or not parents.waits_for) and not is_held_back:
-        wait_ms = max(job.with_details().run_at_ms - state.now_ms, 0)
-        requeue(state, job, "delay" if wait_ms else "unblock", wait_ms)
+        start_blocked(state, job)
 
 
 def find_parents(

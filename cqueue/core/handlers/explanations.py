@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from heapq import nsmallest
 from itertools import chain, islice
 from typing import Final
 
@@ -101,6 +102,8 @@ def _turns_of_others(state: State, job: Job) -> list[tuple[str, int]]:
 
 def _holders(state: State, job: Job, reasons: list[str], reach: Reach | None) -> tuple[int, ...]:
     """The ids of the oldest running jobs that use up the narrowest concurrency limit among a job's `reasons`."""
+    if "at_once" in reasons:
+        return _siblings_in_flight(state, job, reach)
     names = [job.queue]
     limit = limit_of(job)[0]
     if "shared_in_progress_limit" in reasons:
@@ -111,6 +114,13 @@ def _holders(state: State, job: Job, reasons: list[str], reach: Reach | None) ->
     running = [state.jobs[job_id] for job_id in ids]
     holders = sorted([(each.lease_token, each.id) for each in running if limit_of(each)[0] == limit])
     return tuple([job_id for _, job_id in holders[:HOLDERS_MAX]])
+
+
+def _siblings_in_flight(state: State, job: Job, reach: Reach | None) -> tuple[int, ...]:
+    """The ids of the oldest children that hold the places for which a child waits."""
+    window = state.children.window_of(job)
+    oldest = state.jobs.some(nsmallest(HOLDERS_MAX, window.in_flight if window else ()))
+    return tuple([sibling.id for sibling in oldest if reaches(reach, sibling.queue)])
 
 
 def _with_children(state: State, job: Job, explanation: Explanation, reach: Reach | None) -> Explanation:
@@ -144,6 +154,8 @@ def _why_blocked(state: State, job: Job) -> tuple[list[str], int, tuple[int, ...
     if job.cleanup.failed_id:
         reasons = ["cleanup_waits"]
         waits_for = (job.cleanup.failed_id,)
+    if job.needs_place:
+        reasons.append("at_once")
     if state.order_keys.is_held_back(job):
         reasons.append("order")
         first = state.order_keys.first(job)

@@ -15,7 +15,7 @@ from cqueue.core.handlers.steps import (
     move_wait,
     redrive_children,
 )
-from cqueue.core.lifecycle import cleanups, eviction, expiry, retries
+from cqueue.core.lifecycle import at_once, cleanups, eviction, expiry, retries
 from cqueue.core.lifecycle.job_changes import (
     effect_of,
     expire_by_old_rules,
@@ -105,6 +105,7 @@ def _move(state: State, job: Job, changes: Changes, which_wait: str | None, name
     if was_dead_letter:
         redrive_children(state, job)
         withdraw_cleanup(state, job)
+        at_once.hold_back_returned(state, job)
     join_line(state, job)
     if job.status == BLOCKED:
         unblock(state, job)  # only its old queue may have held it back

@@ -15,7 +15,7 @@ from cqueue.core.memory.job_memory import CHILD_BYTES
 from cqueue.core.state.children import Family
 from cqueue.core.state.state import State
 from cqueue.core.types import constants
-from cqueue.core.types.jobs import FINISHED, Job
+from cqueue.core.types.jobs import BLOCKED, FINISHED, Job
 from cqueue.core.types.operations import NewJob
 from cqueue.core.types.results import Refusal
 
@@ -79,9 +79,9 @@ def _older_ids(state: State, quota: Quota, root_id: int) -> list[int]:
 
 
 def _sleeps(state: State, root_id: int) -> bool:
-    """Whether all unfinished jobs of a family sleep, which may take days."""
+    """Whether all unfinished jobs of a family sleep, which may take days, or wait for the places of those that do."""
     jobs = (state.jobs[job_id] for job_id in chain([root_id], state.children.unfinished_descendants(root_id)))
-    return all(job.details and job.details.waits_for for job in jobs)
+    return all((job.details and job.details.waits_for) or (job.status == BLOCKED and job.needs_place) for job in jobs)
 
 
 def _is_stuck(family: Family, lacked_bytes: int, now_ms: int) -> bool:

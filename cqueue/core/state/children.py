@@ -17,8 +17,9 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from cqueue import step_parts
+from cqueue.core.structures.sorted_list import SortedList
 from cqueue.core.types import constants
-from cqueue.core.types.jobs import CONCLUDED, Job, Step, has_failed
+from cqueue.core.types.jobs import BLOCKED, CONCLUDED, Job, Origin, Step, has_failed
 from cqueue.core.types.results import Tally
 
 Ranges = list[tuple[int, int]]
@@ -100,10 +101,35 @@ class Family(Struct, array_like=True):
     lacked_ms: int = 0
 
 
+class Window(Struct):
+    """The ids of the unfinished children of a group with `at_once`; see `lifecycle.at_once`."""
+
+    at_once: int
+    in_flight: set[int] = set()
+    blocked: SortedList[int] = msgspec.field(default_factory=SortedList)
+
+    @property
+    def is_open(self) -> bool:
+        """Whether a child waits although a place is free."""
+        return len(self.in_flight) < self.at_once and bool(self.blocked)
+
+    def note(self, job: Job, *, was_unfinished: bool, is_unfinished: bool) -> None:
+        """Record whether a child is now in flight, is BLOCKED, or has ended."""
+        if job.id in self.in_flight:
+            self.in_flight.remove(job.id)
+        elif was_unfinished:
+            self.blocked.remove(job.id)
+        if is_unfinished and job.status == BLOCKED:
+            self.blocked.add(job.id)
+        elif is_unfinished:
+            self.in_flight.add(job.id)
+
+
 class _Group(Struct):
     """The ids of the stored children of one group. A dead letter has failed, whatever its status."""
 
     parent_id: int
+    window: Window | None = None
     unfinished: set[int] = set()
     concluded: set[int] = set()
     failed: set[int] = set()
@@ -119,12 +145,13 @@ class Children:
 
     sweeps: the pending actions, in the order in which they were caused.
     parents_to_wake: the jobs with a group that may have finished during this log entry, or with a new clean-up.
+    opened: by group, the windows that have had a free place for a BLOCKED child during this operation.
     retiring: the concluded parents whose `retire` is pending. Retention does not delete them yet.
     by_parent: the groups of each job, also those under steps that the job has forgotten.
     _redrives: how many sweeps of each group are redrives.
     """
 
-    __slots__ = ("_groups", "_redrives", "by_parent", "parents_to_wake", "retiring", "sweeps")
+    __slots__ = ("_groups", "_redrives", "by_parent", "opened", "parents_to_wake", "retiring", "sweeps")
 
     def __init__(self) -> None:
         self._groups: dict[int, _Group] = {}
@@ -132,6 +159,7 @@ class Children:
         self._redrives: Counter[int] = Counter()
         self.sweeps: deque[Sweep] = deque()
         self.parents_to_wake: set[int] = set()
+        self.opened: dict[int, Window] = {}
         self.retiring: set[int] = set()
 
     def note(self, job: Job, *, is_deleted: bool = False) -> None:
@@ -141,7 +169,8 @@ class Children:
             return
         group = self._groups.get(origin.group)
         if group is None:
-            group = self._groups[origin.group] = _Group(origin.parent_id)
+            window = Window(origin.at_once) if origin.at_once else None
+            group = self._groups[origin.group] = _Group(origin.parent_id, window)
             self.by_parent[origin.parent_id] = (*self.by_parent.get(origin.parent_id, ()), origin.group)
         was_unfinished = job.id in group.unfinished
         for ids in (group.unfinished, group.concluded, group.failed):
@@ -149,12 +178,30 @@ class Children:
         if not is_deleted:
             usual = group.concluded if job.status == CONCLUDED else group.unfinished
             (group.failed if has_failed(job) else usual).add(job.id)
+        if group.window is not None:
+            group.window.note(job, was_unfinished=was_unfinished, is_unfinished=job.id in group.unfinished)
+            if group.window.is_open:
+                self.opened[origin.group] = group.window
         if was_unfinished and not group.unfinished:
             self.parents_to_wake.add(origin.parent_id)
         if not (group.unfinished or group.concluded or group.failed):
-            del self._groups[origin.group]
-            if others := tuple([name for name in self.by_parent.pop(origin.parent_id) if name != origin.group]):
-                self.by_parent[origin.parent_id] = others
+            self._forget(origin)
+
+    def _forget(self, origin: Origin) -> None:
+        del self._groups[origin.group]
+        if others := tuple([name for name in self.by_parent.pop(origin.parent_id) if name != origin.group]):
+            self.by_parent[origin.parent_id] = others
+
+    def at_once(self, name: int, default: int) -> int:
+        """How many children of a group may be in flight (0: all), or `default` if none of them is stored."""
+        group = self._groups.get(name)
+        if group is None:
+            return default
+        return 0 if group.window is None else group.window.at_once
+
+    def window_of(self, job: Job) -> Window | None:
+        """The window of a stored job's group. None: the job is no child, or its group has no `at_once`."""
+        return None if job.origin is None else self._groups[job.origin.group].window
 
     def is_parent(self, job_id: int) -> bool:
         """Whether a child of this job is stored."""

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from cqueue.core.types import constants
 from cqueue.core.types.feature_level import V0_4
 from cqueue.simulation.model import cleanups
-from cqueue.simulation.model.jobs import Record, cleanup_of
+from cqueue.simulation.model.jobs import UNFINISHED, Record, cleanup_of, needs_place
 from cqueue.simulation.model.state import State
 
 
@@ -24,17 +24,37 @@ def start_next(state: State) -> None:
 def go_on(state: State, job: Record) -> None:
     """Let a BLOCKED job become ready, or wait for its delay, unless it still waits for other jobs."""
     is_held_back = job["is_held_back"] or cleanups.is_busy(state, cleanup_of(job).failed_id)
-    if not is_held_back and not (job["parents"] and job["parents"].waits_for):
-        is_due = job["run_at_ms"] <= state.now_ms
-        state.change_status(job, *(("unblock", "QUEUED") if is_due else ("delay", "SCHEDULED")))
-        job["due_ms"] = 0 if is_due else job["run_at_ms"]
+    if not is_held_back and not needs_place(job) and not (job["parents"] and job["parents"].waits_for):
+        start(state, job)
+
+
+def start(state: State, job: Record) -> None:
+    """Let a BLOCKED job become ready, or wait for its delay."""
+    is_due = job["run_at_ms"] <= state.now_ms
+    state.change_status(job, *(("unblock", "QUEUED") if is_due else ("delay", "SCHEDULED")))
+    job["due_ms"] = 0 if is_due else job["run_at_ms"]
+
+
+def siblings_in_flight(state: State, child: Record) -> list[Record]:
+    """The children of the same step that were released, and have not ended."""
+    bounded = [job for job in state.jobs if needs_place(job) and job["origin"].group == child["origin"].group]
+    return [job for job in bounded if job["status"] in UNFINISHED and job["status"] != "BLOCKED"]
+
+
+def release_children(state: State) -> None:
+    """Start each BLOCKED child for which its step has a place, the oldest first."""
+    blocked = [job for job in state.jobs if job["status"] == "BLOCKED" and needs_place(job)]
+    for child in sorted(blocked, key=lambda job: (job["origin"].group, job["id"])):
+        if len(siblings_in_flight(state, child)) < child["origin"].at_once:
+            start(state, child)
 
 
 def follow_up(state: State) -> None:
-    """Update the blocked jobs whose dependency, or whose predecessor with the same order key, has just ended."""
+    """Update the blocked jobs whose dependency, sibling or predecessor with the same order key has just ended."""
     if not state.erasing:
         notify_children(state)
     start_next(state)
+    release_children(state)
 
 
 def notify_children(state: State) -> None:

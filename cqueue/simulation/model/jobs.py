@@ -97,6 +97,11 @@ def parents_of(job: Record) -> tuple[int, ...]:
     return job["parents"].ids if job["parents"] else ()
 
 
+def needs_place(job: Record) -> bool:
+    """Whether the job is a child of a step with `at_once`, and no dead letter."""
+    return bool(job["origin"] and job["origin"].at_once and not job["dead_letter_source"])
+
+
 def cleanup_of(job: Record) -> Cleanup:
     """The link from a job to its clean-up, or from a clean-up to its failed job."""
     return job["cleanup"] or NO_CLEANUP

@@ -53,9 +53,10 @@ def root_of(state: State, job: Record) -> Record:
 
 
 def is_awake(state: State, job_id: int) -> bool:
-    """Whether a job has a descendant that has neither ended nor sleeps."""
+    """Whether a job has a descendant that has not ended, and neither sleeps nor waits for a place."""
     own = [job for job in state.jobs if job["origin"] and job["origin"].parent_id == job_id]
     active = [job for job in own if job["status"] in UNFINISHED and not (job["dead_letter_source"] or job["waits_for"])]
+    active = [job for job in active if not (job["status"] == "BLOCKED" and job["origin"].at_once)]
     return bool(active) or any(is_awake(state, job["id"]) for job in own)
 
 

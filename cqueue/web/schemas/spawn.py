@@ -26,6 +26,9 @@ _STEP: Final = Annotated[
 _OFFSET: Final = Annotated[
     int, about("how many children were already enqueued for this step", 0, ge=0, le=constants.CHILDREN_MAX - 1)
 ]
+_AT_ONCE: Final = Annotated[
+    int, about("how many children of this step may be in flight", 50, ge=1, le=constants.CHILDREN_MAX)
+]
 _IF_UNREAD: Final = Annotated[
     list[fields.StepName],
     Meta(
@@ -49,6 +52,7 @@ CHILDREN: Final[tuple[Field, ...]] = (
     _ENQUEUE,
     ("children", _STEP | UnsetType, UNSET),
     ("offset", _OFFSET | UnsetType, UNSET),
+    ("at_once", _AT_ONCE | UnsetType, UNSET),
 )
 """The extra fields of a request that may enqueue next jobs (`NEXT_JOBS`) or child jobs (`CHILDREN`)."""
 CODES: Final = ("parent_not_found", "unique_key_taken", "too_many_queues", "queue_full", "disk_full")
@@ -60,9 +64,10 @@ def operation_of(body: Any, item: Conclusion | Held | Report) -> Spawn | None:
 
     Return None if the request enqueues no jobs.
     """
-    step, offset = getattr(body, "children", UNSET), getattr(body, "offset", UNSET)
-    if offset is not UNSET and step is UNSET:
-        raise invalid_field("/offset", "this field requires `children`")
+    step = getattr(body, "children", UNSET)
+    of_step = _fields_of_step(body)
+    if of_step and step is UNSET:
+        raise invalid_field(f"/{next(iter(of_step))}", "this field requires `children`")
     if_unread = getattr(body, "if_unread", UNSET)
     if not if_unread and getattr(body, "if_unread_from", None):
         raise invalid_field("/if_unread_from", "this field requires `if_unread`")
@@ -76,10 +81,16 @@ def operation_of(body: Any, item: Conclusion | Held | Report) -> Spawn | None:
     if item.lease_token is None:
         raise invalid_field("/enqueue", "this field requires `lease_token`; send the token that came with the job")
     step = "" if step is UNSET else fields.check_printable(step, "/children")
-    alone = Spawning(item.id, item.lease_token, enqueue.jobs_of(body.enqueue, "/enqueue"), step, offset or 0)
+    alone = Spawning(item.id, item.lease_token, enqueue.jobs_of(body.enqueue, "/enqueue"), step, **of_step)
     if if_unread:
         alone = replace(alone, if_unread=tuple(if_unread), if_unread_from=body.if_unread_from or 0)
     return Spawn([_with_report(alone, item)])
+
+
+def _fields_of_step(body: Any) -> dict[str, Any]:
+    """The given fields that describe a step with children. `Spawning` has fields of the same names."""
+    values = {name: getattr(body, name, UNSET) for name in ("offset", "at_once")}
+    return {name: value for name, value in values.items() if value is not UNSET}
 
 
 def _with_report(spawning: Spawning, item: Conclusion | Held | Report) -> Spawning:

@@ -100,6 +100,47 @@
     - *waiting
     - {get: [$added], gives: {result: [[1], Ada]}}
 
+- name: A bounded gather releases a child when a sibling ends, and keeps its number if the code changes
+  steps:
+    - {enqueue: [1, {queue: $queue, type: parent}], as: added}
+    - work: {queues: $queue}
+      types: {parent: [{gather_at_once: [parts, &three [{queue: $queue-parts, payload: 1}, {queue: $queue-parts, payload: 2}, {queue: $queue-parts, payload: 3}], 1]}]}
+    - {iter_jobs: [{queue: $queue-parts}], gives: [{status: QUEUED}, {status: BLOCKED}, {status: BLOCKED}]}
+    - {dequeue: [{queue: $queue-parts}], as: first}
+    - {conclude: [$first, {result: 1}]}
+    - {iter_jobs: [{queue: $queue-parts}], gives: [{status: CONCLUDED}, {status: QUEUED}, {status: BLOCKED}]}
+    - {work: {queues: $queue-parts}, types: {"*": [{echo: true}]}}
+    - {work: {queues: $queue}, types: {parent: [{gather_at_once: [parts, *three, 2]}]}}
+    - {get: [$added], gives: {status: CONCLUDED, result: [1, 2, 3]}}
+
+- name: A bound beyond the most children is accepted, and a bound beside depends_on or below 1 is not
+  steps:
+    - {enqueue_many: [[{queue: $queue, type: wide}, {queue: $queue, type: linked}, {queue: $queue, type: closed, max_attempts: 1}]]}
+    - work: {queues: $queue}
+      types:
+        wide: [{gather_at_once: [parts, [{queue: $queue-parts}], 20000]}]
+        linked: [{gather_at_once: [parts, [{queue: $queue-parts}, {queue: $queue-parts, depends_on: [{position: 0}]}], 1]}]
+        closed: [{gather_at_once: [parts, [{queue: $queue-parts}], 0]}]
+    - iter_jobs: [{queue: $queue}]
+      gives: [{status: SCHEDULED}, {status: DEAD, errors: [{error: {like: depends_on}}]}, {status: DEAD, errors: [{error: {like: 'at_once|atOnce'}}]}]
+    - {iter_jobs: [{queue: $queue-parts}], gives: [{status: QUEUED}]}
+
+- name: A bounded gather waits for an upgrade if a node does not know the bound
+  nodes: [lossy]
+  steps:
+    - {enqueue: [1, {queue: $queue, type: parent}], as: parent}
+    - {proxy: {refusals: [{always: true, when: '"at_once"', unknown: /at_once}]}}
+    - &bounded {work: {queues: $queue}, types: {parent: [{gather_at_once: [parts, [{queue: $queue-parts}, {queue: $queue-parts}], 1]}]}}
+    - &waits_for_upgrade {get: [$parent], gives: {status: {like: SCHEDULED|QUEUED}, attempt: 0, progress: {note: {like: refused}}}}
+
+- name: A bounded gather waits for an upgrade if the cluster's feature level is too low
+  nodes: [lossy]
+  steps:
+    - {enqueue: [1, {queue: $queue, type: parent}], as: parent}
+    - {proxy: {refusals: [{always: true, when: '"at_once"', status: 503, headers: {Retry-After: "5"}, json: {code: not_upgraded, detail: the level is 16}}]}}
+    - *bounded
+    - *waits_for_upgrade
+
 - name: Retention deletes children before their parent
   steps:
     - {send: [PATCH, /queues/$queue, '{"retention_jobs": 1}']}

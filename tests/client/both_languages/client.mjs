@@ -203,6 +203,7 @@ const actions = {
   wait_for: ([name, timeoutSeconds], job, context) => context.waitFor(name, { timeoutSeconds }),
   parents: async (_, job, context) => (await context.parents()).map(({ result }) => result),
   gather: ([name, jobs], job, context) => context.gather(name, jobs),
+  gather_at_once: ([name, jobs, atOnce], job, context) => context.gather(name, jobs, { atOnce }),
   gather_texts: async ([name, jobs, timeoutSeconds], job, context) => {
     const outcomes = await context.gather(name, jobs, { returnErrors: true, timeoutSeconds });
     return outcomes.map((each) => (each instanceof Dead ? each.message : each));

@@ -364,6 +364,7 @@ ACTIONS: Final[dict[str, Callable[[Any, Job, Context], Any]]] = {
     "wait_for": lambda value, _job, context: context.wait_for(*value),
     "parents": lambda _value, _job, context: [parent.result for parent in context.parents()],
     "gather": lambda value, _job, context: context.gather(*value),
+    "gather_at_once": lambda value, _job, context: context.gather(*value[:2], at_once=value[2]),
     "gather_texts": lambda value, _job, context: gather_texts(value, context),
     "pass_on": lambda value, _job, context: pass_on(*value, context),
     "enqueue_next": lambda value, _job, context: context.enqueue_next(value),

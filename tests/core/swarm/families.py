@@ -44,6 +44,7 @@ class Workflows:
         self.slots, self.failing = rng.choice((1, 4, 30)), rng.choice((0, 0, 0.2))
         self.sleep_ms = rng.choice((0, 0, 60_000))
         self.step_bytes = rng.choice((0, 0, 3_000, 30_000))
+        self.at_once = rng.choice((0, 0, 1, 2))
         self.concluded = 0
 
     def _draw_level(self, number, queue):
@@ -124,7 +125,8 @@ class Workflows:
         if step is None:
             return ops.Conclude([ops.Conclusion(*lease)])
         then = {"held": ops.Held(*lease, 9 * DAY_MS, step)} if step else {"conclusion": ops.Conclusion(*lease)}
-        return ops.Spawn([ops.Spawning(*lease, [self.levels[number + 1].job] * level.width, step, **then)])
+        news = [self.levels[number + 1].job] * level.width
+        return ops.Spawn([ops.Spawning(*lease, news, step, at_once=self.at_once if step else 0, **then)])
 
     def _check_bounds(self, waiting_ids):
         state = self.run.state

@@ -85,6 +85,7 @@ def _spawning(item: ops.Spawning):
     if item.step:
         gathers = ops.Held(**lease, delay_ms=constants.DELAY_MS_MAX, wait_for=item.step)
         return replace(item, conclusion=None, held=item.held and gathers)
+    item = replace(item, at_once=0)
     if item.held and not item.conclusion:
         return replace(item, offset=0, held=replace(item.held, is_unbegun=False, answers_read=(), **lease))
     return replace(item, offset=0, held=None, conclusion=replace(item.conclusion or ops.Conclusion(0), **lease))

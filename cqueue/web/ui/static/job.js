@@ -36,6 +36,7 @@ const REASONS = {
   left_out_unsent_results: () => "Workers leave out this job's type until they have sent the large results of earlier jobs.",
   blocked: ({ waits_for: ids }) => ["This job waits for ", links(ids), "."],
   order: ({ waits_for: ids }, job) => ["Jobs with the order key ", keyLink(job, "order_key"), " run one at a time, and this job waits for ", links(ids.slice(-1)), "."],
+  at_once: () => "This job is a child, and its gather already has as many children in flight as at_once allows. The job starts in its turn as they end.",
   parent_failed: () => "A dependency failed or was purged: redrive the dependency, or redrive this job to skip the dependency.",
   queue_paused: ({ queue }, job, refresh) => paused(queue, job, refresh),
   expires_first: () => "This job will expire before it can run.",

@@ -28,7 +28,7 @@ export async function gather(
     if (offset === 0 && (part.length < jobs.length || part.length === REPORT_JOBS_MAX)) await wanted.storeLength?.();
     const what = `the children of the step ${name}, from position ${offset} on, were`;
     const add: Request<boolean> = (how) =>
-      client.bring(job, "progress", { children: name, offset }, part, how).then(() => true);
+      client.bring(job, "progress", { children: name, offset, at_once: wanted.atOnce }, part, how).then(() => true);
     if (await insist(what, add, isLinked ? 1 : part.length)) offset += part.length;
     else countMax = Math.floor(part.length / 2);
   }

@@ -13,6 +13,7 @@ import { partName } from "./stored-steps.js";
 import type { Waits } from "./waits.js";
 
 type RunStep = (name: string, act: () => unknown) => Promise<Json>;
+type Limits = { timeoutSeconds: number | undefined; atOnce: number | undefined };
 type Parse = (result: Json) => unknown;
 
 /**
@@ -40,7 +41,7 @@ export class Gathers {
   async gather(
     name: string,
     jobs: readonly string[],
-    seconds: number | undefined,
+    { timeoutSeconds: seconds, atOnce }: Limits,
     parsed: Parse,
   ): Promise<{ outcomes: unknown[]; cause?: unknown }> {
     const flow: Flow = this.#flow;
@@ -56,7 +57,8 @@ export class Gathers {
     }
     const timeout = partName(name, TIMEOUT);
     const names = seconds === undefined ? [name] : [name, timeout];
-    const children = await this.#children(name, jobs, { names, seconds: Math.max(seconds ?? SECONDS_MAX, 0) });
+    const wait = { names, seconds: Math.max(seconds ?? SECONDS_MAX, 0) };
+    const children = await this.#children(name, jobs, wait, atOnce);
     // A check ends at the new step `NAME#gathered`, so it parses the results so far.
     if (flow.check) parseResults(children, parsed);
     const roomBytes = REASONS_BYTES_MAX - Buffer.byteLength(encode([...stored.errors.values()]));
@@ -87,7 +89,7 @@ export class Gathers {
   }
 
   /** Add the children that the job lacks, and leave the handler until its `wait` has ended. */
-  async #children(name: string, jobs: readonly string[], wait: WaitBody): Promise<Child[]> {
+  async #children(name: string, jobs: readonly string[], wait: WaitBody, atOnce: number | undefined): Promise<Child[]> {
     const flow = this.#flow;
     const { host, job, order } = flow;
     const step = flow.stored.results.get(name);
@@ -113,7 +115,7 @@ export class Gathers {
       const storeLength = () => this.#sender.store(length.name, { steps: [length], step_errors: [] });
       if (await this.#sender.storeErrors()) {
         children = await this.#readAhead(name);
-        children ??= await host.gather(job, { name, jobs, stored, mustRead, storeLength });
+        children ??= await host.gather(job, { name, jobs, stored, mustRead, storeLength, atOnce });
       }
       checkSame(name, jobs, children ?? []);
     } catch (error) {
