@@ -24,6 +24,8 @@ from cqueue.system import cgroups
 
 SMALL_BYTES: Final = 16 * 1024
 """A request or response up to this size is small: it is not counted, and waits for no large one."""
+REPORT_BYTES: Final = 64 * 1024
+"""A request up to this size is never refused for lack of memory. It can extend or conclude a thousand jobs."""
 MEMORY_SHARE: Final = 256
 NODE_BYTES_MAX: Final = 16 * MIB
 """The web processes divide 1/MEMORY_SHARE of the node's memory as their budgets, but at most this many bytes."""
@@ -195,7 +197,7 @@ class SpooledParts:
     def add(self, part: Spooled) -> None:
         """Append a part."""
         self.size += part.size
-        if part.is_excess and self.size > SMALL_BYTES:
+        if part.is_excess and self.size > REPORT_BYTES:
             raise no_memory()
         self._parts.append(part)
 

@@ -38,8 +38,8 @@ class Pin:
     """The values to which the reply to one request refers.
 
     secret: a part of each reference, and newer than the jobs, so that no text of a job can look like a reference.
+    values: by their numbers. job_ids: for each number, the job that the value belongs to.
     is_unread: whether no value was fetched since the last call of `drop_unread`.
-    job_ids: the jobs that the values belong to.
 
     Args:
         backlog: the large replies that are waiting for the web process. While there are any, fewer bytes are copied.
@@ -50,7 +50,7 @@ class Pin:
     def __init__(self, backlog: Sized) -> None:
         self._backlog = backlog
         self.secret = ""
-        self.values: list[bytes | str] = []
+        self.values: dict[int, bytes | str] = {}
         self.job_ids: list[int] = []
         self.is_unread = False
 
@@ -95,10 +95,11 @@ class Pin:
         return copies
 
     def _in_job(self, job: Job) -> Job:
-        self.job_ids.append(job.id)
         result = None if job.result is None else self._in_json(job.result)
         details = None if job.details is None else self._in_details(job.details)
-        return replace(job, payload=self._in_json(job.payload), result=result, details=details)
+        payload = self._in_json(job.payload)
+        self.job_ids += [job.id] * (len(self.values) - len(self.job_ids))
+        return replace(job, payload=payload, result=result, details=details)
 
     def _in_details(self, details: Details) -> Details:
         steps = details.steps and {name: self._in_step(step) for name, step in details.steps.items()}
@@ -120,12 +121,20 @@ class Pin:
     def _refer_to(self, value: bytes | str) -> str:
         if not self.values:
             self.secret = secrets.token_hex(ipc.SECRET_CHARS // 2)
-        self.values.append(value)
-        return f"{ipc.REFERENCE_PREFIX}{self.secret}:{len(self.values) - 1}:{len(_json_of(value))}"
+        number = len(self.values)
+        self.values[number] = value
+        return f"{ipc.REFERENCE_PREFIX}{self.secret}:{number}:{len(_json_of(value))}"
+
+    def drop_unread(self, state: State) -> None:
+        """Drop the values of deleted jobs if the reader has taken nothing since the previous call."""
+        if self.is_unread:
+            jobs = state.jobs.find(self.job_ids)
+            self.values = {number: value for number, value in self.values.items() if jobs[number] is not None}
+        self.is_unread = True
 
 
 def assemble(template: bytes, pins: Mapping[int, Pin]) -> bytes | None:
-    """The bytes that the encoded `ipc.Template` of a FETCH stands for; None if it is invalid, or its pin is gone."""
+    """The bytes that the encoded `ipc.Template` of a FETCH stands for; None if it is invalid, or a value is gone."""
 
     def bytes_of(part: bytes | tuple[int, int, int, int]) -> bytes | memoryview:
         if isinstance(part, bytes):
@@ -138,14 +147,6 @@ def assemble(template: bytes, pins: Mapping[int, Pin]) -> bytes | None:
         return b"".join(map(bytes_of, ipc.decode_template(template)))
     except (LookupError, msgspec.MsgspecError):
         return None
-
-
-def drop_unread(pins: dict[int, Pin], state: State) -> None:
-    """Drop the pins that keep deleted jobs in memory for a reader that has taken nothing since the previous call."""
-    for request_id, pin in tuple(pins.items()):
-        if pin.is_unread and None in state.jobs.find(pin.job_ids):
-            del pins[request_id]
-        pin.is_unread = True
 
 
 def _json_of(value: bytes | str) -> bytes:

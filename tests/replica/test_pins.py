@@ -11,7 +11,7 @@ from cqueue.core.types.jobs import QUEUED, Change, Details, Job, Step
 from cqueue.core.types.queries import GetChildren, GetJob, ListJobs
 from cqueue.core.types.results import Dequeued, Found, Page
 from cqueue.node import ipc
-from cqueue.replica.pins import Pin, assemble, drop_unread
+from cqueue.replica.pins import Pin, assemble
 from cqueue.replica.requests import Request
 
 
@@ -29,7 +29,7 @@ def encoded(result, query=None):
 def test_a_batch_of_small_jobs_is_copied():
     result = Dequeued([job(number, b"1" * 1_000) for number in range(1_000)])
     pin, body = encoded(result)
-    assert (pin.values, body) == ([], ipc.encode(result))
+    assert (pin.values, body) == ({}, ipc.encode(result))
 
 
 @pytest.mark.parametrize("large", [{"payload": b"1" * 60_000}, {"error": "e" * 60_000}])
@@ -47,21 +47,27 @@ def test_values_can_be_fetched_in_parts_until_their_pin_is_gone():
     assert (assemble(template, {7: pin}), assemble(template, {})) == (b"[345]", None)
 
 
-def test_only_a_stalled_reader_of_deleted_jobs_loses_its_values():
-    stalled, reading, of_stored_job = 1, 2, 3
-    pins = {number: encoded(Found(job(number, b"1" * 500_000)))[0] for number in (stalled, reading, of_stored_job)}
-    state = SimpleNamespace(jobs=SimpleNamespace(find=lambda ids: [{3: job(3)}.get(each) for each in ids]))
-    drop_unread(pins, state)
-    assemble(ipc.encode([(reading, 0, 0, 10)]), pins)
-    drop_unread(pins, state)
-    assert list(pins) == [reading, of_stored_job]
+def test_only_a_stalled_reader_loses_values_and_only_those_of_deleted_jobs():
+    deleted, stored = job(1, b"1" * 500_000), job(2, b"2" * 500_000)
+    state = SimpleNamespace(jobs=SimpleNamespace(find=lambda ids: [{2: stored}.get(each) for each in ids]))
+    pin, _ = encoded(Dequeued([deleted, stored]))
+
+    def fetch(number):
+        return assemble(ipc.encode([(7, number, 0, 3)]), {7: pin})
+
+    for _ in range(2):
+        pin.drop_unread(state)
+        assert fetch(0) == b"111"
+    pin.drop_unread(state)
+    pin.drop_unread(state)
+    assert (fetch(0), fetch(1)) == (None, b"222")
 
 
 def test_a_page_of_summaries_keeps_its_errors_and_is_shortened():
     jobs = [job(number, error="e" * 60_000) for number in range(1, 51)]
     pin, body = encoded(Page(jobs, None), ListJobs(show="summary"))
     page = msgspec.msgpack.decode(body, type=Page)
-    assert (pin.values, page.jobs, page.next) == ([], jobs[:17], 17)
+    assert (pin.values, page.jobs, page.next) == ({}, jobs[:17], 17)
 
 
 def test_a_shortened_page_of_children_leaves_the_later_deleted_children_to_the_next_page():

@@ -33,7 +33,7 @@ def problems_between_clusters(replica: ReplicaClient, environ: Environ, now: dat
         return []
     responses = router.ask_all(router.links, for_caller(environ, "GET", "/clusters/holdings"))
     others = {
-        name: msgspec.json.decode(response.body, type=HoldingsAnswer)
+        name: msgspec.json.decode(response.read(), type=HoldingsAnswer)
         for name, response in responses.items()
         if response.status.startswith("200")
     }

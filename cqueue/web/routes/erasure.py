@@ -193,7 +193,7 @@ def _in_all_clusters(router: Router, body: EraseBody, environ: Environ) -> Answe
             if answer is not None and (not position or body.dry_run):
                 return answer
             raise OutcomeUnknown(f"the erasure is incomplete, so repeat it: the cluster {name} {how_failed(answer)}")
-        more = msgspec.json.decode(answer.body, type=Erased)
+        more = msgspec.json.decode(answer.read(), type=Erased)
         members = {"pending": total.pending + more.pending, "unreachable": total.unreachable + more.unreachable}
         total = structs.replace(combined(total, more), complete=total.complete and more.complete, **members)
         environ[AUDIT_FIELDS]["jobs"] = total.jobs

@@ -107,7 +107,7 @@ def _of_other_clusters(router: Router, environ: Environ, given: QueryParameters)
         if answer is None:
             return "the cluster does not respond, or has no leader"
         if answer.status.startswith("200"):
-            return msgspec.json.decode(answer.body, type=StatusReport)
+            return msgspec.json.decode(answer.read(), type=StatusReport)
         return f"the cluster responded with HTTP status {answer.status}"
 
     return {name: report_of(ask.value) for name, ask in asks.items()}

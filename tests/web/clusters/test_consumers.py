@@ -20,7 +20,7 @@ from tests.client.wire import Wire, in_loop
 from tests.harness.https import request
 from tests.harness.processes import Ports
 from tests.support import eventually
-from tests.web.clusters.two_clusters import Two
+from tests.web.clusters.two_clusters import OLD_FILE, Two
 from tests.web.push.receiver import HOST, Receiver
 from tests.worker.running import running
 
@@ -45,6 +45,13 @@ def test_large_jobs_of_both_clusters_are_passed_on_and_merged_whole(two):
     body = {"lease_token": first["lease_token"], "next": {"queues": list(large), "count": 3}}
     both = two.ask("POST", f"/jobs/{first['id']}/conclude", body)[1]
     assert [job["payload"] for job in (*both["next"], both["job"])] == [large["a"]] * 2 + [large["south-a"]] * 2
+
+
+def test_the_status_reads_the_large_response_of_another_cluster(two):
+    for number in range(600):
+        schedule = {"cron": "0 3 1 1 *", "job": {"queue": "south-a"}}
+        assert two.south.ask("PUT", f"/schedules/{number:0120}", schedule, OLD_FILE).status < 300
+    assert two.ask("GET", "/status")[0] == 200
 
 
 @pytest.mark.realtime

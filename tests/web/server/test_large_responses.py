@@ -112,6 +112,17 @@ def test_a_blocked_tls_write_can_be_repeated_with_one_piece_of_the_spool():
     assert 0 < TlsSocket.send_now(connection, bytes(1_000_000)) <= PIECE_BYTES
 
 
+def test_a_dequeue_with_thousands_of_types_keeps_waiting_beside_large_requests(start_node):
+    node = start_node(body_bytes_max=10_000_000)
+    body = {"types": [f"tasks.module.name_{number}" for number in range(2_000)], "wait": 60}
+    with closing(HTTPConnection(node.host, node.port, timeout=60)) as consumer:
+        consumer.request("POST", "/jobs/dequeue", json.dumps(body))
+        eventually(lambda: b'cqueue_consumers_waiting{transport="http"} 1' in node.ask("GET", "/metrics").data)
+        assert node.call("PUT", "/jobs/enqueue", {"payload": "p" * 3_000_000}).status == 201
+        node.call("PUT", "/jobs/enqueue", {"type": body["types"][0]})
+        assert json.load(consumer.getresponse())["id"] == 2
+
+
 def test_a_large_request_that_waits_for_its_next_job_gives_way_to_other_large_requests(start_node):
     """Together, the two requests are above any budget."""
     node = start_node(body_bytes_max=10_000_000)
