@@ -27,6 +27,8 @@ class UnsentReports:
         self._progress: Mapping[str, Any] | None = None
         self._sent: Mapping[str, Any] | None = None
         """The last progress that was taken. Only the engine's thread writes it."""
+        self.note_count = 0
+        """How many reports of progress have had a note."""
         self._slow_steps: Mapping[str, Any] | None = None
         """Only the engine's thread writes it."""
         self._log: deque[str] = deque(maxlen=LOG_LINES_MAX)
@@ -34,8 +36,11 @@ class UnsentReports:
         """Whether the engine has been asked to send the log. Both sides write it; see `take`."""
 
     def set_progress(self, fields: Mapping[str, Any]) -> None:
-        """Replace the progress that was not sent yet."""
-        self._progress = fields
+        """Replace these fields in the progress that was not sent yet. Its other fields stay, as they do in a job."""
+        if "note" in fields:
+            self.note_count += 1
+        unsent = None if self._progress is self._sent else self._progress
+        self._progress = {**(unsent or {}), **fields}
 
     def add_lines(self, text: str) -> bool:
         """Add the lines of a text to the log. Returns whether the engine has yet to be asked to send them."""

@@ -123,6 +123,32 @@
     - {answer: [$late, more, true], raises: {error: Refused, code: already_finished}}
     - {stop: []}
 
+- name: A job waits with the note of its question, and never with that of an earlier one
+  steps:
+    - {enqueue: [1, {queue: $queue, type: ask}], as: added}
+    - work: {queues: $queue, until_empty: false}
+      types:
+        ask:
+          - {progress: [10, "Pay 10?"]}
+          - {wait_for: [first]}
+          - {progress: [20, "Pay 5000?"]}
+          - {progress: [30]}
+          - {sleep: [pause, 0]}
+          - {wait_for: [second]}
+          - {progress: [40]}
+          - {wait_for: [third]}
+          - {progress: [50, "Pay now?"]}
+          - {wait_for: [fourth, 0]}
+          - {wait_for: [fifth]}
+    - {get: [$added], eventually: true, gives: {waiting_for: first, progress: {percent: 10, note: "Pay 10?"}}}
+    - {answer: [$added, first, true]}
+    - {get: [$added], eventually: true, gives: {waiting_for: second, progress: {percent: 30, note: "Pay 5000?"}}}
+    - {answer: [$added, second, true]}
+    - {get: [$added], eventually: true, gives: {waiting_for: third, progress: {percent: 40, note: ""}}}
+    - {answer: [$added, third, true]}
+    - {get: [$added], eventually: true, gives: {waiting_for: fifth, progress: {percent: 50, note: ""}}}
+    - {stop: []}
+
 - name: A wait ends after its time
   steps:
     - {enqueue: [1, {queue: $queue, type: order}], as: added}

@@ -33,7 +33,6 @@ def send(dialog, value):
 
 
 def pay_twice() -> list[bool]:
-    context().progress(note="Pay 10 euros?")
     return [context().wait_for("approval"), context().wait_for("approval")]
 
 
@@ -115,15 +114,21 @@ def test_each_of_several_parallel_waits_can_be_answered(q, open_page):
     assert [step.name for step in q.get(1).steps] == ["kettle"]
 
 
-def test_the_note_of_an_earlier_question_is_not_shown_although_the_handler_has_sent_it_again(q, open_page):
-    app, dialog = start(q, open_page, pay_twice)
-    expect(dialog).to_contain_text("Pay 10 euros?")
-    q.answer(1, "approval", False)
-    q.run_due(app)
-    assert q.get(1).progress.note == "Pay 10 euros?"
-    dialog.page.reload()
-    expect(open_dialog(dialog.page, ANSWER)).to_contain_text("approval (2)")
-    expect(dialog).not_to_contain_text("Pay 10 euros?")
+def test_each_question_shows_its_own_note_and_never_an_earlier_one(q, open_page):
+    def pay_three_times() -> None:
+        for euros in (10, 5_000):
+            context().progress(note=f"Pay {euros} euros?")
+            context().wait_for("approval")
+        context().wait_for("approval")
+
+    app, dialog = start(q, open_page, pay_three_times)
+    expect(dialog.locator(".latest-note")).to_have_text("Pay 10 euros?")
+    for number, notes in ((2, ["Pay 5000 euros?"]), (3, [])):
+        q.answer(1, f"approval#{number - 1}", False)
+        q.run_due(app)
+        dialog.page.reload()
+        expect(open_dialog(dialog.page, ANSWER)).to_contain_text(f"approval ({number})")
+        expect(dialog.locator(".latest-note")).to_have_text(notes)
 
 
 def test_the_dialog_says_that_any_value_ends_a_sleep(q, open_page):

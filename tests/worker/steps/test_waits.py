@@ -137,3 +137,35 @@ def test_a_wait_after_the_outcome_of_a_step_replaces_the_wait_that_was_left_behi
     assert (run(q, handler, step_tries=1).run_at - q.now).total_seconds() == pytest.approx(50, abs=1)
     q.answer(1, "stop", "now")
     assert resume(q, handler, step_tries=1).result == ["now", "now"]
+
+
+@pytest.mark.parametrize("next_note", [None, "Ask the manager?"])
+def test_the_note_of_a_cancelled_wait_is_cleared_but_not_that_of_the_next_wait(q, next_note):
+    async def handler(_job, context):
+        context.progress(note="Ask the clerk?")
+        clerk = asyncio.create_task(context.wait_for_async("clerk"))
+        await context.sleep_async("hour", 3_600)
+        clerk.cancel()
+        context.progress(50, next_note)
+        with suppress(asyncio.CancelledError):
+            await clerk
+        await context.wait_for_async("manager")
+
+    assert run(q, handler).progress.note == "Ask the clerk?"
+    q.advance(3_600)
+    job = resume(q, handler)
+    assert ("manager",) in [wait.names for wait in job.waits]
+    assert job.progress.note == (next_note or "")
+
+
+def test_a_branch_does_not_wait_with_the_note_of_another_branch_that_has_its_answer(q):
+    async def handler(_job, context):
+        async def ask(name):
+            context.progress(note=f"Refund the {name}?")
+            await context.wait_for_async(name)
+
+        await asyncio.gather(ask("teapot"), ask("kettle"))
+
+    q.answer(run(q, handler).id, "kettle", True)
+    job = resume(q, handler)
+    assert (job.waiting_for, job.progress.note) == ("teapot", "")

@@ -67,10 +67,10 @@ export function answerButton(job, why, path, refresh) {
 /**
  * The job's note, which often has its question, unless the note might belong to another wait.
  *
- * Its time does not tell: after an answer, the handler starts from its first line, and sends the old note again.
+ * It is not the note of an earlier wait: each delivery clears the note, and workers clear one that a replay repeats.
  */
 function latestNote(job) {
-  if (!job.progress?.note || waitsOf(job).length > 1 || answersOf(job).length > 0) return null;
+  if (!job.progress?.note || waitsOf(job).length > 1) return null;
   const note = h("p", { class: "callout latest-note" }, job.progress.note);
   return h("div", { class: "field" }, h("span", {}, "Latest note"), note);
 }
