@@ -90,6 +90,28 @@ def test_saving_does_not_bring_back_a_schedule_that_was_deleted_meanwhile(q, ope
     assert not list(q.iter_schedules())
 
 
+@pytest.mark.parametrize("button", ["Change…", "Limit ada"])
+def test_saving_does_not_bring_back_a_queue_that_was_deleted_meanwhile(q, open_page, button):
+    q.configure_queue("default", max_depth=9)
+    q.enqueue(limit_key="ada")
+    dialog = open_dialog(open_page(f"http://{q.address}/ui#/queues/default"), button)
+    dialog.get_by_label("In progress at most").fill("3")
+    q.purge(1)
+    q.delete_queue("default")
+    submit(dialog)
+    expect(dialog.get_by_role("alert")).to_contain_text("Save failed")
+    assert not q.list_queues().queues
+
+
+def test_saving_does_not_bring_back_a_shared_limit_that_was_deleted_meanwhile(q, open_page):
+    q.set_limit("payments", max_in_progress=5)
+    dialog = open_dialog(open_page(f"http://{q.address}/ui#/queues"), "Change payments")
+    q.delete_limit("payments")
+    submit(dialog)
+    expect(dialog.get_by_role("alert")).to_contain_text("Save failed")
+    assert not q.list_limits().limits
+
+
 def test_a_dialog_closes_when_the_user_goes_back(q, open_page):
     q.enqueue()
     page = open_page(f"http://{q.address}/ui#/queues")

@@ -99,6 +99,7 @@ def test_the_page_begins_with_what_fails(start_node: StartNode, user: User) -> N
     expect(page).to_have_title(re.compile("^.*payments.* . Overview . cqueue$"))
     expect(page.locator("#icon")).to_have_attribute("href", "ui/icon-alarm.svg")
     user.click(troubles.nth(1).get_by_role("button", name="Resume"))
+    page.get_by_role("heading", level=1).click()  # A solved problem keeps its place while the user is in the list.
     expect(troubles).to_have_count(1)
     node.call("POST", "/jobs/dequeue", {"queue": "mail", "lease_seconds": 3600})
     node.call("POST", "/jobs/redrive", {"filter": {"queue": "payments"}})
@@ -138,8 +139,8 @@ def test_dead_letters_are_moved_back_to_their_queue(start_node: StartNode, user:
     page = user.page
     for place in ("#/queues/dead", "#/queues/invoices", "#/failures"):
         open_ui(page, node, place)
-        expect(page.get_by_role("button", name="Move 13 back to invoices…")).to_be_visible()
-    user.click(page.get_by_role("button", name="Move 13 back to invoices…"))
+        expect(page.get_by_role("button", name="Move back to invoices…")).to_be_visible()
+    user.click(page.get_by_role("button", name="Move back to invoices…"))
     user.click(page.get_by_role("button", name="Move 13 jobs back to invoices"))
     expect(page.get_by_text("13 jobs are moved back")).to_be_visible()
     assert node.call("GET", "/queues/invoices").body["depth"] == 13
@@ -363,7 +364,7 @@ def test_selected_jobs_are_cancelled_and_the_whole_row_is_a_link(start_node: Sta
     open_ui(page, node, "#/jobs")
     for number in (2, 4):
         page.get_by_label(f"Select job {number}").press("Space")
-    page.get_by_role("button", name="Cancel 2 jobs…").press("Enter")
+    page.get_by_role("button", name="Cancel selected…").press("Enter")
     page.get_by_role("dialog").get_by_role("button", name="Cancel 2 jobs").press("Enter")
     expect(page.get_by_text("2 jobs are cancelled")).to_be_visible()
     assert node.call("GET", "/jobs/stats").body["jobs"]["QUEUED"] == 3

@@ -1,8 +1,11 @@
 """Lists stay where the user has left them, and fit into narrow windows."""
 
+from contextlib import suppress
+
 import pytest
 from playwright.sync_api import expect
 
+from cqueue import App, context
 from tests.web.ui.conftest import PATIENCE_MS
 
 pytestmark = pytest.mark.browser
@@ -44,6 +47,35 @@ def test_a_row_that_is_gone_keeps_its_place_but_not_its_actions(q, open_page):
     expect(keys.locator(".name")).to_have_text(["ada", "grace"])
 
 
+def test_a_deleted_queue_keeps_its_row_but_not_the_button_that_would_create_it_again(q, open_page):
+    q.configure_queue("mail", max_depth=9)
+    page = open_page(f"http://{q.address}/ui#/queues")
+    pause = page.get_by_role("button", name="Pause mail")
+    expect(pause).to_be_visible()
+    q.delete_queue("mail")
+    expect(pause).to_have_count(0)
+    expect(page.get_by_role("link", name="mail")).to_be_visible()
+
+
+@pytest.mark.parametrize("means", ["hover", "focus"])
+def test_problems_with_actions_stay_in_place_while_the_user_is_in_their_list(q, open_page, means):
+    for name, jobs in (("mail", 1), ("reports", 2)):
+        q.enqueue_many([{"queue": name}] * jobs)
+        q.pause_queue(name)
+    page = open_page(f"http://{q.address}/ui")
+    problems = page.get_by_role("list", name="Problems").get_by_role("listitem")
+    expect(problems).to_have_count(2)
+    first, second = problems.locator(".trouble-line .name").all_inner_texts()
+    getattr(page.get_by_role("button", name=f"Resume {first}"), means)()
+    q.purge_queue(first, statuses=["QUEUED"])
+    q.resume_queue(first)
+    expect(page.locator(f"button:{means}")).to_be_disabled()
+    expect(problems.locator(".trouble-line .name")).to_have_text([first, second])
+
+    page.get_by_role("heading", level=1).click()
+    expect(problems.locator(".trouble-line .name")).to_have_text([second])
+
+
 @pytest.mark.parametrize("width", [390, 1_000])
 def test_the_busiest_keys_have_names_in_a_narrow_window(q, open_page, width):
     page, keys = given_busy_keys(q, open_page)
@@ -77,6 +109,30 @@ def test_removing_a_filter_keeps_the_order(q, open_page):
     page = open_page(f"http://{q.address}/ui#/jobs?queue=mail&order=oldest")
     page.get_by_role("link", name="Remove this filter").click()
     expect(page.locator("td .id")).to_have_text(["#1", "#2"])
+
+
+def test_a_search_finds_the_error_of_a_step_that_has_failed_for_good(q, open_page):
+    app = App()
+
+    def charge() -> None:
+        raise ValueError("the card has expired")
+
+    @app.task(step_tries=1)
+    def order() -> None:
+        with suppress(ValueError):
+            context().step("charge", charge)
+        context().wait_for("another card")
+
+    order.enqueue()
+    q.run_due(app)
+    q.enqueue()
+    page = open_page(f"http://{q.address}/ui#/jobs")
+    expect(page.locator("td .id")).to_have_text(["#2", "#1"])
+    search = page.get_by_role("searchbox", name="Search")
+    search.fill("card has expired")
+    search.press("Enter")
+    expect(page.locator("td .id")).to_have_text(["#1"])
+    assert [error.will_retry for error in q.get(1).step_errors] == [False]
 
 
 def test_the_overview_knows_of_the_first_queue_as_soon_as_it_counts_the_first_job(q, open_page):

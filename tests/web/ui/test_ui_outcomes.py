@@ -81,6 +81,19 @@ def test_the_button_counts_only_the_jobs_that_will_run(q, open_page):
     assert statuses(q, 2, 4, 6) == ["DEAD", "QUEUED", "QUEUED"]
 
 
+def test_no_button_counts_a_selected_job_that_will_be_skipped(q, open_page):
+    given_orders(q)
+    page = open_page(f"http://{q.address}/ui#/jobs?status=DEAD")
+    for job_id in (4, 6):
+        page.get_by_label(f"Select job {job_id}").check()
+    dialog = open_dialog(page, "Redrive selected…")
+    dialog.get_by_label("Handled jobs").select_option("skip")
+    expect(dialog.locator("[type=submit]")).to_have_text("Redrive 1 job")
+    submit(dialog)
+    expect(page.locator(".toast")).to_contain_text("1 job is queued again")
+    assert statuses(q, 4, 6) == ["DEAD", "QUEUED"]
+
+
 def test_a_redrive_asks_before_it_leaves_a_step_failed_and_offers_no_internal_names(q, open_page):
     given_a_failed_step(q)
     dialog = open_dialog(open_page(f"http://{q.address}/ui#/jobs/1"), "Redrive…")

@@ -21,7 +21,7 @@ def test_retries_are_counted_and_run_without_the_reminders(q, open_page):
     expect(page.locator("[data-of=SCHEDULED], [data-of=failing]")).to_have_text(["128", "8"])
     expect(page.get_by_label("Fairness key")).to_be_hidden()
     page.get_by_label("Select job 3").check()
-    for button, left in (("Run 1 job now…", "127"), ("Run now…", "120")):
+    for button, left in (("Run selected now…", "127"), ("Run now…", "120")):
         page.get_by_role("button", name=button).click()
         page.locator("dialog [type=submit]").click()
         expect(page.locator("[data-of=SCHEDULED]")).to_have_text(left)

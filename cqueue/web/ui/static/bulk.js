@@ -58,7 +58,7 @@ const VERBS = {
 
 /** A button that moves the dead letters of a queue back to it. jobs: their number. */
 export const moveBackButton = (filter, jobs, onDone, attributes = {}) =>
-  may("POST /jobs/update") && jobs > 0 && button(`Move ${count(jobs)} back to ${filter.dead_letter_source}…`, () => ask("move back", filter, onDone), attributes);
+  may("POST /jobs/update") && jobs > 0 && button(`Move back to ${filter.dead_letter_source}…`, () => ask("move back", filter, onDone), attributes);
 
 /** Those of dead jobs and dead letters, which a redrive covers if its filter names no status. */
 const DIED = ["DEAD", ...VERBS["move back"].statuses];
@@ -84,12 +84,11 @@ export const bulkButton = (verb, filter, onDone, attributes = {}) =>
   (VERBS[verb].isOffered?.(filter) ?? true) &&
   button(`${words(verb)}…`, () => ask(verb, filter, onDone), { kind: kindOf(verb), title: phrase(verb, "all jobs that match"), "data-bulk": true, ...attributes });
 
-/** A button for an action on those of these jobs to which it applies. */
+/** A button for an action on those of these jobs to which it applies. Only its dialog can tell how many will change. */
 export function selectedButton(verb, jobs, onDone) {
   const { statuses, spares } = VERBS[verb];
   const ids = jobs.filter((job) => statuses.includes(job.status) && !spares?.(job)).map((job) => job.id);
-  const what = phrase(verb, many(ids.length, "job"));
-  return may(`POST /jobs/${routeOf(verb)}`) && ids.length > 0 && button(`${what}…`, () => askSelected(verb, ids, onDone), { kind: kindOf(verb), "data-key": verb });
+  return may(`POST /jobs/${routeOf(verb)}`) && ids.length > 0 && button(`${phrase(verb, "selected")}…`, () => askSelected(verb, ids, onDone), { kind: kindOf(verb), "data-key": verb });
 }
 
 /** Let the title and the button of a dialog say what will happen. */
@@ -100,15 +99,15 @@ function rename(dialog, what, isPossible) {
 
 /** Ask, and apply the action to the jobs with these ids. onDone as below. */
 function askSelected(verb, ids, onDone) {
-  const what = phrase(verb, many(ids.length, "job"));
+  const most = phrase(verb, `up to ${many(ids.length, "job")}`);
   const request = { ids, ...VERBS[verb].body?.(), ...(verb === "purge" && { force: true }) };
-  const foreseen = preview((jobs) => rename(dialog, phrase(verb, many(Math.min(jobs, ids.length), "job")), jobs > 0));
+  const foreseen = preview((jobs) => rename(dialog, jobs === Infinity ? most : phrase(verb, many(Math.min(jobs, ids.length), "job")), jobs > 0));
   foreseen.show(routeOf(verb), request);
   const dialog = openDialog({
-    title: `${what}?`,
+    title: `${most}?`,
     text: VERBS[verb].text,
     fields: foreseen.element,
-    submit: what,
+    submit: most,
     kind: isHarmful(verb) ? "danger" : "primary",
     onSubmit: async () => {
       const { results } = await change("POST", `/jobs/${routeOf(verb)}`, { ...request, ...(await foreseen.choices()) });

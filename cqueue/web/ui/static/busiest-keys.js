@@ -1,6 +1,6 @@
 /** The busiest limit keys and fairness keys of a queue, with the actions that hold back one limit key. */
 
-import { change, look } from "./api.js";
+import { change, look, lookLatest } from "./api.js";
 import { fill, h, heldKeys } from "./dom.js";
 import { count, span, words } from "./format.js";
 import { keepFresh } from "./live.js";
@@ -109,6 +109,7 @@ function edit(one, path, refresh) {
     submit: "Save",
     onSubmit: async () => {
       const body = { limit_key: one.key, max_in_progress: numberIn(most), rate_per_second: numberIn(rate) };
+      await lookLatest(path); // The change would create a queue that was deleted meanwhile.
       await change("POST", `${path}/keys/limit`, body);
       toast(`The limits of ${one.key} are saved`);
       refresh();

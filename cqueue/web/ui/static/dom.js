@@ -41,8 +41,10 @@ const ICONS = {
 /** A drawing beside a text; screen readers skip it. */
 export const icon = (name) => svg("svg", { viewBox: "0 0 24 24", class: "icon", "aria-hidden": "true" }, svg("path", { d: ICONS[name] }));
 
-/** Matches the body of a table with `data-steady` while the pointer or the focus is in that table. */
-const ROWS = "[data-steady]:is(:hover, :focus-within) tbody";
+/** Matches a table or list with `data-steady` while the pointer or the focus is in it. */
+const HELD = "[data-steady]:is(:hover, :focus-within)";
+/** Matches the parent of its rows. */
+const ROWS = `${HELD} tbody, ${HELD}:not(.table)`;
 
 /** The keys of the rows in `element` that have to stay in place now. */
 export const heldKeys = (element) => [...element.querySelectorAll(`:is(${ROWS}) > [data-key]`)].map((row) => row.dataset.key);
@@ -50,7 +52,8 @@ export const heldKeys = (element) => [...element.querySelectorAll(`:is(${ROWS}) 
 /** The wanted rows in the order of the shown ones, and new rows last. A row that is gone stays, without its actions. */
 function inShownOrder(parent, rows) {
   const shown = [...parent.children].filter((row) => row.dataset.key !== undefined);
-  const kept = shown.map((known) => rows.find((row) => row.dataset.key === known.dataset.key) ?? retired(known));
+  const byKey = Map.groupBy(rows, (row) => row.dataset.key);
+  const kept = shown.map((known) => byKey.get(known.dataset.key)?.shift() ?? retired(known));
   const added = rows.filter((row) => !kept.includes(row));
   // A list of the newest jobs would grow for as long as the pointer rests on it.
   return kept.length > 2 * rows.length ? kept : [...kept, ...added];

@@ -90,5 +90,5 @@ const cells = (queue, refresh) => [
   pace(failures(queue)),
   pace(queue.rates.enqueued),
   pace(queue.rates.concluded),
-  pauseInRow(queue, `/queues/${encodeURIComponent(queue.name)}`, refresh),
+  !queue.isGone && pauseInRow(queue, `/queues/${encodeURIComponent(queue.name)}`, refresh),
 ];

@@ -114,8 +114,14 @@ export function problemRow(group, actionOf = () => null) {
     { class: first.severity === "critical" ? "trouble bad" : "trouble", "data-key": [first.cluster, first.code, first.subject].join("/"), "data-code": first.code },
     h("p", { class: "trouble-line" }, h("span", {}, `${first.scope.replace("_", " ")} `, subjects.slice(0, SUBJECTS_SHOWN).map((one, at) => [at > 0 && ", ", subjectOf(one)]), more), " ", h("span", {}, messageOf(first)), first.error && [" ", h("a", { class: "error-line", href: jobsOf(first) }, first.error)]),
     h("div", { class: "actions" }, subjects.length === 1 && group.map(actionOf).find(Boolean)),
-    h("details", {}, h("summary", {}, "Details"), adviceOf(first), others.map((one) => [h("p", { class: "detail" }, subjectOf(one), " ", messageOf(one)), one.advice !== first.advice && adviceOf(one)]), subjects.length > 1 && subjects.map((one) => actionOf(one) && h("p", { class: "detail row" }, actionOf(one), one.subject))),
+    h("details", {}, h("summary", {}, "Details"), adviceOf(first), others.map((one) => [h("p", { class: "detail" }, subjectOf(one), " ", messageOf(one)), one.advice !== first.advice && adviceOf(one)]), subjects.length > 1 && actionRows(subjects, actionOf)),
   );
+}
+
+/** A line with a button for each of these problems that has one. */
+function actionRows(problems, actionOf) {
+  const rowOf = (one) => h("p", { class: "detail row", "data-key": one.subject }, actionOf(one), one.subject);
+  return h("div", { "data-steady": true }, problems.filter(actionOf).map(rowOf));
 }
 
 function subjectOf(one) {
