@@ -26,14 +26,21 @@ def of_whole_batch(failure: AttemptOutcome) -> AttemptOutcome:
     return outcomes.failed(WHOLE_BATCH + error, **fields)
 
 
+def is_last_retry(attempt: Attempt) -> bool:
+    """Whether a job has failed before, and has no attempt after this one. Only such a job may run alone."""
+    return _failed_attempts(attempt) >= 1 and not attempt.run.has_attempts_left
+
+
 def runs_alone(attempt: Attempt) -> bool:
     """Whether this is the last retry of a job whose batch has raised, timed out, or lost its worker."""
-    job = attempt.job
-    failed_attempts = job.attempt - job.uncounted_attempts - 1
-    if failed_attempts < 1 or attempt.run.has_attempts_left:
+    if not is_last_retry(attempt):
         return False
-    since_redrive = job.errors[-failed_attempts:]
+    since_redrive = attempt.job.errors[-_failed_attempts(attempt) :]
     return any(_is_of_whole_batch(each.error) for each in since_redrive)
+
+
+def _failed_attempts(attempt: Attempt) -> int:
+    return attempt.job.attempt - attempt.job.uncounted_attempts - 1
 
 
 def _is_of_whole_batch(error: str | None) -> bool:
