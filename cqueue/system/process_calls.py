@@ -183,6 +183,14 @@ def thread_processor_s(native_id: int) -> float:
     return status.processor_ticks / os.sysconf("SC_CLK_TCK")
 
 
+def thread_delay_s(native_id: int) -> float:
+    """How long a thread of this process has waited for a core; 0 if the system does not tell. Source: proc(5)."""
+    try:
+        return int(read_file(f"/proc/self/task/{native_id}/schedstat").split()[1]) / 1e9
+    except OSError:
+        return 0.0
+
+
 def resident_bytes() -> int:
     """Return the resident memory of this process, or its peak if the current size is unknown. Windows returns 0."""
     if sys.platform == "win32":
