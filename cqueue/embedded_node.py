@@ -52,6 +52,8 @@ _READABLE: Final = 1
 class EmbeddedNode:
     """An empty node, which runs until `close`. `address` is its `host:port`."""
 
+    is_in_this_process = True
+
     def __init__(self, wall_ms: int | None = None) -> None:
         raise_low_limit_of_open_files()
         self._open(0, wall_ms)

@@ -39,6 +39,7 @@ class Node(Protocol):
     """The methods of `cqueue.embedded_node.EmbeddedNode`."""
 
     address: str
+    is_in_this_process: bool
 
     def wall_ms(self) -> int:
         """The node's time."""
@@ -146,6 +147,8 @@ _program: Final = PerProcess(_Program)
 
 
 class _OutsideNode:
+    is_in_this_process = False
+
     def __init__(self) -> None:
         self._ask = _program.get().ask
         self.address: str = self._ask(None, "open", time.time_ns() // 1_000_000)

@@ -8,33 +8,31 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Final
 
 from cqueue.client.job_reader import JobFailed
-from cqueue.client.models import Job
+from cqueue.client.models import Job, Queue
 from cqueue.client.sync_client import Client
 from cqueue.tasks.app import App
 from cqueue.tasks.clients import HurriedClients
 from cqueue.tasks.current_task import is_in_job
+from cqueue.testing.app_runs import AppRuns, Loop
 from cqueue.worker import outcomes
 from cqueue.worker.context import Context, run_of
 from cqueue.worker.ended_frames import keeps_variables
-from cqueue.worker.worker import Worker
-
-Loop = asyncio.AbstractEventLoop | None
 
 _is_running: Final = ContextVar("cqueue_immediate", default=False)
 """Set for all code that a run calls, such as a lifespan that enqueues."""
 
 
 class ImmediateRuns:
-    """The apps that have sent calls to a queue. `run_worker` runs a worker of an app until no job is due."""
+    """The apps that have sent calls to a queue."""
 
-    def __init__(self, client: Client, run_worker: Callable[[Worker, App, Loop], None]) -> None:
-        self._client, self._run_worker = client, run_worker
+    def __init__(self, client: Client, app_runs: AppRuns) -> None:
+        self._client, self._app_runs = client, app_runs
         self._apps: dict[App, None] = {}
         self._running = threading.Lock()
         self._handlers = 0
@@ -63,30 +61,37 @@ class ImmediateRuns:
             known = set(self.failed)
             token = _is_running.set(True)
             try:
-                self._run_apps(loop, with_schedules)
+                queues = self._run_apps(loop, with_schedules)
             finally:
                 _is_running.reset(token)
             if self._errors:
                 raise self._errors[0]
+            if not any(queue.jobs["DEAD"] for queue in queues):
+                return
             for job in map(self._client.get, self._begun):
                 if job.status == "DEAD" and job.id not in known:  # for example, because JSON cannot describe its result
                     raise JobFailed(job)
 
-    def _run_apps(self, loop: Loop, with_schedules: App | None) -> None:
+    def _run_apps(self, loop: Loop, with_schedules: App | None) -> list[Queue]:
+        """Returns the queues as the tasks have left them. An app without ready calls does not open its lifespan."""
         idle: set[App] = set()
+        queues = self._app_runs.read_queues()
         while waiting := [app for app in self._apps if app not in idle]:
             app, before = waiting[0], len(self._begun)
-            worker = app.worker(concurrency=1)
-            worker.sets_schedules = app is with_schedules
-            worker._middleware.insert(0, self._watched)  # noqa: SLF001 - cqueue's own
-            self._run_worker(worker, app, loop)
+            if app is with_schedules or self._app_runs.may_have_ready_calls(app, queues):
+                worker = app.worker(concurrency=1)
+                worker.sets_schedules = app is with_schedules
+                worker._middleware.insert(0, self._watched)  # noqa: SLF001 - cqueue's own
+                queues = self._app_runs.run(worker, app, loop, queues)
             if self._trying:
                 self._client.update_many(self._trying, run_now=True)
                 self._trying = []
+                queues = self._app_runs.read_queues()
                 continue
             if len(self._begun) > before:  # These jobs may have added jobs for the other apps.
                 idle.clear()
             idle.add(app)
+        return queues
 
     @contextmanager
     def _watched(self, job: Job, context: Context) -> Iterator[None]:
