@@ -84,7 +84,7 @@ def _separator(_ctx: click.Context, param: click.Parameter, typed: str | None) -
     "--encoding",
     metavar="NAME",
     callback=_encoding,
-    help="Encoding of FILE, such as cp1252; by default, UTF-8 or UTF-16, as detected.",
+    help="Encoding of FILE, such as cp1252; by default, UTF-8. A byte order mark of UTF-8 or UTF-16 overrides it.",
 )
 @click.option(
     "--separator",
@@ -96,7 +96,7 @@ def _separator(_ctx: click.Context, param: click.Parameter, typed: str | None) -
     "--header-line",
     type=click.IntRange(1),
     metavar="N",
-    help="Line of FILE with the column names; by default, the first.",
+    help="Line of FILE with the column names; by default, the first. Required if a name is a date or a mail address.",
 )
 @click.option("--sheet", metavar="NAME", help="Sheet of a workbook; by default, the only one that is not empty.")
 @click.option(
@@ -151,7 +151,7 @@ def enqueue(  # noqa: PLR0917 - click passes them by name
         if payloads or text or idempotency_key:
             raise click.UsageError("--file cannot be combined with PAYLOAD, --text or --idempotency-key")
         where = None if state is None and file == _STDIN else Path(state or f"{file}.state")
-        how = Reading(encoding, separator, header_line or 1, json_cells, as_payload, sheet)
+        how = Reading(encoding, separator, header_line, json_cells, as_payload, sheet)
         enqueue_file.enqueue(
             nodes, file, where, given, in_doubt, how=how, print_ids=print_ids, codecs=codecs, as_json=as_json
         )

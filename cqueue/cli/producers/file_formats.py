@@ -14,9 +14,10 @@ import warnings
 import zlib
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from datetime import datetime, time, timedelta
+from functools import partial
 from gzip import GzipFile
 from importlib import import_module
-from io import BufferedReader, BytesIO, IOBase, RawIOBase, TextIOBase, TextIOWrapper
+from io import BufferedReader, BytesIO, IOBase, RawIOBase, StringIO
 from itertools import chain
 from typing import Any, BinaryIO, Final, Literal, NamedTuple
 from zipfile import ZipFile
@@ -25,32 +26,12 @@ from cqueue.cli.producers.tables import HEADER_LINE_MAX, Reading, Row, Table
 from cqueue.client import extras
 from cqueue.errors import CqueueError, Refused
 
-_CHUNK_CHARS: Final = 1 << 18
+_CHUNK_BYTES: Final = 1 << 18
 _BLANK: Final = " \t\r\n"
 _LINE_END: Final = re.compile(r"[\r\n]").split
 _WITH_TABS: Final = (".tsv", ".tab")
 _GZIP: Final = b"\x1f\x8b"
 _ZIP: Final = b"PK\x03\x04"
-_MARKS: Final = (
-    # UTF-32 first: its little-endian byte order mark begins with that of UTF-16.
-    (codecs.BOM_UTF32_LE, "utf-32"),
-    (codecs.BOM_UTF32_BE, "utf-32"),
-    (codecs.BOM_UTF16_LE, "utf-16"),
-    (codecs.BOM_UTF16_BE, "utf-16"),
-    (codecs.BOM_UTF8, "utf-8-sig"),
-)
-_OTHER_FILES: Final = {
-    b"\xd0\xcf\x11\xe0": "a legacy or password-protected workbook: save the table as .xlsx or CSV",
-    b"BZh": "compressed with bzip2: unpack it, as in `bunzip2 -c FILE | cqueue enqueue --file -`",
-    b"\xfd7zXZ": "compressed with xz: unpack it, as in `xz -dc FILE | cqueue enqueue --file -`",
-    b"\x28\xb5\x2f\xfd": "compressed with Zstandard: unpack it, as in `zstd -dc FILE | cqueue enqueue --file -`",
-    b"PAR1": "a Parquet file: save the table as CSV",
-    b"```": "in a Markdown code fence: remove the lines with ```",
-    b"<!DOCTYPE": "a web page: save the table as CSV",
-    b"<html": "a web page: save the table as CSV",
-    b"<?xml": "XML: save the table as CSV",
-}
-"""The first bytes of unsupported file formats, each with a description and a remedy for the error message."""
 
 
 class Records(NamedTuple):
@@ -68,10 +49,8 @@ class Records(NamedTuple):
 class _Converted(IOBase):
     """Wraps an iterator of converted lines as a file that supports `readline`, but cannot seek."""
 
-    def __init__(self, lines: Iterator[bytes], text: IOBase) -> None:
-        self._lines = lines
-        # Keep a reference: the wrapper closes the file when it is garbage-collected.
-        self._text = text
+    def __init__(self, lines: Iterable[str]) -> None:
+        self._lines = (line.rstrip("\r\n").encode() + b"\n" for line in lines)
 
     def readline(self, _size: int | None = -1, /) -> bytes:
         """The next line with its line end; empty at the end of the input."""
@@ -106,30 +85,27 @@ def read(name: str, file: BinaryIO, how: Reading, options: Collection[str] = ())
     source = file if isinstance(file, BufferedReader) else BufferedReader(file)  # type: ignore[type-var]
     kind = name.lower()
     if source.peek(len(_GZIP)).startswith(_GZIP):
-        source = BufferedReader(_Unpacked(name, source), _CHUNK_CHARS)
+        source = BufferedReader(_Unpacked(name, source), _CHUNK_BYTES)
         kind = kind.removesuffix(".gz")
-    head = source.peek(_CHUNK_CHARS)
+    head = source.peek(_CHUNK_BYTES)
     if head.startswith(_ZIP):
         table = Table(name, "row", workbook_rows(name, source, how), how, options)
-        return Records(_Converted(_checked(name, "row", "utf-8", table), source), "row", table)
-    encoding = _encoding_of(head, how.encoding)
-    text = head[: len(head) // 4 * 4].decode(encoding, "replace").lstrip("\ufeff" + _BLANK)
-    other = next((what for mark, what in _OTHER_FILES.items() if head.lstrip().startswith(mark)), None)
-    if other is not None:
-        raise Refused(f"{name}: the file is {other}")
-    form = _form_of(name, kind, text, how)
-    if form == "lines" and encoding == "utf-8" and (b"\n" in head or b"\r" not in head):
+        return Records(_Converted(table), "row", table)
+    encoding = how.encoding or "utf-8"
+    # The start only decides the format. Invalid bytes are refused later, when their line is read.
+    start = next(_decode(name, [head], encoding, errors="replace")).lstrip(_BLANK)
+    form = _form_of(name, kind, start, how)
+    if form == "lines" and _is_ndjson_already(head, encoding):
         return Records(source, "line")
-    # Let invalid UTF-8 pass here, so that `_checked` can name its line.
-    errors = "surrogateescape" if encoding.startswith("utf-8") else "strict"
-    decoded = TextIOWrapper(source, encoding, errors, newline="")
-    if form == "table":
-        if how.separator is None and kind.endswith(_WITH_TABS) and "\t" in text.partition("\n")[0]:
-            how = how._replace(separator="\t")
-        table = Table(name, "line", text_rows(name, decoded, how), how, options)
-        return Records(_Converted(_checked(name, "line", encoding, table), decoded), "line", table)
-    unit, lines = ("item", json_items(name, decoded)) if form == "items" else ("line", decoded)
-    return Records(_Converted(_checked(name, unit, encoding, lines), decoded), unit)
+    text = _decode(name, iter(partial(source.read, _CHUNK_BYTES), b""), encoding)
+    if form == "items":
+        return Records(_Converted(json_items(name, text)), "item")
+    if form == "lines":
+        return Records(_Converted(_lines_of(text)), "line")
+    if how.separator is None and kind.endswith(_WITH_TABS) and "\t" in start.partition("\n")[0]:
+        how = how._replace(separator="\t")
+    table = Table(name, "line", text_rows(name, _lines_of(text), how), how, options)
+    return Records(_Converted(table), "line", table)
 
 
 def _form_of(name: str, kind: str, text: str, how: Reading) -> Literal["table", "items", "lines"]:
@@ -138,7 +114,7 @@ def _form_of(name: str, kind: str, text: str, how: Reading) -> Literal["table", 
     "items" means a JSON array or JSON values that span lines, and "lines" means one JSON value per line.
     """
     first = _LINE_END(text, 1)[0]
-    if how.separator is not None or kind.endswith((".csv", ".xls", ".xlsx", *_WITH_TABS)):
+    if how.separator is not None or kind.endswith((".csv", ".xlsx", *_WITH_TABS)):
         return "table"
     if text[:1] in {"{", "["} or kind.endswith((".json", ".jsonl", ".ndjson")):
         # A JSON object ends on its line, unless it is written on several, as by `jq`.
@@ -154,25 +130,50 @@ def _form_of(name: str, kind: str, text: str, how: Reading) -> Literal["table", 
     return "lines"
 
 
-def _encoding_of(head: bytes, named: str | None) -> str:
-    marked = next((encoding for mark, encoding in _MARKS if head.startswith(mark)), None)
-    if marked is not None or named is not None:
-        return marked or named or ""
-    # Without a byte order mark, detect UTF-16 by the zero byte of the first ASCII character.
-    return "utf-16-be" if head[:1] == b"\0" else "utf-16-le" if head[1:2] == b"\0" else "utf-8"
+def _is_ndjson_already(head: bytes, encoding: str) -> bool:
+    """Whether JSON lines that begin with `head` need no conversion, which is faster and lets a resumed import seek."""
+    ends_lines_with_cr = b"\r" in head and b"\n" not in head
+    return encoding == "utf-8" and head[:1].isascii() and not ends_lines_with_cr
 
 
-def _checked(name: str, unit: str, encoding: str, lines: Iterable[str]) -> Iterator[bytes]:
-    """Encode lines as UTF-8, each with a line feed at its end."""
-    done = 0
+def _decode(name: str, chunks: Iterable[bytes], encoding: str, errors: str = "strict") -> Iterator[str]:
+    """Yield the text of each chunk. A byte order mark of UTF-8 or UTF-16 overrides `encoding`, a codec of Python."""
+    import webencodings  # noqa: PLC0415 - only --file needs it
+
+    codec = codecs.lookup(encoding)
+    decoder = webencodings.IncrementalDecoder(webencodings.Encoding(codec.name, codec), errors)
+    if codec.name == "utf-32":
+        # webencodings would take the byte order mark of UTF-32 for that of UTF-16, with which it begins.
+        decoder = codec.incrementaldecoder(errors)
+    line = 1
     try:
-        for line in lines:
-            yield line.rstrip("\r\n").encode() + b"\n"
-            done += 1
+        for chunk in chunks:
+            text = decoder.decode(chunk)
+            line += _count_line_ends(text)
+            yield text
+        yield decoder.decode(b"", final=True)
     except UnicodeError as error:
-        fix = "save it as UTF-8, or specify its encoding, such as --encoding cp1252"
-        what = encoding.removesuffix("-sig").upper()
-        raise Refused(f"{name}, {unit} {done + 1}: not {what}: {fix}") from error
+        if isinstance(error, UnicodeDecodeError):
+            line += _count_line_ends(error.object[: error.start].decode(error.encoding, "replace"))
+        raise Refused(
+            f"{name}, line {line}: cannot be decoded: save the file as CSV or JSON in UTF-8, or specify its encoding, "
+            "such as --encoding cp1252"
+        ) from error
+
+
+def _count_line_ends(text: str) -> int:
+    return text.count("\n") or text.count("\r")
+
+
+def _lines_of(text: Iterable[str]) -> Iterator[str]:
+    """Split chunks of text into lines, which keep their line ends."""
+    last = ""
+    for chunk in filter(None, text):
+        # The last line may continue in the next chunk.
+        *lines, last = StringIO(last + chunk, newline="")
+        yield from lines
+    if last:
+        yield last
 
 
 # -- JSON ------------------------------------------------------------------------------------------
@@ -187,8 +188,8 @@ _find_end: Final = json.JSONDecoder(parse_int=str, parse_float=str).raw_decode
 class _Values:
     """Reads consecutive JSON values from a text stream. `take` and the caller advance `at`, the buffer position."""
 
-    def __init__(self, text: TextIOBase) -> None:
-        self._text = text
+    def __init__(self, text: Iterator[str]) -> None:
+        self._text = filter(None, text)
         self._buffer = ""
         self.at = 0
 
@@ -220,13 +221,13 @@ class _Values:
                 return value
 
     def _read_more(self) -> bool:
-        more = self._text.read(max(_CHUNK_CHARS, len(self._buffer) - self.at))
+        more = next(self._text, "")
         if more:
             self._buffer, self.at = self._buffer[self.at :] + more, 0
         return bool(more)
 
 
-def json_items(name: str, text: TextIOBase) -> Iterator[str]:
+def json_items(name: str, text: Iterator[str]) -> Iterator[str]:
     """Yield each item of a JSON array, or each of several JSON values, as one line. Errors call the file `name`."""
     values = _Values(text)
     is_array = values.sign() == "["
@@ -270,7 +271,7 @@ def text_rows(name: str, text: Iterator[str], how: Reading) -> Iterator[Row]:
     number = 0
     header = ""
     separator = how.separator
-    after = how.header
+    after = how.first_line
     while number < after or not header.strip(_EMPTY):
         if number:
             yield Row(number, number, ())
@@ -278,7 +279,7 @@ def text_rows(name: str, text: Iterator[str], how: Reading) -> Iterator[Row]:
         if not header:
             raise Refused(f"{name}: no header: the first line must contain the column names")
         number += 1
-        header.encode()  # fails here if the encoding is wrong
+        _check_no_zero(f"{name}, line {number}", header)
         if number == 1 and header.lower().startswith("sep=") and separator is None:
             # A first line `sep=;` is a convention of spreadsheets.
             separator, header, after = header[4:5], "", max(after, 2)
@@ -300,6 +301,15 @@ def text_rows(name: str, text: Iterator[str], how: Reading) -> Iterator[Row]:
         if found is None and number < first <= HEADER_LINE_MAX:
             _check_single(f"{name}, line {first}", cells, f"--header-line {first}")
         yield Row(first, before + reader.line_num, cells)
+
+
+def _check_no_zero(where: str, header: str) -> None:
+    """Raise `Refused` for a zero byte. It is valid UTF-8, so UTF-16 without a byte order mark would pass for text."""
+    if "\0" in header:
+        raise Refused(
+            f"{where}: contains a zero byte: save the file as CSV in UTF-8, or specify its encoding, such as "
+            "--encoding utf-16-le or utf-32"
+        )
 
 
 def _check_single(where: str, cells: list[str], option: str) -> None:
@@ -327,7 +337,7 @@ def _separator_of(where: str, header: str) -> str | None:
 _CONTENT: Final = "xl/workbook.xml"
 _HAS_FIXED_DIGITS: Final = re.compile(r"0(?:[- ]?0)+").fullmatch
 """Formats that show a fixed number of digits, such as 00000 or 000-00-0000."""
-_ESCAPED: Final = re.compile("_x([0-9A-Fa-f]{4})_").sub
+_ESCAPED: Final = re.compile("(?:_x[0-9A-Fa-f]{4}_)+").sub
 _IS_DURATION: Final = re.compile(r"\[(hh?|mm?|ss?)\]", re.IGNORECASE).match
 _HAS_TIME: Final = re.compile("[hs]", re.IGNORECASE).search
 _DIGITS: Final = 15
@@ -377,7 +387,7 @@ def _rows_of_sheet(name: str, source: BinaryIO, how: Reading) -> Iterator[Row]:
             _check_results(f"{name}, row {number}", cells, next(row for at, row in formulas if at == number))
         width = max(width, len(cells))
         texts = [_text(cell) for cell in cells] + [""] * (width - len(cells))
-        yield Row(number, number, texts if number >= how.header else ())
+        yield Row(number, number, texts if number >= how.first_line else ())
 
 
 def _sheet_of(name: str, book: Any, title: str | None) -> Any:
@@ -414,8 +424,8 @@ def _check_results(where: str, cells: Sequence[Any], formulas: Sequence[Any]) ->
 def _text(cell: Any) -> str:
     value = cell.value
     if isinstance(value, str):
-        # Workbooks have control characters as _x000D_.
-        return _ESCAPED(lambda found: chr(int(found[1], 16)), value)
+        # Workbooks escape characters as units of UTF-16, such as _x000D_.
+        return _ESCAPED(_unescape, value)
     if value is None or isinstance(value, bool):
         return "" if value is None else str(value).lower()
     if isinstance(value, int | float):
@@ -427,6 +437,11 @@ def _text(cell: Any) -> str:
         return f"{minutes // 60}:{minutes % 60:02}:{seconds:02}"
     is_date = isinstance(value, datetime) and value.time() == time() and not _HAS_TIME(cell.number_format)
     return str((value.date() if is_date else value).isoformat())
+
+
+def _unescape(found: re.Match[str]) -> str:
+    digits = found[0].replace("_", "").replace("x", "")
+    return bytes.fromhex(digits).decode("utf-16-be")
 
 
 def _number(number: float, shown_as: str) -> str:

@@ -28,8 +28,20 @@ _LETTERS: Final = partial(re.compile(r"[\W_]").sub, "")
 """Removes spaces, underscores and punctuation from a column name, so that spelling variants compare equal."""
 _SIMILARITY_MIN: Final = 0.92
 """The `difflib` similarity from which a column name counts as a misspelled job field: about one letter in seven."""
-_TOTAL: Final = re.compile(r"((grand |sub-?)?total|sum|summe|gesamt)s?:?", re.IGNORECASE).fullmatch
-"""Matches labels such as "Total", which mark a row with empty cells as a sum of other rows rather than a job."""
+_MONTH: Final = r"(jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)[a-z]*\.?"
+_DATES: Final = (
+    r"\d{4}[-/.]\d\d?[-/.]\d\d?",
+    r"\d\d?[-/.]\d\d?[-/.](\d\d|\d{4})",
+    rf"\d\d?\.?[- ]{_MONTH}[- ](\d\d|\d{{4}})",
+    rf"{_MONTH} \d\d?,? \d{{4}}",
+)
+_ADDRESS: Final = r"[^@\s]+@[^@\s]+\.[^\W\d_]{2,}"
+_UNLIKELY_NAMES: Final = {
+    "a date": rf"({'|'.join(_DATES)})([T ]\d\d?:\d\d.*)?",
+    "a mail address": rf"{_ADDRESS}|[^<]*<{_ADDRESS}>",
+    "markup": r"<.+>",
+}
+"""Patterns of whole cells that are usual in a title, in data or in a web page, but rare in a header."""
 HEADER_LINE_MAX: Final = 20
 """Up to this line number, an error about a row that does not fit the header suggests that row as `--header-line`."""
 _COLUMNS_SHOWN_MAX: Final = 20
@@ -48,18 +60,24 @@ _EXPECTED: Final = {
 
 
 class Reading(NamedTuple):
-    """Options for parsing a file. An `encoding`, `separator` or `sheet` that is None is detected from the file.
+    """Options for parsing a file. A `separator` or `sheet` that is None is detected from the file.
 
-    header: the number of the line with the column names.
+    encoding: the codec of a file without a byte order mark; None means UTF-8.
+    header: the number of the line with the column names; None means the first line that is not empty.
     as_payload: whether the file holds only payloads instead of whole jobs.
     """
 
     encoding: str | None = None
     separator: str | None = None
-    header: int = 1
+    header: int | None = None
     json_cells: bool = False
     as_payload: bool = False
     sheet: str | None = None
+
+    @property
+    def first_line(self) -> int:
+        """The number of the first line that is read; earlier lines are titles."""
+        return self.header or 1
 
 
 class Row(NamedTuple):
@@ -94,6 +112,8 @@ class Table:
             if not any(map(str.strip, row.cells)):
                 yield ""
             elif not self._names:
+                if row.first != self._how.header:
+                    _check_is_header(where, row)
                 self._read_header(where, row.cells)
                 yield ""
             else:
@@ -129,13 +149,21 @@ class Table:
                 raise Refused(f"{where}: column {at} has a value, but no name in the header{hint}")
         if self._how.as_payload:
             return _encode(payload).decode()
-        if "" in cells and _TOTAL(str(next(filter(None, payload.values()), "")).strip()):
-            raise Refused(
-                f"{where}: this looks like a totals row: remove it, or set --as-payload to enqueue all rows as they are"
-            )
         if "payload" not in fields:
             job["payload"] = payload
         return _encode(job).decode()
+
+
+def _check_is_header(where: str, row: Row) -> None:
+    """Raise `Refused` if the first row of a table may be a title or data, which would silently give wrong jobs."""
+    for name in map(str.strip, row.cells):
+        for what, pattern in _UNLIKELY_NAMES.items():
+            if re.fullmatch(pattern, name, re.IGNORECASE):
+                raise Refused(
+                    f"{where}: the column name {name[:60]!r} looks like {what}, so this may not be the header. If it "
+                    f"is, set --header-line {row.first}; otherwise set --header-line to the line with the column "
+                    "names, or add such a line"
+                )
 
 
 def _fields_in(where: str, names: list[str], options: Collection[str]) -> list[str]:

@@ -27,7 +27,7 @@ def test_each_item_of_a_json_array_becomes_a_job(
     monkeypatch: pytest.MonkeyPatch, encoding: str, indent: int | None
 ) -> None:
     """The file is read in chunks, and numbers keep their original text."""
-    monkeypatch.setattr(file_formats, "_CHUNK_CHARS", 7)
+    monkeypatch.setattr(file_formats, "_CHUNK_BYTES", 7)
     jobs = [{"payload": {"n": [n, "]}, é"]}} for n in range(30)]
     text = json.dumps(jobs, indent=indent, ensure_ascii=False)
     assert jobs_in(text.encode(encoding), "jobs.json") == jobs
@@ -56,7 +56,7 @@ def test_json_objects_can_take_several_lines() -> None:
 )
 def test_items_and_lines_can_be_payloads(monkeypatch: pytest.MonkeyPatch, content: str, payloads: list[Any]) -> None:
     """With --as-payload, records need no other form. Options of the command apply to all."""
-    monkeypatch.setattr(file_formats, "_CHUNK_CHARS", 1)
+    monkeypatch.setattr(file_formats, "_CHUNK_BYTES", 1)
     assert jobs_in(content, "jobs.json", as_payload=True, options={"queue": "mail"}) == [
         {"queue": "mail", "payload": payload} for payload in payloads
     ]
@@ -119,7 +119,7 @@ def test_files_can_be_compressed_with_gzip(name: str, content: str, wording) -> 
     ],
     ids=["bzip2", "xz", "xls", "Markdown", "addresses", "HTML"],
 )
-def test_other_files_are_refused_with_their_kind(content: bytes, wording) -> None:
+def test_other_files_are_refused(content: bytes, wording) -> None:
     """The message says what to do."""
     with pytest.raises(Refused) as raised:
         jobs_in(content, "jobs")
@@ -151,6 +151,7 @@ def zipped(files: dict[str, str]) -> bytes:
     [
         ("007", "General", "007"),
         ("two_x000D_\nlines", "General", "two\r\nlines"),
+        ("_xD83D__xDE00_", "General", "😀"),
         (12, "General", "12"),
         (0.1 + 0.2, "General", "0.3"),
         (1234.5, "#,##0.00", "1234.5"),

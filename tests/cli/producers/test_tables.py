@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from cqueue.cli.producers import file_formats
 from cqueue.errors import Refused
 from tests.cli.producers.reading import jobs_in, payloads_in
 
@@ -24,7 +25,10 @@ def with_line_ends(end: str) -> str:
         pytest.param(TABLE, {}, id="plain"),
         pytest.param(TABLE.encode("utf-8-sig"), {}, id="utf-8 with a mark"),
         pytest.param(TABLE.encode("utf-16"), {}, id="utf-16"),
-        pytest.param(TABLE.encode("utf-16-le"), {}, id="utf-16 without a mark"),
+        pytest.param(TABLE.encode("utf-16-le"), {"encoding": "utf-16-le"}, id="utf-16 without a mark"),
+        pytest.param(TABLE.encode("utf-32"), {"encoding": "utf-32"}, id="utf-32"),
+        pytest.param(TABLE.encode("cp850"), {"encoding": "cp850"}, id="a codec that browsers lack"),
+        pytest.param(TABLE.encode("utf-8-sig"), {"encoding": "cp1252"}, id="a mark overrides the option"),
         pytest.param(TABLE.encode("cp1252"), {"encoding": "cp1252"}, id="cp1252"),
         pytest.param(with_line_ends("\r"), {}, id="cr"),
         pytest.param(with_line_ends("\r\n"), {}, id="crlf"),
@@ -39,9 +43,60 @@ def with_line_ends(end: str) -> str:
         pytest.param('"name","zip"\n"Zoë","01234"\n"Al, \n2nd","1.50"\n', {}, id="quotes"),
     ],
 )
-def test_each_row_becomes_a_job_with_unchanged_text(content: str | bytes, how: dict[str, Any]) -> None:
-    """Encoding, line ends and separator are detected, or given as options."""
+@pytest.mark.parametrize("chunk_bytes", [1, 1000])
+def test_each_row_becomes_a_job_with_unchanged_text(
+    monkeypatch: pytest.MonkeyPatch, content: str | bytes, how: dict[str, Any], chunk_bytes: int
+) -> None:
+    """A chunk may end within a character or a line end."""
+    monkeypatch.setattr(file_formats, "_CHUNK_BYTES", chunk_bytes)
     assert payloads_in(content, **how) == PEOPLE
+
+
+@pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
+@pytest.mark.parametrize(("encoding", "invalid"), [("utf-8", b"\xe9,"), ("utf-8", b"\xc3"), ("utf-16", b"\0\xdc")])
+def test_invalid_bytes_are_refused_with_their_line(end: str, encoding: str, invalid: bytes) -> None:
+    content = f"a,b{end}" + f"1,{'x' * 100}{end}" * 3000
+    with pytest.raises(Refused, match="line 3002:"):
+        jobs_in(content.encode(encoding) + invalid)
+
+
+@pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be", "utf-32"])
+def test_an_encoding_with_zero_bytes_is_not_misread(encoding: str, wording) -> None:
+    with pytest.raises(Refused) as raised:
+        jobs_in("to\nada".encode(encoding))
+    assert str(raised.value) == wording
+
+
+def test_a_customer_can_be_called_total() -> None:
+    assert payloads_in("name,note\nTotal,\n") == [{"name": "Total", "note": ""}]
+
+
+def test_a_title_with_a_date_is_not_taken_for_the_header(wording) -> None:
+    table = "Exported on,2027-01-05\nto,name\nada@example.org,Ada\n"
+    with pytest.raises(Refused) as raised:
+        jobs_in(table)
+    assert str(raised.value) == wording
+    assert payloads_in(table, header=2) == [{"to": "ada@example.org", "name": "Ada"}]
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        "ada@example.org",
+        "Ada <ada@example.org>",
+        "2027-01-05T09:30:00",
+        "05.01.2027",
+        "1/5/27",
+        "5-Jan-27",
+        "January 5 2027",
+        "<!DOCTYPE html>",
+    ],
+)
+def test_a_header_that_may_be_data_has_to_be_confirmed(name: str) -> None:
+    table = f"\n{name}\nx\n"
+    with pytest.raises(Refused, match="--header-line 2"):
+        jobs_in(table)
+    assert payloads_in(table, header=2) == [{name: "x"}]
 
 
 def test_the_name_of_a_file_with_tabs_decides_its_separator() -> None:
@@ -97,7 +152,10 @@ def test_a_column_named_nearly_like_a_field_is_refused(column: str, field: str, 
     assert payloads_in(f"to,{column}\na,b\n", as_payload=True) == [{"to": "a", column: "b"}]
 
 
-@pytest.mark.parametrize("column", ["types", "tag", "time", "queue 2", "key", "order", "naïve"])
+@pytest.mark.parametrize(
+    "column",
+    ["types", "tag", "time", "queue 2", "key", "order", "naïve", "2027", "2027-01", "due 2027-01-05", "map@0.5"],
+)
 def test_other_columns_are_data(column: str) -> None:
     """Also if a part of their name is a field."""
     assert payloads_in(f"to,{column}\na,b\n") == [{"to": "a", column: "b"}]
@@ -165,7 +223,6 @@ def test_numbers_times_and_flags_can_be_spelled_in_several_ways(field: str, cell
         "a,run_at\n1,2030-01-31 09:00\n",
         "a,depends_on\n1,x\n",
         "a,unique_replace\n1,2\n",
-        "to,sum\na,2\nTotal,\n",
         "to,tags\na,urgent\n",
         "a,b\n1,2\n3,é\n".encode("cp1252"),
         "é,b\n1,2\n".encode("cp1252"),
