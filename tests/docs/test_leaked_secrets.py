@@ -14,7 +14,10 @@ pytestmark = [
     pytest.mark.skipif(shutil.which("jq") is None, reason="this machine has no jq"),
 ]
 
-SEARCH, ERASURE = (block.code for block in blocks_of(section_at("production/upgrading.md#upgrading-to-17").text))
+SEARCH, ERASURE = (
+    block.code
+    for block in blocks_of(section_at("production/upgrading.md#secrets-that-earlier-versions-have-stored").text)
+)
 
 
 @pytest.fixture
