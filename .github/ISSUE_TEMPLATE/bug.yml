@@ -1,19 +1,19 @@
 name: Bug
-description: Something does not do what docs/reference/api/conventions.md or the README says
+description: cqueue does not do what the manual says
 labels: [bug]
 body:
   - type: textarea
     id: happened
     attributes:
       label: What happened, and what should have happened
-      description: A request and its answer (`curl -i`) say most. A seed of `cqueue simulate` says all.
+      description: Include the output of `cqueue explain ID` for a job, the request and response (`curl -i`), or the seed of `make simulate`.
     validations:
       required: true
   - type: textarea
     id: repeat
     attributes:
       label: How to see it again
-      description: The shortest way you know, from `cqueue serve` on.
+      description: The shortest steps that you know, beginning with `cqueue serve`.
     validations:
       required: true
   - type: input
@@ -32,5 +32,5 @@ body:
     id: log
     attributes:
       label: Lines of the log around that time
-      description: Of every node, if there are several. They hold no payloads; look through them all the same.
+      description: Include every node, and the worker. Check the lines for secrets first.
       render: text

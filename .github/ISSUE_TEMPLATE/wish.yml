@@ -17,4 +17,4 @@ body:
     id: contract
     attributes:
       label: What a client would see
-      description: The call and its answer, if you have an idea of it.
+      description: The request and its response, if you have an idea of it.
