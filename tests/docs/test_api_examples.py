@@ -43,7 +43,7 @@ EXAMPLES: Final = PAGES | {
     for page, heading in (
         ("other-languages/consumers.md", "Dequeue-Key"),
         ("other-languages/consumers.md", "Sessions"),
-        ("migrate/sqs.md", "How SQS maps to cqueue"),
+        ("reference/api/sqs.md", "Messages and routes"),
     )
 }
 """The reference, and the sections of guides whose requests test_examples.py does not run."""

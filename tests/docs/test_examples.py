@@ -23,7 +23,7 @@ RUN_ELSEWHERE = {
     "frameworks/transactions.md#write-to-the-outbox-with-sql": "relay/test_page.py",
     "workflows/recipes.md#patterns-from-temporal": "docs/test_workflow_patterns.py",
     "production/cluster.md#try-a-failover": "docs/test_shell_examples.py",
-    "production/encryption.md#keep-large-payloads-in-s3": "web/sqs/sdks/test_s3_codec.py",
+    "tasks/arguments-and-results.md#large-arguments-and-uploaded-files": "web/sqs/sdks/test_s3_codec.py",
     "production/several-clusters.md": "docs/test_shell_examples.py",
     "migrate/celery.md": "packages/test_guides.py",
     "migrate/sqs.md": "web/sqs/sdks/test_docs.py",

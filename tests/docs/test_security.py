@@ -86,6 +86,7 @@ def test_the_limits_of_an_erasure_are_documented():
 
 def test_the_grace_period_of_leases_is_documented():
     place = "help/guarantees.md#leases-after-an-outage"
+    rules = "../cqueue/raft/DESIGN.md#outages"
     assert not unstated(
-        [(place, constants.GRACE_MS_MAX // 1000, "seconds"), (place, constants.GRACE_USED_MS_MIN // 1000, "second")]
+        [(place, constants.GRACE_MS_MAX // 1000, "seconds"), (rules, constants.GRACE_USED_MS_MIN // 1000, "second")]
     )

@@ -33,7 +33,7 @@ def test_large_values_are_in_the_bucket_and_not_in_the_job(q, tmp_path, cleanup,
     (libraries,) = SDKS.glob("sqs/lib/*/site-packages")
     for name, value in (variables(url) | {"AWS_ENDPOINT_URL_S3": url, "PYTHONPATH": str(libraries)}).items():
         monkeypatch.setenv(name, value)
-    follow("production/encryption.md#keep-large-payloads-in-s3", q, tmp_path, cleanup)
+    follow("tasks/arguments-and-results.md#large-arguments-and-uploaded-files", q, tmp_path, cleanup)
 
     job = q.get(1)
     with urlopen(f"{url}/job-values") as listing:  # noqa: S310 - on loopback
