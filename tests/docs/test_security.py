@@ -80,7 +80,7 @@ def test_the_limits_of_quotas_are_documented():
 
 
 def test_the_limits_of_an_erasure_are_documented():
-    place = "production/personal-data.md#details"
+    place = "reference/api/erasure.md#what-an-erasure-costs"
     assert not unstated([(place, constants.ERASED_JOBS_MAX), (place, constants.ERASED_IDS_MAX)])
 
 

@@ -249,6 +249,10 @@ def restore(
     Then start a node with `cqueue serve --data-dir DIR`. For a cluster, restore one and the same source with the same
     options on every node, or the file that --output writes. To repair one member of a running cluster, use `cqueue
     cluster rejoin` instead. See docs/production/disaster-recovery.md.
+
+    If you restore as root, the files get the owner of the data directory, or of its parent if the directory is new. If
+    that owner is root, systemd changes it when it starts the service. A log entry that hangs counts as failed after 20
+    seconds.
     """
     from cqueue.archive import load_check, moments  # noqa: PLC0415 - as above
     from cqueue.archive.folder import Folder  # noqa: PLC0415

@@ -113,7 +113,12 @@ def _separator(_ctx: click.Context, param: click.Parameter, typed: str | None) -
     help="When you resume an interrupted --file run after more than ten minutes, some lines may already be enqueued. "
     "Choose whether to add or skip those lines.",
 )
-@click.option("--print-ids", is_flag=True, help="With --file: print the id of each job instead of the count.")
+@click.option(
+    "--print-ids",
+    is_flag=True,
+    help="With --file: instead of the count, print the id of each job that this run sends, in order, and with --json "
+    "also its line. A duplicate has the id of the job that holds its unique key.",
+)
 @app_option
 @nodes_option
 @json_option

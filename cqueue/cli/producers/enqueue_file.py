@@ -8,6 +8,9 @@ The protocol, described for users in docs/tasks/imports.md#interrupted-imports:
     all lines added           delete the state file
 
 Without a state file, errors name the line to go on with, and a resumed run may add jobs twice.
+
+The file is sent in order, in parts of up to 10,000 lines or 1 MB. Each part is added whole or not at all. An import
+waits while the nodes' memory for idempotency keys is full.
 """
 
 from __future__ import annotations

@@ -6,7 +6,8 @@ becomes a new job, which takes over the unique key, and which later edits replac
 - The new job waits for the begun one through an order key. If the begun job has none, both get one now, so a debounce
   that meets no run costs nothing. An edit with an order key of its own keeps that key instead.
 - Once the begun job waits for a retry, it is cancelled, because the new job does the same work. Its arguments may be
-  the cause of the failure. But a job that has completed a step, or is in a wait, continues.
+  the cause of the failure. Its `on_failure` does not run. But a job that has completed a step, has received a message,
+  or is in a wait, continues.
 - Messages for the unique key still go to the begun job, which may be waiting for them.
 - A next job with its creator's unique key is no edit: it neither follows the creator nor replaces a newer edit.
   That edit takes the next job's place, and gets the creator's unread messages.
