@@ -16,7 +16,7 @@ from typing import Any, Final, get_args
 from msgspec import Struct
 
 from cqueue.core import snapshots
-from cqueue.core.handlers import erasure, messages, queries, recovery
+from cqueue.core.handlers import at_once, erasure, messages, queries, recovery
 from cqueue.core.handlers.blocking import notify_dependents, start_next
 from cqueue.core.handlers.children import sweep_children, wake_parents
 from cqueue.core.handlers.consumer_verbs import run_out
@@ -38,7 +38,7 @@ from cqueue.core.handlers.queue_settings import (
 )
 from cqueue.core.handlers.schedules import change_schedule, plan, run_due_slots, set_schedule
 from cqueue.core.handlers.settle import conclude_each, reaches_all, settle
-from cqueue.core.lifecycle import at_once, eviction, expiry, job_output, margin, retention, rollouts, turns
+from cqueue.core.lifecycle import eviction, expiry, job_output, margin, retention, rollouts, turns
 from cqueue.core.lifecycle.job_changes import change_rules
 from cqueue.core.lifecycle.queue_limits import refill, refresh_key, update_limit
 from cqueue.core.lifecycle.transitions import finish, requeue

@@ -19,8 +19,9 @@ from collections.abc import Collection
 
 from msgspec.structs import replace
 
+from cqueue.core.handlers import at_once
 from cqueue.core.handlers.queries import out_of_reach
-from cqueue.core.lifecycle import at_once, cleanups
+from cqueue.core.lifecycle import cleanups
 from cqueue.core.lifecycle.job_changes import JobChange, renew
 from cqueue.core.lifecycle.retention import keep_parents
 from cqueue.core.lifecycle.transitions import finish, join_line, link_cleanup, reopen, requeue, start_blocked

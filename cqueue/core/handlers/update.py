@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from cqueue.core.handlers import at_once
 from cqueue.core.handlers.blocking import unblock, withdraw_cleanup
 from cqueue.core.handlers.steps import (
     awaited_retries,
@@ -15,7 +16,7 @@ from cqueue.core.handlers.steps import (
     move_wait,
     redrive_children,
 )
-from cqueue.core.lifecycle import at_once, cleanups, eviction, expiry, retries
+from cqueue.core.lifecycle import cleanups, eviction, expiry, retries
 from cqueue.core.lifecycle.job_changes import (
     effect_of,
     expire_by_old_rules,
@@ -103,9 +104,9 @@ def _move(state: State, job: Job, changes: Changes, which_wait: str | None, name
     change_queue(state, job, name)
     _change(state, job, changes, which_wait)
     if was_dead_letter:
+        at_once.hold_back_returned(state, job)
         redrive_children(state, job)
         withdraw_cleanup(state, job)
-        at_once.hold_back_returned(state, job)
     join_line(state, job)
     if job.status == BLOCKED:
         unblock(state, job)  # only its old queue may have held it back

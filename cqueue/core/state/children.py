@@ -102,7 +102,7 @@ class Family(Struct, array_like=True):
 
 
 class Window(Struct):
-    """The ids of the unfinished children of a group with `at_once`; see `lifecycle.at_once`."""
+    """The ids of the unfinished children of a group with `at_once`; see `handlers.at_once`."""
 
     at_once: int
     in_flight: set[int] = set()
@@ -144,20 +144,22 @@ class Children:
     The groups are rebuilt from the jobs, so snapshots store only `sweeps`.
 
     sweeps: the pending actions, in the order in which they were caused.
+    sweeping: how many of these actions each group has.
     parents_to_wake: the jobs with a group that may have finished during this log entry, or with a new clean-up.
-    opened: by group, the windows that have had a free place for a BLOCKED child during this operation.
+    opened: by group, the windows that may have got a free place for a BLOCKED child since the last release.
     retiring: the concluded parents whose `retire` is pending. Retention does not delete them yet.
     by_parent: the groups of each job, also those under steps that the job has forgotten.
     _redrives: how many sweeps of each group are redrives.
     """
 
-    __slots__ = ("_groups", "_redrives", "by_parent", "opened", "parents_to_wake", "retiring", "sweeps")
+    __slots__ = ("_groups", "_redrives", "by_parent", "opened", "parents_to_wake", "retiring", "sweeping", "sweeps")
 
     def __init__(self) -> None:
         self._groups: dict[int, _Group] = {}
         self.by_parent: dict[int, tuple[int, ...]] = {}
         self._redrives: Counter[int] = Counter()
         self.sweeps: deque[Sweep] = deque()
+        self.sweeping: Counter[int] = Counter()
         self.parents_to_wake: set[int] = set()
         self.opened: dict[int, Window] = {}
         self.retiring: set[int] = set()
@@ -264,10 +266,12 @@ class Children:
     def add(self, sweep: Sweep) -> None:
         """Append an action on a range of children to the pending actions."""
         self.sweeps.append(sweep)
+        if sweep.action == "retire":
+            self.retiring.add(sweep.first)
+        else:
+            self.sweeping[sweep.group] += 1
         if sweep.action == "redrive":
             self._redrives[sweep.group] += 1
-        elif sweep.action == "retire":
-            self.retiring.add(sweep.first)
 
     def let_go_instead(self, groups: Iterable[Ranges], start: int) -> None:
         """Turn the actions on these groups into `let_go`, from the position `start` of the pending actions on."""
@@ -280,8 +284,20 @@ class Children:
         sweep = self.sweeps.popleft()
         if sweep.first < sweep.last:
             self.sweeps.appendleft(Sweep(sweep.action, sweep.group, sweep.first + 1, sweep.last))
-        elif sweep.action == "redrive":
-            self._redrives[sweep.group] -= 1
-            if not self._redrives[sweep.group]:
-                del self._redrives[sweep.group]
-            self.parents_to_wake.add(self._groups.get(sweep.group, _NO_GROUP).parent_id)
+        elif sweep.action != "retire":
+            self._end(sweep)
+
+    def _end(self, sweep: Sweep) -> None:
+        group = self._groups.get(sweep.group, _NO_GROUP)
+        _count_down(self.sweeping, sweep.group)
+        if group.window is not None:
+            self.opened[sweep.group] = group.window
+        if sweep.action == "redrive":
+            _count_down(self._redrives, sweep.group)
+            self.parents_to_wake.add(group.parent_id)
+
+
+def _count_down(counts: Counter[int], group: int) -> None:
+    counts[group] -= 1
+    if not counts[group]:
+        del counts[group]

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from cqueue.core.types import constants
 from cqueue.core.types.feature_level import V0_7, V1_4
 from cqueue.core.types.results import Tally
-from cqueue.simulation.model.jobs import REDRIVABLE, Record, has_step_errors
+from cqueue.simulation.model.jobs import REDRIVABLE, Record, has_step_errors, needs_place
 
 if TYPE_CHECKING:
     from cqueue.simulation.model.state import State
@@ -82,6 +82,8 @@ def has_passed_failures(job: Record) -> bool:
 
 def plan_redrive(state: State, job: Record) -> None:
     """Plan a redrive of the failed children whose outcome the job has not stored, and forget their timeout."""
+    if job["status"] == "BLOCKED" and needs_place(job):
+        return  # That happens when the job gets its place.
     for name in unused(job):
         plan(state, "redrive", groups_of(job)[name])
         if state.rules >= V1_4 and f"{name}#timeout" in groups_of(job):

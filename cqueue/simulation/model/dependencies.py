@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from cqueue.core.types import constants
 from cqueue.core.types.feature_level import V0_4
-from cqueue.simulation.model import cleanups
+from cqueue.simulation.model import children, cleanups
 from cqueue.simulation.model.jobs import UNFINISHED, Record, cleanup_of, needs_place
 from cqueue.simulation.model.state import State
 
@@ -42,11 +42,15 @@ def siblings_in_flight(state: State, child: Record) -> list[Record]:
 
 
 def release_children(state: State) -> None:
-    """Start each BLOCKED child for which its step has a place, the oldest first."""
+    """Start each BLOCKED child that has a place, the oldest first, unless the children of its step are changing."""
+    if state.erasing:
+        return
     blocked = [job for job in state.jobs if job["status"] == "BLOCKED" and needs_place(job)]
     for child in sorted(blocked, key=lambda job: (job["origin"].group, job["id"])):
-        if len(siblings_in_flight(state, child)) < child["origin"].at_once:
+        is_changing = any(action != "retire" and each in child["sibling_ids"] for action, each in state.planned)
+        if len(siblings_in_flight(state, child)) < child["origin"].at_once and not is_changing:
             start(state, child)
+            children.plan_redrive(state, child)
 
 
 def follow_up(state: State) -> None:

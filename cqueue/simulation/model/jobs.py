@@ -31,6 +31,7 @@ INTERNAL: Final = (
     "expires_in_ms",
     "cancelled_by_parent",
     "is_held_back",
+    "sibling_ids",
     "own",
     "receives_before",
     "was_dead_letter",

@@ -5,6 +5,9 @@ an order key, so it waits for nothing else. One rule starts it, which `release_c
 
     While a step has fewer than `at_once` children in flight, its oldest BLOCKED child is released.
 
+The rule pauses during an erasure, and while the step's children follow a change of their parent. Both take several log
+entries, and would otherwise start the very children that the next entry deletes or cancels. Both end by themselves.
+
 `Children.note` sees every change of a child, and the rule never asks about the parent. So the rule holds however a
 sibling ends, and whatever becomes of the parent. An operation frees or adds only as many places as it changes jobs,
 which bounds the work.
@@ -12,6 +15,7 @@ which bounds the work.
 
 from __future__ import annotations
 
+from cqueue.core.handlers.steps import redrive_children
 from cqueue.core.lifecycle.transitions import hold_back, start_blocked
 from cqueue.core.state.state import State
 from cqueue.core.types.jobs import BLOCKED, Job, Origin
@@ -33,9 +37,17 @@ def hold_back_returned(state: State, job: Job) -> None:
 
 def release_children(state: State) -> None:
     """Give the free places of each step to its oldest BLOCKED children."""
+    if state.erasing:
+        return
     opened = state.children.opened
     for group in sorted(opened):
         window = opened[group]
-        while window.is_open:
-            start_blocked(state, state.writable(state.jobs[window.blocked.first]))
+        while window.is_open and group not in state.children.sweeping:
+            _release(state, state.writable(state.jobs[window.blocked.first]))
     opened.clear()
+
+
+def _release(state: State, child: Job) -> None:
+    start_blocked(state, child)
+    if child.has_steps:  # It has returned after a failure, and its own failed children have waited with it.
+        redrive_children(state, child)

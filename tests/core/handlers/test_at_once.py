@@ -172,10 +172,44 @@ def test_a_cancel_or_timeout_ends_all_children_and_a_redrive_brings_them_back(
     else:
         upload.cancel(PARENT)
     for _ in range(3):
-        upload.perform()
+        assert upload.dequeue(types=("page",)) == []
     assert upload.having("CANCELLED") == [2, 3, 4, 5, 6]
     upload.redrive(PARENT)
+    for _ in range(2):
+        upload.restart()
+        upload.perform()
     assert upload.finish() == [2, 3, 4, 5, 6]
+
+
+def test_an_erasure_starts_no_child_and_other_steps_continue_after_it(
+    upload: Upload, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(constants, "ERASED_JOBS_MAX", 2)
+    upload.gather(5, at_once=1)
+    upload.enqueue("other")
+    upload.gather(2, at_once=1, parent="other")
+    upload.perform(ops.Erase([8, PARENT]))
+    while upload.machine.state.erasing:
+        assert set(upload.having("QUEUED")) <= {2}
+        upload.restart()
+        upload.perform()
+    assert upload.finish() == [9]
+
+
+@pytest.mark.parametrize("dead_letter_queue", ["", "dead"])
+def test_the_failed_children_of_a_redriven_child_wait_for_its_release(upload: Upload, dead_letter_queue: str) -> None:
+    upload.set_queue(dead_letter_queue=dead_letter_queue)
+    upload.gather(2, at_once=1, kind="document")
+    for _ in range(2):
+        upload.gather(1, at_once=0, parent="document")
+        kill(upload, "page")
+        kill(upload, "document")
+    kill(upload, "upload")
+    upload.redrive(PARENT)
+    upload.perform()
+    assert upload.finish() == [4]
+    upload.conclude(*take(upload, "document"))
+    assert upload.finish() == [5]
 
 
 @pytest.mark.parametrize(("end", "left"), [(ops.Purge, ["CANCELLED"] * 3), (ops.Erase, [])])
