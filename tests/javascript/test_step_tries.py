@@ -473,3 +473,39 @@ def test_the_advice_of_a_dead_job_names_the_steps_that_may_have_had_a_fallback(q
     q.enqueue(backoff=NO_BACKOFF)
     job, _ = run(f'await {CHARGE}.catch(() => context.step("transfer", effect("transfer"))); await saga(context);')
     assert "if it is safe to also repeat charge, for which a fallback" in job.errors[-1].error
+
+
+SLOW = """
+const aborted = () => new Promise((_, reject) => context.signal.addEventListener("abort", () => reject(new Error())));
+const slow = (end, maxAttempts) => context.step("charge", () => { effect("charge")(); return end(); }, { maxAttempts });
+"""
+LIMITED = "{ timeoutSeconds: 0.5, graceSeconds: 1, cleanupSeconds: 1 }"
+
+
+@pytest.mark.parametrize(
+    ("handler", "status", "runs"),
+    [
+        ("await slow(aborted, 2);", "DEAD", 2),
+        ("await slow(() => new Promise(() => {}), 1);", "DEAD", 1),
+        (
+            'await slow(aborted, 1).catch((error) => { if (error.name !== "TimeoutError") throw error; });',
+            "CONCLUDED",
+            1,
+        ),
+        ("await slow(async () => { while (!context.reason) await new Promise(setImmediate); }, 1);", "CONCLUDED", 1),
+        (f"await {CHARGE}.catch(() => job.attempt > 1 || aborted());", "CONCLUDED", 1),
+    ],
+    ids=["aborted", "hangs", "caught", "returns late", "after the error"],
+)
+def test_a_try_counts_if_the_time_limit_passes(q, run, handler, status, runs):
+    q.enqueue(backoff=NO_BACKOFF)
+    job, effects = run(SLOW + handler, LIMITED)
+    assert (job.status, len(effects)) == (status, runs)
+
+
+def test_a_redrive_gives_new_tries_if_the_time_limit_has_ended_the_last_attempt(q, run):
+    q.enqueue(max_attempts=1)
+    for _ in range(2):
+        job, effects = run(f"{SLOW} await slow(aborted, 1);", LIMITED)
+        assert (job.status, effects) == ("DEAD", ["charge"])
+        q.redrive(1)

@@ -9,6 +9,7 @@ from functools import partial
 import pytest
 
 from cqueue import Retry, Throttled
+from tests.support import eventually
 from tests.worker.steps.running import DAY_S, Effects, worker_of
 
 ALWAYS = 10_000
@@ -20,10 +21,10 @@ def effect(effects, name, failures=ALWAYS, kind=ConnectionError):
         raise kind
 
 
-def work(q, handler):
+def work(q, handler, **settings):
     """Run the first job until it has ended."""
     for _ in range(10):
-        q.run_due(worker_of(q, handler, fork=False), retries=True)
+        q.run_due(worker_of(q, handler, fork=False, **settings), retries=True)
         if q.get(1).status in {"DEAD", "CONCLUDED"}:
             break
         q.advance(DAY_S)
@@ -140,3 +141,102 @@ def test_the_advice_of_a_dead_job_names_the_steps_that_may_have_had_a_fallback(q
             context.step("alert", effects.add, "alert")
 
     assert "if it is safe to also repeat card, for which a fallback" in work(q, handler).errors[-1].error
+
+
+# -- the time limit --------------------------------------------------------------------------------
+
+LIMIT_S = 0.01
+
+
+@pytest.fixture
+def overrun(ready_for_limit):
+    """A function that lets the time limit pass, and returns when the worker has asked the handler to stop."""
+
+    def overrun(context):
+        ready_for_limit.set()
+        try:
+            context.cancelled.wait()
+        finally:
+            ready_for_limit.clear()
+
+    return overrun
+
+
+@pytest.fixture
+def slow_charge(effects, overrun):
+    def charge(context):
+        effects.append("charge")
+        overrun(context)
+        context.check()
+
+    return charge
+
+
+@pytest.mark.parametrize("limit", [1, 3])
+def test_a_try_that_the_time_limit_interrupts_counts_and_a_redrive_gives_new_tries(q, effects, slow_charge, limit):
+    def handler(_job, context):
+        context.retrying(limit, on=KeyError).step("charge", slow_charge, context)
+
+    job = work(q, handler, timeout_s=LIMIT_S)
+    assert (job.status, len(effects), job.step_errors) == ("DEAD", limit, ())
+    assert "TimeoutError" in job.errors[-1].error
+    q.redrive(1)
+    assert (work(q, handler, timeout_s=LIMIT_S).status, len(effects)) == ("DEAD", 2 * limit)
+
+
+def test_the_handler_can_catch_the_timeout_of_the_last_try_of_an_async_step(q, effects, ready_for_limit):
+    async def charge():
+        effects.append("charge")
+        ready_for_limit.set()
+        try:
+            await asyncio.Event().wait()
+        finally:
+            ready_for_limit.clear()
+
+    async def handler(_job, context):
+        try:
+            await context.retrying(2).step_async("charge", charge)
+        except TimeoutError:
+            await context.step_async("ask", effects.add_async, "ask")
+
+    assert (work(q, handler, timeout_s=LIMIT_S).status, effects) == ("CONCLUDED", ["charge", "charge", "ask"])
+
+
+def test_a_redrive_gives_new_tries_if_the_time_limit_has_ended_the_last_attempt(q, effects, slow_charge):
+    def handler(_job, context):
+        context.retrying(6).step("charge", slow_charge, context)
+
+    assert (work(q, handler, timeout_s=LIMIT_S).status, len(effects)) == ("DEAD", 6)
+    q.redrive(1)
+    assert (work(q, handler, timeout_s=LIMIT_S).status, len(effects)) == ("DEAD", 12)
+
+
+def test_a_try_that_returns_after_the_time_limit_keeps_its_result(q, effects, overrun):
+    def handler(_job, context):
+        return context.retrying(1).step("charge", lambda: overrun(context) or effects.add("charge", "paid"))
+
+    job = work(q, handler, timeout_s=LIMIT_S, interrupt=False)
+    assert (job.result, effects, job.step_errors) == ("paid", ["charge"], ())
+
+
+@pytest.mark.parametrize("place", ["inside the step", "after its error"])
+def test_a_try_counts_although_the_handler_hangs(q, effects, overrun, place):
+    def hang(context):
+        overrun(context)
+        stored.append(eventually(lambda: q.get(1).step_errors))
+
+    def charge(context):
+        effects.append("charge")
+        if place == "inside the step":
+            hang(context)
+        raise ConnectionError
+
+    def handler(job, context):
+        with suppress(ConnectionError, TimeoutError):
+            context.retrying(1).step("charge", charge, context)
+        if job.attempt == 1 and not stored:
+            hang(context)
+
+    stored = []
+    assert (work(q, handler, timeout_s=LIMIT_S, interrupt=False).status, effects) == ("CONCLUDED", ["charge"])
+    assert len(stored) == 1
