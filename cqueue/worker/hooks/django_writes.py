@@ -43,14 +43,12 @@ def _blocks_of(connection: Any) -> list[str | None]:
 
 
 class _Write(NamedTuple):
-    """The writes of one step since one savepoint.
+    """The writes of one step.
 
-    savepoint: the number of that savepoint.
     blocks: in a test, the open blocks up to the program's outermost one, whose end stands for the commit.
     """
 
     step: open_writes.OpenWrites
-    savepoint: int
     blocks: tuple[str | None, ...]
 
 
@@ -59,7 +57,8 @@ class _Watcher:
 
     def __init__(self, connection: Any) -> None:
         self._connection = connection
-        self._open: set[_Write] = set()
+        self._open: dict[_Write, int] = {}
+        """For each entry, the number of the last savepoint before its first write. Later writes end with it."""
         self.blocks_of_test = 0
 
     def __call__(self, execute: Callable[..., Any], sql: Any, *arguments: Any) -> Any:
@@ -67,7 +66,7 @@ class _Watcher:
         if open_writes.of_step.get() is None:
             return result
         if rollback := ROLLBACK.match(str(sql)):
-            self._open = {write for write in self._open if write.savepoint < int(rollback[1])}
+            self._open = {write: first for write, first in self._open.items() if first < int(rollback[1])}
         elif self._is_in_transaction() and open_writes.WRITE.search(str(sql)):
             self.note_write()
         return result
@@ -77,13 +76,13 @@ class _Watcher:
         step = open_writes.of_step.get()
         if step is None or not self._is_in_transaction():
             return
-        write = _Write(step, self._connection.savepoint_state, self._outer_blocks())
-        self._open.add(write)
+        write = _Write(step, self._outer_blocks())
+        self._open.setdefault(write, self._connection.savepoint_state)
         step.checks[self, write] = lambda: write in self._open and write.blocks == self._outer_blocks()
 
     def forget_writes(self) -> None:
         """Record that the transaction has ended."""
-        self._open = set()
+        self._open = {}
 
     def _is_in_transaction(self) -> bool:
         if self.blocks_of_test:

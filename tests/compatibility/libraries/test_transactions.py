@@ -71,6 +71,6 @@ def test_a_step_is_not_stored_while_a_transaction_of_django_holds_its_writes(q, 
         text=True,
     )
     statuses = dict(line.split() for line in printed.splitlines() if line)
-    assert len(statuses) == 8
+    assert len(statuses) == 9
     assert statuses == {name: "DEAD" if name.startswith("lost") else "CONCLUDED" for name in statuses}
-    assert all("are not committed" in q.get(job_id).errors[-1].error for job_id in (1, 2, 3))
+    assert all("are not committed" in q.get(job_id).errors[-1].error for job_id in (1, 2, 3, 4))

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import gc
+import weakref
 from contextlib import suppress
 
 import pytest
 from sqlalchemy import create_engine, event, func, insert, select
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
+from cqueue.worker.steps import open_writes, sqlalchemy_writes
 from tests.worker.steps.running import run
 
 
@@ -44,6 +47,13 @@ def rename(session):
 
 def delete(session):
     session.delete(session.get(Row, 1))
+
+
+def rename_without_a_session(session):
+    row = session.get(Row, 1)
+    session.expunge(row)
+    row.name = "new"
+    session.add(row)
 
 
 def execute(session):
@@ -87,7 +97,7 @@ def job_of(q, engine, inside, before=()):
     return run(q, handler)
 
 
-@pytest.mark.parametrize("write", [add, rename, delete, execute, in_a_savepoint])
+@pytest.mark.parametrize("write", [add, rename, rename_without_a_session, delete, execute, in_a_savepoint])
 @pytest.mark.parametrize("then", [(), (Session.flush,), (in_a_failed_savepoint,)], ids=["", "flush", "savepoint"])
 @pytest.mark.parametrize("before", [(), (add, change_a_note)], ids=["", "after other changes"])
 def test_a_job_dies_of_an_uncommitted_write_even_if_it_catches_the_error(q, engine, write, then, before):
@@ -142,3 +152,32 @@ def test_the_transaction_around_a_test_does_not_count(q, engine, mode, end, stat
         read(session)
         job = run(q, lambda _job, context: context.step("reserve", lambda: [add(session), end(session)]))
     assert job.status == status
+
+
+def test_a_statement_that_the_driver_has_committed_does_not_count(q, engine, cleanup):
+    committing = create_engine(engine.url, connect_args={"isolation_level": None})
+    cleanup.callback(committing.dispose)
+
+    def handler(_job, context):
+        with committing.connect() as connection:
+            context.step("reserve", execute, connection)
+
+    assert run(q, handler).status == "CONCLUDED"
+
+
+def test_a_step_does_not_hold_on_to_its_ended_transactions(engine):
+    with open_writes.watched() as writes:
+        with engine.begin() as connection:
+            execute(connection)
+            transaction = weakref.ref(connection.get_transaction())
+        del connection
+        gc.collect()
+        assert (transaction(), writes.has_any()) == (None, False)
+
+
+def test_a_flush_does_not_examine_the_objects_that_the_step_has_yet_to_add(engine):
+    with open_writes.watched() as writes, Session(engine) as session:
+        rows = [Row(name="new") for _ in range(3)]
+        session.add(rows[0])
+        changed = writes.checks[sqlalchemy_writes.__name__].changed
+        assert [len(each) for each in changed.values()] == [1]

@@ -13,17 +13,18 @@ from django.conf import settings
 from django.db import connection, transaction
 
 from cqueue import Client, Worker
+from cqueue.worker.steps import open_writes
 
 settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": sys.argv[1]}})
 django.setup()
 worker = Worker(fork=False, concurrency=1)
 client = Client()
-ids = {}
+names = []
 
 
 def handler(function):
     worker.job(function.__name__)(function)
-    ids[function.__name__] = client.enqueue(type=function.__name__).id
+    names.append(function.__name__)
 
 
 def execute(statement):
@@ -51,6 +52,20 @@ def lost_callback(_job, context):
 def lost_row_of_async_code(_job, context):
     with transaction.atomic():
         async_to_sync(context.step_async)("reserve", sync_to_async(write))
+
+
+@handler
+def lost_row_before_a_rollback(_job, context):
+    def reserve():
+        write()
+        for _ in range(3):
+            with suppress(KeyError), transaction.atomic():
+                write()
+                raise KeyError
+        assert len(open_writes.of_step.get().checks) == 1  # The work must not grow with the savepoints.
+
+    with transaction.atomic():
+        context.step("reserve", reserve)
 
 
 @handler
@@ -89,6 +104,7 @@ async def in_parallel(_job, context):
 
 execute("CREATE TABLE rows (id INTEGER)")
 with transaction.atomic() if sys.argv[2] == "test" else nullcontext():
-    worker.run(until_empty=True)
-for name, job_id in ids.items():
-    print(name, client.get(job_id).status)
+    for name in names:  # One at a time, because the jobs of a test share its connection.
+        added = client.enqueue(type=name)
+        worker.run(until_empty=True)
+        print(name, client.get(added.id).status)
