@@ -5,6 +5,7 @@ import json
 from collections import deque
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
+from functools import cached_property
 from types import SimpleNamespace
 
 import pytest
@@ -876,6 +877,23 @@ def test_a_tool_may_change_the_private_data_and_the_inner_objects_of_a_client(wo
         ctx.deps.client._calls.append(item)
 
     Chat(world, agent_of(world.model(["look"]), tools=[look]), new_deps).check_unchanged()
+
+
+class LazyClient:
+    def __init__(self):
+        self.connection = None
+
+    @cached_property
+    def prices(self):
+        return {"hat": 20}
+
+
+def test_a_tool_may_let_a_client_connect_and_load_its_data(world):
+    def look(ctx: RunContext, item: str) -> None:
+        ctx.deps.client.connection = Cart()
+        assert ctx.deps.client.prices
+
+    Chat(world, agent_of(world.model(["look"]), tools=[look]), lambda: Deps(client=LazyClient())).check_unchanged()
 
 
 def test_the_digests_of_version_1_7_park_no_job(world, monkeypatch):
