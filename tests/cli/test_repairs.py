@@ -14,6 +14,7 @@ from cqueue.cli import confirmation, output
 from cqueue.cli.command import Exit
 from cqueue.core.types import constants
 from cqueue.testing import LocalQueue
+from tests.cli.fallbacks import CASES, given_a_dead_job
 from tests.cli.orders import given_a_failed_step, given_an_approved_quote, given_orders, statuses
 from tests.cli.running import at
 
@@ -96,28 +97,7 @@ def test_a_redrive_of_failed_steps_lists_them_and_warns_of_fallbacks(
     assert (said.exit_code, len(q.get(1).step_errors), len(q.get(1).steps)) == (0, errors, 2)
 
 
-def given_a_dead_job(q: LocalQueue, *names: str) -> None:
-    """Add a dead job with these steps, in this order. Those whose names begin with "failing" have an error."""
-    q.enqueue()
-    job = q.dequeue()
-    for name in names:
-        is_error = name.startswith("failing") and not name.endswith("#handled")
-        step = {"step_errors": [{"name": name, "error": {}}]} if is_error else {"steps": [{"name": name, "value": 1}]}
-        q.progress_many([{"id": job.id, "lease_token": job.lease_token, **step}])
-        q.advance(1)
-    q.fail(job, retryable=False)
-
-
-@pytest.mark.parametrize(
-    ("names", "asks"),
-    [
-        (["failing card", "transfer"], True),
-        (["failing card", "transfer", "failing mail", "alert", "failing mail#handled"], True),
-        (["failing card", "alert", "failing card#handled", "transfer"], True),
-        (["failing card", "alert", "failing card#handled"], False),
-        (["reserve", "failing card", "failing mail", "failing mail#handled"], False),
-    ],
-)
+@pytest.mark.parametrize(("names", "asks"), CASES)
 def test_a_redrive_of_failed_steps_needs_consent_for_a_step_that_may_have_had_a_fallback(
     q: LocalQueue, names: list[str], *, asks: bool
 ) -> None:

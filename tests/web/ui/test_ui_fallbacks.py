@@ -4,6 +4,7 @@ import pytest
 from playwright.sync_api import expect
 
 from cqueue import App, context
+from tests.cli.fallbacks import CASES, given_a_dead_job
 from tests.web.ui.conftest import PATIENCE_MS
 
 pytestmark = pytest.mark.browser
@@ -53,3 +54,17 @@ def test_the_dialog_names_the_step_that_had_a_fallback_and_asks(q, open_page, vi
     dialog.locator("[type=submit]").click()
     expect(dialog).to_have_count(0)
     assert (q.get(1).status, q.get(1).step_errors) == ("QUEUED", ())
+
+
+@pytest.mark.parametrize(("names", "asks"), CASES)
+def test_the_dialog_asks_about_the_same_steps_as_the_command(q, open_page, names, asks):
+    given_a_dead_job(q, *names)
+    page = open_page(f"http://{q.address}/ui#/jobs/1")
+    dialog = page.get_by_role("dialog")
+    page.get_by_role("button", name="Redrive…").click()
+    dialog.get_by_label("Run the failed steps again").check()
+    if asks:
+        dialog.get_by_label("Run failing card again all the same").check()
+    dialog.locator("[type=submit]").click()
+    expect(dialog).to_have_count(0)
+    assert q.get(1).status == "QUEUED"

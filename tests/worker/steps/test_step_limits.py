@@ -140,7 +140,9 @@ def test_the_advice_of_a_dead_job_names_the_steps_that_may_have_had_a_fallback(q
         finally:
             context.step("alert", effects.add, "alert")
 
-    assert "if it is safe to also repeat card, for which a fallback" in work(q, handler).errors[-1].error
+    advice = work(q, handler).errors[-1].error
+    assert "if it is safe to also repeat card, for which a fallback" in advice
+    assert "If that is not safe, rewind the job to mail." in advice
 
 
 # -- the time limit --------------------------------------------------------------------------------

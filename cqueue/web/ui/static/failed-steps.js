@@ -13,16 +13,15 @@ export const failedSteps = (job) =>
 /** Whether a step's error has ended the job although other steps, such as a refund, had followed it. */
 export const isHandled = (job, { name }) => (job.steps ?? []).some((step) => step.name === name + HANDLED);
 
-const hasDiedOf = (job, failed) =>
-  isHandled(job, failed) || (job.tries?.failed_steps ?? []).some((step) => step.name === failed.name);
-
-/** An error names the last step before it. If it does not, as when it is encrypted, every step counts as later. */
-function hasLaterSuccess({ steps = [] }, { error }) {
-  const later = steps.slice(steps.findIndex((step) => step.name === error?.after) + 1);
-  return later.some((step) => step.attempt && !atEnd("not_repeated").test(step.name));
+/** The failed steps that a job has not died of, and which a success has followed, as in cli/confirmation.py. */
+function withFallback(job) {
+  const steps = job.steps ?? [];
+  const succeeded = steps.filter((step) => (step.attempt || step.was_awaited) && !atEnd("no_undo").test(step.name));
+  const lastMs = Math.max(...succeeded.map((step) => Date.parse(step.at)));
+  // A worker stores `NAME#handled` as the job dies. One before the last success is from an earlier failure.
+  const sinceLast = { steps: steps.slice(steps.indexOf(succeeded.at(-1))) };
+  return failedSteps(job).filter((step) => !isHandled(sinceLast, step) && Date.parse(step.at) <= lastMs);
 }
-
-const withFallback = (job) => failedSteps(job).filter((step) => !hasDiedOf(job, step) && hasLaterSuccess(job, step));
 
 /** The names of the failed steps after which these jobs have continued with success; null if that is unknown. */
 export async function stepsWithFallback(ids) {
