@@ -83,12 +83,12 @@ async def calls(order: Order) -> None:
     assert_type(store.enqueue(order), Handle[None])
     assert_type(context().step("bill", bill, order), Receipt)
     assert_type(await context().retrying(2).step_async("report", report), int)
-    assert_type(context().step("one", bill.enqueue, order), None)
-    assert_type(context().step("lambda", lambda: bill.enqueue(order)), None)
-    assert_type(context().step("many", app.enqueue_many, [bill.call(order)]), None)
-    assert_type(context().step("send", bill.call(order).send, "paid", 1), None)
-    assert_type(await context().step_async("async", report.enqueue_async), None)
-    assert_type(await context().step_async("plain", bill.enqueue, order), None)
+    assert_type(context().step("one", bill.enqueue, order), int)
+    assert_type(context().step("lambda", lambda: bill.enqueue(order)), int)
+    assert_type(context().step("many", app.enqueue_many, [bill.call(order)]), list[int])
+    assert_type(context().step("send", bill.call(order).send, "paid", 1), int)
+    assert_type(await context().step_async("async", report.enqueue_async), int)
+    assert_type(await context().step_async("plain", bill.enqueue, order), int)
     context().step("any", loads, "{}")["id"]
     (await context().step_async("any", loads, "{}"))["id"]
     context().step("rows", rows)[0]
