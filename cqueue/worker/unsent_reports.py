@@ -44,7 +44,7 @@ class UnsentReports:
 
     def add_lines(self, text: str) -> bool:
         """Add the lines of a text to the log. Returns whether the engine has yet to be asked to send them."""
-        lines = str(text).splitlines()[-LOG_LINES_MAX:] or [""]
+        lines = str.splitlines(str(text))[-LOG_LINES_MAX:] or [""]  # An unsaved text refuses its own method.
         self._log.extend([text_of(line[:LOG_LINE_CHARS_MAX]) for line in lines])
         if self._is_log_due:
             return False

@@ -58,6 +58,59 @@ def test_reading_a_text_that_was_not_saved_parks_but_printing_the_error_does_not
     assert value_of(f"((error) => {uses})({error})") == [*parks, '{"response":{"status":500}}']
 
 
+def test_a_copy_of_an_object_that_lacks_a_text_parks_also_within_another_saved_error(value_of):
+    uses = "[() => ({ ...body }), () => Object.values(body), () => JSON.stringify(body)].map(outcome)"
+    once = "again(failure({ body: { code: 'taken', note: KEY } }))"
+    bodies = f"[{once}.body, again({once}).body]"
+    expected = ["parks at body.note", "parks at body.note", '{"code":"taken"}']
+    assert value_of(f"{bodies}.map((body) => {uses})") == [expected, expected]
+
+
+def test_a_hidden_response_keeps_its_status_and_its_content_type(value_of):
+    fields = "statusCode = 402; body = KEY; headers = { 'content-type': 'text/html; charset=UTF-8' }"
+    error = f"Object.defineProperty(failure({{}}), 'response', {{ value: new (class {{ {fields} }})() }})"
+    assert value_of(f"again({error}).response") == {
+        "statusCode": 402,
+        "headers": {"content-type": "text/html; charset=UTF-8"},
+    }
+
+
+def test_a_long_string_that_was_thrown_keeps_its_end(value_of):
+    assert value_of("again('frame '.repeat(500) + 'disk full')").endswith("disk full")
+
+
+@pytest.mark.parametrize(
+    ("use", "status", "told"),
+    [
+        ("return error.body;", "SCHEDULED", "property note was not saved"),
+        ("return { error };", "SCHEDULED", "property advice was not saved"),
+        ('await new Client().enqueue(error.body, { queue: "other" });', "SCHEDULED", "property note was not saved"),
+        ('await context.step("mail", () => error.body);', "DEAD", "property note was not saved"),
+        ("return [error.body.code, JSON.stringify(error.body)];", "CONCLUDED", "stolen"),
+    ],
+    ids=["result", "whole error", "enqueue", "step", "printed"],
+)
+def test_no_job_gets_a_part_of_an_error_that_lacks_a_text(q, run, use, status, told):
+    program = """
+        const fields = { advice: "call the bank", body: { code: "stolen", note: "by noon" } };
+        const charge = () => { throw Object.assign(new Error("declined"), fields); };
+        const worker = new Worker(undefined, { log() {} });
+        worker.job(async (job, context) => {
+          const error = await context.step("charge", charge, { maxAttempts: 1 }).catch((caught) => caught);
+          await context.sleep("night", { seconds: 60 });
+          USE
+        });
+        await worker.run({ untilEmpty: true });
+    """.replace("USE", use)
+    q.enqueue()
+    run(program)
+    q.advance(60)
+    run(program)
+    job = q.get(1)
+    assert (job.status, q.count_jobs()) == (status, 1)
+    assert told in str(job.parked or job.result or job.errors)
+
+
 def test_a_class_and_its_bases_list_properties(value_of):
     error = "failure({ advice: { say: ['call us'] }, note: 'by noon', other: KEY }, ListingMore)"
     assert value_of(f"{{ ...again({error}) }}") == {"advice": {"say": ["call us"]}, "note": "by noon"}

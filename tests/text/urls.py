@@ -11,8 +11,12 @@ MASKED: Final = {
     "https://shop/v1?key=0123456789abcde": "https://shop/v1?key=0123456789abcde",
     "https://shop:8080?to=ann@shop": "https://shop:8080?to=ann@shop",
     "https://shop:8080/users/ann@shop": "https://shop:8080/users/ann@shop",
+    "s3://AKIA:ab/c+d@bucket/a": "s3://AKIA:***@bucket/a",
+    "https://0123456789abcdef@git/a.git, http://0123456789abcdef:@api": "https://***@git/a.git, http://***:@api",
+    "https://a-shop-with-a-long-name?to=ann@shop": "https://a-shop-with-a-long-name?to=ann@shop",
+    "http://[::1]:80/ann@shop": "http://[::1]:80/ann@shop",
     "ssh://git@host:22 failed": "ssh://git@host:22 failed",
 }
 """What each text becomes."""
-HOSTILE: Final = ("://", "://a:", ":", "a:", "1", "?", "?a", "?a=", "&a=b", "=", "@")
+HOSTILE: Final = ("://", "://a:", ":", "a:", "1", "?", "?a", "?a=", "&a=b", "=", "@", "/", "://a:b/")
 """Parts of matches, which a test repeats."""

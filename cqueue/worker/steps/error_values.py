@@ -55,8 +55,11 @@ _CODE_NAMES: Final = re.compile(
     re.IGNORECASE,
 )
 _WORD: Final = re.compile(r"[\w.-]{1,64}")
-_NUMBER_OR_DATE: Final = re.compile(r"[0-9]{1,16}|\w{3}, [0-9]{2} \w{3} [0-9]{4} [0-9:]{8} GMT")
-_HEADERS_WITH_NUMBERS: Final = ("content-length", "date", "retry-after")
+_STANDARD_HEADER: Final = re.compile(
+    r"(?:content-length|date|retry-after): (?:[0-9]{1,16}|\w{3}, [0-9]{2} \w{3} [0-9]{4} [0-9:]{8} GMT)"
+    r"|content-type: [a-z]+/[\w.+-]{1,64}(?:; ?charset=[\w-]{1,16})?",
+    re.IGNORECASE,
+)
 _OF_REQUEST: Final = ("method", "url", "headers")
 """All that is saved of a request. Its body and its credentials can have any other name, and can be numbers or codes."""
 _SENT_BODY: Final = re.compile(r"request.?(?:body|content|data|json|payload)", re.IGNORECASE)
@@ -64,6 +67,7 @@ _RESPONSES: Final = ("httpx:Response", "requests.models:Response")
 _RESPONSE_BYTES_MAX: Final = 65_536
 """A larger body is not parsed."""
 _RECORD_MARKS: Final = ("__dataclass_fields__", "__struct_fields__", "__attrs_attrs__", "model_dump")
+_TEXTS: Final = (str, bytes, bytearray, PurePath, UUID)
 _WITHOUT_STAND_IN: Final = (BuiltinFunctionType, FunctionType, MethodType, ModuleType, str, int, float)
 _OBJECTS_MAX: Final = 2
 """So many levels of objects are read, as for `error.response.request`. Further ones are the inner parts of clients."""
@@ -144,7 +148,7 @@ class Reader(NamedTuple):
             return {"$": "error", **record}
         if issubclass(kind, Enum | type):
             return _named(value)
-        if issubclass(kind, str | bytes | bytearray | PurePath | UUID) or _is_lazy_text(kind):
+        if issubclass(kind, _TEXTS) or _is_lazy_text(kind):
             return self._text(name, value)
         if issubclass(kind, Number | date | time | timedelta):
             with suppress(TypeError, ValueError, msgspec.DecodeError):
@@ -187,8 +191,16 @@ class Reader(NamedTuple):
 
     def _header(self, name: str, text: str) -> str | None:
         """A header is not saved merely because its owner is listed: a response has cookies."""
-        is_number = name.lower() in _HEADERS_WITH_NUMBERS and _NUMBER_OR_DATE.fullmatch(text)
-        return text if is_number or self._is_harmless(name, text) else None
+        return text if _STANDARD_HEADER.fullmatch(f"{name}: {text}") or self._is_harmless(name, text) else None
+
+    def _key(self, key: Any) -> Any:
+        """A text is saved as a key, but the texts within a record follow the rule. No stand-in can be a key."""
+        if type(key) is tuple:
+            return {"$": "tuple", "value": list(map(self._key, key))}
+        saved = self._replace(is_listed=self.is_listed or issubclass(type(key), _TEXTS)).json("", key)
+        if not _is_whole(saved):
+            raise ValueError("a part of the key is not saved")
+        return saved
 
     def _items(self, items: Mapping[Any, Any]) -> list[Any]:
         hidden = _hidden_names(items, of_error=False)
@@ -216,8 +228,7 @@ class Reader(NamedTuple):
             raise ValueError("the value is too large")
         if issubclass(base, dict):
             items = dict(base.items(value))
-            keys = [self._replace(is_listed=True).json("", key) for key in items]
-            return list(zip(keys, self._items(items), strict=True))
+            return list(zip(map(self._key, items), self._items(items), strict=True))
         if fields.is_named_tuple(type(value)):
             return self._items(dict(zip(value._fields, base.__iter__(value), strict=True)))
         if base is deque and value.maxlen is not None:
@@ -237,6 +248,7 @@ class Reader(NamedTuple):
         _check_stand_in(kind, has_reader=has_reader)
         is_record = any(hasattr(kind, mark) for mark in _RECORD_MARKS)
         own = fields.fields_of(value) | {name: getattr(value, name) for name in getattr(kind, "__struct_fields__", ())}
+        own |= own.pop("__pydantic_extra__", None) or {}
         saved = self._public_attributes(own, _RECORDS_MAX if is_record or has_reader else _OBJECTS_MAX)
         if is_record and all(name in saved or name.startswith("__") for name in own) and _is_whole(saved):
             with suppress(TypeError, ValueError, msgspec.DecodeError):

@@ -13,6 +13,7 @@ from cqueue.client.values.model_classes import CLASS_KEY, is_api_model
 from cqueue.client.values.round_trip import field_of, warn_of_losses
 from cqueue.client.values.values import decoder_of, encode, has_classes, well_formed
 from cqueue.worker.outcomes import Dead, Parked, summary_of
+from cqueue.worker.step_errors import printing
 from cqueue.worker.steps.accepted import UnknownResult
 from cqueue.worker.steps.enqueued_calls import without_handles
 from cqueue.worker.steps.flow import Flow
@@ -110,15 +111,18 @@ def _with_json(name: str, result: Any) -> tuple[Any, bytes]:
     if iscoroutine(result):
         result.close()
         raise Dead(f"the function of the step {name} is `async def`: await `step_async` instead of `step`")
-    try:
+    with printing() as unsaved:  # A parked job would repeat the step at each of its tries.
         try:
-            return result, encode(result)
-        except ValueError:
-            result = well_formed(result)
-            return result, encode(result)
-    except Exception as error:  # Encoding runs code of the result. The step must not do its work again.
-        advice = "return plain data or a model, and read a stream inside the step"
-        raise Dead(f"the result of the step {name} cannot be stored: {summary_of(error)}; {advice}") from error
+            try:
+                return result, encode(result)
+            except ValueError:
+                result = well_formed(result)
+                return result, encode(result)
+        except Exception as error:  # Encoding runs code of the result. The step must not do its work again.
+            why = f"{summary_of(error)}; return plain data or a model, and read a stream inside the step"
+            if unsaved:
+                why = f"an error's attribute {unsaved[0]} was not saved; list it in `SAVED` of the error's class"
+            raise Dead(f"the result of the step {name} cannot be stored: {why}") from error
 
 
 def _unfit(name: str, why: Exception, advice: str) -> str:

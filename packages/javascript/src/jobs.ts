@@ -85,8 +85,13 @@ export function decode(json: string): Json {
   );
 }
 
+/** Whether `encode` is running. A `toJSON` tells by this that its result is sent to a node, and not merely printed. */
+export let isEncoding = false;
+
 /** Encode a value as JSON. A `bigint` becomes a whole number. */
 export function encode(value: unknown): string {
+  const wasEncoding = isEncoding;
+  isEncoding = true;
   try {
     return JSON.stringify(value) ?? "null";
   } catch (error) {
@@ -94,6 +99,8 @@ export function encode(value: unknown): string {
     const mark = `bigint-${randomUUID()}:`;
     const text = JSON.stringify(value, (_, each: unknown) => (typeof each === "bigint" ? `${mark}${each}` : each));
     return text.replaceAll(new RegExp(`"${mark}(-?\\d+)"`, "g"), "$1");
+  } finally {
+    isEncoding = wasEncoding;
   }
 }
 

@@ -24,6 +24,7 @@ from cqueue.client.values.values import encode
 from cqueue.worker.steps.error_records import ErrorRecord, read_record, record_of
 from cqueue.worker.steps.rebuilt_errors import rebuild
 from tests.worker.steps.failing import again, missing
+from tests.worker.steps.running import resume, run
 
 KEY = "planted-0123456789abcdef"
 
@@ -52,6 +53,16 @@ class Login:
     attempts: int
 
 
+@dataclass(frozen=True)
+class Account:
+    password: str
+
+
+class OpenBody(pydantic.BaseModel):
+    model_config = pydantic.ConfigDict(extra="allow")
+    status: int
+
+
 def stored(error):
     return encode(record_of(error)).decode()
 
@@ -59,7 +70,7 @@ def stored(error):
 def refusal(body):
     response = requests.Response()
     response.status_code, response.encoding, response._content = 422, "utf-8", body.encode()
-    response.headers.update({"Retry-After": "7", "Set-Cookie": KEY})
+    response.headers.update({"Retry-After": "7", "Set-Cookie": KEY, "Content-Type": "application/json; charset=utf-8"})
     response.request = requests.Request("POST", "https://shop/", data={"pin": KEY}, auth=("ann", KEY)).prepare()
     return response
 
@@ -71,8 +82,9 @@ def refusal(body):
         {"code": "card_declined", "type": "card.error", "id": "pi_1", "request_id": "req-1"},
         {"cents": 1990, "is_final": True, "at": dt.datetime(2030, 1, 2, tzinfo=dt.UTC), "wait": dt.timedelta(1)},
         {"body": {"errors": [{"code": "taken", "loc": ("body", 0)}]}, "login": Login("A-17", 3)},
+        {"counts": {("hat", "red"): 1, Account("A-17"): 2}, "body": OpenBody(status=401, code="expired")},
     ],
-    ids=["in the message", "codes", "no texts", "nested"],
+    ids=["in the message", "codes", "no texts", "nested", "keys and extra fields"],
 )
 def test_a_harmless_value_is_saved(attributes):
     assert vars(again(Failure(**attributes))) == attributes
@@ -92,6 +104,9 @@ def test_a_harmless_value_is_saved(attributes):
         {"code": KEY * 3},
         OrderedDict(note=(KEY,)),
         Login(KEY, 3),
+        OpenBody(status=401, token=KEY),
+        {Account(KEY): 401},
+        {("shop", Account(KEY)): 401},
         SimpleNamespace(inner=SimpleNamespace(note=KEY)),
         type("Text", (str,), {})(KEY),
         refusal(json.dumps({"token": KEY})),
@@ -141,6 +156,7 @@ def test_hidden_parameters_are_never_saved():
 def test_a_response_keeps_its_status_and_the_codes_of_its_body():
     response = again(Failure(response=refusal('{"error": {"code": "taken", "message": "Try another"}}'))).response
     assert (response.status_code, response.headers["retry-after"], response.request.method) == (422, "7", "POST")
+    assert "json" in response.headers["content-type"]
     assert repr(response.json()) == "{'error': {'code': 'taken', 'message': <not saved>}}"
     with pytest.raises(LookupError, match=re.escape("response.json()['error']['message']")):
         _ = "another" in response.json()["error"]["message"]
@@ -200,6 +216,92 @@ def test_a_test_with_replay_shows_the_park_with_its_attribute_and_remedies(q, se
     handle = backup.enqueue()
     q.run_due(app)
     assert all(part in q.get(handle.id).parked.reason for part in ("stderr", "SAVED", "inside the step"))
+
+
+def replayed_job(q, use):
+    """The job of a task that passes its caught error to `use` on a replay."""
+    app = App()
+
+    def charge():
+        raise Failure(advice="call the bank", raw=b"call", body={"code": "stolen", "note": "by noon"})
+
+    @app.task
+    def notify(_text: str): ...
+
+    @app.task(final=Failure)
+    def pay():
+        try:
+            context().step("charge", charge)
+        except Failure as error:
+            context().sleep("night", 60)
+            return use(error, notify)
+
+    handle = pay.enqueue()
+    q.run_due(app)
+    q.advance(60)
+    q.run_due(app)
+    return q.get(handle.id)
+
+
+def search_in_a_group(error, _notify):
+    try:
+        re.search("bank", error.advice)
+    except TypeError as rejection:
+        raise ExceptionGroup("of tasks", [rejection]) from None
+
+
+@pytest.mark.parametrize(
+    ("use", "name"),
+    [
+        (lambda error, _: {"why": error.advice[:50]}, "advice"),
+        (lambda error, _: error.body, "body['note']"),
+        (lambda error, _: Login(error.raw, 1), "raw"),
+        (lambda error, notify: notify.enqueue(error.advice).id, "advice"),
+        (lambda error, notify: context().gather("tell", [notify.call(error.advice)]), "advice"),
+        (lambda error, notify: context().enqueue_next(notify.call(error.advice)), "advice"),
+        (search_in_a_group, "advice"),
+    ],
+    ids=["result", "nested", "bytes", "enqueue", "gather", "next job", "search in a group"],
+)
+def test_passing_on_a_text_that_was_not_saved_parks_the_job(q, use, name):
+    assert name in replayed_job(q, use).parked.reason
+    assert q.count_jobs() == 1
+
+
+def test_the_result_of_a_plain_worker_cannot_have_a_text_that_was_not_saved(q):
+    def copy():
+        raise subprocess.CalledProcessError(1, "cp", output="disk full")
+
+    def handler(_job, context):
+        try:
+            context.retrying(1).step("copy", copy)
+        except subprocess.CalledProcessError as error:
+            context.sleep("night", 60)
+            return {"output": error.output, "code": error.returncode}
+
+    run(q, handler)
+    q.advance(60)
+    assert "output" in resume(q, handler).parked.reason
+
+
+def test_a_step_that_returns_a_text_that_was_not_saved_ends_the_job_and_is_not_repeated(q):
+    job = replayed_job(q, lambda error, _: context().step("mail", lambda: [error.advice]))
+    assert job.status == "DEAD"
+    assert "attribute advice was not saved" in job.errors[-1].error
+
+
+def test_a_result_may_have_a_text_that_was_built_from_the_placeholder(q):
+    def use(error, _notify):
+        context().log(error.advice)
+        return [f"failed: {error.advice}", str(error.advice)]
+
+    assert replayed_job(q, use).result == ["failed: <not saved>", "<not saved>"]
+
+
+@pytest.mark.parametrize("url", ["", f"/v1?key={KEY}"])
+def test_the_end_of_a_long_message_is_saved_with_its_argument(url):
+    assert str(again(RuntimeError(f"{url} {'frame ' * 500}disk full"))).endswith("disk full")
+    assert "planted" not in stored(RuntimeError(f"{'frame ' * 500}{url}"))
 
 
 def test_a_replay_sees_the_masked_message_but_no_other_masked_text():

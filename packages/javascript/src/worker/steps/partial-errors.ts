@@ -1,6 +1,8 @@
 /** Gives a rebuilt error what JSON cannot hold. A missing property parks the job, unless the error is being printed. */
 import { type InspectOptions, inspect } from "node:util";
 import type { Json } from "../../api.js";
+import { Parked } from "../../errors.js";
+import { isEncoding } from "../../jobs.js";
 import type { Path, Typed } from "./error-properties.js";
 
 /** Is called when the handler reads a property that could not be stored. */
@@ -25,14 +27,21 @@ export function define(owner: object, key: PropertyKey, value: unknown, enumerab
   Object.defineProperty(owner, key, { value, enumerable, writable: true, configurable: true });
 }
 
-/** Make a property missing. It is not enumerable, so that `JSON.stringify` and `util.inspect` leave it out. */
-export function defineMissing(owner: object, name: string, onMissing: () => never): void {
-  Object.defineProperty(owner, name, {
-    get: () => (isPrinting ? undefined : onMissing()),
-    set: (value: unknown) => define(owner, name, value, true),
-    enumerable: false,
-    configurable: true,
-  });
+/** Make a property missing. If it is `enumerable`, a copy such as `{ ...owner }` parks the job. Printing never does. */
+function defineMissing(owner: object, name: string, onMissing: () => never, enumerable = false): void {
+  const get = () => (isPrinting && !isEncoding ? undefined : onMissing());
+  const set = (value: unknown) => define(owner, name, value, true);
+  Object.defineProperty(owner, name, { get, set, enumerable, configurable: true });
+  if (!("toJSON" in owner)) define(owner, "toJSON", () => jsonWithout(name, owner));
+}
+
+/** A log line may lack a property that the first run had, but a result or a payload must not. */
+function jsonWithout(name: string, owner: object): object {
+  if (!isEncoding) return printing(() => ({ ...owner }));
+  throw new Parked(
+    `the handler passes on a part of a step's error whose property ${name} was not saved. List it in` +
+      " `static saved` of the error's class, or read it inside the step",
+  );
 }
 
 /** Define a method whose code is not known. Loggers test for methods such as `pipe`, so only a call parks the job. */
@@ -89,8 +98,8 @@ export function complete(
   }
   for (const path of missing.filter((each) => Array.isArray(each) && !restored.has(JSON.stringify(each)))) {
     const owner = ownerOf(root, path);
-    const name = path.at(-1) as string;
-    if (owner) defineMissing(owner, name, () => onMissing(path.join(".")));
+    const isNested = owner !== root; // Loggers loop over the properties of the error itself.
+    if (owner) defineMissing(owner, path.at(-1) as string, () => onMissing(path.join(".")), isNested);
   }
 }
 

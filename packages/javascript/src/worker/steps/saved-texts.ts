@@ -10,8 +10,8 @@ import { masked } from "../../masking.js";
 const CODE_NAMES =
   /^_?(?:(?:error|decline|status|pg)?.?code|errno|error|(?:error|raw)?.?type|status|reason|sqlstate|severity|syscall|(?:constraint|column|table)(?:.?name)?|id|loc|param|method|.*request.?id|retry.?after(?:.?ms)?|.*rate.?limit.*)$/i;
 const WORD = /^[\w.-]{1,64}$/;
-const NUMBER_OR_DATE = /^(?:\d{1,16}|\w{3}, \d\d \w{3} \d{4} [\d:]{8} GMT)$/;
-const HEADERS_WITH_NUMBERS = new Set(["content-length", "date", "retry-after"]);
+const STANDARD_HEADER =
+  /^(?:(?:content-length|date|retry-after): (?:\d{1,16}|\w{3}, \d\d \w{3} \d{4} [\d:]{8} GMT)|content-type: [a-z]+\/[\w.+-]{1,64}(?:; ?charset=[\w-]{1,16})?)$/i;
 /** All that is saved of a request. Its body and its credentials can have any other name, and can be numbers or codes. */
 const OF_REQUEST = new Set(["method", "url", "headers"]);
 const SENT_BODY = /request.?(?:body|content|data|json|payload)/i;
@@ -29,8 +29,7 @@ export function savedHeaders(headers: object, shown: string): Record<string, unk
   const entries = headers instanceof Headers || headers instanceof Map ? [...headers] : Object.entries(headers);
   const isSaved = (name: string, value: unknown) => {
     if (typeof value !== "string" && typeof value !== "number") return false;
-    if (HEADERS_WITH_NUMBERS.has(name.toLowerCase()) && NUMBER_OR_DATE.test(String(value))) return true;
-    return savedText(name, String(value), shown) === String(value);
+    return STANDARD_HEADER.test(`${name}: ${value}`) || savedText(name, String(value), shown) === String(value);
   };
   return Object.fromEntries(entries.map(([name, value]) => [name, isSaved(name, value) ? value : null]));
 }
