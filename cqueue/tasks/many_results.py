@@ -149,7 +149,7 @@ class _Reading:
         """While a job is unfinished and other jobs keep finishing, wait for the newest job, which tends to end last."""
         while self._is_first_unfinished(position) and self._is_worth_waiting():
             count = len(self._unfinished)
-            newest = max((self._handles[each] for each in self._unfinished), key=lambda handle: handle.id)
+            newest = max((self._handles[each] for each in self._unfinished), key=lambda handle: int(handle.id))
             request = jobs.wait_for_result(newest.id, WAIT_S, is_last=False)
             yield _Send(newest.task.app, request._replace(finish=lambda job, _codecs: job))
             yield from self._look_up(self._unfinished)
@@ -168,7 +168,8 @@ class _Reading:
         groups: defaultdict[tuple[AppOfTask, int], dict[int, int]] = defaultdict(dict)
         for position in positions:
             handle = self._handles[position]
-            groups[handle.task.app, handle.id // IDS_EACH][position] = handle.id
+            job_id = int(handle.id)  # `Handle.result` also works with an id from a URL.
+            groups[handle.task.app, job_id // IDS_EACH][position] = job_id
         self._unfinished = []
         for (app, _cluster), ids in groups.items():
             yield from self._read_pages(app, ids)

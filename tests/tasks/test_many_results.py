@@ -69,7 +69,7 @@ def test_results_have_the_order_and_the_types_of_their_handles(app, q, point, re
     nothing = app.task(name="nothing")(lambda: None).enqueue()
     handles = app.enqueue_many(map(point.call, range(1_200)))
     q.run_due(app)
-    results = read(app, iter([*reversed(handles), nothing, handles[0]]))
+    results = read(app, iter([*reversed(handles), nothing, point.handle(str(handles[0].id))]))
     assert results == [*map(Point, reversed(range(1_200))), None, Point(0)]
     assert paths == ["/jobs/results"] * 2
 
