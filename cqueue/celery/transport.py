@@ -19,6 +19,7 @@ from kombu.transport import TRANSPORT_ALIASES, virtual
 import cqueue
 from cqueue.celery.broker import Broker, is_in_task
 from cqueue.celery.channel import Channel
+from cqueue.celery.groups import sending_together
 from cqueue.celery.inbox import Inbox
 from cqueue.celery.settings import Settings, settings_of
 from cqueue.celery.transient import Transient
@@ -26,11 +27,13 @@ from cqueue.client.extras import LOWEST_VERSIONS, release_of
 from cqueue.client.requests.request import Request, nothing
 from cqueue.client.transport.per_process import PerProcess
 from cqueue.errors import CqueueError, Refused
+from cqueue.patches.celery import wrap_group_sends
 from cqueue.patches.celery_reports import hide_tokens
 
 # For `broker_transport` without the `.pth` file: Celery also makes connections from the URL alone.
 TRANSPORT_ALIASES.update(dict.fromkeys(("cqueue", "cqueues"), "cqueue.celery:Transport"))
 hide_tokens(utils)
+wrap_group_sends(sending_together)
 
 REPLY_WAIT_S: Final = 1.0
 """The longest wait for a reply in one request."""

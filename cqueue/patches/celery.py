@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from celery import _state
+from celery import _state, group
 from celery.result import GroupResult
 
 current_worker_task: Final[Callable[[], Any]] = _state.get_current_worker_task
@@ -16,6 +16,11 @@ def wrap_group_reads(app: Any, wrap: Callable[[Callable[..., Any]], Callable[...
     """Wrap the methods of `GroupResult` that ask for one task after another. Each application has its own subclass."""
     for name in ("completed_count", "failed", "maybe_throw", "ready", "successful"):
         setattr(app.GroupResult, name, wrap(getattr(GroupResult, name)))
+
+
+def wrap_group_sends(wrap: Callable[[Callable[..., Any]], Callable[..., Any]]) -> None:
+    """Wrap the method that publishes the tasks of a group, or of a chord's header. All applications share it."""
+    group.apply_async = wrap(group.apply_async)
 
 
 def cached_meta(result: Any) -> Any:
