@@ -61,6 +61,7 @@ RUNS: Final = {
     "bullmq": "benchmarks.peers.bullmq",
     "task_queues": "benchmarks.task_queues",
     "celery_broker": "benchmarks.celery_broker",
+    "results": "benchmarks.results",
 }
 """{name of a long run: its module}, in the order of the docs."""
 PICTURES: Final = {

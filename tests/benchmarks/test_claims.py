@@ -40,6 +40,16 @@ BROKERS = {
     "fsync, cqueue": "cqueue, synced to disk",
     "fsync, redis": "Redis, synced to disk",
 }
+MANY_RESULTS = {
+    "Python, 10": "10 results in Python",
+    "Python, 1,000": "1,000 results in Python",
+    "Node.js, 10": "10 results in Node.js",
+    "Node.js, 1,000": "1,000 results in Node.js",
+    "Celery group, 30": "a Celery group of 30",
+    "Celery group, 300": "a Celery group of 300",
+    "Celery chord, 30": "a Celery chord of 30",
+    "Celery chord, 300": "a Celery chord of 300",
+}
 FORWARDING = {
     "one cluster": "one cluster",
     "two, each client at its queue's": "two, clients at the cluster of their queue",
@@ -60,7 +70,7 @@ OPTIONS = {
     "purged by a filter": "purged by a filter while it waits",
     "failed for good": "that fails for good",
 }
-"""These four: {name in the results: name in the docs}."""
+"""These tables: {name in the results: name in the docs}."""
 
 
 def _near(value: float, step: int = 1) -> str:
@@ -145,6 +155,10 @@ def _one(name: str, what: str, step: int = 1) -> str:
 
 def _tenths(name: str, what: str) -> str:
     return f"{_all(name, what)[0]:.1f}"
+
+
+def _results_row(work: str) -> str:
+    return _row(MANY_RESULTS[work], *map(_near, _all("results", f"{work} jobs: (?!ratio)")))
 
 
 def _percent_less(name: str, what: str) -> str:
@@ -296,6 +310,7 @@ CLAIMS: dict[str, Callable[[], str]] = {
         f"{_tenths('bullmq', 'memory: ratio')} times as many jobs a second in memory, "
         f"and {_tenths('bullmq', 'fsync: ratio')} times"
     ),
+    **{f"results: {work}": partial(_results_row, work) for work in MANY_RESULTS},
     "output": lambda: f"within {_one('output', 'write to reader')} ms",
     "fairness": lambda: (
         f"takes {min(_all('deep', '.*fairness')):.1f} to {max(_all('deep', '.*fairness')):.1f} times the CPU time"
