@@ -1,7 +1,8 @@
 """Waits for the results of many handles, and reads them in a few requests.
 
-The outcome is that of calling `Handle.result` for each handle in turn. That method is still called for a job that has
-failed, is gone or is slow, so it raises all errors. `_Reading` decides what to do next, and does no I/O.
+`Handle.result` is still called for a job that has failed, is gone or is slow, so it raises all errors. Unlike a loop
+over that method, this can miss a result that is kept for less than `WAIT_S`. `_Reading` decides what to do next, and
+does no I/O.
 packages/javascript/src/client/requests/results.ts has the same rules.
 """
 

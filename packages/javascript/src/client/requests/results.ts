@@ -1,7 +1,7 @@
 /**
- * Waits for the results of many jobs, and reads them in a few requests. The outcome is that of calling `client.result`
- * for each job in turn. That method is still called for a job that has failed, is gone or is slow, so it throws all
- * errors. cqueue/tasks/many_results.py has the same rules.
+ * Waits for the results of many jobs, and reads them in a few requests. `client.result` is still called for a job that
+ * has failed, is gone or is slow, so it throws all errors.
+ * cqueue/tasks/many_results.py has the same rules.
  */
 import type { Json, ResultPageAnswer, ResultsBody } from "../../api.js";
 import { now } from "../../clock.js";
