@@ -21,7 +21,7 @@ from cqueue.core.handlers.idempotency import ClientSession, IdempotencyStore, Re
 from cqueue.core.lifecycle import expiry, queue_limits, turns
 from cqueue.core.lifecycle.finished_lists import load_finished
 from cqueue.core.lifecycle.queue_limits import plan_key_refill, plan_refill
-from cqueue.core.memory.job_memory import BEYOND_SIZE_BYTES, RESERVED_FOR_NEW_BYTES, book, carried_by
+from cqueue.core.memory.job_memory import BEYOND_SIZE_BYTES, RESERVED_FOR_NEW_BYTES, book, carried, carried_by
 from cqueue.core.state.children import Family, Sweep
 from cqueue.core.state.deduplication import Delivered, Deliveries, Sessions, SessionState
 from cqueue.core.state.early_deletions import EarlyDeletion
@@ -54,6 +54,8 @@ between the backup and the loss of the cluster: at 100,000 a second, this many t
 numbers are exact up to 2**53, which leaves room for 9,000 restores."""
 BLOCK_BYTES_MAX: Final = 4 * 1024 * 1024
 """The size of the buffer for encoding one block of jobs. The jobs of a larger block are encoded one by one."""
+_JOB_BYTES_MAX: Final = 2 * 1024 * 1024
+"""A larger job is encoded step by step, because a full node may lack the memory for a copy of it."""
 _ITEMS_AT_A_TIME: Final = 256
 """How many jobs of a block, or items of another list, form one piece. A schedule may have up to 64 KiB."""
 _JOBS_AT_A_TIME: Final = 4_096
@@ -198,6 +200,28 @@ def _array_head(count: int) -> bytes:
     return struct.pack(">BH", 0xDC, count) if count < 1 << 16 else struct.pack(">BI", 0xDD, count)
 
 
+def _map_head(count: int) -> bytes:
+    """The start of a msgpack map with so many items, in its shortest form."""
+    if count < 1 << 4:
+        return bytes([0x80 + count])
+    return struct.pack(">BH", 0xDE, count) if count < 1 << 16 else struct.pack(">BI", 0xDF, count)
+
+
+def _encode_in_parts(value: object) -> Iterator[bytes]:
+    """Yield the same bytes as `_encode`, but each field of a job and each of its steps by itself."""
+    if isinstance(value, Job | Details):
+        fields = astuple(value)
+        yield _array_head(len(fields))
+        for field in fields:
+            yield from _encode_in_parts(field)
+    elif isinstance(value, dict):
+        yield _map_head(len(value))
+        for name, item in value.items():
+            yield _encode(name) + _encode(item)
+    else:
+        yield _encode(value)
+
+
 def _encode_block(block: list[Job | None], bytes_max: int) -> Iterator[bytes]:
     """Encode the jobs of a block, if possible without referring to any of them from Python.
 
@@ -209,7 +233,8 @@ def _encode_block(block: list[Job | None], bytes_max: int) -> Iterator[bytes]:
         with memoryview(buffer):  # a buffer cannot grow while it has a view
             _encoder.encode_into(block, buffer)
     except BufferError:
-        yield from (_encode(job) for job in block if job is not None)
+        for job in filter(None, block):
+            yield from _encode_in_parts(job) if carried(job) > _JOB_BYTES_MAX else (_encode(job),)
     else:
         # Joining the whole block would copy it, and a full node may lack the memory for that copy.
         jobs = [job for job in _split(buffer) if job != _NO_JOB]

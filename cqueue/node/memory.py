@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from cqueue import logs
+from cqueue.forking import freed_bytes
 from cqueue.system import cgroups
 from cqueue.system.process_calls import machine_memory, own_memory
 
@@ -22,6 +23,8 @@ SMALL_NODE_SHARE: Final = 8
 RESERVE_SHARE: Final = 10
 RESERVE_BYTES_MAX: Final = 256 * MIB
 """A member tries to keep 1/RESERVE_SHARE of its memory free, but at most this many bytes."""
+FRAGMENTS_SHARE: Final = 4
+"""Under an rlimit, free blocks of up to 1/FRAGMENTS_SHARE of the limit are assumed to be too small to be used."""
 
 
 class Memory(NamedTuple):
@@ -52,10 +55,9 @@ class Memory(NamedTuple):
         """Whether less than the reserve is free."""
         return self.free_bytes < self.reserve_bytes
 
-    @property
-    def is_used_up(self) -> bool:
-        """Whether less than a quarter of the reserve is free, which the node needs for its small requests."""
-        return self.free_bytes < self.reserve_bytes // 4
+    def is_used_up_by(self, needed_bytes: int) -> bool:
+        """Whether so much more would leave less than a quarter of the reserve, which small requests need."""
+        return self.free_bytes - needed_bytes < self.reserve_bytes // 4
 
     @property
     def fullness(self) -> tuple[bool, float]:
@@ -83,7 +85,15 @@ def _limits(own: dict[str, int]) -> Iterator[tuple[int, int]]:
     for kind, size, copies in ((resource.RLIMIT_DATA, "VmData", 1), (resource.RLIMIT_AS, "VmSize", 2)):
         limit_bytes = resource.getrlimit(kind)[0]
         if limit_bytes != resource.RLIM_INFINITY:
-            yield limit_bytes // copies, limit_bytes - own.get(size, 0)
+            yield limit_bytes // copies, _free_within(limit_bytes, own.get(size, 0))
+
+
+def _free_within(limit_bytes: int, mapped_bytes: int) -> int:
+    """The free memory below an rlimit. The heap stays mapped after a purge, so most of its free blocks count, too."""
+    free_bytes = limit_bytes - mapped_bytes
+    if free_bytes > limit_bytes // 2:  # Adding up the blocks takes time.
+        return free_bytes
+    return free_bytes + max(freed_bytes() - limit_bytes // FRAGMENTS_SHARE, 0)
 
 
 def warn_of_unknown_memory() -> None:

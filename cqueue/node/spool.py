@@ -95,9 +95,7 @@ class Spool:
         self._credit_bytes -= size
         if self._credit_bytes >= 0:
             return True
-        memory = measure()
-        left_bytes = memory.free_bytes - self.memory_bytes - size - MIB
-        is_used_up = memory._replace(free_bytes=left_bytes).is_used_up
+        is_used_up = measure().is_used_up_by(self.memory_bytes + size + MIB)
         self._credit_bytes = 0 if is_used_up else MIB
         return not is_used_up
 

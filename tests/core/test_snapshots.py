@@ -24,6 +24,8 @@ from cqueue.core.types.jobs import STATUSES, DependsOn, Unique
 from cqueue.core.types.operations import (
     Dequeue,
     Idempotent,
+    Progress,
+    Report,
     SetBounds,
 )
 from cqueue.core.types.queries import Explain, GetHistory, GetJob, GetQueue, GetStats, ListJobs, ListQueues
@@ -207,6 +209,19 @@ def test_a_snapshot_is_encoded_in_small_pieces(queue: Driver, jobs: int, payload
     assert max(map(len, pieces)) <= BLOCK_BYTES_MAX
     assert encode(msgspec.msgpack.decode(whole)) == whole
     assert list(StateMachine.restore(whole).state.jobs) == list(queue.machine.state.jobs)
+
+
+@pytest.mark.parametrize("count", [6, 20])
+def test_a_job_with_large_steps_is_encoded_step_by_step(queue, count):
+    queue.enqueue("mail")
+    value = b'"%b"' % (b"v" * 750_000)
+    queue.dequeue()
+    for number in range(count):
+        queue.settle(Progress([Report(1, steps=((f"page {number}", value),))]))
+    [job] = queue.machine.state.jobs
+    pieces = list(queue.machine.snapshot_pieces())
+    assert max(map(len, pieces)) < 2 * len(value)
+    assert encode(job) in b"".join(pieces)
 
 
 def test_restored_jobs_share_their_equal_values(queue: Driver) -> None:
