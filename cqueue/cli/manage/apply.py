@@ -122,6 +122,10 @@ def apply(nodes: NodeOptions, file: str, *, dry_run: bool, prune: bool) -> None:
     """Apply the settings in FILE (- for stdin) to queues, shared limits, quotas and schedules.
 
     A setting that is omitted from a TOML table is reset to its default. Nothing is changed if the file has an error.
+
+    You can apply a file as often as you like. An unchanged table sends nothing, so it resets neither a schedule's
+    planned times nor a limit's token bucket. The key `paused` is rejected, because pausing and resuming are left to
+    operators.
     """
     try:
         with click.open_file(file, "rb") as opened:
