@@ -1,6 +1,6 @@
 """Every patch of a test fails if its target is gone. A plain assignment would create the target, and test nothing.
 
-Patch with the fixture `monkeypatch`, with `cqueue.simulation.mutations.replaced`, or with `tests.harness.patches`.
+Patch with the fixture `monkeypatch`, with `tools.simulation.mutations.replaced`, or with `tests.harness.patches`.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from typing import Final
 import pytest
 
 from cqueue.raft.node import Consensus
-from cqueue.simulation import mutations
 from tests.harness.patches import patch
+from tools.simulation import mutations
 
 ROOT: Final = Path(__file__).parents[1]
 

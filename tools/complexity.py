@@ -129,8 +129,8 @@ def write_ceilings(path: Path, definitions: Iterable[Definition]) -> None:
 @click.command()
 @click.option("--tighten", is_flag=True, help="If the check passes, lower the ceilings to the current sizes.")
 def main(*, tighten: bool) -> None:
-    """Check the sizes of the functions and classes in ./cqueue."""
-    definitions = definitions_in(Path("cqueue"))
+    """Check the sizes of the functions and classes in ./cqueue and in the simulator."""
+    definitions = definitions_in(Path("cqueue")) + definitions_in(Path("tools/simulation"))
     lines = refusals(definitions, read_ceilings(OLDER_SIZES))
     if lines:
         sys.exit("\n".join(lines))

@@ -10,11 +10,11 @@ from msgspec.structs import replace
 from cqueue.archive import archiver, exports, moments
 from cqueue.archive.folder import OPEN, Block, Folder, Reader, beginning, frame
 from cqueue.errors import Unavailable, Unusable
-from cqueue.simulation import runner
 from cqueue.system import files
 from cqueue.web.schemas.fields import time_text
 from tests.archive.histories import leave_a_gap
 from tests.replica.simulated import ENQUEUE
+from tools.simulation import runner
 
 pytestmark = pytest.mark.slow
 

@@ -10,12 +10,12 @@ from cqueue.core.types import operations as ops
 from cqueue.core.types.jobs import GroupKeys, Options, Unique
 from cqueue.errors import Unusable
 from cqueue.replica import log_readers
-from cqueue.simulation import runner
 from cqueue.web.schemas.enqueue import operation_of
 from cqueue.web.schemas.fields import time_text
 from tests.archive.conftest import Archived, command, lines, machine_in
 from tests.archive.histories import job, leave_a_gap, replace_cluster
 from tests.replica.simulated import ENQUEUE, replicas
+from tools.simulation import runner
 
 pytestmark = pytest.mark.slow
 

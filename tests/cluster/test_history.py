@@ -15,14 +15,14 @@ import pytest
 
 from cqueue.core.types.operations import Enqueue
 from cqueue.node import ipc
-from cqueue.simulation import checkers
-from cqueue.simulation.workload import Request as Asked
 from tests.harness.fixtures import StartCluster
 from tests.harness.history import Clients, told
 from tests.harness.journals import log_of
 from tests.harness.network import Network
 from tests.harness.trouble import faults_of, some_nodes, trouble
 from tests.support import SEED
+from tools.simulation import checkers
+from tools.simulation.workload import Request as Asked
 
 SECONDS: Final = float(os.environ.get("FAULTS_SECONDS", "12"))
 

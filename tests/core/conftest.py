@@ -7,9 +7,9 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from cqueue.core.types import constants
-from cqueue.simulation import invariants
 from tests.core.driver import Driver
 from tests.simulation.compared import Compared
+from tools.simulation import invariants
 
 
 @pytest.fixture

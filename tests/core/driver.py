@@ -51,7 +51,7 @@ from cqueue.core.types.results import (
     Settled,
     Stats,
 )
-from cqueue.simulation import invariants
+from tools.simulation import invariants
 
 SESSION: Final = 7
 START_MS: Final = 1_000_000

@@ -17,8 +17,8 @@ from cqueue.core.structures.id_sets import few_of
 from cqueue.core.structures.ready_queue import Lines
 from cqueue.core.structures.searches import Search, Tag
 from cqueue.core.types.jobs import Change, DependsOn, Job, Parents, Unique
-from cqueue.simulation import invariants
 from tests.core.driver import LEASE_MS, START_MS, Driver
+from tools.simulation import invariants
 
 HELD_UNTIL_MS = START_MS + 10 + LEASE_MS
 DELAYED_UNTIL_MS = START_MS + 500_000

@@ -29,11 +29,11 @@ from cqueue.core.types.operations import (
     SetBounds,
 )
 from cqueue.core.types.queries import Explain, GetHistory, GetJob, GetQueue, GetStats, ListJobs, ListQueues
-from cqueue.simulation import invariants
 from tests.compatibility.releases.recordings import record, replay
 from tests.core.driver import LEASE_MS, Driver, batch, encode
 from tests.core.families import gather
 from tests.core.random_logs import random_log
+from tools.simulation import invariants
 
 STATISTICS = Snapshot.__struct_fields__.index("statistics")
 

@@ -24,12 +24,12 @@ from cqueue.core.types.operations import Conclude, Conclusion, Dequeue, Enqueue,
 from cqueue.core.types.queries import GetJob, GetStats, Query
 from cqueue.core.types.results import Dequeued, Enqueued, Found, Refusal, Result, Settled, Stats
 from cqueue.node import ipc
-from cqueue.simulation.workload import Request as Asked
-from cqueue.simulation.workload import encode
 from cqueue.web.schemas import enqueue, job
 from tests.harness.client import Answer, Client, NoAnswer, NotSent
 from tests.harness.served import Mortal
 from tests.support import eventually
+from tools.simulation.workload import Request as Asked
+from tools.simulation.workload import encode
 
 THINK_S: Final = 0.01
 PATIENCE_S: Final = 5.0

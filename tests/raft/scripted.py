@@ -24,10 +24,10 @@ from cqueue.raft.origins import Claim
 from cqueue.raft.pysyncobj_base import GREETING, REGULAR, HoldingTransport, Peer, Timing
 from cqueue.raft.raft_log import Journal, Store
 from cqueue.raft.snapshots import FileSnapshots
-from cqueue.simulation import disk
-from cqueue.simulation.journal import SimWriter
-from cqueue.simulation.virtual_time import START_WALL_MS, NodeClock, World
 from tests.raft import images
+from tools.simulation import disk
+from tools.simulation.journal import SimWriter
+from tools.simulation.virtual_time import START_WALL_MS, NodeClock, World
 
 ME, B, C, D, E, F = (f"n{number}:1" for number in range(1, 7))
 LIVES: Final = {ME: 101, B: 201, C: 301, D: 401, E: 501, F: 601}

@@ -6,9 +6,9 @@ import pytest
 
 from cqueue.raft import snapshots
 from cqueue.raft.data_directory import SNAPSHOT
-from cqueue.simulation.cluster import Setup
 from tests.replica.conftest import calm, logged  # noqa: F401
 from tests.replica.simulated import ENQUEUE, consensus_of, do, leader_and_others, let_pass, replica_of, until
+from tools.simulation.cluster import Setup
 
 pytestmark = pytest.mark.parametrize("calm", [Setup(3, trailing_entries=0)], indirect=True)
 

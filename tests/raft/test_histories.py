@@ -11,7 +11,6 @@ import pytest
 from cqueue.raft import snapshots
 from cqueue.raft.configuration import TERMS_OF_HISTORY
 from cqueue.raft.data_directory import Damaged
-from cqueue.simulation.disk import Crashed
 from tests.raft import images
 from tests.raft.scripted import (
     JOB,
@@ -24,6 +23,7 @@ from tests.raft.scripted import (
     logged,
     scripted,  # noqa: F401
 )
+from tools.simulation.disk import Crashed
 
 FORCED = 3 * TERMS_OF_HISTORY
 THREE = configuration(ME, B, C)

@@ -18,10 +18,10 @@ from cqueue.raft import file_log_store, rejoin
 from cqueue.raft.data_directory import JOURNAL, REJOIN, node_secret
 from cqueue.raft.file_log_store import SYNC_AFTER_S, FileStore
 from cqueue.raft.raft_log import Entry, NotWritten
-from cqueue.simulation.disk import Crashed, Disk
-from cqueue.simulation.virtual_time import World
 from cqueue.system.files import sync_directory
 from tests.raft.media import NODE, ManualClock, Stored, stored_in
+from tools.simulation.disk import Crashed, Disk
+from tools.simulation.virtual_time import World
 
 SEEDS = 12
 

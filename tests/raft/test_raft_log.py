@@ -18,12 +18,12 @@ from cqueue.raft.data_directory import Damaged
 from cqueue.raft.file_log_store import FileStore
 from cqueue.raft.raft_log import Journal, Store
 from cqueue.raft.snapshots import Image, Snapshots
-from cqueue.simulation.cluster import Setup
-from cqueue.simulation.runner import simulated
-from cqueue.simulation.scenario_steps import Stage, is_done
-from cqueue.simulation.workload import Request as Asked
-from cqueue.simulation.workload import submit
 from tests.raft.media import MEDIA, FileMedium, Medium
+from tools.simulation.cluster import Setup
+from tools.simulation.runner import simulated
+from tools.simulation.scenario_steps import Stage, is_done
+from tools.simulation.workload import Request as Asked
+from tools.simulation.workload import submit
 
 JOBS = 8
 PAYLOAD_BYTES = 9_000

@@ -6,9 +6,9 @@ import pytest
 
 from cqueue.raft.data_directory import Damaged
 from cqueue.raft.segment import HEADER_BYTES, BackgroundSync, Segment
-from cqueue.simulation.disk import Disk
-from cqueue.simulation.virtual_time import World
 from tests.raft.descriptors import open_descriptors
+from tools.simulation.disk import Disk
+from tools.simulation.virtual_time import World
 
 RECORD_HEADER_BYTES = 8
 

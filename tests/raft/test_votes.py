@@ -7,7 +7,6 @@ import pytest
 from cqueue.core.types import log_entry
 from cqueue.raft.clock import FOLLOW_S, SLEW
 from cqueue.raft.elections import ASK_AGAIN_S
-from cqueue.simulation.virtual_time import START_WALL_MS
 from tests.raft.scripted import (
     JOB,
     ME,
@@ -25,6 +24,7 @@ from tests.raft.scripted import (
     given_voter,
     scripted,  # noqa: F401
 )
+from tools.simulation.virtual_time import START_WALL_MS
 
 HOUR_MS = 3_600_000
 

@@ -9,14 +9,14 @@ from typing import Any
 import pytest
 
 from cqueue import logs
-from cqueue.simulation.cluster import Cluster, Setup
-from cqueue.simulation.runner import simulated
-from cqueue.simulation.virtual_time import World
 from tests.replica.simulated import (
     replicas,
     start_calm,
     until,
 )
+from tools.simulation.cluster import Cluster, Setup
+from tools.simulation.runner import simulated
+from tools.simulation.virtual_time import World
 
 
 @pytest.fixture

@@ -8,8 +8,8 @@ from pathlib import Path
 from cqueue.core.types.operations import Operation
 from cqueue.node import ipc
 from cqueue.replica.host_checks import DiskReserve
-from cqueue.simulation.cluster import Cluster
 from tests.replica.simulated import PATIENCE_S, Asked, answered, operate, replica_of, replicas, until
+from tools.simulation.cluster import Cluster
 
 RESERVE = 1_000_000
 AMPLE = 100 * RESERVE

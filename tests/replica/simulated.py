@@ -17,10 +17,10 @@ from cqueue.raft.messages import Message
 from cqueue.raft.node import Consensus
 from cqueue.replica.bugs import operations_in
 from cqueue.replica.replica import Replica
-from cqueue.simulation.cluster import Cluster, Setup
-from cqueue.simulation.network import RECONNECT_S_MAX
-from cqueue.simulation.virtual_time import World
 from tests.harness.patches import patch
+from tools.simulation.cluster import Cluster, Setup
+from tools.simulation.network import RECONNECT_S_MAX
+from tools.simulation.virtual_time import World
 
 ENQUEUE = Enqueue([NewJob("A", b"null")])
 DEQUEUE = Dequeue(1)

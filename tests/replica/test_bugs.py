@@ -17,8 +17,8 @@ from cqueue.node import ipc
 from cqueue.replica.admin_commands import AdminCommands
 from cqueue.replica.bugs import EntryFailed, ReadGuard, apply_entry, last_message
 from cqueue.replica.host_checks import HostChecks
-from cqueue.simulation.cluster import Setup
 from tests.replica.simulated import ENQUEUE, operate, replica_of, until
+from tools.simulation.cluster import Setup
 
 JOB = ops.NewJob("A", b"1", "mail")
 

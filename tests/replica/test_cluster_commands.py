@@ -13,7 +13,6 @@ from cqueue.node.ipc import Verdict
 from cqueue.raft.node import FORWARD_MS_MAX
 from cqueue.replica import consistency_check
 from cqueue.replica.consistency_check import compare_digests
-from cqueue.simulation.cluster import Cluster, Setup
 from tests.replica.simulated import (
     ENQUEUE,
     Asked,
@@ -28,6 +27,7 @@ from tests.replica.simulated import (
     until,
     upgrade,
 )
+from tools.simulation.cluster import Cluster, Setup
 
 MEMBERS = ["a:1", "b:1", "c:1"]
 ONE, OTHER = b"1" * 32, b"2" * 32

@@ -12,9 +12,6 @@ from cqueue.core.types import operations as ops
 from cqueue.node import ipc
 from cqueue.raft import compaction
 from cqueue.replica import erasures
-from cqueue.simulation.cluster import Cluster, Setup
-from cqueue.simulation.runner import simulated
-from cqueue.simulation.virtual_time import World
 from tests.replica.simulated import (
     Asked,
     Tap,
@@ -27,6 +24,9 @@ from tests.replica.simulated import (
     replicas,
     until,
 )
+from tools.simulation.cluster import Cluster, Setup
+from tools.simulation.runner import simulated
+from tools.simulation.virtual_time import World
 
 SECRET = b'"ada@example.org"'
 WITH_SECRET = ops.Enqueue([ops.NewJob("a", SECRET)])

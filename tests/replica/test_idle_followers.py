@@ -5,8 +5,8 @@ import pytest
 from cqueue.core.types.operations import Dequeue
 from cqueue.node import ipc
 from cqueue.raft import log_replication
-from cqueue.simulation.cluster import Setup
 from tests.replica.simulated import ENQUEUE, Asked, answered, leader_and_others, let_pass, operate, replica_of
+from tools.simulation.cluster import Setup
 
 
 def watch(cluster, leader, follower):

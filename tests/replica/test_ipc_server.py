@@ -13,8 +13,8 @@ from cqueue.node.ipc import encode
 from cqueue.replica import ipc_server
 from cqueue.replica.replica import Replica
 from cqueue.replica.requests import InvalidRequest, Request
-from cqueue.simulation.cluster import Cluster
 from tests.replica.simulated import Tap, answered, leader_and_others, let_pass, operate, replica_of, until
+from tools.simulation.cluster import Cluster
 
 WAIT_MS = 20_000
 JOB = NewJob("A", b"null")

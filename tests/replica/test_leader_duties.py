@@ -14,7 +14,6 @@ from cqueue.core.types.schedules import Schedule
 from cqueue.node import cron
 from cqueue.raft.clock import SLEW
 from cqueue.replica import leader_duties
-from cqueue.simulation.cluster import Setup
 from cqueue.testing import LocalQueue
 from tests.replica.simulated import (
     consensus_of,
@@ -26,6 +25,7 @@ from tests.replica.simulated import (
     replica_of,
     until,
 )
+from tools.simulation.cluster import Setup
 
 MINUTE = timedelta(minutes=1)
 

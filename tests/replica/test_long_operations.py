@@ -8,9 +8,9 @@ from cqueue.core.types.operations import Cancel, Enqueue, Idempotent, NewJob, Op
 from cqueue.node import ipc
 from cqueue.node.ipc import encode
 from cqueue.replica.replica import Replica
-from cqueue.simulation.cluster import Cluster
 from cqueue.web.schemas import outcomes
 from tests.replica.simulated import Asked, answered, leader_and_others, operate, replica_of, until
+from tools.simulation.cluster import Cluster
 
 COUNT = 600
 CANCEL = Cancel(list(range(1, COUNT + 1)))

@@ -35,10 +35,10 @@ from cqueue.node.ipc import encode
 from cqueue.node.metrics import Histogram, Series, Tally
 from cqueue.raft.pysyncobj_base import Epoch
 from cqueue.replica.metrics import ReplicaMetrics
-from cqueue.simulation.cluster import Cluster, Setup
-from cqueue.simulation.runner import simulated
-from cqueue.simulation.virtual_time import World
 from tests.replica.simulated import Asked, answered, do, leader_and_others, let_pass, replica_of, replicas, until
+from tools.simulation.cluster import Cluster, Setup
+from tools.simulation.runner import simulated
+from tools.simulation.virtual_time import World
 
 ONE = NewJob("A", b"null")
 WAIT: Series = ("cqueue_job_wait_seconds", "default", "A")

@@ -7,7 +7,6 @@ import pytest
 from cqueue.core.types import constants
 from cqueue.core.types.operations import Dequeue
 from cqueue.node import ipc
-from cqueue.simulation.cluster import REQUEST_TIMEOUT_S, Setup
 from tests.replica.simulated import (
     ENQUEUE,
     Tap,
@@ -22,6 +21,7 @@ from tests.replica.simulated import (
     until,
     waiting_dequeue,
 )
+from tools.simulation.cluster import REQUEST_TIMEOUT_S, Setup
 
 
 @pytest.mark.parametrize("calm", [Setup(1)], indirect=True)

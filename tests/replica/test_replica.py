@@ -22,9 +22,6 @@ from cqueue.raft.node import FORWARD_MS_MAX
 from cqueue.raft.pysyncobj_base import REGULAR
 from cqueue.replica.proposals import ENTRY_OPERATIONS_MAX
 from cqueue.replica.requests import decode_request
-from cqueue.simulation.cluster import Cluster, Setup
-from cqueue.simulation.runner import simulated
-from cqueue.simulation.virtual_time import World
 from tests.replica.operations import OPERATIONS
 from tests.replica.simulated import (
     DEQUEUE,
@@ -41,6 +38,9 @@ from tests.replica.simulated import (
     replica_of,
     until,
 )
+from tools.simulation.cluster import Cluster, Setup
+from tools.simulation.runner import simulated
+from tools.simulation.virtual_time import World
 
 
 def test_an_idempotent_request_is_answered_after_a_snapshot_skipped_its_entry(cluster: Cluster) -> None:

@@ -16,7 +16,6 @@ from cqueue.node import ipc, metrics
 from cqueue.node.ipc import Failure, encode
 from cqueue.node.metrics import Histogram, Tally
 from cqueue.replica.requests import InvalidRequest, decode_request
-from cqueue.simulation.cluster import REQUEST_TIMEOUT_S, Cluster, Setup
 from tests.replica.simulated import (
     ENQUEUE,
     Asked,
@@ -30,6 +29,7 @@ from tests.replica.simulated import (
     replica_of,
     until,
 )
+from tools.simulation.cluster import REQUEST_TIMEOUT_S, Cluster, Setup
 
 _encode = msgspec.msgpack.Encoder().encode
 

@@ -11,7 +11,6 @@ from cqueue.node import ipc
 from cqueue.replica import roster
 from cqueue.replica.dispatcher import CLAIMS_MAX
 from cqueue.replica.roster import SWEEP_S, WATCHERS_MAX
-from cqueue.simulation.cluster import REQUEST_TIMEOUT_S
 from cqueue.web.auth.principal import ANYBODY, PRINCIPAL
 from cqueue.web.schemas import check_in
 from tests.replica.simulated import (
@@ -29,6 +28,7 @@ from tests.replica.simulated import (
     until,
 )
 from tests.replica.workers import SLOTS, Worker
+from tools.simulation.cluster import REQUEST_TIMEOUT_S
 
 
 def sees_idle_worker(cluster, node_id=NODE):

@@ -35,9 +35,9 @@ from cqueue.replica.dispatcher import Dispatcher
 from cqueue.replica.requests import Request
 from cqueue.replica.roster import Roster
 from cqueue.replica.wait_queue import NOTHING, WaitQueue
-from cqueue.simulation.cluster import Cluster
-from cqueue.simulation.virtual_time import NodeClock, World
 from tests.replica.simulated import Asked, answered, leader_and_others, operate, replica_of, until
+from tools.simulation.cluster import Cluster
+from tools.simulation.virtual_time import NodeClock, World
 
 _encode = msgspec.msgpack.Encoder().encode
 

@@ -11,7 +11,6 @@ from cqueue.core.types.queries import GetJob, GetOutput, ScopedQuery
 from cqueue.core.types.results import Refusal
 from cqueue.node import ipc
 from cqueue.replica import event_loop
-from cqueue.simulation.cluster import REQUEST_TIMEOUT_S
 from tests.replica.simulated import (
     DEQUEUE,
     ENQUEUE,
@@ -30,6 +29,7 @@ from tests.replica.simulated import (
     until,
     waiting_dequeue,
 )
+from tools.simulation.cluster import REQUEST_TIMEOUT_S
 
 WAIT_MS = 60_000
 

@@ -9,7 +9,6 @@ from cqueue.node import ipc
 from cqueue.replica.ipc_server import submit_next
 from cqueue.replica.requests import OF_STREAMS, Request
 from cqueue.replica.window import BYTES_MIN, GROWTH_MAX, MEASURED_S, Window
-from cqueue.simulation.cluster import REQUEST_TIMEOUT_S
 from tests.replica.simulated import (
     ENQUEUE,
     answered,
@@ -21,6 +20,7 @@ from tests.replica.simulated import (
     replica_of,
     until,
 )
+from tools.simulation.cluster import REQUEST_TIMEOUT_S
 
 LARGE = Enqueue([NewJob("large", b"1" * BYTES_MIN)])
 

@@ -10,8 +10,8 @@ import msgspec
 from cqueue.core.types.operations import Dequeue, DequeueKey
 from cqueue.node import ipc
 from cqueue.replica.roster import SWEEP_S
-from cqueue.simulation.cluster import Cluster
 from tests.replica.simulated import NODE, Asked, answered, let_pass, replica_of, until
+from tools.simulation.cluster import Cluster
 
 SLOTS = 4
 

@@ -53,10 +53,6 @@ from cqueue.core.types.queries import (
     ScopedQuery,
 )
 from cqueue.core.types.results import Page, QueueState
-from cqueue.simulation import invariants
-from cqueue.simulation.model import Model, show
-from cqueue.simulation.model.responses import answer, events_since
-from cqueue.simulation.model.timers import next_due_ms
 from tests.core.driver import batch, encode
 from tests.simulation.strategies import (
     CONSUMERS,
@@ -86,6 +82,10 @@ from tests.simulation.strategies import (
     spawnings,
     updates,
 )
+from tools.simulation import invariants
+from tools.simulation.model import Model, show
+from tools.simulation.model.responses import answer, events_since
+from tools.simulation.model.timers import next_due_ms
 
 
 class QueueAgainstModel(RuleBasedStateMachine):

@@ -9,8 +9,8 @@ from cqueue.core.types.feature_level import LEVEL
 from cqueue.core.types.operations import Enqueue, NewJob
 from cqueue.node import ipc
 from cqueue.node.ipc import Order
-from cqueue.simulation.cluster import Cluster, Setup
-from cqueue.simulation.virtual_time import World
+from tools.simulation.cluster import Cluster, Setup
+from tools.simulation.virtual_time import World
 
 
 def given_cluster(world: World, *, spares: int = 1, durable: bool = True, level: int = LEVEL) -> Cluster:

@@ -8,9 +8,9 @@ from typing import Any
 
 from cqueue.core.state_machine import Applied
 from cqueue.core.types.queries import Explain, GetHistory, GetJob, ListQueues
-from cqueue.simulation.model import Model, show
-from cqueue.simulation.model.responses import answer
 from tests.core.driver import Driver
+from tools.simulation.model import Model, show
+from tools.simulation.model.responses import answer
 
 
 class Compared(Driver):

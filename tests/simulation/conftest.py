@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from cqueue.simulation.runner import simulated
-from cqueue.simulation.virtual_time import World
+from tools.simulation.runner import simulated
+from tools.simulation.virtual_time import World
 
 
 @pytest.fixture

@@ -7,8 +7,8 @@ from typing import Final
 
 import pytest
 
-from cqueue.simulation import runner
-from cqueue.simulation.cluster import Cluster
+from tools.simulation import runner
+from tools.simulation.cluster import Cluster
 
 EMPTY: Final = {
     "_waiting": ("candidates", "_groups", "group_of", "_found_by", "_watched", "_job_of"),

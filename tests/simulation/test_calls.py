@@ -4,10 +4,10 @@ import pytest
 
 from cqueue.client.transport import retry
 from cqueue.core.types.rules import Rules
-from cqueue.simulation import calls
-from cqueue.simulation.cluster import Cluster, Setup
-from cqueue.simulation.runner import judge, simulated
-from cqueue.simulation.virtual_time import START_S, World
+from tools.simulation import calls
+from tools.simulation.cluster import Cluster, Setup
+from tools.simulation.runner import judge, simulated
+from tools.simulation.virtual_time import START_S, World
 
 pytestmark = pytest.mark.slow
 

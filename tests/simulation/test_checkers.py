@@ -25,8 +25,8 @@ from cqueue.core.types.queries import GetStats, Query
 from cqueue.core.types.results import Dequeued, Result
 from cqueue.core.types.settings import LimitSettings
 from cqueue.node import ipc
-from cqueue.simulation.checkers import check, search
-from cqueue.simulation.workload import Request, encode
+from tools.simulation.checkers import check, search
+from tools.simulation.workload import Request, encode
 
 SESSION: Final = 5
 

@@ -10,11 +10,11 @@ import pytest
 
 from cqueue.raft.data_directory import JOURNAL
 from cqueue.raft.segment import Segment
-from cqueue.simulation.cluster import Cluster, Setup
-from cqueue.simulation.disk import Disk
-from cqueue.simulation.runner import simulated
-from cqueue.simulation.virtual_time import World
 from cqueue.system.files import sync_directory
+from tools.simulation.cluster import Cluster, Setup
+from tools.simulation.disk import Disk
+from tools.simulation.runner import simulated
+from tools.simulation.virtual_time import World
 
 
 @pytest.fixture
@@ -88,7 +88,7 @@ def test_a_simulation_leaves_no_files() -> None:
 def test_losing_the_newest_segment_counts_as_a_power_cut_only_if_nothing_shows_the_loss(
     disk, monkeypatch, evidence, is_synced
 ):
-    monkeypatch.setattr("cqueue.simulation.disk.LOST_SHARE", 1)
+    monkeypatch.setattr("tools.simulation.disk.LOST_SHARE", 1)
     journal = disk.path / JOURNAL
     journal.mkdir()
     earlier = None if evidence == "no earlier segment" else Segment.create(journal, None, is_synced=True)

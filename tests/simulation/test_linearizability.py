@@ -12,11 +12,11 @@ from cqueue.core.types.jobs import IN_PROGRESS, Job
 from cqueue.core.types.operations import Conclude, Conclusion, Dequeue, Enqueue, NewJob, Operation
 from cqueue.core.types.results import Dequeued, Enqueued, Result
 from cqueue.node import ipc
-from cqueue.simulation import checkers
-from cqueue.simulation.checkers import Call, Undecided, is_linearizable
-from cqueue.simulation.runner import run
-from cqueue.simulation.workload import Request, encode
 from tests.core.driver import Driver
+from tools.simulation import checkers
+from tools.simulation.checkers import Call, Undecided, is_linearizable
+from tools.simulation.runner import run
+from tools.simulation.workload import Request, encode
 
 
 def register(value: int, what: Any) -> tuple[int, Any]:

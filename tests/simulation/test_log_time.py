@@ -7,7 +7,7 @@ from typing import Any
 
 from cqueue.core.types import log_entry
 from cqueue.core.types.feature_level import LEVEL
-from cqueue.simulation.cluster import LogTime
+from tools.simulation.cluster import LogTime
 
 
 def _violations(

@@ -11,8 +11,8 @@ from cqueue.raft.configuration import MEMBERS
 from cqueue.raft.member_changes import REMOVED_GRACE_S
 from cqueue.raft.messages import Message
 from cqueue.raft.pysyncobj_base import FOLLOWER
-from cqueue.simulation.virtual_time import World
 from tests.simulation.clusters import consensus_of, done, enqueued, given_cluster, leader_of, ordered, run, until
+from tools.simulation.virtual_time import World
 
 PICKLED_MEMBERSHIP = b"\x02\x80\x04N."
 """PySyncObj's own kind of entry, and a pickle of None."""

@@ -7,9 +7,9 @@ import pytest
 from cqueue.core.types import constants
 from cqueue.core.types import operations as ops
 from cqueue.core.types.jobs import Options, Unique
-from cqueue.simulation.model import Model, show
 from tests.core.driver import Driver, is_sound
 from tests.support import SEED
+from tools.simulation.model import Model, show
 
 CHAT = ops.NewJob("chat", b"0", options=Options(unique=Unique("ann")))
 

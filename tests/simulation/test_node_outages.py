@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from cqueue.simulation.runner import simulated
 from tests.harness.outages.play import each_outage, play
 from tests.harness.outages.simulated import SimulatedCluster
+from tools.simulation.runner import simulated
 
 pytestmark = pytest.mark.slow
 

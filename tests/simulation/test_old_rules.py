@@ -21,9 +21,9 @@ from cqueue.core.types.operations import (
     SetQueue,
     SetSchedule,
 )
-from cqueue.simulation import mutations
-from cqueue.simulation.runner import run
 from tests.simulation.compared import Compared
+from tools.simulation import mutations
+from tools.simulation.runner import run
 
 MINUTE_MS: Final = 60_000
 ONE: Final = Unique("k", "queued")

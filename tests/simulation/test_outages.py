@@ -8,11 +8,11 @@ from typing import Final
 import pytest
 
 from cqueue.core.types.operations import Dequeue, Extend, Extension, Operation
-from cqueue.simulation import mutations
-from cqueue.simulation.cluster import Setup
-from cqueue.simulation.runner import simulated
-from cqueue.simulation.scenario_steps import Stage, is_done
-from cqueue.simulation.workload import Request, submit
+from tools.simulation import mutations
+from tools.simulation.cluster import Setup
+from tools.simulation.runner import simulated
+from tools.simulation.scenario_steps import Stage, is_done
+from tools.simulation.workload import Request, submit
 
 LEASE_MS: Final = 4_000
 OUTAGE_S: Final = 12.0

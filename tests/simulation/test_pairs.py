@@ -33,9 +33,9 @@ from cqueue.core.types.operations import (
 )
 from cqueue.core.types.queries import GetJob
 from cqueue.core.types.rules import Rules
-from cqueue.simulation.model import show
 from tests.core.driver import word
 from tests.simulation.compared import Compared
+from tools.simulation.model import show
 
 HOUR_MS: Final = 3_600_000
 WORKED: Final[tuple[Property, ...]] = ("attempt", "receive_count", "progress", "log", "errors", "steps")

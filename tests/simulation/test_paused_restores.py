@@ -7,10 +7,10 @@ import pytest
 from cqueue.archive.moments import pause_all
 from cqueue.core.types import operations as ops
 from cqueue.core.types.queries import GetJob, ListJobs
-from cqueue.simulation.model import show
-from cqueue.simulation.model.responses import answer
-from cqueue.simulation.workload import OperationGenerator
 from tests.simulation.compared import Compared, differences, fail_if
+from tools.simulation.model import show
+from tools.simulation.model.responses import answer
+from tools.simulation.workload import OperationGenerator
 
 
 @pytest.mark.slow

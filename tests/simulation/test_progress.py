@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from cqueue.core.state_machine import StateMachine
-from cqueue.simulation import mutations
-from cqueue.simulation.runner import check_progress, simulated
+from tools.simulation import mutations
+from tools.simulation.runner import check_progress, simulated
 
 pytestmark = pytest.mark.slow
 

@@ -15,12 +15,12 @@ import pytest
 from cqueue.core.types.operations import Dequeue
 from cqueue.node import ipc
 from cqueue.replica.replica import Replica
-from cqueue.simulation.cluster import Cluster, Setup
-from cqueue.simulation.runner import simulated
-from cqueue.simulation.virtual_time import World
-from cqueue.simulation.workload import QUEUES, OperationGenerator, Workload, decode
 from tests.replica.simulated import Asked, leader_and_others, replica_of, replicas, until
 from tests.support import SEED
+from tools.simulation.cluster import Cluster, Setup
+from tools.simulation.runner import simulated
+from tools.simulation.virtual_time import World
+from tools.simulation.workload import QUEUES, OperationGenerator, Workload, decode
 
 pytestmark = pytest.mark.slow
 

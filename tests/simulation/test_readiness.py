@@ -4,11 +4,11 @@ import pytest
 
 from cqueue.raft import log_replication
 from cqueue.raft.lag import Lag
-from cqueue.simulation.archiving import Nodes
-from cqueue.simulation.cluster import Setup
-from cqueue.simulation.runner import simulated
-from cqueue.simulation.scenario_steps import Stage
 from tests.replica.simulated import replica_of
+from tools.simulation.archiving import Nodes
+from tools.simulation.cluster import Setup
+from tools.simulation.runner import simulated
+from tools.simulation.scenario_steps import Stage
 
 LEADER, FOLLOWER = "n1:1", "n3:1"
 

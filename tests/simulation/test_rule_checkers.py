@@ -33,8 +33,8 @@ from cqueue.core.types.operations import (
     StepError,
 )
 from cqueue.core.types.settings import LimitSettings
-from cqueue.simulation.rule_checkers import OrderChecker, Policies, Unfinished
 from tests.core.driver import LEASE_MS, Driver
+from tools.simulation.rule_checkers import OrderChecker, Policies, Unfinished
 
 Claims = Callable[[State], Iterable[tuple[object, str, Any]]]
 """What a checker sees instead of the truth: (owner, attribute, value)."""

@@ -8,12 +8,12 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from cqueue.cli import main
 from cqueue.raft import node
-from cqueue.simulation.mutations import FIXES
-from cqueue.simulation.runner import SCENARIOS, run_scenario
 from tests.harness.wording import without_numbers
 from tests.simulation.rest import checked_at_rest  # noqa: F401
+from tools.simulation.__main__ import simulate
+from tools.simulation.mutations import FIXES
+from tools.simulation.runner import SCENARIOS, run_scenario
 
 DESIGN = Path(node.__file__).with_name("DESIGN.md").read_text(encoding="utf-8")
 
@@ -51,9 +51,9 @@ def test_the_design_lists_every_fix_that_can_be_switched_off() -> None:
 def test_the_command_prints_the_violations_of_a_scenario(wording) -> None:
     """Exit code 0 without violations; otherwise 1, with the trace."""
     name = "known-entries-stay"
-    holds = CliRunner().invoke(main, ["simulate", "--scenario", name])
+    holds = CliRunner().invoke(simulate, ["--scenario", name])
     assert (holds.exit_code, holds.stdout) == (0, wording)
-    broken = CliRunner().invoke(main, ["simulate", "--scenario", name, "--without", name])
+    broken = CliRunner().invoke(simulate, ["--scenario", name, "--without", name])
     assert (broken.exit_code, broken.stdout) == (1, wording)
     assert sorted({without_numbers(line) for line in broken.stderr.splitlines() if line.startswith(name)}) == wording
     assert re.search(r"^ +\d+\.\d{3} s  .* n\d:1 .*Enqueue", broken.stderr, re.MULTILINE)
@@ -62,7 +62,7 @@ def test_the_command_prints_the_violations_of_a_scenario(wording) -> None:
 def test_an_unknown_name_is_refused_with_the_known_ones() -> None:
     """Of scenarios and of fixes."""
     for option in ("--scenario", "--without"):
-        refused = CliRunner().invoke(main, ["simulate", option, "hope"])
+        refused = CliRunner().invoke(simulate, [option, "hope"])
         assert refused.exit_code == 2
         assert "'hope'" in refused.stderr
         assert "one-vote-each" in refused.stderr

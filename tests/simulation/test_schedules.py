@@ -10,10 +10,10 @@ from cqueue.core.types.feature_level import LEVEL
 from cqueue.core.types.operations import NewJob, Options, Plan, Planned, Rule, ScheduleSettings, SetSchedule
 from cqueue.core.types.results import Accepted
 from cqueue.node import cron, ipc
-from cqueue.simulation.cluster import Cluster
-from cqueue.simulation.rule_checkers import TAG, Slots
-from cqueue.simulation.virtual_time import World
 from tests.simulation.clusters import given_cluster, leader_of, run, until
+from tools.simulation.cluster import Cluster
+from tools.simulation.rule_checkers import TAG, Slots
+from tools.simulation.virtual_time import World
 
 EVERY_MS = 500
 MANY = 1_000

@@ -6,11 +6,11 @@ from cqueue.core.types.jobs import IN_PROGRESS
 from cqueue.core.types.operations import Dequeue
 from cqueue.node import ipc
 from cqueue.raft import log_replication, raft_log
-from cqueue.simulation.cluster import Setup
-from cqueue.simulation.runner import judge, run, simulated
-from cqueue.simulation.scenario_steps import Stage, is_done
 from tests.harness.wording import without_numbers
 from tests.replica.simulated import answered, operate, replica_of
+from tools.simulation.cluster import Setup
+from tools.simulation.runner import judge, run, simulated
+from tools.simulation.scenario_steps import Stage, is_done
 
 
 @pytest.mark.parametrize("stalled", ["n1:1", "n3:1"])

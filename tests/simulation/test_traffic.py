@@ -19,14 +19,14 @@ from cqueue.node import ipc
 from cqueue.node.ipc import Order
 from cqueue.raft import log_replication, rejoin
 from cqueue.raft.messages import FIELDS
-from cqueue.simulation.cluster import Cluster, Setup
-from cqueue.simulation.disk import Disk
-from cqueue.simulation.network import SimTransport
-from cqueue.simulation.runner import simulated
-from cqueue.simulation.virtual_time import World
 from tests.harness.patches import patch
 from tests.replica.simulated import ENQUEUE, Asked, answered, operate, replica_of, until
 from tests.simulation.rest import leftovers
+from tools.simulation.cluster import Cluster, Setup
+from tools.simulation.disk import Disk
+from tools.simulation.network import SimTransport
+from tools.simulation.runner import simulated
+from tools.simulation.virtual_time import World
 
 pytestmark = pytest.mark.slow
 

@@ -27,9 +27,9 @@ from cqueue.core.types.operations import (
 )
 from cqueue.core.types.results import Dequeued, Enqueued
 from cqueue.node.ipc import FOLLOW, RESULT, encode
-from cqueue.simulation.cluster import Setup
-from cqueue.simulation.scenario_steps import Stage, is_done
-from cqueue.simulation.workload import Request, decode, submit
+from tools.simulation.cluster import Setup
+from tools.simulation.scenario_steps import Stage, is_done
+from tools.simulation.workload import Request, decode, submit
 
 SOON_S = 0.05
 """Half of the time between two heartbeats, and several round trips."""

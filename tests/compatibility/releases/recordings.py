@@ -23,8 +23,8 @@ from cqueue.core.state.statistics import StatisticsRecord
 from cqueue.core.state_machine import StateMachine
 from cqueue.core.types import constants
 from cqueue.core.types.jobs import Job
-from cqueue.simulation.mutations import replaced
 from tests.core.random_logs import Log
+from tools.simulation.mutations import replaced
 
 CHANGED_AFTER: Final = {
     "Snapshot.format": 1,

@@ -17,11 +17,11 @@ from cqueue.raft.clock import SystemClock
 from cqueue.raft.file_log_store import ANY_NODE, FileStore
 from cqueue.raft.pysyncobj_base import REGULAR
 from cqueue.replica import backups
-from cqueue.simulation import invariants
 from cqueue.web.schemas import job, queues
 from tests.compatibility.releases.write import KEPT
 from tests.harness.fixtures import StartNode
 from tests.raft import images
+from tools.simulation import invariants
 
 each_level = pytest.mark.parametrize("level", range(LEVEL_FIRST, LEVEL))
 

@@ -12,9 +12,9 @@ from cqueue.core.types import constants
 from cqueue.core.types import operations as ops
 from cqueue.core.types.feature_level import V0_6, V2_0, level_of
 from cqueue.core.types.jobs import DependsOn, Options
-from cqueue.simulation import invariants
 from tests.core.families import DAY_MS, kill, take
 from tests.simulation.compared import Compared
+from tools.simulation import invariants
 
 PARENT = 1
 

@@ -6,8 +6,8 @@ from cqueue.core.types.feature_level import level_of
 from cqueue.core.types.jobs import Attribute
 from cqueue.core.types.operations import Enqueue, NewJob, Options, SetBounds
 from cqueue.core.types.results import Refusal
-from cqueue.simulation import invariants
 from tests.core.driver import Driver
+from tools.simulation import invariants
 
 ATTRIBUTES = {"shop": Attribute("String", "north"), "logo": Attribute("Binary.png", "AAE=")}
 

@@ -27,10 +27,10 @@ from cqueue.core.types.operations import (
     Scoped,
     SetBounds,
 )
-from cqueue.simulation.invariants import check
-from cqueue.simulation.mutations import replaced
 from tests.core.driver import Driver, encode, word
 from tests.core.random_logs import Log, random_log
+from tools.simulation.invariants import check
+from tools.simulation.mutations import replaced
 
 
 @pytest.mark.slow

@@ -15,9 +15,9 @@ from cqueue.core.types.feature_level import V0_5, V0_6, V0_7, fingerprint, level
 from cqueue.core.types.jobs import DependsOn, GroupKeys, Options, Origin, Unique
 from cqueue.core.types.queries import GetChildren, GetGraph, ListJobs
 from cqueue.core.types.results import Refusal, Tally
-from cqueue.simulation import invariants
 from tests.core.driver import word
 from tests.simulation.compared import Compared
+from tools.simulation import invariants
 
 PARENT = 1
 YEAR_MS = constants.DELAY_MS_MAX

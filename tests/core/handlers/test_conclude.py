@@ -8,8 +8,8 @@ from cqueue.core.state.change_feed import ChangeFilter
 from cqueue.core.types.jobs import Job
 from cqueue.core.types.operations import Conclude, Conclusion
 from cqueue.core.types.results import Done
-from cqueue.simulation import invariants
 from tests.core.driver import LEASE_MS, START_MS, Driver, word
+from tools.simulation import invariants
 
 
 def test_a_consumer_concludes_its_job_with_the_lease_token(queue: Driver) -> None:

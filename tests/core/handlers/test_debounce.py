@@ -10,9 +10,9 @@ import pytest
 from cqueue.core.types.jobs import Attribute, Backoff, DependsOn, GroupKeys, Status, Unique
 from cqueue.core.types.operations import Changes, Enqueue, Idempotent, NewJob, Options, Scoped, SetBounds, Update
 from cqueue.core.types.results import Enqueued
-from cqueue.simulation import invariants
 from tests.compatibility import replicated_texts
 from tests.core.driver import LEASE_MS, START_MS, Driver, encode
+from tools.simulation import invariants
 
 UNIQUE = Unique("k")
 

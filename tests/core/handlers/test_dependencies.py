@@ -13,9 +13,9 @@ from cqueue.core.types.jobs import DependsOn, OnParentFailure, Unique
 from cqueue.core.types.operations import Conclude, Conclusion, DropQueue, Enqueue, NewJob, Options, Purge, Scoped
 from cqueue.core.types.queries import GetGraph, GetParents, ScopedQuery
 from cqueue.core.types.results import Enqueued, Graph, Page, Refusal
-from cqueue.simulation import invariants
 from tests.compatibility import replicated_texts
 from tests.core.driver import LEASE_MS, Driver, given_a_dead_job
+from tools.simulation import invariants
 
 FAILURES: tuple[OnParentFailure, ...] = ("cancel", "run", "block")
 

@@ -28,8 +28,8 @@ from cqueue.core.types.operations import (
 )
 from cqueue.core.types.queries import GetStats
 from cqueue.core.types.results import Dequeued, Enqueued, Stats
-from cqueue.simulation import invariants
 from tests.core.driver import LEASE_MS, START_MS, Driver
+from tools.simulation import invariants
 
 # Enqueue and dequeue: which ids jobs get, and which job is handed out next.
 

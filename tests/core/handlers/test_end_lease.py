@@ -9,8 +9,8 @@ import pytest
 from cqueue.core.state.change_feed import ChangeFilter
 from cqueue.core.types.jobs import Status
 from cqueue.core.types.operations import Dequeue, EarlyEnd, EndLease, Scoped
-from cqueue.simulation import invariants
 from tests.core.driver import LEASE_MS, START_MS, Driver, given_a_job, word
+from tools.simulation import invariants
 
 
 def test_a_job_whose_lease_was_ended_is_ready_at_once(queue: Driver) -> None:

@@ -10,9 +10,9 @@ from cqueue.core.memory.job_memory import tail
 from cqueue.core.types import constants
 from cqueue.core.types.jobs import JobLog, LogLine
 from cqueue.core.types.operations import Progress, Report, SetBounds
-from cqueue.simulation import invariants
 from tests.compatibility import replicated_texts
 from tests.core.driver import LEASE_MS, START_MS, Driver
+from tools.simulation import invariants
 
 
 def errors(queue: Driver) -> list[str | None]:

@@ -8,8 +8,8 @@ import pytest
 
 from cqueue.core.types.feature_level import level_of
 from cqueue.core.types.operations import DropQueue, SetBounds, SetQueue
-from cqueue.simulation import invariants
 from tests.core.driver import Driver
+from tools.simulation import invariants
 
 
 def test_labels_are_merged(queue: Driver) -> None:

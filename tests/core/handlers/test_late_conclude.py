@@ -20,8 +20,8 @@ from cqueue.core.types.operations import (
     Scoped,
     Update,
 )
-from cqueue.simulation import invariants
 from tests.core.driver import LEASE_MS, START_MS, Driver, word
+from tools.simulation import invariants
 
 
 @pytest.fixture

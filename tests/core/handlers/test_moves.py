@@ -12,8 +12,8 @@ from cqueue.core.types.feature_level import level_of
 from cqueue.core.types.jobs import WAITING, Backoff, DependsOn, GroupKeys, Job, Status, Unique
 from cqueue.core.types.operations import Changes, Dequeue, Idempotent, Scoped, SetBounds, SetLimit, Update
 from cqueue.core.types.settings import LimitSettings
-from cqueue.simulation import invariants
 from tests.core.driver import START_MS, Driver, encode, given_a_job, is_sound, word
+from tools.simulation import invariants
 
 
 @pytest.mark.parametrize("status", sorted(WAITING))

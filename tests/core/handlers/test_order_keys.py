@@ -22,9 +22,9 @@ from cqueue.core.types.operations import (
     Redrive,
     Update,
 )
-from cqueue.simulation import invariants
 from tests.core.driver import LEASE_MS, START_MS, Driver, word
 from tests.core.schedules import MINUTE_MS, given_slots
+from tools.simulation import invariants
 
 ORDERED = Options(order_key="o")
 

@@ -9,9 +9,9 @@ import pytest
 from cqueue.core.types.jobs import Unique
 from cqueue.core.types.operations import Dequeue, DropQueue, Enqueue, Held, NewJob, Options, Release, Scoped
 from cqueue.core.types.results import Enqueued
-from cqueue.simulation import invariants
 from tests.core.driver import START_MS, Driver
 from tests.core.schedules import MINUTE_MS, change, given_schedule, given_slots
+from tools.simulation import invariants
 
 
 def times(queue: Driver, job_id: int) -> tuple[int, int]:

@@ -9,8 +9,8 @@ import pytest
 from cqueue.core.types.jobs import DependsOn, GroupKeys, Status, Unique
 from cqueue.core.types.operations import Conclude, Conclusion, Purge, Redrive, Scoped, SetLimit
 from cqueue.core.types.settings import LimitSettings
-from cqueue.simulation import invariants
 from tests.core.driver import LEASE_MS, Driver, given_a_dead_job, given_a_job, word
+from tools.simulation import invariants
 
 
 def test_a_redriven_job_gets_all_its_attempts_again(queue: Driver) -> None:

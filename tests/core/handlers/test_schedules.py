@@ -24,9 +24,9 @@ from cqueue.core.types.operations import (
 )
 from cqueue.core.types.queries import GetSchedule, ListSchedules
 from cqueue.core.types.results import Accepted, Enqueued, Refusal, ScheduleFound, SchedulesFound
-from cqueue.simulation import invariants
 from tests.core.driver import START_MS, Driver
 from tests.core.schedules import FIRST_MS, MINUTE_MS, RULE, change, found, given_schedule, given_slots, plan
+from tools.simulation import invariants
 
 
 def slots_of(queue: Driver) -> list[int]:

@@ -10,8 +10,8 @@ from cqueue.core.types import constants
 from cqueue.core.types.jobs import FINISHED, DependsOn, Status, Unique
 from cqueue.core.types.operations import DropQueue, Enqueue, NewJob, Options, Redrive
 from cqueue.core.types.results import Accepted, Enqueued
-from cqueue.simulation import invariants
 from tests.core.driver import LEASE_MS, START_MS, Driver, given_a_dead_job
+from tools.simulation import invariants
 
 QUEUED = Unique("k", "queued")
 UNFINISHED = Unique("k")

@@ -7,8 +7,8 @@ import pytest
 from cqueue.core.structures import id_sets
 from cqueue.core.structures.ranking import Ageing
 from cqueue.core.types.jobs import GroupKeys
-from cqueue.simulation.invariants import check
 from tests.core.driver import Driver
+from tools.simulation.invariants import check
 
 SECOND_MS = 1_000
 GROUP_KEYS = pytest.mark.parametrize(

@@ -13,10 +13,10 @@ from cqueue.core.types.feature_level import V0_7, level_of
 from cqueue.core.types.jobs import GroupKeys, Job, Options
 from cqueue.core.types.queries import CountLeft
 from cqueue.core.types.settings import LimitSettings
-from cqueue.simulation import invariants
 from tests.compatibility import replicated_texts
 from tests.core.driver import LEASE_MS
 from tests.simulation.compared import Compared
+from tools.simulation import invariants
 
 RATE_MILLI: Final = 100_000
 """A cost of 100 a second."""

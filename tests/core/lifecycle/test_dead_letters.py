@@ -29,8 +29,8 @@ from cqueue.core.types.operations import (
     SetSchedule,
 )
 from cqueue.core.types.settings import LimitSettings
-from cqueue.simulation import invariants
 from tests.core.driver import LEASE_MS, START_MS, Driver, is_sound, word
+from tools.simulation import invariants
 
 
 @pytest.fixture

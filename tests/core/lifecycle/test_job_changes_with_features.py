@@ -26,8 +26,8 @@ from cqueue.core.types.operations import (
     SetBounds,
     SetSchedule,
 )
-from cqueue.simulation import invariants
 from tests.core.driver import LEASE_MS, START_MS, Driver, given_a_dead_job, given_a_job, word
+from tools.simulation import invariants
 
 SECOND_MS = 1_000
 MINUTE_MS = 60_000

@@ -12,10 +12,10 @@ from cqueue.core.types import operations as ops
 from cqueue.core.types.feature_level import V0_6, V0_7, level_of
 from cqueue.core.types.queries import GetOutput, Position
 from cqueue.core.types.results import OutputFound, Refusal
-from cqueue.simulation import invariants
-from cqueue.simulation.model import output as model
 from tests.core.driver import LEASE_MS, Driver
 from tests.simulation.compared import Compared
+from tools.simulation import invariants
+from tools.simulation.model import output as model
 
 
 @pytest.fixture

@@ -10,8 +10,8 @@ from cqueue.core.structures.limiters import TokenBucket
 from cqueue.core.types.operations import Conclude, Conclusion, Dequeue, Held, Release
 from cqueue.core.types.queries import Explain
 from cqueue.core.types.results import Explanation
-from cqueue.simulation.invariants import check
 from tests.core.driver import LEASE_MS, Driver
+from tools.simulation.invariants import check
 
 SECOND_MS = 1_000
 

@@ -15,9 +15,9 @@ from cqueue.core.types.jobs import DependsOn, Options, Unique
 from cqueue.core.types.operations import DropQuota, Enqueue, NewJob, SetBounds, SetQuota
 from cqueue.core.types.queries import GetStats, ListJobs, ListQuotas
 from cqueue.core.types.results import Accepted, Quotas, QuotaState
-from cqueue.simulation import invariants
 from tests.compatibility import replicated_texts
 from tests.simulation.compared import Compared
+from tools.simulation import invariants
 
 QUOTA: Final = 12_000
 at_level_7: Final = pytest.mark.parametrize("team", [V0_7], indirect=True)

@@ -25,8 +25,8 @@ from cqueue.core.types.operations import (
 )
 from cqueue.core.types.queries import Diagnose, GetHistory, GetJob, ScopedQuery
 from cqueue.core.types.results import Accepted, Refusal
-from cqueue.simulation import invariants
 from tests.core.driver import LEASE_MS, START_MS, Driver, given_a_dead_job, given_a_job
+from tools.simulation import invariants
 
 # Finished jobs: how long they stay readable, and how many of them.
 

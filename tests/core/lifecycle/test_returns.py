@@ -10,9 +10,9 @@ from cqueue.core.structures import id_sets
 from cqueue.core.types.feature_level import LEVEL, V1_1, V1_3
 from cqueue.core.types.jobs import GroupKeys, Unique
 from cqueue.core.types.operations import Held, Progress, Release, Report, StepError
-from cqueue.simulation import invariants
 from tests.core.driver import LEASE_MS
 from tests.simulation.compared import Compared
+from tools.simulation import invariants
 
 DELAY_MS = 1_000
 

@@ -9,9 +9,9 @@ import pytest
 from cqueue.core.types.feature_level import LEVEL, V0_5, V1_3
 from cqueue.core.types.jobs import GroupKeys
 from cqueue.core.types.operations import DropQueue, Purge
-from cqueue.simulation.invariants import check
 from tests.core.driver import Driver
 from tests.simulation.compared import Compared
+from tools.simulation.invariants import check
 
 SECOND_MS = 1_000
 GROUP_KEYS = pytest.mark.parametrize("group_keys", [None, GroupKeys("ann")])

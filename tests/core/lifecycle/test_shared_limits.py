@@ -31,8 +31,8 @@ from cqueue.core.types.operations import (
 from cqueue.core.types.queries import GetLimit, ListLimits
 from cqueue.core.types.results import Accepted, Limits, LimitState
 from cqueue.core.types.settings import LimitSettings
-from cqueue.simulation.invariants import check
 from tests.core.driver import LEASE_MS, START_MS, Driver
+from tools.simulation.invariants import check
 
 SECOND_MS = 1_000
 API = GroupKeys(shared="api")

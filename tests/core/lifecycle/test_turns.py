@@ -15,11 +15,11 @@ from cqueue.core.types.constants import FAMILY_STUCK_MS, LONG_TURN_MS, TURN_MS
 from cqueue.core.types.feature_level import LEVEL, V0_7
 from cqueue.core.types.jobs import DependsOn, GroupKeys, Job, Options
 from cqueue.core.types.settings import LimitSettings
-from cqueue.simulation import invariants
-from cqueue.simulation.model.timers import next_due_ms
 from tests.compatibility import replicated_texts
 from tests.core.driver import given_a_dead_job, word
 from tests.simulation.compared import Compared
+from tools.simulation import invariants
+from tools.simulation.model.timers import next_due_ms
 
 API: Final = GroupKeys(shared="api")
 HEAVY: Final = GroupKeys(shared="api", weight=2)

@@ -11,9 +11,9 @@ from cqueue.core.structures import id_sets, sorted_list
 from cqueue.core.types.histograms import MINUTE_MS
 from cqueue.core.types.jobs import GroupKeys
 from cqueue.core.types.operations import Cancel, Idempotent, Purge, Scoped
-from cqueue.simulation.invariants import check
-from cqueue.simulation.mutations import replaced
 from tests.core.driver import Driver
+from tools.simulation.invariants import check
+from tools.simulation.mutations import replaced
 
 
 @pytest.mark.parametrize("ids", [[1, 2, 3, 4, 5], [14, 9, 1, 3, 12, 5, 8], list(range(1, 14))])

@@ -28,8 +28,8 @@ from cqueue.core.types.operations import (
     SetBounds,
 )
 from cqueue.core.types.results import Enqueued, Refusal
-from cqueue.simulation.invariants import check
 from tests.core.driver import Driver
+from tools.simulation.invariants import check
 
 JOBS = 500
 JOBS_IF_LARGE = 100

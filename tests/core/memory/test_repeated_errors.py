@@ -7,8 +7,8 @@ import pytest
 from cqueue.core.memory.job_memory import errors_of, tail
 from cqueue.core.types import constants
 from cqueue.core.types.feature_level import LEVEL, V1_1
-from cqueue.simulation import invariants
 from tests.core.driver import Driver
+from tools.simulation import invariants
 
 
 def trace(line, frames=10):

@@ -12,9 +12,9 @@ from cqueue.core.types import constants
 from cqueue.core.types.feature_level import LEVEL, V0_5, V0_8
 from cqueue.core.types.operations import DropQueue, Idempotent, SetBounds, SetQueue
 from cqueue.core.types.results import Enqueued, Refusal
-from cqueue.simulation.invariants import check
 from tests.core.driver import Driver
 from tests.core.requests import SESSION, request, under
+from tools.simulation.invariants import check
 
 
 def outcomes(queue: Driver, *requests: Idempotent) -> list[Any]:

@@ -9,8 +9,8 @@ from cqueue.core.types import operations as ops
 from cqueue.core.types.jobs import GroupKeys
 from cqueue.core.types.queries import GetQueue
 from cqueue.core.types.settings import LimitSettings
-from cqueue.simulation import invariants
 from tests.simulation.compared import Compared
+from tools.simulation import invariants
 
 JOBS = ["mail"] * 30
 API = GroupKeys(shared="api")

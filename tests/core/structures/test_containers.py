@@ -38,8 +38,8 @@ from cqueue.core.types.operations import (
 )
 from cqueue.core.types.queries import Explain, GetGraph, GetStats
 from cqueue.core.types.results import QueueState
-from cqueue.simulation.invariants import check
 from tests.core.driver import START_MS, Driver, batch, encode
+from tools.simulation.invariants import check
 
 # The sorted list, which consists of small parts, compared with a plain list.
 

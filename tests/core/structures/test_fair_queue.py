@@ -12,8 +12,8 @@ from cqueue.core.structures.fair_queue import FairQueue
 from cqueue.core.types.feature_level import LEVEL, V1_1
 from cqueue.core.types.jobs import GroupKeys
 from cqueue.core.types.operations import Dequeue, Held, Release
-from cqueue.simulation.invariants import check
 from tests.core.driver import Driver
+from tools.simulation.invariants import check
 
 ANN, BOB = GroupKeys("ann"), GroupKeys("bob")
 

@@ -21,8 +21,8 @@ from cqueue.core.structures import (
 from cqueue.core.types.jobs import GroupKeys
 from cqueue.core.types.operations import Dequeue, SetLimit
 from cqueue.core.types.settings import LimitSettings
-from cqueue.simulation.invariants import check
 from tests.simulation.compared import Compared
+from tools.simulation.invariants import check
 
 pytestmark = pytest.mark.slow
 

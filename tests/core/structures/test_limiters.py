@@ -11,8 +11,8 @@ from cqueue.core.structures.limiters import KeyLimiter
 from cqueue.core.structures.sharded import Counts
 from cqueue.core.types.jobs import GroupKeys
 from cqueue.core.types.operations import Conclude, Conclusion, Dequeue, DropQueue
-from cqueue.simulation.invariants import check
 from tests.core.driver import LEASE_MS, Driver
+from tools.simulation.invariants import check
 
 SECOND_MS = 1_000
 SMTP = GroupKeys(limit="smtp")

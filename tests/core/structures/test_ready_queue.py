@@ -16,8 +16,8 @@ from cqueue.core.structures.job_table import Jobs
 from cqueue.core.structures.ready_queue import Lines, ReadyJobs
 from cqueue.core.structures.searches import Search, Tag, tags_of
 from cqueue.core.types.jobs import Details, Job
-from cqueue.simulation.invariants import places_in
-from cqueue.simulation.mutations import replaced
+from tools.simulation.invariants import places_in
+from tools.simulation.mutations import replaced
 
 KINDS = st.sampled_from(["mail", "scan", "fax"])
 PRIORITIES = st.sampled_from([0, 500, 1_000])

@@ -7,9 +7,9 @@ import pytest
 from cqueue.core.structures import id_sets, keyed_jobs, selections
 from cqueue.core.types.jobs import GroupKeys, Options
 from cqueue.core.types.operations import Dequeue, Enqueue, NewJob
-from cqueue.simulation.invariants import check
 from tests.core.driver import Driver
 from tests.simulation.compared import Compared
+from tools.simulation.invariants import check
 
 TYPES = tuple("vwxyz")
 

@@ -33,12 +33,12 @@ from cqueue.core.types.feature_level import LEVEL, fingerprint, level_of
 from cqueue.core.types.jobs import Job
 from cqueue.core.types.results import Result
 from cqueue.core.types.traces import untraced_fingerprint
-from cqueue.simulation import invariants
-from cqueue.simulation.mutations import replaced
 from tests.core.swarm import endings
 from tests.core.swarm.cases import START_MS
 from tests.core.swarm.families import Workflows
 from tests.core.swarm.validity import STALE
+from tools.simulation import invariants
+from tools.simulation.mutations import replaced
 
 HUNG_S = 120
 """A run counts as hung after this much processor time. Most runs take a tenth of a second."""

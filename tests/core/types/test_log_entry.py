@@ -47,8 +47,8 @@ from cqueue.core.types.operations import (
 )
 from cqueue.core.types.queries import Query
 from cqueue.core.types.results import Result
-from cqueue.simulation.invariants import check
 from tests.core.driver import Driver, batch, encode
+from tools.simulation.invariants import check
 
 # Log entries as bytes: encoding, decoding, and errors for entries that cannot be read.
 

@@ -9,9 +9,9 @@ import pytest
 from cqueue.core.types.feature_level import LEVEL
 from cqueue.core.types.jobs import DependsOn, GroupKeys, Unique
 from cqueue.core.types.operations import NewJob, Options
-from cqueue.simulation import invariants
 from tests.core.driver import LEASE_MS, START_MS, Driver, given_a_dead_job
 from tests.core.schedules import MINUTE_MS, change, given_slots
+from tools.simulation import invariants
 
 
 @pytest.fixture

@@ -6,9 +6,9 @@ from cqueue.core.types.feature_level import V1_3, V1_4, fingerprint
 from cqueue.core.types.operations import Dequeue, Enqueue, NewJob, Options, Scoped, Spawn, Spawning
 from cqueue.core.types.results import Enqueued
 from cqueue.core.types.traces import untraced_fingerprint
-from cqueue.simulation.model.traces import without_trace
 from cqueue.web.schemas.parameters import once
 from tests.core.driver import Driver
+from tools.simulation.model.traces import without_trace
 
 
 def job(**tags):

@@ -1,7 +1,7 @@
 """Runs a fault scenario: some nodes fail, the others continue, all are repaired, and the history is checked.
 
 A `Harness` hides what the nodes are. Each row of `VICTIMS` is combined with each fault. The checkers of the simulator
-check the responses of all clients (cqueue.simulation.checkers).
+check the responses of all clients (tools.simulation.checkers).
 """
 
 from __future__ import annotations

@@ -9,12 +9,12 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager
 from functools import partial
 from typing import Final
 
-from cqueue.simulation import checkers
 from tests.harness.history import Clients, told
 from tests.harness.journals import log_of
 from tests.harness.served import Mortal, leader_of
 from tests.harness.trouble import Fault, killed, paused, stopped
 from tests.support import SEED
+from tools.simulation import checkers
 
 ANSWERS: Final = 3
 THINK_S: Final = 0.1

@@ -8,10 +8,10 @@ from contextlib import contextmanager
 from typing import Final
 
 from cqueue.node import ipc
-from cqueue.simulation.cluster import Cluster, Setup
-from cqueue.simulation.runner import BOUNDS, judge
-from cqueue.simulation.virtual_time import World
-from cqueue.simulation.workload import OperationGenerator, Workload
+from tools.simulation.cluster import Cluster, Setup
+from tools.simulation.runner import BOUNDS, judge
+from tools.simulation.virtual_time import World
+from tools.simulation.workload import OperationGenerator, Workload
 
 ANSWERS: Final = 5
 PATIENCE_S: Final = 30.0

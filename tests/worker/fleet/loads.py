@@ -160,5 +160,5 @@ def play(load, queue=None, seed=1, **settings):
         await asyncio.wait([worker.task for worker in fleet.workers])
         return measured
 
-    with patch("cqueue.simulation.cluster.STATES_EVERY", 1 << 60):  # One node has no state to compare.
+    with patch("tools.simulation.cluster.STATES_EVERY", 1 << 60):  # One node has no state to compare.
         return simulate(seed, scenario, nodes=1)
