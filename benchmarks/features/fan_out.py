@@ -54,11 +54,11 @@ def parent(way: str, count: int) -> int:
 @click.option("--rounds", default=5, show_default=True, type=click.IntRange(1, 100), help="Of each way.")
 def main(*, beside: str | None, counts: tuple[int, ...], rounds: int) -> None:
     """Print the median CPU time of each way, and its median ratio to the same version's gather without a bound."""
-    versions = {"this version": (sys.executable, BOUNDED)}
+    versions = {"this version": (sys.executable, BOUNDED, ["--data-dir", ":memory:"])}
     if beside is not None:
-        versions["the other"] = (beside, WAVES)
-    for version, (python, way) in versions.items():
-        with _started(python) as started:
+        versions["the other"] = (beside, WAVES, [])  # Version 1.7 is in memory by default.
+    for version, (python, way, in_memory) in versions.items():
+        with _started(python, in_memory) as started:
             _cpu_s(started, UNBOUNDED, 100)
             for count in counts:
                 pairs = [(_cpu_s(started, UNBOUNDED, count), _cpu_s(started, way, count)) for _ in range(rounds)]
@@ -69,14 +69,14 @@ def main(*, beside: str | None, counts: tuple[int, ...], rounds: int) -> None:
 
 
 @contextmanager
-def _started(python: str) -> Iterator[list[servers.Server]]:
-    """A node and a worker of the version that this interpreter has."""
+def _started(python: str, in_memory: list[str]) -> Iterator[list[servers.Server]]:
+    """A node and a worker of the version that this interpreter has. in_memory: the node's options for no disk."""
     with TemporaryDirectory() as folder:
         Path(folder, "fan_out_tasks.py").write_text(PROGRAM, encoding="utf-8")
         # With `-P`, the other version does not import cqueue from the current folder.
         cqueue = [python, "-P", "-m", "cqueue"]
         port = servers.free_port()
-        serve = [*cqueue, "serve", "--port", str(port), "--data-dir", ":memory:", "--log-level", "warning"]
+        serve = [*cqueue, "serve", "--port", str(port), *in_memory, "--log-level", "warning"]
         node = servers.Server(serve, port, servers.answers(rendered("GET", "/readyz")))
         with servers.running([node]):
             environ = {"CQUEUE_NODE": f"127.0.0.1:{port}", "PYTHONPATH": folder}
