@@ -149,6 +149,23 @@
     - {get: [$added], eventually: true, gives: {waiting_for: fifth, progress: {percent: 50, note: ""}}}
     - {stop: []}
 
+- name: A question that is asked again after a timeout keeps its note until it is answered
+  steps:
+    - {enqueue: [1, {queue: $queue, type: ask}], as: added}
+    - work: {queues: $queue, until_empty: false}
+      types:
+        ask:
+          - {progress: [10, "Pay 10?"]}
+          - {wait_for: [approval, 0]}
+          - {progress: [20]}
+          - {wait_for: [approval]}
+          - {progress: [30]}
+          - {wait_for: [approval]}
+    - {get: [$added], eventually: true, gives: {status: SCHEDULED, progress: {percent: 20, note: "Pay 10?"}}}
+    - {answer: [$added, approval, true]}
+    - {get: [$added], eventually: true, gives: {status: SCHEDULED, progress: {percent: 30, note: ""}}}
+    - {stop: []}
+
 - name: A wait ends after its time
   steps:
     - {enqueue: [1, {queue: $queue, type: order}], as: added}
