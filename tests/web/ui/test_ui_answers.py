@@ -131,6 +131,43 @@ def test_each_question_shows_its_own_note_and_never_an_earlier_one(q, open_page)
         expect(dialog.locator(".latest-note")).to_have_text(notes)
 
 
+def test_a_job_that_was_cancelled_meanwhile_gets_no_answer(q, open_page):
+    _, dialog = start(q, open_page, pay_twice)
+    q.cancel(1)
+    send(dialog, "true")
+    expect(dialog.get_by_role("alert")).to_contain_text("was cancelled")
+    assert not q.get(1).steps
+
+
+def test_the_page_says_so_if_a_cancellation_has_overtaken_the_answer(q, open_page):
+    _, dialog = start(q, open_page, pay_twice)
+
+    def cancel_first(route):
+        q.cancel(1)
+        route.continue_()
+
+    dialog.page.route("**/answer", cancel_first)
+    send(dialog, "true")
+    expect(dialog.page.locator(".toast")).to_contain_text("that job has ended. A redrive would use the value")
+
+
+def test_a_new_payload_outdates_the_open_dialog_and_the_note(q, open_page):
+    q.enqueue(10)
+    job = q.dequeue()
+    q.progress(job, note="Pay 10 euros?")
+    q.release(job, wait_for="approval")
+    page = open_page(f"http://{q.address}/ui#/jobs/1")
+    dialog = open_dialog(page, ANSWER)
+    expect(dialog).to_contain_text("Pay 10 euros?")
+    q.update(1, payload=5_000)
+    send(dialog, "true")
+    expect(dialog.get_by_role("alert")).to_contain_text("payload has changed")
+    assert not q.get(1).steps
+    page.reload()
+    expect(open_dialog(page, ANSWER)).to_contain_text("The job was changed after its note")
+    expect(dialog).not_to_contain_text("Pay 10 euros?")
+
+
 def test_the_dialog_says_that_any_value_ends_a_sleep(q, open_page):
     def cool_off() -> None:
         context().sleep("cooling-off", 86_400)

@@ -112,6 +112,36 @@ def test_saving_does_not_bring_back_a_shared_limit_that_was_deleted_meanwhile(q,
     assert not q.list_limits().limits
 
 
+def test_saving_does_not_undo_a_change_of_the_schedule_from_elsewhere(q, open_page):
+    q.set_schedule("nightly", cron="0 3 1 1 *", job={"type": "backup"})
+    dialog = open_dialog(open_page(f"http://{q.address}/ui#/schedules/nightly"), "Change…")
+    q.set_schedule("nightly", cron="0 3 1 1 *", time_zone="Asia/Tokyo", job={"type": "backup"})
+    dialog.get_by_label("Cron").fill("0 4 1 1 *")
+    submit(dialog)
+    expect(dialog.get_by_role("alert")).to_contain_text("was changed meanwhile")
+    assert [each.time_zone for each in q.iter_schedules()] == ["Asia/Tokyo"]
+
+
+def test_saving_a_shared_limit_changes_only_the_edited_fields(q, open_page):
+    q.set_limit("payments", max_in_progress=5)
+    dialog = open_dialog(open_page(f"http://{q.address}/ui#/queues"), "Change payments")
+    q.set_limit("payments", max_in_progress=1)
+    dialog.get_by_label("Delivered per second").fill("3")
+    submit(dialog)
+    expect(dialog).to_have_count(0)
+    assert [(each.max_in_progress, each.rate_per_second) for each in q.list_limits().limits] == [(1, 3)]
+
+
+def test_saving_the_limits_of_a_key_changes_only_the_edited_fields(q, open_page):
+    q.enqueue(limit_key="ada")
+    page = open_page(f"http://{q.address}/ui#/queues/default")
+    dialog = open_dialog(page, "Limit ada")
+    page.request.post(f"http://{q.address}/queues/default/keys/limit", data={"limit_key": "ada", "max_in_progress": 1})
+    dialog.get_by_label("Delivered per second").fill("3")
+    submit(dialog)
+    expect(page.get_by_role("region", name="Keys", exact=True)).to_contain_text("1 at a time, 3 a second")
+
+
 def test_a_dialog_closes_when_the_user_goes_back(q, open_page):
     q.enqueue()
     page = open_page(f"http://{q.address}/ui#/queues")

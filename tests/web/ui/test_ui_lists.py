@@ -76,6 +76,29 @@ def test_problems_with_actions_stay_in_place_while_the_user_is_in_their_list(q, 
     expect(problems.locator(".trouble-line .name")).to_have_text([second])
 
 
+def test_a_new_problem_is_listed_below_many_solved_ones(q, open_page):
+    solved = {"mail": 1, "reports": 2, "exports": 3}
+    for name, jobs in solved.items():
+        q.enqueue_many([{"queue": name}] * jobs)
+        q.pause_queue(name)
+    page = open_page(f"http://{q.address}/ui")
+    problems = page.get_by_role("list", name="Problems")
+    expect(problems.get_by_role("listitem")).to_have_count(3)
+    page.get_by_role("button", name="Resume mail").focus()
+    q.enqueue_many([{"queue": "payments"}] * 4)
+    for name in solved:
+        q.purge_queue(name, statuses=["QUEUED"])
+    q.pause_queue("payments")
+    for name in solved:
+        q.resume_queue(name)
+    expect(problems.locator(".gone")).to_have_count(3)
+    q.enqueue_many([{"queue": "refunds"}] * 5)
+    q.purge_queue("payments", statuses=["QUEUED"])
+    q.pause_queue("refunds")
+    q.resume_queue("payments")
+    expect(problems.get_by_role("button", name="Resume refunds")).to_be_visible()
+
+
 @pytest.mark.parametrize("width", [390, 1_000])
 def test_the_busiest_keys_have_names_in_a_narrow_window(q, open_page, width):
     page, keys = given_busy_keys(q, open_page)

@@ -13,6 +13,12 @@ pytestmark = pytest.mark.browser
 expect.set_options(timeout=PATIENCE_MS)
 
 
+def given_dead_jobs(q, count):
+    for _ in range(count):
+        q.enqueue()
+        q.fail(q.dequeue(), error="no route", retryable=False)
+
+
 def answer_with_losses(q, open_page, lost):
     """Send an answer whose first `lost` responses never arrive. Returns the dialog, and the keys of the requests."""
     q.enqueue()
@@ -113,3 +119,63 @@ def test_the_dialog_of_a_parent_counts_the_children_that_are_cancelled(q, open_p
     q.release(q.dequeue(), children="pack", enqueue=[{}] * 3)
     dialog = open_dialog(open_page(f"http://{q.address}/ui#/jobs/1"), action)
     expect(dialog).to_contain_text("Its 3 unfinished children are cancelled, too.")
+
+
+def test_a_late_dry_run_for_other_statuses_does_not_count(q, open_page):
+    given_dead_jobs(q, 1)
+    q.enqueue_many([{}] * 40)
+    page = open_page(f"http://{q.address}/ui#/jobs?queue=default")
+    dry_runs, counts = [], []
+    page.route("**/jobs/purge", lambda route: dry_runs.append(route))  # noqa: PLW0108 - Playwright needs a signature
+    dialog = open_dialog(page, "Purge…")
+    expect(dialog.get_by_role("group")).not_to_contain_text("…")
+    page.route("**/jobs/count?*", lambda route: counts.append(route))  # noqa: PLW0108
+    dialog.locator("[value=QUEUED]").check()
+    with page.expect_request_finished(lambda request: request.url.endswith("/jobs/purge")):
+        dry_runs[0].continue_()
+    with page.expect_request("**/jobs/purge"):
+        page.route("**/jobs/count?*", lambda route: route.continue_())
+        for route in counts:
+            route.continue_()
+    send = dialog.locator("[type=submit]")
+    assert send.is_disabled()
+    dry_runs[1].continue_()
+    expect(send).to_have_text("Purge 41 jobs")
+
+
+def test_a_late_dry_run_does_not_enable_the_button_of_a_request_that_is_under_way(q, open_page):
+    given_dead_jobs(q, 1)
+    page = open_page(f"http://{q.address}/ui#/jobs")
+    held = []
+    page.route("**/jobs/redrive", lambda route: held.append(route))  # noqa: PLW0108 - Playwright needs a signature
+    page.get_by_label("Select job 1").check()
+    dialog = open_dialog(page, "Redrive selected…")
+    submit(dialog)
+    held[0].continue_()
+    expect(dialog.locator("[type=submit]")).to_have_text("Redrive 1 job")
+    assert dialog.locator("[type=submit]").is_disabled()
+
+
+def test_a_purge_of_selected_jobs_is_refused_if_one_was_redriven_meanwhile(q, open_page):
+    given_dead_jobs(q, 3)
+    page = open_page(f"http://{q.address}/ui#/jobs?status=DEAD")
+    for job_id in (1, 2):
+        page.get_by_label(f"Select job {job_id}").check()
+    dialog = open_dialog(page, "Purge selected…")
+    expect(dialog.locator("[type=submit]")).to_have_text("Purge 2 jobs")
+    q.redrive(2)
+    submit(dialog)
+    expect(dialog.get_by_role("alert")).to_contain_text("job 2 was started again meanwhile")
+    assert statuses(q, 1, 2) == ["DEAD", "QUEUED"]
+    q.purge(2)
+    submit(dialog)
+    expect(page.locator(".toast")).to_contain_text("1 job is purged")
+
+
+def test_a_purge_of_a_dead_job_is_refused_if_it_was_redriven_meanwhile(q, open_page):
+    given_dead_jobs(q, 1)
+    dialog = open_dialog(open_page(f"http://{q.address}/ui#/jobs/1"), "Purge…")
+    q.redrive(1)
+    submit(dialog)
+    expect(dialog.get_by_role("alert")).to_contain_text("job 1 was started again meanwhile")
+    assert q.get(1).status == "QUEUED"

@@ -1,6 +1,6 @@
 /** The dialogs that send a value to a waiting job, or replace one. A value goes only to the wait that the user saw. */
 
-import { change, lookLatest } from "./api.js";
+import { change, look, lookLatest } from "./api.js";
 import { h } from "./dom.js";
 import { clock, stepLabel } from "./format.js";
 import { joined } from "./json.js";
@@ -26,6 +26,8 @@ const KINDS = {
 };
 /** Refusals of `NAME#1` that may be about the number: an old cluster, a long name, or an earlier wait for any name. */
 const OF_THE_NUMBER = ["not_upgraded", "invalid_field", "step_exists"];
+/** A job with one of these statuses still has its waits, and stores an answer for a redrive. */
+const ENDED = ["DEAD", "CANCELLED", "EXPIRED"];
 
 export const answersOf = (job) => (job.steps ?? []).filter((step) => !step.attempt && !step.timed_out);
 const hasStep = (job, name) => (job.steps ?? []).some((step) => step.name === name);
@@ -61,16 +63,23 @@ export function answerButton(job, why, path, refresh) {
   const open = job.waiting_for ? openNames(job, why) : [];
   if (open.length === 0) return null;
   const isAsking = open.some(({ kind }) => kind === KINDS.answer);
-  return button(`${verbOf(open)}…`, () => answer(job, open, path, refresh), { kind: isAsking ? "primary" : "" });
+  const ask = async () => answer(job, open, await latestNote(job, path), path, refresh);
+  return button(`${verbOf(open)}…`, ask, { kind: isAsking ? "primary" : "" });
 }
 
 /**
  * The job's note, which often has its question, unless the note might belong to another wait.
  *
  * It is not the note of an earlier wait: each delivery clears the note, and workers clear one that a replay repeats.
+ * But after an update, it may describe a payload that the job no longer has.
  */
-function latestNote(job) {
+async function latestNote(job, path) {
   if (!job.progress?.note || waitsOf(job).length > 1) return null;
+  const history = await look(`${path}/history`).catch(() => null);
+  if (!history) return h("p", { class: "callout" }, "The job's note is left out, because its history did not load.");
+  const last = history.changes.findLast(({ event }) => ["hand_out", "update"].includes(event));
+  if (last?.event === "update")
+    return h("p", { class: "callout" }, "The job was changed after its note, which is left out. Check its payload.");
   const note = h("p", { class: "callout latest-note" }, job.progress.note);
   return h("div", { class: "field" }, h("span", {}, "Latest note"), note);
 }
@@ -78,7 +87,7 @@ function latestNote(job) {
 const valueInput = (attributes) =>
   h("textarea", { name: "value", rows: 3, required: true, spellcheck: "false", class: "code", ...attributes });
 
-function answer(job, open, path, refresh) {
+function answer(job, open, note, path, refresh) {
   const hasChoice = open.length > 1;
   const labelOf = ({ name }) => stepLabel(`${name}#${nextNumber(job, name)}`.replace(/#1$/, ""));
   const options = open.map((one) => h("option", { value: one.name }, labelOf(one)));
@@ -96,15 +105,17 @@ function answer(job, open, path, refresh) {
     title: hasChoice ? `${verbOf(open)}: job ${job.id}` : `${verbOf(open)}: ${labelOf(open[0])}`,
     text: about,
     fields: [
-      latestNote(job),
+      note,
       hasChoice && field("Name", names, "the job learns which name you chose, even if the value is false"),
       field("Value", value, 'any JSON value, such as true, 3 or "a string"'),
       plainConsent(JSON.stringify(job), value),
     ],
     submit: verbOf(open),
     onSubmit: async () => {
-      await sendTo(chosen(), value.value, job, path).finally(refresh);
-      toast(`The value for ${labelOf(chosen())} was sent to job ${job.id}`);
+      const { status } = await sendTo(chosen(), value.value, job, path).finally(refresh);
+      const sent = `The value for ${labelOf(chosen())} was sent to job ${job.id}`;
+      if (ENDED.includes(status)) toast(`${sent}, but that job has ended. A redrive would use the value`, "bad");
+      else toast(sent);
     },
   });
 }
@@ -128,15 +139,20 @@ async function sendTo({ name, wait }, value, job, path) {
   return send(name);
 }
 
-/** A number does not show that another name of the same wait was answered, or that a redrive has asked anew. */
+/**
+ * A number does not show that another name of the same wait was answered, that a redrive has asked anew, or that the
+ * job has ended or has another payload.
+ */
 async function checkStillOpen(wait, shown, path) {
   const job = await lookLatest(path);
   const isThere = waitsOf(job).some(({ names, until }) => until === wait.until && `${names}` === `${wait.names}`);
-  if (isThere && wait.names.every((name) => nextNumber(job, name) === nextNumber(shown, name))) return;
-  throw new Error(
-    "this wait has ended or changed meanwhile, so nothing was sent. Close this dialog, and check the job",
-  );
+  const hasSameNumbers = wait.names.every((name) => nextNumber(job, name) === nextNumber(shown, name));
+  if (ENDED.includes(job.status) || job.cancel_requested) throw notSent("the job was cancelled or has ended");
+  if (!isThere || !hasSameNumbers) throw notSent("this wait has ended or changed");
+  if (JSON.stringify(job.payload) !== JSON.stringify(shown.payload)) throw notSent("the job's payload has changed");
 }
+
+const notSent = (why) => new Error(`${why} meanwhile, so nothing was sent. Close this dialog, and check the job`);
 
 /** The form to correct a stored answer, such as one that does not fit the type that the job expects. */
 export function replaceAnswer(job, path, refresh) {

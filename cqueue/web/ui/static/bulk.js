@@ -1,6 +1,6 @@
 /** Actions on all jobs that match a filter: count them, ask, show the progress, and report the outcome. */
 
-import { change } from "./api.js";
+import { change, lookLatest } from "./api.js";
 import { otherClusters } from "./clusters.js";
 import { fill, h } from "./dom.js";
 import { count, many, words } from "./format.js";
@@ -87,8 +87,8 @@ export const bulkButton = (verb, filter, onDone, attributes = {}) =>
 /** A button for an action on those of these jobs to which it applies. Only its dialog can tell how many will change. */
 export function selectedButton(verb, jobs, onDone) {
   const { statuses, spares } = VERBS[verb];
-  const ids = jobs.filter((job) => statuses.includes(job.status) && !spares?.(job)).map((job) => job.id);
-  return may(`POST /jobs/${routeOf(verb)}`) && ids.length > 0 && button(`${phrase(verb, "selected")}…`, () => askSelected(verb, ids, onDone), { kind: kindOf(verb), "data-key": verb });
+  const chosen = jobs.filter((job) => statuses.includes(job.status) && !spares?.(job));
+  return may(`POST /jobs/${routeOf(verb)}`) && chosen.length > 0 && button(`${phrase(verb, "selected")}…`, () => askSelected(verb, chosen, onDone), { kind: kindOf(verb), "data-key": verb });
 }
 
 /** Let the title and the button of a dialog say what will happen. */
@@ -97,12 +97,33 @@ function rename(dialog, what, isPossible) {
   Object.assign(dialog.querySelector("[type=submit]"), { textContent: what, disabled: !isPossible });
 }
 
-/** Ask, and apply the action to the jobs with these ids. onDone as below. */
-function askSelected(verb, ids, onDone) {
+const hasEnded = (job) => !VERBS.cancel.statuses.includes(job.status) || Boolean(job.dead_letter_source);
+
+/** Throw if a job that the user saw as finished, or as a dead letter, is alive again. A purge by id would delete it. */
+export async function checkNoneRevived(shown) {
+  const latestOf = ({ id }) => lookLatest(`/jobs/${id}`).catch((error) => (error.code === "gone" ? null : Promise.reject(error)));
+  const latest = await Promise.all(shown.filter(hasEnded).map(latestOf));
+  const revived = latest.find((job) => job && !hasEnded(job));
+  if (revived) throw new Error(`job ${revived.id} was started again meanwhile, so nothing was purged. Close this dialog, and check the job`);
+}
+
+/** Ask, and apply the action to these jobs. onDone as below. */
+function askSelected(verb, selected, onDone) {
+  const ids = selected.map((job) => job.id);
   const most = phrase(verb, `up to ${many(ids.length, "job")}`);
-  const request = { ids, ...VERBS[verb].body?.(), ...(verb === "purge" && { force: true }) };
-  const foreseen = preview((jobs) => rename(dialog, jobs === Infinity ? most : phrase(verb, many(Math.min(jobs, ids.length), "job")), jobs > 0));
-  foreseen.show(routeOf(verb), request);
+  const request = { ids, ...VERBS[verb].body?.(), ...(verb === "purge" && selected.some((job) => job.status === "IN_PROGRESS") && { force: true }) };
+  let isRunning = false;
+  const foreseen = preview((jobs) => {
+    const what = Number.isFinite(jobs) ? phrase(verb, many(Math.min(jobs, ids.length), "job")) : most;
+    rename(dialog, what, jobs !== 0 && !isRunning);
+  });
+
+  async function send() {
+    const choices = await foreseen.choices();
+    if (verb === "purge") await checkNoneRevived(selected);
+    return change("POST", `/jobs/${routeOf(verb)}`, { ...request, ...choices });
+  }
+
   const dialog = openDialog({
     title: `${most}?`,
     text: VERBS[verb].text,
@@ -110,7 +131,8 @@ function askSelected(verb, ids, onDone) {
     submit: most,
     kind: isHarmful(verb) ? "danger" : "primary",
     onSubmit: async () => {
-      const { results } = await change("POST", `/jobs/${routeOf(verb)}`, { ...request, ...(await foreseen.choices()) });
+      isRunning = true;
+      const { results } = await send().finally(() => (isRunning = false));
       const refused = results.filter((one) => one.code);
       const givenUp = results.filter((one) => one.given_up_by);
       if (givenUp.length) toast(`Job ${givenUp[0].given_up_by} had given up job ${givenUp[0].id}, which now runs again${givenUp.length > 1 ? `; so do ${count(givenUp.length - 1)} more such jobs` : ""}`, "bad");
@@ -118,6 +140,7 @@ function askSelected(verb, ids, onDone) {
       onDone();
     },
   });
+  foreseen.show(routeOf(verb), request);
 }
 
 /** Open the dialog. onDone: called after the jobs were changed. */
@@ -211,7 +234,8 @@ export function ask(verb, filter, onDone) {
   }
 
   function choose() {
-    changing = checked().length > 0 ? null : 0;
+    foreseen.outdate();
+    if (checked().length === 0) changing = 0;
     draw();
     counting = counting.then(countAll).catch((failure) => fill(state, `Counting failed: ${failure.message}`));
   }

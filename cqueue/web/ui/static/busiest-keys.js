@@ -6,7 +6,7 @@ import { count, span, words } from "./format.js";
 import { keepFresh } from "./live.js";
 import { to } from "./router.js";
 import { may } from "./session.js";
-import { attempt, badge, button, card, complain, field, openDialog, table, toast } from "./widgets.js";
+import { attempt, badge, button, card, complain, editedOver, field, openDialog, table, toast } from "./widgets.js";
 
 const COLUMNS = [
   { title: "Key", line: true },
@@ -101,16 +101,16 @@ function actions(one, path, refresh) {
 function edit(one, path, refresh) {
   const most = h("input", { name: "max_in_progress", type: "number", min: 0, value: one.max_in_progress });
   const rate = h("input", { name: "rate_per_second", type: "number", min: 0, step: "any", value: one.rate_per_second });
-  const numberIn = (input) => (input.value === "" ? null : Number(input.value));
   openDialog({
     title: `Limit ${one.key}`,
     text: "If a field is empty, the queue's limit for each key applies. 0 means no limit.",
     fields: [h("div", { class: "fields" }, field("In progress at most", most), field("Delivered per second", rate))],
     submit: "Save",
     onSubmit: async () => {
-      const body = { limit_key: one.key, max_in_progress: numberIn(most), rate_per_second: numberIn(rate) };
       await lookLatest(path); // The change would create a queue that was deleted meanwhile.
-      await change("POST", `${path}/keys/limit`, body);
+      const { keys } = await lookLatest(`${path}/keys`);
+      const latest = keys.find((key) => idOf(key) === idOf(one)) ?? {};
+      await change("POST", `${path}/keys/limit`, { limit_key: one.key, ...editedOver(latest, [most, rate]) });
       toast(`The limits of ${one.key} are saved`);
       refresh();
     },

@@ -56,7 +56,8 @@ function inShownOrder(parent, rows) {
   const kept = shown.map((known) => byKey.get(known.dataset.key)?.shift() ?? retired(known));
   const added = rows.filter((row) => !kept.includes(row));
   // A list of the newest jobs would grow for as long as the pointer rests on it.
-  return kept.length > 2 * rows.length ? kept : [...kept, ...added];
+  const isFull = parent.closest("[data-feed]") && kept.length > 2 * rows.length;
+  return isFull ? kept : [...kept, ...added];
 }
 
 function retired(row) {

@@ -75,7 +75,7 @@ export function jobTable(caption, jobs, actionOf = null) {
     since(job.created_at),
   ];
   const rows = jobs.map((job) => ({ key: job.id, cells: cellsOf(job) }));
-  return table(caption, COLUMNS, rows, { isSteady: Boolean(actionOf) });
+  return table(caption, COLUMNS, rows, { isSteady: Boolean(actionOf), isFeed: true });
 }
 
 function about({ payload, ...job }) {

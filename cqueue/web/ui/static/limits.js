@@ -6,7 +6,7 @@ import { count, size } from "./format.js";
 import { keepFresh } from "./live.js";
 import { allOf } from "./listing.js";
 import { may } from "./session.js";
-import { button, complain, field, openDialog, table, toast } from "./widgets.js";
+import { button, complain, editedOver, field, openDialog, table, toast } from "./widgets.js";
 
 const COLUMNS = [{ title: "Limit" }, { title: "In use", number: true }, { title: "Per second", number: true }, { title: "Cost per second", number: true }, { title: "Actions", unseen: true, number: true }];
 
@@ -71,17 +71,18 @@ function edit(limit, refresh) {
     cost_per_second: number("cost_per_second", { max: 1_000_000_000, step: "any" }),
     cost_burst: number("cost_burst", { max: 1_000_000_000 }),
   };
-  const adjust = h("input", { type: "checkbox", checked: limit.consumers_adjust });
+  const adjust = h("input", { name: "consumers_adjust", type: "checkbox", checked: limit.consumers_adjust });
   openDialog({
     title: `Change ${limit.name}`,
     text: "0: no limit. The change applies at once.",
     fields: [h("div", { class: "fields" }, field("In progress at most", inputs.max_in_progress, "units"), field("Delivered per second", inputs.rate_per_second, "units"), field("Burst", inputs.rate_burst, "units at once after an idle period"), field("Cost per second", inputs.cost_per_second, "at most"), field("Cost burst", inputs.cost_burst, "cost allowed at once after an idle period")), h("label", { class: "check" }, adjust, "Consumers may pause deliveries when they are throttled, and report the actual cost of their jobs")],
     submit: "Save",
     onSubmit: async () => {
-      // Omitted settings are off.
-      const given = [...Object.entries(inputs).map(([name, input]) => [name, Number(input.value)]), ["consumers_adjust", adjust.checked]].filter(([, value]) => value);
       const path = `/limits/${encodeURIComponent(limit.name)}`;
-      if (!limit.unset) await lookLatest(path); // The change would create a limit that was deleted meanwhile.
+      // The change would create a limit that was deleted meanwhile.
+      const latest = await lookLatest(path).catch((error) => (limit.unset && error.code === "limit_not_found" ? {} : Promise.reject(error)));
+      // Omitted settings are off.
+      const given = Object.entries(editedOver(latest, [...Object.values(inputs), adjust])).filter(([, value]) => value);
       await change("PUT", path, Object.fromEntries(given));
       toast(`The limit ${limit.name} is changed`);
       refresh();

@@ -11,6 +11,7 @@ import { button, field, openDialog, toast } from "./widgets.js";
 const JOB = '{\n  "queue": "default",\n  "payload": {}\n}';
 const MISSED = { skip: "No job", once: "One job", all: "A job for each" };
 const OVERLAP = { start: "Enqueue anyway", skip: "Skip the run", replace: "Cancel and replace that job" };
+const SETTINGS = ["cron", "time_zone", "every_seconds", "missed", "missed_max", "overlap", "job"];
 
 /** A button that opens the form for a new schedule; nothing if the caller may not create one. */
 export const scheduleButton = (text = "New schedule", name = "") =>
@@ -23,7 +24,7 @@ function make(given) {
     // The name becomes a part of the request's path, so the node's refusal would not be about this field.
     if (/\/|^\$|^\.\.?$/.test(name.value)) throw invalid("name", "a name must not contain “/”, start with “$”, or be “.” or “..”");
     const path = `/schedules/${encodeURIComponent(name.value)}`;
-    if (await isThere(path)) throw invalid("name", `a schedule named ${name.value} already exists`);
+    if (await latestOf(path)) throw invalid("name", `a schedule named ${name.value} already exists`);
     await change("PUT", path, said);
     toast(`${name.value} is created`);
     go(["schedules", name.value]);
@@ -34,17 +35,22 @@ function make(given) {
 export const changeSchedule = (schedule, job, refresh) =>
   open({ title: `Settings of ${schedule.name}`, schedule, job }, async (said) => {
     const path = `/schedules/${encodeURIComponent(schedule.name)}`;
-    if (!(await isThere(path))) throw new Error(`the schedule ${schedule.name} was deleted meanwhile`);
+    const latest = await latestOf(path);
+    if (!latest) throw new Error(`the schedule ${schedule.name} was deleted meanwhile`);
+    // The request replaces all settings.
+    if (SETTINGS.some((name) => JSON.stringify(latest[name]) !== JSON.stringify(schedule[name])))
+      throw new Error(`the schedule ${schedule.name} was changed meanwhile, so nothing was saved. Close this dialog, and open it again`);
     await change("PUT", path, said);
     toast(`The settings of ${schedule.name} are saved`);
     refresh();
   });
 
-async function isThere(path) {
+/** The schedule as the leader has it now; null if there is none. */
+async function latestOf(path) {
   try {
-    return Boolean(await lookLatest(path));
+    return await lookLatest(path);
   } catch (error) {
-    if (error.code === "schedule_not_found") return false;
+    if (error.code === "schedule_not_found") return null;
     throw error;
   }
 }
