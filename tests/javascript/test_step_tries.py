@@ -479,7 +479,7 @@ SLOW = """
 const aborted = () => new Promise((_, reject) => context.signal.addEventListener("abort", () => reject(new Error())));
 const slow = (end, maxAttempts) => context.step("charge", () => { effect("charge")(); return end(); }, { maxAttempts });
 """
-LIMITED = "{ timeoutSeconds: 0.5, graceSeconds: 1, cleanupSeconds: 1 }"
+TIMED = "{ timeoutSeconds: 0.5, graceSeconds: 1, cleanupSeconds: 1 }"
 
 
 @pytest.mark.parametrize(
@@ -499,13 +499,13 @@ LIMITED = "{ timeoutSeconds: 0.5, graceSeconds: 1, cleanupSeconds: 1 }"
 )
 def test_a_try_counts_if_the_time_limit_passes(q, run, handler, status, runs):
     q.enqueue(backoff=NO_BACKOFF)
-    job, effects = run(SLOW + handler, LIMITED)
+    job, effects = run(SLOW + handler, TIMED)
     assert (job.status, len(effects)) == (status, runs)
 
 
 def test_a_redrive_gives_new_tries_if_the_time_limit_has_ended_the_last_attempt(q, run):
     q.enqueue(max_attempts=1)
     for _ in range(2):
-        job, effects = run(f"{SLOW} await slow(aborted, 1);", LIMITED)
+        job, effects = run(f"{SLOW} await slow(aborted, 1);", TIMED)
         assert (job.status, effects) == ("DEAD", ["charge"])
         q.redrive(1)
