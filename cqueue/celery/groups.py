@@ -85,10 +85,14 @@ def sending_together(apply_async: Callable[..., Any]) -> Callable[..., Any]:
         batch = Batch()
         token = _batch.set(batch)
         try:
-            return apply_async(group, *arguments, **options)
+            result = apply_async(group, *arguments, **options)
+        except Exception:  # Ctrl-C and the like do not wait for the nodes. The timer sends the waiting tasks.
+            batch.flush()
+            raise
         finally:
             _batch.reset(token)
-            batch.flush()
+        batch.flush()
+        return result
 
     return with_few_requests
 
