@@ -66,19 +66,13 @@ def return_freed_memory() -> None:
         libc.malloc_trim(0)
 
 
-class _HeapFigures(ctypes.Structure):
-    """Source: mallinfo(3). `fordblks` is the size of all free blocks."""
-
-    _fields_ = (("before", ctypes.c_size_t * 8), ("fordblks", ctypes.c_size_t), ("keepcost", ctypes.c_size_t))
-
-
-def freed_bytes() -> int:
-    """How much of this process's heap is free for its next allocations; 0 without glibc 2.33 or later."""
+def can_allocate(size: int) -> bool:
+    """Whether this process can get one block of so many bytes now. The block is never touched."""
     libc = ctypes.CDLL(None)
-    if not hasattr(libc, "mallinfo2"):
-        return 0
-    libc.mallinfo2.restype = _HeapFigures
-    return int(libc.mallinfo2().fordblks)
+    libc.malloc.restype = ctypes.c_void_p
+    block = libc.malloc(ctypes.c_size_t(size))
+    libc.free(ctypes.c_void_p(block))
+    return block is not None
 
 
 def spare_the_collector() -> None:

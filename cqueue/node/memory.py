@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from cqueue import logs
-from cqueue.forking import freed_bytes
+from cqueue.forking import can_allocate
 from cqueue.system import cgroups
 from cqueue.system.process_calls import machine_memory, own_memory
 
@@ -23,8 +23,6 @@ SMALL_NODE_SHARE: Final = 8
 RESERVE_SHARE: Final = 10
 RESERVE_BYTES_MAX: Final = 256 * MIB
 """A member tries to keep 1/RESERVE_SHARE of its memory free, but at most this many bytes."""
-FRAGMENTS_SHARE: Final = 4
-"""Under an rlimit, free blocks of up to 1/FRAGMENTS_SHARE of the limit are assumed to be too small to be used."""
 
 
 class Memory(NamedTuple):
@@ -89,11 +87,15 @@ def _limits(own: dict[str, int]) -> Iterator[tuple[int, int]]:
 
 
 def _free_within(limit_bytes: int, mapped_bytes: int) -> int:
-    """The free memory below an rlimit. The heap stays mapped after a purge, so most of its free blocks count, too."""
+    """The free memory below an rlimit.
+
+    The heap stays mapped after a purge. Only a large gap in it counts, because jobs may fit into no other.
+    """
     free_bytes = limit_bytes - mapped_bytes
-    if free_bytes > limit_bytes // 2:  # Adding up the blocks takes time.
-        return free_bytes
-    return free_bytes + max(freed_bytes() - limit_bytes // FRAGMENTS_SHARE, 0)
+    gap_bytes = 2 * Memory(limit_bytes, 0, 0).reserve_bytes
+    if free_bytes < gap_bytes and can_allocate(gap_bytes):
+        return gap_bytes
+    return free_bytes
 
 
 def warn_of_unknown_memory() -> None:
