@@ -89,6 +89,11 @@ CREATE TRIGGER cqueue_outbox_notify AFTER INSERT ON cqueue_outbox
     def __init__(self, url: str) -> None:
         import psycopg  # noqa: PLC0415 - only for this database
 
+        try:
+            psycopg.conninfo.conninfo_to_dict(url)
+        except psycopg.ProgrammingError:  # Its message quotes the invalid part, which may be the password.
+            why = "the database's URL is malformed: percent-encode characters such as % and spaces in its password"
+            raise psycopg.ProgrammingError(why) from None
         self._connection = psycopg.connect(
             url,
             autocommit=True,
