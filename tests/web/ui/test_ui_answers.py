@@ -80,6 +80,7 @@ def test_below_level_17_the_node_refuses_the_number_and_the_page_sends_the_plain
 def test_each_name_of_a_wait_is_offered_and_none_is_chosen(q, open_page):
     app, dialog = start(q, open_page, decide_twice)
     expect(dialog.get_by_label("Name").locator("option")).to_have_text(["choose…", "approved", "rejected"])
+    expect(dialog.page.get_by_role("main")).to_contain_text("waits for the answer approved or rejected until")
     send(dialog, "false")
     expect(dialog.get_by_label("Name")).to_be_focused()
     for name in ("rejected", "approved"):
@@ -108,6 +109,7 @@ def test_each_of_several_parallel_waits_can_be_answered(q, open_page):
         await asyncio.gather(context().wait_for_async("teapot"), context().wait_for_async("kettle"))
 
     _, dialog = start(q, open_page, refunds)
+    expect(dialog.page.get_by_role("main")).to_contain_text("waits for teapot, and for kettle.")
     dialog.get_by_label("Name").select_option("kettle")
     send(dialog, "true")
     expect(dialog).to_have_count(0)

@@ -57,7 +57,7 @@ const REASONS = {
   spawn_refused: ({ refusal }) => `The jobs that this job tried to enqueue were refused: ${refusal}.`,
   other_turn: () => "This job shares a limit with other jobs, and a consumer of those jobs gets the next free capacity.",
   delayed: ({ until }) => `This job is delayed and can run ${ago(until)}.`,
-  asleep: ({ until, reason: kind }, { waiting_for: name }) => [STEP_WAITS[kind] ?? "This job waits for the step ", h("b", {}, name), ` until ${clock(until)}, ${ago(until)}.`],
+  asleep,
   children: ({ until }, { waiting_for: name }) => ["This job waits for the children of the step ", h("b", {}, name), until ? ` until ${clock(until)}, ${ago(until)}.` : "."],
   cleanup_waits: () => "This job is the clean-up of a failed job, and starts when that job's children have ended.",
   cluster_full: () => "The cluster is full, and older jobs of this type wait for room for their children or next jobs.",
@@ -66,6 +66,15 @@ const REASONS = {
   held: ({ until }, { consumer }) => [consumer ? ["Consumer ", consumerLink(consumer)] : "A consumer", ` holds this job. The lease ends ${ago(until)}.`],
   cancel_requested: () => "The consumer was asked to stop.",
 };
+
+/** A job also keeps a wait that its handler has cancelled, so none of several waits is singled out. */
+function asleep({ until, reason: kind }, { waiting_for: first, waits = [] }) {
+  const end = `${clock(until)}, ${ago(until)}.`;
+  const anyOf = (names) => names.map((name, at) => [at > 0 && " or ", h("b", {}, name)]);
+  if (waits.length > 1 && kind !== "step_retry")
+    return ["This job has begun waits for ", waits.map(({ names }, at) => [at > 0 && ", and for ", anyOf(names)]), `. The earliest deadline is ${end}`];
+  return [STEP_WAITS[kind] ?? "This job waits for the step ", anyOf(waits.length === 1 ? waits[0].names : [first]), ` until ${end}`];
+}
 
 /** queue: the answer of GET /queues/{name}, if the caller may read it. */
 function paused(queue, job, refresh) {
