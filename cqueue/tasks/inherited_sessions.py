@@ -42,10 +42,15 @@ class _Watched:
     def note_use(self, *_event: object) -> None:
         if self in _used.get({}):
             _used.set(_used.get() | {self: self.number})
-        else:  # Forget the sessions that are gone, or that a commit hides.
-            visible = set(_visible(self.scoped))
-            kept = {each: at for each, at in _used.get({}).items() if each.scoped is not self.scoped or each in visible}
-            _used.set(kept | {self: self.number})
+            return
+        # Forget the sessions that are gone, or that a commit hides.
+        visible = set(_visible(self.scoped))
+        kept = {}
+        for watched, number in _used.get({}).items():
+            has_other_scope = watched.scoped is not self.scoped
+            if has_other_scope or watched in visible:
+                kept[watched] = number
+        _used.set(kept | {self: self.number})
 
     def note_begin(self, _session: Session, transaction: SessionTransaction) -> None:
         if transaction.parent is None:

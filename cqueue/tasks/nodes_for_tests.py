@@ -80,9 +80,12 @@ class QueueInTests(Client):
         if self._may_get_workers or is_short:
             return
         job = self.wait(job_id, _NO_WORKER_S)
-        if not (job.is_finished or job.dead_letter_source or self._may_get_workers or self._has_worker()):
-            advice = "call run_due(app), after advance() if the job is delayed, or set `immediate`"
-            raise JobNotFinished(job, f"no worker runs in this test; {advice}")
+        if job.is_finished or job.dead_letter_source:
+            return
+        if self._may_get_workers or self._has_worker():  # The test may have started a worker during the wait.
+            return
+        advice = "call run_due(app), after advance() if the job is delayed, or set `immediate`"
+        raise JobNotFinished(job, f"no worker runs in this test; {advice}")
 
     def _has_worker(self) -> bool:
         return any(each.waits_in or each.in_progress for each in self.consumers().consumers)

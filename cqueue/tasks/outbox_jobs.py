@@ -93,7 +93,9 @@ class OutboxJob:
         freed_at = job.finished_at
         if self.fields.get("unique_scope") == "queued" or self.fields.get("unique_replace"):
             leased_at = [change.at for change in client.history(job).changes if change.event == "hand_out"]
-            freed_at = leased_at[-1] if leased_at and (freed_at or job.status == "IN_PROGRESS") else freed_at
+            has_left_queue = job.finished_at is not None or job.status == "IN_PROGRESS"
+            if leased_at and has_left_queue:  # With these options, a job frees its key when it is leased.
+                freed_at = leased_at[-1]
         return freed_at is None or freed_at >= self._called_at
 
 

@@ -42,8 +42,11 @@ def _first_served(client: Client, name: str, queues: set[str], types: Sequence[s
     """The first of these queues and types for which the consumer `name` waits, or of which it has taken a job."""
 
     def waits_in(some: Sequence[str]) -> set[str]:
-        found = client.consumers(type=some).consumers
-        return {queue for each in found if each.name == name for queue in each.waits_in} & queues
+        awaited: set[str] = set()
+        for consumer in client.consumers(type=some).consumers:
+            if consumer.name == name:
+                awaited.update(consumer.waits_in)
+        return awaited & queues
 
     for some in (types[start : start + TYPES_MAX] for start in range(0, len(types), TYPES_MAX)):
         for kind in some if waits_in(some) else ():
