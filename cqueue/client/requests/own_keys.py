@@ -34,4 +34,8 @@ def was_own_debounce(job: Mapping[str, Any]) -> bool:
 
 def _has_own_key(job: Mapping[str, Any]) -> bool:
     is_own = is_own_key.get()
-    return is_own is not None and is_own(job.get("queue") or "default", job.get("unique_key") or "")
+    if is_own is None:  # No handler is running.
+        return False
+    queue = job.get("queue") or "default"
+    unique_key = job.get("unique_key") or ""
+    return is_own(queue, unique_key)

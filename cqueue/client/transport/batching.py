@@ -123,6 +123,7 @@ class Batch:
 
     def remaining(self, sender: Call) -> list[Call]:
         """The calls that have not been interrupted, the sending one first."""
+        # This line runs for every job of a batch, so it stays one comprehension.
         return [call for call in self.calls if call.waits or call is sender]
 
     def request(self, sender: Call, own: Send) -> Send:

@@ -18,7 +18,7 @@ import time
 from collections.abc import Callable, Generator, Iterable
 from contextlib import closing, suppress
 from errno import ETIMEDOUT
-from itertools import zip_longest
+from itertools import chain, zip_longest
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
 
 from cqueue import logs
@@ -118,7 +118,9 @@ class Connector:
         by_family: dict[int, list[Peer]] = {}
         for peer in dict.fromkeys(Peer(each[0], each[-1]) for each in found):
             by_family.setdefault(peer.family, []).append(peer)
-        peers = [peer for turn in zip_longest(*by_family.values()) for peer in turn if peer is not None]
+        # IPv6 and IPv4 alternate, so that a broken family does not delay the other one.
+        alternating = chain.from_iterable(zip_longest(*by_family.values()))
+        peers = [peer for peer in alternating if peer is not None]
         ranks = {peer: rank for rank, peer in enumerate(self._failed, 1)}
         return sorted(peers, key=lambda peer: (ranks.get(peer, 0), not sockets.is_tried_first(peer.address[0])))
 

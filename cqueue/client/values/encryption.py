@@ -69,7 +69,8 @@ class Encryption(Codec):
         if name is None or owner.is_new:
             chosen = self._chosen(owner)
             # Without `choose`, keys belong to no tenant, so an endless chain of next jobs need not keep an old key.
-            name = chosen or (name if self._choose else None) or self._default
+            inherited = name if self._choose else None
+            name = chosen or inherited or self._default
         if name is None:
             return None
         cipher, unused_hmac = self._cipher(name)
