@@ -332,6 +332,14 @@ class _Link:
 class Client(Base):
     """A blocking client for a cqueue node or cluster, with retries and failover between the nodes.
 
+    ```python
+    from cqueue import Client
+
+    with Client() as client:
+        added = client.enqueue({"to": "ada@example.org"}, queue="mail")
+        assert client.get(added.id).status == "QUEUED"
+    ```
+
     Use it in a `with` statement, or call `close`. docs/reference/client.md is the guide.
     """
 
