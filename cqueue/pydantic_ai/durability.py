@@ -91,6 +91,9 @@ class _Engine(durable_exec.BaseDurabilityCapability):  # type: ignore[misc]
 class CqueueDurability(_Engine):
     """A capability that makes each model request and tool call of an agent a step, if the agent runs in a task.
 
+    The calls of every toolset are steps, including those of `run(toolsets=…)` and of your own classes. A tool that a
+    capability adds in `get_wrapper_toolset` is not.
+
     The steps have these names, here in the job's first run of the agent `shop`:
 
     - `shop 1: model 2` is the second model request.

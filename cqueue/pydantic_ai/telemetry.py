@@ -1,6 +1,13 @@
 """Keeps the spans and tokens of replayed steps out of OpenTelemetry, which has got them before.
 
 This module tells pydantic-ai whether each step has run. pydantic-ai then drops each span that has only replayed steps.
+
+If a tool runs another agent with `usage=ctx.usage`, that usage is stored with the tool's result. Parallel tools see
+each other's usage only after they have finished, so together they can exceed a limit. A replay does not count the usage
+of a tool call that has failed.
+
+A run that continues after a wait or a retry has one span for each part, and each of them shows the run's total so far
+in `gen_ai.aggregated_usage.*`.
 """
 
 from __future__ import annotations

@@ -21,7 +21,7 @@ RUN_ELSEWHERE = {
     "frameworks/django-tasks.md": "packages/test_guides.py",
     "frameworks/fastapi.md": "compatibility/libraries/test_web_applications.py",
     "frameworks/transactions.md#write-to-the-outbox-with-sql": "relay/test_page.py",
-    "workflows/recipes.md#patterns-from-temporal": "docs/test_workflow_patterns.py",
+    "migrate/temporal.md#the-patterns": "docs/test_workflow_patterns.py",
     "production/cluster.md#try-a-failover": "docs/test_shell_examples.py",
     "tasks/arguments-and-results.md#large-arguments-and-uploaded-files": "web/sqs/sdks/test_s3_codec.py",
     "production/several-clusters.md": "docs/test_shell_examples.py",

@@ -32,7 +32,7 @@ from tests.worker.steps.failing import failing
 from tests.worker.steps.running import Effects
 from tools.pages import unstated
 
-RECIPES = text_of("workflows/recipes.md").partition("\n## Approve an order in Node.js\n")[0]
+RECIPES = text_of("workflows/recipes.md")
 DAY_S = 86_400
 
 
@@ -56,7 +56,7 @@ def q() -> Iterator[LocalQueue]:
 def test_the_programs_do_what_the_guide_describes(
     q: LocalQueue, start_command: StartCommand, ports: Ports, tmp_path: Path
 ) -> None:
-    """A payment, an import that fails, an agent, children, and a repair."""
+    """A payment, an import that fails, children, and a repair."""
     children = section_at("workflows/child-jobs.md#children-in-a-workers-handler").text
     examples = iter(steps_of(RECIPES + children))
 
@@ -96,19 +96,12 @@ def test_the_programs_do_what_the_guide_describes(
         assert database.execute("SELECT name FROM people").fetchall() == [("Ada\nLovelace",)] * 1_500
 
     next_one()
-    start("agent.py")
-    next_one()
-    eventually(lambda: q.get(3).waiting_for == "answer 0")
-    assert "Which files may I delete?" in next_one()
-    eventually(lambda: q.get(3).result == "deleted old logs")
-
-    next_one()
     start("documents.py")
     assert q.result(q.enqueue("one two|three", queue="documents", type="document")) == 3
     assert q.dequeue(queue="mail").payload == "3 words"
 
-    *_, last = q.enqueue_many([{"queue": "old"} for _ in range(8, 18)])
-    job = next(job for job in q.dequeue_many(10, queue="old") if job.id == last.id == 17)
+    *_, last = q.enqueue_many([{"queue": "old"} for _ in range(7, 18)])
+    job = next(job for job in q.dequeue_many(11, queue="old") if job.id == last.id == 17)
     q.progress(job, steps={"ship": 2})
     q.fail(job, retryable=False)
     for repair in ("cqueue answer 17 charge", "cqueue redrive 17 --from-step ship"):

@@ -23,7 +23,7 @@ pytestmark = pytest.mark.frameworks
 
 NAMED: Final = re.compile(r"`(\w+)\.py`[^`]*\Z")
 """The file to save an example as, if the text above it names one."""
-ONE_PROGRAM: Final = "workflows/recipes.md#patterns-from-temporal"
+ONE_PROGRAM: Final = "migrate/temporal.md#the-patterns"
 """The examples of this section continue each other."""
 CHECK_S: Final = 280
 TYPED: Final = """

@@ -1,4 +1,4 @@
-"""Runs the patterns of docs/workflows/recipes.md as they are written."""
+"""Runs the patterns of docs/migrate/temporal.md as they are written."""
 
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -26,7 +26,7 @@ def page(monkeypatch):
     program.printed = []
     program.print = program.printed.append
     monkeypatch.setitem(sys.modules, "patterns", program)
-    blocks = FENCE.findall(section_at("workflows/recipes.md#patterns-from-temporal").text)
+    blocks = FENCE.findall(section_at("migrate/temporal.md#the-patterns").text)
     exec("\n".join(code for _, code in blocks), vars(program))  # noqa: S102 - the project's own page
     return program
 
