@@ -59,7 +59,8 @@ class CheckRun:
 
         def is_landmark(step: Step) -> bool:
             is_wait = step.has_children or not step.attempt
-            return (is_wait or of_any_step) and not has_branches and self.sample_of(step.name) is None
+            may_be_landmark = is_wait or of_any_step
+            return may_be_landmark and not has_branches and self.sample_of(step.name) is None
 
         return self._stored.unreached_after(is_landmark)
 

@@ -53,8 +53,14 @@ def reader_of(kind: type) -> Callable[[Any], dict[str, Any]] | None:
 
 def listed_names(kind: type) -> list[str]:
     """The attributes that an error's class and its bases list in `SAVED`."""
-    lists = [vars(base).get("SAVED", ()) for base in kind.__mro__]
-    return [name for each in lists for name in ([each] if isinstance(each, str) else each)]
+    names: list[str] = []
+    for base in kind.__mro__:
+        listed = vars(base).get("SAVED", ())
+        if isinstance(listed, str):
+            names.append(listed)
+        else:
+            names.extend(listed)
+    return names
 
 
 def fields_of(value: Any) -> dict[str, Any]:
@@ -95,7 +101,8 @@ def unreadable_names(error: BaseException) -> list[str]:
     if hasattr(kind, "from_exception_data"):  # pydantic's ValidationError is rebuilt with that state.
         return names
     in_c = _members(kind, GetSetDescriptorType | MethodDescriptorType)
-    return names + [name for name, member in in_c if member.__objclass__.__module__ != "builtins" and name[0] != "_"]
+    of_libraries = [name for name, member in in_c if member.__objclass__.__module__ != "builtins"]
+    return names + [name for name in of_libraries if name[0] != "_"]
 
 
 def _members(kind: type, member_kind: Any) -> Iterator[tuple[str, Any]]:

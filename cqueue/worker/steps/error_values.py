@@ -141,7 +141,8 @@ class Reader(NamedTuple):
         if next(self.budget, None) is None:
             raise ValueError("the value is too large")
         kind = type(value)
-        if value is None or kind in {int, bool} or (kind is float and math.isfinite(value)):
+        is_finite_float = kind is float and math.isfinite(value)
+        if value is None or kind in {int, bool} or is_finite_float:
             return value
         if issubclass(kind, BaseException):
             record = {} if value is self.error else {"value": self.record_of(value, self.room_bytes)}
@@ -209,7 +210,7 @@ class Reader(NamedTuple):
     def _instance(self, name: str, value: Any) -> Any:
         """The JSON of a collection, or of an instance of a subclass of `str`, `int` or `float`."""
         kind, content = type(value), self._content(name, value)
-        if kind is dict and all(type(key) is str and key != "$" for key in value):
+        if kind is dict and all(map(_is_ordinary_key, value)):
             return dict(content)
         if kind in {list, tuple}:
             return content if kind is list else {"$": "tuple", "value": content}
@@ -250,7 +251,7 @@ class Reader(NamedTuple):
         own = fields.fields_of(value) | {name: getattr(value, name) for name in getattr(kind, "__struct_fields__", ())}
         own |= own.pop("__pydantic_extra__", None) or {}
         saved = self._public_attributes(own, _RECORDS_MAX if is_record or has_reader else _OBJECTS_MAX)
-        if is_record and all(name in saved or name.startswith("__") for name in own) and _is_whole(saved):
+        if is_record and _has_all_fields(saved, own) and _is_whole(saved):
             with suppress(TypeError, ValueError, msgspec.DecodeError):
                 return _converted(value)
         if not set(_RESPONSES).isdisjoint(fields.names_of_classes(kind)):
@@ -286,9 +287,20 @@ def _traits_of(value: Any, *, has_reader: bool) -> dict[str, bool]:
     return {"is_true": bool(value), "has_items": has_items}
 
 
+def _is_ordinary_key(key: Any) -> bool:
+    """Whether a key can stand in a JSON object. The key `$` marks the values that JSON lacks."""
+    return type(key) is str and key != "$"
+
+
+def _has_all_fields(saved: Mapping[str, Any], own: Mapping[str, Any]) -> bool:
+    """Whether all fields of an object are saved, apart from internal ones that begin with two underscores."""
+    return all(name in saved or name.startswith("__") for name in own)
+
+
 def _hidden_names(values: Mapping[Any, Any], *, of_error: bool) -> set[Any]:
     """The names of those attributes or items that are never saved, not even as numbers, or if the class lists them."""
-    hidden = {name for name in values if type(name) is str and _SENT_BODY.search(name)}
+    string_names = [name for name in values if type(name) is str]
+    hidden = {name for name in string_names if _SENT_BODY.search(name)}
     if values.get("hide_parameters") is True:  # SQLAlchemy
         hidden.add("params")
     method = values.get("method")
@@ -345,11 +357,19 @@ def _named(value: Any) -> dict[str, Any]:
     return form({"enum": _loaded_name(type(value)), "member": value.name})
 
 
+def _has_changed(value: Any, rebuilt: Any) -> bool:
+    """Whether a value has come back from JSON with another class, value or `repr`."""
+    if type(rebuilt) is not type(value) or rebuilt != value:
+        return True
+    if isinstance(value, date | time):  # Its zone becomes an offset, which changes the `repr`.
+        return False
+    return repr(rebuilt) != repr(value)
+
+
 def _converted(value: Any) -> dict[str, Any]:
     """The JSON of a value that the conversion of task arguments brings back. It is tried out here."""
     name, plain = _loaded_name(type(value)), msgspec.json.decode(encode(value))
     rebuilt = decode_as(plain, type(value))
-    is_time = isinstance(value, date | time)  # Its zone becomes an offset.
-    if type(rebuilt) is not type(value) or rebuilt != value or not (is_time or repr(rebuilt) == repr(value)):
+    if _has_changed(value, rebuilt):
         raise ValueError("the value would change if it were stored as JSON")
     return {"$": "value", "class": name, "value": plain}
