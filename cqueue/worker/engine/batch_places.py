@@ -75,6 +75,7 @@ class BatchPlaces:
         """Returns the ids of the new jobs to give back. usual_count: how many of the jobs have not come for a place."""
         if not self._batchings:
             return set()
-        retries = {each.job.id for each in attempts if each.entry.batching and is_last_retry(each)}
+        batched = [each for each in attempts if each.entry.batching]
+        retries = {each.job.id for each in batched if is_last_retry(each)}
         self._has_last_retries = bool(retries)
         return retries.intersection(each.job.id for each in attempts[usual_count:])

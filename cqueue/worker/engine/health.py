@@ -164,5 +164,11 @@ class Health:
 
 def _failures_like(error: str, job: Job) -> list[FailedAttempt]:
     """The earlier failures of a job whose errors are in the same group as `error`."""
-    group = folded(last_line(error)) if job.errors else ""
-    return [each for each in job.errors if folded(last_line(each.error or "")) == group]
+    if not job.errors:
+        return []
+    group = _error_group(error)
+    return [each for each in job.errors if _error_group(each.error) == group]
+
+
+def _error_group(error: str | None) -> str:
+    return folded(last_line(error or ""))

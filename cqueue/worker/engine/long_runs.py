@@ -47,7 +47,8 @@ class LongRuns:
         long_s = now_s - LONG_S
         old = takewhile(lambda attempt: attempt.taken_s <= long_s, attempts)
         running = (each for each in old if each.phase == "running")
-        runs = {each.batch or each: each for each in running if 0 < each.begun_s <= long_s}
+        long_running = (each for each in running if 0 < each.begun_s <= long_s)
+        runs = {each.batch or each: each for each in long_running}  # The jobs of a batch are one run.
         for key, attempt in runs.items():
             self._runs[key] = Run(attempt.job, now_s, now_s - attempt.begun_s)
         stays_saturated = self.is_saturated(now_s) and 4 * len(self._runs) > self._slots

@@ -54,7 +54,8 @@ class RefusedReports:
                 if may_wait and not is_counted and self._waiting < self._intake.concurrency // 2:
                     is_counted = True
                     self._waiting += 1
-                if not (is_counted or must_hold) or self._intake.is_ending or await self._is_called_off(attempt):
+                keeps_job = is_counted or must_hold
+                if not keeps_job or self._intake.is_ending or await self._is_called_off(attempt):
                     raise Parked(reason)
                 await sleep(PAUSE_S)
         finally:

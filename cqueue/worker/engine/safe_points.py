@@ -78,7 +78,8 @@ def _classes_named(dotted_name: str, frame: FrameType) -> list[type]:
     value: Any = ChainMap(frame.f_locals, frame.f_globals, frame.f_builtins).get(first)
     for name in attributes:
         value = getattr(value, name, None) if type(value) is ModuleType else getattr_static(value, name, None)
-    return [each for each in (value if type(value) is tuple else [value]) if issubclass(type(each), type)]
+    candidates = value if type(value) is tuple else [value]
+    return [each for each in candidates if issubclass(type(each), type)]
 
 
 @lru_cache(1_000)

@@ -45,7 +45,8 @@ def has_shared_one_core(used: Times, concurrency: int) -> bool:
     has_rivals = used.process_s - used.own_s >= OTHERS_SHARE_MIN * used.process_s
     cores = used.process_s / used.wall_s
     wanted_cores = cores * (used.own_s + used.delay_s) / used.own_s
-    return computes and has_rivals and wanted_cores >= CORES_MIN and cores <= CORES_MAX
+    fills_one_core = wanted_cores >= CORES_MIN and cores <= CORES_MAX
+    return computes and has_rivals and fills_one_core
 
 
 class SharedCore:
@@ -63,14 +64,19 @@ class SharedCore:
         late = [each for each in attempts if _is_in_second_half(each, now_s)]
         runs = {each.watched for each in late}
         self._halfway = {run: first for run, first in self._halfway.items() if run in runs}
-        overdue = [each for each in late if each.due_s <= now_s and each.watched in self._halfway]
-        notes = {run: self._note_for(run) for run in {each.watched for each in overdue}}
-        for attempt in overdue:
-            attempt.timeout_note = notes[attempt.watched]
+        self._add_timeout_notes(late, now_s)
         for run in runs - self._halfway.keys():
             if watch := run.line_watch:
                 thread = native_id_of(watch.thread)
                 self._halfway[run] = thread, _read_clocks(thread)
+
+    def _add_timeout_notes(self, late: Iterable[Attempt], now_s: float) -> None:
+        """End the measurements of the attempts whose time limit has passed."""
+        measured = [each for each in late if each.watched in self._halfway]
+        overdue = [each for each in measured if each.due_s <= now_s]
+        notes = {run: self._note_for(run) for run in {each.watched for each in overdue}}
+        for attempt in overdue:
+            attempt.timeout_note = notes[attempt.watched]
 
     def _note_for(self, run: HandlerRun) -> str:
         thread, first = self._halfway[run]
