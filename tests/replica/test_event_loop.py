@@ -24,7 +24,7 @@ from cqueue.raft.file_log_store import FileStore
 from cqueue.raft.node import Consensus
 from cqueue.raft.raft_log import Journal, NotWritten
 from cqueue.raft.snapshots import FileSnapshots
-from cqueue.replica import backups, event_loop, memory
+from cqueue.replica import backups, event_loop
 from cqueue.replica.host_checks import BALLAST_NAME, DiskReserve
 from cqueue.replica.ipc_server import IpcServer
 from cqueue.replica.replica import Replica
@@ -120,7 +120,7 @@ def test_the_end_of_a_write_wakes_the_loop(tmp_path: Path) -> None:
 def test_a_node_warns_at_its_start_of_memory_that_it_cannot_measure(
     tmp_path: Path, monkeypatch, logged, wording
 ) -> None:
-    monkeypatch.setattr(memory, "machine_memory", dict)
+    monkeypatch.setattr("cqueue.node.memory.machine_memory", dict)
     monkeypatch.setattr(cgroups, "unknown_memory", lambda: "<the reason of the cgroup>")
     with prepared(tmp_path):
         assert [line["why"] for line in logged["memory_unknown"]] == wording
