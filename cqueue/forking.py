@@ -39,6 +39,7 @@ ALLOCATION_KEPT_BYTES: Final = 4 * 1024 * 1024
 
 _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
+_M_ARENA_MAX: Final = -8
 """Source: mallopt(3)."""
 
 FOUND_BYTES_MAX: Final = 4096
@@ -64,6 +65,13 @@ def return_freed_memory() -> None:
     libc = ctypes.CDLL(None)
     if hasattr(libc, "malloc_trim"):
         libc.malloc_trim(0)
+
+
+def use_one_heap() -> None:
+    """Keep all threads on one heap. After a failed allocation, glibc would move a thread to a new one for good."""
+    libc = ctypes.CDLL(None)
+    if hasattr(libc, "mallopt"):
+        libc.mallopt(_M_ARENA_MAX, 1)
 
 
 def can_allocate(size: int) -> bool:

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from cqueue import logs
-from cqueue.forking import can_allocate
+from cqueue.forking import can_allocate, use_one_heap
 from cqueue.system import cgroups
 from cqueue.system.process_calls import machine_memory, own_memory
 
@@ -96,6 +96,13 @@ def _free_within(limit_bytes: int, mapped_bytes: int) -> int:
     if free_bytes < gap_bytes and can_allocate(gap_bytes):
         return gap_bytes
     return free_bytes
+
+
+def prepare_measuring() -> None:
+    """Call this before the node's first thread or fork. Under an rlimit, `measure` tries allocations that may fail."""
+    limits = {resource.getrlimit(kind)[0] for kind in (resource.RLIMIT_DATA, resource.RLIMIT_AS)}
+    if limits != {resource.RLIM_INFINITY}:
+        use_one_heap()
 
 
 def warn_of_unknown_memory() -> None:
