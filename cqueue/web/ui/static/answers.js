@@ -63,7 +63,11 @@ export function answerButton(job, why, path, refresh) {
   const open = job.waiting_for ? openNames(job, why) : [];
   if (open.length === 0) return null;
   const isAsking = open.some(({ kind }) => kind === KINDS.answer);
-  const ask = async () => answer(job, open, await latestNote(job, path), path, refresh);
+  async function ask() {
+    const view = location.href;
+    const note = await latestNote(job, path);
+    if (location.href === view) answer(job, open, note, path, refresh);
+  }
   return button(`${verbOf(open)}…`, ask, { kind: isAsking ? "primary" : "" });
 }
 

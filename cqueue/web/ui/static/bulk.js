@@ -109,7 +109,8 @@ export async function checkNoneRevived(shown) {
 
 /** Ask, and apply the action to these jobs. onDone as below. */
 function askSelected(verb, selected, onDone) {
-  const ids = selected.map((job) => job.id);
+  // A purged clean-up no longer protects its job, which a dry run does not foresee. So that job comes first.
+  const ids = selected.map((job) => job.id).sort((a, b) => a - b);
   const most = phrase(verb, `up to ${many(ids.length, "job")}`);
   const request = { ids, ...VERBS[verb].body?.(), ...(verb === "purge" && selected.some((job) => job.status === "IN_PROGRESS") && { force: true }) };
   let isRunning = false;
