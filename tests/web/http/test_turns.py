@@ -44,10 +44,12 @@ def test_a_request_that_waits_too_long_is_refused_and_the_running_ones_are_hurri
     [first] = ask(line, MB)
     with pytest.raises(Unavailable) as refusal:
         line.wait(MB, None)
-    assert (refusal.value.code, line.waiting, hurried[0]) == ("overloaded", [], {MB})
-    waiter = gevent.spawn(line.wait, MB, None)
+    assert (refusal.value.code, line.waiting) == ("overloaded", [])
+    [second] = ask(line, MB)
+    while not hurried:
+        gevent.sleep(turns.HURRY_S)
     first.end()
-    assert waiter.get().has_begun
+    assert (hurried[0], second.has_begun) == ({MB}, True)
 
 
 def test_a_large_body_is_refused_at_once_if_neither_memory_nor_disk_can_take_it(monkeypatch, tmp_path):
