@@ -79,7 +79,7 @@ def test_a_missed_marker_parks_the_job_unless_the_worker_has_stopped_the_handler
 
 def test_a_stand_in_parks_a_handler_that_ends_with_it_or_before_its_stored_work(shown):
     assert shown("""
-        errors.add("pay", error, true);
+        errors.add("pay", error, { isStandIn: true });
         end({ error });
         end({ result: 1 });
         end({ result: 1 }, { hasBranches: true });

@@ -12,6 +12,7 @@ from tests.text.urls import HOSTILE, MASKED
 pytestmark = [pytest.mark.javascript, pytest.mark.gate("nodes")]
 
 HEAD = """
+import { encode } from "./node_modules/cqueue-client/dist/jobs.js";
 import { masked } from "./node_modules/cqueue-client/dist/masking.js";
 import { rebuild, recordOf } from "./node_modules/cqueue-client/dist/worker/steps/step-errors.js";
 
@@ -75,6 +76,29 @@ def test_a_hidden_response_keeps_its_status_and_its_content_type(value_of):
     }
 
 
+def test_a_hidden_client_is_saved_only_if_the_class_lists_it(value_of):
+    client = "{ value: new (class { url = `https://shop/${KEY}`; id = KEY; pin = 4711 })() }"
+    record = value_of(f"recordOf(Object.defineProperty(failure({{}}), 'client', {client}))")
+    assert (record["attributes"], record["missing"]) == ({}, [["client"]])
+    assert value_of(f"again(Object.defineProperty(failure({{}}, Listing), 'advice', {client})).advice.pin") == 4711
+
+
+def test_a_getter_of_a_nested_object_parks_only_if_it_is_read(value_of):
+    money = "again(failure({ owed: new (class { cents = 500; get euros() { return 5; } })() })).owed"
+    uses = "[() => encode(money), () => ({ ...money }), () => money.euros].map(outcome)"
+    assert value_of(f"((money) => {uses})({money})") == ['{"cents":500}', {"cents": 500}, "parks at owed.euros"]
+
+
+@pytest.mark.parametrize("thrown", ["failure({ status: 402 })", "{ status: 402 }"])
+def test_a_result_may_lack_a_hidden_property(value_of, thrown):
+    hiding = f"Object.defineProperty({thrown}, 'raw', {{ value: Buffer.from(KEY) }})"
+    assert value_of(f"encode({{ reason: again({hiding}) }})") == '{"reason":{"status":402}}'
+
+
+def test_a_result_cannot_lack_a_text_of_an_error_that_was_saved_twice(value_of):
+    assert value_of("outcome(() => encode(again(again(failure({ advice: KEY })))))") == "parks at advice"
+
+
 def test_a_long_string_that_was_thrown_keeps_its_end(value_of):
     assert value_of("again('frame '.repeat(500) + 'disk full')").endswith("disk full")
 
@@ -82,13 +106,15 @@ def test_a_long_string_that_was_thrown_keeps_its_end(value_of):
 @pytest.mark.parametrize(
     ("use", "status", "told"),
     [
-        ("return error.body;", "SCHEDULED", "property note was not saved"),
-        ("return { error };", "SCHEDULED", "property advice was not saved"),
-        ('await new Client().enqueue(error.body, { queue: "other" });', "SCHEDULED", "property note was not saved"),
-        ('await context.step("mail", () => error.body);', "DEAD", "property note was not saved"),
+        ("return error.body;", "DEAD", "property body.note"),
+        ("return { error };", "DEAD", "property advice"),
+        ("await tell();", "SCHEDULED", "property body.note"),
+        ('await context.step("mail", () => error.body);', "DEAD", "property body.note"),
+        ('await context.step("mail", tell);', "DEAD", "property body.note"),
+        ('await context.step("mail", () => error.advice.includes("bank")).catch(() => {});', "DEAD", "property advice"),
         ("return [error.body.code, JSON.stringify(error.body)];", "CONCLUDED", "stolen"),
     ],
-    ids=["result", "whole error", "enqueue", "step", "printed"],
+    ids=["result", "whole error", "enqueue", "result of a step", "enqueue in a step", "search in a step", "printed"],
 )
 def test_no_job_gets_a_part_of_an_error_that_lacks_a_text(q, run, use, status, told):
     program = """
@@ -98,6 +124,7 @@ def test_no_job_gets_a_part_of_an_error_that_lacks_a_text(q, run, use, status, t
         worker.job(async (job, context) => {
           const error = await context.step("charge", charge, { maxAttempts: 1 }).catch((caught) => caught);
           await context.sleep("night", { seconds: 60 });
+          const tell = () => new Client().enqueue(error.body, { queue: "other" });
           USE
         });
         await worker.run({ untilEmpty: true });
@@ -108,7 +135,8 @@ def test_no_job_gets_a_part_of_an_error_that_lacks_a_text(q, run, use, status, t
     run(program)
     job = q.get(1)
     assert (job.status, q.count_jobs()) == (status, 1)
-    assert told in str(job.parked or job.result or job.errors)
+    remedies = () if status == "CONCLUDED" else ("static saved", "inside the step")
+    assert all(part in str(job.parked or job.result or job.errors) for part in (told, *remedies))
 
 
 def test_a_class_and_its_bases_list_properties(value_of):

@@ -121,7 +121,10 @@ def _with_json(name: str, result: Any) -> tuple[Any, bytes]:
         except Exception as error:  # Encoding runs code of the result. The step must not do its work again.
             why = f"{summary_of(error)}; return plain data or a model, and read a stream inside the step"
             if unsaved:
-                why = f"an error's attribute {unsaved[0]} was not saved; list it in `SAVED` of the error's class"
+                why = (
+                    f"an error's attribute {unsaved[0]} was not saved; list it in `SAVED` of the error's class, or read"
+                    " it inside the step that raises the error"
+                )
             raise Dead(f"the result of the step {name} cannot be stored: {why}") from error
 
 

@@ -27,6 +27,7 @@ from tests.worker.steps.failing import again, missing
 from tests.worker.steps.running import resume, run
 
 KEY = "planted-0123456789abcdef"
+REMEDIES = ("SAVED", "inside the step")
 
 
 class Failure(Exception):
@@ -215,7 +216,7 @@ def test_a_test_with_replay_shows_the_park_with_its_attribute_and_remedies(q, se
 
     handle = backup.enqueue()
     q.run_due(app)
-    assert all(part in q.get(handle.id).parked.reason for part in ("stderr", "SAVED", "inside the step"))
+    assert all(part in q.get(handle.id).parked.reason for part in ("stderr", *REMEDIES))
 
 
 def replayed_job(q, use):
@@ -253,19 +254,65 @@ def search_in_a_group(error, _notify):
 @pytest.mark.parametrize(
     ("use", "name"),
     [
-        (lambda error, _: {"why": error.advice[:50]}, "advice"),
-        (lambda error, _: error.body, "body['note']"),
-        (lambda error, _: Login(error.raw, 1), "raw"),
         (lambda error, notify: notify.enqueue(error.advice).id, "advice"),
         (lambda error, notify: context().gather("tell", [notify.call(error.advice)]), "advice"),
         (lambda error, notify: context().enqueue_next(notify.call(error.advice)), "advice"),
         (search_in_a_group, "advice"),
     ],
-    ids=["result", "nested", "bytes", "enqueue", "gather", "next job", "search in a group"],
+    ids=["enqueue", "gather", "next job", "search in a group"],
 )
 def test_passing_on_a_text_that_was_not_saved_parks_the_job(q, use, name):
-    assert name in replayed_job(q, use).parked.reason
+    reason = replayed_job(q, use).parked.reason
+    assert all(part in reason for part in (name, *REMEDIES))
     assert q.count_jobs() == 1
+
+
+def assert_dead_of(job, name):
+    assert job.status == "DEAD"
+    assert all(part in job.errors[-1].error for part in (name, *REMEDIES))
+
+
+@pytest.mark.parametrize(
+    ("result_of", "name"),
+    [
+        (lambda error: {"why": error.advice[:50]}, "advice"),
+        (lambda error: error.body, "body['note']"),
+        (lambda error: Login(error.raw, 1), "raw"),
+    ],
+    ids=["text", "nested", "bytes"],
+)
+def test_a_result_with_a_text_that_was_not_saved_ends_the_job_and_its_last_work_is_not_repeated(q, result_of, name):
+    mails = []
+
+    def use(error, _notify):
+        mails.append("sent")
+        return result_of(error)
+
+    assert_dead_of(replayed_job(q, use), name)
+    assert mails == ["sent"]
+
+
+@pytest.mark.parametrize(
+    "use",
+    [
+        lambda error, _: [error.advice],
+        lambda error, notify: notify.enqueue(error.advice).id,
+        lambda error, _: context().write({"why": error.advice}),
+        lambda error, _: "bank" in error.advice,
+        lambda error, _: ", ".join([error.advice] * 2),
+        search_in_a_group,
+    ],
+    ids=["result", "enqueue", "write", "search", "join", "search in a group"],
+)
+def test_a_step_that_uses_a_text_that_was_not_saved_ends_the_job_and_is_not_repeated(q, use):
+    refunds = []
+
+    def refund(error, notify):
+        refunds.append("paid")
+        return use(error, notify)
+
+    assert_dead_of(replayed_job(q, lambda *both: context().step("refund", refund, *both)), "advice")
+    assert (refunds, q.count_jobs()) == (["paid"], 1)
 
 
 def test_the_result_of_a_plain_worker_cannot_have_a_text_that_was_not_saved(q):
@@ -281,13 +328,7 @@ def test_the_result_of_a_plain_worker_cannot_have_a_text_that_was_not_saved(q):
 
     run(q, handler)
     q.advance(60)
-    assert "output" in resume(q, handler).parked.reason
-
-
-def test_a_step_that_returns_a_text_that_was_not_saved_ends_the_job_and_is_not_repeated(q):
-    job = replayed_job(q, lambda error, _: context().step("mail", lambda: [error.advice]))
-    assert job.status == "DEAD"
-    assert "attribute advice was not saved" in job.errors[-1].error
+    assert_dead_of(resume(q, handler), "output")
 
 
 def test_a_result_may_have_a_text_that_was_built_from_the_placeholder(q):

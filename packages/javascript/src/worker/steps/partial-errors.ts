@@ -1,7 +1,6 @@
-/** Gives a rebuilt error what JSON cannot hold. A missing property parks the job, unless the error is being printed. */
+/** Gives a rebuilt error what JSON cannot hold. A missing property ends the attempt, unless the error is being printed. */
 import { type InspectOptions, inspect } from "node:util";
 import type { Json } from "../../api.js";
-import { Parked } from "../../errors.js";
 import { isEncoding } from "../../jobs.js";
 import type { Path, Typed } from "./error-properties.js";
 
@@ -27,21 +26,18 @@ export function define(owner: object, key: PropertyKey, value: unknown, enumerab
   Object.defineProperty(owner, key, { value, enumerable, writable: true, configurable: true });
 }
 
-/** Make a property missing. If it is `enumerable`, a copy such as `{ ...owner }` parks the job. Printing never does. */
+/** Make a property missing. If it is `enumerable`, a copy such as `{ ...owner }` reads it. */
 function defineMissing(owner: object, name: string, onMissing: () => never, enumerable = false): void {
   const get = () => (isPrinting && !isEncoding ? undefined : onMissing());
   const set = (value: unknown) => define(owner, name, value, true);
   Object.defineProperty(owner, name, { get, set, enumerable, configurable: true });
-  if (!("toJSON" in owner)) define(owner, "toJSON", () => jsonWithout(name, owner));
 }
 
 /** A log line may lack a property that the first run had, but a result or a payload must not. */
-function jsonWithout(name: string, owner: object): object {
-  if (!isEncoding) return printing(() => ({ ...owner }));
-  throw new Parked(
-    `the handler passes on a part of a step's error whose property ${name} was not saved. List it in` +
-      " `static saved` of the error's class, or read it inside the step",
-  );
+function defineMissingInJson(owner: object, name: string, onMissing: () => never, enumerable = false): void {
+  defineMissing(owner, name, onMissing, enumerable);
+  if ("toJSON" in owner) return;
+  define(owner, "toJSON", () => (isEncoding ? onMissing() : printing(() => ({ ...owner }))));
 }
 
 /** Define a method whose code is not known. Loggers test for methods such as `pipe`, so only a call parks the job. */
@@ -56,7 +52,7 @@ export function withHeaders(name: string, stored: unknown, onMissing: OnMissing)
   const headers = (hasMethods ? Reflect.get(stored, "value") : stored) as Record<string, unknown>;
   const keys = Object.keys(headers);
   for (const key of keys.filter((each) => headers[each] === null)) {
-    defineMissing(headers, key, () => onMissing(`${name}["${key}"]`));
+    defineMissingInJson(headers, key, () => onMissing(`${name}["${key}"]`));
   }
   if (!hasMethods) return headers;
   const keyOf = (wanted: string) => keys.find((key) => key.toLowerCase() === wanted.toLowerCase()) ?? "";
@@ -86,20 +82,22 @@ export function complete(
     number: Number,
     set: (content) => new Set(content as Json[]),
   };
-  const known = typed.filter(([, type]) => Object.hasOwn(makers, type));
-  const restored = new Set(known.map(([path]) => JSON.stringify(path)));
-  for (const [path, type, content] of known) {
+  const restored = new Set<string>();
+  const hidden = new Set(typed.filter(([, type]) => type === "hidden").map(([path]) => JSON.stringify(path)));
+  for (const [path, type, content] of typed) {
     const owner = ownerOf(root, path);
-    if (owner) Object.defineProperty(owner, path.at(-1) as string, { value: makers[type]?.(content) });
-  }
-  for (const [path] of typed.filter(([, type]) => type === "method")) {
-    const owner = ownerOf(root, path);
-    if (owner) defineMissingMethod(owner, path.at(-1) as string, onMissing);
+    if (owner && type === "method") defineMissingMethod(owner, path.at(-1) as string, onMissing);
+    if (!owner || !Object.hasOwn(makers, type)) continue;
+    Object.defineProperty(owner, path.at(-1) as string, { value: makers[type]?.(content) });
+    restored.add(JSON.stringify(path));
   }
   for (const path of missing.filter((each) => Array.isArray(each) && !restored.has(JSON.stringify(each)))) {
     const owner = ownerOf(root, path);
+    if (!owner) continue;
+    const onRead = () => onMissing(path.join("."));
     const isNested = owner !== root; // Loggers loop over the properties of the error itself.
-    if (owner) defineMissing(owner, path.at(-1) as string, () => onMissing(path.join(".")), isNested);
+    if (hidden.has(JSON.stringify(path))) defineMissing(owner, path.at(-1) as string, onRead);
+    else defineMissingInJson(owner, path.at(-1) as string, onRead, isNested);
   }
 }
 

@@ -1,11 +1,13 @@
 /** `RaisedErrors`: the errors that steps have thrown in one call of a handler. It knows neither job nor worker. */
-import { causesOf, hasListedBase } from "./step-errors.js";
+import { causesOf } from "./step-errors.js";
 
 /** An error that the handler has got from the step `name`. isStandIn: the error was rebuilt without its class. */
 export interface Raised {
   readonly name: string;
   readonly error: unknown;
   readonly isStandIn: boolean;
+  /** Whether the stand-in derives from a listed base class of the true error. */
+  readonly hasListedBase: boolean;
   /** Which call of the step has thrown the error, counted from 1. */
   readonly call: number;
 }
@@ -27,8 +29,8 @@ export class RaisedErrors {
   }
 
   /** Record that the handler gets this error from a step. */
-  add(name: string, error: unknown, isStandIn = false): void {
-    this.#all.push({ name, error, isStandIn, call: this.countOf(name) + 1 });
+  add(name: string, error: unknown, { isStandIn = false, hasListedBase = false } = {}): void {
+    this.#all.push({ name, error, isStandIn, hasListedBase, call: this.countOf(name) + 1 });
   }
 
   /** Record that the handler calls a step or wait. */
@@ -74,9 +76,7 @@ export class RaisedErrors {
    */
   missedStandIn(ending: unknown, hasBypassed: boolean): Raised | undefined {
     const handled = hasBypassed ? [] : this.#all.slice(0, this.#countFollowed);
-    return this.causing(ending).find(
-      (each) => each.isStandIn && !(hasListedBase(each.error) && handled.includes(each)),
-    );
+    return this.causing(ending).find((each) => each.isStandIn && !(each.hasListedBase && handled.includes(each)));
   }
 
   /** Whether an error comes from a step, or the handler seems to have reacted to it with a step. */

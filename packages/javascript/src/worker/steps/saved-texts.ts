@@ -43,5 +43,9 @@ export function isWithheld(name: string, owner: object): boolean {
 function isRequest(owner: object): boolean {
   const method: unknown = Object.getOwnPropertyDescriptor(owner, "method")?.value;
   const hasMethod = typeof method === "string" && METHODS.includes(method.toUpperCase());
-  return hasMethod && !isError(owner) && !("status" in owner || "statusCode" in owner);
+  return hasMethod && !isError(owner) && !hasStatus(owner);
+}
+
+export function hasStatus(owner: object): boolean {
+  return "status" in owner || "statusCode" in owner;
 }
