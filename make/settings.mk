@@ -47,7 +47,7 @@ DIFFERING := asyncio|ctypes|errno|fcntl|grp|mmap|msvcrt|multiprocessing|os|pty|p
 DIFFERING := $(DIFFERING)|socket|ssl|stat|subprocess|sys|termios|threading|time|tty
 USERS_OF_THE_SYSTEM := grep -rlE --include='*.py' '^ *(import|from) ($(DIFFERING))\b' cqueue
 # What Windows never runs: a node, the commands for its files, and forks.
-UNIX_ONLY := ^cqueue/(raft|replica|web)/|^cqueue/(forking|node/(log_output|supervisor)|embedded_node|cli/nodes/dev_cluster)\.py
+UNIX_ONLY := ^cqueue/(raft|replica|web)/|^cqueue/(forking|node/(log_output|memory|spool|supervisor)|embedded_node|cli/nodes/dev_cluster)\.py
 UNIX_ONLY := $(UNIX_ONLY)|^cqueue/worker/(engine/keeper_process|processes/(child|dead_jobs|importing|pool|supervisor))\.py|^cqueue/system/sessions\.py
 SEEDS ?= 1-2000
 SECONDS ?= 60
