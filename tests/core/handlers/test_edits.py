@@ -168,3 +168,16 @@ def test_a_job_that_has_waited_across_the_upgrade_takes_edits_and_is_followed():
 
 def test_an_edit_has_the_fingerprint_that_it_had_in_the_last_release():
     assert fingerprint(Enqueue([edit_of(1)])) == fingerprint(Enqueue([edit_of(1, follows_run=False)]))
+
+
+def test_a_message_reaches_an_edit_that_waits_behind_a_job_without_its_key(queue):
+    queue.enqueue("import", order_key="shop")
+    assert queue.dequeue_ids() == [1]
+    edit(queue, 1, order_key="shop")
+    [sent] = queue.perform(SendMessage("default", KEY.key, "note", b"7", "m1"))
+    assert (queue.status(2), sent.outcomes[0].receiver_id) == ("BLOCKED", 2)
+
+
+def test_a_new_job_has_no_progress_that_an_edit_must_wait_for(queue):
+    queue.enqueue("index")
+    assert not queue.job(1).has_progress

@@ -369,3 +369,13 @@ def test_a_period_finds_a_job_that_has_only_started_in_it(queue: Driver) -> None
     queue.pass_time(1_000)
     queue.dequeue()
     assert ids(queue.page(changed_from_ms=START_MS + 1_000)) == [1]
+
+
+def test_a_list_of_results_has_the_named_jobs_that_have_a_result_or_may_get_one(queue):
+    queue.enqueue(*["mail"] * 4, payload=b'"ann"')
+    queue.dequeue(2)
+    queue.conclude(1, result=b'"sent"')
+    queue.fail(2, retryable=False)
+    page = queue.page(ids=(3, 2, 1, 1, 99), show="result")
+    assert [(job.id, job.status, job.result) for job in page.jobs] == [(1, "CONCLUDED", b'"sent"'), (3, "QUEUED", None)]
+    assert b'"ann"' not in [job.payload for job in page.jobs]
