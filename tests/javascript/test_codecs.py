@@ -42,7 +42,7 @@ def test_python_and_node_js_read_each_others_values(q, client, run, monkeypatch)
     assert (client.log(added).lines[0].text, client.read_output(added)[0].value) == (PRIVATE, PRIVATE)
     assert key_of(q.dequeue(queue="later").payload) == "acme"
     for chars_max in (256, 4_096, 65_536):
-        assert PRIVATE in client.codecs.decode_text(tail(q.get(failed).errors[0].error, chars_max))
+        assert PRIVATE in Codecs(encryption()).decode_text(tail(q.get(failed).errors[0].error, chars_max))
 
     ids = run(f"return client.enqueueMany([{{ payload: PRIVATE }}, {{ payload: '{LOOKALIKE}' }}]);")
     assert json.dumps(q.get(ids[0]["id"]).payload).encode() == Codecs(encryption("new")).encode(

@@ -6,10 +6,10 @@ test("an error of Node.js keeps its code as the error of a step, and its message
   const client = new Client();
   const added = await client.enqueue(null, { queue: "errors" });
   const worker = new Worker(undefined, { queues: "errors", log() {} }).job(async (job, context) => {
-    const cause = await context.step("read", () => readFile("missing")).catch((error) => error);
+    const cause = await context.step("read", () => readFile("missing"), { maxAttempts: 1 }).catch((error) => error);
     await context.sleep("again", { seconds: 0 });
     throw new Dead(cause.code, { cause });
   });
   await worker.run({ untilEmpty: true });
-  await expect(client.result(added)).rejects.toThrow(/DEAD: ENOENT .*\nCaused by: Error: ENOENT: no such file/);
+  await expect(client.result(added)).rejects.toThrow(/DEAD: ENOENT \(caused by Error: ENOENT: no such file/);
 });
