@@ -9,4 +9,4 @@ resources:
   - network.yaml
 images:
   - name: cqueue # an overlay says with `newName` which registry has it
-    newTag: 1.7.0
+    newTag: 2.0.0
