@@ -220,7 +220,7 @@ def test_each_new_message_restarts_the_time_limit_and_a_replayed_one_does_not(ap
 
     def noting(held, attempt, now_s):
         restart(held, attempt, now_s)
-        restarts.append(attempt.due_s == now_s + 3600 < held.slots.due_s[attempt.slot])
+        restarts.append(attempt.due_s == now_s + 3600 < held.table.due_s[attempt.row])
 
     monkeypatch.setattr(Attempts, "restart_time_limit", noting)
 

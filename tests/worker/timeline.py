@@ -246,7 +246,7 @@ class Timeline(logging.Handler):
     def notify(self, job_id, notice):
         """Leave a notice of the lease keeper about a held job."""
         attempt = self.attempt(job_id)
-        self.keeper.held.answer(attempt.slot, attempt.job.lease_token, notice)
+        self.keeper.held.answer(attempt.row, attempt.job.lease_token, notice)
 
     def block_loop(self, job_id):
         """Let the engine find that the handler of this job blocks the handlers' loop. None: no handler does."""
@@ -273,7 +273,7 @@ class Timeline(logging.Handler):
         held, limits = running._held, running._limits
         kept = {
             "held": list(held),
-            "slots": held.slots.slots - len(held._free) or any(held.slots.states),
+            "slots": held.table.rows - len(held._free) or any(held.table.states),
             "busy": running._executors.busy,
             "limited": running._executors.limited,
             "limits": [*limits._next, *limits._hanging, *limits._outlived],

@@ -2,7 +2,7 @@
 
     outage      passes by itself, or with a renewed token. The worker keeps the lease, and sends the report again
     fixable     an operator can fix it. The worker does the same, and logs the remedy; see also `refused_reports`
-    no_room     the jobs that the report adds do not fit now. Their job is released, so that the queue can drain
+    no_capacity the jobs that the report adds do not fit now. Their job is released, so that the queue can drain
     lost        the worker no longer holds the job
     content     the handler's own data is invalid or beyond a limit, so the job becomes DEAD
 
@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final, Literal
 
-Kind = Literal["outage", "fixable", "no_room", "lost", "content"]
+Kind = Literal["outage", "fixable", "no_capacity", "lost", "content"]
 
 BEYOND_MAX_DEPTH: Final = "beyond_max_depth"
 """The worker's code for the `invalid_field` with which a node refuses more next jobs than an empty queue holds."""
@@ -53,7 +53,7 @@ _CODES: Final[Mapping[Kind, tuple[str, ...]]] = {
         "invalid_token",
     ),
     "fixable": tuple(REMEDIES),
-    "no_room": ("queue_full", "disk_full", "not_upgraded", "unique_key_taken"),
+    "no_capacity": ("queue_full", "disk_full", "not_upgraded", "unique_key_taken"),
     "lost": ("lease_lost", "not_in_progress", "gone", "not_found"),
     "content": (
         "invalid_json",
@@ -69,5 +69,5 @@ _CODES: Final[Mapping[Kind, tuple[str, ...]]] = {
 }
 
 REFUSALS: Final[Mapping[str, Kind]] = {code: kind for kind, codes in _CODES.items() for code in codes}
-NO_ROOM: Final = frozenset(_CODES["no_room"])
+NO_CAPACITY: Final = frozenset(_CODES["no_capacity"])
 LOST: Final = frozenset(_CODES["lost"])

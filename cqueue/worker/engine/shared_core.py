@@ -38,7 +38,7 @@ class Times(NamedTuple):
 
 
 def has_shared_one_core(used: Times, concurrency: int) -> bool:
-    """Whether a function has computed in turns with other threads, which together have kept one core busy."""
+    """Whether a function has computed beside other threads, which together have kept one core busy."""
     if min(used.wall_s, used.own_s, used.process_s) <= 0:
         return False
     computes = used.own_s >= FAIR_SHARE_MIN * used.process_s / concurrency

@@ -1,4 +1,4 @@
-"""`ThreadLoan`: lets a batch function run in the only thread of the plain handlers, in turn with these handlers."""
+"""`ThreadLoan`: lets a batch function run in the only thread of the plain handlers, between two of these handlers."""
 
 from __future__ import annotations
 

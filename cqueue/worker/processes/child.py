@@ -85,7 +85,7 @@ class Child:
         self.wake_parent()
 
     def ask_for_successor(self) -> bool:
-        """Ask to be replaced. Returns whether it is this process's turn, so that it has to stop taking jobs."""
+        """Ask to be replaced. Returns whether the parent permits that now. Then this process must stop taking jobs."""
         if not self.reported[0]:
             self.report(RETIRES)
         return self.is_solo or bool(self.has_successor[0])

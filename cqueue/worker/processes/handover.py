@@ -33,7 +33,7 @@ _FLAGS: Final = 7
 
 
 class Handover:
-    """The `flags`, and room for one job. The parent creates it before it forks."""
+    """The `flags`, and a buffer for one job. The parent creates it before it forks."""
 
     def __init__(self) -> None:
         self.flags = mmap.mmap(-1, _FLAGS)

@@ -21,7 +21,7 @@ ENDING: Final = 2
 NO_EXIT_CODE: Final = 256
 
 _HEADER_BYTES: Final = 64
-_SLOT_BYTES: Final = 14 * 8
+_ROW_BYTES: Final = 14 * 8
 
 
 class KeeperNotice(IntEnum):
@@ -33,22 +33,22 @@ class KeeperNotice(IntEnum):
     CLAIMED = 4
 
 
-def create(slots: int, descriptor: int | None = None) -> int:
-    """Create the shared memory with room for `slots` held jobs, and return its file descriptor.
+def create(rows: int, descriptor: int | None = None) -> int:
+    """Create the shared memory for a table with this many rows, one for each held job, and return its file descriptor.
 
-    descriptor: a memory without jobs to enlarge instead. A parent creates it before the number of slots is known.
+    descriptor: a memory without jobs to enlarge instead. A parent creates it before the number of rows is known.
     """
     if descriptor is None:
         descriptor = memory_file()
-    os.ftruncate(descriptor, _HEADER_BYTES + slots * _SLOT_BYTES)
+    os.ftruncate(descriptor, _HEADER_BYTES + rows * _ROW_BYTES)
     return descriptor
 
 
 class HeldJobs:
     """The table of a worker's leased jobs, in memory that the worker shares with its lease keeper process.
 
-    Each field is an array, and each job has one index in them, its slot. The worker writes a job's slot, at the cost of
-    a few assignments. The keeper reads the slots, and writes notices there. Neither waits for the other or the GIL.
+    Each field is an array, and each job has one index in them, its *row*. The worker writes a job's row, at the cost of
+    a few assignments. The keeper reads the rows, and writes notices there. Neither waits for the other or the GIL.
 
         states      FREE → TAKEN → BEGUN → FREE    written by the worker; a job in a batch is also COLLECTED for a time
         answers     0 → a `KeeperNotice`           written by the keeper; 0 means that there is no notice
@@ -85,8 +85,8 @@ class HeldJobs:
         self.handed_over = memory[24:32].cast("Q")
         self.flags = memory[32:56]
         self.busy_threads = memory[56:_HEADER_BYTES].cast("q")
-        self.slots = (len(memory) - _HEADER_BYTES) // _SLOT_BYTES
-        size = 8 * self.slots
+        self.rows = (len(memory) - _HEADER_BYTES) // _ROW_BYTES
+        size = 8 * self.rows
         arrays = [memory[start : start + size] for start in range(_HEADER_BYTES, len(memory), size)]
         self.taken_s, self.due_s, self.limit_s = (array.cast("d") for array in arrays[:3])
         self.ids, self.tokens, self.about, self.done, self.may_retry, self.states, self.answers = (
@@ -94,13 +94,13 @@ class HeldJobs:
         )
         self.ends_at_cancel, self.timed_out, self.used, self.max_attempts = (array.cast("Q") for array in arrays[10:])
 
-    def answer(self, slot: int, token: int, answer: KeeperNotice) -> None:
-        """Leave a notice for the worker about the job that has this slot and this lease token."""
-        self.about[slot] = token
-        self.answers[slot] = answer
+    def answer(self, row: int, token: int, answer: KeeperNotice) -> None:
+        """Leave a notice for the worker about the job that has this row and this lease token."""
+        self.about[row] = token
+        self.answers[row] = answer
         self.flags[1] = (self.flags[1] + 1) % 256
 
-    def answer_to(self, slot: int, token: int) -> KeeperNotice | None:
-        """The keeper's notice about the job that has this slot and this lease token; None if there is no notice."""
-        answer = self.answers[slot]
-        return KeeperNotice(answer) if answer and self.about[slot] == token else None
+    def answer_to(self, row: int, token: int) -> KeeperNotice | None:
+        """The keeper's notice about the job that has this row and this lease token; None if there is no notice."""
+        answer = self.answers[row]
+        return KeeperNotice(answer) if answer and self.about[row] == token else None

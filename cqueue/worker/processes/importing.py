@@ -242,7 +242,7 @@ class ImportingProcesses(Processes):
         self._release_signals()
         sys.exit(self._be_child(child))
 
-    def _is_turn_of(self, child: Child) -> bool:
+    def _may_retire(self, child: Child) -> bool:
         # An exiting child holds the memory and the ports of its import. So it counts, and its successor waits for it.
         retiring = sum(each.has_successor[0] for each in self._living.values())
         return child.stage[0] != EXITING and retiring < self._settings.processes

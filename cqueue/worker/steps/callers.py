@@ -20,7 +20,7 @@ from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 from cqueue.patches.event_loops import running_loop
 from cqueue.worker.outcomes import RUNS_AGAIN, Cancelled, Suspended
-from cqueue.worker.steps.timing import POLL_S, SPREAD_ITERATIONS, TURN_ITERATIONS, TURN_S
+from cqueue.worker.steps.timing import POLL_S, REACTION_ITERATIONS, REACTION_S, SPREAD_ITERATIONS
 
 HANDLER_THREADS: Final = "cqueue-handler"
 """The names of the threads that call handlers begin with this."""
@@ -91,7 +91,7 @@ class BlockingCaller:
 
     async def let_react(self) -> None:
         """Let the other threads run for a moment."""
-        await self.sleep(TURN_S)
+        await self.sleep(REACTION_S)
 
     async def let_tasks_start(self) -> None:
         """Do nothing: threads start by themselves."""
@@ -237,13 +237,13 @@ class TaskCaller:
 
     async def let_others_begin(self) -> None:
         """Yield to the event loop a few times, so that the handler's other tasks can reach their next steps."""
-        for _ in range(2 * TURN_ITERATIONS):
+        for _ in range(2 * REACTION_ITERATIONS):
             await sleep(0)
 
     async def let_react(self) -> None:
         """Yield to the event loop a few times."""
         with self._cancelled_once():
-            for _ in range(TURN_ITERATIONS):
+            for _ in range(REACTION_ITERATIONS):
                 await sleep(0)
 
     async def let_tasks_start(self) -> None:

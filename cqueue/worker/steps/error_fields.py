@@ -64,24 +64,26 @@ def listed_names(kind: type) -> list[str]:
 
 
 def fields_of(value: Any) -> dict[str, Any]:
-    """The attributes that an object holds itself, also in slots."""
+    """The attributes that an object holds itself, also in `__slots__`."""
     kind = type(value)
     if reader := reader_of(kind):
         return reader(value)
     fields = dict(vars(value)) if kind.__dictoffset__ else {}
     if issubclass(kind, defaultdict):
         fields["default_factory"] = value.default_factory
-    for name, slot in _members(kind, MemberDescriptorType):
-        if "__slots__" in vars(slot.__objclass__):
-            with suppress(AttributeError):  # The slot is not set.
-                fields[name] = slot.__get__(value)
+    for name, member in _members(kind, MemberDescriptorType):
+        if "__slots__" in vars(member.__objclass__):
+            with suppress(AttributeError):  # The attribute is not set.
+                fields[name] = member.__get__(value)
     return {name: each for name, each in fields.items() if name not in _NOT_STORED}
 
 
 def attributes_of(error: BaseException) -> dict[str, Any]:
-    """The attributes of an error. A slot of a class in C, such as `errno`, must stay unset if it reads as None."""
+    """The attributes of an error. A member of a class in C, such as `errno`, must stay unset if it reads as None."""
     kind = type(error)
-    names = [name for name, slot in _members(kind, MemberDescriptorType) if slot.__objclass__ is not BaseExceptionGroup]
+    names = [
+        name for name, member in _members(kind, MemberDescriptorType) if member.__objclass__ is not BaseExceptionGroup
+    ]
     names += [name for each in names_of_classes(kind) for name in _PROPERTIES.get(each, ())]
     names += [name for name in listed_names(kind) if name != "args"]
     if issubclass(kind, BlockingIOError):

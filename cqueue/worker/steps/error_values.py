@@ -100,7 +100,7 @@ class Reader(NamedTuple):
 
     shown: the messages of the error, and of the errors around it.
     record_of: makes the record of an error within the error, whose values may take so many bytes.
-    room_bytes: what each error or object within a value may take.
+    bytes_max: what each error or object within a value may take.
     is_listed: whether the place is within an attribute that the error's class lists.
     objects: how many objects lead to the place.
     budget: has an item for each value that may still be read, so that the reading of a large value ends early.
@@ -109,21 +109,21 @@ class Reader(NamedTuple):
     error: BaseException
     shown: str
     record_of: Callable[[BaseException, int], Any]
-    room_bytes: int
+    bytes_max: int
     is_listed: bool = False
     objects: int = 0
     budget: Iterator[int] = iter(())
 
     def attributes(self, values: Mapping[str, Any], listed: Collection[str] = (), *, of_error: bool) -> dict[str, Any]:
-        """The JSON of as many attributes as fit into the room, smallest first. Large ones lose their own attributes."""
+        """The JSON of as many attributes as fit into `bytes_max`, smallest first. Large ones lose their attributes."""
         saved: dict[str, Any] = {}
-        left_bytes = self.room_bytes
+        left_bytes = self.bytes_max
         hidden = _hidden_names(values, of_error=of_error)
         pending = dict(values)
         for inner_bytes in (left_bytes, left_bytes // 2, left_bytes // 16, 0):
             encoded = {}
             for name, value in list(pending.items()):
-                reader = self._replace(room_bytes=inner_bytes, budget=iter(range(self.room_bytes)))
+                reader = self._replace(bytes_max=inner_bytes, budget=iter(range(self.bytes_max)))
                 reader = reader._replace(is_listed=self.is_listed or name in listed)
                 try:
                     encoded[name] = encode(withheld(value) if name in hidden else reader.json(name, value))
@@ -145,7 +145,7 @@ class Reader(NamedTuple):
         if value is None or kind in {int, bool} or is_finite_float:
             return value
         if issubclass(kind, BaseException):
-            record = {} if value is self.error else {"value": self.record_of(value, self.room_bytes)}
+            record = {} if value is self.error else {"value": self.record_of(value, self.bytes_max)}
             return {"$": "error", **record}
         if issubclass(kind, Enum | type):
             return _named(value)
@@ -164,7 +164,7 @@ class Reader(NamedTuple):
             return self._object(value)
         if not kind.__dictoffset__:
             return self._instance(name, value)
-        if self.room_bytes:
+        if self.bytes_max:
             with suppress(TypeError, ValueError):
                 return self._instance(name, value)
         return self._object(value)  # Without its items, a collection still has attributes, such as a status.
@@ -265,13 +265,11 @@ class Reader(NamedTuple):
         if body is None:
             return {}
         saved: dict[str, Any] = {"text": UNSAVED[0], "content": UNSAVED[1]} if body else {"text": ""}
-        if self.is_listed and len(body) <= self.room_bytes // 2:
+        if self.is_listed and len(body) <= self.bytes_max // 2:
             saved["text"] = response.text
         if len(body) <= _RESPONSE_BYTES_MAX:
             with suppress(ValueError, RecursionError):
-                parsed = self._replace(room_bytes=self.room_bytes // 2).attributes(
-                    {"": json.loads(body)}, of_error=False
-                )
+                parsed = self._replace(bytes_max=self.bytes_max // 2).attributes({"": json.loads(body)}, of_error=False)
                 if parsed:
                     saved["json"] = form({"call": parsed[""]})
         return saved

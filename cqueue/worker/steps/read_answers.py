@@ -31,7 +31,7 @@ class ReadAnswers:
         self._answers.append(self._reading_of(name))
 
     def note_message(self, message: Step) -> None:
-        """Record that the handler gets a message. A wait that is cancelled before its turn leaves it unread."""
+        """Record that the handler gets a message. A wait that is cancelled on the waitlist leaves it unread."""
         if not message.was_awaited:
             self._messages[message.name] = self._reading_of(message.name)
         self._last_step = message.name

@@ -16,12 +16,12 @@ A thread that is starting races against the branch that is about to suspend the 
 
 # -- which outcome the handler gets first ----------------------------------------------------------
 
-TURN_ITERATIONS: Final = 8
+REACTION_ITERATIONS: Final = 8
 """The iterations of the event loop in which a handler can react to one outcome before it gets the next one.
 
 The cancellation of a race's loser races against the outcome of that loser.
 """
-TURN_S: Final = 0.0002
+REACTION_S: Final = 0.0002
 """The same race for threads: how long one thread can react to its outcome before another thread gets the next one."""
 REACTIONS_MAX: Final = 16
 """How often the time to react is prolonged because tasks have started or ended, as nested task groups do in turn.

@@ -43,7 +43,7 @@ def hold(entry=(), job=(), kind=None, **settings):
 )
 def test_the_attempts_of_a_worker_apply_only_to_a_job_without_a_number(job, stored):
     held, attempt = hold({"max_attempts": 9}, job)
-    assert (attempt.unstored_attempts, held.slots.max_attempts[attempt.slot]) == (stored, stored)
+    assert (attempt.unstored_attempts, held.table.max_attempts[attempt.row]) == (stored, stored)
 
 
 @pytest.mark.parametrize("kind", [None, "mail"])
@@ -59,13 +59,13 @@ def test_a_job_does_not_begin_once_it_is_on_its_way_back(event, begins):
     if event == "ended":
         held.move(attempt, "ended")
     else:
-        held.slots.answer(attempt.slot, attempt.job.lease_token + begins, KeeperNotice.CLAIMED)
+        held.table.answer(attempt.row, attempt.job.lease_token + begins, KeeperNotice.CLAIMED)
     assert held.begin(attempt, 101) == begins
 
 
 def test_the_engine_gets_each_notice_of_the_keeper_once():
     held, attempt = hold()
-    held.slots.answer(attempt.slot, attempt.job.lease_token, KeeperNotice.LOST)
+    held.table.answer(attempt.row, attempt.job.lease_token, KeeperNotice.LOST)
     assert [held.notices(), held.notices()] == [[(attempt, KeeperNotice.LOST)], []]
 
 
@@ -81,7 +81,7 @@ def test_the_engine_gets_each_notice_of_the_keeper_once():
 def test_the_keeper_learns_when_it_may_end_an_attempt(entry, due_s, ends_at_cancel):
     held, attempt = hold(entry)
     held.begin(attempt, 101)
-    assert (held.slots.due_s[attempt.slot], held.slots.ends_at_cancel[attempt.slot]) == (due_s, ends_at_cancel)
+    assert (held.table.due_s[attempt.row], held.table.ends_at_cancel[attempt.row]) == (due_s, ends_at_cancel)
 
 
 def test_a_job_of_a_batch_is_called_off_only_with_its_batch():

@@ -119,10 +119,10 @@ def test_a_thread_goes_on_after_an_exception_that_arrives_as_it_passes_on_an_out
     errors, ended = [TimeoutError], Executors.ended
 
     def interrupted(*arguments):
-        has_room = ended(*arguments)
+        has_freed_slot = ended(*arguments)
         if errors:
             raise errors.pop()
-        return has_room
+        return has_freed_slot
 
     async def run():
         async with bench_of(lambda _job, _context: None) as bench:

@@ -56,9 +56,9 @@ async def test_a_worker_whose_jobs_cannot_begin_leaves_them_to_others_for_a_whil
     line.add(0)
     line.start(work, prefetch=None, concurrency=1)
     coroutines = line.engine._executors.coroutines
-    coroutines._room = 0
+    coroutines._free_slots = 0
     await sleep(2)
-    coroutines.add_room()
+    coroutines.add_slot()
     await sleep(intake.STALLED_S - 1.5)
     assert line.statuses == ["QUEUED"]
     assert await line.stop_after(1) == [DONE]

@@ -25,8 +25,8 @@ class Kept:
         descriptor = held_jobs.create(4)
         self.held = held = HeldJobs(descriptor)
         os.close(descriptor)
-        for slot, job_id in enumerate(ids):
-            held.ids[slot], held.tokens[slot], held.states[slot] = job_id, slot + 1, BEGUN
+        for row, job_id in enumerate(ids):
+            held.ids[row], held.tokens[row], held.states[row] = job_id, row + 1, BEGUN
         self.sent, self.errors, self.lines, self.is_cancelled = [], [], [], False
         self.keeper = LeaseKeeper(
             held,

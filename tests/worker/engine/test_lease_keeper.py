@@ -43,9 +43,9 @@ def hold(held: HeldJobs, q: LocalQueue, *states: int) -> list[Job]:
     """Dequeue jobs with one attempt each, and put them into these states."""
     q.enqueue_many([{"max_attempts": 1} for _ in states])
     jobs = q.dequeue_many(len(states), lease_seconds=LEASE_S, consumer="dead")
-    for slot, (job, state) in enumerate(zip(jobs, states, strict=True)):
-        held.ids[slot], held.tokens[slot], held.states[slot] = job.id, job.lease_token or 0, state
-        held.taken_s[slot] = time.monotonic()
+    for row, (job, state) in enumerate(zip(jobs, states, strict=True)):
+        held.ids[row], held.tokens[row], held.states[row] = job.id, job.lease_token or 0, state
+        held.taken_s[row] = time.monotonic()
     return jobs
 
 
@@ -88,8 +88,8 @@ def test_jobs_that_may_have_crashed_a_worker_without_a_parent_are_retried_apart(
     """Each at another time."""
     q.configure_queue("default", max_attempts=2)
     jobs = q.enqueue_many([{}, {}, {}])
-    for slot, job in enumerate(q.dequeue_many(3, lease_seconds=LEASE_S)):
-        held.ids[slot], held.tokens[slot], held.states[slot] = job.id, job.lease_token or 0, BEGUN
+    for row, job in enumerate(q.dequeue_many(3, lease_seconds=LEASE_S)):
+        held.ids[row], held.tokens[row], held.states[row] = job.id, job.lease_token or 0, BEGUN
     keeper_of(held, q).settle()
     times = [q.get(job.id).run_at for job in jobs]
     assert None not in times
@@ -107,7 +107,7 @@ def test_a_silent_worker_keeps_running_jobs_and_loses_waiting_ones(q: LocalQueue
         keeper.tick(now_s)
     assert statuses(q, jobs) == ["QUEUED", "IN_PROGRESS", "DEAD"]
     assert q.get(jobs[2].id).errors[0].error == wording
-    answers = [held.answer_to(slot, held.tokens[slot]) for slot in range(3)]
+    answers = [held.answer_to(row, held.tokens[row]) for row in range(3)]
     assert answers == [KeeperNotice.CLAIMED, None, KeeperNotice.TIMED_OUT]
 
 
@@ -160,7 +160,7 @@ def test_the_worker_learns_of_a_lease_that_the_keeper_could_not_extend(q: LocalQ
     q.release(lost)
     now_s = held.clock[0] = time.monotonic() + LEASE_S / 6
     keeper_of(held, q).tick(now_s)
-    assert [held.answer_to(slot, held.tokens[slot]) for slot in range(2)] == [KeeperNotice.LOST, None]
+    assert [held.answer_to(row, held.tokens[row]) for row in range(2)] == [KeeperNotice.LOST, None]
 
 
 def test_a_job_that_a_dead_worker_has_handed_to_its_solo_process_stays_leased(q: LocalQueue, held: HeldJobs) -> None:

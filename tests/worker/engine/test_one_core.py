@@ -35,7 +35,9 @@ def test_the_advice_comes_once_if_several_jobs_fill_one_of_several_cores(
     assert re.findall(r"--\w+ \d+", " ".join(record.fields["remedy"] for record in caplog.records)) == flags
 
 
-@pytest.mark.parametrize(("chosen_s", "in_rush_s"), [(one_core.TURN_S, one_core.RUSH_TURN_S), (0.002, 0.002)])
+@pytest.mark.parametrize(
+    ("chosen_s", "in_rush_s"), [(one_core.SWITCH_INTERVAL_S, one_core.RUSH_SWITCH_INTERVAL_S), (0.002, 0.002)]
+)
 def test_short_turns_pause_while_trivial_jobs_rush_through(cleanup, chosen_s, in_rush_s):
     cleanup.callback(sys.setswitchinterval, sys.getswitchinterval())
     sys.setswitchinterval(chosen_s)

@@ -60,7 +60,7 @@ def test_a_prefetched_job_that_the_keeper_has_claimed_goes_back_while_the_handle
 
     def note_and_add(held, *arguments):
         attempt = add(held, *arguments)
-        taken.append((held.slots, attempt))
+        taken.append((held.table, attempt))
         return attempt
 
     monkeypatch.setattr(Attempts, "add", note_and_add)
@@ -70,9 +70,9 @@ def test_a_prefetched_job_that_the_keeper_has_claimed_goes_back_while_the_handle
             eventually(lambda: taken and taken[-1][1].phase == "running")
             job_id = q.enqueue(type="mail").id
             eventually(lambda: taken[-1][1].job.id == job_id)
-            slots, waiting = taken[-1]
+            table, waiting = taken[-1]
             q.configure_queue("default", paused=True)
-            slots.answer(waiting.slot, waiting.job.lease_token, KeeperNotice.CLAIMED)
+            table.answer(waiting.row, waiting.job.lease_token, KeeperNotice.CLAIMED)
             eventually(lambda: q.get(job_id).status == "QUEUED")
         finally:
             may_end.set()

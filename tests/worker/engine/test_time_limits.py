@@ -276,10 +276,10 @@ async def test_the_keeper_gives_a_handler_more_time_while_its_step_waits_for_a_n
     line.add(None)
     line.start(handle, {"timeout_s": 2})
     await sleep(0.5)
-    due_s, slot = line.keeper.held.due_s, line.attempt(1).slot
-    before_s = due_s[slot]
+    due_s, row = line.keeper.held.due_s, line.attempt(1).row
+    before_s = due_s[row]
     await sleep(3)
-    assert due_s[slot] - before_s == pytest.approx(2.5, abs=0.15)
+    assert due_s[row] - before_s == pytest.approx(2.5, abs=0.15)
     line.is_down = False
     assert await line.stop_after(3) == [DONE]
 

@@ -50,7 +50,7 @@ async def report(job, context):
             await context.sleep_async("marked", 100)
         case "defaults":
             for _ in range(2):
-                await wrap_future(run_of(context).link.store_defaults(run_of(context).slot, job, {"max_attempts": 9}))
+                await wrap_future(run_of(context).link.store_defaults(run_of(context).row, job, {"max_attempts": 9}))
     return "marked" if job.payload == "result" else None
 
 
@@ -153,7 +153,7 @@ async def test_a_notice_of_the_keeper_stops_a_handler(line, notice):
     line.start(work, max_jobs=1)
     await sleep(0.15)
     [attempt] = line.engine._held
-    line.engine._held.slots.answer(attempt.slot, attempt.job.lease_token, notice)
+    line.engine._held.table.answer(attempt.row, attempt.job.lease_token, notice)
     await sleep(0.15)
     assert not attempt.is_held
     await line.task

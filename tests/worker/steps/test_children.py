@@ -61,7 +61,7 @@ def test_a_child_that_runs_again_or_is_a_dead_letter_has_no_result(fields):
 def test_equal_reasons_are_stored_once_and_those_beyond_the_room_are_unknown():
     found = [child(at, status=status) for at, status in enumerate(["DEAD", "CONCLUDED", "DEAD", "EXPIRED"])]
     with pytest.raises(FailedPositions) as failed:
-        children.check_all(found, None, room_bytes=15)
+        children.check_all(found, None, free_bytes=15)
     dead = reason_of(found[0].job)
     assert (failed.value.reasons, failed.value.by_position()) == ([dead, 0], {0: dead, 2: dead, 3: UNKNOWN})
 

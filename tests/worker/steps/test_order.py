@@ -160,7 +160,7 @@ def test_work_that_stays_missing_restarts_the_time_limit_only_once(monkeypatch):
 
     caller = SimpleNamespace(blocks_tasks=bool, until=until)
     with pytest.raises(TimeoutError):
-        asyncio.run(line.wait_for_turn(line.enter((1, 0)), flow, caller))
+        asyncio.run(line.wait_until_next(line.enter((1, 0)), flow, caller))
     assert restarts == [1]
 
 

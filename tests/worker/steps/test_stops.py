@@ -28,7 +28,7 @@ class Recording(NoWorker):
         super().__init__()
         self.reports, self.respond = [], respond
 
-    def store_step(self, _slot, _job, step):
+    def store_step(self, _row, _job, step):
         self.reports.append(step)
         return self.respond(step)
 

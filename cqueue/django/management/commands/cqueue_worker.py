@@ -26,7 +26,7 @@ from cqueue.django.tasks import NoTask, base, result_of, signals, task_backends
 from cqueue.errors import CqueueError, Unusable
 from cqueue.system.terminal import use_utf8
 from cqueue.tasks import django_commits
-from cqueue.worker.engine.one_core import shorten_turns
+from cqueue.worker.engine.one_core import shorten_switch_interval
 from cqueue.worker.options import OPTIONS, name_of, settings_of, tags_of
 from cqueue.worker.processes import importing, reloader
 from cqueue.worker.settings import QUEUES_MAX
@@ -69,7 +69,7 @@ class Command(BaseCommand):  # type: ignore[misc] # Django has no types of its o
     def handle(self, **options: Any) -> None:
         """Run the worker."""
         use_utf8()
-        shorten_turns()
+        shorten_switch_interval()
         backend = _backend(options["backend"])
         given = {option.name: options[name_of(option.flag)] for option in OPTIONS}
         until_empty, is_reloading = given.pop("until_empty"), reloader.join_reloader()
