@@ -232,7 +232,7 @@ def _begun(verb: str, attributes: dict[str, Any], begun_ns: int, links: list[Lin
 
 
 def _named(verb: str, kind: str) -> dict[str, Any]:
-    return {"messaging.system": "cqueue", "messaging.operation.name": verb, "messaging.operation.type": kind}
+    return {"messaging.system.name": "cqueue", "messaging.operation.name": verb, "messaging.operation.type": kind}
 
 
 def _about(queues: list[str]) -> dict[str, Any]:

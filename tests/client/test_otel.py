@@ -85,7 +85,7 @@ def test_spans_have_the_attributes_of_the_conventions(
         "release": {"messaging.operation.type": "settle", "messaging.message.id": "1", **node},
     }
     for name, attributes in expected.items():
-        named = {"messaging.system": "cqueue", "messaging.operation.name": name.partition(" ")[0]}
+        named = {"messaging.system.name": "cqueue", "messaging.operation.name": name.partition(" ")[0]}
         assert told.pop(name) == (kinds.get(name, SpanKind.CLIENT), named | attributes), name
     assert not told
 
