@@ -65,9 +65,12 @@ def operation_of(body: Any, item: Conclusion | Held | Report) -> Spawn | None:
     Return None if the request enqueues no jobs.
     """
     step = getattr(body, "children", UNSET)
-    of_step = _fields_of_step(body)
-    if of_step and step is UNSET:
-        raise invalid_field(f"/{next(iter(of_step))}", "this field requires `children`")
+    offset = getattr(body, "offset", UNSET)
+    if offset is not UNSET and step is UNSET:
+        raise invalid_field("/offset", "this field requires `children`")
+    at_once = getattr(body, "at_once", UNSET)
+    if at_once is not UNSET and step is UNSET:
+        raise invalid_field("/at_once", "this field requires `children`")
     if_unread = getattr(body, "if_unread", UNSET)
     if not if_unread and getattr(body, "if_unread_from", None):
         raise invalid_field("/if_unread_from", "this field requires `if_unread`")
@@ -81,16 +84,11 @@ def operation_of(body: Any, item: Conclusion | Held | Report) -> Spawn | None:
     if item.lease_token is None:
         raise invalid_field("/enqueue", "this field requires `lease_token`; send the token that came with the job")
     step = "" if step is UNSET else fields.check_printable(step, "/children")
-    alone = Spawning(item.id, item.lease_token, enqueue.jobs_of(body.enqueue, "/enqueue"), step, **of_step)
+    new_jobs = enqueue.jobs_of(body.enqueue, "/enqueue")
+    alone = Spawning(item.id, item.lease_token, new_jobs, step, offset or 0, at_once=at_once or 0)
     if if_unread:
         alone = replace(alone, if_unread=tuple(if_unread), if_unread_from=body.if_unread_from or 0)
     return Spawn([_with_report(alone, item)])
-
-
-def _fields_of_step(body: Any) -> dict[str, Any]:
-    """The given fields that describe a step with children. `Spawning` has fields of the same names."""
-    values = {name: getattr(body, name, UNSET) for name in ("offset", "at_once")}
-    return {name: value for name, value in values.items() if value is not UNSET}
 
 
 def _with_report(spawning: Spawning, item: Conclusion | Held | Report) -> Spawning:
