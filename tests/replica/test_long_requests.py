@@ -41,7 +41,7 @@ def submit(replica, kind, body, wait_ms=20_000):
 @pytest.mark.parametrize("cause", ["timeout", "stop", "cancel", "no-fork"])
 def test_a_backup_that_is_given_up_ends_its_child(cluster, cause):
     replica, child = replicas(cluster)[0], Mock(found=lambda: None)
-    backups = replica._long_requests[ipc.BACKUP]
+    backups = replica._long_requests.handlers[ipc.BACKUP]
     backups._start = Mock(side_effect=[Failed("memory") if cause == "no-fork" else child])
     request, replies = submit(replica, ipc.BACKUP, b"/unused", 100 if cause == "timeout" else 20_000)
     if cause == "stop":
@@ -55,7 +55,7 @@ def test_a_backup_that_is_given_up_ends_its_child(cluster, cause):
 
 def test_a_backup_begins_again_without_an_entry_that_fails(cluster):
     children = [Mock(found=lambda: ipc.encode((99, "bug"))), Mock(found=lambda: b"")]
-    start = replicas(cluster)[0]._long_requests[ipc.BACKUP]._start = Mock(side_effect=children)
+    start = replicas(cluster)[0]._long_requests.handlers[ipc.BACKUP]._start = Mock(side_effect=children)
     asked = Asked(cluster, cluster.ids[0], ipc.BACKUP, b"/unused", 5_000)
     answered(cluster, asked)
     assert (asked.answer[0], start.call_count) == (ipc.RESULT, 2)

@@ -34,7 +34,7 @@ def leftovers(cluster: Cluster) -> list[str]:
             continue
         paths = [f"{part}.{name}" for part, names in EMPTY.items() for name in names]
         kept = {path: attrgetter(path)(replica) for path in paths}
-        kept |= {type(handler).__name__: handler.open for handler in replica._long_requests.values()}
+        kept |= {type(handler).__name__: handler.open for handler in replica._long_requests.handlers.values()}
         kept["links"] = {node.id, *cluster.network.transports[node.id].nodes} ^ {*consensus.members}
         # After a forced bootstrap, the abandoned nodes still count the forced node as a member.
         alike = {each for each in consensus.members if cluster.nodes[each].consensus.members == consensus.members}
