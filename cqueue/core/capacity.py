@@ -8,7 +8,7 @@ from cqueue.core.types import constants
 
 
 def capacity_of(machine: StateMachine, now_ms: int) -> dict[str, tuple[int, int]]:
-    """Return {limit: (used, allowed)}. Finished jobs and expired keys count as free, as they are deleted for room."""
+    """Return {limit: (used, allowed)}. Finished jobs and expired keys count as free, as they can be evicted."""
     state = machine.state
     return {
         "jobs": (state.live, state.max_jobs),

@@ -36,7 +36,7 @@ from cqueue.core.state.statistics import Statistics
 from cqueue.core.structures.fair_queue import FairQueue
 from cqueue.core.structures.grouping import by_queue, grouped
 from cqueue.core.structures.limiters import LimitRecord
-from cqueue.core.structures.waiting_lines import LineRecord, MissedTurn, Selector
+from cqueue.core.structures.waiting_lines import MissedPermit, Selector, WaitlistRecord
 from cqueue.core.types import constants, id_ranges
 from cqueue.core.types.feature_level import V0_4
 from cqueue.core.types.jobs import FINISHED, IN_PROGRESS, QUEUED, SCHEDULED, WAITING, Details, GroupKeys, Job
@@ -51,7 +51,7 @@ PAUSED_FORMAT: Final = 4
 RESTORE_SKIPS: Final = 10**12
 """Ids and lease tokens skipped when a cluster starts from a backup. It must exceed the number given
 between the backup and the loss of the cluster: at 100,000 a second, this many take 115 days. JSON
-numbers are exact up to 2**53, which leaves room for 9,000 restores."""
+numbers are exact up to 2**53, which is enough for 9,000 restores."""
 BLOCK_BYTES_MAX: Final = 4 * 1024 * 1024
 """The size of the buffer for encoding one block of jobs. The jobs of a larger block are encoded one by one."""
 _JOB_BYTES_MAX: Final = 2 * 1024 * 1024
@@ -102,8 +102,8 @@ class Snapshot(Struct, array_like=True):
     quotas: dict[str, int] = {}
     quota_families: dict[str, int] = {}
     outputs: list[Output] = []
-    lines: list[LineRecord] = []
-    missed_turns: list[tuple[Selector, MissedTurn]] = []
+    waitlists: list[WaitlistRecord] = []
+    missed_permits: list[tuple[Selector, MissedPermit]] = []
     families: list[tuple[int, Family]] = []
     refused_spawns: list[tuple[int, tuple[int, str]]] = []
     defaults_index: int = 0
@@ -157,8 +157,8 @@ def dump(state: State, sessions: Sessions, keys: IdempotencyStore) -> Iterator[P
         {pattern: quota.max_bytes for pattern, quota in state.accounts.quotas.items()},
         {pattern: quota.family_id for pattern, quota in state.accounts.quotas.items() if quota.family_id},
         [state.outputs[job_id] for job_id in sorted(state.outputs)],
-        state.lines.dump(),
-        list(state.lines.missed.items()),
+        state.waitlists.dump(),
+        list(state.waitlists.missed.items()),
         list(state.families.items()),
         list(state.refused_spawns.items()),
         state.defaults_index,
@@ -285,7 +285,7 @@ def _load_state(snapshot: Snapshot) -> State:
         state.output_ends.move(output.id, 0, output.due_ms)
     for sweep in snapshot.sweeps:
         state.children.add(sweep)
-    _load_turns(state, snapshot)
+    _load_waitlists(state, snapshot)
     try:
         _load_jobs(state, snapshot.jobs, [record.finished for record in snapshot.queues], snapshot.places)
     except (KeyError, AttributeError) as error:
@@ -310,13 +310,13 @@ def _load_waiters(state: State, record: MarginRecord) -> None:
         state.add_waiter(state.jobs[job_id], waiter)
 
 
-def _load_turns(state: State, snapshot: Snapshot) -> None:
+def _load_waitlists(state: State, snapshot: Snapshot) -> None:
     """Restore the consumers that wait at limits, and the families that share quotas."""
-    state.lines.missed, state.families = dict(snapshot.missed_turns), dict(snapshot.families)
-    for limit, waiters in snapshot.lines:
+    state.waitlists.missed, state.families = dict(snapshot.missed_permits), dict(snapshot.families)
+    for limit, waiters in snapshot.waitlists:
         for waiter in waiters:
-            state.lines.add(limit, *waiter)
-        state.lines.touch(limit)
+            state.waitlists.add(limit, *waiter)
+        state.waitlists.touch(limit)
     state.refused_spawns = dict(snapshot.refused_spawns)
     for family in state.families.values():
         state.family_bytes.update(family.granted)
@@ -397,7 +397,7 @@ def _book_jobs(state: State, jobs: list[Job]) -> None:
 
 
 def _load_rejoined(state: State, places: list[Place]) -> None:
-    """Add the ready jobs without keys that have joined the end of their line."""
+    """Add the ready jobs without keys that were sent to the back of their queue."""
     for place in sorted([place for place in places if isinstance(place, Rejoined)]):
         job = state.jobs[place.id]
         if job.status == QUEUED and job.group_keys is None:

@@ -36,7 +36,7 @@ from cqueue.core.handlers.queue_settings import (
     set_queue,
     set_quota,
 )
-from cqueue.core.handlers.schedules import change_schedule, plan, run_due_slots, set_schedule
+from cqueue.core.handlers.schedules import change_schedule, plan, run_due_occurrences, set_schedule
 from cqueue.core.handlers.settle import conclude_each, reaches_all, settle
 from cqueue.core.lifecycle import eviction, expiry, job_output, margin, retention, rollouts, turns
 from cqueue.core.lifecycle.job_changes import change_rules
@@ -97,7 +97,7 @@ def _follow_up(state: State) -> None:
 
 
 def _end_entry(state: State) -> None:
-    """After the operations of an entry, continue an erasure, and update children, retention, parents and lines."""
+    """After an entry's operations, continue an erasure, and update children, retention, parents and waitlists."""
     if state.erasing or state.erased_index == state.index:
         erasure.go_on(state)
         _follow_up(state)
@@ -110,8 +110,8 @@ def _end_entry(state: State) -> None:
         wake_parents(state)
     if state.margin.waiters and not state.paused_ms:
         margin.wake_waiters(state)
-    if state.lines.changed:
-        turns.advance_lines(state)
+    if state.waitlists.changed:
+        turns.advance_waitlists(state)
 
 
 def _end_outage(state: State, outage: ops.Outage, stamp_ms: int) -> None:
@@ -166,7 +166,7 @@ class StateMachine:
         state: the jobs, queues and schedules.
         sessions: which batches were applied, so that one proposed twice is applied once.
         keys: which operations were done under which Idempotency-Key.
-        slot_outcomes: outcomes of the schedule slots that the last entry processed.
+        slot_outcomes: outcomes of the schedules' occurrences that the last entry processed.
     """
 
     def __init__(self) -> None:
@@ -243,7 +243,7 @@ class StateMachine:
             state.key_refills.from_ms,
             state.shared_limits.refills.from_ms,
             state.output_ends.from_ms,
-            state.lines.due.from_ms,
+            state.waitlists.due.from_ms,
             state.uniques.windows.from_ms,
             state.schedules.due.from_ms,
         )
@@ -266,7 +266,7 @@ class StateMachine:
         if operations and type(operations[0]) is ops.Outage:
             _end_outage(state, operations[0], stamp_ms)
         state.begin(index, stamp_ms)
-        if state.rules is not rules and state.rules.limits_give_turns:  # waiting dequeues have to join the lines
+        if state.rules is not rules and state.rules.limits_give_permits:  # waiting dequeues must join waitlists
             state.ready_now.update([(name, None) for name, queue in state.queues.items() if len(queue.ready)])
         if state.rules.results_cause_eviction:
             eviction.trim_results(state)
@@ -274,7 +274,7 @@ class StateMachine:
             run_due(state)
             _follow_up(state)
             if state.schedules and not state.paused_ms:
-                self.slot_outcomes = run_due_slots(state)
+                self.slot_outcomes = run_due_occurrences(state)
                 _follow_up(state)
         is_new = not session or self.sessions.accept(session, number, done_below)
         results = self._perform_all(operations) if is_new else None
@@ -385,7 +385,7 @@ def _refill_limits(state: State, count_max: int) -> None:
         refresh_key(state, state.queues[name], key)
     for name in state.shared_limits.refills.take_due(now_ms, constants.SHARED_LIMITS_MAX):
         update_limit(state, state.shared_limits[name])
-    state.lines.changed.update(state.lines.due.take_due(now_ms, len(state.lines.by_limit)))
+    state.waitlists.changed.update(state.waitlists.due.take_due(now_ms, len(state.waitlists.by_limit)))
 
 
 def _expire_unserved(state: State, count_max: int) -> None:

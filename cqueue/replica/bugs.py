@@ -16,7 +16,7 @@ from types import FrameType
 from typing import Any, Final, TypeVar
 
 from cqueue import logs
-from cqueue.core.handlers.schedules import run_due_slots
+from cqueue.core.handlers.schedules import run_due_occurrences
 from cqueue.core.state.queues import Queue
 from cqueue.core.state_machine import Applied, StateMachine, run_due
 from cqueue.core.types import log_entry
@@ -278,7 +278,7 @@ def _variables(frames: list[FrameType]) -> list[Any]:
 def _owner_of_timer(frames: list[FrameType]) -> Job | Schedule | Queue | None:
     codes = {frame.f_code for frame in frames}
     outermost = {type(value): value for value in reversed(_variables(frames))}
-    if run_due_slots.__code__ in codes:
+    if run_due_occurrences.__code__ in codes:
         return outermost.get(Schedule)
     return outermost.get(Job, outermost.get(Queue)) if run_due.__code__ in codes else None
 

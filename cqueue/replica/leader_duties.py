@@ -113,7 +113,7 @@ class Planner:
 def _next_slots(schedule: Schedule, now_ms: int) -> tuple[int, ...]:
     """A schedule's next run times after those already logged, without missed runs that will not be caught up on."""
     rule, after_ms = schedule.settings.rule, cron.plan_end_ms(schedule)
-    late_ms = now_ms - constants.SLOT_LATE_MS
+    late_ms = now_ms - constants.OCCURRENCE_LATE_MS
     missed: tuple[int, ...] = ()
     if after_ms < late_ms:
         if schedule.slots:
@@ -123,9 +123,9 @@ def _next_slots(schedule: Schedule, now_ms: int) -> tuple[int, ...]:
             late_ms = min(late_ms, schedule.came_up_ms + 1)
         # Include one more than will be caught up on, so that the log can tell that slots were missed.
         missed_max = 1 + max(schedule.settings.missed_max - schedule.missed_before(after_ms + 1), 0)
-        found = cron.next_slots(rule, after_ms, min(missed_max, constants.SLOTS_PLANNED_MAX))
+        found = cron.next_slots(rule, after_ms, min(missed_max, constants.OCCURRENCES_PLANNED_MAX))
         missed = tuple(slot_ms for slot_ms in found if slot_ms < late_ms)
         after_ms = late_ms - 1 if len(missed) == missed_max else max(missed, default=after_ms)
-    slots = missed + cron.next_slots(rule, after_ms, constants.SLOTS_PLANNED_MAX - len(missed))
+    slots = missed + cron.next_slots(rule, after_ms, constants.OCCURRENCES_PLANNED_MAX - len(missed))
     soon = tuple(slot_ms for slot_ms in slots if slot_ms <= now_ms + AHEAD_MS)
     return soon if soon or schedule.slots else slots[:1]

@@ -14,7 +14,7 @@ from cqueue.core.state.queues import Queue
 from cqueue.core.state.relations import Taken
 from cqueue.core.state_machine import StateMachine
 from cqueue.core.structures.id_sets import few_of
-from cqueue.core.structures.ready_queue import Lines
+from cqueue.core.structures.ready_queue import PriorityLists
 from cqueue.core.structures.searches import Search, Tag
 from cqueue.core.types.jobs import Change, DependsOn, Job, Parents, Unique
 from tests.core.driver import LEASE_MS, START_MS, Driver
@@ -113,8 +113,8 @@ def take_key(key: str, job_id: int, queue: str = "default") -> Callable[[StateMa
 
 def add_a_line_of_none(machine: StateMachine) -> None:
     """Add an empty line of ready jobs with a wrong size."""
-    default(machine).ready.types["scan"] = lines = Lines("scan")
-    lines._size = 1
+    default(machine).ready.types["scan"] = lists = PriorityLists("scan")
+    lists._size = 1
 
 
 def keep_a_queue_for_nothing(machine: StateMachine) -> None:
@@ -215,7 +215,7 @@ BREACHES: list[Callable[[StateMachine], object]] = [
     take_key("l", 6, "default"),
     let_a_window_go,
     add_a_window,
-    lambda m: setattr(m.state.due, "_next_slot", -1) or m.state.due._order.clear(),
+    lambda m: setattr(m.state.due, "_next_bucket", -1) or m.state.due._order.clear(),
     lambda m: m.sessions.dump()[0].applied.extend([50, 50]),
     lambda m: m.sessions.dump()[0].applied.append(1),
     lambda m: m.keys._remember(Remembered("late", b"", 1, 1, Added(1, 1)), None),
@@ -320,7 +320,7 @@ def given_a_sound_line() -> StateMachine:
 
 def reverse_the_line(machine: StateMachine) -> None:
     """Put job 3 before job 2."""
-    machine.state.order_keys._lines["default\0o"].others = few_of((3, 2))
+    machine.state.order_keys._waitlists["default\0o"].others = few_of((3, 2))
 
 
 def leave_without_a_next(machine: StateMachine) -> None:

@@ -95,7 +95,7 @@ def shared_rates(node, size):
 
 def lines_at_shared_rates(node, size):
     shared_rates(node, size)
-    while len(node.machine.state.lines.by_limit) < size // 5:
+    while len(node.machine.state.waitlists.by_limit) < size // 5:
         conclude(node)
 
 

@@ -72,7 +72,7 @@ def test_wrong_plans_and_duplicate_slots_are_detected(wording) -> None:
     odd = Plan([Planned("s", 1, first_ms, (first_ms + 3, first_ms + 1_000))])
     assert " ".join(Slots().check(machine, [odd], [])) == wording
     assert next(cron.slots(OFTEN.settings.rule, first_ms)) == first_ms + EVERY_MS
-    machine.apply(3, log_entry.stamp(log_entry.TICK, first_ms + constants.SLOT_LATE_MS, LEVEL))
+    machine.apply(3, log_entry.stamp(log_entry.TICK, first_ms + constants.OCCURRENCE_LATE_MS, LEVEL))
     seen = Slots()
     assert list(seen.check(machine, [], [])) == []
     seen.first_id = 1

@@ -21,7 +21,7 @@ from cqueue.core.handlers.receipts import listed_bytes
 from cqueue.core.lifecycle import cleanups
 from cqueue.core.lifecycle.steps import awaited_names
 from cqueue.core.memory import job_memory
-from cqueue.core.memory.accounts import LINES, Account, Usage
+from cqueue.core.memory.accounts import RETENTION_LISTS, Account, Usage
 from cqueue.core.memory.job_memory import carried, carried_by_ready, size
 from cqueue.core.state.children import groups_of, ids_in
 from cqueue.core.state.queues import DEFAULTS, Queue
@@ -35,7 +35,7 @@ from cqueue.core.structures.id_sets import each_of, ids_of
 from cqueue.core.structures.keyed_jobs import KeyedJobs, TypeQueue, What
 from cqueue.core.structures.limiters import KeyLimiter
 from cqueue.core.structures.ranking import Rank
-from cqueue.core.structures.ready_queue import Lines, ReadyJobs
+from cqueue.core.structures.ready_queue import PriorityLists, ReadyJobs
 from cqueue.core.structures.searches import Tag, tags_of
 from cqueue.core.structures.sharded import Sharded
 from cqueue.core.structures.sorted_list import SortedList
@@ -150,12 +150,12 @@ def _ready_jobs_are_ordered(machine: StateMachine) -> Iterator[str]:
     """Each list of ready jobs is ordered by priority, then by place, and the number of ready jobs is right."""
     for queue in machine.state.queues.values():
         in_all = 0
-        lines: list[Lines | KeyedJobs] = []
+        lines: list[PriorityLists | KeyedJobs] = []
         for ready in parts_of(queue):
             if isinstance(ready, FairQueue):
                 lines += [row for alike in (ready._others, *ready.types.values()) for row in alike.rows.values()]
             else:
-                lines += ready.lines()
+                lines += ready.lists()
         for line in lines:
             order = list(line)
             in_all += len(order)
@@ -176,7 +176,7 @@ def _open_keys_hold_back_nothing(machine: StateMachine) -> Iterator[str]:
         if not isinstance(queue.ready, FairQueue):
             continue
         for limiter in queue.ready.keys.limiters.values():
-            if limiter.room and limiter.held_back:
+            if limiter.available and limiter.held_back:
                 yield f"the open limit key {limiter.key!r} holds back jobs in queue {queue.name}"
 
 
@@ -486,7 +486,7 @@ def _accounts_add_up(machine: StateMachine) -> Iterator[str]:
     if state.rules.level >= V0_6 and taken != state.taken_bytes:
         yield f"the queues take {taken} bytes, the cluster says {state.taken_bytes}"
     for name, account in accounts.items():
-        lines = state.queues[name].lines if name in state.queues else [()] * LINES
+        lines = state.queues[name].retention_lists if name in state.queues else [()] * RETENTION_LISTS
         listed = [job_memory.memory_of([job for job in state.jobs.find(list(line)) if job]) for line in lines]
         if listed != account.finished_bytes or not (account.bytes or name in state.queues):
             yield f"the account of queue {name} has {account.finished_bytes} bytes of finished jobs, not {listed}"
@@ -495,7 +495,7 @@ def _accounts_add_up(machine: StateMachine) -> Iterator[str]:
         taken = sum(account.bytes for account in own)
         taken += sum(job_memory.reserved(job) for job in state.jobs if reaches((pattern,), job.queue))
         taken += sum(size for name, size in state.schedules.memory() if reaches((pattern,), name))
-        finished = [sum(account.finished_bytes[line] for account in own) for line in range(LINES)]
+        finished = [sum(account.finished_bytes[line] for account in own) for line in range(RETENTION_LISTS)]
         if (taken, finished, len(own)) != (quota.bytes, quota.finished_bytes, len(quota.queues)):
             yield f"the queues of the quota {pattern} take {taken} bytes, but the counter says {quota.bytes}"
 
@@ -526,7 +526,7 @@ def _searches_are_current(machine: StateMachine) -> Iterator[str]:
             for search, index in (part.tags if isinstance(part, FairQueue) else part).searches.indexes.items():
                 ranks: list[Any] = []
                 for each in index.parts.values():
-                    ranks += each if isinstance(each, Lines) else chain(*each.rows.values())
+                    ranks += each if isinstance(each, PriorityLists) else chain(*each.rows.values())
                 expected = [job.id for job in ready if search.fits(job) and (job.group_keys is not None) == keyed]
                 if index.seen is None and sorted([int(place) for _, place in ranks]) != expected:
                     yield f"a search for {search} in queue {queue.name} does not match the expected jobs {expected}"
@@ -565,9 +565,9 @@ def _shared_limits_hold(machine: StateMachine) -> Iterator[str]:
     for limit in machine.state.shared_limits:
         for weight, queue, limiter in limit.places:
             has_room = not any(limit.reasons(weight, machine.now_ms))
-            if machine.state.rules.limits_give_turns:
-                has_room = not machine.state.lines.hides(limit.name, queue, weight)
-            if has_room != (limiter.room > 0):
+            if machine.state.rules.limits_give_permits:
+                has_room = not machine.state.waitlists.hides(limit.name, queue, weight)
+            if has_room != (limiter.available > 0):
                 held_back = "holds back" if has_room else "lets through"
                 yield f"shared limit {limit.name} {held_back} jobs with weight {weight} of queue {queue}"
 
@@ -851,7 +851,7 @@ def places_in(ready: ReadyJobs | FairQueue) -> Iterator[tuple[What, GroupKeys | 
     for what, held in found:
         if isinstance(held, TypeQueue):
             yield from ((what, row.group_keys, rank) for row in held.rows.values() for rank in row)
-        elif isinstance(held, Lines):
+        elif isinstance(held, PriorityLists):
             yield from ((what, None, rank) for rank in held)
         else:
             yield from (
@@ -861,7 +861,7 @@ def places_in(ready: ReadyJobs | FairQueue) -> Iterator[tuple[What, GroupKeys | 
 
 def order_lines(state: State) -> Iterator[tuple[str, int, tuple[int, ...]]]:
     """Yield the waiting line of each order key, as (name, id of the first job, ids of the jobs behind it)."""
-    lines = state.order_keys._lines.items()
+    lines = state.order_keys._waitlists.items()
     return ((name, line.first, tuple(each_of(line.others))) for name, line in lines)
 
 

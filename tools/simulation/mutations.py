@@ -395,7 +395,7 @@ RULES: Final = tuple(_OLD_RULES)
 _TURNS: Final[dict[str, tuple[Any, str, Any]]] = {
     name.replace("_", "-"): (Rules, name, False)
     for name in (
-        "limits_give_turns",
+        "limits_give_permits",
         "weights_skip_idle_queues",
         "throttled_jobs_back_off",
         "oldest_family_finishes",

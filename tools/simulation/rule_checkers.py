@@ -81,7 +81,7 @@ def _left_out(machine: StateMachine, planned: Planned) -> Iterator[str]:
     for slot_ms in sorted(set(of_rule) - set(planned.slots)):
         row_ms = schedule.came_up_ms if slot_ms > schedule.came_up_ms else 0
         made_up_for = schedule.missed_before(slot_ms) + sum(row_ms < each < slot_ms for each in planned.slots)
-        if slot_ms + constants.SLOT_LATE_MS >= machine.now_ms or made_up_for < settings.missed_max:
+        if slot_ms + constants.OCCURRENCE_LATE_MS >= machine.now_ms or made_up_for < settings.missed_max:
             yield f"schedule {planned.name} leaves out its slot {slot_ms}: {planned}"
 
 

@@ -24,7 +24,7 @@ from cqueue.core.handlers.queries import out_of_reach
 from cqueue.core.lifecycle import cleanups
 from cqueue.core.lifecycle.job_changes import JobChange, renew
 from cqueue.core.lifecycle.retention import keep_parents
-from cqueue.core.lifecycle.transitions import finish, join_line, link_cleanup, reopen, requeue, start_blocked
+from cqueue.core.lifecycle.transitions import finish, join_waitlist, link_cleanup, reopen, requeue, start_blocked
 from cqueue.core.state.state import State
 from cqueue.core.types import constants
 from cqueue.core.types.jobs import BLOCKED, CONCLUDED, DEAD, FINISHED, QUEUED, WAITING, Job, OrderKey, Parents, Status
@@ -52,7 +52,7 @@ def redrive(state: State, job: Job, change: JobChange) -> None:
     reopen(state, job)
     renew(state, job, change)
     requeue(state, job, "redrive")
-    join_line(state, job)
+    join_waitlist(state, job)
     at_once.hold_back_returned(state, job)
     if not job.is_dead_letter:
         withdraw_cleanup(state, job)

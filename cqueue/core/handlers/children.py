@@ -76,7 +76,7 @@ def wake_parents(state: State) -> None:
         left = tuple([wait for wait in waits_of(job) if not has_gathered(state, job, wait.names)])
         if left != waits_of(job):
             _wake(state, state.writable(job), left)
-        cleanup_ids.update([each.cleanup.job_id for each in state.family_line(job)])
+        cleanup_ids.update([each.cleanup.job_id for each in state.lineage(job)])
     for cleanup in filter(None, state.jobs.find(sorted(cleanup_ids - {0}))):
         if cleanup.status == BLOCKED:
             unblock(state, state.writable(cleanup))

@@ -218,7 +218,7 @@ def _fail(state: State, job: Job, item: ops.FailedAttempt) -> None:
         state.statistics.runs_ms[job.id] = item.run_ms
     if item.error and job.details is not None and job.details.changes and state.rules.old_errors_are_shortened:
         _shorten_older_errors(state, job, job.details)
-    if item.error and state.rules.errors_need_memory and not _has_room_for_error(state, job, len(item.error)):
+    if item.error and state.rules.errors_need_memory and not _has_memory_for_error(state, job, len(item.error)):
         item = replace(item, error=tail(item.error, constants.SHORT_ERROR_CHARS_MAX))
     if is_cancelled:
         transitions.finish(state, job, "cancel", item.error)
@@ -240,9 +240,9 @@ def _shorten_older_errors(state: State, job: Job, details: Details) -> None:
         account.reserve(reserved(job) - reserved_before)
 
 
-def _has_room_for_error(state: State, job: Job, error_bytes: int) -> bool:
+def _has_memory_for_error(state: State, job: Job, error_bytes: int) -> bool:
     is_at_quota = state.accounts.quotas and eviction.check_quotas(state, {job.queue: error_bytes}, eviction.MARGIN)
-    return not is_at_quota and eviction.make_room(state, error_bytes, only_concluded=True)
+    return not is_at_quota and eviction.evict_to_fit(state, error_bytes, only_concluded=True)
 
 
 def _release(state: State, job: Job, item: ops.Held) -> Refusal | None:
@@ -270,7 +270,7 @@ def _release(state: State, job: Job, item: ops.Held) -> Refusal | None:
     if item.parked:
         park(state, job, item)
     elif item.delay_ms and not waits and margin.was_refused(state, job):
-        margin.wait_for_room(state, job, item.delay_ms)
+        margin.wait_for_capacity(state, job, item.delay_ms)
     else:
         event: Event = "release_later" if wait_ms else "release"
         transitions.requeue(state, job, event, wait_ms, why, keeps_wait=is_throttled)
@@ -362,10 +362,10 @@ def _progress(state: State, job: Job, item: ops.Report) -> Refusal | None:
 
 
 def _log(state: State, job: Job, lines: tuple[str, ...]) -> None:
-    """Add lines to the log of a job, or drop them if its quota or the cluster has no room."""
+    """Add lines to the log of a job, or drop them if its quota or the cluster has no free memory."""
     added_bytes = log_bytes(lines)
     is_at_quota = eviction.check_quotas(state, {job.queue: added_bytes}, eviction.FULL) is not None
-    if is_at_quota or (state.rules.memory_counts_labels_and_logs and not eviction.make_room(state, added_bytes)):
+    if is_at_quota or (state.rules.memory_counts_labels_and_logs and not eviction.evict_to_fit(state, added_bytes)):
         forget_log(job, len(lines))
     else:
         add_log(job, lines, state.now_ms, state.account_of(job))

@@ -16,7 +16,7 @@ from cqueue.core.types.jobs import Cleanup, Job, Options
 def take_defaults(state: State, job: Job, defaults: Options) -> None:
     """Store the attempts, the backoff and the clean-up in `defaults`, as far as the job and its queue have none.
 
-    Room for the clean-up is reserved even if there is no memory left, because the job is about to run.
+    The clean-up's memory is reserved even if none is free, because the job is about to run.
     """
     if not state.rules.jobs_take_defaults or job.is_dead_letter or _has_run_earlier(state, job):
         return
@@ -30,7 +30,7 @@ def take_defaults(state: State, job: Job, defaults: Options) -> None:
         kind = state.type_name(defaults.on_failure)
         details.cleanup = Cleanup(kind, max_attempts=defaults.cleanup_max_attempts, backoff=defaults.cleanup_backoff)
         state.book(job)
-        eviction.make_room(state, 0)
+        eviction.evict_to_fit(state, 0)
 
 
 def with_chosen_attempts(state: State, job: Job) -> Job:

@@ -107,7 +107,7 @@ def _health(state: State, queue: Queue, now_ms: int, visits: int, *, takes_dead_
     if settings.paused:
         reasons.append("paused")
     if waited_ms >= LATE_MS:
-        reasons += ["late", "limited"] if limited_by or _turns_consumers_away(queue) else ["late"]
+        reasons += ["late", "limited"] if limited_by or _denies_consumers(queue) else ["late"]
     elif limited_by and max(limited_by.values()) >= now_ms + LIMITED_MS:
         reasons.append("limited")
     if waited_ms >= constants.UNATTENDED_MS and not (limited_by or _may_be_attended(state, queue, now_ms)):
@@ -138,7 +138,7 @@ def _last_dead_id(state: State, queue: Queue, visits: int) -> int:
         return 0
     lasts = []
     for rank in (finished_lists.FAILURES, finished_lists.SPARED_FAILURES):
-        jobs = map(state.jobs.get, queue.lines[rank].last_added(visits))
+        jobs = map(state.jobs.get, queue.retention_lists[rank].last_added(visits))
         dead = (job for job in jobs if job and job.status == DEAD and job.queue == queue.name)
         lasts += [(job.finished_ms, job.id) for job in islice(dead, 1)]
     return max(lasts, default=(0, 0))[1]
@@ -163,12 +163,12 @@ def _longest_wait(state: State, queue: Queue, now_ms: int) -> tuple[int, dict[st
     return queue.ready_times.first, limited_by
 
 
-def _turns_consumers_away(queue: Queue) -> bool:
+def _denies_consumers(queue: Queue) -> bool:
     """Whether a limit is saturated, although it is open for a moment before each delivery.
 
-    If no job has moved lately, the consumers that were turned away have become busy, or have gone.
+    If no job has moved lately, the consumers that were denied a job have become busy, or have gone.
     """
-    return bool(queue.turned_away) and queue.count_recent(BY_CONSUMERS) > 0
+    return bool(queue.denied) and queue.count_recent(BY_CONSUMERS) > 0
 
 
 def _behind_retries(state: State, queue: Queue, visits: int) -> int:

@@ -74,7 +74,7 @@ def _is_shared(state: State, job: Job, name: str) -> bool:
     shared = state.erasure_notes.shared_tags
     return any(
         name in shared.get(each.id, ()) and each.status not in FINISHED and each.tags.get(name) == job.tags[name]
-        for each in state.family_line(job)
+        for each in state.lineage(job)
     )
 
 

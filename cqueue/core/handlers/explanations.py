@@ -67,7 +67,7 @@ def explain(state: State, job: Job, reach: Reach | None = None) -> Explanation:
         attended_ms = _last_consumed_ms(state, queue)
         reasons += ["step_errors"] if job.ready_type != job.type else []
         reasons += ["cluster_full"] * (job.type in queue.gates.closed_types())
-        for reason, passes_ms in list(limits_reached(state, queue, job)) or _turns_of_others(state, job):
+        for reason, passes_ms in list(limits_reached(state, queue, job)) or _permits_of_others(state, job):
             reasons.append(reason)
             until_ms = max(until_ms, passes_ms)
     if job.status in WAITING and 0 < expires_ms(state, job) <= until_ms:
@@ -92,10 +92,10 @@ def _pauses_of(state: State, queue: Queue, job: Job) -> list[str]:
     return reasons
 
 
-def _turns_of_others(state: State, job: Job) -> list[tuple[str, int]]:
+def _permits_of_others(state: State, job: Job) -> list[tuple[str, int]]:
     """The reason `other_turn`, if a limit of a ready job keeps its free units for consumers of other jobs."""
-    for line in filter(None, map(state.lines.by_limit.get, ((job.queue, ""), limit_of(job)[0]))):
-        if not any(selector.selects(job) for selector, _ in line.called or islice(line.waiting, 1)):
+    for waitlist in filter(None, map(state.waitlists.by_limit.get, ((job.queue, ""), limit_of(job)[0]))):
+        if not any(selector.selects(job) for selector, _ in waitlist.called or islice(waitlist.waiting, 1)):
             return [("other_turn", 0)]
     return []
 

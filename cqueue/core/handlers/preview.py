@@ -1,7 +1,7 @@
 """Answers `Preview`: says what an operator's operation would do, with the checks of the operation itself.
 
 Each job is judged by the present state, apart from ancestors that the operation would start again. So a preview does
-not foresee that two of its jobs compete, for example for a unique key or for the room in a queue.
+not foresee that two of its jobs compete, for example for a unique key or for a queue's capacity.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from cqueue.core.types.results import Done, Outcome, Previewed, Refusal
 
 def preview(state: State, query: Preview) -> Previewed | Refusal:
     """Answer `Preview`, without changing the state."""
-    # The checks of older levels delete jobs to make room. A new cluster has no level until its first entry.
+    # The checks of older levels evict jobs. A new cluster has no level until its first entry.
     if not state.rules.eviction_is_decided_first and state.next_id > 1:
         return Refusal("not_upgraded", "a dry run needs all nodes to be upgraded")
     operation, revived, cancelled = query.operation, set(query.revived), _Cancelled(state)

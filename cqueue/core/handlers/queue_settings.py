@@ -158,7 +158,7 @@ def _add_labels(state: State, name: str, added: dict[str, str | None]) -> dict[s
     grown_bytes = labels_bytes(labels) - labels_bytes(known)
     if grown_bytes > 0 and (refusal := eviction.check_quotas(state, {name: grown_bytes}, eviction.MARGIN)):
         return refusal
-    if grown_bytes > 0 and state.rules.memory_counts_labels_and_logs and not eviction.make_room(state, grown_bytes):
+    if grown_bytes > 0 and state.rules.memory_counts_labels_and_logs and not eviction.evict_to_fit(state, grown_bytes):
         return Refusal("queue_full", f"there is no memory for more labels: all take {state.max_bytes} bytes")
     state.accounts.of(name).grow(later=grown_bytes)
     return labels

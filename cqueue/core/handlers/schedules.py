@@ -1,7 +1,7 @@
-"""Handles operations on schedules, and enqueues a schedule's job when one of its run times (slots) is due.
+"""Handles operations on schedules, and enqueues a schedule's job when one of its occurrences (run times) is due.
 
-The slots are in the log, and the entry that finds one due enqueues its job. So each slot is processed once, whichever
-node leads. A slot processed more than `constants.SLOT_LATE_MS` late counts as missed.
+The occurrences are in the log, and the entry that finds one due enqueues its job. So each occurrence is processed once,
+whichever node leads. An occurrence processed more than `constants.OCCURRENCE_LATE_MS` late counts as missed.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from cqueue.core.types.schedules import Outcome, Schedule
 
 
 def set_schedule(state: State, operation: SetSchedule) -> ScheduleFound | Refusal:
-    """Create a schedule or change its settings. Its planned slots stay valid if its rule does not change."""
+    """Create a schedule or change its settings. Its planned occurrences stay valid if its rule does not change."""
     schedules, settings, name = state.schedules, operation.settings, operation.name
     known = schedules.get(name)
     if known is None and len(schedules) >= constants.SCHEDULES_MAX:
@@ -39,7 +39,7 @@ def set_schedule(state: State, operation: SetSchedule) -> ScheduleFound | Refusa
     elif known.settings.rule == settings.rule:
         schedule = replace(known, settings=settings, changed_index=state.index)
     else:
-        schedule = _without_slots(state, replace(known, settings=settings))
+        schedule = _without_occurrences(state, replace(known, settings=settings))
     queue, added_bytes = settings.job.queue, needed_by([settings.job])
     if known is not None and known.settings.job.queue == queue:
         added_bytes -= needed_by([known.settings.job])
@@ -78,14 +78,14 @@ def change_schedule(state: State, operation: ChangeSchedule) -> ScheduleFound | 
         return Accepted()
     paused = operation.verb == "pause"
     if schedule.paused != paused:
-        # Slots that pass during a pause do not count as missed.
-        schedule = replace(_without_slots(state, schedule), paused=paused)
+        # Occurrences that pass during a pause do not count as missed.
+        schedule = replace(_without_occurrences(state, schedule), paused=paused)
         state.schedules.put(schedule)
     return ScheduleFound(schedule)
 
 
 def plan(state: State, operation: Plan) -> Accepted:
-    """Add planned slots. A plan that does not continue from the schedule's current state is outdated and ignored."""
+    """Add planned occurrences. A plan that does not continue from the schedule's state is outdated and ignored."""
     schedules = state.schedules
     for planned in operation.plans:
         schedule = schedules.get(planned.name)
@@ -95,54 +95,54 @@ def plan(state: State, operation: Plan) -> Accepted:
             and (schedule.changed_index, schedule.planned_ms) == (planned.changed_index, planned.after_ms)
             and all(before < after for before, after in pairwise((planned.after_ms, *planned.slots)))
         ):
-            slots = schedule.slots + planned.slots
-            due_ms = schedule.due_ms or slots[0]
-            schedules.put(replace(schedule, slots=slots, due_ms=due_ms, planned_ms=slots[-1]))
-            # Even if the plan has few slots, stop planning: the schedule's rule gives no more.
+            occurrences = schedule.slots + planned.slots
+            due_ms = schedule.due_ms or occurrences[0]
+            schedules.put(replace(schedule, slots=occurrences, due_ms=due_ms, planned_ms=occurrences[-1]))
+            # Even if the plan has few occurrences, stop planning: the schedule's rule gives no more.
             schedules.unplanned.pop(planned.name, None)
     return Accepted()
 
 
-def _without_slots(state: State, schedule: Schedule) -> Schedule:
-    """The schedule without slots: planning restarts from the current time."""
+def _without_occurrences(state: State, schedule: Schedule) -> Schedule:
+    """The schedule without occurrences: planning restarts from the current time."""
     return replace(schedule, changed_index=state.index, planned_ms=state.now_ms, slots=(), due_ms=0)
 
 
-def run_due_slots(state: State) -> list[Outcome]:
-    """Process due slots, one for each schedule and at most `constants.SWEEP_SLOTS_MAX`."""
+def run_due_occurrences(state: State) -> list[Outcome]:
+    """Process due occurrences, one for each schedule and at most `constants.SWEEP_SLOTS_MAX`."""
     schedules = state.schedules
     outcomes = []
     for name in schedules.due.take_due(state.now_ms, constants.SWEEP_SLOTS_MAX):
-        schedule, outcome = _run_slot(state, schedules[name])
+        schedule, outcome = _run_occurrence(state, schedules[name])
         schedules.put(schedule)
         outcomes.append(outcome)
     return outcomes
 
 
-def _run_slot(state: State, schedule: Schedule) -> tuple[Schedule, Outcome]:
-    """Process the first slot of a schedule. Without capacity for its job, the slot stays and is retried later."""
-    slot_ms, slots = schedule.slots[0], schedule.slots[1:]
-    due_ms = slots[0] if slots else 0
-    is_missed = slot_ms + constants.SLOT_LATE_MS < state.now_ms
-    missed = schedule.missed_before(slot_ms) + 1 if is_missed else 0
-    after = replace(schedule, slots=slots, due_ms=due_ms, came_up_ms=state.now_ms, missed=missed)
+def _run_occurrence(state: State, schedule: Schedule) -> tuple[Schedule, Outcome]:
+    """Process the first occurrence of a schedule. Without capacity for its job, it stays and is retried later."""
+    occurrence_ms, occurrences = schedule.slots[0], schedule.slots[1:]
+    due_ms = occurrences[0] if occurrences else 0
+    is_missed = occurrence_ms + constants.OCCURRENCE_LATE_MS < state.now_ms
+    missed = schedule.missed_before(occurrence_ms) + 1 if is_missed else 0
+    after = replace(schedule, slots=occurrences, due_ms=due_ms, came_up_ms=state.now_ms, missed=missed)
     if missed > schedule.settings.missed_max:
-        return replace(after, skipped_ms=slot_ms, skipped="missed"), "missed"
+        return replace(after, skipped_ms=occurrence_ms, skipped="missed"), "missed"
     if schedule.settings.overlap == "skip" and _has_unfinished(state, schedule):
         retries.bring_forward_with_children(state, state.jobs[schedule.last_id])
-        return replace(after, skipped_ms=slot_ms, skipped="overlap"), "overlap"
-    started = _start(state, schedule, slot_ms)
+        return replace(after, skipped_ms=occurrence_ms, skipped="overlap"), "overlap"
+    started = _start(state, schedule, occurrence_ms)
     if isinstance(started, Refusal):
-        return replace(schedule, due_ms=state.now_ms + constants.SLOT_AGAIN_MS), "refused"
+        return replace(schedule, due_ms=state.now_ms + constants.OCCURRENCE_RETRY_MS), "refused"
     if started.duplicates and state.rules.schedule_skips_duplicates:
-        return replace(after, skipped_ms=slot_ms, skipped="duplicate"), "duplicate"
+        return replace(after, skipped_ms=occurrence_ms, skipped="duplicate"), "duplicate"
     [job_id] = started.ids
-    after = replace(after, last_id=job_id, last_ms=slot_ms)
+    after = replace(after, last_id=job_id, last_ms=occurrence_ms)
     return after, "duplicate" if started.duplicates else "enqueued"
 
 
 def _run(state: State, schedule: Schedule) -> Enqueued | Refusal:
-    """Enqueue a job now, outside of the slots."""
+    """Enqueue a job now, in addition to the schedule's occurrences."""
     if schedule.settings.overlap == "skip" and _has_unfinished(state, schedule):
         return Refusal("last_unfinished", f"job {schedule.last_id}, the last one of {schedule.name}, is not finished")
     started = _start(state, schedule, 0)
@@ -151,8 +151,8 @@ def _run(state: State, schedule: Schedule) -> Enqueued | Refusal:
     return started
 
 
-def _start(state: State, schedule: Schedule, slot_ms: int) -> Enqueued | Refusal:
-    """Enqueue the schedule's job for the slot at `slot_ms`, or for a manual run if that is 0.
+def _start(state: State, schedule: Schedule, occurrence_ms: int) -> Enqueued | Refusal:
+    """Enqueue the schedule's job for `occurrence_ms`, or for a manual run if that is 0.
 
     With the overlap `replace`, the previous job is cancelled only after the new job was added.
     """
@@ -162,8 +162,8 @@ def _start(state: State, schedule: Schedule, slot_ms: int) -> Enqueued | Refusal
     replaced = state.jobs[schedule.last_id] if replaces and state.rules.schedule_enqueues_before_cancel else None
     started = enqueue(state, Enqueue([schedule.settings.job]), replaced=replaced)
     if isinstance(started, Enqueued) and not started.duplicates:
-        if slot_ms:
-            state.jobs[started.ids[0]].with_details().slot_ms = slot_ms
+        if occurrence_ms:
+            state.jobs[started.ids[0]].with_details().slot_ms = occurrence_ms
         if replaced is not None:
             settle(state, Cancel([replaced.id]))
     return started

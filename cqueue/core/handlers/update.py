@@ -26,7 +26,7 @@ from cqueue.core.lifecycle.job_changes import (
     wait_max_ms,
 )
 from cqueue.core.lifecycle.retention import check_capacity
-from cqueue.core.lifecycle.transitions import add_delay, change_queue, drop_timer, join_line, requeue, unindexed
+from cqueue.core.lifecycle.transitions import add_delay, change_queue, drop_timer, join_waitlist, requeue, unindexed
 from cqueue.core.memory.job_memory import is_backing_off, memory_of, reserved
 from cqueue.core.state.state import State
 from cqueue.core.types import constants
@@ -107,7 +107,7 @@ def _move(state: State, job: Job, changes: Changes, which_wait: str | None, name
         at_once.hold_back_returned(state, job)
         redrive_children(state, job)
         withdraw_cleanup(state, job)
-    join_line(state, job)
+    join_waitlist(state, job)
     if job.status == BLOCKED:
         unblock(state, job)  # only its old queue may have held it back
 

@@ -101,11 +101,11 @@ def check_move(state: State, job: Job, queue: str, *, force: bool) -> Refusal | 
 
 
 def _check_not_undone(state: State, job: Job, *, force: bool) -> Refusal | None:
-    line = state.family_line(job)
-    if not force and (undone := next((each for each in line if _is_undone(state, each)), None)):
+    lineage = state.lineage(job)
+    if not force and (undone := next((each for each in lineage if _is_undone(state, each)), None)):
         why = f"job {undone.id} is a part of work that has failed, and that a clean-up may have undone"
         return Refusal("cleanup_begun", f"{why}: a redrive needs `force`")
-    for failed in [each for each in line if each.cleanup.job_id]:
+    for failed in [each for each in lineage if each.cleanup.job_id]:
         cleanup = state.jobs.get(failed.cleanup.job_id)
         what = f"the clean-up of job {failed.id}, job {failed.cleanup.job_id},"
         if cleanup is not None and cleanup.status == IN_PROGRESS:
@@ -134,7 +134,7 @@ def mark_undone(state: State, job: Job) -> None:
 
 def drop_action(state: State, job: Job) -> Action:
     """What happens to the children that a job gives up, because it is deleted or starts again from an earlier step."""
-    return "undo" if any(each.cleanup.type or each.cleanup.is_undone for each in state.family_line(job)) else "drop"
+    return "undo" if any(each.cleanup.type or each.cleanup.is_undone for each in state.lineage(job)) else "drop"
 
 
 def skipped_children(state: State, job: Job) -> int:
@@ -154,7 +154,7 @@ def check_purge(state: State, job: Job, *, by_filter: bool) -> Refusal | None:
     """Refuse to delete a job that a clean-up may still need, or by a filter, a clean-up that is still owed."""
     if by_filter and job.cleanup.failed_id and job.status not in {CONCLUDED, CANCELLED}:
         return Refusal("cleanup_pending", f"job {job.id} has yet to clean up after job {job.cleanup.failed_id}")
-    owner = next((each for each in state.family_line(job)[1:] if each.cleanup.type), None)
+    owner = next((each for each in state.lineage(job)[1:] if each.cleanup.type), None)
     if owner is not None and state.children.has_unfinished_descendants(job.id):
         return Refusal(
             "cleanup_pending", f"a clean-up of job {owner.id} would not wait for the children of job {job.id}"

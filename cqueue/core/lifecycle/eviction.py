@@ -1,4 +1,4 @@
-"""Decides whether new data fits into the cluster's memory and into quotas, and deletes finished jobs to make room.
+"""Decides whether new data fits into the cluster's memory and into quotas, and evicts finished jobs so that it does.
 
 Data fits if it would fit without the finished jobs that can be deleted. That is decided from the counts of
 `memory.accounts` before anything is deleted, so a refused request deletes nothing. Up to feature level 6, jobs
@@ -22,7 +22,7 @@ from typing import Final, NamedTuple
 
 from cqueue.core.lifecycle.finished_lists import STOPPED, SUCCESSES, oldest
 from cqueue.core.lifecycle.retention import delete_job
-from cqueue.core.memory.accounts import LINES, Quota
+from cqueue.core.memory.accounts import RETENTION_LISTS, Quota
 from cqueue.core.memory.job_memory import (
     BASE_BYTES,
     CHILD_BYTES,
@@ -40,7 +40,7 @@ from cqueue.core.types.operations import NewJob
 from cqueue.core.types.results import Refusal
 
 NEARLY_FULL_PERCENT: Final = 99
-_ALL: Final = LINES - 1
+_ALL: Final = RETENTION_LISTS - 1
 _CONCLUDED: Final = 1
 """How many of a queue's retention lists may be emptied. A result is not worth a job that can be redriven."""
 
@@ -52,7 +52,7 @@ class Share(NamedTuple):
     """
 
     percent: int
-    lines: int = _CONCLUDED
+    list_count: int = _CONCLUDED
     cluster_percent: int = 100
 
     @property
@@ -72,19 +72,22 @@ Needs = Mapping[str, int]
 """{queue: bytes that a request adds to it}."""
 
 
-def make_room(state: State, added_bytes: int, *, only_concluded: bool = False) -> bool:
+def evict_to_fit(state: State, added_bytes: int, *, only_concluded: bool = False) -> bool:
     """Delete finished jobs so that `added_bytes` fit into the cluster's memory. Returns whether they fit."""
     if state.taken_bytes + added_bytes <= state.max_bytes:
         return True
-    lines = _CONCLUDED if only_concluded else _ALL
-    if state.rules.eviction_is_decided_first and not _can_fit(state, added_bytes, lines):
+    list_count = _CONCLUDED if only_concluded else _ALL
+    if state.rules.eviction_is_decided_first and not _can_fit(state, added_bytes, list_count):
         return False
-    _delete(state, state.queues, lines, lambda: state.taken_bytes + added_bytes > state.max_bytes)
+    _delete(state, state.queues, list_count, lambda: state.taken_bytes + added_bytes > state.max_bytes)
     return state.rules.eviction_is_decided_first or state.taken_bytes + added_bytes <= state.max_bytes
 
 
-def _can_fit(state: State, added_bytes: int, lines: int = _ALL, percent: int = 100) -> bool:
-    return state.taken_bytes - sum(state.usage.finished_bytes[:lines]) + added_bytes <= state.max_bytes * percent // 100
+def _can_fit(state: State, added_bytes: int, list_count: int = _ALL, percent: int = 100) -> bool:
+    return (
+        state.taken_bytes - sum(state.usage.finished_bytes[:list_count]) + added_bytes
+        <= state.max_bytes * percent // 100
+    )
 
 
 def check_memory(
@@ -108,7 +111,7 @@ def check_memory(
         return None
     if share.has_cluster_margin:
         return None if _can_fit(state, added_bytes, _CONCLUDED, share.cluster_percent) else cluster_full(state)
-    fits = _can_fit if state.rules.eviction_is_decided_first else make_room
+    fits = _can_fit if state.rules.eviction_is_decided_first else evict_to_fit
     return None if fits(state, added_bytes) else cluster_full(state)
 
 
@@ -127,7 +130,7 @@ def needed(state: State, news: list[NewJob]) -> int:
 
 
 def needs_of(news: list[NewJob], extra_bytes: int = 0) -> dict[str, int]:
-    """The room that new jobs need in the quotas of each queue, with `extra_bytes` more for each job."""
+    """The bytes that new jobs need in the quotas of each queue, with `extra_bytes` more for each job."""
     by_queue = grouped([new.queue for new in news], news)
     return {queue: needed_by(alike) + reserved_for(alike) + len(alike) * extra_bytes for queue, alike in by_queue}
 
@@ -166,18 +169,18 @@ def by_quota(state: State, needs: Needs) -> dict[Quota, int]:
 
 def kept_bytes(quota: Quota, share: Share) -> int:
     """What a quota holds without the finished jobs that a request with this share may delete."""
-    return quota.bytes - sum(quota.finished_bytes[: share.lines])
+    return quota.bytes - sum(quota.finished_bytes[: share.list_count])
 
 
 def share_of_children(state: State, parent: Job, children: list[NewJob]) -> Share:
     """How much of their quotas children may fill, up to feature level 7. `lifecycle.families` has the later rule.
 
-    An old family gets extra room. If even that is full, one family at a time may use the margin, until each of its
+    An old family gets extra capacity. If even that is full, one family at a time may use the margin, until each of its
     descendants has ended or sleeps. The caller then calls `lend_margin`.
     """
     if not state.accounts.quotas:
         return FULL
-    root = state.family_line(parent)[-1]
+    root = state.lineage(parent)[-1]
     if state.now_ms < root.created_ms + constants.PARENT_WAIT_MS:
         return FULL
     if check_quotas(state, needs_of(children, CHILD_BYTES), PARENTS) is None:
@@ -188,7 +191,7 @@ def share_of_children(state: State, parent: Job, children: list[NewJob]) -> Shar
 
 
 def check_redrive(state: State, job: Job) -> Refusal | None:
-    """The refusal if a job and the dependents that return with it cannot reserve their room in their quotas again."""
+    """The refusal if a job and the dependents that return with it cannot reserve their memory in their quotas again."""
     needs = Counter({job.queue: RESERVED_FOR_NEW_BYTES} if job.finished_index else {})
     if state.accounts.quotas and state.rules.redrive_counts_dependents:
         seen = {job.id}
@@ -202,7 +205,7 @@ def check_redrive(state: State, job: Job) -> Refusal | None:
 
 
 def _needs_of_dependents(state: State, pending_ids: list[int], seen: set[int]) -> Counter[str]:
-    """The room for the jobs that were cancelled because of these jobs, also indirectly. Skips and extends `seen`."""
+    """The bytes for the jobs that were cancelled because of these jobs, also indirectly. Skips and extends `seen`."""
     needs: Counter[str] = Counter()
     while pending_ids:
         for job in filter(None, state.jobs.find(state.dependencies.children(pending_ids.pop()))):
@@ -215,7 +218,7 @@ def _needs_of_dependents(state: State, pending_ids: list[int], seen: set[int]) -
 
 def lend_margin(state: State, parent: Job, children: list[NewJob]) -> None:
     """Record that the family of `parent` has added children in the margin of their quotas."""
-    family_id = state.family_line(parent)[-1].id
+    family_id = state.lineage(parent)[-1].id
     for queue in {new.queue for new in children}:
         for quota in state.accounts.quotas_of(queue):
             quota.family_id = family_id
@@ -225,7 +228,7 @@ def trim(state: State, queues: Collection[str], share: Share = NEW_WORK) -> None
     """After these queues have grown, delete finished jobs until their quotas and the cluster are within the limits."""
     trim_quotas(state, queues, share)
     if state.rules.eviction_is_decided_first:
-        make_room(state, 0, only_concluded=share.has_cluster_margin)
+        evict_to_fit(state, 0, only_concluded=share.has_cluster_margin)
 
 
 def trim_quotas(state: State, queues: Collection[str], share: Share = NEW_WORK) -> None:
@@ -233,12 +236,12 @@ def trim_quotas(state: State, queues: Collection[str], share: Share = NEW_WORK) 
     for queue in sorted(queues) if state.accounts.overfull else ():
         for quota in state.accounts.quotas_of(queue):
             if quota.bytes > quota.max_bytes and kept_bytes(quota, share) <= quota.limit(share.percent):
-                _trim_quota(state, quota, quota.limit(share.percent), share.lines)
+                _trim_quota(state, quota, quota.limit(share.percent), share.list_count)
 
 
-def _trim_quota(state: State, quota: Quota, most_bytes: int, lines: int) -> None:
-    if quota.bytes > most_bytes and any(quota.finished_bytes[:lines]):
-        _delete(state, quota.queues, lines, lambda: quota.bytes > most_bytes)
+def _trim_quota(state: State, quota: Quota, most_bytes: int, list_count: int) -> None:
+    if quota.bytes > most_bytes and any(quota.finished_bytes[:list_count]):
+        _delete(state, quota.queues, list_count, lambda: quota.bytes > most_bytes)
 
 
 def trim_results(state: State) -> None:
@@ -259,7 +262,7 @@ def trim_results(state: State) -> None:
 def _free_share_of_successes(state: State) -> None:
     """Delete cancelled and expired jobs until results have their share, or each result would push out the last one.
 
-    Those jobs keep an equal share. If they take less, it is a backlog that leaves the results no room.
+    Those jobs keep an equal share. If they take less, it is a backlog that leaves no memory for the results.
     """
     finished_bytes = state.usage.finished_bytes
     share_bytes = state.max_bytes // constants.SUCCESSES_SHARE
@@ -270,11 +273,11 @@ def _free_share_of_successes(state: State) -> None:
         return state.taken_bytes - finished_bytes[SUCCESSES] > state.max_bytes - share_bytes
 
     if finished_bytes[SUCCESSES] and finished_bytes[STOPPED] and state.rules.successes_keep_share and is_over():
-        _delete(state, state.queues, STOPPED + 1, is_over, first_line=STOPPED)
+        _delete(state, state.queues, STOPPED + 1, is_over, first_list=STOPPED)
 
 
 def _delete(
-    state: State, queues: Collection[str], lines: int, is_over: Callable[[], bool], first_line: int = 0
+    state: State, queues: Collection[str], list_count: int, is_over: Callable[[], bool], first_list: int = 0
 ) -> None:
     """Delete finished jobs of these queues while `is_over`: successes first, from the queue where they take the most.
 
@@ -283,24 +286,24 @@ def _delete(
     if len(state.jobs) == state.live:
         return
     deleted = 0
-    fullest = _sorted_places(state, queues, lines)
+    fullest = _sorted_places(state, queues, list_count)
     while is_over() and deleted < constants.ROOM_JOBS_MAX and fullest:
         at, _, name = place = fullest.pop()
-        if -at < first_line:
+        if -at < first_list:
             continue
-        if place not in _places(state, name, lines):
+        if place not in _places(state, name, list_count):
             continue  # The list has changed, and is in `fullest` again under its new size.
         jobs = oldest(state, state.queues[name], -at, constants.SWEEP_JOBS_MAX)
         parents = state.jobs.find([parent_id for job in jobs if job.parents for parent_id in job.parents.ids])
         for job in jobs:
             if not is_over():
                 break
-            _note_deletion(state, job, is_for_results=first_line == STOPPED)
+            _note_deletion(state, job, is_for_results=first_list == STOPPED)
             delete_job(state, job)
             deleted += 1
         # Parents that are no longer spared have joined the lists of their queues.
         for changed in {name, *(parent.queue for parent in parents if parent)}:
-            for place in _places(state, changed, lines) if changed in queues else ():
+            for place in _places(state, changed, list_count) if changed in queues else ():
                 insort(fullest, place)
 
 
@@ -313,17 +316,19 @@ def _note_deletion(state: State, job: Job, *, is_for_results: bool) -> None:
         state.note_early_deletion([job], "memory")
 
 
-def _sorted_places(state: State, queues: Collection[str], lines: int) -> list[tuple[int, int, str]]:
+def _sorted_places(state: State, queues: Collection[str], list_count: int) -> list[tuple[int, int, str]]:
     # A quota with a small share of all queues sorts its own lists faster.
     if state.rules.eviction_goes_by_bytes and 20 * len(queues) > len(state.queues):
-        return state.accounts.retention_lists(queues, lines)
-    return sorted([place for name in queues for place in _places(state, name, lines)])
+        return state.accounts.retention_lists(queues, list_count)
+    return sorted([place for name in queues for place in _places(state, name, list_count)])
 
 
-def _places(state: State, name: str, lines: int) -> list[tuple[int, int, str]]:
-    """Sort keys for the first `lines` retention lists of a queue. The highest key is emptied first."""
+def _places(state: State, name: str, list_count: int) -> list[tuple[int, int, str]]:
+    """Sort keys for the first `list_count` retention lists of a queue. The highest key is emptied first."""
     queue = state.queues.get(name)
     if queue is None:
         return []
-    sizes = queue.account.finished_bytes if state.rules.eviction_goes_by_bytes else list(map(len, queue.lines))
-    return [(-at, size, name) for at, size in enumerate(sizes[:lines]) if size]
+    sizes = (
+        queue.account.finished_bytes if state.rules.eviction_goes_by_bytes else list(map(len, queue.retention_lists))
+    )
+    return [(-at, size, name) for at, size in enumerate(sizes[:list_count]) if size]

@@ -1,8 +1,8 @@
-"""Divides the room of a quota between families, so that the oldest family can finish, or dies with the reason.
+"""Divides the capacity of a quota between families, so that the oldest family can finish, or dies with the reason.
 
 Parents keep their children until they end. So families that each got a part of what they need would wait for each other
 for ever. The oldest family may fill the quota and its margin. The others add children only while the children of all
-families take at most half of the room that other jobs leave.
+families take at most half of the capacity that other jobs leave.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ def record_children(state: State, parent: Job, children: list[NewJob]) -> None:
 
 def root_id_of(state: State, parent: Job) -> int:
     """The id of the oldest ancestor that has not ended, or else of the job itself."""
-    ids = [job.id for job in state.family_line(parent) if job.status not in FINISHED and not job.is_dead_letter]
+    ids = [job.id for job in state.lineage(parent) if job.status not in FINISHED and not job.is_dead_letter]
     return min(ids, default=parent.id)
 
 
@@ -85,7 +85,7 @@ def _sleeps(state: State, root_id: int) -> bool:
 
 
 def _is_stuck(family: Family, lacked_bytes: int, now_ms: int) -> bool:
-    """Record how much room the oldest family lacks. Returns whether that has not become less for a long time."""
+    """Record how many bytes the oldest family lacks. Returns whether that has not become less for a long time."""
     if not 0 < family.lacked_bytes <= lacked_bytes:
         family.lacked_bytes, family.lacked_ms = lacked_bytes, now_ms
     return now_ms >= family.lacked_ms + constants.FAMILY_STUCK_MS

@@ -21,7 +21,7 @@ from cqueue.core.state.state import State
 from cqueue.core.types.jobs import CANCELLED, CONCLUDED, DEAD, EXPIRED, FINISHED, Job, Status
 
 SUCCESSES, SPARED_SUCCESSES, STOPPED, FAILURES, SPARED_FAILURES = range(5)
-"""The positions of the lists in `Queue.lines`. The jobs of earlier lists are deleted first."""
+"""The positions of the lists in `Queue.retention_lists`. The jobs of earlier lists are deleted first."""
 COUNTED: Final = (SUCCESSES, STOPPED, FAILURES)
 """The lists of `Queue.finished`, to which `retention_jobs` and `retention_ms` apply."""
 _BY_STATUS: Final[dict[Status, int]] = {CONCLUDED: SUCCESSES, CANCELLED: STOPPED, EXPIRED: STOPPED, DEAD: FAILURES}
@@ -39,7 +39,7 @@ def is_listed(state: State, job: Job) -> bool:
 
 
 def _rank_of(state: State, job: Job) -> int:
-    """The position in `Queue.lines` of a finished job's retention list, unless an unfinished job depends on the job."""
+    """The index of a finished job's list in `Queue.retention_lists`, unless an unfinished job depends on the job."""
     rules = state.rules
     details = job.details
     if details is not None:
@@ -52,14 +52,14 @@ def _rank_of(state: State, job: Job) -> int:
 
 def has_empty_list(state: State, job: Job) -> bool:
     """Whether the list to which a finished job belongs is empty, which shows that the job is not in it."""
-    return not state.queues[job.queue].lines[_rank_of(state, job)]
+    return not state.queues[job.queue].retention_lists[_rank_of(state, job)]
 
 
 def make_deletable(state: State, job: Job) -> None:
     """Append a finished job to its retention list, so that it can be deleted. Change its size only inside `resized`."""
     queue = state.queues[job.queue]
     rank = _rank_of(state, job)
-    queue.lines[rank].add([job.id])
+    queue.retention_lists[rank].add([job.id])
     queue.account.grow_finished(rank, memory_of([job]))
 
 
@@ -67,9 +67,9 @@ def exempt(state: State, job: Job) -> None:
     """Remove a finished job from its retention list, so that retention does not delete it."""
     queue = state.queues[job.queue]
     rank = _rank_of(state, job)
-    if not queue.lines[rank]:
+    if not queue.retention_lists[rank]:
         rebuild(state, queue)
-    queue.lines[rank].discard(job.id)
+    queue.retention_lists[rank].discard(job.id)
     queue.account.grow_finished(rank, -memory_of([job]))
 
 
@@ -84,7 +84,7 @@ def resized(state: State, job: Job) -> Iterator[None]:
 
 def oldest(state: State, queue: Queue, rank: int, count: int) -> list[Job]:
     """The first `count` jobs of a list, or as many as it has. None of them comes twice."""
-    ids = list(dict.fromkeys(islice(queue.lines[rank], count)))
+    ids = list(dict.fromkeys(islice(queue.retention_lists[rank], count)))
     jobs = state.jobs.some(ids)
     if all(jobs):
         return jobs
@@ -94,7 +94,9 @@ def oldest(state: State, queue: Queue, rank: int, count: int) -> list[Job]:
 
 def oldest_of_each(state: State, queue: Queue) -> dict[int, Job]:
     """The first job of each counted list that has any, by the list's position."""
-    firsts = {rank: state.jobs.get(queue.lines[rank].first) for rank in COUNTED if queue.lines[rank]}
+    firsts = {
+        rank: state.jobs.get(queue.retention_lists[rank].first) for rank in COUNTED if queue.retention_lists[rank]
+    }
     stored = {rank: job for rank, job in firsts.items() if job is not None}
     if len(stored) == len(firsts):
         return stored
@@ -112,8 +114,8 @@ def load_finished(state: State, job_ids: list[int]) -> None:
 def rebuild(state: State, queue: Queue) -> None:
     """List each deletable job of a queue's lists once, in the same order, and count their memory anew."""
     ids = list(dict.fromkeys(queue.finished_ids()))
-    for rank, line in enumerate(queue.lines):
-        line.clear()
+    for rank, retention_list in enumerate(queue.retention_lists):
+        retention_list.clear()
         queue.account.grow_finished(rank, -queue.account.finished_bytes[rank])
     for job in state.jobs.find(ids):
         if job is not None and job.queue == queue.name and is_listed(state, job):
@@ -123,7 +125,7 @@ def rebuild(state: State, queue: Queue) -> None:
 def rebuild_if_damaged(state: State, queue: Queue) -> None:
     """Rebuild the lists of a queue if they miscount, or have a job twice or one that must not be deleted."""
     ids = queue.finished_ids()
-    are_counted = len(ids) == len(set(ids)) == sum(map(len, queue.lines))
+    are_counted = len(ids) == len(set(ids)) == sum(map(len, queue.retention_lists))
     is_intact = are_counted and all(job is not None and is_listed(state, job) for job in state.jobs.find(ids))
     if not is_intact:
         rebuild(state, queue)
@@ -131,9 +133,11 @@ def rebuild_if_damaged(state: State, queue: Queue) -> None:
 
 def rank_again(state: State, queue: Queue) -> None:
     """After a change of the feature level, move each finished job to the retention list that the new rules give it."""
-    for rank, line in zip(COUNTED, queue.finished, strict=True):
-        others = [job for job in state.jobs.find(list(line)) if job and job.details and _rank_of(state, job) != rank]
+    for rank, retention_list in zip(COUNTED, queue.finished, strict=True):
+        others = [
+            job for job in state.jobs.find(list(retention_list)) if job and job.details and _rank_of(state, job) != rank
+        ]
         for job in others:
-            line.discard(job.id)
+            retention_list.discard(job.id)
             queue.account.grow_finished(rank, -memory_of([job]))
             make_deletable(state, job)

@@ -25,7 +25,7 @@ from cqueue.step_parts import HANDLED
 
 def given_up_by(state: State, job: Job, revived: Container[int] = ()) -> int:
     """The id of the nearest ancestor that has given a job up, or 0. The jobs in `revived` count as running again."""
-    for each in state.family_line(job):
+    for each in state.lineage(job):
         has_stopped = each.status in {CANCELLED, EXPIRED} or each.cancel_requested or each.cleanup.job_id
         if has_stopped and each is not job and each.id not in revived:
             return each.id
@@ -43,8 +43,8 @@ def with_given_up_by(state: State, job: Job) -> Job:
 
 def is_handled(state: State, job: Job) -> bool:
     """Whether a job or one of its ancestors has handled a failure, or is a child that is no longer awaited."""
-    line = state.family_line(job)
-    for child, parent in zip_longest(line, line[1:]):
+    lineage = state.lineage(job)
+    for child, parent in zip_longest(lineage, lineage[1:]):
         if _has_handled_failure(child):
             return True
         awaited = open_groups(parent).values() if parent is not None and parent.status != CONCLUDED else ()

@@ -269,7 +269,7 @@ def change_rules(state: State, level: int) -> None:
     if state.rules.jobs_take_defaults and not before.jobs_take_defaults:
         state.defaults_index = state.index + 1
     may_be_blocked = state.rules.erasure_spares_shared_limits and not before.erasure_spares_shared_limits
-    if may_be_blocked or (state.rules.limits_give_turns and not before.limits_give_turns):
+    if may_be_blocked or (state.rules.limits_give_permits and not before.limits_give_permits):
         for limit in state.shared_limits:
             for weight, name, _ in limit.places:
                 turns.show_or_hide(state, state.queues[name], limit.name, weight)

@@ -30,7 +30,7 @@ def write(state: State, job: Job, report: Report) -> None:
             output.is_cut = output.is_full = True
         output.number = report.output_number or output.number
         if not output.is_full:
-            most = constants.OUTPUT_BYTES_MAX if _has_room(state, job, report) else len(output.lines)
+            most = constants.OUTPUT_BYTES_MAX if _has_capacity(state, job, report) else len(output.lines)
             output.write(report.output, most, state.now_ms)
     if failed := {error.name for error in report.step_errors or () if error.value is not None}:
         output.keep(lambda step: step not in failed, state.now_ms)
@@ -38,11 +38,11 @@ def write(state: State, job: Job, report: Report) -> None:
     eviction.trim_quotas(state, [job.queue], eviction.FULL)
 
 
-def _has_room(state: State, job: Job, report: Report) -> bool:
+def _has_capacity(state: State, job: Job, report: Report) -> bool:
     sizes = [RUN_BYTES + len(part.step) + len(part.lines) for part in report.output]
     added_bytes = sum(sizes) + OUTPUT_BYTES * (not job.output_bytes)
     is_at_quota = eviction.check_quotas(state, {job.queue: added_bytes}, eviction.FULL) is not None
-    return not is_at_quota and eviction.make_room(state, added_bytes, only_concluded=True)
+    return not is_at_quota and eviction.evict_to_fit(state, added_bytes, only_concluded=True)
 
 
 def begin_lease(state: State, job: Job) -> None:

@@ -1,7 +1,8 @@
 """Lets work that has begun finish in a full cluster: children and next jobs may borrow from a margin beyond its limits.
 
 Parents keep their children until they end, so families that each got a part of what they need would wait for each other
-for ever. As at a quota (`lifecycle.families`), the oldest family therefore has room of its own. But no job dies here.
+for ever. As at a quota (`lifecycle.families`), the oldest family therefore has capacity of its own. But no job dies
+here.
 
 - The oldest family may borrow one *part*, which is 1/`constants.MARGIN_SHARE` of each limit.
 - All other families share a second part. A family may start to borrow while half of that part is free, and continue
@@ -10,8 +11,9 @@ for ever. As at a quota (`lifecycle.families`), the oldest family therefore has 
   because a failed job cannot be deleted before its clean-up has ended.
 
 A job that gets no loan waits, and holds back the jobs of its type that have not begun (`structures.gates`). That is
-rare, because in a crowded cluster, new jobs take the place of their parent in the line. While all families in
-the margin sleep, only the jobs that have not begun can free any room, so a type is held back only by very many waiters.
+rare, because in a crowded cluster, new jobs take the place of their parent in the queue. While all families in
+the margin sleep, only the jobs that have not begun can free any capacity, so a type is held back only by very many
+waiters.
 
 A slow customer soon has the oldest family. So further parents with that family's fairness key start to borrow
 only within the first quarter, and hold their type back only if very many of them wait.
@@ -23,13 +25,13 @@ only if a family in the margin can end, and that would help their job. Otherwise
 The numbers and special cases:
 
 - A cluster is crowded once unfinished work takes half of a limit.
-- A waiter is released, and its handler runs again when room is free, or after `WAITER_GAP_MS` for each waiter. Its
+- A waiter is released, and its handler runs again when capacity is free, or after `WAITER_GAP_MS` for each waiter. Its
   history keeps only the last try.
 - "Very many" waiters are `OVERSIZED_WAITERS_MAX`. That number also applies if a family is too large for the margin.
 - A sleeping family keeps its part until it ends, even if the usage falls below the limit. A job with 1,000 or more
   unfinished descendants never counts as sleeping.
 - Steps hold a type back only from `LARGE_WAITERS_MIN` waiters on, but then for every fairness key, and even while all
-  families sleep. These waiters retry after 100 seconds, or as soon as enough room is free.
+  families sleep. These waiters retry after 100 seconds, or as soon as enough capacity is free.
 - While the usage is above the limit, a dequeue for the type of the newest family in the margin gets only as many jobs
   as would fill a part with that family's steps, but at least 8.
 - Jobs of transient queues, and the only child of a step, may always exceed both limits by 25 %.
@@ -62,8 +64,8 @@ from cqueue.core.types.operations import Dequeue, Spawning
 from cqueue.core.types.places import Rejoined
 from cqueue.core.types.results import Refusal
 
-NO_ROOM: Final = "the cluster had no room for the jobs that this job tried to enqueue"
-"""The reason in the history of a job that waits for room."""
+NO_CAPACITY: Final = "the cluster had no room for the jobs that this job tried to enqueue"
+"""The reason in the history of a job that waits for capacity."""
 ADMITTED_PERCENT: Final = 1 << 40
 """As `Share.cluster_percent`, this lifts the cluster's limits, unless a lack of disk space has set them to 0."""
 NEWCOMER_RANK: Final = 1 << 60
@@ -127,7 +129,7 @@ def _shares_oldest_key(state: State, job: Job, item: Spawning) -> bool:
 
 
 def _free(state: State, lists: int = SUCCESSES + 1) -> Size:
-    """The room below the cluster's limits if so many retention lists were emptied. It may be negative."""
+    """The free capacity below the cluster's limits if so many retention lists were emptied. It may be negative."""
     kept_bytes = state.taken_bytes - sum(state.usage.finished_bytes[:lists])
     return Size(state.max_jobs - state.live, state.max_bytes - kept_bytes)
 
@@ -152,7 +154,7 @@ def _may_borrow(state: State, family_id: int, added: Size, quarters: int) -> boo
     families = state.margin.families
     if added.fits(Size()):
         return True
-    if state.margin.failed_bytes > _part(state).bytes and not _is_cleanup_with_room(state, family_id, added):
+    if state.margin.failed_bytes > _part(state).bytes and not _is_cleanup_that_fits(state, family_id, added):
         return False
     if family_id == next(iter(families), family_id):
         return (_borrowed_by(state, family_id) + added).fits(_part(state))
@@ -161,7 +163,7 @@ def _may_borrow(state: State, family_id: int, added: Size, quarters: int) -> boo
     return _fits_shared_part(state, added, quarters)
 
 
-def _is_cleanup_with_room(state: State, family_id: int, added: Size) -> bool:
+def _is_cleanup_that_fits(state: State, family_id: int, added: Size) -> bool:
     first = state.jobs.get(family_id)
     if first is None or not first.cleanup.failed_id:
         return False
@@ -186,7 +188,7 @@ def _with_descendants(state: State, job_ids: Iterable[int]) -> Iterator[int]:
 
 
 def _is_idle(state: State, job: Job) -> bool:
-    """Whether a job will not free any room soon, and does not wait for room that it could get."""
+    """Whether a job will not free any capacity soon, and does not wait for capacity that it could get."""
     if job.id in state.margin.waiters:
         return state.margin.waiters[job.id].rank == OVERSIZED_RANK
     return job.status not in {QUEUED, IN_PROGRESS}
@@ -218,13 +220,13 @@ def record(state: State, job: Job, item: Spawning, loan: Size | None, new_ids: l
 
 
 def _return_to_own_place(state: State, job: Job) -> None:
-    """Bring a leased job back from the end of the line, where a closed gate could keep it."""
+    """Bring a leased job forward from the back of the queue, where a closed gate could keep it."""
     if state.jobs.place_of(job) > job.id:
         state.jobs.places.put(job.id, job.id)
 
 
 def refuse(state: State, job: Job, item: Spawning, growth: Size) -> Refusal | None:
-    """Let a job without a loan wait for room. Returns None if another limit than the cluster's has refused it."""
+    """Let a job without a loan wait for capacity. Returns None if a limit other than the cluster's has refused it."""
     free = _free(state, SPARED_FAILURES)
     if growth.fits(free):
         return None
@@ -250,7 +252,7 @@ def refuse(state: State, job: Job, item: Spawning, growth: Size) -> Refusal | No
     job.with_details()  # so that its end takes no path for plain jobs
     steps_ppm = _steps_ppm(state, job, free)
     if steps_ppm and (is_oversized or _do_all_families_wait(state, job)):
-        steps_ppm = 0  # Only the backlog can free the room for this job, and so must not be held back.
+        steps_ppm = 0  # Only the backlog can free capacity for this job, and so must not be held back.
     state.add_waiter(job, Waiter(job.type, job.lease_token, growth, rank, weight, steps_ppm))
     _return_to_own_place(state, job)
     limit = f"--max-jobs of {state.max_jobs}" if growth.jobs > free.jobs else f"--max-bytes of {state.max_bytes}"
@@ -258,7 +260,7 @@ def refuse(state: State, job: Job, item: Spawning, growth: Size) -> Refusal | No
 
 
 def _do_all_families_wait(state: State, refused: Job) -> bool:
-    """Whether each family in the margin waits for room itself, so that none of them will end and free any."""
+    """Whether each family in the margin waits for capacity itself, so that none of them will end and free any."""
     margin = state.margin
     if len(margin.families) > len(margin.waiters) + 1:
         return False
@@ -297,7 +299,7 @@ def deliveries_max(state: State, operation: Dequeue) -> int:
 
 
 def _are_all_families_idle(state: State, refused: Job) -> bool:
-    """Whether no job in the margin is ready or runs, except to ask for room.
+    """Whether no job in the margin is ready or runs, except to ask for capacity.
 
     Only the newest loans are examined, each as a whole, because its jobs have no order. A very large loan is busy.
     """
@@ -306,10 +308,10 @@ def _are_all_families_idle(state: State, refused: Job) -> bool:
     families = reversed(state.margin.families.values())
     for holder_id in (each for family in families for each in sorted(family.holder_ids)):
         for number, job_id in enumerate(_with_descendants(state, [holder_id])):
-            needs_room = job_id == refused.id or job_id in state.margin.waiters
+            needs_capacity = job_id == refused.id or job_id in state.margin.waiters
             if number == most:
                 return False
-            if not needs_room and not _is_idle(state, state.jobs[job_id]):
+            if not needs_capacity and not _is_idle(state, state.jobs[job_id]):
                 return False
             examined += 1
         if examined >= most:
@@ -318,41 +320,41 @@ def _are_all_families_idle(state: State, refused: Job) -> bool:
 
 
 def was_refused(state: State, job: Job) -> bool:
-    """Whether the new jobs of a leased job have found no room under this lease."""
+    """Whether the new jobs of a leased job were refused for lack of capacity under this lease."""
     waiter = state.margin.waiters.get(job.id)
     return waiter is not None and waiter.lease_token == job.lease_token
 
 
-def wait_for_room(state: State, job: Job, delay_ms: int) -> None:
+def wait_for_capacity(state: State, job: Job, delay_ms: int) -> None:
     """Release a job that `was_refused`. Its history keeps only the last try.
 
-    The more jobs wait, the longer is the delay. Otherwise their tries could keep the workers from freeing any room.
+    The more jobs wait, the longer is the delay. Otherwise their tries could keep workers from freeing capacity.
     """
     waiter = state.margin.waiters[job.id]
     changes = job.with_details().changes[-3:]
-    if [change.error for change in changes] == [None, NO_ROOM, None]:  # a lease, its release, and the end of the delay
+    if [change.error for change in changes] == [None, NO_CAPACITY, None]:  # a lease, its release, and the delay's end
         forget_last_changes(job, len(changes), state.account_of(job))
     waiters = len(state.margin.waiters)
     if state.queues[job.queue].gates.is_full_of_steps(waiter.type):  # Each try moves all steps, so few count as many.
         waiters = max(waiters, constants.OVERSIZED_WAITERS_MAX)
     spread_ms = min(waiters * constants.WAITER_GAP_MS, constants.PARKED_MS_MAX)
-    transitions.requeue(state, job, "release_later", max(delay_ms, spread_ms), NO_ROOM)
+    transitions.requeue(state, job, "release_later", max(delay_ms, spread_ms), NO_CAPACITY)
     if job.status not in FINISHED:  # A newer job with its unique key may have replaced it.
         state.add_waiter(job, waiter)
 
 
 def wake_waiters(state: State) -> None:
-    """At the end of a log entry, end the delay of the first waiters if they would get their room now.
+    """At the end of a log entry, end the delay of the first waiters if their new jobs would fit now.
 
-    A newcomer is woken only when much room is free, because a refusal of next jobs makes their handler run again.
+    A newcomer is woken only when much capacity is free, because a refusal of next jobs makes their handler run again.
     """
     margin = state.margin
     while margin.asleep and len(margin.waiters) - len(margin.asleep) < constants.WOKEN_WAITERS_MAX:
         job = state.jobs[margin.asleep.first[1]]
         growth = margin.waiters[job.id].growth
         loan = growth.at_most(growth + WAKING_SLACK - _free(state))
-        has_room = _may_borrow(state, family_id_of(state, job), loan, WAKING_QUARTERS)
-        if not has_room and not _guards_in_vain(state, job):
+        has_capacity = _may_borrow(state, family_id_of(state, job), loan, WAKING_QUARTERS)
+        if not has_capacity and not _guards_in_vain(state, job):
             return
         transitions.requeue(state, state.writable(job), "become_due")
 

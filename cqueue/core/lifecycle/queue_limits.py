@@ -33,7 +33,7 @@ from cqueue.core.state.queues import Queue
 from cqueue.core.state.state import State
 from cqueue.core.structures.budgets import paused
 from cqueue.core.structures.fair_queue import FairQueue
-from cqueue.core.structures.limiters import ROOM_MAX, KeyLimiter, SharedLimit
+from cqueue.core.structures.limiters import UNLIMITED, KeyLimiter, SharedLimit
 from cqueue.core.structures.searches import Tag
 from cqueue.core.types.jobs import IN_PROGRESS, WITH_ERRORS, GroupKeys, Job, shared_key
 from cqueue.core.types.settings import LimitSettings
@@ -49,7 +49,7 @@ def refill(state: State, queue: Queue) -> None:
 def plan_refill(state: State, queue: Queue) -> None:
     """Schedule the time at which the rate limit and the budget of `queue` allow the next job, if they do not now."""
     due_ms = queue.opens_ms
-    state.lines.touch((queue.name, ""))
+    state.waitlists.touch((queue.name, ""))
     if due_ms or queue.refill_due_ms:
         queue.refill_due_ms = state.refills.move(queue.name, queue.refill_due_ms, due_ms)
 
@@ -66,12 +66,12 @@ def update_key(state: State, queue: Queue, key: str, change: Callable[[KeyLimite
         tag = (None, (what.name, what.value)) if isinstance(what, Tag) else None
         state.ready_now.add((queue.name, what.removesuffix(WITH_ERRORS) if isinstance(what, str) else tag))
     plan_key_refill(state, queue, limiter)
-    state.lines.touch((queue.name, key))
+    state.waitlists.touch((queue.name, key))
 
 
 def forget_unused_keys(state: State, keys: list[tuple[str, str]]) -> None:
-    """Forget the buckets, pauses and lines of these (queue, limit key), except of keys with ready or leased jobs."""
-    lines, unused = state.lines, set()
+    """Forget the buckets, pauses and waitlists of these (queue, limit key), unless they have ready or leased jobs."""
+    waitlists, unused = state.waitlists, set()
     for name, key in keys:
         limiter = state.queues[name].limiter_of(key) if name in state.queues else None
         if limiter is not None and limiter.has_jobs:
@@ -79,11 +79,11 @@ def forget_unused_keys(state: State, keys: list[tuple[str, str]]) -> None:
         unused.add((name, key))
         if limiter is not None:
             update_key(state, state.queues[name], key, KeyLimiter.reset)
-        if line := lines.by_limit.get((name, key)):
-            for waiter in [*line.called, *line.waiting]:
-                lines.remove((name, key), waiter)
-            lines.touch((name, key))
-    lines.missed = {selector: missed for selector, missed in lines.missed.items() if missed.limit not in unused}
+        if waitlist := waitlists.by_limit.get((name, key)):
+            for waiter in [*waitlist.called, *waitlist.waiting]:
+                waitlists.remove((name, key), waiter)
+            waitlists.touch((name, key))
+    waitlists.missed = {selector: missed for selector, missed in waitlists.missed.items() if missed.limit not in unused}
 
 
 def plan_key_refill(state: State, queue: Queue, limiter: KeyLimiter) -> None:
@@ -169,15 +169,15 @@ def limits_reached(state: State, queue: Queue, job: Job) -> Iterator[tuple[str, 
     """Yield (reason, end time) for each limit that holds back a ready job. The time is 0 if a lease must end first."""
     if 0 < queue.settings.max_in_progress <= queue.counts[IN_PROGRESS]:
         yield "in_progress_limit", 0
-    if queue.bucket is not None and not queue.bucket.room(state.now_ms):
+    if queue.bucket is not None and not queue.bucket.available(state.now_ms):
         yield "rate_limit", queue.bucket.next_ms()
     if queue.budget is not None:
         yield from queue.budget.reasons("", state.now_ms)
     if job.limit_key and isinstance(queue.ready, FairQueue):
         yield from queue.ready.keys.limiters[job.limit_key].reasons()
     if job.group_keys is not None and job.group_keys.shared:
-        line = state.lines.by_limit.get(("", job.group_keys.shared))
-        weight = max(job.group_keys.weight, next(iter(line.waiting))[1] if line and line.waiting else 0)
+        waitlist = state.waitlists.by_limit.get(("", job.group_keys.shared))
+        weight = max(job.group_keys.weight, next(iter(waitlist.waiting))[1] if waitlist and waitlist.waiting else 0)
         yield from state.shared_limits[job.group_keys.shared].reasons(weight, state.now_ms)
 
 
@@ -205,7 +205,7 @@ def enter(state: State, queue: Queue, group_keys: GroupKeys) -> None:
     limiter = limit.enter(group_keys.weight, queue.name)
     if limiter is not None:
         queue.as_fair().keys.limiters.put(limiter.key, limiter)
-        if state.rules.limits_give_turns:
+        if state.rules.limits_give_permits:
             turns.show_or_hide(state, queue, limit.name, group_keys.weight)
         update_limit(state, limit)
         queue.account.grow(SHARED_LIMIT_BYTES)
@@ -222,8 +222,8 @@ def leave(state: State, queue: Queue, group_keys: GroupKeys) -> None:
         queue.account.grow(-SHARED_LIMIT_BYTES)
 
 
-def room_for(state: State, job: Job) -> int:
-    """Estimate how many jobs like `job`, the next in line, its shared limit allows now. The result is at least 1."""
+def available_for(state: State, job: Job) -> int:
+    """Estimate how many jobs like `job`, which is next, its shared limit allows now. The result is at least 1."""
     group_keys = job.group_keys
     limit = state.shared_limits[group_keys.shared] if group_keys is not None and group_keys.shared else None
     return 1 if group_keys is None or limit is None else limit.jobs_max(group_keys.weight, state.now_ms)
@@ -244,22 +244,22 @@ def update_limit(state: State, limit: SharedLimit) -> None:
 
     That is cheap, unless consumers wait for jobs that may run now, and have to be woken.
     """
-    before = limit.room
+    before = limit.available
     limit.update(state.now_ms)
     state.shared_limits.plan(limit)
-    if state.rules.limits_give_turns:
-        state.lines.touch(("", limit.name))
+    if state.rules.limits_give_permits:
+        state.waitlists.touch(("", limit.name))
         return
-    room = ROOM_MAX if limit.room > before else 0
-    for _, name, limiter in limit.between(min(before, limit.room), max(before, limit.room)):
-        if limiter.held_back and room:
+    available = UNLIMITED if limit.available > before else 0
+    for _, name, limiter in limit.between(min(before, limit.available), max(before, limit.available)):
+        if limiter.held_back and available:
             update_key(state, state.queues[name], limiter.key, _open)
         else:
-            limiter.room = room
+            limiter.available = available
 
 
 def _open(limiter: KeyLimiter) -> None:
-    limiter.room = ROOM_MAX
+    limiter.available = UNLIMITED
 
 
 def change_limit(state: State, name: str, settings: LimitSettings | None) -> SharedLimit:

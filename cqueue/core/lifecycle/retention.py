@@ -89,9 +89,9 @@ def _surplus_of(state: State, queue: Queue) -> dict[int, int]:
     most = queue.settings.retention_jobs
     successes, stopped, dead = map(len, queue.finished)
     share = -(-most // constants.SUCCESSES_SHARE) if state.rules.successes_keep_share else 0
-    room = most - stopped - dead
-    if room >= share:
-        return {SUCCESSES: successes - room} if successes > room else {}
+    capacity = most - stopped - dead
+    if capacity >= share:
+        return {SUCCESSES: successes - capacity} if successes > capacity else {}
     stopped_max = max(most - dead - min(successes, share), 0)
     surplus = {SUCCESSES: successes - share, STOPPED: stopped - stopped_max, FAILURES: dead - most}
     return {rank: count for rank, count in surplus.items() if count > 0}
@@ -99,7 +99,7 @@ def _surplus_of(state: State, queue: Queue) -> dict[int, int]:
 
 def _delete_first(state: State, queue: Queue, rank: int, count: int) -> None:
     if count:
-        ids = queue.lines[rank].take(count)
+        ids = queue.retention_lists[rank].take(count)
         jobs = state.jobs.some(ids)
         queue.account.grow_finished(rank, -memory_of(jobs))
         if rank == FAILURES:
@@ -110,8 +110,8 @@ def _delete_first(state: State, queue: Queue, rank: int, count: int) -> None:
 def _delete_at_once(state: State, queue: Queue, over: int) -> None:
     """Below feature level 13, delete `over` jobs in the middle of the transition that has listed another job."""
     for rank in COUNTED:
-        count = min(over, len(queue.lines[rank]))
-        ids = list(islice(queue.lines[rank], count))
+        count = min(over, len(queue.retention_lists[rank]))
+        ids = list(islice(queue.retention_lists[rank], count))
         if len(set(ids)) < count or not all(state.jobs.find(ids)):
             rebuild(state, queue)
             keep_newest(state, queue, over)
@@ -136,8 +136,8 @@ def plan_check(state: State, queue: Queue, *, only_by_age: bool = False) -> None
 
 def first_deletion_of_dead(state: State, queue: Queue) -> int:
     """When a queue's list for DEAD jobs loses its first job by age; 0 if the queue has no such job to delete."""
-    line = queue.lines[FAILURES]
-    first = state.jobs.get(line.first) if queue.counts[DEAD] and line else None
+    failures = queue.retention_lists[FAILURES]
+    first = state.jobs.get(failures.first) if queue.counts[DEAD] and failures else None
     return 0 if first is None else first.finished_ms + queue.settings.retention_ms
 
 
@@ -281,7 +281,7 @@ def check_capacity(
     """Return a refusal if the new jobs would exceed a limit on jobs, queues or unique keys; otherwise None.
 
     keys: how many of the new jobs take a unique key.
-    replaced: a job that leaves its queue, and so makes room for the new jobs.
+    replaced: a job that leaves its queue, and so frees capacity for the new jobs.
     reach: the queues that the caller may access. With None, the caller's share of all queues is not checked.
     ignores_depth: skip `max_depth`, as for children and the jobs that they enqueue. Otherwise the jobs that wait for
     them could fill a queue for good.

@@ -5,7 +5,7 @@ If it fails, the job waits for the rest of its backoff, and so dies no sooner.
 
 After a job's first `FIRM_RETRIES` retries, new work has these effects:
 
-- A slot that is skipped because of `overlap` gives an early attempt to the schedule's job, and to its newest
+- An occurrence that is skipped because of `overlap` gives an early attempt to the schedule's job, and to its newest
   `EARLY_CHILDREN_MAX` children. Other children, and dependencies, keep their backoff.
 - A duplicate of a unique key without a window, and a message with a new `message_id`, give the job an early attempt.
 - A debounce gives the job the delay of the new call, and all its attempts.
@@ -50,8 +50,8 @@ def gives_way(job: Job) -> bool:
 
 def bring_forward(state: State, job: Job) -> None:
     """Give an early attempt to a job that stands for new work, or to the job that has its order key."""
-    is_in_line = bool(job.order_key) and job.status == BLOCKED
-    first = state.jobs.get(state.order_keys.first(job)) if is_in_line else job
+    is_on_waitlist = bool(job.order_key) and job.status == BLOCKED
+    first = state.jobs.get(state.order_keys.first(job)) if is_on_waitlist else job
     if first is None or first.queue != job.queue or not gives_way(first) or not first.counted_attempts:
         return
     due_ms = max(first.started_ms + constants.EARLY_GAP_MS, state.now_ms)

@@ -1,4 +1,4 @@
-"""Sends jobs that keep returning to the end of the line, so that retries and sleepers cannot starve newer jobs.
+"""Sends jobs that keep returning to the back of the queue, so that retries and sleepers cannot starve newer jobs.
 
 A job *returns* when it becomes ready after a lost lease, or after a delay with which a lease has ended: a backoff, a
 sleep, a wait that ran out, or a release with a delay. The first return keeps the job's place, because one failure is

@@ -35,7 +35,7 @@ def with_answers_read(steps: StoredSteps, read: Iterable[tuple[str, str]]) -> di
     """The steps after a program has read these answers, each after another step. An awaited answer keeps its place."""
     new = dict(steps)
     for name, earlier in read:
-        if name in new and new[name].is_answer and not (new[name].was_awaited or new[name].turn):
+        if name in new and new[name].is_answer and not (new[name].was_awaited or new[name].wait_number):
             has_place = bool(new[name].message_id and new[name].wait)
             moves = earlier in new and earlier != name and not has_place
             follows = (new[earlier].follows or earlier) if moves else ""
@@ -96,18 +96,20 @@ def _kept_answers(steps: StoredSteps, forgotten: set[str]) -> dict[str, tuple[st
             follows = name
         elif follows:
             kept[name] = name, replace(step, follows=follows, is_read=False)
-            if not step.turn and any(len(wait) > 1 or len(reopened[each]) > 1 for each in reopened.keys() & wait):
+            if not step.wait_number and any(
+                len(wait) > 1 or len(reopened[each]) > 1 for each in reopened.keys() & wait
+            ):
                 free = (numbered(awaited + step_parts.KEPT, number) for number in count(1))
                 aside, is_reopened = next(each for each in free if each not in used_names), True
                 used_names.add(aside)
-                kept[name] = aside, replace(kept[name][1], wait=wait, turn=_next_turn(earlier, wait))
+                kept[name] = aside, replace(kept[name][1], wait=wait, wait_number=_next_wait_number(earlier, wait))
         if is_reopened:
             reopened.update({each: max(reopened.get(each, ()), wait, key=len) for each in wait})
         earlier[name] = step
     return kept
 
 
-def _next_turn(steps: StoredSteps, wait: tuple[str, ...]) -> int:
+def _next_wait_number(steps: StoredSteps, wait: tuple[str, ...]) -> int:
     """The number of the next wait for exactly these names, from 1. A timeout is stored under each of the names."""
     outcomes = [(name, steps[each]) for name in wait for each in outcomes_of(steps, name)]
     return 1 + sum([step.wait in {(), wait} and (step.is_answer or name == wait[0]) for name, step in outcomes])
@@ -116,8 +118,8 @@ def _next_turn(steps: StoredSteps, wait: tuple[str, ...]) -> int:
 def with_kept_answer(steps: StoredSteps, wait: tuple[str, ...]) -> dict[str, Step] | None:
     """The steps after the wait for these names has got back its answer, or None if no answer is set aside for it."""
     for name, step in steps.items():
-        if step.turn and step.wait == wait and step.turn == _next_turn(steps, wait):
+        if step.wait_number and step.wait == wait and step.wait_number == _next_wait_number(steps, wait):
             others = {each: other for each, other in steps.items() if each != name}
             awaited = name.rpartition(step_parts.KEPT)[0]
-            return with_step(others, next_outcome(steps, awaited), replace(step, follows="", turn=0))
+            return with_step(others, next_outcome(steps, awaited), replace(step, follows="", wait_number=0))
     return None

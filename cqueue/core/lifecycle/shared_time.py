@@ -42,7 +42,7 @@ def charge_lost_lease(state: State, job: Job) -> None:
 
 def _is_bound_by_rate(state: State, queue: Queue, job: Job) -> bool:
     """Whether a consumer waits in vain while a rate holds back such jobs. The workers then have time to spare."""
-    if not queue.turned_away:
+    if not queue.denied:
         return False
     if any(ends_ms for _, ends_ms in limits_reached(state, queue, job)):
         return True
@@ -56,4 +56,4 @@ def _has_few_tokens(state: State, limit: LimitId) -> bool:
         return False
     # A burst of one is full at that moment. That counts, unless the consumer may be waiting for a lease to end.
     few = max(bucket.burst // 2, 0 if max_in_progress else 1)
-    return bucket.room(state.now_ms) <= few
+    return bucket.available(state.now_ms) <= few

@@ -44,9 +44,9 @@ def wait_ms(state: State, operation: Dequeue, job: Job) -> int:
     span_ms = constants.SUSPECT_SPANS_MS[job.suspect_round - 1]
     gap_ms = span_ms // sum([queue.demand.suspects[job.suspect_round] for queue in queues])
     if backoff_ms := _backoff_left_ms(state, job):
-        return backoff_ms + _in_line_ms(queues, job.suspect_round, span_ms)
+        return backoff_ms + _stagger_ms(queues, job.suspect_round, span_ms)
     if any(_has_started(state, queue, job.suspect_round, state.now_ms - gap_ms) for queue in queues):
-        return _in_line_ms(queues, job.suspect_round, span_ms)
+        return _stagger_ms(queues, job.suspect_round, span_ms)
     return 0
 
 
@@ -58,10 +58,10 @@ def _backoff_left_ms(state: State, job: Job) -> int:
     return max(last.at_ms + delay_ms(backoff, job.id, job.counted_attempts) - state.now_ms, 0)
 
 
-def _in_line_ms(queues: list[Queue], suspect_round: int, span_ms: int) -> int:
+def _stagger_ms(queues: list[Queue], suspect_round: int, span_ms: int) -> int:
     """A wait that puts a suspect behind those of its round that were put off before, so that they keep their order.
 
-    Each place in the line takes two gaps, because the gap grows as jobs end. The previous round counts, too, because
+    Each suspect ahead takes two gaps, because the gap grows as jobs end. The previous round counts, too, because
     the leases of one worker expire over several log entries.
     """
     jobs = sum([queue.demand.suspects[suspect_round] + queue.demand.suspects[suspect_round - 1] for queue in queues])

@@ -15,8 +15,8 @@ from cqueue.core.types.operations import reaches
 
 CHANGE_BYTES: Final = 150
 """The bytes counted for each change in a job's history. From feature level 5 on, a job's first change counts twice."""
-LINES: Final = 5
-"""The number of a queue's retention lists; see `Queue.lines`. The jobs of the last list are not deleted for room."""
+RETENTION_LISTS: Final = 5
+"""The number of a queue's retention lists; see `Queue.retention_lists`. The jobs of the last list are not evicted."""
 ListKey = tuple[int, int, str]
 """The sort key of a retention list: (its negated number, its bytes, its queue). The highest key is emptied first."""
 
@@ -35,7 +35,7 @@ class Usage:
 
     def __init__(self) -> None:
         self.size = self.bytes = self.later_bytes = self.histories = 0
-        self.finished_bytes = [0] * LINES
+        self.finished_bytes = [0] * RETENTION_LISTS
         self.unsorted: set[str] = set()
 
 
@@ -65,7 +65,7 @@ class Quota:
         self.pattern, self.max_bytes = pattern, max_bytes
         self.margin_bytes = self.limit(constants.QUOTA_MARGIN_PERCENT)
         self.bytes = self.reserved = self.family_id = 0
-        self.finished_bytes = [0] * LINES
+        self.finished_bytes = [0] * RETENTION_LISTS
         self.queues: set[str] = set()
         self.is_exceeded = False
 
@@ -78,7 +78,7 @@ class Account:
     """The memory of one queue: its jobs, their indexes and keys, and its labels.
 
     finished_bytes: as in `Usage`.
-    reserved: the room that its unfinished jobs have not used yet; see `job_memory.reserved`. Only quotas count it.
+    reserved: the bytes that its unfinished jobs have not used yet; see `job_memory.reserved`. Only quotas count it.
     """
 
     __slots__ = ("_overfull", "_usage", "bytes", "finished_bytes", "name", "quotas", "reserved")
@@ -88,7 +88,7 @@ class Account:
         self._usage = usage or Usage()
         self._overfull = set() if overfull is None else overfull
         self.bytes = 0
-        self.finished_bytes = [0] * LINES
+        self.finished_bytes = [0] * RETENTION_LISTS
         self.reserved = 0
         self.quotas: tuple[Quota, ...] = ()
 
@@ -108,7 +108,7 @@ class Account:
                 self._overfull.add(quota.pattern)
 
     def reserve(self, grown: int) -> None:
-        """Book a change of the room that is reserved for unfinished jobs."""
+        """Book a change of the memory that is reserved for unfinished jobs."""
         self.reserved += grown
         for quota in self.quotas:
             quota.reserved += grown
@@ -116,13 +116,13 @@ class Account:
             if quota.bytes > quota.max_bytes:
                 self._overfull.add(quota.pattern)
 
-    def grow_finished(self, line: int, grown: int) -> None:
+    def grow_finished(self, rank: int, grown: int) -> None:
         """Book memory that joins one of the queue's retention lists, or leaves it if negative."""
-        self.finished_bytes[line] += grown
-        self._usage.finished_bytes[line] += grown
+        self.finished_bytes[rank] += grown
+        self._usage.finished_bytes[rank] += grown
         self._usage.unsorted.add(self.name)
         for quota in self.quotas:
-            quota.finished_bytes[line] += grown
+            quota.finished_bytes[rank] += grown
 
 
 class Accounts:
@@ -161,25 +161,25 @@ class Accounts:
             for quota in account.quotas:
                 quota.queues.remove(queue)
 
-    def retention_lists(self, queues: Collection[str], lines: int) -> list[ListKey]:
-        """The sorted keys of the first `lines` retention lists of these queues, as far as the lists have jobs.
+    def retention_lists(self, queues: Collection[str], list_count: int) -> list[ListKey]:
+        """The sorted keys of the first `list_count` retention lists of these queues, as far as the lists have jobs.
 
         A full cluster needs this order for each job that grows, so only the changed queues are sorted again.
         """
         for queue in list(self._usage.unsorted):
             self._sort_lists(queue)
         if queues is self._queues:
-            return self._lists[bisect_left(self._lists, (1 - lines,)) :]
-        return [key for key in self._lists if key[2] in queues and -key[0] < lines]
+            return self._lists[bisect_left(self._lists, (1 - list_count,)) :]
+        return [key for key in self._lists if key[2] in queues and -key[0] < list_count]
 
     def _sort_lists(self, queue: str) -> None:
         self._usage.unsorted.discard(queue)
         for key in self._lists_of.pop(queue, ()):
             del self._lists[bisect_left(self._lists, key)]
-        for line, size in enumerate(self.by_queue[queue].finished_bytes):
+        for rank, size in enumerate(self.by_queue[queue].finished_bytes):
             if size:
-                self._lists_of.setdefault(queue, []).append((-line, size, queue))
-                insort(self._lists, (-line, size, queue))
+                self._lists_of.setdefault(queue, []).append((-rank, size, queue))
+                insort(self._lists, (-rank, size, queue))
 
     def quotas_of(self, queue: str) -> tuple[Quota, ...]:
         """The quotas that match the name of a queue, by pattern."""
@@ -205,8 +205,8 @@ class Accounts:
                 quota.queues.add(queue)
                 quota.bytes += account.bytes + account.reserved
                 quota.reserved += account.reserved
-                for line, taken in enumerate(account.finished_bytes):
-                    quota.finished_bytes[line] += taken
+                for rank, taken in enumerate(account.finished_bytes):
+                    quota.finished_bytes[rank] += taken
         self.overfull.add(pattern)
 
     def drop_quota(self, pattern: str) -> None:

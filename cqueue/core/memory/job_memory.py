@@ -70,7 +70,7 @@ CHILD_BYTES: Final = 400
 """The bytes counted for a job that is the child or the next job of another job."""
 CLEANUP_BYTES: Final = 200
 """The bytes counted for a job with `on_failure`, plus the length of that type, and for a clean-up."""
-CLEANUP_ROOM_BYTES: Final = 1_500
+CLEANUP_RESERVED_BYTES: Final = 1_500
 """The bytes counted for a clean-up that has not been added, without its attributes. So a full cluster loses none."""
 TAG_KEY_BYTES: Final = 80
 """The bytes counted for each distinct tag among the ready jobs of a queue."""
@@ -92,16 +92,20 @@ RESERVED_FOR_NEW_BYTES: Final = constants.RESERVED_HISTORY_BYTES + constants.RES
 
 
 def reserved(job: Job) -> int:
-    """The room that quotas keep free for the history and the first steps of a job, until the job has finished.
+    """The bytes that quotas keep free for the history and the first steps of a job, until the job has finished.
 
-    Without this room, the retries of a quota that is full of tiny jobs would take several times the quota.
+    Without this reserve, the retries of a quota that is full of tiny jobs would take several times the quota.
     """
     details = job.details
     if job.finished_index or details is None:
         return 0 if job.finished_index else RESERVED_FOR_NEW_BYTES
-    room = _reserved_for_history(details.changes) if details.changes else constants.RESERVED_HISTORY_BYTES
-    room += reserved_for_steps(job) if details.steps or details.waits else constants.RESERVED_STEPS_BYTES
-    return room if details.cleanup is None else room + details.cleanup.is_reserved * RESERVED_FOR_NEW_BYTES
+    reserved_bytes = _reserved_for_history(details.changes) if details.changes else constants.RESERVED_HISTORY_BYTES
+    reserved_bytes += reserved_for_steps(job) if details.steps or details.waits else constants.RESERVED_STEPS_BYTES
+    return (
+        reserved_bytes
+        if details.cleanup is None
+        else reserved_bytes + details.cleanup.is_reserved * RESERVED_FOR_NEW_BYTES
+    )
 
 
 def _reserved_for_history(changes: tuple[Change, ...]) -> int:
@@ -127,18 +131,18 @@ def reserved_for_steps(job: Job) -> int:
 
 def book(account: Account, jobs: Sequence[Job], sign: int = 1, size: int = 0) -> None:
     """Book the memory of jobs' options, keys and histories, and `size` bytes of their size. `sign` -1 removes it."""
-    beyond, later, histories, room = _footprint(jobs)
-    if room:
-        account.reserve(sign * room)
+    beyond, later, histories, reserved_bytes = _footprint(jobs)
+    if reserved_bytes:
+        account.reserve(sign * reserved_bytes)
     account.grow(sign * beyond, size=sign * size, later=sign * later, histories=sign * histories)
 
 
 def _footprint(jobs: Sequence[Job]) -> tuple[int, int, int, int]:
     """What the options, keys and histories of jobs take: `beyond`, `later` and `histories` of `Account.grow`.
 
-    The fourth number is the room that is reserved for the unfinished jobs, less that for as many new jobs.
+    The fourth number is the memory that is reserved for the unfinished jobs, less that for as many new jobs.
     """
-    beyond = later = histories = room = 0
+    beyond = later = histories = reserved_bytes = 0
     for job in jobs:
         if (keys := job.group_keys) is not None:
             beyond += GROUP_KEYS_BYTES + len(keys.fairness + keys.limit + keys.shared)
@@ -160,15 +164,15 @@ def _footprint(jobs: Sequence[Job]) -> tuple[int, int, int, int]:
         if details.cleanup is not None:
             beyond += _cleanup_bytes(details.cleanup, details.attributes)
         if not job.finished_index and (details.changes or details.steps or details.waits or details.cleanup):
-            room += reserved(job) - RESERVED_FOR_NEW_BYTES
-    return beyond, later, histories, room
+            reserved_bytes += reserved(job) - RESERVED_FOR_NEW_BYTES
+    return beyond, later, histories, reserved_bytes
 
 
 def _cleanup_bytes(cleanup: Cleanup, attributes: dict[str, Attribute] | None) -> int:
-    room = CLEANUP_ROOM_BYTES
+    reserved_bytes = CLEANUP_RESERVED_BYTES
     if attributes:
-        room += OPTIONS_BYTES + ATTRIBUTES_BYTES + len(attributes) * ATTRIBUTE_BYTES + chars_of(attributes)
-    return CLEANUP_BYTES + len(cleanup.type) + cleanup.is_reserved * room
+        reserved_bytes += OPTIONS_BYTES + ATTRIBUTES_BYTES + len(attributes) * ATTRIBUTE_BYTES + chars_of(attributes)
+    return CLEANUP_BYTES + len(cleanup.type) + cleanup.is_reserved * reserved_bytes
 
 
 def _options_bytes(of: Details | Options, times: int, order_key: str) -> int:

@@ -18,7 +18,7 @@ from msgspec.structs import astuple
 from cqueue.core.types import constants
 from cqueue.core.types.jobs import RESULTS, ChangeEvent, Job, Status
 from cqueue.core.types.operations import Reach, reaches
-from cqueue.core.types.results import Room
+from cqueue.core.types.results import ResponseBudget
 
 ERROR_BYTES_MAX: Final = 64 * 1024 * 1024
 """The most bytes that all error texts in the feed may take. Beyond that, the feed drops its oldest changes."""
@@ -171,10 +171,10 @@ class Feed:
         It reads at most `constants.LOOK_JOBS_MAX` changes, and returns as many as fit into one answer.
         """
         found: list[Changed] = []
-        room = Room()
+        budget = ResponseBudget()
         for changed in islice(self._after(after), constants.LOOK_JOBS_MAX):
             if wanted.has(changed):
-                if not room.admits(len(changed.error or "")):
+                if not budget.admits(len(changed.error or "")):
                     break
                 found.append(changed)
             after = changed.index, changed.position

@@ -90,7 +90,7 @@ class Sweep(Struct, array_like=True, frozen=True, gc=False):
 
 
 class Family(Struct, array_like=True):
-    """A job and its descendants, since they first asked a quota for room for children; see `lifecycle.families`.
+    """A job and its descendants, since they first asked a quota for capacity for children; see `lifecycle.families`.
 
     granted: {pattern of a quota: the bytes that the children have got}.
     lacked_bytes, lacked_ms: while it is the oldest family and does not fit, the least that it has lacked, and when.

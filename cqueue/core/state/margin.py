@@ -48,7 +48,7 @@ class Borrower(Struct):
 
 
 class Waiter(Struct, array_like=True, frozen=True, gc=False):
-    """A job whose new jobs have found no room under the lease `lease_token`.
+    """A job whose new jobs were refused for lack of capacity under the lease `lease_token`.
 
     growth: what the new jobs would add to the cluster. rank: waiters with a lower rank are woken first.
     weight: how much the job counts towards holding back the other jobs of its `type`; see `structures.gates`.

@@ -18,7 +18,7 @@ from cqueue.core.structures.fair_queue import FairQueue
 from cqueue.core.structures.gates import Gates
 from cqueue.core.structures.job_table import Jobs
 from cqueue.core.structures.keyed_jobs import Turns
-from cqueue.core.structures.limiters import ROOM_MAX, KeyLimiter, TokenBucket, bucket_for, content_of
+from cqueue.core.structures.limiters import UNLIMITED, KeyLimiter, TokenBucket, bucket_for, content_of
 from cqueue.core.structures.ready_queue import ReadyJobs
 from cqueue.core.structures.sharded import Counts
 from cqueue.core.structures.timers import TimeCounts, TimerWheel
@@ -62,7 +62,7 @@ class QueueRecord(Struct, array_like=True, frozen=True):
     expired_ms: int = 0
     budget: Budget | None = None
     unreached_keys: list[str] = []
-    turned_away: list[Selector] = []
+    denied: list[Selector] = []
 
 
 class Queue:
@@ -84,8 +84,8 @@ class Queue:
         finished: ids of the finished jobs that no unfinished job depends on, the least important kind first.
         spared: the successes and the failures that are kept outside `finished`, because a redrivable job depends on
             them.
-        lines: these lists, in the order in which they are deleted to free memory. Failed jobs on which a redrivable job
-            depends come last: they are deleted only after those dependents.
+        retention_lists: these lists, in the order in which they are deleted to free memory. Failed jobs on which a
+            redrivable job depends come last: they are deleted only after those dependents.
         retention_due_ms: when to check next for finished jobs to delete; 0 if no check is scheduled.
         bucket: token bucket, if there is a rate limit.
         budget: the balance of cost and the pause after a throttled job, if there are any.
@@ -98,7 +98,7 @@ class Queue:
         expired_ms: when a job last expired; 0: never.
         unreached: {setting that was switched on or off: ids of the jobs to which the change is not applied yet}.
         unreached_keys: the limit keys to which a change of the limits is not applied yet, the next one last.
-        turned_away: the consumers that have asked for jobs which limits held back; see `lifecycle.turns`.
+        denied: the consumers that have asked for jobs which limits held back; see `lifecycle.turns`.
         _later: {type: number of SCHEDULED and BLOCKED jobs}.
     """
 
@@ -112,6 +112,7 @@ class Queue:
         "budget",
         "counts",
         "demand",
+        "denied",
         "expired_ms",
         "expiry_due_ms",
         "finished",
@@ -119,7 +120,6 @@ class Queue:
         "first_waits",
         "gates",
         "leased",
-        "lines",
         "name",
         "pauses",
         "push",
@@ -128,10 +128,10 @@ class Queue:
         "ready_times",
         "refill_due_ms",
         "retention_due_ms",
+        "retention_lists",
         "settings",
         "spared",
         "totals",
-        "turned_away",
         "unreached",
         "unreached_keys",
         "with_step_errors",
@@ -152,7 +152,7 @@ class Queue:
         self.ready_suspects = 0
         self.finished = (Finished([]), Finished([]), Finished([]))
         self.spared = (Finished([]), Finished([]))
-        self.lines = (self.finished[0], self.spared[0], *self.finished[1:], self.spared[1])
+        self.retention_lists = (self.finished[0], self.spared[0], *self.finished[1:], self.spared[1])
         self.pauses: list[tuple[int, int]] = []
         self.first_waits: TimerWheel[int] | None = None
         self.first_waiting = 0
@@ -163,7 +163,7 @@ class Queue:
         self.budget: Budget | None = None
         self.unreached_keys: list[str] = []
         self.refill_due_ms = 0
-        self.turned_away: list[Selector] = []
+        self.denied: list[Selector] = []
         self.push: PushNote | None = None
         self._totals_before = self._totals_before_that = dict(self.totals)
         self._later: Counts[str] = Counts()
@@ -208,7 +208,7 @@ class Queue:
 
     def finished_ids(self) -> list[int]:
         """The ids of all finished jobs on which no unfinished job depends."""
-        return [job_id for line in (*self.finished, *self.spared) for job_id in line]
+        return [job_id for retention_list in (*self.finished, *self.spared) for job_id in retention_list]
 
     def attempts_max(self, job: Job) -> int:
         """How often `job` may be handed out: its own `max_attempts`, or else the queue's."""
@@ -246,13 +246,13 @@ class Queue:
         """Whether a limit of the queue can hold back ready jobs."""
         return self.bucket is not None or self.budget is not None or self.settings.max_in_progress > 0
 
-    def room(self, now_ms: int) -> int:
+    def available(self, now_ms: int) -> int:
         """How many jobs the queue's limits let out now, if these jobs cost nothing. Call this only if `is_limited`."""
         if self.budget is not None and self.budget.opens_ms > now_ms:
             return 0
         held_max = self.settings.max_in_progress
-        room = max(held_max - self.counts["IN_PROGRESS"], 0) if held_max else ROOM_MAX
-        return room if self.bucket is None else min(room, self.bucket.room(now_ms))
+        available = max(held_max - self.counts["IN_PROGRESS"], 0) if held_max else UNLIMITED
+        return available if self.bucket is None else min(available, self.bucket.available(now_ms))
 
     def as_fair(self) -> FairQueue:
         """Return the ready jobs as a `FairQueue`, which supports fairness and limit keys; convert them if necessary."""
@@ -268,7 +268,7 @@ class Queue:
         """The limiters of the limit keys that have an override and ready jobs."""
         return [each for each in map(self.limiter_of, self.settings.key_overrides) if each is not None and each.waiting]
 
-    def turn_minutes(self, minutes: int) -> None:
+    def advance_minutes(self, minutes: int) -> None:
         """Advance the window of `recent` event counts after `minutes` of log time have passed."""
         totals = dict(self.totals)
         self._totals_before_that = self._totals_before if minutes == 1 else totals
@@ -328,7 +328,7 @@ class Queue:
             self.expired_ms,
             self.budget,
             self.unreached_keys,
-            self.turned_away,
+            self.denied,
         )
 
     @classmethod
@@ -345,7 +345,7 @@ class Queue:
         queue.push, queue.pauses, queue.expired_ms = record.push, record.pauses, record.expired_ms
         queue.unreached = {switch: range(start, stop) for switch, start, stop in record.unreached}
         queue.budget, queue.unreached_keys = record.budget, record.unreached_keys
-        queue.turned_away = record.turned_away
+        queue.denied = record.denied
         if record.bucket is not None:
             queue.bucket = TokenBucket(record.settings.rate_milli, record.settings.rate_burst, *record.bucket)
         if record.turns is not None:

@@ -17,9 +17,9 @@ from msgspec.structs import replace
 from cqueue.core.state.queues import Queue
 from cqueue.core.state.state import State
 from cqueue.core.structures.budgets import Budget
-from cqueue.core.structures.demand import SLOT_MS
+from cqueue.core.structures.demand import INTERVAL_MS
 from cqueue.core.structures.fair_queue import FairQueue
-from cqueue.core.structures.limiters import ROOM_MAX, KeyLimiter, SharedLimit, TokenBucket
+from cqueue.core.structures.limiters import UNLIMITED, KeyLimiter, SharedLimit, TokenBucket
 from cqueue.core.types import constants
 from cqueue.core.types.jobs import IN_PROGRESS, QUEUED, SCHEDULED, TRANSIENT
 from cqueue.core.types.settings import NO_OVERRIDE, KeyOverride
@@ -46,12 +46,17 @@ class _Minute:
     def due(self, shared_limit: str = "") -> int:
         """How many SCHEDULED jobs are due in the minute: all of them, or those that name a shared limit.
 
-        The slots begin a minute ago, because many jobs that are due at once take several log entries to become ready.
+        The intervals begin a minute ago, because many jobs that are due at once need several entries to become ready.
         """
         if not self._queue.counts[SCHEDULED]:
             return 0
-        slots = range((self._now_ms - constants.RUNNABLE_MS) // SLOT_MS, self._end_ms // SLOT_MS + 1)
-        return sum([self._queue.demand.due.of((slot, shared_limit) if shared_limit else slot) for slot in slots])
+        intervals = range((self._now_ms - constants.RUNNABLE_MS) // INTERVAL_MS, self._end_ms // INTERVAL_MS + 1)
+        return sum(
+            [
+                self._queue.demand.due.of((interval, shared_limit) if shared_limit else interval)
+                for interval in intervals
+            ]
+        )
 
     def held_by_keys(self) -> int:
         """How many ready jobs their limit keys hold back at least."""
@@ -101,7 +106,7 @@ class _Minute:
     ) -> int:
         """How many jobs with this weight one limit lets start in the minute, beside `leased` jobs that run."""
         # A job that is heavier than the whole limit runs alone.
-        starts = max(max(max_in_progress // weight, 1) - leased, 0) if max_in_progress else ROOM_MAX
+        starts = max(max(max_in_progress // weight, 1) - leased, 0) if max_in_progress else UNLIMITED
         if bucket is not None:
             starts = min(starts, bucket.jobs_between(self._now_ms, self._end_ms, weight))
         if budget is not None and budget.opens_ms > self._end_ms:

@@ -13,7 +13,7 @@ from cqueue.core.types.schedules import Schedule
 class Schedules:
     """All schedules by name.
 
-    due: when to process each of them. unplanned: names of those that need more slots; not part of a snapshot.
+    due: when to process each of them. unplanned: names of those that need more occurrences; not part of a snapshot.
     """
 
     __slots__ = ("_by_name", "due", "unplanned")
@@ -47,7 +47,7 @@ class Schedules:
         before = self._by_name.get(name)
         self.due.move(name, 0 if before is None else before.due_ms, schedule.due_ms)
         self._by_name[name] = schedule
-        if schedule.paused or len(schedule.slots) >= constants.SLOTS_PLANNED_MIN:
+        if schedule.paused or len(schedule.slots) >= constants.OCCURRENCES_PLANNED_MIN:
             self.unplanned.pop(name, None)
         else:
             self.unplanned[name] = None

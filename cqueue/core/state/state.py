@@ -33,7 +33,7 @@ from cqueue.core.structures.id_sets import Ids, with_id, without_id
 from cqueue.core.structures.job_table import ById, Jobs
 from cqueue.core.structures.limiters import SharedLimits
 from cqueue.core.structures.timers import TimerWheel
-from cqueue.core.structures.waiting_lines import WaitingLines
+from cqueue.core.structures.waiting_lines import Waitlists
 from cqueue.core.types import constants
 from cqueue.core.types.feature_level import LEVEL_FIRST
 from cqueue.core.types.histograms import MINUTE_MS
@@ -77,10 +77,10 @@ class State:
         early_deletions: the DEAD jobs that were deleted because of a limit, by queue.
         refills: when the rate limit of a queue allows the next job.
         key_refills: when to check the rate limit of a limit key, as (queue, key).
-        lines: the consumers that wait for their turn at a limit.
+        waitlists: the consumers that wait for a permit at a limit.
         families: the unfinished families with children under a quota, by the id of their root, oldest first.
-        family_bytes: {pattern of a quota: the room that the children of these families have got}.
-        margin: the jobs that use the room beyond the cluster's limits, or wait for it.
+        family_bytes: {pattern of a quota: the bytes that the children of these families have got}.
+        margin: the jobs that use the capacity beyond the cluster's limits, or wait for it.
         outputs: the output of the jobs that have any, by id. output_ends: when to delete it.
         switching: names of the queues in which a change of the settings has not reached all jobs or keys yet.
         pushed: settings of the queues with a push target, by name; replaced on every change.
@@ -106,7 +106,7 @@ class State:
         gone_now: jobs that it finished and deleted, so that waiting clients still see their result.
         ran_now: {job id: how long its handler ran in ms}, for the jobs that it concluded with such a time.
         looked_now, notified_now: number of dependents that it examined, and that it notified of the end of a parent.
-        set_aside_now: number of jobs that its dequeues have expired or put off, and of lines that they have joined.
+        set_aside_now: number of jobs that its dequeues have expired or put off, and of waitlists they have joined.
         called_now: number of waiters that it has called at their limits.
     """
 
@@ -131,7 +131,7 @@ class State:
     dead_debounced: DeadDebounced = field(default_factory=DeadDebounced)
     order_keys: OrderKeys = field(init=False)
     shared_limits: SharedLimits = field(default_factory=SharedLimits)
-    lines: WaitingLines = field(default_factory=WaitingLines)
+    waitlists: Waitlists = field(default_factory=Waitlists)
     families: dict[int, Family] = field(default_factory=dict)
     family_bytes: Counter[str] = field(default_factory=Counter)
     margin: Margin = field(default_factory=Margin)
@@ -191,7 +191,7 @@ class State:
             minutes = stamp_ms // MINUTE_MS - self.now_ms // MINUTE_MS
             self.now_ms = stamp_ms
             if minutes:
-                self._turn_minutes(minutes)
+                self._advance_minutes(minutes)
         self.entry_token = self.next_token = token_at(self.next_token, self.now_ms)
         self.looked_now = self.notified_now = self.set_aside_now = self.called_now = 0
         if self.shown:
@@ -207,16 +207,16 @@ class State:
         if self.ran_now:
             self.ran_now = {}
 
-    def _turn_minutes(self, minutes: int) -> None:
+    def _advance_minutes(self, minutes: int) -> None:
         minute = self.now_ms // MINUTE_MS
         self.purged.free()
         self.unread_answers.forget_old(self.now_ms)
         if self.statistics is not None:
-            self.statistics.turn(minute, self.work_queues(), self.now_ms)
+            self.statistics.begin_minute(minute, self.work_queues(), self.now_ms)
         elif self.rules.keeps_statistics:
             self.statistics = Statistics(minute)
         for queue in self.queues.values():
-            queue.turn_minutes(minutes)
+            queue.advance_minutes(minutes)
 
     def missing(self, job_id: int) -> Refusal:
         """The refusal for a job id that is not stored: deleted (`gone`) or never given (`not_found`)."""
@@ -232,12 +232,12 @@ class State:
         self.jobs.put(job)
         return job
 
-    def family_line(self, job: Job) -> list[Job]:
+    def lineage(self, job: Job) -> list[Job]:
         """A job, its parent if the job is a child, the parent of that parent, and so on, as far as they are stored."""
-        line = [job]
-        while line[-1].origin is not None and (parent := self.jobs.get(line[-1].origin.parent_id)) is not None:
-            line.append(parent)
-        return line
+        lineage = [job]
+        while lineage[-1].origin is not None and (parent := self.jobs.get(lineage[-1].origin.parent_id)) is not None:
+            lineage.append(parent)
+        return lineage
 
     def link_creator(self, job_id: int, creator_id: int) -> None:
         """Add a job to `next_jobs`, if it has a creator."""
@@ -341,7 +341,13 @@ class State:
     @property
     def timers(self) -> tuple[TimerWheel[Any], ...]:
         """All timer wheels."""
-        others = self.uniques.windows, self.schedules.due, self.shared_limits.refills, self.output_ends, self.lines.due
+        others = (
+            self.uniques.windows,
+            self.schedules.due,
+            self.shared_limits.refills,
+            self.output_ends,
+            self.waitlists.due,
+        )
         return self.due, self.expiries, self.queue_expiries, self.retention, self.refills, self.key_refills, *others
 
     def emit(self, event: FeedEvent, jobs: list[Job]) -> None:
@@ -375,14 +381,14 @@ class State:
         return reason if job.status in WAITING and job.lease_token == lease_token else ""
 
     def add_waiter(self, job: Job, waiter: Waiter) -> None:
-        """Record that a job waits for room in the cluster."""
+        """Record that a job waits for capacity in the cluster."""
         self.margin.waiters[job.id] = waiter
         self.queues[job.queue].gates.count_waiter(waiter.type, waiter.weight, waiter.steps_ppm)
         if job.status == SCHEDULED:
             self.margin.asleep.add((waiter.rank, job.id))
 
     def drop_waiter(self, job: Job) -> None:
-        """Record that a job no longer waits for room, if it did."""
+        """Record that a job no longer waits for capacity, if it did."""
         if job.id in self.margin.waiters:
             self.margin.note_awake(job.id)
             waiter, queue = self.margin.waiters.pop(job.id), self.queues[job.queue]
@@ -392,7 +398,7 @@ class State:
     def count_begun(self, queue: Queue, job: Job, sign: int) -> None:
         """Count a job that becomes ready (`sign` 1) or leaves (-1), if the job opens the gate of its type.
 
-        A job at the end of the line does not: the whole backlog would pass the gate before it.
+        A job at the back of the queue does not: the whole backlog would pass the gate before it.
         """
         is_behind = not job.lease_token or self.jobs.place_of(job) > job.id
         if not is_behind or job.origin is not None or job.id in self.margin.loans:
@@ -409,13 +415,13 @@ class State:
 
     def mark_open(self, queue: Queue) -> None:
         """Record in `ready_now` that a limit or pause of `queue` may have lifted, to wake waiting consumers."""
-        self.lines.touch((queue.name, ""))
+        self.waitlists.touch((queue.name, ""))
         if len(queue.ready):
             self.ready_now.add((queue.name, None))
 
     def settings_changed(self, queue: Queue) -> None:
-        """Update `lines`, `pushed` and `default_times` after `queue` has changed or was deleted."""
-        self.lines.changed.update([limit for limit in self.lines.by_limit if limit[0] == queue.name])
+        """Update `waitlists`, `pushed` and `default_times` after `queue` has changed or was deleted."""
+        self.waitlists.changed.update([limit for limit in self.waitlists.by_limit if limit[0] == queue.name])
         times = (queue.settings.delay_ms, 0 if self.rules.jobs_follow_queue_settings else queue.settings.expires_in_ms)
         self.default_times.pop(queue.name, None)
         if any(times) and queue.name in self.queues:

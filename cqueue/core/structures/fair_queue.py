@@ -168,8 +168,10 @@ class FairQueue:
         is_requested = types is None or any(kind in self.types or kind in self._few for kind in types)
         return is_requested and not self.keys.settings.fairness_weights and not self.order.ageing_ms
 
-    def hand_out_run(self, count: int, room: int, now_ms: int, *, serves_late_turns: bool) -> tuple[list[Job], int]:
-        """Remove up to `count` jobs in fair order, within `room` bytes. Returns the jobs and the bytes left.
+    def hand_out_run(
+        self, count: int, bytes_left: int, now_ms: int, *, serves_late_turns: bool
+    ) -> tuple[list[Job], int]:
+        """Remove up to `count` jobs in fair order, within `bytes_left`. Returns the jobs and the bytes left.
 
         Call this only if `is_simple`. It stops at the first job that does not fit, has expired or is not next in order;
         use `first` for that job. That includes the job of a key whose turn is late, because dequeues of other types
@@ -179,11 +181,11 @@ class FairQueue:
         self.selections.by_types.clear()  # a single type needs none
         first = self._ranking.first()
         if first is None or (first[0] < self.keys.now and not serves_late_turns):
-            return taken, room
+            return taken, bytes_left
         alike, _ = self._ranking.front()
         while len(taken) < count and (rows := alike.front_rows(count - len(taken))):
             served = len(taken)
-            room = self._serve(alike, rows, taken, room, now_ms)
+            bytes_left = self._serve(alike, rows, taken, bytes_left, now_ms)
             if len(taken) - served < len(rows):
                 break
         if not isinstance(alike.what, str):
@@ -197,7 +199,7 @@ class FairQueue:
         self._size -= len(taken)
         self._unlimited -= len(taken)
         self._account.grow(len(taken) * GROUP_KEYS_BYTES)
-        return taken, room
+        return taken, bytes_left
 
     def sort_again(self) -> None:
         """Repair the order of the keys, which `serves_late_turns` may have damaged."""
@@ -206,9 +208,9 @@ class FairQueue:
             self._ranking.enter(alike, UNKNOWN)
 
     def _serve(
-        self, alike: TypeQueue, rows: list[tuple[Rank, KeyedJobs]], taken: list[Job], room: int, now_ms: int
+        self, alike: TypeQueue, rows: list[tuple[Rank, KeyedJobs]], taken: list[Job], bytes_left: int, now_ms: int
     ) -> int:
-        """Move the best job of each front row (jobs with equal keys) to `taken`, and return the bytes left of `room`.
+        """Move the best job of each front row (jobs with equal keys) to `taken`, and return the new `bytes_left`.
 
         It stops at the first job that does not fit, has expired or has an outdated rank: `first` must check that job.
         """
@@ -224,9 +226,9 @@ class FairQueue:
             if row.by_age is not None or flow.ready != len(row):
                 break
             size = len(job.payload) if details is None else carried(job)
-            if size > room or flow.since != since or (details is not None and details.has_expired(now_ms)):
+            if size > bytes_left or flow.since != since or (details is not None and details.has_expired(now_ms)):
                 break
-            room -= size
+            bytes_left -= size
             now = turn
             taken.append(job)
             flow.ready -= 1
@@ -242,7 +244,7 @@ class FairQueue:
             requeued.append((again, row))
         keys.now, keys.joined = max(keys.now, now), joined
         alike.serve(len(taken) - served, requeued)
-        return room
+        return bytes_left
 
     def _queue_for(self, job: Job) -> TypeQueue:
         """The `TypeQueue` for adding `job`: that of its type, or the one that types with few jobs share."""
@@ -286,7 +288,7 @@ class FairQueue:
         if self.keys.waiting_jobs <= _CLOSED_ROWS_MAX:
             return
         for job in taken:
-            if job.limit_key and not self.keys.limiter(job.limit_key).room:
+            if job.limit_key and not self.keys.limiter(job.limit_key).available:
                 self._closed[job.limit_key] = job.group_keys
         lists = self._lists_of(wanted)
         for _ in range(min(len(taken), len(self._closed) - _CLOSED_ROWS_MAX // max(len(lists), 1))):
@@ -414,9 +416,9 @@ class FairQueue:
         Returns the limiter, and the types and tags of jobs that it no longer holds back; None: any type.
         """
         limiter = self.keys.limiter(key)
-        was_closed = not limiter.room
+        was_closed = not limiter.available
         self.keys.update(limiter, change)
-        if not was_closed or not limiter.room:
+        if not was_closed or not limiter.available:
             return limiter, []
         self._closed.pop(key, None)
         held_back, limiter.held_back = limiter.held_back, {}
@@ -441,11 +443,11 @@ class FairQueue:
             if self.keys.limiters[key].settings is self.keys.limits:
                 self.update_limiter(key, partial(KeyLimiter.refresh, settings=settings, now_ms=0))
 
-    def set_room(self, key: str, room: int) -> int:
+    def set_available(self, key: str, available: int) -> int:
         """Override how many jobs the limiter of a key lets through. Returns the number before."""
-        before = self.update_limiter(key, lambda _: None)[0].room  # an idle limiter adopts new settings here
-        if room != before:
-            self.update_limiter(key, lambda limiter: setattr(limiter, "room", room))
+        before = self.update_limiter(key, lambda _: None)[0].available  # an idle limiter adopts new settings here
+        if available != before:
+            self.update_limiter(key, lambda limiter: setattr(limiter, "available", available))
         return before
 
     def change(self, settings: QueueSettings) -> None:

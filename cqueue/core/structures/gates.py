@@ -1,4 +1,4 @@
-"""Holds back the jobs of a type while a job of that type waits for room in the cluster; see `lifecycle.margin`.
+"""Holds back the jobs of a type while a job of that type waits for capacity in the cluster; see `lifecycle.margin`.
 
 Otherwise a worker would begin the whole backlog in vain, and each of these jobs would grow by its steps and history.
 """
@@ -16,8 +16,8 @@ WHOLE_PPM: Final = 1_000_000
 class Gates:
     """The gates of one queue. A gate is open while a job of its type is ready whose work has begun.
 
-    waiting: {type: the weights of the jobs that wait for room}. begun: {type: number of ready jobs that have begun}.
-    steps: {type: the sum of the `steps_ppm` of the jobs that wait for room}.
+    waiting: {type: the weights of jobs that wait for capacity}. begun: {type: number of ready jobs that have begun}.
+    steps: {type: the sum of the `steps_ppm` of the jobs that wait for capacity}.
     """
 
     __slots__ = ("begun", "steps", "waiting")
@@ -28,7 +28,7 @@ class Gates:
         self.steps: dict[str, int] = {}
 
     def count_waiter(self, kind: str, weight: int, steps_ppm: int) -> None:
-        """Count a job that begins to wait for room or, with negative amounts, one that stops waiting."""
+        """Count a job that begins to wait for capacity or, with negative amounts, one that stops waiting."""
         count(self.waiting, kind, weight)
         if steps_ppm:
             count(self.steps, kind, steps_ppm)

@@ -26,7 +26,7 @@ from cqueue.core.memory.job_memory import FAIRNESS_KEY_BYTES, LIMIT_KEY_BYTES
 from cqueue.core.structures.budgets import Budget
 from cqueue.core.structures.limiters import KeyLimiter
 from cqueue.core.structures.ranking import UNKNOWN, Ageing, Rank, Ranking
-from cqueue.core.structures.ready_queue import Lines
+from cqueue.core.structures.ready_queue import PriorityLists
 from cqueue.core.structures.searches import PartKey, Tag
 from cqueue.core.structures.sharded import Counts, Sharded
 from cqueue.core.structures.sorted_list import SortedList
@@ -214,7 +214,7 @@ class QueueKeys:
 
     def update(self, limiter: KeyLimiter, change: Callable[[KeyLimiter], None]) -> None:
         """Apply `change` to a limiter, and keep the totals of memory and of jobs that may be handed out correct."""
-        had_jobs, room_before = limiter.has_jobs, limiter.room
+        had_jobs, available_before = limiter.has_jobs, limiter.available
         if limiter.settings is not self.limits and limiter.is_idle:
             limiter.bucket = limiter.budget = None  # they were full, and may have another size now
             limiter.refresh(self.limits, 0)
@@ -223,10 +223,10 @@ class QueueKeys:
             self._busy.pop(limiter.key, None)
         else:
             self._busy[limiter.key] = None
-        if passing := min(limiter.waiting, limiter.room) - min(limiter.waiting, room_before):
+        if passing := min(limiter.waiting, limiter.available) - min(limiter.waiting, available_before):
             self.passing += passing
             for kind, jobs in limiter.ready.items() if len(limiter.ready) <= _COUNTED_MAX else ():
-                self._count_passing(kind, min(jobs, limiter.room) - min(jobs, room_before))
+                self._count_passing(kind, min(jobs, limiter.available) - min(jobs, available_before))
         self._account(limiter, had_jobs=had_jobs)
 
     def change_limits(self) -> list[str]:
@@ -241,7 +241,7 @@ class QueueKeys:
 
     def count(self, limiter: KeyLimiter, kind: str, jobs: int) -> None:
         """Add `jobs`, which may be negative, to a limiter's number of ready jobs of the type `kind`."""
-        had_jobs, ready, room = limiter.has_jobs, limiter.ready, limiter.room
+        had_jobs, ready, available = limiter.has_jobs, limiter.ready, limiter.available
         before, was_counted = ready.get(kind, 0), len(ready) <= _COUNTED_MAX
         self.waiting_keys += not ready
         ready[kind] = before + jobs
@@ -249,13 +249,13 @@ class QueueKeys:
             del ready[kind]
         self.waiting_keys -= not ready
         self.waiting_jobs += jobs
-        self.passing += min(limiter.waiting + jobs, room) - min(limiter.waiting, room)
+        self.passing += min(limiter.waiting + jobs, available) - min(limiter.waiting, available)
         limiter.waiting += jobs
         if sign := (len(ready) <= _COUNTED_MAX) - was_counted:
             for other in ready.keys() - {kind}:
-                self._count_passing(other, sign * min(ready[other], room))
+                self._count_passing(other, sign * min(ready[other], available))
         elif was_counted:
-            self._count_passing(kind, min(before + jobs, room) - min(before, room))
+            self._count_passing(kind, min(before + jobs, available) - min(before, available))
         if not (had_jobs and ready):
             self._account(limiter, had_jobs=had_jobs)
 
@@ -312,7 +312,7 @@ What = str | Tag | PartKey | int | None
 """What the jobs of a `TypeQueue` have in common: type, tag, search or selection; None: types with few jobs each."""
 
 _FEW: Final = 10_000
-"""The most jobs of one priority that `KeyedJobs` keeps in a plain list. More jobs or priorities use `Lines`."""
+"""The most jobs of one priority that `KeyedJobs` keeps in a plain list. More jobs or priorities use `PriorityLists`."""
 _SERVED_MAX: Final = 32
 """How many served ids collect at the front of the list in `KeyedJobs` before they are deleted together."""
 _NEAR_MAX: Final = 16
@@ -360,8 +360,8 @@ class KeyedJobs(Struct, eq=False, gc=False):
     priority: int = 0
     ids: Place | list[Place] = 0
     at: int = 0
-    many: Lines | None = None
-    by_age: Lines | None = None
+    many: PriorityLists | None = None
+    by_age: PriorityLists | None = None
 
     def __lt__(self, other: object) -> bool:
         return id(self) < id(other)
@@ -378,7 +378,7 @@ class KeyedJobs(Struct, eq=False, gc=False):
         return zip(repeat(self.priority), islice(self._list(), self.at, None))
 
     def walk(self) -> Iterator[Place]:
-        """Every place; see `Lines.walk`."""
+        """Every place; see `PriorityLists.walk`."""
         if self.many is not None:
             return self.many.walk()
         return iter(self._list()[self.at :] if self.ids else ())
@@ -401,7 +401,7 @@ class KeyedJobs(Struct, eq=False, gc=False):
             if priority == self.priority and len(ids) - self.at < _FEW:
                 insort(ids, place, self.at)
                 return
-            self.many = Lines()
+            self.many = PriorityLists()
             self.many.extend(self.priority, ids[self.at :])
             self.ids = self.at = 0
         self.many.put_back(priority, place)
@@ -412,7 +412,7 @@ class KeyedJobs(Struct, eq=False, gc=False):
         if self.by_age is not None:
             self.by_age.put_back(priority, self.order.dated_id(job_id))
         elif len(self) > 1:
-            self.by_age = Lines()
+            self.by_age = PriorityLists()
             for each_priority, each_id in self:
                 self.by_age.put_back(each_priority, self.order.dated_id(each_id))
 
@@ -444,7 +444,7 @@ class KeyedJobs(Struct, eq=False, gc=False):
     def best(self) -> Rank:
         """The rank of the best job. Must not be empty."""
         many, order, ids = self.many, self.order, self.ids
-        if order.ageing_ms and (lines := self.by_age or many) and (aged := lines.first_aged(order)):
+        if order.ageing_ms and (lists := self.by_age or many) and (aged := lists.first_aged(order)):
             return order.rank(aged)
         if many is None:
             return order.rank((self.priority, ids[self.at] if type(ids) is list else ids))
@@ -462,7 +462,7 @@ class KeyedJobs(Struct, eq=False, gc=False):
         """The row's current sort key; None if its limit key is at its limit, which then notes it as held back."""
         if self.group is self.limiter:  # in a TypeQueue, or in the group of a limit key
             return (self.flow.turn, self.flow.since, *self.best())
-        if self.limiter is None or self.limiter.room:
+        if self.limiter is None or self.limiter.available:
             return self.best()
         self.limiter.held_back[self.what, self.group_keys] = None
         return None
@@ -489,7 +489,7 @@ class Group(Ranking[KeyedJobs]):
         if isinstance(self.key, Flow):
             first = self.first()
             return first and (self.key.turn, self.key.since, *first)
-        if self.key.room:
+        if self.key.available:
             return self.first()
         self.key.held_back[self.what, None] = None
         return None
@@ -613,7 +613,7 @@ class TypeQueue(Ranking[KeyedJobs | Group]):
         turn = (row.flow.turn, row.flow.since, *added)
         if row.group is None:
             self.enter(row, turn)
-        elif row.listed is None and row.group is row.flow and row.limiter is not None and not row.limiter.room:
+        elif row.listed is None and row.group is row.flow and row.limiter is not None and not row.limiter.available:
             row.limiter.held_back[self.what, row.group_keys] = None  # so that no dequeue has to pass all such rows
         else:
             group = self._groups[row.group]

@@ -63,7 +63,7 @@ class TokenBucket:
         """The most tokens that the bucket holds."""
         return self._capacity // PARTS
 
-    def room(self, now_ms: int) -> int:
+    def available(self, now_ms: int) -> int:
         """How many jobs may be handed out now."""
         return self._parts_at(now_ms) // PARTS
 
@@ -115,7 +115,7 @@ def bucket_for(settings: QueueSettings | LimitSettings, before: TokenBucket | No
     return before.changed(settings.rate_milli, settings.rate_burst, now_ms)
 
 
-ROOM_MAX: Final = 1 << 60
+UNLIMITED: Final = 1 << 60
 """The number of allowed jobs that stands for "no limit": more jobs than any queue has."""
 
 
@@ -128,7 +128,7 @@ class KeyLimiter:
     Attributes:
         held: number of its IN_PROGRESS jobs.
         ready: {type: number of its QUEUED jobs}; never 0. waiting: the sum of these numbers.
-        room: how many jobs may be handed out, as of the last update.
+        available: how many jobs may be handed out, as of the last update.
         bucket: token bucket, if there is a rate limit.
         budget: the balance of cost and the pause, as of the same time as `bucket`.
         due_ms: when the bucket and the budget allow a job again or, if they do, when both are full; 0: they are.
@@ -143,6 +143,7 @@ class KeyLimiter:
     """
 
     __slots__ = (
+        "available",
         "bucket",
         "budget",
         "due_ms",
@@ -153,7 +154,6 @@ class KeyLimiter:
         "override",
         "planned_ms",
         "ready",
-        "room",
         "settings",
         "waiting",
     )
@@ -213,7 +213,7 @@ class KeyLimiter:
         self._update()
 
     def hand_out(self, cost: int, now_ms: int) -> None:
-        """Record that a job is leased. There must be room for it."""
+        """Record that a job is leased. `available` must be at least 1."""
         self.held += 1
         self.pay(1, cost, 0, now_ms)
 
@@ -260,14 +260,14 @@ class KeyLimiter:
         self._update()
 
     def _update(self) -> None:
-        self.room = 0 if self.override.paused else max((self.held_max or ROOM_MAX) - self.held, 0)
+        self.available = 0 if self.override.paused else max((self.held_max or UNLIMITED) - self.held, 0)
         opens_ms = full_ms = 0
         if self.bucket is not None:
-            self.room = min(self.room, self.bucket.parts // PARTS)
+            self.available = min(self.available, self.bucket.parts // PARTS)
             opens_ms = self.bucket.next_ms()
             full_ms = opens_ms or self.bucket.full_ms(self.bucket.at_ms)
         if self.budget is not None:
-            self.room = 0 if self.budget.opens_ms else self.room
+            self.available = 0 if self.budget.opens_ms else self.available
             opens_ms, full_ms = max(opens_ms, self.budget.opens_ms), max(full_ms, self.budget.full_ms)
         self.due_ms = opens_ms or full_ms
 
@@ -288,18 +288,18 @@ class LimitRecord(Struct, array_like=True, frozen=True):
 class WeightLimiter(KeyLimiter):
     """Lets through or holds back all jobs of one queue that have the same shared limit and weight.
 
-    `room` follows the limit's line (`lifecycle.turns`), and up to feature level 7 `SharedLimit.room`. The queue does
-    not count these jobs by type, so `held` and `ready` are not used.
+    `available` follows the limit's waitlist (`lifecycle.turns`), and up to feature level 7 `SharedLimit.available`. The
+    queue does not count these jobs by type, so `held` and `ready` are not used.
 
     jobs: number of its ready and leased jobs.
     """
 
     __slots__ = ("jobs",)
 
-    def __init__(self, key: str, room: int) -> None:
+    def __init__(self, key: str, available: int) -> None:
         super().__init__(key, _QUEUE_SETTINGS)
         self.jobs = 1
-        self.room = room
+        self.available = available
 
     @property
     def is_forgettable(self) -> bool:
@@ -317,7 +317,7 @@ class SharedLimit:
         bucket: token bucket, if there is a rate limit; its content may be below zero.
         budget: the balance of cost and the pause, if there are any.
         in_use: units of the IN_PROGRESS jobs. by_weight: the same for each weight above 1.
-        room: the greatest weight with which a job may be handed out, as of the last `update`.
+        available: the greatest weight with which a job may be handed out, as of the last `update`.
         _affordable: the greatest weight that the token bucket and the budget allow.
         places: (weight, queue, limiter) for each weight and queue with ready or leased jobs, ascending.
         planned_ms: when `update` is due next; 0: never.
@@ -325,6 +325,7 @@ class SharedLimit:
 
     __slots__ = (
         "_affordable",
+        "available",
         "bucket",
         "budget",
         "by_weight",
@@ -332,7 +333,6 @@ class SharedLimit:
         "name",
         "places",
         "planned_ms",
-        "room",
         "settings",
     )
 
@@ -343,7 +343,7 @@ class SharedLimit:
         self.budget: Budget | None = None
         self.in_use = self.planned_ms = 0
         self.by_weight: dict[int, int] = {}
-        self.room = self._affordable = ROOM_MAX
+        self.available = self._affordable = UNLIMITED
         self.places: list[tuple[int, str, WeightLimiter]] = []
 
     def change(self, settings: LimitSettings, now_ms: int) -> None:
@@ -353,16 +353,16 @@ class SharedLimit:
         self.budget = budget_for(settings.cost_milli, settings.cost_burst, self.budget, now_ms)
 
     def update(self, now_ms: int) -> None:
-        """Recompute `room`, the greatest weight that a job may have to be handed out now."""
-        self._affordable = ROOM_MAX
+        """Recompute `available`, the greatest weight that a job may have to be handed out now."""
+        self._affordable = UNLIMITED
         if self.bucket is not None and self.bucket.full_ms(now_ms):  # a full one has enough for every job
-            self._affordable = max(self.bucket.room(now_ms), 0)
+            self._affordable = max(self.bucket.available(now_ms), 0)
         if self.budget is not None and self.budget.opens_ms > now_ms:
             self._affordable = 0
-        self.room = self._affordable
+        self.available = self._affordable
         # Without other jobs, one that is heavier than the whole limit runs alone.
         if self.settings.max_in_progress and self.in_use:
-            self.room = min(self.room, max(self.settings.max_in_progress - self.in_use, 0))
+            self.available = min(self.available, max(self.settings.max_in_progress - self.in_use, 0))
 
     @property
     def due_ms(self) -> int:
@@ -383,7 +383,7 @@ class SharedLimit:
         if at < len(self.places) and self.places[at][:2] == (weight, queue):
             self.places[at][2].jobs += 1
             return None
-        limiter = WeightLimiter(shared_key(self.name, weight), ROOM_MAX if weight <= self.room else 0)
+        limiter = WeightLimiter(shared_key(self.name, weight), UNLIMITED if weight <= self.available else 0)
         self.places.insert(at, (weight, queue, limiter))
         return limiter
 
@@ -399,7 +399,7 @@ class SharedLimit:
 
     def jobs_max(self, weight: int, now_ms: int) -> int:
         """How many jobs with this weight the limit allows now, assuming that it allows at least one."""
-        units = ROOM_MAX if self.bucket is None else self.bucket.room(now_ms)
+        units = UNLIMITED if self.bucket is None else self.bucket.available(now_ms)
         if self.settings.max_in_progress:
             units = min(units, self.settings.max_in_progress - self.in_use)
         return max(units // weight, 1)

@@ -65,44 +65,44 @@ class ReadyJobs:
     def __init__(self, jobs: Jobs, account: Account) -> None:
         self.jobs = jobs
         self.account = account
-        self.types: dict[str, Lines] = {}
+        self.types: dict[str, PriorityLists] = {}
         self._few: Sharded[str, Few] = Sharded()
-        self._others = Lines()
-        self._ranking: Ranking[Lines] = Ranking()
+        self._others = PriorityLists()
+        self._ranking: Ranking[PriorityLists] = Ranking()
         self._fronts: Fronts[str] | None = None
         self._priorities: set[int] = set()
         self._rejoined: SortedList[int] = SortedList()
         self._may_be_ahead = False
-        self.tags: Sharded[Tag, Few | Lines] = Sharded()
+        self.tags: Sharded[Tag, Few | PriorityLists] = Sharded()
         self.searches = _PlainSearches(jobs, self.tags)
         self._size = 0
 
     def __len__(self) -> int:
         return self._size
 
-    def lines(self) -> Iterator[Lines]:
+    def lists(self) -> Iterator[PriorityLists]:
         """The lists that together contain every job once."""
         yield self._others
         yield from self.types.values()
 
     def append(self, kind: str, priority: int, job_ids: list[int]) -> None:
         """Add new jobs of the type `kind`, at least one. The ids must ascend and be above all ids added before."""
-        lines = self._lines_for(kind, job_ids)
-        if lines is self._others:
+        lists = self._lists_for(kind, job_ids)
+        if lists is self._others:
             for job_id in job_ids:
-                lines.put_back(priority, job_id)
+                lists.put_back(priority, job_id)
         else:
-            lines.extend(priority, job_ids)
-            self._ranking.enter(lines, (priority, job_ids[0]))
+            lists.extend(priority, job_ids)
+            self._ranking.enter(lists, (priority, job_ids[0]))
         self._priorities.add(priority)
         self._size += len(job_ids)
 
     def put_back(self, job: Job) -> None:
         """Add a job that was leased or waiting before, at its place."""
-        lines, place = self._lines_for(job.ready_type, [job.id]), self.jobs.place_of(job)
-        lines.put_back(job.priority, place)
-        if lines is not self._others:
-            self._ranking.enter(lines, (job.priority, place))
+        lists, place = self._lists_for(job.ready_type, [job.id]), self.jobs.place_of(job)
+        lists.put_back(job.priority, place)
+        if lists is not self._others:
+            self._ranking.enter(lists, (job.priority, place))
         if type(place) is Rejoined:
             self._may_be_ahead = place.behind < job.id or (self._may_be_ahead and bool(self._rejoined))
             self._rejoined.add(job.id)
@@ -112,28 +112,28 @@ class ReadyJobs:
 
     def discard(self, job: Job) -> None:
         """Remove a job, which must be present."""
-        lines, place = self.types.get(job.ready_type), self.jobs.place_of(job)
+        lists, place = self.types.get(job.ready_type), self.jobs.place_of(job)
         if type(place) is Rejoined:
             self._rejoined.remove(job.id)
-        if lines is None:
+        if lists is None:
             self._others.discard(job.priority, place)
             discard_id(self._few, job.ready_type, job.id)
         else:
-            lines.discard(job.priority, place)
-            self._drop_if_empty(job.ready_type, lines)
+            lists.discard(job.priority, place)
+            self._drop_if_empty(job.ready_type, lists)
         self._size -= 1
         self.discard_tags(job)
 
     def discard_plain(self, jobs: list[Job]) -> None:
         """Remove jobs without details, which must be present."""
         for kind, of_type in grouped([job.type for job in jobs], jobs):
-            if (lines := self.types.get(kind)) is None:
+            if (lists := self.types.get(kind)) is None:
                 for job in of_type:
                     self.discard(job)
                 continue
             for priority, ids in grouped([job.priority for job in of_type], [job.id for job in of_type]):
-                lines.discard_all(priority, sorted(ids))
-            self._drop_if_empty(kind, lines)
+                lists.discard_all(priority, sorted(ids))
+            self._drop_if_empty(kind, lists)
             self._size -= len(of_type)
 
     def _append_tags(self, job: Job, place: Place) -> None:
@@ -147,7 +147,7 @@ class ReadyJobs:
             if held is None:
                 self.account.grow(TAG_KEY_BYTES)
                 continue
-            if isinstance(held, Lines):
+            if isinstance(held, PriorityLists):
                 held.put_back(job.priority, place)
                 continue
             ids = (*ids_of(held), job.id)
@@ -164,12 +164,12 @@ class ReadyJobs:
             held = self.tags.get(tag)
             if held is None:
                 self.account.grow(TAG_KEY_BYTES)
-            if not isinstance(held, Lines):
+            if not isinstance(held, PriorityLists):
                 ids = (*ids_of(held), *job_ids)
                 if len(ids) <= id_sets.FEW_MAX:
                     self.tags.put(tag, few_of(ids))
                     continue
-                held = Lines() if held is None else self._gather(ids_of(held))
+                held = PriorityLists() if held is None else self._gather(ids_of(held))
                 self.tags.put(tag, held)
             held.extend(like.priority, job_ids)
 
@@ -181,8 +181,8 @@ class ReadyJobs:
             self.searches.discard(job)
         for tag in starmap(Tag, job.details.tags.items()):
             held = self.tags[tag]
-            left: Few | Lines | None = held
-            if isinstance(held, Lines):
+            left: Few | PriorityLists | None = held
+            if isinstance(held, PriorityLists):
                 held.discard(job.priority, self.jobs.place_of(job))
                 left = held if len(held) else None
             else:
@@ -219,10 +219,10 @@ class ReadyJobs:
             for job_id in map(int, taken):
                 discard_id(self._few, self.jobs[job_id].ready_type, job_id)
             return taken
-        lines, bound = self._ranking.front()
+        lists, bound = self._ranking.front()
         bounds = [rank for rank in (bound, other) if rank is not None]
-        taken = lines.take(count, min(bounds, default=None))
-        self._drop_if_empty(lines.kind, lines)
+        taken = lists.take(count, min(bounds, default=None))
+        self._drop_if_empty(lists.kind, lists)
         return taken
 
     def _take_of(self, types: tuple[str, ...], count: int) -> list[Place]:
@@ -230,10 +230,10 @@ class ReadyJobs:
         kind, bound = self._best_type(types, 0, self._front)
         if kind is None:
             return []
-        lines = self.types.get(kind)
-        if lines is not None:
-            taken = lines.take(count, bound)
-            self._drop_if_empty(kind, lines)
+        lists = self.types.get(kind)
+        if lists is not None:
+            taken = lists.take(count, bound)
+            self._drop_if_empty(kind, lists)
             return taken
         ranks = sorted(self._ranks(self._few[kind]))
         ranks = [rank for rank in ranks if bound is None or rank < bound][:count]
@@ -289,7 +289,9 @@ class ReadyJobs:
 
     def found_by(self, search: Search) -> Iterator[Rank]:
         """Every `(priority, place)` that a search finds, best first, without removing it."""
-        return merge(*[held if isinstance(held, Lines) else sorted(self._ranks(held)) for held in self._found(search)])
+        return merge(
+            *[held if isinstance(held, PriorityLists) else sorted(self._ranks(held)) for held in self._found(search)]
+        )
 
     def count_found(self, search: Search) -> int:
         """Number of jobs that a search finds."""
@@ -310,24 +312,24 @@ class ReadyJobs:
         best = self._fronts.first(rank_of)
         return None if best is None else self._best_of(parts[best], order)
 
-    def _best_of(self, held: Few | Lines | None, order: Ageing) -> Rank | None:
+    def _best_of(self, held: Few | PriorityLists | None, order: Ageing) -> Rank | None:
         if order.ageing_ms:
             return self._aged_front(held, order)
-        return held.first() if isinstance(held, Lines) else min(self._ranks(held), default=None)
+        return held.first() if isinstance(held, PriorityLists) else min(self._ranks(held), default=None)
 
-    def _found(self, search: Search) -> Sequence[Few | Lines | None]:
+    def _found(self, search: Search) -> Sequence[Few | PriorityLists | None]:
         return [self.tags.get(search.tags[0])] if search.is_one_tag else self.searches.parts(search)
 
     def ahead_of(self, job: Job) -> int:
         """Number of jobs of its type that are handed out before `job`."""
-        lines, rank = self.types.get(job.ready_type), (job.priority, self.jobs.place_of(job))
-        if lines is not None:
-            return lines.ahead_of(rank)
+        lists, rank = self.types.get(job.ready_type), (job.priority, self.jobs.place_of(job))
+        if lists is not None:
+            return lists.ahead_of(rank)
         return sum([each < rank for each in self._ranks(self._few.get(job.ready_type))])
 
     def ids(self, start: int = 0) -> Iterator[int]:
         """The ids of all jobs from `start` on, ascending."""
-        of_types = [lines.places(start) for lines in self.lines() if len(lines)]
+        of_types = [lists.places(start) for lists in self.lists() if len(lists)]
         if self._may_be_ahead:  # Many places may come before the first id. A filter skips them far faster than `merge`.
             of_types = [filter(int.__instancecheck__, places) for places in of_types]
         return (place for place in merge(self._rejoined.since(start), *of_types) if isinstance(place, int))
@@ -339,47 +341,47 @@ class ReadyJobs:
         if len(self._priorities) == 1:  # The totals ask each queue, so this saves a visit to all types of all queues.
             firsts = [self._ranking.first(), *self._others.firsts()]
         else:
-            firsts = [first for lines in self.lines() for first in lines.firsts()]
+            firsts = [first for lists in self.lists() for first in lists.firsts()]
         return min([int(first[1]) for first in firsts if first] + self._rejoined.front(1))
 
-    def _lines_for(self, kind: str, job_ids: list[int]) -> Lines:
+    def _lists_for(self, kind: str, job_ids: list[int]) -> PriorityLists:
         """The list for jobs of this type that are about to be added. Creates one if the type has too many to share."""
         self._fronts = None
-        lines = self.types.get(kind)
-        if lines is not None:
-            return lines
+        lists = self.types.get(kind)
+        if lists is not None:
+            return lists
         known = self._few.get(kind)
         if known is not None or len(self.types) >= id_sets.OWN_MAX:
             ids = (*ids_of(known), *job_ids)
             if len(ids) <= id_sets.FEW_MAX:
                 self._few.put(kind, few_of(ids))
                 return self._others
-        lines = self.types[kind] = Lines(kind)
+        lists = self.types[kind] = PriorityLists(kind)
         if known is not None:
             self._few.remove(kind)
             for rank in self._ranks(known):
                 self._others.discard(*rank)
-                lines.put_back(*rank)
-                self._ranking.enter(lines, rank)
-        return lines
+                lists.put_back(*rank)
+                self._ranking.enter(lists, rank)
+        return lists
 
-    def _drop_if_empty(self, kind: str, lines: Lines) -> None:
-        if not len(lines):
+    def _drop_if_empty(self, kind: str, lists: PriorityLists) -> None:
+        if not len(lists):
             del self.types[kind]
-            self._ranking.leave(lines)
+            self._ranking.leave(lists)
 
-    def _gather(self, ids: tuple[int, ...]) -> Lines:
-        lines = Lines()
+    def _gather(self, ids: tuple[int, ...]) -> PriorityLists:
+        lists = PriorityLists()
         for rank in self._ranks(few_of(ids)):
-            lines.put_back(*rank)
-        return lines
+            lists.put_back(*rank)
+        return lists
 
     def _front(self, kind: str) -> Rank | None:
-        lines = self.types.get(kind)
-        return min(self._ranks(self._few.get(kind)), default=None) if lines is None else lines.first()
+        lists = self.types.get(kind)
+        return min(self._ranks(self._few.get(kind)), default=None) if lists is None else lists.first()
 
-    def _aged_front(self, held: Few | Lines | None, order: Ageing) -> Rank | None:
-        if isinstance(held, Lines):
+    def _aged_front(self, held: Few | PriorityLists | None, order: Ageing) -> Rank | None:
+        if isinstance(held, PriorityLists):
             return held.first_aged(order)
         return min(self._ranks(held), key=order.aged, default=None)
 
@@ -388,11 +390,11 @@ class ReadyJobs:
         return [(job.priority, jobs.place_of(job)) for job in map(jobs.__getitem__, ids_of(ids))]
 
 
-def _size(held: Few | Lines | None) -> int:
-    return len(held) if isinstance(held, Lines) else len(ids_of(held))
+def _size(held: Few | PriorityLists | None) -> int:
+    return len(held) if isinstance(held, PriorityLists) else len(ids_of(held))
 
 
-class Lines:
+class PriorityLists:
     """The places of jobs, ordered by priority, then by place.
 
     Attributes:
@@ -417,7 +419,7 @@ class Lines:
 
     def __lt__(self, other: object) -> bool:
         """Break ties arbitrarily. Ranks are equal only if a job changed its type and left an outdated rank."""
-        return self.kind < other.kind if isinstance(other, Lines) else NotImplemented
+        return self.kind < other.kind if isinstance(other, PriorityLists) else NotImplemented
 
     def __iter__(self) -> Iterator[Rank]:
         """Every `(priority, place)`, best first, without removing it."""
@@ -427,12 +429,12 @@ class Lines:
 
     def extend(self, priority: int, places: list[int] | list[Place]) -> None:
         """Add jobs with any places, in ascending order."""
-        self._line(priority).add_all(places)
+        self._list_for(priority).add_all(places)
         self._size += len(places)
 
     def put_back(self, priority: int, place: Place) -> None:
         """Add a job with any place."""
-        self._line(priority).add(place)
+        self._list_for(priority).add(place)
         self._size += 1
 
     def discard(self, priority: int, place: Place) -> None:
@@ -458,7 +460,7 @@ class Lines:
 
     def firsts(self) -> Iterator[Rank]:
         """The best `(priority, place)` of each priority."""
-        return ((priority, line.first) for priority, line in self._by_priority.items())
+        return ((priority, place_list.first) for priority, place_list in self._by_priority.items())
 
     def first_aged(self, order: Ageing) -> Rank | None:
         """The `(priority, place)` of the best job in a queue with ageing, or None if there is no job."""
@@ -466,8 +468,8 @@ class Lines:
             return min(self.firsts(), key=order.aged, default=None)
 
         def rank_of(priority: int) -> Rank | None:
-            line = self._by_priority.get(priority)
-            return None if line is None else order.aged((priority, line.first))
+            place_list = self._by_priority.get(priority)
+            return None if place_list is None else order.aged((priority, place_list.first))
 
         if self._fronts is None or self._fronts.purpose != order.ageing_ms:
             self._fronts = Fronts(order.ageing_ms, self._order, rank_of)
@@ -477,8 +479,8 @@ class Lines:
     def take(self, count: int, below: Rank | None) -> list[Place]:
         """Remove up to `count` jobs of the best priority: the first one, then those better than `below`."""
         priority = self._order[0]
-        line = self._by_priority[priority]
-        taken = line.take(count, below[1] if below is not None and below[0] == priority else None)
+        place_list = self._by_priority[priority]
+        taken = place_list.take(count, below[1] if below is not None and below[0] == priority else None)
         self._size -= len(taken)
         self._drop_if_empty(priority)
         return taken
@@ -492,29 +494,29 @@ class Lines:
         """Number of jobs better than `rank`."""
         priority, place = rank
         better = sum(len(self._by_priority[other]) for other in self._order if other < priority)
-        line = self._by_priority.get(priority)
-        return better if line is None else better + line.below(place)
+        place_list = self._by_priority.get(priority)
+        return better if place_list is None else better + place_list.below(place)
 
     def places(self, start: int) -> Iterator[Place]:
         """The places over all priorities from the id `start` on, ascending."""
-        return merge(*[line.since(start) for line in self._by_priority.values()])
+        return merge(*[place_list.since(start) for place_list in self._by_priority.values()])
 
     def walk(self) -> Iterator[Place]:
         """Every place. Jobs may come and go during the iteration, which may or may not include these jobs."""
-        for line, last in [(line, line.last) for line in self._by_priority.values()]:
-            place = line.first if line else None
+        for place_list, last in [(place_list, place_list.last) for place_list in self._by_priority.values()]:
+            place = place_list.first if place_list else None
             while place is not None and not last < place:
                 yield place
-                place = line.after(place)
+                place = place_list.after(place)
 
-    def _line(self, priority: int) -> SortedList[Any]:
+    def _list_for(self, priority: int) -> SortedList[Any]:
         """The list for jobs of this priority that are about to be added."""
         self._fronts = None
-        line = self._by_priority.get(priority)
-        if line is None:
-            line = self._by_priority[priority] = SortedList()
+        place_list = self._by_priority.get(priority)
+        if place_list is None:
+            place_list = self._by_priority[priority] = SortedList()
             insort(self._order, priority)
-        return line
+        return place_list
 
     def _drop_if_empty(self, priority: int) -> None:
         if not self._by_priority[priority]:
@@ -522,12 +524,12 @@ class Lines:
             del self._order[bisect_left(self._order, priority)]
 
 
-class _PlainSearches(Searches[Lines]):
+class _PlainSearches(Searches[PriorityLists]):
     """The searches among the jobs without keys."""
 
     __slots__ = ("_by_tag",)
 
-    def __init__(self, jobs: Jobs, by_tag: Sharded[Tag, Few | Lines]) -> None:
+    def __init__(self, jobs: Jobs, by_tag: Sharded[Tag, Few | PriorityLists]) -> None:
         super().__init__(jobs)
         self._by_tag = by_tag
 
@@ -536,14 +538,14 @@ class _PlainSearches(Searches[Lines]):
 
     def _places(self, tag: Tag) -> Iterator[Place]:
         held = self._by_tag.get(tag)
-        return held.walk() if isinstance(held, Lines) else iter(ids_of(held))
+        return held.walk() if isinstance(held, PriorityLists) else iter(ids_of(held))
 
-    def _new_part(self, key: PartKey) -> Lines:
-        return Lines(key.kind)
+    def _new_part(self, key: PartKey) -> PriorityLists:
+        return PriorityLists(key.kind)
 
-    def _insert(self, part: Lines, job: Job) -> None:
+    def _insert(self, part: PriorityLists, job: Job) -> None:
         part.put_back(job.priority, self._jobs.place_of(job))
 
-    def _remove(self, part: Lines, job: Job) -> int:
+    def _remove(self, part: PriorityLists, job: Job) -> int:
         part.discard(job.priority, self._jobs.place_of(job))
         return len(part)

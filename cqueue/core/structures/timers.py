@@ -11,21 +11,21 @@ from cqueue.core.structures.sorted_list import SortedList
 
 Timed = TypeVar("Timed", int, str, tuple[str, str])
 
-_SLOT_BITS: Final = 6
+_BUCKET_BITS: Final = 6
 _SPAN_BITS: Final = 16
 _UNSORTED_MAX: Final = 16_384
-"""The most keys in a slot that is not sorted yet. Sorting them takes a few milliseconds."""
+"""The most keys in a bucket that is not sorted yet. Sorting them takes a few milliseconds."""
 NEVER_MS: Final = 1 << 62
 
 
-class _SortedSlot(Generic[Timed]):
-    """The keys of one slot in the order in which they are due. by_time: {due_ms: keys}, none of them empty."""
+class _SortedBucket(Generic[Timed]):
+    """The keys of one bucket in the order in which they are due. by_time: {due_ms: keys}, none of them empty."""
 
     __slots__ = ("by_time",)
 
-    def __init__(self, slot: dict[Timed, int]) -> None:
+    def __init__(self, bucket: dict[Timed, int]) -> None:
         self.by_time: dict[int, SortedList[Timed]] = {}
-        for due_ms, keys in grouped(list(slot.values()), list(slot)):
+        for due_ms, keys in grouped(list(bucket.values()), list(bucket)):
             self.add(due_ms, keys)
 
     def __len__(self) -> int:
@@ -65,26 +65,26 @@ class TimerWheel(Generic[Timed]):
 
     Attributes:
         from_ms: a lower bound for the earliest due time, which `next_ms` makes exact; `NEVER_MS` if empty.
-        spans: {due_ms >> 16: {due_ms >> 6: slot}}. Empty slots are deleted at once, empty spans when they are next.
-            Most timers are removed long before they are due, so a slot is a plain {key: due_ms} until it is next or
-            large. From then on the slot stays sorted.
+        spans: {due_ms >> 16: {due_ms >> 6: bucket}}. Empty buckets are deleted at once, empty spans when they are next.
+            Most timers are removed long before they are due, so a bucket is a plain {key: due_ms} until it is next or
+            large. From then on the bucket stays sorted.
         _order: heap of the span numbers.
-        _next_slot: number of the next slot; -1: unknown.
+        _next_bucket: number of the next bucket; -1: unknown.
     """
 
-    __slots__ = ("_next_slot", "_order", "from_ms", "spans")
+    __slots__ = ("_next_bucket", "_order", "from_ms", "spans")
 
     def __init__(self) -> None:
-        self.spans: dict[int, dict[int, dict[Timed, int] | _SortedSlot[Timed]]] = {}
+        self.spans: dict[int, dict[int, dict[Timed, int] | _SortedBucket[Timed]]] = {}
         self._order: list[int] = []
-        self._next_slot = -1
+        self._next_bucket = -1
         self.from_ms = NEVER_MS
 
     def __iter__(self) -> Iterator[tuple[int, Timed]]:
         """Every `(due_ms, key)`, in no particular order, without removing it."""
         for span in self.spans.values():
-            for slot in span.values():
-                for key, due_ms in slot.items():
+            for bucket in span.values():
+                for key, due_ms in bucket.items():
                     yield due_ms, key
 
     def add(self, due_ms: int, keys: list[Timed]) -> None:
@@ -93,47 +93,47 @@ class TimerWheel(Generic[Timed]):
         if span is None:
             span = self.spans[due_ms >> _SPAN_BITS] = {}
             heappush(self._order, due_ms >> _SPAN_BITS)
-        number = due_ms >> _SLOT_BITS
-        slot = span.get(number)
-        if slot is None:
+        number = due_ms >> _BUCKET_BITS
+        bucket = span.get(number)
+        if bucket is None:
             span[number] = dict.fromkeys(keys, due_ms)
-        elif isinstance(slot, dict):
-            slot.update(dict.fromkeys(keys, due_ms))
-            if len(slot) > _UNSORTED_MAX:
-                span[number] = _SortedSlot(slot)
+        elif isinstance(bucket, dict):
+            bucket.update(dict.fromkeys(keys, due_ms))
+            if len(bucket) > _UNSORTED_MAX:
+                span[number] = _SortedBucket(bucket)
         else:
-            slot.add(due_ms, keys)
+            bucket.add(due_ms, keys)
         if due_ms < self.from_ms:  # noqa: PLR1730 - each lease passes here, and a call of `min` is slower
             self.from_ms = due_ms
-        if number < self._next_slot:
-            self._next_slot = -1
+        if number < self._next_bucket:
+            self._next_bucket = -1
 
     def discard(self, due_ms: int, key: Timed) -> None:
         """Remove a key if it is present with this due time."""
         span = self.spans.get(due_ms >> _SPAN_BITS)
         if span is None:
             return
-        slot = span.get(due_ms >> _SLOT_BITS)
-        if slot is None:
+        bucket = span.get(due_ms >> _BUCKET_BITS)
+        if bucket is None:
             return
-        if not isinstance(slot, dict):
-            slot.discard(due_ms, key)
-        elif slot.get(key) == due_ms:
-            del slot[key]
-        if not slot:
-            del span[due_ms >> _SLOT_BITS]
+        if not isinstance(bucket, dict):
+            bucket.discard(due_ms, key)
+        elif bucket.get(key) == due_ms:
+            del bucket[key]
+        if not bucket:
+            del span[due_ms >> _BUCKET_BITS]
 
     def discard_all(self, due_ms: int, keys: list[Timed]) -> None:
         """Remove keys, which must all be present with this due time."""
         span = self.spans[due_ms >> _SPAN_BITS]
-        slot = span[due_ms >> _SLOT_BITS]
-        if len(keys) == len(slot):
-            del span[due_ms >> _SLOT_BITS]
-        elif isinstance(slot, dict):
+        bucket = span[due_ms >> _BUCKET_BITS]
+        if len(keys) == len(bucket):
+            del span[due_ms >> _BUCKET_BITS]
+        elif isinstance(bucket, dict):
             for key in keys:
-                del slot[key]
+                del bucket[key]
         else:
-            slot.remove_all(due_ms, keys)
+            bucket.remove_all(due_ms, keys)
 
     def move(self, key: Timed, before_ms: int, due_ms: int) -> int:
         """Move a key's timer from `before_ms` to `due_ms`, and return `due_ms`. A time of 0 stands for no timer."""
@@ -143,62 +143,64 @@ class TimerWheel(Generic[Timed]):
         return due_ms
 
     def postpone(self, key: Timed, before_ms: int, due_ms: int) -> int:
-        """Like `move`, for a key that is present. A short step within an unsorted slot costs one assignment."""
-        number = due_ms >> _SLOT_BITS
-        if due_ms >= before_ms and number == before_ms >> _SLOT_BITS:
-            slot = self.spans[due_ms >> _SPAN_BITS][number]
-            if isinstance(slot, dict):
-                slot[key] = due_ms
+        """Like `move`, for a key that is present. A short step within an unsorted bucket costs one assignment."""
+        number = due_ms >> _BUCKET_BITS
+        if due_ms >= before_ms and number == before_ms >> _BUCKET_BITS:
+            bucket = self.spans[due_ms >> _SPAN_BITS][number]
+            if isinstance(bucket, dict):
+                bucket[key] = due_ms
                 return due_ms
         return self.move(key, before_ms, due_ms)
 
     def next_ms(self) -> int | None:
-        """The earliest due time, or None. This may sort a slot: call it only once `from_ms` has passed."""
-        return None if self._sort_next_slot() is None else self.from_ms
+        """The earliest due time, or None. This may sort a bucket: call it only once `from_ms` has passed."""
+        return None if self._sort_next_bucket() is None else self.from_ms
 
     def count_due(self, now_ms: int) -> int:
-        """The number of keys that are due, without those of the current slot of 64 ms."""
+        """The number of keys that are due, without those of the current bucket of 64 ms."""
         spans = [span for number, span in self.spans.items() if number <= now_ms >> _SPAN_BITS]
-        return sum([len(slot) for span in spans for number, slot in span.items() if number < now_ms >> _SLOT_BITS])
+        return sum(
+            [len(bucket) for span in spans for number, bucket in span.items() if number < now_ms >> _BUCKET_BITS]
+        )
 
     def take_due(self, now_ms: int, count_max: int) -> list[Timed]:
         """Remove and return up to `count_max` keys due at or before `now_ms`: earliest first, then by key."""
         taken: list[Timed] = []
         while self.from_ms <= now_ms and len(taken) < count_max:
-            slot = self._sort_next_slot()
-            if slot is not None and self.from_ms <= now_ms:
-                taken += slot.take(self.from_ms, count_max - len(taken))
-                if not slot:
-                    del self.spans[self._order[0]][self._next_slot]
+            bucket = self._sort_next_bucket()
+            if bucket is not None and self.from_ms <= now_ms:
+                taken += bucket.take(self.from_ms, count_max - len(taken))
+                if not bucket:
+                    del self.spans[self._order[0]][self._next_bucket]
         return taken
 
-    def _sort_next_slot(self) -> _SortedSlot[Timed] | None:
-        """Return the earliest slot with keys, if any, and make `from_ms` exact."""
-        slot = self._find_next_slot()
-        if slot is None:
+    def _sort_next_bucket(self) -> _SortedBucket[Timed] | None:
+        """Return the earliest bucket with keys, if any, and make `from_ms` exact."""
+        bucket = self._find_next_bucket()
+        if bucket is None:
             self.from_ms = NEVER_MS
             return None
-        if isinstance(slot, dict):
-            slot = self.spans[self._order[0]][self._next_slot] = _SortedSlot(slot)
-        self.from_ms = min(slot.by_time)
-        return slot
+        if isinstance(bucket, dict):
+            bucket = self.spans[self._order[0]][self._next_bucket] = _SortedBucket(bucket)
+        self.from_ms = min(bucket.by_time)
+        return bucket
 
-    def _find_next_slot(self) -> dict[Timed, int] | _SortedSlot[Timed] | None:
-        """The earliest slot with keys, or None."""
+    def _find_next_bucket(self) -> dict[Timed, int] | _SortedBucket[Timed] | None:
+        """The earliest bucket with keys, or None."""
         order = self._order
         spans = self.spans
-        if self._next_slot >= 0:
-            slot = spans[order[0]].get(self._next_slot)
-            if slot is not None:
-                return slot
+        if self._next_bucket >= 0:
+            bucket = spans[order[0]].get(self._next_bucket)
+            if bucket is not None:
+                return bucket
         while order and not spans[order[0]]:
             del spans[heappop(order)]
-        self._next_slot = -1
+        self._next_bucket = -1
         if not order:
             return None
         span = spans[order[0]]
-        self._next_slot = min(span)
-        return span[self._next_slot]
+        self._next_bucket = min(span)
+        return span[self._next_bucket]
 
 
 class TimeCounts:

@@ -1,4 +1,4 @@
-"""The lines in which consumers wait for their turn at a limit. `lifecycle.turns` has the rules."""
+"""The waitlists on which consumers wait for a permit at a limit. `lifecycle.turns` has the rules."""
 
 from __future__ import annotations
 
@@ -46,17 +46,17 @@ class Selector(NamedTuple):
 LimitId = tuple[str, str]
 """Names a limit: (queue, "") for that of a queue, (queue, limit key), or ("", name of a shared limit)."""
 Waiter = tuple[Selector, int]
-"""Consumers in a line, and the weight of the job for which they wait."""
-LineRecord = tuple[LimitId, list[tuple[Waiter, int, int]]]
-"""A line in a snapshot, with the start and the end of each waiter's turn. Both are 0 until the turn begins."""
+"""Consumers on a waitlist, and the weight of the job for which they wait."""
+WaitlistRecord = tuple[LimitId, list[tuple[Waiter, int, int]]]
+"""A waitlist in a snapshot, with the start and the end of each waiter's permit. Both are 0 until it is granted."""
 
 
-class MissedTurn(NamedTuple):
-    """A turn that a consumer could not use; see `lifecycle.missed_turns`.
+class MissedPermit(NamedTuple):
+    """A permit that a consumer could not use; see `lifecycle.missed_turns`.
 
     full_queue: the queue whose own limit was in the way; "" if the consumer did not ask in time.
-    back_ms: when the consumer has joined the line again; 0 before and after its second turn.
-    brief_until_ms: after the second turn, until when the consumer's turns at this limit are brief.
+    back_ms: when the consumer has joined the waitlist again; 0 before and after its second permit.
+    brief_until_ms: after the second permit, until when the consumer's permits at this limit are brief.
     """
 
     limit: LimitId
@@ -69,25 +69,25 @@ class MissedTurn(NamedTuple):
     @property
     def patience_ms(self) -> int:
         """For how long the consumer waits for the limit, and after that the limit for the consumer."""
-        return min(2 * (self.back_ms - self.missed_ms + constants.TURN_MS), constants.STAND_BY_MS_MAX)
+        return min(2 * (self.back_ms - self.missed_ms + constants.PERMIT_MS), constants.STAND_BY_MS_MAX)
 
     @property
     def stands_by_until_ms(self) -> int:
-        """When the consumer takes other jobs again, if its second turn has not come by then."""
+        """When the consumer takes other jobs again, if its second permit has not come by then."""
         return self.back_ms + self.patience_ms
 
 
-class Line:
+class Waitlist:
     """The waiters at one limit.
 
     Attributes:
-        waiting: the waiters whose turn has not come, in the order of arrival.
-        standing_by: {waiter that takes no other job before its turn: until when}.
-        called: {waiter whose turn it is: (the start of the turn, its end)}. The limit reserves their units.
+        waiting: the waiters without a permit, in the order of arrival.
+        standing_by: {waiter that takes no other job before it gets its permit: until when}.
+        called: {waiter with a permit: (the start of the permit, its end)}. The limit reserves their units.
         units: the sum of the weights of all waiters.
         by_queue: {(queue, weight, whether they are called): number of waiters}.
         by_selector: {(selector, whether they are called): number of waiters}.
-        planned_ms: when the line has to advance next; 0: only after a change.
+        planned_ms: when the waitlist has to advance next; 0: only after a change.
     """
 
     __slots__ = ("by_queue", "by_selector", "called", "planned_ms", "standing_by", "units", "waiting")
@@ -104,11 +104,11 @@ class Line:
         return waiter in self.waiting or waiter in self.called
 
     def has_place(self, selector: Selector) -> bool:
-        """Whether these consumers are in line, for a job of any weight."""
+        """Whether these consumers are on the waitlist, for a job of any weight."""
         return bool(self.by_selector.of((selector, False)) or self.by_selector.of((selector, True)))
 
     def count(self, waiter: Waiter, sign: int) -> None:
-        """Add a waiter of this line to the totals (`sign` 1), or subtract it (`sign` -1)."""
+        """Add a waiter of this waitlist to the totals (`sign` 1), or subtract it (`sign` -1)."""
         (selector, weight), is_called = waiter, waiter in self.called
         self.units += sign * weight
         self.by_selector.change((selector, is_called), sign)
@@ -116,22 +116,22 @@ class Line:
             self.by_queue.change((queue, weight, is_called), sign)
 
 
-class WaitingLines:
-    """The lines of all limits that have waiters.
+class Waitlists:
+    """The waitlists of all limits that have waiters.
 
     Attributes:
-        calls: {selector: (limit, weight) of each turn that it has now}.
-        missed: {selector: the turn that it has missed last}, oldest first.
-        changed: the limits whose lines may be able to advance; empty between log entries.
-        due: when each line has to advance.
+        calls: {selector: (limit, weight) of each permit that it has now}.
+        missed: {selector: the permit that it has missed last}, oldest first.
+        changed: the limits whose waitlists may be able to advance; empty between log entries.
+        due: when each waitlist has to advance.
     """
 
     __slots__ = ("by_limit", "calls", "changed", "due", "missed")
 
     def __init__(self) -> None:
-        self.by_limit: dict[LimitId, Line] = {}
+        self.by_limit: dict[LimitId, Waitlist] = {}
         self.calls: dict[Selector, set[tuple[LimitId, int]]] = {}
-        self.missed: dict[Selector, MissedTurn] = {}
+        self.missed: dict[Selector, MissedPermit] = {}
         self.changed: set[LimitId] = set()
         self.due: TimerWheel[LimitId] = TimerWheel()
 
@@ -140,45 +140,49 @@ class WaitingLines:
         if limit in self.by_limit:
             self.changed.add(limit)
 
-    def second_turn(self, limit: LimitId, waiter: Waiter) -> MissedTurn | None:
-        """The missed turn for which a waiter is back in this line, if any."""
+    def second_permit(self, limit: LimitId, waiter: Waiter) -> MissedPermit | None:
+        """The missed permit for which a waiter is back on this waitlist, if any."""
         missed = self.missed.get(waiter[0])
         return missed if missed and missed.back_ms and (missed.limit, missed.weight) == (limit, waiter[1]) else None
 
     def add(self, limit: LimitId, waiter: Waiter, called_ms: int = 0, ends_ms: int = 0) -> None:
-        """Append a waiter to a line. Unless `ends_ms` is 0, the waiter is called until then."""
-        line = self.by_limit[limit] = self.by_limit.get(limit) or Line()
+        """Append a waiter to a waitlist. Unless `ends_ms` is 0, the waiter is called until then."""
+        waitlist = self.by_limit[limit] = self.by_limit.get(limit) or Waitlist()
         if ends_ms:
-            line.called[waiter] = called_ms, ends_ms
+            waitlist.called[waiter] = called_ms, ends_ms
             self.calls.setdefault(waiter[0], set()).add((limit, waiter[1]))
         else:
-            line.waiting[waiter] = None
-            if second := self.second_turn(limit, waiter):
-                line.standing_by[waiter] = second.stands_by_until_ms
-        line.count(waiter, 1)
+            waitlist.waiting[waiter] = None
+            if second := self.second_permit(limit, waiter):
+                waitlist.standing_by[waiter] = second.stands_by_until_ms
+        waitlist.count(waiter, 1)
 
     def remove(self, limit: LimitId, waiter: Waiter) -> None:
-        """Take a waiter out of its line."""
-        line, (selector, weight) = self.by_limit[limit], waiter
-        line.count(waiter, -1)
-        if waiter in line.waiting:
-            del line.waiting[waiter]
-            line.standing_by.pop(waiter, None)
+        """Take a waiter off its waitlist."""
+        waitlist, (selector, weight) = self.by_limit[limit], waiter
+        waitlist.count(waiter, -1)
+        if waiter in waitlist.waiting:
+            del waitlist.waiting[waiter]
+            waitlist.standing_by.pop(waiter, None)
             return
         self.calls[selector].remove((limit, weight))
         if not self.calls[selector]:
             del self.calls[selector]
-        del line.called[waiter]
+        del waitlist.called[waiter]
 
     def hides(self, shared_limit: str, queue: str, weight: int) -> bool:
-        """Whether dequeues skip these jobs, because consumers wait in line for them, and none of these is called."""
-        line = self.by_limit.get(("", shared_limit))
-        return bool(line and line.by_queue.of((queue, weight, False)) and not line.by_queue.of((queue, weight, True)))
+        """Whether dequeues skip these jobs, because consumers are on a waitlist for them, and none has a permit."""
+        waitlist = self.by_limit.get(("", shared_limit))
+        return bool(
+            waitlist
+            and waitlist.by_queue.of((queue, weight, False))
+            and not waitlist.by_queue.of((queue, weight, True))
+        )
 
-    def dump(self) -> list[LineRecord]:
-        """The lines for a snapshot."""
+    def dump(self) -> list[WaitlistRecord]:
+        """The waitlists for a snapshot."""
         records = []
-        for limit, line in sorted(self.by_limit.items()):
-            called = [(waiter, *turn) for waiter, turn in line.called.items()]
-            records.append((limit, called + [(waiter, 0, 0) for waiter in line.waiting]))
+        for limit, waitlist in sorted(self.by_limit.items()):
+            called = [(waiter, *permit) for waiter, permit in waitlist.called.items()]
+            records.append((limit, called + [(waiter, 0, 0) for waiter in waitlist.waiting]))
         return records

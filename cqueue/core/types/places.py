@@ -1,4 +1,4 @@
-"""The place of a ready job in the line of its priority. `lifecycle.returns` decides when a job gets a new place."""
+"""The place of a ready job among those of its priority. `lifecycle.returns` decides when a job gets a new place."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from msgspec import Struct
 
 
 class Rejoined(Struct, array_like=True, frozen=True, gc=False):
-    """The place of a job that has joined the end of the line. It sorts among the ids, which are the other places.
+    """The place of a job that was sent to the back of the queue. It sorts among the ids, which are the other places.
 
     behind: the newest job id at the time `at_ms`, when the job became ready again. For a job that takes the place of
     its parent instead (`lifecycle.margin`), these are the parent's id and time of creation.

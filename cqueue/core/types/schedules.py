@@ -1,7 +1,7 @@
-"""Schedules and their run times, called slots. `cqueue.core.handlers.schedules` enqueues a job for each due slot.
+"""Schedules and their occurrences. `cqueue.core.handlers.schedules` enqueues a job for each due occurrence.
 
-Slots are the times at which a schedule enqueues its job. They are computed outside of the state machine, which knows
-neither time zones nor cron, and are logged in advance, a few at a time (`operations.Plan`).
+Occurrences are the times at which a schedule enqueues its job. They are computed outside of the state machine, which
+knows neither time zones nor cron, and are logged in advance, a few at a time (`operations.Plan`).
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ class Schedule(Struct, array_like=True, frozen=True, gc=False):
 
     Attributes:
         changed_index: log index of the last change; plans made before it are outdated.
-        planned_ms: slots are planned up to this time.
-        slots: the planned slots that have not been processed, ascending.
+        planned_ms: occurrences are planned up to this time.
+        slots: the planned occurrences that have not been processed, ascending.
         due_ms: when to process the first of them; 0: there is none.
-        came_up_ms: when a slot was processed last. Slots up to this time continue the same series of missed slots.
-        missed: number of slots missed in this series.
-        last_id, last_ms: the last job, and its slot; 0: none.
-        skipped_ms, skipped: the last slot without a job, and the reason.
+        came_up_ms: when an occurrence was last processed. Occurrences up to then continue the same series of misses.
+        missed: number of occurrences missed in this series.
+        last_id, last_ms: the last job, and its occurrence; 0: none.
+        skipped_ms, skipped: the last occurrence without a job, and the reason.
     """
 
     name: str
@@ -48,6 +48,6 @@ class Schedule(Struct, array_like=True, frozen=True, gc=False):
     skipped_ms: int = 0
     skipped: Literal["", "missed", "overlap", "duplicate"] = ""
 
-    def missed_before(self, slot_ms: int) -> int:
-        """Number of consecutive runs (slots) that the schedule missed just before the run at `slot_ms`."""
-        return self.missed if slot_ms <= self.came_up_ms else 0
+    def missed_before(self, occurrence_ms: int) -> int:
+        """Number of consecutive occurrences that the schedule missed just before the one at `occurrence_ms`."""
+        return self.missed if occurrence_ms <= self.came_up_ms else 0

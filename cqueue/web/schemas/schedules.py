@@ -48,7 +48,10 @@ EverySeconds = Annotated[
     ),
 ]
 MissedMax = Annotated[
-    int, about("the maximum number of consecutive missed runs to catch up on", 100, ge=1, le=constants.MISSED_SLOTS_MAX)
+    int,
+    about(
+        "the maximum number of consecutive missed runs to catch up on", 100, ge=1, le=constants.MISSED_OCCURRENCES_MAX
+    ),
 ]
 
 

@@ -155,12 +155,12 @@ class RateLimiter:
         self._buckets[caller] = bucket
         if len(self._buckets) > CALLERS_MAX:
             del self._buckets[next(iter(self._buckets))]
-        may_pass = bucket.room(now_ms) > 0
+        may_pass = bucket.available(now_ms) > 0
         bucket.spend(int(may_pass), now_ms)
         wait_s = ceil(max(0, bucket.next_ms() - now_ms) / 1000)
         headers += (
             ("RateLimit-Policy", f'"caller";q={self._rate};w=1'),
-            ("RateLimit", f'"caller";r={bucket.room(now_ms)};t={wait_s}'),
+            ("RateLimit", f'"caller";r={bucket.available(now_ms)};t={wait_s}'),
         )
         if not may_pass:
             detail = (

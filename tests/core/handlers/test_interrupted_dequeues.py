@@ -76,11 +76,11 @@ def test_many_lines_are_joined_and_called_in_steps(level, counts):
     assert len(queue.dequeue(5)) == 5
     for joined in counts:
         assert queue.dequeue() == []
-        assert len(queue.machine.state.lines.by_limit) == joined
+        assert len(queue.machine.state.waitlists.by_limit) == joined
     queue.now_ms += 1_000
     for called in counts:
         queue.pass_time(0)
         queue.restart()
         queue.compare()
-        assert sum(len(line.called) for line in queue.machine.state.lines.by_limit.values()) == called
+        assert sum(len(waitlist.called) for waitlist in queue.machine.state.waitlists.by_limit.values()) == called
     assert len(queue.dequeue(5)) == 5

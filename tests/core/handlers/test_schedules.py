@@ -86,7 +86,7 @@ def test_missed_slots_enqueue_their_jobs_later_up_to_missed_max(
 ) -> None:
     """The first ones. Slots that are only slightly late do not count as missed."""
     given_slots(queue, 7, missed_max=missed_max)
-    queue.pass_time(6 * MINUTE_MS + constants.SLOT_LATE_MS + 1 - MINUTE_MS)
+    queue.pass_time(6 * MINUTE_MS + constants.OCCURRENCE_LATE_MS + 1 - MINUTE_MS)
     for _ in range(8):
         queue.pass_time(0)
     assert slots_of(queue) == [*made_up_for, 5]
@@ -195,9 +195,9 @@ def test_a_slot_is_retried_while_its_queue_is_full(queue: Driver) -> None:
     queue.enqueue("mail", queue="reports")
     queue.pass_time(MINUTE_MS)
     assert slots_of(queue) == [-1]
-    assert queue.machine.next_due_ms() == queue.now_ms + constants.SLOT_AGAIN_MS
+    assert queue.machine.next_due_ms() == queue.now_ms + constants.OCCURRENCE_RETRY_MS
     queue.cancel(1)
-    queue.pass_time(constants.SLOT_AGAIN_MS)
+    queue.pass_time(constants.OCCURRENCE_RETRY_MS)
     assert slots_of(queue) == [-1, 0]
 
 

@@ -149,7 +149,7 @@ def test_the_job_leaves_its_place_in_all_limits_of_its_old_queue(queue: Driver, 
         assert queue.dequeue_ids(3) == [job_id]
         queue.fail(job_id)
         assert is_sound(queue)
-    queue.pass_time(constants.TURN_MS)
+    queue.pass_time(constants.PERMIT_MS)
     assert queue.dequeue_ids(3, queues=("dead",)) == [1]
     assert queue.dequeue_ids(3, queues=("dead",)) == []
     assert is_sound(queue)

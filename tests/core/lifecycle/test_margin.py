@@ -2,7 +2,7 @@
 
 import pytest
 
-from cqueue.core.lifecycle.margin import NO_ROOM
+from cqueue.core.lifecycle.margin import NO_CAPACITY
 from cqueue.core.types import operations as ops
 from cqueue.core.types.feature_level import V1_3, V1_4, V1_5, V1_6
 from cqueue.core.types.jobs import GroupKeys, Options, Unique
@@ -156,7 +156,7 @@ def test_a_family_that_is_too_large_waits_without_growing_until_the_limit_is_rai
         assert not spawn(full, 9)
         sizes.add(full.machine.state.taken_bytes)
     assert len(sizes) == 1
-    assert [change.error for change in full.details(1).changes] == [None, NO_ROOM]
+    assert [change.error for change in full.details(1).changes] == [None, NO_CAPACITY]
     assert full.explain(1).refusal == wording
     assert take(full, "order")[0] == 2
     full.perform(ops.SetBounds(100, MANY))

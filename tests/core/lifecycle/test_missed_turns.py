@@ -97,8 +97,8 @@ def test_only_the_newest_missed_turns_are_recorded(monkeypatch):
         queue.dequeue(queues=(name,))
     queue.conclude(1)
     for _ in "bc":
-        queue.pass_time(constants.TURN_MS)
-    assert [selector.queues for selector in queue.machine.state.lines.missed] == [("c",)]
+        queue.pass_time(constants.PERMIT_MS)
+    assert [selector.queues for selector in queue.machine.state.waitlists.missed] == [("c",)]
 
 
 def test_a_consumer_whose_missed_turn_is_forgotten_leaves_no_timer_that_a_restored_node_lacks(limit):

@@ -223,12 +223,12 @@ def test_no_period_has_more_jobs_than_its_rate_plus_one_burst(
     taken: list[tuple[int, int]] = []
     for pause_ms in pauses_ms:
         now_ms += pause_ms
-        room = pace.room(now_ms)
-        taken.append((now_ms, room))
-        pace.spend(room, now_ms)
+        available = pace.available(now_ms)
+        taken.append((now_ms, available))
+        pace.spend(available, now_ms)
         assert (
             pace.next_ms() == 0
-            or (pace.room(pace.next_ms()), pace.room(pace.next_ms() - 1)) == (1, 0)
+            or (pace.available(pace.next_ms()), pace.available(pace.next_ms() - 1)) == (1, 0)
             or (rate_milli > 1_000_000)
         )
     capacity = burst or max(1, rate_milli // 1_000)

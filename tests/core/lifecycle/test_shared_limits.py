@@ -382,7 +382,7 @@ def test_limits_contain_no_reference_cycles(queue: Driver) -> None:
 
 def _close(machine: StateMachine) -> None:
     [limiter] = machine.state.queues["sms"].as_fair().keys.limiters.values()
-    limiter.room = 0
+    limiter.available = 0
 
 
 @pytest.mark.parametrize(

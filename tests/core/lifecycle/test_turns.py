@@ -11,7 +11,7 @@ from typing import Any, Final
 import pytest
 
 from cqueue.core.types import operations as ops
-from cqueue.core.types.constants import FAMILY_STUCK_MS, LONG_TURN_MS, TURN_MS
+from cqueue.core.types.constants import FAMILY_STUCK_MS, LONG_PERMIT_MS, PERMIT_MS
 from cqueue.core.types.feature_level import LEVEL, V0_7
 from cqueue.core.types.jobs import DependsOn, GroupKeys, Job, Options
 from cqueue.core.types.settings import LimitSettings
@@ -70,15 +70,15 @@ def test_a_limit_keeps_its_unit_for_the_consumer_whose_turn_it_is(queue: Compare
 
 @pytest.mark.usefixtures("_slow_has_the_turn")
 def test_a_consumer_that_is_gone_costs_one_short_wait(queue: Compared) -> None:
-    assert queue.machine.next_due_ms() == queue.now_ms + TURN_MS
-    queue.pass_time(TURN_MS)
+    assert queue.machine.next_due_ms() == queue.now_ms + PERMIT_MS
+    queue.pass_time(PERMIT_MS)
     assert all(run(queue, "fast") for _ in range(5))
 
 
 @pytest.mark.usefixtures("_slow_has_the_turn")
-@pytest.mark.parametrize(("late_ms", "served"), [(LONG_TURN_MS - 1, "slow"), (LONG_TURN_MS, "fast")])
+@pytest.mark.parametrize(("late_ms", "served"), [(LONG_PERMIT_MS - 1, "slow"), (LONG_PERMIT_MS, "fast")])
 def test_a_consumer_that_polls_gets_a_longer_turn(queue: Compared, late_ms: int, served: str) -> None:
-    queue.pass_time(TURN_MS)
+    queue.pass_time(PERMIT_MS)
     queue.restart()
     let_slow_ask(queue)
     queue.pass_time(late_ms)

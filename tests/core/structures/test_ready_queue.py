@@ -13,7 +13,7 @@ from cqueue.core.memory.accounts import Account
 from cqueue.core.memory.job_memory import TAG_KEY_BYTES
 from cqueue.core.structures import id_sets, sorted_list
 from cqueue.core.structures.job_table import Jobs
-from cqueue.core.structures.ready_queue import Lines, ReadyJobs
+from cqueue.core.structures.ready_queue import PriorityLists, ReadyJobs
 from cqueue.core.structures.searches import Search, Tag, tags_of
 from cqueue.core.types.jobs import Details, Job
 from tools.simulation.invariants import places_in
@@ -119,10 +119,10 @@ class ReadyAgainstASortedList(RuleBasedStateMachine):
         """Both have the same jobs in the same order, and reading removes none."""
         assert len(self.ready) == len(self.waiting)
         assert list(self.ready.ids()) == sorted(job.id for job in self.waiting)
-        for lines in (*self.ready.lines(), *self.ready.tags.values()):
-            if isinstance(lines, Lines):
-                assert list(lines) == sorted(lines)
-                assert len(lines) == len(list(lines))
+        for lists in (*self.ready.lists(), *self.ready.tags.values()):
+            if isinstance(lists, PriorityLists):
+                assert list(lists) == sorted(lists)
+                assert len(lists) == len(list(lists))
         meant = [(job.type, None, (job.priority, job.id)) for job in self.waiting]
         meant += [(tag, None, (job.priority, job.id)) for job in self.waiting for tag in tags_of(job)]
         assert sorted(places_in(self.ready), key=str) == sorted(meant, key=str)

@@ -99,7 +99,7 @@ def purge(run):
     run.check()
     left = [path for name in EMPTIED for path in _leftovers(getattr(state, name), name)]
     left += [f"the quota {pattern}" for pattern, quota in state.accounts.quotas.items() if quota.bytes]
-    left += state.lines.by_limit
+    left += state.waitlists.by_limit
     assert not left, f"a purge has left {left}"
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from random import Random
 from typing import NamedTuple
 
-from cqueue.core.lifecycle.margin import NO_ROOM
+from cqueue.core.lifecycle.margin import NO_CAPACITY
 from cqueue.core.memory.job_memory import CHILD_BYTES, RESERVED_FOR_NEW_BYTES, needed_by
 from cqueue.core.state.margin import Size
 from cqueue.core.types import constants
@@ -132,5 +132,5 @@ class Workflows:
         state = self.run.state
         assert state.margin.size.fits(Size(state.max_jobs // 4, state.max_bytes // 4)), "the margin is exceeded"
         for job in state.jobs.some(waiting_ids):
-            tries = [change for change in job.details.changes[-4:] if change.error == NO_ROOM]
+            tries = [change for change in job.details.changes[-4:] if change.error == NO_CAPACITY]
             assert len(tries) == 1, "a job that waits for room grows with each try"

@@ -95,13 +95,13 @@ class Answer:
         state, missed = self.state, self.state.missed.get(self.selector)
         if missed and self.queues_for(missed) and not self.full_queue(missed):
             del state.missed[self.selector]
-            late_ms = state.now_ms - missed["missed_ms"] + constants.TURN_MS
+            late_ms = state.now_ms - missed["missed_ms"] + constants.PERMIT_MS
             until_ms = state.now_ms + min(2 * late_ms, constants.STAND_BY_MS_MAX)
             waiter = turns.join(state, self.selector, missed["limit"], missed["weight"])
             waiter.update(back_ms=state.now_ms, stands_until_ms=until_ms, full_queue=missed["full_queue"])
             state.waiters.sort(key=lambda each: each is not waiter or each["ends_ms"] > 0)
             if (own := turns.find(state, self.selector, (missed["full_queue"], ""), 1)) and own["ends_ms"]:
-                own.update(called_ms=state.now_ms, ends_ms=until_ms + constants.TURN_MS)
+                own.update(called_ms=state.now_ms, ends_ms=until_ms + constants.PERMIT_MS)
             turns.advance(state, missed["limit"])
 
     def use_second_turn(self) -> None:

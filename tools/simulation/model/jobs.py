@@ -241,7 +241,7 @@ def cleanup_bytes(cleanup: Cleanup | None, attributes: dict[str, Attribute] | No
     if cleanup is None:
         return 0
     of_attributes = options_bytes(b"", {}, None, "", times=0, attributes=attributes) - job_memory.BASE_BYTES
-    room = job_memory.CLEANUP_ROOM_BYTES + of_attributes if cleanup.type and not cleanup.job_id else 0
+    room = job_memory.CLEANUP_RESERVED_BYTES + of_attributes if cleanup.type and not cleanup.job_id else 0
     return job_memory.CLEANUP_BYTES + len(cleanup.type) + room
 
 

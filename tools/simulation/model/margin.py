@@ -11,7 +11,7 @@ from cqueue.core.lifecycle.eviction import Share
 from cqueue.core.lifecycle.margin import (
     ADMITTED_PERCENT,
     NEWCOMER_RANK,
-    NO_ROOM,
+    NO_CAPACITY,
     OVERSIZED_RANK,
     SAME_KEY_RANK,
     WAKING_SLACK,
@@ -233,13 +233,13 @@ def descendants(state: State, job: Record) -> list[Record]:
 
 def wait_for_room(state: State, job: Record, delay_ms: int) -> None:
     """Release a waiter, and drop its previous try from its history."""
-    if [change["error"] for change in job["kept"][-3:]] == [None, NO_ROOM, None]:
+    if [change["error"] for change in job["kept"][-3:]] == [None, NO_CAPACITY, None]:
         job.update(kept=job["kept"][:-3], forgotten=job["forgotten"] + 3)
     waiter = job["waiter"]
     spread_ms = constants.WAITER_GAP_MS * len([each for each in state.jobs if each["waiter"]])
     if waiter["type"] in types_full_of_steps(state, job["queue"]):
         spread_ms = max(spread_ms, constants.WAITER_GAP_MS * constants.OVERSIZED_WAITERS_MAX)
-    state.wait_again(job, "release_later", "SCHEDULED", NO_ROOM, wait_ms=max(delay_ms, spread_ms))
+    state.wait_again(job, "release_later", "SCHEDULED", NO_CAPACITY, wait_ms=max(delay_ms, spread_ms))
     job["waiter"] = waiter if job["status"] == "SCHEDULED" else None
 
 

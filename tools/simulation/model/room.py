@@ -8,7 +8,7 @@ from functools import partial
 
 from cqueue.core.lifecycle.eviction import FULL, MARGIN, NEW_WORK, PARENTS, Share
 from cqueue.core.lifecycle.finished_lists import STOPPED
-from cqueue.core.memory.accounts import LINES
+from cqueue.core.memory.accounts import RETENTION_LISTS
 from cqueue.core.memory.job_memory import CHILD_BYTES, RESERVED_FOR_NEW_BYTES
 from cqueue.core.types import constants
 from cqueue.core.types.feature_level import V0_3, V0_7, V0_8, V1_4, V1_5
@@ -171,7 +171,7 @@ def free_share_of_successes(state: State) -> None:
 
 def delete(state: State, pattern: str, is_over: Callable[[], bool], *, only_concluded: bool) -> None:
     """Delete concluded jobs, or any finished jobs."""
-    delete_ranks(state, pattern, is_over, range(1 if only_concluded else LINES))
+    delete_ranks(state, pattern, is_over, range(1 if only_concluded else RETENTION_LISTS))
 
 
 def delete_ranks(state: State, pattern: str, is_over: Callable[[], bool], ranks: Container[int]) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from fractions import Fraction
 
-from cqueue.core.structures.demand import SLOT_MS
+from cqueue.core.structures.demand import INTERVAL_MS
 from cqueue.core.types import constants
 from tools.simulation.model import costs, rate_limits
 from tools.simulation.model.costs import Balance
@@ -23,9 +23,9 @@ def count(state: State, queue: Record, recent: dict[str, int]) -> int:
     mean_cost = max(recent.get("cost", 0), 0) // recent["hand_out"] if recent.get("hand_out") else 0
     cost = mean_cost or (ready[0]["cost"] if ready else 0)
     first, last = (
-        (state.now_ms + offset_ms) // SLOT_MS for offset_ms in (-constants.RUNNABLE_MS, constants.RUNNABLE_MS)
+        (state.now_ms + offset_ms) // INTERVAL_MS for offset_ms in (-constants.RUNNABLE_MS, constants.RUNNABLE_MS)
     )
-    waiting = ready + [job for job in scheduled if first <= job["due_ms"] // SLOT_MS <= last]
+    waiting = ready + [job for job in scheduled if first <= job["due_ms"] // INTERVAL_MS <= last]
 
     held = _held_by_keys(state, queue, [limit_key(job) for job in ready if limit_key(job)], cost)
 

@@ -792,7 +792,7 @@ def store_first_answer(state: State, job: Record, operation: AnswerStep) -> str 
         values = [] if first.is_timeout else [first.value, first.former or first.value]
         is_repeated = any(steps.is_same_answer(value, operation.value, state.rules) for value in values)
         return None if is_repeated else "step_exists"
-    ended = [name for _, step in job["steps"] if not step.turn for name in step.wait]
+    ended = [name for _, step in job["steps"] if not step.wait_number for name in step.wait]
     return "step_exists" if operation.name in ended else store_answer(state, job, operation)
 
 

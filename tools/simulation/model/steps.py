@@ -153,7 +153,13 @@ def note_read(job: Record, name: str, earlier: str) -> None:
     step, before = step_of(job, name), step_of(job, earlier)
     if step is not None and step.message_id and step.wait:
         put_in_place(job, name, name, replace(step, is_read=True))
-    elif step is not None and step.is_answer and not step.is_read and not step.turn and (step.follows or not step.wait):
+    elif (
+        step is not None
+        and step.is_answer
+        and not step.is_read
+        and not step.wait_number
+        and (step.follows or not step.wait)
+    ):
         follows = "" if before is None or earlier == name else before.follows or earlier
         put_in_place(job, name, name, replace(step, follows=follows, is_read=True))
 
@@ -204,11 +210,14 @@ def keep_answers(job: Record, first: str, answers: tuple[str, ...]) -> None:
             continue
         follows = [known for known, _ in later[:at] if known not in answers][-1]
         new[name] = name, replace(step, follows=follows, is_read=False)
-        if not step.turn and any({*each} & {*wait} and max(len(each), len(wait)) > 1 for each in open_waits):
+        if not step.wait_number and any({*each} & {*wait} and max(len(each), len(wait)) > 1 for each in open_waits):
             taken = [known for known, _ in (*job["steps"], *new.values())]
             free = [f"{base}#kept", *(f"{base}#kept#{number}" for number in range(2, len(taken) + 2))]
             turn = turn_of({"steps": before + later[:at]}, wait)
-            new[name] = [each for each in free if each not in taken][0], replace(new[name][1], wait=wait, turn=turn)  # noqa: RUF015
+            new[name] = (
+                [each for each in free if each not in taken][0],  # noqa: RUF015
+                replace(new[name][1], wait=wait, wait_number=turn),
+            )
             open_waits.append(wait)
     job.update(steps=[new[name] for name, _ in job["steps"] if name in new], waits=(), waits_for="")
 
@@ -216,9 +225,9 @@ def keep_answers(job: Record, first: str, answers: tuple[str, ...]) -> None:
 def take_kept_answer(job: Record, names: tuple[str, ...]) -> bool:
     """Give the next wait for these names the answer that was set aside for it. Returns whether there was one."""
     for name, step in job["steps"]:
-        if (step.wait, step.turn) == (names, turn_of(job, names)):
+        if (step.wait, step.wait_number) == (names, turn_of(job, names)):
             put(job, name, None)
-            put(job, outcomes(job, re.sub(r"#kept(#[0-9]+)?$", "", name))[1], replace(step, follows="", turn=0))
+            put(job, outcomes(job, re.sub(r"#kept(#[0-9]+)?$", "", name))[1], replace(step, follows="", wait_number=0))
             return True
     return False
 

@@ -237,7 +237,7 @@ def plan(state: State, operation: Plan, _reach: Reach | None) -> Record:
 def run_slot(state: State, schedule: Record) -> None:
     """Handle a schedule's first planned run time, which is due: enqueue its job, skip the run, or retry later."""
     slot_ms = schedule["slots"][0]
-    is_missed = state.now_ms - slot_ms > constants.SLOT_LATE_MS
+    is_missed = state.now_ms - slot_ms > constants.OCCURRENCE_LATE_MS
     # A slot that was not due yet when the previous one was processed starts a new sequence of missed slots.
     before = schedule["missed"] if slot_ms <= schedule["came_up_ms"] else 0
     missed = before + 1 if is_missed else 0
@@ -249,7 +249,7 @@ def run_slot(state: State, schedule: Record) -> None:
     else:
         response = start_job(state, schedule, slot_ms)
         if "code" in response:
-            schedule["due_ms"] = state.now_ms + constants.SLOT_AGAIN_MS
+            schedule["due_ms"] = state.now_ms + constants.OCCURRENCE_RETRY_MS
             return
         if is_duplicate(state, response):
             schedule.update(skipped="duplicate", skipped_ms=slot_ms)

@@ -103,9 +103,9 @@ def turn_ms(state: State, waiter: Record) -> int:
     """How long a turn lasts that begins now."""
     if waiter["back_ms"]:
         has_stood_ms = 0 if stands_by(state, waiter) else waiter["stands_until_ms"] - waiter["back_ms"]
-        return int(constants.LONG_TURN_MS + has_stood_ms)
+        return int(constants.LONG_PERMIT_MS + has_stood_ms)
     limit, until_ms = state.brief.get(waiter["who"], (None, 0))
-    return constants.BRIEF_TURN_MS if limit == waiter["limit"] and until_ms > state.now_ms else constants.TURN_MS
+    return constants.BRIEF_PERMIT_MS if limit == waiter["limit"] and until_ms > state.now_ms else constants.PERMIT_MS
 
 
 def stands_by(state: State, waiter: Record) -> bool:
@@ -128,8 +128,8 @@ def leave(state: State, waiter: Record) -> None:
         sizes = own["max_in_progress"], own["rate_milli"] and rate_limits.size(own["rate_milli"], own["rate_burst"])
         if any(0 < size <= sum(each["weight"] for each in line if each["ends_ms"]) for size in sizes):
             kept_ms = state.now_ms - waiter["called_ms"]
-            if kept_ms > max(waiter["called_ms"] - waiter["back_ms"], constants.BRIEF_TURN_MS):
-                brief_ms = constants.BRIEF_TURNS_FACTOR * (constants.TURN_MS + kept_ms)
+            if kept_ms > max(waiter["called_ms"] - waiter["back_ms"], constants.BRIEF_PERMIT_MS):
+                brief_ms = constants.BRIEF_PERMITS_FACTOR * (constants.PERMIT_MS + kept_ms)
                 state.brief[waiter["who"]] = waiter["limit"], state.now_ms + brief_ms
 
 
