@@ -21,7 +21,7 @@ from cqueue.client.requests.request import Request
 from cqueue.client.transport import batching, wire
 from cqueue.client.transport.batching import Batches, is_enqueue
 from cqueue.client.transport.blocking_http import Http
-from cqueue.client.transport.connections import Turns, complete
+from cqueue.client.transport.connections import Resumable, complete
 from cqueue.client.transport.hedging import CHECK_EVERY_S, PASSED_OVER
 from cqueue.client.transport.per_process import PerProcess
 from cqueue.client.transport.retry import Attempts, Pause, RetryPolicy
@@ -306,7 +306,7 @@ class _Link:
             options = protocol.connect_options(node) | connector.tls_options(address)
             with ExitStack() as opened:
 
-                def shake_hands(plain: socket) -> Turns[ClientConnection]:
+                def shake_hands(plain: socket) -> Resumable[ClientConnection]:
                     yield
                     plain.settimeout(None)  # websockets has its own time limits
                     with explain_old("websockets", "stream"):

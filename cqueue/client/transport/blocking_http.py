@@ -1,7 +1,8 @@
 """The connections of `Client`: sockets that threads take from a pool, one at a time.
 
 The pool needs no lock, which a fork could copy while another thread holds it: each of its changes is one atomic
-operation on a list. For the same reason, a thread that waits for several nodes starts no threads, but takes turns.
+operation on a list. For the same reason, a thread that waits for several nodes starts no threads. It waits for
+each node for a short *time slice*, and then for the next node.
 
 The sockets have no time limits of their own. Their `TimeoutError` would look like one that the program raises in a
 signal handler, which may happen just after a socket has taken or delivered data.
@@ -20,7 +21,7 @@ from typing import Any, Final, cast
 from weakref import finalize
 
 from cqueue.client.transport import hedging, wire
-from cqueue.client.transport.connections import TURN_S, Connector, Peer, Turns, complete, why_failed
+from cqueue.client.transport.connections import TIME_SLICE_S, Connector, Peer, Resumable, complete, why_failed
 from cqueue.client.transport.credentials import SecretBytes, Tls
 from cqueue.client.transport.dequeue_keys import release_of
 from cqueue.client.transport.hedging import CHECK_EVERY_S, PASSED_OVER, Race, check_of
@@ -43,15 +44,15 @@ _ARRIVED_S: Final = 0.05
 class Connection:
     """One HTTP connection to the address `peer`. `idle_s` is when it returned to the pool, on the monotonic clock.
 
-    _until_s: when the present silence of the node makes the request fail; 0 if no turn has ended in silence.
-    _seen_bytes: how much of an upload was unsent after the last silent turn; 0 for a small request.
+    _until_s: when the present silence of the node makes the request fail; 0 if no time slice has ended in silence.
+    _seen_bytes: how much of an upload was unsent after the last silent time slice; 0 for a small request.
     """
 
     __slots__ = (
         "__weakref__",
         "_answer_s",
         "_seen_bytes",
-        "_turn_s",
+        "_slice_s",
         "_unsent",
         "_until_s",
         "idle_s",
@@ -62,7 +63,7 @@ class Connection:
 
     def __init__(self, connected: socket.socket, peer: Peer) -> None:
         self.socket, self.peer, self.responses = connected, peer, wire.Responses()
-        self._answer_s = self._turn_s = self._until_s = self.idle_s = 0.0
+        self._answer_s = self._slice_s = self._until_s = self.idle_s = 0.0
         self._unsent: bytes | memoryview = b""
         self._seen_bytes = 0
         # A client need not be closed, so Python must not warn of its sockets. Exit functions may still use them.
@@ -85,15 +86,15 @@ class Connection:
         if self._seen_bytes not in {0, seen_bytes}:
             self._until_s = time.monotonic() + self._answer_s
 
-    def set_turn(self, turn_s: float) -> None:
+    def set_time_slice(self, slice_s: float) -> None:
         """Let `read` return after this many seconds of silence, or when the request fails."""
         left_s = self._until_s - time.monotonic() if self._until_s else self._answer_s
-        self._turn_s = max(min(turn_s, left_s, _WAIT_S_MAX), TURN_S)
+        self._slice_s = max(min(slice_s, left_s, _WAIT_S_MAX), TIME_SLICE_S)
 
     def read(self) -> bool:
-        """Send the rest of the request, and wait for a part of the response. Returns False after a silent turn."""
+        """Send the rest of the request, and wait for a part of the response. Returns False after a silent slice."""
         while waits_to := self._transfer():
-            if not wait_for_socket(self.socket.fileno(), self._turn_s, waits_to):
+            if not wait_for_socket(self.socket.fileno(), self._slice_s, waits_to):
                 return self._read_early_response() or self._has_timed_out()
         return True
 
@@ -130,10 +131,10 @@ class Connection:
         return None
 
     def _has_timed_out(self) -> bool:
-        """Count a silent turn, and end the request if its time is up."""
+        """Count a silent time slice, and end the request if its time is up."""
         if self._seen_bytes:
             self._note_progress()
-        self._until_s = self._until_s or time.monotonic() - self._turn_s + self._answer_s
+        self._until_s = self._until_s or time.monotonic() - self._slice_s + self._answer_s
         if time.monotonic() < self._until_s:
             return False
         self._fail(wire.SILENT, is_timeout=True)
@@ -144,12 +145,12 @@ class Connection:
             # A server that refuses a large body may hang up. Its response may have arrived.
             self._unsent, self._seen_bytes = b"", 0
             self._answer_s, self._until_s = _ARRIVED_S, 0.0
-            self.set_turn(_ARRIVED_S)
+            self.set_time_slice(_ARRIVED_S)
             self.read_all()
         self.responses.end(why, is_timeout=is_timeout)
 
     def read_all(self) -> None:
-        """Wait for the rest of the response, or until a turn ends in silence."""
+        """Wait for the rest of the response, or until a time slice ends in silence."""
         while not self.responses.is_over and self.read():
             pass
 
@@ -171,7 +172,7 @@ class Http:
         idle, connection = self._idle.get(), None
         try:
             if connection := _reuse(idle.get(request.node), request):
-                connection.set_turn(request.first_wait_s())
+                connection.set_time_slice(request.first_wait_s())
                 connection.read_all()
             if connection is None or not connection.responses.is_over:
                 waited_s = request.first_wait_s() if connection else 0.0
@@ -196,18 +197,20 @@ class Http:
         self,
         request: Send,
         connection: Connection | None,
-        turn_s: Callable[[], float] = lambda: _WAIT_S_MAX,
+        slice_s: Callable[[], float] = lambda: _WAIT_S_MAX,
         waited_s: float = 0.0,
-    ) -> Turns[SendOutcome]:
-        """Continue a request, in turns with the extra requests of its `Race`. `turn_s` gives the longest turn."""
+    ) -> Resumable[SendOutcome]:
+        """Continue a request, alternating with the extra requests of its `Race`. `slice_s` gives the longest wait."""
         if request.watch is None:
-            return (yield from self._exchange(request, connection, turn_s))
+            return (yield from self._exchange(request, connection, slice_s))
         race = Race(request, request.watch, waited_s)
 
-        def shared_turn_s() -> float:
-            return TURN_S if len(running) > 1 else min(turn_s(), race.wait_s)
+        def shared_slice_s() -> float:
+            return TIME_SLICE_S if len(running) > 1 else min(slice_s(), race.wait_s)
 
-        running: dict[Turns[SendOutcome], Send] = {self._exchange(request, connection, shared_turn_s, race): request}
+        running: dict[Resumable[SendOutcome], Send] = {
+            self._exchange(request, connection, shared_slice_s, race): request
+        }
         try:
             while race.outcome is None:
                 yield
@@ -218,15 +221,15 @@ class Http:
                         race.ended(running.pop(work), done.value)
                 if extra := race.next_request():
                     pool = None if race.needs_new_connections else self._idle.get().get(extra.node)
-                    running[self._race(extra, _reuse(pool, extra), shared_turn_s)] = extra
+                    running[self._race(extra, _reuse(pool, extra), shared_slice_s)] = extra
             return race.outcome
         finally:
             for work in running:
                 work.close()
 
     def _exchange(
-        self, request: Send, begun: Connection | None, turn_s: Callable[[], float], race: Race | None = None
-    ) -> Turns[SendOutcome]:
+        self, request: Send, begun: Connection | None, slice_s: Callable[[], float], race: Race | None = None
+    ) -> Resumable[SendOutcome]:
         """Continue a request on the connection on which it has begun, or else send it on a new one."""
         idle, connection = self._idle.get(), begun or (yield from self._connect(request))
         if isinstance(connection, NotSent):
@@ -236,7 +239,7 @@ class Http:
             race.suspect_address = partial(self.connector.note_failure, connection.peer)
         try:
             while True:
-                connection.set_turn(turn_s())
+                connection.set_time_slice(slice_s())
                 connection.read_all()
                 if connection.responses.is_over:
                     break
@@ -293,7 +296,7 @@ class Http:
 
     def _read_part(self, request: Send, connection: Connection) -> None:
         """Wait for more of a response that is followed, and check its node if that is silent."""
-        connection.set_turn(CHECK_EVERY_S)
+        connection.set_time_slice(CHECK_EVERY_S)
         if not connection.read() and self.fails_check(request.node, request.watch):
             connection.responses.end(PASSED_OVER.why)
 
@@ -307,7 +310,7 @@ class Http:
         self.connector.note_failure(peer)
         _close_all(self._idle.get().get(node, []))
 
-    def _connect(self, request: Send) -> Turns[Connection | NotSent]:
+    def _connect(self, request: Send) -> Resumable[Connection | NotSent]:
         """Begin a request on a new connection."""
         try:
             address = wire.address_of(request.node)
@@ -339,7 +342,7 @@ def _tls_waits_to(error: OSError) -> Direction | None:
     return None
 
 
-def _shake_hands(tls: dict[str, Any], plain: socket.socket) -> Turns[socket.socket]:
+def _shake_hands(tls: dict[str, Any], plain: socket.socket) -> Resumable[socket.socket]:
     if not tls:
         return plain
     secure = tls["ssl"].wrap_socket(plain, server_hostname=tls["server_hostname"], do_handshake_on_connect=False)
@@ -356,7 +359,7 @@ def _shake_hands(tls: dict[str, Any], plain: socket.socket) -> Turns[socket.sock
             else:
                 on_failure.pop_all()
                 return cast("socket.socket", secure)
-            if not wait_for_socket(secure.fileno(), TURN_S, waits_to):
+            if not wait_for_socket(secure.fileno(), TIME_SLICE_S, waits_to):
                 yield
     raise TimeoutError(ETIMEDOUT, "the TLS handshake timed out")
 

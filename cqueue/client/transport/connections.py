@@ -37,15 +37,15 @@ NEXT_ADDRESS_S: Final = 0.25
 """How long an attempt to connect runs alone before the next address is tried, too. Source: RFC 8305, 5."""
 FAILURES_MAX: Final = 256
 """How many failed addresses a client remembers. Beyond this number, the oldest failure is forgotten."""
-TURN_S: Final = 0.01
-"""How long one of several requests of a thread blocks before the next has its turn."""
+TIME_SLICE_S: Final = 0.01
+"""How long one of several requests of a thread blocks before the thread continues with the next request."""
 
 T = TypeVar("T")
-Turns = Generator[None, None, T]
+Resumable = Generator[None, None, T]
 """Blocking work that yields whenever it has waited for a while, so that one thread can wait for several nodes."""
 
 
-def complete(work: Turns[T]) -> T:
+def complete(work: Resumable[T]) -> T:
     """Run work to its end, and return its result."""
     with closing(work):
         try:
@@ -124,7 +124,9 @@ class Connector:
         ranks = {peer: rank for rank, peer in enumerate(self._failed, 1)}
         return sorted(peers, key=lambda peer: (ranks.get(peer, 0), not sockets.is_tried_first(peer.address[0])))
 
-    def connect(self, address: Address, shake_hands: Callable[[socket.socket], Turns[T]]) -> Turns[tuple[T, Peer]]:
+    def connect(
+        self, address: Address, shake_hands: Callable[[socket.socket], Resumable[T]]
+    ) -> Resumable[tuple[T, Peer]]:
         """Connect to a node. Returns the result of `shake_hands`, and the address that was reached.
 
         `shake_hands` starts TLS or a WebSocket on a new socket. If it raises `OSError`, the next address is tried.
@@ -152,7 +154,7 @@ class Connector:
         raise self.error_for(failures)
 
 
-def _race(peers: list[Peer], failures: list[OSError]) -> Turns[tuple[socket.socket, Peer] | None]:
+def _race(peers: list[Peer], failures: list[OSError]) -> Resumable[tuple[socket.socket, Peer] | None]:
     """Return the first TCP connection to one of the addresses, or None. Appends the errors of others to `failures`."""
     untried = peers[::-1]
     with selectors.DefaultSelector() as attempts:
@@ -166,7 +168,7 @@ def _race(peers: list[Peer], failures: list[OSError]) -> Turns[tuple[socket.sock
                         failures.append(error)
                         continue
                 until_s = time.monotonic() + (NEXT_ADDRESS_S if untried else CONNECT_S_MAX)
-                while not (ended := attempts.select(TURN_S)) and time.monotonic() < until_s:
+                while not (ended := attempts.select(TIME_SLICE_S)) and time.monotonic() < until_s:
                     yield
                 if not ended and not untried:
                     failures.append(TimeoutError(ETIMEDOUT, "timed out"))

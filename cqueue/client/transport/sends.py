@@ -9,7 +9,7 @@ from cqueue.client.requests.request import Record
 
 CONNECT_S_MAX: Final = 3.0
 HEDGE_S: Final = 0.25
-"""How long a node may be silent before the client turns to another node, too."""
+"""How long a node may be silent before the client also tries another node."""
 HEDGE_WAITING_S: Final = 1.0
 """The same for a long poll or a stream."""
 HEDGE_ALONE_S: Final = 2.0
