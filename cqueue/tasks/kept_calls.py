@@ -34,18 +34,18 @@ PAUSE_S: Final = 0.5
 EXIT_S: Final = 5.0
 """How long a process that exits waits for its calls to be sent."""
 UNSORTED: Final = -1
-"""The line of the calls whose cluster is not known. With a single cluster, that is the only line."""
+"""The waitlist of the calls whose cluster is not known. With a single cluster, that is the only waitlist."""
 
 
 class KeptCalls:
     """The calls of one app and one process, each kept for up to `keep_s`.
 
-    The calls wait in a line for each cluster, and a thread for each line sends them in their order.
+    Each cluster has a waitlist of calls, and each waitlist has a thread that sends its calls in their order.
     """
 
     def __init__(self, keep_s: float) -> None:
         self._keep_s, self._pid = keep_s, os.getpid()
-        self._lines: dict[int, dict[Unsent, tuple[float, int]]] = {}
+        self._waitlists: dict[int, dict[Unsent, tuple[float, int]]] = {}
         """By the number of the cluster: when each call is given up, and its bytes."""
         self._homes: dict[str, int] = {}
         """The number of each queue's cluster, as far as a node has named it during this outage."""
@@ -55,20 +55,20 @@ class KeptCalls:
     @property
     def is_sending(self) -> bool:
         """Whether calls wait here."""
-        return bool(self._lines)
+        return bool(self._waitlists)
 
     def hold_back(self, calls: list[Unsent]) -> list[Unsent]:
         """Keep the calls that would overtake the kept calls of their cluster, and return the others."""
-        if not self._lines:
+        if not self._waitlists:
             return calls
         with self._changed:
             numbers = {call: self._cluster_of(call) for call in calls}
-            if UNSORTED in self._lines or UNSORTED in numbers.values():
+            if UNSORTED in self._waitlists or UNSORTED in numbers.values():
                 self._keep(calls, UNSORTED)
                 return []
             rest = []
             for call, number in numbers.items():
-                if number in self._lines:
+                if number in self._waitlists:
                     self._keep([call], number)
                 else:
                     rest.append(call)
@@ -86,26 +86,27 @@ class KeptCalls:
             for call, size in zip(whole, sizes, strict=True):
                 if fits:
                     call.why_no_id = "no node has responded, so the call is buffered until a node is back"
-                    self._line(number)[call] = time.monotonic() + self._keep_s, size
+                    self._waitlist(number)[call] = time.monotonic() + self._keep_s, size
                     self._bytes += size
                 else:
                     _give_up(call, f"the buffer for unsent task calls is full ({BYTES_MAX >> 20} MiB)")
 
-    def _line(self, number: int) -> dict[Unsent, tuple[float, int]]:
-        """Return a line. A new line gets its thread, which begins when the caller has released the lock."""
-        if number not in self._lines:
+    def _waitlist(self, number: int) -> dict[Unsent, tuple[float, int]]:
+        """Return a waitlist. A new waitlist gets its thread, which begins when the caller has released the lock."""
+        if number not in self._waitlists:
             threading.Thread(target=self._run, args=[number], name="cqueue-kept-calls", daemon=True).start()
-            if not self._lines:
+            if not self._waitlists:
                 atexit.register(self._flush)
                 log.warning("calls_kept", seconds=self._keep_s)
-        return self._lines.setdefault(number, {})
+        return self._waitlists.setdefault(number, {})
 
     def _run(self, number: int) -> None:
         while calls := self._waiting(number):
             try:
                 if number == UNSORTED and self._sort(calls):
                     continue
-                if number != UNSORTED or len(self._lines) == 1:  # Otherwise the calls could overtake sorted ones.
+                # Beside other waitlists, unsorted calls could overtake sorted ones.
+                if number != UNSORTED or len(self._waitlists) == 1:
                     send(calls, are_kept=True)
             except Exception as error:  # noqa: BLE001 - no caller could handle it, and the calls have to expire
                 code = error.code if isinstance(error, CqueueError) else type(error).__name__
@@ -114,7 +115,7 @@ class KeptCalls:
                 time.sleep(PAUSE_S)
 
     def _sort(self, calls: list[Unsent]) -> bool:
-        """Move unsorted calls to the lines of their clusters. Returns False if no node names these clusters."""
+        """Move unsorted calls to the waitlists of their clusters. Returns False if no node names these clusters."""
         queues = {queue for call in calls for queue in call.queues}
         with suppress(CqueueError):
             for found in map(calls[0].sender.client.run, look_up_all(queues - self._homes.keys())):
@@ -128,7 +129,7 @@ class KeptCalls:
                 for call, number in zip(whole, numbers, strict=True):
                     if spans_clusters:  # No node accepts such a request, so it has not arrived.
                         call.in_doubt = None
-                    self._line(number)[call] = self._lines[UNSORTED].pop(call)
+                    self._waitlist(number)[call] = self._waitlists[UNSORTED].pop(call)
         return True
 
     def _cluster_of(self, call: Unsent) -> int:
@@ -136,8 +137,8 @@ class KeptCalls:
         parents: list[Any] = [parent for job in call.jobs for parent in job.get("depends_on", ())]
         for parent in parents:
             earlier = parent.unsent if isinstance(parent, WaitingHandle) else None
-            for number, line in self._lines.items():
-                if earlier in line:
+            for number, waitlist in self._waitlists.items():
+                if earlier in waitlist:
                     return number
             # The id of a handle may need a request, which must not be sent under the lock.
             sent = parent if earlier is None else next(iter(earlier.added or ()), None)
@@ -146,33 +147,33 @@ class KeptCalls:
         return self._homes.get(call.queues[0], UNSORTED)
 
     def _waiting(self, number: int) -> list[Unsent]:
-        """Forget the calls of a line that were sent, refused or kept for too long, and return the others."""
+        """Forget the calls of a waitlist that were sent, refused or kept for too long, and return the others."""
         with self._changed:
-            line, now_s = self._lines[number], time.monotonic()
-            late = {call.whole for call, (until_s, _) in line.items() if until_s <= now_s}
-            for call in list(line):
+            waitlist, now_s = self._waitlists[number], time.monotonic()
+            late = {call.whole for call, (until_s, _) in waitlist.items() if until_s <= now_s}
+            for call in list(waitlist):
                 if call.is_lost:
                     _give_up(call, call.why_no_id)
                 elif call.added is None and call.whole in late:
                     _give_up(call, f"no node has responded within {self._keep_s:g} s")
                 if call.is_lost or call.added is not None:
-                    self._bytes -= line.pop(call)[1]
-            if not line:
-                del self._lines[number]
-            if not self._lines:
+                    self._bytes -= waitlist.pop(call)[1]
+            if not waitlist:
+                del self._waitlists[number]
+            if not self._waitlists:
                 self._homes.clear()
                 atexit.unregister(self._flush)
                 self._changed.notify_all()
-            return list(line)
+            return list(waitlist)
 
     def _flush(self) -> None:
         if self._pid == os.getpid():  # a fork inherits the functions of `atexit`
             with self._changed:
-                self._changed.wait_for(lambda: not self._lines, EXIT_S)
-                for line in self._lines.values():
-                    for call in [each for each in line if each.added is None]:
+                self._changed.wait_for(lambda: not self._waitlists, EXIT_S)
+                for waitlist in self._waitlists.values():
+                    for call in [each for each in waitlist if each.added is None]:
                         _give_up(call, "the process exited before a node responded")
-                    line.clear()
+                    waitlist.clear()
 
 
 def _bytes_of(call: Unsent) -> int:

@@ -335,7 +335,7 @@ def test_calls_that_are_sent_later_keep_their_own_traces(q, is_kept):
     app = otel.App(keep_unsent_s=600)
     mail, kept, traces = app.task(name="mail")(lambda: None), app._kept.get(), []
     if is_kept:
-        kept._lines[UNSORTED] = {}
+        kept._waitlists[UNSORTED] = {}
     with app.collect():
         for _ in range(2):
             with trace.get_tracer("shop").start_as_current_span("POST") as span:
