@@ -166,14 +166,14 @@ class StateMachine:
         state: the jobs, queues and schedules.
         sessions: which batches were applied, so that one proposed twice is applied once.
         keys: which operations were done under which Idempotency-Key.
-        slot_outcomes: outcomes of the schedules' occurrences that the last entry processed.
+        occurrence_outcomes: outcomes of the schedules' occurrences that the last entry processed.
     """
 
     def __init__(self) -> None:
         self.state = State()
         self.sessions = Sessions()
         self.keys = IdempotencyStore()
-        self.slot_outcomes: list[Outcome] = []
+        self.occurrence_outcomes: list[Outcome] = []
 
     @property
     def applied_index(self) -> int:
@@ -258,7 +258,7 @@ class StateMachine:
         """
         stamp_ms, session, number, done_below, operations = log_entry.decode(data, operations)
         self.keys.repeated = 0
-        self.slot_outcomes = []
+        self.occurrence_outcomes = []
         state, level = self.state, log_entry.RULES[data[0] - 1]
         rules = state.rules
         if level != rules.level:
@@ -274,7 +274,7 @@ class StateMachine:
             run_due(state)
             _follow_up(state)
             if state.schedules and not state.paused_ms:
-                self.slot_outcomes = run_due_occurrences(state)
+                self.occurrence_outcomes = run_due_occurrences(state)
                 _follow_up(state)
         is_new = not session or self.sessions.accept(session, number, done_below)
         results = self._perform_all(operations) if is_new else None

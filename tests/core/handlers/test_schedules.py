@@ -184,7 +184,7 @@ def test_a_run_that_is_refused_changes_nothing(queue: Driver) -> None:
     queue.enqueue("mail", queue="reports")
     assert change(queue, "run").code == "queue_full"
     queue.pass_time(MINUTE_MS)
-    assert queue.machine.slot_outcomes == ["refused"]
+    assert queue.machine.occurrence_outcomes == ["refused"]
     assert not queue.job(2).cancel_requested
 
 
@@ -210,7 +210,7 @@ def test_a_slot_whose_unique_key_is_taken_adds_nothing(queue: Driver) -> None:
     assert (found(queue).last_id, found(queue).skipped) == (0, "duplicate")
 
 
-def test_the_outcome_of_each_slot_is_in_slot_outcomes(queue: Driver) -> None:
+def test_the_outcome_of_each_occurrence_is_reported(queue: Driver) -> None:
     """The node counts the outcomes for its metrics."""
     queue.set_queue("reports", max_depth=1)
     unique = NewJob("report", b"1", "reports", Options(unique=Unique("k")))
@@ -223,9 +223,9 @@ def test_the_outcome_of_each_slot_is_in_slot_outcomes(queue: Driver) -> None:
         ({"missed_max": 0}, 2, "missed"),
     ):
         given_schedule(queue, **settings)
-        assert queue.machine.slot_outcomes == []
+        assert queue.machine.occurrence_outcomes == []
         queue.pass_time(minutes * MINUTE_MS)
-        assert queue.machine.slot_outcomes == [outcome]
+        assert queue.machine.occurrence_outcomes == [outcome]
 
 
 def test_a_paused_schedule_has_no_slots(queue: Driver) -> None:
