@@ -54,6 +54,8 @@ _CODE_NAMES: Final = re.compile(
     r"|.*request.?id|retry.?after(?:.?ms)?|.*rate.?limit.*)",
     re.IGNORECASE,
 )
+_ID_NAMES: Final = re.compile(r"(?:.*_)?(?:id|uuid|pk)s?")
+"""Under these names, a `UUID` is saved, as an integer in its place would be. Elsewhere it may be a token."""
 _WORD: Final = re.compile(r"[\w.-]{1,64}")
 _STANDARD_HEADER: Final = re.compile(
     r"(?:content-length|date|retry-after): (?:[0-9]{1,16}|\w{3}, [0-9]{2} \w{3} [0-9]{4} [0-9:]{8} GMT)"
@@ -63,7 +65,7 @@ _STANDARD_HEADER: Final = re.compile(
 _OF_REQUEST: Final = ("method", "url", "headers")
 """All that is saved of a request. Its body and its credentials can have any other name, and can be numbers or codes."""
 _SENT_BODY: Final = re.compile(r"request.?(?:body|content|data|json|payload)", re.IGNORECASE)
-_RESPONSES: Final = ("httpx:Response", "requests.models:Response")
+RESPONSES: Final = ("httpx:Response", "requests.models:Response")
 _RESPONSE_BYTES_MAX: Final = 65_536
 """A larger body is not parsed."""
 _RECORD_MARKS: Final = ("__dataclass_fields__", "__struct_fields__", "__attrs_attrs__", "model_dump")
@@ -149,6 +151,8 @@ class Reader(NamedTuple):
             return {"$": "error", **record}
         if issubclass(kind, Enum | type):
             return _named(value)
+        if kind is UUID and _ID_NAMES.fullmatch(name):
+            return _converted(value)
         if issubclass(kind, _TEXTS) or _is_lazy_text(kind):
             return self._text(name, value)
         if issubclass(kind, Number | date | time | timedelta):
@@ -254,7 +258,7 @@ class Reader(NamedTuple):
         if is_record and _has_all_fields(saved, own) and _is_whole(saved):
             with suppress(TypeError, ValueError, msgspec.DecodeError):
                 return _converted(value)
-        if not set(_RESPONSES).isdisjoint(fields.names_of_classes(kind)):
+        if not set(RESPONSES).isdisjoint(fields.names_of_classes(kind)):
             saved |= self._body(value)
         record = {"class": name_of(kind), "attributes": saved, "missing": [each for each in own if each not in saved]}
         return {"$": "object", "value": record, **_traits_of(value, has_reader=has_reader)}

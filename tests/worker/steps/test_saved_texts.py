@@ -120,10 +120,11 @@ def test_any_other_text_is_not_saved(value):
     assert not re.search("planted|cGxhbnRl", stored(error))  # also in Base64
 
 
-def test_a_uuid_counts_as_a_text():
+def test_a_uuid_counts_as_a_text_unless_its_name_says_that_it_is_an_id():
     token = uuid.UUID(int=123456789123456789)
-    error = Failure(token=token, id=token)
-    assert (again(error).id, stored(Failure(token=token)).count("123456789")) == (token, 0)
+    rebuilt = again(Failure(id=token, order_id=token, item_ids=[token]))
+    assert (rebuilt.id, rebuilt.order_id, rebuilt.item_ids) == (token, token, [token])
+    assert "9b4bacd05f15" not in stored(Failure(token=token, valid=token))
 
 
 def test_a_class_and_its_bases_list_attributes():
@@ -224,7 +225,7 @@ def replayed_job(q, use):
     app = App()
 
     def charge():
-        raise Failure(advice="call the bank", raw=b"call", body={"code": "stolen", "note": "by noon"})
+        raise Failure(advice="call the bank", raw=b"call", body={"code": "stolen", "note": "by noon"}, file=Path("/a"))
 
     @app.task
     def notify(_text: str): ...
@@ -258,13 +259,38 @@ def search_in_a_group(error, _notify):
         (lambda error, notify: context().gather("tell", [notify.call(error.advice)]), "advice"),
         (lambda error, notify: context().enqueue_next(notify.call(error.advice)), "advice"),
         (search_in_a_group, "advice"),
+        (lambda error, _: context().step("tell", pytest.fail, error.advice), "advice"),
+        (lambda error, _: context().step("tell", pytest.fail, reason="Please " + error.advice), "advice"),
+        (lambda error, _: context().step("remove", pytest.fail, error.file), "file"),
+        (lambda error, _: context().step("remove", pytest.fail, str(error.file)), "file"),
     ],
-    ids=["enqueue", "gather", "next job", "search in a group"],
+    ids=["enqueue", "gather", "next job", "search in a group", "step", "keyword", "path", "text of a path"],
 )
 def test_passing_on_a_text_that_was_not_saved_parks_the_job(q, use, name):
     reason = replayed_job(q, use).parked.reason
     assert all(part in reason for part in (name, *REMEDIES))
     assert q.count_jobs() == 1
+
+
+def test_a_stored_step_is_replayed_although_its_argument_was_not_saved(q):
+    app, told = App(), []
+
+    def charge():
+        raise Failure(advice="call the bank")
+
+    @app.task(final=Failure)
+    def pay():
+        try:
+            context().step("charge", charge)
+        except Failure as error:
+            context().step("tell", told.append, error.advice)
+            context().sleep("night", 60)
+
+    handle = pay.enqueue()
+    q.run_due(app)
+    q.advance(60)
+    q.run_due(app)
+    assert (q.get(handle.id).status, told) == ("CONCLUDED", ["call the bank"])
 
 
 def assert_dead_of(job, name):
@@ -385,6 +411,16 @@ def test_results_and_the_lines_of_a_task_are_not_masked(q):
     handle = link.enqueue()
     q.run_due(app)
     assert (handle.result(), q.log(handle.id).lines[0].text) == (url, url)
+
+
+def test_the_body_that_version_1_7_has_saved_can_be_read_as_json():
+    def response_with(text):
+        response = {"$": "object", "value": {"class": "httpx:Response", "attributes": {"text": text}}, "is_true": True}
+        return rebuild(ErrorRecord("builtins:KeyError", attributes={"response": response}), missing)[0].response
+
+    assert response_with('{"code": "quota"}').json() == {"code": "quota"}
+    with pytest.raises(LookupError, match=r"response\.json"):
+        response_with("<html>").json()
 
 
 def test_a_record_of_version_1_7_gives_its_values_and_makes_no_dropped_one_up():
