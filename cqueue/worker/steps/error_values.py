@@ -151,8 +151,6 @@ class Reader(NamedTuple):
             return {"$": "error", **record}
         if issubclass(kind, Enum | type):
             return _named(value)
-        if kind is UUID and _ID_NAMES.fullmatch(name):
-            return _converted(value)
         if issubclass(kind, _TEXTS) or _is_lazy_text(kind):
             return self._text(name, value)
         if issubclass(kind, Number | date | time | timedelta):
@@ -182,6 +180,8 @@ class Reader(NamedTuple):
         kind = type(value)
         if kind is Placeholder:
             return UNSAVED[0]
+        if kind is UUID and _ID_NAMES.fullmatch(name):
+            return _converted(value)
         is_binary = issubclass(kind, bytes | bytearray)
         if _is_lazy_text(kind):
             value, kind = str(value), str
