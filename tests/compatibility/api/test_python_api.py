@@ -15,9 +15,7 @@ from cqueue.worker import runner
 from tools.generators.openapi import DOCS
 from tools.generators.python_api import MODULES, PUBLIC_MEMBERS, RELEASED, breaks, described, user_manual, words_of
 
-ANNOUNCED_BREAKS = [
-    "cqueue.App.__init__ has lost timeout_s",
-]
+ANNOUNCED_BREAKS: list[str] = []
 """What the changelog lists under "Breaking". Empty this list when a release renews the record of the API."""
 
 
