@@ -7,9 +7,11 @@ import json
 import logging
 import os
 import re
+import sqlite3
 import subprocess
 import uuid
 from collections import OrderedDict
+from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 from types import SimpleNamespace
@@ -245,6 +247,11 @@ def replayed_job(q, use):
     return q.get(handle.id)
 
 
+def bind_in_sql(error, _notify):
+    with closing(sqlite3.connect(":memory:")) as database:
+        database.execute("select ?", [error.advice])
+
+
 def search_in_a_group(error, _notify):
     try:
         re.search("bank", error.advice)
@@ -327,8 +334,9 @@ def test_a_result_with_a_text_that_was_not_saved_ends_the_job_and_its_last_work_
         lambda error, _: "bank" in error.advice,
         lambda error, _: ", ".join([error.advice] * 2),
         search_in_a_group,
+        bind_in_sql,
     ],
-    ids=["result", "enqueue", "write", "search", "join", "search in a group"],
+    ids=["result", "enqueue", "write", "search", "join", "search in a group", "SQL parameter"],
 )
 def test_a_step_that_uses_a_text_that_was_not_saved_ends_the_job_and_is_not_repeated(q, use):
     refunds = []
