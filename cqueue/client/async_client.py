@@ -216,6 +216,7 @@ class _Link:
         await asyncio.wait((self._keeper, self._lease_keeper))
         self._protocol.jobs.drop()
         await self._release_dropped()
+        # Only the node knows which pushed jobs never arrived. A dequeue with the stream's keys makes it release them.
         await self._release(self._protocol.unseen())
 
     async def _notify(self) -> None:
@@ -223,6 +224,11 @@ class _Link:
             self._changed.notify_all()
 
     async def _send(self, send: Send) -> SendOutcome:
+        """Make one attempt at a request over the WebSocket, and wait for its response.
+
+        If the stream's node rejects the request for a reason of its own, such as a token that it does not know, the
+        request goes over HTTP to the node that the retry policy has chosen, provided that this is another node.
+        """
         from websockets.exceptions import ConnectionClosed  # noqa: PLC0415
 
         if send.method == "GET":  # a codec needs the key of a job
@@ -290,6 +296,7 @@ class _Link:
                 connection.transport.abort()
 
     async def _receive(self) -> None:
+        """Open one connection, subscribe, and pass its messages to the protocol until the connection ends."""
         from websockets.asyncio.client import connect  # noqa: PLC0415
 
         protocol, connector, peer = self._protocol, self._http.connector, None
@@ -308,8 +315,9 @@ class _Link:
                     protocol.receive(await connection.recv())
                     await self._notify()
         except Exception as error:  # noqa: BLE001 - `connection_ended` classifies the error
-            if protocol.connection_ended(error) and peer is not None:
-                connector.note_failure(peer)
+            is_unresponsive = protocol.connection_ended(error)
+            if is_unresponsive and peer is not None:
+                connector.note_failure(peer)  # The next connection tries the other IP addresses of the host first.
 
 
 class AsyncClient(Base):

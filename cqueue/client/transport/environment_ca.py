@@ -33,6 +33,7 @@ class EnvironmentCa:
         if not self._path or not self._covers(address):
             return None
         try:
+            # `context` is cached until a file changes, so each new connection can check for a renewed file.
             self._context = self._tls._replace(added_ca_file=self._path).context()
         except OSError as error:
             if self._context is None:

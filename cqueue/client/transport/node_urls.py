@@ -10,7 +10,7 @@ NODE_DEFAULT: Final = "http://localhost:3000"
 
 
 def is_plain(node: str) -> bool:
-    """Whether a URL leads to a node without TLS."""
+    """Whether a URL leads to a node without TLS. A client sorts its nodes by this, so that it tries TLS first."""
     return node.startswith("http:")
 
 
