@@ -212,6 +212,8 @@ def prepare(node: Node, jobs: int = 160, steps: int = 18) -> Scene:
     """Add the jobs that the clients read."""
     for _ in range(jobs):
         node.must("PUT", "/jobs/enqueue", {"queue": "large", "payload": "p" * JOB_BYTES})
+    for _ in range(4):  # A list of these is just small enough to be copied.
+        node.must("PUT", "/jobs/enqueue", [{"queue": "medium", "payload": "p" * 20_000}] * 25)
     flow = node.take("flows")
     for number in range(steps):
         node.add_step(flow, f"page {number}")
@@ -295,6 +297,7 @@ def kinds_of(scene: Scene) -> dict[str, Client]:
     subscription = {"id": 1, "do": "subscribe", "body": {"queues": ["large"], "credit": 16}}
     return {
         "list of 8 MB": read("GET", "/jobs?queue=large"),
+        "list of 2 MB": read("GET", "/jobs?queue=medium"),
         "job with steps": read("GET", flow),
         "its log": read("GET", f"{flow}/log"),
         "its extension": read("POST", f"{flow}/extend", token),
@@ -303,6 +306,7 @@ def kinds_of(scene: Scene) -> dict[str, Client]:
         "SQS receive": read("POST", "/", {"QueueUrl": "large", "MaxNumberOfMessages": 10}, of_sqs),
         "stream, stalled": stream(json.dumps(subscription)),
         "list, stalled": stall("GET", "/jobs?queue=large"),
+        "2 MB, stalled": stall("GET", "/jobs?queue=medium"),
         "events, stalled": stall("GET", "/events?after=0.0"),
         "upload, stalled": stall_upload,
         "upload of a job": read("PUT", "/jobs/enqueue", upload),

@@ -87,6 +87,11 @@ class Spool:
         """Whether so many more bytes may stay in memory. Data above the budget may stay there alone."""
         return not self.memory_bytes or self.memory_bytes + size <= self._budget_bytes
 
+    @property
+    def is_over_budget(self) -> bool:
+        """Whether the memory holds more than the budget, as it does if there is no disk for the rest."""
+        return self.memory_bytes > self._budget_bytes
+
     def can_spare(self, size: int) -> bool:
         """Whether the node has so much free memory for data that exceeds the budget.
 

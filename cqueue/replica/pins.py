@@ -18,14 +18,14 @@ from cqueue.core.state.state import State
 from cqueue.core.types.jobs import Change, Details, Job, Step
 from cqueue.core.types.queries import GetChildren, ListJobs, Query
 from cqueue.core.types.results import Dequeued, Found, Page, Result, Settled
-from cqueue.node import ipc
+from cqueue.node import ipc, spool
 from cqueue.node.spool import SMALL_BYTES
 from cqueue.replica.requests import Request
 
 COPIED_BYTES_MAX: Final = 2 * 1024 * 1024
 """A result with more data gets references. A page ends where its data without the referenced values has this size."""
-LARGE_JOB_BYTES: Final = 4 * 1024
-"""References cost less than copies for jobs of this average size, so that smaller results get references, too."""
+LARGE_VALUE_BYTES: Final = 64 * 1024
+"""References cost no more than copies for values of this average size, so that smaller results get them, too."""
 PLAIN_PAYLOAD_BYTES_MAX: Final = 1024
 """Even the largest dequeue of such payloads stays below `COPIED_BYTES_MAX`."""
 VALUE_BYTES_MIN: Final = 128
@@ -57,24 +57,31 @@ class Pin:
     def encode(self, result: Result, request: Request) -> bytes:
         """Encode the result of a request, with references if it is large."""
         if type(result) is Dequeued:
-            size = _bytes_of_leased(result.jobs)
-            if size > SMALL_BYTES and self._are_large(len(result.jobs), size):
+            size = carried_by(result.jobs) if self._backlog else _bytes_of_leased(result.jobs)
+            if size > SMALL_BYTES and self._are_large(result.jobs, size):
                 result = Dequeued(self._in_jobs(result.jobs))
         elif type(result) is Settled or type(result) is Found:
-            if result.job is not None and (size := carried(result.job)) > SMALL_BYTES and self._are_large(1, size):
-                result = replace(result, job=self._in_job(result.job))
+            job = result.job
+            if job is not None and (size := carried(job)) > SMALL_BYTES and self._are_large([job], size):
+                result = replace(result, job=self._in_job(job))
         elif type(result) is Page:
             result = self._in_page(result, getattr(request.body, "query", request.body))
         return ipc.encode(result)
 
-    def _are_large(self, count: int, size: int) -> bool:
-        is_too_much = size > (SMALL_BYTES if self._backlog else ipc.PIECE_BYTES)
-        return size > COPIED_BYTES_MAX or (is_too_much and size >= count * LARGE_JOB_BYTES)
+    def _are_large(self, jobs: list[Job], size: int) -> bool:
+        if size > COPIED_BYTES_MAX:
+            return True
+        if size <= (SMALL_BYTES if self._backlog else ipc.PIECE_BYTES):
+            return False
+        if spool.of_process.is_over_budget:  # A copy would wait in memory, too.
+            return True
+        steps = sum([len(job.details.steps or ()) for job in jobs if job.details is not None])
+        return size >= (len(jobs) + steps) * LARGE_VALUE_BYTES
 
     def _in_page(self, page: Page, query: Query) -> Page:
         # The web process reads the errors of summaries.
         has_summaries = type(query) is ListJobs and query.show in {"summary", "preview"}
-        if not has_summaries and self._are_large(len(page.jobs), carried_by(page.jobs)):
+        if not has_summaries and self._are_large(page.jobs, carried_by(page.jobs)):
             page = replace(page, jobs=self._in_jobs(page.jobs))
         count = _count_fitting(page.jobs)
         if count == len(page.jobs):

@@ -10,7 +10,7 @@ import pytest
 from cqueue.core.types.jobs import QUEUED, Change, Details, Job, Step
 from cqueue.core.types.queries import GetChildren, GetJob, ListJobs
 from cqueue.core.types.results import Dequeued, Found, Page
-from cqueue.node import ipc
+from cqueue.node import ipc, spool
 from cqueue.replica.pins import Pin, assemble
 from cqueue.replica.requests import Request
 
@@ -30,6 +30,19 @@ def test_a_batch_of_small_jobs_is_copied():
     result = Dequeued([job(number, b"1" * 1_000) for number in range(1_000)])
     pin, body = encoded(result)
     assert (pin.values, body) == ({}, ipc.encode(result))
+
+
+def test_many_values_of_medium_size_are_copied_because_their_references_would_cost_more():
+    steps = {f"step {number}": Step(b"1" * 400, 0, 1) for number in range(900)}
+    for result in (Found(job(1, steps=steps)), Dequeued([job(number, b"1" * 20_000) for number in range(100)])):
+        assert encoded(result)[0].values == {}
+
+
+def test_without_a_disk_no_further_copies_wait_in_the_replica(monkeypatch):
+    monkeypatch.setattr(spool, "of_process", spool.Spool(budget_bytes=1_000))
+    pin = Pin([spool.Spooled(b"1" * 2_000)])
+    result = Dequeued([job(number, b"1" * 1_000) for number in range(1_000)])
+    assert len(pin.encode(result, Request(ipc.OPERATE, None, lambda *_: None, 1, 0.0))) < len(ipc.encode(result)) // 8
 
 
 @pytest.mark.parametrize("large", [{"payload": b"1" * 60_000}, {"error": "e" * 60_000}])
