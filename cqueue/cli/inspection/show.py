@@ -311,7 +311,7 @@ def list_(
 ) -> None:
     """List jobs, oldest first."""
     wanted: Any = as_query(which) | freshness | ({"order": "newest"} if newest else {})
-    if errors:  # nodes of older versions do not know `payload`
+    if errors:
         wanted["payload"] = False
     is_preview = output.for_person() and not (errors or as_json)
     if is_preview:  # only such a list says why a job is SCHEDULED

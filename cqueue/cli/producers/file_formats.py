@@ -114,7 +114,7 @@ def _form_of(name: str, kind: str, text: str, how: Reading) -> Literal["table", 
     "items" means a JSON array or JSON values that span lines, and "lines" means one JSON value per line.
     """
     first = _LINE_END(text, 1)[0]
-    if how.separator is not None or kind.endswith((".csv", ".xlsx", *_WITH_TABS)):
+    if how.separator is not None or kind.endswith((".csv", ".xls", ".xlsx", *_WITH_TABS)):
         return "table"
     if text[:1] in {"{", "["} or kind.endswith((".json", ".jsonl", ".ndjson")):
         # A JSON object ends on its line, unless it is written on several, as by `jq`.
@@ -142,13 +142,15 @@ def _decode(name: str, chunks: Iterable[bytes], encoding: str, errors: str = "st
 
     codec = codecs.lookup(encoding)
     decoder = webencodings.IncrementalDecoder(webencodings.Encoding(codec.name, codec), errors)
-    if codec.name == "utf-32":
+    if codec.name.startswith("utf-32"):
         # webencodings would take the byte order mark of UTF-32 for that of UTF-16, with which it begins.
         decoder = codec.incrementaldecoder(errors)
     line = 1
     try:
-        for chunk in chunks:
+        for number, chunk in enumerate(chunks):
             text = decoder.decode(chunk)
+            if number == 0:  # A codec with a fixed byte order, such as utf-32-be, keeps the mark.
+                text = text.removeprefix("\ufeff")
             line += _count_line_ends(text)
             yield text
         yield decoder.decode(b"", final=True)

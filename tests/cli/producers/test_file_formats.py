@@ -107,6 +107,21 @@ def test_files_can_be_compressed_with_gzip(name: str, content: str, wording) -> 
     assert str(raised.value) == wording
 
 
+@pytest.mark.parametrize("encoding", ["utf-32-be", "utf-32-le"])
+def test_a_byte_order_mark_is_no_part_of_the_first_name(encoding: str) -> None:
+    assert payloads_in("\ufeffto\nada\n".encode(encoding), "a.csv", encoding=encoding) == [{"to": "ada"}]
+
+
+def test_a_text_table_may_have_names_in_angle_brackets_and_the_suffix_of_a_workbook() -> None:
+    assert payloads_in("<TICKER>\nABC\n", "a.xls") == [{"<TICKER>": "ABC"}]
+
+
+@pytest.mark.parametrize("page", ["<!DOCTYPE html PUBLIC\n'a'>\n<p>", "<html><p>a, b\nc, d"])
+def test_a_web_page_is_no_table(page: str) -> None:
+    with pytest.raises(Refused, match="looks like a web page"):
+        jobs_in(page, "a.csv")
+
+
 @pytest.mark.parametrize(
     "content",
     [
