@@ -11,6 +11,7 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from itertools import product
 from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
@@ -23,7 +24,8 @@ from benchmarks.harness.load import rendered
 from cqueue import Client
 
 UNBOUNDED: Final = "no bound"
-BOUNDED: Final = "at_once=50"
+BOUNDED: Final = "at_once="
+"""The number follows."""
 WAVES: Final = "waves of 50"
 RESULT_S_MAX: Final = 600
 PROGRAM: Final = f"""
@@ -40,8 +42,8 @@ def parent(way: str, count: int) -> int:
     calls = [child.call(number) for number in range(count)]
     if way == "{WAVES}":
         return sum(sum(context().gather(f"wave {{at}}", calls[at : at + 50])) for at in range(0, count, 50))
-    if way == "{BOUNDED}":
-        return sum(context().gather("all", calls, at_once=50))
+    if way.startswith("{BOUNDED}"):
+        return sum(context().gather("all", calls, at_once=int(way.removeprefix("{BOUNDED}"))))
     return sum(context().gather("all", calls))
 """
 
@@ -51,16 +53,17 @@ def parent(way: str, count: int) -> int:
 @click.option(
     "--children", "counts", default=(1_000, 10_000), show_default=True, multiple=True, type=click.IntRange(1, 10_000)
 )
+@click.option("--at-once", "bounds", default=(50,), show_default=True, multiple=True, type=click.IntRange(1, 10_000))
 @click.option("--rounds", default=5, show_default=True, type=click.IntRange(1, 100), help="Of each way.")
-def main(*, beside: str | None, counts: tuple[int, ...], rounds: int) -> None:
+def main(*, beside: str | None, counts: tuple[int, ...], bounds: tuple[int, ...], rounds: int) -> None:
     """Print the median CPU time of each way, and its median ratio to the same version's gather without a bound."""
-    versions = {"this version": (sys.executable, BOUNDED, ["--data-dir", ":memory:"])}
+    versions = {"this version": (sys.executable, [f"{BOUNDED}{bound}" for bound in bounds], ["--data-dir", ":memory:"])}
     if beside is not None:
-        versions["the other"] = (beside, WAVES, [])  # Version 1.7 is in memory by default.
-    for version, (python, way, in_memory) in versions.items():
+        versions["the other"] = (beside, [WAVES], [])  # Version 1.7 is in memory by default.
+    for version, (python, ways, in_memory) in versions.items():
         with _started(python, in_memory) as started:
             _cpu_s(started, UNBOUNDED, 100)
-            for count in counts:
+            for count, way in product(counts, ways):
                 pairs = [(_cpu_s(started, UNBOUNDED, count), _cpu_s(started, way, count)) for _ in range(rounds)]
                 free_s, bound_s = map(median, zip(*pairs, strict=True))
                 ratio = median(bound / free for free, bound in pairs)

@@ -13,8 +13,9 @@ from benchmarks.features import fan_out
 @pytest.mark.long
 @pytest.mark.usefixtures("subprocesses")
 def test_a_small_run_measures_the_bound_and_the_waves() -> None:
-    result = CliRunner().invoke(fan_out.main, ["--children", "120", "--rounds", "1", "--beside", sys.executable])
+    options = ["--children", "120", "--at-once", "20", "--rounds", "1", "--beside", sys.executable]
+    result = CliRunner().invoke(fan_out.main, options)
     assert result.exit_code == 0, result.output
     bounded, waves = result.output.splitlines()
-    assert fan_out.BOUNDED in bounded
+    assert "at_once=20" in bounded
     assert fan_out.WAVES in waves
