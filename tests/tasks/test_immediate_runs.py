@@ -54,3 +54,10 @@ def test_a_task_adds_jobs_for_a_second_app(q, app, verb):
 
     assert document.enqueue().status() == "CONCLUDED"
     assert seen == ["embed"]
+
+
+def test_the_result_of_a_finished_call_does_not_wait_for_a_worker(q, app, monkeypatch):
+    q.immediate, waited = True, []
+    handle = app.task(name="five")(lambda: 5).enqueue()
+    monkeypatch.setattr(q, "wait", lambda job_id, _timeout_s: waited.append(job_id) or q.get(job_id))
+    assert (handle.result(), waited) == (5, [])
