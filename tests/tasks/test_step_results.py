@@ -10,6 +10,7 @@ from functools import partial
 from zoneinfo import ZoneInfo
 
 import freezegun
+import numpy as np
 import pydantic
 import pytest
 from sqlalchemy import create_engine, text
@@ -190,6 +191,12 @@ def test_a_step_is_not_stored_while_a_block_holds_its_call(app, q):
 
     job = run_twice(q, app, order)
     assert (job.status, job.steps, q.count_jobs(type="mail")) == ("DEAD", (), 0)
+
+
+def test_dependencies_may_be_an_array_of_numpy(app, q):
+    mail = mail_of(app, [])
+    ids = [mail.enqueue(number).id for number in (1, 2)]
+    assert q.get(mail.using(depends_on=np.array(ids)).enqueue(3).id).status == "BLOCKED"
 
 
 @pytest.mark.parametrize("as_dependency", [lambda value: value, lambda value: [value]], ids=["alone", "in a list"])
