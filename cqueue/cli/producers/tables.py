@@ -39,7 +39,7 @@ _ADDRESS: Final = r"[^@\s]+@[^@\s]+\.[^\W\d_]{2,}"
 _UNLIKELY_NAMES: Final = {
     "a date": rf"({'|'.join(_DATES)})([T ]\d\d?:\d\d.*)?",
     "a mail address": rf"{_ADDRESS}|[^<]*<{_ADDRESS}>",
-    "a web page": r"<(!doctype|html|\?xml)\b.*",
+    "a web page": r"<(!|(\?xml|html|head|body|table|h1|br)\b).*",
 }
 """Patterns of whole cells that are usual in a title, in data or in a web page, but rare in a header."""
 HEADER_LINE_MAX: Final = 20

@@ -116,7 +116,7 @@ def test_a_text_table_may_have_names_in_angle_brackets_and_the_suffix_of_a_workb
     assert payloads_in("<TICKER>\nABC\n", "a.xls") == [{"<TICKER>": "ABC"}]
 
 
-@pytest.mark.parametrize("page", ["<!DOCTYPE html PUBLIC\n'a'>\n<p>", "<html><p>a, b\nc, d"])
+@pytest.mark.parametrize("page", ["<!DOCTYPE html PUBLIC\n'a'>\n<p>", "<html><p>a, b\nc, d", "<table>\n<tr>"])
 def test_a_web_page_is_no_table(page: str) -> None:
     with pytest.raises(Refused, match="looks like a web page"):
         jobs_in(page, "a.csv")
