@@ -54,7 +54,7 @@ _CODE_NAMES: Final = re.compile(
     r"|.*request.?id|retry.?after(?:.?ms)?|.*rate.?limit.*)",
     re.IGNORECASE,
 )
-_ID_NAMES: Final = re.compile(r"(?:.*_)?(?:id|uuid|pk)s?")
+_ID_NAMES: Final = re.compile(r"(?!.*(?:key|secret|session|token))(?:.*_)?(?:id|uuid|pk)s?")
 """Under these names, a `UUID` is saved, as an integer in its place would be. Elsewhere it may be a token."""
 _WORD: Final = re.compile(r"[\w.-]{1,64}")
 _STANDARD_HEADER: Final = re.compile(

@@ -116,8 +116,6 @@ def _with_json(name: str, result: Any) -> tuple[Any, bytes]:
             try:
                 return result, encode(result)
             except ValueError:
-                if unsaved:
-                    raise
                 result = well_formed(result)
                 return result, encode(result)
         except Exception as error:  # Encoding runs code of the result. The step must not do its work again.

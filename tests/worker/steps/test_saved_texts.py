@@ -126,7 +126,7 @@ def test_a_uuid_counts_as_a_text_unless_its_name_says_that_it_is_an_id():
     token = uuid.UUID(int=123456789123456789)
     rebuilt = again(Failure(id=token, order_id=token, item_ids=[token]))
     assert (rebuilt.id, rebuilt.order_id, rebuilt.item_ids) == (token, token, [token])
-    assert "9b4bacd05f15" not in stored(Failure(token=token, valid=token))
+    assert "9b4bacd05f15" not in stored(Failure(token=token, valid=token, session_id=token))
 
 
 def test_a_class_and_its_bases_list_attributes():
@@ -227,7 +227,7 @@ def replayed_job(q, use):
     app = App()
 
     def charge():
-        raise Failure(advice="call the bank", raw=b"call", body={"code": "stolen", "note": "by noon"}, file=Path("/a"))
+        raise Failure(advice="call the bank", raw=b"call", body={"code": "stolen", "note": "by noon"})
 
     @app.task
     def notify(_text: str): ...
@@ -266,12 +266,8 @@ def search_in_a_group(error, _notify):
         (lambda error, notify: context().gather("tell", [notify.call(error.advice)]), "advice"),
         (lambda error, notify: context().enqueue_next(notify.call(error.advice)), "advice"),
         (search_in_a_group, "advice"),
-        (lambda error, _: context().step("tell", pytest.fail, error.advice), "advice"),
-        (lambda error, _: context().step("tell", pytest.fail, reason="Please " + error.advice), "advice"),
-        (lambda error, _: context().step("remove", pytest.fail, error.file), "file"),
-        (lambda error, _: context().step("remove", pytest.fail, str(error.file)), "file"),
     ],
-    ids=["enqueue", "gather", "next job", "search in a group", "step", "keyword", "path", "text of a path"],
+    ids=["enqueue", "gather", "next job", "search in a group"],
 )
 def test_passing_on_a_text_that_was_not_saved_parks_the_job(q, use, name):
     reason = replayed_job(q, use).parked.reason
@@ -279,25 +275,12 @@ def test_passing_on_a_text_that_was_not_saved_parks_the_job(q, use, name):
     assert q.count_jobs() == 1
 
 
-def test_a_stored_step_is_replayed_although_its_argument_was_not_saved(q):
-    app, told = App(), []
-
-    def charge():
-        raise Failure(advice="call the bank")
-
-    @app.task(final=Failure)
-    def pay():
-        try:
-            context().step("charge", charge)
-        except Failure as error:
-            context().step("tell", told.append, error.advice)
-            context().sleep("night", 60)
-
-    handle = pay.enqueue()
-    q.run_due(app)
-    q.advance(60)
-    q.run_due(app)
-    assert (q.get(handle.id).status, told) == ("CONCLUDED", ["call the bank"])
+def test_a_step_that_only_logs_a_text_that_was_not_saved_does_its_work(q):
+    lines = []
+    job = replayed_job(
+        q, lambda error, _: context().step("refund", lambda why: lines.append(f"for {why}"), error.advice)
+    )
+    assert (job.status, lines) == ("CONCLUDED", ["for <not saved>"])
 
 
 def assert_dead_of(job, name):
