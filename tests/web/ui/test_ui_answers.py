@@ -64,6 +64,29 @@ def test_the_node_refuses_an_answer_that_another_one_has_overtaken_on_its_way(q,
     assert [step.value for step in q.get(1).steps] == [False]
 
 
+def test_the_dialog_does_not_open_over_a_page_to_which_the_user_has_moved_on(q, open_page):
+    app, held = App(), []
+
+    @app.task
+    def ask() -> bool:
+        context().progress(note="Pay 10 euros?")
+        return context().wait_for("approval")
+
+    ask.enqueue()
+    q.run_due(app)
+    page = open_page(f"http://{q.address}/ui#/jobs/1")
+    expect(page.get_by_role("button", name=ANSWER).first).to_be_visible()
+    page.route("**/history*", lambda route: held.append(route))  # noqa: PLW0108 - Playwright needs a signature
+    with page.expect_request("**/history*"):
+        dialog = open_dialog(page, ANSWER)
+    page.get_by_role("link", name="Schedules").click()
+    with page.expect_event("requestfinished", lambda request: "/history" in request.url):
+        for route in held:
+            route.continue_()
+    page.get_by_role("link", name="Jobs", exact=True).click(trial=True)  # A dialog would cover the link.
+    expect(dialog).to_have_count(0)
+
+
 def test_below_level_17_the_node_refuses_the_number_and_the_page_sends_the_plain_name(start_node, open_page):
     node = start_node(hold_level=16)
     with Client(node.url) as client:

@@ -172,6 +172,20 @@ def test_a_purge_of_selected_jobs_is_refused_if_one_was_redriven_meanwhile(q, op
     expect(page.locator(".toast")).to_contain_text("1 job is purged")
 
 
+def test_a_purge_of_a_job_and_its_dead_clean_up_spares_the_job_as_the_dialog_has_said(q, open_page):
+    q.enqueue(on_failure="undo")
+    for _ in range(2):
+        q.fail(q.dequeue(), error="the bank is down", retryable=False)
+    page = open_page(f"http://{q.address}/ui#/jobs?status=DEAD")
+    for job_id in (2, 1):
+        page.get_by_label(f"Select job {job_id}").check()
+    dialog = open_dialog(page, "Purge selected…")
+    expect(dialog.locator("[type=submit]")).to_have_text("Purge 1 job")
+    submit(dialog)
+    expect(page.locator(".toast")).to_contain_text("1 job is purged")
+    assert statuses(q, 1) == ["DEAD"]
+
+
 def test_a_purge_of_a_dead_job_is_refused_if_it_was_redriven_meanwhile(q, open_page):
     given_dead_jobs(q, 1)
     dialog = open_dialog(open_page(f"http://{q.address}/ui#/jobs/1"), "Purge…")
