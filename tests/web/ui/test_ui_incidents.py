@@ -224,7 +224,7 @@ def test_the_job_of_an_order_and_the_consumer_that_holds_it_are_found_with_the_k
 
 
 def test_the_header_shows_whether_the_cluster_can_be_written(start_cluster: StartCluster, user: User) -> None:
-    """Without a click. Without a leader there is advice, which moves nothing, and a failed action names itself."""
+    """Without a click. Without a leader there is advice, which moves nothing, and an unconfirmed action names itself."""
     cluster = start_cluster(durable=True, patient=False)
     leader = cluster.leader()
     kept, other = cluster.others(leader)
@@ -243,7 +243,7 @@ def test_the_header_shows_whether_the_cluster_can_be_written(start_cluster: Star
     expect(notice).to_contain_text("1 of 3 nodes is connected, and 2 are needed. Start ")
     assert pause.bounding_box() == before
     user.click(pause)
-    expect(page.locator(".toast")).to_contain_text("Pause mail failed: ")
+    expect(page.locator(".toast")).to_contain_text("The outcome of “Pause mail” is unknown")
     page.evaluate("location.hash = '#/'")
     oldest = page.locator(".tile", has_text="Oldest waiting")
     expect(oldest).to_contain_text("not known without a leader")

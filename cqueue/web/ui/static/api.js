@@ -111,8 +111,8 @@ export const invalid = (name, detail) => new Problem(0, { code: "invalid_field",
 
 /** A change was sent, and its response is lost. */
 export class OutcomeUnknown extends Error {
-  constructor() {
-    super("the node did not confirm the action, but may have applied it. Check before you try again");
+  constructor(cause) {
+    super("the node did not confirm the action, but may have applied it. Check before you try again", { cause });
   }
 }
 
@@ -164,6 +164,7 @@ async function callUntilKnown(method, path, request) {
       return await call(method, path, request, round > 1);
     } catch (error) {
       if (!(error instanceof OutcomeUnknown) || !request.key || round === ROUNDS_MAX) throw error;
+      if (error.cause?.code === "no_leader") throw error; // That node has already waited for an election.
     }
     await new Promise((settle) => setTimeout(settle, ROUND_PAUSE_MS));
   }
@@ -197,7 +198,7 @@ async function call(method, path, request, wasSent = false) {
     }
   }
   tellSilence(failure);
-  throw mayBeDone ? new OutcomeUnknown() : failure;
+  throw mayBeDone ? new OutcomeUnknown(failure) : failure;
 }
 
 /** A proxy's 5xx says nothing about the node behind it. A refusal that has passed the log is stored, and so is final. */
