@@ -38,6 +38,12 @@ def backup_of(node: SimNode) -> Fill:
     return restore
 
 
+def _has_id_range(node: SimNode) -> bool:
+    """Whether a node has applied its cluster's range of job ids. A real backup waits until its node has caught up."""
+    replica = node.replica
+    return replica is not None and not replica._host_checks.bounds.why_no_ids(replica.machine.state)
+
+
 def run_elsewhere(cluster: Cluster, node: SimNode, *, is_alone: bool) -> None:
     """Give a node the data that it would have after a few jobs without peers, or in another cluster."""
     random = cluster.world.random
@@ -97,7 +103,7 @@ def _slip(faults: Faults, what: str, fill: Fill) -> None:
 @fault("restored", needs_links=True)
 def _restored(faults: Faults) -> None:
     """One member is restored from a backup that was made a little earlier."""
-    for node in _victims(faults):
+    for node in filter(_has_id_range, _victims(faults)):
         faults.world.after(faults.world.expo(0.3), _slip, faults, "an older backup", backup_of(node))
 
 
@@ -116,7 +122,7 @@ def _majority_restored(faults: Faults) -> None:
     """A majority is restored, and runs as a new cluster beside the other members until it gets its own data back."""
     cluster = faults.cluster
     victims = _victims(faults, majority(cluster.setup.nodes))
-    if victims:
+    if victims and _has_id_range(victims[0]):
         restore, repair_s = backup_of(victims[0]), faults.world.random.uniform(1.0, 4.0)
         for node in victims:
             faults.world.log(f"{node.id} is started with a backup, as part of a majority")
