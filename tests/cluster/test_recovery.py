@@ -52,7 +52,7 @@ def test_a_folder_restores_a_cluster_that_has_lost_all_disks_and_undoes_a_purge(
     four.type("cqueue serve --data-dir rehearsal")
     four.wait_ready()
     jobs = clients.record.check([four])
-    printed = four.type(page("--at") + page("--finished"))
+    printed = four.type(page("--at") + page("--print-ids") + page("--finished"))
     assert str(four.call("GET", "/jobs?queue=mail").body["jobs"][0]["id"]) in printed.splitlines()
     assert [job["payload"] for job in four.call("GET", "/jobs?queue=mail").body["jobs"]] == ["lost"]
     exported = [json.loads(line)["id"] for line in (four.home / "finished.jsonl").read_text().splitlines()]

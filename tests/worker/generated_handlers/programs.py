@@ -276,7 +276,7 @@ def result_of(name: str, kind: str | int) -> Any:
         case "invalid":
             TypeAdapter(list[int]).validate_python(["x"] * 100)
         case "group":
-            raise ExceptionGroup("uploads", [OSError("x" * 3_000) for _ in range(3)])
+            raise ExceptionGroup("uploads", [OSError("x" * 100) for _ in range(200)])
         case int(status):
             raise HttpError(status)
     return len(name) if kind == "int" else name
