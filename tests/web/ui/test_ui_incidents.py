@@ -224,7 +224,7 @@ def test_the_job_of_an_order_and_the_consumer_that_holds_it_are_found_with_the_k
 
 
 def test_the_header_shows_whether_the_cluster_can_be_written(start_cluster: StartCluster, user: User) -> None:
-    """Without a click. Without a leader there is advice, which moves nothing, and an unconfirmed action names itself."""
+    """Without a click. Without a leader there is advice, which moves nothing, and a lost action names itself."""
     cluster = start_cluster(durable=True, patient=False)
     leader = cluster.leader()
     kept, other = cluster.others(leader)
