@@ -16,7 +16,11 @@ PATH = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
 FILE = re.compile(r"(?P<adds>end\s+of\s+)?`(?P<name>\w+\.py)`:\n\n```py\n(?P<code>.*?)^```", re.MULTILINE | re.DOTALL)
 WORKER_OUTPUT = re.compile(r"^```text\n.*?^```\n", re.MULTILINE | re.DOTALL)
 PAUSES = {
-    'cqueue show "$job"\n': "cqueue show $job --json | grep -q 'server is down'",
+    # The first retries come so soon that `show` could meet one, so the next one is postponed meanwhile.
+    'cqueue show "$job"\n': (
+        "cqueue show $job --json | grep -q 'server is down' && cqueue update $job --delay-seconds 600 >/dev/null 2>&1"
+    ),
+    "rm mail-is-down\n": "cqueue update $job --delay-seconds 0 >/dev/null",
     "cqueue schedule list\n": "cqueue schedule list | grep -q nightly_report",
     "python -m pytest -q\n": "cqueue list --json --status CONCLUDED | grep -c 'is sold out' | grep -qx $ROUND",
 }
