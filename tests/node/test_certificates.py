@@ -124,6 +124,16 @@ def test_plain_http_is_answered_with_a_hint(start_tls: Callable[..., Node]) -> N
     assert "Traceback" not in node.log
 
 
+def test_a_client_that_only_checks_the_port_causes_no_warning(start_tls: Callable[..., Node]) -> None:
+    """A load balancer's health check does that every few seconds."""
+    node = start_tls(workers=1)
+    with socket.create_connection((HOST, node.port), timeout=ANSWER_S) as connection:
+        connection.shutdown(socket.SHUT_WR)
+        connection.makefile("rb").read()
+    assert node.call("GET", "/livez").status == 200
+    assert "handshake_refused" not in node.log
+
+
 def test_slow_handshakes_are_ended_and_delay_no_other_client(start_tls: Callable[..., Node], wording) -> None:
     """Ten clients send nothing, and ten stop in the middle."""
     node = start_tls(workers=1)
