@@ -14,6 +14,7 @@ import warnings
 import zlib
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from datetime import datetime, time, timedelta
+from decimal import Decimal
 from functools import partial
 from gzip import GzipFile
 from importlib import import_module
@@ -449,7 +450,7 @@ def _unescape(found: re.Match[str]) -> str:
 def _number(number: float, shown_as: str) -> str:
     if number != int(number):
         return f"{number:.{_DIGITS}g}"
-    digits = str(int(number))
+    digits = str(int(Decimal(str(number))))  # For a large float, `int` alone would add digits that no cell shows.
     shown_as = shown_as.replace("\\", "")
     if number < 0 or not _HAS_FIXED_DIGITS(shown_as):
         return digits
