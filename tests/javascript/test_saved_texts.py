@@ -41,10 +41,16 @@ def test_harmless_values_and_the_texts_of_log_lines_are_saved(value_of):
     assert value_of(f"{{ ...again(failure({json.dumps(fields)})) }}") == fields
 
 
+def test_a_code_with_several_parts_is_saved(value_of):
+    fields = {"code": "auth/user-not-found", "type": "urn:ietf:params:acme:error:rateLimited"}
+    assert value_of(f"{{ ...again(failure({json.dumps(fields)})) }}") == fields
+
+
 def test_any_other_text_is_not_saved(value_of):
     values = """[KEY, [KEY], [[KEY]], new Set([KEY]), Buffer.from(KEY), { note: KEY }, { code: `Bearer ${KEY}` },
         { url: `https://shop/?key=${KEY}` }, { message: `no https://ann:${KEY}@shop` }, { headers: { cookie: KEY } },
-        new (class { note = KEY })(), failure({ note: KEY })]"""
+        { error: `https://shop/${KEY}` }, { error: `/hooks/${KEY}` }, new (class { note = KEY })(),
+        failure({ note: KEY })]"""
     places = "[failure({ detail }), { detail }, new Error('no', { cause: { detail } })]"
     errors = f"{values}.flatMap((detail) => {places})"
     assert "planted" not in value_of(f"{errors}.map(stored).join()")

@@ -56,7 +56,8 @@ _CODE_NAMES: Final = re.compile(
 )
 _ID_NAMES: Final = re.compile(r"(?!.*(?:key|secret|session|token))(?:.*_)?(?:id|uuid|pk)s?")
 """Under these names, a `UUID` is saved, as an integer in its place would be. Elsewhere it may be a token."""
-_WORD: Final = re.compile(r"[\w.-]{1,64}")
+_WORD: Final = re.compile(r"(?!.{65})[\w.-]+(?:[/:][\w.-]+)*")
+"""Up to 64 characters, such as `card_declined` or `auth/user-not-found`. A URL or an absolute path is no word."""
 _STANDARD_HEADER: Final = re.compile(
     r"(?:content-length|date|retry-after): (?:[0-9]{1,16}|\w{3}, [0-9]{2} \w{3} [0-9]{4} [0-9:]{8} GMT)"
     r"|content-type: [a-z]+/[\w.+-]{1,64}(?:; ?charset=[\w-]{1,16})?",

@@ -83,11 +83,12 @@ def refusal(body):
     [
         {"order": "A-17", "why": "isn't paid", "empty": ""},
         {"code": "card_declined", "type": "card.error", "id": "pi_1", "request_id": "req-1"},
+        {"code": "auth/user-not-found", "type": "urn:ietf:params:acme:error:rateLimited"},
         {"cents": 1990, "is_final": True, "at": dt.datetime(2030, 1, 2, tzinfo=dt.UTC), "wait": dt.timedelta(1)},
         {"body": {"errors": [{"code": "taken", "loc": ("body", 0)}]}, "login": Login("A-17", 3)},
         {"counts": {("hat", "red"): 1, Account("A-17"): 2}, "body": OpenBody(status=401, code="expired")},
     ],
-    ids=["in the message", "codes", "no texts", "nested", "keys and extra fields"],
+    ids=["in the message", "codes", "codes with parts", "no texts", "nested", "keys and extra fields"],
 )
 def test_a_harmless_value_is_saved(attributes):
     assert vars(again(Failure(**attributes))) == attributes
@@ -105,6 +106,8 @@ def test_a_harmless_value_is_saved(attributes):
         {"note": KEY},
         {"code": f"Bearer {KEY}"},
         {"code": KEY * 3},
+        {"error": f"https://shop/{KEY}"},
+        {"error": f"/hooks/{KEY}"},
         OrderedDict(note=(KEY,)),
         Login(KEY, 3),
         OpenBody(status=401, token=KEY),
