@@ -2,7 +2,7 @@
 
 Numbers, booleans, enums, times and the keys of dicts are saved. A text is saved only if the error's message shows it,
 if it is one short word under one of the `_CODE_NAMES`, or if the error's class lists its attribute in `SAVED`. Nothing
-here tries to recognize a secret. packages/javascript/src/worker/steps/saved-texts.ts has the same rule.
+here tries to recognize a secret. packages/javascript/src/worker/steps/saved-texts.ts has the same rule for texts.
 
 A value that JSON has no type for is stored as an object with the key `$`:
 
@@ -54,7 +54,7 @@ _CODE_NAMES: Final = re.compile(
     r"|.*request.?id|retry.?after(?:.?ms)?|.*rate.?limit.*)",
     re.IGNORECASE,
 )
-_ID_NAMES: Final = re.compile(r"(?!.*(?:key|secret|session|token))(?:.*_)?(?:id|uuid|pk)s?")
+_ID_NAMES: Final = re.compile(r"(?:(?:.*_)?(?:id|uuid|pk)|.+Id)s?")
 """Under these names, a `UUID` is saved, as an integer in its place would be. Elsewhere it may be a token."""
 _WORD: Final = re.compile(r"(?!.{65})[\w.-]+(?:[/:][\w.-]+)*")
 """Up to 64 characters, such as `card_declined` or `auth/user-not-found`. A URL or an absolute path is no word."""

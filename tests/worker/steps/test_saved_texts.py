@@ -127,9 +127,9 @@ def test_any_other_text_is_not_saved(value):
 
 def test_a_uuid_counts_as_a_text_unless_its_name_says_that_it_is_an_id():
     token = uuid.UUID(int=123456789123456789)
-    rebuilt = again(Failure(id=token, order_id=token, item_ids=[token]))
-    assert (rebuilt.id, rebuilt.order_id, rebuilt.item_ids) == (token, token, [token])
-    assert "9b4bacd05f15" not in stored(Failure(token=token, valid=token, session_id=token))
+    ids = {"id": token, "checkout_session_id": token, "keyword_id": token, "orderId": token, "item_ids": [token]}
+    assert vars(again(Failure(**ids))) == ids
+    assert "9b4bacd05f15" not in stored(Failure(token=token, valid=token, api_key=token))
 
 
 def test_a_class_and_its_bases_list_attributes():
