@@ -2,8 +2,9 @@
 
 import asyncio
 import json
+import sqlite3
 from collections import deque
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, closing, suppress
 from dataclasses import dataclass, field
 from functools import cached_property
 from types import SimpleNamespace
@@ -894,6 +895,15 @@ def test_a_tool_may_let_a_client_connect_and_load_its_data(world):
         assert ctx.deps.client.prices
 
     Chat(world, agent_of(world.model(["look"]), tools=[look]), lambda: Deps(client=LazyClient())).check_unchanged()
+
+
+def test_a_tool_may_use_the_cursor_of_a_database(world):
+    def look(ctx: RunContext, item: str) -> None:
+        ctx.deps.client.execute("SELECT 1")
+
+    with closing(sqlite3.connect(":memory:", check_same_thread=False)) as database:
+        agent = agent_of(world.model(["look"]), tools=[look])
+        Chat(world, agent, lambda: Deps(client=database.cursor())).check_unchanged()
 
 
 def test_the_digests_of_version_1_7_park_no_job(world, monkeypatch):
