@@ -73,6 +73,24 @@ def test_each_process_sets_django_up_itself(start_node, start_command, tmp_path)
 
 
 @pytest.mark.parametrize(
+    ("launch", "arguments"),
+    [
+        ("sys.argv += ['cqueue_worker', '--until-empty']", ()),
+        ("sys.argv[0] = '-c'", ("cqueue_worker", "--until-empty")),
+    ],
+    ids=["added arguments", "no script"],
+)
+def test_a_worker_runs_tasks_although_its_command_line_cannot_run_again(
+    start_node, start_command, tmp_path, launch, arguments
+) -> None:
+    project = Project("django", tmp_path, start_node(), start=start_command)
+    project.run("shell", "-c", "from shop import tasks; tasks.add.enqueue(3, 4)")
+    manage = project.directory / "manage.py"
+    manage.write_text(manage.read_text().replace("import sys\n", f"import sys\n{launch}\n"))
+    assert "SUCCESSFUL" in project.run(*arguments)
+
+
+@pytest.mark.parametrize(
     ("how", "options", "attempts"), [("crash", (), 5), ("retry", (), 5), ("retry", ("--max-attempts", "7"), 7)]
 )
 def test_a_task_without_options_has_five_attempts_and_its_crash_ends_no_worker(

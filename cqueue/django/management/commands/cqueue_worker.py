@@ -45,7 +45,10 @@ class Command(BaseCommand):  # type: ignore[misc] # Django has no types of its o
 
     def run_from_argv(self, argv: list[str]) -> None:
         """Run the command with the arguments of a command line."""
-        self._is_own_process = argv[1:] == sys.argv[1:]
+        arguments = argv[1:]
+        is_unchanged = arguments == sys.argv[1:] == sys.orig_argv[-len(arguments) :]  # A launcher may add some.
+        has_script = Path(sys.argv[0]).is_file()  # Not with `python -c`, or after a change of the directory.
+        self._is_own_process = is_unchanged and has_script
         super().run_from_argv(argv)
 
     def add_arguments(self, parser: ArgumentParser) -> None:
