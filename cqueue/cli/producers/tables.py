@@ -39,9 +39,8 @@ _ADDRESS: Final = r"[^@\s]+@[^@\s]+\.[^\W\d_]{2,}"
 _UNLIKELY_NAMES: Final = {
     "a date": rf"({'|'.join(_DATES)})([T ]\d\d?:\d\d.*)?",
     "a mail address": rf"{_ADDRESS}|[^<]*<{_ADDRESS}>",
-    "a web page": r"<(!|(\?xml|html|head|body|table|h1|br)\b).*",
 }
-"""Patterns of whole cells that are usual in a title, in data or in a web page, but rare in a header."""
+"""Patterns of whole cells that are usual in a title or in data, but rare in a header."""
 HEADER_LINE_MAX: Final = 20
 """Up to this line number, an error about a row that does not fit the header suggests that row as `--header-line`."""
 _COLUMNS_SHOWN_MAX: Final = 20
@@ -117,7 +116,7 @@ class Table:
                 self._read_header(where, row.cells)
                 yield ""
             else:
-                hint = f"; if this is the header, set --header-line {row.first}"
+                hint = f"; if this is the header, set --header-line {row.first}, which skips all lines before it"
                 yield self._job_of(where, row.cells, hint if row.first <= HEADER_LINE_MAX else "")
             yield from [""] * (row.last - row.first)
 

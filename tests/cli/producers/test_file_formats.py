@@ -114,12 +114,14 @@ def test_a_byte_order_mark_is_no_part_of_the_first_name(encoding: str) -> None:
 
 def test_a_text_table_may_have_names_in_angle_brackets_and_the_suffix_of_a_workbook() -> None:
     assert payloads_in("<TICKER>\nABC\n", "a.xls") == [{"<TICKER>": "ABC"}]
+    assert payloads_in("<head>,<body>\na,b\n", "a.csv") == [{"<head>": "a", "<body>": "b"}]
 
 
-@pytest.mark.parametrize("page", ["<!DOCTYPE html PUBLIC\n'a'>\n<p>", "<html><p>a, b\nc, d", "<table>\n<tr>"])
-def test_a_web_page_is_no_table(page: str) -> None:
-    with pytest.raises(Refused, match="looks like a web page"):
-        jobs_in(page, "a.csv")
+@pytest.mark.parametrize("page", ["<!DOCTYPE html PUBLIC\n'a'>\n<p>", "<html><p>a, b\nc, d", "```csv\nto\nada\n```"])
+@pytest.mark.parametrize("header", [None, 2])
+def test_markup_is_no_table(page: str, header: int | None) -> None:
+    with pytest.raises(Refused, match="save only the data"):
+        jobs_in(page, "a.csv", header=header)
 
 
 @pytest.mark.parametrize(

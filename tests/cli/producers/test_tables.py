@@ -89,7 +89,6 @@ def test_a_title_with_a_date_is_not_taken_for_the_header(wording) -> None:
         "1/5/27",
         "5-Jan-27",
         "January 5 2027",
-        "<!DOCTYPE html>",
     ],
 )
 def test_a_header_that_may_be_data_has_to_be_confirmed(name: str) -> None:
