@@ -92,7 +92,10 @@ CREATE TRIGGER cqueue_outbox_notify AFTER INSERT ON cqueue_outbox
         try:
             psycopg.conninfo.conninfo_to_dict(url)
         except psycopg.ProgrammingError:  # Its message quotes the invalid part, which may be the password.
-            why = "the database's URL is malformed: percent-encode characters such as % and spaces in its password"
+            why = (
+                "the database's URL is malformed: remove parameters that libpq does not know, and percent-encode "
+                "characters such as % and spaces in its password"
+            )
             raise psycopg.ProgrammingError(why) from None
         self._connection = psycopg.connect(
             url,
