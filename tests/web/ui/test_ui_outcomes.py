@@ -55,6 +55,25 @@ def test_the_outcome_is_called_unknown_if_every_response_is_lost(q, open_page):
     assert q.get(1).status == "QUEUED"
 
 
+def test_an_action_is_not_repeated_after_any_node_has_waited_for_a_leader(start_cluster, open_page):
+    page = open_page(f"{start_cluster().leader().url}/ui#/jobs")
+    dialog = open_dialog(page, "Enqueue")
+    asked = []
+
+    def refuse(route):
+        asked.append(route.request.url)
+        code = {1: "not_ready", 2: "no_leader"}.get(len(asked))
+        if code is None:
+            route.abort()
+        else:
+            route.fulfill(status=503, json={"code": code, "detail": code})
+
+    page.route("**/jobs/enqueue", refuse)
+    submit(dialog)
+    expect(dialog.get_by_role("alert")).to_contain_text("is unknown")
+    assert len(asked) == 3
+
+
 def test_an_action_takes_effect_once_if_the_leader_dies_before_it_responds(start_cluster, open_page):
     cluster = start_cluster(patient=False)
     leader = cluster.leader()

@@ -193,6 +193,7 @@ async function call(method, path, request, wasSent = false) {
       if (isAnswer) wire.dispatchEvent(new Event("refused"));
       // The reason that one node gives says more than the silence of the next.
       if (!(failure instanceof Problem)) failure = isAnswer ? error : new Unreachable(error instanceof Silence);
+      if (error.code === "no_leader") failure = error; // `callUntilKnown` must learn of it, whichever node says so.
       // Another call may have moved on meanwhile.
       if (current === asked) current = (asked + 1) % nodes.length;
     }
