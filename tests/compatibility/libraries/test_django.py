@@ -76,9 +76,10 @@ def test_each_process_sets_django_up_itself(start_node, start_command, tmp_path)
     ("launch", "arguments"),
     [
         ("sys.argv += ['cqueue_worker', '--until-empty']", ()),
+        ("assert sys.argv.pop(1) == 'prod'", ("prod", "cqueue_worker", "--until-empty")),
         ("sys.argv[0] = '-c'", ("cqueue_worker", "--until-empty")),
     ],
-    ids=["added arguments", "no script"],
+    ids=["added arguments", "removed argument", "no script"],
 )
 def test_a_worker_runs_tasks_although_its_command_line_cannot_run_again(
     start_node, start_command, tmp_path, launch, arguments

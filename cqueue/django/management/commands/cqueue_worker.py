@@ -45,10 +45,7 @@ class Command(BaseCommand):  # type: ignore[misc] # Django has no types of its o
 
     def run_from_argv(self, argv: list[str]) -> None:
         """Run the command with the arguments of a command line."""
-        arguments = argv[1:]
-        is_unchanged = arguments == sys.argv[1:] == sys.orig_argv[-len(arguments) :]  # A launcher may add some.
-        has_script = Path(sys.argv[0]).is_file()  # Not with `python -c`, or after a change of the directory.
-        self._is_own_process = is_unchanged and has_script
+        self._is_own_process = argv[1:] == sys.argv[1:] and _can_run_again()
         super().run_from_argv(argv)
 
     def add_arguments(self, parser: ArgumentParser) -> None:
@@ -81,8 +78,7 @@ class Command(BaseCommand):  # type: ignore[misc] # Django has no types of its o
 
         queues, is_looking = self._queues(backend, given["queues"], options["exclude_queue"])
         worker = self._worker(backend, given | {"queues": queues})
-        main = sys.modules["__main__"].__spec__
-        worker._choose_way(None if main is None else main.name)
+        worker._choose_way(_main_module())
         logging.getLogger("cqueue.worker.worker").addHandler(logging.NullHandler())  # the line below says the same
         if options["verbosity"]:
             _show_log_of_tasks()
@@ -146,6 +142,25 @@ class Command(BaseCommand):  # type: ignore[misc] # Django has no types of its o
             raise CommandError("--exclude-queue leaves no queue to take tasks from")
         queues = {name: queues[name] for name in _first(list(queues), QUEUES_MAX)}
         return (queues if any(slash for _, slash, _ in pairs) else list(queues)), is_looking
+
+
+def _main_module() -> str | None:
+    """The module that `python -m` has started, or None for a script."""
+    main = sys.modules["__main__"].__spec__
+    return None if main is None else main.name
+
+
+def _can_run_again() -> bool:
+    """Whether `sys.argv` still is the command line that has started Python.
+
+    A launcher may have taken out an argument such as `--env prod`. Without it, a child would load other settings.
+    """
+    if importing.parent is not None:  # This process is such a child.
+        return True
+    module = _main_module()
+    program = sys.argv[0] if module is None else module.removesuffix(".__main__")
+    is_unchanged = sys.orig_argv[-len(sys.argv) :] == [program, *sys.argv[1:]]
+    return is_unchanged and Path(sys.argv[0]).is_file()  # After a change of the directory, the script may be gone.
 
 
 def _backend(name: str) -> Backend:
