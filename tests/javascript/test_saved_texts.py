@@ -49,8 +49,8 @@ def test_a_code_with_several_parts_is_saved(value_of):
 def test_any_other_text_is_not_saved(value_of):
     values = """[KEY, [KEY], [[KEY]], new Set([KEY]), Buffer.from(KEY), { note: KEY }, { code: `Bearer ${KEY}` },
         { url: `https://shop/?key=${KEY}` }, { message: `no https://ann:${KEY}@shop` }, { headers: { cookie: KEY } },
-        { error: `https://shop/${KEY}` }, { error: `/hooks/${KEY}` }, new (class { note = KEY })(),
-        failure({ note: KEY })]"""
+        { type: `https://shop/${KEY}` }, { code: `/hooks/${KEY}` }, new (class { note = KEY })(),
+        { rateLimitKey: `apikey:${KEY}`, id: `ann/${KEY}` }, failure({ note: KEY })]"""
     places = "[failure({ detail }), { detail }, new Error('no', { cause: { detail } })]"
     errors = f"{values}.flatMap((detail) => {places})"
     assert "planted" not in value_of(f"{errors}.map(stored).join()")

@@ -1,8 +1,8 @@
 """Decides which values of an error are saved, and turns them into JSON.
 
 Numbers, booleans, enums, times and the keys of dicts are saved. A text is saved only if the error's message shows it,
-if it is one short word under one of the `_CODE_NAMES`, or if the error's class lists its attribute in `SAVED`. Nothing
-here tries to recognize a secret. packages/javascript/src/worker/steps/saved-texts.ts has the same rule for texts.
+if it is one short word under one of the `_CODE_NAMES`, or if the error's class lists its attribute in `SAVED`.
+packages/javascript/src/worker/steps/saved-texts.ts has the same rule for texts.
 
 A value that JSON has no type for is stored as an object with the key `$`:
 
@@ -54,10 +54,11 @@ _CODE_NAMES: Final = re.compile(
     r"|.*request.?id|retry.?after(?:.?ms)?|.*rate.?limit.*)",
     re.IGNORECASE,
 )
-_ID_NAMES: Final = re.compile(r"(?:(?:.*_)?(?:id|uuid|pk)|.+Id)s?")
-"""Under these names, a `UUID` is saved, as an integer in its place would be. Elsewhere it may be a token."""
-_WORD: Final = re.compile(r"(?!.{65})[\w.-]+(?:[/:][\w.-]+)*")
-"""Up to 64 characters, such as `card_declined` or `auth/user-not-found`. A URL or an absolute path is no word."""
+_ID_NAMES: Final = re.compile(r"(?!_?(?:session|secret|token)_?[iI]d)(?:(?:.*_)?(?:id|uuid|pk)|.+Id)s?")
+"""Under these names, a `UUID` is saved, as an integer in its place would be. Elsewhere it may be a credential."""
+_WORD: Final = re.compile(r"[\w.-]{1,64}")
+_CODE_WITH_PARTS: Final = re.compile(r"(?!.{65})[\w.-]+(?:[/:][\w.-]+)*")
+"""Only a code or a type may be like `auth/user-not-found`. Under another name, `user:password` has the same form."""
 _STANDARD_HEADER: Final = re.compile(
     r"(?:content-length|date|retry-after): (?:[0-9]{1,16}|\w{3}, [0-9]{2} \w{3} [0-9]{4} [0-9:]{8} GMT)"
     r"|content-type: [a-z]+/[\w.+-]{1,64}(?:; ?charset=[\w-]{1,16})?",
@@ -173,7 +174,8 @@ class Reader(NamedTuple):
         return self._object(value)  # Without its items, a collection still has attributes, such as a status.
 
     def _is_harmless(self, name: str, text: str) -> bool:
-        if _WORD.fullmatch(text) and _CODE_NAMES.fullmatch(name):
+        word = _CODE_WITH_PARTS if name.lower().endswith(("code", "type")) else _WORD
+        if word.fullmatch(text) and _CODE_NAMES.fullmatch(name):
             return True
         return len(text) <= len(self.shown) and (text in self.shown or repr(text)[1:-1] in self.shown)
 

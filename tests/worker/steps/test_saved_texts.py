@@ -106,8 +106,9 @@ def test_a_harmless_value_is_saved(attributes):
         {"note": KEY},
         {"code": f"Bearer {KEY}"},
         {"code": KEY * 3},
-        {"error": f"https://shop/{KEY}"},
-        {"error": f"/hooks/{KEY}"},
+        {"type": f"https://shop/{KEY}"},
+        {"code": f"/hooks/{KEY}"},
+        {"rate_limit_key": f"apikey:{KEY}", "id": f"ann/{KEY}"},
         OrderedDict(note=(KEY,)),
         Login(KEY, 3),
         OpenBody(status=401, token=KEY),
@@ -130,6 +131,7 @@ def test_a_uuid_counts_as_a_text_unless_its_name_says_that_it_is_an_id():
     ids = {"id": token, "checkout_session_id": token, "keyword_id": token, "orderId": token, "item_ids": [token]}
     assert vars(again(Failure(**ids))) == ids
     assert "9b4bacd05f15" not in stored(Failure(token=token, valid=token, api_key=token))
+    assert "9b4bacd05f15" not in stored(Failure(session_id=token, secret_id=token, tokenId=token))
 
 
 def test_a_class_and_its_bases_list_attributes():
