@@ -91,6 +91,17 @@ def test_a_worker_runs_tasks_although_its_command_line_cannot_run_again(
     assert "SUCCESSFUL" in project.run(*arguments)
 
 
+def test_tasks_see_what_a_launcher_has_set_up_before_it_ran_the_script(start_node, start_command, tmp_path) -> None:
+    project = Project("django", tmp_path, start_node(), start=start_command)
+    project.run("shell", "-c", "from shop import tasks; tasks.add.enqueue(3, 4)")
+    manage = project.directory / "manage.py"
+    manage.with_name("inner.py").write_text("print('script_ran')\n" + manage.read_text())
+    manage.write_text("import runpy, sys\nsys.argv = sys.argv[1:]\nrunpy.run_path(sys.argv[0], run_name='__main__')\n")
+    log = project.run(str(manage.with_name("inner.py")), "cqueue_worker", "--until-empty")
+    # A child would run the script a second time, without the launcher.
+    assert (log.count("script_ran"), log.count("SUCCESSFUL")) == (1, 1)
+
+
 @pytest.mark.parametrize(
     ("how", "options", "attempts"), [("crash", (), 5), ("retry", (), 5), ("retry", ("--max-attempts", "7"), 7)]
 )

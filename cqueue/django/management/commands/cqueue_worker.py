@@ -157,6 +157,8 @@ def _can_run_again() -> bool:
     """
     if importing.parent is not None:  # This process is such a child.
         return True
+    if sys.modules["__main__"].__loader__ is None:  # A launcher runs the script with `runpy.run_path`.
+        return False
     module = _main_module()
     program = sys.argv[0] if module is None else module.removesuffix(".__main__")
     is_unchanged = sys.orig_argv[-len(sys.argv) :] == [program, *sys.argv[1:]]
