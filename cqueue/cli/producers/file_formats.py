@@ -31,7 +31,7 @@ _CHUNK_BYTES: Final = 1 << 18
 _BLANK: Final = " \t\r\n"
 _LINE_END: Final = re.compile(r"[\r\n]").split
 _WITH_TABS: Final = (".tsv", ".tab")
-_MARKUP: Final = re.compile(r"<!doctype|<html(?:[\s>]|$)|<\?xml|```", re.IGNORECASE)
+_MARKUP: Final = ("<!DOCTYPE", "<!doctype", "<html", "<?xml", "```")
 """How a web page and a Markdown code fence begin. Their lines would pass for a table with one column."""
 _GZIP: Final = b"\x1f\x8b"
 _ZIP: Final = b"PK\x03\x04"
@@ -117,7 +117,7 @@ def _form_of(name: str, kind: str, text: str, how: Reading) -> Literal["table", 
     "items" means a JSON array or JSON values that span lines, and "lines" means one JSON value per line.
     """
     first = _LINE_END(text, 1)[0]
-    if _MARKUP.match(first):
+    if first.startswith(_MARKUP):
         raise Refused(f"{name}: the file begins with HTML, XML or a code fence: save only the data, as CSV or JSON")
     if how.separator is not None or kind.endswith((".csv", ".xls", ".xlsx", *_WITH_TABS)):
         return "table"

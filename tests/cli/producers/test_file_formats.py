@@ -115,7 +115,7 @@ def test_a_byte_order_mark_is_no_part_of_the_first_name(encoding: str) -> None:
 def test_a_text_table_may_have_names_in_angle_brackets_and_the_suffix_of_a_workbook() -> None:
     assert payloads_in("<TICKER>\nABC\n", "a.xls") == [{"<TICKER>": "ABC"}]
     assert payloads_in("<head>,<body>\na,b\n", "a.csv") == [{"<head>": "a", "<body>": "b"}]
-    assert payloads_in("<HTML_BODY>,<TO>\na,b\n", "a.csv") == [{"<HTML_BODY>": "a", "<TO>": "b"}]
+    assert payloads_in("<HTML>,<TO>\na,b\n", "a.csv") == [{"<HTML>": "a", "<TO>": "b"}]
 
 
 @pytest.mark.parametrize("page", ["<!DOCTYPE html PUBLIC\n'a'>\n<p>", "<html><p>a, b\nc, d", "```csv\nto\nada\n```"])
