@@ -42,7 +42,7 @@ def test_harmless_values_and_the_texts_of_log_lines_are_saved(value_of):
 
 
 def test_a_code_with_several_parts_is_saved(value_of):
-    fields = {"code": "auth/user-not-found", "type": "urn:ietf:params:acme:error:rateLimited"}
+    fields = {"code": "auth/user-not-found", "type": "urn:ietf:params:acme:error:rateLimited", "reason": "card/old"}
     assert value_of(f"{{ ...again(failure({json.dumps(fields)})) }}") == fields
 
 

@@ -54,11 +54,12 @@ _CODE_NAMES: Final = re.compile(
     r"|.*request.?id|retry.?after(?:.?ms)?|.*rate.?limit.*)",
     re.IGNORECASE,
 )
-_ID_NAMES: Final = re.compile(r"(?!_?(?:session|secret|token)_?[iI]d)(?:(?:.*_)?(?:id|uuid|pk)|.+Id)s?")
+_ID_NAMES: Final = re.compile(r"(?!(?i:_?(?:secret|token)_?id)$)(?:(?:.*_)?(?:id|uuid|pk)|.+Id)s?")
 """Under these names, a `UUID` is saved, as an integer in its place would be. Elsewhere it may be a credential."""
 _WORD: Final = re.compile(r"[\w.-]{1,64}")
-_CODE_WITH_PARTS: Final = re.compile(r"(?!.{65})[\w.-]+(?:[/:][\w.-]+)*")
-"""Only a code or a type may be like `auth/user-not-found`. Under another name, `user:password` has the same form."""
+_WORD_WITH_PARTS: Final = re.compile(r"(?!.{65})[\w.-]+(?:[/:][\w.-]+)*")
+_NAMES_WITH_PARTS: Final = ("code", "type", "error", "reason", "status", "method")
+"""Their texts may be like `auth/user-not-found`. An id or the key of a rate limit could be `user:password`."""
 _STANDARD_HEADER: Final = re.compile(
     r"(?:content-length|date|retry-after): (?:[0-9]{1,16}|\w{3}, [0-9]{2} \w{3} [0-9]{4} [0-9:]{8} GMT)"
     r"|content-type: [a-z]+/[\w.+-]{1,64}(?:; ?charset=[\w-]{1,16})?",
@@ -174,7 +175,7 @@ class Reader(NamedTuple):
         return self._object(value)  # Without its items, a collection still has attributes, such as a status.
 
     def _is_harmless(self, name: str, text: str) -> bool:
-        word = _CODE_WITH_PARTS if name.lower().endswith(("code", "type")) else _WORD
+        word = _WORD_WITH_PARTS if name.lower().endswith(_NAMES_WITH_PARTS) else _WORD
         if word.fullmatch(text) and _CODE_NAMES.fullmatch(name):
             return True
         return len(text) <= len(self.shown) and (text in self.shown or repr(text)[1:-1] in self.shown)

@@ -83,7 +83,7 @@ def refusal(body):
     [
         {"order": "A-17", "why": "isn't paid", "empty": ""},
         {"code": "card_declined", "type": "card.error", "id": "pi_1", "request_id": "req-1"},
-        {"code": "auth/user-not-found", "type": "urn:ietf:params:acme:error:rateLimited"},
+        {"code": "auth/user-not-found", "type": "urn:ietf:params:acme:error:rateLimited", "reason": "card/old"},
         {"cents": 1990, "is_final": True, "at": dt.datetime(2030, 1, 2, tzinfo=dt.UTC), "wait": dt.timedelta(1)},
         {"body": {"errors": [{"code": "taken", "loc": ("body", 0)}]}, "login": Login("A-17", 3)},
         {"counts": {("hat", "red"): 1, Account("A-17"): 2}, "body": OpenBody(status=401, code="expired")},
@@ -128,10 +128,10 @@ def test_any_other_text_is_not_saved(value):
 
 def test_a_uuid_counts_as_a_text_unless_its_name_says_that_it_is_an_id():
     token = uuid.UUID(int=123456789123456789)
-    ids = {"id": token, "checkout_session_id": token, "keyword_id": token, "orderId": token, "item_ids": [token]}
+    ids = {"id": token, "session_id": token, "token_identity_id": token, "orderId": token, "item_ids": [token]}
     assert vars(again(Failure(**ids))) == ids
     assert "9b4bacd05f15" not in stored(Failure(token=token, valid=token, api_key=token))
-    assert "9b4bacd05f15" not in stored(Failure(session_id=token, secret_id=token, tokenId=token))
+    assert "9b4bacd05f15" not in stored(Failure(secret_id=token, SecretId=token, tokenId=token))
 
 
 def test_a_class_and_its_bases_list_attributes():

@@ -10,7 +10,8 @@ import { masked } from "../../masking.js";
 const CODE_NAMES =
   /^_?(?:(?:error|decline|status|pg)?.?code|errno|error|(?:error|raw)?.?type|status|reason|sqlstate|severity|syscall|(?:constraint|column|table)(?:.?name)?|id|loc|param|method|.*request.?id|retry.?after(?:.?ms)?|.*rate.?limit.*)$/i;
 const WORD = /^[\w.-]{1,64}$/;
-const CODE_WITH_PARTS = /^(?!.{65})[\w.-]+(?:[/:][\w.-]+)*$/;
+const NAMES_WITH_PARTS = /(?:code|type|error|reason|status|method)$/i;
+const WORD_WITH_PARTS = /^(?!.{65})[\w.-]+(?:[/:][\w.-]+)*$/;
 const STANDARD_HEADER =
   /^(?:(?:content-length|date|retry-after): (?:\d{1,16}|\w{3}, \d\d \w{3} \d{4} [\d:]{8} GMT)|content-type: [a-z]+\/[\w.+-]{1,64}(?:; ?charset=[\w-]{1,16})?)$/i;
 /** All that is saved of a request. Its body and its credentials can have any other name, and can be numbers or codes. */
@@ -21,7 +22,7 @@ const SENT_BODY = /request.?(?:body|content|data|json|payload)/i;
 export function savedText(name: string, text: string, shown: string): string | undefined {
   if (name === "message") return masked(text);
   if (name === "statusText" || (name === "url" && masked(text) === text)) return text;
-  const word = /(?:code|type)$/i.test(name) ? CODE_WITH_PARTS : WORD;
+  const word = NAMES_WITH_PARTS.test(name) ? WORD_WITH_PARTS : WORD;
   const isCode = word.test(text) && CODE_NAMES.test(name);
   return isCode || shown.includes(text) ? text : undefined;
 }
