@@ -91,14 +91,15 @@ def test_a_worker_runs_tasks_although_its_command_line_cannot_run_again(
     assert "SUCCESSFUL" in project.run(*arguments)
 
 
-def test_tasks_see_what_a_launcher_has_set_up_before_it_ran_the_script(start_node, start_command, tmp_path) -> None:
+@pytest.mark.parametrize("run", ["run_path(sys.argv[0]", "run_module('inner', alter_sys=True"], ids=["path", "module"])
+def test_no_child_skips_a_launcher_that_uses_runpy(start_node, start_command, tmp_path, run) -> None:
     project = Project("django", tmp_path, start_node(), start=start_command)
     project.run("shell", "-c", "from shop import tasks; tasks.add.enqueue(3, 4)")
     manage = project.directory / "manage.py"
     manage.with_name("inner.py").write_text("print('script_ran')\n" + manage.read_text())
-    manage.write_text("import runpy, sys\nsys.argv = sys.argv[1:]\nrunpy.run_path(sys.argv[0], run_name='__main__')\n")
-    log = project.run(str(manage.with_name("inner.py")), "cqueue_worker", "--until-empty")
-    # A child would run the script a second time, without the launcher.
+    manage.write_text(f"import runpy, sys\nsys.argv = sys.argv[1:]\nrunpy.{run}, run_name='__main__')\n")
+    program = str(manage.with_name("inner.py")) if "path" in run else "inner"
+    log = project.run(program, "cqueue_worker", "--until-empty")
     assert (log.count("script_ran"), log.count("SUCCESSFUL")) == (1, 1)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import builtins
 import logging
 import os
 import sys
@@ -157,7 +158,8 @@ def _can_run_again() -> bool:
     """
     if importing.parent is not None:  # This process is such a child.
         return True
-    if sys.modules["__main__"].__loader__ is None:  # A launcher runs the script with `runpy.run_path`.
+    # Only the module that Python has started holds the module `builtins` here. With runpy or pdb, it holds a dict.
+    if vars(sys.modules["__main__"]).get("__builtins__") is not builtins:
         return False
     module = _main_module()
     program = sys.argv[0] if module is None else module.removesuffix(".__main__")
