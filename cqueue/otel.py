@@ -195,7 +195,7 @@ def process(job: Job, _context: object = None) -> Iterator[Span]:
             run_of(_context).trace_tags = _tags_of(span)
         try:
             yield span
-        except (Parked, Suspended):  # the job goes on later, in a span of its own
+        except Parked, Suspended:  # the job goes on later, in a span of its own
             raise
         except BaseException as error:
             span.set_attribute("error.type", type(error).__qualname__)

@@ -10,7 +10,7 @@ LOWEST_TESTS := $(patsubst %,tests/compatibility/libraries/test_%_versions.py,lo
 # Libraries put their own words into some messages.
 LIBRARY_PYTEST = -m pytest --durations=15 -o cache_dir=.pytest_cache/$@ --any-wording -m 'not (slow or long or realtime)'
 
-lowest: $(addprefix $(SDKS)/,lowest/.whole lowest-client/.ready lowest-below/.ready) postgresql ## tests with the lowest version of each library, on Python 3.11
+lowest: $(addprefix $(SDKS)/,lowest/.whole lowest-client/.ready lowest-below/.ready) postgresql ## tests with the lowest version of each library, on Python 3.14
 	exec $(SDKS)/lowest/bin/python $(LIBRARY_PYTEST) $(LIBRARY_TESTS) $(LOWEST_TESTS)
 
 newest: $(SDKS)/newest/.whole postgresql ## tests with the newest version of each library, on the newest Python
@@ -23,7 +23,7 @@ newest-python: $(SDKS)/newest-python/.whole ## the tests of tasks and workers on
 python_at = $$(for python in $(2); do \
 	"$$python" --version 2>/dev/null | grep -qF ' $(1).' && echo "$$python" && break; done | grep . || echo $(1))
 $(SDKS)/lowest/.ready $(SDKS)/lowest-client/.ready $(SDKS)/lowest-below/.ready: SDK_PYTHON = \
-	$(call python_at,3.11,$(BIN)/python python3.11)
+	$(call python_at,3.14,$(BIN)/python python3.14)
 $(SDKS)/newest/.ready $(SDKS)/newest-python/.ready $(SDKS)/libraries-newest/.ready: SDK_PYTHON = \
 	$(call python_at,$(NEWEST),python$(NEWEST) $(SDKS)/python/*/bin/python$(NEWEST))
 $(SDKS)/newest/.ready: $(SDKS)/python/.ready
@@ -49,15 +49,15 @@ LOCK_ANEW := $(LOCK) --upgrade --no-annotate
 EXTRAS := $(addprefix --extra=,stream cli encryption relay otel)
 OF_PROGRAMS := anyio asgiref Django pydantic sentry-sdk SQLAlchemy
 
-# django-tasks needs a newer Django than cqueue does, so the lowest Django is in the environment of the client. The same
-# holds for pytest, of which the tests need a newer version. `make celery` has the lowest Celery.
+# The tests need a newer pytest than cqueue does, so the lowest pytest is in the environment of the client.
+# `make celery` has the lowest Celery.
 lock-libraries: $(DEV) ## a step of `make lock`: pin the lowest and the newest versions of libraries
 	$(call bounds_of,$(OF_PROGRAMS) django-tasks) | $(LOCK_ANEW) --resolution lowest-direct \
 		pyproject.toml $(EXTRAS) requirements/lowest.in - -o requirements/lowest.txt
-	$(call bounds_of,asgiref Django pytest) | $(LOCK_ANEW) --resolution lowest-direct \
+	$(call bounds_of,pytest) | $(LOCK_ANEW) --resolution lowest-direct \
 		packages/client/pyproject.toml - -o requirements/lowest-client.txt
 	$(LOCK) --no-annotate --no-deps requirements/lowest-below.in -o requirements/lowest-below.txt
-	$(call bounds_of,$(OF_PROGRAMS)) | $(subst 3.11,$(NEWEST),$(LOCK_ANEW)) \
+	$(call bounds_of,$(OF_PROGRAMS)) | $(subst 3.14,$(NEWEST),$(LOCK_ANEW)) \
 		pyproject.toml $(EXTRAS) requirements/lowest.in - -o requirements/newest.txt
 	$(LOCK_ANEW) requirements/agents.in requirements/run.txt -o requirements/agents.txt
 	$(call bounds_of,pydantic-ai-slim) | sed 's/>=/[openai,mcp]==/' | $(LOCK_ANEW) \

@@ -2,11 +2,10 @@
 
 # These files also have to work with the make of macOS, which is GNU make 3.81, and with the sed and awk of BSD.
 
-# The first Python that is new enough: the `python3` that macOS ships is 3.9. The system's own Python comes first if it
-# can create environments, because distributions optimize it. One that pyenv builds takes half as much CPU time again.
-IS_NEW_ENOUGH := -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null
-SYSTEM_PYTHON = $$(/usr/bin/python3 -c 'import ensurepip' 2>/dev/null && echo /usr/bin/python3)
-PYTHON ?= $(shell for python in $(SYSTEM_PYTHON) python3 python3.15 python3.14 python3.13 python3.12 python3.11; do \
+# The first Python that is new enough: the `python3` that macOS ships is 3.9. That of .python-version comes first,
+# because onnxruntime, which a guide and its test use, has no build for a later one.
+IS_NEW_ENOUGH := -c 'import sys; sys.exit(sys.version_info < (3, 14))' 2>/dev/null
+PYTHON ?= $(shell for python in python3.14 python3 python3.15; do \
 	$$python $(IS_NEW_ENOUGH) && echo $$python && exit; done; echo python3)
 VENV := .venv
 BIN := $(VENV)/bin
@@ -73,8 +72,8 @@ LABELS = --build-arg VERSION=$(VERSION) --build-arg REVISION=$$(git rev-parse HE
 DOCS := $(VENV)/.docs
 SDKS := .sdks
 BIOME := $(SDKS)/biome/node_modules/.bin/biome check --error-on-warnings --no-errors-on-unmatched
-CELERY_VERSIONS := 5.2 5.3 5.4 5.5 5.6 5.7
-LOCK := $(BIN)/uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-header
+CELERY_VERSIONS := 5.3 5.4 5.5 5.6 5.7
+LOCK := $(BIN)/uv pip compile -q --universal --python-version 3.14 --generate-hashes --no-emit-index-url --no-header
 
 # Tests and benchmarks start nodes by the hundreds. Each would compile all of its modules where the environment, as that of
 # many containers, forbids to keep them compiled.

@@ -2,7 +2,7 @@
 
 tools: ## install what some tests and the site ask for beside Python: Go, Graphviz, HAProxy, iproute2, jq, nftables, nginx, promtool, valgrind (Debian or Ubuntu)
 	$(APT) update
-	$(APT) install -y --no-install-recommends graphviz haproxy iproute2 jq nftables nginx prometheus python3-venv valgrind \
+	$(APT) install -y --no-install-recommends graphviz haproxy iproute2 jq nftables nginx prometheus valgrind \
 		$$(command -v go >/dev/null || echo golang-go)
 
 # What the tiers of `make release-check` would install by themselves.
@@ -36,10 +36,11 @@ lock: $(DEV) ## pin requirements/*.txt anew
 	$(LOCK) --group docs -c requirements/dev.txt -o requirements/docs.txt
 	$(LOCK) requirements/sqs.in -o requirements/sqs.txt
 	$(LOCK) requirements/sqs-query.in -o requirements/sqs-query.txt
-	$(subst 3.11,3.12,$(LOCK)) requirements/django.in -c requirements/run.txt -o requirements/django.txt
+	$(LOCK) requirements/django.in -c requirements/run.txt -o requirements/django.txt
 	$(LOCK) requirements/django-backport.in -c requirements/run.txt -o requirements/django-backport.txt
+	@# kombu pins its own version of `packaging`, so these pins cannot follow run.txt.
 	for name in $(CELERY_VERSIONS) suite; do \
-		$(LOCK) requirements/celery-$$name.in -c requirements/run.txt -o requirements/celery-$$name.txt || exit; done
+		$(LOCK) requirements/celery-$$name.in -o requirements/celery-$$name.txt || exit; done
 	$(LOCK) requirements/generators.in -o requirements/generators.txt
 	$(LOCK) requirements/examples.in -c requirements/dev.txt -o requirements/examples.txt
 	$(LOCK) requirements/libraries.in -c requirements/dev.txt -o requirements/libraries.txt
@@ -47,7 +48,7 @@ lock: $(DEV) ## pin requirements/*.txt anew
 	$(LOCK) requirements/model.in -c requirements/dev.txt -o requirements/model.txt
 
 $(READY): requirements/run.txt requirements/build.txt pyproject.toml
-	@$(BIN)/python $(IS_NEW_ENOUGH) || $(PYTHON) $(IS_NEW_ENOUGH) || { echo "cqueue needs Python 3.11 or newer:" \
+	@$(BIN)/python $(IS_NEW_ENOUGH) || $(PYTHON) $(IS_NEW_ENOUGH) || { echo "cqueue needs Python 3.14 or newer:" \
 		"install it (on macOS: brew install python), or name it with PYTHON=/path/to/python" >&2; exit 1; }
 	@echo "installing cqueue and its libraries into $(VENV); this may take some minutes ..."
 	@# Debian's Python without python3-venv leaves an environment without pip behind.
@@ -72,12 +73,6 @@ $(DEV): requirements/dev.txt $(READY)
 
 # Environments of their own: these libraries want other versions of what cqueue uses, or of Python.
 SDK_PYTHON = $(BIN)/python
-$(SDKS)/django/.ready: SDK_PYTHON = $$(for python in $(BIN)/python python3.15 python3.14 python3.13 python3.12 \
-	$(wildcard $(HOME)/.pyenv/versions/3.1[2-9].*/bin/python); do \
-	"$$python" -c 'import sys; sys.exit(sys.version_info < (3, 12))' 2>/dev/null && echo "$$python" && break; done | grep . || echo 3.12)
-# Debian's Python, if there is one: it is optimized, as are those of most distributions and of Docker's images. One that
-# pyenv builds is not, and takes up to a third more processor time.
-$(SDKS)/run/.ready: SDK_PYTHON = $(firstword $(wildcard /usr/bin/python3) $(BIN)/python)
 define environment_from_pins
 @echo "setting up $(@D) ..."
 @$(BIN)/uv venv -q --clear --no-python-downloads --python $(SDK_PYTHON) $(@D)

@@ -5,8 +5,10 @@ It runs unchanged, with the current dependencies. cqueue.core.types.feature_leve
 
 from __future__ import annotations
 
+import io
 import re
 import subprocess
+import tarfile
 from functools import cache
 from pathlib import Path
 from typing import Final
@@ -76,8 +78,8 @@ def export(commit: str, directory: Path) -> Path:
 
 def extract(archive: bytes, directory: Path) -> None:
     """Write the files of a tar archive into a directory."""
-    # Not `tarfile`: in Python 3.11.2, which Debian 12 has, it has no extraction filters.
-    subprocess.run(["tar", "-x", "--no-same-owner", "-C", str(directory)], input=archive, check=True, timeout=60)
+    with tarfile.open(fileobj=io.BytesIO(archive)) as files:
+        files.extractall(directory, filter="data")
 
 
 def variables_of(directory: Path) -> dict[str, str]:

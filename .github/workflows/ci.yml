@@ -11,7 +11,7 @@ on:
 permissions: {}
 
 env:
-  PYTHON: python # the one of `setup-python`; make would prefer that of the system
+  PYTHON: python # the one of `setup-python`; make would prefer python3.14
 
 concurrency:
   group: ci-${{ github.ref }} # release.yml calls this file, and `github.workflow` is then its name
@@ -27,7 +27,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
+        python: ["3.14", "3.15"]
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
@@ -57,7 +57,7 @@ jobs:
           fetch-depth: 0 # the version before this one is run beside it
       - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - run: make tools
       - run: make ${{ matrix.target }}
 
@@ -70,7 +70,10 @@ jobs:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
-      - run: make tools
+      - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
+        with:
+          python-version-file: .python-version
+      - run: make tools venv # sudo would not find that Python
       - run: make root CI=true # sudo drops the environment
         shell: sudo bash -e {0}
 
@@ -85,7 +88,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
         with:
-          python-version: "3.13"
+          python-version-file: .python-version
       - run: make systems
 
   windows:
@@ -99,11 +102,11 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
         with:
-          python-version: "3.13"
+          python-version-file: .python-version
       - name: install the client
         run: python -m pip install "./packages/client[worker]" pytest pytest-timeout
       - name: install Linux in WSL
-        run: wsl --install --distribution Ubuntu-24.04 --no-launch
+        run: wsl --install --distribution Ubuntu-26.04 --no-launch
       - name: install a node in WSL
         run: wsl --user root -- sh -c "apt-get update && apt-get install -y python3-venv && python3 -m venv /opt/cqueue && /opt/cqueue/bin/pip install ."
       - name: run the README's program and the tests against that node

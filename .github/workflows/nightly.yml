@@ -23,6 +23,9 @@ jobs:
         with:
           persist-credentials: false
           fetch-depth: 0 # the version before this one is run beside it
+      - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
+        with:
+          python-version-file: .python-version
       - run: make tools
       - run: make nightly
         shell: sudo bash -e {0} # as root, because `make faults` cuts links between network namespaces

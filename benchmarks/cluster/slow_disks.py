@@ -166,7 +166,7 @@ def _load(callers: list[Enqueue], seconds: float, fault: AbstractContextManager[
             begun_s, has_failed = time.perf_counter(), False
             try:
                 enqueue()
-            except (CqueueError, OSError, WrongAnswer):
+            except CqueueError, OSError, WrongAnswer:
                 has_failed = True
             calls.append(_Call((time.perf_counter() - begun_s) * 1000, has_failed))
         return calls

@@ -119,7 +119,7 @@ class Server:
         """Whether it can be measured now."""
         try:
             return self._is_ready(self.address)
-        except (OSError, WrongAnswer):
+        except OSError, WrongAnswer:
             return False
 
     def has_ended(self) -> bool:
@@ -183,19 +183,18 @@ def start_nodes(
     fsync: str = "always",
     log_level: str = "warning",
     more: Sequence[str] = (),
-    python: str = sys.executable,
     is_ready: Callable[[Address], bool] | None = None,
 ) -> list[Server]:
     """`count` nodes of one queue; with `data_dir` each keeps a journal there, in a directory named after its port.
 
-    more: arguments of each. python: the interpreter that runs them. is_ready: for nodes without plain HTTP.
+    more: arguments of each. is_ready: for nodes without plain HTTP.
     """
     ports = [free_port() for _ in range(count)]
     raft_addrs = [f"127.0.0.1:{free_port()}" for _ in range(count)]
     secret = secrets.token_hex(32)
     nodes = []
     for port, raft_addr in zip(ports, raft_addrs, strict=True):
-        arguments = [python, "-m", "cqueue", "serve", "--port", str(port), "--log-level", log_level]
+        arguments = [sys.executable, "-m", "cqueue", "serve", "--port", str(port), "--log-level", log_level]
         arguments += ["--log-format", "console", *more]
         if count > 1:
             peers = ",".join(peer for peer in raft_addrs if peer != raft_addr)
@@ -356,7 +355,7 @@ def _processes() -> dict[int, _Process]:
         if entry.name.isdecimal():
             try:
                 stat = Path(entry.path, "stat").read_text(encoding="ascii", errors="replace")
-            except (FileNotFoundError, ProcessLookupError):
+            except FileNotFoundError, ProcessLookupError:
                 continue
             # The name, in parentheses, may hold anything; after it come state, ppid, …, utime (14th), stime, and the
             # same of children that have ended.

@@ -91,7 +91,7 @@ def _callers(place: Path) -> tuple[list[str], dict[str, str]]:
     (place / "jwks.json").write_text(json.dumps({"keys": [public]}))
     claims = {"iss": _ISSUER, "aud": _AUDIENCE, "sub": "a JWT", "exp": int(time.time()) + 86_400}
     claims |= {"cqueue_roles": list(_ROLES), "cqueue_queues": "*"}
-    shown["a JWT"] = jwt.encode(claims, key, "ES256", headers={"kid": "key"})
+    shown["a JWT"] = jwt.encode(claims, jwt.Key.load(key, "ES256"), "ES256", headers={"kid": "key"})
     arguments = ["--tokens", str(place / "tokens.toml"), "--jwt-jwks", str(place / "jwks.json")]
     return [*arguments, "--jwt-issuer", _ISSUER, "--jwt-audience", _AUDIENCE], shown
 

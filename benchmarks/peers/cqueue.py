@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 import sys
 from pathlib import Path
 from typing import Final
@@ -16,8 +15,6 @@ from benchmarks.harness.load import rendered
 from benchmarks.harness.servers import Server
 from benchmarks.peers.peer import FSYNC, JOURNAL, MEMORY, WAIT_S, Client, Peer, Stage, Talk
 
-_PYTHON: Final = shutil.which(Path(__file__).parents[2] / ".sdks/run/bin/python") or sys.executable
-"""Debian's Python, as `make bench-peers` sets it up: the other queues are Debian's, too."""
 _SYNCED: Final = {JOURNAL: "never", FSYNC: "always"}
 
 
@@ -25,7 +22,7 @@ class Cqueue(Peer):
     """Jobs with leases, replicated by Raft."""
 
     name = "cqueue"
-    program = _PYTHON
+    program = sys.executable
     stages = frozenset(Stage(nodes, keeps) for nodes in (1, 3) for keeps in (MEMORY, JOURNAL, FSYNC))
     speech = load.HTTP
 
@@ -36,8 +33,8 @@ class Cqueue(Peer):
     def start(self, stage: Stage, directory: Path) -> list[Server]:
         """As anybody would."""
         if stage.keeps == MEMORY:
-            return servers.start_nodes(stage.nodes, None, python=_PYTHON)
-        return servers.start_nodes(stage.nodes, directory, fsync=_SYNCED[stage.keeps], python=_PYTHON)
+            return servers.start_nodes(stage.nodes, None)
+        return servers.start_nodes(stage.nodes, directory, fsync=_SYNCED[stage.keeps])
 
     def client(self, payloads: list[bytes]) -> Client:
         """Two requests for each batch."""

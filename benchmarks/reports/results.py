@@ -38,7 +38,7 @@ class Machine(Struct):
         try:
             lines = Path("/proc/cpuinfo").read_text(encoding="utf-8").splitlines()
             cpu = next(line.partition(":")[2].strip() for line in lines if line.startswith("model name"))
-        except (OSError, StopIteration):
+        except OSError, StopIteration:
             pass
         return cls(
             cores=len(os.sched_getaffinity(0)),

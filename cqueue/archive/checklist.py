@@ -137,7 +137,7 @@ class Aftermath(Feed):
             machine.state.feed = self if is_later else None
             try:
                 apply_all(machine, [entry])
-            except (EntryFailed, UnreadableEntry):
+            except EntryFailed, UnreadableEntry:
                 left_out = describe_left_out([entry, *remaining])
                 self.blind_spots.append(f"Log entry {entry.index} cannot be applied. {left_out}")
                 break

@@ -240,7 +240,7 @@ class _Link:
             await self._connection.send(frame)
             async with asyncio.timeout(send.answer_s), self._changed:
                 await self._changed.wait_for(lambda: self._protocol.answers[message])
-        except (ConnectionClosed, TimeoutError):
+        except ConnectionClosed, TimeoutError:
             pass
         finally:
             reply = self._protocol.pop_reply(message)
@@ -415,7 +415,7 @@ class AsyncClient(Base):
         return AsyncStream(lambda: StreamProtocol(self._policy, credit, wanted), self._http)
 
 
-async def pages(read: Callable[[str | None], Awaitable[AnyPage]]) -> AsyncGenerator[AnyPage, None]:
+async def pages(read: Callable[[str | None], Awaitable[AnyPage]]) -> AsyncGenerator[AnyPage]:
     """Yield all pages of a list. `read` fetches the page at a cursor, or the first page for None."""
     page = await read(None)
     yield page

@@ -15,21 +15,21 @@ from typing import Final
 
 LOWEST_VERSIONS: Final = {
     "anyio": "4.0",
-    "asgiref": "3.5.2",
-    "Celery": "5.2",
+    "asgiref": "3.8.1",
+    "Celery": "5.3",
     "cryptography": "45",
-    "Django": "4.1",
+    "Django": "5.2",
     "django-tasks": "0.12",
-    "kombu": "5.2",
+    "kombu": "5.3",
     "openpyxl": "3.1",
     "opentelemetry-api": "1.38",
-    "psycopg": "3.1.8",
-    "pydantic": "2.0",
+    "psycopg": "3.2.10",
+    "pydantic": "2.12",
     "pydantic-ai-slim": "2.79",
-    "pytest": "7.0",
+    "pytest": "8.4",
     "rich": "13",
     "sentry-sdk": "2.0",
-    "SQLAlchemy": "2.0",
+    "SQLAlchemy": "2.0.41",
     "websockets": "15",
 }
 """By the name of the distribution. `make lowest` checks that the extras, its pins and the docs have these versions."""
@@ -81,6 +81,6 @@ def explain_old(library: str, user: str) -> Iterator[None]:
     """Raise `TooOld` if the block fails for lack of a name or a parameter, and `library` is too old."""
     try:
         yield
-    except (ImportError, AttributeError, TypeError):
+    except ImportError, AttributeError, TypeError:
         check_version(library, user)
         raise

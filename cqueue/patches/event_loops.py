@@ -90,9 +90,9 @@ def context_of_callback(thread: int) -> Context:
     """The context variables of the callback that the loop of a thread is running; empty between two callbacks."""
     for frame in stacks.outwards(stacks.current_frames().get(thread)):
         if frame.f_code is asyncio.Handle._run.__code__:
-            handle = stacks.variable_of(frame, "self")
+            handle = frame.f_locals.get("self")
             if handle is None:  # The callback has ended while this thread was reading the stack.
                 break
-            context: Context = handle._context  # `get_context` needs Python 3.12
+            context: Context = handle.get_context()
             return context
     return Context()

@@ -1,4 +1,4 @@
-"""Says which thread has started which process of the fork server of `multiprocessing`, the default since Python 3.14.
+"""Says which thread has started which process of the fork server of `multiprocessing`, the default on Linux.
 
 All these processes are children of the server, so the system cannot tell.
 """

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from functools import cache, wraps
 from importlib import import_module
 from typing import Any
@@ -11,14 +10,13 @@ from typing import Any
 @cache
 def add_to_path(folder: str) -> None:
     """Put a folder first in the `sys.path` of each new interpreter, which does not inherit changes of that list."""
-    if sys.version_info >= (3, 14):
-        interpreters: Any = import_module("_interpreters")
-        create = interpreters.create
+    interpreters: Any = import_module("_interpreters")
+    create = interpreters.create
 
-        @wraps(create)
-        def create_with_folder(*args: Any, **kwargs: Any) -> Any:
-            created = create(*args, **kwargs)
-            interpreters.exec(created, f"import sys; sys.path.insert(0, {folder!a})")
-            return created
+    @wraps(create)
+    def create_with_folder(*args: Any, **kwargs: Any) -> Any:
+        created = create(*args, **kwargs)
+        interpreters.exec(created, f"import sys; sys.path.insert(0, {folder!a})")
+        return created
 
-        interpreters.create = create_with_folder
+    interpreters.create = create_with_folder

@@ -38,7 +38,7 @@ def pass_to_threads(variable: ContextVar[Any]) -> None:
 
 def _has_own_interpreters(pool: ThreadPoolExecutor) -> bool:
     """Whether the pool sends its calls to other interpreters, which cannot receive a context variable."""
-    module = sys.modules.get("concurrent.futures.interpreter")  # new in Python 3.14
+    module = sys.modules.get("concurrent.futures.interpreter")  # loaded only if the program uses it
     return isinstance(pool, getattr(module, "InterpreterPoolExecutor", ()))
 
 

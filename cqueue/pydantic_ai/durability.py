@@ -225,7 +225,7 @@ class CqueueDurability(_Engine):
         with setting(tool_call, _place_of(ctx, call)):
             try:
                 return await super().wrap_tool_execute(ctx, call=call, **others)
-            except (ApprovalRequired, CallDeferred):
+            except ApprovalRequired, CallDeferred:
                 if may_add_steps():
                     replays.check_deferral(run_of(self.name).next_tool_call)
                 raise

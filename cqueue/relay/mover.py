@@ -421,7 +421,7 @@ def _queue_of(text: str | bytes) -> str:
     """Return the queue that a row's JSON names, or "" if the row is invalid and will be refused."""
     try:
         return _place_in(text).queue
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return ""
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
-from inspect import signature
 from typing import Any, ClassVar, Final
 
 from cqueue.client.extras import require
@@ -200,9 +199,9 @@ def listen(connection: Any) -> None:
 
 
 def wait_for_rows(connection: Any) -> None:
-    """Wait `POLL_S` on a driver's connection. With psycopg 3.2 or newer, a notification ends the wait early."""
+    """Wait `POLL_S` on a driver's connection. With psycopg 3, a notification ends the wait early."""
     notifies: Any = getattr(connection, "notifies", None)
-    if callable(notifies) and "timeout" in signature(notifies).parameters:
+    if callable(notifies):
         for _ in notifies(timeout=POLL_S, stop_after=1):
             pass
         return

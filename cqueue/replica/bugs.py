@@ -26,7 +26,7 @@ from cqueue.core.types.operations import Operation
 from cqueue.core.types.schedules import Schedule
 from cqueue.errors import Unusable
 from cqueue.node import ipc
-from cqueue.patches.stacks import caller_of, current_frames
+from cqueue.patches.stacks import current_frames
 from cqueue.raft.pysyncobj_base import REGULAR
 from cqueue.raft.raft_log import Entry
 from cqueue.replica.requests import Request
@@ -78,7 +78,7 @@ class EntryWatch:
         frames = []
         while frame is not None and frame.f_code is not apply_entry.__code__:
             frames.append(frame)
-            frame = caller_of(frame)
+            frame = frame.f_back
         if frame is None:
             self.index, self.rounds, self._frames = 0, 0, []
             return

@@ -152,7 +152,7 @@ def assemble(template: bytes, pins: Mapping[int, Pin]) -> bytes | None:
 
     try:
         return b"".join(map(bytes_of, ipc.decode_template(template)))
-    except (LookupError, msgspec.MsgspecError):
+    except LookupError, msgspec.MsgspecError:
         return None
 
 

@@ -50,7 +50,7 @@ class _Send(NamedTuple):
 
 
 _Step = _Find | _ReadOne | _Send
-_Steps = Generator[_Step, Any, None]
+_Steps = Generator[_Step, Any]
 
 
 def read_all(handles: Iterable[Handle[T]], timeout_s: Seconds | None) -> list[T]:

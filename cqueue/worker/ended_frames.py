@@ -9,7 +9,6 @@ Logs, Sentry and middleware get the exception before that, with its variables.
 
 from __future__ import annotations
 
-import gc
 from collections.abc import Iterable, Iterator
 from contextvars import ContextVar
 from traceback import walk_tb
@@ -48,13 +47,8 @@ def _with_causes(errors: Iterable[BaseException | None]) -> Iterator[BaseExcepti
 
 
 def _clear_if_ended(frame: FrameType) -> bool:
-    # Before Python 3.13, `clear` closes a suspended coroutine, such as the reader of a shared connection. These
-    # versions let the garbage collector track a frame only after its call has ended.
-    if not gc.is_tracked(frame):
-        return False
     try:
         frame.clear()
-    except RuntimeError:  # The call still runs.
+    except RuntimeError:  # The call still runs, or is suspended.
         return False
-    _ = frame.f_locals  # Before Python 3.13, this empties the copy that a tool such as Sentry has asked for.
     return True

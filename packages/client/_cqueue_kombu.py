@@ -15,17 +15,17 @@ if TYPE_CHECKING:
     from typing import Any
 
 
-def _add_schemes(module: "Any") -> None:
+def _add_schemes(module: Any) -> None:
     if isinstance(aliases := getattr(module, "TRANSPORT_ALIASES", None), dict):
         aliases.update(cqueue="cqueue.celery:Transport", cqueues="cqueue.celery:Transport")
 
 
-def _hide_tokens(module: "Any") -> None:
+def _hide_tokens(module: Any) -> None:
     try:
         from cqueue.patches.celery_reports import hide_tokens  # noqa: PLC0415 - see the docstring
 
         hide_tokens(module)
-    except (ImportError, AttributeError):
+    except ImportError, AttributeError:
         pass  # A program that does not use cqueue must run with any Celery. The transport would raise this error.
 
 
@@ -35,7 +35,7 @@ _AFTER_IMPORT = {"kombu.transport": _add_schemes, "celery.app.utils": _hide_toke
 class _Finder:
     """Lets the later finders find the modules in `_AFTER_IMPORT`, and wraps their loaders."""
 
-    def find_spec(self, name: str, path: "Any" = None, target: "Any" = None) -> "Any":
+    def find_spec(self, name: str, path: Any = None, target: Any = None) -> Any:
         if name not in _AFTER_IMPORT:
             return None
         for finder in sys.meta_path[sys.meta_path.index(self) + 1 :]:
@@ -48,13 +48,13 @@ class _Finder:
 
 
 class _Loader:
-    def __init__(self, loader: "Any") -> None:
+    def __init__(self, loader: Any) -> None:
         self._loader = loader
 
-    def __getattr__(self, name: str) -> "Any":
+    def __getattr__(self, name: str) -> Any:
         return getattr(self._loader, name)
 
-    def exec_module(self, module: "Any") -> None:
+    def exec_module(self, module: Any) -> None:
         module.__loader__ = module.__spec__.loader = self._loader
         self._loader.exec_module(module)
         _AFTER_IMPORT[module.__spec__.name](module)

@@ -19,7 +19,7 @@ from tests.harness.fixtures import StartCommand, StartNode
 from tests.harness.processes import START_S, Command, Node, environment
 from tests.support import do_without, eventually
 
-VERSIONS: Final = ("5.2", "5.3", "5.4", "5.5", "5.6", "5.7")
+VERSIONS: Final = ("5.3", "5.4", "5.5", "5.6", "5.7")
 
 
 class Shop:

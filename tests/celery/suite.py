@@ -81,7 +81,6 @@ def run(name: str, part: str, arguments: list[str]) -> None:
     report = FOLDER / f"{name}-{part}.xml"
     report.unlink(missing_ok=True)
     pytest = ["python", "-m", "pytest", "-v", "-p", "celery.contrib.pytest", "--junitxml", str(report)]
-    pytest += ["--tb=native"]  # Other styles parse the source, which can end pytest on Python 3.11.2 while threads run.
     pytest += [*PARTS[part], *(f"--deselect=t/integration/{test}" for test in LEFT_OUT), *arguments]
     script = IN_OWN_NETWORK.format(cqueue=" ".join((CQUEUE[0], "-I", *CQUEUE[1:])))
     variables = {"TEST_BROKER": RUNS[name][0], "TEST_BACKEND": RUNS[name][1]}

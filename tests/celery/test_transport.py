@@ -178,8 +178,8 @@ def test_the_url_has_the_application_and_its_options(node: Node, client: Client,
     assert shop(f"app.connection('{url}/a?token=secret&timeout_s=1').clone().as_uri()") == f"{url}/a?timeout_s=1"
     assert "'lease'" in shop(f"app.connection('{url}?lease=1').transport")
     assert "lease_seconds" in shop(f"app.connection('{url}?lease_seconds=long').transport")
-    shop("setattr(sys.modules['kombu'], 'VERSION', (5, 1))")
-    assert "kombu 5.2" in shop("app.connection().transport")
+    shop("setattr(sys.modules['kombu'], 'VERSION', (5, 2))")
+    assert "kombu 5.3" in shop("app.connection().transport")
 
     shop.celery("migrate", f"{url}/1", f"{url}/2", "--queues", "celery", "--ack-messages", "--forever")
     assert client.result(job, START_S) is None

@@ -56,7 +56,7 @@ class Consumer:
             try:
                 with closing(self._connection()) as connection:
                     self._chance.choice(WAYS)(self, connection)
-            except (OSError, http.client.HTTPException, ConnectionClosed, InvalidHandshake):
+            except OSError, http.client.HTTPException, ConnectionClosed, InvalidHandshake:
                 gevent.sleep(PAUSE_S)
 
     def poll_long(self, connection: http.client.HTTPConnection) -> None:
@@ -154,7 +154,7 @@ class Consumer:
                     status, answer = _ask(
                         connection, f"/jobs/{job_id}/conclude", {"lease_token": token, "result": token}
                     )
-            except (OSError, http.client.HTTPException):
+            except OSError, http.client.HTTPException:
                 gevent.sleep(PAUSE_S)
                 continue
             if status == 200:

@@ -63,7 +63,7 @@ def is_like(shown: Any, real: Any) -> bool:
             name in OF_THE_MOMENT or is_like(value, real[name]) for name, value in shown.items()
         )
     if isinstance(shown, list) and isinstance(real, list):
-        return len(shown) == len(real) and all(map(is_like, shown, real))
+        return len(shown) == len(real) and all(map(is_like, shown, real, strict=True))
     if isinstance(shown, str) and isinstance(real, str):
         return shown in {real, "…"} or bool(TIME.fullmatch(shown) and TIME.fullmatch(real))
     return bool(shown == real)

@@ -176,7 +176,7 @@ class Clients:
             return self._dequeue(number)
         try:
             job_id, token = self._held.pop(chance.randrange(len(self._held)))
-        except (ValueError, IndexError):  # no job is held, or another thread has taken it
+        except ValueError, IndexError:  # no job is held, or another thread has taken it
             return self._dequeue(number)
         body = {"result": number, **({"lease_token": token} if chance.random() < 0.7 else {})}
         conclusion = Conclusion(job_id, body.get("lease_token"), str(number).encode())

@@ -199,7 +199,7 @@ class Load:
         """The answer; None if the request had no effect or its outcome is unknown."""
         try:
             answer = node.ask(method, path, body)
-        except (NotSent, NoAnswer):
+        except NotSent, NoAnswer:
             return None
         return None if self._did_nothing(answer) or answer.is_unknown else answer
 

@@ -35,5 +35,5 @@ if __name__ == "__main__":
     while True:
         try:
             store(sys.argv[1], int(sys.argv[2]))
-        except (sqlite3.OperationalError, psycopg.OperationalError):  # it restarts
+        except sqlite3.OperationalError, psycopg.OperationalError:  # it restarts
             time.sleep(0.1)

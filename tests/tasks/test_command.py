@@ -284,13 +284,12 @@ app = App()
 
 @app.task(max_attempts=1)
 def double(number: int):
-    with getattr(futures, "InterpreterPoolExecutor", futures.ThreadPoolExecutor)(1) as pool:
+    with futures.InterpreterPoolExecutor(1) as pool:
         return pool.submit(sums.double, number).result()
 """
 
 
 def test_a_pool_of_interpreters_imports_the_modules_of_the_application(start, q, tmp_path) -> None:
-    """Python 3.14 has added that pool, so earlier versions try its base class."""
     (tmp_path / "stock.py").write_text(INTERPRETERS)
     (tmp_path / "sums.py").write_text("FACTOR = 2\ndef double(number): return FACTOR * number\n")
     job = q.enqueue({"number": 4}, type="double")

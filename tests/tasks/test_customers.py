@@ -98,12 +98,11 @@ def test_a_pool_that_one_job_has_created_passes_on_the_tags_of_each_caller(q):
 
 
 def test_inherited_tags_do_not_break_a_pool_of_interpreters(q):
-    """Python 3.14 has added that pool, so earlier versions try its base class."""
     worker = Worker(q.address, inherit_tags=["tenant"])
 
     @worker.job
     def handle(_job, _context):
-        with getattr(futures, "InterpreterPoolExecutor", ThreadPoolExecutor)(1) as pool:
+        with futures.InterpreterPoolExecutor(1) as pool:
             return pool.submit(pow, 2, 3).result()
 
     job = q.enqueue(tags=ACME, max_attempts=1)

@@ -184,7 +184,7 @@ def test_a_worker_reports_another_app_that_takes_its_tasks(
 
 @dataclass
 class Receipt:
-    total: "OnlyForCheckers"  # noqa: F821 - as if imported under TYPE_CHECKING
+    total: OnlyForCheckers  # noqa: F821 - as if imported under TYPE_CHECKING
 
 
 @pytest.mark.parametrize("names_type", [False, True])

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import enum
 import itertools
-import sys
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
@@ -348,9 +347,7 @@ def test_equal_sets_have_the_same_json_in_every_process() -> None:
 
 
 def test_handlers_and_cleanups_may_name_classes_that_are_not_defined_yet():
-    """From Python 3.14 on, such an annotation needs no quotes."""
-    later = "Later" if sys.version_info >= (3, 14) else '"Later"'
-    source, names = f"def handle(job: {later}, context): ...\ndef undo(failed: {later}): ...", {}
+    source, names = "def handle(job: Later, context): ...\ndef undo(failed: Later): ...", {}
     exec(compile(source, "shop.py", "exec", dont_inherit=True), names)  # noqa: S102 - the test's own code
     app = App()
     assert Worker().job("mail")(names["handle"]) is names["handle"]

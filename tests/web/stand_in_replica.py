@@ -177,7 +177,7 @@ class StandInReplica:
             try:
                 with self._lock:
                     self._take(connection, *request)
-            except (BrokenPipeError, ConnectionError):
+            except BrokenPipeError, ConnectionError:
                 self._close(selector, connection)
                 return
 

@@ -52,7 +52,7 @@ _TRACEBACK: Final = """Traceback (most recent call last):
     raise ReadTimeout(e, request=request)
 requests.exceptions.ReadTimeout: tax.example.eu: no answer within 20 s"""
 
-Process = Generator[float, None, None]
+Process = Generator[float]
 """Something that goes on for ever. It yields for how many seconds it waits."""
 
 

@@ -59,7 +59,7 @@ _RETRIED: Final = frozenset(("queue_full", "keys_full"))
 """The refusals of the state machine that have the status 503."""
 
 Done = Callable[[SendOutcome], None]
-Story = Generator[tuple[Request[Any], ops.ClientOperation], int, None]
+Story = Generator[tuple[Request[Any], ops.ClientOperation], int]
 """Yields each request with the operation that a web process makes of it, and gets the id of a job that it added."""
 
 

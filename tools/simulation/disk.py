@@ -520,7 +520,7 @@ def _is_unconfirmed_segment(path: Path) -> bool:
     try:
         header = segment.Segment.read_header(path)
         previous = segment.Segment.read_header(previous_path)
-    except (Unusable, FileNotFoundError):
+    except Unusable, FileNotFoundError:
         return False
     if header is None or previous is None:
         return False

@@ -138,7 +138,7 @@ def force(cluster: Cluster, node_id: str, survivors: Sequence[str] = ()) -> bool
     with cluster.nodes[node_id].disk.in_use():
         try:
             consensus._journal.end_write()
-        except (Crashed, NotWritten):  # the node is about to end
+        except Crashed, NotWritten:  # the node is about to end
             return False
         if consensus.changes.bootstrap([node_id]) is not None:
             return False

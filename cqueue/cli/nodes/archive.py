@@ -153,7 +153,7 @@ def later_entries(directory: Path, moment: moments.Moment) -> int:
     """By how many entries the data that a restore replaces goes beyond the restored moment of the same history."""
     try:
         replaced = StoredLog(directory) if moment.history and (directory / JOURNAL).exists() else None
-    except (OSError, Unusable):
+    except OSError, Unusable:
         return 0
     if replaced is None or replaced.history != moment.history:
         return 0

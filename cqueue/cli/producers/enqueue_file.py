@@ -394,7 +394,7 @@ def _queue_of(line: bytes) -> bytes:
     """The `queue` field of a line, as raw JSON. The result is empty if the line has no such field or is invalid."""
     try:
         return bytes(_object(line).queue)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return b""
 
 

@@ -367,7 +367,7 @@ def workbook_rows(name: str, file: BinaryIO, how: Reading) -> Iterator[Row]:
     try:
         with extras.explain_old("openpyxl", "reading .xlsx files"):
             yield from _rows_of_sheet(name, file if file.seekable() else BytesIO(file.read()), how)
-    except (CqueueError, extras.TooOld):
+    except CqueueError, extras.TooOld:
         raise
     except Exception as error:  # openpyxl raises whatever a malformed file leads to
         raise Refused(f"{name}: damaged or incomplete workbook: {error}") from error

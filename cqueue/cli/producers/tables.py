@@ -252,7 +252,7 @@ def _time(cell: str) -> str | None:
 def _decoded(cell: str, decode: Callable[[str], Any]) -> Any:
     try:
         return decode(cell)
-    except (msgspec.DecodeError, UnicodeEncodeError):
+    except msgspec.DecodeError, UnicodeEncodeError:
         return None
 
 

@@ -177,7 +177,7 @@ class _Pool:
         return None
 
 
-async def _closing(connections: set[Connection]) -> AsyncGenerator[None, None]:
+async def _closing(connections: set[Connection]) -> AsyncGenerator[None]:
     """Close the connections when this generator is closed, which its event loop does in `shutdown_asyncgens`."""
     loop, process_id = asyncio.get_running_loop(), os.getpid()
     try:
@@ -291,7 +291,7 @@ class Http:
             self._close(connection, pool, request.node)
         return connection.responses.reply()
 
-    async def follow(self, request: Send) -> AsyncGenerator[bytes | SendOutcome, None]:
+    async def follow(self, request: Send) -> AsyncGenerator[bytes | SendOutcome]:
         """Send a request; yield the parts of a successful response as they arrive, or a `SendOutcome` if it fails."""
         pools = self._pools.get()
         pool = pools.get(asyncio.get_running_loop()) or await self._new_pool()

@@ -263,7 +263,7 @@ class Http:
                 self._leave(request.node, connection.peer)
         return reply
 
-    def follow(self, request: Send) -> Generator[bytes | SendOutcome, None, None]:
+    def follow(self, request: Send) -> Generator[bytes | SendOutcome]:
         """Send a request; yield the parts of a successful response as they arrive, or a `SendOutcome` if it fails.
 
         The first part may be empty: it shows that the response has begun.

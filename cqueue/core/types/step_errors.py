@@ -41,7 +41,7 @@ def read_step_error(value: bytes) -> StepError:
     """Read any JSON value. The line is the same as if the error had ended an attempt, so that both share a group."""
     try:
         record = _decode(value)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         record = _Record()
     if isinstance(record, str):
         is_encoded = record.startswith(_ENVELOPE)

@@ -131,7 +131,7 @@ class Forwarder:
         """Send a request to one cluster, and return its answer, or None if it gives no answer or answers 503."""
         try:
             answer = self.ask(cluster, environ, body)
-        except (Unavailable, OutcomeUnknown):
+        except Unavailable, OutcomeUnknown:
             return None
         return None if answer.status.startswith("503") else answer
 

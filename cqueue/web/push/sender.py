@@ -296,7 +296,7 @@ def _pause_of(header: str) -> float | None:
     else:
         try:
             at = parsedate_to_datetime(header)
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             return None
         pause_s = (at.replace(tzinfo=at.tzinfo or UTC) - datetime.now(UTC)).total_seconds()
     return min(max(pause_s, PAUSE_S_MIN), PAUSE_S_MAX)

@@ -33,12 +33,12 @@ NO_RESULTS = _encode(ResultsAnswer([]))
 
 def results_json(ids: list[int], settled: Settled) -> bytes:
     """The response for many jobs. `settled` has the outcomes in the order of `ids`."""
-    return _encode(ResultsAnswer(list(map(result_answer, ids, settled.outcomes))))
+    return _encode(ResultsAnswer(list(map(result_answer, ids, settled.outcomes, strict=False))))
 
 
 def preview_json(ids: list[int], previewed: Previewed) -> bytes:
     """The response for a dry run with ids."""
-    results, repeated = map(result_answer, ids, previewed.outcomes), previewed.repeated_steps
+    results, repeated = map(result_answer, ids, previewed.outcomes, strict=False), previewed.repeated_steps
     return _encode(ResultsAnswer([replace(each, repeated_steps=repeated.get(each.id, ())) for each in results]))
 
 
@@ -101,7 +101,7 @@ def one_json(ids: list[int], settled: Settled, jobs: list[Job], *, many: bool) -
 
 def many_json(ids: list[int], settled: Settled, jobs: list[Job], *, many: bool) -> bytes:
     """Encode the outcomes of an action on many jobs, with the dequeued `jobs` as `next`: a list if `many` is true."""
-    results = list(map(result_answer, ids, settled.outcomes))
+    results = list(map(result_answer, ids, settled.outcomes, strict=False))
     return _encode(ResultsAndNextAnswer(results, _next(answers_of(jobs), many=many)))
 
 

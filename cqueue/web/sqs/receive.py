@@ -129,7 +129,7 @@ def receive_message(call: Call, given: ReceiveMessage) -> Answer:
         jobs, on_lost = replica.deliverable(call.environ, caller, jobs)
     try:
         answer = _answer_with(call, jobs, pins, _converter(call.environ, given))
-    except (CqueueError, Problem):
+    except CqueueError, Problem:
         if on_lost is not None:
             on_lost()
         raise

@@ -204,7 +204,7 @@ class Branches:
         """Keep asyncio from warning of an unretrieved exception if `Suspended` or `Cancelled` ends this task."""
         try:
             yield
-        except (Suspended, Cancelled):
+        except Suspended, Cancelled:
             if (task := asyncio.current_task()) is not None:
                 task.add_done_callback(_retrieve_exception)
             raise

@@ -49,7 +49,7 @@ def matches(value: Any, wanted: Any) -> bool:
     if isinstance(wanted, dict) and isinstance(value, dict):
         return all(matches(value.get(name, each and None), each) for name, each in wanted.items())
     if isinstance(wanted, list) and isinstance(value, list):
-        return len(value) == len(wanted) and all(map(matches, value, wanted))
+        return len(value) == len(wanted) and all(map(matches, value, wanted, strict=True))
     return bool(value == wanted)
 
 

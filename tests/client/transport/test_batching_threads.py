@@ -250,7 +250,7 @@ def test_each_job_is_added_once_despite_failures(seed: int) -> None:
                 added = client.enqueue(payload)
             except Refused:
                 assert "wrong" in payload
-            except (KeyboardInterrupt, OutcomeUnknown):  # A refusal after a lost request leaves the outcome unknown.
+            except KeyboardInterrupt, OutcomeUnknown:  # A refusal after a lost request leaves the outcome unknown.
                 interrupted.append(payload)
             else:
                 assert node.payloads[added.id] == payload

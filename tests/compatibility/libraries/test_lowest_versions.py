@@ -41,7 +41,7 @@ def test_every_library_that_cqueue_imports_has_a_lowest_version() -> None:
         statements = re.findall(r"^ *((?:import|from) [\w.]+)(?: import | as |$|  #)", path.read_text(), re.MULTILINE)
         imported.update(statement.split()[1].partition(".")[0] for statement in statements)
     # Celery requires the matching version of billiard.
-    imported -= {*sys.stdlib_module_names, "cqueue", "_typeshed", "annotationlib", "billiard"}
+    imported -= {*sys.stdlib_module_names, "cqueue", "_typeshed", "billiard"}
     distributions = {"jwt": "pyjwt", "opentelemetry": "opentelemetry-api", "django_tasks": "django-tasks"}
     distributions["pydantic_ai"] = "pydantic-ai-slim"
     assert {distributions.get(name, name) for name in imported} - {*OF_SERVER, *OPTIONAL} == set()
@@ -57,7 +57,7 @@ def test_the_extras_have_the_bounds_that_errors_name() -> None:
 
 def test_the_lowest_pins_are_the_declared_bounds() -> None:
     """Run `make lock` after a change of a bound."""
-    server, client, celery = pins_of("lowest"), pins_of("lowest-client"), pins_of("celery-5.2")
+    server, client, celery = pins_of("lowest"), pins_of("lowest-client"), pins_of("celery-5.3")
     # cryptography has withdrawn its release 45.0.0.
     assert {name: server[name] for name in OF_SERVER} == OF_SERVER | {"cryptography": (45, 0, 1)}
     assert OF_SERVER["cryptography"] == (45, 0, 0)

@@ -48,7 +48,7 @@ def includes(now: Any, then: Any) -> bool:
     if isinstance(then, dict) and isinstance(now, dict):
         return all(name in now and includes(now[name], value) for name, value in then.items())
     if isinstance(then, list) and isinstance(now, list):
-        return len(now) == len(then) and all(map(includes, now, then))
+        return len(now) == len(then) and all(map(includes, now, then, strict=True))
     return bool(now == then)
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import gc
-import sys
 import tracemalloc
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -205,7 +204,7 @@ def test_the_garbage_collector_does_not_track_jobs(queue: Driver) -> None:
     add_jobs(queue, "50 attributes of its own")
     queue.pass_time(1)
     gc.collect()
-    dictionaries = 2 * JOBS if sys.version_info >= (3, 14) else 0  # From this version on, Python tracks every dict.
+    dictionaries = 2 * JOBS  # Python tracks every dict.
     assert len(gc.get_objects()) - before - dictionaries < JOBS // 10
 
 

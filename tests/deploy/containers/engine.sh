@@ -7,7 +7,7 @@
 #
 # The engine of its own has its own socket, data directory and pid file, and touches neither firewall
 # nor forwarding: containers reach each other and the ports published on this machine, nothing else.
-# It therefore pulls no images. The base image is made from Debian's packages and carries the name the
+# It therefore pulls no images. The base image is made from packages, and carries the name the
 # Dockerfile asks for; being in the private data directory it is never taken for the real one.
 #
 # Where no engine can be had, one line says why and the command runs all the same: the tests that need
@@ -101,19 +101,18 @@ stop_engine() {
 }
 
 make_base_image() {
-    local base=$1
+    local base=$1 tag=${1##*:}
     if docker image inspect "$base" >/dev/null 2>&1; then return 0; fi
     say "making the base image $base from Debian's packages ..."
-    # Debian 12 stands in for the newer Debian of the real base image, because its packages have the same Python 3.11.
+    # Debian 12, with the Python of the image's tag from conda-forge, stands in for the real base image.
     # pip trusts what this machine trusts: its certificates may be a private authority's.
     # mmdebstrap needs free file descriptors below 10 for its shell, so close those that `make -j` passes on.
     # shellcheck disable=SC2016 # mmdebstrap's shell expands $1
     if ! timeout "$base_s" mmdebstrap --verbose --variant=minbase --mode=root --aptopt='Acquire::Retries "5"' \
-        --include=python3,python3-venv,python3-pip,ca-certificates \
+        --include=ca-certificates \
         --customize-hook='copy-in /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs' \
         --customize-hook='printf "[global]\ncert = /etc/ssl/certs/ca-certificates.crt\n" >"$1/etc/pip.conf"' \
-        --customize-hook='rm -f "$1"/usr/lib/python3*/EXTERNALLY-MANAGED' \
-        --customize-hook='ln -s python3 "$1/usr/bin/python"' \
+        --customize-hook="$root_dir/tests/deploy/install_python.sh \"\$1\" ${tag%%-*}" \
         bookworm - 2>"$state/base.log" 3>&- 4>&- 5>&- 6>&- 7>&- 8>&- 9>&- |
         docker import --change 'CMD ["python3"]' - "$base" >>"$state/base.log" 2>&1; then
         # Half an image must not be taken for a whole one next time.

@@ -226,7 +226,7 @@ class Messages:
             return as_json(self._rng, value)
         try:
             return msgspec.msgpack.encode(json.loads(as_json(Random(0), value)))
-        except (OverflowError, ValueError):
+        except OverflowError, ValueError:
             return b"\xc1"
 
 

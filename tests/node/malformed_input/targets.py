@@ -99,7 +99,7 @@ class Stream:
             self._connection.settimeout(_moment(self._rng))
             said = self._connection.recv(_READ_BYTES)
             is_over = not said or self._rng.random() < 0.01
-        except (BlockingIOError, TimeoutError):
+        except BlockingIOError, TimeoutError:
             is_over = self._rng.random() < 0.05
         except OSError:
             is_over = True
@@ -149,7 +149,7 @@ class Inbox:
             self._connection.sendall(inbox_frame(self._rng))
             self._connection.settimeout(_moment(self._rng))
             is_over |= not self._connection.recv(_READ_BYTES)
-        except (BlockingIOError, TimeoutError):
+        except BlockingIOError, TimeoutError:
             pass
         except OSError:
             is_over = True

@@ -51,4 +51,4 @@ def signed(kid: str | None = "rsa", *, header: dict[str, Any] | None = None, **c
     """A token with these changes to its claims, signed with the key of this name."""
     key, algorithm = KEYS[kid or "rsa"]
     said = {**({} if kid is None else {"kid": kid}), **(header or {})}
-    return jwt.encode(claims(**changed), key, algorithm, headers=said)
+    return jwt.encode(claims(**changed), jwt.Key.load(key, algorithm), algorithm, headers=said)

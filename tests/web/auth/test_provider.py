@@ -78,7 +78,12 @@ def test_a_key_may_be_replaced_under_its_id(node, provider, clock, monkeypatch):
     assert whoami(node, old).status_code == 200
     monkeypatch.setattr(provider, "keys", lambda: [{**JWKS[3], "kid": "rsa", "use": "sig"}])
     clock.now_s += PAUSE_S_MIN + 1
-    assert whoami(node, jwt.encode(claims(iss=provider.issuer), OTHER_RSA, "RS256", {"kid": "rsa"})).status_code == 200
+    assert (
+        whoami(
+            node, jwt.encode(claims(iss=provider.issuer), jwt.Key.load(OTHER_RSA, "RS256"), "RS256", {"kid": "rsa"})
+        ).status_code
+        == 200
+    )
     clock.now_s += PAUSE_S_MIN + 1
     assert whoami(node, old).status_code == 401
 
@@ -117,7 +122,8 @@ def test_wrong_claims_are_refused_without_a_download(node, provider, clock, kid,
 def test_wrong_algorithms_are_refused_without_a_download(node, provider, clock, kid, algorithm):
     refresh(node.access)
     clock.now_s += PAUSE_S_MIN + 1
-    token = jwt.encode(claims(iss=provider.issuer), None if algorithm == "none" else "s" * 32, algorithm, {"kid": kid})
+    key = None if algorithm == "none" else jwt.Key.load("s" * 32, algorithm)
+    token = jwt.encode(claims(iss=provider.issuer), key, algorithm, {"kid": kid})
     assert (whoami(node, token).status_code, provider.downloads) == (401, 1)
 
 

@@ -379,7 +379,7 @@ def assert_refused(reply: Reply, status: int, code: str) -> dict[str, Any]:
 def test_invalid_json_is_refused(web: Web, case: str, wording) -> None:
     """400 invalid_json with the reason; the next request succeeds."""
     problem = assert_refused(web.request(*ENQUEUE, NOT_JSON[case], JSON), 400, "invalid_json")
-    if case in {"a depth bomb", "a depth bomb that never closes"}:  # Only Python 3.14 parses such a body to its end.
+    if case in {"a depth bomb", "a depth bomb that never closes"}:  # Python 3.14 parses such a body to its end.
         assert str(NESTING_LEVELS_MAX) in problem["detail"] or "JSON" in problem["detail"]
     else:
         assert problem["detail"] == wording

@@ -293,7 +293,7 @@ def with_later_clause(stop, note):
 def with_alias(stop, note):
     try:
         note.__self__[:0] = stop() or []
-    except (KeyError, TimeIsUp):
+    except KeyError, TimeIsUp:
         note("freed")
         raise
     else:

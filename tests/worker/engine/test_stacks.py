@@ -46,7 +46,7 @@ gc.set_threshold(3)
 kept = []
 for _ in range(500):
     for frame in stacks.outwards(stacks.current_frames()[thread.ident]):
-        kept.append([frame.f_code.co_name, stacks.variable_of(frame, "depth")])
+        kept.append([frame.f_code.co_name, frame.f_locals.get("depth")])
 """
 
 

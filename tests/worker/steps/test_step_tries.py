@@ -421,7 +421,7 @@ def test_a_branch_that_the_handler_has_left_behind_does_not_run_after_the_undoin
 
         try:
             await asyncio.gather(*[context.step_async(name, book, name) for name in names])
-        except (ConnectionError, Dead):
+        except ConnectionError, Dead:
             await context.step_async("refund", refund)
             raise
 
@@ -440,7 +440,7 @@ def test_a_saga_gets_its_tries_although_the_saga_of_another_branch_has_failed(q)
         async def ship(name, kind):
             try:
                 await context.step_async(name, effect, effects, name, 1, kind)
-            except (ConnectionError, Dead):
+            except ConnectionError, Dead:
                 await context.step_async(f"refund {name}", effect, effects, f"refund {name}")
                 raise
 

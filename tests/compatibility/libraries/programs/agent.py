@@ -22,7 +22,7 @@ class Grade(pydantic.BaseModel):
     points: int
 
 
-def _plan(items: list) -> "openai.types.responses.Response":
+def _plan(items: list) -> openai.types.responses.Response:
     return planner.responses.create(model="planner", input=items)
 
 

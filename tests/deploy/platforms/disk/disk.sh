@@ -14,10 +14,10 @@ install_cqueue() {
     mkdir "$root/root/cqueue"
     tar -c --exclude __pycache__ LICENSE pyproject.toml cqueue packages/{client,server} | tar -C "$root/root/cqueue" -x
     .venv/bin/python -m pip download -qq --disable-pip-version-check --dest "$root/root/wheels" \
-        --python-version 3.11 --no-deps --requirement requirements/build.txt --requirement requirements/run.txt
+        --python-version "$(cat .python-version)" --no-deps --requirement requirements/build.txt --requirement requirements/run.txt
     local command
     command=$(grep -m 1 'pip install' docs/production/cluster.md)
-    chroot "$root" /usr/bin/env -i -C /root/cqueue PATH=/usr/bin PIP_QUIET=1 PIP_NO_INDEX=1 PIP_FIND_LINKS=/root/wheels \
+    chroot "$root" /usr/bin/env -i -C /root/cqueue PATH=/usr/local/bin:/usr/bin PIP_QUIET=1 PIP_NO_INDEX=1 PIP_FIND_LINKS=/root/wheels \
         sh -ec "$command"
 }
 
