@@ -13,7 +13,7 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Final, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Final, Unpack
 from urllib.parse import urlsplit
 
 import msgspec
@@ -47,7 +47,6 @@ if TYPE_CHECKING:
 
 __all__ = ["App", "AsyncClient", "Client", "process"]
 
-T = TypeVar("T")
 
 TAG_CHARS_MAX: Final = 128
 """The limit for the value of a tag. Source: docs/reference/api/jobs.md#put-jobsenqueue."""
@@ -78,7 +77,7 @@ _tracer: Final = trace.get_tracer("cqueue", __version__)
 class TracedPolicy(RetryPolicy):
     """A `RetryPolicy` that creates a span for each request."""
 
-    def attempts(self, call: Request[T]) -> Attempts[T]:
+    def attempts[T](self, call: Request[T]) -> Attempts[T]:
         """Run a request like `RetryPolicy`, in a span if it enqueues, dequeues, concludes, fails or releases jobs."""
         place, _, verb = call.target.rpartition("/")
         if verb not in OPERATIONS or not place.startswith("/jobs"):
@@ -110,7 +109,7 @@ class TracedPolicy(RetryPolicy):
         finally:
             self._end(span)
 
-    def _receive(self, call: Request[T]) -> Attempts[T]:
+    def _receive[T](self, call: Request[T]) -> Attempts[T]:
         """Create a span after a dequeue has returned, if it returned jobs or failed."""
         begun_ns = time.time_ns()
         try:
@@ -127,7 +126,7 @@ class TracedPolicy(RetryPolicy):
         consumer = call.consumer or self.consumer
         return {} if consumer is None else {"messaging.client.id": consumer}
 
-    def _received(self, call: Request[T], result: T, begun_ns: int) -> None:
+    def _received[T](self, call: Request[T], result: T, begun_ns: int) -> None:
         """Create the span for the jobs that were received, if there are any."""
         attributes = self._consumer_of(call)
         jobs = [job for job in (result if isinstance(result, list) else [result]) if isinstance(job, Job)]

@@ -5,11 +5,9 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable
-from typing import NoReturn, TypeVar
+from typing import NoReturn
 
 import pytest
-
-T = TypeVar("T")
 
 SEED = int(os.environ.get("TEST_SEED", "1"))
 """Determines the order of the tests and all that they draw at random, so that a commit always runs the same tests."""
@@ -21,7 +19,7 @@ _POLL_S_MIN, _POLL_S_MAX = 0.02, 0.1
 """A long wait asks less often, which leaves the processors to what it waits for."""
 
 
-def eventually(
+def eventually[T](
     predicate: Callable[[], T],
     *,
     within_s: float = WITHIN_S,

@@ -9,14 +9,12 @@ import subprocess
 from abc import ABC, abstractmethod
 from collections.abc import Generator
 from pathlib import Path
-from typing import ClassVar, Final, NamedTuple, TypeVar
+from typing import ClassVar, Final, NamedTuple
 
 from benchmarks.harness.load import Address, Connection, Speech, WrongAnswer
 from benchmarks.harness.servers import Server
 
-T = TypeVar("T")
-
-Talk = Generator[bytes, bytes, T]
+type Talk[T] = Generator[bytes, bytes, T]
 """A part of a script: yields requests, is sent answers, returns what came of them."""
 
 MEMORY: Final = "memory"
@@ -117,7 +115,7 @@ def number() -> bytes:
     return b"%d-%d" % (os.getpid(), next(_numbers))
 
 
-def converse(connection: Connection, talk: Talk[T]) -> T:
+def converse[T](connection: Connection, talk: Talk[T]) -> T:
     """Have `talk` over a connection of its own."""
     answer = None
     while True:

@@ -7,10 +7,10 @@ from asyncio.tasks import sleep  # The tests of a program may mock `asyncio.slee
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import AsyncExitStack, aclosing, suppress
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Self, Unpack
 
 from cqueue.client.extras import check_version
-from cqueue.client.models import AnyPage, Event, Job, Outcome, OutputEvent, Queue, Schedule
+from cqueue.client.models import Event, Job, Outcome, OutputEvent, Page, Queue, QueuePage, Schedule, SchedulePage
 from cqueue.client.operations import Base, StreamOperations
 from cqueue.client.requests.options import StreamOptions, WhichJob
 from cqueue.client.requests.queries import OUTPUT_WAIT_S, JobFilter
@@ -31,10 +31,8 @@ if TYPE_CHECKING:
 
     from websockets.asyncio.client import ClientConnection
 
-T = TypeVar("T")
 
-
-async def drive(steps: Attempts[T], send: Callable[[Send], Awaitable[SendOutcome]]) -> T:
+async def drive[T](steps: Attempts[T], send: Callable[[Send], Awaitable[SendOutcome]]) -> T:
     """Perform each send and pause that a `RetryPolicy` yields, and return the result of the request."""
     reply: SendOutcome | None = None
     while True:
@@ -56,7 +54,7 @@ class Batcher:
         self._policy, self._send = policy, send
         self._by_loop: PerProcess[dict[AbstractEventLoop, Batches]] = PerProcess(dict)
 
-    async def run(self, request: Request[T]) -> T:
+    async def run[T](self, request: Request[T]) -> T:
         """Run one enqueue request, alone or in a batch with concurrent enqueues, and return its result."""
         steps, call = self._policy.attempts(request), None
         batches = self._by_loop.get().get(asyncio.get_running_loop()) or self._new_batches()
@@ -127,7 +125,7 @@ class AsyncStream(StreamOperations):
         self._links = PerProcess(lambda: _Link(new_protocol(), http))
         self._is_opened = self._is_closed = False
 
-    async def run(self, call: Request[T]) -> T:
+    async def run[T](self, call: Request[T]) -> T:
         """Send a request over the WebSocket, with retries, and return its result. Raises like `AsyncClient.run`."""
         return await self._link().run(call)
 
@@ -185,7 +183,7 @@ class _Link:
             self._keeper = asyncio.create_task(self._keep(), name="cqueue-stream")
             self._lease_keeper = asyncio.create_task(self._keep_leases(), name="cqueue-stream-leases")
 
-    async def run(self, call: Request[T]) -> T:
+    async def run[T](self, call: Request[T]) -> T:
         """See `AsyncStream.run`."""
         return await drive(self._protocol.policy.attempts(call), self._send)
 
@@ -343,7 +341,7 @@ class AsyncClient(Base):
         """Close all connections."""
         await self._http.close()
 
-    async def run(self, call: Request[T]) -> T:
+    async def run[T](self, call: Request[T]) -> T:
         """Run a request, with retries and failover, and return its result.
 
         Raises:
@@ -415,7 +413,9 @@ class AsyncClient(Base):
         return AsyncStream(lambda: StreamProtocol(self._policy, credit, wanted), self._http)
 
 
-async def pages(read: Callable[[str | None], Awaitable[AnyPage]]) -> AsyncGenerator[AnyPage]:
+async def pages[AnyPage: (Page, QueuePage, SchedulePage)](
+    read: Callable[[str | None], Awaitable[AnyPage]],
+) -> AsyncGenerator[AnyPage]:
     """Yield all pages of a list. `read` fetches the page at a cursor, or the first page for None."""
     page = await read(None)
     yield page

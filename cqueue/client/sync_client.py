@@ -10,10 +10,10 @@ from importlib import import_module
 from socket import SHUT_RDWR, socket
 from threading import Lock, local
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, Unpack, cast
+from typing import TYPE_CHECKING, Any, Final, Self, Unpack, cast
 
 from cqueue.client.extras import explain_old
-from cqueue.client.models import AnyPage, Event, Job, Outcome, OutputEvent, Queue, Schedule
+from cqueue.client.models import Event, Job, Outcome, OutputEvent, Page, Queue, QueuePage, Schedule, SchedulePage
 from cqueue.client.operations import Base, StreamOperations
 from cqueue.client.requests.options import StreamOptions, WhichJob
 from cqueue.client.requests.queries import OUTPUT_WAIT_S, JobFilter
@@ -34,10 +34,8 @@ from cqueue.system.signals import wait_until
 if TYPE_CHECKING:
     from websockets.sync.client import ClientConnection
 
-T = TypeVar("T")
 
-
-def drive(steps: Attempts[T], send: Callable[[Send], SendOutcome]) -> T:
+def drive[T](steps: Attempts[T], send: Callable[[Send], SendOutcome]) -> T:
     """Perform each send and pause that a `RetryPolicy` yields, and return the result of the request."""
     reply: SendOutcome | None = None
     while True:
@@ -65,7 +63,7 @@ class Batcher:
         self._batches = PerProcess(lambda: Batches(policy))
         self._thread = _Thread()
 
-    def run(self, request: Request[T]) -> T:
+    def run[T](self, request: Request[T]) -> T:
         """Run one enqueue request, alone or in a batch with concurrent enqueues, and return its result."""
         steps, call = self._policy.attempts(request), None
         thread = self._thread
@@ -147,7 +145,7 @@ class Stream(StreamOperations):
             import_module("websockets.sync.client")
         self._is_opened = self._is_closed = False
 
-    def run(self, call: Request[T]) -> T:
+    def run[T](self, call: Request[T]) -> T:
         """Send a request over the WebSocket, with retries, and return its result. Raises like `Client.run`."""
         return self._link().run(call)
 
@@ -205,7 +203,7 @@ class _Link:
                 self._keeper.start()
                 threading.Thread(target=self._keep_leases, name="cqueue-stream-leases", daemon=True).start()
 
-    def run(self, call: Request[T]) -> T:
+    def run[T](self, call: Request[T]) -> T:
         """See `Stream.run`."""
         return drive(self._protocol.policy.attempts(call), self._send)
 
@@ -358,7 +356,7 @@ class Client(Base):
         """Close idle connections."""
         self._http.close()
 
-    def run(self, call: Request[T]) -> T:
+    def run[T](self, call: Request[T]) -> T:
         """Run a request, with retries and failover, and return its result.
 
         Raises:
@@ -420,7 +418,7 @@ class Client(Base):
         return Stream(lambda: StreamProtocol(self._policy, credit, wanted), self._http)
 
 
-def _pages(read: Callable[[str | None], AnyPage]) -> Iterator[AnyPage]:
+def _pages[AnyPage: (Page, QueuePage, SchedulePage)](read: Callable[[str | None], AnyPage]) -> Iterator[AnyPage]:
     """Yield all pages of a list. `read` fetches the page at a cursor, or the first page for None."""
     page = read(None)
     yield page

@@ -11,7 +11,7 @@ import traceback
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from datetime import datetime
-from typing import Any, Final, TypeVar, Unpack, cast
+from typing import Any, Final, Unpack, cast
 
 import msgspec
 from django.conf import settings
@@ -41,8 +41,6 @@ except ModuleNotFoundError:  # before Django 6.0
 
 __all__ = ["BaseTaskBackend", "DummyBackend", "base", "checks", "exceptions", "signals", "task_backends"]
 
-T = TypeVar("T")
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Task(base.Task):  # type: ignore[misc] # Django has no types of its own
@@ -51,7 +49,7 @@ class Task(base.Task):  # type: ignore[misc] # Django has no types of its own
     job_options: RunOptions = field(default_factory=RunOptions, compare=False)
 
 
-def job_options(**options: Unpack[RunOptions]) -> Callable[[T], T]:
+def job_options[T](**options: Unpack[RunOptions]) -> Callable[[T], T]:
     """Add options to a task, as a decorator above `@task`, or for a single enqueue.
 
         @job_options(max_attempts=5)

@@ -9,9 +9,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextvars import ContextVar
 from functools import cache, partial
 from types import MethodType
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
 @cache
@@ -56,7 +54,9 @@ def _pass_to_pool(variable: ContextVar[Any]) -> None:
         setattr(ThreadPool, name, with_context(getattr(ThreadPool, name)))
 
 
-def _call_with(variable: ContextVar[Any], value: object, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> T:
+def _call_with[T](
+    variable: ContextVar[Any], value: object, function: Callable[..., T], /, *args: Any, **kwargs: Any
+) -> T:
     token = variable.set(value)
     try:
         return function(*args, **kwargs)

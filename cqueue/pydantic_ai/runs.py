@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from hashlib import sha256
-from typing import Final, TypeVar
+from typing import Final
 from uuid import NAMESPACE_OID, uuid5
 from weakref import WeakKeyDictionary
 
@@ -21,8 +21,6 @@ from cqueue.tasks.contexts import TaskContext, context
 from cqueue.tasks.current_task import current
 from cqueue.worker.steps.flow import inside
 from cqueue.worker.steps.steps import Steps
-
-T = TypeVar("T")
 
 NAME_CHARS_MAX: Final = 100
 """A longer name is cut, and gets a hash. The name of a step may have 128 characters."""
@@ -173,7 +171,7 @@ def digest_of(text: str) -> str:
 
 
 @contextmanager
-def setting(variable: ContextVar[T], value: T) -> Iterator[None]:
+def setting[T](variable: ContextVar[T], value: T) -> Iterator[None]:
     """Give a context variable a value during the `with` block."""
     token = variable.set(value)
     try:

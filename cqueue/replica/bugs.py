@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from types import FrameType
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from cqueue import logs
 from cqueue.core.handlers.schedules import run_due_occurrences
@@ -33,7 +33,6 @@ from cqueue.replica.requests import Request
 
 log = logs.of(__name__)
 
-T = TypeVar("T")
 
 REPLAY_ROUND_S: Final = 1.0
 REPLAY_ROUNDS_MAX: Final = 20
@@ -213,7 +212,7 @@ class ReadGuard:
         self.is_on = True
         self._index = index
 
-    def run(self, request: Request | None, function: Callable[..., T], *arguments: Any) -> T | None:
+    def run[T](self, request: Request | None, function: Callable[..., T], *arguments: Any) -> T | None:
         """Call `function`. If it raises, log that, answer `request` with the code `internal`, and return None."""
         try:
             return function(*arguments)

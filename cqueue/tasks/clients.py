@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from cqueue.client.async_client import AsyncClient
 from cqueue.client.codecs import CodecOption
@@ -12,8 +12,6 @@ from cqueue.client.transport.retry import ANSWER_S_DEFAULT
 from cqueue.patches.django import is_django_test_run
 from cqueue.tasks import in_tests
 from cqueue.worker.settings import Connection
-
-C = TypeVar("C", Client, AsyncClient)
 
 
 class Clients:
@@ -50,7 +48,7 @@ class Clients:
         """The app's `AsyncClient`, for requests from async code that tasks have no method for."""
         return self._client_of(self._client_types[1])
 
-    def _client_of(self, kind: type[C]) -> C:
+    def _client_of[C: (Client, AsyncClient)](self, kind: type[C]) -> C:
         """Return the client of this class. It is made on first use, as environment variables may be set late."""
         connection, known = self._node_connection, self._clients.get(kind)
         if known is None or known[0] is not connection:
@@ -73,6 +71,6 @@ class HurriedClients(Clients):
         super().__init__(app._connection, timeout_s, min(seconds_of(timeout_s), ANSWER_S_DEFAULT))  # noqa: SLF001 - cqueue's own
         self._app, self._client_types, self.codec = app, app._client_types, app.codec
 
-    def _client_of(self, kind: type[C]) -> C:
+    def _client_of[C: (Client, AsyncClient)](self, kind: type[C]) -> C:
         self._connection, self._in_tests = self._app._connection, self._app._in_tests  # noqa: SLF001 - cqueue's own
         return super()._client_of(kind)

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Generator, Iterable, Sequence
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from cqueue.client.clusters import IDS_EACH
 from cqueue.client.requests import jobs
@@ -21,8 +21,6 @@ from cqueue.client.requests.results import IDS_MAX, read_results
 from cqueue.errors import Refused
 from cqueue.system import clock
 from cqueue.tasks.calls import AppOfTask, Handle
-
-T = TypeVar("T")
 
 WAIT_S: Final = 1.0
 """How long a reader waits for the newest job, before it checks whether an earlier job has failed."""
@@ -53,7 +51,7 @@ _Step = _Find | _ReadOne | _Send
 _Steps = Generator[_Step, Any]
 
 
-def read_all(handles: Iterable[Handle[T]], timeout_s: Seconds | None) -> list[T]:
+def read_all[T](handles: Iterable[Handle[T]], timeout_s: Seconds | None) -> list[T]:
     """See `App.results`."""
     reading = _Reading(handles, timeout_s)
     step = reading.step_after(None)
@@ -62,7 +60,7 @@ def read_all(handles: Iterable[Handle[T]], timeout_s: Seconds | None) -> list[T]
     return reading.results
 
 
-async def read_all_async(handles: Iterable[Handle[T]], timeout_s: Seconds | None) -> list[T]:
+async def read_all_async[T](handles: Iterable[Handle[T]], timeout_s: Seconds | None) -> list[T]:
     """See `App.results_async`."""
     reading = _Reading(handles, timeout_s)
     step = reading.step_after(None)

@@ -11,11 +11,9 @@ import re
 import tomllib
 from collections.abc import Callable
 from itertools import accumulate
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
-
-T = TypeVar("T")
 
 _ENCODINGS: Final = {
     # UTF-32 first: its little-endian mark starts with that of UTF-16.
@@ -75,7 +73,7 @@ def to_utf8(data: bytes) -> bytes:
     return data.removeprefix(codecs.BOM_UTF8)
 
 
-def parse_json(data: bytes, decode: Callable[[bytes], T] = msgspec.json.decode) -> T:
+def parse_json[T](data: bytes, decode: Callable[[bytes], T] = msgspec.json.decode) -> T:
     """Decode `data` with `decode`, a decoder of msgspec.
 
     Raises:

@@ -13,9 +13,7 @@ from difflib import get_close_matches
 from functools import WRAPPER_ASSIGNMENTS, wraps
 from inspect import iscoroutinefunction, signature
 from pathlib import Path
-from typing import Any, Final, TypeVar, cast
-
-F = TypeVar("F", bound=Callable[..., Any])
+from typing import Any, Final, cast
 
 SIMILARITY_MIN: Final = 0.75
 """From this `difflib` similarity on, a name counts as a typo of another name."""
@@ -178,7 +176,7 @@ def refuse_unknown(given: Iterable[str], known: Collection[str]) -> None:
             raise TypeError(f"there is no option {name}{for_option(name, known)}")
 
 
-def for_keywords(function: F) -> F:
+def for_keywords[F: Callable[..., Any]](function: F) -> F:
     """Decorate a function, so that the error about an unknown keyword argument has a hint."""
     known = [name for name, each in signature(function).parameters.items() if each.kind is not each.VAR_POSITIONAL]
 

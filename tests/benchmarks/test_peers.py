@@ -9,7 +9,6 @@ import subprocess
 import sys
 from collections.abc import Sequence
 from pathlib import Path
-from typing import TypeVar
 
 import pytest
 
@@ -28,8 +27,6 @@ ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "docs"
 PEERS = (sys.executable, "-m", "benchmarks.peers")
 
-T = TypeVar("T")
-
 
 def given_row(
     stage: str, peer: str, *, batch: int = 1_000, clients: int = 4, rate: float = 1, cpu_us: float = 1
@@ -43,7 +40,7 @@ def given_results(rows: list[Row], rests: Sequence[Rest] = ()) -> Results:
     return Results(Machine(2, "a cpu", "Linux", "CPython 3"), [], {"any": Run({}, 0.5, 1, 1, rows, [*rests])})
 
 
-def heard(talk: Talk[T], answers: list[bytes], cut: int) -> tuple[list[bytes], T]:
+def heard[T](talk: Talk[T], answers: list[bytes], cut: int) -> tuple[list[bytes], T]:
     """Answer the requests of `talk`, in pieces of `cut` bytes; returns the requests and what `talk` returns."""
     asked = []
     pieces: list[bytes] = []

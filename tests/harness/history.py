@@ -145,8 +145,8 @@ class Clients:
     def _learn(self, what: Operation | Query, answer: Answer) -> None:
         operation = what.operation if isinstance(what, Idempotent) else what
         if isinstance(operation, Dequeue) and answer.status == 200:
-            for job in answer.body["jobs"] if operation.count > 1 else [answer.body]:
-                self._held.append((job["id"], job["lease_token"]))
+            for held in answer.body["jobs"] if operation.count > 1 else [answer.body]:
+                self._held.append((held["id"], held["lease_token"]))
 
     # -- requests ------------------------------------------------------------------------------
 

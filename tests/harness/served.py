@@ -5,7 +5,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from tests.harness.client import CALL_S, Answer, Client, InFlight, Unreachable
 from tests.support import eventually
@@ -90,10 +90,7 @@ class Mortal(Served, ABC):
         """Copy its data directory, as it is at one moment, to `into`; returns the copy."""
 
 
-S = TypeVar("S", bound=Served)
-
-
-def leader_of(nodes: Sequence[S]) -> S:
+def leader_of[S: Served](nodes: Sequence[S]) -> S:
     """Wait until all of these nodes name one of them as leader; returns it.
 
     A leader that is not among them, because it is dead or suspended, does not count.

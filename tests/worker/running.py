@@ -6,7 +6,6 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TypeVar
 
 from cqueue import Worker
 from tests import support
@@ -14,10 +13,8 @@ from tests import support
 PATIENCE_S = 60
 END_S = 60
 
-T = TypeVar("T")
 
-
-def eventually(predicate: Callable[[], T], *, ignoring: type[Exception] | tuple[type[Exception], ...] = ()) -> T:
+def eventually[T](predicate: Callable[[], T], *, ignoring: type[Exception] | tuple[type[Exception], ...] = ()) -> T:
     """As `tests.support.eventually`, with more time for processes that start on a busy machine."""
     return support.eventually(predicate, within_s=END_S, ignoring=ignoring)
 

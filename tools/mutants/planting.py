@@ -37,8 +37,6 @@ def possible_bugs(path: Path) -> list[Bug]:
 
 
 def _inside_functions(node: ast.AST, *, is_inside: bool = False) -> Iterator[ast.AST]:
-    if isinstance(node, ast.JoinedStr):  # before Python 3.12, an f-string cannot contain the quotes of the switch
-        return
     if is_inside:
         yield node
     is_function = isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)

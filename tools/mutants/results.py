@@ -4,7 +4,7 @@ import json
 import os
 from pathlib import Path
 
-import pytest
+import pytest  # noqa: TC002 - pytest reads the annotations of a hook
 
 
 def pytest_runtest_logreport(report: pytest.TestReport) -> None:

@@ -25,7 +25,7 @@ from collections.abc import Callable, Hashable, Iterable, Iterator
 from dataclasses import dataclass
 from itertools import takewhile
 from math import inf
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -408,8 +408,6 @@ def _without_jumps(what: Any) -> Any:
 # -- the search for an order of calls --------------------------------------------------------------
 
 
-State = TypeVar("State", bound=Hashable)
-
 STEPS_MAX: Final = 5_000
 """How many calls the linearizability search tries before it gives up, which takes a few seconds."""
 
@@ -428,7 +426,9 @@ class Call:
     answer: Any = None
 
 
-def is_linearizable(calls: Iterable[Call], start: State, step: Callable[[State, Any], tuple[State, Any]]) -> bool:
+def is_linearizable[State: Hashable](
+    calls: Iterable[Call], start: State, step: Callable[[State, Any], tuple[State, Any]]
+) -> bool:
     """Whether some order of `calls` explains every response, by the search of Wing and Gong with Lowe's memoization.
 
     A history is linearizable if each call can be assigned a moment between its start and its end, such that a

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import gc
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cache
 from itertools import chain, pairwise
 from typing import Any, Final
@@ -486,7 +486,9 @@ def _accounts_add_up(machine: StateMachine) -> Iterator[str]:
     if state.rules.level >= V0_6 and taken != state.taken_bytes:
         yield f"the queues take {taken} bytes, the cluster says {state.taken_bytes}"
     for name, account in accounts.items():
-        lines = state.queues[name].retention_lists if name in state.queues else [()] * RETENTION_LISTS
+        lines: Sequence[Iterable[int]] = [()] * RETENTION_LISTS
+        if name in state.queues:
+            lines = state.queues[name].retention_lists
         listed = [job_memory.memory_of([job for job in state.jobs.find(list(line)) if job]) for line in lines]
         if listed != account.finished_bytes or not (account.bytes or name in state.queues):
             yield f"the account of queue {name} has {account.finished_bytes} bytes of finished jobs, not {listed}"

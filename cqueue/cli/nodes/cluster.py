@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import click
 import msgspec
@@ -19,8 +19,6 @@ from cqueue.client.requests import cluster as calls
 from cqueue.client.requests.request import Request, nothing, reader
 from cqueue.errors import Refused
 from cqueue.text.addresses import is_address
-
-T = TypeVar("T")
 
 _CLOCK_OFF_S: Final = 5
 """Clock offset in seconds from which to warn. Nodes log a warning from the same value on."""
@@ -68,7 +66,7 @@ def _address(_ctx: click.Context, _param: click.Parameter, value: str | None) ->
 _member_argument: Final = click.argument("member", metavar="HOST:PORT", callback=_address)
 
 
-def _ask(nodes: NodeOptions, call: Request[T], *, as_json: bool) -> T:
+def _ask[T](nodes: NodeOptions, call: Request[T], *, as_json: bool) -> T:
     """Run a request. With `as_json`, prints the response."""
     with administer(nodes) as client:
         body, found = client.run(with_body(call))

@@ -27,7 +27,7 @@ from hashlib import sha256
 from importlib import import_module
 from io import IOBase
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, BinaryIO, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, BinaryIO, Final, NamedTuple
 
 import msgspec
 from msgspec import Struct
@@ -51,7 +51,6 @@ from cqueue.text.decoding import why_not_json
 if TYPE_CHECKING:
     from cqueue.client.sync_client import Client
 
-T = TypeVar("T")
 
 KEY_S_MAX: Final = 600.0
 """How long nodes remember an idempotency key, in seconds; docs/reference/api/conventions.md#idempotency-key."""
@@ -528,7 +527,7 @@ class Lines:
             error.detail = f"{self.at(number)}: {error.detail}"
             raise
 
-    def _decoded(self, decode: Callable[[bytes], T], line: bytes, number: int) -> T:
+    def _decoded[T](self, decode: Callable[[bytes], T], line: bytes, number: int) -> T:
         what = "not JSON" if self._as_payload else "not a JSON object"
         try:
             return decode(line)

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextvars import ContextVar
-from typing import Final, TypeVar, cast
-
-T = TypeVar("T")
+from typing import Final, cast
 
 inherited: Final[ContextVar[dict[str, str] | None]] = ContextVar("cqueue_inherited_tags", default=None)
 
 
-def with_inherited_tags(job: T) -> T:
+def with_inherited_tags[T](job: T) -> T:
     """The fields of a new job with the inherited tags; its own tags win. A job that is JSON already stays as it is."""
     tags = inherited.get()
     if not tags or not isinstance(job, Mapping):

@@ -9,15 +9,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
-from typing import Any, Final, TypeVar, cast
-
-T = TypeVar("T")
+from typing import Any, Final, cast
 
 is_own_key: Final[ContextVar[Callable[[str, str], bool] | None]] = ContextVar("cqueue_is_own_key", default=None)
 """Takes a queue and a unique key, and returns whether a job of the running handler has that key."""
 
 
-def without_own_debounce(job: T) -> T:
+def without_own_debounce[T](job: T) -> T:
     """The fields of a new job, but no debounce if it has the running job's key, and neither a scope nor a window."""
     if is_own_key.get() is None or not isinstance(job, Mapping) or not job.get("unique_replace"):
         return job

@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 from msgspec import Raw
 
 from cqueue.client.requests.request import Request
 from cqueue.client.values.values import encode
-
-T = TypeVar("T")
 
 TAGS_MAX: Final = 16
 BODY_BYTES_MAX: Final = 1_048_576
@@ -33,7 +31,7 @@ def traced_job(job: bytes, trace_tags: Mapping[str, str]) -> bytes:
     return encode({**fields, "tags": {**tags, **trace_tags}})
 
 
-def traced(call: Request[T], trace_tags: Mapping[str, str] | None) -> Request[T]:
+def traced[T](call: Request[T], trace_tags: Mapping[str, str] | None) -> Request[T]:
     """An enqueue, or a report with new jobs, with these tags in each job, unless they make the request too large."""
     if not trace_tags or not call.body:
         return call
@@ -45,7 +43,7 @@ def traced(call: Request[T], trace_tags: Mapping[str, str] | None) -> Request[T]
     return _with_body(call, body)
 
 
-def traced_each(call: Request[T], traces: Sequence[Mapping[str, str]]) -> Request[T]:
+def traced_each[T](call: Request[T], traces: Sequence[Mapping[str, str]]) -> Request[T]:
     """Like `traced`, for an enqueue of a list of jobs. `traces` has the tags for each job, which may be empty."""
     if not any(traces):
         return call
@@ -53,7 +51,7 @@ def traced_each(call: Request[T], traces: Sequence[Mapping[str, str]]) -> Reques
     return _with_body(call, encode([Raw(traced_job(bytes(job), tags)) if tags else job for job, tags in jobs]))
 
 
-def _with_body(call: Request[T], body: bytes) -> Request[T]:
+def _with_body[T](call: Request[T], body: bytes) -> Request[T]:
     if len(call.body or b"") <= BODY_BYTES_MAX < len(body):
         return call
     return call._replace(body=body, untraced_body=call.untraced_body or call.body)

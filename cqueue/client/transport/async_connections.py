@@ -11,7 +11,7 @@ import socket
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from ipaddress import ip_address
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from cqueue.client.transport.connections import NEXT_ADDRESS_S, Connector, Peer
 from cqueue.client.transport.sends import CONNECT_S_MAX
@@ -22,10 +22,7 @@ class _Connection(Protocol):
     transport: asyncio.Transport
 
 
-C = TypeVar("C", bound=_Connection)
-
-
-async def connect(
+async def connect[C: _Connection](
     connector: Connector, address: Address, open_at: Callable[[str, int], Awaitable[C]]
 ) -> tuple[C, Peer]:
     """Like `Connector.connect`. `open_at` opens a connection to an IP address and port, with its handshakes."""
@@ -63,7 +60,7 @@ async def connect(
     raise connector.error_for(failures)
 
 
-def _discard(attempt: asyncio.Task[C]) -> None:
+def _discard[C: _Connection](attempt: asyncio.Task[C]) -> None:
     """Close the connection of an attempt that has succeeded too late."""
     if not attempt.cancelled() and attempt.exception() is None:
         attempt.result().transport.abort()

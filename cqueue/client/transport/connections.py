@@ -19,7 +19,7 @@ from collections.abc import Callable, Generator, Iterable
 from contextlib import closing, suppress
 from errno import ETIMEDOUT
 from itertools import chain, zip_longest
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 from cqueue import logs
 from cqueue.client.transport.credentials import Tls
@@ -40,12 +40,11 @@ FAILURES_MAX: Final = 256
 TIME_SLICE_S: Final = 0.01
 """How long one of several requests of a thread blocks before the thread continues with the next request."""
 
-T = TypeVar("T")
-Resumable = Generator[None, None, T]
+type Resumable[T] = Generator[None, None, T]
 """Blocking work that yields whenever it has waited for a while, so that one thread can wait for several nodes."""
 
 
-def complete(work: Resumable[T]) -> T:
+def complete[T](work: Resumable[T]) -> T:
     """Run work to its end, and return its result."""
     with closing(work):
         try:
@@ -124,7 +123,7 @@ class Connector:
         ranks = {peer: rank for rank, peer in enumerate(self._failed, 1)}
         return sorted(peers, key=lambda peer: (ranks.get(peer, 0), not sockets.is_tried_first(peer.address[0])))
 
-    def connect(
+    def connect[T](
         self, address: Address, shake_hands: Callable[[socket.socket], Resumable[T]]
     ) -> Resumable[tuple[T, Peer]]:
         """Connect to a node. Returns the result of `shake_hands`, and the address that was reached.

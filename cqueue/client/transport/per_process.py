@@ -9,12 +9,9 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 
-class PerProcess(Generic[T]):
+class PerProcess[T]:
     """Holds one value for each process. `make` creates the value: at once, and in a fork when it is first needed.
 
     A fork keeps the values of its ancestors without using them, because their finalizers might shut down a connection

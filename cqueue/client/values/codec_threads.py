@@ -14,11 +14,9 @@ from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
 from queue import Empty, SimpleQueue
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from cqueue.client.transport.per_process import PerProcess
-
-T = TypeVar("T")
 
 WAIT_S: Final = 0.01
 """While calls of a burst wait, the burst gets another thread this often."""
@@ -29,7 +27,7 @@ _gathering: Final[dict[asyncio.AbstractEventLoop, _Burst]] = {}
 _idle_inboxes: Final[PerProcess[list[SimpleQueue[_Burst]]]] = PerProcess(list)
 
 
-def in_codec_thread(work: Callable[[], T]) -> asyncio.Future[T]:
+def in_codec_thread[T](work: Callable[[], T]) -> asyncio.Future[T]:
     """Call `work` in another thread, with the caller's context variables."""
     loop = asyncio.get_running_loop()
     if loop not in _gathering:

@@ -8,24 +8,22 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from threading import RLock
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
 from cqueue.client.transport.per_process import PerProcess
 
-T = TypeVar("T")
-
 _building: Final = PerProcess(RLock)
 
 
-def json_decoder(kind: type[T], dec_hook: Callable[[Any, Any], Any] | None = None) -> msgspec.json.Decoder[T]:
+def json_decoder[T](kind: type[T], dec_hook: Callable[[Any, Any], Any] | None = None) -> msgspec.json.Decoder[T]:
     """Like `msgspec.json.Decoder`, but safe in any thread."""
     with _building.get():
         return msgspec.json.Decoder(kind, dec_hook=dec_hook)
 
 
-def convert(value: object, kind: type[T], *, strict: bool = True) -> T:
+def convert[T](value: object, kind: type[T], *, strict: bool = True) -> T:
     """Like `msgspec.convert`, but safe in any thread."""
     json_decoder(kind)  # completes the description
     return msgspec.convert(value, kind, strict=strict)

@@ -5,14 +5,12 @@ from __future__ import annotations
 import sys
 from contextlib import suppress
 from functools import lru_cache
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
-T = TypeVar("T")
 
-
-def with_typed_rows(model: T) -> T:
+def with_typed_rows[T](model: T) -> T:
     """Convert the fields of all rows in a model that was just made from JSON, such as a text to a `datetime`."""
     if "sqlmodel" in sys.modules:
         _convert_rows_in(model)

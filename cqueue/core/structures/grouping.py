@@ -3,22 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterable
-from typing import TypeVar
 
 from cqueue.core.types.jobs import Job
 from cqueue.core.types.operations import NewJob
 
-K = TypeVar("K", bound=Hashable)
-V = TypeVar("V")
-InQueue = TypeVar("InQueue", Job, NewJob)
 
-
-def by_queue(jobs: list[InQueue]) -> Iterable[tuple[str, list[InQueue]]]:
+def by_queue[InQueue: (Job, NewJob)](jobs: list[InQueue]) -> Iterable[tuple[str, list[InQueue]]]:
     """`grouped`, by the names of the jobs' queues."""
     return ((jobs[0].queue, jobs),) if len(jobs) == 1 else grouped([job.queue for job in jobs], jobs)
 
 
-def grouped(keys: list[K], items: list[V]) -> Iterable[tuple[K, list[V]]]:
+def grouped[K: Hashable, V](keys: list[K], items: list[V]) -> Iterable[tuple[K, list[V]]]:
     """`(key, items)` for each distinct key, in order of first appearance. `keys` and `items` have the same length."""
     if keys and keys.count(keys[0]) == len(keys):
         return ((keys[0], items),)

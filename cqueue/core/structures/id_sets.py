@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterable
-from typing import TypeVar
 
 from msgspec import Struct
 
 from cqueue.core.structures.sharded import Sharded
 from cqueue.core.structures.sorted_list import SortedList
-
-K = TypeVar("K", bound=Hashable)
 
 # If every job has its own order number as a tag, for example, there are as many sets as jobs. A list or dictionary for
 # each would take more memory than the job itself, and the garbage collector would have to visit it. So a single id is
@@ -52,12 +49,12 @@ def without(few: Few | None, job_id: int) -> Few | None:
     return few_of(left) if left else None
 
 
-def add_id(sets: Sharded[K, Few], key: K, job_id: int) -> None:
+def add_id[K: Hashable](sets: Sharded[K, Few], key: K, job_id: int) -> None:
     """Add a job to the set of a key."""
     sets.put(key, few_of((*ids_of(sets.get(key)), job_id)))
 
 
-def discard_id(sets: Sharded[K, Few], key: K, job_id: int) -> None:
+def discard_id[K: Hashable](sets: Sharded[K, Few], key: K, job_id: int) -> None:
     """Remove a job from the set of a key, and the set if that leaves it empty."""
     left = without(sets[key], job_id)
     if left is None:

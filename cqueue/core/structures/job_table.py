@@ -4,12 +4,10 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from cqueue.core.types.jobs import Job
 from cqueue.core.types.places import Place
-
-V = TypeVar("V")
 
 _BLOCK_BITS: Final = 12
 _IN_BLOCK: Final = (1 << _BLOCK_BITS) - 1
@@ -174,7 +172,7 @@ def _many_parts(first: int, count: int) -> Iterator[tuple[int, int, int]]:
         count -= end - start
 
 
-class ById(Generic[V]):
+class ById[V]:
     """Values by job id, in blocks of 4,096 ids; empty blocks are deleted."""
 
     __slots__ = ("_blocks",)

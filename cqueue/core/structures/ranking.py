@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from heapq import heappop, heapreplace
-from typing import Any, Final, Generic, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from cqueue.core.structures.job_table import Jobs
 from cqueue.core.structures.sorted_list import SortedList
@@ -81,13 +81,12 @@ class Ranked(Protocol):
         """The item's current sort key, lowest first; None if none of its jobs may be handed out."""
 
 
-R = TypeVar("R", bound=Ranked)
 _MOVES_MIN: Final = 256
 _SORT_SHARE: Final = 50
 """A `Ranking` sorts all its items anew if it has had to move `_MOVES_MIN` in a row, and more than one in this many."""
 
 
-class Ranking(Generic[R]):
+class Ranking[R: Ranked]:
     """A priority queue of items whose ranks change with every job that is handed out, best first.
 
     Ranks almost always get worse: a key had its turn, its best job is gone, a limit is reached. So an item keeps its
@@ -156,10 +155,7 @@ class Ranking(Generic[R]):
         return thing, others[0][0] if others else None
 
 
-K = TypeVar("K", int, str)
-
-
-class Fronts(Generic[K]):
+class Fronts[K: (int, str)]:
     """A cache of the best job of each type, or of each priority. Discard it when a job is added.
 
     While jobs are only removed, ranks only get worse. So only the best rank has to be checked again.

@@ -13,7 +13,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from itertools import islice, starmap
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from msgspec import Struct
 
@@ -21,8 +21,6 @@ from cqueue.core.structures.job_table import ById, Jobs
 from cqueue.core.types import constants
 from cqueue.core.types.jobs import WITH_ERRORS, Job
 from cqueue.core.types.places import Place
-
-Part = TypeVar("Part")
 
 _FILL_JOBS: Final = 2_000
 """How many jobs one log entry examines for a new index."""
@@ -95,7 +93,7 @@ class PartKey(Struct, frozen=True, gc=False):
     kind: str
 
 
-class Index(Generic[Part]):
+class Index[Part]:
     """The ready jobs with some tags.
 
     Attributes:
@@ -115,7 +113,7 @@ class Index(Generic[Part]):
         self.logged_index = 0
 
 
-class Searches(ABC, Generic[Part]):
+class Searches[Part](ABC):
     """The indexes of a queue's recent searches. Subclasses store the parts, for jobs with keys and for those without.
 
     indexes: the least recently used index first.

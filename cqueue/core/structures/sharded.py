@@ -8,16 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Iterator
 from itertools import chain
-from typing import Final, Generic, TypeVar
-
-K = TypeVar("K", bound=Hashable)
-V = TypeVar("V")
+from typing import Final
 
 _PART_KEYS: Final = 1_024
 """Average number of keys in a part of `Sharded`; splitting one takes a millisecond."""
 
 
-class Sharded(Generic[K, V]):
+class Sharded[K: Hashable, V]:
     """A hash map made of many small dicts, which are split or joined one at a time.
 
     The lowest bits of a key's hash, as selected by `_mask`, are the number of its part; if there is no such part yet,
@@ -120,7 +117,7 @@ class Sharded(Generic[K, V]):
             self._mask >>= 1
 
 
-class Counts(Sharded[K, int]):
+class Counts[K: Hashable](Sharded[K, int]):
     """A map from keys to counts. A key whose count reaches 0 is removed."""
 
     __slots__ = ()

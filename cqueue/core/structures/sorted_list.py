@@ -6,15 +6,13 @@ from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterator
 from itertools import chain, filterfalse, islice
 from operator import itemgetter
-from typing import Any, Final, Generic, TypeVar
-
-T = TypeVar("T", bound=Any)
+from typing import Any, Final
 
 _PART_MAX: Final = 1_024
 _FIRST: Final = itemgetter(0)
 
 
-class SortedList(Generic[T]):
+class SortedList[T: Any]:
     """Distinct, comparable items in ascending order. _parts: none of them is empty."""
 
     __slots__ = ("_parts",)

@@ -4,12 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from heapq import heappop, heappush
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from cqueue.core.structures.grouping import grouped
 from cqueue.core.structures.sorted_list import SortedList
-
-Timed = TypeVar("Timed", int, str, tuple[str, str])
 
 _BUCKET_BITS: Final = 6
 _SPAN_BITS: Final = 16
@@ -18,7 +16,7 @@ _UNSORTED_MAX: Final = 16_384
 NEVER_MS: Final = 1 << 62
 
 
-class _SortedBucket(Generic[Timed]):
+class _SortedBucket[Timed: (int, str, tuple[str, str])]:
     """The keys of one bucket in the order in which they are due. by_time: {due_ms: keys}, none of them empty."""
 
     __slots__ = ("by_time",)
@@ -60,7 +58,7 @@ class _SortedBucket(Generic[Timed]):
             del self.by_time[due_ms]
 
 
-class TimerWheel(Generic[Timed]):
+class TimerWheel[Timed: (int, str, tuple[str, str])]:
     """Keys, mostly job ids, by due time in ms.
 
     Attributes:

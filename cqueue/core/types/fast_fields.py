@@ -2,14 +2,10 @@
 
 from __future__ import annotations
 
-from typing import TypeVar
-
 from msgspec import Struct
 
-S = TypeVar("S", bound=type[Struct])
 
-
-def fast_fields(struct: S) -> S:
+def fast_fields[S: type[Struct]](struct: S) -> S:
     """Decorate a mutable struct with `gc=False`, so that setting a field takes a sixth of the time.
 
     msgspec's own `__setattr__` checks whether the garbage collector has to track the struct, which is never so with

@@ -9,7 +9,7 @@ from __future__ import annotations
 from base64 import urlsafe_b64encode
 from collections.abc import Callable
 from hashlib import sha256
-from typing import Any, Final, Literal, TypeVar, get_args
+from typing import Any, Final, Literal, get_args
 
 from msgspec import Struct, field
 from msgspec.structs import replace
@@ -75,7 +75,6 @@ CallerOperation = (
     operations.Enqueue | operations.Dequeue | PerJob | operations.SendMessage | operations.SettingsOperation
 )
 """The operations that callers request."""
-Op = TypeVar("Op", bound=CallerOperation)
 
 
 class Grant(Struct, frozen=True):
@@ -155,7 +154,7 @@ class Principal(Struct, frozen=True):
         if not self.has_queue(queue):
             raise Refused(f"your token does not allow access to the queue {queue!r}", code="insufficient_scope")
 
-    def scope_operation(self, operation: Op) -> Op | operations.Scoped:
+    def scope_operation[Op: CallerOperation](self, operation: Op) -> Op | operations.Scoped:
         """Restrict an operation to the caller's queues."""
         if self.queues is None:
             return operation

@@ -23,7 +23,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from math import inf
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from urllib.parse import unquote, urlsplit
 
 import msgspec
@@ -47,8 +47,6 @@ DOCUMENT_BYTES_MAX: Final = 256 * 1024
 DOUBTS_MAX: Final = 10_000
 """The most tokens with unknown keys that are remembered. A token that is forgotten counts as new again."""
 FILE_NAME: Final = "provider.json"
-
-T = TypeVar("T")
 
 
 class KeySet(Struct):
@@ -218,7 +216,7 @@ def _check(discovery: Discovery, issuer: str) -> None:
             raise ValueError(f"the provider names the address {url!r}, which is not an https:// URL")
 
 
-def _get(url: str, kind: type[T], *, by_proxy: bool) -> T:
+def _get[T](url: str, kind: type[T], *, by_proxy: bool) -> T:
     """Download a JSON document, without following redirects."""
     import ssl  # noqa: PLC0415 - gevent must patch it first
 

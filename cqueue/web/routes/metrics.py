@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from itertools import accumulate, chain
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import gevent
 from flask import Response
@@ -45,7 +45,6 @@ Values = tuple[str, ...]
 Simple = tuple[str, Iterable[tuple[Values, float]]]
 """The name of a counter or a gauge, and its samples."""
 Histograms = tuple[str, list[tuple[Values, Histogram]]]
-T = TypeVar("T")
 
 PROMETHEUS: Final = "text/plain"
 OPEN_METRICS: Final = "application/openmetrics-text"
@@ -254,7 +253,7 @@ def _histograms(tally: Tally, patterns: Reach | None) -> Iterator[Histograms]:
             yield name, sorted(found.items())
 
 
-def _of(name: str, found: dict[Series, T]) -> dict[Values, T]:
+def _of[T](name: str, found: dict[Series, T]) -> dict[Values, T]:
     return {series[1:]: value for series, value in found.items() if series[0] == name}
 
 

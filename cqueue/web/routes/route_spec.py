@@ -11,7 +11,7 @@ import re
 from collections.abc import Callable, Mapping
 from dataclasses import KW_ONLY, dataclass, field, replace
 from inspect import isgeneratorfunction
-from typing import TYPE_CHECKING, Any, Final, Literal, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Literal, NoReturn
 
 from flask import Flask, Request, Response, request
 from werkzeug.exceptions import NotFound
@@ -26,7 +26,6 @@ from cqueue.web.schemas.parameters import KeyHeaders, QueryParameters
 if TYPE_CHECKING:
     from msgspec import Struct
 
-Handler = TypeVar("Handler", bound=Callable[..., Handling[Answer] | Answer | Response])
 
 _VARIABLE: Final = re.compile(r"<(?:(?:any_file:|account:)?(\w+)|\w+:\w+)>")
 
@@ -206,7 +205,9 @@ class Route:
         return self.handler and self.handler(request.environ, **values)
 
 
-def route(app: Application, name: str, spec: RouteSpec) -> Callable[[Handler], Handler]:
+def route[Handler: Callable[..., Handling[Answer] | Answer | Response]](
+    app: Application, name: str, spec: RouteSpec
+) -> Callable[[Handler], Handler]:
     """Add the decorated function to `app` as the handler of a route, such as `GET /jobs/<id:job_id>`; see `Route`."""
     method, rule = name.split()
 

@@ -6,7 +6,7 @@ import re
 import time
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self
 
 from msgspec import Struct, field
 
@@ -26,8 +26,6 @@ from cqueue.web.schemas.parameters import QueryParameters, once
 from cqueue.web.sqs import errors, queue_attributes
 from cqueue.web.sqs.errors import SqsError
 from cqueue.web.sqs.queue_attributes import FIFO, QueueUrls, name_in_url
-
-T = TypeVar("T")
 
 KEYS_REST_S: Final = 1.0
 """How long operations are sent without idempotency keys after the cluster has run out of room for keys."""
@@ -90,7 +88,7 @@ class Call:
             raise errors.missing("QueueUrl")
         return name
 
-    def operate(self, decode: Callable[[bytes], T | Refusal], operation: CallerOperation, key: str = "") -> T:
+    def operate[T](self, decode: Callable[[bytes], T | Refusal], operation: CallerOperation, key: str = "") -> T:
         """Run an operation and return its result. With a `key` it is applied once, however often it is sent."""
         if self.service.replica.router is not None:
             self.service.replica.router.check(self.environ, operation)
@@ -100,7 +98,7 @@ class Call:
         kind = SETTLE if isinstance(operation, PerJob) else OPERATE  # No action of SQS responds with the changed job.
         return result_of(decode, self.service.replica.link.ask(kind, wanted))[0]
 
-    def operate_once(self, decode: Callable[[bytes], T | Refusal], operation: CallerOperation) -> T:
+    def operate_once[T](self, decode: Callable[[bytes], T | Refusal], operation: CallerOperation) -> T:
         """Run an operation with the AWS SDK's invocation id as its idempotency key, so that retries apply it once."""
         key = self.environ.get("HTTP_AMZ_SDK_INVOCATION_ID") or self.environ.get("HTTP_AWS_SDK_INVOCATION_ID", "")
         if _KEY(key) and time.monotonic() >= self.service.keys_rest_until_s:
@@ -113,7 +111,7 @@ class Call:
                     raise
         return self.operate(decode, operation)
 
-    def query(self, decode: Callable[[bytes], T | Refusal], query: Query) -> T:
+    def query[T](self, decode: Callable[[bytes], T | Refusal], query: Query) -> T:
         """Run a query, limited to the caller's queues, and return its result. Jobs may lack their large values."""
         return self.service.replica.query(self.environ, decode, query, _LINEARIZABLE, pins={})[0]
 

@@ -15,7 +15,7 @@ from collections.abc import Callable, Container, Sequence
 from functools import lru_cache
 from hashlib import md5
 from itertools import chain
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 from msgspec import UNSET, Struct, UnsetType, field
@@ -71,7 +71,6 @@ _NO_DETAILS: Final = Details()
 
 MessageErrors = list[tuple[Entry, SqsError | None]]
 """Pairs of a batch entry and its error, which is None if the entry succeeded."""
-R = TypeVar("R", bound=Entry)
 
 
 class ReceiveMessage(OfQueue):
@@ -329,7 +328,7 @@ def _change(call: Call, receipts: Sequence[_Visibility]) -> MessageErrors:
     return found
 
 
-def _checked(
+def _checked[R: Entry](
     receipts: Sequence[R], lease_of: Callable[[R], Held | SqsError]
 ) -> tuple[list[tuple[R, Held]], MessageErrors]:
     """Split receipts into the valid ones, each with its lease, and the invalid ones, each with its error."""

@@ -10,7 +10,6 @@ from __future__ import annotations
 from asyncio.tasks import sleep  # The tests of a program may mock `asyncio.sleep`.
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import TypeVar
 
 from cqueue.worker.engine.attempts import Attempt
 from cqueue.worker.engine.courier import Courier, Undelivered
@@ -20,8 +19,6 @@ from cqueue.worker.engine.lease_keeper import PAUSE_S
 from cqueue.worker.engine.refusals import REMEDIES
 from cqueue.worker.outcomes import Parked
 
-T = TypeVar("T")
-
 
 class RefusedReports:
     """The requests of one engine that wait for an operator."""
@@ -30,7 +27,7 @@ class RefusedReports:
         self._courier, self._intake = courier, intake
         self._waiting = 0
 
-    async def insist(self, attempt: Attempt, send: Callable[[], Awaitable[T]], *, is_kept: bool = True) -> T:
+    async def insist[T](self, attempt: Attempt, send: Callable[[], Awaitable[T]], *, is_kept: bool = True) -> T:
         """Call `send` until no fixable refusal meets it.
 
         is_kept: whether the handler's work is stored in the job. Otherwise parking would repeat that work, so the job

@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from concurrent.futures import CancelledError, Future
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from inspect import isawaitable
-from typing import Any, Final, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol
 
 from cqueue.patches.event_loops import running_loop
 from cqueue.worker.outcomes import RUNS_AGAIN, Cancelled, Suspended
@@ -25,7 +25,6 @@ from cqueue.worker.steps.timing import POLL_S, REACTION_ITERATIONS, REACTION_S, 
 HANDLER_THREADS: Final = "cqueue-handler"
 """The names of the threads that call handlers begin with this."""
 
-T = TypeVar("T")
 
 calling_tasks: Final[dict[object, object]] = {}
 """For each asyncio task that runs the function of a step, the task that has called the step."""
@@ -71,7 +70,7 @@ class Caller(Protocol):
     async def call(self, function: Callable[[], object]) -> Returned:
         """Call the function of a step, and return its result or its exception."""
 
-    async def wait(self, storing: Future[T]) -> T:
+    async def wait[T](self, storing: Future[T]) -> T:
         """Wait for a request to the queue that the engine's thread sends, and return the future's result."""
 
     def check(self) -> None:
@@ -112,7 +111,7 @@ class BlockingCaller:
         except Exception as error:  # noqa: BLE001 - the handler gets it
             return Returned(error=error)
 
-    async def wait(self, storing: Future[T]) -> T:
+    async def wait[T](self, storing: Future[T]) -> T:
         """Block until a request to the queue is done, and return its result. Raises `Cancelled` if the worker ends."""
         try:
             return storing.result()
@@ -153,7 +152,7 @@ async def sleep_blocking(seconds: float) -> None:
     time.sleep(seconds)  # noqa: ASYNC251 - there is no event loop
 
 
-def complete(coroutine: Coroutine[Any, Any, T]) -> T:
+def complete[T](coroutine: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine that never suspends to its end, without an event loop, and return its result."""
     try:
         coroutine.send(None)
@@ -296,7 +295,7 @@ class TaskCaller:
             return value
         return await running
 
-    async def wait(self, storing: Future[T]) -> T:
+    async def wait[T](self, storing: Future[T]) -> T:
         """Await a request that stores a step. A first cancellation is deferred, so that finished work is not lost."""
         # Shielded, because the request may have the steps of other jobs, too.
         stored = asyncio.wrap_future(storing)

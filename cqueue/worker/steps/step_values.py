@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from inspect import iscoroutine
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 import msgspec
 
@@ -22,7 +22,6 @@ from cqueue.worker.steps.stored_steps import StoredSteps
 _REQUEST_ID: Final = "$cqueue_request_id"
 """The key for the `_request_id` of a response of `openai` or `anthropic`, which is not one of its fields."""
 
-T = TypeVar("T")
 
 Encoder = Callable[[Any, str, str], bytes]
 """Encodes a result, and raises if the result would not come back. It also gets the job's type and the step's field."""
@@ -67,7 +66,7 @@ class StepValues:
             data = encode(msgspec.json.decode(data) | {_REQUEST_ID: result._request_id})
         return data, unfit
 
-    def convert(self, name: str, value: Any, kind: type[T], *, is_answer: bool = False) -> T:
+    def convert[T](self, name: str, value: Any, kind: type[T], *, is_answer: bool = False) -> T:
         """The JSON value of a step as an instance of `kind`.
 
         Raises:

@@ -11,12 +11,10 @@ import subprocess
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from tests.harness.processes import Ports
 from tools.pages import ROOT
-
-T = TypeVar("T")
 
 BUILT: Final = ROOT / ".sdks/platforms"
 ADDRESS: Final = "10.0.2.15"
@@ -43,7 +41,7 @@ def run(*command: str | Path, stdin: str = "", **options: Any) -> str:
     return done.stdout.strip()
 
 
-def wait_until(condition: Callable[[], T], ignoring: type[Exception] | tuple[()] = ()) -> T:
+def wait_until[T](condition: Callable[[], T], ignoring: type[Exception] | tuple[()] = ()) -> T:
     """Like `eventually`, whose frequent calls would leave the guest no time for its work."""
     deadline_s = time.monotonic() + PATIENCE_S
     while True:

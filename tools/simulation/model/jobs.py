@@ -289,7 +289,7 @@ def job_bytes(job: Record) -> int:
     size += sum(job_memory.LOG_LINE_BYTES + len(line.text) for line in log_lines(job))
     size += sum(job_memory.STEP_BYTES + wide_bytes(name) for name in step_names(job)) + steps_bytes(job)
     size += owners_bytes(job)
-    size += job["output_bytes"] + (job_memory.CHILD_BYTES if job["origin"] or job["creator_id"] else 0)
+    size += int(job["output_bytes"]) + (job_memory.CHILD_BYTES if job["origin"] or job["creator_id"] else 0)
     if stored := stored_keys(job):
         size += len(stored.fairness + stored.limit + stored.shared)
         size += 0 if job["status"] == "QUEUED" else job_memory.GROUP_KEYS_BYTES

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from fractions import Fraction
 from math import ceil
-from typing import TypeVar
 
 from msgspec.structs import asdict, replace
 
@@ -18,7 +17,6 @@ from tools.simulation.model.costs import Balance, Rate
 from tools.simulation.model.jobs import Record, limit_key, shared_limit
 from tools.simulation.model.state import State
 
-T = TypeVar("T")
 Bucket = tuple[int, Fraction]
 """A token bucket: (time in ms, tokens at that time)."""
 
@@ -141,7 +139,7 @@ def change_key(state: State, queue: Record, change: KeyChange) -> None:
     pay_for_key(state, queue, key)
 
 
-def without(by_key: dict[str, T], key: str) -> dict[str, T]:
+def without[T](by_key: dict[str, T], key: str) -> dict[str, T]:
     """A copy without one key."""
     return {other: value for other, value in by_key.items() if other != key}
 

@@ -462,7 +462,7 @@ def show(result: Result) -> Record:
 def _job(job: Job | None) -> Record | None:
     if job is None:
         return None
-    shown = asdict(job) | asdict(job.details or NO_DETAILS) | {"tags": job.tags, "parents": job.parents}
+    shown: Record = asdict(job) | asdict(job.details or NO_DETAILS) | {"tags": job.tags, "parents": job.parents}
     shown.update(receives=job.receives, order=job.order_key, max_attempts=job.max_attempts or job.attempts_allowed)
     shown["steps"] = [*(shown["steps"] or {}).items()]
     if job.group_keys is not None and job.group_keys.late_ms:
