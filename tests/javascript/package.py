@@ -53,7 +53,7 @@ def npm(*arguments: str, folder: Path) -> str:
 def installed(folder: Path) -> Path:
     """An empty project below `folder` with nothing but the packed package."""
     if shutil.which("npm") is None or not TARBALL.exists():
-        do_without("`make javascript` builds the package; it needs Node.js 20 or newer, and npm")
+        do_without("`make javascript` builds the package; it needs Node.js 26 or newer, and npm")
     project = folder / "project"
     project.mkdir()
     (project / "package.json").write_text("{}")

@@ -9,6 +9,7 @@ import pytest
 from cqueue import Client, Encryption
 from tests.harness.processes import START_S, environment
 from tests.javascript.package import TOOLS, start
+from tools.generators.javascript_types import PACKAGE
 
 pytestmark = pytest.mark.javascript
 
@@ -32,6 +33,8 @@ def older_project(project, older, tmp_path):
     """A project with the package of the last release, which is built from its source."""
     package = tmp_path / "node_modules" / "cqueue-client"
     shutil.copytree(Path(older["PYTHONPATH"]) / "packages" / "javascript", package)
+    for name in ("build.mjs", "tsconfig.json"):  # Those of the release may not fit the installed compiler.
+        shutil.copy(PACKAGE / name, package)
     subprocess.run(["node", "build.mjs"], cwd=package, env=environment(CQUEUE_NODE_MODULES=str(TOOLS)), check=True)
     return tmp_path
 

@@ -70,7 +70,7 @@ class Sdk:
         self.name = name
         command = PROGRAMS[name]
         if shutil.which(command[0]) is None:
-            do_without(f"no {command[0]}: `make sqs` installs the SDKs, and Node.js 20 or newer has to be there")
+            do_without(f"no {command[0]}: `make sqs` installs the SDKs, and Node.js 26 or newer has to be there")
         self._process = subprocess.Popen(
             command, env=dict(environment), stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
         )
