@@ -27,7 +27,7 @@ export const { cqueueOutcomeOf: outcomeOf } = {
  * event it is not, and an error that is thrown there would end the process. In doubt, the answer is no.
  *
  * The answer comes from the asynchronous stack trace, so it costs nothing until it is needed. An `AsyncLocalStorage`
- * would slow down every promise of the process, and callbacks inherit its store.
+ * would not help, because callbacks inherit its store.
  */
 export function isAwaitedByHandler(): boolean {
   const frames = framesUpToHandler();
