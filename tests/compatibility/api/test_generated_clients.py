@@ -51,7 +51,7 @@ def test_openapi_typescript(start_node: StartNode, tmp_path: Path) -> None:
     (tmp_path / "node_modules").symlink_to(modules)
     run(tmp_path, modules / ".bin" / "openapi-typescript", COPY, "--output=generated.d.ts")
     program = shutil.copy(PROGRAMS / "round_trip.mts", tmp_path)
-    options = ["--strict", "--skipLibCheck", "--target", "es2022", "--module", "node16"]
+    options = ["--strict", "--skipLibCheck", "--target", "esnext", "--module", "nodenext"]
     run(tmp_path, modules / ".bin" / "tsc", *options, program)
     assert run(tmp_path, "node", "round_trip.mjs", start_node().url).split() == ROUND_TRIP
 

@@ -4,14 +4,18 @@ import { generateKeyPairSync, randomUUID } from "node:crypto";
 import { createServer } from "node:http";
 import { createInterface } from "node:readline";
 import Provider from "oidc-provider";
+import { createMemoryAdapter } from "oidc-provider/lib/adapters/memory_adapter.js";
 
 const [port, ...redirects] = process.argv.slice(2);
 const origins = redirects.map((uri) => new URL(uri).origin);
+// A new key needs a new provider, which has to know the sessions and refresh tokens of the old one.
+const adapter = createMemoryAdapter();
 
 function withNewKey() {
   const key = generateKeyPairSync("ec", { namedCurve: "P-256" }).privateKey.export({ format: "jwk" });
   const client = { token_endpoint_auth_method: "none", id_token_signed_response_alg: "ES256", grant_types: ["authorization_code", "refresh_token"] };
   return new Provider(`http://localhost:${port}`, {
+    adapter,
     clients: [{ client_id: "cqueue-page", redirect_uris: redirects, ...client }],
     jwks: { keys: [{ ...key, kid: randomUUID() }] },
     cookies: { keys: ["only for tests"] },

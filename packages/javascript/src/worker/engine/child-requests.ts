@@ -23,7 +23,7 @@ export async function gather(
   if (stored === jobs.length) return read(client, job, wanted, insist);
   // Positions count within one request, so children that name each other cannot be divided.
   const isLinked = jobs.some((each) => (JSON.parse(each) as EnqueueBody).depends_on);
-  for (let offset = stored, countMax = REPORT_JOBS_MAX; offset < jobs.length; ) {
+  for (let offset = stored, countMax = REPORT_JOBS_MAX; offset < jobs.length;) {
     const part = isLinked ? jobs.slice(offset) : firstPart(jobs.slice(offset, offset + countMax));
     if (offset === 0 && (part.length < jobs.length || part.length === REPORT_JOBS_MAX)) await wanted.storeLength?.();
     const what = `the children of the step ${name}, from position ${offset} on, were`;
