@@ -179,7 +179,8 @@ def test_a_job_shows_its_steps_and_takes_the_answer_that_it_waits_for(open_page:
         )
         expect(page.locator(".lane-name")).to_have_text([re.compile("#1"), "charge", "cooling-off", "reserve", awaited])
         expect(page.locator(".lane-note")).to_contain_text(["12 s", "1 d"])
-        page.get_by_role("treeitem", name="reserve").press("Enter")
+        page.get_by_role("treeitem", name="reserve").press("Escape")  # draws the rows anew
+        page.keyboard.press("Enter")
         expect(page.get_by_role("region", name="Selected row").locator("pre")).to_contain_text("99")
 
         page.get_by_role("button", name="Answer…").press("Enter")

@@ -98,6 +98,9 @@ export function timeline(signal) {
       "aria-expanded": Boolean(row.below) && String(row.isOpen),
       "aria-selected": String(row.key === selected),
       tabindex: row.key === focused ? "0" : "-1",
+      onfocus: () => {
+        focused = row.key; // A screen reader moves the focus without a key, and the next drawing has to keep it.
+      },
       onclick: (event) => (row.below && event.target.closest(".lane-fold") ? fold(row) : activate(row)),
     };
     const name = [
