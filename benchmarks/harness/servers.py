@@ -27,6 +27,7 @@ from msgspec import Struct
 from benchmarks.harness import bare
 from benchmarks.harness.load import Address, Connection, WrongAnswer, body_of, rendered
 from cqueue.forking import fork
+from cqueue.system.files import memory_file
 
 READY_S_MAX: Final = 60.0
 STOP_S_MAX: Final = 12.0
@@ -88,7 +89,7 @@ class Server:
         self._command = command
         self._is_ready = is_ready
         self.environ = environ
-        self._said: IO[bytes] = os.fdopen(os.memfd_create("said"), "w+b")
+        self._said: IO[bytes] = os.fdopen(memory_file(), "w+b")
         self.pid = 0
         self.start()
 

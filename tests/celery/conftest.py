@@ -58,7 +58,8 @@ class Shop:
         """Start a worker that runs one task at a time, and wait until it takes tasks."""
         worker = self.celery("worker", "--loglevel", "INFO", "--pool", pool, "--concurrency", "1", *arguments)
         eventually(lambda: " ready." in worker.log, within_s=START_S)
-        self._cleanup.callback(kill, os.pidfd_open(holder_of(worker)))
+        holder = holder_of(worker)
+        self._cleanup.callback(kill, holder, start_of(holder))
         return worker
 
     @property
@@ -82,11 +83,16 @@ def holder_of(worker: Command) -> int:
     return int(pid)
 
 
-def kill(process: int) -> None:
-    """Kill the process with this descriptor. A lease holder would try to report for a while, to a node that is gone."""
-    with suppress(ProcessLookupError):
-        signal.pidfd_send_signal(process, signal.SIGKILL)
-    os.close(process)
+def start_of(pid: int) -> str:
+    """When a process has started, which tells it from a later process with the same id."""
+    return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[19]
+
+
+def kill(pid: int, start: str) -> None:
+    """Kill a process if it still runs. A lease holder would try to report for a while, to a node that is gone."""
+    with suppress(FileNotFoundError, ProcessLookupError):
+        if start_of(pid) == start:
+            os.kill(pid, signal.SIGKILL)
 
 
 def job_of(client: Client, task_id: str, statuses: Sequence[str] = ("CONCLUDED", "DEAD")) -> Job:

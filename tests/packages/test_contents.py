@@ -46,7 +46,7 @@ def test_the_server_requires_the_client_of_its_version(wheels: dict[str, zipfile
     required = server.get_all("Requires-Dist", [])
     assert f"cqueue-client=={__version__}" in required
     extras = [each.partition(";")[0] for each in client.get_all("Requires-Dist", []) if "extra ==" in each]
-    assert {*extras} - {*required} == {"opentelemetry-api>=1.38", "psycopg[binary]>=3.1.8", "pydantic-ai-slim>=2.79"}
+    assert {*extras} - {*required} == {"opentelemetry-api>=1.38", "psycopg[binary]>=3.2.10", "pydantic-ai-slim>=2.79"}
 
 
 def test_what_pip_installs_from_a_repository_is_a_client_with_everything(
