@@ -99,10 +99,12 @@ $(SDKS)/python/.ready: $(READY)
 		|| $(BIN)/uv python install -q --install-dir $(@D) $(NEWEST)
 	@touch $@
 
+need_node = @node -e 'process.exit(+(parseInt(process.versions.node) < 26))' \
+	|| { echo "this target needs Node.js 26 or newer" >&2; exit 1; }
+
 $(SDKS)/node_modules/.ready: tests/web/sqs/sdks/package-lock.json
-	@for program in haproxy npm; do \
-		command -v $$program >/dev/null || { $(APT) update; $(APT) install -y $$program; }; \
-	done
+	@command -v haproxy >/dev/null || { $(APT) update; $(APT) install -y haproxy; }
+	$(need_node)
 	@mkdir -p $(SDKS)
 	@cp tests/web/sqs/sdks/package.json $< $(SDKS)
 	@npm ci --silent --prefix $(SDKS)
@@ -116,7 +118,7 @@ $(SDKS)/javascript-errors/.ready: tests/compatibility/libraries/real_errors/pack
 $(SDKS)/provider/.ready: tests/web/ui/provider/package-lock.json
 $(SDKS)/typescript-generator/.ready: tests/compatibility/api/generators/package-lock.json
 $(patsubst %,$(SDKS)/%/.ready,biome pyright javascript javascript-errors javascript-projects provider typescript-generator):
-	@command -v npm >/dev/null || { $(APT) update; $(APT) install -y npm; }
+	$(need_node)
 	@mkdir -p $(@D)
 	@cp $(<D)/package.json $< $(@D)
 	@npm ci --silent --prefix $(@D)

@@ -36,6 +36,10 @@ jobs:
       - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
         with:
           python-version: ${{ matrix.python }}
+      - uses: actions/setup-node@820762786026740c76f36085b0efc47a31fe5020 # v7.0.0
+        with:
+          node-version: "26"
+          package-manager-cache: false
       - run: make tools
       - run: make test-all
       - run: make test-package
@@ -58,6 +62,10 @@ jobs:
       - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
         with:
           python-version-file: .python-version
+      - uses: actions/setup-node@820762786026740c76f36085b0efc47a31fe5020 # v7.0.0
+        with:
+          node-version: "26"
+          package-manager-cache: false
       - run: make tools
       - run: make ${{ matrix.target }}
 
@@ -73,9 +81,9 @@ jobs:
       - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
         with:
           python-version-file: .python-version
-      - run: make tools venv # sudo would not find that Python
+      - run: make tools
       - run: make root CI=true # sudo drops the environment
-        shell: sudo bash -e {0}
+        shell: sudo --preserve-env=PATH bash -e {0}
 
   macos:
     runs-on: macos-15

@@ -26,6 +26,10 @@ jobs:
       - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
         with:
           python-version-file: .python-version
+      - uses: actions/setup-node@820762786026740c76f36085b0efc47a31fe5020 # v7.0.0
+        with:
+          node-version: "26"
+          package-manager-cache: false
       - run: make tools
       - run: make nightly
-        shell: sudo bash -e {0} # as root, because `make faults` cuts links between network namespaces
+        shell: sudo --preserve-env=PATH bash -e {0} # as root, because `make faults` cuts links between network namespaces

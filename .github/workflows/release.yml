@@ -9,7 +9,7 @@ on:
 permissions: {}
 
 env:
-  PYTHON: python # the one of `setup-python`; make would prefer that of the system
+  PYTHON: python # the one of `setup-python`; make would prefer python3.14
 
 concurrency:
   group: ${{ github.workflow }}-${{ github.ref }}
