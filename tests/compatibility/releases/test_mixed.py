@@ -41,9 +41,9 @@ def wait_level(nodes: list[Node], level: int) -> None:
     eventually(lambda: {node.status()["level"] for node in nodes} == {level}, within_s=WITHIN_S)
 
 
-def add(cluster: Cluster, node: Node) -> tuple[int, str]:
+def add(cluster: Cluster, node: Node, **options: float) -> tuple[int, str]:
     """Add the node to the members; returns the status and the body of the answer."""
-    answer = cluster.nodes[0].call("POST", "/cluster/members", {"id": node.settings["raft_addr"]})
+    answer = cluster.nodes[0].call("POST", "/cluster/members", {"id": node.settings["raft_addr"], **options})
     return answer.status, answer.data.decode()
 
 
@@ -87,9 +87,10 @@ def test_a_cluster_with_two_versions_can_be_upgraded_under_load(
     load.record.check(cluster.nodes)
     assert records_five_attempts(cluster.nodes[0])
 
-    status, said = add(cluster, another)
+    status, said = add(cluster, another, wait=20)
     assert (status, "not_caught_up" in said) == (409, True), said
-    assert re.search(rf"\b{before}\b.*\b{LEVEL}\b|\b{LEVEL}\b.*\b{before}\b", said), said
+    # The older node may learn the level and end before the leader has heard of its version. Its log then says why.
+    assert re.search(rf"level {before}\b.*level {LEVEL}\b|level {LEVEL}\b.*level {before}\b", said + another.log), said
     back = cluster.nodes[2]
     back.stop()
     install(back, older)
