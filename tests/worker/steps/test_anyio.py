@@ -5,6 +5,7 @@ import asyncio
 import anyio
 import pytest
 
+from cqueue import Retry
 from tests.worker.steps.failing import failing
 from tests.worker.steps.running import Effects, resume, run
 
@@ -35,6 +36,28 @@ def test_a_timeout_cancels_its_step_once_and_fires_again_on_a_replay(q, timer):
     q.answer(run(q, handler), "review", 1)
     job = resume(q, handler)
     assert (job.result, job.errors, effects) == (True, (), ["asked", "closed"])
+
+
+def test_a_step_that_has_timed_out_runs_again_in_a_retry_although_another_step_has_followed(q):
+    effects = Effects()
+
+    async def handler(_job, context):
+        async def fetch(scope):
+            effects.add("fetch")
+            if effects == ["fetch"]:
+                scope.deadline = anyio.current_time()
+                await asyncio.Event().wait()
+
+        try:
+            with anyio.fail_after(20) as scope:
+                await context.step_async("fetch", fetch, scope)
+        except TimeoutError as error:
+            await context.step_async("note", effects.add, "note")
+            raise Retry from error
+
+    run(q, handler)
+    q.advance(3_600)
+    assert (resume(q, handler).status, effects) == ("CONCLUDED", ["fetch", "note", "fetch"])
 
 
 def test_a_failed_step_in_a_task_group_lets_the_running_steps_finish(q):
