@@ -162,6 +162,12 @@ def complete[T](coroutine: Coroutine[Any, Any, T]) -> T:
     raise AssertionError("a step function tried to await, although the step is not async")
 
 
+async def _shielded[T](future: asyncio.Future[T]) -> T:
+    """As `asyncio.shield`, which would log an error of the future after a cancellation, even one that is handled."""
+    await asyncio.wait([future])  # This pauses even if the future is done, so a pending cancellation always arrives.
+    return future.result()
+
+
 def _retrieve_exception(ended: asyncio.Future[Any]) -> None:
     """Keep asyncio from logging the exception of a future that is no longer awaited."""
     if not ended.cancelled():
@@ -301,14 +307,14 @@ class TaskCaller:
         stored = asyncio.wrap_future(storing)
         try:
             with self._cancelled_once():
-                return await asyncio.shield(stored)
+                return await _shielded(stored)
         except asyncio.CancelledError as cancellation:
             if self._branches.reason() == "lease_lost":
                 stored.add_done_callback(_retrieve_exception)
                 raise
             self._put_off(cancellation)
             with self._cancelled_once():
-                return await asyncio.shield(stored)
+                return await _shielded(stored)
 
     def _cancelled_once(self) -> AbstractContextManager[object]:
         """The context of a pause. While a cancellation is deferred, anyio must not repeat that cancellation."""
