@@ -205,7 +205,7 @@ def test_the_garbage_collector_does_not_track_jobs(queue: Driver) -> None:
     queue.pass_time(1)
     gc.collect()
     dictionaries = 2 * JOBS  # Python tracks every dict.
-    assert len(gc.get_objects()) - before - dictionaries < JOBS // 10
+    assert len(gc.get_objects()) - before - dictionaries < JOBS // 2  # Coverage adds some objects of its own.
 
 
 def test_a_discarded_state_is_freed_without_the_garbage_collector(queue: Driver) -> None:
