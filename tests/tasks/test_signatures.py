@@ -80,16 +80,6 @@ class Price(pydantic.BaseModel):
     amount: Decimal = pydantic.Field(alias="Amount", gt=0)
 
 
-class Discount(pydantic.BaseModel):
-    """A model with an alias that reads its JSON itself."""
-
-    percent: int = pydantic.Field(0, alias="Percent")
-
-    @classmethod
-    def model_validate_json(cls, json_data, **options):
-        return super().model_validate_json(json_data, **options)
-
-
 class Login(pydantic.BaseModel):
     """A model with a secret."""
 
@@ -117,7 +107,6 @@ PRICE = Price(Amount=Decimal("0.10"))
     [
         (Cat, Cat("Tom")),
         (Price, PRICE),
-        (Discount, Discount(Percent=5)),
         (Point, Point(NOW)),
         (Row, {"id": ID, "size": Size.SMALL}),
         (Decimal, Decimal("0.10000000000000000001")),

@@ -6,7 +6,7 @@ import datetime as dt
 import uuid
 from contextlib import ExitStack
 from decimal import Decimal
-from functools import partial
+from functools import partial, wraps
 from zoneinfo import ZoneInfo
 
 import freezegun
@@ -49,6 +49,7 @@ def if_wanted(mail) -> Handle[None] | None:
 ENQUEUES = {
     "method": lambda _, mail: (mail.enqueue, 7),
     "lambda": lambda _, mail: (lambda: mail.enqueue(7),),
+    "wrapped": lambda _, mail: (wraps(mail.enqueue)(lambda number: mail.enqueue(number)), 7),  # noqa: PLW0108
     "using": lambda _, mail: (mail.using(priority=1).enqueue, 7),
     "many": lambda app, mail: (app.enqueue_many, [mail.call(7)]),
     "send": lambda _, mail: (mail.using(unique_key="ann").call(7).send, "paid", 1),
