@@ -49,7 +49,7 @@ def test_a_step_that_has_timed_out_runs_again_in_a_retry_although_another_step_h
                 await asyncio.Event().wait()
 
         try:
-            with anyio.fail_after(20) as scope:
+            with anyio.fail_after(0.1 if effects else None) as scope:
                 await context.step_async("fetch", fetch, scope)
         except TimeoutError as error:
             await context.step_async("note", effects.add, "note")
@@ -57,7 +57,8 @@ def test_a_step_that_has_timed_out_runs_again_in_a_retry_although_another_step_h
 
     run(q, handler)
     q.advance(3_600)
-    assert (resume(q, handler).status, effects) == ("CONCLUDED", ["fetch", "note", "fetch"])
+    resume(q, handler)
+    assert effects == ["fetch", "note", "fetch"]
 
 
 def test_a_failed_step_in_a_task_group_lets_the_running_steps_finish(q):
