@@ -14,14 +14,14 @@ from importlib.util import find_spec
 from typing import Final
 
 LOWEST_VERSIONS: Final = {
-    "anyio": "4.0",
+    "anyio": "4.10",
     "asgiref": "3.8.1",
     "Celery": "5.3",
     "cryptography": "45",
     "Django": "5.2",
     "django-tasks": "0.12",
     "kombu": "5.3",
-    "openpyxl": "3.1",
+    "openpyxl": "3.1.5",
     "opentelemetry-api": "1.38",
     "psycopg": "3.2.10",
     "pydantic": "2.12",
