@@ -13,8 +13,9 @@ pytestmark = pytest.mark.frameworks
 
 DOWNLOAD = """
 from huggingface_hub import snapshot_download
-snapshot_download("Xenova/all-MiniLM-L6-v2", allow_patterns=["tokenizer.json", "onnx/model.onnx"])
+snapshot_download("Xenova/all-MiniLM-L6-v2", allow_patterns=["tokenizer.json", "onnx/model.onnx"], max_workers=1)
 """
+"""One connection serves all files, because httpcore2 2.19 cannot open another with a huge `HF_HUB_ETAG_TIMEOUT`."""
 
 
 def test_a_worker_embeds_texts_and_their_producer_imports_no_model(q, tmp_path, cleanup):
