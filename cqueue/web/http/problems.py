@@ -77,6 +77,7 @@ KINDS: Final[dict[str, Kind]] = {
     "no_receiver": Kind(409, "No unfinished job holds the unique key"),
     "unique_key_taken": Kind(409, "Another job has this unique key"),
     "in_progress": Kind(409, "The job is held by a consumer"),
+    "asleep": Kind(409, "The job sleeps, or waits for an answer"),
     "attempts_used": Kind(409, "The new max_attempts would leave the job no attempts"),
     "queue_not_empty": Kind(409, "The queue is not empty"),
     "parent_not_found": Kind(409, "A dependency was not found"),

@@ -203,3 +203,11 @@ def test_an_update_by_a_filter_skips_jobs_that_wait(web: Web) -> None:
         for which in ({"status": "SCHEDULED"}, {"waiting_for": "approval"})
     ]
     assert answers == [{"matched": 0, "done": True, "refused": {"asleep": 1}}, {"matched": 1, "done": True}]
+
+
+def test_run_now_refuses_a_sleeping_job_with_a_conflict(web: Web) -> None:
+    _given_held_job(web)
+    _say(web, "release", wait_for="approval")
+    answer = web.send("POST", "/jobs/1/update", {"run_now": True})
+    assert (answer.status_code, answer.json["code"]) == (409, "asleep")
+    assert web.send("POST", "/jobs/1/update", {"delay_seconds": 0}).json["status"] == "QUEUED"
