@@ -209,5 +209,5 @@ def test_run_now_refuses_a_sleeping_job_with_a_conflict(web: Web) -> None:
     _given_held_job(web)
     _say(web, "release", wait_for="approval")
     answer = web.send("POST", "/jobs/1/update", {"run_now": True})
-    assert (answer.status_code, answer.json["code"]) == (409, "asleep")
+    assert (answer.status, answer.json["code"]) == (409, "asleep")
     assert web.send("POST", "/jobs/1/update", {"delay_seconds": 0}).json["status"] == "QUEUED"
