@@ -68,8 +68,12 @@ class _Handler(BaseHTTPRequestHandler):
         turn = roles[::-1][: roles[::-1].index("user")].count("assistant")
         self.server.last_messages = request["messages"]
         fault = self.server.fault_at(f"{'spare' if request['model'] == 'spare' else 'model'} {turn}")
-        if not isinstance(fault, int) or not self._fails(fault):
+        if isinstance(fault, int) and self._fails(fault):
+            return
+        try:
             self._respond(turn, fault, is_streamed=request.get("stream", False))
+        except ConnectionError:  # The reader has left before it had read all that was sent.
+            self.server.has_lost_reader.set()
 
     def _fails(self, fault: Any) -> bool:
         if fault == "kill":
