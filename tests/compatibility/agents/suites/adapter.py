@@ -925,7 +925,7 @@ def test_a_tool_that_is_not_durable_fills_a_plain_class_again_after_an_outage(wo
         ctx.deps.cart.items.append(item)
 
     model = world.model(["add"], ["charge", "add"], status=iter([None, 500, None, 500, None]).__next__)
-    agent = agent_of(model, tools=[Tool(add, durable=False), world.charge])
+    agent = agent_of(model, tools=[Tool(add, durable=False, sequential=True), world.charge])
 
     async def body():
         deps = Deps(Cart())
