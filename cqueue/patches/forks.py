@@ -67,6 +67,7 @@ def prepare_pools() -> Callable[[], None]:
     found = [each for each in gc.get_objects() if issubclass(type(each), kinds)]
 
     def renew() -> None:
+        _forget_fork_server()
         for each in found:
             if isinstance(each, Executor):
                 _renew_executor(each)
@@ -75,6 +76,12 @@ def prepare_pools() -> Callable[[], None]:
                     each.close()
 
     return renew
+
+
+def _forget_fork_server() -> None:
+    """Let `multiprocessing` start a new fork server. It would fail to check the old one, which is not its child."""
+    if (module := sys.modules.get("multiprocessing.forkserver")) is not None:
+        module._forkserver._forkserver_pid = None
 
 
 def _renew_executor(pool: Any) -> None:

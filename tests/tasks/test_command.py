@@ -215,6 +215,8 @@ from cqueue import App
 
 app, threads, processes = App(), ThreadPoolExecutor(1), ProcessPoolExecutor(1)
 threads.submit(int).result()
+with ProcessPoolExecutor(1) as at_import:
+    at_import.submit(int).result()
 
 @app.task
 def echo(number: int):
@@ -225,7 +227,7 @@ def echo(number: int):
 def test_each_forked_process_gets_executors_of_its_own(start, q, tmp_path) -> None:
     (tmp_path / "stock.py").write_text(EXECUTORS)
     added = [q.enqueue({"number": number}, type="echo") for number in range(3)]
-    assert start("stock:app", "--max-jobs", "1", "--until-empty").wait(END_S) == 0
+    assert start("stock:app", "--preload", "--max-jobs", "1", "--until-empty").wait(END_S) == 0
     assert [q.result(job) for job in added] == [[0, 0], [1, 1], [2, 2]]
 
 
