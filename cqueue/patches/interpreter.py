@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import atexit
 import subprocess
+import sys
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Container
 
 
 def flags() -> list[str]:
@@ -22,6 +23,18 @@ def end_executors() -> None:
     """Call the functions of `call_first_at_exit`, and wait for the threads of all executors."""
     for function in reversed(threading._threading_atexits):  # type: ignore[attr-defined]
         function()
+
+
+def abandon_processes(left: Container[object]) -> None:
+    """Keep the exit function of `multiprocessing` from waiting for its children in `left`. It still ends the daemons.
+
+    For the process of a busy executor, that function would wait for ever, because it first closes the executor's queue.
+    """
+    if (module := sys.modules.get("multiprocessing.process")) is None:
+        return
+    for child in module.active_children():
+        if child in left and not child.daemon:
+            module._children.discard(child)
 
 
 def run_exit_functions() -> None:
