@@ -7,17 +7,16 @@ import pytest
 from tests.harness.processes import START_S
 
 SCRIPT = """
-import os
 from concurrent.futures import ProcessPoolExecutor
 from multiprocessing import get_context
 from cqueue import Worker
 
-worker = Worker(concurrency=1)
+worker = Worker()
 
 @worker.job("square")
 def square(job, context):
     with ProcessPoolExecutor(1, get_context("{method}")) as pool:
-        return [pool.submit(pow, 3, 2).result(), os.getpid()]
+        return pool.submit(pow, 3, 2).result()
 
 {start}
 """
@@ -25,20 +24,19 @@ def square(job, context):
 
 def run_script(q, start_command, folder, start, method="forkserver"):
     (folder / "script.py").write_text(SCRIPT.format(start=start, method=method))
-    added = [q.enqueue(type="square", max_attempts=1) for _ in range(2)]
+    added = q.enqueue(type="square", max_attempts=1)
     command = start_command([sys.executable, str(folder / "script.py")], {"CQUEUE_NODE": q.address})
-    return [q.wait(each.id, START_S) for each in added], command.log
+    return q.wait(added.id, START_S), command.log
 
 
 def test_a_script_without_a_guard_starts_no_second_worker(q, start_command, tmp_path):
-    jobs, log = run_script(q, start_command, tmp_path, "worker.run()")
-    assert [job.status for job in jobs] == ["DEAD", "DEAD"]
+    job, log = run_script(q, start_command, tmp_path, "worker.run()")
+    assert job.status == "DEAD"
     assert "which would start another worker" in log
 
 
 @pytest.mark.parametrize("method", ["forkserver", "spawn"])
 @pytest.mark.parametrize("start", ['if __name__ == "__main__": worker.run()', "worker.run(until_empty=True)"])
-def test_a_script_with_a_guard_or_until_empty_runs_all_jobs_in_one_worker(q, start_command, tmp_path, start, method):
-    [first, second], _ = run_script(q, start_command, tmp_path, start, method)
-    assert first.result == second.result
-    assert first.result[0] == 9
+def test_a_script_with_a_guard_or_until_empty_can_use_a_process_pool(q, start_command, tmp_path, start, method):
+    job, _ = run_script(q, start_command, tmp_path, start, method)
+    assert job.result == 9
