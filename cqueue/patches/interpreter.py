@@ -6,7 +6,7 @@ import atexit
 import subprocess
 import sys
 import threading
-from collections.abc import Callable, Container
+from collections.abc import Callable, Iterable
 
 
 def flags() -> list[str]:
@@ -25,16 +25,17 @@ def end_executors() -> None:
         function()
 
 
-def abandon_processes(left: Container[object]) -> None:
-    """Keep the exit function of `multiprocessing` from waiting for its children in `left`. It still ends the daemons.
+def abandon_executors(threads: Iterable[threading.Thread]) -> None:
+    """Keep the exit from waiting for the processes of each `ProcessPoolExecutor` that one of these threads manages.
 
-    For the process of a busy executor, that function would wait for ever, because it first closes the executor's queue.
+    The exit function of `multiprocessing` would wait for them for ever, because it first closes the executor's queue.
     """
-    if (module := sys.modules.get("multiprocessing.process")) is None:
+    if (executors := sys.modules.get("concurrent.futures.process")) is None:
         return
-    for child in module.active_children():
-        if child in left and not child.daemon:
-            module._children.discard(child)
+    children = sys.modules["multiprocessing.process"]._children
+    for thread in threads:
+        if isinstance(thread, executors._ExecutorManagerThread):
+            children.difference_update(list(thread.processes.values()))
 
 
 def run_exit_functions() -> None:

@@ -1,14 +1,12 @@
-"""A script that has run a worker ends after its stop, whatever the processes of its handlers are doing."""
+"""The exit of a script whose worker has stopped while processes of its jobs still run."""
 
 import signal
 import sys
 
-import pytest
-
 from tests.worker.running import END_S, eventually, has_ended
 
 SCRIPT = """
-import multiprocessing, os, pathlib, sys, time
+import atexit, multiprocessing, os, pathlib, time
 from concurrent.futures import ProcessPoolExecutor
 from cqueue import Worker
 
@@ -18,38 +16,35 @@ def render():
     (here / "pid").write_text(str(os.getpid()))
     time.sleep(600)
 
-@worker.job("executor")
-def in_executor(job, context):
+def upload():
+    while not (here / "exiting").exists():
+        time.sleep(0.05)
+    time.sleep(1)
+    (here / "uploaded").touch()
+
+@worker.job("render")
+def wait_for_executor(job, context):
     with ProcessPoolExecutor(1) as pool:
         pool.submit(render).result()
 
-@worker.job("process")
-def in_process(job, context):
-    process = multiprocessing.Process(target=render)
-    process.start()
-    process.join()
-
-def finish_late(has_stopped):
-    has_stopped.wait()
-    time.sleep(2)
-    (here / "own").touch()
+@worker.job("upload")
+def leave_process(job, context):
+    multiprocessing.Process(target=upload).start()
 
 if __name__ == "__main__":
-    has_stopped = multiprocessing.Event()
-    multiprocessing.Process(target=finish_late, args=[has_stopped]).start()
     worker.run()
-    has_stopped.set()
+    atexit.register((here / "exiting").touch)
 """
 
 
-@pytest.mark.parametrize("way", ["executor", "process"])
-def test_a_script_waits_for_its_own_process_and_ends_that_of_a_handler(q, start_command, tmp_path, way):
+def test_a_script_ends_a_busy_executor_and_waits_for_the_process_of_a_concluded_job(q, start_command, tmp_path):
     (tmp_path / "script.py").write_text(SCRIPT)
-    added = q.enqueue(type=way)
+    upload, render = q.enqueue(type="upload"), q.enqueue(type="render")
     script = start_command([sys.executable, str(tmp_path / "script.py")], {"CQUEUE_NODE": q.address})
     pid = eventually(lambda: int((tmp_path / "pid").read_text()), ignoring=(FileNotFoundError, ValueError))
+    assert q.wait(upload, END_S).status == "CONCLUDED"
     script.send_signal(signal.SIGTERM)
     assert script.wait(END_S) == 0, script.log
-    assert (tmp_path / "own").exists()
-    assert q.get(added).status == "QUEUED"
+    assert (tmp_path / "uploaded").exists()
+    assert q.get(render).status == "QUEUED"
     eventually(lambda: has_ended(pid))
