@@ -6,7 +6,7 @@ import atexit
 import subprocess
 import sys
 import threading
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 
 
 def flags() -> list[str]:
@@ -25,16 +25,18 @@ def end_executors() -> None:
         function()
 
 
-def abandon_executors(threads: Iterable[threading.Thread]) -> None:
-    """Keep the exit from waiting for the processes of each `ProcessPoolExecutor` that one of these threads manages.
+def abandon_executors() -> None:
+    """Keep the exit from waiting for any open `ProcessPoolExecutor`: for its processes, or to send them further calls.
 
-    The exit function of `multiprocessing` would wait for them for ever, because it first closes the executor's queue.
+    The exit function of `multiprocessing` would wait for ever, because it first closes the executor's queue. Killing
+    the processes instead would wake the handlers that wait for them.
     """
     if (executors := sys.modules.get("concurrent.futures.process")) is None:
         return
     children = sys.modules["multiprocessing.process"]._children
-    for thread in threads:
+    for thread in threading.enumerate():
         if isinstance(thread, executors._ExecutorManagerThread):
+            thread.call_queue.cancel_join_thread()
             children.difference_update(list(thread.processes.values()))
 
 
