@@ -272,7 +272,7 @@ class Backend(PollingBackend):
         outer = [call_of(errback) for each in unsent for errback in _errbacks_of(each["options"].get("chord"))]
         for each in unsent:
             each["options"]["link_error"] = [errback for errback in _errbacks_of(each) if call_of(errback) not in outer]
-        if not body.id:  # A chain has no id of its own, but Celery before 5.7 needs one to store the error.
+        if not body.id:  # A chain has no id of its own, but Celery 5.3 to 5.5 need one to store the error.
             body["options"]["task_id"] = str(uuid4())
         self.chord_error_from_stack(body, error)
         for options in [each["options"] for each in unsent if not each.get("subtask_type")]:
