@@ -80,7 +80,7 @@ def test_the_dialog_does_not_open_over_a_page_to_which_the_user_has_moved_on(q, 
     with page.expect_request("**/history*"):
         dialog = open_dialog(page, ANSWER)
     page.get_by_role("link", name="Schedules").click()
-    with page.expect_event("requestfinished", lambda request: "/history" in request.url):
+    with page.expect_response("**/history*"):  # Chromium may report a body that is read as a stream as aborted.
         for route in held:
             route.continue_()
     page.get_by_role("link", name="Jobs", exact=True).click(trial=True)  # A dialog would cover the link.
