@@ -9,7 +9,7 @@ _FIELDS: Final = (("minutes", 60), ("hours", 24), ("days", 31), ("months", 12), 
 
 
 def why_too_often(cron: object) -> str | None:
-    """The text of a warning if a step exceeds the range of its field; otherwise None."""
+    """The cause and its remedy if a step exceeds the range of its field; otherwise None."""
     for field, (unit, size) in zip(str(cron).split(), _FIELDS, strict=False):
         steps = [part.partition("/")[2] for part in field.split(",")]
         for step in steps:

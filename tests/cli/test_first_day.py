@@ -62,12 +62,9 @@ def test_a_cron_step_beyond_its_range_gets_a_warning_and_its_schedule(q, cron):
     assert q.get_schedule("sync").cron == cron
 
 
-@pytest.mark.usefixtures("subprocesses")
-def test_a_worker_warns_of_a_cron_step_beyond_its_range(q, caplog):
-    app = App(q.address)
-    app.task(name="sync", cron="0 */48 * * *")(lambda: None)
-    app.worker().run(until_empty=True)
-    assert "does not wait 48 hours" in "".join(str(vars(record)) for record in caplog.records)
+def test_a_task_with_a_cron_step_beyond_its_range_is_refused():
+    with pytest.raises(ValueError, match=r"sync: .* does not wait 48 hours.* use every_seconds"):
+        App().task(name="sync", cron="0 */48 * * *")(lambda: None)
 
 
 @pytest.mark.parametrize("body", ["{payload: 1}", "'{payload:1}'"])

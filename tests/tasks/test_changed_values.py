@@ -6,7 +6,7 @@ import math
 import threading
 from collections import Counter
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, make_dataclass
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from functools import cached_property
@@ -38,6 +38,10 @@ class Percent(Discount):
     """Has a field of its own."""
 
     percent: int = 20
+
+
+class Seasonal(Discount):
+    """Has no field of its own."""
 
 
 class Cart(BaseModel):
@@ -172,8 +176,8 @@ def test_each_generated_value_arrives_or_its_sender_is_told(warned, send, refusa
 @pytest.mark.parametrize(
     ("kind", "value", "field"),
     [
-        (list[Discount], [Discount(), Percent(), Percent()], "value[]"),
-        (dict[str, Cart], {PRIVATE: Cart(discount=Percent())}, "value[].discount"),
+        (list[Discount], [Discount(), Seasonal(), Seasonal()], "value[]"),
+        (dict[str, Cart], {PRIVATE: Cart(discount=Seasonal())}, "value[].discount"),
         (Meeting, Meeting(at=datetime(2030, 1, 1, 12, tzinfo=UTC)), "value.at"),
         (Meeting, Meeting(**{PRIVATE: Decimal(2)}), "value.model_extra[]"),
         (list, np.array(["2030-01-01", "2030-01-02"], "M8[ns]"), "value"),
@@ -186,6 +190,46 @@ def test_a_changed_argument_keeps_its_bytes_and_warns_once(warned, wording, kind
         assert bytes(signature.payload_of([value], {})["value"]) == encode(value)
     assert [(each["type"], each["field"]) for each in warned] == [("echo", field)]
     assert f"{warned[0]['change']}: {warned[0]['remedy']}" == wording
+
+
+@pytest.mark.parametrize(
+    ("kind", "value"),
+    [
+        (Discount, Percent()),
+        (list[Discount], [Discount(), Percent()]),
+        (Cart, Cart(discount=Percent())),
+        (Reading, make_dataclass("Share", ["percent"], bases=(Reading,))(1, 20)),
+    ],
+)
+def test_an_argument_that_would_lose_the_fields_of_its_subclass_is_refused(warned, kind, value):
+    with pytest.raises(TypeError, match=r"without percent instead of a \w+; annotate a union"):
+        as_argument(Signature("echo", echo_of(kind), is_batch=False), value)
+    assert warned == []
+
+
+class Order(BaseModel):
+    """Reads only the alias of its field."""
+
+    percent_off: int = Field(0, alias="percentOff")
+    parts: list[Order] = []
+
+    @classmethod
+    def model_validate_json(cls, data, **options):
+        """Has no parameter `by_name`."""
+        return super().model_validate_json(data, **options)
+
+
+@pytest.mark.parametrize("order", [{"percent_off": 20}, {"parts": [{"percent_off": 20}]}])
+def test_a_job_is_parked_if_a_field_with_an_alias_would_get_its_default(app, q, order):
+    app.task(echo_of(Order))
+    job = q.enqueue({"value": order}, type="echo")
+    q.run_due(app)
+    assert "the parameter `by_name`" in q.get(job).parked.reason
+
+
+@pytest.mark.parametrize("order", [Order(), Order(percentOff=20), Order(parts=[Order(percentOff=20)])], ids=repr)
+def test_a_model_that_reads_only_aliases_arrives(order):
+    assert as_argument(Signature("echo", echo_of(Order), is_batch=False), order) == order
 
 
 def test_a_result_without_annotation_concludes_and_names_its_secret(app, q, warned):

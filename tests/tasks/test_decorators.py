@@ -1,7 +1,8 @@
 """A decorated task gets its arguments as in a plain call."""
 
 from contextlib import suppress
-from functools import wraps
+from functools import cache, wraps
+from unittest.mock import Mock
 
 import pytest
 
@@ -86,3 +87,27 @@ def test_a_retrying_decorator_around_steps_neither_loops_nor_repeats_a_step(q, i
         q.run_due(app)
         q.advance(60)
     assert (handle.status(), done) == (status, ["charge", *["ship"] * ships])
+
+
+def without_wraps(function):
+    return lambda *args: function(*args)  # noqa: PLW0108 - the wrapper is the subject
+
+
+@pytest.mark.parametrize(
+    "decorator", [supplies_first, cache, without_wraps, lambda task: without_wraps(supplies_first(task))]
+)
+def test_a_worker_refuses_a_decorator_above_the_task(app, monkeypatch, decorator):
+    monkeypatch.setitem(globals(), "pair", decorator(app.task(pair)))
+    with pytest.raises(TypeError, match=r"pair\(\): a worker would skip the decorator above @app.task; put it below"):
+        app.worker()
+
+
+@pytest.mark.parametrize(
+    "named", [lambda task: task, lambda task: task.__wrapped__, lambda task: App().task(task), Mock, lambda _: None]
+)
+def test_a_task_runs_if_its_name_stands_for_no_wrapper(app, q, monkeypatch, named):
+    task = app.task(pair)
+    monkeypatch.setitem(globals(), "pair", named(task))
+    handle = task.enqueue(1, 2)
+    q.run_due(app)
+    assert handle.result(0) == [1, 2]

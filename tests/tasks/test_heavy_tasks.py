@@ -235,10 +235,13 @@ def test_a_task_whose_unique_key_looks_like_a_template_is_refused():
     assert list(app.tasks) == ["fixed"]
 
 
-@pytest.mark.parametrize("option", ["order_key", "limit_key", "fairness_key"])
-def test_a_placeholder_in_the_key_of_a_task_gets_a_warning(option, caplog):
-    for key in ("index", '{"a": 1}', "index-{document_id}"):
+@pytest.mark.parametrize("option", ["unique_key", "order_key", "limit_key", "fairness_key"])
+@pytest.mark.parametrize("key", ["index-{document_id}", "index %s", "%d-index", "index %(document_id)s"])
+def test_a_placeholder_in_any_key_of_a_task_is_refused(option, key):
+    with pytest.raises(ValueError, match=rf"using\({option}="):
         App().task(name="index", **{option: key})(lambda document_id: document_id)
-    [warning] = caplog.records
-    assert warning.event == "key_has_placeholder"
-    assert f'using({option}=f"index-{{document_id}}")' in warning.fields["remedy"]
+
+
+@pytest.mark.parametrize("key", ["sale 50%", "a%20b", "caf%d0%b9", "10%discount", "100% synced"])
+def test_a_key_may_have_a_percent_sign(key):
+    assert App().task(name="index", unique_key=key)(lambda: None).options["unique_key"] == key

@@ -1,4 +1,4 @@
-"""Finds the fields of stored JSON that its conversion to a type has dropped, for `cqueue check`."""
+"""Finds the fields of stored JSON that its conversion to a type has dropped."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import fields, is_dataclass
 from typing import Any
 
-from cqueue.client.values.model_classes import CLASS_KEY
+from cqueue.client.values.model_classes import CLASS_KEY, restorable_fields
 
 
 def lost_fields(stored: Any, value: Any, path: str) -> Iterator[str]:
@@ -30,6 +30,28 @@ def lost_fields(stored: Any, value: Any, path: str) -> Iterator[str]:
                 yield from lost_fields(item, parts[name], inner)
             elif item is not None:
                 yield inner
+
+
+def defaulted_fields(stored: Any, value: Any) -> Iterator[str]:
+    """Yield each field of a pydantic model that was stored by its name, but looked up by its alias, and so changed."""
+    if getattr(type(value), "__pydantic_root_model__", False):
+        value = value.root
+    if isinstance(stored, list) and isinstance(value, list | tuple):
+        for item, converted in zip(stored, value, strict=False):
+            yield from defaulted_fields(item, converted)
+    elif isinstance(stored, dict) and (parts := _parts_of(value, stored)) is not None:
+        for name, item in stored.items():
+            if _has_default_instead(value, name, item):
+                yield name
+            elif isinstance(item, dict | list):
+                yield from defaulted_fields(item, parts.get(name))
+
+
+def _has_default_instead(model: Any, name: str, stored: Any) -> bool:
+    field = getattr(type(model), "model_fields", {}).get(name)
+    if field is None or not field.validation_alias or name in model.model_fields_set:
+        return False
+    return bool(restorable_fields(model, by_alias=False).get(name, stored) != stored)
 
 
 def _parts_of(value: Any, stored: dict[str, Any]) -> Mapping[str, Any] | None:
