@@ -192,11 +192,42 @@ def test_a_tag_without_a_value_does_not_select_all_jobs(q, client, run):
         () => client.eraseWhere({ tags: { tenant: undefined } }),
         () => client.eraseWhere({ queue: "default", tags: { tenant: undefined } }),
         () => client.answerWhere({ tags: { tenant: undefined } }, "a", 1),
-        () => client.answerWhere({ tags: {} }, "a", 1),
+        () => client.answerWhere({ queue: "default", tags: {} }, "a", 1),
       ];
       return Promise.all(calls.map((call) => call().catch((error) => error.name)));""")
     assert errors == ["TypeError", "TypeError", "TypeError", "Refused"]
     assert not q.get(job).steps
+
+
+def test_tags_that_json_would_lose_are_refused(q, client, run):
+    job = client.enqueue(tags=ACME)
+    errors = run("""const pairs = [["tenant", "bolt"]];
+      const calls = [new Map(pairs), new URLSearchParams(pairs), Promise.resolve({})].flatMap((tags) => [
+        () => client.eraseWhere({ queue: "default", tags }),
+        () => client.eraseWhere({ queue: "default", types: tags }),
+        () => client.call("POST /jobs/cancel", {}, { filter: { queue: "default", tags } }),
+        () => client.enqueue(1, { tags }),
+        () => client.enqueueMany([{ tags }]),
+        () => client.dequeue({ tags }),
+        async () => new Worker(undefined, { tags }),
+      ]);
+      return Promise.all(calls.map((call) => call().catch((error) => error.name)));""")
+    assert errors == ["TypeError"] * 21
+    assert [(each.id, each.status) for each in q.iter_jobs()] == [(job.id, "QUEUED")]
+
+
+def test_a_map_is_still_accepted_in_a_payload_and_as_tags_with_their_own_json(q, run):
+    job_id = run("""const tags = Object.assign(new Map(), { toJSON: () => ({ tenant: "acme" }) });
+      return (await client.enqueue({ tags: new Map() }, { tags })).id;""")
+    assert q.get(job_id).tags == ACME
+
+
+def test_inherited_tags_do_not_hide_a_map_of_tags(q, client, run):
+    job = client.enqueue(tags=ACME)
+    run("""const worker = new Worker(undefined, { codec, inheritTags: ["tenant"], log() {} });
+      worker.job((job, context) => context.gather("parts", [{ queue: "later", tags: new Map([["a", "b"]]) }]));
+      await worker.run({ untilEmpty: true });""")
+    assert (q.get(job).status, q.count_jobs()) == ("DEAD", 1)
 
 
 def test_an_enqueue_in_a_callback_warns_and_can_be_bound_to_its_job(q, client, run):

@@ -22,6 +22,11 @@ export const TEXT: Rule = { expected: "a string", fits: (value) => typeof value 
 export const NAME: Rule = { expected: "a non-empty string", fits: (value) => TEXT.fits(value) && value !== "" };
 export const OBJECT: Rule = { expected: "an object", fits: isObject };
 export const ARRAY: Rule = { expected: "an array", fits: Array.isArray };
+/** For tags and filters, where `{}` in place of the value would select every job. */
+export const NOT_LOST_IN_JSON: Rule = {
+  expected: "a value that JSON does not turn into {}, such as Object.fromEntries(map) or an awaited promise",
+  fits: (value) => !isLostInJson(value),
+};
 export const ANYTHING: Rule = { expected: "any value", fits: () => true };
 
 /** A number in a range. A text such as "8" is none, because `+` would join it instead of adding it. */
@@ -45,6 +50,12 @@ export function wholeBetween(least: number, most: number): Rule {
 
 export function isObject(value: unknown): value is Record<string, unknown> {
   return typeof value === "object" && value !== null && !Array.isArray(value);
+}
+
+/** Whether an object keeps its content where JSON does not look, as a `Map`, `URLSearchParams` or a promise does. */
+function isLostInJson(value: unknown): boolean {
+  if (!isObject(value) || typeof value["toJSON"] === "function" || Object.keys(value).length > 0) return false;
+  return Symbol.iterator in value || Symbol.toStringTag in value;
 }
 
 /** Throw an error that names an argument if its value breaks the rule. */

@@ -40,7 +40,7 @@ def test_empty_tags_do_not_select_all_jobs(q: LocalQueue) -> None:
     job = q.enqueue(tags=TAGS)
     with pytest.raises(Refused) as refusal:
         q.erase_where(tags={})
-    assert (refusal.value.code, refusal.value.pointer) == ("invalid_field", "/filter")
+    assert (refusal.value.code, refusal.value.pointer) == ("invalid_field", "/filter/tags")
     assert q.get(job).status == "QUEUED"
 
 

@@ -2,6 +2,7 @@
 
 import pytest
 
+from cqueue import Refused
 from cqueue.web.schemas.filters import FilterBody
 
 QUEUE = "parts.transient"
@@ -57,3 +58,21 @@ def test_each_condition_keeps_a_bulk_action_from_a_job_that_does_not_match(q, ac
             narrowed.pop("status", None)
         assert selected_by(ACTIONS[action](q, narrowed)) == 0, f"the condition `{name}` was ignored"
     assert selected_by(ACTIONS[action](q, matching)) == 1
+
+
+@pytest.mark.parametrize("action", [*ACTIONS, "erase"])
+def test_empty_tags_are_refused_beside_other_conditions(q, action):
+    job = q.enqueue(tags={"customer": "ada"})
+    before = q.get(job)
+    act = ACTIONS.get(action, lambda q, which: q.erase_where(**which))
+    with pytest.raises(Refused) as refusal:
+        act(q, {"queue": "default", "tags": {}})
+    assert (refusal.value.code, refusal.value.pointer) == ("invalid_field", "/filter/tags")
+    assert q.get(job) == before
+
+
+def test_empty_tags_still_select_jobs_for_a_read_and_remove_tags_in_an_update(q):
+    job = q.enqueue(tags={"customer": "ada"})
+    assert q.count_jobs(tags={}) == 1
+    q.update_where({"tags": {"customer": "ada"}}, tags={})
+    assert not q.get(job).tags

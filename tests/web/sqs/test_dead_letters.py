@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterator
+from contextlib import closing
+from http.client import HTTPConnection
 from typing import Any, cast
 
 import pytest
 from werkzeug.test import Client
 
+from cqueue import App, ChildrenFailed, Dead, context
 from cqueue.core.types.operations import Changes
 from cqueue.web.sqs import redrive
 from cqueue.web.sqs.call import KnownQueues
@@ -268,3 +271,33 @@ def test_a_receive_count_of_five_is_not_left_to_workers(sqs, replica):
     sqs.given_queue("dead")
     sqs.given_queue("mail", RedrivePolicy=json.dumps({"deadLetterTargetArn": f"{ARN}:dead", "maxReceiveCount": 5}))
     assert replica.machine.state.queues["mail"].settings.is_set("max_attempts")
+
+
+def test_a_task_leaves_a_dead_letter_whose_parent_has_handled_its_failure(q):
+    app = App(q.address)
+
+    @app.task
+    def ship():
+        raise Dead("no stock")
+
+    @app.task
+    def order():
+        try:
+            context().gather("ship", [ship.call()])
+        except ChildrenFailed:
+            context().step("refund", lambda: None)
+
+    q.configure_queue("default", dead_letter_queue="dead")
+    refunded, alone = order.enqueue(), ship.enqueue()
+    q.run_due(app)
+    assert (refunded.status(), q.count_jobs(queue="dead")) == ("CONCLUDED", 2)
+
+    def call(action):
+        headers = {"X-Amz-Target": f"AmazonSQS.{action}", "Content-Type": "application/x-amz-json-1.0"}
+        with closing(HTTPConnection(q.address)) as connection:
+            connection.request("POST", "/", json.dumps({"SourceArn": f"{ARN}:dead"}), headers)
+            return json.load(connection.getresponse())
+
+    call("StartMessageMoveTask")
+    eventually(lambda: call("ListMessageMoveTasks")["Results"][0]["Status"] == "COMPLETED")
+    assert (alone.job().queue, q.count_jobs(queue="dead")) == ("default", 1)
