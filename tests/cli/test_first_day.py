@@ -3,7 +3,7 @@
 import pytest
 import urllib3
 
-from cqueue import App
+from cqueue import App, context
 from cqueue.text.cron_steps import why_too_often
 from tests.cli.running import at, good
 
@@ -35,6 +35,16 @@ def test_redrive_says_how_to_run_a_retrying_job_now(q):
     assert (said.exit_code, "cqueue update --retrying --run-now" in said.stderr) == (0, True)
     at(q, "update", "--retrying", "--run-now", "--yes")
     assert q.dequeue().id == job_id
+
+
+def test_run_now_fails_if_all_its_jobs_sleep(q):
+    app = App(q.address)
+    nap = app.task(name="nap")(lambda: context().sleep("nap", 3600))
+    first, second, delayed = nap.enqueue().id, nap.enqueue().id, q.enqueue(delay_seconds=3600).id
+    q.run_due(app)
+    selections = [(first,), (first, second), (first, delayed)]
+    assert [at(q, "update", *ids, "--run-now", "--yes").exit_code for ids in selections] == [1, 1, 0]
+    assert (q.get(first).status, q.get(delayed).status) == ("SCHEDULED", "QUEUED")
 
 
 def test_explain_gives_the_error_and_the_next_step_of_a_dead_job(q):
