@@ -232,6 +232,20 @@ def test_a_clogged_worker_gives_back_its_prefetch_if_keys_share_time(run: Run) -
     assert run(FLEET + program) == ["IN_PROGRESS"]
 
 
+def test_a_worker_gives_back_stranded_jobs_of_an_explicit_prefetch_if_keys_share_time(run: Run) -> None:
+    """No run is long enough to clog the worker."""
+    program = """
+        let begun = 0;
+        await client.call("PATCH /queues/{name}", { name: "default" }, { fairness_by: "time" });
+        await add(200, { fairness_key: "ada" });
+        start(() => (begun++, new Promise((resolve) => setTimeout(resolve, 300))), { concurrency: 1, prefetch: 199 });
+        await until(async () => begun > 1 && (await client.get(100)).status === "QUEUED");
+        show(begun < 100);
+        await end();
+    """
+    assert run(FLEET + program) == [True]
+
+
 def test_children_and_next_jobs_inherit_a_customers_limit_key(run: Run) -> None:
     program = """
         await add(1, { fairness_key: "ada", limit_key: "ada" });
