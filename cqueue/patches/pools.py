@@ -1,8 +1,13 @@
-"""Records the calls that a program passes to the pools of the standard library, which have no hook for that."""
+"""Records the calls that a program passes to the pools of the standard library, which have no hook for that.
+
+It also finds the process pools for which the exit need not wait, because their calls belong to abandoned attempts.
+"""
 
 from __future__ import annotations
 
 import sys
+import threading
+import time
 import weakref
 from collections.abc import Callable
 from concurrent import futures
@@ -10,7 +15,15 @@ from contextlib import suppress
 from functools import cache, wraps
 from multiprocessing.pool import RUN, ApplyResult, IMapIterator, Pool
 from types import FrameType
-from typing import Any
+from typing import Any, Final
+
+POLL_S: Final = 0.05
+"""How often the exit checks whether the calls that it waits for have ended."""
+IDLE_EXIT_S: Final = 1.0
+"""How long the exit then lets an executor without calls end its processes by itself."""
+
+abandoned: Final[weakref.WeakSet[PoolCalls]] = weakref.WeakSet()
+"""The calls of the attempts whose jobs the worker has reported while their handlers still ran."""
 
 
 class PoolCalls:
@@ -74,6 +87,47 @@ class PoolCalls:
         if manager._state != RUN:  # A terminated pool delivers no results, but its threads finish their calls.
             return any(worker.is_alive() for worker in workers)
         return any(getattr(result, "cqueue_calls", None) is self for result in list(results.values()))
+
+
+def managers_of_abandoned_calls() -> list[threading.Thread]:
+    """The threads that manage a `ProcessPoolExecutor` with an unfinished call of an abandoned attempt."""
+    calls = _abandoned_calls()
+    return [manager for manager in _managers() if _calls_of(manager) & calls]
+
+
+def detach_processes() -> list[Any]:
+    """If an executor has an abandoned call, wait for all other calls in process pools, and detach these pools.
+
+    The exit function of `multiprocessing` would wait for ever for them, because it first closes their queues. Killing
+    them now would wake the abandoned handlers. Returns the processes, which the caller has to end with this process.
+    """
+    if not managers_of_abandoned_calls():
+        return []
+    processes: list[Any] = []
+    for manager in _managers():
+        while manager.is_alive() and _calls_of(manager) - _abandoned_calls():
+            time.sleep(POLL_S)
+        if not _calls_of(manager):
+            manager.join(IDLE_EXIT_S)
+        if manager.is_alive():
+            manager.call_queue.cancel_join_thread()
+            processes += list(manager.processes.values())
+    sys.modules["multiprocessing.process"]._children.difference_update(processes)
+    return processes
+
+
+def _managers() -> list[Any]:
+    kind = getattr(sys.modules.get("concurrent.futures.process"), "_ExecutorManagerThread", ())
+    return [thread for thread in threading.enumerate() if isinstance(thread, kind)]
+
+
+def _calls_of(manager: Any) -> set[futures.Future[Any]]:
+    items = list(manager.pending_work_items.values())
+    return {item.future for item in items if not item.future.done()}
+
+
+def _abandoned_calls() -> set[futures.Future[Any]]:
+    return {future for calls in abandoned.copy() for future in calls.unfinished()}
 
 
 def running_call() -> futures.Future[Any] | None:

@@ -34,6 +34,8 @@ from cqueue.errors import Unusable
 
 IS_UNIX: Final = sys.platform != "win32"
 """Whether the system has `fork`, the signals of POSIX and Unix sockets. Windows has none of them."""
+IS_LINUX: Final = sys.platform == "linux"
+"""Whether the system can find the programs of a process that has ended."""
 
 _EXIT_USAGE: Final = 2
 
