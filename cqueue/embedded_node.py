@@ -20,7 +20,8 @@ from socket import IPPROTO_TCP, TCP_NODELAY
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self
 
-import gevent
+import gevent.event
+import gevent.hub
 from gevent.pool import Pool
 from gevent.pywsgi import WSGIHandler, WSGIServer
 from gunicorn.workers.base_async import ALREADY_HANDLED
@@ -231,7 +232,7 @@ class _Web:
         self._thread.join()
 
     def _run(self) -> None:
-        hub = gevent.get_hub()
+        hub = gevent.hub.get_hub()  # With lazy imports, `gevent.get_hub` does not load the class of hubs.
         stopping = gevent.event.Event()
         self._stop = hub.loop.async_()
         self._stop.start(stopping.set)

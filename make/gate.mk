@@ -12,7 +12,7 @@ gate-programs: $(DEV) postgresql pgbouncer redis ## install the programs that th
 	tests/web/ui/chromium.sh
 	$(WITH_ENGINE) true
 
-gate-environments: $(SDKS)/celery-$(lastword $(CELERY_VERSIONS))/.client
+gate-environments: $(SDKS)/celery-$(lastword $(CELERY_VERSIONS))/.client $(SDKS)/newest-python/.whole
 gate-environments: $(DEV) javascript-build $(patsubst %,$(SDKS)/%/.ready,django examples libraries sqs sqs-query node_modules) ## install the libraries that the gate needs
 
 gate-nodes: gate-environments postgresql pgbouncer redis ## the second phase of .ci/run: tests with single nodes

@@ -1,4 +1,4 @@
-"""Passes a context variable to the threads of a handler, which Python does not do by itself."""
+"""Passes context variables to the threads of a handler, and to its calls in pools that other jobs share."""
 
 from __future__ import annotations
 
@@ -6,16 +6,19 @@ import sys
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextvars import ContextVar
+from contextvars import Context, ContextVar, copy_context
 from functools import cache, partial
 from types import MethodType
-from typing import Any
+from typing import Any, Final
+
+_OWN: Final = "cqueue_"
+"""How the names of the context variables start that belong to a job."""
 
 
 @cache
 def pass_to_threads(variable: ContextVar[Any]) -> None:
     """From now on, a new thread and a call in a thread pool get their caller's value. The default must be None."""
-    start, submit = threading.Thread.start, ThreadPoolExecutor.submit
+    start = threading.Thread.start
 
     def start_with_context(thread: threading.Thread) -> None:
         if variable.get() is not None:
@@ -24,14 +27,40 @@ def pass_to_threads(variable: ContextVar[Any]) -> None:
             thread.run = MethodType(lambda _thread: run(), thread)  # type: ignore[method-assign]
         start(thread)
 
+    threading.Thread.start = start_with_context  # type: ignore[method-assign,assignment]
+    _bind_calls(lambda function: partial(_call_with, variable, variable.get(), function))
+
+
+@cache
+def follow_callers_in_pools() -> None:
+    """Where threads inherit context variables, give each call in a thread pool cqueue's variables of its caller.
+
+    A pool's thread would otherwise keep those of the job that has started it. The program's variables stay as they are.
+    """
+    if sys.flags.thread_inherit_context:
+        _bind_calls(lambda function: partial(_call_for, copy_context(), function))
+
+
+def _bind_calls(bind: Callable[[Callable[..., Any]], Callable[..., Any]]) -> None:
+    """Let the thread pools of the standard library run `bind(function)`, which is made in the caller's thread."""
+    from multiprocessing.pool import ThreadPool  # noqa: PLC0415 - most programs need neither it nor this function
+
+    submit = ThreadPoolExecutor.submit
+
     def submit_with_context(pool: ThreadPoolExecutor, function: Any, /, *args: Any, **kwargs: Any) -> Future[Any]:
         if _has_own_interpreters(pool):
             return submit(pool, function, *args, **kwargs)
-        return submit(pool, _call_with, variable, variable.get(), partial(function, *args, **kwargs))
+        return submit(pool, bind(function), *args, **kwargs)
 
-    threading.Thread.start = start_with_context  # type: ignore[method-assign,assignment]
+    def with_context(method: Callable[..., Any]) -> Callable[..., Any]:
+        def apply(pool: ThreadPool, func: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+            return method(pool, bind(func), *args, **kwargs)
+
+        return apply
+
     ThreadPoolExecutor.submit = submit_with_context  # type: ignore[method-assign,assignment]
-    _pass_to_pool(variable)
+    for name in ("apply_async", "map", "map_async", "starmap", "starmap_async", "imap", "imap_unordered"):
+        setattr(ThreadPool, name, with_context(getattr(ThreadPool, name)))
 
 
 def _has_own_interpreters(pool: ThreadPoolExecutor) -> bool:
@@ -40,18 +69,21 @@ def _has_own_interpreters(pool: ThreadPoolExecutor) -> bool:
     return isinstance(pool, getattr(module, "InterpreterPoolExecutor", ()))
 
 
-def _pass_to_pool(variable: ContextVar[Any]) -> None:
-    """Do the same for `multiprocessing`, whose threads would keep the value of the job that has created the pool."""
-    from multiprocessing.pool import ThreadPool  # noqa: PLC0415 - most programs need neither it nor this function
+def _call_for[T](caller: Context, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> T:
+    """Call a function with cqueue's variables of `caller`, and with all other variables of this thread."""
+    mixed = Context()  # A variable cannot be removed from the thread's own context.
+    mixed.run(_set_variables, caller, own=True)
+    mixed.run(_set_variables, copy_context(), own=False)
+    try:
+        return mixed.run(function, *args, **kwargs)
+    finally:
+        _set_variables(mixed, own=False)
 
-    def with_context(method: Callable[..., Any]) -> Callable[..., Any]:
-        def submit(pool: ThreadPool, func: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
-            return method(pool, partial(_call_with, variable, variable.get(), func), *args, **kwargs)
 
-        return submit
-
-    for name in ("apply_async", "map", "map_async", "starmap", "starmap_async", "imap", "imap_unordered"):
-        setattr(ThreadPool, name, with_context(getattr(ThreadPool, name)))
+def _set_variables(source: Context, *, own: bool) -> None:
+    for variable, value in source.items():
+        if variable.name.startswith(_OWN) == own:
+            variable.set(value)
 
 
 def _call_with[T](

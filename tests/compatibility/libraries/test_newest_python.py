@@ -1,0 +1,93 @@
+"""The options of the newest Python: lazy imports, and threads that inherit context variables."""
+
+import pytest
+
+from tests.compatibility.libraries.environments import SDKS
+from tests.harness.processes import START_S
+from tests.support import do_without
+
+pytestmark = [pytest.mark.frameworks, pytest.mark.gate("nodes")]
+
+ALL_LAZY = {"PYTHON_LAZY_IMPORTS": "all"}
+WORKFLOW = """
+import sys
+from dataclasses import dataclass
+from cqueue import App, Client, context
+
+assert sys.get_lazy_imports() == "all"
+app = App()
+
+@dataclass
+class Price:
+    cents: int
+
+@app.task
+async def double(price: Price) -> Price:
+    return Price(price.cents * 2)
+
+@app.task
+def order() -> int:
+    price = context().step_as("price", Price, lambda: Price(4))
+    return context().gather("parts", [double.call(price)])[0].cents
+"""
+SHARED_POOL = """
+from concurrent.futures import ThreadPoolExecutor
+from contextvars import ContextVar
+from functools import cache
+from multiprocessing.pool import ThreadPool
+from cqueue import App, context
+
+app, calls = App(), ContextVar("calls")
+
+class Pool(ThreadPoolExecutor): ...
+
+executor = Pool(1, initializer=calls.set, initargs=[0])
+pool = cache(lambda: ThreadPool(1, calls.set, [0]))
+
+def look():
+    calls.set(calls.get() + 1)
+    return context().step("look", lambda: [context().job.id, calls.get()])
+
+@app.task(max_attempts=1)
+def bill():
+    return CALL
+"""
+
+
+@pytest.fixture
+def python():
+    program = SDKS / "newest-python" / "bin" / "python"
+    if not program.exists():
+        do_without(f"no {program} (`make frameworks` creates it)")
+    return str(program)
+
+
+def test_a_client_a_worker_and_a_command_run_with_all_imports_lazy(q, python, start_command, tmp_path):
+    (tmp_path / "tasks.py").write_text(WORKFLOW)
+    variables = ALL_LAZY | {"CQUEUE_NODE": q.address, "PYTHONPATH": str(tmp_path)}
+    for arguments in (
+        ["-c", "import tasks; tasks.order.enqueue(); tasks.Client().enqueue(queue='other')"],
+        ["-m", "cqueue", "worker", "tasks:app", "--until-empty"],
+        ["-m", "cqueue", "cancel", "2"],
+    ):
+        assert start_command([python, *arguments], variables).wait(START_S) == 0
+    assert (q.get(1).result, q.get(2).status) == (8, "CANCELLED")
+
+
+def test_a_node_runs_with_all_imports_lazy(python, start_command):
+    program = "import cqueue.testing\nwith cqueue.testing.queue() as q: q.enqueue(7); assert q.dequeue().payload == 7"
+    assert start_command([python, "-c", program], ALL_LAZY).wait(START_S) == 0
+
+
+@pytest.mark.parametrize("call", ["executor.submit(look).result()", "pool().apply(look)"])
+def test_a_call_in_a_shared_pool_has_its_own_job_and_the_variables_of_its_thread(
+    q, python, start_command, tmp_path, call
+):
+    (tmp_path / "tasks.py").write_text(SHARED_POOL.replace("CALL", call))
+    jobs = [q.enqueue(type="bill") for _ in range(2)]
+    variables = {"PYTHON_THREAD_INHERIT_CONTEXT": "1", "CQUEUE_NODE": q.address, "PYTHONPATH": str(tmp_path)}
+    worker = start_command(
+        [python, "-m", "cqueue", "worker", "tasks:app", "--concurrency=1", "--until-empty"], variables
+    )
+    assert worker.wait(START_S) == 0
+    assert [q.get(job).result for job in jobs] == [[1, 1], [2, 2]]
