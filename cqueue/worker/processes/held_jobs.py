@@ -21,7 +21,7 @@ ENDING: Final = 2
 NO_EXIT_CODE: Final = 256
 
 _HEADER_BYTES: Final = 64
-_ROW_BYTES: Final = 14 * 8
+_ROW_BYTES: Final = 15 * 8
 
 
 class KeeperNotice(IntEnum):
@@ -73,6 +73,7 @@ class HeldJobs:
     used: with `ENDING`, 1 more than the cost that the handler has reported, or 0.
     max_attempts: the attempts to store in the job before its failure is reported, or 0.
     may_retry: 1 if the job is retried after it has exceeded its time limit, and otherwise 0.
+    runs_once: 1 if a stop of the worker must not hand the job back once it has begun.
     about: the lease token that the notice in `answers` refers to.
     done: the lease token of a job whose handler has returned None, so that the keeper can conclude the job.
     """
@@ -92,7 +93,9 @@ class HeldJobs:
         self.ids, self.tokens, self.about, self.done, self.may_retry, self.states, self.answers = (
             array.cast("Q") for array in arrays[3:10]
         )
-        self.ends_at_cancel, self.timed_out, self.used, self.max_attempts = (array.cast("Q") for array in arrays[10:])
+        self.ends_at_cancel, self.timed_out, self.used, self.max_attempts, self.runs_once = (
+            array.cast("Q") for array in arrays[10:]
+        )
 
     def answer(self, row: int, token: int, answer: KeeperNotice) -> None:
         """Leave a notice for the worker about the job that has this row and this lease token."""

@@ -51,10 +51,10 @@ def test_a_parser_is_interrupted_and_the_job_that_waits_for_its_lock_is_handed_b
     endless = q.enqueue(type="endless")
     start_worker(start_command, q, tmp_path, "--grace", "2")
     eventually((tmp_path / "begun").exists)
-    neighbour = q.enqueue(type="neighbour", max_attempts=1)
+    neighbour = q.enqueue(type="neighbour")
     eventually(lambda: q.get(neighbour).status == "IN_PROGRESS")
     q.cancel(endless)
-    assert q.result(neighbour) == "parsed"
+    assert (q.result(neighbour), q.get(neighbour).attempt) == ("parsed", 1)
     assert (q.get(endless).status, (tmp_path / "caught").exists()) == ("CANCELLED", True)
 
 

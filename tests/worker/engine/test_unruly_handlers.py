@@ -126,7 +126,7 @@ def tolerant_jobs(rng):
     shapes = cycle(product(["plain", "async", "untouched"], tolerant.CATCHES, [False, True]))
     for kind, catches, in_step in rng.sample(list(islice(shapes, JOBS)), JOBS):
         payload = {"catches": catches, "in_step": in_step, "waits_at": rng.randrange(tolerant.ITEMS)}
-        yield {"type": kind, "payload": payload, "max_attempts": 1}
+        yield {"type": kind, "payload": payload, "max_attempts": 2}
 
 
 @in_both_languages
@@ -146,7 +146,7 @@ def test_a_handler_that_catches_its_stop_concludes_no_half_done_job(q, start_com
     jobs = list(q.iter_jobs())
     half_done = [job.id for job in jobs if len(set(items.get(job.id, ()))) < tolerant.ITEMS]
     repeated = [job.id for job in jobs if job.type == "untouched" and len(items[job.id]) > tolerant.ITEMS]
-    assert (len(half_done), repeated, {job.status for job in jobs}) == (0, [], {"CONCLUDED"})
+    assert (len(half_done), repeated, {(job.status, job.attempt) for job in jobs}) == (0, [], {("CONCLUDED", 1)})
     noted = {job.id for job in jobs if [each.text for each in q.log(job).lines] == [HANDED_BACK]}
     # On a busy machine, a release may not wait for its line.
     assert set() < noted <= {job.id for job in jobs if job.type != "untouched"}

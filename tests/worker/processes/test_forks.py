@@ -42,7 +42,7 @@ def test_a_cancel_ends_the_process_of_a_blocked_handler_after_its_neighbours(q, 
     assert (q.result(neighbour), q.get(neighbour).attempt) == (old, 1)
 
 
-@pytest.mark.parametrize(("way", "status"), [("cancel", "CANCELLED"), ("stop", "QUEUED"), ("crash", "DEAD")])
+@pytest.mark.parametrize(("way", "status"), [("cancel", "CANCELLED"), ("stop", "DEAD"), ("crash", "DEAD")])
 def test_the_program_of_a_handler_ends_before_its_attempt(q, start, tmp_path, way, status):
     worker = start(GRACE_S="0")
     job = q.enqueue(type="forks" if way == "crash" else "starts", max_attempts=1)

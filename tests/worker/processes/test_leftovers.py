@@ -89,7 +89,7 @@ def test_a_command_that_is_stopped_with_its_worker_has_not_failed(
     q: LocalQueue, start_command: StartCommand, tmp_path: Path
 ) -> None:
     """A service manager such as systemd sends SIGTERM to all processes of a service."""
-    q.enqueue(max_attempts=1)
+    q.enqueue()
     worker = start_command(command(q, f"echo $$ > {tmp_path}/pid; exec sleep 600"))
     pid = int(read(tmp_path / "pid"))
     worker.send_signal(signal.SIGTERM)
