@@ -9,9 +9,10 @@ pytestmark = pytest.mark.javascript
 
 HEAD = """
 import { Dead, Parked, Retry, Throttled } from "cqueue-client";
-import { Accepted } from "./node_modules/cqueue-client/dist/worker/steps/accepted.js";
+import { Accepted } from "./node_modules/cqueue-client/dist/worker/checking/accepted.js";
 import { decideEnd } from "./node_modules/cqueue-client/dist/worker/steps/attempt-end.js";
 import { RaisedErrors } from "./node_modules/cqueue-client/dist/worker/steps/raised-errors.js";
+import { StoredPath } from "./node_modules/cqueue-client/dist/worker/steps/stored-path.js";
 import { StoredSteps } from "./node_modules/cqueue-client/dist/worker/steps/stored-steps.js";
 
 const show = (value) => console.log(JSON.stringify(value ?? null));
@@ -24,9 +25,11 @@ const aborted = new DOMException("stopped", "AbortError");
 const tries = { withheld: new Map(), tried: new Map(), exhausted: [], spent: [], calls: [], callsBefore: new Map() };
 
 function end(outcome, given = {}) {
-  const past = { job: { attempt: 3, max_attempts: 3 }, stored: failed(), tries };
+  const { stored = failed() } = given;
+  const past = { stored, path: new StoredPath(stored), tries };
+  for (const { name } of errors.all) if (!given.skips) stored.reach(name);
   const { ending, storesErrors, rerun } = decideEnd({ ...past, errors, ...given }, outcome);
-  const steps = rerun && { ...rerun, remains: Object.fromEntries(rerun.remains) };
+  const steps = rerun && { ...rerun, remains: Object.fromEntries(rerun.remains), handled: [...rerun.handled] };
   show({ ending: ending?.name, storesErrors, ...steps });
 }
 """
@@ -81,8 +84,8 @@ def test_a_stand_in_parks_a_handler_that_ends_with_it_or_before_its_stored_work(
     assert shown("""
         errors.add("pay", error, { isStandIn: true });
         end({ error });
-        end({ result: 1 });
-        end({ result: 1 }, { hasBranches: true });
+        end({ result: 1 }, { skips: true });
+        end({ result: 1 }, { skips: true, mayHaveBranches: true });
     """) == [
         {"ending": "Parked", "storesErrors": False},
         {"ending": "Parked", "storesErrors": True},
@@ -99,24 +102,16 @@ def test_throttling_without_a_new_step_runs_the_step_with_a_stored_rate_limit_ag
     """) == [rerun({"pay": None}, isReplayedThrottling=True), rerun({})]
 
 
-def test_a_streak_of_other_paths_grows_until_it_ends_the_job(shown):
-    remains = {"class": "Error", "message": "no", "calls": 0, "streak": {"length": 2, "attempt": 3}}
-    assert shown("""
-        errors.add("pay", error);
-        for (const length of [1, 2]) {
-          const stored = failed({ streak: { length, attempt: 2 } }, [{ name: "old", attempt: 1 }]);
-          end({ error }, { stored, hasAdvanced: true });
-        }
-    """) == [rerun({"pay": remains}), rerun({"pay": None}, ending="Dead")]
-
-
 def test_a_final_error_ends_the_job_unless_the_handler_asks_for_a_retry(shown):
     assert shown("""
         errors.add("pay", error);
         const stored = failed({ final_calls: 1 });
         end({ error }, { stored });
         end({ error: new Retry("again", { cause: error }) }, { stored });
-    """) == [rerun({}, ending="Dead", handled=["pay#handled"]), rerun({"pay": None}, handled=["pay#handled"])]
+    """) == [
+        rerun({}, ending="Dead", handled=[["pay#handled", None]]),
+        rerun({"pay": None}, handled=[["pay#handled", {"after": "", "steps": []}]]),
+    ]
 
 
 def test_steps_are_involved_in_any_error_after_a_reaction_to_the_last_attempt(shown):
@@ -131,5 +126,5 @@ def test_steps_are_involved_in_any_error_after_a_reaction_to_the_last_attempt(sh
 
 def test_an_accepted_pattern_matches_the_type_of_a_job_only_if_it_has_a_colon(shown):
     assert shown("""
-        for (const text of ["order*", "order:*", "pay"]) show(new Accepted([], [text]).isRemoved("order", "pay#2"));
+        for (const text of ["order*", "order:*", "pay"]) show(new Accepted([text]).keepsDeadline("order", "pay"));
     """) == [False, True, True]

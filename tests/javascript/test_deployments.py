@@ -32,6 +32,7 @@ CHECK: Final = """
 """
 CHARGE: Final = 'await context.step("charge", () => 1);'
 REVIEW: Final = 'if (await context.patched("review")) await context.waitFor("review");'
+OPTIONAL_AUDIT: Final = 'context.optional("audit"); await context.step("audit", () => 1);'
 SHIP: Final = 'await context.waitFor("packed"); return context.step("ship", () => "shipped");'
 
 Deploy = Callable[..., str]
@@ -100,9 +101,12 @@ def test_the_options_of_a_handler_hold_for_a_job_that_lacks_them(q: LocalQueue, 
 
 CHANGES: Final = {
     "patched": (CHARGE + REVIEW + SHIP, True, []),
-    "renamed": (CHARGE.replace("charge", "pay") + SHIP, False, ["changed_steps"]),
-    "removed": (SHIP, True, ["harmless"]),
-    "accepted": (CHARGE, True, ["changed_steps"]),
+    "renamed": (CHARGE.replace("charge", "pay") + SHIP, False, ["harmed"]),
+    "removed": (SHIP, False, ["changed_steps"]),
+    "returns": (CHARGE, False, ["harmed"]),
+    "optional step": ('context.optional("charge");' + SHIP, True, []),
+    "optional wait": ('context.optional("packed");' + CHARGE, True, ["harmless"]),
+    "optional new step": (OPTIONAL_AUDIT + CHARGE + SHIP, True, ["harmless"]),
     "retyped": ('await context.step("charge", () => 1, { parse() { throw "no total"; } });', False, ["harmed"]),
     "fails": (CHARGE + 'throw new Error("no customer");', False, ["harmed"]),
 }
@@ -116,7 +120,7 @@ def test_the_check_finds_what_new_code_would_do(q: LocalQueue, deploy: Deploy, c
     q.enqueue_many([{"type": "order"}] * 2)
     deploy(CHARGE + SHIP)
     q.enqueue(type="order")
-    before, options = list(q.iter_jobs()), json.dumps({"acceptChangedSteps": change == "accepted"})
+    before, options = list(q.iter_jobs()), "{ strict: true }"
     report = json.loads(deploy(handler, end=CHECK.replace("ACCEPT", options)))
     assert (report["passed"], report["jobs"], list(q.iter_jobs())) == (passes, 3, before)
     assert [(each["kind"], each["jobs"]) for each in report["findings"]] == [(kind, 2) for kind in kinds]
@@ -142,7 +146,7 @@ def test_a_removed_step_hides_no_review_after_a_wait(q: LocalQueue, deploy: Depl
     q.enqueue(type="order")
     deploy(CHARGE + SHIP)
     q.answer(1, "packed", True)
-    deploy('await context.waitFor("packed");' + REVIEW)
+    deploy('context.optional("charge"); await context.waitFor("packed");' + REVIEW)
     assert q.get(1).waiting_for == "review"
 
 
@@ -201,26 +205,6 @@ def test_a_bug_parks_a_job_at_its_fifth_failure_and_only_once(q: LocalQueue, dep
         assert (q.get(1).status, len(q.get(1).errors)) == (status, errors)
 
 
-def test_a_worker_can_park_a_job_before_a_renamed_step(q: LocalQueue, deploy: Deploy) -> None:
-    """A removed step parks nothing."""
-    q.enqueue(type="order")
-    deploy(CHARGE + SHIP)
-    q.answer(1, "packed", True)
-    deploy(CHARGE.replace("charge", "pay") + SHIP, settings="parkChangedSteps: true")
-    assert q.get(1).parked
-    deploy(SHIP, settings="parkChangedSteps: true")
-    assert [step.name for step in q.get(1).steps] == ["charge", "packed", "ship"]
-
-
-def test_a_new_step_whose_result_is_used_needs_a_sample(q: LocalQueue, deploy: Deploy) -> None:
-    """Without a sample, the step could hide later changes."""
-    q.enqueue(type="order")
-    deploy(CHARGE + SHIP)
-    handler = 'if ((await context.step("fraud", () => ({}))).score > 5) return;' + CHARGE + SHIP
-    ends = [CHECK.replace("ACCEPT", json.dumps({"acceptAdded": [name]})) for name in ("fraud", 'fraud={"score":1}')]
-    assert [json.loads(deploy(handler, end=end))["passed"] for end in ends] == [False, True]
-
-
 def test_the_check_fails_if_it_could_replay_no_job(q: LocalQueue, deploy: Deploy) -> None:
     """Here the middleware lacks its database."""
     q.enqueue(type="order")
@@ -243,24 +227,6 @@ def test_the_check_names_what_the_code_no_longer_claims(q: LocalQueue, deploy: D
     assert [each["message"] for each in reports[0]["findings"]] == wording
     accepting = '{ strict: true, acceptRemoved: ["field:order:plan.discount", "queue:old", "schedule:payout"] }'
     assert json.loads(deploy(handler, end=CHECK.replace("ACCEPT", accepting)))["passed"]
-
-
-def test_a_strict_check_fails_for_a_step_that_may_come_again_behind_the_wait(q: LocalQueue, deploy: Deploy) -> None:
-    """Unless its removal is accepted."""
-    q.enqueue(type="order")
-    deploy(CHARGE + SHIP)
-    options = "{ strict: true }", '{ strict: true, acceptRemoved: ["order:charge"] }'
-    assert [json.loads(deploy(SHIP, end=CHECK.replace("ACCEPT", each)))["passed"] for each in options] == [False, True]
-
-
-def test_the_advice_names_the_renamed_step_and_not_an_answer_that_came_early(q: LocalQueue, deploy: Deploy) -> None:
-    """A pipeline keeps the advised option, which would then hide a removal of the review."""
-    q.enqueue(type="order")
-    q.answer(1, "review", True)
-    handler = CHARGE + 'await context.waitFor("review");' + SHIP
-    deploy(handler)
-    report = json.loads(deploy(handler.replace("charge", "pay"), end=CHECK.replace("ACCEPT", "")))
-    assert 'acceptRemoved: ["order:charge"]' in report["findings"][0]["text"]
 
 
 def test_a_wait_that_outlasts_the_one_in_the_code_fails_a_strict_check(q: LocalQueue, deploy: Deploy) -> None:

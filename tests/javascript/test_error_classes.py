@@ -104,3 +104,20 @@ def test_a_rethrown_error_parks_the_job_only_if_its_base_class_was_not_enough(wo
         }"""
     job = work("Bank", handler.replace("TESTED", tested))
     assert (job.parked is not None, job.status == "DEAD") == (is_parked, not is_parked)
+
+
+def test_the_errors_of_a_block_and_of_its_disposal_both_reach_the_job_and_its_replay(q, work):
+    handler = """
+        const error = await context.step("query", async () => {
+          await using transaction = { [Symbol.asyncDispose]: fail("rollback failed") };
+          throw new TypeError("connection lost");
+        }, { maxAttempts: 1 }).catch((error) => error);
+        await context.sleep("pause", { seconds: 0 });
+        if (job.attempt === 1) throw new SuppressedError(error.error, error.suppressed, "both have failed");
+        return [error instanceof SuppressedError, `${error.error}`, `${error.suppressed}`];
+    """
+    job = work("", handler)
+    assert job.result == [True, "Error: rollback failed", "TypeError: connection lost"]
+    first_line, _, causes = job.errors[0].error.partition("\n")
+    assert "connection lost" in first_line
+    assert "rollback failed" in causes

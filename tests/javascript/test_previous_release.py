@@ -1,4 +1,4 @@
-"""The Node.js workers of the last release and of this version read each other's encrypted values."""
+"""The Node.js workers of the last release and of this version continue each other's jobs."""
 
 import shutil
 import subprocess
@@ -9,6 +9,7 @@ import pytest
 from cqueue import Client, Encryption
 from tests.harness.processes import START_S, environment
 from tests.javascript.package import TOOLS, start
+from tests.worker.generated_handlers import trial
 from tools.generators.javascript_types import PACKAGE
 
 pytestmark = pytest.mark.javascript
@@ -48,3 +49,13 @@ def test_one_version_continues_the_job_of_the_other(q, project, older_project, c
                 client.answer(job, "go", "yes")
             assert client.get(job).result == ["ada", "yes"]
             assert [event.value for event in client.read_output(job) if event.kind == "chunk"] == ["word"]
+
+
+@pytest.mark.timeout(600 + 5 * trial.PROGRAMS)
+@pytest.mark.parametrize("interrupted", ["random", "each"])
+@pytest.mark.parametrize("has_tries", [False, True], ids=["old", "tries"])
+def test_a_generated_program_finishes_wherever_a_version_has_left_it(project, older_project, interrupted, has_tries):
+    worker = Path(trial.__file__).with_name("worker.mjs")
+    newer, older = (["node", shutil.copy(worker, folder)] for folder in (project, older_project))
+    workers = trial.Workers(newer, interrupted, has_tries=has_tries, older=older)
+    assert trial.faults_of(workers, older_project, trial.SEEDS) == []

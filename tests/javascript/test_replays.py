@@ -10,7 +10,7 @@ from tests.javascript.package import start
 pytestmark = [pytest.mark.javascript, pytest.mark.gate("nodes")]
 
 PROGRAM = """
-import { Client, Retry, Worker } from "cqueue-client";
+import { Client, Worker } from "cqueue-client";
 
 class Down extends Error {}
 const worker = new Worker();
@@ -36,18 +36,6 @@ def run(q, project, cleanup, still_clock):
     return run
 
 
-def test_a_changing_name_does_not_defeat_max_attempts(run):
-    job = run('await context.step(`charge ${count++}`, () => 1); await context.step("ship", () => fail(new Error()));')
-    assert (job.status, len(job.steps), job.step_errors) == ("DEAD", 5, ())
-
-
-def test_a_loop_over_the_unsent_rows_survives_an_error_in_each_row(run):
-    job = run("""
-        for (let row = count >> 1; row < 8; row++) await context.step(`${row}`, () => count++ % 2 || fail(new Error()));
-    """)
-    assert (job.status, job.step_errors) == ("CONCLUDED", ())
-
-
 @pytest.mark.parametrize(
     ("reaction", "is_parked"), [('await context.step("refund", () => 1)', True), ("return", True), ("", False)]
 )
@@ -59,15 +47,6 @@ def test_an_unlisted_error_parks_only_a_job_that_takes_another_path(run, reactio
         await context.sleep("travel", {{ seconds: 0 }});
     """)
     assert (bool(job.parked), [step.name for step in job.steps]) == (is_parked, ["post", "travel"])
-
-
-def test_a_retry_after_a_step_in_finally_is_named_in_the_log(q, run, wording):
-    run("""
-        try { await context.step("migrate", () => count++ || fail(new Error()), { maxAttempts: 1 }); }
-        catch (cause) { throw new Retry("again", { cause }); }
-        finally { await context.step("unlock", () => 1); }
-    """)
-    assert [line.text for line in q.log(1).lines] == wording
 
 
 def test_the_oldest_errors_make_room(q, run):

@@ -60,8 +60,8 @@ def run(q, project, cleanup):
         ("options: { retryIf: () => false }", "DEAD", ["ship", "refund"]),
         (
             "ship: 5, then: (cause) => Object.assign(new Retry(), { cause })",
-            "CONCLUDED",
-            [*["ship"] * 5, "refund", "ship"],
+            "SCHEDULED",
+            [*["ship"] * 5, "refund"],
         ),
     ],
 )

@@ -15,7 +15,7 @@ from cqueue.client.models import Job
 from cqueue.testing import LocalQueue
 from tests.harness.processes import START_S
 from tests.javascript.package import start
-from tests.worker.generated_handlers import changes, series, trial
+from tests.worker.generated_handlers import changes, detours, trial
 
 pytestmark = [pytest.mark.javascript, pytest.mark.gate("nodes")]
 
@@ -256,7 +256,16 @@ def test_a_deployment_harms_no_job_unnoticed(project: Path, tmp_path: Path) -> N
     faults, harms = changes.faults_of(["node", worker], tmp_path, range(changes.CHANGES))
     print(harms)  # noqa: T201 - shows with -s
     assert faults == []
-    assert harms.keys() >= {"predicted parked", "predicted repeated", "predicted skipped"}
+    assert harms.keys() >= {"predicted parked"}
+
+
+@pytest.mark.timeout(600 + len(detours.SEEDS))
+def test_other_code_or_data_neither_repeats_an_effect_nor_continues_undone_work(project: Path, tmp_path: Path) -> None:
+    worker = shutil.copy(Path(trial.__file__).with_name("worker.mjs"), project)
+    faults, stops = detours.faults_of(["node", worker], tmp_path, detours.SEEDS, after_branches=False)
+    print(stops)  # noqa: T201 - shows with -s
+    assert faults == []
+    assert stops.keys() == {*detours.DETOURS} - {*detours.HARMLESS}
 
 
 def test_a_stored_error_has_retry_after_but_no_credentials(q: LocalQueue, run: Run) -> None:
@@ -294,24 +303,6 @@ def test_half_an_emoji_in_the_result_of_a_step_is_replaced(run: Run) -> None:
     assert job.result == ["a\ufffd", r"\ud83d", "😀"]
 
 
-@pytest.mark.parametrize(("name", "warnings"), [("old", 0), ("new", 1)])
-def test_a_renamed_step_warns_once(q: LocalQueue, run: Run, name: str, warnings: int) -> None:
-    """An unused answer is no sign of a renamed step."""
-    q.enqueue()
-    handler = """
-        console.warn = console.log;
-        await context.step("old", () => 1);
-        await context.waitFor("go");
-        await context.step("last", () => 2);
-    """
-    run(handler)
-    for job_id in (1, 2):
-        q.answer(job_id, "unused", 1)
-        q.answer(job_id, "go", 1)
-    job, printed = run(handler.replace("old", name))
-    assert (job.status, printed.count("stored_steps_skipped")) == ("CONCLUDED", warnings)
-
-
 @pytest.mark.parametrize(("child", "warnings"), [("{}", 1), ('{ queue: "default" }', 0)])
 def test_a_child_that_leaves_its_parents_queue_by_omission_warns_once(
     q: LocalQueue, project: Path, cleanup: ExitStack, child: str, warnings: int
@@ -322,14 +313,3 @@ def test_a_child_that_leaves_its_parents_queue_by_omission_warns_once(
     program = program.replace("{ errors:", '{ queues: "mail", log: console.log, errors:')
     printed, _ = start(program, q.address, project, cleanup).communicate(timeout=START_S)
     assert printed.count("child_without_queue") == warnings
-
-
-@pytest.mark.release
-@pytest.mark.timeout(600 + 5 * series.SERIES)
-def test_accepted_changes_pass_the_check_and_hide_no_later_repeat(project: Path, tmp_path: Path) -> None:
-    """In series of five deployments, with jobs of each version still waiting."""
-    worker = shutil.copy(Path(trial.__file__).with_name("worker.mjs"), project)
-    faults, counts = series.faults_of(["node", worker], tmp_path, range(series.SERIES))
-    print(counts)  # noqa: T201 - shows with -s
-    assert faults == []
-    assert counts["repeats"] > series.SERIES / 2

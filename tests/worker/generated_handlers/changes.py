@@ -103,6 +103,7 @@ class _Deployment:
         chance = random.Random(seeds.start)  # noqa: S311 - not for cryptography
         waves = {seed: chance.choice([0, 0, *range(BEFORE + 1)]) * (seed >= KINDS_OF_CHANGES) for seed in seeds}
         rounds = chain([("old",)] * BEFORE, AFTER, cycle([("new",), ("old",)]))
+        stuck_rounds = 0
         for number, codes in enumerate(islice(rounds, ROUNDS_MAX)):
             for seed in (seed for seed in seeds if waves[seed] == number):
                 added = self._q.enqueue(changed_program(seed), type=TYPES[seed % TOGETHER], on_failure="clean-up")
@@ -114,7 +115,8 @@ class _Deployment:
                 self._checked, self._findings = jobs, self._check()
             if number == BEFORE:
                 self._deployed = jobs
-            if not jobs and number > BEFORE:
+            stuck_rounds = stuck_rounds + 1 if all(job.parked for job in jobs.values()) else 0
+            if number > BEFORE and (not jobs or stuck_rounds > len(AFTER)):
                 return
             for job in jobs.values():
                 self._answer(job)
@@ -138,6 +140,10 @@ class _Deployment:
         runs = Counter((line[0], line[1]) for line in map(json.loads, self._ledger.read_text().splitlines()))
         for job_id, seed in self._seeds.items():
             job, change = self._q.get(job_id), Change.of(seed)
+            # In a branch, both versions can store their work. Then each of them skips that of the other.
+            may_repeat = not change.is_patched and "'all', [" in str(job.payload)
+            if job.parked and may_repeat:
+                continue
             trace = [each for each in job.result or () if not isinstance(each, dict)]
             if job.status != "CONCLUDED" or job.cleanup_id or trace != Expected(seed, job.payload).trace:
                 yield f"seed {seed}, {change}: {job.status} with {job.result or job.parked or job.errors[-1:]}"

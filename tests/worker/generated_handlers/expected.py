@@ -48,6 +48,9 @@ class Expected:
     def retrying(self, *_arguments, **_options):
         return self
 
+    def optional(self, *_names):
+        pass
+
     async def step_async(self, _name, function, *arguments, **options):
         result = function(*arguments, **options)
         return await result if isawaitable(result) else result
@@ -83,6 +86,9 @@ class Expected:
 
     async def send_async(self, name, values):
         self._messages[name] += values
+
+    def has_changed(self, _run):
+        return False
 
     def compare(self, _decision, _stored):
         pass

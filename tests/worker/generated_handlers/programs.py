@@ -3,7 +3,7 @@
 A program is a list of statements. It returns its trace: what each statement has seen, and which branch it took.
 
     ["step", name, kind]              see `KINDS`
-    ["removed", name]                 a step that the program has only until the first wait of the job has ended
+    ["removed", name]                 an optional step that the program has only until its first wait has ended
     ["try", body, handler, catches]   catches: "declined", or "all"
     ["loop", count, body]             steps get the number of the round in their names; waits keep their names
     ["finally", name, body]           a step in `finally`
@@ -20,7 +20,10 @@ A program is a list of statements. It returns its trace: what each statement has
     ["first", names]                  waits for the first of several names
     ["gather", name, fail, returns]   has a child for each item of `fail`; returns: it gets errors, and catches none
     ["changed", old, new, is_patched] a place that a deployment has changed; see changes.py
-    ["versions", what, names]         a step, wait or child with its name in each version, or None; see series.py
+    ["varied", old, new, run]         other statements from the `run`-th run that comes here; see detours.py
+    ["optional", names]               names the steps that may come or go
+    ["guard", run]                    returns from that run on
+    ["undone", name, how]             an undoing in `except`, in `finally` or before `Retry`, whose cause then passes
 """
 
 from __future__ import annotations

@@ -15,10 +15,10 @@ from typing import Any, Final
 
 from pydantic import ValidationError
 
-from cqueue import ChildFailed, ChildrenFailed
+from cqueue import ChildFailed, ChildrenFailed, Retry
 from tests.worker.generated_handlers.programs import TOGETHER, WAIT_S, Declined, HttpError, Program
 
-_IMPORTED: Final = (asyncio, time, ThreadPoolExecutor, ValidationError, ChildFailed, ChildrenFailed)
+_IMPORTED: Final = (asyncio, time, ThreadPoolExecutor, ValidationError, ChildFailed, ChildrenFailed, Retry)
 _CAUGHT: Final = {"timeout": "TimeoutError", "invalid": "ValidationError", "group": "ExceptionGroup"}
 
 _IN_TASKS: Final = {
@@ -239,9 +239,29 @@ class _Writer:
                 results = error.results
             trace.append(['failed' if isinstance(each, ChildFailed) else each for each in results])"""
 
-    def _versions(self, what, names):
-        yield f"if name := world.name_in_version({names}):\n    {self._work(what, 'name + rounds', 'str')}"
+    def _varied(self, old, new, run):
+        yield self.function("old()", old)
+        yield self.function("new()", new)
+        yield f"await (new() if world.has_changed({run}) else old())"
         yield "trace.append(None)"
+
+    def _optional(self, names):
+        yield f"trace.append(context.optional(*{names}))"
+
+    def _guard(self, run):
+        yield f"if world.has_changed({run}):\n    return 'too early'"
+        yield "trace.append(None)"
+
+    def _undone(self, name, how):
+        step = _step(f"{name!r} + rounds", "'down'" if how == "retry" else "'plain'")
+        undo = _step(f"{name!r} + rounds + ' undo'", "'plain'")
+        read = "pass" if how == "retry" else f"world.read({name!r})"
+        yield f"try:\n    {read}\n    {step}"
+        yield {
+            "except": f"except ConnectionError:\n    {undo}\n    raise",
+            "finally": f"finally:\n    {undo}",
+            "retry": f"except Declined as error:\n    {undo}\n    raise Retry from error",
+        }[how]
 
     def _changed(self, old, new, is_patched):
         marker = " and await context.patched_async('change')" if is_patched else ""

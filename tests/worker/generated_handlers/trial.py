@@ -78,6 +78,7 @@ class Workers(NamedTuple):
     rule: the rule that a process switches off.
     has_tries: whether the programs have sagas, and steps that need several tries.
     has_limit: whether each program has a fan-out behind a semaphore or in a small pool.
+    older: the command of a worker of the last release, which then runs about half of the rounds.
     """
 
     command: Sequence[str] = ()
@@ -85,6 +86,7 @@ class Workers(NamedTuple):
     rule: int = 0
     has_tries: bool = False
     has_limit: bool = False
+    older: Sequence[str] = ()
 
 
 def faults_of(
@@ -103,7 +105,7 @@ def faults_of(
 
 def _run(workers: Workers, folder: Path, programs: list[tuple[int, Program]]) -> list[tuple[int, Program, str]]:
     with testing.queue(codec=codec_of_run()) as q:
-        trial = _Trial(q, Path(mkdtemp(dir=folder)), workers, programs)
+        trial = Trial(q, Path(mkdtemp(dir=folder)), workers, programs)
         trial.run()
         if workers.has_tries:  # A job that has died after an undoing must not repeat a step.
             for kind in TYPES[:3]:
@@ -129,34 +131,39 @@ def answer_waits(q: LocalQueue, job: Job, seed: int) -> int:
     return len([q.answer(job, *answer) for answer in answers if answer])
 
 
-class _Trial:
+class Trial:
+    """Programs that share a queue. seeds: the seed of each job, by its id."""
+
     def __init__(self, q: LocalQueue, folder: Path, workers: Workers, programs: list[tuple[int, Program]]) -> None:
         self._q, self._folder, self._workers = q, folder, workers
         self._chance = random.Random(programs[0][0])  # noqa: S311 - not for cryptography
         q.configure_queue("default", backoff={"seconds": 0}, retention_seconds=366 * 86_400)
         jobs = [{"payload": program, "type": TYPES[seed % 3]} for seed, program in programs]
-        self._seeds = {added.id: seed for added, (seed, _) in zip(q.enqueue_many(jobs), programs, strict=True)}
+        self.seeds = {added.id: seed for added, (seed, _) in zip(q.enqueue_many(jobs), programs, strict=True)}
 
-    def run(self) -> None:
+    def run(self, code: str = "old") -> None:
         """Start workers in turn, until each job has ended or is parked. Answers come before time passes."""
         q = self._q
         for number in range(ROUNDS_MAX):
-            self._work("kill" if number % 2 else "stop")
+            self._work(number, code)
             jobs = list(q.iter_jobs(status=["SCHEDULED", "QUEUED"]))
             if all(job.parked for job in jobs):
                 return
             waiting = [job for job in jobs if job.waits]
-            if waiting and not sum(answer_waits(q, job, self._seeds[job.id]) for job in waiting):
+            if waiting and not sum(answer_waits(q, job, self.seeds[job.id]) for job in waiting):
                 q.advance(WAIT_S)
 
-    def _work(self, how: str) -> None:
+    def _work(self, number: int, code: str) -> None:
         q, (command, interrupted, rule, *_) = self._q, self._workers
         if not command:
             q.replay = interrupted == "each"
-            q.run_due(worker_for(q.address, lambda context: World(context, q, self._folder)))
+            q.run_due(worker_for(q.address, lambda context: World(context, q, self._folder, code)))
             return
+        if self._workers.older and self._chance.random() < 0.5:
+            command = self._workers.older
+        how = "kill" if number % 2 else "stop"
         chances = {"never": 0, "random": self._chance.randint(1, CHANCES_MAX), "each": "each"}[interrupted]
-        arguments = [q.address, str(self._folder), str(chances), how, str(rule), "old"]
+        arguments = [q.address, str(self._folder), str(chances), how, str(rule), code]
         done = subprocess.run([*command, *arguments], env=environment(), check=False, timeout=WORKER_S)
         assert done.returncode in {0, -signal.SIGKILL}
         if held := list(q.iter_jobs(status="IN_PROGRESS")):
@@ -164,11 +171,11 @@ class _Trial:
 
     def faults(self) -> list[tuple[int, Program, str]]:
         """Compare the results and the effects with those of plain Python."""
-        ledger, decisions = self._lines("ledger"), self._lines("decisions")
+        ledger, decisions = self.lines("ledger"), self.lines("decisions")
         children = list(self._q.iter_jobs(type="child"))
         found = []
         for job in self._q.iter_jobs(type=TYPES[:3]):
-            expected = Expected(self._seeds[job.id], job.payload)
+            expected = Expected(self.seeds[job.id], job.payload)
             faults = [*_faults_of_job(job, expected, children), *_faults_of_ledger(ledger[job.id], expected)]
             if "removed" not in expected.kinds.values():  # After a removed step, no outcome waits for a reading branch.
                 faults += [
@@ -176,10 +183,11 @@ class _Trial:
                 ]
             if self._workers.interrupted == "never":
                 faults += _faults_without_interruption(job, expected, ledger[job.id])
-            found += [(self._seeds[job.id], job.payload, fault) for fault in faults]
+            found += [(self.seeds[job.id], job.payload, fault) for fault in faults]
         return found
 
-    def _lines(self, name: str) -> dict[int, list[list[Any]]]:
+    def lines(self, name: str) -> dict[int, list[list[Any]]]:
+        """What the jobs have written into a file of their world, by their ids."""
         (self._folder / name).touch()
         lines = defaultdict(list)
         for job_id, *values in map(json.loads, (self._folder / name).read_text().splitlines()):

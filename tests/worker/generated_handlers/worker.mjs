@@ -1,8 +1,8 @@
 // A worker that runs the programs of tests/worker/generated_handlers/programs.py. worker.py is its twin, and describes the arguments.
 import assert from "node:assert/strict";
-import { appendFileSync, existsSync, readFileSync, writeFileSync } from "node:fs";
+import { appendFileSync, existsSync, writeFileSync } from "node:fs";
 import { setTimeout as pause } from "node:timers/promises";
-import { ChildFailed, ChildrenFailed, Client, Dead, Encryption, Worker } from "cqueue-client";
+import { ChildFailed, ChildrenFailed, Client, Dead, Encryption, Retry, Worker } from "cqueue-client";
 
 class Declined extends Error {
   static saved = ["step"];
@@ -60,6 +60,14 @@ worker.job(async (job, context) => {
     return !wasThere;
   }
 
+  let runAtDetour = 0;
+
+  function hasChanged(run) {
+    if (code !== "new") return false;
+    if (runAtDetour === 0) while (!isFirst(`run ${++runAtDetour}`));
+    return runAtDetour >= run;
+  }
+
   async function interrupt(point) {
     if (chancesMax === "each" && isFirst(point)) await pause(300);
     else if (["0", "each"].includes(chancesMax) || ++chances < Number(chancesMax)) return;
@@ -97,12 +105,17 @@ worker.job(async (job, context) => {
 
   async function block(statements, rounds, caught) {
     const trace = [];
-    for (const each of statements) trace.push((await statement(each, rounds, caught)) ?? null);
+    for (const each of statements) {
+      if (each[0] === "guard" && hasChanged(each[1])) return "too early";
+      trace.push((await statement(each, rounds, caught)) ?? null);
+    }
     return trace;
   }
 
   async function statement([verb, first, second, third], rounds, caught) {
     if (verb === "step") return step(first + rounds, second, caught);
+    if (verb === "optional") context.optional(...first);
+    if (verb === "removed") context.optional?.(first + rounds); // The last release may run this worker, too.
     if (verb === "removed" && (job.steps ?? []).every((each) => each.attempt)) await step(first + rounds, verb, caught);
     if (verb === "try") {
       try {
@@ -189,13 +202,24 @@ worker.job(async (job, context) => {
       const answer = await context.waitForAny(names, WAIT);
       return answer && [answer.name, answer.value];
     }
-    if (verb === "versions") {
-      const name = second[code.replace("check ", "")];
-      if (name) await changedWork(first, name + rounds, "str");
-    }
+    if (verb === "varied") await block(hasChanged(third) ? second : first, rounds, caught);
+    if (verb === "undone") await undone(first + rounds, second, caught);
     if (verb === "changed") {
       const chosen = code !== "old" && (!third || (await context.patched("change"))) ? second : first;
       if (chosen) seen.push(await changedWork(chosen[0], chosen[1] + rounds, chosen[2]));
+    }
+  }
+
+  async function undone(name, how, caught) {
+    const undo = () => step(`${name} undo`, "plain", caught);
+    try {
+      if (how !== "retry" && isFirst("read")) throw new Error("connection refused");
+      await step(name, how === "retry" ? "down" : "plain", caught);
+    } catch (cause) {
+      if (how !== "finally") await undo();
+      throw how === "retry" ? new Retry("again", { cause }) : cause;
+    } finally {
+      if (how === "finally") await undo();
     }
   }
 
@@ -245,9 +269,8 @@ worker.job(async (job, context) => {
   return seen.length > 0 ? [...trace, { seen }] : trace;
 });
 
-if (code.startsWith("check")) {
-  const { added, removed } = code === "check" ? {} : JSON.parse(readFileSync(`${folder}/accepted`));
-  const { findings, passed } = await worker.check({ acceptAdded: added, acceptRemoved: removed });
+if (code === "check") {
+  const { findings, passed } = await worker.check();
   for (const finding of findings) console.log(JSON.stringify(finding));
   process.exitCode = passed ? 0 : 1;
 } else await worker.run({ untilEmpty: true });

@@ -2,13 +2,11 @@
 
 Arguments: the node, a directory, after how many chances to interrupt itself (0: never; "each": at each new point of a
 program), how ("stop" or "kill"), the rule to switch off (0: none), and the code ("old" or "new") for a program with a
-change. With the code "check", the new code only checks the jobs. With a key in `STEPS_KEY`, the worker encrypts. In a
-series, the code is the number of a version, after "check " for a check with the changes in the file `accepted`.
+change. With the code "check", the new code only checks the jobs. With a key in `STEPS_KEY`, the worker encrypts.
 """
 
 from __future__ import annotations
 
-import json
 import logging
 import os
 import signal
@@ -79,8 +77,4 @@ if __name__ == "__main__":
     switch_off(int(RULE))
     if CODE == "check":
         main(["check", "__main__:worker", "--json"])
-    if CODE.startswith("check "):
-        accepted = json.loads(Path(FOLDER, "accepted").read_text())
-        flags = [f"--accept-{change}={name}" for change, names in accepted.items() for name in names]
-        main(["check", "__main__:worker", "--json", *flags])
     worker.run(until_empty=True)

@@ -10,6 +10,8 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import cached_property
+from itertools import count
 from pathlib import Path
 from typing import Any
 
@@ -44,8 +46,16 @@ class World:
     def has_never_waited(self):
         return all(step.attempt for step in self.context.job.steps)
 
-    def name_in_version(self, names):
-        return names[int(self.code.removeprefix("check "))]
+    def has_changed(self, run):
+        return self.code == "new" and self._run_at_detour >= run
+
+    @cached_property
+    def _run_at_detour(self):
+        return next(number for number in count(1) if self._is_first(f"run {number}"))
+
+    def read(self, name):
+        if self._is_first(f"read {name}"):
+            raise ConnectionError
 
     def work(self, name, kind, caught):
         self.interrupt(self.context, self._is_first(f"before {name}"))

@@ -15,7 +15,17 @@ export interface Match {
   isBase: boolean;
 }
 
-const BUILT_IN = [Error, AggregateError, EvalError, RangeError, ReferenceError, SyntaxError, TypeError, URIError];
+const BUILT_IN = [
+  Error,
+  AggregateError,
+  EvalError,
+  RangeError,
+  ReferenceError,
+  SuppressedError,
+  SyntaxError,
+  TypeError,
+  URIError,
+];
 
 /** The names of the classes between the class of this prototype and `Error`, nearest first. */
 export function basesOf(prototype: object): string[] {

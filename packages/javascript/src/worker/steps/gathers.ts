@@ -49,12 +49,6 @@ export class Gathers {
     if (flow.refusesCalls) return flow.refuse();
     flow.begin([name]);
     const gathered = partName(name, GATHERED);
-    const isOpen = !stored.results.has(gathered) && !stored.errors.has(gathered);
-    const skipped = isOpen && jobs.length > 0 && flow.check?.skip(name);
-    if (skipped) {
-      await flow.checkNew([name]);
-      return { outcomes: jobs.map(() => parsed(skipped.value)) };
-    }
     const timeout = partName(name, TIMEOUT);
     const names = seconds === undefined ? [name] : [name, timeout];
     const wait = { names, seconds: Math.max(seconds ?? SECONDS_MAX, 0) };
