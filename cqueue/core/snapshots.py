@@ -11,6 +11,7 @@ from __future__ import annotations
 import struct
 from collections import deque
 from collections.abc import Iterator
+from itertools import groupby
 from typing import Any, Final
 
 import msgspec
@@ -21,7 +22,7 @@ from cqueue.core.handlers.idempotency import ClientSession, IdempotencyStore, Re
 from cqueue.core.lifecycle import expiry, queue_limits, turns
 from cqueue.core.lifecycle.finished_lists import load_finished
 from cqueue.core.lifecycle.queue_limits import plan_key_refill, plan_refill
-from cqueue.core.memory.job_memory import BEYOND_SIZE_BYTES, RESERVED_FOR_NEW_BYTES, book, carried, carried_by
+from cqueue.core.memory.job_memory import BEYOND_SIZE_BYTES, RESERVED_FOR_NEW_BYTES, book, carried_by
 from cqueue.core.state.children import Family, Sweep
 from cqueue.core.state.deduplication import Delivered, Deliveries, Sessions, SessionState
 from cqueue.core.state.early_deletions import EarlyDeletion
@@ -53,11 +54,11 @@ RESTORE_SKIPS: Final = 10**12
 between the backup and the loss of the cluster: at 100,000 a second, this many take 115 days. JSON
 numbers are exact up to 2**53, which is enough for 9,000 restores."""
 BLOCK_BYTES_MAX: Final = 4 * 1024 * 1024
-"""The size of the buffer for encoding one block of jobs. The jobs of a larger block are encoded one by one."""
-_JOB_BYTES_MAX: Final = 2 * 1024 * 1024
-"""A larger job is encoded step by step, because a full node may lack the memory for a copy of it."""
+"""The size of the buffer for encoding jobs. A larger job is encoded in parts, because a full node cannot copy it."""
+_PIECE_BYTES: Final = 256 * 1024
+"""The size of the pieces in which that buffer is passed on."""
 _ITEMS_AT_A_TIME: Final = 256
-"""How many jobs of a block, or items of another list, form one piece. A schedule may have up to 64 KiB."""
+"""How many items of a list other than the jobs form one piece. A schedule may have up to 64 KiB."""
 _JOBS_AT_A_TIME: Final = 4_096
 """Jobs that are decoded at once."""
 _NO_JOB: Final = Raw(b"\xc0")
@@ -223,23 +224,53 @@ def _encode_in_parts(value: object) -> Iterator[bytes]:
 
 
 def _encode_block(block: list[Job | None], bytes_max: int) -> Iterator[bytes]:
-    """Encode the jobs of a block, if possible without referring to any of them from Python.
+    """Encode the jobs of a block without referring to their data from Python.
 
-    That would change the job's reference count, so that a forked process would get its own copy of the memory page. For
-    small jobs, these pages are half of the state.
+    Even `len(job.payload)` changes the payload's reference count, so that a forked process gets its own copy of that
+    memory page. So only the encoder finds out how many jobs fit into its buffer.
     """
+    start = 0
+    count = len(block)
+    while start < len(block):
+        # A slice refers to the jobs themselves. For small jobs, their pages are half of the state.
+        jobs = block if count >= len(block) else block[start : start + count]
+        encoded = _encode_within(jobs, bytes_max)
+        if encoded is None and len(jobs) > 1:
+            count = len(jobs) // 2
+            continue
+        start += len(jobs)
+        if encoded is None:
+            yield from _encode_in_parts(jobs[0])
+            continue
+        if 2 * len(encoded) < bytes_max:
+            count = min(2 * count, len(block) - 1)
+        yield from _copy_in_pieces(encoded)
+        del encoded  # before the next buffer is allocated
+
+
+def _encode_within(jobs: list[Job | None], bytes_max: int) -> memoryview | None:
+    """The encoded jobs one after another, without the gaps between them; None if they need more than `bytes_max`."""
     buffer = bytearray(bytes_max)
     try:
         with memoryview(buffer):  # a buffer cannot grow while it has a view
-            _encoder.encode_into(block, buffer)
+            _encoder.encode_into(jobs, buffer)
     except BufferError:
-        for job in filter(None, block):
-            yield from _encode_in_parts(job) if carried(job) > _JOB_BYTES_MAX else (_encode(job),)
-    else:
-        # Joining the whole block would copy it, and a full node may lack the memory for that copy.
-        jobs = [job for job in _split(buffer) if job != _NO_JOB]
-        for start in range(0, len(jobs), _ITEMS_AT_A_TIME):
-            yield b"".join(jobs[start : start + _ITEMS_AT_A_TIME])
+        return None
+    view = memoryview(buffer)
+    start = len(_array_head(len(jobs)))
+    end = 0
+    for is_gap, items in groupby(_split(buffer), _NO_JOB.__eq__):
+        size = sum(map(len, items))
+        if not is_gap:
+            view[end : end + size] = view[start : start + size]
+            end += size
+        start += size
+    return view[:end]
+
+
+def _copy_in_pieces(encoded: memoryview) -> Iterator[bytes]:
+    for start in range(0, len(encoded), _PIECE_BYTES):
+        yield bytes(encoded[start : start + _PIECE_BYTES])
 
 
 def load(data: Piece) -> tuple[State, Sessions, IdempotencyStore]:
