@@ -1,7 +1,7 @@
 # The steps of a release; see docs/contributing/releasing.md.
 
 # The last commit of the previous release. A clone may have no tags.
-RELEASED := e47fe55d
+RELEASED := e96ba98a
 HAS_NOTES = grep -q '^\#\# $(VERSION) ' CHANGELOG.md
 
 changelog: $(DEV) ## put this version's notes in front of those in CHANGELOG.md, unless it has them

@@ -34,6 +34,7 @@ COMMITS: Final = {
     14: "cf7d68bc",
     15: "0a9709f6",
     16: "e47fe55d",
+    17: "e96ba98a",
 }
 """The releases that are not the last commit of their level."""
 _LEVEL: Final = re.compile(r"^LEVEL: Final = (\d+)$", re.MULTILINE)

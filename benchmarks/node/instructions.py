@@ -24,7 +24,7 @@ from benchmarks.harness.lifecycles import BATCH, LIFECYCLES, Runner
 from benchmarks.harness.load import Connection, WrongAnswer, rendered
 from tools.releases import ROOT, NoHistory, export, variables_of
 
-RELEASE: Final = "e47fe55d"
+RELEASE: Final = "e96ba98a"
 """The commit of the last release."""
 RATIO_MAX: Final = 1.03
 _START_S_MAX: Final = 600.0

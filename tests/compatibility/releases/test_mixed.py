@@ -204,8 +204,8 @@ def test_the_data_of_an_older_version_opens_as_the_first_of_several_clusters(
 
 
 def test_a_settings_file_is_applied_through_nodes_of_both_versions(start_cluster, older):
-    """The older node would refuse a `null`, and the cluster cannot record a chosen 5 yet."""
-    new, old, _ = start_cluster(durable=True, variables=older).nodes
+    """At the level that is held, the cluster cannot record a chosen 5."""
+    new, old, _ = start_cluster(durable=True, variables={**older, "CQUEUE_HOLD_LEVEL": str(LEVEL_MIN)}).nodes
     wait_level([new], LEVEL_MIN)
     restart(new, {})
     assert old.call("PATCH", "/queues/mail", {"max_attempts": 2}).status == 200
@@ -221,7 +221,7 @@ def test_a_settings_file_is_applied_through_nodes_of_both_versions(start_cluster
 
 def test_a_cluster_without_data_directories_is_upgraded_one_node_at_a_time(start_cluster, older):
     nodes = start_cluster(variables=older).nodes
-    wait_level(nodes, LEVEL_MIN)
+    wait_level(nodes, LEVEL - 1)
     ids = nodes[0].call("PUT", "/jobs/enqueue", [{}] * 3).body["ids"]
     for node in nodes:
         restart(node, {})

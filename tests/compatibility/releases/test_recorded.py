@@ -25,6 +25,7 @@ TOO_RARE: Final = (
     "ambiguous_answers_are_refused",
     "answers_ignore_key_order",
     "cancel_reaches_descendants",
+    "edits_follow_runs",
     "erasure_spares_shared_limits",
     "failure_groups_have_shares",
     "fan_outs_are_bounded",
