@@ -33,10 +33,10 @@ from cqueue import forking
 if {keeps}:
     forking.keep_freed_memory()
 for _ in range(100):
-    large = [b"x" * size for size in (400_000, 500_000, 600_000)]
+    large = [b"x" * size for size in (1_400_000, 1_500_000, 1_600_000)]
     before = resource.getrusage(resource.RUSAGE_SELF).ru_minflt
     del large
-    large = [b"x" * size for size in (400_000, 500_000, 600_000)]
+    large = [b"x" * size for size in (1_400_000, 1_500_000, 1_600_000)]
     del large
 print(resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before)
 """

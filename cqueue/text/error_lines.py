@@ -218,3 +218,17 @@ def _last(is_found: Callable[[str], object], error: str, starts: list[int], othe
 
 def _last_start(error: str) -> int:
     return error.rstrip().rfind("\n") + 1
+
+
+def shortened(error: str, chars_max: int) -> str:
+    """Cut an error to at most `chars_max` characters, so that its main line, which names the exception, stays.
+
+    The cut is at the start if possible. With a long message it is in the middle, and with many frames, too, the main
+    line is repeated at the top.
+    """
+    if len(error) <= chars_max:
+        return error
+    line = last_line(error)
+    starts = "", error[: chars_max // 2], f"{line}\n"
+    cuts = [f"{start}…{error[len(start) + 1 - chars_max :]}" for start in starts]
+    return next((cut for cut in cuts if last_line(cut) == line), cuts[-1])

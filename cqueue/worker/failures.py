@@ -43,7 +43,7 @@ def _prepare_failure(record: logging.LogRecord) -> bool:
     record.sentence = "{type} #{id} failed in attempt {attempt}: {error}".format_map(vars(record)["fields"])
     if record.exc_info and record.exc_info[1] is not None:
         with suppress(Exception):  # see `outcomes.raised`
-            record.exc_text = traceback_of(record.exc_info[1])
+            record.exc_text = logs.printable(traceback_of(record.exc_info[1]))
     return True
 
 
