@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import io
 import json
+import tracemalloc
 from datetime import datetime
+from functools import partial
 
 import pytest
 from hypothesis import given
@@ -13,6 +15,7 @@ from hypothesis import strategies as st
 from cqueue.errors import Refused
 from cqueue.text.decoding import is_deeper_than
 from cqueue.web.http import request_body
+from cqueue.web.schemas import enqueue, settle
 from cqueue.web.schemas.fields import time_text
 
 
@@ -69,3 +72,32 @@ TRICKY = st.text('[]{}"\\a')
 def test_the_depth_is_that_of_the_decoded_value(value):
     data, levels = json.dumps([value]).encode(), _levels_of([value])
     assert (is_deeper_than(levels - 1, data), is_deeper_than(levels, data)) == (True, False)
+
+
+EMPTY_JOBS = b"[%b{}]" % (b"{}," * 300_000)
+CONCLUDE = partial(settle.VERBS["conclude"].of_one, job_id=1)
+
+
+@pytest.mark.parametrize(
+    ("read", "body", "pointer"),
+    [
+        (enqueue.operation_of, b" %b" % EMPTY_JOBS, ""),
+        (CONCLUDE, b'{"lease_token": 1, "enqueue": %b}' % EMPTY_JOBS, "/enqueue"),
+    ],
+    ids=["enqueue", "next jobs"],
+)
+def test_a_list_that_is_far_too_long_is_refused_before_it_is_decoded(read, body, pointer):
+    tracemalloc.start()
+    try:
+        with pytest.raises(Refused, match="expected an array of length <= ") as refused:
+            read(body)
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert (refused.value.code, refused.value.pointer) == ("invalid_field", pointer)
+    assert peak_bytes < 12_000_000
+
+
+def test_payloads_may_have_any_number_of_objects():
+    operation, _ = enqueue.operation_of(b'[{"payload": %b}, {"payload": 2.0}]' % EMPTY_JOBS)
+    assert [new.payload for new in operation.jobs] == [EMPTY_JOBS, b"2.0"]
