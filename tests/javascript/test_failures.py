@@ -32,10 +32,10 @@ def test_failures_are_grouped_by_their_innermost_cause(q, run):
 
 def test_a_huge_error_is_cut_in_the_log(q, run):
     q.enqueue(max_attempts=1)
-    lengths = run("""
+    shown = run("""
         const lengths = [];
-        const log = (event, fields) => event === "job_failed" && lengths.push(fields.error.length);
-        const worker = new Worker(undefined, { log, parkBugs: true });
+        const note = (event, fields) => event === "job_failed" && lengths.push(fields.error.length);
+        const worker = new Worker(undefined, { log: note, parkBugs: true });
         worker.job(async (job, context) => {
           await context.step("charge", () => 1);
           throw new ReferenceError("x".repeat(1e6));
@@ -43,7 +43,7 @@ def test_a_huge_error_is_cut_in_the_log(q, run):
         await worker.run({ untilEmpty: true });
         show(lengths);
     """)
-    assert lengths == [65_536]
+    assert shown == [[65_536]]
 
 
 def test_the_middleware_of_the_reference_reports_the_fifth_failure_and_the_death(q, run):
