@@ -129,3 +129,17 @@ def test_bun_runs_the_main_example(folder: Path, run: Run, q: LocalQueue) -> Non
     """As the guide has it."""
     (folder / "bundle" / "main.js").write_text(blocks_of(GUIDE, "js")[0].replace("localhost:3000", q.address))
     assert 'sentTo: "ada@example.org"' in run("bundle", BIN / "bun", "main.js")
+
+
+def test_bun_parks_a_job_before_a_renamed_step(folder: Path, run: Run, q: LocalQueue) -> None:
+    """Its stack traces do not show whether a step is in a branch."""
+    (folder / "bundle" / "renamed.mjs").write_text("""
+        import { Worker } from "cqueue-client";
+        await new Worker().job(async (job, { step, sleep }) => {
+          await step(job.steps ? "pay" : "charge", () => 1);
+          await sleep("pause", { seconds: 0 });
+        }).run({ untilEmpty: true });
+    """)
+    q.enqueue()
+    run("bundle", BIN / "bun", "renamed.mjs")
+    assert "would begin pay" in q.get(1).parked.reason

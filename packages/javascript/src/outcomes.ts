@@ -39,6 +39,11 @@ export function isInBranch(): boolean {
   return framesUpToHandler()?.includes("async Promise.") ?? true;
 }
 
+/** Like `isInBranch`, but never under Bun, whose stack traces end at the promise of a step, and so always leave doubt. */
+export function isTracedToBranch(): boolean {
+  return !process.versions.bun && isInBranch();
+}
+
 /** Whether `Promise.race` has called this code. */
 export function isCalledByRace(): boolean {
   return framesUpToHandler()?.includes(".race (<anonymous>)") ?? false;
