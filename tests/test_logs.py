@@ -138,3 +138,70 @@ def test_only_the_console_shows_the_sentence_of_a_warning(form: str, end: str) -
     program = PROGRAM.format(form=form) + "log.warning('job_stuck', sentence='Stuck', id=7)"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
     assert done.stderr.endswith(end)
+
+
+def printed(program: str) -> str:
+    """What a program writes to stderr."""
+    start = "import logging, sys\nfrom cqueue import logs\n"
+    return subprocess.run([sys.executable, "-c", start + program], capture_output=True, text=True, check=True).stderr
+
+
+SECRETS = r"""
+from collections import UserString
+url = "https://shop/v1?password=" + "planted"
+log = logging.getLogger("library")
+log.info("called %s", url, stack_info=True)
+log.info("called", extra={"url": UserString(url), "request": {"urls": [url], url: 1}, "odd": {(1, 2): url}})
+log.info('"quoted" \\ %s\n', url)
+try:
+    raise OSError(url)
+except OSError:
+    log.exception("failed")
+logs.of("cqueue.some").info("job_seen", urls=[url])
+logs.of("cqueue.some").say("job_seen", url, url=url)
+logs.of("cqueue.some").info_each("job_seen", [(0, {"url": url})])
+"""
+
+
+@pytest.mark.usefixtures("subprocesses")
+@pytest.mark.parametrize("form", ["json", "console"])
+def test_every_line_is_masked_whoever_wrote_it(form: str) -> None:
+    text = printed(f"logs.configure('info', {form!r}){SECRETS}")
+    assert "planted" not in text
+    assert text.count("https://shop/v1?password=***") == 10
+    if form == "json":
+        assert json.loads(text.splitlines()[2])["message"] == '"quoted" \\ https://shop/v1?password=***\n'
+        assert all(map(json.loads, text.splitlines()))
+
+
+@pytest.mark.usefixtures("subprocesses")
+def test_the_report_of_a_wrong_logging_call_is_masked() -> None:
+    text = printed("logs.configure('info', 'json'); logging.info('called', '/v1?token=' + 'planted')")
+    assert "not all arguments converted" in text
+    assert text.endswith("Arguments: ('/v1?token=***',)\n")
+
+
+@pytest.mark.usefixtures("subprocesses")
+def test_another_handler_gets_the_original_record() -> None:
+    program = "logs.configure('info', 'json'); logging.root.addHandler(logging.StreamHandler())\n"
+    ours, theirs = printed(program + "logging.info('%s', '/v1?token=a')").splitlines()
+    assert (json.loads(ours)["message"], theirs) == ("/v1?token=***", "/v1?token=a")
+
+
+@pytest.mark.usefixtures("subprocesses")
+@pytest.mark.parametrize("name", ["httpx", "httpx2"])
+@pytest.mark.parametrize(
+    ("setup", "count"),
+    [
+        ("logs.configure('info', 'json')", 0),
+        ("logs.configure('debug', 'json')", 1),
+        ("log.setLevel('INFO'); logs.configure('info', 'json')", 1),
+        ("logging.root.setLevel('INFO'); logs.configure('info', 'json')", 1),
+        ("logs.configure('info', 'json'); log.setLevel('INFO')", 1),
+        ("logs.configure('info', 'json'); log.addHandler(logging.StreamHandler())", 1),
+        ("logs.configure('info', 'json'); logging.basicConfig(level='INFO', force=True)", 1),
+    ],
+)
+def test_the_line_for_each_request_is_printed_only_if_the_program_asks(name: str, setup: str, count: int) -> None:
+    text = printed(f"log = logging.getLogger({name!r}); {setup}; log.info('HTTP Request'); log.warning('broke')")
+    assert (text.count("HTTP Request"), "broke" in text) == (count, True)

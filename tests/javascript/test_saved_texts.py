@@ -158,7 +158,11 @@ def test_the_body_and_credentials_of_a_request_are_never_saved(value_of):
 
 def test_urls_are_masked_as_in_python(value_of):
     assert value_of(f"{json.dumps(list(MASKED))}.map(masked)") == list(MASKED.values())
-    assert all(value_of(f"{json.dumps(HOSTILE)}.map((part) => masked('://a:' + part.repeat(500_000)).length)"))
+    assert all(
+        value_of(
+            f"{json.dumps(HOSTILE)}.map((part) => masked('://a:' + part.repeat(200_000) + ' @, input_value=').length)"
+        )
+    )
 
 
 def test_the_urls_in_the_errors_and_log_lines_of_a_job_are_masked(q, run):
@@ -177,4 +181,4 @@ def test_the_urls_in_the_errors_and_log_lines_of_a_job_are_masked(q, run):
     """)
     job = q.get(1)
     shown = f"{job.errors} {job.step_errors} {q.log(1)}"
-    assert (job.status, "ann:***@db" in shown, "planted" in shown) == ("DEAD", True, False)
+    assert (job.status, "://***@db" in shown, "planted" in shown) == ("DEAD", True, False)

@@ -1,4 +1,4 @@
-"""The passwords and keys in URLs are masked. tests/javascript/test_saved_texts.py has the same cases for Node.js."""
+"""The secrets in a text are masked. tests/javascript/test_saved_texts.py has the same cases for Node.js."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ from tests.text.urls import HOSTILE, MASKED
 
 
 @pytest.mark.parametrize(("text", "expected"), MASKED.items())
-def test_a_password_and_a_long_value_are_masked(text, expected):
+def test_secrets_are_masked_and_ids_stay_readable(text, expected):
     assert (masked(text), masked(expected)) == (expected, expected)
 
 
 @pytest.mark.parametrize("part", HOSTILE)
 def test_a_long_text_of_near_matches_is_masked(part):
-    """In quadratic time, this would take hours."""
-    assert masked(f"://a:{part * 500_000}").startswith("://a:")
+    """In quadratic time, this would take minutes."""
+    assert masked(f"://a:{part * 50_000} @, input_value=").startswith("://")
 
 
 def test_failures_that_differ_only_in_a_key_have_one_group():

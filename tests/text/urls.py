@@ -1,22 +1,75 @@
-"""Texts with URLs, for the tests of masking in both languages."""
+"""Texts with secrets, for the tests of masking in both languages."""
 
 from typing import Final
 
+READABLE: Final = (
+    "https://shop/orders/550e8400-e29b-41d4-a716-446655440000?page=3&sort_key=date&max_tokens=9&token_type=bearer",
+    "https://git/commits/9fceb02d0ae598e95dc970b74767f19372d61af8/01ARZ3NDEKTSV4RRFFQ69G5FAV",
+    "https://pay/ch_3MtwBwLkdIwHu7ix28a3tqPa/file-XjGxS3KTG0uNmNOK362iJua3/SM0123456789abcdef0123456789abcdef",
+    "https://Shop7Of9Customers2026/getUserByIdAndName/Invoice_2026-01-01_000123.pdf/Q3_REPORT_for_ACME",
+    "at file:///cache/AbCd1234EfGh5678Ij/app.js:3, in /cache/AbCd1234EfGh5678Ij/app.py",
+    "connect(host=host, password=password, token=token)",
+    "age\n  No number [type=a, input_value='abc', input_type=str]\nname\n  [type=b, input_value=None, input_type=None]",
+)
 MASKED: Final = {
-    "no postgres://ann:s3cret@db:5432/shop": "no postgres://ann:***@db:5432/shop",
-    "redis://:p@ss#1@cache": "redis://:***@cache",
-    "mysql://ann@azure:s3cret@db": "mysql://ann@azure:***@db",
+    "no postgres://ann:s3cret@db:5432/shop": "no postgres://***@db:5432/shop",
+    "redis://:p@ss#1@cache": "redis://***@cache",
+    "mysql://ann@azure:s3cret@db": "mysql://***@db",
     "url: /v1?page=3&key=0123456789abcdef (refused)": "url: /v1?page=3&key=*** (refused)",
     "'https://s3/a?X-Amz-Signature=ab%2F+/,;!*456789abc=&a[b]=0123456789abcdef'": "'https://s3/a?X-Amz-Signature=***&a[b]=***'",
     "https://shop/v1?key=0123456789abcde": "https://shop/v1?key=0123456789abcde",
     "https://shop:8080?to=ann@shop": "https://shop:8080?to=ann@shop",
     "https://shop:8080/users/ann@shop": "https://shop:8080/users/ann@shop",
-    "s3://AKIA:ab/c+d@bucket/a": "s3://AKIA:***@bucket/a",
-    "https://0123456789abcdef@git/a.git, http://0123456789abcdef:@api": "https://***@git/a.git, http://***:@api",
+    "s3://AKIA:ab/c+d@bucket/a": "s3://***@bucket/a",
+    "https://0123456789abcdef@git/a.git, http://0123456789abcdef:@api": "https://***@git/a.git, http://***@api",
     "https://a-shop-with-a-long-name?to=ann@shop": "https://a-shop-with-a-long-name?to=ann@shop",
     "http://[::1]:80/ann@shop": "http://[::1]:80/ann@shop",
-    "ssh://git@host:22 failed": "ssh://git@host:22 failed",
+    "ssh://git@host:22 failed": "ssh://***@host:22 failed",
+    "https://ghp_1:x-oauth-basic@git/a.git": "https://***@git/a.git",
+    "/v1?user=ann&password=a;b&Api-Key=c&page=3": "/v1?user=ann&password=***&Api-Key=***&page=3",
+    "/v1?user[password]=a&user%5Bpwd%5D=b#access_token=c": "/v1?user[password]=***&user%5Bpwd%5D=***#access_token=***",
+    "jdbc:sqlserver://db;user=sa;password=a&b;encrypt=true": "jdbc:sqlserver://db;user=sa;password=***;encrypt=true",
+    "Server=db; PWD={a; b};AccountKey=c/d==;Secret='e f';": "Server=db; PWD=***;AccountKey=***;Secret=***;",
+    "host=db password=a port=5432, user=ann password='b c'": "host=db password=*** port=5432, user=ann password=***",
+    "https://hooks/services/T01/B02/Zk3vQ9xLm2Rt7BwYc5Hn8JdP.": "https://hooks/services/T01/B02/***.",
+    "https://hooks/qHxTbLwZcKmRvNsJdYfGpAeU/x": "https://hooks/***/x",
+    "url: /bot1102:AAH-d9qTcvCH1v_GWJxfSeof-SAs0K5PALD/send": "url: /bot1102:***/send",
+    "broken by 'Timeout()': /a/Zk3vQ9xLm2Rt7BwYc5Hn8JdP": "broken by 'Timeout()': /a/***",
+    '"POST /a/Zk3vQ9xLm2Rt7BwYc5Hn8JdP HTTP/1.1" 200': '"POST /a/*** HTTP/1.1" 200',
+    "[type=missing, input_value={'pin': 1}, input_type=dict]": "[type=missing, input_value=***, input_type=dict]",
+    "[type=a, input_value='12345678', input_type=str]": "[type=a, input_value=***, input_type=str]",
+    "[type=a, input_value=Row(\n1), input_type=Row]": "[type=a, input_value=***, input_type=Row]",
+    "db.password\n  Short [type=a, input_value='abc', input_type=str]": (
+        "db.password\n  Short [type=a, input_value=***, input_type=str]"
+    ),
+    **{text: text for text in READABLE},
 }
 """What each text becomes."""
-HOSTILE: Final = ("://", "://a:", ":", "a:", "1", "?", "?a", "?a=", "&a=b", "=", "@", "/", "://a:b/")
+HOSTILE: Final = (
+    "://",
+    "://a:",
+    ":",
+    "a:",
+    "1",
+    "?",
+    "?a",
+    "?a=",
+    "&a=b",
+    "=",
+    "@",
+    "/",
+    "://a:b/",
+    "://a/",
+    "://a",
+    "aB",
+    "GET /",
+    "=a password='",
+    ";",
+    ";pwd={",
+    ";pwd='",
+    "; a",
+    "#",
+    "token\n",
+    ", input_value=",
+)
 """Parts of matches, which a test repeats."""

@@ -393,7 +393,7 @@ def test_the_urls_in_the_errors_and_log_lines_of_a_job_are_masked(q, caplog, kin
     handle = sync.enqueue()
     q.run_due(app, retries=True)
     shown = f"{q.get(handle.id)!r} {q.get(handle.id).errors} {q.get(handle.id).parked} {q.log(handle.id)} {caplog.text}"
-    assert ("ann:***@db" in shown, "planted" in shown) == (True, False)
+    assert ("://***@db" in shown, "planted" in shown) == (True, False)
 
 
 def test_results_and_the_lines_of_a_task_are_not_masked(q):
