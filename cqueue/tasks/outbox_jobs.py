@@ -10,6 +10,7 @@ from cqueue.client.clusters import ClusterReader, clusters_of
 from cqueue.client.job_checks import check_declared
 from cqueue.client.job_fields import Job, NewJob
 from cqueue.client.models import Enqueued
+from cqueue.client.requests.own_keys import shares_key
 from cqueue.client.requests.request import cursor_after, seconds_of
 from cqueue.client.sync_client import Client
 from cqueue.errors import Refused
@@ -88,6 +89,8 @@ class OutboxJob:
 
     def _was_duplicate_of(self, job: Job, client: Client) -> bool:
         """Whether a job with the call's unique key still had that key at the time of the call."""
+        if job.type != self.fields.get("type") and not shares_key(self.fields):
+            return False
         if window := self.fields.get("unique_seconds"):
             return (self._called_at - job.created_at).total_seconds() < seconds_of(window)
         freed_at = job.finished_at

@@ -32,3 +32,6 @@ TIMED_OUT: Final = "timed out after "
 
 WHOLE_BATCH: Final = "Raised for the whole batch\n"
 """Begins the error of a job whose batch function has raised. The job's last retry then runs alone, too."""
+
+KEY_OF_OTHER_TYPE: Final = "a job of another type holds the unique key"
+"""Begins the refusal of an enqueue. A worker parks the workflow whose call gets it."""

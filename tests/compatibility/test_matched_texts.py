@@ -9,7 +9,13 @@ import urllib3
 
 from cqueue.testing import LocalQueue
 from cqueue.worker import children
-from tests.compatibility.matched_texts import CHILD_TIMED_OUT, UNKNOWN_FIELD, UNKNOWN_PARAMETER, UNKNOWN_TASK
+from tests.compatibility.matched_texts import (
+    CHILD_TIMED_OUT,
+    KEY_OF_OTHER_TYPE,
+    UNKNOWN_FIELD,
+    UNKNOWN_PARAMETER,
+    UNKNOWN_TASK,
+)
 
 
 def test_the_refusal_of_an_unknown_field_is_its_pointer_and_the_pinned_text(cqueue_queue: LocalQueue) -> None:
@@ -24,6 +30,12 @@ def test_the_refusal_of_an_unknown_field_is_its_pointer_and_the_pinned_text(cque
 def test_the_refusal_of_an_unknown_parameter_matches_the_pinned_pattern(cqueue_queue: LocalQueue) -> None:
     refusal = urllib3.request("GET", f"http://{cqueue_queue.address}/jobs?colour=1").json()
     assert re.search(UNKNOWN_PARAMETER.format(name="colour"), refusal["detail"])
+
+
+def test_the_refusal_of_a_key_of_another_type_begins_with_the_pinned_text(cqueue_queue: LocalQueue) -> None:
+    jobs = [{"type": kind, "unique_key": "7"} for kind in ("invoice", "ship")]
+    refusal = urllib3.request("PUT", f"http://{cqueue_queue.address}/jobs/enqueue", json=jobs).json()
+    assert refusal["detail"].startswith(KEY_OF_OTHER_TYPE)
 
 
 def test_a_worker_stores_the_pinned_reason_for_a_child_that_timed_out() -> None:

@@ -81,6 +81,18 @@ def test_a_running_relay_moves_new_rows(outbox: Outbox, q: LocalQueue, relay: St
     assert running.stop() == 0
 
 
+def test_a_row_with_the_unique_key_of_another_type_is_set_aside(
+    outbox: Outbox, q: LocalQueue, relay: StartRelay
+) -> None:
+    keyed = [{"payload": number, "type": kind, "unique_key": "7"} for number, kind in enumerate(("invoice", "ship"))]
+    outbox.add(*keyed, {"payload": 2})
+    running = relay()
+    eventually(lambda: payloads(q) == [0, 2])
+    eventually(lambda: outbox.rows() == [(1,)])
+    assert "job of another type" in outbox.rows("error")[0][0]
+    running.stop()
+
+
 def test_a_bad_row_is_set_aside_and_stops_no_other(
     outbox: Outbox, q: LocalQueue, relay: StartRelay, ports: Ports
 ) -> None:

@@ -12,11 +12,12 @@ from tests.support import SEED
 
 
 def new_job(rng, last_id):
-    is_edit = rng.random() < 0.8
+    is_edit = rng.random() < 0.6
     options = Options(
         unique=Unique(rng.choice("kkl"), "unfinished" if is_edit else rng.choice(("unfinished", "queued"))),
-        debounce_ms=0 if is_edit or rng.random() < 0.5 else None,
+        debounce_ms=0 if is_edit or rng.random() < 0.3 else None,
         follows_run=is_edit,
+        shares_key=not is_edit and rng.random() < 0.3,
         delay_ms=rng.choice((0, 0, 0, 500)),
         expires_in_ms=rng.choice((0, 0, 0, 700)),
         max_attempts=rng.choice((0, 0, 1)),
@@ -24,7 +25,7 @@ def new_job(rng, last_id):
         on_failure=rng.choice(("", "undo")),
         depends_on=DependsOn((last_id,)) if last_id and rng.random() < 0.05 else None,
     )
-    return ops.NewJob("index", b"%d" % rng.randrange(99), options=options)
+    return ops.NewJob(rng.choice(("index", "index", "render")), b"%d" % rng.randrange(99), options=options)
 
 
 def next_operation(rng, queue, number):
@@ -45,6 +46,7 @@ def next_operation(rng, queue, number):
             ops.Conclude([ops.Conclusion(*lease)]),
             ops.Fail([ops.FailedAttempt(*lease, "e", retryable=rng.random() < 0.8)]),
             ops.Release([ops.Held(*lease, rng.choice((0, 300)))]),
+            ops.Release([ops.Held(*lease, parked="unknown argument")]),
             ops.Progress([ops.Report(*lease, steps=(("a", b"1"),))]),
             ops.Progress([ops.Report(*lease, step_errors=(ops.StepError("b", b'"e"', will_retry=True),))]),
             ops.Spawn([ops.Spawning(*lease, [new_job(rng, 0)], conclusion=ops.Conclusion(job.id))]),

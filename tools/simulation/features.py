@@ -24,7 +24,7 @@ FEATURES: Final = (
     "Options.delay_ms Changes.delay_ms SetQueue.delay_ms",
     "Options.expires_in_ms Changes.expires_in_ms SetQueue.expires_in_ms",
     "Options.max_attempts Options.backoff",
-    "Options.unique Options.debounce_ms Options.follows_run",
+    "Options.unique Options.debounce_ms Options.follows_run Options.shares_key",
     "Options.tags Changes.tags Dequeue.tags SetSchedule ChangeSchedule",
     "Options.depends_on",
     "Options.order_key",

@@ -421,6 +421,7 @@ class OperationGenerator:
             depends_on=self._depends_on(position) if self._chance(0.25) else None,
             debounce_ms=(debounce_ms := rng.choice((None, None, 0, 1_000))),
             follows_run=debounce_ms is not None and self._chance(0.5),
+            shares_key=self._chance(0.5),
             order_key=rng.choice(ORDER_KEYS),
             attributes=rng.choice(ATTRIBUTES),
             on_failure=rng.choice(("", "", "B")) if self._with_children else "",

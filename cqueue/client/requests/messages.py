@@ -47,8 +47,13 @@ def send(
         unique_key = key_of(start)
         queue = start.get("queue")
     body = encode_fields(fields | without_none({"queue": queue, "unique_key": unique_key}))
-    starting = None if start is None else enqueue(**start)
+    starting = None if start is None else enqueue(**_sharing_its_key(start))
     return Request("POST", "/jobs/answer", reader(Sent), body, RetryMode.WITH_KEY, start=starting)
+
+
+def _sharing_its_key(start: NewJob) -> NewJob:
+    """Let the start be a duplicate of any job that has just taken its key: the message is for that job then."""
+    return start if start.get("unique_replace") else {**start, "unique_scope": "unfinished"}
 
 
 def check_value(value: Any) -> None:

@@ -18,14 +18,14 @@ from cqueue.core.memory.job_memory import needed_by
 from cqueue.core.state.state import State
 from cqueue.core.types import constants
 from cqueue.core.types.jobs import FINISHED
-from cqueue.core.types.operations import Cancel, ChangeSchedule, Enqueue, Plan, Reach, SetSchedule
+from cqueue.core.types.operations import Cancel, ChangeSchedule, Enqueue, Plan, Reach, ScheduleSettings, SetSchedule
 from cqueue.core.types.results import Accepted, Enqueued, Refusal, ScheduleFound
 from cqueue.core.types.schedules import Outcome, Schedule
 
 
 def set_schedule(state: State, operation: SetSchedule) -> ScheduleFound | Refusal:
     """Create a schedule or change its settings. Its planned occurrences stay valid if its rule does not change."""
-    schedules, settings, name = state.schedules, operation.settings, operation.name
+    schedules, settings, name = state.schedules, _stored_settings(state, operation), operation.name
     known = schedules.get(name)
     if known is None and len(schedules) >= constants.SCHEDULES_MAX:
         return Refusal("too_many_schedules", f"there are {constants.SCHEDULES_MAX} schedules, no more can be made")
@@ -50,6 +50,14 @@ def set_schedule(state: State, operation: SetSchedule) -> ScheduleFound | Refusa
     _book(state, schedule, 1)
     schedules.put(schedule)
     return ScheduleFound(schedule)
+
+
+def _stored_settings(state: State, operation: SetSchedule) -> ScheduleSettings:
+    """The settings without `shares_key` while a member may lack that field, and would store another state."""
+    settings, job = operation.settings, operation.settings.job
+    if job.options is None or state.rules.keys_belong_to_types:
+        return settings
+    return replace(settings, job=replace(job, options=replace(job.options, shares_key=False)))
 
 
 def _exceeds_share(state: State, reach: Reach | None) -> bool:
@@ -120,7 +128,7 @@ def run_due_occurrences(state: State) -> list[Outcome]:
 
 
 def _run_occurrence(state: State, schedule: Schedule) -> tuple[Schedule, Outcome]:
-    """Process the first occurrence of a schedule. Without capacity for its job, it stays and is retried later."""
+    """Process the first occurrence of a schedule. If its job is refused, it stays and is retried later."""
     occurrence_ms, occurrences = schedule.slots[0], schedule.slots[1:]
     due_ms = occurrences[0] if occurrences else 0
     is_missed = occurrence_ms + constants.OCCURRENCE_LATE_MS < state.now_ms

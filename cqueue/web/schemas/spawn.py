@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from hashlib import sha256
 from typing import Annotated, Any, Final
 
 from msgspec import UNSET, Meta, UnsetType
 from msgspec.structs import replace
 
 from cqueue.core.types import constants
-from cqueue.core.types.operations import Conclusion, Held, Report, Spawn, Spawning
+from cqueue.core.types.operations import Conclusion, Held, NewJob, Report, Spawn, Spawning
 from cqueue.web.http.request_body import invalid_field
 from cqueue.web.schemas import enqueue, fields
 from cqueue.web.schemas.fields import about
@@ -84,11 +85,32 @@ def operation_of(body: Any, item: Conclusion | Held | Report) -> Spawn | None:
     if item.lease_token is None:
         raise invalid_field("/enqueue", "this field requires `lease_token`; send the token that came with the job")
     step = "" if step is UNSET else fields.check_printable(step, "/children")
-    new_jobs = enqueue.jobs_of(body.enqueue, "/enqueue")
+    new_jobs = _with_own_keys(enqueue.jobs_of(body.enqueue, "/enqueue"))
     alone = Spawning(item.id, item.lease_token, new_jobs, step, offset or 0, at_once=at_once or 0)
     if if_unread:
         alone = replace(alone, if_unread=tuple(if_unread), if_unread_from=body.if_unread_from or 0)
     return Spawn([_with_report(alone, item)])
+
+
+def _with_own_keys(news: list[NewJob]) -> list[NewJob]:
+    """Put its type into the unique key of each job that would be refused because of an earlier job of the report.
+
+    No wait could resolve that refusal, and the handler, which could catch it, has already returned.
+    """
+    first_types: dict[tuple[str, str], str] = {}
+    changed = list(news)
+    for position, new in enumerate(news):
+        if new.options is None or new.options.unique is None:
+            continue
+        unique = new.options.unique
+        first_type = first_types.setdefault((new.queue, unique.key), new.type)
+        if first_type == new.type or new.options.may_meet_other_type:
+            continue
+        key = f"{new.type} {unique.key}"
+        if len(key) > constants.UNIQUE_KEY_CHARS_MAX:
+            key = sha256(key.encode()).hexdigest()
+        changed[position] = replace(new, options=replace(new.options, unique=replace(unique, key=key)))
+    return changed
 
 
 def _with_report(spawning: Spawning, item: Conclusion | Held | Report) -> Spawning:

@@ -152,9 +152,9 @@ def test_a_job_that_replaces_another_takes_over_its_unique_key(queue: Driver, un
 def test_the_last_job_is_not_cancelled_if_it_cannot_be_replaced(queue: Driver, *, is_held: bool) -> None:
     """Another job has the unique key, so none is enqueued."""
     given_a_last_job(queue, is_held=is_held)
-    queue.enqueue("mail", queue="reports", unique=Unique("k"))
+    queue.enqueue("report", queue="reports", unique=Unique("k"))
     given_schedule(queue, job=NewJob("report", b"1", "reports", Options(unique=Unique("k"))), overlap="replace")
-    assert change(queue, "run") == Enqueued([2], [0], other_types={0: "mail"})
+    assert change(queue, "run") == Enqueued([2], [0])
     assert queue.statuses(1, 2) == ["IN_PROGRESS" if is_held else "QUEUED", "QUEUED"]
     assert not queue.job(1).cancel_requested
 

@@ -20,7 +20,7 @@ WINDOW = Unique("k", "window", 10_000)
 
 def is_taken(queue: Driver, unique: Unique) -> int | None:
     """The job that has the key, or None. A job that is added to find out is purged at once."""
-    [result] = queue.perform(Enqueue([NewJob("probe", b"null", options=Options(unique=unique))]))
+    [result] = queue.perform(Enqueue([NewJob("probe", b"null", options=Options(unique=unique, shares_key=True))]))
     assert isinstance(result, Enqueued)
     if result.duplicates:
         return result.ids[0]

@@ -43,6 +43,8 @@ def _options(options: Options):
         options = replace(options, debounce_ms=None)
     if options.debounce_ms is None or options.unique.scope != "unfinished":
         options = replace(options, follows_run=False)
+    if options.unique is None or options.unique.scope != "unfinished" or options.follows_run:
+        options = replace(options, shares_key=False)
     return None if options == Options() else options
 
 

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from cqueue.core.lifecycle.eviction import MARGIN, NEW_WORK, OF_TRANSIENT, Share
 from cqueue.core.memory.job_memory import CHILD_BYTES
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V1_0
+from cqueue.core.types.feature_level import V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V1_0, V3_0
 from cqueue.core.types.jobs import NEVER, Cleanup, Options, Origin, Parents, Status
 from cqueue.core.types.operations import Changes, Enqueue, NewJob, Reach, Redrive, Update
 from tools.simulation.model import children, cleanups, edits, given_up, own_values, retries, room, steps
@@ -82,6 +82,10 @@ def enqueue(
             added[position] = new
         ids.append(holder or (same[0] if same else state.last_job_id + len(added)))
     duplicates = [position for position in range(len(ids)) if position not in added]
+    if not all(may_be_dropped(state, news, ids, position) for position in duplicates):
+        return {"code": "unique_key_taken"}
+    for position in duplicates:
+        news[position] = as_repair(state, news[position], state.find(ids[position]))
     if state.rules >= V0_4 and not all(may_replace(state, news, ids, position) for position in duplicates):
         return {"code": "unique_key_taken"}
     stored = [new for position, new in enumerate(news) if position in added or debounces(new)]
@@ -189,6 +193,27 @@ def debounces(new: NewJob) -> bool:
 def is_replaceable(job: Record | None, queue: str) -> bool:
     """Whether a debounced enqueue may replace the job: the job waits in `queue` and has no steps yet."""
     return job is not None and job["status"] in WAITING and job["queue"] == queue and not has_steps(job)
+
+
+def may_be_dropped(state: State, news: list[NewJob], ids: list[int], position: int) -> bool:
+    """Whether a duplicate may count as done by the job with its key: that job has its type, or the key is shared."""
+    new, holder = news[position], state.find(ids[position])
+    options = new.options or NO_OPTIONS
+    is_shared = options.shares_key or options.follows_run or debounces(new)
+    if state.rules < V3_0 or is_shared or (options.unique and options.unique.scope == "window"):
+        return True
+    if ids[position] > state.last_job_id:
+        return news[ids.index(ids[position])].type == new.type
+    return holder is None or holder["type"] == new.type
+
+
+def as_repair(state: State, new: NewJob, holder: Record | None) -> NewJob:
+    """A duplicate as a debounce, if it has other arguments for a parked job of its type."""
+    if state.rules < V3_0 or holder is None or debounces(new) or not is_parked(holder):
+        return new
+    if not is_replaceable(holder, new.queue) or holder["type"] != new.type or holder["payload"] == new.payload:
+        return new
+    return replace(new, options=replace(new.options or NO_OPTIONS, debounce_ms=0))
 
 
 def may_replace(state: State, news: list[NewJob], ids: list[int], position: int) -> bool:

@@ -12,7 +12,7 @@ from cqueue.core.lifecycle.eviction import MARGIN, NEW_WORK, Share
 from cqueue.core.memory.accounts import CHANGE_BYTES
 from cqueue.core.memory.job_memory import ORDER_KEY_BYTES, TIME_BYTES, UNIQUE_KEY_BYTES
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V1_1, V1_3, V1_4, V1_5
+from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V1_1, V1_3, V1_4, V1_5, V3_0
 from cqueue.core.types.settings import QueueSettings
 from tools.simulation.model import children, cleanups, jobs, output, own_values, steps
 from tools.simulation.model.jobs import (
@@ -299,6 +299,9 @@ class State(Records):
     def supersede(self, job: Record, newer_id: int) -> None:
         """Cancel a waiting job for a newer one with its unique key. An edit ignores failed steps, and the clean-up."""
         if self.status(newer_id) in {None, "CANCELLED", "EXPIRED"} or job["id"] in self.needed_ids():
+            return
+        newer = self.find(newer_id)
+        if self.rules >= V3_0 and newer and newer["type"] != job["type"] and not newer["is_debounced"]:
             return
         is_edited = job["unique"].scope == "unfinished"
         steps = [(name, step) for name, step in job["steps"] if not (is_edited and step.is_error)]

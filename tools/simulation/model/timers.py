@@ -7,7 +7,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_7
+from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_7, V3_0
 from cqueue.core.types.operations import Cancel, ChangeSchedule, Enqueue, Plan, Reach, ResumeAll, SetSchedule
 from tools.simulation.model import children, costs, output, own_values, rate_limits, retries, turns
 from tools.simulation.model.dependencies import follow_up
@@ -175,8 +175,18 @@ def new_schedule(state: State, operation: SetSchedule) -> Record:
     return {**schedule, **NO_SLOTS, "planned_ms": state.now_ms, "changed_index": state.index}
 
 
+def as_understood(state: State, operation: SetSchedule) -> SetSchedule:
+    """Below feature level 18, the unique key of a schedule is never a lock."""
+    if state.rules >= V3_0:
+        return operation
+    job = operation.settings.job
+    options = job.options and replace(job.options, shares_key=False)
+    return replace(operation, settings=replace(operation.settings, job=replace(job, options=options)))
+
+
 def set_schedule(state: State, operation: SetSchedule, _reach: Reach | None) -> Record:
     """Create or replace a schedule. A changed timing rule discards the run times that were already planned."""
+    operation = as_understood(state, operation)
     name, known = operation.name, find_schedule(state, operation.name)
     most, new = constants.SCHEDULES_MAX, operation.settings.job
     own = [each for each in state.schedules if find_schedule(state, each["name"], operation.reach)]

@@ -1,0 +1,94 @@
+"""A unique key drops a call only for a job that will do the same work."""
+
+import pytest
+
+from cqueue.core.types.feature_level import V2_0, fingerprint
+from cqueue.core.types.jobs import Options, Unique
+from cqueue.core.types.operations import Enqueue, Held, NewJob, Progress, Release, Report
+from cqueue.core.types.results import Enqueued
+
+pytestmark = pytest.mark.usefixtures("soundness")
+
+KEY = Unique("7")
+QUEUED = Unique("7", "queued")
+WINDOW = Unique("7", "window", 60_000)
+
+
+def call(kind, payload=b"1", unique=KEY, **options):
+    return NewJob(kind, payload, options=Options(unique=unique, **options))
+
+
+def send(queue, *calls):
+    [result] = queue.perform(Enqueue(list(calls)))
+    return result
+
+
+def given_a_parked_job(queue, *, has_step=False, **options):
+    send(queue, call("ship", **options))
+    [job] = queue.dequeue()
+    if has_step:
+        queue.perform(Progress([Report(job.id, job.lease_token, steps=(("pay", b"1"),))]))
+    queue.perform(Release([Held(job.id, job.lease_token, parked="unknown argument")]))
+
+
+@pytest.mark.parametrize("held", [KEY, QUEUED, WINDOW])
+@pytest.mark.parametrize("asked", [KEY, QUEUED])
+def test_a_call_is_refused_if_a_job_of_another_type_holds_its_key(queue, held, asked):
+    send(queue, call("invoice", unique=held))
+    assert send(queue, NewJob("mail", b"1"), call("ship", unique=asked)).code == "unique_key_taken"
+    assert queue.stats() == {"QUEUED": 1}
+
+
+def test_two_types_cannot_have_one_key_in_a_request(queue, wording):
+    refusal = send(queue, call("invoice"), call("ship"))
+    assert (refusal.code, refusal.detail) == ("unique_key_taken", wording)
+
+
+@pytest.mark.parametrize("options", [{"shares_key": True}, {"debounce_ms": 0}, {"unique": WINDOW}])
+def test_a_lock_a_debounce_and_a_throttle_share_their_keys(queue, options):
+    send(queue, call("invoice"))
+    assert send(queue, call("ship", **options)).duplicates == [0]
+
+
+def test_a_repeated_request_may_lack_the_mark_of_a_lock():
+    assert fingerprint(Enqueue([call("ship", shares_key=True)])) == fingerprint(Enqueue([call("ship")]))
+
+
+@pytest.mark.parametrize(
+    ("kind", "debounce_ms", "is_cancelled"), [("ship", None, False), ("invoice", None, True), ("ship", 0, True)]
+)
+def test_a_retry_gives_way_only_to_a_newer_job_that_does_its_work(queue, kind, debounce_ms, is_cancelled):
+    send(queue, call("invoice", unique=QUEUED))
+    queue.dequeue()
+    send(queue, call(kind, unique=QUEUED, debounce_ms=debounce_ms))
+    queue.fail(1)
+    assert (queue.status(1) == "CANCELLED") == is_cancelled
+
+
+@pytest.mark.parametrize("unique", [KEY, QUEUED, WINDOW])
+def test_a_parked_job_takes_the_arguments_of_a_new_call_and_is_ready(queue, unique):
+    given_a_parked_job(queue, unique=unique)
+    assert send(queue, call("ship", b"2", unique)) == Enqueued([1], [0], [0])
+    queue.restart()
+    assert [(job.id, job.payload) for job in queue.dequeue()] == [(1, b"2")]
+
+
+@pytest.mark.parametrize(
+    ("has_step", "new"),
+    [(True, call("ship", b"2")), (False, call("ship")), (False, call("invoice", b"2", shares_key=True))],
+    ids=["after a step", "same arguments", "another type"],
+)
+def test_a_parked_job_stays_as_it_is(queue, has_step, new):
+    given_a_parked_job(queue, has_step=has_step)
+    assert (send(queue, new).replaced, queue.status(1)) == ([], "SCHEDULED")
+
+
+def test_a_call_that_a_parked_job_cannot_take_is_refused_instead_of_dropped(queue):
+    given_a_parked_job(queue)
+    assert send(queue, call("ship", b"2", order_key="other")).code == "unique_key_taken"
+
+
+def test_the_older_rules_drop_both_calls(queue):
+    queue.level = V2_0
+    given_a_parked_job(queue)
+    assert send(queue, call("invoice"), call("ship", b"2")) == Enqueued([1, 1], [0, 1], [], {0: "ship"})
