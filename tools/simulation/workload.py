@@ -459,9 +459,7 @@ class OperationGenerator:
             return ops.Conclude([ops.Conclusion(*each, None, _run_ms(each[0]), self._used()) for each in shown])
         if draw < 0.6:  # noqa: PLR2004
             wait_ms, again = rng.choice((None, 0, 400, 3_000)), self._chance(0.8)
-            return ops.Fail(
-                [ops.FailedAttempt(*each, None, again, wait_ms, _run_ms(each[0]), self._used()) for each in shown]
-            )
+            return ops.Fail([self._failed(*each, wait_ms, is_retryable=again) for each in shown])
         if draw < 0.75:  # noqa: PLR2004
             return ops.Release([self._released(*each) for each in shown])
         if draw < 0.8:  # noqa: PLR2004
@@ -563,6 +561,13 @@ class OperationGenerator:
         return rng.choice(
             (SetQueue(self._queue(), cost_milli=rate_milli, cost_burst=burst), of_keys, SetLimit("api", shared))
         )
+
+    def _failed(self, job_id: int, token: int | None, wait_ms: int | None, *, is_retryable: bool) -> ops.FailedAttempt:
+        failed = ops.FailedAttempt(job_id, token, None, is_retryable, wait_ms, _run_ms(job_id), self._used())
+        if not self._with_children or job_id % 3:
+            return failed
+        wait = ops.NewWait((STEPS[job_id % len(STEPS)],), 100 * (job_id % 7))
+        return replace(failed, waits=(wait,), failures=job_id % 4)
 
     def _released(self, job_id: int, token: int | None) -> ops.Held:
         rng, delays_ms = self._rng, (0, 0, 400, 3_000)

@@ -225,9 +225,26 @@ def _fail(state: State, job: Job, item: ops.FailedAttempt) -> None:
     elif not item.retryable or job.counted_attempts >= state.queues[job.queue].attempts_max(job):
         end_attempts(state, job, "give_up", item.error)
     else:
-        wait_ms = retries.plan_retry(state, job, item.retry_in_ms)
-        transitions.requeue(state, job, "retry" if wait_ms else "retry_now", wait_ms, item.error)
-        expire_when_due(state, job, job.due_ms)
+        _retry(state, job, item)
+
+
+def _retry(state: State, job: Job, item: ops.FailedAttempt) -> None:
+    if item.waits:
+        _begin_waits_beside_retry(state, job, item.waits)
+    wait_ms = retries.plan_retry(state, job, item.retry_in_ms, item.failures)
+    transitions.requeue(state, job, "retry" if wait_ms else "retry_now", wait_ms, item.error)
+    expire_when_due(state, job, job.due_ms)
+
+
+def _begin_waits_beside_retry(state: State, job: Job, waits: tuple[ops.NewWait, ...]) -> None:
+    """Start the clocks of these waits, but do not let the job sleep, because an answer must not end its backoff.
+
+    A failure is never refused. Waits that do not fit into the job or its quota begin with a later report, if at all.
+    """
+    needs = needs_of(state, job, ops.Held(job.id, waits=waits))
+    if eviction.check_quotas(state, needs, eviction.MARGIN) is None:
+        begin_waits(state, job, waits)
+        job.with_details().waits_for = ""
 
 
 def _shorten_older_errors(state: State, job: Job, details: Details) -> None:

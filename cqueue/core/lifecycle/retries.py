@@ -29,16 +29,20 @@ def backoff_of(state: State, job: Job) -> Backoff:
     return (job.details and job.details.backoff) or state.queues[job.queue].settings.backoff
 
 
-def plan_retry(state: State, job: Job, chosen_ms: int | None) -> int:
-    """Set the `retry_ms` of a leased job that has failed, and return its wait. chosen_ms: its consumer's wish."""
+def plan_retry(state: State, job: Job, chosen_ms: int | None, failures: int) -> int:
+    """Set the `retry_ms` of a leased job that has failed, and return its wait.
+
+    chosen_ms: its consumer's wish. failures: see `FailedAttempt`.
+    """
     details, backoff = job.with_details(), backoff_of(state, job)
     if chosen_ms is not None:
         details.retry_ms = CHOSEN if chosen_ms and state.rules.new_work_ends_backoff else 0
         return chosen_ms
-    wait_ms = delay_ms(backoff, job.id, job.counted_attempts)
+    number = max(job.counted_attempts, failures)
+    wait_ms = delay_ms(backoff, job.id, number)
     if job.started_ms < details.retry_ms:
         wait_ms = min(wait_ms, max(details.retry_ms - state.now_ms, 0))
-    may_give_way = backoff == BACKOFF_DEFAULT and job.counted_attempts > constants.FIRM_RETRIES
+    may_give_way = backoff == BACKOFF_DEFAULT and number > constants.FIRM_RETRIES
     details.retry_ms = state.now_ms + wait_ms if may_give_way and state.rules.new_work_ends_backoff else 0
     return wait_ms
 

@@ -53,14 +53,6 @@ class ConcludeBody(EndBody):
     result: fields.Result | UnsetType = UNSET
 
 
-class FailBody(EndBody):
-    """The attempt failed."""
-
-    error: fields.ErrorText | UnsetType = UNSET
-    retryable: fields.Flag = True
-    retry_in_seconds: fields.Delay | UnsetType = UNSET
-
-
 class WaitBody(NullableBody):
     """Lets a job sleep until it is sent an answer under one of `names`, for at most `seconds` (default 366 days)."""
 
@@ -68,6 +60,16 @@ class WaitBody(NullableBody):
     seconds: fields.Seconds | UnsetType = UNSET
     answers_seen: Annotated[int, Meta(ge=0, le=constants.STEPS_MAX, examples=[0])] = 0
     number: Annotated[int, Meta(ge=0, le=constants.STEPS_MAX, examples=[0])] = 0
+
+
+class FailBody(EndBody):
+    """The attempt failed."""
+
+    error: fields.ErrorText | UnsetType = UNSET
+    retryable: fields.Flag = True
+    retry_in_seconds: fields.Delay | UnsetType = UNSET
+    waits: Annotated[list[WaitBody], Meta(max_length=constants.STEPS_MAX)] | UnsetType = UNSET
+    failures: Annotated[int, Meta(ge=0, le=constants.ATTEMPTS_MAX_MAX, examples=[0])] = 0
 
 
 class ReadBody(NullableBody):
@@ -203,7 +205,9 @@ def failed(job_id: int, body: FailBody, array: str | None, position: int) -> Fai
             f"{place(position, array)}/retry_in_seconds", "cannot be set when `retryable` is false"
         )
     error = None if body.error is UNSET else tail(body.error, constants.ERROR_CHARS_MAX)
-    return FailedAttempt(job_id, _token(body), error, body.retryable, retry_in_ms, _run_ms(body), _used(body))
+    waits = _waits(body.waits, f"{place(position, array)}/waits") if body.waits else ()
+    run_ms, used = _run_ms(body), _used(body)
+    return FailedAttempt(job_id, _token(body), error, body.retryable, retry_in_ms, run_ms, used, waits, body.failures)
 
 
 def held(job_id: int, body: ReleaseBody, array: str | None, position: int) -> Held:
@@ -254,14 +258,17 @@ def _released(job_id: int, body: ReleaseBody, array: str | None, position: int) 
         pointer = f"{place(position, array)}/waits"
         if body.wait_for is not UNSET or body.delay_seconds is not UNSET:
             raise request_body.invalid_field(pointer, "cannot be combined with `wait_for` or `delay_seconds`")
-        waits = [_wait(wait, place(at, pointer)) for at, wait in enumerate(body.waits)]
-        return Held(job_id, _token(body), waits=tuple(waits), used=used)
+        return Held(job_id, _token(body), waits=_waits(body.waits, pointer), used=used)
     if body.wait_for is UNSET:
         return Held(job_id, _token(body), delay_ms, used=used)
     step = fields.check_printable(body.wait_for, f"{place(position, array)}/wait_for")
     return Held(
         job_id, _token(body), constants.DELAY_MS_MAX if body.delay_seconds is UNSET else delay_ms, step, used=used
     )
+
+
+def _waits(bodies: list[WaitBody], pointer: str) -> tuple[NewWait, ...]:
+    return tuple([_wait(body, place(at, pointer)) for at, body in enumerate(bodies)])
 
 
 def _wait(body: WaitBody, pointer: str) -> NewWait:

@@ -323,6 +323,12 @@ def test_a_batch_has_one_outcome_per_job(web: Web, verb: str) -> None:
     }
 
 
+def test_a_failure_begins_the_waits_of_other_branches(web: Web) -> None:
+    web.given_job_in_progress()
+    job = _say(web, "fail", waits=[{"names": ["reminder"], "seconds": 60}], failures=3).json
+    assert ([wait["names"] for wait in job["waits"]], job.get("waiting_for")) == ([["reminder"]], None)
+
+
 def test_each_failure_of_a_batch_has_its_own_fields(web: Web) -> None:
     """`error`, `retryable` and `retry_in_seconds`."""
     web.given_jobs(3)

@@ -19,15 +19,16 @@ def backoff_of(state: State, job: Record) -> Backoff:
     return backoff
 
 
-def plan_retry(state: State, job: Record, chosen_ms: int | None) -> int:
+def plan_retry(state: State, job: Record, chosen_ms: int | None, failures: int) -> int:
     """The wait after a failed attempt. After an early attempt, the job waits no longer than it would have."""
     regular_ms, job["retry_ms"] = job["retry_ms"], 0
     if chosen_ms is not None:
         return chosen_ms
-    due_ms = state.now_ms + delay_ms(backoff_of(state, job), job["id"], counted_attempts(job))
+    failures = max(failures, counted_attempts(job))
+    due_ms = state.now_ms + delay_ms(backoff_of(state, job), job["id"], failures)
     if job["started_ms"] < regular_ms < due_ms:
         due_ms = max(regular_ms, state.now_ms)
-    is_long = counted_attempts(job) > constants.FIRM_RETRIES
+    is_long = failures > constants.FIRM_RETRIES
     if is_long and backoff_of(state, job) == BACKOFF_DEFAULT and state.rules >= V1_1:
         job["retry_ms"] = due_ms
     return due_ms - state.now_ms

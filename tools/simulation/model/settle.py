@@ -363,7 +363,16 @@ def fail(state: State, job: Record, item: Any) -> None:
         state.finish(job, "cancel", "CANCELLED", item.error)
     elif not item.retryable or jobs.counted_attempts(job) >= own_values.value(state, job, "max_attempts"):
         state.end_attempts(job, "give_up", item.error)
-    elif wait_ms := retries.plan_retry(state, job, item.retry_in_ms):
+    else:
+        retry(state, job, item)
+
+
+def retry(state: State, job: Record, item: FailedAttempt) -> None:
+    """Let a failed job wait for its next attempt. The waits of its other branches begin if they fit."""
+    if item.waits and not state.full_quota(needs_of(state, job, Held(job["id"], waits=item.waits)), MARGIN):
+        begin_waits(state, job, [*item.waits])
+        job["waits_for"] = ""
+    if wait_ms := retries.plan_retry(state, job, item.retry_in_ms, item.failures):
         state.wait_again(job, "retry", "SCHEDULED", item.error, wait_ms=wait_ms)
         own_values.wait_for_delay(state, job)
     else:
@@ -403,29 +412,9 @@ def release(state: State, job: Record, item: Any) -> str | None:
         give_back(state, job, 0 if item.is_unbegun or state.rules < V0_8 else item.pause_ms)
         job["parking"] = parking if item.is_unbegun and job["status"] == "QUEUED" else None
         return None
-    wait_ms = item.delay_ms
-    if wanted := waits_of(item):
-        trial = {"steps": job["steps"]}
-        unanswered = [
-            wait
-            for wait in wanted
-            if answers_to(state, trial, wait) <= wait.answers_seen
-            and not children.has_gathered(state, job, wait.names)
-            and not steps.take_kept_answer(trial, wait.names)
-        ]
-        waits = [*job["waits"]]
-        for wait in unanswered:
-            new = Wait(wait.names, state.now_ms + wait.delay_ms, bool(job["dead_letter_source"]), wait.number)
-            waits = [new if each.names == new.names and each.number < new.number else each for each in waits]
-            waits += [] if new.names in [each.names for each in waits] else [new]
-        values = [*(step.value for _, step in job["steps"]), *(b"null" for wait in waits for _ in wait.names)]
-        if waits != [*job["waits"]] and steps.are_too_many(values, state.steps_bytes(job)):
-            return "steps_full"
-        job["steps"] = trial["steps"]
-        job["waits"], wait_ms = tuple(waits) if state.rules >= V0_6 else (), 0
-        if unanswered == wanted:
-            first = min(waits, key=lambda wait: wait.ends_ms)
-            job["waits_for"], wait_ms = first.names[0], max(first.ends_ms - state.now_ms, 0)
+    wait_ms = begin_waits(state, job, waits_of(item)) if waits_of(item) else item.delay_ms
+    if wait_ms is None:
+        return "steps_full"
     state.charge_run(job, item.run_ms)
     correct_cost(state, job, item.used)
     steps.note_all_read(job, item.answers_read)
@@ -433,6 +422,39 @@ def release(state: State, job: Record, item: Any) -> str | None:
     job["attempt"] -= 1
     own_values.wait_for_delay(state, job)
     return None
+
+
+def begin_waits(state: State, job: Record, wanted: list[NewWait]) -> int | None:
+    """Returns the time until the job's first wait ends; 0 if a wanted wait is answered; None if they do not fit."""
+    trial = {"steps": job["steps"]}
+    unanswered = [
+        wait
+        for wait in wanted
+        if answers_to(state, trial, wait) <= wait.answers_seen
+        and not children.has_gathered(state, job, wait.names)
+        and not steps.take_kept_answer(trial, wait.names)
+    ]
+    waits = with_waits(state, job, unanswered)
+    values = [*(step.value for _, step in job["steps"]), *(b"null" for wait in waits for _ in wait.names)]
+    if waits != [*job["waits"]] and steps.are_too_many(values, state.steps_bytes(job)):
+        return None
+    job["steps"] = trial["steps"]
+    job["waits"] = tuple(waits) if state.rules >= V0_6 else ()
+    if unanswered != wanted:
+        return 0
+    first = min(waits, key=lambda wait: wait.ends_ms)
+    job["waits_for"] = first.names[0]
+    return int(max(first.ends_ms - state.now_ms, 0))
+
+
+def with_waits(state: State, job: Record, wanted: list[NewWait]) -> list[Wait]:
+    """The job's waits once these have begun. A running wait keeps its deadline, unless its number is lower."""
+    waits = [*job["waits"]]
+    for wait in wanted:
+        new = Wait(wait.names, state.now_ms + wait.delay_ms, bool(job["dead_letter_source"]), wait.number)
+        waits = [new if each.names == new.names and each.number < new.number else each for each in waits]
+        waits += [] if new.names in [each.names for each in waits] else [new]
+    return waits
 
 
 def put_back(state: State, job: Record, item: Held, wait_ms: int) -> None:
