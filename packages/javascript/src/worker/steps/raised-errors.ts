@@ -10,6 +10,10 @@ export interface Raised {
   readonly hasListedBase: boolean;
   /** Which call of the step has thrown the error, counted from 1. */
   readonly call: number;
+  /** The position of a replayed error among the stored steps. A new error comes after all of them. */
+  readonly position: number;
+  /** How many new steps had succeeded in this call of the handler when it got the error. */
+  readonly successCount: number;
 }
 
 /**
@@ -19,6 +23,8 @@ export class RaisedErrors {
   readonly #all: Raised[] = [];
   /** How many errors the handler had got when it last called a step or wait. */
   #countFollowed = 0;
+  /** The new steps that have succeeded, in that order. */
+  readonly #successes: string[] = [];
   #hasOutcome = false;
   /** Whether the handler has seen `isLastAttempt` after an outcome, and whether a further outcome has followed. */
   #hasSeenLastAttempt = false;
@@ -29,8 +35,19 @@ export class RaisedErrors {
   }
 
   /** Record that the handler gets this error from a step. */
-  add(name: string, error: unknown, { isStandIn = false, hasListedBase = false } = {}): void {
-    this.#all.push({ name, error, isStandIn, hasListedBase, call: this.countOf(name) + 1 });
+  add(name: string, error: unknown, { isStandIn = false, hasListedBase = false, position = Infinity } = {}): void {
+    const place = { call: this.countOf(name) + 1, position, successCount: this.#successes.length };
+    this.#all.push({ name, error, isStandIn, hasListedBase, ...place });
+  }
+
+  /** Record that the result of a new step is stored. */
+  noteSuccess(name: string): void {
+    this.#successes.push(name);
+  }
+
+  /** The new steps that have succeeded since the handler got this error. */
+  successesAfter({ successCount }: Raised): string[] {
+    return this.#successes.slice(successCount);
   }
 
   /** Record that the handler calls a step or wait. */
