@@ -61,12 +61,15 @@ def _places(block: Program, *, after_branches: bool) -> Iterator[tuple[Program, 
     """Yield the places before the statements that run outside of branches."""
     for at, statement in enumerate(block):
         yield block, at
-        has_branches = any(each[0] == "all" for inner in blocks_of([statement]) for each in inner)
-        if has_branches and not after_branches:
+        if _has_branches([statement]) and not after_branches:
             return
         if statement[0] != "all":
             for inner in inner_blocks(statement):
                 yield from _places(inner, after_branches=after_branches)
+
+
+def _has_branches(block: Program) -> bool:
+    return any(statement[0] == "all" for inner in blocks_of(block) for statement in inner)
 
 
 def _paths(detour: str, chance: random.Random) -> tuple[Program, Program]:
@@ -137,7 +140,9 @@ def _wrong_end(job: Job, seed: int, *, was_parked: bool) -> Iterator[str]:
     detour = detour_of(seed)
     if was_parked and detour in HARMLESS:
         yield "it was parked"
-    if detour in UNDOINGS:
+    # A job that begins a fan-out after it has skipped steps is parked only later, and then fits neither path.
+    is_between_paths = job.parked and detour in {"remove", "unsent rows"} and _has_branches(job.payload)
+    if detour in UNDOINGS or is_between_paths:
         return
     trace = Expected(seed, job.payload).trace
     if (job.status, job.result) != ("DEAD" if trace is None else "CONCLUDED", trace):
