@@ -25,6 +25,7 @@ from cqueue.core.lifecycle.job_changes import (
     renew,
     wait_max_ms,
 )
+from cqueue.core.lifecycle.repairs import excuse_steps
 from cqueue.core.lifecycle.retention import check_capacity
 from cqueue.core.lifecycle.transitions import add_delay, change_queue, drop_timer, join_waitlist, requeue, unindexed
 from cqueue.core.memory.job_memory import is_backing_off, memory_of, reserved
@@ -175,14 +176,23 @@ def _change(state: State, job: Job, changes: Changes, which_wait: str | None) ->
         forget_steps(state, job, changes.from_step, drop_answers=changes.drop_answers)
         if state.rules.rewind_redrives_children:
             redrive_children(state, job)
-    if changes.payload is not None and details.origin is not None and state.rules.updated_children_are_marked:
-        details.origin = replace(details.origin, is_updated=True)
+    if changes.payload is not None:
+        _note_new_payload(state, job, changes.payload)
     if run_at_ms is not None:
         run_at_ms = max(move_wait(job, which_wait, run_at_ms), state.now_ms)
     if details.own is not None and not state.rules.jobs_follow_queue_settings:
         own = {"max_attempts": changes.max_attempts, "expires_in_ms": changes.expires_in_ms}
         details.own = replace(details.own, **{name: value for name, value in own.items() if value is not None})
     _set(state, job, given, run_at_ms, expires_in_ms)
+
+
+def _note_new_payload(state: State, job: Job, payload: bytes) -> None:
+    """Record what a replaced payload means for the replay of a job, and for that of its parent."""
+    details = job.with_details()
+    if payload != job.payload:
+        excuse_steps(state, job)
+    if details.origin is not None and state.rules.updated_children_are_marked:
+        details.origin = replace(details.origin, is_updated=True)
 
 
 def debounce(state: State, job: Job, new: Job, debounce_ms: int) -> None:

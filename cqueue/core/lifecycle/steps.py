@@ -117,7 +117,7 @@ def end_waits(state: State, job: Job) -> None:
                 # Only the first timeout lists all names, so that the size does not grow with their square.
                 names = wait.names if name == wait.names[0] else wait.names[:1]
                 step = replace(timeout, wait=names) if state.rules.answers_stay_with_waits else timeout
-                steps = with_step(steps, next_outcome(steps, name), step)
+                steps = with_step(steps, next_outcome(steps, name), replace(step, is_excused=wait.is_excused))
             elif timeout_name(name) in wait.names and state.rules.gathers_time_out:
                 state.children.plan("cancel", [ranges_of(steps[name])])
     job.with_details().waits_for = ""

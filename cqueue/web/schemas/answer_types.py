@@ -126,6 +126,7 @@ _TYPES: Final[dict[str, Any]] = {
     "JobAnswer.cost": fields.Cost,
     "JobAnswer.dead_letter_source": _like(fields.QueueName, "the queue that this dead letter came from", "mail"),
     "JobAnswer.enqueued": fields.Id,
+    "JobAnswer.excused_steps": fields.StepName,
     "JobAnswer.last_error": _like(
         str, "the summary line of the job's newest error; empty if the error has no text", "ValueError: no address"
     ),

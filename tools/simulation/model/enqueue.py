@@ -471,6 +471,7 @@ def move(state: State, job: Record, changes: Changes, asked: Redrive | Update | 
     if job["dead_letter_source"] and state.rules >= V0_6:
         changes = ending_sleep(job, changes)
         job.update(waits=tuple(wait for wait in job["waits"] if not wait.is_of_dead_letter), waits_for="")
+        steps.excuse_those_of_dead_letter(job, state.rules)
         enter_again(state, job)
     state.change_queue(job, queue)
     change(state, job, changes, steps.begin_update(job, asked, state.now_ms))
@@ -504,6 +505,7 @@ def forget_errors(state: State, job: Record, asked: Redrive | Update | None) -> 
     if isinstance(asked, Redrive) and asked.failed_steps and len(kept) < len(job["steps"]):
         enter_again(state, job)
         job["steps"] = kept
+        steps.excuse(job, state.rules)
 
 
 def change_family(state: State, job: Record, changes: Changes) -> Changes:
@@ -514,6 +516,8 @@ def change_family(state: State, job: Record, changes: Changes) -> Changes:
         state.forget_steps(job, changes.from_step, drop_answers=changes.drop_answers)
         if state.rules >= V0_7:
             children.plan_redrive(state, job)
+    if changes.payload not in {None, job["payload"]}:
+        steps.excuse(job, state.rules)
     if changes.payload is not None and job["origin"] and state.rules >= V0_7:
         job["origin"] = replace(job["origin"], is_updated=True)
     return changes

@@ -13,7 +13,7 @@ from cqueue.core.lifecycle.eviction import FULL, MARGIN
 from cqueue.core.memory.job_memory import CHILD_BYTES, STEP_BYTES, tail
 from cqueue.core.state.output import OUTPUT_BYTES, RUN_BYTES
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V1_1, V1_3, V1_4, V1_5, V1_6, V2_0
+from cqueue.core.types.feature_level import V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V1_1, V1_3, V1_4, V1_6, V2_0
 from cqueue.core.types.jobs import GroupKeys, JobLog, LogLine, Origin, Step, Wait
 from cqueue.core.types.operations import (
     AnswerStep,
@@ -870,6 +870,7 @@ def replace_answer(state: State, job: Record, operation: AnswerStep) -> str | No
     room.make_room(state, len(operation.value), only_concluded=job["status"] in FINISHED)
     enter_again(state, job)
     steps.put_in_place(job, name, name, replace(step, value=operation.value, former=step.former or step.value))
+    steps.excuse(job, state.rules)
     has_run, job["waits_for"] = job["lease_token"] or job["waits_for"], ""
     if has_run and job["status"] in WAITING:
         change(state, job, Changes(delay_ms=0), None, "answer")
@@ -917,8 +918,7 @@ def put_answer(state: State, job: Record, operation: AnswerStep, name: str, awai
     owners = [wait.names for wait in job["waits"] if awaited & {*wait.names}] + [(each,) for each in awaited]
     owner = owners[0] if owners and state.rules >= V0_9 else ()
     answer = Step(operation.value, state.now_ms, 0, "answer" if state.rules >= V0_6 else "", owner)
-    answer = replace(answer, message_id=operation.message_id)
-    steps.put(job, name, replace(answer, is_new=state.rules >= V1_5 and steps.step_of(job, name) is None))
+    steps.put_answer(job, name, replace(answer, message_id=operation.message_id), awaited, state.rules)
     job["waits"] = tuple(wait for wait in job["waits"] if awaited.isdisjoint(wait.names))
     if (may_go_on and job["waits_for"]) or jobs.is_parked(job):
         job["waits_for"] = ""

@@ -9,7 +9,7 @@ from collections.abc import Container
 from msgspec.structs import replace
 
 from cqueue.core.types import constants
-from cqueue.core.types.feature_level import V0_6, V0_7, V0_8, V0_9, V1_4, V1_5
+from cqueue.core.types.feature_level import V0_6, V0_7, V0_8, V0_9, V1_4, V1_5, V3_0
 from cqueue.core.types.jobs import Step, Wait
 from cqueue.core.types.operations import Update
 from tools.simulation.model.jobs import Record
@@ -73,13 +73,37 @@ def is_same_answer(one: bytes, other: bytes, rules: int) -> bool:
 def time_out(job: Record, now_ms: int, rules: int) -> None:
     """End the job's overdue waits and store a timeout for each name, except for retried steps and steps of children."""
     waits = job["waits"] or [Wait((name,), 0) for name in awaited(job)]
-    for name, names in [(name, wait.names) for wait in waits if wait.ends_ms <= now_ms for name in wait.names]:
-        known = step_of(job, name)
+    for name, wait in [(name, each) for each in waits if each.ends_ms <= now_ms for name in each.names]:
+        known, names = step_of(job, name), wait.names
         if known is None or known.kind not in {"retry", "children"}:
             owner = () if rules < V0_9 else names if name == names[0] else (names[0],)
             timeout = Step(b"null", now_ms, 0, "timeout" if rules >= V0_6 else "", owner, is_new=rules >= V1_5)
-            put(job, outcomes(job, name)[1], timeout)
+            put(job, outcomes(job, name)[1], replace(timeout, is_excused=wait.is_excused))
     job.update(waits=tuple(wait for wait in waits if wait.ends_ms > now_ms), waits_for="")
+
+
+def put_answer(job: Record, name: str, answer: Step, awaited: set[str], rules: int) -> None:
+    """Append an answer that ends the waits for the `awaited` names. In the place of an error, it is a repair."""
+    is_repair = step_of(job, name) is not None
+    is_excused = any(wait.is_excused for wait in job["waits"] if awaited & {*wait.names})
+    put(job, name, replace(answer, is_new=rules >= V1_5 and not is_repair, is_excused=is_excused))
+    if is_repair:
+        excuse(job, rules)
+
+
+def excuse(job: Record, rules: int) -> None:
+    """From feature level 18 on, a repair lets a replay skip all steps and waits so far."""
+    if rules >= V3_0:
+        job["steps"] = [(name, replace(step, is_excused=True)) for name, step in job["steps"]]
+        job["waits"] = tuple(replace(wait, is_excused=True) for wait in job["waits"])
+
+
+def excuse_those_of_dead_letter(job: Record, rules: int) -> None:
+    """From feature level 18 on, a replay may also skip the steps that a job has stored as a dead letter."""
+    deaths = [0, *(change["at_ms"] for change in job["kept"] if change["event"] == "dead_letter")]
+    for name, step in job["steps"] if rules >= V3_0 else ():
+        if step.at_ms > deaths[-1]:
+            put_in_place(job, name, name, replace(step, is_excused=True))
 
 
 def begin_lease(job: Record) -> None:
