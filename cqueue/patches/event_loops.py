@@ -12,11 +12,12 @@ from cqueue.patches import stacks
 
 running_loop: Final[Callable[[], asyncio.AbstractEventLoop | None]] = asyncio._get_running_loop
 """Returns None outside of a loop, where the public function raises a slow exception."""
+_TASK_GROUP: Final = (asyncio.taskgroups.__file__, "__aexit__")
 _JOINS: Final = frozenset(
     (
         (asyncio.tasks.__file__, "wait"),
         (asyncio.tasks.__file__, "_wait_for_one"),  # of `as_completed`
-        (asyncio.taskgroups.__file__, "__aexit__"),
+        _TASK_GROUP,
         (asyncio.threads.__file__, "to_thread"),
     )
 )
@@ -62,6 +63,15 @@ def reports_tasks(loop: object) -> bool:
 
 def awaits_only(task: asyncio.Task[Any], others: Container[object]) -> bool:
     """Whether a task surely cannot continue before one of the `others`, or a call of `asyncio.to_thread`, has ended."""
+    return _awaits(task, others, _JOINS)
+
+
+def awaits_all(task: asyncio.Task[Any], others: Container[object]) -> bool:
+    """As `awaits_only`, but False for `asyncio.wait` and `as_completed`, which may time out and cancel nothing."""
+    return _awaits(task, others, [_TASK_GROUP])
+
+
+def _awaits(task: asyncio.Task[Any], others: Container[object], joins: Container[tuple[str, str]]) -> bool:
     awaited = getattr(task, "_fut_waiter", None)
     if awaited is None or awaited.done():
         return False
@@ -70,7 +80,7 @@ def awaits_only(task: asyncio.Task[Any], others: Container[object]) -> bool:
         return True
     coroutine: object = task.get_coro()
     while code := getattr(coroutine, "cr_code", None):
-        if (code.co_filename, code.co_name) in _JOINS:
+        if (code.co_filename, code.co_name) in joins:
             return True
         coroutine = getattr(coroutine, "cr_await", None)
     return False

@@ -32,6 +32,8 @@ class PoolCalls:
     def __init__(self) -> None:
         self._futures: dict[futures.Future[Any], bool] = {}
         """The unfinished calls, each with whether its submitter was handling an error."""
+        self.has_cancelled = False
+        """Whether a call in an executor was cancelled before it began."""
         self._failed: set[weakref.ref[futures.Future[Any]]] = set()
         self._pools: dict[Any, tuple[dict[int, Any], list[Any]]] = {}
         """The open results and the workers of each pool of `multiprocessing`, by the thread that manages the pool.
@@ -56,7 +58,9 @@ class PoolCalls:
         future.add_done_callback(self._forget)  # which keeps this object alive
 
     def _forget(self, future: futures.Future[Any]) -> None:
-        if not future.cancelled() and future.exception() is not None:
+        if future.cancelled():
+            self.has_cancelled = True
+        elif future.exception() is not None:
             self._failed.add(weakref.ref(future, self._failed.discard))
         self._futures.pop(future, None)
 

@@ -93,7 +93,7 @@ class Run:
         name = f"{self.name}: {label}"
         if len(name) <= NAME_CHARS_MAX and name.isprintable():
             return name
-        return f"{''.join(filter(str.isprintable, name))[:NAME_CHARS_MAX]} {digest_of(name)}"
+        return f"{_start_of(name)} {digest_of(name)}"
 
     def note_step(self) -> None:
         """Record that the run starts a step."""
@@ -116,6 +116,7 @@ class Runs:
     def reserve(self, agent: str) -> str:
         """Number a run before its setup, whose I/O could change the order. Returns an id that each replay repeats."""
         run, job = self._next(agent), context().job
+        _check_path(agent, run)
         # With the time, the id is also unique among clusters, and after a node without a disk has restarted.
         run_id = str(uuid5(NAMESPACE_OID, f"{job.id} {job.created_at.timestamp():.3f} {run.name!r}"))
         self._reserved[run_id] = run
@@ -132,6 +133,24 @@ class Runs:
     def _next(self, agent: str) -> Run:
         self._counts[agent] += 1
         return Run(f"{agent} {self._counts[agent]}")
+
+
+def _start_of(name: str) -> str:
+    """What the name of a step keeps of a text that may be too long, or not printable."""
+    return "".join(filter(str.isprintable, name))[:NAME_CHARS_MAX]
+
+
+def _check_path(agent: str, run: Run) -> None:
+    """Park the job if a new run would begin although stored work is skipped, as after the agent was renamed.
+
+    The run's own steps come too late for that check, because pydantic-ai calls them beside other asyncio tasks.
+    """
+    steps = steps_of_job()
+    prefixes = _start_of(f"{run.name}: "), _start_of(f"{agent}: ")
+    if any(name.startswith(prefixes) for name in steps.stored.unreached()):
+        return
+    with steps.flow.guarded(run.next_request):
+        steps.flow.check_path(run.next_request)
 
 
 current_run: Final[ContextVar[Run | None]] = ContextVar("cqueue_agent_run", default=None)

@@ -105,31 +105,6 @@ def test_other_failures_still_end_a_job(q: LocalQueue, case: str) -> None:
     assert q.get(1).status == "DEAD"
 
 
-def test_a_worker_can_park_a_job_before_a_renamed_step(q: LocalQueue) -> None:
-    """A removed step parks nothing."""
-    q.enqueue(type="order")
-    deploy(q, lambda: [step("welcome"), step("charge"), context().wait_for("paid")])
-    q.answer(1, "paid", True)
-    deploy(q, lambda: [step("pay"), context().wait_for("paid")], park_changed_steps=True)
-    assert q.get(1).parked
-    deploy(q, lambda: [step("charge"), context().wait_for("paid"), step("ship")], park_changed_steps=True)
-    assert [each.name for each in q.get(1).steps] == ["welcome", "charge", "paid", "ship"]
-
-
-def test_a_step_that_runs_again_after_a_handled_error_is_no_change(q: LocalQueue) -> None:
-    def order() -> None:
-        try:
-            context().step("ship", lambda: 1 / (context().job.attempt - 1))
-        except ZeroDivisionError:
-            step("alert")
-            raise
-        step("mail")
-
-    q.enqueue(type="order")
-    deploy(q, order, park_changed_steps=True)
-    assert q.get(1).status == "CONCLUDED"
-
-
 def test_only_the_answer_that_a_handler_has_not_read_is_a_problem(q: LocalQueue) -> None:
     for name in ("transfer", "paid"):
         q.answer(q.enqueue(type="order").id, name, True)

@@ -1,16 +1,23 @@
-"""The tags that the running handler passes on to the jobs that it adds. `worker/hooks/tag_inheritance.py` sets them."""
+"""What the running handler means for each job that it adds: it passes on tags, and may have to reject the job.
+
+`worker/hooks/tag_inheritance.py` sets the tags, and `worker/engine/pool_calls.py` the check.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from typing import Final, cast
 
 inherited: Final[ContextVar[dict[str, str] | None]] = ContextVar("cqueue_inherited_tags", default=None)
+job_checks: Final[set[Callable[[object], None]]] = set()
+"""In a worker, the functions that get each new job, and raise if the handler must not add it."""
 
 
 def with_inherited_tags[T](job: T) -> T:
     """The fields of a new job with the inherited tags; its own tags win. A job that is JSON already stays as it is."""
+    for check in job_checks:
+        check(job)
     tags = inherited.get()
     if not tags or not isinstance(job, Mapping):
         return job

@@ -1,6 +1,6 @@
 """Records the calls that handlers pass to pools, because these calls continue when their handler is stopped.
 
-These calls and the asyncio tasks of a handler are also its branches, unless a step has started them.
+These calls, and the asyncio tasks and threads of a handler, are also its branches, unless a step has started them.
 
 The pools are those of `concurrent.futures` and `multiprocessing`, `asyncio.to_thread` and `run_in_executor`. A process
 with a hung handler waits at most `grace_s` for the calls that finished jobs have left, and then ends with the warning
@@ -10,12 +10,16 @@ with a hung handler waits at most `grace_s` for the calls that finished jobs hav
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections.abc import Callable
 from concurrent.futures import Executor, Future
 from contextvars import ContextVar
 from typing import Any, Final
 
-from cqueue.patches.pools import PoolCalls
+from cqueue.client.requests.inherited_tags import job_checks
+from cqueue.client.values.values import encode
+from cqueue.patches.pools import PoolCalls, record_calls
+from cqueue.patches.threads import report_threads
 from cqueue.worker.engine.attempts import Attempt
 from cqueue.worker.processes import this_process
 from cqueue.worker.steps.callers import HANDLER_THREADS
@@ -23,6 +27,21 @@ from cqueue.worker.steps.flow import inside
 
 caller: Final[ContextVar[Attempt]] = ContextVar("cqueue_pool_caller")
 """The attempt to which a call from the current thread or asyncio task belongs."""
+
+
+def watch_handlers() -> None:
+    """From now on, notice the pool calls, threads and new jobs of the handlers in this process."""
+    record_calls(of_caller)
+    report_threads(_record_thread)
+    job_checks.add(_check_new_job)
+
+
+def _check_new_job(job: object) -> None:
+    """End the current attempt if a job that it adds contains the placeholder of a text that was not saved."""
+    attempt = caller.get(None)
+    steps = None if attempt is None else attempt.run.steps
+    if steps is not None and steps.unsaved.printed and not steps.flow.is_over:
+        steps.unsaved.check(job if isinstance(job, bytes) else encode(job))
 
 
 def of_caller() -> PoolCalls | None:
@@ -49,6 +68,13 @@ def record_task(task: asyncio.Task[Any]) -> None:
         branches.add_task(task)
         branches.note_start(task)
         attempt.run.note_new_task()
+
+
+def _record_thread(thread: threading.Thread) -> None:
+    """Record a new thread as a branch, if a handler starts it outside of steps, and it is not one of cqueue's own."""
+    attempt = caller.get(None)
+    if attempt is not None and inside.get() is None and not thread.name.startswith("cqueue-"):
+        attempt.run.live_branches().add_thread(thread)
 
 
 def share(batch: list[Attempt]) -> None:

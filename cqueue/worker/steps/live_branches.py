@@ -1,4 +1,4 @@
-"""`LiveBranches`: the asyncio tasks and pool calls that a handler has started outside of steps, until they end.
+"""`LiveBranches`: the asyncio tasks, pool calls and threads that a handler has started outside of steps.
 
 A branch that reads from a database has not called a step yet, so only this record shows that the branch exists. Before
 a job sleeps, the worker gives such a branch time. In doubt a branch counts as busy, which costs a second, but no work.
@@ -12,9 +12,9 @@ import threading
 from collections.abc import Collection
 from concurrent.futures import Future
 from typing import Any, NamedTuple
-from weakref import ref
+from weakref import WeakSet, ref
 
-from cqueue.patches import event_loops, pools, stacks
+from cqueue.patches import event_loops, pools, stacks, threads
 from cqueue.worker.steps.callers import is_branch
 
 
@@ -50,8 +50,12 @@ class LiveBranches:
         self._tasks: set[asyncio.Task[Any]] = set()
         self._failed_tasks: set[ref[asyncio.Task[Any]]] = set()
         """The references are weak, because the errors of a long handler would otherwise pile up."""
-        self._reactions: set[asyncio.Task[Any]] = set()
-        """The unfinished tasks that began during the handling of an error, as in an `except` block."""
+        self._reactions: dict[object, BaseException] = {}
+        """The unfinished tasks that began during the handling of an error, as in an `except` block, with that error."""
+        self._watched: set[asyncio.Task[Any]] = set()
+        """The unfinished tasks in the event loops that the handler has made."""
+        self._threads: WeakSet[threading.Thread] = WeakSet()
+        self._has_cancelled = False
         self._calls = pools.PoolCalls()
         self._submitting_thread: int | None = None
         self.has_new_calls = False
@@ -71,11 +75,51 @@ class LiveBranches:
 
     def note_start(self, task: asyncio.Task[Any]) -> None:
         """Record that the calling code has just created a task."""
-        if sys.exception() is not None:
-            self._reactions.add(task)
+        if (handled := self.handled_error()) is not None:
+            self._reactions[task] = handled
+
+    def handled_error(self) -> BaseException | None:
+        """The error that the calling code is handling, or during whose handling the calling task was created."""
+        handled = sys.exception()
+        if handled is None and self._reactions and event_loops.running_loop():
+            return self._reactions.get(asyncio.current_task())
+        return handled
+
+    def add_thread(self, thread: threading.Thread) -> None:
+        """Record a thread of the handler that belongs to no executor."""
+        self._threads.add(thread)
+
+    def watch_own_loop(self) -> None:
+        """Notice cancellations in the running event loop, if the handler has made it, as with `asyncio.run`."""
+        loop = event_loops.running_loop()
+        if loop is not None and not event_loops.reports_tasks(loop):
+            for task in asyncio.all_tasks(loop) - self._watched:
+                self._watched.add(task)
+                task.add_done_callback(self._note_end)
+
+    def _note_end(self, task: asyncio.Task[Any]) -> None:
+        self._watched.discard(task)
+        if task.cancelling():  # Otherwise the task has only raised `CancelledError`, at a step that was new.
+            self._has_cancelled = True
+
+    def is_alone(self) -> bool:
+        """Whether no branch was cancelled, and no other branch can continue before the calling one has ended.
+
+        A thread never knows that, because the thread that waits for it may be about to wake.
+        """
+        waiter = Waiter.current()
+        if waiter.is_in_own_thread or self._has_cancelled or self._calls.has_cancelled:
+            return False
+        if not all(call.done() for call in self._calls.unfinished()) or any(
+            map(threads.is_active, self._threads.copy())
+        ):
+            return False
+        tasks = self._tasks_beside([waiter])
+        return all(event_loops.awaits_all(task, tasks) for task in tasks - {waiter.task} if not task.done())
 
     def _remove_task(self, task: asyncio.Task[Any]) -> None:
-        self._reactions.discard(task)
+        self._note_end(task)
+        self._reactions.pop(task, None)
         self.changes += 1
         self._tasks.discard(task)
         if event_loops.error_of(task) is not None:
@@ -136,11 +180,15 @@ class LiveBranches:
 
     def _has_busy_task(self, waiters: Collection[Waiter]) -> bool:
         waiting = {waiter.task for waiter in waiters if waiter.task}
+        tasks = self._tasks_beside(waiters)
+        return not all(event_loops.awaits_only(task, tasks) for task in tasks - waiting)
+
+    def _tasks_beside(self, waiters: Collection[Waiter]) -> set[asyncio.Task[Any]]:
         tasks = self._tasks.copy()
-        for loop in {task.get_loop() for task in waiting}:
+        for loop in {waiter.task.get_loop() for waiter in waiters if waiter.task}:
             if not event_loops.reports_tasks(loop):  # The handler has made this loop, as with `asyncio.run`.
                 tasks |= asyncio.all_tasks(loop)
-        return not all(event_loops.awaits_only(task, tasks) for task in tasks - waiting)
+        return tasks
 
     def _has_busy_thread(self, waiters: Collection[Waiter]) -> bool:
         calls = self._calls.unfinished()

@@ -9,12 +9,12 @@ from typing import Any, Final, cast
 import msgspec
 
 from cqueue.client.models import Job
+from cqueue.client.values.lost_fields import lost_fields
 from cqueue.client.values.model_classes import CLASS_KEY, is_api_model
 from cqueue.client.values.round_trip import field_of, warn_of_losses
 from cqueue.client.values.values import decoder_of, encode, has_classes, well_formed
 from cqueue.worker.outcomes import Dead, Parked, summary_of
 from cqueue.worker.step_errors import printing
-from cqueue.worker.steps.accepted import UnknownResult
 from cqueue.worker.steps.enqueued_calls import without_handles
 from cqueue.worker.steps.flow import Flow
 from cqueue.worker.steps.stored_steps import StoredSteps
@@ -73,8 +73,6 @@ class StepValues:
             Parked: the value does not fit. It stays stored, so the step does not run again.
             Dead: the same, outside of a worker.
         """
-        if isinstance(value, UnknownResult):
-            return cast("T", value)
         stored = self._stored.results.get(name)
         if stored is not None and not stored.attempt:  # A client can send an answer in the place of a step's result.
             is_answer = True
@@ -102,7 +100,7 @@ class StepValues:
     def note_lost_fields(self, name: str, value: Any, converted: Any) -> None:
         """In a check, record the fields that the stored value of a step has lost in its conversion."""
         if self._flow.check is not None:
-            self._flow.check.note_lost_fields(name, value, converted)
+            self._flow.check.lost_fields += lost_fields(value, converted, name)
 
 
 def _with_json(name: str, result: Any) -> tuple[Any, bytes]:

@@ -86,11 +86,9 @@ CHANGES = {
 
 @pytest.mark.parametrize("change", CHANGES)
 def test_a_change_that_may_harm_a_job_fails_the_check(checked, change: str, wording) -> None:
-    """The flag accepts changed steps, and nothing else."""
     said = checked(CHANGES[change])
     assert (said.stdout, said.stderr) == wording
     assert said.exit_code == 1
-    assert checked(CHANGES[change], "--accept-changed-steps").exit_code == (not change.startswith(("ren", "rem")))
 
 
 def test_an_unknown_type_fails_the_check_unless_it_is_left_out(checked) -> None:
@@ -219,61 +217,37 @@ def test_saved_jobs_are_checked_in_a_unit_test(checked, q: LocalQueue, tmp_path:
         testing.check(app_of(released), children)
 
 
-def test_a_removed_step_is_harmless_while_jobs_wait_and_after_they_wake(q: LocalQueue, module: ModuleType) -> None:
+def test_a_removed_step_fails_the_check_while_jobs_wait_and_after_they_wake(q: LocalQueue, module: ModuleType) -> None:
     q.enqueue_many([{"type": "order"}] * 2)
     q.run_due(app_of(lambda: [step("welcome"), step("tips"), context().wait_for("paid")]))
     q.answer(1, "paid", True)
     vars(module)["app"] = app_of(lambda: [context().wait_for("paid"), step("ship")])
     said = at(q, "check", "checked_shop:app", "--json")
-    assert said.exit_code == 0
+    assert said.exit_code == 1
     assert [(each["kind"], each["jobs"], each["steps"]) for each in said.values] == [
-        ("harmless", 2, ["welcome", "tips"])
+        ("harmed", 1, ["welcome", "tips"]),
+        ("changed_steps", 1, ["welcome", "tips"]),
     ]
 
 
 @pytest.mark.parametrize(
-    ("names", "flags", "exit_code"),
-    [
-        ("audit charge", "--accept-added order:audit", 0),
-        ("audit charge", "--accept-added au*", 0),
-        ("audit charge", "--accept-added other:audit --accept-added ord*", 1),
-        ("audit pay", "--accept-added audit", 1),
-        ("pay", "--accept-added pay", 1),
-        ("pay", "--accept-removed charge", 1),
-        ("pay", "--accept-added pay --accept-removed charge", 0),
-    ],
+    ("names", "optional", "exit_code"),
+    [("audit charge", "audit", 0), ("audit charge", "au*", 0), ("audit charge", "other", 1), ("pay", "charge", 1)],
 )
-def test_a_name_accepts_only_its_own_change(checked, names: str, flags: str, exit_code: int) -> None:
-    said = checked(lambda cents: [*map(step, names.split()), gather(), context().wait_for("paid")], *flags.split())
-    assert said.exit_code == exit_code
-
-
-def test_a_new_step_whose_result_is_used_needs_a_sample(checked, wording) -> None:
+def test_optional_accepts_only_its_own_change(checked, names: str, optional: str, exit_code: int) -> None:
     def order(cents: int) -> None:
-        if context().step("fraud", dict)["score"] < 5:
-            released(cents)
+        context().optional(optional)
+        for name in names.split():
+            step(name)
+        gather()
+        context().wait_for("paid")
 
-    said = checked(order, "--accept-added", "fraud")
-    assert (said.exit_code, said.stdout) == (1, wording)
-    assert checked(order, "--accept-added", 'fraud={"score": 1}').exit_code == 0
+    assert checked(order, "--strict").exit_code == exit_code
 
 
-@pytest.mark.parametrize("is_answered", [False, True])
-def test_an_added_wait_that_a_job_has_begun_hides_no_renamed_step(
-    q: LocalQueue, module: ModuleType, *, is_answered: bool
-) -> None:
-    def reviewed(name: str) -> App:
-        return app_of(lambda: [context().wait_for("review"), step(name), context().sleep("month", 60)])
-
-    q.enqueue(type="order")
-    q.run_due(app_of(lambda: [step("charge"), context().sleep("month", 60)]))
-    q.advance(60)
-    q.run_due(reviewed("charge"))
-    if is_answered:
-        q.answer(1, "review", True)
-    for name, exit_code in (("charge", 0), ("pay", 1)):
-        vars(module)["app"] = reviewed(name)
-        assert at(q, "check", "checked_shop:app", "--accept-added", "review").exit_code == exit_code
+def test_the_flag_for_a_removed_step_is_rejected_with_its_replacement(checked) -> None:
+    said = checked(released, "--accept-removed", "order:charge")
+    assert (said.exit_code, "optional" in said.stderr) == (2, True)
 
 
 def test_one_replayed_job_is_enough_to_pass(checked) -> None:
@@ -284,7 +258,7 @@ def test_one_replayed_job_is_enough_to_pass(checked) -> None:
         def read_tenant(job, _context, broken_ids=broken_ids):
             yield 1 / (job.id not in broken_ids)
 
-        assert checked(app, "--accept-changed-steps").exit_code == exit_code
+        assert checked(app).exit_code == exit_code
 
 
 @dataclass
@@ -303,7 +277,7 @@ def test_lost_fields_fail_only_a_strict_check(q: LocalQueue, module: ModuleType,
     vars(module)["app"] = app_of(order)
     said = at(q, "check", "checked_shop:app")
     assert (said.exit_code, said.stdout) == (0, wording)
-    assert at(q, "check", "checked_shop:app", "--strict", "--accept-removed", "*").exit_code == 1
+    assert at(q, "check", "checked_shop:app", "--strict", "--accept-removed", "queue:*").exit_code == 1
     assert at(q, "check", "checked_shop:app", "--strict", "--accept-removed", "field:order:*.discount").exit_code == 0
 
 
@@ -338,19 +312,17 @@ def test_no_filter_is_advised_for_a_wait_that_other_jobs_still_need(q: LocalQueu
     assert (said.exit_code, "--waiting-for" in said.stdout) == (1, False)
 
 
-def test_a_strict_check_fails_for_a_step_that_may_come_again_behind_the_wait(
+def test_a_check_fails_for_a_step_that_may_come_again_behind_the_wait(
     q: LocalQueue, module: ModuleType, tmp_path: Path, wording
 ) -> None:
     q.enqueue(type="order")
     q.run_due(app_of(lambda: [step("charge"), context().wait_for("packed")]))
     app = vars(module)["app"] = app_of(lambda: [context().wait_for("packed"), step("pay")])
-    flags = [], ["--strict"], ["--strict", "--accept-removed", "order:charge"]
-    said = [at(q, "check", "checked_shop:app", *each) for each in flags]
-    assert [each.exit_code for each in said] == [0, 1, 0]
-    assert said[1].stdout == wording
+    said = at(q, "check", "checked_shop:app")
+    assert (said.exit_code, said.stdout) == (1, wording)
     saved = tmp_path / "order.json"
     saved.write_text(at(q, "show", 1, "--json").stdout)
-    assert [len(testing.check(app, saved, strict=strict)) for strict in (False, True)] == [0, 1]
+    assert len(testing.check(app, saved)) == 1
 
 
 def test_a_named_queue_that_the_code_has_left_is_unclaimed(
@@ -380,15 +352,6 @@ def test_a_queue_that_the_code_and_the_pipeline_have_renamed_is_unclaimed(
     assert said.stdout == wording
     q.enqueue({"cents": 1}, type="order")
     assert at(q, *words, "--strict").exit_code == 0
-
-
-def test_the_advice_names_the_renamed_step_and_not_an_answer_that_came_early(q: LocalQueue, module: ModuleType) -> None:
-    """A pipeline keeps the advised flag, which would then hide a removal of the review."""
-    q.enqueue(type="order")
-    q.answer(1, "review", True)
-    q.run_due(app_of(lambda: [step("mail"), context().wait_for("review"), context().wait_for("packed")]))
-    vars(module)["app"] = app_of(lambda: [step("notify"), context().wait_for("review"), context().wait_for("packed")])
-    assert "--accept-added order:notify or --accept-removed order:mail" in at(q, "check", "checked_shop:app").stdout
 
 
 def test_a_wait_that_outlasts_the_one_in_the_code_fails_a_strict_check(q: LocalQueue, module: ModuleType) -> None:

@@ -11,9 +11,9 @@ import pytest
 
 from cqueue import App, Dead, Retry, Worker, context, testing
 from cqueue.worker.checking import check
+from cqueue.worker.checking.accepted import Accepted
 from cqueue.worker.checking.findings import Finding, Report
 from cqueue.worker.link import made_up_job
-from cqueue.worker.steps.accepted import Accepted, UnknownResult
 from tests.cli.running import at
 from tests.cli.workers.checked_code import app_of, give_up, step
 
@@ -54,10 +54,6 @@ def charged():
     wait()
 
 
-def raw(name="fraud"):
-    return context().step(name, dict)
-
-
 def twice_the_same_name():
     step("charge")
     with suppress(Dead):
@@ -76,66 +72,52 @@ async def no_second_branch():
     await asyncio.gather(context().wait_for_async("paid"))
 
 
-ADDED = "--accept-added", "fraud"
+def optional(*names):
+    context().optional(*names)
+
+
 CASES = {
-    "an unknown result that is passed on": (charged, lambda: [step("fraud"), charged()], ADDED),
-    "an attribute of an unknown result": (charged, lambda: [raw().score, charged()], ADDED),
-    "an unknown result in a condition": (charged, lambda: [raw() and None, charged()], ADDED),
-    "an unknown result in a sum": (charged, lambda: [raw() + 1, charged()], ADDED),
-    "a bug beside an unknown result": (charged, lambda: [raw(), throw(KeyError("typo"))], ADDED),
-    "an unknown result after the stored work": (charged, lambda: [raw(), step("charge"), wait() + 1], ADDED),
-    "an added wait": (charged, lambda: [wait("fraud"), charged()], ADDED),
-    "an added wait with a sample": (
-        charged,
-        lambda: [wait("fraud") == 1 or give_up(), charged()],
-        ("--accept-added", "fraud=1"),
-    ),
-    "an added gather": (charged, lambda: [parts(), charged()], ("--accept-added", "parts")),
-    "more children": (lambda: [step("charge"), wait()], lambda: [step("charge"), parts(), wait()], ()),
-    "a caught mistake": (charged, twice_the_same_name, ()),
-    "a death after the stored work": (lambda: [step("charge"), 1 / 0], lambda: [step("charge"), give_up()], ()),
-    "an old bug": (lambda: [step("charge"), {}["typo"]], lambda: [step("charge"), {}["typo"]], ()),
-    "a retry after the stored work": (lambda: [step("charge"), 1 / 0], lambda: [step("charge"), throw(Retry())], ()),
+    "an added step": (charged, lambda: [step("fraud"), charged()]),
+    "an added optional step": (charged, lambda: [optional("fraud"), step("fraud"), charged()]),
+    "an added optional wait": (charged, lambda: [optional("fraud"), wait("fraud"), charged()]),
+    "an added optional gather": (charged, lambda: [optional("parts"), parts(), charged()]),
+    "a removed step": (charged, wait),
+    "a removed optional step": (charged, lambda: [optional("charge"), wait()]),
+    "a removed wait": (charged, lambda: step("charge")),
+    "a removed optional wait": (charged, lambda: [optional("paid"), step("charge"), step("ship")]),
+    "an early return after the last step": (lambda: [step("charge"), 1 / 0], lambda: None),
+    "more children": (lambda: [step("charge"), wait()], lambda: [step("charge"), parts(), wait()]),
+    "a caught mistake": (charged, twice_the_same_name),
+    "a death after the stored work": (lambda: [step("charge"), 1 / 0], lambda: [step("charge"), give_up()]),
+    "an old bug": (lambda: [step("charge"), {}["typo"]], lambda: [step("charge"), {}["typo"]]),
+    "a retry after the stored work": (lambda: [step("charge"), 1 / 0], lambda: [step("charge"), throw(Retry())]),
     "a failed step that is no longer caught": (
         lambda: [declined(), step("mail"), wait()],
         lambda: context().step("charge", int),
-        (),
     ),
-    "a removed failed step": (lambda: [declined(), wait()], lambda: [step("new"), wait()], ()),
-    "a removed sleep before the wait": (lambda: [wait("night", 0), wait()], wait, ()),
-    "a removed sleep at the end": (lambda: [step("charge"), wait("night", 0), 1 / 0], lambda: step("charge"), ()),
-    "a replaced step whose removal is accepted": (
-        charged,
-        lambda: [step("pay"), wait("other")],
-        ("--accept-removed", "charge"),
-    ),
+    "a removed failed step": (lambda: [declined(), wait()], lambda: [step("new"), wait()]),
+    "a removed sleep before the wait": (lambda: [wait("night", 0), wait()], wait),
+    "a removed sleep at the end": (lambda: [step("charge"), wait("night", 0), 1 / 0], lambda: step("charge")),
     "a removed step before a passed wait": (
         lambda: [step("old"), wait("night", 0), wait("review", 0), 1 / 0],
         lambda: [wait("review", 0), step("new")],
-        (),
     ),
-    "an unknown result without stored work behind it": (
-        lambda: [step("old"), step("charge"), wait("night", 0), 1 / 0],
-        lambda: [raw(), step("charge"), wait("night", 0), raw("late").score],
-        ("--accept-added", "fraud", "--accept-added", "late", "--accept-removed", "old"),
-    ),
-    "a retry before the stored work": (charged, lambda: throw(Retry()), ()),
+    "a retry before the stored work": (charged, lambda: throw(Retry())),
     "a removed sleep before a passed wait at the end": (
         lambda: [wait("night", 0), wait("review", 0), 1 / 0],
         lambda: wait("review", 0),
-        (),
     ),
-    "a branch that never comes": (charged, no_second_branch, ()),
-    "a branch that comes late": (charged, late_branch, ()),
+    "a branch that never comes": (charged, no_second_branch),
+    "a branch that comes late": (charged, late_branch),
 }
 
 
 @pytest.mark.parametrize("case", CASES)
 def test_the_finding_for_changed_code(q, findings_of, case, wording):
-    before, after, words = CASES[case]
+    before, after = CASES[case]
     q.enqueue(type="order", backoff={"seconds": 3_600})
     q.run_due(app_of(before))
-    assert (findings_of(after, *words) or "no finding") == wording
+    assert (findings_of(after) or "no finding") == wording
 
 
 @pytest.mark.parametrize("has_failed", [False, True])
@@ -158,18 +140,14 @@ def test_a_child_whose_result_has_another_type_harms_its_parent_but_a_failed_chi
 
 
 @pytest.mark.parametrize(
-    ("code", "words", "count"),
-    [
-        (lambda: step("pay"), (), 1),
-        (lambda: step("pay"), ("--accept-removed", "charge"), 0),
-        (lambda: None, (), 0),
-    ],
+    ("code", "count"),
+    [(lambda: step("pay"), 1), (lambda: [optional("charge"), step("pay")], 0), (lambda: None, 0)],
 )
-def test_a_result_entered_by_hand_matters_only_before_a_new_step(q, findings_of, code, words, count):
+def test_a_result_entered_by_hand_matters_only_before_a_new_step(q, findings_of, code, count):
     q.enqueue(type="order", backoff={"seconds": 3_600})
     q.run_due(app_of(lambda: context().step("charge", throw, KeyError())))
     q.answer(1, "charge", "R-1")
-    assert len(findings_of(code, *words)) == count
+    assert len(findings_of(code)) == count
 
 
 def test_a_job_without_stored_work_is_not_run_but_its_arguments_are_read(q, findings_of, wording):
@@ -261,19 +239,11 @@ def test_a_group_names_its_oldest_job_and_the_steps_of_the_others(wording):
 
 
 @pytest.mark.parametrize("names", [{"added": "fraud"}, {"removed": "fraud"}])
-def test_a_string_is_no_list_of_accepted_steps(names):
+def test_a_string_is_no_list_of_accepted_names(names):
     with pytest.raises(TypeError):
         Accepted(**names)
 
 
-def test_the_name_of_an_accepted_step_may_have_an_equals_sign():
-    assert Accepted(["size=large=5"]).sample_of("order", "size=large") == "5"
-
-
-def test_a_library_that_probes_an_unknown_result_has_not_used_it():
-    assert not hasattr(UnknownResult(pytest.fail), "__dataclass_fields__")
-
-
-def test_a_pattern_without_a_colon_names_steps_and_no_type():
-    accepted = Accepted(removed=["order*"])
-    assert (accepted.is_removed("order", "pay"), accepted.is_removed("mail", "order 1")) == (False, True)
+def test_a_pattern_without_a_colon_names_waits_and_no_type():
+    accepted = Accepted(added=["order*"])
+    assert (accepted.keeps_deadline("order", "paid"), accepted.keeps_deadline("mail", "order 1")) == (False, True)

@@ -15,7 +15,12 @@ from cqueue.worker import runner
 from tools.generators.openapi import DOCS
 from tools.generators.python_api import MODULES, PUBLIC_MEMBERS, RELEASED, breaks, described, user_manual, words_of
 
-ANNOUNCED_BREAKS: list[str] = []
+ANNOUNCED_BREAKS: list[str] = [
+    "cqueue.App.worker has lost park_changed_steps",
+    "cqueue.Worker.__init__ has lost park_changed_steps",
+    "cqueue.Worker.configure has lost park_changed_steps",
+    "cqueue.otel.App.worker has lost park_changed_steps",
+]
 """What the changelog lists under "Breaking". Empty this list when a release renews the record of the API."""
 
 

@@ -30,6 +30,23 @@ def order() -> int:
     price = context().step_as("price", Price, lambda: Price(4))
     return context().gather("parts", [double.call(price)])[0].cents
 """
+LAZY_ERROR = """
+lazy import shop
+from cqueue import App, context
+
+app = App()
+
+@app.task(step_tries=1)
+def order():
+    try:
+        context().step("charge", lambda: shop.charge())
+    except shop.Declined:
+        outcome = "declined"
+    except Exception:
+        outcome = "outage"
+    context().wait_for("go")
+    return context().step("mail", str, outcome)
+"""
 SHARED_POOL = """
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar
@@ -91,3 +108,19 @@ def test_a_call_in_a_shared_pool_has_its_own_job_and_the_variables_of_its_thread
     )
     assert worker.wait(START_S) == 0
     assert [q.get(job).result for job in jobs] == [[1, 1], [2, 2]]
+
+
+@pytest.mark.parametrize("home", ["shop", "bank"])
+def test_a_replay_raises_the_class_of_a_module_that_is_imported_lazily(q, python, start_command, tmp_path, home):
+    """A class of another package is loaded only by the `except` clause, so its job is parked for one try."""
+    (tmp_path / "tasks.py").write_text(LAZY_ERROR)
+    (tmp_path / "bank.py").write_text(declared := "class Declined(Exception): ...")
+    source = declared if home == "shop" else "from bank import Declined"
+    (tmp_path / "shop.py").write_text(f"{source}\ndef charge(): raise Declined")
+    variables = {"CQUEUE_NODE": q.address, "PYTHONPATH": str(tmp_path)}
+    command = [python, "-m", "cqueue", "worker", "tasks:app"]
+    job = q.enqueue(type="order")
+    assert start_command([*command, "--until-empty"], variables).wait(START_S) == 0
+    q.answer(job, "go", 1)
+    start_command(command, variables)
+    assert q.result(job, timeout_s=START_S) == "declined"

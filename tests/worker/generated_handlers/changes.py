@@ -156,6 +156,8 @@ class _Deployment:
             harm = dict(self._harm_to(job))
             if change.is_patched and (finding or harm.keys() - {"parked"}):
                 yield f"seed {seed}, {change}: {harm}, and the check has found {finding}"
+            if "repeated" in harm and not may_repeat:
+                yield f"seed {seed}, {change}: {harm}"
             if not change.is_patched:
                 visible = {kind for kind, name in harm.items() if self._was_visible(job_id, name, kind)}
                 harms.update([*harm, *(f"predicted {kind}" for kind in visible)])

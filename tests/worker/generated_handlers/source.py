@@ -130,6 +130,7 @@ class _Writer:
         yield f"trace.append({_step(f'{name!r} + rounds', repr(kind), steps.get(kind, 'context'))})"
 
     def _removed(self, name):
+        yield f"context.optional({name!r} + rounds)"
         yield f"if world.has_never_waited:\n    {_step(f'{name!r} + rounds', repr('removed'))}"
         yield "trace.append(None)"
 

@@ -22,7 +22,6 @@ from cqueue.worker.handler_run import HandlerRun
 from cqueue.worker.steps import waits
 from cqueue.worker.steps.flow import Flow
 from cqueue.worker.steps.step_sender import StepSender
-from cqueue.worker.steps.stored_steps import StoredSteps
 from tests.harness.patches import patch
 from tests.worker.generated_handlers.world import World, codec_of_run, worker_for
 
@@ -46,18 +45,13 @@ def interrupt(context: Context, is_new_point: bool) -> None:  # noqa: FBT001
 
 def switch_off(rule: int) -> None:
     """Break a rule that workers keep. Rule 2 is kept by the queue."""
-    begin = StoredSteps.__init__
-
-    def as_old_steps(own: Any, *arguments: Any) -> None:
-        begin(own, *arguments)
-        own.of_old_workers = set(own.results)
 
     def ending_unless_stopped(own: Any, error: Any) -> None:
         own._ending = None if isinstance(error, Cancelled) else error
 
     broken: dict[int, tuple[Any, str, Any]] = {
         1: (StepSender, "send_errors", lambda _: []),
-        3: (StoredSteps, "__init__", as_old_steps),
+        3: (Context, "optional", lambda *_: None),
         4: (Flow, "until_no_step_runs", lambda *_: steps_not_awaited()),
         5: (Flow, "ending", property(lambda own: own._ending, ending_unless_stopped)),
         6: (waits, "numbered", lambda name, _: name),

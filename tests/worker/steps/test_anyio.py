@@ -48,6 +48,7 @@ def test_a_step_that_has_timed_out_runs_again_in_a_retry_although_another_step_h
                 scope.deadline = anyio.current_time()
                 await asyncio.Event().wait()
 
+        context.optional("note")
         try:
             with anyio.fail_after(0.1 if effects else None) as scope:
                 await context.step_async("fetch", fetch, scope)

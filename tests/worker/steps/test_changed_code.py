@@ -4,16 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from datetime import UTC, datetime
 
 import pytest
 
-from cqueue import Context, Dead
-from cqueue.client.job_fields import Step
-from cqueue.worker.context import run_of
-from cqueue.worker.link import made_up_job
+from cqueue import Dead
 from cqueue.worker.steps import flow, order, steps
-from cqueue.worker.steps.accepted import Accepted
 from tests.worker.steps.failing import failing
 from tests.worker.steps.running import Effects, worker_of
 
@@ -107,21 +102,6 @@ def test_a_new_marker_waits_for_the_branches_that_wait_for_their_turn(q, monkeyp
     assert deploy(q, with_a_reading_branch(), new).result is True
 
 
-def test_a_check_numbers_the_waits_around_an_accepted_new_step_as_a_worker_would():
-    """After the outcome of a step, a wait takes over the open wait with its name."""
-    context = Context(job=made_up_job(steps=(Step("ship", None, datetime.now(UTC), attempt=1, with_errors=True),)))
-    check = run_of(context).only_replay(Accepted(added=["audit=0"])).flow.check
-
-    async def handler():
-        listener = asyncio.create_task(context.wait_for_async("stop"))
-        await asyncio.sleep(0)
-        await context.step_async("audit", int)
-        await asyncio.gather(listener, context.wait_for_async("stop"), return_exceptions=True)
-
-    asyncio.run(handler())
-    assert check.new_names == ["stop", "audit", "stop"]
-
-
 # -- names
 
 
@@ -207,12 +187,14 @@ def fails_otherwise(_job, context):
     raise ConnectionError
 
 
-async def gives_up_in_a_branch(_job, context):
-    await asyncio.gather(context.step_async("card", int), return_exceptions=True)
-    raise Dead
+async def gives_up_beside_a_branch(_job, context):
+    await asyncio.wait([asyncio.create_task(context.step_async("card", int))])
+    busy = asyncio.create_task(asyncio.Event().wait())
+    raise Dead(str(busy))
 
 
-async def has_a_new_step_in_a_branch(_job, context):
+async def has_an_optional_step(_job, context):
+    context.optional("*")
     await asyncio.gather(context.step_async("card", int), return_exceptions=True)
     await context.step_async("new", int)
 
@@ -228,8 +210,8 @@ def gives_up_in_the_except_block(_job, context):
     ("new", "status"),
     [
         (fails_otherwise, "SCHEDULED"),
-        (gives_up_in_a_branch, "DEAD"),
-        (has_a_new_step_in_a_branch, "CONCLUDED"),
+        (gives_up_beside_a_branch, "DEAD"),
+        (has_an_optional_step, "CONCLUDED"),
         (gives_up_in_the_except_block, "DEAD"),
     ],
 )

@@ -232,7 +232,9 @@ def replayed_job(q, use):
     app = App()
 
     def charge():
-        raise Failure(advice="call the bank", raw=b"call", body={"code": "stolen", "note": "by noon"})
+        raise Failure(
+            advice="call the bank", raw=b"call", token=uuid.uuid4(), body={"code": "stolen", "note": "by noon"}
+        )
 
     @app.task
     def notify(_text: str): ...
@@ -280,12 +282,42 @@ def test_passing_on_a_text_that_was_not_saved_parks_the_job(q, use, name):
     assert q.count_jobs() == 1
 
 
-def test_a_step_that_only_logs_a_text_that_was_not_saved_does_its_work(q):
-    lines = []
-    job = replayed_job(
-        q, lambda error, _: context().step("refund", lambda why: lines.append(f"for {why}"), error.advice)
-    )
-    assert (job.status, lines) == ("CONCLUDED", ["for <not saved>"])
+def test_a_step_that_only_logs_a_text_that_was_not_saved_does_its_work(q, caplog):
+    def refund(error):
+        logging.getLogger("shop").warning("for %s", error.advice)
+        return [f"{error}", repr(error.body)]
+
+    job = replayed_job(q, lambda error, _: context().step("refund", refund, error))
+    assert (job.status, "for <not saved>" in caplog.messages) == ("CONCLUDED", True)
+
+
+@pytest.mark.parametrize(
+    "use",
+    [
+        lambda text, _: context().step("refund", pytest.fail, text),
+        lambda text, _: context().step("refund", pytest.fail, reason={"parts": [text.encode()]}),
+        lambda text, _: context().step(text, pytest.fail),
+        lambda text, notify: notify.enqueue(text).id,
+        lambda text, notify: notify.app.client.enqueue({"url": text}).id,
+        lambda text, notify: context().gather("tell", [notify.call(text)]),
+        lambda text, _: context().gather("tell", [{"payload": text}]),
+        lambda text, notify: context().enqueue_next([notify.call(text)]),
+    ],
+    ids=["step", "nested", "name", "task", "client", "child", "plain child", "next job"],
+)
+@pytest.mark.parametrize("name", ["advice", "token"])
+def test_a_string_with_a_placeholder_parks_the_job_before_it_is_passed_on(q, use, name):
+    reason = replayed_job(q, lambda error, notify: use(f"/refunds/{getattr(error, name)}", notify)).parked.reason
+    assert all(part in reason for part in (name, *REMEDIES))
+    assert q.count_jobs() == 1
+
+
+def test_a_printed_placeholder_does_not_stop_other_steps(q):
+    def use(error, notify):
+        context().log(f"failed: {error.advice}")
+        return context().step("tell", lambda text: notify.enqueue(text).id, f"failed: {error}")
+
+    assert replayed_job(q, use).status == "CONCLUDED"
 
 
 def assert_dead_of(job, name):
@@ -323,8 +355,11 @@ def test_a_result_with_a_text_that_was_not_saved_ends_the_job_and_its_last_work_
         lambda error, _: ", ".join([error.advice] * 2),
         search_in_a_group,
         bind_in_sql,
+        lambda error, _: f"/refunds/{error.advice}",
+        lambda error, _: "/refunds/" + error.advice,
+        lambda error, _: str(error.advice),
     ],
-    ids=["result", "enqueue", "write", "search", "join", "search in a group", "SQL parameter"],
+    ids=["result", "enqueue", "write", "search", "join", "search in a group", "SQL parameter", "format", "add", "str"],
 )
 def test_a_step_that_uses_a_text_that_was_not_saved_ends_the_job_and_is_not_repeated(q, use):
     refunds = []

@@ -29,8 +29,9 @@ def effect(effects, name, failures=0, kind=ConnectionError):
     return name
 
 
-def saga(effects, ship=ALWAYS, refund=0, then=lambda error: error, kind=ConnectionError):
+def saga(effects, ship=ALWAYS, refund=0, then=lambda error: error, kind=ConnectionError, *, optional=()):
     def handler(_job, context):
+        context.optional(*optional)
         context.step("charge", effect, effects, "charge")
         try:
             context.step("ship", effect, effects, "ship", ship, kind)
@@ -170,16 +171,22 @@ def test_an_expected_error_arrives_at_once_and_is_final_too(q, steps_of, error, 
 
 
 @pytest.mark.parametrize("then", [lambda _: Retry(), lambda _: Throttled(0)])
-def test_a_handler_that_asks_for_it_repeats_the_step_after_its_undoing(q, then):
+def test_a_handler_that_asks_for_it_repeats_the_step_after_an_optional_step(q, then):
     effects = Effects()
     q.enqueue()
-    assert (work(q, saga(effects, 5, then=then)).status, effects[-2:]) == ("CONCLUDED", ["refund", "ship"])
+    assert (work(q, saga(effects, 5, then=then, optional=["refund"])).status, effects[-2:]) == (
+        "CONCLUDED",
+        ["refund", "ship"],
+    )
 
 
 def test_a_handler_that_keeps_asking_for_a_retry_runs_out_of_attempts(q):
     effects = Effects()
     q.enqueue(max_attempts=12)
-    assert (work(q, saga(effects, then=lambda _: Retry())).status, effects.count("refund")) == ("DEAD", 1)
+    assert (work(q, saga(effects, then=lambda _: Retry(), optional=["refund"])).status, effects.count("refund")) == (
+        "DEAD",
+        1,
+    )
 
 
 @pytest.mark.usefixtures("still_clock")
@@ -650,7 +657,7 @@ def test_the_rule_holds_with_encryption():
         assert effects == ["charge", *["ship"] * 5, "refund", "refund"]
 
 
-def test_a_changing_name_before_a_failing_step_still_ends_the_job(q):
+def test_a_changing_name_before_a_failing_step_parks_the_job(q):
     effects = Effects()
 
     def handler(_job, context):
@@ -658,7 +665,7 @@ def test_a_changing_name_before_a_failing_step_still_ends_the_job(q):
         context.step("ship", effect, effects, "ship", ALWAYS)
 
     q.enqueue(max_attempts=7)
-    assert (work(q, handler).status, effects.count("charge")) == ("DEAD", 8)
+    assert (bool(work(q, handler).parked), effects.count("charge")) == (True, 1)
 
 
 def test_a_bug_inside_a_step_is_not_parked_between_its_tries(q):
@@ -668,11 +675,11 @@ def test_a_bug_inside_a_step_is_not_parked_between_its_tries(q):
 
 
 @pytest.mark.usefixtures("still_clock")
-def test_a_failing_step_may_be_renamed_under_park_changed_steps(q):
+def test_a_failing_step_may_be_renamed(q):
     q.enqueue()
     work(q, lambda _job, context: context.step("old", lambda: 1 / 0), retries=False)
     q.advance(60)
-    assert work(q, lambda _job, context: context.step("new", int), park_changed_steps=True).status == "CONCLUDED"
+    assert work(q, lambda _job, context: context.step("new", int)).status == "CONCLUDED"
 
 
 def test_an_error_before_a_refund_is_final_although_an_older_worker_has_stored_it(q):

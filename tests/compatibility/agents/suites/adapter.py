@@ -642,6 +642,13 @@ def test_a_replay_that_would_skip_a_finished_call_parks_until_a_rollback(world, 
     assert (world.q.get(chat.id).status, world.calls) == ("CONCLUDED", chat.calls)
 
 
+def test_a_renamed_agent_parks_its_job_before_any_request(world):
+    model = world.model(["charge"])
+    chat = Chat(world, agent_of(model, tools=[world.charge]))
+    job = chat.resume(agent_of(model, name="cashier", tools=[world.charge]))
+    assert ("would begin cashier 1: model 1" in job.parked.reason, world.calls) == (True, chat.calls)
+
+
 @pytest.mark.parametrize("way", ["tool", "toolset"])
 def test_an_approved_call_is_replayed(world, way):
     options = {

@@ -1,15 +1,14 @@
-"""What helps the author of a handler whose replay takes another path."""
+"""Replays after a step has failed in the job's last attempt, or with an error that is hard to rebuild."""
 
 from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
 from functools import cache
-from itertools import count
 
 import pytest
 
-from cqueue import Dead, Retry, Throttled, logs, testing
+from cqueue import Dead
 from tests.worker.steps.failing import failing
 from tests.worker.steps.running import DAY_S, Effects, worker_of
 
@@ -17,59 +16,6 @@ from tests.worker.steps.running import DAY_S, Effects, worker_of
 def work(q, handler, **settings):
     q.run_due(worker_of(q, handler, **settings))
     return q.get(1)
-
-
-def with_changing_name(effects, errors, tries=1):
-    numbers = count()
-
-    def handler(_job, context):
-        context.step(f"charge {next(numbers)}", effects.add, "charge")
-        try:
-            context.retrying(tries, backoff=0).step("ship", failing, effects, "ship", *errors)
-        except OSError as error:
-            raise Retry from error
-
-    return handler
-
-
-@pytest.mark.parametrize(("max_attempts", "charges"), [(2, 4), (4, 5)])
-def test_a_changing_name_does_not_defeat_max_attempts_and_a_redrive_counts_anew(q, max_attempts, charges):
-    effects = Effects()
-    handler = with_changing_name(effects, [OSError()] * 99)
-    q.enqueue(max_attempts=max_attempts, backoff={"seconds": 0})
-    assert (work(q, handler).status, effects.count("charge")) == ("DEAD", charges)
-    q.redrive(1)
-    assert (work(q, handler).status, effects.count("charge")) == ("DEAD", 2 * charges - 1)
-
-
-def test_the_tries_of_a_step_neither_count_nor_end_a_streak(q, wording):
-    effects = Effects()
-    q.enqueue(max_attempts=3, backoff={"seconds": 0})
-    job = work(q, with_changing_name(effects, [OSError()] * 99, tries=2))
-    assert (job.status, effects.count("ship")) == ("DEAD", 6)
-    assert job.errors[-1].error == wording
-
-
-def test_throttling_neither_counts_nor_ends_a_streak(q):
-    effects = Effects()
-    handler = with_changing_name(effects, [OSError(), OSError(), Throttled(0.01), Throttled(0.01), *[OSError()] * 9])
-    q.enqueue(max_attempts=3, backoff={"seconds": 0})
-    for _ in range(3):
-        job = work(q, handler)
-        q.advance(3_600)
-    assert (job.status, effects.count("ship")) == ("DEAD", 6)
-
-
-def test_a_loop_over_the_unsent_rows_survives_two_errors_in_each_row_and_keeps_no_record(q):
-    effects = Effects()
-
-    def handler(_job, context):
-        for row in [row for row in "abcdef" if effects.count(row) < 3]:
-            context.step(row, failing, effects, row, OSError(), OSError())
-
-    q.enqueue(max_attempts=3, backoff={"seconds": 0})
-    job = work(q, handler)
-    assert (job.status, job.step_errors) == ("CONCLUDED", ())
 
 
 @pytest.mark.parametrize(
@@ -118,6 +64,7 @@ def test_a_loop_over_unsent_rows_may_catch_the_base_of_a_class_that_is_made_at_r
     kind, *_of_other_sessions = [type(f"NoSuchKey{copies}", (ClientError,), {}) for _ in range(copies or 1)]
 
     def handler(_job, context):
+        context.optional(*"abcd")
         with suppress(ClientError):
             context.step("logo", failing, effects, "logo", kind())
         for row in [row for row in "abcd" if row not in effects][:2]:
@@ -130,44 +77,6 @@ def test_a_loop_over_unsent_rows_may_catch_the_base_of_a_class_that_is_made_at_r
         kind.__qualname__ = "NotInThisProcess"
     q.advance(DAY_S)
     assert (work(q, handler, step_tries=1).status, effects) == ("CONCLUDED", ["logo", *"abcd"])
-
-
-def test_the_warning_after_a_refund_names_it_and_blames_no_changed_code(q, caplog, monkeypatch, wording):
-    monkeypatch.setattr(logs, "warned", {})
-    effects = Effects()
-
-    def handler(_job, context):
-        try:
-            context.step("ship", failing, effects, "ship", OSError())
-        except OSError as error:
-            context.step("refund", int)
-            raise Retry("try again") from error
-
-    q.enqueue(backoff={"seconds": 0})
-    assert work(q, handler, step_tries=1).status == "CONCLUDED"
-    assert "refund" in next(line for line in caplog.messages if "step_ran_before_retry" in line)
-    assert q.log(1).lines[0].text == wording
-    assert "stored_steps_skipped" not in caplog.text
-
-
-@pytest.mark.parametrize(("replay", "sent"), [(False, "abcd"), (True, "ac")])
-def test_replay_exposes_numbered_steps_over_a_shrinking_list(replay, sent):
-    effects = Effects()
-
-    def handler(_job, context):
-        for number, row in enumerate([row for row in "abcd" if row not in effects]):
-            context.step(f"send {number}", effects.add, row)
-
-    with testing.queue(replay=replay) as q:
-        q.enqueue()
-        assert (work(q, handler).attempt, "".join(effects)) == (1, sent)
-
-
-def test_replay_runs_a_step_with_a_changing_name_twice(q):
-    effects = Effects()
-    q.replay = True
-    q.enqueue()
-    assert (work(q, with_changing_name(effects, [])).status, effects.count("charge")) == ("CONCLUDED", 2)
 
 
 def test_a_fallback_of_the_last_attempt_stays_chosen(q):
