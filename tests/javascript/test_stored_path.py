@@ -199,6 +199,28 @@ def test_the_repair_of_a_failed_step_excuses_the_steps_that_have_followed_its_er
     assert (work(SAGA.replace("FAILURES", "0"))[-1], q.get(1).status) == ("mail", "CONCLUDED")
 
 
+@pytest.mark.parametrize("repair", ["payload", "answer"])
+def test_corrected_data_excuses_the_earlier_steps_but_not_the_later_ones(q, work, repair):
+    handler = """
+        const answer = await context.waitFor("carrier");
+        const carrier = job.payload ?? answer;
+        await step(`book ${carrier}`);
+        if (carrier === "typo") throw new Dead("no such carrier");
+        await context.waitFor("packed");
+    """
+    q.answer(1, "carrier", "typo")
+    work(handler)
+    if repair == "payload":
+        q.redrive(1, payload="post")
+    else:
+        q.answer(1, "carrier", "post", replace=True)
+        q.redrive(1)
+    assert work(handler) == ["book post"]
+    q.answer(1, "packed", 1)
+    assert work(handler.replace("book", "order")) == []
+    assert "stored steps book post, packed," in q.get(1).parked.reason
+
+
 def test_the_handler_of_a_dead_letter_may_have_steps_of_its_own(q, run):
     q.configure_queue("default", dead_letter_queue="failed")
     q.enqueue()
