@@ -1,5 +1,5 @@
 /** Lets a workflow wait for a unique key. See `parked_for_taken_key` in cqueue/worker/outcomes.py. */
-import { Parked, Refused } from "../errors.js";
+import { Parked, Refused } from "../../errors.js";
 
 /** Begins one refusal with the code `unique_key_taken`. Waiting does not resolve the others. */
 const KEY_OF_OTHER_TYPE = "a job of another type holds the unique key";
