@@ -24,6 +24,12 @@ _JOINS: Final = frozenset(
 """The coroutines in which asyncio awaits other tasks or a thread through a future of its own."""
 
 
+def running_task() -> asyncio.Task[Any] | None:
+    """The current task; None outside of a loop, where `asyncio.current_task` raises."""
+    loop = running_loop()
+    return asyncio.current_task(loop) if loop else None
+
+
 def set_clock(loop: asyncio.AbstractEventLoop, monotonic: Callable[[], float]) -> None:
     """Make the timers of a loop follow this clock. Other loops than those of asyncio have clocks of their own."""
     if isinstance(loop, asyncio.BaseEventLoop):
