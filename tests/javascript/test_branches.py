@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from tests.javascript.package import block_with
+
 pytestmark = [pytest.mark.javascript, pytest.mark.gate("nodes")]
 
 PROGRAM = """
@@ -108,3 +110,18 @@ def test_the_error_of_a_job_without_branches_has_no_such_list(q, work):
     q.enqueue()
     work('try { await step("pay", fail("declined"), { maxAttempts: 1 }); } finally { await step("unlock"); }')
     assert (q.get(1).status, "succeeded after" in q.get(1).errors[-1].error) == ("DEAD", False)
+
+
+def test_the_saga_of_the_manual_cancels_a_booking_that_needed_retries(q, work):
+    q.enqueue(backoff={"seconds": 0})
+    setup = """
+        const count = (name) => effects.filter((each) => each === name).length;
+        const cancel = (name) => effects.push(`cancel ${name}`);
+        function book(name) {
+          effects.push(name);
+          if (name === "hotel") throw new Dead("no rooms");
+          if (count(name) < 3) throw new Error("down");
+        }
+    """
+    assert work(block_with('const parts = ["hotel", "car"]'), setup) == ["hotel", "car", "car", "car", "cancel car"]
+    assert q.get(1).status == "DEAD"
