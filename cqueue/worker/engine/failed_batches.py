@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from cqueue.text.error_lines import shortened
 from cqueue.worker import outcomes
 from cqueue.worker.engine.attempts import Attempt
 from cqueue.worker.engine.lease_keeper import TIMED_OUT
@@ -22,7 +23,7 @@ WHOLE_BATCH: Final = "Raised for the whole batch\n"
 def of_whole_batch(failure: AttemptOutcome) -> AttemptOutcome:
     """Mark a job's failure as one that the job shares with its batch."""
     fields = dict(failure.fields)
-    error = outcomes.shortened(fields.pop("error", ""), ERROR_CHARS_MAX - len(WHOLE_BATCH))
+    error = shortened(fields.pop("error", ""), ERROR_CHARS_MAX - len(WHOLE_BATCH))
     return outcomes.failed(WHOLE_BATCH + error, **fields)
 
 
