@@ -14,7 +14,7 @@ import time
 import warnings
 from collections.abc import Callable
 from itertools import pairwise
-from typing import Final, NoReturn, Protocol
+from typing import ClassVar, Final, NoReturn, Protocol
 
 from cqueue import logs
 from cqueue.errors import Unusable
@@ -194,6 +194,9 @@ class Child:
         Failed: the process could not be forked, for example for lack of memory.
     """
 
+    running: ClassVar[list[Child]] = []
+    """The children of this process that have not been waited for."""
+
     def __init__(self, body: Callable[[], bytes], *, keep: int | None = None) -> None:
         parent = os.getpid()
         reader, writer = os.pipe()
@@ -211,6 +214,8 @@ class Child:
             _compute_and_exit(parent, writer, body, {writer} if keep is None else {writer, keep})
         os.close(writer)
         self._reader = reader
+        self._why_failed = ""
+        Child.running.append(self)
 
     def found(self) -> bytes | None:
         """Return the child's result, or None while the child is running. Raises `Failed` if the child failed."""
@@ -219,8 +224,14 @@ class Child:
             return None
         found = self._read()
         if status != 0:
-            raise Failed(found.decode(errors="replace") or f"the child process ended with wait status {status}")
+            why = self._why_failed or found.decode(errors="replace")
+            raise Failed(why or f"the child process ended with wait status {status}")
         return found
+
+    def fail(self, why: str) -> None:
+        """Kill the child. Unless it has just finished, `found` then raises `Failed` with this reason."""
+        self._why_failed = why
+        os.kill(self._pid, signal.SIGKILL)
 
     def end(self) -> None:
         """Kill the child, and discard its result."""
@@ -229,6 +240,7 @@ class Child:
         self._read()
 
     def _read(self) -> bytes:
+        Child.running.remove(self)
         try:
             return os.read(self._reader, FOUND_BYTES_MAX)
         finally:

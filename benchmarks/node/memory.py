@@ -1,89 +1,147 @@
-"""`python -m benchmarks.node.memory`: the memory of a waiting job, by the options that the job has.
+"""`python -m benchmarks.node.memory`: the memory of a job by what the job holds, and what a snapshot copies of it.
 
-Each kind of job fills a state machine in a new process. The figure is the growth of the resident memory, divided by the
-number of jobs. It does not include the log; `benchmarks.node.deep` measures a whole node.
+Each kind of job fills a state machine in a new process, from which a process is forked for a snapshot, as a node does.
+The figures are the growth between two sizes of the state, divided by the number of jobs. They do not include the log;
+`benchmarks.node.deep` measures a whole node.
 """
 
 from __future__ import annotations
 
 import gc
 import multiprocessing
-import os
-from collections.abc import Callable
+import time
+from collections.abc import Iterable, Iterator
+from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 import click
-import msgspec
 
+from benchmarks.node.kinds_of_data import KINDS, Filler, json_text
 from benchmarks.reports import scale
 from benchmarks.reports.scale import Figure
 from cqueue.core.state_machine import StateMachine
-from cqueue.core.types import log_entry
-from cqueue.core.types.feature_level import LEVEL
-from cqueue.core.types.jobs import DependsOn, GroupKeys, Unique
-from cqueue.core.types.operations import Enqueue, NewJob, Options
-from cqueue.core.types.results import Enqueued
+from cqueue.core.types.operations import Enqueue, NewJob
+from cqueue.forking import Child
+from cqueue.node.memory import MIB
 
-BATCH: Final = 500
-OWN_TYPE: Final = "a type of its own"
-KINDS: Final[dict[str, Callable[[int], Options | None]]] = {
-    "nothing else": lambda _: None,
-    "a cost of its own": lambda n: Options(cost=1_000 + n),
-    OWN_TYPE: lambda _: None,
-    "a delay": lambda n: Options(delay_ms=3_600_000 + n),
-    "a job that it depends on": lambda n: Options(depends_on=DependsOn((0,))) if n % BATCH else None,
-    "a unique key": lambda n: Options(unique=Unique(f"order-{n:08}")),
-    "a shared tag": lambda _: Options(tags={"shop": "north"}),
-    "a tag of its own": lambda n: Options(tags={"order": f"{n:08}"}),
-    "16 tags of its own": lambda n: Options(tags={f"t{k}": f"{n:08}.{k}" for k in range(16)}),
-    "a shared fairness key": lambda n: Options(group_keys=GroupKeys(f"customer-{n % 20}")),
-    "a fairness key of its own": lambda n: Options(group_keys=GroupKeys(f"customer-{n:08}")),
-    "a limit key of its own": lambda n: Options(group_keys=GroupKeys(limit=f"host-{n:08}")),
-    "both keys of its own": lambda n: Options(group_keys=GroupKeys(f"customer-{n:08}", f"host-{n:08}")),
-}
-"""{kind: the options of its n-th job}."""
-_PAYLOAD: Final = b'"' + b"x" * 98 + b'"'
-_START_MS: Final = 1_700_000_000_000
+LISTED: Final = (
+    "nothing else",
+    "a payload of 2 kB",
+    "a type of its own",
+    "a priority of its own",
+    "its own retries",
+    "a delay",
+    "a job that it depends on",
+    "a child",
+    "a unique key",
+    "an order key of its own",
+    "a shared tag",
+    "a tag of its own",
+    "16 tags of its own",
+    "a shared fairness key",
+    "a fairness key of its own",
+    "a limit key of its own",
+    "both keys of its own",
+    "a success",
+    "a success with a rate",
+    "a retry",
+    "10 steps of 100 B",
+    "20 log lines",
+    "20 log lines in Japanese",
+)
+"""The kinds that the benchmark measures. A test measures all `KINDS`."""
+_BATCH_JOBS_MAX: Final = 200
+_BATCH_BYTES: Final = 200_000
+
+
+class Usage(NamedTuple):
+    """The jobs of a state machine and their memory in bytes.
+
+    counted: for `--max-bytes`. taken: resident in the replica. copied: by the process of a snapshot, at its peak.
+    estimated: what a node keeps free for these copies.
+    """
+
+    jobs: int
+    counted: int
+    taken: int
+    copied: int
+    estimated: int
 
 
 @click.command(context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100})
-@click.option("--jobs", default=100_000, show_default=True, type=click.IntRange(1_000, 1_000_000), help="Of each kind.")
+@click.option("--mib", default=64, show_default=True, type=click.IntRange(1, 1_024), help="The size of each kind.")
 @scale.options
-def main(*, jobs: int, file: Path, check: bool) -> None:
-    """Measure the memory of waiting jobs with each kind of option."""
-    about = f"The state machine alone with {jobs:,} waiting jobs of 100 bytes of each kind, by its resident memory."
-    scale.conclude("memory", about, lambda: _measure(jobs), file, check=check)
+def main(*, mib: int, file: Path, check: bool) -> None:
+    """Measure the memory of jobs with each kind of data, and what a snapshot copies."""
+    about = f"The state machine alone with {mib} MiB of jobs of each kind, by its resident memory."
+    scale.conclude("memory", about, lambda: _figures(mib), file, check=check)
 
 
-def _measure(jobs: int) -> list[Figure]:
+def _figures(mib: int) -> list[Figure]:
     figures = []
-    for kind in KINDS:
-        # A process keeps memory that it has freed, which would hide a part of the next kind.
-        with multiprocessing.get_context("fork").Pool(1) as pool:
-            taken, counted = pool.apply(_job_bytes, (kind, jobs))
-        figures += [Figure(f"{kind}: taken", taken, "bytes"), Figure(f"{kind}: counted", counted, "bytes")]
+    for kind, usage in measure(LISTED, mib):
+        figures.append(Figure(f"{kind}: taken", usage.taken / usage.jobs, "bytes"))
+        figures.append(Figure(f"{kind}: counted", usage.counted / usage.jobs, "bytes"))
+        figures.append(Figure(f"{kind}: copied", max(usage.copied, 0) / usage.jobs, "bytes"))
     return figures
 
 
-def _job_bytes(kind: str, jobs: int) -> tuple[float, float]:
-    """The bytes that a job takes, and those that `--max-bytes` counts for it."""
-    machine, empty_bytes = StateMachine(), _resident_bytes()
-    for index, first in enumerate(range(0, jobs, BATCH), start=1):
-        news = [
-            NewJob(f"type-{n:08}" if kind == OWN_TYPE else "mail", _PAYLOAD, options=KINDS[kind](n))
-            for n in range(first, min(first + BATCH, jobs))
-        ]
-        entry = log_entry.encode(1, index, index, [msgspec.msgpack.encode(Enqueue(news))])
-        results = machine.apply(index, log_entry.stamp(entry, _START_MS + index, LEVEL)).results
-        if not results or not isinstance(results[0], Enqueued):
-            raise click.ClickException(f"jobs with {kind} were refused: {results}")
-    return (_resident_bytes() - empty_bytes) / jobs, machine.state.taken_bytes / jobs
+def measure(kinds: Iterable[str], mib: int) -> Iterator[tuple[str, Usage]]:
+    """Yield each kind with the growth of a state machine that gets so many more MiB of it."""
+    for kind in kinds:
+        # A process keeps memory that it has freed, which would hide a part of the next kind.
+        with multiprocessing.get_context("fork").Pool(1) as pool:
+            yield kind, pool.apply(_growth, (kind, mib))
 
 
-def _resident_bytes() -> int:
+def _growth(kind: str, mib: int) -> Usage:
+    filler = Filler()
+    # With a block of other jobs, the buffers of a snapshot have their full size in both measurements.
+    filler.perform(Enqueue([NewJob("other", json_text(1_000), "others")] * 4_095))
+    added = _fill(filler, kind, 0, mib * MIB // 4)
+    before = _usage_of(filler.machine)
+    _fill(filler, kind, added, mib * MIB)
+    after = _usage_of(filler.machine)
+    return Usage(*[second - first for first, second in zip(before, after, strict=True)])
+
+
+def _fill(filler: Filler, kind: str, number: int, added_bytes: int) -> int:
+    """Add so many bytes of a kind, from this number on. Returns the next number."""
+    state = filler.machine.state
+    goal_bytes = state.taken_bytes + added_bytes
+    count = 1
+    while state.taken_bytes < goal_bytes:
+        before_bytes = state.taken_bytes
+        KINDS[kind](filler, range(number, number + count))
+        number += count
+        each_bytes = (state.taken_bytes - before_bytes) // count
+        count = min(_BATCH_BYTES // each_bytes, _BATCH_JOBS_MAX) or 1
+    return number
+
+
+def _usage_of(machine: StateMachine) -> Usage:
     gc.collect()
-    return int(Path("/proc/self/statm").read_text(encoding="ascii").split()[1]) * os.sysconf("SC_PAGE_SIZE")
+    taken = _size("status", "RssAnon")
+    child = Child(partial(_copied_by_snapshot, machine))
+    while (copied := child.found()) is None:
+        time.sleep(0.005)
+    state = machine.state
+    return Usage(len(state.jobs), state.taken_bytes, taken, int(copied), machine.snapshot_copied_bytes())
+
+
+def _copied_by_snapshot(machine: StateMachine) -> bytes:
+    before = _size("smaps_rollup", "Private_Dirty")
+    for _ in machine.snapshot_pieces():
+        pass
+    kept = _size("smaps_rollup", "Private_Dirty") - before
+    freed = _size("status", "VmHWM") - _size("status", "VmRSS")
+    return b"%d" % (kept + freed)
+
+
+def _size(file: str, name: str) -> int:
+    lines = Path("/proc/self", file).read_text(encoding="ascii").splitlines()
+    return next(int(line.split()[1]) * 1024 for line in lines if line.startswith(f"{name}:"))
 
 
 if __name__ == "__main__":

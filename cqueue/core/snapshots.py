@@ -10,9 +10,9 @@ from __future__ import annotations
 
 import struct
 from collections import deque
-from collections.abc import Iterator
-from itertools import groupby
-from typing import Any, Final
+from collections.abc import Collection, Iterator
+from itertools import batched, groupby
+from typing import Any, Final, cast
 
 import msgspec
 from msgspec import Raw, Struct
@@ -22,7 +22,8 @@ from cqueue.core.handlers.idempotency import ClientSession, IdempotencyStore, Re
 from cqueue.core.lifecycle import expiry, queue_limits, turns
 from cqueue.core.lifecycle.finished_lists import load_finished
 from cqueue.core.lifecycle.queue_limits import plan_key_refill, plan_refill
-from cqueue.core.memory.job_memory import BEYOND_SIZE_BYTES, RESERVED_FOR_NEW_BYTES, book, carried_by
+from cqueue.core.memory.job_memory import BEYOND_SIZE_BYTES, RESERVED_FOR_NEW_BYTES, book, carried_by, keep_texts
+from cqueue.core.memory.shared_pages import SortedRows
 from cqueue.core.state.children import Family, Sweep
 from cqueue.core.state.deduplication import Delivered, Deliveries, Sessions, SessionState
 from cqueue.core.state.early_deletions import EarlyDeletion
@@ -36,6 +37,7 @@ from cqueue.core.state.state import State
 from cqueue.core.state.statistics import Statistics
 from cqueue.core.structures.fair_queue import FairQueue
 from cqueue.core.structures.grouping import by_queue, grouped
+from cqueue.core.structures.keyed_jobs import Turns
 from cqueue.core.structures.limiters import LimitRecord
 from cqueue.core.structures.waiting_lines import MissedPermit, Selector, WaitlistRecord
 from cqueue.core.types import constants, id_ranges
@@ -86,7 +88,7 @@ class Snapshot(Struct, array_like=True):
     max_bytes: int
     jobs: Raw
     queues: list[QueueRecord]
-    uniques: list[Taken]
+    uniques: Collection[Taken]
     sessions: list[SessionState]
     keys: list[Remembered]
     ended: list[Ended] = []
@@ -140,8 +142,8 @@ def dump(state: State, sessions: Sessions, keys: IdempotencyStore) -> Iterator[P
         state.max_jobs,
         state.max_bytes,
         Raw(),
-        [queue.dump() for queue in state.queues.values()],
-        state.uniques.dump(),
+        [],
+        cast("Collection[Taken]", state.uniques.dump()),
         sessions.dump(),
         keys.dump(),
         list(state.dependencies.ended),
@@ -186,12 +188,12 @@ def dump(state: State, sessions: Sessions, keys: IdempotencyStore) -> Iterator[P
         elif field is snapshot.outputs:  # each may have a megabyte
             yield _array_head(len(field))
             yield from map(_encode, field)
-        elif isinstance(field, list):
-            yield _array_head(len(field))
-            for start in range(0, len(field), _ITEMS_AT_A_TIME):
-                yield b"".join(map(_encode, field[start : start + _ITEMS_AT_A_TIME]))
+        elif field is snapshot.queues:
+            yield _array_head(len(state.queues))
+            for queue in state.queues.values():
+                yield from _joined(_encode_in_parts(queue.dump()))
         else:
-            yield _encode(field)
+            yield from _encode_in_parts(field)
 
 
 def _array_head(count: int) -> bytes:
@@ -209,8 +211,8 @@ def _map_head(count: int) -> bytes:
 
 
 def _encode_in_parts(value: object) -> Iterator[bytes]:
-    """Yield the same bytes as `_encode`, but each field of a job and each of its steps by itself."""
-    if isinstance(value, Job | Details):
+    """Yield the same bytes as `_encode`, but each step of a job by itself, and long lists a few items at a time."""
+    if isinstance(value, Job | Details | QueueRecord | Turns):
         fields = astuple(value)
         yield _array_head(len(fields))
         for field in fields:
@@ -219,8 +221,23 @@ def _encode_in_parts(value: object) -> Iterator[bytes]:
         yield _map_head(len(value))
         for name, item in value.items():
             yield _encode(name) + _encode(item)
+    elif isinstance(value, list | SortedRows):
+        yield _array_head(len(value))
+        for items in batched(value, _ITEMS_AT_A_TIME, strict=False):
+            yield _encode(items)[len(_array_head(len(items))) :]
     else:
         yield _encode(value)
+
+
+def _joined(parts: Iterator[bytes]) -> Iterator[bytes]:
+    """Join small parts, because each piece of a snapshot takes a system call."""
+    piece = bytearray()
+    for part in parts:
+        piece += part
+        if len(piece) >= _PIECE_BYTES:
+            yield bytes(piece)
+            piece.clear()
+    yield bytes(piece)
 
 
 def _encode_block(block: list[Job | None], bytes_max: int) -> Iterator[bytes]:
@@ -439,6 +456,8 @@ def _load_job(state: State, job: Job, ready: dict[tuple[str, str, int], list[int
     """Add a job to the indexes. ready: collects the ready jobs without keys, by queue, type and priority."""
     queue = state.queues[job.queue]
     queue.count(job.status, job.type, 1)
+    if job.details is not None or job.group_keys is not None:
+        keep_texts(job)
     if job.status == QUEUED:
         queue.ready_times.add(job.ready_ms, 1)
         queue.count_ready(job, 1)

@@ -42,6 +42,7 @@ from cqueue.core.lifecycle import eviction, expiry, job_output, margin, retentio
 from cqueue.core.lifecycle.job_changes import change_rules
 from cqueue.core.lifecycle.queue_limits import refill, refresh_key, update_limit
 from cqueue.core.lifecycle.transitions import finish, requeue
+from cqueue.core.snapshot_copies import copied_bytes
 from cqueue.core.state.change_feed import Feed
 from cqueue.core.state.deduplication import Sessions
 from cqueue.core.state.state import State
@@ -336,6 +337,10 @@ class StateMachine:
     def snapshot_pieces(self) -> Iterator[snapshots.Piece]:
         """The whole state as bytes, in pieces of a few megabytes at most; equal states give equal bytes."""
         return snapshots.dump(self.state, self.sessions, self.keys)
+
+    def snapshot_copied_bytes(self) -> int:
+        """The most memory that a forked process needs for `snapshot_pieces`, apart from its buffers."""
+        return copied_bytes(self.state, self.keys)
 
     def snapshot(self) -> bytes:
         """The whole state as one bytes object, to compare small states."""

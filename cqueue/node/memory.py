@@ -40,7 +40,7 @@ class Memory(NamedTuple):
 
     @property
     def reserve_bytes(self) -> int:
-        """The memory that should stay free, for large requests and for the pages that a snapshot's process copies."""
+        """The memory that should stay free, for large requests and for the pages that change during a snapshot."""
         return min(self.limit_bytes // RESERVE_SHARE, RESERVE_BYTES_MAX)
 
     @property

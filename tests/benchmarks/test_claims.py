@@ -183,16 +183,11 @@ def _node_memory() -> str:
 
 
 def _memory_row(kind: str) -> str:
-    return _row(kind, _one("memory", f"{kind}: taken", 5), _one("memory", f"{kind}: counted", 5))
+    return _row(kind, *(_one("memory", f"{kind}: {what}", 5) for what in ("counted", "taken", "copied")))
 
 
 def _options_row(name: str) -> str:
     return _row(OPTIONS[name], _tenths("options", f"{name}$"))
-
-
-def _uncounted_percent() -> str:
-    pairs = zip(_all("memory", ".*: taken"), _all("memory", ".*: counted"), strict=True)
-    return _span(100 * (1 - counted / taken) for taken, counted in pairs)
 
 
 def _capacity_row(clusters: int) -> str:
@@ -330,7 +325,6 @@ CLAIMS: dict[str, Callable[[], str]] = {
     "children": lambda: f"the longest iteration took {_one('steps', 'a parent.*longest')} ms",
     "large request": lambda: f"up to {_near(max(_all('steps', '.*memory among 1,000,000')))} MB for a large request",
     "job": lambda: f"{_one('deep', 'memory', 5)} bytes for a waiting job",
-    "uncounted": lambda: f"{_uncounted_percent()} % less than the resident memory",
     "encryption": lambda: (
         f"needs {_one('encryption', 'encrypted: CPU')} µs instead of {_one('encryption', 'plain: CPU')} µs for an empty"
         " task with arguments of 2 kB"
@@ -349,7 +343,7 @@ CLAIMS: dict[str, Callable[[], str]] = {
     "restore": lambda: f"restore of the last moment | {_one('archive', 'restore')} seconds",
     "export": lambda: f"export of all jobs | {_one('archive', 'export')} seconds",
     "node": _node_memory,
-    **{f"memory: {kind}": partial(_memory_row, kind) for kind in memory.KINDS},
+    **{f"memory: {kind}": partial(_memory_row, kind) for kind in memory.LISTED},
     **{f"options: {name}": partial(_options_row, name) for name in OPTIONS},
     **{f"capacity: {clusters}": partial(_capacity_row, clusters) for clusters in (1, 2, 4)},
     "division": _division,

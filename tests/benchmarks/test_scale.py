@@ -39,7 +39,7 @@ MOMENTS = {
     "purge": ["--jobs", "3000", "--quiet-s", "0.05"],
     "expiry": ["--jobs", "2000", "--quiet-s", "0.05"],
     "restart": ["--jobs", "1000"],
-    "memory": ["--jobs", "1000"],
+    "memory": ["--mib", "1"],
     "options": ["--rounds", "1"],
     "batching": ["--calls", "1000", "--pairs", "1"],
     "encryption": ["--tasks", "250", "--pairs", "1"],

@@ -244,7 +244,7 @@ def test_a_unique_key_that_is_taken_beyond_its_scope_is_reported(wording) -> Non
     queue.enqueue("mail", unique=Unique("k", "queued"))
     queue.dequeue()
     queue.machine.state.uniques.take("default", "k", 1, 0)
-    assert queue.machine.state.uniques.dump() == [Taken("default", "k", 1, 0)]
+    assert queue.machine.state.uniques.entries() == [Taken("default", "k", 1, 0)]
     assert invariants.check(queue.machine) == wording
 
 

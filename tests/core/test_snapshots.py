@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from itertools import batched, groupby
 
 import msgspec
 import pytest
@@ -20,10 +21,12 @@ from cqueue.core.snapshots import (
 )
 from cqueue.core.state_machine import StateMachine
 from cqueue.core.types.feature_level import LEVEL, LEVEL_FIRST
-from cqueue.core.types.jobs import STATUSES, DependsOn, Unique
+from cqueue.core.types.jobs import STATUSES, DependsOn, GroupKeys, Options, Unique
 from cqueue.core.types.operations import (
     Dequeue,
+    Enqueue,
     Idempotent,
+    NewJob,
     Progress,
     Report,
     SetBounds,
@@ -243,3 +246,26 @@ def test_a_node_that_has_loaded_a_snapshot_explains_a_refused_spawn_like_the_oth
     queue.restart()
     assert "spawn_refused" in before.reasons
     assert queue.explain(1) == before
+
+
+def test_jobs_of_mixed_sizes_with_gaps_between_them_are_restored(queue):
+    sizes = [10, 3_000_000, 10, 5_000_000, *[2_000] * 5_000, 1_000_000, 10]
+    for size, alike in groupby(sizes):
+        queue.enqueue(*["mail" for _ in alike], payload=b"1" * size)
+    for job_id in (1, 3, 500, 501, 4_096, len(sizes)):
+        queue.purge(job_id)
+    jobs = list(queue.machine.state.jobs)
+    queue.restart()
+    assert list(queue.machine.state.jobs) == jobs
+
+
+def test_many_keys_are_encoded_in_order_and_in_small_pieces(queue):
+    keys = [f"{number * 7_919 % 5_000:0120}" for number in range(5_000)]
+    for some in batched(keys, 500, strict=True):
+        options = [Options(unique=Unique(key), group_keys=GroupKeys(key)) for key in some]
+        queue.perform(Enqueue([NewJob("mail", b"1", options=each) for each in options]))
+    pieces = list(queue.machine.snapshot_pieces())
+    snapshot = msgspec.msgpack.decode(b"".join(pieces), type=Snapshot)
+    assert max(map(len, pieces)) < 300_000
+    assert [taken.key for taken in snapshot.uniques] == sorted(keys)
+    assert [key for key, _, _ in snapshot.queues[0].turns.flows] == sorted(keys)

@@ -587,7 +587,7 @@ def _unique_keys_have_holders(machine: StateMachine) -> Iterator[str]:
     A key with a window may outlive its job, and stay behind when the job moves to another queue.
     """
     held_in: dict[str, frozenset[Status]] = {"queued": WAITING, "unfinished": WAITING | {IN_PROGRESS}}
-    for taken in machine.state.uniques.dump():
+    for taken in machine.state.uniques.entries():
         job = machine.state.jobs.get(taken.job_id)
         unique = job.details.unique if job is not None and job.details is not None else None
         if taken.until_ms:
@@ -770,7 +770,7 @@ def expected_entries(state: State) -> Iterator[str]:
         if limiter.due_ms:
             yield f"limit key {limiter.key} of queue {queue.name} refilled at {limiter.due_ms}"
     yield from (f"schedule {each.name} due at {each.due_ms}" for each in state.schedules if each.due_ms)
-    taken = [(name_of(each.queue, each.key), each.until_ms) for each in state.uniques.dump()]
+    taken = [(name_of(each.queue, each.key), each.until_ms) for each in state.uniques.entries()]
     yield from (f"unique key {name!r} until {until_ms}" for name, until_ms in taken if until_ms)
 
 

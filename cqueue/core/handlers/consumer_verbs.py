@@ -36,6 +36,7 @@ from cqueue.core.memory.job_memory import (
     tail,
 )
 from cqueue.core.memory.repeated_errors import last_error, shorten_if_repeated
+from cqueue.core.memory.shared_pages import keep_utf8
 from cqueue.core.state.failing import tries_of
 from cqueue.core.state.state import State
 from cqueue.core.types import constants
@@ -255,6 +256,7 @@ def _shorten_older_errors(state: State, job: Job, details: Details) -> None:
         reserved_before = reserved(job)
         account.grow(size=shorten_if_repeated(details, whole))
         account.reserve(reserved(job) - reserved_before)
+    keep_utf8(details.changes)  # a shortened error begins or ends with an ellipsis
 
 
 def _has_memory_for_error(state: State, job: Job, error_bytes: int) -> bool:
@@ -367,6 +369,7 @@ def _progress(state: State, job: Job, item: ops.Report) -> Refusal | None:
     if item.note is not None and not eviction.check_quotas(state, {job.queue: len(item.note)}, eviction.FULL):
         state.account_of(job).grow(size=len(item.note) - len(details.note or ""))
         details.note = item.note
+        keep_utf8(item.note)
     if item.log:
         _log(state, job, item.log)
     if state.rules.jobs_have_output:

@@ -293,7 +293,7 @@ def _convert_all(state: State) -> None:
     for queue in state.queues.values():
         queue.account.grow_finished(0, -queue.account.finished_bytes[0])
         load_finished(state, queue.finished[0].take(len(queue.finished[0])))
-    for taken in state.uniques.dump():
+    for taken in state.uniques.entries():
         holder = state.jobs.get(taken.job_id)
         if holder is None or holder.queue != taken.queue:
             state.uniques.leave(taken.queue, taken.key, taken.job_id)

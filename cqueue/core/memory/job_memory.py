@@ -17,6 +17,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from cqueue.core.memory.accounts import CHANGE_BYTES, Account
+from cqueue.core.memory.shared_pages import keep_utf8
 from cqueue.core.types import constants
 from cqueue.core.types.jobs import (
     FAILURES,
@@ -334,6 +335,7 @@ def add_changes(job: Job, added: tuple[Change, ...], account: Account, rules: Ru
         changes += (change,)
         if change.error:
             chars += len(change.error)
+            keep_utf8(change.error)
         while len(changes) > kept_max:
             at = _least_important(changes) if rules.history_keeps_errors else 0
             chars -= len(changes[at].error or "")
@@ -414,9 +416,20 @@ def tail(text: str, chars_max: int) -> str:
 
 
 def wide_bytes(text: str) -> int:
-    """The memory that a text takes beyond a byte for each character."""
-    widest = "" if text.isascii() else max(text)
+    """The memory that a text takes beyond a byte for each character. This also does what `keep_utf8` does."""
+    if text.isascii():
+        return 0
+    keep_utf8(text)
+    widest = max(text)
     return len(text) * ((widest > "\xff") + 2 * (widest > "\uffff"))
+
+
+def keep_texts(job: Job) -> None:
+    """Call `keep_utf8` for the texts of a job that `wide_bytes` does not count."""
+    keep_utf8(job.group_keys)
+    details = job.details
+    if details is not None:
+        keep_utf8((details.tags, details.attributes, details.unique, details.order, details.changes, details.note))
 
 
 def log_bytes(texts: tuple[str, ...]) -> int:

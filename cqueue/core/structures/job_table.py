@@ -180,6 +180,9 @@ class ById[V]:
     def __init__(self) -> None:
         self._blocks: dict[int, dict[int, V]] = {}
 
+    def __len__(self) -> int:
+        return sum(map(len, self._blocks.values()))
+
     def __iter__(self) -> Iterator[tuple[int, V]]:
         """Every `(id, value)`, in no particular order."""
         for block in self._blocks.values():

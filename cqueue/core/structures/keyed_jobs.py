@@ -14,15 +14,17 @@ Source: Goyal, Vin, Cheng: Start-time Fair Queueing (1996).
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from itertools import islice, repeat
 from typing import Final
 
 from msgspec import Struct
+from msgspec.msgpack import Decoder
 from msgspec.structs import replace
 
 from cqueue.core.memory.accounts import Account
 from cqueue.core.memory.job_memory import FAIRNESS_KEY_BYTES, LIMIT_KEY_BYTES
+from cqueue.core.memory.shared_pages import SortedRows, utf8_bytes
 from cqueue.core.structures.budgets import Budget
 from cqueue.core.structures.limiters import KeyLimiter
 from cqueue.core.structures.ranking import UNKNOWN, Ageing, Rank, Ranking
@@ -55,11 +57,11 @@ class Turns(Struct, array_like=True, frozen=True):
 
     now: int
     joined: int
-    flows: list[tuple[str, int, int]]
+    flows: Collection[tuple[str, int, int]]
     buckets: list[tuple[str, int, int]]
     budgets: list[tuple[str, Budget]] = []
     outdated: list[tuple[str, tuple[int, ...]]] = []
-    paces: list[tuple[str, int, int]] = []
+    paces: Collection[tuple[str, int, int]] = ()
     debts_end: int = 0
 
 
@@ -82,6 +84,11 @@ class Flow(Struct, eq=False, gc=False):
     paid_ms: int = 0
 
 
+_Row = tuple[str, int, int]
+_FLOWS: Final = Decoder(dict[str, Flow])
+_ROWS: Final = Decoder(list[_Row])
+
+
 class QueueKeys:
     """The rotation of a queue's fairness keys, and the limiters of its limit keys.
 
@@ -92,6 +99,7 @@ class QueueKeys:
         joined: how often a fairness key has joined a round.
         debts_end: the latest turn to which run times have put off a key.
         flows: {fairness key: its turn}, for keys with ready jobs.
+        text_bytes: the size of these keys in UTF-8.
         limiters: {limit key: limiter}, for keys that have ready or leased jobs or a token bucket that is not full; and
             those of shared limits, which `cqueue.core.lifecycle.queue_limits` adds and deletes.
         passing: number of ready jobs with a limit key that may be handed out now.
@@ -112,6 +120,7 @@ class QueueKeys:
         "passing",
         "passing_by_type",
         "settings",
+        "text_bytes",
         "waiting_jobs",
         "waiting_keys",
     )
@@ -121,9 +130,15 @@ class QueueKeys:
         self._memory = account
         self.now = self.joined = self.debts_end = self.passing = self.waiting_jobs = self.waiting_keys = 0
         self.flows: Sharded[str, Flow] = Sharded()
+        self.text_bytes = 0
         self.limiters: Sharded[str, KeyLimiter] = Sharded()
         self.passing_by_type: Counts[str] = Counts()
         self._busy: dict[str, None] = {}
+
+    @property
+    def busy_count(self) -> int:
+        """The number of limit keys whose limiters are not idle."""
+        return len(self._busy)
 
     def of(self, job: Job) -> tuple[Flow, KeyLimiter | None]:
         """The `Flow` of a ready job's fairness key, and the job's limiter, or None if no limit key or limit applies."""
@@ -190,6 +205,7 @@ class QueueKeys:
 
     def _add(self, flow: Flow) -> None:
         self.flows.put(flow.key, flow)
+        self.text_bytes += utf8_bytes(flow.key)
         self._memory.grow(bool(flow.key) * FAIRNESS_KEY_BYTES)
 
     def keep(self, flow: Flow) -> None:
@@ -200,6 +216,7 @@ class QueueKeys:
     def remove(self, flow: Flow) -> None:
         """Remove a key that has no ready jobs left."""
         self.flows.remove(flow.key)
+        self.text_bytes -= utf8_bytes(flow.key)
         self._memory.grow(-bool(flow.key) * FAIRNESS_KEY_BYTES)
 
     def limiter(self, key: str) -> KeyLimiter:
@@ -271,7 +288,6 @@ class QueueKeys:
 
     def dump(self) -> Turns:
         """The state for a snapshot."""
-        flows = [(flow.key, flow.turn, flow.since) for flow in self.flows.values()]
         busy = [self.limiters[key] for key in sorted(self._busy)]
         limiters = [limiter for limiter in busy if limiter.due_ms]
         buckets = [(each.key, each.bucket.parts, each.bucket.at_ms) for each in limiters if each.bucket is not None]
@@ -280,11 +296,16 @@ class QueueKeys:
         ]
         others = [(each.key, key_limits_of(each.settings)) for each in busy if each.settings is not self.limits]
         outdated = [(key, values) for key, values in others if values != key_limits_of(self.limits)]
-        return Turns(self.now, self.joined, sorted(flows), buckets, budgets, outdated, self._paces(), self.debts_end)
+        turns, paces = self._dump_flows()
+        return Turns(self.now, self.joined, turns, buckets, budgets, outdated, paces, self.debts_end)
 
-    def _paces(self) -> list[tuple[str, int, int]]:
-        flows = [flow for flow in self.flows.values() if flow.usual_ms or flow.paid_ms]
-        return sorted([(flow.key, flow.usual_ms, flow.paid_ms) for flow in flows])
+    def _dump_flows(self) -> tuple[SortedRows[_Row], SortedRows[_Row]]:
+        turns = SortedRows(_ROWS)
+        paces = SortedRows(_ROWS)
+        for flows in self.flows.copied_values(_FLOWS):
+            turns.add([(flow.key, flow.turn, flow.since) for flow in flows])
+            paces.add([(flow.key, flow.usual_ms, flow.paid_ms) for flow in flows if flow.usual_ms or flow.paid_ms])
+        return turns, paces
 
     def load(self, turns: Turns) -> None:
         """Restore from a snapshot; the caller adds the jobs, and then calls `FairQueue.keep_outdated`."""

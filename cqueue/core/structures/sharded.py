@@ -6,12 +6,19 @@ consist of many small parts instead.
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterator
+from collections.abc import Hashable, Iterator, Sized
 from itertools import chain
-from typing import Final
+from typing import TYPE_CHECKING, Any, ClassVar, Final
+
+from cqueue.core.memory.shared_pages import copy_of
+
+if TYPE_CHECKING:
+    from msgspec.msgpack import Decoder
 
 _PART_KEYS: Final = 1_024
 """Average number of keys in a part of `Sharded`; splitting one takes a millisecond."""
+_SPLITS_PER_PART: Final = 4
+"""While `_PART_KEYS` keys are added, at most so many parts are split, so that postponed splits cause no stall."""
 
 
 class Sharded[K: Hashable, V]:
@@ -24,6 +31,12 @@ class Sharded[K: Hashable, V]:
     """
 
     __slots__ = ("_mask", "_parts", "_size")
+
+    forks: ClassVar[Sized] = ()
+    """The forked processes that share this process's memory. While there is one, parts may grow to twice their size.
+
+    A split refers to a thousand old keys all over the memory, so that the kernel has to copy a thousand pages.
+    """
 
     def __init__(self) -> None:
         self._parts: list[dict[K, V]] = [{}]
@@ -92,6 +105,11 @@ class Sharded[K: Hashable, V]:
         """Every value."""
         return chain.from_iterable(map(dict.values, self._parts))
 
+    def copied_values[T](self, decoder: Decoder[dict[Any, T]]) -> Iterator[list[T]]:
+        """Copies of all values, in lists of about a thousand; see `shared_pages.copy_of`."""
+        for part in self._parts:
+            yield list(copy_of(part, decoder).values())
+
     def _part(self, key: K) -> dict[K, V]:
         number = hash(key) & self._mask
         return self._parts[number if number < len(self._parts) else number & (self._mask >> 1)]
@@ -100,7 +118,7 @@ class Sharded[K: Hashable, V]:
         """Count a new key, and split a part if the average size is exceeded."""
         self._size += 1
         number = len(self._parts)
-        if self._size <= _PART_KEYS * number:
+        if self._size <= _PART_KEYS * number or not self._may_split():
             return
         if number > self._mask:
             self._mask = 2 * self._mask + 1
@@ -108,6 +126,11 @@ class Sharded[K: Hashable, V]:
         part = self._parts[number & (self._mask >> 1)]
         leaving = [key for key in part if hash(key) & mask == number]
         self._parts.append({key: part.pop(key) for key in leaving})
+
+    def _may_split(self) -> bool:
+        if self.forks and self._size <= 2 * _PART_KEYS * len(self._parts):
+            return False
+        return (self._size - 1) * _SPLITS_PER_PART % _PART_KEYS == 0
 
     def _join(self) -> None:
         last = self._parts.pop()

@@ -268,6 +268,21 @@ def test_a_map_splits_its_parts_as_it_grows_and_joins_them_as_it_shrinks(monkeyp
     assert values._mask == 0
 
 
+def test_a_map_postpones_its_splits_beside_a_forked_process_and_then_catches_up_slowly(monkeypatch) -> None:
+    values = Sharded[int, None]()
+
+    def parts_with(count):
+        for key in range(len(values), count):
+            values.put(key, None)
+        return len(values._parts)
+
+    assert parts_with(10_240) == 10
+    monkeypatch.setattr(Sharded, "forks", ["snapshot"])
+    assert [parts_with(20_480), parts_with(22_528)] == [10, 11]
+    monkeypatch.setattr(Sharded, "forks", [])
+    assert [parts_with(23_552), parts_with(30_720)] == [15, 30]
+
+
 def job_of(job_id: int) -> Job:
     """A job with this id."""
     return Job(job_id, "mail", "QUEUED", "default", 500, b"", 1, 1, 5, 1_000)

@@ -69,3 +69,48 @@ def test_the_jobs_survive_a_power_cut_and_come_back_from_the_nightly_backup(gues
     guest.run(block(GUIDE, "cluster resume"))
     enqueue(guest, "restored")
     wait_for_results(guest, ["before", "restored"])
+
+
+FILL = """
+import json, time, urllib.error, urllib.request
+
+def add(first):
+    keys = [f"{number:08}" for number in range(first, first + 400)]
+    jobs = [{"payload": "x" * 2_000, "fairness_key": key, "limit_key": key} for key in keys]
+    request = urllib.request.Request("http://localhost:3000/jobs/enqueue", json.dumps(jobs).encode(), method="PUT")
+    try:
+        urllib.request.urlopen(request).close()
+    except urllib.error.HTTPError as error:
+        assert error.code == 503, error
+        time.sleep(1)
+        return 0
+    return len(jobs)
+
+added = 0
+refusals = 0
+while refusals < 10:
+    count = add(added)
+    added += count
+    refusals = 0 if count else refusals + 1
+print(added)
+"""
+WORK = """
+while [ -e busy ]; do
+    curl --silent --output /dev/null --json '{"count": 20, "lease_seconds": 1}' localhost:3000/jobs/dequeue
+    sleep 0.1
+done
+"""
+
+
+def test_a_node_that_is_full_within_its_memory_max_is_backed_up_under_load(guest):
+    guest.write("/etc/systemd/system/cqueue.service.d/memory.conf", "[Service]\nMemoryMax=768M\nMemorySwapMax=0\n")
+    guest.run(installation_of(GUIDE))
+    wait_for_results(guest, [])
+    added = int(guest.run("/opt/cqueue/bin/python -", stdin=FILL))
+    assert added > 100_000
+
+    guest.run(f"touch busy\n({WORK}) >/dev/null 2>&1 &")
+    guest.run("systemctl start cqueue-backup; rm busy")
+    assert json.loads(guest.run("curl --fail --silent localhost:3000/jobs/stats"))["total"] == added
+    assert "oom_kill 0" in guest.run("cat /sys/fs/cgroup/system.slice/cqueue.service/memory.events")
+    assert property_of(guest, "cqueue", "NRestarts") == "0"
